@@ -16,15 +16,14 @@ import (
 
 // Errors of a [ClientStream].
 var (
-	// ErrNotProcessed means that the server has not processed the request. It can be sent again, whatever its method
-	// is.
+	// ErrNotProcessed means that the server has not processed the request. It is safe to retry, whatever its method.
 	ErrNotProcessed = errors.New("the server did not process the request")
 	// ErrRejected means that the server has reset the stream, but not because of an internal error. For example,
 	// Node.js accepts at most 128 header fields.
 	ErrRejected = errors.New("the server rejected the request")
-	// ErrHeaderTooLarge means that the header of the response is larger than [Limits.MaxHeaderBytes].
+	// ErrHeaderTooLarge means that the response header is larger than [Limits.MaxHeaderBytes].
 	ErrHeaderTooLarge = errors.New("response header is too large")
-	// ErrConnectionEnded means that the connection has ended before the response was complete.
+	// ErrConnectionEnded means that the connection was closed before the response was complete.
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
 
@@ -35,23 +34,26 @@ type Client struct {
 	settingsResult chan error     // receives the result of the first frame
 	resetsReceived atomic.Int64
 
-	// The first request that no frame has followed was sent at silentSince, after framesBefore frames. mu guards both.
-	silentSince  time.Time
-	framesBefore uint32
+	// These fields detect a server that has stopped sending, see closeIfSilent. mu guards both.
+	silentSince  time.Time // when the first request after the last received frame was sent
+	framesBefore uint32    // how many frames had been received at silentSince
 }
 
-// NewClient begins an HTTP/2 connection. It ends after the idle timeout, or when the server or Close ends it.
+// NewClient starts an HTTP/2 connection on nc. The connection stays open until the idle timeout expires, the server
+// closes it, or Close is called.
 func NewClient(nc net.Conn, limits Limits) *Client {
 	c := &Client{settingsResult: make(chan error, 1)}
 	c.conn = newConn(writeTimeoutConn{nc, limits.WriteTimeout}, limits, c.fields.add)
 	c.output = append(c.output, Preface...)
 	c.appendSettings(settingPush, 0)
+
 	go func() {
 		err := c.receiveFrame()
 		c.settingsResult <- err
 		for err == nil {
 			err = c.receiveFrame()
 		}
+
 		//nolint:errorlint // a wrapped io.EOF would mean that the response is complete
 		c.terminate(err, fmt.Errorf("%w: %v", ErrConnectionEnded, err))
 	}()
@@ -72,12 +74,14 @@ func (c writeTimeoutConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// WaitForSettings waits until the server has said how many requests it accepts at the same time. It can be called once,
-// before the first request.
+// WaitForSettings waits for the server's SETTINGS, which say how many concurrent requests it accepts. After the
+// timeout, it closes the connection and returns [os.ErrDeadlineExceeded]. It can be called once, before the first
+// request.
 func (c *Client) WaitForSettings(timeout time.Duration) error {
 	if err := c.flush(); err != nil { // some servers wait for the preface
 		return err
 	}
+
 	select {
 	case err := <-c.settingsResult:
 		return err
@@ -87,14 +91,14 @@ func (c *Client) WaitForSettings(timeout time.Duration) error {
 	}
 }
 
-// Close lets the connection end with its last stream.
+// Close stops accepting requests. The connection is closed after its last stream.
 func (c *Client) Close() { c.sendFinalGoAway() }
 
-// HasEnded reports whether the connection accepts no further requests, and never will.
+// HasEnded reports whether the connection has stopped accepting requests for good.
 func (c *Client) HasEnded() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.ending || c.err != nil
+	return c.closing || c.err != nil
 }
 
 // HadRequests reports whether the connection has accepted a request.
@@ -104,16 +108,23 @@ func (c *Client) HadRequests() bool {
 	return c.lastLocalStream > 0
 }
 
-// AcceptsHeader reports whether a request header is within the server's limit. A larger one could end the connection.
+// AcceptsHeader reports whether a request header is within the server's limit. A larger one could make the server close
+// the connection.
 func (c *Client) AcceptsHeader(h *fasthttp.RequestHeader) bool {
-	const fieldOverhead = 32     // RFC 9113 section 6.5.2
-	const pseudoHeaderSize = 256 // without the path
+	const (
+		fieldOverhead    = 32      // RFC 9113 section 6.5.2
+		pseudoHeaderSize = 256     // without the path
+		ampleLimit       = 1 << 20 // more than a client can send to the gateway
+	)
+
 	c.mu.Lock()
 	limit := c.peer.maxHeaderBytes
 	c.mu.Unlock()
-	if limit == 0 || limit >= 1<<20 { // more than a client can send to the gateway
+
+	if limit == 0 || limit >= ampleLimit {
 		return true
 	}
+
 	size := len(h.RequestURI()) + pseudoHeaderSize
 	for name, value := range header.Fields(h) {
 		size += len(name) + len(value) + fieldOverhead
@@ -121,42 +132,54 @@ func (c *Client) AcceptsHeader(h *fasthttp.RequestHeader) bool {
 	return size <= int(limit)
 }
 
-// Open sends the header of a request, and its body unless that is a stream. It returns nil if the connection does not
-// accept another request now. The caller must close the stream. timeout limits the time for the body.
+// Open sends a request's header, and also its body unless the body is a stream. It returns nil if the connection cannot
+// take another request now. Otherwise, the caller must close the stream. timeout limits how long sending the body may
+// make no progress.
 func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duration) *ClientStream {
-	bodySize := maxFrame // the first part of a stream
+	bodySize := maxFrame // for a streamed body, only its first frame counts
 	if !req.IsBodyStream() {
 		bodySize = len(req.Body())
 	}
+
 	c.mu.Lock()
-	// Some servers end a connection after 100 resets. Others finish requests that were reset before they begin new
-	// ones.
-	if c.resetsSent+int(c.resetsReceived.Load()) > min(c.peer.maxStreams, maxStreams)/2 {
-		c.ending = true
+
+	// Retire a connection after many resets. Some servers close it after 100. Others finish the requests that were
+	// reset before they begin new ones.
+	resets := c.resetsSent + int(c.resetsReceived.Load())
+	if resets > min(c.peer.maxStreams, maxStreams)/2 {
+		c.closing = true
 	}
+
 	isFull := len(c.streams) >= c.peer.maxStreams || c.lastLocalStream >= maxStreamID-1
 	wouldBlock := len(c.streams) > 0 && c.sendWindow < int64(bodySize) // until the server has read other bodies
-	if c.ending || c.err != nil || isFull || wouldBlock {
+	if c.closing || c.err != nil || isFull || wouldBlock {
 		c.mu.Unlock()
 		return nil
 	}
-	c.lastLocalStream += 1 + c.lastLocalStream%2 // odd numbers
+
+	c.lastLocalStream += 1 + c.lastLocalStream%2 // the next odd number
 	s := &ClientStream{stream: c.newStream(c.lastLocalStream), client: c, isHead: req.Header.IsHead()}
 	s.owner = s
 	s.sentAll = bodySize == 0
 	c.addStream(&s.stream)
 	if len(c.streams) == 1 {
-		_ = c.net.SetReadDeadline(time.Time{}) // it was idle
+		_ = c.net.SetReadDeadline(time.Time{}) // cancel the idle timeout
 	}
+
+	// Start measuring the server's silence, unless an earlier request is already doing that.
 	if frames := c.in.frames.Load(); frames != c.framesBefore || c.silentSince.IsZero() {
-		c.framesBefore, c.silentSince = frames, time.Now()
+		c.framesBefore = frames
+		c.silentSince = time.Now()
 	}
+
 	c.encodeRequest(req, scheme)
 	c.appendBlock(s.id, s.sentAll)
+
 	if s.sentAll || req.IsBodyStream() {
 		c.unlockAndFlush()
 		return s
 	}
+
 	c.mu.Unlock()
 	_ = s.send(req.Body(), true, timeout) // ReadNextHeader returns the error
 	return s
@@ -169,12 +192,15 @@ func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) {
 	c.encodeField(":scheme", scheme)
 	c.encodeField(":authority", string(h.Host()))
 	c.encodeField(":path", string(h.RequestURI()))
+
 	for name, value := range header.Fields(h) {
 		if !header.ClassOf(name).Has(header.HopByHop | header.Framing) {
 			c.encodeField(lowerCase(name), string(value))
 		}
 	}
+
 	c.encodeField("te", "trailers")
+
 	switch length := h.ContentLength(); {
 	case req.IsBodyStream() && length >= 0:
 		c.encodeField("content-length", strconv.Itoa(length))
@@ -189,22 +215,25 @@ func (c *Client) closeIfSilent() {
 	c.mu.Lock()
 	isSilent := c.framesBefore == c.in.frames.Load() && time.Since(c.silentSince) >= maxSilence
 	c.mu.Unlock()
+
 	if isSilent {
 		c.Close()
 	}
 }
 
+// maxSilence is how long a server may send nothing before a request timeout also retires its connection.
 const maxSilence = time.Second
 
-// receiveFrame reads and handles the next frame. An error ends the connection.
+// receiveFrame reads and handles the next frame. If it returns an error, the connection must be closed.
 func (c *Client) receiveFrame() error {
 	_, err := c.peekFrameHeader()
-	for errors.Is(err, os.ErrDeadlineExceeded) && !c.endIfIdle() { // Open was called just when the idle timeout ended
+	for errors.Is(err, os.ErrDeadlineExceeded) && !c.closeIfIdle() { // Open raced with the idle timeout
 		_, err = c.peekFrameHeader()
 	}
 	if err != nil {
 		return err
 	}
+
 	f, err := c.readFrame()
 	if err == nil {
 		err = c.handle(&f)
@@ -214,29 +243,31 @@ func (c *Client) receiveFrame() error {
 	} else if err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.flushSoon()
 	return nil
 }
 
-// endIfIdle accepts no further requests if there is no stream, or if a write has failed. It reports whether the
-// connection is ending.
-func (c *Client) endIfIdle() bool {
+// closeIfIdle stops accepting requests if there is no stream, or if a write has failed. It reports whether the
+// connection is closing.
+func (c *Client) closeIfIdle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ending = c.ending || len(c.streams) == 0 || c.err != nil
-	return c.ending
+	c.closing = c.closing || len(c.streams) == 0 || c.err != nil
+	return c.closing
 }
 
-// handle handles a frame of the server. Frames for a closed stream are ignored, because nobody wants that response.
+// handle handles a frame from the server. Frames for a closed stream are ignored, because nobody wants that response.
 func (c *Client) handle(f *frame) (err error) {
 	switch f.kind {
 	case frameHeaders, frameContinuation:
 		if f.kind == frameHeaders {
 			c.fields = responseFields{maxSize: c.limits.MaxHeaderBytes, length: -1}
 		}
-		if err = c.decodeHeaders(f); err == nil && f.has(flagEndHeaders) {
+		err = c.decodeHeaders(f)
+		if err == nil && f.has(flagEndHeaders) {
 			err = c.onHeaderBlock(f.stream)
 		}
 	case frameData:
@@ -245,7 +276,8 @@ func (c *Client) handle(f *frame) (err error) {
 		c.resetsReceived.Add(1)
 		_, err = c.onReset(f)
 	default:
-		if err = c.onControl(f); err == nil && f.kind == frameGoAway {
+		err = c.onControl(f)
+		if err == nil && f.kind == frameGoAway {
 			c.onGoAway(uint31(f.payload))
 		}
 	}
@@ -256,22 +288,30 @@ func (c *Client) handle(f *frame) (err error) {
 func (c *Client) onHeaderBlock(id uint32) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !c.wasOpened(id) {
 		return connError{protocolError, "a response without a request"}
 	}
 	if c.streams[id] == nil {
 		return nil
 	}
+
 	s := c.streams[id].owner.(*ClientStream)
-	r := &c.fields
+	fields := &c.fields
 	endStream := c.in.block.endStream
-	isInterim := 100 <= r.status && r.status < 200
+	isInterim := 100 <= fields.status && fields.status < 200
 	isTrailer := s.final.status != 0
+	hasStatus := fields.status != 0
+	canHaveBody := !s.isHead && fields.status != fasthttp.StatusNoContent && fields.status != fasthttp.StatusNotModified
+
 	switch {
-	case r.size > r.maxSize:
+	case fields.size > fields.maxSize:
 		s.err = ErrHeaderTooLarge
 		return streamError{id, cancelled}
-	case r.malformed, isTrailer != (r.status == 0), isInterim && endStream, isTrailer && !endStream:
+	case fields.malformed,
+		isTrailer == hasStatus, // trailers must not have a status, and all other blocks must
+		isInterim && endStream,
+		isTrailer && !endStream:
 		return streamError{id, protocolError}
 	case isInterim:
 		s.interimCount++
@@ -279,19 +319,20 @@ func (c *Client) onHeaderBlock(id uint32) error {
 			return streamError{id, enhanceYourCalm}
 		}
 		if len(s.interim) < maxUnreadInterim {
-			s.interim = append(s.interim, r.responseHeader)
+			s.interim = append(s.interim, fields.responseHeader)
 		}
 	case isTrailer:
-		s.trailers = r.list
-	case endStream && r.length > 0 && !s.isHead && r.status != fasthttp.StatusNoContent && r.status != fasthttp.StatusNotModified:
+		s.trailers = fields.list
+	case endStream && fields.length > 0 && canHaveBody:
 		return streamError{id, protocolError} // the declared body is missing (RFC 9113 section 8.1.1)
 	default:
-		s.final = r.responseHeader
-		s.length = r.length
+		s.final = fields.responseHeader
+		s.length = fields.length
 		if !endStream {
-			s.remaining = r.length
+			s.remaining = fields.length
 		}
 	}
+
 	wake(s.readable)
 	if endStream {
 		return s.endBody()
@@ -299,19 +340,20 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	return nil
 }
 
-// onGoAway accepts no further requests, and aborts the streams after last, which the server has not processed.
+// onGoAway stops accepting requests, and aborts the streams with IDs above last, which the server has not processed.
 func (c *Client) onGoAway(last uint32) {
-	var refused []*stream
+	var unprocessed []*stream
 	c.mu.Lock()
-	c.ending = true
+	c.closing = true
 	for id, s := range c.streams {
 		if id > last {
-			refused = append(refused, s)
+			unprocessed = append(unprocessed, s)
 			delete(c.streams, id)
 		}
 	}
 	c.mu.Unlock()
-	for _, s := range refused {
+
+	for _, s := range unprocessed {
 		s.abort(ErrNotProcessed)
 	}
 }

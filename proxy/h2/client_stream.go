@@ -36,8 +36,8 @@ type ClientStream struct {
 	trailers       []hpack.HeaderField
 }
 
-// SendBody sends a body while it is read. It ends early if the stream is closed. timeout limits the time without
-// progress.
+// SendBody sends a streamed request body while it reads it. It returns early if the stream is closed. timeout limits
+// the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
 	if err := s.sendFrom(body, -1, timeout, cancelled); err != nil {
 		return err
@@ -45,7 +45,7 @@ func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
 	return s.send(nil, true, timeout)
 }
 
-// SetHeaderDeadline sets the time until which ReadNextHeader waits, even if it is waiting already.
+// SetHeaderDeadline sets the deadline for ReadNextHeader. It also applies to a call in progress.
 func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -53,7 +53,8 @@ func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 	wake(s.readable)
 }
 
-// ReadNextHeader waits for the header of the next 1xx response, or of the final response.
+// ReadNextHeader waits for the next 1xx response or the final response, and copies its header to h. It returns
+// [os.ErrDeadlineExceeded] after the header deadline, or the reason if the stream was aborted.
 func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 	for {
 		s.conn.mu.Lock()
@@ -66,9 +67,10 @@ func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 			next = s.interim[0]
 			s.interim = s.interim[1:]
 		} else if length < 0 && s.bodyEnded && !s.isHead && len(s.trailers) == 0 {
-			length = s.body.Len()
+			length = s.body.Len() // the whole body has arrived, so its length is known after all
 		}
 		s.conn.mu.Unlock()
+
 		switch {
 		case next.status != 0:
 			next.copyTo(h)
@@ -85,10 +87,11 @@ func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 	}
 }
 
-// CopyTrailers adds the trailers of the response to its header, after the body was read.
+// CopyTrailers adds the response's trailers to h. Call it after the body was read.
 func (s *ClientStream) CopyTrailers(h *fasthttp.ResponseHeader) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
+
 	for _, f := range s.trailers {
 		if h.AddTrailer(f.Name) == nil { // some fields must not be trailers
 			h.Add(f.Name, f.Value)
@@ -96,7 +99,8 @@ func (s *ClientStream) CopyTrailers(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// IsReused reports whether the connection had earlier requests. The server may have closed it as this one was sent.
+// IsReused reports whether the connection had earlier requests. If so, the server may have closed it just as this
+// request was sent.
 func (s *ClientStream) IsReused() bool { return s.id > 1 }
 
 // Abort resets the stream. Any goroutine can call it.
@@ -108,13 +112,13 @@ func (s *ClientStream) Close() (isComplete bool) {
 	isComplete = s.bodyEnded && s.sentAll
 	s.err = cmp.Or(s.err, net.ErrClosed)
 	s.removeAndUnlock(!isComplete, cancelled)
-	wake(s.writable) // ends SendBody
+	wake(s.writable) // makes SendBody return
 	return isComplete
 }
 
-// responseHeader is a decoded header block of the server.
+// responseHeader is a decoded header block from the server.
 type responseHeader struct {
-	status int // 0: none
+	status int // 0 if there is no :status field
 	list   []hpack.HeaderField
 }
 
@@ -127,6 +131,7 @@ func (r *responseHeader) copyTo(h *fasthttp.ResponseHeader) {
 		h.Reset()
 		h.SetNoDefaultContentType(true)
 	}
+
 	h.SetStatusCode(r.status)
 	for _, f := range r.list {
 		h.Add(f.Name, f.Value)
@@ -138,7 +143,7 @@ type responseFields struct {
 	responseHeader
 	maxSize   int
 	size      int
-	length    int64 // -1: unknown
+	length    int64 // the Content-Length, or -1 if it is unknown
 	malformed bool
 }
 
@@ -148,17 +153,19 @@ func (r *responseFields) add(f hpack.HeaderField) {
 	if r.malformed || r.size > r.maxSize {
 		return
 	}
+
 	var err error
-	f.Value = strings.Trim(f.Value, " \t") // as a parser of HTTP/1.1 does
+	f.Value = strings.Trim(f.Value, " \t") // as an HTTP/1.1 parser does
 	switch {
 	case !isFieldValue(f.Value):
 		r.malformed = true
 	case f.Name == ":status":
-		r.malformed = r.status != 0 || len(r.list) > 0 || len(f.Value) != 3 || f.Value[0] < '1'
+		isMisplaced := r.status != 0 || len(r.list) > 0
+		r.malformed = isMisplaced || len(f.Value) != 3 || f.Value[0] < '1'
 		r.status, err = strconv.Atoi(f.Value)
 	case !isFieldName(f.Name):
 		r.malformed = true
-	case isConnectionField(f.Name), f.Name == "trailer": // some servers send them
+	case isConnectionField(f.Name), f.Name == "trailer": // some servers send these fields; ignore them
 	case f.Name == "content-length":
 		r.length, err = strconv.ParseInt(f.Value, 10, 62)
 	default:

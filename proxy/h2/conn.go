@@ -19,12 +19,12 @@ import (
 
 // Limits are the limits of a connection.
 type Limits struct {
-	MaxHeaderBytes int           // limit for a decoded header block
-	ReadTimeout    time.Duration // for the rest of a frame or header block that has begun
-	WriteTimeout   time.Duration // while the peer accepts no more of a body
-	IdleTimeout    time.Duration // without a stream
-	// Windows is the memory by which the flow-control windows of all connections may grow. nil: they keep 64 KiB, which
-	// slows down distant peers.
+	MaxHeaderBytes int           // size of the largest decoded header block
+	ReadTimeout    time.Duration // time for the rest of a frame or header block, once it has begun
+	WriteTimeout   time.Duration // how long to wait while the peer accepts no more of a body
+	IdleTimeout    time.Duration // how long a connection without streams stays open
+	// Windows is the memory by which the flow-control windows of all connections may grow, see [NewWindows]. If it is
+	// nil, the windows stay at 64 KiB, which slows down distant peers.
 	Windows *budget.Budget
 }
 
@@ -40,29 +40,32 @@ type conn struct {
 	streams         map[uint32]*stream
 	lastLocalStream uint32    // the highest ID that this side has opened
 	lastPeerStream  uint32    // the highest ID that the peer has opened
-	idleUntil       time.Time // when the idle timeout ends; zero while there are streams
+	idleUntil       time.Time // when the idle timeout expires; zero while there are streams
 	peer            settings
 	sendWindow      int64 // bytes of all bodies that the peer still accepts
 	received        int   // bytes of all bodies since the last WINDOW_UPDATE for the connection
-	ending          bool  // no new streams are opened
+	closing         bool  // no new streams are opened
 	err             error // why nothing can be written any more
 }
 
-// frameReader is the state of the reader goroutine. Other goroutines only look at frames.
+// frameReader is the state of the reader goroutine. Other goroutines may only read the frames counter.
 type frameReader struct {
 	*bufio.Reader
-	payload *[]byte       // of the last frame, from smallReadBuffers; nil while the reader waits for the next one
-	frames  atomic.Uint32 // how many were received
+	payload *[]byte       // the last frame's buffer from smallReadBuffers; nil while waiting for the next frame
+	frames  atomic.Uint32 // number of frames received
 	decoder *hpack.Decoder
 	block   headerBlock
 }
 
 // headerBlock is a HEADERS frame with its CONTINUATION frames (RFC 9113 section 4.3).
 type headerBlock struct {
-	stream    uint32 // 0: the block is complete
+	stream    uint32 // the block's stream, or 0 once the block is complete
 	endStream bool
 	size      int // compressed, in bytes
 }
+
+// readBufferSize is the size of a connection's read buffer, in bytes.
+const readBufferSize = 4 << 10
 
 // newConn returns a connection that passes each decoded header field to onField.
 func newConn(nc net.Conn, limits Limits, onField func(hpack.HeaderField)) *conn {
@@ -71,11 +74,16 @@ func newConn(nc net.Conn, limits Limits, onField func(hpack.HeaderField)) *conn 
 		net:        nc,
 		streams:    map[uint32]*stream{},
 		sendWindow: defaultWindow,
-		in:         frameReader{Reader: bufio.NewReaderSize(nc, 4<<10), decoder: hpack.NewDecoder(tableSize, onField)},
-		peer:       settings{maxStreams: maxStreams, initialWindow: defaultWindow},
+		in: frameReader{
+			Reader:  bufio.NewReaderSize(nc, readBufferSize),
+			decoder: hpack.NewDecoder(tableSize, onField),
+		},
+		peer: settings{maxStreams: maxStreams, initialWindow: defaultWindow},
 	}
-	c.in.decoder.SetMaxStringLength(2 * c.maxBlock()) // more than a block can contain, because onField limits the size
 	c.encoder = hpack.NewEncoder(&c.encoded)
+
+	// This is more than a block can contain, so the decoder never rejects a string. onField limits the size instead.
+	c.in.decoder.SetMaxStringLength(2 * c.maxBlock())
 	return c
 }
 
@@ -84,15 +92,16 @@ func (r *frameReader) hasFrame() bool {
 	if r.Buffered() < frameHeaderSize {
 		return false
 	}
+
 	header, _ := r.Peek(frameHeaderSize)
 	_, size := parseFrameHeader(header)
 	return r.Buffered() >= frameHeaderSize+size
 }
 
-// peekFrameHeader waits for the beginning of the next frame.
+// peekFrameHeader waits for the header of the next frame, and returns it without consuming it.
 func (c *conn) peekFrameHeader() ([]byte, error) {
 	switch {
-	case c.in.Buffered() >= frameHeaderSize:
+	case c.in.Buffered() >= frameHeaderSize: // the read does not block
 	case c.in.block.stream != 0:
 		c.setReadTimeout()
 	default:
@@ -101,13 +110,14 @@ func (c *conn) peekFrameHeader() ([]byte, error) {
 	return c.in.Peek(frameHeaderSize)
 }
 
-// readFrame reads the next frame, and checks that a frame of its type may come now.
+// readFrame reads the next frame, and checks that its type is allowed at this point.
 func (c *conn) readFrame() (frame, error) {
 	in := &c.in
 	if in.payload != nil {
 		smallReadBuffers.Put(in.payload)
 		in.payload = nil
 	}
+
 	header, err := c.peekFrameHeader()
 	if err != nil {
 		return frame{}, err
@@ -117,6 +127,7 @@ func (c *conn) readFrame() (frame, error) {
 	if size > maxFrame {
 		return f, connError{frameSizeError, "a frame is too large"}
 	}
+
 	in.payload = smallReadBuffers.Get().(*[]byte)
 	f.payload = (*in.payload)[:size:size]
 	if in.Buffered() < size {
@@ -125,12 +136,15 @@ func (c *conn) readFrame() (frame, error) {
 	if _, err := io.ReadFull(in.Reader, f.payload); err != nil {
 		return f, err
 	}
-	switch isFirst := in.frames.Add(1) == 1; {
+
+	isFirst := in.frames.Add(1) == 1
+	isInBlock := in.block.stream != 0
+	switch {
 	case isFirst && (f.kind != frameSettings || f.has(flagAck)):
 		return f, connError{protocolError, "the first frame must be SETTINGS"}
-	case in.block.stream != 0 && (f.kind != frameContinuation || f.stream != in.block.stream):
+	case isInBlock && (f.kind != frameContinuation || f.stream != in.block.stream):
 		return f, connError{protocolError, "a header block is interrupted"}
-	case in.block.stream == 0 && f.kind == frameContinuation:
+	case !isInBlock && f.kind == frameContinuation:
 		return f, connError{protocolError, "CONTINUATION without HEADERS"}
 	case f.kind == frameHeaders && f.stream%2 == 0:
 		return f, connError{protocolError, "clients must use odd stream IDs"}
@@ -145,12 +159,13 @@ func (c *conn) setReadTimeout() { _ = c.net.SetReadDeadline(time.Now().Add(c.lim
 
 // setIdleDeadline sets the time by which the next frame must begin.
 func (c *conn) setIdleDeadline() {
-	var deadline time.Time // none while there are streams, which have their own timeouts
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	var deadline time.Time // stays zero while there are streams, which have their own timeouts
 	switch {
-	case c.err != nil, c.ending && len(c.streams) == 0:
-		deadline = time.Unix(1, 0)
+	case c.err != nil, c.closing && len(c.streams) == 0:
+		deadline = time.Unix(1, 0) // in the past, so that the read fails at once
 	case len(c.streams) == 0:
 		if c.idleUntil.IsZero() { // frames such as PING do not extend it
 			c.idleUntil = time.Now().Add(c.limits.IdleTimeout)
@@ -161,7 +176,7 @@ func (c *conn) setIdleDeadline() {
 }
 
 // maxBlock returns the size of the largest compressed header block. It is above the limit for the decoded fields, so
-// that a large header usually ends only its stream, and not the connection.
+// that a large header usually fails only its stream, and not the connection.
 func (c *conn) maxBlock() int { return max(maxHeaderBlock, c.limits.MaxHeaderBytes+maxFrame) }
 
 // decodeHeaders decodes a HEADERS or CONTINUATION frame. The block is complete if the frame has flagEndHeaders.
@@ -170,13 +185,16 @@ func (c *conn) decodeHeaders(f *frame) error {
 	if f.kind == frameHeaders {
 		in.block = headerBlock{stream: f.stream, endStream: f.has(flagEndStream)}
 	}
+
 	in.block.size += len(f.payload)
 	if in.block.size > c.maxBlock() {
 		return connError{enhanceYourCalm, "a header block is too large"}
 	}
+
 	_, err := in.decoder.Write(f.payload)
 	if err == nil && f.has(flagEndHeaders) {
-		in.block.stream, err = 0, in.decoder.Close()
+		err = in.decoder.Close()
+		in.block.stream = 0
 	}
 	if err != nil {
 		return connError{compressionError, err.Error()}
@@ -192,7 +210,8 @@ func (c *conn) wasOpened(id uint32) bool {
 // addStream opens a stream. conn.mu must be held.
 func (c *conn) addStream(s *stream) {
 	s.sendWindow = c.peer.initialWindow
-	c.streams[s.id], c.idleUntil = s, time.Time{}
+	c.streams[s.id] = s
+	c.idleUntil = time.Time{}
 }
 
 // onData appends a DATA frame to the body of its stream. It returns that stream, or nil if it is closed.
@@ -201,17 +220,20 @@ func (c *conn) onData(f *frame) (*stream, error) {
 	if err := f.removePadding(); err != nil {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.wasOpened(f.stream) {
 		return nil, connError{protocolError, "DATA before HEADERS"}
 	}
+
 	// The connection window is refilled before the data is read. Otherwise, one slow stream would block the others.
 	c.received += size
 	if c.received >= connWindow/4 {
 		c.appendWindowUpdate(0, c.received)
 		c.received = 0
 	}
+
 	if s := c.streams[f.stream]; s != nil {
 		return s, s.receive(f, size)
 	}
@@ -220,18 +242,21 @@ func (c *conn) onData(f *frame) (*stream, error) {
 
 // onReset aborts the stream of a RST_STREAM frame. It returns that stream, or nil if it was already closed.
 func (c *conn) onReset(f *frame) (*stream, error) {
-	if len(f.payload) != 4 {
+	if len(f.payload) != resetSize {
 		return nil, connError{frameSizeError, "RST_STREAM must have 4 bytes"}
 	}
+
 	c.mu.Lock()
 	s := c.streams[f.stream]
 	wasOpened := c.wasOpened(f.stream)
 	delete(c.streams, f.stream)
 	c.mu.Unlock()
-	switch code := errorCode(binary.BigEndian.Uint32(f.payload)); {
+
+	code := errorCode(binary.BigEndian.Uint32(f.payload))
+	switch {
 	case !wasOpened:
 		return nil, connError{protocolError, "RST_STREAM before HEADERS"}
-	case s == nil:
+	case s == nil: // the stream is already closed
 	case code == refusedStream:
 		s.abort(ErrNotProcessed)
 	default:
@@ -248,48 +273,54 @@ func (c *conn) reset(id uint32, code errorCode, cause error) *stream {
 	c.appendReset(id, code)
 	c.flushSoon()
 	c.mu.Unlock()
+
 	if s != nil {
 		s.abort(cause)
 	}
 	return s
 }
 
-// sendFinalGoAway accepts no further streams (RFC 9113 section 6.8). The connection ends with its last stream.
+// sendFinalGoAway stops accepting streams (RFC 9113 section 6.8). The connection closes after its last stream.
 func (c *conn) sendFinalGoAway() {
 	c.mu.Lock()
-	if !c.ending {
-		c.ending = true
+	if !c.closing {
+		c.closing = true
 		c.appendGoAway(c.lastPeerStream, noError, "")
 		c.flushSoon()
 	}
 	isIdle := len(c.streams) == 0
 	c.mu.Unlock()
+
 	if isIdle {
 		c.setIdleDeadline()
 	}
 }
 
-// terminate closes the connection after reading has ended with err. It aborts the remaining streams with cause.
+// terminate closes the connection after the read loop has failed with err. It aborts the remaining streams with cause.
 func (c *conn) terminate(err, cause error) {
 	c.mu.Lock()
 	if e, ok := errors.AsType[connError](err); ok {
 		c.appendGoAway(c.lastPeerStream, e.code, e.text)
-	} else if errors.Is(err, os.ErrDeadlineExceeded) && !c.ending {
+	} else if errors.Is(err, os.ErrDeadlineExceeded) && !c.closing {
 		c.appendGoAway(c.lastPeerStream, noError, "")
 	}
+
 	streams := c.streams
 	c.streams = map[uint32]*stream{}
-	c.ending = true
+	c.closing = true
 	c.mu.Unlock()
+
 	for _, s := range streams {
 		s.abort(cause)
 	}
 	_ = c.flush() // the last response may not be written yet
+
 	c.mu.Lock()
 	c.err = net.ErrClosed
 	returnOutput(c.buffers.queued)
 	c.output = nil
 	c.buffers.queued = nil
 	c.mu.Unlock()
+
 	_ = c.net.Close()
 }

@@ -18,7 +18,7 @@ const (
 // settings are the limits that the peer has announced.
 type settings struct {
 	maxStreams     int
-	maxHeaderBytes uint32 // 0: unknown
+	maxHeaderBytes uint32 // 0 if the peer has announced no limit
 	initialWindow  int64  // the send window of a new stream, in bytes
 }
 
@@ -27,32 +27,35 @@ type settings struct {
 func (c *conn) onControl(f *frame) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if f.stream != 0 && (f.kind == frameSettings || f.kind == framePing || f.kind == frameGoAway) {
 		return connError{protocolError, "SETTINGS, PING and GOAWAY must use stream 0"}
 	}
+
 	switch f.kind {
 	case frameSettings:
 		return c.onSettings(f)
 	case frameWindowUpdate:
 		return c.onWindowUpdate(f)
 	case framePing:
-		if len(f.payload) != 8 {
+		if len(f.payload) != pingSize {
 			return connError{frameSizeError, "PING must have 8 bytes"}
 		}
 		if !f.has(flagAck) {
-			c.output = append(appendFrameHeader(c.output, 8, framePing, flagAck, 0), f.payload...)
+			c.output = appendFrameHeader(c.output, pingSize, framePing, flagAck, 0)
+			c.output = append(c.output, f.payload...)
 		}
 	case frameGoAway:
-		if len(f.payload) < 8 {
+		if len(f.payload) < minGoAwaySize {
 			return connError{frameSizeError, "GOAWAY is too short"}
 		}
 	case framePriority:
 		switch {
 		case f.stream == 0:
 			return connError{protocolError, "PRIORITY must not use stream 0"}
-		case len(f.payload) != 5:
+		case len(f.payload) != prioritySize:
 			return streamError{f.stream, frameSizeError}
-		case uint31(f.payload) == f.stream: // it depends on itself
+		case uint31(f.payload) == f.stream: // the stream depends on itself
 			return streamError{f.stream, protocolError}
 		}
 	case framePushPromise:
@@ -65,17 +68,19 @@ func (c *conn) onControl(f *frame) error {
 // net/http has the same limit.
 const maxSettings = 100
 
-// onSettings applies and acknowledges the settings of the peer. conn.mu must be held.
+// onSettings applies and acknowledges the peer's settings. conn.mu must be held.
 func (c *conn) onSettings(f *frame) error {
-	if (f.has(flagAck) && len(f.payload) > 0) || len(f.payload)%6 != 0 {
+	if (f.has(flagAck) && len(f.payload) > 0) || len(f.payload)%settingSize != 0 {
 		return connError{frameSizeError, "SETTINGS has an invalid length"}
 	}
-	if len(f.payload)/6 > maxSettings {
+	if len(f.payload)/settingSize > maxSettings {
 		return connError{enhanceYourCalm, "SETTINGS has too many entries"}
 	}
 
-	for setting := range slices.Chunk(f.payload, 6) {
-		switch value := binary.BigEndian.Uint32(setting[2:]); binary.BigEndian.Uint16(setting) {
+	for setting := range slices.Chunk(f.payload, settingSize) {
+		id := binary.BigEndian.Uint16(setting)
+		value := binary.BigEndian.Uint32(setting[2:])
+		switch id {
 		case settingTableSize:
 			c.encoder.SetMaxDynamicTableSizeLimit(min(value, tableSize))
 		case settingPush:
@@ -104,6 +109,7 @@ func (c *conn) onSettings(f *frame) error {
 			}
 		}
 	}
+
 	if !f.has(flagAck) {
 		c.output = appendFrameHeader(c.output, 0, frameSettings, flagAck, 0)
 	}
@@ -112,25 +118,28 @@ func (c *conn) onSettings(f *frame) error {
 
 // onWindowUpdate lets the connection or a stream send more (RFC 9113 section 6.9). conn.mu must be held.
 func (c *conn) onWindowUpdate(f *frame) error {
-	if len(f.payload) != 4 {
+	if len(f.payload) != windowUpdateSize {
 		return connError{frameSizeError, "WINDOW_UPDATE must have 4 bytes"}
 	}
-	switch n, s := int64(uint31(f.payload)), c.streams[f.stream]; {
-	case f.stream == 0 && n == 0:
+
+	increment := int64(uint31(f.payload))
+	s := c.streams[f.stream]
+	switch {
+	case f.stream == 0 && increment == 0:
 		return connError{protocolError, "WINDOW_UPDATE must not be 0"}
 	case f.stream == 0:
-		c.sendWindow += n
+		c.sendWindow += increment
 		if c.sendWindow > maxWindow {
 			return connError{flowControlError, "a window is too large"}
 		}
 		c.wakeWriters()
 	case !c.wasOpened(f.stream):
 		return connError{protocolError, "WINDOW_UPDATE before HEADERS"}
-	case s == nil: // it is closed
-	case n == 0:
+	case s == nil: // the stream is closed
+	case increment == 0:
 		return streamError{f.stream, protocolError}
 	default:
-		s.sendWindow += n
+		s.sendWindow += increment
 		if s.sendWindow > maxWindow {
 			return streamError{f.stream, flowControlError}
 		}

@@ -1,8 +1,8 @@
-// Package h2 is an HTTP/2 server and client (RFC 9113) for the requests and responses of fasthttp.
+// Package h2 is an HTTP/2 server and client (RFC 9113) for fasthttp's requests and responses.
 //
-// The type conn is what both roles share: framing, flow control and output. serverConn and [Client] embed it. Each has
-// one goroutine that reads frames, and a method handle for the frames whose meaning depends on the role. Start reading
-// at [Server.ServeConn] or at [Client.Open].
+// The type conn implements what both roles share: framing, flow control and output. serverConn and [Client] embed it.
+// Each of them has one goroutine that reads frames, and a method named handle for the frames whose meaning depends on
+// the role. Start reading at [Server.ServeConn] or at [Client.Open].
 //
 //	serverConn.serve ─▶ handle ─▶ onHeaders ─▶ Stream.run ─▶ Handler ─▶ respond ─▶ flush
 //	                           └─▶ onData ─▶ request body

@@ -9,14 +9,15 @@ import (
 )
 
 // Flood protection (RFC 9113 section 10.5). As in HAProxy, a frame that may have no other purpose than to cause work
-// counts as a glitch, or as a fraction of one. Glitches drain from a leaky bucket. If that overflows, the connection
-// ends with ENHANCE_YOUR_CALM. Ordinary clients stay far below the limit.
+// counts as a glitch, or as a fraction of one. Glitches drain from a leaky bucket. If the bucket overflows, the
+// connection is closed with ENHANCE_YOUR_CALM. Ordinary clients stay far below the limit.
 //
-// A proxy sends the requests of many clients over one connection, which must not end because of one of them. There, the
-// glitches of a stream are charged to the client that has sent the request, and only its requests are rejected.
+// A proxy sends the requests of many clients over one connection, and one of them must not get it closed for all. On
+// such a connection, a stream's glitches are charged to the client that sent the request, and only that client's
+// requests are rejected.
 const (
-	maxGlitches       = 2000
-	glitchesPerSecond = 200 // that drain from the bucket
+	maxGlitches       = 2000 // capacity of the bucket
+	glitchesPerSecond = 200  // rate at which the bucket drains
 
 	resetGlitches    = 1.0 // a stream that either side resets (Rapid Reset, MadeYouReset)
 	settingsGlitches = 5.0
@@ -34,7 +35,8 @@ const (
 	maxHeaderBlock = 64 << 10
 	// maxOutput is how many bytes a client may leave unread, for example the acknowledgements of a PING flood.
 	maxOutput = 1 << 20
-	// maxProxiedClients is how many clients behind a proxy a connection tracks. The glitches of others are not counted.
+	// maxProxiedClients is how many clients behind a proxy one connection tracks. Glitches of further clients are not
+	// counted.
 	maxProxiedClients = 1000
 )
 
@@ -43,24 +45,31 @@ type floodGuard struct {
 	addr      netip.Addr
 	glitches  float64 // only the reader goroutine uses glitches and updatedAt
 	updatedAt time.Time
-	running   int // handlers, also of streams that were reset; guarded by conn.mu
+	running   int // running handlers, even if their streams were reset; guarded by conn.mu
 }
 
-// add counts n glitches, and returns an error if there are too many. One second without glitches always ends that.
+// add counts n glitches, and returns an error if there are too many. The count is capped, so one second without
+// glitches always clears the error. add(0) only drains the bucket.
 func (g *floodGuard) add(n float64) error {
 	now := time.Now()
 	left := max(g.glitches-now.Sub(g.updatedAt).Seconds()*glitchesPerSecond, 0)
 	g.glitches = min(left+n, maxGlitches+glitchesPerSecond)
 	g.updatedAt = now
+
 	if g.glitches > maxGlitches {
 		return connError{enhanceYourCalm, "frame flood detected"}
 	}
 	return nil
 }
 
-// isBlocked reports whether the next request of the client must be rejected.
+// isBlocked reports whether the client's next request must be rejected.
 func (g *floodGuard) isBlocked() bool {
-	return g.running >= maxStreams || (g.glitches > maxGlitches && g.add(0) != nil)
+	if g.running >= maxStreams {
+		return true
+	}
+
+	// The count may be outdated, so drain the bucket before blocking the client.
+	return g.glitches > maxGlitches && g.add(0) != nil
 }
 
 // addControlGlitches counts a frame that [conn.onControl] has accepted.
@@ -68,7 +77,8 @@ func (c *serverConn) addControlGlitches(f *frame) error {
 	switch {
 	case f.kind == frameSettings && !f.has(flagAck):
 		return c.direct.add(settingsGlitches)
-	case f.kind == framePing && !f.has(flagAck), f.kind == frameWindowUpdate && uint31(f.payload) < minWindowUpdate:
+	case f.kind == framePing && !f.has(flagAck),
+		f.kind == frameWindowUpdate && uint31(f.payload) < minWindowUpdate:
 		return c.direct.add(pingGlitches)
 	case f.kind == framePriority, f.kind > frameContinuation:
 		return c.direct.add(priorityGlitches)
@@ -76,11 +86,12 @@ func (c *serverConn) addControlGlitches(f *frame) error {
 	return nil
 }
 
-// addStreamGlitches counts n glitches of a stream. s is nil if the stream is closed.
+// addStreamGlitches counts n glitches for a stream. s is nil if the stream is closed.
 func (c *serverConn) addStreamGlitches(s *stream, n float64) error {
 	if c.proxied == nil {
 		return c.direct.add(n)
 	}
+
 	if s != nil {
 		_ = s.owner.(*Stream).guard.add(n) // the connection stays open, and isBlocked rejects the next requests
 	}
@@ -96,15 +107,19 @@ func (c *serverConn) guardOf(h *fasthttp.RequestHeader) *floodGuard {
 	if !addr.IsValid() {
 		return &c.direct
 	}
+
 	if c.proxied == nil {
 		c.proxied = map[netip.Addr]*floodGuard{}
 	}
 	if c.fields.isTooLarge() { // a part of the header is missing, so the address may be forged
 		return new(floodGuard)
 	}
+
 	if known := c.proxied[addr]; known != nil {
 		return known
 	}
+
+	// If the table is full, evict the clients that have neither running handlers nor glitches.
 	if len(c.proxied) >= maxProxiedClients {
 		c.mu.Lock()
 		maps.DeleteFunc(c.proxied, func(_ netip.Addr, g *floodGuard) bool {
@@ -112,6 +127,7 @@ func (c *serverConn) guardOf(h *fasthttp.RequestHeader) *floodGuard {
 		})
 		c.mu.Unlock()
 	}
+
 	g := &floodGuard{addr: addr}
 	if len(c.proxied) < maxProxiedClients {
 		c.proxied[addr] = g

@@ -23,8 +23,8 @@ const (
 
 // Flags of frames.
 const (
-	flagAck        = 0x1 // of SETTINGS and PING
-	flagEndStream  = 0x1 // of DATA and HEADERS
+	flagAck        = 0x1 // for SETTINGS and PING
+	flagEndStream  = 0x1 // for DATA and HEADERS
 	flagEndHeaders = 0x4
 	flagPadded     = 0x8
 	flagPriority   = 0x20
@@ -32,9 +32,19 @@ const (
 
 const (
 	frameHeaderSize = 9
-	maxFrame        = 16 << 10 // payload of a frame; every peer accepts this size
+	maxFrame        = 16 << 10 // largest payload of a frame, in bytes; every peer accepts this size
 	maxStreamID     = 1<<31 - 1
-	tableSize       = 4 << 10 // of HPACK's dynamic table, in bytes
+	tableSize       = 4 << 10 // size of HPACK's dynamic table, in bytes
+)
+
+// Sizes of frame payloads, in bytes (RFC 9113 section 6).
+const (
+	prioritySize     = 5 // also the size of the priority fields in HEADERS
+	resetSize        = 4
+	settingSize      = 6 // one entry of SETTINGS
+	pingSize         = 8
+	minGoAwaySize    = 8 // without debug data
+	windowUpdateSize = 4
 )
 
 // frame is a received frame.
@@ -47,12 +57,16 @@ type frame struct {
 
 func (f *frame) has(flag uint8) bool { return f.flags&flag != 0 }
 
+// appendFrameHeader appends the header for a frame with size bytes of payload (RFC 9113 section 4.1).
 func appendFrameHeader(to []byte, size int, kind frameType, flags uint8, stream uint32) []byte {
-	return binary.BigEndian.AppendUint32(append(to, byte(size>>16), byte(size>>8), byte(size), byte(kind), flags), stream)
+	to = append(to, byte(size>>16), byte(size>>8), byte(size), byte(kind), flags)
+	return binary.BigEndian.AppendUint32(to, stream)
 }
 
+// parseFrameHeader returns the frame without its payload, and the size of that payload in bytes.
 func parseFrameHeader(b []byte) (f frame, size int) {
-	return frame{kind: frameType(b[3]), flags: b[4], stream: uint31(b[5:])}, int(b[0])<<16 | int(b[1])<<8 | int(b[2])
+	size = int(b[0])<<16 | int(b[1])<<8 | int(b[2])
+	return frame{kind: frameType(b[3]), flags: b[4], stream: uint31(b[5:])}, size
 }
 
 // uint31 reads a stream ID or a window increment, without the reserved bit.
@@ -63,6 +77,8 @@ func (f *frame) removePadding() error {
 	if !f.has(flagPadded) {
 		return nil
 	}
+
+	// The first byte is the length of the padding.
 	if len(f.payload) == 0 || int(f.payload[0]) >= len(f.payload) {
 		return connError{protocolError, "padding is larger than its frame"}
 	}
@@ -74,17 +90,17 @@ func (f *frame) removePadding() error {
 func (f *frame) removePriority() error {
 	switch {
 	case !f.has(flagPriority):
-	case len(f.payload) < 5:
+	case len(f.payload) < prioritySize:
 		return connError{frameSizeError, "HEADERS is too short"}
 	case uint31(f.payload) == f.stream:
 		return connError{protocolError, "a stream depends on itself"}
 	default:
-		f.payload = f.payload[5:]
+		f.payload = f.payload[prioritySize:]
 	}
 	return nil
 }
 
-// errorCode says why a stream or a connection ends (RFC 9113 section 7).
+// errorCode says why a stream is reset or a connection is closed (RFC 9113 section 7).
 type errorCode uint32
 
 const (

@@ -17,17 +17,16 @@ import (
 const (
 	// maxQueued is how many bytes of output may be queued before streams have to wait.
 	maxQueued = 4 * maxFrame
-	// maxOwnOutput is the size of the buffer that a connection keeps. For more output, it borrows a buffer until that
-	// is written, so that idle connections need little memory.
+	// maxOwnOutput is the size of the output buffer that a connection keeps, in bytes. For more output, it borrows a
+	// buffer and returns it after the write, so that idle connections need little memory.
 	maxOwnOutput = 4 << 10
 )
 
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
-	// largeOutputs hold maxQueued, one more frame, and headers. A slow client keeps two of them.
+	// largeOutputs have room for maxQueued, one more frame, and headers. A slow client keeps two of them.
 	largeOutputs = buffers.Pool{Size: maxQueued + 2*maxFrame, Max: 64} // 6 MiB
-	// smallOutputs hold what fits into one record of TLS. A connection borrows one at most, and only if no large one is
-	// free.
+	// smallOutputs have room for one TLS record. A connection borrows at most one, and only if no large buffer is free.
 	smallOutputs = buffers.Pool{Size: 16 << 10, Max: math.MaxInt32}
 )
 
@@ -49,36 +48,42 @@ type frameWriter struct {
 // outputBuffers is the memory for the output of a connection.
 type outputBuffers struct {
 	spare       []byte  // the connection's own buffer that is not in use
-	queued      *[]byte // borrowed for the output; nil: the output is in the connection's own buffer
+	queued      *[]byte // borrowed for the queued output; nil if the output is in the connection's own buffer
 	writing     *[]byte // borrowed for the write in progress
-	isExhausted bool    // streams must wait for the end of a write, because no buffer has room for them
+	isExhausted bool    // streams must wait for a write to finish, because no buffer has room for them
 }
 
-// appendSettings appends the first frames of a connection: SETTINGS with the header limit and one setting of the role,
-// and the WINDOW_UPDATE that opens the connection window.
+// appendSettings appends the first frames of a connection: SETTINGS and the WINDOW_UPDATE that opens the connection
+// window. SETTINGS has the header limit, and the given setting, which depends on the role.
 func (c *conn) appendSettings(id uint16, value uint32) {
-	be := binary.BigEndian
-	c.output = appendFrameHeader(c.output, 12, frameSettings, 0, 0)
-	c.output = be.AppendUint32(be.AppendUint16(c.output, id), value)
-	c.output = be.AppendUint32(be.AppendUint16(c.output, settingMaxHeaderBytes), uint32(c.limits.MaxHeaderBytes))
+	c.output = appendFrameHeader(c.output, 2*settingSize, frameSettings, 0, 0)
+	c.output = binary.BigEndian.AppendUint16(c.output, id)
+	c.output = binary.BigEndian.AppendUint32(c.output, value)
+	c.output = binary.BigEndian.AppendUint16(c.output, settingMaxHeaderBytes)
+	c.output = binary.BigEndian.AppendUint32(c.output, uint32(c.limits.MaxHeaderBytes))
+
 	c.appendWindowUpdate(0, connWindow-defaultWindow)
 }
 
 func (c *conn) appendWindowUpdate(stream uint32, n int) {
-	c.output = binary.BigEndian.AppendUint32(appendFrameHeader(c.output, 4, frameWindowUpdate, 0, stream), uint32(n))
+	c.output = appendFrameHeader(c.output, windowUpdateSize, frameWindowUpdate, 0, stream)
+	c.output = binary.BigEndian.AppendUint32(c.output, uint32(n))
 }
 
 func (c *conn) appendReset(stream uint32, code errorCode) {
 	c.recentResets[c.resetsSent%len(c.recentResets)] = stream
 	c.resetsSent++
-	c.output = binary.BigEndian.AppendUint32(appendFrameHeader(c.output, 4, frameReset, 0, stream), uint32(code))
+
+	c.output = appendFrameHeader(c.output, resetSize, frameReset, 0, stream)
+	c.output = binary.BigEndian.AppendUint32(c.output, uint32(code))
 }
 
-// appendGoAway appends a GOAWAY. last is the highest stream of the peer that this side processes.
+// appendGoAway appends a GOAWAY. last is the highest ID among the peer's streams that this side processes.
 func (c *conn) appendGoAway(last uint32, code errorCode, text string) {
-	c.output = appendFrameHeader(c.output, 8+len(text), frameGoAway, 0, 0)
+	c.output = appendFrameHeader(c.output, minGoAwaySize+len(text), frameGoAway, 0, 0)
 	c.output = binary.BigEndian.AppendUint32(c.output, last)
-	c.output = append(binary.BigEndian.AppendUint32(c.output, uint32(code)), text...)
+	c.output = binary.BigEndian.AppendUint32(c.output, uint32(code))
+	c.output = append(c.output, text...)
 }
 
 // encodeField adds a field to c.encoded. Secrets, and values that are new each time, stay out of the dynamic table.
@@ -95,28 +100,32 @@ func lowerCase(name []byte) string { return string(bytes.ToLower(name)) }
 func (c *conn) appendBlock(stream uint32, endStream bool) {
 	block := c.encoded.Bytes()
 	defer c.encoded.Reset()
+
 	kind := frameHeaders
 	flags := uint8(0)
 	if endStream {
 		flags = flagEndStream
 	}
+
 	for {
 		part := block[:min(len(block), maxFrame)]
 		block = block[len(part):]
 		if len(block) == 0 {
 			flags |= flagEndHeaders
 		}
-		c.output = append(appendFrameHeader(c.output, len(part), kind, flags, stream), part...)
+		c.output = appendFrameHeader(c.output, len(part), kind, flags, stream)
+		c.output = append(c.output, part...)
 		if len(block) == 0 {
 			return
 		}
+
 		kind = frameContinuation
 		flags = 0
 	}
 }
 
-// growOutput makes room for a frame with up to n bytes of a body, and returns how many fit. With 0, the stream must
-// wait for a write.
+// growOutput makes room for a DATA frame with up to n bytes, and returns how many bytes fit. If it returns 0, the
+// stream must wait for a write to finish.
 func (c *conn) growOutput(n int) int {
 	b := &c.buffers
 	if len(c.output) >= maxQueued {
@@ -125,16 +134,22 @@ func (c *conn) growOutput(n int) int {
 	if len(c.output)+frameHeaderSize+n <= max(cap(c.output), maxOwnOutput) {
 		return n
 	}
+
+	// Borrow a larger buffer. If no large one is free, a small one will do for a part of the data.
 	if b.queued == nil {
 		b.queued = largeOutputs.Get()
-		if room := smallOutputs.Size - len(c.output) - frameHeaderSize; b.queued == nil && b.writing == nil && room > 0 {
-			b.queued, n = smallOutputs.Get(), min(n, room)
+		room := smallOutputs.Size - len(c.output) - frameHeaderSize
+		if b.queued == nil && b.writing == nil && room > 0 {
+			b.queued = smallOutputs.Get()
+			n = min(n, room)
 		}
 		if b.queued != nil {
-			c.output, b.spare = append((*b.queued)[:0], c.output...), c.output
+			b.spare = c.output
+			c.output = append((*b.queued)[:0], c.output...)
 			return n
 		}
 	}
+
 	b.isExhausted = true
 	return 0
 }
@@ -154,6 +169,7 @@ func returnOutput(buffer *[]byte) {
 func (c *conn) flush() error {
 	for {
 		c.writeOutput()
+
 		c.mu.Lock()
 		err := c.err
 		if len(c.output) == 0 || err != nil {
@@ -165,15 +181,19 @@ func (c *conn) flush() error {
 	}
 }
 
-// writeOutput writes the output that is there now. After an error, the next read fails as well.
+// writeOutput writes the output that is queued now, but not what is added meanwhile. It records an error in c.err.
+// After an error, the next read fails as well.
 func (c *conn) writeOutput() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if len(c.output) == 0 || c.err != nil {
 		return
 	}
+
+	// Swap the buffers, so that streams can queue more frames during the write.
 	frames := c.output
 	b := &c.buffers
 	c.output = b.spare[:0]
@@ -181,10 +201,13 @@ func (c *conn) writeOutput() {
 	b.writing = b.queued
 	b.queued = nil
 	c.offerRoom()
+
 	c.mu.Unlock()
 	_, err := c.net.Write(frames)
 	c.mu.Lock()
-	if b.writing == nil && cap(frames) <= 2*maxOwnOutput { // append can have doubled it
+
+	// Recycle the buffer. The connection's own buffer can have been doubled by append.
+	if b.writing == nil && cap(frames) <= 2*maxOwnOutput {
 		b.spare = frames
 	}
 	returnOutput(b.writing)
@@ -193,6 +216,7 @@ func (c *conn) writeOutput() {
 		b.isExhausted = false
 		c.offerRoom()
 	}
+
 	if err != nil && c.err == nil {
 		c.err = err
 		c.wakeWriters()
@@ -211,8 +235,8 @@ func (c *conn) flushSoon() {
 	}
 }
 
-// unlockAndFlush unlocks the connection and writes the output. If there are other streams, they may add their frames
-// first.
+// unlockAndFlush unlocks the connection and writes the output. If there are other streams, it lets them add their
+// frames first.
 func (c *conn) unlockAndFlush() {
 	if len(c.streams) > 1 {
 		c.flushSoon()
@@ -220,33 +244,40 @@ func (c *conn) unlockAndFlush() {
 		return
 	}
 	c.mu.Unlock()
-	// flush would keep this stream busy with a download that begins now, see TestStreamDoesNotWriteForLaterOnes.
+
+	// Write only once. flush would keep this stream busy with a download that begins now (see
+	// TestStreamDoesNotWriteForLaterOnes).
 	c.writeOutput()
 }
 
 // offerRoom wakes the first stream that waits for room in the output. Waking all streams would waste CPU time, because
-// one large body fills the output. While the buffers are exhausted, the end of the write calls it again. conn.mu must
-// be held.
+// one large body fills the output. While the buffers are exhausted, it does nothing, and writeOutput calls it again
+// after the write. conn.mu must be held.
 func (c *conn) offerRoom() {
 	if len(c.waiting) > 0 && len(c.output) < maxQueued && !c.buffers.isExhausted {
 		wake(c.waiting[0].writable)
 	}
 }
 
-// beginWaiting queues the stream for room in the output. A stream that is already queued keeps its position: another
+// startWaiting queues the stream for room in the output. A stream that is already queued keeps its position: another
 // stream may have taken the room that it was offered, see TestStreamsTakeTurns. conn.mu must be held.
-func (s *stream) beginWaiting() {
+func (s *stream) startWaiting() {
 	if !s.waitsForRoom {
-		s.waitsForRoom, s.conn.waiting = true, append(s.conn.waiting, s)
+		s.waitsForRoom = true
+		s.conn.waiting = append(s.conn.waiting, s)
 	}
 }
 
-// endWaiting removes the stream from the queue, if it is in it, and wakes the next one. conn.mu must be held.
-func (s *stream) endWaiting() {
-	if c := s.conn; s.waitsForRoom {
-		s.waitsForRoom, c.waiting = false, slices.DeleteFunc(c.waiting, func(other *stream) bool { return other == s })
-		c.offerRoom()
+// stopWaiting removes the stream from the queue, if it is queued, and wakes the next stream. conn.mu must be held.
+func (s *stream) stopWaiting() {
+	if !s.waitsForRoom {
+		return
 	}
+
+	c := s.conn
+	s.waitsForRoom = false
+	c.waiting = slices.DeleteFunc(c.waiting, func(other *stream) bool { return other == s })
+	c.offerRoom()
 }
 
 func (c *conn) wakeWriters() {

@@ -16,20 +16,26 @@ import (
 // upstreams, which would read them differently (RFC 9113 section 8.2 and 10.3).
 type requestFields struct {
 	maxSize int
-	header  *fasthttp.RequestHeader // nil: the block has trailers, which are only validated
+	header  *fasthttp.RequestHeader // nil if the block has trailers, which are only validated
 
 	size      int // total of all fields
 	malformed bool
 	isRegular bool // a regular field has been seen, so no pseudo-header field may follow
 
-	method, path, scheme, authority string // the pseudo-header fields
-	host                            string
-	length                          int64 // -1: unknown
-	cookies                         []byte
+	// These are the pseudo-header fields.
+	method    string
+	path      string
+	scheme    string
+	authority string
+
+	host    string
+	length  int64  // the Content-Length, or -1 if it is unknown
+	cookies []byte // all cookie fields, joined
 
 	expectsContinue bool
 }
 
+// reset prepares for the next header block. header is nil for trailers.
 func (r *requestFields) reset(header *fasthttp.RequestHeader) {
 	*r = requestFields{maxSize: r.maxSize, header: header, length: -1, cookies: r.cookies[:0]}
 }
@@ -43,6 +49,7 @@ func (r *requestFields) add(f hpack.HeaderField) {
 	if r.malformed || r.isTooLarge() {
 		return
 	}
+
 	r.malformed = !isFieldValue(f.Value)
 	if f.IsPseudo() {
 		part := r.pseudoHeader(f.Name)
@@ -53,11 +60,13 @@ func (r *requestFields) add(f hpack.HeaderField) {
 		*part = f.Value
 		return
 	}
+
 	r.isRegular = true
 	if !isFieldName(f.Name) || isConnectionField(f.Name) {
 		r.malformed = true
 		return
 	}
+
 	switch f.Name {
 	case "te":
 		r.malformed = r.malformed || f.Value != "trailers"
@@ -67,10 +76,12 @@ func (r *requestFields) add(f hpack.HeaderField) {
 		return
 	case "content-length":
 		length, err := strconv.ParseInt(f.Value, 10, 62)
-		r.malformed = r.malformed || err != nil || length < 0 || f.Value[0] == '+' || (r.length >= 0 && r.length != length)
+		isInvalid := err != nil || length < 0 || f.Value[0] == '+'
+		isConflicting := r.length >= 0 && r.length != length
+		r.malformed = r.malformed || isInvalid || isConflicting
 		r.length = length
 		return
-	case "cookie": // clients may split it
+	case "cookie": // clients may split it into several fields
 		if len(r.cookies) > 0 {
 			r.cookies = append(r.cookies, "; "...)
 		}
@@ -82,6 +93,7 @@ func (r *requestFields) add(f hpack.HeaderField) {
 	case "trailer": // trailers are not forwarded
 		return
 	}
+
 	if r.header != nil && !r.malformed {
 		r.header.Add(f.Name, f.Value)
 	}
@@ -110,6 +122,7 @@ func (r *requestFields) finish() bool {
 	if r.header == nil {
 		return true
 	}
+
 	authority := cmp.Or(r.authority, r.host)
 	switch {
 	case !httptoken.IsValid(r.method), !isTarget(authority) && authority != "":
@@ -121,6 +134,7 @@ func (r *requestFields) finish() bool {
 	case !isTarget(r.path), r.scheme != "http" && r.scheme != "https":
 		return false
 	}
+
 	r.header.SetMethod(r.method)
 	r.header.SetRequestURI(r.path)
 	r.header.SetHost(authority)
@@ -136,7 +150,7 @@ func isConnectionField(name string) bool {
 	return header.ClassOf(name).Has(header.NotInHTTP2) && !header.MayBeAlias(name)
 }
 
-// isFieldName accepts names as HTTP/2 has them, in lower case.
+// isFieldName reports whether name is a valid HTTP/2 field name, which must be in lower case.
 func isFieldName(name string) bool {
 	for i := range len(name) {
 		if 'A' <= name[i] && name[i] <= 'Z' {
@@ -146,18 +160,20 @@ func isFieldName(name string) bool {
 	return httptoken.IsValid(name)
 }
 
-// isFieldValue accepts what HTTP/1.1 can transport unchanged.
+// isFieldValue reports whether HTTP/1.1 can transport value unchanged.
 func isFieldValue(value string) bool {
 	for i := range len(value) {
 		if b := value[i]; (b < ' ' && b != '\t') || b == 0x7f {
 			return false
 		}
 	}
+
 	isSpace := func(b byte) bool { return b == ' ' || b == '\t' }
 	return value == "" || (!isSpace(value[0]) && !isSpace(value[len(value)-1]))
 }
 
-// isTarget accepts a path or host without white space, which would end it in HTTP/1.1.
+// isTarget reports whether text can be a path or host. It must not be empty, and must have neither control characters
+// nor spaces, which would cut it short in HTTP/1.1.
 func isTarget(text string) bool {
 	for i := range len(text) {
 		if text[i] <= ' ' || text[i] == 0x7f {

@@ -31,34 +31,42 @@ type Server struct {
 	// Handler responds to a request. It may run for many streams of a connection at the same time.
 	Handler func(*Stream, *fasthttp.RequestCtx)
 	Limits  Limits
-	// MaxStreams returns how many streams all connections can have together. Further ones are refused before their body
-	// takes memory. nil: no limit.
+	// MaxStreams returns how many streams all connections can have together. Further streams are rejected before their
+	// bodies take memory. If it is nil, there is no limit.
 	MaxStreams func() int
 	// ClientOf returns the client that has sent a request, if the peer is a trusted proxy. Otherwise it returns an
-	// invalid address. nil: there are no proxies.
+	// invalid address. If it is nil, no peer is treated as a proxy.
 	ClientOf func(net.Conn, *fasthttp.RequestHeader) netip.Addr
-	Log      zerolog.Logger // for panics
+	// Log receives reports of panics.
+	Log zerolog.Logger
 
 	next    chan *Stream // passes a request to an idle worker
-	streams atomic.Int64 // of all connections
+	streams atomic.Int64 // open streams on all connections
 
 	mu       sync.Mutex // guards the fields below
 	conns    map[*serverConn]struct{}
 	draining bool
 }
 
-// ServeConn serves a connection until it ends, and closes it. It returns nil if the client has closed it or has timed
-// out. The requests are charged to client in [Limits.Windows], unless a proxy sends them.
+// ServeConn serves a connection for as long as it is usable, and then closes it. It returns nil if the client has
+// closed the connection or has timed out. The requests are charged to client in [Limits.Windows], unless a proxy sends
+// them.
 func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
-	c := &serverConn{server: s, fields: requestFields{maxSize: s.Limits.MaxHeaderBytes}, direct: floodGuard{addr: client}}
+	c := &serverConn{
+		server: s,
+		fields: requestFields{maxSize: s.Limits.MaxHeaderBytes},
+		direct: floodGuard{addr: client},
+	}
 	c.conn = newConn(nc, s.Limits, c.fields.add)
 	c.appendSettings(settingMaxStreams, maxStreams) // must precede a GOAWAY
+
 	s.mu.Lock()
 	if s.draining {
 		c.drain()
 	}
 	if s.conns == nil {
-		s.conns, s.next = map[*serverConn]struct{}{}, make(chan *Stream)
+		s.conns = map[*serverConn]struct{}{}
+		s.next = make(chan *Stream)
 	}
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
@@ -69,6 +77,7 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
+
 	if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}
@@ -77,10 +86,13 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 
 // work runs the handler for a stream, and then for further streams until it has been idle for a while.
 func (s *Server) work(stream *Stream) {
-	for idle := time.NewTimer(workerIdleTime); ; idle.Reset(workerIdleTime) {
+	idle := time.NewTimer(workerIdleTime)
+	for {
 		stream.run()
+
 		select {
 		case stream = <-s.next:
+			idle.Reset(workerIdleTime)
 		case <-idle.C:
 			return
 		}
@@ -91,20 +103,22 @@ func (s *Server) work(stream *Stream) {
 const idleSample = 64
 
 // CloseIdle closes the connection that has been idle for the longest time, out of a sample. Unless deadline is zero, it
-// only considers connections whose idle timeout ends before deadline. It returns false if there is none.
+// only considers connections whose idle timeout expires before deadline. It returns false if there is none.
 func (s *Server) CloseIdle(deadline time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var oldest *serverConn
 	compared := 0
 	for c := range s.conns {
 		c.mu.Lock()
 		idleUntil := c.idleUntil
-		isEnding := c.ending
+		isClosing := c.closing
 		c.mu.Unlock()
-		if idleUntil.IsZero() || isEnding {
+		if idleUntil.IsZero() || isClosing {
 			continue
 		}
+
 		if deadline.IsZero() || idleUntil.Before(deadline) {
 			oldest = c
 			deadline = idleUntil
@@ -114,22 +128,26 @@ func (s *Server) CloseIdle(deadline time.Time) bool {
 			break
 		}
 	}
+
 	if oldest != nil {
 		oldest.sendFinalGoAway()
 	}
 	return oldest != nil
 }
 
-// Drain sends GOAWAY on all connections, also on later ones. Each ends with its last request. Drain does not wait.
+// Drain sends GOAWAY on all connections, including those that arrive later. Each connection closes after its last
+// request. Drain does not wait for that.
 func (s *Server) Drain() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.draining = true
 	for c := range s.conns {
 		c.drain()
 	}
 }
 
+// drain sends the graceful GOAWAY now, and the final one after goAwayPause.
 func (c *serverConn) drain() {
 	c.sendGracefulGoAway()
 	time.AfterFunc(goAwayPause, c.sendFinalGoAway)

@@ -16,34 +16,38 @@ type serverConn struct {
 
 	// Only the reader goroutine uses these.
 	fields    requestFields
-	request   *fasthttp.RequestCtx       // whose header is being decoded; nil: the header block has trailers
-	unstarted []*Stream                  // whose handlers do not run yet
-	direct    floodGuard                 // for the peer itself
-	proxied   map[netip.Addr]*floodGuard // for the clients behind it; nil: the peer is not a proxy
+	request   *fasthttp.RequestCtx       // the request whose header is being decoded; nil for trailers
+	unstarted []*Stream                  // streams whose handlers are not running yet
+	direct    floodGuard                 // flood protection for the peer itself
+	proxied   map[netip.Addr]*floodGuard // flood protection for the clients behind it; nil unless the peer is a proxy
 
 	sentGracefulGoAway bool // guarded by mu
 }
 
-// serve reads frames until the connection ends.
+// serve reads and handles frames until an error occurs, which includes a timeout and the client closing the connection.
 func (c *serverConn) serve() error {
 	if err := c.readPreface(); err != nil {
 		return err
 	}
 	defer c.startHandlers()
+
 	for {
 		if !c.in.hasFrame() {
 			c.startHandlers()
 		}
+
 		f, err := c.readFrame()
 		if err == nil {
 			err = c.handle(&f)
 		}
 		if e, ok := errors.AsType[streamError](err); ok {
-			err = c.addStreamGlitches(c.reset(e.stream, e.code, e), resetGlitches)
+			s := c.reset(e.stream, e.code, e)
+			err = c.addStreamGlitches(s, resetGlitches)
 		}
 		if err != nil {
 			return err
 		}
+
 		c.mu.Lock()
 		c.flushSoon()
 		unread := len(c.output)
@@ -54,23 +58,25 @@ func (c *serverConn) serve() error {
 	}
 }
 
-// readPreface reads the connection preface of the client, and sends the server's (RFC 9113 section 3.4).
+// readPreface reads the client's connection preface, and sends the server's (RFC 9113 section 3.4).
 func (c *serverConn) readPreface() error {
 	c.setReadTimeout()
 	preface := make([]byte, len(Preface))
 	if _, err := io.ReadFull(c.in.Reader, preface); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.flushSoon()
+
 	if string(preface) != Preface {
 		return connError{protocolError, "invalid connection preface"}
 	}
 	return nil
 }
 
-// handle handles a frame of the client, and counts its glitches.
+// handle handles a frame from the client, and counts its glitches.
 func (c *serverConn) handle(f *frame) error {
 	switch f.kind {
 	case frameHeaders, frameContinuation:
@@ -92,6 +98,7 @@ func (c *serverConn) handle(f *frame) error {
 		}
 		return c.addStreamGlitches(s, resetGlitches)
 	}
+
 	if err := c.onControl(f); err != nil {
 		return err
 	}
@@ -108,6 +115,7 @@ func (c *serverConn) onHeaders(f *frame) error {
 	if err := c.decodeHeaders(f); err != nil {
 		return err
 	}
+
 	switch {
 	case !f.has(flagEndHeaders) && len(f.payload) < minFragment:
 		return c.direct.add(fragmentGlitches)
@@ -118,10 +126,12 @@ func (c *serverConn) onHeaders(f *frame) error {
 	case c.request != nil:
 		return c.openStream(f.stream)
 	}
+
+	// The block has trailers, which complete the request body.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s := c.streams[f.stream]; s != nil {
-		return s.endBody() // with trailers
+		return s.endBody()
 	}
 	return nil
 }
@@ -130,11 +140,14 @@ func (c *serverConn) onHeaders(f *frame) error {
 func (c *serverConn) beginBlock(f *frame) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if f.stream > c.lastPeerStream {
-		c.lastPeerStream, c.request = f.stream, contextPool.Get().(*fasthttp.RequestCtx)
+		c.lastPeerStream = f.stream
+		c.request = contextPool.Get().(*fasthttp.RequestCtx)
 		c.fields.reset(&c.request.Request.Header)
 		return nil
 	}
+
 	c.request = nil
 	c.fields.reset(nil)
 	switch s := c.streams[f.stream]; {
@@ -148,33 +161,40 @@ func (c *serverConn) beginBlock(f *frame) error {
 	return nil
 }
 
-// openStream accepts or refuses the request whose header was just decoded. startHandlers runs its handler.
+// openStream accepts or rejects the request whose header was just decoded. startHandlers runs its handler later.
 func (c *serverConn) openStream(id uint32) error {
 	fields := &c.fields
-	ctx := c.request
+	requestCtx := c.request
 	c.request = nil // an idle connection must not keep it in memory
 	if c.in.block.endStream && fields.length > 0 {
 		return streamError{id, protocolError}
 	}
+
 	s := &Stream{
 		stream:          c.newStream(id),
 		serverConn:      c,
-		ctx:             ctx,
-		guard:           c.guardOf(&ctx.Request.Header),
+		requestCtx:      requestCtx,
+		guard:           c.guardOf(&requestCtx.Request.Header),
 		isTooLarge:      fields.isTooLarge(),
 		expectsContinue: fields.expectsContinue,
 	}
 	s.owner = s
 	s.Client = s.guard.addr
 	s.isResponse = true
-	s.length, s.remaining, s.bodyEnded = fields.length, fields.length, c.in.block.endStream
+	s.length = fields.length
+	s.remaining = fields.length
+	s.bodyEnded = c.in.block.endStream
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	s.isBlocked = s.guard.isBlocked()
-	isFull := c.server.MaxStreams != nil && int(c.server.streams.Load()) >= c.server.MaxStreams()
-	if c.ending || isFull || len(c.streams) >= maxStreams || (s.isBlocked && c.proxied == nil) {
+	isPeerBlocked := s.isBlocked && c.proxied == nil // behind a proxy, the handler rejects the request instead
+	isServerFull := c.server.MaxStreams != nil && int(c.server.streams.Load()) >= c.server.MaxStreams()
+	if c.closing || isServerFull || len(c.streams) >= maxStreams || isPeerBlocked {
 		return streamError{id, refusedStream}
 	}
+
 	c.addStream(&s.stream)
 	c.server.streams.Add(1)
 	s.guard.running++
@@ -182,8 +202,9 @@ func (c *serverConn) openStream(id uint32) error {
 	return nil
 }
 
-// startHandlers is called when all frames that have arrived were read. So a small body is usually complete when its
-// handler starts. It prefers a goroutine that has run a handler before, because its stack has already grown.
+// startHandlers starts the handlers of new streams. It is called after all frames that have arrived were read, so a
+// small body is usually complete when its handler starts. It prefers a goroutine that has run a handler before, because
+// that goroutine's stack has already grown.
 func (c *serverConn) startHandlers() {
 	for _, s := range c.unstarted {
 		select {

@@ -15,21 +15,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
-// lingerTime is how long the rest of a body is ignored after the response. If the stream were reset at once, some
-// clients would lose the response.
+// lingerTime is how long the rest of a request body is discarded after the response. If the stream were reset at once,
+// some clients would lose the response.
 const lingerTime = 500 * time.Millisecond
 
-// Stream is a request of a client, and the response to it. As a [net.Conn], it reads the body of the request.
+// Stream is a client's request and the response to it. As a [net.Conn], it reads the request body.
 type Stream struct {
 	stream
 
 	serverConn *serverConn
 	guard      *floodGuard // its client's flood protection
-	ctx        *fasthttp.RequestCtx
-	isTooLarge bool // the header is above [Limits.MaxHeaderBytes]
-	isBlocked  bool
-	sendErr    error  // why the response has ended early
-	afterSend  func() // nil: nothing is called
+	requestCtx *fasthttp.RequestCtx
+	isTooLarge bool   // see [Stream.IsTooLarge]
+	isBlocked  bool   // see [Stream.IsBlocked]
+	sendErr    error  // why the response was not sent completely
+	afterSend  func() // see [Stream.AfterResponse]; can be nil
 
 	// expectsContinue is true if the client waits for a response with status 100 before it sends the body.
 	expectsContinue bool
@@ -38,24 +38,25 @@ type Stream struct {
 // Conn returns the connection that [Server.ServeConn] was called with.
 func (s *Stream) Conn() net.Conn { return s.conn.net }
 
-// IsTooLarge reports whether the header of the request is larger than [Limits.MaxHeaderBytes]. A part of it is missing.
+// IsTooLarge reports whether the request header is larger than [Limits.MaxHeaderBytes]. If so, part of it is missing.
 func (s *Stream) IsTooLarge() bool { return s.isTooLarge }
 
 // IsBlocked reports whether the client behind a proxy has cancelled too many requests. The handler must reject this
 // one. If the stream were reset instead, the proxy could try again, or mark the gateway as unhealthy.
 func (s *Stream) IsBlocked() bool { return s.isBlocked }
 
-// Sent returns how many bytes of the response body were sent, and the error if the response has ended early. It is for
-// the Close methods of the request's user values, which run after the response.
+// Sent returns how many bytes of the response body were sent, and the error if the response was cut short. It is meant
+// for the Close methods of the request's user values, which run after the response.
 func (s *Stream) Sent() (size int64, err error) { return s.sentSize, s.sendErr }
 
-// OnAbort calls f when the client resets the stream or disconnects. It calls it at once if that has happened.
+// OnAbort calls f when the client resets the stream or disconnects. If that has already happened, it calls f at once.
 func (s *Stream) OnAbort(f func()) {
 	s.conn.mu.Lock()
 	s.onAbort = f
-	hasEnded := s.err != nil
+	isAborted := s.err != nil
 	s.conn.mu.Unlock()
-	if hasEnded {
+
+	if isAborted {
 		f()
 	}
 }
@@ -73,42 +74,48 @@ var contextPool = sync.Pool{New: func() any { return new(fasthttp.RequestCtx) }}
 // run runs the handler and sends the response.
 func (s *Stream) run() {
 	c := s.serverConn
-	ctx := s.ctx
-	if !s.begin(&ctx.Request) {
-		s.end()
+	requestCtx := s.requestCtx
+	if !s.begin(&requestCtx.Request) {
+		s.finish()
 		return
 	}
+
 	s.sendErr = panics.Catch(&c.server.Log, "", func() error {
-		c.server.Handler(s, ctx)
-		if ctx.Response.ConnectionClose() {
+		c.server.Handler(s, requestCtx)
+		if requestCtx.Response.ConnectionClose() {
 			c.sendGracefulGoAway()
 		}
-		return s.respond(&ctx.Response, ctx.IsHead()) // reads the body, which can be a stream of a middleware
+
+		// This can panic too, because it reads the body, which can be a middleware's stream.
+		return s.respond(&requestCtx.Response, requestCtx.IsHead())
 	})
 	if s.sendErr == nil {
 		s.linger()
 	} else if errors.Is(s.sendErr, panics.ErrPanic) {
 		s.reset(internalError)
 	}
+
 	if s.afterSend != nil {
 		s.afterSend()
 	}
-	s.end()
+	s.finish()
+
 	_ = panics.Catch(&c.server.Log, "", func() error {
-		_ = ctx.Response.CloseBodyStream() // before the handler releases what belongs to the request
-		ctx.ResetUserValues()
-		ctx.Request.Reset()
-		ctx.Response.Reset()
-		contextPool.Put(ctx)
+		_ = requestCtx.Response.CloseBodyStream() // before the handler releases what belongs to the request
+		requestCtx.ResetUserValues()
+		requestCtx.Request.Reset()
+		requestCtx.Response.Reset()
+		contextPool.Put(requestCtx)
 		return nil
 	})
 }
 
-// begin adds the body to the request. If all of it is there, it is not a stream, so that the request can be sent again.
-// begin returns false if the stream was already aborted.
+// begin attaches the body to the request. A body that has arrived completely is not attached as a stream, so that the
+// request can be retried. begin returns false if the stream was already aborted.
 func (s *Stream) begin(req *fasthttp.Request) bool {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
+
 	if !s.bodyEnded {
 		req.SetBodyStream(requestBody{s}, int(s.length))
 	} else if s.body.Len() > 0 {
@@ -122,7 +129,7 @@ func (s *Stream) begin(req *fasthttp.Request) bool {
 // requestBody hides [Stream.Close]. fasthttp would call it after reading the body, and so reset the stream.
 type requestBody struct{ io.Reader }
 
-// Read reads the body of the request. If the client waits for it, Read asks for the body first.
+// Read reads the request body. If the client waits for a 100 Continue, Read sends that first.
 func (s *Stream) Read(p []byte) (int, error) {
 	if s.expectsContinue {
 		s.expectsContinue = false
@@ -137,11 +144,13 @@ func (s *Stream) Read(p []byte) (int, error) {
 	return s.stream.Read(p)
 }
 
-// SendInterim sends a 1xx response before the final one. It does not wait for a slow client, but drops the response.
+// SendInterim sends a 1xx response before the final one. If the client is slow, it drops the response rather than
+// wait.
 func (s *Stream) SendInterim(h *fasthttp.ResponseHeader) {
 	c := s.serverConn
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if s.err == nil && c.err == nil && len(c.output) < maxQueued {
 		c.encodeResponse(h)
 		c.appendBlock(s.id, false)
@@ -161,6 +170,7 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		resp.Header.Del(fasthttp.HeaderContentLength) // it is allowed, but Go's client then expects a body
 	}
 	isEmpty := !hasBody || (!resp.IsBodyStream() && len(resp.Body()) == 0)
+
 	if err := s.lockForHeader(); err != nil {
 		return err
 	}
@@ -170,14 +180,17 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		c.unlockAndFlush()
 		return nil
 	}
+
 	if resp.IsBodyStream() {
 		c.flushSoon() // the first part of the body may take long
 		c.mu.Unlock()
-		if err := s.sendFrom(resp.BodyStream(), resp.Header.ContentLength(), c.limits.WriteTimeout, internalError); err != nil {
+		body := resp.BodyStream()
+		if err := s.sendFrom(body, resp.Header.ContentLength(), c.limits.WriteTimeout, internalError); err != nil {
 			return err
 		}
 		return s.sendTrailers(&resp.Header)
 	}
+
 	c.mu.Unlock()
 	hasTrailers := len(resp.Header.PeekTrailerKeys()) > 0
 	if err := s.send(resp.Body(), !hasTrailers, c.limits.WriteTimeout); err != nil || !hasTrailers {
@@ -186,13 +199,15 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 	return s.sendTrailers(&resp.Header)
 }
 
-// sendTrailers ends the response. A block that was encoded must also be sent, because encoding changes HPACK's dynamic
-// table. Otherwise, later responses get the fields of other responses, see TestResetBeforeTrailers.
+// sendTrailers completes the response, with its trailers if there are any. A block that was encoded must also be sent,
+// because encoding changes HPACK's dynamic table. Otherwise, later responses would get the fields of other responses
+// (see TestResetBeforeTrailers).
 func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	c := s.serverConn
 	if len(h.PeekTrailerKeys()) == 0 {
 		return s.send(nil, true, c.limits.WriteTimeout)
 	}
+
 	if err := s.lockForHeader(); err != nil {
 		return err
 	}
@@ -203,6 +218,7 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 			}
 		}
 	}
+
 	if c.encoded.Len() == 0 {
 		c.mu.Unlock()
 		return s.send(nil, true, c.limits.WriteTimeout)
@@ -212,21 +228,24 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	return nil
 }
 
-// linger waits for the end of a body that the handler has not read.
+// linger discards the part of the request body that the handler has not read, for up to lingerTime.
 func (s *Stream) linger() {
 	s.conn.mu.Lock()
-	hasEnded := s.bodyEnded || s.expectsContinue // without a 100 Continue, the client sends no body
+	isDone := s.bodyEnded || s.expectsContinue // without a 100 Continue, the client sends no body
 	s.conn.mu.Unlock()
-	if hasEnded {
+	if isDone {
 		return
 	}
+
 	_ = s.SetReadDeadline(time.Now().Add(lingerTime))
 	_, _ = io.Copy(io.Discard, &s.stream)
 }
 
-// end closes the stream. The cleanup after it may take long, and must not occupy one of the connection's streams.
-func (s *Stream) end() {
+// finish closes the stream. It is called before the cleanup, which may take long and must not occupy one of the
+// connection's streams.
+func (s *Stream) finish() {
 	s.serverConn.server.streams.Add(-1)
+
 	s.conn.mu.Lock()
 	s.guard.running--
 	s.removeAndUnlock(!s.bodyEnded, noError)
@@ -235,6 +254,7 @@ func (s *Stream) end() {
 // encodeResponse encodes the header block of a response.
 func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) {
 	c.encodeField(":status", strconv.Itoa(h.StatusCode()))
+
 	hasDate := false
 	trailers := h.PeekTrailerKeys()
 	for name, value := range h.All() {
@@ -245,18 +265,19 @@ func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) {
 			c.encodeField(field, string(value))
 		}
 	}
+
 	if !hasDate && h.StatusCode() >= fasthttp.StatusOK {
 		c.encodeField("date", string(fasthttp.AppendHTTPDate(nil, time.Now())))
 	}
 }
 
-// SetWriteDeadline does nothing: responses have the timeout of the server.
+// SetWriteDeadline does nothing, because responses use the server's [Limits.WriteTimeout].
 func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
 
 // SetDeadline implements [net.Conn].
 func (s *Stream) SetDeadline(t time.Time) error { return s.SetReadDeadline(t) }
 
-// Write is not supported: the response of the handler is sent.
+// Write returns [errors.ErrUnsupported]. The server sends the handler's response instead.
 func (s *Stream) Write([]byte) (int, error) { return 0, errors.ErrUnsupported }
 
 // Close resets the stream.

@@ -21,7 +21,7 @@ type resetError struct{ code errorCode }
 // Error implements [error].
 func (e resetError) Error() string { return fmt.Sprintf("the stream was reset with code %d", e.code) }
 
-// Is implements [errors.Is] for [ErrRejected].
+// Is makes [errors.Is] match [ErrRejected], unless the peer has reported an internal error.
 func (e resetError) Is(target error) bool { return target == ErrRejected && e.code != internalError }
 
 // stream is the part of a stream that the server and the client share: it sends one body and receives another.
@@ -29,21 +29,22 @@ type stream struct {
 	conn   *conn
 	id     uint32
 	owner  any        // the *Stream or *ClientStream that embeds it
-	Client netip.Addr // to whom a larger window is charged in [Limits.Windows]
+	Client netip.Addr // the client that is charged in [Limits.Windows] when the window grows
 
 	// Wake-up channels of capacity 1. After a receive, check the state again under conn.mu.
-	readable, writable chan struct{}
+	readable chan struct{}
+	writable chan struct{}
 
 	// Only the goroutine that sends uses these fields.
-	isResponse   bool           // it sends to a client, not to an upstream
-	credit       minrate.Credit // of that client
-	sentByOthers int64          // body bytes of the other streams on the connection, at the end of the last wait
-	waitsForRoom bool           // it is in conn.waiting
+	isResponse   bool           // the stream sends to a client, not to an upstream
+	credit       minrate.Credit // how long that client may still keep the stream waiting
+	sentByOthers int64          // body bytes that the connection's other streams had sent after the last wait
+	waitsForRoom bool           // the stream is in conn.waiting
 
 	// conn.mu guards the fields below.
 	receivedBody
 	sendWindow int64 // bytes that the peer still accepts
-	sentSize   int64 // bytes of the body
+	sentSize   int64 // body bytes that were sent
 	sentAll    bool  // END_STREAM was sent
 	err        error // why the stream was aborted
 	onAbort    func()
@@ -52,8 +53,8 @@ type stream struct {
 // receivedBody is the body that a stream receives, with its flow control.
 type receivedBody struct {
 	body         bytes.Buffer // received, and not read yet
-	length       int64        // the Content-Length; -1: unknown
-	remaining    int64        // bytes of length that are still to come
+	length       int64        // the Content-Length, or -1 if it is unknown
+	remaining    int64        // bytes of length that are still to come, or -1 if there is no length
 	bodyEnded    bool         // END_STREAM was received
 	window       int          // bytes that may arrive before they are read
 	consumed     int          // bytes that the next WINDOW_UPDATE grants
@@ -78,11 +79,12 @@ var (
 	largeReadBuffers = buffers.Pool{Size: maxQueued, Max: 128} // 8 MiB
 )
 
-// sendFrom sends a body of this length while it is read, without ending the stream. If reading fails, it resets the
-// stream with code.
+// sendFrom sends a body while it reads it, but does not send END_STREAM. length is negative if it is unknown. If
+// reading fails, sendFrom resets the stream with code.
 func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, code errorCode) error {
+	// A body of unknown length gets a small buffer, because thousands of event streams may be waiting.
 	var buffer *[]byte
-	if length > maxQueued { // not if it is unknown, because thousands of event streams may be waiting
+	if length > maxQueued {
 		buffer = largeReadBuffers.Get()
 	}
 	if buffer != nil {
@@ -91,6 +93,7 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 		buffer = smallReadBuffers.Get().(*[]byte)
 		defer smallReadBuffers.Put(buffer)
 	}
+
 	for {
 		n, err := body.Read(*buffer)
 		if n > 0 {
@@ -98,6 +101,7 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 				return err
 			}
 		}
+
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -120,7 +124,7 @@ func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	return s.sendToUpstream(data, isLast, timeout)
 }
 
-// sendToClient waits as long as the client has credit, see package minrate.
+// sendToClient implements send for a response. It waits as long as the client has credit, see package minrate.
 func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) error {
 	for {
 		rest, err := s.appendData(data, isLast)
@@ -154,8 +158,8 @@ func (s *stream) waitForWindow(timeout time.Duration) {
 	waitUntil(s.writable, start.Add(s.credit.NextWait(timeout)))
 	s.credit.Spend(time.Since(start), timeout)
 
-	// On a slow link, the last of 100 downloads waits for many seconds although the client reads all the time. So a stream
-	// that only lacks the window of the connection also earns credit for the bytes of the other streams.
+	// On a slow link, the last of 100 downloads waits for many seconds although the client reads all the time. So a
+	// stream that is only blocked by the connection window also earns credit for the bytes that other streams send.
 	sentByOthers := c.sentBytes.Load() - s.sentSize
 	if hasOwnWindow {
 		s.credit.Earn(sentByOthers - s.sentByOthers)
@@ -163,7 +167,7 @@ func (s *stream) waitForWindow(timeout time.Duration) {
 	s.sentByOthers = sentByOthers
 }
 
-// sendToUpstream waits until the upstream has accepted nothing for the timeout.
+// sendToUpstream implements send for a request. It gives up when the upstream has accepted nothing for the timeout.
 func (s *stream) sendToUpstream(data []byte, isLast bool, timeout time.Duration) error {
 	var deadline time.Time
 	for {
@@ -188,7 +192,7 @@ func (s *stream) timeOut() error {
 	err := os.ErrDeadlineExceeded
 
 	c.mu.Lock()
-	s.endWaiting()
+	s.stopWaiting()
 	if s.sendWindow > 0 && c.sendWindow <= 0 {
 		err = ErrWindowInUse
 	}
@@ -202,24 +206,27 @@ func (s *stream) timeOut() error {
 // streams.
 var ErrWindowInUse = errors.New("the bodies of other requests use up the window of the connection")
 
-// appendData appends as much to the output as the peer accepts, and returns the rest. s.writable signals when that can
-// be sent.
+// appendData appends as much data to the output as the peer accepts, and returns the rest. s.writable signals when more
+// can be sent.
 func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	c := s.conn
 	c.mu.Lock()
 	if err := errors.Join(s.err, c.err); err != nil {
-		s.endWaiting()
+		s.stopWaiting()
 		c.flushSoon() // the header may not be written yet
 		c.mu.Unlock()
 		return nil, err
 	}
+
 	rest, isFull := s.appendFrames(data, isLast)
-	if !isFull || len(rest) < len(data) { // it needs no room now, or goes to the end of the queue
-		s.endWaiting()
+	// Leave the queue if no room is needed now. A stream that has sent something also leaves, and goes to the back.
+	if !isFull || len(rest) < len(data) {
+		s.stopWaiting()
 	}
 	if isFull {
-		s.beginWaiting()
+		s.startWaiting()
 	}
+
 	if isLast && len(rest) == 0 {
 		c.unlockAndFlush()
 		return nil, nil
@@ -229,30 +236,35 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	return rest, nil
 }
 
-// appendFrames appends data until a window is used up or the output is full, and returns the rest. conn.mu must be
-// held.
+// appendFrames appends DATA frames until a window is used up or the output is full, and returns the rest of data.
+// isFull reports whether the output was the limit. conn.mu must be held.
 func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull bool) {
 	c := s.conn
 	for {
 		n := max(min(int64(len(data)), maxFrame, s.sendWindow, c.sendWindow), 0)
-		if len(data) > 0 && n == 0 {
-			return data, false
-		}
 		if len(data) > 0 {
-			if n = int64(c.growOutput(int(n))); n == 0 {
+			if n == 0 {
+				return data, false
+			}
+			n = int64(c.growOutput(int(n)))
+			if n == 0 {
 				return data, true
 			}
 		}
+
 		c.sentBytes.Add(n)
 		s.sentSize += n
 		s.sendWindow -= n
 		c.sendWindow -= n
+
 		flags := uint8(0)
 		if isLast && int(n) == len(data) {
 			flags = flagEndStream
 			s.sentAll = true
 		}
-		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
+		c.output = appendFrameHeader(c.output, int(n), frameData, flags, s.id)
+		c.output = append(c.output, data[:n]...)
+
 		data = data[n:]
 		if len(data) == 0 {
 			return nil, false
@@ -260,22 +272,24 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 	}
 }
 
-// lockForHeader locks the connection when there is room for a header in the output. Large headers of many streams would
-// otherwise look as if the peer did not read. If it returns an error, the connection is not locked.
+// lockForHeader waits until the output has room for a header, and returns with conn.mu held. Without the wait, large
+// headers from many streams would make it look as if the peer did not read. If it returns an error, conn.mu is not
+// held.
 func (s *stream) lockForHeader() error {
 	c := s.conn
 	for {
 		c.mu.Lock()
 		if err := errors.Join(s.err, c.err); err != nil {
-			s.endWaiting()
+			s.stopWaiting()
 			c.mu.Unlock()
 			return err
 		}
 		if len(c.output) < maxQueued {
-			s.endWaiting()
+			s.stopWaiting()
 			return nil
 		}
-		s.beginWaiting()
+
+		s.startWaiting()
 		c.flushSoon()
 		c.mu.Unlock()
 		<-s.writable
@@ -285,8 +299,8 @@ func (s *stream) lockForHeader() error {
 // reset sends RST_STREAM and aborts the stream.
 func (s *stream) reset(code errorCode) { s.conn.reset(s.id, code, streamError{s.id, code}) }
 
-// removeAndUnlock removes a stream that is no longer used, and unlocks conn.mu. If it is still open and isIncomplete,
-// the peer gets RST_STREAM with code.
+// removeAndUnlock removes a stream that is no longer used, and unlocks conn.mu. If the stream is still open and
+// isIncomplete is set, the peer gets RST_STREAM with code.
 func (s *stream) removeAndUnlock(isIncomplete bool, code errorCode) {
 	c := s.conn
 	if c.streams[s.id] == s {
@@ -295,10 +309,12 @@ func (s *stream) removeAndUnlock(isIncomplete bool, code errorCode) {
 			c.appendReset(s.id, code)
 		}
 	}
+
 	s.releaseWindow()
 	isLast := len(c.streams) == 0
 	c.flushSoon()
 	c.mu.Unlock()
+
 	if isLast {
 		c.setIdleDeadline()
 	}
@@ -310,12 +326,13 @@ func (s *stream) abort(err error) {
 	if s.err == nil {
 		s.err = err
 	}
-	f := s.onAbort
+	onAbort := s.onAbort
 	s.conn.mu.Unlock()
+
 	wake(s.readable)
 	wake(s.writable)
-	if f != nil {
-		f()
+	if onAbort != nil {
+		onAbort()
 	}
 }
 
@@ -333,9 +350,11 @@ func (s *stream) receive(f *frame, size int) error {
 			return streamError{s.id, protocolError}
 		}
 	}
-	// Only after the check, or a reader would get the surplus, see TestBodyEndsAtItsDeclaredLength.
+
+	// Write only after the length check, or a reader would get the surplus (see TestBodyEndsAtItsDeclaredLength).
 	s.body.Write(f.payload)
 	s.consumed += size - len(f.payload) // padding
+
 	if f.has(flagEndStream) {
 		return s.endBody()
 	}
@@ -348,16 +367,18 @@ func (s *stream) endBody() error {
 	if s.remaining > 0 {
 		return streamError{s.id, protocolError}
 	}
+
 	s.bodyEnded = true
 	wake(s.readable)
 	return nil
 }
 
-// Read reads the body, and lets the peer send more once half of the window was read.
+// Read reads the body. Once half of the window was read, it lets the peer send more.
 func (s *stream) Read(p []byte) (int, error) {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for {
 		deadline := s.readDeadline
 		switch {
@@ -366,9 +387,13 @@ func (s *stream) Read(p []byte) (int, error) {
 		case s.body.Len() > 0:
 			n, _ := s.body.Read(p)
 			s.wasEmptied = s.wasEmptied || s.body.Len() == 0
+
+			// Free an empty buffer, because the stream can stay open for minutes. Only a grown window has a budget for
+			// keeping it, and only while more data is expected.
 			if s.body.Len() == 0 && (s.window == streamWindow || s.bodyEnded || s.remaining == 0) {
-				s.body = bytes.Buffer{} // the stream can stay open for minutes. Only a grown window has a budget
+				s.body = bytes.Buffer{}
 			}
+
 			s.consumed += n
 			if s.consumed >= s.window/2 && !s.bodyEnded && s.err == nil {
 				s.growWindow()
@@ -383,6 +408,7 @@ func (s *stream) Read(p []byte) (int, error) {
 		case s.err != nil, len(p) == 0:
 			return 0, s.err
 		}
+
 		c.mu.Unlock()
 		waitUntil(s.readable, deadline)
 		c.mu.Lock()
@@ -397,6 +423,7 @@ func waitUntil(ready <-chan struct{}, deadline time.Time) bool {
 		defer timer.Stop()
 		expired = timer.C
 	}
+
 	select {
 	case <-ready:
 		return true
@@ -405,10 +432,11 @@ func waitUntil(ready <-chan struct{}, deadline time.Time) bool {
 	}
 }
 
-// SetReadDeadline also applies to a Read in progress.
+// SetReadDeadline sets the deadline for reading the body. It also applies to a Read in progress.
 func (s *stream) SetReadDeadline(t time.Time) error {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
+
 	s.readDeadline = t
 	wake(s.readable)
 	return nil

@@ -11,8 +11,8 @@ const (
 	connWindow      = 16 << 20   // large enough that streams do not block each other
 )
 
-// NewWindows returns a value for [Limits.Windows], with which all windows together can grow by maxBytes. It has no
-// metric, because a window that cannot grow rejects nothing.
+// NewWindows returns a value for [Limits.Windows] that lets all windows together grow by maxBytes. It has no metric,
+// because no request is rejected when a window cannot grow.
 func NewWindows(maxBytes int) *budget.Budget {
 	return budget.New("http2_windows", budget.Quarter(maxBytes), nil)
 }
@@ -20,15 +20,22 @@ func NewWindows(maxBytes int) *budget.Budget {
 // growWindow makes the window larger if the body is read as fast as it arrives. Otherwise, a distant client could only
 // send one small window in each round trip. conn.mu must be held.
 func (s *stream) growWindow() {
-	extra := min(16*s.window, maxStreamWindow) - s.window
-	if extra == 0 || !s.wasEmptied || s.conn.limits.Windows == nil || s.conn.limits.Windows.Acquire(s.Client, extra) != nil {
+	const growthFactor = 16
+	extra := min(growthFactor*s.window, maxStreamWindow) - s.window
+	windows := s.conn.limits.Windows
+	if extra == 0 || !s.wasEmptied || windows == nil {
 		return
 	}
+	if err := windows.Acquire(s.Client, extra); err != nil {
+		return
+	}
+
 	s.window += extra
 	s.consumed += extra // the next WINDOW_UPDATE grants the extra bytes
 }
 
-// releaseWindow must be called when nothing is read any more. conn.mu must be held.
+// releaseWindow returns the memory of a grown window to the budget. It must be called when the body is no longer read.
+// conn.mu must be held.
 func (s *stream) releaseWindow() {
 	if s.window > streamWindow {
 		s.conn.limits.Windows.Release(s.Client, s.window-streamWindow)
