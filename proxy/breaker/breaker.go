@@ -10,7 +10,7 @@ type Result uint8
 
 // The results of a request.
 const (
-	Neutral Result = iota // nothing, for example because the client disconnected
+	Neutral Result = iota // says nothing, for example because the client disconnected
 	Success
 	Failure
 	PartialFailure // a failure of a backend that serves other requests; it only counts toward [Config.FailureRatio]
@@ -19,9 +19,9 @@ const (
 // Ticket identifies an admitted request. It is returned by [Breaker.Admit] and passed to
 // [Breaker.Done].
 type Ticket struct {
-	epoch uint64
-	probe bool
-	trial bool
+	epoch uint64 // the epoch in which the request started
+	probe bool   // the request is the probe of a half-open breaker
+	trial bool   // see [Breaker.AdmitTrial]
 }
 
 // IsTrial reports whether [Breaker.AdmitTrial] has let the request pass an open breaker.
@@ -36,9 +36,9 @@ type Breaker struct {
 	notify   func(Change)
 	settings atomic.Pointer[Config]
 
-	// lockFreeUntil lets Admit decide without the lock. At 0 it admits every request. Otherwise it
-	// rejects all requests until this time, which is in nanoseconds since Group.start plus one.
-	// Later requests need the lock.
+	// lockFreeUntil lets Admit decide without the lock. If it is 0, Admit admits every request.
+	// Otherwise, it is a time: Admit rejects all requests before it, and takes the lock for later
+	// ones. The time is in nanoseconds since Group.start, plus one so that it is never 0.
 	lockFreeUntil atomic.Int64
 	epochs        epochs
 	observed      observations
@@ -53,8 +53,12 @@ type Breaker struct {
 	slowStart slowStart
 }
 
-// epochs keep the results of slow requests from undoing later transitions. Each ticket carries the
-// epoch in which its request started.
+// epochs keep the results of slow requests from undoing later transitions. A new epoch begins with
+// each transition, probe and failure report from a peer. Each ticket carries the epoch in which its
+// request started.
+//
+// For example, a request starts, other requests open the breaker, and then the first one succeeds.
+// Its epoch is below minResult, so that success does not close the breaker.
 type epochs struct {
 	current    atomic.Uint64
 	minResult  uint64 // older results are ignored
@@ -62,6 +66,7 @@ type epochs struct {
 	minConfirm uint64 // older failures count, but cannot confirm a suspicion
 }
 
+// advance begins a new epoch. If ignoreOlder is set, results from earlier epochs no longer count at all.
 func (e *epochs) advance(ignoreOlder bool) {
 	e.minRefute = e.current.Add(1)
 	if ignoreOlder {
@@ -69,7 +74,8 @@ func (e *epochs) advance(ignoreOlder bool) {
 	}
 }
 
-// Configure replaces the settings. They apply from the next result on, but a breaker that is switched off closes at once.
+// Configure replaces the settings. They apply from the next result on, but a breaker that is switched
+// off closes at once.
 func (b *Breaker) Configure(c Config) {
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
@@ -111,7 +117,8 @@ func (b *Breaker) AdmitUpload() (Ticket, bool) { return b.admit(true) }
 // AdmitTrial admits a request that Admit has rejected, for a caller who doubts that the backend would fail it. If the
 // breaker is open, the request is a trial: a success closes the breaker, and a failure changes nothing.
 //
-// It returns false if the operator decides when the backend is cut off: by an override, a health check or a ratio.
+// It returns false if the operator has configured when the backend is cut off: by an override, a health check or a
+// failure ratio.
 func (b *Breaker) AdmitTrial() (Ticket, bool) {
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
@@ -119,19 +126,22 @@ func (b *Breaker) AdmitTrial() (Ticket, bool) {
 	if b.forced != nil || b.opening.byHealthCheck || b.settings.Load().FailureRatio > 0 {
 		return Ticket{}, false
 	}
-	return Ticket{epoch: b.epochs.current.Load(), trial: b.state >= HalfOpen}, true
+	return Ticket{epoch: b.epochs.current.Load(), trial: b.state.isTripped()}, true
 }
 
+// admit implements Admit and AdmitUpload. It only takes the lock if lockFreeUntil does not decide.
 func (b *Breaker) admit(upload bool) (Ticket, bool) {
 	t := Ticket{epoch: b.epochs.current.Load()}
 	until := b.lockFreeUntil.Load()
 	if until == 0 {
 		return t, true
 	}
+
 	now := b.group.options.Now()
 	if int64(now.Sub(b.group.start))+1 < until {
 		return Ticket{}, false
 	}
+
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
 	return b.admitLocked(upload, now)
@@ -139,6 +149,7 @@ func (b *Breaker) admit(upload bool) (Ticket, bool) {
 
 func (b *Breaker) admitLocked(upload bool, now time.Time) (Ticket, bool) {
 	b.applyOverrideLocked(now) // an override may have expired
+
 	switch {
 	case b.forced != nil:
 		return Ticket{epoch: b.epochs.current.Load()}, b.forced.Mode == ForceClosed
@@ -149,6 +160,7 @@ func (b *Breaker) admitLocked(upload bool, now time.Time) (Ticket, bool) {
 		}
 		b.startProbeLocked(upload, now)
 	case b.state == HalfOpen:
+		// The running probe can be replaced after its deadline, or if it is an upload and this request is not.
 		if b.probe.running && now.Before(b.probe.deadline) && (upload || !b.probe.isUpload) {
 			return Ticket{}, false
 		}
@@ -170,23 +182,28 @@ func (b *Breaker) Done(t Ticket, r Result) {
 		if !b.observed.sawSuccess.Load() {
 			b.observed.sawSuccess.Store(true)
 		}
+
+		// This is the fast path: a success changes nothing while nothing fails.
 		if b.lockFreeUntil.Load() == 0 {
 			return
 		}
 	}
+
 	if r == Neutral && !t.probe {
 		return
 	}
 	if r != Success && t.trial {
-		return
+		return // a failed trial changes nothing
 	}
 
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
+
 	now := b.group.options.Now()
 	if b.isReleased() || b.isManualLocked() || t.epoch < b.epochs.minResult {
 		return
 	}
+
 	switch {
 	case b.state == HalfOpen, t.trial:
 		b.finishProbeLocked(r, now)
@@ -200,19 +217,21 @@ func (b *Breaker) Done(t Ticket, r Result) {
 	b.updateFastPathLocked(now)
 }
 
-// SetHealthy records the state found by active health checks, after their own thresholds. An
-// unhealthy backend opens the breaker, and this is reported to peers. A healthy one closes it again
-// if a health check had opened it.
+// SetHealthy records the state that active health checks have found, after applying their own
+// thresholds. An unhealthy backend opens the breaker, which is reported to peers. A healthy one closes
+// the breaker again if a health check had opened it.
 func (b *Breaker) SetHealthy(healthy bool) {
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if b.isReleased() || b.isManualLocked() {
 		return
 	}
+
 	now := g.options.Now()
 	switch {
-	case !healthy && b.state < HalfOpen:
+	case !healthy && !b.state.isTripped():
 		b.openLocked(CauseHealth, "", now)
 		b.opening.byHealthCheck = true
 	case !healthy && b.state == Open && !b.opening.locally:
@@ -225,20 +244,23 @@ func (b *Breaker) SetHealthy(healthy bool) {
 	b.updateFastPathLocked(now)
 }
 
+// updateFastPathLocked recomputes lockFreeUntil. It must be called after every change that affects
+// which requests are admitted.
 func (b *Breaker) updateFastPathLocked(now time.Time) {
-	at := now
+	rejectUntil := now
 	switch {
 	case b.forced != nil && b.forced.Mode == ForceOpen:
-		at = b.forced.Expires
+		rejectUntil = b.forced.Expires
 	case b.isManualLocked() || b.canSkipLockLocked(now):
 		b.lockFreeUntil.Store(0)
 		return
 	case b.state == Open:
-		at = b.ownProbeTimeLocked(now)
+		rejectUntil = b.ownProbeTimeLocked(now)
 	case b.state == HalfOpen && b.probe.running && !b.probe.isUpload:
-		at = b.probe.deadline
+		rejectUntil = b.probe.deadline
 	}
-	b.lockFreeUntil.Store(max(int64(at.Sub(b.group.start)), 0) + 1)
+
+	b.lockFreeUntil.Store(max(int64(rejectUntil.Sub(b.group.start)), 0) + 1)
 }
 
 // canSkipLockLocked reports whether another success would change nothing.

@@ -12,13 +12,13 @@ type Config struct {
 	// Failures is the number of consecutive failures that opens the breaker.
 	Failures int `yaml:"failures"`
 	// FailureRatio also opens the breaker, once this share of the requests in the window and at
-	// least Failures of them have failed. 0 disables it.
+	// least Failures of them have failed. Zero disables it.
 	FailureRatio float64 `yaml:"failure_ratio" is:"automatic"`
-	// WindowMS is the length of the window for FailureRatio.
+	// WindowMS is the length of the window for FailureRatio, in milliseconds.
 	WindowMS int `yaml:"window_ms" needs:"failure_ratio"`
-	// OpenMS is how long the breaker stays open before a probe is sent.
+	// OpenMS is how long the breaker stays open before a probe is sent, in milliseconds.
 	OpenMS int `yaml:"open_ms"`
-	// IsOff means that only an override can open the breaker. The file says so with "breaker: off".
+	// IsOff means that only an override can open the breaker. It is set by "breaker: off" in the configuration file.
 	IsOff bool `yaml:"-"`
 }
 

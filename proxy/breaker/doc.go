@@ -30,7 +30,7 @@
 //     negative reports and sends none for 10 s. It continues to probe.
 //  7. Override: an operator can force a breaker open or closed on all nodes until a given
 //     time. Overrides are entries of a replicated map, so the last one wins. Unlike reports,
-//     they end by the clock of each node, because they are also kept while no node runs.
+//     they expire by each node's clock, because they are also kept while no node runs.
 //
 // Requests cancelled by the client do not count. The caller knows which failures a client may have
 // provoked, see [PartialFailure] and [Breaker.AdmitTrial].

@@ -10,7 +10,7 @@ import (
 )
 
 // entryReport is the only kind of entry so far. A message contains any number of entries, and so does a full state.
-// Each is an element that begins with its kind and the name of the backend.
+// Each entry is a wire element that begins with its kind and the name of the backend.
 const entryReport = 1
 
 // entry is a report with its backend and its sender.
@@ -30,21 +30,23 @@ func appendReport(out []byte, backend, node string, r *peerReport, now time.Time
 	e = binary.AppendUvarint(e, r.attempt)
 	e = appendDuration(e, now.Sub(r.since))
 	e = appendDuration(e, r.probeAt.Sub(now))
-	return wire.AppendBytes(out, appendDuration(e, r.expires.Sub(now)))
+	e = appendDuration(e, r.expires.Sub(now))
+	return wire.AppendBytes(out, e)
 }
 
 func appendDuration(out []byte, d time.Duration) []byte {
 	return binary.AppendUvarint(out, uint64(max(d, 0)))
 }
 
-// decode returns the valid entries of a message, and an error if others are invalid. It skips what only
-// later releases know.
+// decode returns the valid entries of a message. If some entries are invalid, it also returns an error.
+// It skips the kinds of entries and reports that only later releases know.
 func decode(message []byte, now time.Time) (entries []entry, invalid error) {
 	r := wire.Open(message)
 	for r.More() {
 		if len(entries) == maxReports {
 			return nil, fmt.Errorf("message has more than %d entries", maxReports)
 		}
+
 		element := r.Element()
 		e, isKnown := readEntry(element, now)
 		switch {
@@ -54,36 +56,45 @@ func decode(message []byte, now time.Time) (entries []entry, invalid error) {
 			entries = append(entries, e)
 		}
 	}
+
 	if r.Err() != nil {
 		return nil, r.Err()
 	}
 	return entries, invalid
 }
 
+// readEntry reads one entry. isKnown is false if the entry or its report is of an unknown kind.
 func readEntry(r *wire.Reader, now time.Time) (e entry, isKnown bool) {
 	if r.Uvarint() != entryReport {
 		return e, false
 	}
+
 	e = entry{backend: readName(r), node: readName(r), report: readReport(r, now)}
 	return e, e.report.kind < reportKindCount
 }
 
+// readReport reads the fields that appendReport writes after the names.
 func readReport(r *wire.Reader, now time.Time) *peerReport {
-	out := &peerReport{version: r.Uvarint(), kind: reportKind(min(r.Uvarint(), uint64(reportKindCount)))}
+	out := &peerReport{}
+	out.version = r.Uvarint()
+	out.kind = reportKind(min(r.Uvarint(), uint64(reportKindCount)))
 	flags := r.Uvarint()
 	out.firsthand = flags&flagFirsthand != 0
 	out.probesAlone = flags&flagProbesAlone != 0
-	out.incidentID, out.attempt = r.Uvarint(), r.Uvarint()
+	out.incidentID = r.Uvarint()
+	out.attempt = r.Uvarint()
+
 	out.since = now.Add(-readDuration(r, math.MaxInt64))
 	out.probeAt = now.Add(readDuration(r, maxOpenMS*time.Millisecond))
 	out.expires = now.Add(readDuration(r, reportTTL))
+
 	if out.attempt > maxAttempt {
 		r.Fail(fmt.Errorf("report has attempt %d", out.attempt))
 	}
 	return out
 }
 
-// readDuration limits the value, because a faulty peer could send anything.
+// readDuration reads a duration and caps it at limit, because a faulty peer could send anything.
 func readDuration(r *wire.Reader, limit time.Duration) time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(limit)))
 }

@@ -24,11 +24,12 @@ var ErrTooManyReports = errors.New("too many breaker reports")
 type Options struct {
 	// Self is the name of this node. It must change whenever the process restarts.
 	Self string
-	Now  func() time.Time
+	// Now returns the current time. The default is [time.Now].
+	Now func() time.Time
 	// Members returns the live members including this node. It is only called while a backend
 	// fails. It must not call the Group.
 	Members func() []string
-	// Shared gets the map of overrides. Without it, overrides stay on this node.
+	// Shared is the group in which the map of overrides is created. If it is nil, overrides stay on this node.
 	Shared *replicated.Group
 }
 
@@ -36,16 +37,16 @@ type Options struct {
 type Group struct {
 	options   Options
 	start     time.Time
-	overrides *replicated.Map // by backend; it calls onOverride, so mu must not be held when it is used
+	overrides *replicated.Map // by backend; calls onOverride, so it must not be used while mu is held
 
 	mu               sync.Mutex // guards the fields below and all breakers
 	send             func([]byte)
 	backends         map[string]*backendState
-	reportCount      int    // for all backends
-	version          uint64 // last one used for a report or incident
-	successesResetAt time.Time
+	reportCount      int       // reports stored for all backends
+	version          uint64    // last number used as a report version or an incident ID
+	successesResetAt time.Time // see resetSuccessesLocked
 	suppressedUntil  time.Time // see isSuppressedLocked
-	contradictedAt   time.Time // last success reported for a backend that fails here
+	contradictedAt   time.Time // when a peer last reported success for a backend that fails here
 }
 
 // NewGroup returns an empty group. It sends no messages until SetBroadcast is called.
@@ -63,9 +64,14 @@ func NewGroup(o Options) *Group {
 	if o.Shared == nil {
 		o.Shared = replicated.NewGroup(replicated.Options{Now: o.Now})
 	}
+
 	now := o.Now()
 	g := &Group{options: o, start: now, successesResetAt: now, backends: make(map[string]*backendState)}
-	g.overrides = o.Shared.NewMap(replicated.MapOptions{Name: "overrides", Capacity: maxOverrides, OnChange: g.onOverride})
+	g.overrides = o.Shared.NewMap(replicated.MapOptions{
+		Name:     "overrides",
+		Capacity: maxOverrides,
+		OnChange: g.onOverride,
+	})
 	return g
 }
 
@@ -87,17 +93,19 @@ type Backend struct {
 	Notify func(Change)
 }
 
-// Add returns the breaker of a backend. If one exists, it keeps its settings and Notify. Breakers
-// are reference-counted: during a reload the new configuration adds the backend before the old one
-// releases it.
+// Add returns the breaker for a backend. If the breaker already exists, it keeps its settings and its
+// Notify function. Breakers are reference-counted: during a reload, the new configuration adds the
+// backend before the old configuration releases it.
 func (g *Group) Add(of Backend) *Breaker {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	s := g.backendLocked(of.Name)
 	s.refs++
 	if s.breaker != nil {
 		return s.breaker
 	}
+
 	now := g.options.Now()
 	b := &Breaker{group: g, backend: s, upstream: of.Upstream, notify: of.Notify, since: now}
 	b.settings.Store(&of.Config)
@@ -105,12 +113,14 @@ func (g *Group) Add(of Backend) *Breaker {
 		b.notify = func(Change) {}
 	}
 	s.breaker = b
+
 	b.applyOverrideLocked(now)
 	b.replayReportsLocked(now)
 	b.updateFastPathLocked(now)
 	return b
 }
 
+// backendLocked returns the state for a backend, and creates it if necessary.
 func (g *Group) backendLocked(backend string) *backendState {
 	s := g.backends[backend]
 	if s == nil {
@@ -120,12 +130,13 @@ func (g *Group) backendLocked(backend string) *backendState {
 	return s
 }
 
-// Release undoes one Add. It returns true for the last one. Then this node's report is retracted, and requests in
-// flight no longer affect the breaker.
+// Release undoes one Add, and reports whether it was the last reference. After the last one, this node's report is
+// retracted, and requests in flight no longer affect the breaker.
 func (b *Breaker) Release() (last bool) {
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if b.isReleased() {
 		return false
 	}
@@ -133,6 +144,7 @@ func (b *Breaker) Release() (last bool) {
 	if b.backend.refs > 0 {
 		return false
 	}
+
 	b.publishLocked(reportNone, g.options.Now())
 	b.backend.breaker = nil
 	g.removeIfUnusedLocked(b.backend)
@@ -147,16 +159,18 @@ func (g *Group) removeIfUnusedLocked(s *backendState) {
 	}
 }
 
-// Tick renews reports, ends overrides and removes expired entries. Call it about once per second.
+// Tick renews this node's reports, and removes expired reports and overrides. Call it about once per second.
 func (g *Group) Tick() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	now := g.options.Now()
 	g.resetSuccessesLocked(now)
 	if !g.suppressedUntil.IsZero() && !now.Before(g.suppressedUntil) {
 		g.resumeReportsLocked(now)
 	}
-	var renewed message
+
+	var renewed packetBuilder
 	for _, backend := range slices.Sorted(maps.Keys(g.backends)) {
 		s := g.backends[backend]
 		g.expireLocked(s, now)
@@ -170,6 +184,7 @@ func (g *Group) Tick() {
 		}
 		g.removeIfUnusedLocked(s)
 	}
+
 	for _, m := range renewed.packets {
 		g.sendLocked(m)
 	}
@@ -182,10 +197,14 @@ func (g *Group) renewReportLocked(s *backendState, now time.Time) *peerReport {
 	if r == nil || !r.kind.isNegative() || r.expires.Sub(now) > reportTTL*2/3 {
 		return nil
 	}
-	r.version, r.expires = g.nextVersionLocked(), now.Add(reportTTL)
+
+	r.version = g.nextVersionLocked()
+	r.expires = now.Add(reportTTL)
 	return r
 }
 
+// expireLocked removes a backend's override once it has expired, and its reports one reportTTL after
+// they have expired (see peerReport.expired).
 func (g *Group) expireLocked(s *backendState, now time.Time) {
 	for node, r := range s.reports {
 		if now.Sub(r.expires) >= reportTTL {
@@ -193,6 +212,7 @@ func (g *Group) expireLocked(s *backendState, now time.Time) {
 			g.reportCount--
 		}
 	}
+
 	if o := s.override; o != nil && !now.Before(o.Expires) {
 		if s.breaker != nil {
 			s.breaker.applyOverrideLocked(now)
@@ -212,14 +232,14 @@ func (g *Group) sendLocked(message []byte) {
 	}
 }
 
-// message groups entries into packets.
-type message struct{ packets [][]byte }
+// packetBuilder groups entries into packets of up to maxPacketSize.
+type packetBuilder struct{ packets [][]byte }
 
-func (m *message) add(entry []byte) {
-	last := len(m.packets) - 1
-	if last < 0 || len(m.packets[last])+len(entry) > maxPacketSize {
-		m.packets = append(m.packets, []byte{wire.Version})
+func (b *packetBuilder) add(entry []byte) {
+	last := len(b.packets) - 1
+	if last < 0 || len(b.packets[last])+len(entry) > maxPacketSize {
+		b.packets = append(b.packets, []byte{wire.Version})
 		last++
 	}
-	m.packets[last] = append(m.packets[last], entry...)
+	b.packets[last] = append(b.packets[last], entry...)
 }

@@ -9,11 +9,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// MarshalBinary returns the full state: all valid reports, including the peers'.
-// So a lost message can be recovered from any member.
+// MarshalBinary returns the full state: all valid reports, including those from peers. This way, a lost
+// message can be recovered from any member.
 func (g *Group) MarshalBinary() ([]byte, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	now := g.options.Now()
 	out := []byte{wire.Version}
 	for _, backend := range slices.Sorted(maps.Keys(g.backends)) {
@@ -27,12 +28,13 @@ func (g *Group) MarshalBinary() ([]byte, error) {
 	return out, nil
 }
 
-// Merge merges a message or full state of a peer. Merging reports is idempotent,
-// commutative and associative. An invalid entry costs only that entry. If entries were dropped for
-// lack of space, the error wraps [ErrTooManyReports].
+// Merge merges a peer's message or full state. Merging reports is idempotent, commutative and
+// associative. An invalid entry causes an error, but the other entries are still merged. If entries
+// were dropped for lack of space, the error wraps [ErrTooManyReports].
 func (g *Group) Merge(message []byte) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	now := g.options.Now()
 	entries, invalid := decode(message, now)
 	dropped := 0
@@ -41,6 +43,7 @@ func (g *Group) Merge(message []byte) error {
 			dropped++
 		}
 	}
+
 	if dropped > 0 {
 		return fmt.Errorf("dropped %d entries: %w", dropped, ErrTooManyReports)
 	}
@@ -50,11 +53,13 @@ func (g *Group) Merge(message []byte) error {
 	return nil
 }
 
-// mergeLocked returns false if there is no space for the entry.
+// mergeLocked stores an entry's report unless a newer one is known. It returns false if there is no
+// space for the entry.
 func (g *Group) mergeLocked(e entry, now time.Time) bool {
 	if e.node == g.options.Self || e.report.expired(now) {
 		return true // a peer cannot report for this node
 	}
+
 	s := g.backendLocked(e.backend)
 	old := s.reports[e.node]
 	switch {
@@ -73,6 +78,7 @@ func (g *Group) mergeLocked(e entry, now time.Time) bool {
 		}
 		return true
 	}
+
 	s.reports[e.node] = e.report
 	if s.breaker != nil {
 		s.breaker.onPeerReportLocked(e.node, e.report, now)

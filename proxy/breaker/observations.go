@@ -17,11 +17,12 @@ const (
 // observations are the recent results of this node's own requests to a backend.
 type observations struct {
 	sawSuccess atomic.Bool // since the last failure, and within successTTL
-	failures   int         // consecutive
+	failures   int         // consecutive failures
 	window     window
 }
 
-// fail counts a failure. It returns why the breaker must open, or "".
+// fail counts a failure. It returns why the breaker must open, or "" if it need not. at is the time since
+// Group.start.
 func (o *observations) fail(c *Config, at time.Duration) Cause {
 	o.failures++
 	o.sawSuccess.Store(false)
@@ -31,7 +32,7 @@ func (o *observations) fail(c *Config, at time.Duration) Cause {
 	return o.failInWindow(c, at)
 }
 
-// failInWindow counts a failure toward the ratio. It returns why the breaker must open, or "".
+// failInWindow is like fail, but only counts the failure toward the ratio.
 func (o *observations) failInWindow(c *Config, at time.Duration) Cause {
 	if c.FailureRatio == 0 {
 		return ""
@@ -54,6 +55,7 @@ func (o *observations) reset() {
 // onSuccessLocked handles a success while the breaker is closed or suspect.
 func (b *Breaker) onSuccessLocked(t Ticket, now time.Time) {
 	b.observed.failures = 0
+
 	cleared := false
 	if t.epoch >= b.epochs.minRefute {
 		b.backend.refuteReports()
@@ -62,6 +64,7 @@ func (b *Breaker) onSuccessLocked(t Ticket, now time.Time) {
 			b.setStateLocked(Closed, CauseSuccess, "", now)
 		}
 	}
+
 	if cleared || b.sent.kind == reportFailing {
 		b.publishLocked(reportSuccess, now)
 	}
@@ -73,17 +76,21 @@ func (b *Breaker) onFailureLocked(t Ticket, now time.Time) {
 		b.openLocked(cause, "", now)
 		return
 	}
+
 	if b.state == Suspect && t.epoch >= b.epochs.minConfirm {
 		if peer := b.backend.reportingPeer(now); peer != "" {
 			b.openLocked(CauseSuspicion, peer, now)
 			return
 		}
 	}
-	if b.observed.isFailing() && b.sent.kind != reportFailing && now.Sub(b.sent.failingAt) >= reportFailuresEvery {
+
+	isReportDue := b.sent.kind != reportFailing && now.Sub(b.sent.failingAt) >= reportFailuresEvery
+	if b.observed.isFailing() && isReportDue {
 		b.sent.failingAt = now
 		b.sent.incidentID = b.group.nextVersionLocked()
 		b.publishLocked(reportFailing, now)
 	}
+
 	b.openIfMajorityLocked("", now)
 }
 
@@ -101,17 +108,24 @@ const windowSlots = 10
 // failure_ratio configured every request is counted.
 type window struct {
 	mu    sync.Mutex
-	slots [windowSlots]struct {
-		number        int64
-		total, failed int
-	}
+	slots [windowSlots]windowSlot
 }
 
-// add counts one result. It returns the totals of the window, including this one.
+// windowSlot counts the results in one tenth of a window.
+type windowSlot struct {
+	number int64 // which period the counts belong to, counted from Group.start
+	total  int
+	failed int
+}
+
+// add counts one result in a window of the given length. at is the time since Group.start. It returns
+// the totals for the window, including this result.
 func (w *window) add(at, length time.Duration, failed bool) (total, failures int) {
 	number := int64(at / (length / windowSlots))
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	current := &w.slots[number%windowSlots]
 	if current.number != number {
 		current.number = number
@@ -122,10 +136,13 @@ func (w *window) add(at, length time.Duration, failed bool) (total, failures int
 	if failed {
 		current.failed++
 	}
+
 	for i := range w.slots {
-		if s := &w.slots[i]; number-windowSlots < s.number && s.number <= number {
-			total += s.total
-			failures += s.failed
+		slot := &w.slots[i]
+		isInWindow := number-windowSlots < slot.number && slot.number <= number
+		if isInWindow {
+			total += slot.total
+			failures += slot.failed
 		}
 	}
 	return total, failures
@@ -134,6 +151,7 @@ func (w *window) add(at, length time.Duration, failed bool) (total, failures int
 func (w *window) clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for i := range w.slots {
 		w.slots[i].total = 0
 		w.slots[i].failed = 0

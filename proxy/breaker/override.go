@@ -36,6 +36,7 @@ func ParseMode(s string) (Mode, error) {
 	return 0, fmt.Errorf("must be one of open, closed, auto, got %q", s)
 }
 
+// String returns the name that [ParseMode] accepts.
 func (m Mode) String() string { return [modeCount]string{"auto", "open", "closed"}[m] }
 
 // override is set by an operator. It stays in effect until it expires, even if the node that received it leaves. It is
@@ -46,17 +47,19 @@ type override struct {
 	Expires time.Time `json:"expires"`
 }
 
+// isInForce reports whether the override applies now. o can be nil.
 func (o *override) isInForce(now time.Time) bool {
 	return o != nil && o.Mode != Auto && now.Before(o.Expires)
 }
 
-// Override forces a breaker open or closed for at most [MaxOverride]. Auto ends an override and ignores the duration.
-// The change is in effect on this node; commit it to reach the other nodes. The error wraps [ErrUnknownBackend] or
-// [replicated.ErrFull], or describes a wrong duration.
+// Override forces a breaker open or closed for at most [MaxOverride]. The mode Auto cancels an override, and ignores
+// the duration. The change takes effect on this node at once; the caller must commit it so that it reaches the other
+// nodes. The error wraps [ErrUnknownBackend] or [replicated.ErrFull], or describes an invalid duration.
 func (g *Group) Override(backend string, mode Mode, duration time.Duration) (change replicated.Change, err error) {
 	g.mu.Lock()
 	isKnown := g.backends[backend] != nil
 	g.mu.Unlock()
+
 	switch {
 	case mode == Auto:
 		duration = 0
@@ -67,26 +70,31 @@ func (g *Group) Override(backend string, mode Mode, duration time.Duration) (cha
 	if !isKnown {
 		return change, fmt.Errorf("cannot override breaker of %s: %w", backend, ErrUnknownBackend)
 	}
+
 	now := g.options.Now()
 	value, _ := json.Marshal(override{Issuer: g.options.Self, Mode: mode, Expires: now.Add(duration)}) // cannot fail
+
 	// The entry outlives every override that it can replace, see TestReplacedOverrideDoesNotReturn.
-	if change, err = g.overrides.Set(backend, value, now.Add(MaxOverride)); err != nil {
+	change, err = g.overrides.Set(backend, value, now.Add(MaxOverride))
+	if err != nil {
 		return change, fmt.Errorf("cannot override breaker of %s: %w: at most %d backends can be overridden in a day",
 			backend, err, maxOverrides)
 	}
 	return change, nil
 }
 
-// onOverride applies an entry of the replicated map. An entry that this release cannot read ends the override.
+// onOverride applies an entry of the replicated map. An entry that this release cannot read cancels the override.
 func (g *Group) onOverride(e replicated.Entry) {
 	o := new(override)
 	if json.Unmarshal(e.Value, o) != nil || o.Mode >= modeCount {
 		o = new(override)
 	}
 	now := g.options.Now()
-	o.Expires = earlier(o.Expires, now.Add(MaxOverride)) // the clock of the issuer can be far ahead
+	o.Expires = earlier(o.Expires, now.Add(MaxOverride)) // the issuer's clock can be far ahead
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	s := g.backendLocked(e.Key)
 	s.override = o
 	if s.breaker != nil {
@@ -94,7 +102,7 @@ func (g *Group) onOverride(e replicated.Entry) {
 	}
 }
 
-// applyOverrideLocked makes the breaker follow an override that was set, replaced or has ended.
+// applyOverrideLocked updates the breaker if its override was set, replaced or canceled, or has expired.
 func (b *Breaker) applyOverrideLocked(now time.Time) {
 	latest := b.backend.override
 	inForce := latest
@@ -104,6 +112,7 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 	if inForce == b.forced {
 		return
 	}
+
 	to := Closed
 	cause := CauseOverride
 	b.slowStart = slowStart{}
@@ -117,6 +126,7 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 		to = Open
 		b.opening.at = now
 	}
+
 	b.forced = inForce
 	b.resetLocked()
 	b.setStateLocked(to, cause, latest.Issuer, now)

@@ -10,20 +10,24 @@ const (
 	// reportTTL is how long a report is valid. Its node renews it after a third of that time.
 	reportTTL = 30 * time.Second
 	// maxReports limits the reports kept for all backends together.
-	maxReports   = 4096
+	maxReports = 4096
+	// maxOverrides limits the entries in the replicated map of overrides.
 	maxOverrides = 1024
-	maxName      = 512 // bytes of a backend or node name
-	maxAttempt   = 1 << 32
+	// maxName limits the name of a backend or node, in bytes.
+	maxName = 512
+	// maxAttempt is where the count of probes stops.
+	maxAttempt = 1 << 32
 )
 
+// reportKind is what a report says about a backend. The kinds from reportFailing on are negative.
 type reportKind uint8
 
 const (
 	reportNone    reportKind = iota // retracts the previous report
 	reportSuccess                   // a request has just succeeded
 	reportFailing                   // consecutive failures, breaker still closed
-	reportOpen
-	reportProbing // open, with a probe in flight
+	reportOpen                      // the breaker is open
+	reportProbing                   // open, with a probe in flight
 	reportKindCount
 )
 
@@ -42,10 +46,10 @@ type peerReport struct {
 	// probesAlone is set if other nodes report success. The node then probes on its own schedule,
 	// which peers must not follow.
 	probesAlone bool
-	incidentID  uint64 // stays the same when a report is renewed
-	attempt     uint64 // number of probes since the backend was opened
-	since       time.Time
-	probeAt     time.Time
+	incidentID  uint64    // stays the same when a report is renewed
+	attempt     uint64    // number of probes since the backend was opened
+	since       time.Time // last transition of the node's breaker
+	probeAt     time.Time // when the next probe is due
 	expires     time.Time
 
 	// The fields below are local. They are not sent, and a new version of the report inherits them.
@@ -55,8 +59,8 @@ type peerReport struct {
 	lastSuspicion   time.Time // when the report last made this breaker suspect
 }
 
-// supersedes orders reports by version, then by content. So all nodes keep the same report even if
-// a faulty node uses a version twice.
+// supersedes reports whether p replaces old. Reports are ordered by version, and then by content, so
+// that all nodes keep the same report even if a faulty node uses a version twice.
 func (p *peerReport) supersedes(old *peerReport) bool {
 	return p.compare(old) > 0
 }
@@ -71,6 +75,7 @@ func (p *peerReport) compare(old *peerReport) int {
 	)
 }
 
+// These are the bits of an encoded report's flags.
 const (
 	flagFirsthand = 1 << iota
 	flagProbesAlone
@@ -87,8 +92,8 @@ func (p *peerReport) flags() byte {
 	return out
 }
 
-// expired reports are ignored, but kept for another reportTTL. Otherwise an older version that
-// arrives late would replace them.
+// expired reports whether the report is no longer valid. Expired reports are ignored, but kept for
+// another reportTTL. Otherwise, an older version that arrives late would replace them.
 func (p *peerReport) expired(now time.Time) bool { return !now.Before(p.expires) }
 
 // backendState is everything a node knows about one backend: the reports of all nodes, the
@@ -107,7 +112,8 @@ func (s *backendState) peerReports(now time.Time) iter.Seq2[string, *peerReport]
 	return func(yield func(string, *peerReport) bool) {
 		for _, node := range s.group.options.Members() {
 			r := s.reports[node]
-			if r != nil && node != s.group.options.Self && !r.expired(now) && !yield(node, r) {
+			isValid := r != nil && node != s.group.options.Self && !r.expired(now)
+			if isValid && !yield(node, r) {
 				return
 			}
 		}
@@ -126,7 +132,7 @@ func (s *backendState) reportingPeer(now time.Time) string {
 	return first
 }
 
-// refuteReports marks all negative reports as outdated by a success of this node.
+// refuteReports marks all negative reports as outdated, because a request from this node has succeeded.
 func (s *backendState) refuteReports() {
 	for _, r := range s.reports {
 		r.refuted = r.refuted || r.kind.isNegative()

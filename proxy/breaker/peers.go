@@ -7,14 +7,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// resuspectAfter is how long a node cannot make the same peer suspect again. With an error rate of
-// 1 %, every suspicion has a 1 % chance to open a healthy backend.
+// resuspectAfter is how long a peer must wait before it can make the same breaker suspect again. With an
+// error rate of 1 %, every suspicion has a 1 % chance to open the breaker of a healthy backend.
 const resuspectAfter = 30 * time.Second
 
-// sentReport is the last report of this node about a backend.
+// sentReport describes this node's last report about a backend.
 type sentReport struct {
 	kind       reportKind
-	failingAt  time.Time // last report of consecutive failures
+	failingAt  time.Time // when consecutive failures were last reported
 	incidentID uint64
 	firsthand  bool
 }
@@ -27,11 +27,13 @@ func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 	if kind.isNegative() && g.isSuppressedLocked(now) {
 		kind = reportNone
 	}
-	nothingToWithdraw := kind == reportNone && !b.sent.kind.isNegative()
+
+	nothingToRetract := kind == reportNone && !b.sent.kind.isNegative()
 	b.sent.kind = kind
-	if b.isReleased() || nothingToWithdraw {
+	if b.isReleased() || nothingToRetract {
 		return
 	}
+
 	if s.reports[g.options.Self] == nil {
 		g.reportCount++ // maxReports does not apply to this node's own reports
 	}
@@ -47,6 +49,7 @@ func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 		expires:     now.Add(reportTTL),
 	}
 	s.reports[g.options.Self] = r
+
 	g.sendLocked(appendReport([]byte{wire.Version}, s.name, g.options.Self, r, now))
 }
 
@@ -60,10 +63,12 @@ func (b *Breaker) replayReportsLocked(now time.Time) {
 	}
 }
 
+// onPeerReportLocked reacts to a peer's report. It ignores reports from nodes that are not live members.
 func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) {
 	if b.isManualLocked() || !slices.Contains(b.group.options.Members(), peer) {
 		return
 	}
+
 	r.probeAt = earlier(r.probeAt, now.Add(b.settings.Load().openFor()))
 	switch {
 	case r.kind == reportSuccess:
@@ -78,35 +83,42 @@ func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) 
 	b.updateFastPathLocked(now)
 }
 
+// onPeerFailureLocked reacts to a new incident at a peer. The breaker opens if a majority sees failures
+// (rule 3), or else becomes suspect if the peer has opened its breaker (rule 2).
 func (b *Breaker) onPeerFailureLocked(peer string, r *peerReport, now time.Time) {
 	b.epochs.advance(false)
-	if r.kind.isOpen() && b.probe.alone { // return to the probe schedule of the cluster
-		b.probe.alone, b.probe.next = false, probeSchedule{at: now.Add(b.settings.Load().openFor())}
+	if r.kind.isOpen() && b.probe.alone { // return to the cluster's probe schedule
+		b.probe.alone = false
+		b.probe.next = probeSchedule{at: now.Add(b.settings.Load().openFor())}
 	}
-	if b.state >= HalfOpen {
+
+	if b.state.isTripped() {
 		return
 	}
 	b.openIfMajorityLocked(peer, now)
-	if b.state >= HalfOpen {
+	if b.state.isTripped() {
 		return
 	}
-	if r.kind.isOpen() && b.state == Closed && (r.lastSuspicion.IsZero() || now.Sub(r.lastSuspicion) >= resuspectAfter) {
+
+	maySuspect := r.lastSuspicion.IsZero() || now.Sub(r.lastSuspicion) >= resuspectAfter
+	if r.kind.isOpen() && b.state == Closed && maySuspect {
 		r.lastSuspicion = now
 		b.setStateLocked(Suspect, CausePeerOpened, peer, now)
 	}
 }
 
-// onPeerSuccessLocked closes the breaker if only reports of peers had opened it. If this node saw
+// onPeerSuccessLocked closes the breaker if only reports from peers had opened it. If this node saw
 // failures itself, it probes first.
 func (b *Breaker) onPeerSuccessLocked(peer string, now time.Time) {
-	b.group.contradictedLocked(b, now)
+	b.group.recordContradictionLocked(b, now)
+
 	switch {
 	case b.state == HalfOpen && b.probe.running:
 		b.probe.alone = true // the result of the running probe decides
-	case b.state >= HalfOpen && !b.opening.locally:
+	case b.state.isTripped() && !b.opening.locally:
 		b.closeLocked(CausePeerSuccess, peer, now)
 		b.publishLocked(reportNone, now)
-	case b.state >= HalfOpen && !b.probe.alone:
+	case b.state.isTripped() && !b.probe.alone:
 		b.probe.alone = true
 		b.probe.next.at = now
 		b.publishLocked(reportOpen, now)
@@ -128,7 +140,9 @@ func (b *Breaker) openIfMajorityLocked(peer string, now time.Time) {
 			failing++
 		}
 	}
-	if failing >= 2 && 2*failing > len(b.group.options.Members()) {
+
+	isMajority := failing >= 2 && 2*failing > len(b.group.options.Members())
+	if isMajority {
 		b.openLocked(CauseMajority, peer, now)
 	}
 }

@@ -14,8 +14,8 @@ const (
 	probeStagger = 500 * time.Millisecond
 	// maxBackoffFactor limits the interval of a node that probes alone, as a multiple of open_ms.
 	maxBackoffFactor = 8
-	// earlyProbeDivisor shortens the wait for the first probe if only reports of peers opened the
-	// breaker. Then the cause may have been random errors.
+	// earlyProbeDivisor shortens the wait for the first probe if only reports from peers opened the
+	// breaker, because then the cause may have been random errors.
 	earlyProbeDivisor = 10
 )
 
@@ -28,22 +28,24 @@ type probeSchedule struct {
 // probeState controls the requests that test whether an open backend works again.
 type probeState struct {
 	next     probeSchedule
-	interval time.Duration
-	running  bool
-	deadline time.Time // after which another probe may replace the running one
-	isUpload bool      // another request may replace the running probe at any time
-	alone    bool      // peers report success, so this node ignores their schedule
+	interval time.Duration // time between two probes
+	running  bool          // a probe is in flight
+	deadline time.Time     // when another probe may replace the running one
+	isUpload bool          // another request may replace the running probe at any time
+	alone    bool          // peers report success, so this node ignores their schedule
 }
 
 func nextAttempt(attempt uint64) uint64 { return min(attempt+1, maxAttempt) }
 
-// scheduleFirstProbeLocked adopts the probe time of the peers that opened earlier.
+// scheduleFirstProbeLocked schedules the first probe after the breaker opens. If peers opened earlier and
+// have scheduled a probe, it adopts their schedule.
 func (b *Breaker) scheduleFirstProbeLocked(openedLocally bool, now time.Time) {
 	b.probe.interval = b.settings.Load().openFor()
 	b.probe.next = b.clusterProbeScheduleLocked(now)
 	if b.probe.next.at.After(now) {
 		return
 	}
+
 	wait := b.probe.interval
 	if !openedLocally {
 		wait /= earlyProbeDivisor
@@ -56,18 +58,20 @@ func (b *Breaker) scheduleFirstProbeLocked(openedLocally bool, now time.Time) {
 // by publishing its report. If it dies, its report no longer counts.
 func (b *Breaker) clusterProbeScheduleLocked(now time.Time) probeSchedule {
 	var out probeSchedule
-	if b.state >= HalfOpen && b.forced == nil {
+	if b.state.isTripped() && b.forced == nil {
 		out = b.probe.next
 		if b.probe.alone {
 			return out
 		}
 	}
+
 	for _, r := range b.backend.peerReports(now) {
 		if !r.kind.isOpen() || r.probesAlone || r.refuted {
 			continue
 		}
-		if out.at.IsZero() || r.attempt > out.attempt || (r.attempt == out.attempt && r.probeAt.Before(out.at)) {
-			out = probeSchedule{r.probeAt, r.attempt}
+		isEarlier := r.attempt == out.attempt && r.probeAt.Before(out.at)
+		if out.at.IsZero() || r.attempt > out.attempt || isEarlier {
+			out = probeSchedule{at: r.probeAt, attempt: r.attempt}
 		}
 	}
 	return out
@@ -78,6 +82,7 @@ func (b *Breaker) ownProbeTimeLocked(now time.Time) time.Time {
 	if b.probe.alone {
 		return b.probe.next.at
 	}
+
 	next := b.clusterProbeScheduleLocked(now)
 	var peers []string // only a node that holds the backend open sends probes
 	for node, r := range b.backend.peerReports(now) {
@@ -85,28 +90,37 @@ func (b *Breaker) ownProbeTimeLocked(now time.Time) time.Time {
 			peers = append(peers, node)
 		}
 	}
+
 	position := probeOrder(b.group.options.Self, b.backend.name, next.attempt, peers)
 	if position == 0 {
 		return next.at
 	}
-	return next.at.Add(probeStagger + probeStagger*time.Duration(position-1)/time.Duration(max(len(peers)-1, 1)))
+
+	// The first node has a head start of probeStagger. The others are spread evenly over a second probeStagger.
+	spread := probeStagger * time.Duration(position-1) / time.Duration(max(len(peers)-1, 1))
+	return next.at.Add(probeStagger + spread)
 }
 
+// startProbeLocked makes the current request the probe, and tells the peers so that they delay theirs.
 func (b *Breaker) startProbeLocked(upload bool, now time.Time) {
 	attempt := nextAttempt(b.clusterProbeScheduleLocked(now).attempt)
 	b.probe.next = probeSchedule{at: now.Add(b.probe.interval), attempt: attempt}
 	b.probe.running = true
 	b.probe.isUpload = upload
 	b.probe.deadline = b.probe.next.at
+
 	if b.state != HalfOpen {
 		b.setStateLocked(HalfOpen, CauseProbe, "", now)
 	} else {
-		b.epochs.advance(true)
+		b.epochs.advance(true) // ignore the result of the probe that this one replaces
 	}
+
 	b.publishLocked(reportProbing, now)
 	b.updateFastPathLocked(now)
 }
 
+// finishProbeLocked closes or reopens the breaker after a probe. After a neutral result, the breaker stays
+// half-open, and the next request becomes the probe.
 func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 	b.probe.running = false
 	switch r {
@@ -119,6 +133,7 @@ func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 			b.opening.locally = true
 			b.probe.interval = min(2*b.probe.interval, maxBackoffFactor*b.settings.Load().openFor())
 		}
+
 		b.probe.next.at = now.Add(b.probe.interval)
 		b.setStateLocked(Open, CauseProbe, "", now)
 		b.publishLocked(reportOpen, now)
@@ -126,7 +141,7 @@ func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 }
 
 // probeOrder returns the position of self in the probe order. Rendezvous hashing gives all nodes
-// the same order without coordination, and another order for every attempt. If a member leaves,
+// the same order without coordination, and a different order for every attempt. If a member leaves,
 // only the members behind it move.
 func probeOrder(self, backend string, attempt uint64, members []string) int {
 	own := score(self, backend, attempt)
@@ -135,6 +150,7 @@ func probeOrder(self, backend string, attempt uint64, members []string) int {
 		if m == self {
 			continue
 		}
+
 		if order := cmp.Or(cmp.Compare(score(m, backend, attempt), own), cmp.Compare(m, self)); order < 0 {
 			position++
 		}
@@ -142,7 +158,8 @@ func probeOrder(self, backend string, attempt uint64, members []string) int {
 	return position
 }
 
-// score must be the same on all nodes, even if their versions differ.
+// score is a member's rendezvous hash for one attempt. It must be the same on all nodes, even if they run
+// different versions.
 func score(member, backend string, attempt uint64) uint64 {
 	return xxhash.Sum64String(member + "\x00" + backend + "\x00" + strconv.FormatUint(attempt, 10))
 }

@@ -9,8 +9,8 @@ const (
 	successTTL = 5 * time.Second
 )
 
-// isSuppressedLocked reports whether this node must not send negative reports. It checks first
-// whether the node looks isolated.
+// isSuppressedLocked reports whether this node must not send negative reports. If they are not yet
+// suppressed, it first checks whether the node looks isolated, and starts the suppression if so.
 func (g *Group) isSuppressedLocked(now time.Time) bool {
 	if !g.suppressedUntil.IsZero() {
 		return now.Before(g.suppressedUntil)
@@ -18,11 +18,13 @@ func (g *Group) isSuppressedLocked(now time.Time) bool {
 	return g.suppressIfIsolatedLocked(now)
 }
 
-// suppressIfIsolatedLocked retracts the negative reports of an isolated node.
+// suppressIfIsolatedLocked retracts and suppresses this node's negative reports if the node looks isolated.
+// It reports whether it did.
 func (g *Group) suppressIfIsolatedLocked(now time.Time) bool {
 	if !g.looksIsolatedLocked(now) {
 		return false
 	}
+
 	g.suppressedUntil = now.Add(suppressFor)
 	for _, s := range g.backends {
 		if s.breaker != nil && s.breaker.sent.kind.isNegative() {
@@ -39,7 +41,8 @@ func (g *Group) looksIsolatedLocked(now time.Time) bool {
 	if g.contradictedAt.IsZero() || now.Sub(g.contradictedAt) > suppressFor {
 		return false
 	}
-	failing := ""
+
+	failingUpstream := ""
 	severalFail := false
 	for _, s := range g.backends {
 		b := s.breaker
@@ -50,19 +53,21 @@ func (g *Group) looksIsolatedLocked(now time.Time) bool {
 			return false
 		}
 		if b.failsLocallyLocked() {
-			severalFail = severalFail || (failing != "" && failing != b.upstream)
-			failing = b.upstream
+			severalFail = severalFail || (failingUpstream != "" && failingUpstream != b.upstream)
+			failingUpstream = b.upstream
 		}
 	}
 	return severalFail
 }
 
+// failsLocallyLocked reports whether this node has seen the backend fail itself, and not only through peers.
 func (b *Breaker) failsLocallyLocked() bool {
-	return b.observed.isFailing() || (b.state >= HalfOpen && b.opening.locally)
+	return b.observed.isFailing() || (b.state.isTripped() && b.opening.locally)
 }
 
-// contradictedLocked records that a peer reported success for the backend of b.
-func (g *Group) contradictedLocked(b *Breaker, now time.Time) {
+// recordContradictionLocked is called when a peer reports success for b's backend. If that backend fails
+// here, this node may be isolated.
+func (g *Group) recordContradictionLocked(b *Breaker, now time.Time) {
 	if b.failsLocallyLocked() {
 		g.contradictedAt = now
 		if g.suppressedUntil.IsZero() {
@@ -76,6 +81,7 @@ func (g *Group) contradictedLocked(b *Breaker, now time.Time) {
 func (g *Group) resumeReportsLocked(now time.Time) {
 	g.suppressedUntil = time.Time{}
 	g.contradictedAt = time.Time{}
+
 	for _, s := range g.backends {
 		if b := s.breaker; b != nil && b.forced == nil {
 			switch {
@@ -95,13 +101,17 @@ func (g *Group) resumeReportsLocked(now time.Time) {
 func (g *Group) ReportsSuppressed() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	return !g.suppressedUntil.IsZero() && g.options.Now().Before(g.suppressedUntil)
 }
 
+// resetSuccessesLocked clears sawSuccess on all breakers once per successTTL, so that only recent successes
+// count as proof that the network works.
 func (g *Group) resetSuccessesLocked(now time.Time) {
 	if now.Sub(g.successesResetAt) < successTTL {
 		return
 	}
+
 	g.successesResetAt = now
 	for _, s := range g.backends {
 		if s.breaker != nil {

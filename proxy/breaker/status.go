@@ -17,26 +17,30 @@ const (
 	Open                  // all requests are rejected
 )
 
+// String returns the name of the state, such as "half_open".
 func (s State) String() string { return [...]string{"closed", "suspect", "half_open", "open"}[s] }
+
+// isTripped reports whether the breaker is open or half-open, and so only admits probes.
+func (s State) isTripped() bool { return s == HalfOpen || s == Open }
 
 // Cause is the reason for a transition. It appears in logs.
 type Cause string
 
 // The causes of a transition.
 const (
-	CauseFailures      Cause = "failures"      // consecutive failures reached the threshold
-	CauseRatio         Cause = "failure_ratio" // the share of failures in the window reached the threshold
-	CauseHealth        Cause = "health_check"  // an active health check changed its result
-	CausePeerOpened    Cause = "peer_opened"   // a peer opened its breaker
-	CauseSuspicion     Cause = "suspicion"     // a request failed while suspect
-	CauseMajority      Cause = "majority"      // most live members see failures
-	CauseProbe         Cause = "probe"         // a probe started, succeeded or failed
-	CauseSuccess       Cause = "success"       // a request succeeded while suspect
-	CausePeerSuccess   Cause = "peer_success"  // a request of a peer succeeded
-	CauseReportsGone   Cause = "withdrawn"     // no peer reports the backend as open any more
-	CauseOverride      Cause = "override"      // an operator set an override
-	CauseOverrideEnded Cause = "override_ended"
-	CauseSwitchedOff   Cause = "switched_off" // a reload has set breaker: off
+	CauseFailures      Cause = "failures"       // consecutive failures reached the threshold
+	CauseRatio         Cause = "failure_ratio"  // the share of failures in the window reached the threshold
+	CauseHealth        Cause = "health_check"   // an active health check changed its result
+	CausePeerOpened    Cause = "peer_opened"    // a peer opened its breaker
+	CauseSuspicion     Cause = "suspicion"      // a request failed while suspect
+	CauseMajority      Cause = "majority"       // most live members see failures
+	CauseProbe         Cause = "probe"          // a probe started, succeeded or failed
+	CauseSuccess       Cause = "success"        // a request succeeded while suspect
+	CausePeerSuccess   Cause = "peer_success"   // a peer's request succeeded
+	CauseReportsGone   Cause = "withdrawn"      // no peer reports the backend as open any more
+	CauseOverride      Cause = "override"       // an operator set an override
+	CauseOverrideEnded Cause = "override_ended" // an override expired or was canceled
+	CauseSwitchedOff   Cause = "switched_off"   // a reload has set breaker: off
 )
 
 // Change is one transition of a breaker on this node.
@@ -60,7 +64,8 @@ type Status struct {
 	Since time.Time
 	// NextProbe is zero unless the breaker is open.
 	NextProbe time.Time
-	// Override is Auto without an override. OverrideBy is the node that received it.
+	// Override is Auto if there is no override. Otherwise, OverrideBy is the node that received it, and
+	// OverrideUntil is when it expires.
 	Override      Mode
 	OverrideBy    string
 	OverrideUntil time.Time
@@ -70,32 +75,37 @@ type Status struct {
 func (g *Group) Status() []Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	now := g.options.Now()
 	var out []Status
 	for _, backend := range slices.Sorted(maps.Keys(g.backends)) {
-		if s := g.statusLocked(g.backends[backend], now); s.isVisible(g.backends[backend]) {
-			out = append(out, s)
+		state := g.backends[backend]
+		if status := g.statusLocked(state, now); status.isVisible(state) {
+			out = append(out, status)
 		}
 	}
 	return out
 }
 
-// isVisible hides backends that this node does not use and no node reports as open.
+// isVisible reports whether a backend is worth listing: this node uses it, a node holds it open, or it has an override.
 func (s Status) isVisible(of *backendState) bool {
 	return of.breaker != nil || len(s.By) > 0 || s.Override != Auto
 }
 
+// statusLocked starts with what the members report. This node's own breaker takes precedence over that, and an
+// override adds to both.
 func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	out := Status{Backend: s.name, State: Closed.String()}
-	for _, m := range g.options.Members() {
-		if s.isHeldOpenBy(m, now) {
-			out.By = append(out.By, m)
+	for _, member := range g.options.Members() {
+		if s.isHeldOpenBy(member, now) {
+			out.By = append(out.By, member)
 			out.State = Open.String()
-			out.Since = s.reports[m].since
-			out.NextProbe = s.reports[m].probeAt
+			out.Since = s.reports[member].since
+			out.NextProbe = s.reports[member].probeAt
 		}
 	}
 	slices.Sort(out.By)
+
 	if b := s.breaker; b != nil {
 		out.State = b.state.String()
 		out.Since = b.since
@@ -104,6 +114,7 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 			out.NextProbe = b.clusterProbeScheduleLocked(now).at
 		}
 	}
+
 	if o := s.override; o.isInForce(now) {
 		out.Override = o.Mode
 		out.OverrideBy = o.Issuer
@@ -115,23 +126,29 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	return out
 }
 
-// maxProbeDelay is for how long [Breaker.IsOpen] stays true while a probe is due, but no request comes.
+// maxProbeDelay is how long [Breaker.IsOpen] stays true while a probe is due but no request arrives.
 const maxProbeDelay = time.Minute
 
-// IsOpen reports whether the breaker admits no requests except probes. It is false after a time without requests, in
-// which the backend may have returned.
+// IsOpen reports whether the breaker admits no requests except probes. It returns false once a probe is a minute
+// overdue for lack of requests, because the backend may have recovered in that time.
 func (b *Breaker) IsOpen() bool {
 	if b.AdmitsAll() {
 		return false
 	}
+
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	now := g.options.Now()
 	if o := b.backend.override; o.isInForce(now) {
 		return o.Mode == ForceOpen
 	}
-	return b.state == HalfOpen || (b.state == Open && now.Sub(b.clusterProbeScheduleLocked(now).at) < maxProbeDelay)
+	if b.state == Open {
+		overdue := now.Sub(b.clusterProbeScheduleLocked(now).at)
+		return overdue < maxProbeDelay
+	}
+	return b.state == HalfOpen
 }
 
 // RetryAt returns when the breaker admits the next request. It is zero unless the breaker is open.
@@ -139,5 +156,6 @@ func (b *Breaker) RetryAt() time.Time {
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	return g.statusLocked(b.backend, g.options.Now()).NextProbe
 }

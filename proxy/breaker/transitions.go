@@ -5,28 +5,33 @@ import "time"
 // opening is when and why a breaker last opened.
 type opening struct {
 	at            time.Time
-	locally       bool // by results or health checks of this node, not only by reports of peers
+	locally       bool // by this node's results or health checks, not only by reports from peers
 	byHealthCheck bool
 }
 
+// openLocked opens the breaker, schedules the first probe, and reports a new incident to the peers.
 func (b *Breaker) openLocked(cause Cause, peer string, now time.Time) {
 	locally := cause != CauseMajority && cause != CauseSuspicion
 	b.scheduleFirstProbeLocked(locally, now)
 	b.sent.firsthand = locally || b.observed.isFailing()
+
 	b.resetLocked()
 	b.opening = opening{at: now, locally: locally}
 	b.setStateLocked(Open, cause, peer, now)
+
 	b.sent.incidentID = b.group.nextVersionLocked()
 	b.publishLocked(reportOpen, now)
 }
 
+// closeLocked closes the breaker after an outage, and begins a slow start. The caller publishes the report.
 func (b *Breaker) closeLocked(cause Cause, peer string, now time.Time) {
 	b.slowStart = newSlowStart(now, now.Sub(b.opening.at), b.settings.Load().openFor())
 	b.resetLocked()
-	b.backend.refuteReports() // earlier reports belong to the outage that just ended
+	b.backend.refuteReports() // earlier reports belong to the outage that is now over
 	b.setStateLocked(Closed, cause, peer, now)
 }
 
+// resetLocked forgets why the breaker opened, the running probe, and the counted results.
 func (b *Breaker) resetLocked() {
 	b.opening.locally = false
 	b.opening.byHealthCheck = false
@@ -35,11 +40,14 @@ func (b *Breaker) resetLocked() {
 	b.observed.reset()
 }
 
+// setStateLocked makes a transition, begins a new epoch, and calls Notify.
 func (b *Breaker) setStateLocked(to State, cause Cause, peer string, now time.Time) {
 	from := b.state
 	b.state = to
 	b.since = now
-	b.epochs.advance(to >= HalfOpen || from >= HalfOpen)
+
+	b.epochs.advance(to.isTripped() || from.isTripped())
 	b.epochs.minConfirm = b.epochs.minRefute
+
 	b.notify(Change{From: from, To: to, Cause: cause, By: peer})
 }
