@@ -12,23 +12,27 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
+// probeTimeout limits the connection attempt in route.probe.
 const probeTimeout = time.Second
 
-// setAddrs sets the addresses to listen on and to advertise. For an unspecified address, memberlist would advertise the
-// first private one, which may belong to the wrong network.
+// setAddrs sets the addresses to listen on and to advertise. If the bind address is unspecified (0.0.0.0), it detects
+// the address to advertise. memberlist would choose the first private one, which may belong to the wrong network.
 func setAddrs(conf *memberlist.Config, c Config) error {
 	if c.Bind == "" { // Options.Transport is used
 		conf.BindAddr = ""
 		conf.BindPort = 0
 		return nil
 	}
+
 	bind, err := parseAddr(c.Bind)
 	if err != nil {
 		return fmt.Errorf("cannot parse bind address %q: %w", c.Bind, err)
 	}
-	conf.BindAddr, conf.BindPort = bind.Addr().String(), int(bind.Port())
+	conf.BindAddr = bind.Addr().String()
+	conf.BindPort = int(bind.Port())
 	conf.AdvertiseAddr = conf.BindAddr
 	conf.AdvertisePort = conf.BindPort
+
 	if c.Advertise != "" {
 		advertise, err := parseAdvertise(c.Advertise)
 		if err != nil {
@@ -40,18 +44,20 @@ func setAddrs(conf *memberlist.Config, c Config) error {
 		}
 		return nil
 	}
+
 	if bind.Addr().IsUnspecified() {
 		conf.AdvertiseAddr = detectAddr(c.Join).String()
 	}
 	return nil
 }
 
-// detectAddr returns the address at which other nodes can probably reach this machine: the local address of the route
-// to a join peer, otherwise a private address, otherwise any except loopback. It takes at most three seconds. If no
-// name can be resolved in that time, checkAdvertisedAddr corrects the address later.
+// detectAddr returns the address at which other nodes can probably reach this machine. It prefers the local address on
+// the route to a join peer, then a private address, and then any address except loopback. It takes at most three
+// seconds. If no name can be resolved in that time, checkAdvertisedAddr corrects the address later.
 func detectAddr(join []string) netip.Addr {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
+
 	for _, peer := range join {
 		found, err := lookup(ctx, peer, dns.System)
 		if err != nil {
@@ -61,6 +67,7 @@ func detectAddr(join []string) netip.Addr {
 			return routes[0].local
 		}
 	}
+
 	best := netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	for _, ip := range interfaceAddrs() {
 		if ip.IsPrivate() && ip.Is4() {
@@ -79,8 +86,8 @@ type route struct {
 	local netip.Addr // the address from which this machine reaches the peer
 }
 
-// routesTo returns the routes to the peers. Routes to this machine itself come last. It connects UDP sockets, which
-// sends no packets, so it does not know whether the peers exist.
+// routesTo returns the routes to the peers, except for loopback routes. Routes to this machine itself come last. It
+// only connects UDP sockets, which sends no packets, so it does not know whether the peers exist.
 func routesTo(peers []netip.AddrPort) []route {
 	var others, own []route
 	for _, peer := range peers {
@@ -90,6 +97,7 @@ func routesTo(peers []netip.AddrPort) []route {
 		}
 		r := route{peer: peer, local: conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()}
 		_ = conn.Close()
+
 		switch {
 		case r.local.IsLoopback():
 		case r.local == peer.Addr():
@@ -106,22 +114,25 @@ func routesTo(peers []netip.AddrPort) []route {
 func (r route) probe(ctx context.Context) (local netip.Addr, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", r.peer.String())
 	if err != nil {
 		return netip.Addr{}, false
 	}
 	defer conn.Close()
+
 	local = conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 	return local, true
 }
 
-// interfaceAddrs returns the addresses of this machine, or nothing after an error.
+// interfaceAddrs returns the addresses of this machine, or nil after an error.
 func interfaceAddrs() []netip.Addr {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
 		return nil
 	}
+
 	var out []netip.Addr
 	for _, a := range addrs {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {

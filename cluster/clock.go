@@ -7,25 +7,29 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxClockOffset is the clock skew above which a member is reported. Of two changes of shared state, the later one
-// wins, so a wrong clock lets an older change win.
+// maxClockOffset is the clock skew above which a member is reported. Conflicting changes to shared state are resolved
+// by their timestamps, so a wrong clock lets an older change win.
 const maxClockOffset = 5 * time.Second
 
-// AckPayload adds the time of this node to the response to a probe, in Unix milliseconds.
+// AckPayload adds this node's time to its response to a probe, in Unix milliseconds.
 func (d delegate) AckPayload() []byte { return binary.AppendVarint(nil, d.p.table.now().UnixMilli()) }
 
 // NotifyPingComplete compares the time in the response to a probe with the local clock. As in NTP, the error is at most
 // half of the round trip.
 func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, payload []byte) {
-	theirs, size := binary.Varint(payload)
+	theirMillis, size := binary.Varint(payload)
 	if size <= 0 {
 		return
 	}
-	offset := time.UnixMilli(theirs).Sub(d.p.table.now().Add(-roundTrip / 2))
+
+	// The member read its clock about half a round trip ago.
+	ourTime := d.p.table.now().Add(-roundTrip / 2)
+	offset := time.UnixMilli(theirMillis).Sub(ourTime)
 	if offset.Abs() <= maxClockOffset {
 		offset = 0
 	}
 	offset = offset.Round(time.Second)
+
 	before, known := d.p.table.setClockOffset(n.Name, offset)
 	switch {
 	case known && before == 0 && offset != 0:
@@ -36,10 +40,11 @@ func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration
 	}
 }
 
-// setClockOffset returns the previous offset, and false if the name is not a member.
+// setClockOffset records a member's clock offset, and returns the previous one. known is false if name is not a member.
 func (t *memberTable) setClockOffset(name string, offset time.Duration) (before time.Duration, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e, known := t.known[name]
 	before = e.member.ClockOffset
 	if known && before != offset {

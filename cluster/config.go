@@ -15,11 +15,12 @@ const maxLabel = 255 // bytes; the packet header has one byte for the length
 
 // Config is the `cluster` section of the configuration. The zero value is a cluster of one without sockets.
 type Config struct {
-	// Bind is the TCP ip:port for gossip. Port 0 selects a free port. Empty: a cluster of one.
+	// Bind is the TCP ip:port for gossip. Port 0 selects a free port. If Bind is empty, the node is a cluster of one.
 	Bind string `yaml:"bind"`
 
-	// Advertise is the IP address or ip:port that other members use. The port defaults to the port of Bind. Empty: the
-	// address of Bind or, if that is 0.0.0.0, the local address from which this node reaches the Join peers.
+	// Advertise is the IP address or ip:port that other members use. The port defaults to the port of Bind. If
+	// Advertise is empty, the node advertises the address of Bind or, if that is 0.0.0.0, the local address from which
+	// it reaches the Join peers.
 	Advertise string `yaml:"advertise" needs:"bind"`
 
 	// Join contains the host:port of other members. A host can resolve to many addresses, including this node. Empty
@@ -30,7 +31,8 @@ type Config struct {
 	// changes the keys of a running cluster.
 	SecretKey Keys `yaml:"secret_key" is:"single reloadable"`
 
-	// Label separates clusters that can reach each other. Nodes with another label are rejected. 1 to 255 bytes.
+	// Label separates clusters that can reach each other: nodes with a different label are rejected. It must be 1 to
+	// 255 bytes long.
 	Label string `yaml:"label"`
 }
 
@@ -41,13 +43,20 @@ func DefaultConfig() Config {
 
 // Validate returns all errors. Each is a [check.FieldError]. They never contain the secret key.
 func (c Config) Validate() error {
-	return errors.Join(c.checkBind(), c.checkAdvertise(), c.checkJoin(), transport.ValidateKeys(c.SecretKey), c.checkLabel())
+	return errors.Join(
+		c.checkBind(),
+		c.checkAdvertise(),
+		c.checkJoin(),
+		transport.ValidateKeys(c.SecretKey),
+		c.checkLabel(),
+	)
 }
 
 func (c Config) checkBind() error {
 	if c.Bind == "" {
 		return nil
 	}
+
 	addr, err := parseAddr(c.Bind)
 	if err != nil {
 		return check.Errorf("bind", "must be ip:port, such as 0.0.0.0:7946, got %q", c.Bind)
@@ -62,9 +71,11 @@ func (c Config) checkAdvertise() error {
 	if c.Advertise == "" {
 		return nil
 	}
+
 	addr, err := parseAdvertise(c.Advertise)
 	if err != nil || addr.Addr().IsUnspecified() {
-		return check.Errorf("advertise", "must be the IP address or ip:port at which others reach this node, got %q", c.Advertise)
+		return check.Errorf("advertise",
+			"must be the IP address or ip:port at which others reach this node, got %q", c.Advertise)
 	}
 	return nil
 }
@@ -75,11 +86,14 @@ func (c Config) checkJoin() error {
 		if peer == "" {
 			continue
 		}
+
+		field := fmt.Sprintf("join[%d]", i)
 		if c.Bind == "" {
-			errs = append(errs, check.Errorf(fmt.Sprintf("join[%d]", i), "needs bind, which is empty: a node without it cannot reach %q", peer))
+			errs = append(errs,
+				check.Errorf(field, "needs bind, which is empty: a node without it cannot reach %q", peer))
 		}
 		if _, _, err := splitPeer(peer); err != nil {
-			errs = append(errs, check.Errorf(fmt.Sprintf("join[%d]", i), "must be host:port with a port from 1 to 65535, got %q", peer))
+			errs = append(errs, check.Errorf(field, "must be host:port with a port from 1 to 65535, got %q", peer))
 		}
 	}
 	return errors.Join(errs...)
@@ -113,11 +127,13 @@ func parseAdvertise(s string) (netip.AddrPort, error) {
 	return parseAddr(s)
 }
 
+// splitPeer splits an entry of [Config.Join] into its host and port, both of which are required.
 func splitPeer(s string) (host string, port uint16, err error) {
 	host, text, err := net.SplitHostPort(s)
 	if err != nil {
 		return "", 0, err
 	}
+
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
 		return "", 0, err

@@ -17,17 +17,18 @@ import (
 const maxRebindProbes = 4
 
 // Failure detection (SWIM). A member that misses a probe is suspected, and counts as failed unless it refutes the
-// suspicion in time. With the defaults of memberlist, a suspicion that nobody confirms lasts 24 seconds, and members
-// that have left or crashed cannot confirm.
+// suspicion in time. With memberlist's defaults, a suspicion that nobody confirms lasts 24 seconds, and members that
+// have left or crashed cannot confirm it.
 const (
 	probeInterval   = 700 * time.Millisecond
-	pingTimeout     = 400 * time.Millisecond // then other members are asked to probe
-	suspicionProbes = 6                      // 4.2 s, times log10(members) above 10 members
+	pingTimeout     = 400 * time.Millisecond // after this time, other members are asked to probe
+	suspicionProbes = 6                      // length of a suspicion: 4.2 s, times log10(members) above 10 members
 	// maxProbeSlowdown limits how much slower a node probes after its probes have failed. memberlist takes failed
 	// probes for a sign that the node itself is overloaded, but they also fail when several members crash at once.
 	maxProbeSlowdown = 2
-	// gossipFanout is how many members get a change of membership from each member. With the defaults, one refutation
-	// in 25 misses a member of five, which then drops a healthy node. See TestStalledPeerStaysMember.
+	// gossipFanout is how many members each member tells about a membership change. With memberlist's defaults, in a
+	// cluster of five, one refutation in 25 misses a member, which then drops a healthy node. See
+	// TestStalledPeerStaysMember.
 	gossipFanout = 6
 )
 
@@ -35,7 +36,7 @@ const (
 // instance is not modified after it is stored.
 type instance struct {
 	list      *memberlist.Memberlist
-	transport *transport.Transport // nil: Options.Transport is used
+	transport *transport.Transport // nil if Options.Transport is used
 	addr      string               // advertised ip:port
 	port      int
 	local     localAddrs
@@ -46,6 +47,7 @@ func (p *Peer) open() error {
 	if _, err := p.keys.Replace(p.options.Config.SecretKey); err != nil {
 		return fmt.Errorf("cannot use secret_key: %w", err)
 	}
+
 	conf := p.memberlistConfig()
 	if err := setAddrs(conf, p.options.Config); err != nil {
 		return err
@@ -53,6 +55,7 @@ func (p *Peer) open() error {
 	if err := p.startInstance(conf); err != nil {
 		return err
 	}
+
 	p.workers.Go(p.receive)
 	p.workers.Go(p.logChanges)
 	return nil
@@ -68,11 +71,13 @@ func (p *Peer) startInstance(conf *memberlist.Config) error {
 		}
 		conf.Transport = t
 	}
+
 	list, err := memberlist.Create(conf)
 	if err != nil {
 		_ = conf.Transport.Shutdown() // err has the cause
 		return fmt.Errorf("cannot gossip on %s: %w", p.options.Config.Bind, err)
 	}
+
 	own, _ := conf.Transport.(*transport.Transport)
 	addr := list.LocalNode().FullAddress().Addr
 	p.instance.Store(&instance{
@@ -82,22 +87,25 @@ func (p *Peer) startInstance(conf *memberlist.Config) error {
 		port:      conf.BindPort,
 		local:     newLocalAddrs(conf.BindAddr, conf.BindPort, addr),
 	})
+
 	p.needsRebind.Store(false)
 	p.publishMeta() // it may have changed since Create
 	return nil
 }
 
-// memberlistConfig returns the configuration of a new instance without its addresses. It resets the table of members.
+// memberlistConfig returns the configuration for a new instance, without its addresses. It resets the member table.
 func (p *Peer) memberlistConfig() *memberlist.Config {
 	o := p.options
 	conf := memberlist.DefaultLANConfig()
 	d := delegate{p: p, generation: p.table.reset()}
+
 	conf.Name = o.Name
 	conf.Label = o.Config.Label
 	conf.Transport = o.Transport
 	conf.Delegate = d
 	conf.Events = d
 	conf.Ping = d
+
 	conf.TCPTimeout = tcpTimeout
 	conf.PushPullInterval = antiEntropyInterval
 	conf.GossipInterval = gossipInterval
@@ -108,9 +116,11 @@ func (p *Peer) memberlistConfig() *memberlist.Config {
 	conf.SuspicionMaxTimeoutMult = 1
 	conf.GossipNodes = gossipFanout
 	conf.RetransmitMult = gossipFanout
+
 	conf.DeadNodeReclaimTime = nameReclaimTime
 	conf.EnableCompression = false // messages are small, so it would cost more than it saves
 	conf.Logger = log.New(newLogWriter(o.Log, p.rejections), "", 0)
+
 	if o.tune != nil {
 		o.tune(conf)
 	}
@@ -128,25 +138,27 @@ func (p *Peer) advertisedAddrGone() bool {
 	if !p.autoAdvertise() {
 		return false
 	}
+
 	advertised, err := netip.ParseAddrPort(p.instance.Load().addr)
 	current := interfaceAddrs()
 	return err == nil && len(current) > 0 && !slices.Contains(current, advertised.Addr())
 }
 
 // checkAdvertisedAddr advertises another address if the current one is wrong. This happens when a container is attached
-// to another network, or when DNS was not ready at the start. One of the peers must respond first, because an isolated
-// machine has routes to all peers too. allResolved is false if peers lacks the addresses of some name.
+// to another network, or when DNS was not ready at startup. One of the peers must respond first, because even an
+// isolated machine has routes to all peers. allResolved is false if peers is incomplete because a lookup has failed.
 func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, allResolved bool) error {
 	if !p.autoAdvertise() {
 		return nil
 	}
-	s := p.instance.Load()
-	advertised, err := netip.ParseAddrPort(s.addr)
+
+	current := p.instance.Load()
+	advertised, err := netip.ParseAddrPort(current.addr)
 	if err != nil {
-		return fmt.Errorf("cannot parse own address %q: %w", s.addr, err)
+		return fmt.Errorf("cannot parse own address %q: %w", current.addr, err)
 	}
 
-	// During a DNS outage, the remaining addresses may all be on another network than the members.
+	// During a DNS outage, the remaining addresses may all be on a different network than the members.
 	hasLostAddr := p.advertisedAddrGone() || p.needsRebind.Load()
 	if !allResolved && p.Size() > 1 && !hasLostAddr {
 		return nil
@@ -162,6 +174,7 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, 
 	if !p.needsRebind.Load() && !shouldRebind(advertised.Addr(), routes) {
 		return nil
 	}
+
 	for _, r := range routes[:min(len(routes), maxRebindProbes)] {
 		local, ok := r.probe(ctx)
 		if !ok {
@@ -176,7 +189,7 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, 
 }
 
 // shouldRebind reports whether all routes to the peers start at an address other than the advertised one. Having
-// members does not prove that address right, because they may have contacted this node at its address in DNS.
+// members does not prove that the advertised address is right, because they may have found this node through DNS.
 func shouldRebind(advertised netip.Addr, routes []route) bool {
 	// /etc/hosts can map the node's own name to any of its networks, so that route counts only if there is no other.
 	toOthers := slices.DeleteFunc(slices.Clone(routes), func(r route) bool { return r.local == r.peer.Addr() })
@@ -188,17 +201,20 @@ func shouldRebind(advertised netip.Addr, routes []route) bool {
 	return len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
 }
 
-// rebind closes the instance and starts one with another address and the same name. memberlist does not allow a live
-// member to change its address. The node loses its members until it has joined them again.
+// rebind replaces the instance with one that has a new address and the same name, because memberlist does not allow a
+// live member to change its address. The node loses its members until it has joined them again.
 func (p *Peer) rebind(to netip.Addr) error {
 	p.rebindMu.Lock()
 	defer p.rebindMu.Unlock()
+
 	if p.ctx.Err() != nil {
 		return nil // Leave has begun
 	}
+
 	old := p.instance.Load()
 	p.log.Warn().Str("from", old.addr).Stringer("to", to).Msg("own address changed, rejoining the cluster")
 	p.closeInstance(old)
+
 	conf := p.memberlistConfig()
 	conf.BindAddr = old.local.bind.Addr().String()
 	conf.BindPort = old.port
@@ -207,11 +223,13 @@ func (p *Peer) rebind(to netip.Addr) error {
 	return p.startInstance(conf)
 }
 
-// closeInstance closes an instance. It does nothing the second time, because memberlist would panic.
+// closeInstance closes an instance. A second call does nothing, because memberlist would panic.
 func (p *Peer) closeInstance(s *instance) {
-	if p.needsRebind.Swap(true) {
+	wasClosed := p.needsRebind.Swap(true)
+	if wasClosed {
 		return
 	}
+
 	if s.transport != nil {
 		s.transport.Reconnect()
 	}
@@ -223,11 +241,11 @@ func (p *Peer) closeInstance(s *instance) {
 	}
 }
 
-// delegate receives the callbacks of memberlist. It is separate from Peer, so that these methods are not exported. They
-// must not block or call memberlist, because it may hold its lock.
+// delegate receives memberlist's callbacks. It is a separate type so that Peer does not export them. The callbacks must
+// neither block nor call memberlist, because memberlist may hold its lock.
 type delegate struct {
 	p          *Peer
-	generation int // of the member table
+	generation int // the member table's generation when the instance was created
 }
 
 func (d delegate) NodeMeta(int) []byte { return d.p.ownMeta().encode() }

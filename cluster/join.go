@@ -17,25 +17,37 @@ import (
 )
 
 const (
-	rejoinInterval       = 15 * time.Second
-	retryInterval        = 5 * time.Second  // while an address does not respond, as during a partition
-	initialRetryInterval = time.Second      // doubles up to rejoinInterval, because DNS may not be ready at the start
-	joinTimeout          = 5 * time.Second  // for Join; the attempts continue in the background
-	lookupTimeout        = 3 * time.Second  // for one attempt; the lookup continues for the next one
-	staleDNSDelay        = 2 * time.Second  // then an attempt uses the previous addresses of a name
-	startupTime          = 30 * time.Second // peers may still be starting during this time, so failures are expected
-	maxJoining           = 8                // concurrent attempts
+	// rejoinInterval is the usual time between two attempts to join.
+	rejoinInterval = 15 * time.Second
+	// retryInterval replaces rejoinInterval while an address does not respond, as during a partition.
+	retryInterval = 5 * time.Second
+	// initialRetryInterval is the first interval, which then doubles up to rejoinInterval. It is short because DNS may
+	// not be ready at startup.
+	initialRetryInterval = time.Second
+	// joinTimeout is how long Join waits. The attempts continue in the background.
+	joinTimeout = 5 * time.Second
+	// lookupTimeout is how long one attempt waits for DNS. The lookup continues, for the benefit of the next attempt.
+	lookupTimeout = 3 * time.Second
+	// staleDNSDelay is how long an attempt waits for DNS before it uses the previous addresses of a name.
+	staleDNSDelay = 2 * time.Second
+	// startupTime is how long after this node's start failures are expected, because peers may still be starting.
+	startupTime = 30 * time.Second
+	// maxJoining is how many addresses are contacted concurrently.
+	maxJoining = 8
 )
 
-// Join contacts the configured peers. It returns after the first attempt, after five seconds, or when ctx ends. Then it
-// continues in the background: every 15 seconds, and more often at the start and while a peer does not respond, it
-// looks up the names again and contacts every address that is not a member. It also contacts members that were lost
-// within the last hour. If this machine gets another address, it does so within a second. Further calls only wait for
-// the first attempt. After Leave, Join does nothing.
+// Join contacts the configured peers. It returns after the first attempt, after five seconds, or when ctx is canceled.
+//
+// Joining then continues in the background. Every 15 seconds, and more often at startup and while a peer does not
+// respond, the node looks up the names again and contacts every address that is not a member. It also contacts members
+// that were lost within the last hour. If this machine's address changes, the next attempt begins within a second.
+//
+// Further calls only wait for the first attempt. After Leave, Join does nothing.
 func (p *Peer) Join(ctx context.Context) {
 	if p.instance.Load() == nil || !p.startJoining() {
 		return
 	}
+
 	timeout := time.NewTimer(joinTimeout)
 	defer timeout.Stop()
 	select {
@@ -47,21 +59,22 @@ func (p *Peer) Join(ctx context.Context) {
 }
 
 // WaitForSync waits until another member has sent its full state, and until the first attempt to contact all others has
-// ended. The first member that answers may have just started too. WaitForSync does not wait if all names in the
-// configuration belong to this node.
+// finished. It waits for both because the first member that answers may have just started too. It returns early if ctx
+// is canceled, and does not wait if all configured names belong to this node.
 func (p *Peer) WaitForSync(ctx context.Context) {
 	if p.instance.Load() == nil {
 		return
 	}
-	for _, ended := range []chan struct{}{p.joiner.synced, p.joiner.tried} {
+
+	for _, done := range []chan struct{}{p.joiner.synced, p.joiner.tried} {
 		select {
-		case <-ended:
+		case <-done:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// HasSynced reports whether another member has sent its state since the start, or there is none to wait for.
+// HasSynced reports whether another member has sent its state since this node started, or there is none to wait for.
 func (p *Peer) HasSynced() bool {
 	select {
 	case <-p.joiner.synced:
@@ -71,10 +84,11 @@ func (p *Peer) HasSynced() bool {
 	}
 }
 
-// startJoining starts the joiner if it does not run yet. It returns false after Leave.
+// startJoining starts the joiner unless it is already running. It returns false after Leave.
 func (p *Peer) startJoining() bool {
 	p.lifecycleMu.Lock()
 	defer p.lifecycleMu.Unlock()
+
 	if p.left {
 		return false
 	}
@@ -93,10 +107,10 @@ type joiner struct {
 	resolver  *dns.Resolver
 	tried     chan struct{} // closed after the first attempt
 	synced    chan struct{} // closed when another member has sent its state, or there is none
-	setSynced func()
+	setSynced func()        // closes synced; can be called more than once
 
 	mu      sync.Mutex      // guards failing
-	failing map[string]bool // peers whose last attempt failed; true: that was logged as a warning
+	failing map[string]bool // peers whose last attempt failed; the value says whether a warning was logged
 }
 
 func newJoiner(p *Peer) *joiner {
@@ -113,14 +127,18 @@ func newJoiner(p *Peer) *joiner {
 	return j
 }
 
+// run makes attempts to join until Leave begins.
 func (j *joiner) run() {
 	defer j.resolver.Close()
 
 	p := j.p
 	j.joinOnce(p.ctx)
 	close(j.tried)
-	for wait := min(initialRetryInterval, j.interval); j.sleep(wait); {
+
+	wait := min(initialRetryInterval, j.interval)
+	for j.sleep(wait) {
 		complete := j.joinOnce(p.ctx)
+
 		wait = min(2*wait, j.interval)
 		if !complete {
 			wait = min(wait, retryInterval)
@@ -137,6 +155,7 @@ func (j *joiner) sleep(d time.Duration) bool {
 	defer next.Stop()
 	check := time.NewTicker(initialRetryInterval)
 	defer check.Stop()
+
 	for {
 		select {
 		case <-j.p.ctx.Done():
@@ -151,12 +170,9 @@ func (j *joiner) sleep(d time.Duration) bool {
 	}
 }
 
-// joinOnce contacts all peers, and later only the peers that are not in the cluster. It returns false if one of
-// them cannot be joined.
+// joinOnce makes one attempt to join. The first attempt contacts all peers, and later ones only the peers that are not
+// members. It returns false if one of them cannot be joined.
 func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
-	var attempts sync.WaitGroup
-	var failed atomic.Bool
-	permits := make(chan struct{}, maxJoining)
 	peers, allResolved := j.resolvePeers(ctx)
 	if err := j.p.checkAdvertisedAddr(ctx, peers, allResolved); err != nil {
 		j.p.log.Error().Err(err).Msg("cannot listen on the new address, retrying")
@@ -164,6 +180,10 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	if j.p.advertisedAddrGone() {
 		return false // the other members could not reach this node
 	}
+
+	var attempts sync.WaitGroup
+	var failed atomic.Bool
+	permits := make(chan struct{}, maxJoining)
 	list := j.p.instance.Load().list
 	unjoined := j.unjoinedPeers(peers)
 	for _, addr := range unjoined {
@@ -174,6 +194,7 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 		if ctx.Err() != nil {
 			break
 		}
+
 		attempts.Go(func() {
 			defer func() { <-permits }()
 			_, err := list.Join([]string{addr})
@@ -184,31 +205,37 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 		})
 	}
 	attempts.Wait()
-	if j.pruneFailures(unjoined) == 0 {
+
+	stillFailing := j.pruneFailures(unjoined)
+	if stillFailing == 0 {
 		j.setSynced() // this node has joined all others, or there are none
 	}
 	return !failed.Load()
 }
 
-// pruneFailures deletes the results of addresses that are no longer contacted. It returns how many peers
-// cannot be joined.
+// pruneFailures forgets the failures of addresses that are no longer contacted, and returns how many peers still cannot
+// be joined. It keeps the failed lookups of configured names.
 func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	maps.DeleteFunc(j.failing, func(peer string, _ bool) bool {
-		return !slices.Contains(contacted, peer) && (isAddr(peer) || !slices.Contains(j.peers, peer))
+		isConfiguredName := !isAddr(peer) && slices.Contains(j.peers, peer)
+		return !slices.Contains(contacted, peer) && !isConfiguredName
 	})
 	return len(j.failing)
 }
 
-// unjoinedPeers returns the addresses of peers and of lost members without this node and, after the first attempt,
-// without members.
+// unjoinedPeers returns the addresses to contact: the peers and the lost members, except for this node. After the first
+// attempt, it also leaves out current members.
 func (j *joiner) unjoinedPeers(peers []netip.AddrPort) []string {
 	out := j.others(append(j.p.table.lostAddrs(), peers...))
 	select {
 	case <-j.tried:
 		return slices.DeleteFunc(out, j.p.table.knows)
-	default: // a member that contacted this node first may have sent the addresses of the others, but no states
+	default:
+		// The first attempt includes members. A member that contacted this node first may have sent the addresses of
+		// the others, but not their states.
 		return out
 	}
 }
@@ -230,8 +257,9 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort, allR
 	}
 
 	for i, peer := range j.peers {
+		// Only record names. For an address, this would delete the result of the last attempt to join it, and then each
+		// failure would be logged as a new one.
 		if !isAddr(peer) {
-			// Otherwise this would delete the result of the last attempt, and each failure would be logged.
 			j.recordResult(peer, errs[i])
 		}
 	}
@@ -251,14 +279,17 @@ func (j *joiner) others(addrs []netip.AddrPort) []string {
 			out = append(out, addr.String())
 		}
 	}
+
 	slices.Sort(out)
 	return slices.Compact(out)
 }
 
-// recordResult counts and logs a failure. During startupTime it is not a warning. Repeated failures are
+// recordResult records the result of contacting or looking up a peer, and counts and logs a failure. The first failure
+// is logged at info level during startupTime, and the first one after that time as a warning. Repeated failures are
 // logged at debug level.
 func (j *joiner) recordResult(peer string, err error) {
 	isStarting := j.p.table.now().Sub(j.p.started) < startupTime
+
 	j.mu.Lock()
 	hasWarned, failedBefore := j.failing[peer]
 	if err != nil {
@@ -270,6 +301,7 @@ func (j *joiner) recordResult(peer string, err error) {
 	if err == nil {
 		return
 	}
+
 	j.p.metrics.joinFailures.Inc()
 	level := zerolog.DebugLevel
 	switch {
@@ -293,15 +325,18 @@ func lookup(ctx context.Context, peer string, resolve dns.LookupFunc) ([]netip.A
 	if err != nil {
 		return nil, fmt.Errorf("cannot split %q: %w", peer, err)
 	}
+
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.AddrPort{netip.AddrPortFrom(ip.Unmap(), port)}, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	ips, err := resolve(ctx, host)
 	if err != nil {
 		return nil, fmt.Errorf("cannot look up %q: %w", host, err)
 	}
+
 	out := make([]netip.AddrPort, 0, len(ips))
 	for _, ip := range ips {
 		out = append(out, netip.AddrPortFrom(ip.Unmap(), port))

@@ -15,20 +15,28 @@ var ErrEncryptionFixed = errors.New("gossip encryption cannot be turned on or of
 
 // UseKeys replaces the gossip keys of the running node.
 //
-// To change a key without rejected members, take three steps, and wait after each until all members have taken it:
-// accept the new key ([old, new]), send with it ([new, old]), delete the old one ([new]).
+// To change a key without any member being rejected, take three steps, and wait after each until all members have taken
+// it:
 //
-// In a cluster of one without sockets it does nothing.
+//  1. Accept the new key: [old, new].
+//  2. Send with the new key: [new, old].
+//  3. Delete the old key: [new].
+//
+// In a cluster of one without sockets, UseKeys does nothing.
 func (p *Peer) UseKeys(keys Keys) error {
 	if p.instance.Load() == nil {
 		return nil
 	}
-	if (len(p.options.Config.SecretKey) == 0) != (len(keys) == 0) {
+
+	isEncrypted := len(p.options.Config.SecretKey) > 0
+	willBeEncrypted := len(keys) > 0
+	if isEncrypted != willBeEncrypted {
 		return ErrEncryptionFixed
 	}
 	if err := transport.ValidateKeys(keys); err != nil {
 		return err
 	}
+
 	changed, err := p.keys.Replace(keys)
 	if err != nil || !changed {
 		return err

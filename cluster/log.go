@@ -20,15 +20,16 @@ const (
 	rejectedState = "state" // malformed state, or too many records
 )
 
-// rateLimitedLogger returns a logger for events that other nodes can cause. They must not be able to fill the disk.
+// rateLimitedLogger returns a logger for events that other nodes can cause, so that those nodes cannot fill the disk.
 func rateLimitedLogger(log zerolog.Logger) zerolog.Logger {
 	return log.Sample(&zerolog.BurstSampler{Burst: logBurst, Period: logPeriod})
 }
 
 // rejections counts rejected peers and logs one line per rejectedLogInterval for each reason.
 type rejections struct {
-	counter    *prometheus.CounterVec
-	key, label zerolog.Logger
+	counter *prometheus.CounterVec
+	key     zerolog.Logger // for all reasons except rejectedLabel
+	label   zerolog.Logger // for rejectedLabel
 }
 
 func newRejections(log zerolog.Logger, counter *prometheus.CounterVec) *rejections {
@@ -38,21 +39,23 @@ func newRejections(log zerolog.Logger, counter *prometheus.CounterVec) *rejectio
 	return &rejections{counter: counter, key: oncePerInterval(), label: oncePerInterval()}
 }
 
-// add only counts if there is no cause.
+// add counts a rejection, and logs it unless cause is empty.
 func (r *rejections) add(reason, cause string) {
 	r.counter.WithLabelValues(reason).Inc()
 	if cause == "" {
 		return
 	}
+
 	log := &r.key
 	if reason == rejectedLabel {
 		log = &r.label
 	}
-	log.Warn().Str("reason", reason).Str("cause", cause).Msg("rejected gossip from a peer with a different key, label or version (rate-limited log)")
+	log.Warn().Str("reason", reason).Str("cause", cause).
+		Msg("rejected gossip from a peer with a different key, label or version (rate-limited log)")
 }
 
-// logWriter converts the log lines of memberlist, such as "[WARN] memberlist: text", into log events. memberlist
-// reports peers with another label only in its log.
+// logWriter converts memberlist's log lines, such as "[WARN] memberlist: text", into log events. It also counts peers
+// with a different label, which memberlist reports only in its log.
 type logWriter struct {
 	log        zerolog.Logger
 	rejections *rejections
@@ -66,6 +69,7 @@ func newLogWriter(log zerolog.Logger, rejections *rejections) logWriter {
 func (w logWriter) Write(line []byte) (int, error) {
 	level, text := splitLevel(bytes.TrimSpace(line))
 	text = bytes.TrimPrefix(text, []byte("memberlist: "))
+
 	if hasOtherLabel(text) {
 		w.rejections.add(rejectedLabel, string(text))
 	} else if !isFalseWarning(text) {
@@ -91,11 +95,13 @@ func hasOtherLabel(text []byte) bool {
 	return false
 }
 
+// splitLevel splits a prefix such as "[WARN] " off a line. A line without a known prefix has debug level.
 func splitLevel(line []byte) (zerolog.Level, []byte) {
 	tag, text, found := bytes.Cut(line, []byte("] "))
 	if !found || !bytes.HasPrefix(tag, []byte("[")) {
 		return zerolog.DebugLevel, line
 	}
+
 	switch string(tag[1:]) {
 	case "DEBUG":
 		return zerolog.DebugLevel, text

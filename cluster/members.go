@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	changeBuffer = 64
+	changeBuffer = 64        // membership changes that can wait to be logged
 	maxLost      = 256       // lost members that are remembered
 	lostTTL      = time.Hour // how long the node tries to reach a lost member
 )
@@ -27,9 +27,9 @@ const failedTTL = 10 * time.Minute
 // Member is one live node of the cluster.
 type Member struct {
 	Name    string
-	Address string // ip:port for gossip; empty without sockets
-	Version string // version of its binary
-	Self    bool
+	Address string    // ip:port for gossip; empty without sockets
+	Version string    // version of its binary
+	Self    bool      // the member is this node
 	Since   time.Time // when this node first saw it
 
 	// ClockOffset is how far the member's clock is ahead of this node's clock, in whole seconds. It is 0 if the clocks
@@ -53,44 +53,47 @@ type memberTable struct {
 	joinAddrs  []string              // resolved from [Config.Join], excluding this node
 	departed   int                   // see [Peer.Departed]
 	onLoss     func()                // see [Peer.OnLoss]
-	left       map[string]bool       // addresses of nodes that have left deliberately, until another one uses them
+	left       map[string]bool       // addresses of nodes that left deliberately, until another node uses them
 
 	current atomic.Pointer[memberSnapshot]
 }
 
+// entry is what the table knows about a live member.
 type entry struct {
 	member   Member
 	node     *memberlist.Node // a copy; nil for this node
-	started  int64            // start of its process by its own clock, in Unix nanoseconds
-	revision uint32           // of its metadata
-	leaving  bool             // it has announced that it leaves
+	started  int64            // when its process started, according to its own clock, in Unix nanoseconds
+	revision uint32           // see wireMeta.Revision
+	leaving  bool             // it has announced that it is leaving
 }
 
 // isDeparting reports whether the node has announced its shutdown.
 func (e entry) isDeparting() bool { return e.leaving || e.member.Draining }
 
+// lostMember is a member that disappeared without announcing that it was leaving.
 type lostMember struct {
 	addr        string
 	at          time.Time
 	wasDraining bool
 }
 
-// memberSnapshot is not modified after it is stored.
+// memberSnapshot is a view of the table for readers that take no lock. It is not modified after it is stored.
 type memberSnapshot struct {
 	members []Member
-	names   []string // member names
-	others  []*memberlist.Node
-	addrs   map[string]bool // addresses of the others
+	names   []string           // member names
+	others  []*memberlist.Node // all members except this node
+	addrs   map[string]bool    // addresses of the others
 
 	expected     int // see [Peer.Expected]
 	departed     int // see [Peer.Departed]
 	withoutRedis int // how many of the others have no Redis
 }
 
+// change is a membership change that waits to be logged.
 type change struct {
 	member Member
 	event  memberEvent
-	size   int
+	size   int // number of members after the change
 }
 
 // memberEvent is what has happened to a member. Its value is the message in the log.
@@ -125,25 +128,32 @@ func (t *memberTable) knows(addr string) bool     { return t.current.Load().addr
 func (t *memberTable) record(generation int, n *memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if generation == t.generation {
 		t.recordLocked(n, decodeMeta(n.Meta))
 	}
 }
 
-// recordMeta updates the metadata of another member. It never adds one, because the message can be older than its failure.
+// recordMeta updates another member's metadata. It never adds a member, because the message may have been sent before
+// that member failed.
 func (t *memberTable) recordMeta(name string, m wireMeta) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if e := t.known[name]; e.node != nil && e.started == m.Started {
 		t.recordLocked(e.node, m)
 	}
 }
 
+// recordLocked adds or updates a member, with m as its metadata unless the table already has a newer revision.
 func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 	old, seen := t.known[n.Name]
-	if old.member.Self || (old.started == m.Started && old.revision > m.Revision) {
-		m.Meta, m.Revision = old.member.Meta, old.revision // it has changed since
+	isOutdated := old.started == m.Started && old.revision > m.Revision
+	if old.member.Self || isOutdated {
+		m.Meta = old.member.Meta
+		m.Revision = old.revision
 	}
+
 	e := entry{
 		started:  m.Started,
 		revision: m.Revision,
@@ -158,6 +168,7 @@ func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 			Meta:        m.Meta,
 		},
 	}
+
 	if !seen {
 		e.member.Since = t.now()
 	} else if !old.isDeparting() && e.isDeparting() {
@@ -167,9 +178,13 @@ func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 		node := *n
 		e.node = &node
 	}
-	if _, isBack := t.lost[n.Name]; !seen && !isBack && len(t.lost) > 0 {
+
+	// A new process may replace a lost member, see [Peer.OnLoss].
+	_, isBack := t.lost[n.Name]
+	if !seen && !isBack && len(t.lost) > 0 {
 		go t.onLoss()
 	}
+
 	t.known[n.Name] = e
 	delete(t.lost, n.Name)
 	delete(t.left, e.member.Address)
@@ -183,12 +198,15 @@ func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 func (t *memberTable) remove(generation int, name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e, seen := t.known[name]
 	if generation != t.generation || !seen || e.member.Self {
 		return
 	}
+
 	t.deleteLocked(e)
 	t.publishLocked()
+
 	if e.isDeparting() {
 		t.emitChangeLocked(e.member, memberLeft)
 	} else {
@@ -197,18 +215,23 @@ func (t *memberTable) remove(generation int, name string) {
 	}
 }
 
-// OnLoss sets a function that runs, in its own goroutine, when messages may be lost and their sender may never say so:
-// when a member fails without leaving, and when a new process joins while a member has been lost for less than an hour.
-// That member may have kept running behind a partition until the new process replaced it.
+// OnLoss sets a function to call, in its own goroutine, when messages may have been lost and their sender may never be
+// able to say so. That happens in two cases:
+//
+//   - A member fails without leaving.
+//   - A new process joins while a member has been lost for less than an hour. That member may have kept running behind
+//     a partition until the new process replaced it.
 func (p *Peer) OnLoss(f func()) {
 	p.table.mu.Lock()
 	defer p.table.mu.Unlock()
 	p.table.onLoss = f
 }
 
-// deleteLocked deletes a member. Its address is kept in left if it has announced that it leaves, and otherwise in lost.
+// deleteLocked deletes a member. If the member announced that it was leaving, it is remembered in t.left, and
+// otherwise in t.lost.
 func (t *memberTable) deleteLocked(e entry) {
 	delete(t.known, e.member.Name)
+
 	switch {
 	case e.leaving:
 		t.addLeftLocked(e.member.Address)
@@ -217,19 +240,21 @@ func (t *memberTable) deleteLocked(e entry) {
 	}
 }
 
-// markLeaving records that a member leaves deliberately, so that this node neither expects it nor tries to
-// reach it again.
+// markLeaving records that a member is leaving deliberately, so that this node neither expects it nor tries to reach it
+// again.
 func (t *memberTable) markLeaving(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l, isLost := t.lost[name]; isLost { // the message came late
+
+	if lost, isLost := t.lost[name]; isLost { // the message came late
 		delete(t.lost, name)
-		t.addLeftLocked(l.addr)
-		if !l.wasDraining {
+		t.addLeftLocked(lost.addr)
+		if !lost.wasDraining {
 			t.departed++
-			t.emitChangeLocked(Member{Name: name, Address: l.addr}, memberLeft) // corrects "node lost"
+			t.emitChangeLocked(Member{Name: name, Address: lost.addr}, memberLeft) // corrects "node lost"
 		}
 	}
+
 	if e, seen := t.known[name]; seen {
 		if !e.isDeparting() {
 			t.departed++
@@ -237,10 +262,11 @@ func (t *memberTable) markLeaving(name string) {
 		e.leaving = true
 		t.known[name] = e
 	}
+
 	t.publishLocked()
 }
 
-// addLeftLocked does nothing if the node has been replaced by another process at its address.
+// addLeftLocked records that the node at addr has left, unless another process has already replaced it there.
 func (t *memberTable) addLeftLocked(addr string) {
 	for _, e := range t.known {
 		if e.member.Address == addr {
@@ -255,24 +281,28 @@ func (t *memberTable) addLeftLocked(addr string) {
 func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !complete && len(addrs) <= len(t.joinAddrs) {
 		return
 	}
+
 	t.joinAddrs = addrs
 	maps.DeleteFunc(t.left, func(addr string, _ bool) bool { return !slices.Contains(addrs, addr) })
 	t.publishLocked()
 }
 
-// changeMeta reports whether the metadata of this node has changed.
+// changeMeta applies change to this node's metadata, and reports whether that modified it.
 func (t *memberTable) changeMeta(change func(*Meta)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e := t.known[t.self]
 	before := e.member.Meta
 	change(&e.member.Meta)
 	if e.member.Meta == before {
 		return false
 	}
+
 	e.revision++
 	t.known[t.self] = e
 	t.publishLocked()
@@ -283,6 +313,7 @@ func (t *memberTable) changeMeta(change func(*Meta)) bool {
 func (t *memberTable) ownMeta() (m Meta, revision uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	e := t.known[t.self]
 	return e.member.Meta, e.revision
 }
@@ -291,6 +322,7 @@ func (t *memberTable) ownMeta() (m Meta, revision uint32) {
 func (t *memberTable) reset() (generation int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.generation++
 	for _, e := range t.known {
 		if !e.member.Self {
@@ -301,17 +333,18 @@ func (t *memberTable) reset() (generation int) {
 	return t.generation
 }
 
-// lostAddrs returns the addresses of members that were lost within the last hour.
+// lostAddrs returns the addresses of members that were lost within the last hour, and forgets the older ones.
 func (t *memberTable) lostAddrs() []netip.AddrPort {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	var out []netip.AddrPort
-	for name, l := range t.lost {
-		if t.now().Sub(l.at) > lostTTL {
+	for name, lost := range t.lost {
+		if t.now().Sub(lost.at) > lostTTL {
 			delete(t.lost, name)
 			continue
 		}
-		if addr, err := netip.ParseAddrPort(l.addr); err == nil {
+		if addr, err := netip.ParseAddrPort(lost.addr); err == nil {
 			out = append(out, addr)
 		}
 	}
@@ -326,6 +359,7 @@ func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 func (t *memberTable) countKnown(started time.Time) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	snapshot := t.current.Load()
 	since := t.now().Add(-failedTTL)
 	known := len(snapshot.members) + len(t.failedLocked())
@@ -340,40 +374,51 @@ func (t *memberTable) countKnown(started time.Time) int {
 func (p *Peer) Failed() []Member {
 	p.table.mu.Lock()
 	defer p.table.mu.Unlock()
+
 	return p.table.failedLocked()
 }
 
 func (t *memberTable) failedLocked() []Member {
 	snapshot := t.current.Load()
 	since := t.now().Add(-failedTTL)
+
 	failed := map[string]Member{} // by address, because a node has a new name after each restart
-	for name, l := range t.lost {
-		isMissed := l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr]
-		if isMissed && l.at.After(failed[l.addr].Since) {
-			failed[l.addr] = Member{Name: name, Address: l.addr, Since: l.at}
+	for name, lost := range t.lost {
+		isRecent := lost.at.After(since)
+		isReplaced := snapshot.addrs[lost.addr]
+		hasDeparted := lost.wasDraining || t.left[lost.addr]
+		if !isRecent || isReplaced || hasDeparted {
+			continue
+		}
+		if lost.at.After(failed[lost.addr].Since) {
+			failed[lost.addr] = Member{Name: name, Address: lost.addr, Since: lost.at}
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(failed), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// publishLocked stores a new snapshot. If several members have the same address, it contains only the one that started
-// last. The others are earlier processes of the same node, whose failure has not been detected yet.
+// publishLocked stores a new snapshot. If several members have the same address, the snapshot contains only the one
+// that started last. The others are earlier processes of the same node, whose failure has not been detected yet.
 func (t *memberTable) publishLocked() {
 	newest := make(map[string]int64, len(t.known))
 	for _, e := range t.known {
 		newest[e.member.Address] = max(newest[e.member.Address], e.started)
 	}
+
 	snapshot := &memberSnapshot{departed: t.departed, addrs: make(map[string]bool, len(t.known))}
-	serving := 1
+	serving := 1 // this node
 	leaving := maps.Clone(t.left)
 	for _, e := range t.known {
 		if !e.member.Self && e.started < newest[e.member.Address] {
 			continue
 		}
+
 		snapshot.members = append(snapshot.members, e.member)
 		if e.node == nil {
-			continue
+			continue // this node
 		}
+
 		snapshot.others = append(snapshot.others, e.node)
 		snapshot.addrs[e.member.Address] = true
 		if e.member.WithoutRedis {
@@ -385,6 +430,7 @@ func (t *memberTable) publishLocked() {
 			serving++
 		}
 	}
+
 	snapshot.expected = max(serving, 1+countOthers(t.joinAddrs, leaving))
 	slices.SortFunc(snapshot.members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range snapshot.members {
@@ -410,7 +456,7 @@ func (t *memberTable) emitChangeLocked(m Member, event memberEvent) {
 	}
 }
 
-// logChanges logs who joins, leaves or is lost. It runs outside of the lock of memberlist.
+// logChanges logs the members that join, leave or are lost. It runs outside of memberlist's lock.
 func (p *Peer) logChanges() {
 	for {
 		select {

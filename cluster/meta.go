@@ -8,34 +8,43 @@ import (
 // Meta is the node metadata that other members act on, for example to compute their share of a limit. It is sent when
 // it changes, and costs nothing otherwise. Its encoding has at most 100 bytes.
 type Meta struct {
-	WithoutRedis bool   `json:"without_redis,omitempty"` // it enforces its share of the rate limits alone
-	Draining     bool   `json:"draining,omitempty"`      // it finishes its last requests, and then leaves
-	ConfigHash   string `json:"config,omitempty"`        // hash of the running configuration, at most 16 bytes
-	Rejected     bool   `json:"rejected,omitempty"`      // its file is invalid, so it runs an earlier configuration
+	// WithoutRedis means that the node has no Redis, so it enforces its share of the rate limits alone.
+	WithoutRedis bool `json:"without_redis,omitempty"`
+	// Draining means that the node is finishing its last requests, and will then leave.
+	Draining bool `json:"draining,omitempty"`
+	// ConfigHash is the hash of the running configuration, in at most 16 bytes.
+	ConfigHash string `json:"config,omitempty"`
+	// Rejected means that the node's configuration file is invalid, so it runs an earlier configuration.
+	Rejected bool `json:"rejected,omitempty"`
 }
 
 // protocolLevel tells the other members which formats this node understands. A release raises it when it adds something
 // that older nodes must not ignore, and uses the addition only once all members have that level.
 const protocolLevel = 1
 
-// SetMeta changes the metadata of this node. The function must not block.
+// SetMeta calls change to modify this node's metadata, and publishes the result if it differs. change must not block.
 func (p *Peer) SetMeta(change func(*Meta)) {
 	if p.table.changeMeta(change) {
 		p.publishMeta()
 	}
 }
 
-// publishMeta sends the metadata to each member, and gossips it for those that this node cannot reach. Gossip alone
-// loses updates when all nodes lose Redis at once: the broadcast queue of memberlist v0.7.0 reuses its IDs, so one
-// update can replace another node's of the same length.
+// publishMeta sends the metadata to each member, and also gossips it for the members that this node cannot reach.
+// Gossip alone loses updates when all nodes lose Redis at once: the broadcast queue in memberlist v0.7.0 reuses its
+// IDs, so one node's update can replace another node's update of the same length.
 func (p *Peer) publishMeta() {
 	p.metaMu.Lock()
 	defer p.metaMu.Unlock()
-	if s := p.instance.Load(); s != nil && !p.needsRebind.Load() {
-		_ = s.list.UpdateNode(time.Nanosecond)                                 // fails only because it does not wait for the broadcast
-		msg, _ := json.Marshal(metaMessage{Name: p.Name(), Meta: p.ownMeta()}) // cannot fail
-		p.Send(p.Names(), metaTopic, msg)
+
+	s := p.instance.Load()
+	if s == nil || p.needsRebind.Load() {
+		return
 	}
+
+	_ = s.list.UpdateNode(time.Nanosecond) // fails only because it does not wait for the broadcast
+
+	msg, _ := json.Marshal(metaMessage{Name: p.Name(), Meta: p.ownMeta()}) // cannot fail
+	p.Send(p.Names(), metaTopic, msg)
 }
 
 func (p *Peer) ownMeta() wireMeta {
@@ -49,8 +58,9 @@ func (p *Peer) ownMeta() wireMeta {
 	}
 }
 
+// metaMessage is a message of metaTopic.
 type metaMessage struct {
-	Name string   `json:"name"` // of the sender
+	Name string   `json:"name"` // the sender
 	Meta wireMeta `json:"meta"`
 }
 
@@ -66,7 +76,7 @@ func (p *Peer) receiveMeta(msg []byte) error {
 // wireMeta is the metadata that memberlist distributes with each member. It is JSON, so that later releases
 // can add fields.
 type wireMeta struct {
-	Started  int64  `json:"started"`  // start of the process by its own clock, in Unix nanoseconds
+	Started  int64  `json:"started"`  // when the process started, according to its own clock, in Unix nanoseconds
 	Version  string `json:"version"`  // version of the binary
 	Protocol uint8  `json:"protocol"` // see protocolLevel
 	Revision uint32 `json:"revision"` // counts the changes, because messages and gossip overtake each other

@@ -9,10 +9,11 @@ import (
 
 // metrics are created before the sockets, because messages can arrive immediately.
 type metrics struct {
-	sent, received prometheus.Counter
-	rejected       *prometheus.CounterVec
-	dropped        prometheus.Counter
-	joinFailures   prometheus.Counter
+	sent         prometheus.Counter
+	received     prometheus.Counter
+	rejected     *prometheus.CounterVec
+	dropped      prometheus.Counter
+	joinFailures prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -28,21 +29,32 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		joinFailures: metric.Counter(reg, "gateway_cluster_join_failures_total",
 			"Failed attempts to look up or contact an address of cluster.join."),
 	}
-	for _, reason := range []string{transport.RejectedKey, transport.RejectedBusy, rejectedLabel, rejectedState, transport.RejectedSize} {
+
+	// Export each series from the start, with the value 0.
+	reasons := []string{
+		transport.RejectedKey,
+		transport.RejectedBusy,
+		rejectedLabel,
+		rejectedState,
+		transport.RejectedSize,
+	}
+	for _, reason := range reasons {
 		m.rejected.WithLabelValues(reason)
 	}
 	return m
 }
 
-// registerGauges comes last, because a scrape reads the whole Peer.
+// registerGauges must be called last, because a scrape reads the whole Peer.
 func (p *Peer) registerGauges(reg prometheus.Registerer) {
 	metric.GaugeFunc(reg, "gateway_cluster_nodes", "Live nodes of the cluster, including this node.",
 		func() float64 { return float64(p.Size()) })
-	metric.GaugeFunc(reg, "gateway_cluster_nodes_lost", "Nodes that stopped responding within the last hour without leaving.",
+	metric.GaugeFunc(reg, "gateway_cluster_nodes_lost",
+		"Nodes that stopped responding within the last hour without leaving.",
 		func() float64 { return float64(len(p.table.lostAddrs())) })
 	metric.GaugeFunc(reg, "gateway_cluster_clock_offset_seconds",
 		"Largest difference between the clocks of this node and another; 0 if it is at most 5 seconds.",
 		func() float64 { return p.table.largestClockOffset().Seconds() })
-	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node processes gossip too slowly or its probes fail; 0 is healthy.",
+	metric.GaugeFunc(reg, "gateway_cluster_health_score",
+		"1 while this node processes gossip too slowly or its probes fail; 0 is healthy.",
 		func() float64 { return float64(p.HealthScore()) })
 }

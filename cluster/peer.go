@@ -22,7 +22,7 @@ const (
 	nameReclaimTime       = time.Millisecond // a failed member may return with another address after this time
 	leaveTimeout          = 5 * time.Second
 	leaveBroadcastTimeout = time.Second
-	gossipInterval        = 100 * time.Millisecond // between two rounds
+	gossipInterval        = 100 * time.Millisecond // between two rounds of gossip
 	maxName               = 255                    // bytes
 	maxVersion            = 56                     // bytes; escaped as JSON, it must fit into 512 bytes of metadata
 )
@@ -31,22 +31,26 @@ const (
 type Options struct {
 	Config Config
 
-	// Name identifies this node, 1 to 255 bytes. It must be different after each start of the process, because a
-	// known name with another address is rejected.
+	// Name identifies this node, in 1 to 255 bytes. It must be different after each start of the process, because
+	// members reject a known name with a different address.
 	Name string
 
 	// Version is the version of the program, which the other members see. At most 56 bytes.
 	Version string
 
-	Log        zerolog.Logger
-	Registerer prometheus.Registerer // nil: no metrics
-	Now        func() time.Time      // nil: time.Now
+	Log zerolog.Logger
 
-	// Transport replaces the port and its encryption. nil: TCP on Config.Bind.
+	// Registerer receives the metrics. If it is nil, they are not registered.
+	Registerer prometheus.Registerer
+
+	// Now returns the current time. The default is [time.Now].
+	Now func() time.Time
+
+	// Transport replaces the port and its encryption. If it is nil, the node uses TCP on Config.Bind.
 	Transport memberlist.Transport
 
 	tune   func(*memberlist.Config) // shortens the timeouts of memberlist in tests
-	rejoin time.Duration            // time between two attempts to join; 0: rejoinInterval
+	rejoin time.Duration            // time between two attempts to join; the default is rejoinInterval
 }
 
 // Peer is this node's membership in the cluster. Its methods are safe for concurrent use, and may be called before
@@ -61,9 +65,9 @@ type Peer struct {
 	rejections *rejections
 	metaMu     sync.Mutex // held while the metadata is published
 
-	instance atomic.Pointer[instance] // nil: a cluster of one
+	instance atomic.Pointer[instance] // nil in a cluster of one without sockets
 	rebindMu sync.Mutex               // held while the node changes its address
-	// needsRebind is true while the old instance has ended and the next one could not start yet.
+	// needsRebind is true while the old instance is closed and the next one has not started yet.
 	needsRebind atomic.Bool
 	keys        transport.Keyring
 	table       *memberTable
@@ -76,7 +80,7 @@ type Peer struct {
 
 // lifecycle stops the goroutines of a [Peer].
 type lifecycle struct {
-	ctx     context.Context // ends when Leave begins
+	ctx     context.Context // canceled when Leave begins
 	stop    context.CancelFunc
 	workers sync.WaitGroup
 
@@ -94,6 +98,7 @@ func New(o Options) (*Peer, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
+
 	p := newPeer(o)
 	if o.Config.Bind != "" || o.Transport != nil {
 		if err := p.open(); err != nil {
@@ -101,6 +106,7 @@ func New(o Options) (*Peer, error) {
 			return nil, err
 		}
 	}
+
 	p.registerGauges(o.Registerer)
 	return p, nil
 }
@@ -124,6 +130,7 @@ func newPeer(o Options) *Peer {
 	if now == nil {
 		now = time.Now
 	}
+
 	started := now()
 	metrics := newMetrics(o.Registerer)
 	p := &Peer{
@@ -138,11 +145,13 @@ func newPeer(o Options) *Peer {
 		inbox:      inbox{messages: make(chan []byte, inboxSize)},
 	}
 	p.ctx, p.stop = context.WithCancel(context.Background())
+
 	p.Handle(leaveTopic, func(name []byte) error {
 		p.table.markLeaving(string(name))
 		return nil
 	})
 	p.Handle(metaTopic, p.receiveMeta)
+
 	p.joiner = newJoiner(p)
 	return p
 }
@@ -159,7 +168,7 @@ func (p *Peer) Addr() string {
 	return ""
 }
 
-// Members returns the live members by name, including this node. Members that are suspected to have failed are
+// Members returns the live members sorted by name, including this node. Members that are suspected to have failed are
 // included. The caller may modify the slice.
 func (p *Peer) Members() []Member { return p.table.members() }
 
@@ -169,11 +178,10 @@ func (p *Peer) Names() []string { return p.table.current.Load().names }
 // Size returns the number of live members, at least 1. It costs one atomic load.
 func (p *Peer) Size() int { return p.table.size() }
 
-// Expected returns how many nodes should serve requests, including this one: the live members or, if they are more, the
-// nodes behind [Config.Join], because this node may have lost its connection to them. Nodes that have said that they
-// leave do not count. For example, if five nodes are in the join list, one is isolated and two have been
-// stopped, it is 3.
-// It costs one atomic load.
+// Expected returns how many nodes should be serving requests, including this one. That is the number of live members or
+// the number of nodes behind [Config.Join], whichever is larger, because this node may have lost its connection to some
+// of them. Nodes that have announced their shutdown do not count. For example, if the join list has five nodes, of
+// which one is isolated and two have been stopped, the result is 3. It costs one atomic load.
 func (p *Peer) Expected() int { return p.table.current.Load().expected }
 
 // Departed returns how many members have left gracefully since this node started. It costs one atomic load.
@@ -182,7 +190,7 @@ func (p *Peer) Departed() int { return p.table.current.Load().departed }
 // WithoutRedis returns how many other members have no Redis. It costs one atomic load.
 func (p *Peer) WithoutRedis() int { return p.table.current.Load().withoutRedis }
 
-// HealthScore returns 0 while the probes of this node succeed and nobody suspects it, and otherwise 1. A node that
+// HealthScore returns 0 while this node's probes succeed and nobody suspects it, and otherwise 1. A node that
 // stays at 1 is probably overloaded or has a bad network.
 func (p *Peer) HealthScore() int {
 	s := p.instance.Load()
@@ -192,10 +200,10 @@ func (p *Peer) HealthScore() int {
 	return s.list.GetHealthScore()
 }
 
-// Leave announces to the other members that this node leaves, sends queued messages, closes the sockets and
-// waits for all goroutines. It takes at most five seconds, or until the deadline of ctx. If the time is too
-// short, it returns an error and closes the sockets anyway; the other members then detect a failed node.
-// Further calls return the first result.
+// Leave announces to the other members that this node is leaving, sends the queued messages, closes the sockets and
+// waits for all goroutines. It takes at most five seconds, or until the deadline of ctx. If that is too short, it
+// returns an error and closes the sockets anyway; the other members then detect a failed node. Further calls return the
+// first result.
 func (p *Peer) Leave(ctx context.Context) error {
 	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx) })
 	return p.leaveErr
@@ -205,16 +213,20 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	p.lifecycleMu.Lock()
 	p.left = true
 	p.lifecycleMu.Unlock()
+
 	if ctx.Err() == nil {
 		p.Send(p.Names(), leaveTopic, []byte(p.Name()))
 	}
 	p.stop()
+
 	p.rebindMu.Lock() // waits for an address change in progress
 	defer p.rebindMu.Unlock()
+
 	s := p.instance.Load()
 	if s == nil {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	errs := []error{p.broadcastLeave(ctx, s), p.waitForWorkers(ctx)}
@@ -224,18 +236,20 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// broadcastLeave waits until a member has received the message, or until the timeout. A timeout is not an error,
-// because there is no receiver when the whole cluster stops. It must not run after Shutdown, which would make
-// memberlist panic.
+// broadcastLeave gossips memberlist's leave message, and waits until a member has received it, or until the timeout. A
+// timeout is not an error, because there is no receiver when the whole cluster stops. It must not run after Shutdown,
+// which would make memberlist panic.
 func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	if p.needsRebind.Load() {
 		return nil
 	}
-	end, _ := ctx.Deadline()
-	timeout := min(time.Until(end), leaveBroadcastTimeout)
+
+	deadline, _ := ctx.Deadline()
+	timeout := min(time.Until(deadline), leaveBroadcastTimeout)
 	if ctx.Err() != nil || timeout <= 0 { // 0 would mean no timeout
 		return fmt.Errorf("cannot announce leave: %w", cmp.Or(ctx.Err(), context.DeadlineExceeded))
 	}
+
 	if err := s.list.Leave(timeout); err != nil {
 		p.log.Debug().Err(err).Dur("waited", timeout).Msg("leave message was not acknowledged by any peer")
 	}
@@ -248,6 +262,7 @@ func (p *Peer) waitForWorkers(ctx context.Context) error {
 		p.workers.Wait()
 		close(done)
 	}()
+
 	select {
 	case <-done:
 		return nil

@@ -19,8 +19,9 @@ type State interface {
 	Merge([]byte) error
 }
 
-// AddState shares s under a key. The key is a topic whose handler is Merge, with the rules and the result of
-// [Peer.Handle]. Call AddState before Join, otherwise s stays empty until the next anti-entropy round.
+// AddState shares s under a key. The key is a topic whose handler is s.Merge, so the rules of [Peer.Handle] apply, and
+// the returned function broadcasts a message. Call AddState before Join, or s stays empty until the next anti-entropy
+// round.
 //
 // A message can be lost. Anti-entropy repairs the loss, so change s before you broadcast the change.
 func (p *Peer) AddState(key string, s State) (broadcast func([]byte)) {
@@ -35,6 +36,7 @@ func (p *Peer) fullState() []byte {
 		if all[key].state == nil {
 			continue
 		}
+
 		data, err := all[key].state.MarshalBinary()
 		if err != nil {
 			p.log.Error().Err(err).Str("state", key).Msg("cannot marshal shared state")
