@@ -7,13 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setAckTimeout closes the connection if the other side does not acknowledge data for this time. After a network
-// failure, the kernel would otherwise keep retransmitting with exponential backoff.
+// setAckTimeout makes the kernel close the connection if the other side does not acknowledge data within timeout. After
+// a network failure, the kernel would otherwise keep retransmitting with exponential backoff.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
-		return // closed
+		return // the connection is already closed
 	}
+
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
 	})

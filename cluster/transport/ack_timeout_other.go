@@ -7,4 +7,5 @@ import (
 	"time"
 )
 
+// setAckTimeout does nothing, because TCP_USER_TIMEOUT is specific to Linux.
 func setAckTimeout(*net.TCPConn, time.Duration) {}

@@ -27,8 +27,9 @@ const (
 	certName = "gossip"
 )
 
-// Keys are the secrets that members of the cluster share. Members prove with the first one that they belong to the
-// cluster, and accept others that use any of them. Each has at least 16 bytes. Errors and logs never contain a key.
+// Keys are the secrets that members of the cluster share. A member uses the first key to prove that it belongs to the
+// cluster, and accepts members that use any of the keys. Each key has at least 16 bytes. Errors and logs never contain
+// a key.
 type Keys = secret.List
 
 // ValidateKeys returns an error for each invalid key.
@@ -36,7 +37,8 @@ func ValidateKeys(k Keys) error {
 	var errs []error
 	for i, key := range k {
 		if len(key) < minKey {
-			errs = append(errs, check.Errorf(check.Element("secret_key", i, len(k)), "must be at least %d bytes, got %d", minKey, len(key)))
+			field := check.Element("secret_key", i, len(k))
+			errs = append(errs, check.Errorf(field, "must be at least %d bytes, got %d", minKey, len(key)))
 		}
 	}
 	return errors.Join(errs...)
@@ -48,15 +50,19 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 	if len(k) == 0 {
 		return nil, nil
 	}
+
+	// Go backward, so that own ends up as the first key's certificate.
 	accepted := x509.NewCertPool()
 	var own tls.Certificate
 	for i, key := range slices.Backward(k) {
 		var err error
-		if own, err = certificate(key); err != nil {
+		own, err = certificate(key)
+		if err != nil {
 			return nil, fmt.Errorf("cannot use key %d: %w", i, err)
 		}
 		accepted.AddCert(own.Leaf)
 	}
+
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{own},
@@ -74,6 +80,7 @@ func accepts(conf *tls.Config, conn net.Conn) bool {
 	if !isTLS || conf == nil {
 		return false
 	}
+
 	options := x509.VerifyOptions{Roots: conf.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	_, err := secure.ConnectionState().PeerCertificates[0].Verify(options)
 	return err == nil
@@ -86,6 +93,7 @@ func certificate(key secret.String) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	private := ed25519.NewKeyFromSeed(seed)
+
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
 		DNSNames:              []string{certName},
@@ -100,22 +108,24 @@ func certificate(key secret.String) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
+
 	leaf, err := x509.ParseCertificate(der)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: leaf}, err
 }
 
 // Keyring contains the keys in use. The zero value has none.
 type Keyring struct {
-	tls atomic.Pointer[tls.Config] // nil: gossip is not encrypted
+	tls atomic.Pointer[tls.Config] // nil if gossip is not encrypted
 
 	mu   sync.Mutex // guards keys
 	keys Keys
 }
 
-// Replace uses other keys for new connections. It returns false if they are the same as before.
+// Replace sets the keys for new connections. changed is false if they are the same as before.
 func (k *Keyring) Replace(keys Keys) (changed bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if slices.Equal(k.keys, keys) {
 		return false, nil
 	}
@@ -123,6 +133,7 @@ func (k *Keyring) Replace(keys Keys) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	k.keys = slices.Clone(keys)
 	k.tls.Store(conf)
 	return true, nil

@@ -21,49 +21,60 @@ const (
 	flushTimeout    = 500 * time.Millisecond // to send the remaining packets before a shutdown
 )
 
-// packetSender sends packets to one address over a connection that stays open. memberlist expects what UDP does: the
-// sender never waits, and packets can be lost.
+// packetSender sends packets to one address over a connection that stays open. It behaves like UDP, as memberlist
+// expects: the caller never waits, and packets can be lost.
 type packetSender struct {
 	t           *Transport
 	addr        string
 	queue       chan []byte // length-prefixed packets; closed by stopSenders
 	queuedBytes atomic.Int64
 
-	conn net.Conn    // nil: not connected
-	conf *tls.Config // used by conn
+	conn net.Conn    // nil while not connected
+	conf *tls.Config // the configuration with which conn was opened
 }
 
-// WriteTo queues a packet of at most 5 MiB. A full queue is not an error, because memberlist does not suspect a member
-// if it cannot send the probe.
+// WriteTo queues a packet of at most 5 MiB. If the queue is full, it drops the packet but returns no error, because
+// memberlist does not suspect a member if sending the probe fails.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	if len(packet) > maxPacketBytes {
 		return time.Time{}, fmt.Errorf("a packet must be at most %d bytes, got %d", maxPacketBytes, len(packet))
 	}
-	frame := append(binary.BigEndian.AppendUint32(nil, uint32(len(packet))), packet...)
+
+	frame := binary.BigEndian.AppendUint32(nil, uint32(len(packet)))
+	frame = append(frame, packet...)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.senders == nil {
 		return time.Time{}, net.ErrClosed
 	}
+
 	s := t.senders[addr]
 	if s == nil {
 		s = &packetSender{t: t, addr: addr, queue: make(chan []byte, packetQueueSize)}
 		t.senders[addr] = s
 		t.sending.Go(s.run)
 	}
-	if len(s.queue) == cap(s.queue) || s.queuedBytes.Load()+int64(len(frame)) > maxQueuedBytes {
+
+	isFull := len(s.queue) == cap(s.queue) || s.queuedBytes.Load()+int64(len(frame)) > maxQueuedBytes
+	if isFull {
 		t.onDrop()
 		return time.Now(), nil
 	}
+
 	s.queuedBytes.Add(int64(len(frame)))
 	s.queue <- frame // does not block, because all writers hold t.mu
 	return time.Now(), nil
 }
 
+// run sends the queued packets until the queue is closed, or has been empty for packetConnIdle.
 func (s *packetSender) run() {
 	defer s.disconnect()
+
 	idle := time.NewTimer(packetConnIdle)
 	defer idle.Stop()
+
 	for {
 		select {
 		case frame, open := <-s.queue:
@@ -81,34 +92,42 @@ func (s *packetSender) run() {
 	}
 }
 
-// send sends one packet. It connects again if the other side was restarted or the keys were replaced.
+// send sends one packet. It reconnects if the other side was restarted or the keys were replaced.
 func (s *packetSender) send(frame []byte) {
 	conf := s.t.keys.tls.Load()
 	if s.conn != nil && s.conf == conf && s.write(frame) {
 		return
 	}
+
 	s.disconnect()
 	conn, err := s.t.dial(s.addr, packetConn, conf, s.t.timeout)
 	if err != nil {
 		s.t.onDrop()
-		for len(s.queue) > 0 { // too late
-			s.queuedBytes.Add(-int64(len(<-s.queue)))
+
+		// Drop the packets that were queued meanwhile, because they would arrive too late.
+		for len(s.queue) > 0 {
+			late := <-s.queue
+			s.queuedBytes.Add(-int64(len(late)))
 			s.t.onDrop()
 		}
 		return
 	}
+
 	s.conn = conn
 	s.conf = conf
-	s.t.sending.Go(func() { // notices when the other side closes the connection
+	s.t.sending.Go(func() {
+		// Nothing arrives on this connection. The read only notices when the other side closes it.
 		_, _ = io.Copy(io.Discard, conn)
 		_ = conn.Close()
 	})
+
 	if !s.write(frame) {
 		s.t.onDrop()
 		s.disconnect() // a part of the frame may have been sent
 	}
 }
 
+// write writes a frame to the open connection, and reports whether that succeeded.
 func (s *packetSender) write(frame []byte) bool {
 	if s.conn.SetWriteDeadline(time.Now().Add(s.t.timeout)) != nil {
 		return false
@@ -124,11 +143,13 @@ func (s *packetSender) disconnect() {
 	}
 }
 
-// removeIdle returns false if there is a new packet for the sender, or if Reconnect has closed its queue. Then the
-// entry for the address can belong to a new sender, which would run forever without it.
+// removeIdle unregisters an idle sender, and reports whether it did. It does not if a new packet has arrived for the
+// sender, or if Reconnect has closed its queue. In the second case, the entry for the address can belong to a new
+// sender, which would run forever if its entry were deleted.
 func (t *Transport) removeIdle(s *packetSender) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.senders[s.addr] != s || len(s.queue) > 0 {
 		return false
 	}
@@ -136,18 +157,19 @@ func (t *Transport) removeIdle(s *packetSender) bool {
 	return true
 }
 
-// Reconnect opens new connections for the next packets. When this machine has lost an address, connections from there
-// accept packets, but do not deliver them.
+// Reconnect makes the next packets use new connections. After this machine has lost an address, connections from that
+// address still accept packets, but do not deliver them.
 func (t *Transport) Reconnect() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, s := range t.senders {
 		close(s.queue)
 	}
 	clear(t.senders)
 }
 
-// stopSenders waits until the queued packets are sent, or until the timeout.
+// stopSenders closes all queues, and waits until their packets are sent, for at most flushTimeout.
 func (t *Transport) stopSenders() {
 	t.mu.Lock()
 	for _, s := range t.senders {
@@ -155,6 +177,7 @@ func (t *Transport) stopSenders() {
 	}
 	t.senders = nil
 	t.mu.Unlock()
+
 	sent := make(chan struct{})
 	go func() {
 		t.sending.Wait()
@@ -166,7 +189,7 @@ func (t *Transport) stopSenders() {
 	}
 }
 
-// receivePackets passes packets to memberlist until the connection ends or its key is no longer accepted.
+// receivePackets passes packets to memberlist until the connection is closed or its key is no longer accepted.
 func (t *Transport) receivePackets(conn net.Conn, conf *tls.Config) {
 	r := bufio.NewReader(conn)
 	for {
@@ -179,16 +202,20 @@ func (t *Transport) receivePackets(conn net.Conn, conf *tls.Config) {
 			t.onReject(RejectedSize, "")
 			return
 		}
+
 		packet := make([]byte, size)
 		if _, err := io.ReadFull(r, packet); err != nil {
 			return
 		}
+
+		// If the keys were replaced, check the connection's key again.
 		if current := t.keys.tls.Load(); current != conf {
 			if !accepts(current, conn) {
 				return
 			}
 			conf = current
 		}
+
 		select {
 		case t.packets <- &memberlist.Packet{Buf: packet, From: conn.RemoteAddr(), Timestamp: time.Now()}:
 		case <-t.ctx.Done():

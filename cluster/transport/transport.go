@@ -1,4 +1,4 @@
-// Package transport connects the members of a cluster. It implements the Transport of memberlist with one TCP port and,
+// Package transport connects the members of a cluster. It implements memberlist's Transport with one TCP port and,
 // if there is a key, TLS. Every connection begins with a new handshake, so recorded gossip cannot be replayed.
 package transport
 
@@ -20,8 +20,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxHandshakes is how many incoming connections that have not proved their key yet are open at the same time.
+// maxHandshakes is how many incoming connections can be open at the same time without having proved their key.
 const maxHandshakes = 256
+
+// acceptRetryDelay is the pause after a failed Accept.
+const acceptRetryDelay = 50 * time.Millisecond
 
 // The first byte of a connection is its kind.
 const (
@@ -50,17 +53,17 @@ type Transport struct {
 	packets chan *memberlist.Packet // received
 	streams chan net.Conn           // accepted
 
-	ctx     context.Context // ends when all connections must be closed
+	ctx     context.Context // canceled when all connections must be closed
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
 	mu      sync.Mutex               // guards senders
-	senders map[string]*packetSender // by address; nil: shut down
+	senders map[string]*packetSender // by address; nil after Shutdown
 	sending sync.WaitGroup
 }
 
-// Listen opens the port. If the port in conf is 0, it is replaced by the selected port. onDrop is called for
-// each packet that cannot be sent, and must not block.
+// Listen opens the port. If the port in conf is 0, Listen writes the port that the system has selected back to conf.
+// onDrop is called for each packet that cannot be sent, and must not block.
 func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc, onDrop func()) (*Transport, error) {
 	port, err := net.Listen("tcp", net.JoinHostPort(conf.BindAddr, strconv.Itoa(conf.BindPort)))
 	if err != nil {
@@ -70,6 +73,7 @@ func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc, onDrop 
 		conf.BindPort = port.Addr().(*net.TCPAddr).Port
 		conf.AdvertisePort = conf.BindPort
 	}
+
 	t := &Transport{
 		port:     port,
 		keys:     keys,
@@ -80,12 +84,13 @@ func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc, onDrop 
 		streams:  make(chan net.Conn),
 		senders:  make(map[string]*packetSender),
 	}
+
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.running.Go(t.accept)
 	return t, nil
 }
 
-// FinalAdvertiseAddr returns the address of the configuration.
+// FinalAdvertiseAddr implements [memberlist.Transport]. It returns the configured address unchanged.
 func (t *Transport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	parsed := net.ParseIP(ip)
 	if parsed == nil {
@@ -114,15 +119,18 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 	return conn, nil
 }
 
+// dial connects to a member, completes the TLS handshake unless conf is nil, and sends the kind of the connection.
 func (t *Transport) dial(addr string, kind byte, conf *tls.Config, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, timeout)
 	defer cancel()
+
 	dialer := net.Dialer{LocalAddr: t.sourceAddr()}
 	conn, err := dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	setAckTimeout(conn.(*net.TCPConn), timeout)
+
 	if conf != nil {
 		secure := tls.Client(conn, conf)
 		if err := secure.HandshakeContext(ctx); err != nil {
@@ -131,6 +139,7 @@ func (t *Transport) dial(addr string, kind byte, conf *tls.Config, timeout time.
 		}
 		conn = secure
 	}
+
 	if _, err := conn.Write([]byte{kind}); err != nil {
 		_ = conn.Close()
 		return nil, err
@@ -138,6 +147,7 @@ func (t *Transport) dial(addr string, kind byte, conf *tls.Config, timeout time.
 	return conn, nil
 }
 
+// handshakeError explains why the handshake of an outgoing connection has failed.
 func handshakeError(addr string, err error) error {
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) {
 		return fmt.Errorf("%s has a different cluster.secret_key", addr)
@@ -145,12 +155,13 @@ func handshakeError(addr string, err error) error {
 	return fmt.Errorf("cannot authenticate %s: %w", addr, explainHandshake(err))
 }
 
-// explainHandshake adds the possible causes if the other side does not speak TLS. Then it does not help to
-// compare the keys.
+// explainHandshake adds the possible causes to err if the other side does not speak TLS. In that case, comparing the
+// keys would not help the operator.
 func explainHandshake(err error) error {
 	_, isOtherProtocol := errors.AsType[tls.RecordHeaderError](err)
 	if isOtherProtocol || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return fmt.Errorf("%w; it may have no cluster.secret_key, or run a version with a different gossip protocol", err)
+		return fmt.Errorf(
+			"%w; it may have no cluster.secret_key, or run a version with a different gossip protocol", err)
 	}
 	return err
 }
@@ -172,11 +183,13 @@ func (t *Transport) accept() {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // no free file descriptor
-			time.Sleep(50 * time.Millisecond)
+		if err != nil { // for example, there is no free file descriptor
+			time.Sleep(acceptRetryDelay)
 			continue
 		}
-		if pending.add(conn) {
+
+		closedOldest := pending.add(conn)
+		if closedOldest {
 			t.onReject(RejectedBusy, "")
 		}
 		t.running.Go(func() { t.serve(conn, func() { pending.remove(conn) }) })
@@ -189,11 +202,12 @@ type handshakes struct {
 	conns []net.Conn
 }
 
-// add adds a connection. If there are too many, it closes the oldest one and returns true. Members need milliseconds
-// for their handshake, so connections without a key cannot keep them out.
+// add adds a connection. If there are too many, it closes the oldest one and returns true. Members need only
+// milliseconds for their handshake, so connections without a key cannot keep them out.
 func (h *handshakes) add(conn net.Conn) (closedOldest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if len(h.conns) >= maxHandshakes {
 		_ = h.conns[0].Close()
 		h.conns = slices.Delete(h.conns, 0, 1)
@@ -206,6 +220,7 @@ func (h *handshakes) add(conn net.Conn) (closedOldest bool) {
 func (h *handshakes) remove(conn net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if i := slices.Index(h.conns, conn); i >= 0 {
 		h.conns = slices.Delete(h.conns, i, i+1)
 	}
@@ -216,9 +231,11 @@ func (h *handshakes) remove(conn net.Conn) {
 func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	stop := context.AfterFunc(t.ctx, func() { _ = socket.Close() })
 	defer stop()
+
 	conf := t.keys.tls.Load()
 	conn, kind, err := t.handshake(socket, conf)
 	handshakeDone()
+
 	switch {
 	case err != nil:
 		_ = socket.Close()
@@ -236,10 +253,13 @@ func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	}
 }
 
-// wasAborted reports whether a handshake ended without a result: it was a port scan, the other side was too slow, or
-// handshakes.add has closed the connection, which is counted.
+// wasAborted reports whether a handshake was cut short without a result: it was a port scan, the other side was too
+// slow, or handshakes.add has closed the connection, which is counted separately.
 func wasAborted(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed)
+	return errors.Is(err, io.EOF) ||
+		errors.Is(err, syscall.ECONNRESET) ||
+		errors.Is(err, os.ErrDeadlineExceeded) ||
+		errors.Is(err, net.ErrClosed)
 }
 
 // handshake authenticates the other side and reads the kind of the connection.
@@ -247,16 +267,19 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 	if err := conn.SetDeadline(time.Now().Add(t.timeout)); err != nil {
 		return nil, 0, err
 	}
+
 	if conf != nil {
 		conn = tls.Server(conn, conf)
 	}
+
 	first := make([]byte, 1)
 	if _, err := conn.Read(first); err != nil {
 		return nil, 0, err
 	}
 	kind = first[0]
 	if kind != packetConn && kind != streamConn {
-		return nil, 0, errors.New("not gossip, a version with a different gossip protocol, or encrypted although this node has no cluster.secret_key")
+		return nil, 0, errors.New(
+			"not gossip, a version with a different gossip protocol, or encrypted although this node has no cluster.secret_key")
 	}
 	return conn, kind, conn.SetDeadline(time.Time{})
 }
