@@ -217,12 +217,12 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	case f.err != nil:
 		c.leave(f)
 
-		// The entry is complete, so it can answer the leader's conditions and ranges.
+	// The entry is complete, so it can answer the leader's conditions and ranges.
 	case f.entry != nil && !isStreamed && (f.status == fasthttp.StatusNotModified || isConditional):
 		c.respond(f.entry, req, resp, time.Now())
 		c.leave(f)
 
-		// The body is still arriving, but the header shows that the leader already has it.
+	// The body is still arriving, but the leader's conditions show that it already has this version.
 	case f.entry != nil && isStreamed && f.entry.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
@@ -234,7 +234,7 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 		}
 		c.abandon(f)
 
-		// Pass on the upstream's response.
+	// Pass on the upstream's response.
 	default:
 		f.header.CopyTo(&resp.Header)
 		if isStreamed {
