@@ -15,7 +15,7 @@ const (
 	maxOverrides = 1024
 	// maxName limits the name of a backend or node, in bytes.
 	maxName = 512
-	// maxAttempt is where the count of probes stops.
+	// maxAttempt is the value at which the count of probes is capped.
 	maxAttempt = 1 << 32
 )
 

@@ -26,7 +26,8 @@ func newSlowStart(now time.Time, outage, openFor time.Duration) slowStart {
 func (s *slowStart) over(now time.Time) bool { return now.Sub(s.began) >= s.length }
 
 // admit reports whether a request may be sent. Each request earns the current share as credit, and an
-// admitted request costs 1. For example, at a share of 25 %, every fourth request is admitted.
+// admitted request costs 1. For example, at a share of 25 %, every fourth request is admitted. A
+// request is also admitted without credit if none was admitted for slowStartMinInterval.
 func (s *slowStart) admit(now time.Time) bool {
 	if s.over(now) {
 		return true

@@ -31,7 +31,7 @@ func (b *Breaker) closeLocked(cause Cause, peer string, now time.Time) {
 	b.setStateLocked(Closed, cause, peer, now)
 }
 
-// resetLocked forgets why the breaker opened, the running probe, and the counted results.
+// resetLocked clears the reason why the breaker opened, the running probe, and the counted results.
 func (b *Breaker) resetLocked() {
 	b.opening.locally = false
 	b.opening.byHealthCheck = false
