@@ -30,7 +30,7 @@ const (
 	lookupTimeout = 3 * time.Second
 	// staleDNSDelay is how long an attempt waits for DNS before it uses the previous addresses of a name.
 	staleDNSDelay = 2 * time.Second
-	// startupTime is how long after this node's start failures are expected, because peers may still be starting.
+	// startupTime is the time after this node's start in which failures are expected: peers may still be starting.
 	startupTime = 30 * time.Second
 	// maxJoining is how many addresses are contacted concurrently.
 	maxJoining = 8
@@ -213,7 +213,7 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	return !failed.Load()
 }
 
-// pruneFailures forgets the failures of addresses that are no longer contacted, and returns how many peers still cannot
+// pruneFailures deletes the failures of addresses that are no longer contacted, and returns how many peers still cannot
 // be joined. It keeps the failed lookups of configured names.
 func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()

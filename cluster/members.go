@@ -145,7 +145,8 @@ func (t *memberTable) recordMeta(name string, m wireMeta) {
 	}
 }
 
-// recordLocked adds or updates a member, with m as its metadata unless the table already has a newer revision.
+// recordLocked adds or updates a member, with m as its metadata. The table keeps the Meta that it already has if that
+// has a newer revision, or if the member is this node.
 func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 	old, seen := t.known[n.Name]
 	isOutdated := old.started == m.Started && old.revision > m.Revision
@@ -333,7 +334,7 @@ func (t *memberTable) reset() (generation int) {
 	return t.generation
 }
 
-// lostAddrs returns the addresses of members that were lost within the last hour, and forgets the older ones.
+// lostAddrs returns the addresses of members that were lost within the last hour, and deletes the older ones.
 func (t *memberTable) lostAddrs() []netip.AddrPort {
 	t.mu.Lock()
 	defer t.mu.Unlock()
