@@ -63,13 +63,15 @@ func TestErrorDoesNotHideAResponse(t *testing.T) {
 	t.Parallel()
 	for _, attack := range []string{
 		"Accept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600",
-		"Accept-Language: de\nAuthorization: wrong\nRespond: 401 Unauthorized|Cache-Control: public, max-age=600|Vary: Accept-Language",
+		"Accept-Language: de\nAuthorization: wrong\n" +
+			"Respond: 401 Unauthorized|Cache-Control: public, max-age=600|Vary: Accept-Language",
 	} {
 		t.Run(testutil.CaseName(attack), func(t *testing.T) {
 			g := obedient("max-age=600|Vary: Accept-Language")
 			_, _, _ = send(t, g, "GET\nAccept-Language: de")
 			_, _, _ = send(t, g, "GET\n"+attack)
-			if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
+			outcome, resp, _ := send(t, g, "GET\nAccept-Language: de")
+			if outcome != cache.Hit || resp.StatusCode() != 200 {
 				t.Errorf("%q: a visitor got a %s with status %d, want the response", attack, outcome, resp.StatusCode())
 			}
 			g.cache.Close()
@@ -113,7 +115,8 @@ func withoutLength(cacheControl string) *gateway {
 	g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		time.Sleep(time.Second)
 		resp.Header.Set("Cache-Control", cacheControl)
-		resp.SetBodyStream(io.MultiReader(&stream{parts: []string{"a", strings.Repeat("b", 79_999)}, end: io.EOF}, endOf{&isAborted}), -1)
+		body := &stream{parts: []string{"a", strings.Repeat("b", 79_999)}, end: io.EOF}
+		resp.SetBodyStream(io.MultiReader(body, endOf{&isAborted}), -1)
 		return nil
 	})
 	g.abort = func() { isAborted.Store(true) }
@@ -154,7 +157,8 @@ func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
 		defer g.cache.Close()
 		_, resp, _ := send(t, g, "GET\nIf-None-Match: *")
 		if time.Sleep(time.Minute); resp.StatusCode() != 304 || g.cache.Stats().Bytes > 0 {
-			t.Errorf("got status %d, and %d bytes are stored; want a 304, and an aborted request", resp.StatusCode(), g.cache.Stats().Bytes)
+			t.Errorf("got status %d, and %d bytes are stored; want a 304, and an aborted request",
+				resp.StatusCode(), g.cache.Stats().Bytes)
 		}
 	})
 }
@@ -179,18 +183,27 @@ func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 // Headers that a 304 omits or adds must not make a private response public.
 func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 	t.Parallel()
-	f := func(name, vary, confirmation, wantCookie string) {
+
+	type testCase struct {
+		name         string
+		vary         string // of the first response
+		confirmation string // headers of the 304
+		wantCookie   string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient(`public, max-age=60|Etag: "a"|Vary: ` + vary)
+				g := obedient(`public, max-age=60|Etag: "a"|Vary: ` + test.vary)
 				defer g.cache.Close()
 				_, _, _ = send(t, g, "GET\nAuthorization: ann")
 				time.Sleep(time.Minute)
-				_, resp, _ := send(t, g, "GET\nAuthorization: ann\nRespond: 304 Not Modified|"+confirmation)
-				if cookie := string(resp.Header.Peek("Set-Cookie")); resp.StatusCode() != 200 || cookie != wantCookie {
-					t.Errorf("the user got status %d with the cookie %q, want 200 with %q", resp.StatusCode(), cookie, wantCookie)
+				_, resp, _ := send(t, g, "GET\nAuthorization: ann\nRespond: 304 Not Modified|"+test.confirmation)
+				cookie := string(resp.Header.Peek("Set-Cookie"))
+				if resp.StatusCode() != 200 || cookie != test.wantCookie {
+					t.Errorf("the user got status %d with the cookie %q, want 200 with %q",
+						resp.StatusCode(), cookie, test.wantCookie)
 				}
 				if outcome, _, _ := send(t, g, "GET\nAuthorization: bob"); outcome != cache.Miss {
 					t.Errorf("another user got a %s", outcome)
@@ -198,9 +211,15 @@ func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 			})
 		})
 	}
+
 	const public = "Cache-Control: public, max-age=60|"
-	f("a shorter Vary", "Authorization", public+"Vary: Origin", "")
-	f("a cookie", "Origin", public+"Set-Cookie: session=ann", "session=ann")
+	f(testCase{name: "a shorter Vary", vary: "Authorization", confirmation: public + "Vary: Origin"})
+	f(testCase{
+		name:         "a cookie",
+		vary:         "Origin",
+		confirmation: public + "Set-Cookie: session=ann",
+		wantCookie:   "session=ann",
+	})
 }
 
 // Many handlers send a 304 with little more than the ETag. It revalidates the response, but its other headers may be
@@ -213,7 +232,8 @@ func TestUsersRevalidateAPublicResponse(t *testing.T) {
 		_, _, _ = send(t, g, "GET")
 		time.Sleep(time.Minute)
 		_, _, _ = send(t, g, "GET\nCookie: ann\nRespond: 304 Not Modified|X-Account: ann")
-		if outcome, resp, _ := send(t, g, "GET\nCookie: bob"); outcome != cache.Hit || len(resp.Header.Peek("X-Account")) > 0 {
+		outcome, resp, _ := send(t, g, "GET\nCookie: bob")
+		if outcome != cache.Hit || len(resp.Header.Peek("X-Account")) > 0 {
 			t.Errorf("another user got a %s with %s, want a hit without the account", outcome, &resp.Header)
 		}
 	})
@@ -230,7 +250,8 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 			slow := connectMany(g, 1, "Cookie", "slow")
 			other := connect(g, "Cookie", "other")
 			if <-other.done; other.err != nil || other.took != want {
-				t.Errorf("round %d: another user got the error %v after %s, want a response after %s", round, other.err, other.took, want)
+				t.Errorf("round %d: another user got the error %v after %s, want a response after %s",
+					round, other.err, other.took, want)
 			}
 			count(slow)
 			time.Sleep(time.Hour)
@@ -242,9 +263,18 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 // while isDown.
 func TestErrorOfOneClient(t *testing.T) {
 	t.Parallel()
-	f := func(name string, isStale, isDown bool, attack string, wantErrors int, wantRequests int32) {
+
+	type testCase struct {
+		name         string
+		isStale      bool // a stale response is stored when the attacker asks
+		isDown       bool
+		attack       string // the response that the attacker asks for
+		wantErrors   int
+		wantRequests int32
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				var requests atomic.Int32
@@ -253,36 +283,50 @@ func TestErrorOfOneClient(t *testing.T) {
 				forward := g.forward
 				g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
 					requests.Add(1)
-					if time.Sleep(time.Second); isDown {
+					if time.Sleep(time.Second); test.isDown {
 						return errors.New("connection refused")
 					}
 					return forward(r, resp)
 				}
-				if isStale {
+				if test.isStale {
 					count(connectMany(g, 1))
 					time.Sleep(time.Minute)
 				}
-				attacker := connectMany(g, 1, "Respond", attack)
-				if isStale {
+				attacker := connectMany(g, 1, "Respond", test.attack)
+				if test.isStale {
 					count(attacker)
 				}
 				requests.Store(0)
 				visitors := append(connectMany(g, 10), connectMany(g, 10)...)
-				if n := count(visitors); n["error"] != wantErrors || requests.Load() != wantRequests {
-					t.Errorf("visitors got %v with %d requests, want %d errors with %d", n, requests.Load(), wantErrors, wantRequests)
+				if n := count(visitors); n["error"] != test.wantErrors || requests.Load() != test.wantRequests {
+					t.Errorf("visitors got %v with %d requests, want %d errors with %d",
+						n, requests.Load(), test.wantErrors, test.wantRequests)
 				}
 			})
 		})
 	}
-	f("a closed connection", false, false, "nothing", 0, 1)
-	f("a 400 before the response is revalidated", true, false, "400 Bad Request", 0, 1)
-	f("the upstream is down for everybody", false, true, "nothing", 20, 1)
+
+	f(testCase{name: "a closed connection", attack: "nothing", wantRequests: 1})
+	f(testCase{
+		name:         "a 400 before the response is revalidated",
+		isStale:      true,
+		attack:       "400 Bad Request",
+		wantRequests: 1,
+	})
+	f(testCase{
+		name:         "the upstream is down for everybody",
+		isDown:       true,
+		attack:       "nothing",
+		wantErrors:   20,
+		wantRequests: 1,
+	})
 }
 
 // The upstream would time out after 30 seconds.
 func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 	t.Parallel()
-	for patience, want := range map[time.Duration]cache.Outcome{2 * time.Second: cache.Miss, 10 * time.Second: cache.Stale} {
+	cases := map[time.Duration]cache.Outcome{2 * time.Second: cache.Miss, 10 * time.Second: cache.Stale}
+	for patience, want := range cases {
 		t.Run(patience.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := hangsForOne("public, max-age=1")
@@ -294,7 +338,8 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 				first.disconnect()
 				time.Sleep(time.Second)
 				if outcome, _, _ := send(t, g, "GET\nCookie: other"); outcome != want {
-					t.Errorf("a client has given up after %s, and the next one got a %s, want a %s", patience, outcome, want)
+					t.Errorf("a client has given up after %s, and the next one got a %s, want a %s",
+						patience, outcome, want)
 				}
 				time.Sleep(time.Minute)
 			})

@@ -47,7 +47,9 @@ func (s *stream) Close() error {
 }
 
 // streaming returns an upstream that sends a new stream for each request.
-func streaming(cacheControl string, size int, newStream func() *stream) (forward func(*fasthttp.Request, *fasthttp.Response) error, sent func() []*stream) {
+func streaming(
+	cacheControl string, size int, newStream func() *stream,
+) (forward func(*fasthttp.Request, *fasthttp.Response) error, sent func() []*stream) {
 	var mu sync.Mutex
 	var all []*stream
 	forward = func(_ *fasthttp.Request, resp *fasthttp.Response) error {
@@ -80,13 +82,69 @@ func TestStreamedBodies(t *testing.T) {
 		want         cache.Outcome // of a client that comes a second after the first one
 		requests     int
 	}{
-		{"stored", "max-age=86400", 80_000, 80_000, whole, cache.Collapsed, 1},
-		{"stored, without a known length", "max-age=86400", -1, 80_000, whole, cache.Collapsed, 1},
-		{"too large", "max-age=86400", 80_000, 79_999, whole, cache.Miss, 2},
-		{"too large, which is known late", "max-age=86400", -1, 79_999, whole, cache.Miss, 3},
-		{"broken", "max-age=86400", 80_001, 100_000, broken, cache.Miss, 2},
-		{"private", "private", 80_000, 80_000, whole, cache.Miss, 2},
-		{"without a lifetime", "stale-if-error=60", 80_000, 80_000, whole, cache.Miss, 2},
+		{
+			name:         "stored",
+			cacheControl: "max-age=86400",
+			size:         80_000,
+			maxBody:      80_000,
+			newStream:    whole,
+			want:         cache.Collapsed,
+			requests:     1,
+		},
+		{
+			name:         "stored, without a known length",
+			cacheControl: "max-age=86400",
+			size:         -1,
+			maxBody:      80_000,
+			newStream:    whole,
+			want:         cache.Collapsed,
+			requests:     1,
+		},
+		{
+			name:         "too large",
+			cacheControl: "max-age=86400",
+			size:         80_000,
+			maxBody:      79_999,
+			newStream:    whole,
+			want:         cache.Miss,
+			requests:     2,
+		},
+		{
+			name:         "too large, which is known late",
+			cacheControl: "max-age=86400",
+			size:         -1,
+			maxBody:      79_999,
+			newStream:    whole,
+			want:         cache.Miss,
+			requests:     3,
+		},
+		{
+			name:         "broken",
+			cacheControl: "max-age=86400",
+			size:         80_001,
+			maxBody:      100_000,
+			newStream:    broken,
+			want:         cache.Miss,
+			requests:     2,
+		},
+		{
+			name:         "private",
+			cacheControl: "private",
+			size:         80_000,
+			maxBody:      80_000,
+			newStream:    whole,
+			want:         cache.Miss,
+			requests:     2,
+		},
+		{
+			name:         "without a lifetime",
+			cacheControl: "stale-if-error=60",
+			size:         80_000,
+			maxBody:      80_000,
+			newStream:    whole,
+			want:         cache.Miss,
+			requests:     2,
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -106,7 +164,9 @@ func TestStreamedBodies(t *testing.T) {
 				if other.outcome != test.want {
 					t.Errorf("another client got a %s, want a %s", other.outcome, test.want)
 				}
-				if isKnownAtOnce := test.want == cache.Miss && test.newStream().end == io.EOF && test.size > 0; isKnownAtOnce && other.took > 0 { //nolint:errorlint // it is a constant
+				//nolint:errorlint // it is a constant
+				isKnownAtOnce := test.want == cache.Miss && test.newStream().end == io.EOF && test.size > 0
+				if isKnownAtOnce && other.took > 0 {
 					t.Errorf("another client has waited %s for a response that it cannot have", other.took)
 				}
 				if other.outcome == cache.Collapsed && string(other.response.Body()) != first+second {
@@ -189,7 +249,8 @@ func TestTrailers(t *testing.T) {
 				outcome, resp, _ := send(t, g, "GET")
 				body := string(resp.Body())
 				if outcome != cache.Miss || body != "body" || string(resp.Header.Peek("X-Checksum")) != "1" {
-					t.Errorf("%s: got a %s with body %q and the headers %v", cacheControl, outcome, body, resp.Header.PeekKeys())
+					t.Errorf("%s: got a %s with body %q and the headers %v",
+						cacheControl, outcome, body, resp.Header.PeekKeys())
 				}
 			}
 			g.cache.Close()
@@ -218,7 +279,8 @@ func TestMemoryForLargeBodies(t *testing.T) {
 		const size = 200 << 10
 		g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			resp.Header.Set("Cache-Control", "max-age=86400")
-			resp.SetBodyStream(&stream{parts: []string{strings.Repeat("a", size/2), strings.Repeat("b", size/2)}, end: io.EOF}, size)
+			body := &stream{parts: []string{strings.Repeat("a", size/2), strings.Repeat("b", size/2)}, end: io.EOF}
+			resp.SetBodyStream(body, size)
 			return nil
 		})
 		defer g.cache.Close()
@@ -277,17 +339,20 @@ func TestBodiesWithoutReader(t *testing.T) {
 			want    cache.Outcome
 			status  int
 		}{
-			{"If-None-Match: \"a\"", cache.Miss, 304},
-			{"If-None-Match: \"b\"", cache.Hit, 200},
-			{"If-None-Match: \"b\"", cache.Stale, 200},
-			{"If-None-Match: \"b\"", cache.Hit, 200},
+			{headers: "If-None-Match: \"a\"", want: cache.Miss, status: 304},
+			{headers: "If-None-Match: \"b\"", want: cache.Hit, status: 200},
+			{headers: "If-None-Match: \"b\"", want: cache.Stale, status: 200},
+			{headers: "If-None-Match: \"b\"", want: cache.Hit, status: 200},
 		} {
 			outcome, resp, err := send(t, g, "GET\n"+test.headers)
 			if g.cache.Stats().Bytes < 80_000 {
-				t.Error("the client has its response before the body has arrived, so its limits do not count the request")
+				t.Error("the client has its response before the body has arrived, " +
+					"so its limits do not count the request")
 			}
-			if outcome != test.want || err != nil || resp.StatusCode() != test.status || test.status == 200 && len(resp.Body()) != 80_000 {
-				t.Errorf("got a %s with status %d and %d bytes (error %v), want a %s with %d", outcome, resp.StatusCode(), len(resp.Body()), err, test.want, test.status)
+			if outcome != test.want || err != nil || resp.StatusCode() != test.status ||
+				(test.status == 200 && len(resp.Body()) != 80_000) {
+				t.Errorf("got a %s with status %d and %d bytes (error %v), want a %s with %d",
+					outcome, resp.StatusCode(), len(resp.Body()), err, test.want, test.status)
 			}
 			time.Sleep(time.Duration(i+1)*40*time.Second - time.Since(began))
 		}
@@ -345,7 +410,8 @@ func TestLastByteIsNotSentAtOnce(t *testing.T) {
 			_, _ = io.ReadFull(resp.BodyStream(), make([]byte, alreadyRead))
 			var w bufferedClient
 			if err := resp.BodyWriteTo(&w); err != nil || w.sent != body[alreadyRead:9] || w.String() != "9" {
-				t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits", alreadyRead, w.sent, w.String(), err)
+				t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits",
+					alreadyRead, w.sent, w.String(), err)
 			}
 			g.cache.Close()
 		})
@@ -382,7 +448,8 @@ func TestMemoryForSlowClients(t *testing.T) {
 	hits := 0
 	for i := range 25 {
 		if outcome, resp, _ := send(t, g, fmt.Sprint("GET /", i)); outcome == cache.Hit {
-			hits, last = hits+1, resp
+			hits++
+			last = resp
 		}
 	}
 	if hits != 20 {

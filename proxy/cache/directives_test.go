@@ -16,12 +16,18 @@ func FuzzDirectives(f *testing.F) {
 	f.Fuzz(func(t *testing.T, general, targeted []byte) {
 		d := parseDirectives([][]byte{general, targeted})
 		other, _ := parseTargetedDirectives([][]byte{targeted})
-		for _, seconds := range []int64{d.maxAge, d.sharedMaxAge, d.staleIfError, d.staleWhileRevalidate, other.maxAge, other.sharedMaxAge} {
+		durations := []int64{
+			d.maxAge, d.sharedMaxAge, d.staleIfError, d.staleWhileRevalidate,
+			other.maxAge, other.sharedMaxAge,
+		}
+		for _, seconds := range durations {
 			if seconds < -1 || seconds > maxNumber {
 				t.Errorf("got a time of %d s", seconds)
 			}
 		}
-		if !bytes.Contains(bytes.ToLower(general), []byte("max-age")) && !bytes.Contains(bytes.ToLower(targeted), []byte("max-age")) && d.maxAge != -1 {
+		mentionsMaxAge := bytes.Contains(bytes.ToLower(general), []byte("max-age")) ||
+			bytes.Contains(bytes.ToLower(targeted), []byte("max-age"))
+		if !mentionsMaxAge && d.maxAge != -1 {
 			t.Errorf("got max-age=%d from nothing", d.maxAge)
 		}
 		if date, isValid := parseDate(general); isValid {
@@ -44,7 +50,8 @@ func FuzzRange(f *testing.F) {
 		}
 		theirFrom, theirTo, err := fasthttp.ParseByteRange([]byte(value), size)
 		if err == nil && (!isValid || from != theirFrom || to != theirTo+1) {
-			t.Errorf("%q of %d bytes is %d to %d, but fasthttp finds %d to %d", value, size, from, to, theirFrom, theirTo+1)
+			t.Errorf("%q of %d bytes is %d to %d, but fasthttp finds %d to %d",
+				value, size, from, to, theirFrom, theirTo+1)
 		}
 	})
 }

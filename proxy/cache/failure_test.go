@@ -36,7 +36,8 @@ func TestUpstreamHangsWithoutAStoredResponse(t *testing.T) {
 			longest = max(longest, c.took)
 		}
 		if requests.Load() > 2 || longest > 2*time.Minute {
-			t.Errorf("got %d requests to the upstream, and a wait of %s; want two requests, and two timeouts at most", requests.Load(), longest)
+			t.Errorf("got %d requests to the upstream, and a wait of %s; want two requests, and two timeouts at most",
+				requests.Load(), longest)
 		}
 	})
 }
@@ -59,7 +60,8 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 		_, _, _ = send(t, g, "GET\nAuthorization: a\nHang: 1")
 		stale := 0
 		for range 200 {
-			if _, resp, _ := send(t, g, "GET\nAuthorization: revoked\nRespond: 401 Unauthorized"); resp.StatusCode() == 200 {
+			_, resp, _ := send(t, g, "GET\nAuthorization: revoked\nRespond: 401 Unauthorized")
+			if resp.StatusCode() == 200 {
 				stale++
 			}
 			time.Sleep(time.Second)
@@ -169,7 +171,8 @@ func TestExpiredResponseHidesNoError(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		misses := 0
 		for range 100 {
-			if o, _, _ := send(t, g, "GET\nRespond: 503 Service Unavailable|Cache-Control: max-age=600"); o != cache.Hit {
+			o, _, _ := send(t, g, "GET\nRespond: 503 Service Unavailable|Cache-Control: max-age=600")
+			if o != cache.Hit {
 				misses++
 			}
 		}
@@ -260,7 +263,9 @@ func TestUpstreamFailsInTheBody(t *testing.T) {
 					all = append(all, connectMany(g, 1)...)
 				}
 				if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
-					t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored response for all but the first", pause, n, all[99].took)
+					t.Errorf("pause of %s: got %v, and the last client waited %s; "+
+						"want the stored response for all but the first",
+						pause, n, all[99].took)
 				}
 				time.Sleep(time.Hour) // until the upstream has given up
 			})

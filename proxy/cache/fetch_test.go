@@ -41,7 +41,8 @@ func connect(g *gateway, headers ...string) *client {
 		began := time.Now()
 		var result cache.Result
 		result, c.err = g.respond(ctx, &r, &c.response)
-		c.outcome, c.took = result.Outcome, time.Since(began)
+		c.outcome = result.Outcome
+		c.took = time.Since(began)
 	}()
 	return c
 }
@@ -153,7 +154,8 @@ func TestAllClientsLeave(t *testing.T) {
 			t.Errorf("got %v", n)
 		}
 		if <-next.done; next.outcome != cache.Miss || next.err != nil || upstream.requests.Load() != 3 {
-			t.Errorf("the next client got a %s after %d requests (error %v)", next.outcome, upstream.requests.Load(), next.err)
+			t.Errorf("the next client got a %s after %d requests (error %v)",
+				next.outcome, upstream.requests.Load(), next.err)
 		}
 	})
 }
@@ -171,16 +173,19 @@ func TestResponseThatCannotBeShared(t *testing.T) {
 					return upstream.forward(r, resp)
 				})
 				if cacheControl == "" {
-					g.forward, g.policy.StaleIfError = upstream.forward, time.Hour
+					g.forward = upstream.forward
+					g.policy.StaleIfError = time.Hour
 				}
 				defer g.cache.Close()
 				for i, want := range []time.Duration{2 * time.Second, time.Second} {
 					clients := connectMany(g, 10)
 					if n := count(clients); n[cache.Miss] != 10 || upstream.requests.Load() != int32(10*(i+1)) {
-						t.Errorf("%q: got %v with %d requests to the upstream", cacheControl, n, upstream.requests.Load())
+						t.Errorf("%q: got %v with %d requests to the upstream",
+							cacheControl, n, upstream.requests.Load())
 					}
 					if clients[0].took != time.Second || clients[9].took != want {
-						t.Errorf("%q, round %d: the leader has waited %s and the last one %s, want 1s and %s", cacheControl, i, clients[0].took, clients[9].took, want)
+						t.Errorf("%q, round %d: the leader has waited %s and the last one %s, want 1s and %s",
+							cacheControl, i, clients[0].took, clients[9].took, want)
 					}
 				}
 				cacheable := "max-age=60"
@@ -260,7 +265,8 @@ func TestLeaderFailsBecauseOfItself(t *testing.T) {
 		defer g.cache.Close()
 		busy := connect(g, "X-Busy", "1")
 		synctest.Wait()
-		if n := count(connectMany(g, 10)); n[cache.Miss] != 1 || n[cache.Collapsed] != 9 || upstream.requests.Load() != 2 {
+		n := count(connectMany(g, 10))
+		if n[cache.Miss] != 1 || n[cache.Collapsed] != 9 || upstream.requests.Load() != 2 {
 			t.Errorf("got %v with %d requests to the upstream", n, upstream.requests.Load())
 		}
 		if <-busy.done; !errors.Is(busy.err, errOfClient) {
@@ -330,12 +336,15 @@ func TestClientsHaveATimeLimit(t *testing.T) {
 				defer g.cache.Close()
 				<-connect(g).done
 				time.Sleep(5 * time.Second)
-				clients, want := connectMany(g, 2), cache.Miss
+				clients := connectMany(g, 2)
+				want := cache.Miss
 				if staleIfError > 0 {
 					want = cache.Stale
 				}
-				if second := clients[1]; <-second.done == struct{}{} && (second.took != time.Minute || second.outcome != want) {
-					t.Errorf("the second client got a %s after %s, want a %s after a minute", second.outcome, second.took, want)
+				second := clients[1]
+				if <-second.done == struct{}{} && (second.took != time.Minute || second.outcome != want) {
+					t.Errorf("the second client got a %s after %s, want a %s after a minute",
+						second.outcome, second.took, want)
 				}
 				<-clients[0].done
 			})
@@ -379,7 +388,8 @@ func TestClientsWithDifferentVariants(t *testing.T) {
 func TestFailedRequestsRemoveNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: max-age=1", "431 Too Large", ""}}).forward)
+		upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=1", "431 Too Large", ""}}
+		g := newGateway(1<<20, upstream.forward)
 		g.policy.StaleIfError = time.Hour
 		defer g.cache.Close()
 		_, _, _ = send(t, g, "GET")
@@ -388,7 +398,8 @@ func TestFailedRequestsRemoveNothing(t *testing.T) {
 			t.Errorf("got status %d, want 431", resp.StatusCode())
 		}
 		if outcome, _, err := send(t, g, "GET"); outcome != cache.Stale {
-			t.Errorf("the upstream is down, and another client got a %s (error %v), want the stale response", outcome, err)
+			t.Errorf("the upstream is down, and another client got a %s (error %v), want the stale response",
+				outcome, err)
 		}
 	})
 }
@@ -408,7 +419,12 @@ func TestPanicInFetchIsAnError(t *testing.T) {
 	for _, isInBody := range []bool{false, true} {
 		t.Run(fmt.Sprint("in the body ", isInBody), func(t *testing.T) {
 			c := cache.New(cache.Options{MaxBytes: 1 << 30, IsClientError: func(error) bool { return false }})
-			req := &cache.Request{HTTP: &fasthttp.Request{}, Path: "/", Policy: &cache.Policy{MaxBody: 1 << 20}, MaxWait: time.Minute}
+			req := &cache.Request{
+				HTTP:    &fasthttp.Request{},
+				Path:    "/",
+				Policy:  &cache.Policy{MaxBody: 1 << 20},
+				MaxWait: time.Minute,
+			}
 			req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response) cache.Fetcher {
 				return panicFetch{func() {
 					if !isInBody {

@@ -234,9 +234,9 @@ func TestNodeThatHasMissedAnEvictedPurgeFlushesItsCache(t *testing.T) {
 		purgesOfA, ownOnes int // after the purge of item 1
 		want               string
 	}{
-		{"all purges are kept", 255, 0, "2 3"},
-		{"later purges of the sender evict it", 1000, 0, "3"},
-		{"purges on the other side of the split evict it", 0, 256, "3"},
+		{name: "all purges are kept", purgesOfA: 255, want: "2 3"},
+		{name: "later purges of the sender evict it", purgesOfA: 1000, want: "3"},
+		{name: "purges on the other side of the split evict it", ownOnes: 256, want: "3"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
@@ -306,8 +306,12 @@ func TestBurstOfInvalidations(t *testing.T) {
 			_, _, _ = send(t, a.gateway, fmt.Sprint("PUT /burst/", i))
 		}
 		b.receive(a.post("/items/1"))
-		if left, dropped := b.cache.Stats().URLs, a.cache.Stats().DroppedInvalidations; before != 201 || left != 1 || dropped != 10 {
-			t.Errorf("%d of %d responses are left, and %d invalidations are dropped; want 1 of 201, and 10", left, before, dropped)
+
+		left := b.cache.Stats().URLs
+		dropped := a.cache.Stats().DroppedInvalidations
+		if before != 201 || left != 1 || dropped != 10 {
+			t.Errorf("%d of %d responses are left, and %d invalidations are dropped; want 1 of 201, and 10",
+				left, before, dropped)
 		}
 		b.want("")
 	})
@@ -410,7 +414,9 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 func TestResponseThatIsMarkedAsStale(t *testing.T) {
 	t.Parallel()
 	for directives, servesOnError := range map[string]bool{
-		"stale-while-revalidate=600, stale-if-error=600": true, "stale-while-revalidate=600": false, "must-revalidate": false,
+		"stale-while-revalidate=600, stale-if-error=600": true,
+		"stale-while-revalidate=600":                     false,
+		"must-revalidate":                                false,
 	} {
 		t.Run(testutil.CaseName(directives), func(t *testing.T) {
 			withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
@@ -430,7 +436,8 @@ func TestResponseThatIsMarkedAsStale(t *testing.T) {
 				b.syncFrom(a)
 				b.want("")
 				if outcome, _, _ := send(t, b.gateway, "GET /items/1"); outcome != cache.Miss || revalidations != 1 {
-					t.Errorf("%s: got %s after %d revalidations, want a miss after one", directives, outcome, revalidations)
+					t.Errorf("%s: got %s after %d revalidations, want a miss after one",
+						directives, outcome, revalidations)
 				}
 				b.want("1")
 				failure = errors.New("connection refused")

@@ -28,8 +28,14 @@ func (f *firstByte) Write(b []byte) (int, error) {
 // A large body is accounted for only while clients receive it, so responses to other slow clients must not retain it.
 func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	t.Parallel()
-	f := func(name string, after time.Duration, request string) {
-		t.Run(name, func(t *testing.T) {
+
+	type testCase struct {
+		name    string
+		after   time.Duration // between storing the response and the request
+		request string        // of the slow client
+	}
+	f := func(test testCase) {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 					resp.Header.Set("Cache-Control", "max-age=60")
@@ -44,8 +50,8 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 					_, _ = resp.BodyStream().(io.WriterTo).WriteTo(&stored)
 					_ = resp.CloseBodyStream()
 				}
-				time.Sleep(after)
-				_, unread, _ := send(t, g, request)
+				time.Sleep(test.after)
+				_, unread, _ := send(t, g, test.request)
 				synctest.Wait()
 				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
 					t.Fatal(err)
@@ -57,10 +63,11 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 			})
 		})
 	}
-	f("a small range", 0, "GET\nRange: bytes=0-0")
-	f("a range behind the end", 0, "GET\nRange: bytes=999999-")
-	f("HEAD", 0, "HEAD")
-	f("a newer response", time.Hour, "GET")
+
+	f(testCase{name: "a small range", request: "GET\nRange: bytes=0-0"})
+	f(testCase{name: "a range behind the end", request: "GET\nRange: bytes=999999-"})
+	f(testCase{name: "HEAD", request: "HEAD"})
+	f(testCase{name: "a newer response", after: time.Hour, request: "GET"})
 }
 
 // largeResponses is an upstream with responses of 200 KiB, which takes a second. Slow clients can hold 20 of them.

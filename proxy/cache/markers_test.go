@@ -35,29 +35,40 @@ func delayUpstream(g *gateway) *atomic.Int32 {
 
 func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 	t.Parallel()
-	f := func(request string, isKept bool) {
+
+	type testCase struct {
+		request string // its header lines
+		isKept  bool
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(request, isKept), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.request, test.isKept), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				g := obedient("max-age=5")
 				defer g.cache.Close()
 				sendAndWait(t, g, "GET")
 				time.Sleep(2 * time.Minute)
-				sendAndWait(t, g, "GET\n"+request)
-				if outcome, _ := sendAndWait(t, g, "GET\nRespond: nothing"); (outcome == cache.Stale) != isKept {
-					t.Errorf("%q: the response is served stale: %t, want %t", request, !isKept, isKept)
+				sendAndWait(t, g, "GET\n"+test.request)
+				if outcome, _ := sendAndWait(t, g, "GET\nRespond: nothing"); (outcome == cache.Stale) != test.isKept {
+					t.Errorf("%q: the response is served stale: %t, want %t", test.request, !test.isKept, test.isKept)
 				}
 			})
 		})
 	}
-	for _, response := range []string{"302 Found", "404 Not Found", "200 OK|Cache-Control: private", "301 Moved|Set-Cookie: a=b"} {
-		f("Respond: "+response, false)
+
+	for _, response := range []string{
+		"302 Found",
+		"404 Not Found",
+		"200 OK|Cache-Control: private",
+		"301 Moved|Set-Cookie: a=b",
+	} {
+		f(testCase{request: "Respond: " + response, isKept: false})
 	}
-	f("Respond: 200 OK|Cache-Control: max-age=5|Set-Cookie: session=new", true)
-	f("Respond: 400 Bad Request", true)
-	f("Origin: https://other.example\nRespond: 302 Found", true) // another variant
-	f("Cookie: a=b\nRespond: 302 Found", true)
+	f(testCase{request: "Respond: 200 OK|Cache-Control: max-age=5|Set-Cookie: session=new", isKept: true})
+	f(testCase{request: "Respond: 400 Bad Request", isKept: true})
+	f(testCase{request: "Origin: https://other.example\nRespond: 302 Found", isKept: true}) // another variant
+	f(testCase{request: "Cookie: a=b\nRespond: 302 Found", isKept: true})
 }
 
 // A user cannot remove a public response. But after one has found that it is gone, users do not get it any more.
@@ -80,27 +91,46 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 // upstream is down.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
-	f := func(page, attack string) {
+
+	type testCase struct {
+		page   string // a header of the good response
+		attack string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(page), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.page), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				const visit = "GET\nAccept-Language: de\nAccept-Encoding: gzip"
-				g := obedient("max-age=60|X-Page: yes|" + page)
+				g := obedient("max-age=60|X-Page: yes|" + test.page)
 				defer g.cache.Close()
 				sendAndWait(t, g, visit)
 				time.Sleep(time.Minute)
-				sendAndWait(t, g, "GET\n"+attack+"|Cache-Control: max-age=600")
-				if _, resp := sendAndWait(t, g, visit+"\nRespond: nothing"); string(resp.Header.Peek("X-Page")) != "yes" {
-					t.Errorf("%q: the visitor got %s", attack, &resp.Header)
+				sendAndWait(t, g, "GET\n"+test.attack+"|Cache-Control: max-age=600")
+				_, resp := sendAndWait(t, g, visit+"\nRespond: nothing")
+				if string(resp.Header.Peek("X-Page")) != "yes" {
+					t.Errorf("%q: the visitor got %s", test.attack, &resp.Header)
 				}
 			})
 		})
 	}
-	f("Content-Encoding: gzip", "Accept-Encoding: gzip, other\nRespond: 200 OK")
-	f("Vary: Accept-Language", "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 400 Bad Request")
-	f("Vary: Accept-Language", "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 404 Not Found")
-	f("Access-Control-Allow-Origin: *", "Origin: https://evil.example\nAccept-Encoding: gzip\nRespond: 200 OK")
+
+	f(testCase{
+		page:   "Content-Encoding: gzip",
+		attack: "Accept-Encoding: gzip, other\nRespond: 200 OK",
+	})
+	f(testCase{
+		page:   "Vary: Accept-Language",
+		attack: "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 400 Bad Request",
+	})
+	f(testCase{
+		page:   "Vary: Accept-Language",
+		attack: "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 404 Not Found",
+	})
+	f(testCase{
+		page:   "Access-Control-Allow-Origin: *",
+		attack: "Origin: https://evil.example\nAccept-Encoding: gzip\nRespond: 200 OK",
+	})
 }
 
 // The old response must not hide the new one, whether that has a longer Vary or a shorter one.
@@ -146,7 +176,8 @@ func TestOldVariantDoesNotEndCollapsing(t *testing.T) {
 		sendAndWait(t, g, "GET\nUser-Agent: once\nRespond: 200 OK|Cache-Control: max-age=60|Vary: User-Agent")
 		sendAndWait(t, g, "GET")
 		time.Sleep(time.Minute)
-		if n := count(append(connectMany(g, 1, "User-Agent", "a"), connect(g, "User-Agent", "b"))); n[cache.Collapsed] != 1 {
+		clients := append(connectMany(g, 1, "User-Agent", "a"), connect(g, "User-Agent", "b"))
+		if n := count(clients); n[cache.Collapsed] != 1 {
 			t.Errorf("got %v, want one request for both", n)
 		}
 	})
@@ -209,7 +240,8 @@ func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 		g := obedient("public, max-age=600|Vary: Authorization")
 		defer g.cache.Close()
 		for i := range 1000 {
-			if outcome, _ := sendAndWait(t, g, fmt.Sprint("GET /me\nAuthorization: ", i%2)); i > 1 && outcome != cache.Hit {
+			outcome, _ := sendAndWait(t, g, fmt.Sprint("GET /me\nAuthorization: ", i%2))
+			if i > 1 && outcome != cache.Hit {
 				t.Fatalf("request %d is a %s, want a hit", i, outcome)
 			}
 			sendAndWait(t, g, fmt.Sprint("GET /invented/", i))
@@ -219,33 +251,62 @@ func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 
 func TestHitForPassKeepsItsReason(t *testing.T) {
 	t.Parallel()
-	f := func(start func() *gateway, first, second, want string) {
+
+	type testCase struct {
+		start  func() *gateway
+		first  string // request
+		second string
+		want   string // the detail in Cache-Status
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(want, func(t *testing.T) {
+		t.Run(test.want, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := start()
+				g := test.start()
 				defer g.cache.Close()
-				_, resp, _ := send(t, g, first)
+				_, resp, _ := send(t, g, test.first)
 				resp.Body()
 				synctest.Wait()
-				if _, resp = sendAndWait(t, g, second); !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+want) {
-					t.Errorf("%q: got %s, want the detail %s", second, values(resp, "Cache-Status"), want)
+				_, resp = sendAndWait(t, g, test.second)
+				if !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+test.want) {
+					t.Errorf("%q: got %s, want the detail %s", test.second, values(resp, "Cache-Status"), test.want)
 				}
 			})
 		})
 	}
+
 	with := func(cacheControl string) func() *gateway {
 		return func() *gateway { return obedient(cacheControl) }
 	}
-	f(with("max-age=60|Vary: X-Real-IP"), "GET", "GET", "vary")
-	f(with("max-age=60"), "GET\nCookie: a=b", "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial", "credentials")
-	f(with("private"), "GET", "GET\nIf-None-Match: *\nRespond: 304 Not Modified", "private")
-	f(with("private"), "GET", "GET\nRespond: 200 OK|Cache-Control: no-store", "no-store")
-	f(func() *gateway {
-		return newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			resp.Header.Set("Cache-Control", "max-age=60")
-			resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1<<20)), -1)
-			return nil
-		})
-	}, "GET", "GET", "size")
+	f(testCase{start: with("max-age=60|Vary: X-Real-IP"), first: "GET", second: "GET", want: "vary"})
+	f(testCase{
+		start:  with("max-age=60"),
+		first:  "GET\nCookie: a=b",
+		second: "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial",
+		want:   "credentials",
+	})
+	f(testCase{
+		start:  with("private"),
+		first:  "GET",
+		second: "GET\nIf-None-Match: *\nRespond: 304 Not Modified",
+		want:   "private",
+	})
+	f(testCase{
+		start:  with("private"),
+		first:  "GET",
+		second: "GET\nRespond: 200 OK|Cache-Control: no-store",
+		want:   "no-store",
+	})
+	f(testCase{
+		start: func() *gateway {
+			return newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", "max-age=60")
+				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1<<20)), -1)
+				return nil
+			})
+		},
+		first:  "GET",
+		second: "GET",
+		want:   "size",
+	})
 }

@@ -38,7 +38,11 @@ func TestPurge(t *testing.T) {
 	}{
 		{name: "all", purge: cache.Purge{All: true}, kept: ""},
 		{name: "path", purge: cache.Purge{Path: "/items/1"}, kept: "/items/1/parts?a=b /items/2 /items /itemsx"},
-		{name: "path with a query", purge: cache.Purge{Path: "/items/1/parts"}, kept: "/items/1 /items/2 /items /itemsx"},
+		{
+			name:  "path with a query",
+			purge: cache.Purge{Path: "/items/1/parts"},
+			kept:  "/items/1 /items/2 /items /itemsx",
+		},
 		{name: "prefix", purge: cache.Purge{Path: "/items/*"}, kept: "/itemsx"},
 		{name: "root prefix", purge: cache.Purge{Path: "/*"}, kept: ""},
 		{name: "tag", purge: cache.Purge{Tag: "2"}, kept: "/items/1 /items/1/parts?a=b /items /itemsx"},
@@ -47,7 +51,12 @@ func TestPurge(t *testing.T) {
 		{name: "partial segment", purge: cache.Purge{Path: "/items*"}, kept: strings.Join(paths, " "), err: true},
 		{name: "relative path", purge: cache.Purge{Path: "items"}, kept: strings.Join(paths, " "), err: true},
 		{name: "path and tag", purge: cache.Purge{Path: "/items", Tag: "2"}, kept: strings.Join(paths, " "), err: true},
-		{name: "long tag", purge: cache.Purge{Tag: strings.Repeat("a", 4097)}, kept: strings.Join(paths, " "), err: true},
+		{
+			name:  "long tag",
+			purge: cache.Purge{Tag: strings.Repeat("a", 4097)},
+			kept:  strings.Join(paths, " "),
+			err:   true,
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			g := newGateway(1<<20, tagged)
@@ -113,7 +122,8 @@ func TestPurgeDuringARequest(t *testing.T) {
 				}
 				last := connect(g)
 				<-last.done
-				if got := string(before.response.Body()) + string(after.response.Body()) + string(last.response.Body()); got != "122" {
+				got := string(before.response.Body()) + string(after.response.Body()) + string(last.response.Body())
+				if got != "122" {
 					t.Errorf("clients before, after and long after the purge got the versions %s, want 122", got)
 				}
 			})

@@ -24,8 +24,10 @@ func TestConditionsAndRanges(t *testing.T) {
 		t.Cleanup(g.cache.Close)
 		_, _, _ = send(t, g, "GET")
 		outcome, resp, _ := send(t, g, "GET\n"+headers)
-		if next, whole, _ := send(t, g, "GET"); next != cache.Hit || whole.StatusCode() != 200 || string(whole.Body()) != "body of the upstream" {
-			t.Errorf("the next request got a %s with status %d and body %q, want the stored response", next, whole.StatusCode(), whole.Body())
+		next, whole, _ := send(t, g, "GET")
+		if next != cache.Hit || whole.StatusCode() != 200 || string(whole.Body()) != "body of the upstream" {
+			t.Errorf("the next request got a %s with status %d and body %q, want the stored response",
+				next, whole.StatusCode(), whole.Body())
 		}
 		return outcome, resp
 	}
@@ -66,7 +68,8 @@ func TestConditionsAndRanges(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				outcome, resp := sendAfterStore(t, test.headers)
 				if outcome != cache.Hit || resp.StatusCode() != test.status || string(resp.Body()) != test.body {
-					t.Errorf("%q: got a %s with status %d and body %q, want %d and %q", test.headers, outcome, resp.StatusCode(), resp.Body(), test.status, test.body)
+					t.Errorf("%q: got a %s with status %d and body %q, want %d and %q",
+						test.headers, outcome, resp.StatusCode(), resp.Body(), test.status, test.body)
 				}
 				if phrase := resp.Header.StatusMessage(); test.status != 200 && len(phrase) > 0 {
 					t.Errorf("%q: the reason phrase of the stored response is used: %s", test.headers, phrase)
@@ -89,26 +92,32 @@ func TestStoredHeaders(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGateway(1<<20, (&script{responses: []string{
-			"200 OK\nCache-Control: max-age=60\nDate: " + date(0) + "\nX-Own: 1\nX-Own: 2\nContent-Type: text/css\nContent-Encoding: br\nServer: nginx\n" +
-				"Age: 7\nRateLimit: \"a\";r=5\nX-Request-Id: 1\nServer-Timing: db\nX-RateLimit-Used: 3\nAuthentication-Info: a\nCache-Status: cdn; hit",
+			"200 OK\nCache-Control: max-age=60\nDate: " + date(0) + "\n" +
+				"X-Own: 1\nX-Own: 2\nContent-Type: text/css\nContent-Encoding: br\nServer: nginx\n" +
+				"Age: 7\nRateLimit: \"a\";r=5\nX-Request-Id: 1\nServer-Timing: db\n" +
+				"X-RateLimit-Used: 3\nAuthentication-Info: a\nCache-Status: cdn; hit",
 		}}).forward)
 		defer g.cache.Close()
 		_, first, _ := send(t, g, "GET")
 		time.Sleep(3 * time.Second)
 		_, second, _ := send(t, g, "GET")
 		for _, test := range []struct{ name, first, second string }{
-			{"Date", date(0), date(0)},
-			{"X-Own", "1 2", "1 2"},
-			{"Content-Type", "text/css", "text/css"},
-			{"Content-Encoding", "br", "br"},
-			{"Server", "nginx", "nginx"},
-			{"Age", "7", "10"},
-			{"Ratelimit", "\"a\";r=5", ""}, // another client's quota
-			{"X-Ratelimit-Used", "3", ""},
-			{"Authentication-Info", "a", ""},
-			{"X-Request-Id", "1", ""},
-			{"Server-Timing", "db", ""},
-			{"Cache-Status", "cdn; hit gateway; fwd=uri-miss; fwd-status=200; stored", "cdn; hit gateway; hit; ttl=50"},
+			{name: "Date", first: date(0), second: date(0)},
+			{name: "X-Own", first: "1 2", second: "1 2"},
+			{name: "Content-Type", first: "text/css", second: "text/css"},
+			{name: "Content-Encoding", first: "br", second: "br"},
+			{name: "Server", first: "nginx", second: "nginx"},
+			{name: "Age", first: "7", second: "10"},
+			{name: "Ratelimit", first: "\"a\";r=5", second: ""}, // another client's quota
+			{name: "X-Ratelimit-Used", first: "3", second: ""},
+			{name: "Authentication-Info", first: "a", second: ""},
+			{name: "X-Request-Id", first: "1", second: ""},
+			{name: "Server-Timing", first: "db", second: ""},
+			{
+				name:   "Cache-Status",
+				first:  "cdn; hit gateway; fwd=uri-miss; fwd-status=200; stored",
+				second: "cdn; hit gateway; hit; ttl=50",
+			},
 		} {
 			if got := values(first, test.name); got != test.first {
 				t.Errorf("the first response has %s: %s, want %s", test.name, got, test.first)
@@ -133,8 +142,10 @@ func TestRevalidation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		upstream := &script{responses: []string{
-			"200 OK\nCache-Control: max-age=2\nETag: \"a\"\nLast-Modified: " + date(-100) + "\nX-Own: old\nX-Kept: 1\nContent-Type: text/css",
-			"304 Not Modified\nCache-Control: max-age=60\nETag: \"a\"\nDate: " + date(10) + "\nX-Own: new\nContent-Type: text/plain\nContent-Length: 3",
+			"200 OK\nCache-Control: max-age=2\nETag: \"a\"\nLast-Modified: " + date(-100) + "\n" +
+				"X-Own: old\nX-Kept: 1\nContent-Type: text/css",
+			"304 Not Modified\nCache-Control: max-age=60\nETag: \"a\"\nDate: " + date(10) + "\n" +
+				"X-Own: new\nContent-Type: text/plain\nContent-Length: 3",
 		}}
 		g := newGateway(1<<20, upstream.forward)
 		defer g.cache.Close()
@@ -145,12 +156,22 @@ func TestRevalidation(t *testing.T) {
 			t.Errorf("got a %s with status %d and body %q (error %v)", outcome, resp.StatusCode(), resp.Body(), err)
 		}
 		asked := &upstream.requests[1].Header
-		if string(asked.Peek("If-None-Match")) != `"a"` || string(asked.Peek("If-Modified-Since")) != date(-100) || len(asked.Peek("Range")) > 0 {
+		if string(asked.Peek("If-None-Match")) != `"a"` ||
+			string(asked.Peek("If-Modified-Since")) != date(-100) ||
+			len(asked.Peek("Range")) > 0 {
 			t.Errorf("the cache has asked with %s", asked)
 		}
 		time.Sleep(30 * time.Second)
 		outcome, resp, _ = send(t, g, "GET")
-		got := []string{string(outcome), values(resp, "X-Own"), values(resp, "X-Kept"), values(resp, "Content-Type"), values(resp, "Date"), values(resp, "Age"), string(resp.Body())}
+		got := []string{
+			string(outcome),
+			values(resp, "X-Own"),
+			values(resp, "X-Kept"),
+			values(resp, "Content-Type"),
+			values(resp, "Date"),
+			values(resp, "Age"),
+			string(resp.Body()),
+		}
 		want := []string{"hit", "new", "1", "text/css", date(10), "30", "body of the upstream"}
 		if strings.Join(got, "|") != strings.Join(want, "|") {
 			t.Errorf("after the revalidation, the cache has %q, want %q", got, want)
@@ -162,13 +183,20 @@ func TestRevalidation(t *testing.T) {
 func TestNoCacheIsRevalidatedEachTime(t *testing.T) {
 	t.Parallel()
 	confirmed := "304 Not Modified\nCache-Control: no-cache\nETag: \"a\""
-	upstream := &script{responses: []string{"200 OK\nCache-Control: no-cache\nETag: \"a\"", confirmed, confirmed, "200 OK\nCache-Control: no-store"}}
+	upstream := &script{responses: []string{
+		"200 OK\nCache-Control: no-cache\nETag: \"a\"",
+		confirmed,
+		confirmed,
+		"200 OK\nCache-Control: no-store",
+	}}
 	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
 	for i := range 4 {
 		outcome, resp, err := send(t, g, "GET")
-		if outcome != cache.Miss || err != nil || resp.StatusCode() != 200 || string(resp.Body()) != "body of the upstream" {
-			t.Errorf("request %d: got a %s with status %d and body %q (error %v)", i, outcome, resp.StatusCode(), resp.Body(), err)
+		if outcome != cache.Miss || err != nil || resp.StatusCode() != 200 ||
+			string(resp.Body()) != "body of the upstream" {
+			t.Errorf("request %d: got a %s with status %d and body %q (error %v)",
+				i, outcome, resp.StatusCode(), resp.Body(), err)
 		}
 	}
 	if len(upstream.requests) != 4 {
@@ -180,33 +208,147 @@ func TestNoCacheIsRevalidatedEachTime(t *testing.T) {
 func TestStaleResponses(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
-		name, cacheControl string
-		after              int // seconds
-		request, failure   string
-		want               cache.Outcome
-		status             string // Cache-Status
+		name         string
+		cacheControl string
+		after        int // seconds
+		request      string
+		failure      string // the upstream's response to it, or empty for a closed connection
+		want         cache.Outcome
+		status       string // Cache-Status
 	}{
-		{"a closed connection", "max-age=2", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-3; detail=stale-if-error"},
-		{"a 503", "max-age=2", 5, "GET", "503 Unavailable", cache.Stale, "gateway; fwd=stale; fwd-status=503; detail=stale-if-error"},
-		{"HEAD", "max-age=2", 5, "HEAD", "", cache.Stale, "gateway; hit; ttl=-3; detail=stale-if-error"},
-		{"a 503 to HEAD", "max-age=2", 5, "HEAD", "503 Unavailable", cache.Stale, "gateway; fwd=stale; fwd-status=503; detail=stale-if-error"},
-		{"no lifetime", "", 5, "GET", "", cache.Miss, ""},
-		{"a lifetime of zero", "public, max-age=0", 5, "GET", "", cache.Miss, ""},
-		{"no lifetime, but the upstream allows it", "stale-if-error=100", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-5; detail=stale-if-error"},
-		{"the same after more than a minute", "stale-if-error=100", 70, "GET", "", cache.Stale, "gateway; hit; ttl=-70; detail=stale-if-error"},
-		{"too late", "max-age=2", 3605, "GET", "", cache.Miss, ""},
-		{"the upstream allows less", "max-age=2, stale-if-error=2", 5, "GET", "", cache.Miss, ""},
-		{"the upstream allows more", "max-age=2, stale-if-error=7200", 5000, "GET", "", cache.Stale, "gateway; hit; ttl=-4998; detail=stale-if-error"},
-		{"must-revalidate", "max-age=2, must-revalidate", 5, "GET", "", cache.Miss, ""},
-		{"proxy-revalidate", "max-age=2, proxy-revalidate", 5, "GET", "", cache.Miss, ""},
-		{"s-maxage", "s-maxage=2", 5, "GET", "", cache.Miss, ""},
-		{"no-cache", "no-cache", 5, "GET", "", cache.Miss, ""},
-		{"a user", "max-age=2", 5, "GET\nAuthorization: a", "", cache.Miss, ""},
-		{"revalidated later", "max-age=2, stale-while-revalidate=10", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-3; detail=revalidating"},
+		{
+			name:         "a closed connection",
+			cacheControl: "max-age=2",
+			after:        5,
+			request:      "GET",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-3; detail=stale-if-error",
+		},
+		{
+			name:         "a 503",
+			cacheControl: "max-age=2",
+			after:        5,
+			request:      "GET",
+			failure:      "503 Unavailable",
+			want:         cache.Stale,
+			status:       "gateway; fwd=stale; fwd-status=503; detail=stale-if-error",
+		},
+		{
+			name:         "HEAD",
+			cacheControl: "max-age=2",
+			after:        5,
+			request:      "HEAD",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-3; detail=stale-if-error",
+		},
+		{
+			name:         "a 503 to HEAD",
+			cacheControl: "max-age=2",
+			after:        5,
+			request:      "HEAD",
+			failure:      "503 Unavailable",
+			want:         cache.Stale,
+			status:       "gateway; fwd=stale; fwd-status=503; detail=stale-if-error",
+		},
+		{
+			name:    "no lifetime",
+			after:   5,
+			request: "GET",
+			want:    cache.Miss,
+		},
+		{
+			name:         "a lifetime of zero",
+			cacheControl: "public, max-age=0",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "no lifetime, but the upstream allows it",
+			cacheControl: "stale-if-error=100",
+			after:        5,
+			request:      "GET",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-5; detail=stale-if-error",
+		},
+		{
+			name:         "the same after more than a minute",
+			cacheControl: "stale-if-error=100",
+			after:        70,
+			request:      "GET",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-70; detail=stale-if-error",
+		},
+		{
+			name:         "too late",
+			cacheControl: "max-age=2",
+			after:        3605,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "the upstream allows less",
+			cacheControl: "max-age=2, stale-if-error=2",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "the upstream allows more",
+			cacheControl: "max-age=2, stale-if-error=7200",
+			after:        5000,
+			request:      "GET",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-4998; detail=stale-if-error",
+		},
+		{
+			name:         "must-revalidate",
+			cacheControl: "max-age=2, must-revalidate",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "proxy-revalidate",
+			cacheControl: "max-age=2, proxy-revalidate",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "s-maxage",
+			cacheControl: "s-maxage=2",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "no-cache",
+			cacheControl: "no-cache",
+			after:        5,
+			request:      "GET",
+			want:         cache.Miss,
+		},
+		{
+			name:         "a user",
+			cacheControl: "max-age=2",
+			after:        5,
+			request:      "GET\nAuthorization: a",
+			want:         cache.Miss,
+		},
+		{
+			name:         "revalidated later",
+			cacheControl: "max-age=2, stale-while-revalidate=10",
+			after:        5,
+			request:      "GET",
+			want:         cache.Stale,
+			status:       "gateway; hit; ttl=-3; detail=revalidating",
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: " + test.cacheControl, test.failure}}).forward)
+				upstream := &script{responses: []string{"200 OK\nCache-Control: " + test.cacheControl, test.failure}}
+				g := newGateway(1<<20, upstream.forward)
 				g.policy.StaleIfError = time.Hour
 				defer g.cache.Close()
 				_, _, _ = send(t, g, "GET")
@@ -229,7 +371,9 @@ func TestOnlyIfCached(t *testing.T) {
 	upstream := &script{}
 	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
-	if _, _, err := send(t, g, "GET\nCache-Control: only-if-cached"); err != cache.ErrNotStored || len(upstream.requests) > 0 { //nolint:errorlint // it is not wrapped
+
+	_, _, err := send(t, g, "GET\nCache-Control: only-if-cached")
+	if err != cache.ErrNotStored || len(upstream.requests) > 0 { //nolint:errorlint // it is not wrapped
 		t.Errorf("got %v after %d requests to the upstream, want %v", err, len(upstream.requests), cache.ErrNotStored)
 	}
 }
@@ -251,11 +395,13 @@ func TestUnsafeMethodsRemoveResponses(t *testing.T) {
 		{"OPTIONS", "200 OK", cache.Hit},
 	} {
 		t.Run(testutil.CaseName(test.request, test.response), func(t *testing.T) {
-			g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: max-age=60", test.response}}).forward)
+			upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=60", test.response}}
+			g := newGateway(1<<20, upstream.forward)
 			_, _, _ = send(t, g, "GET")
 			_, _, _ = send(t, g, test.request)
 			if got, _, _ := send(t, g, "GET"); got != test.want {
-				t.Errorf("%s with %q: the next response is a %s, want a %s", test.request, test.response, got, test.want)
+				t.Errorf("%s with %q: the next response is a %s, want a %s",
+					test.request, test.response, got, test.want)
 			}
 			g.cache.Close()
 		})

@@ -2,6 +2,7 @@ package cache_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,9 +63,12 @@ func send(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthttp.Respo
 	if headers != "" {
 		headers = strings.ReplaceAll(headers, "\n", "\r\n") + "\r\n"
 	}
-	if err := r.Read(bufio.NewReader(strings.NewReader(line + " HTTP/1.1\r\nHost: shop.example\r\n" + headers + "\r\n"))); err != nil {
+
+	raw := line + " HTTP/1.1\r\nHost: shop.example\r\n" + headers + "\r\n"
+	if err := r.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
+
 	resp := &fasthttp.Response{}
 	result, err := g.respond(context.Background(), &r, resp)
 	return result.Outcome, resp, err
@@ -82,141 +86,679 @@ func TestWhichResponsesAreReused(t *testing.T) {
 	ok := func(lines ...string) string { return "200 OK\n" + strings.Join(lines, "\n") }
 	for _, test := range []struct {
 		name     string
-		first    string // request
+		first    string // the first request; the default is "GET"
 		response string
-		after    int // seconds
-		second   string
+		after    int    // seconds until the second request
+		second   string // the default is "GET"
 		want     cache.Outcome
 	}{
-		{"a lifetime", "GET", ok("Cache-Control: max-age=60"), 59, "GET", cache.Hit},
-		{"a lifetime that has passed", "GET", ok("Cache-Control: max-age=60"), 60, "GET", cache.Miss},
-		{"no lifetime", "GET", ok("Last-Modified: " + date(-10000)), 0, "GET", cache.Miss},
-		{"a lifetime of 0", "GET", ok("Cache-Control: max-age=0"), 0, "GET", cache.Miss},
-		{"a lifetime for shared caches", "GET", ok("Cache-Control: s-maxage=60, max-age=1"), 30, "GET", cache.Hit},
-		{"a shorter lifetime for shared caches", "GET", ok("Cache-Control: max-age=3600, s-maxage=1"), 30, "GET", cache.Miss},
-		{"a lifetime that no number can hold", "GET", ok("Cache-Control: max-age=99999999999999999999"), 10 * minute, "GET", cache.Hit},
-		{"the response is already old", "GET", ok("Cache-Control: max-age=60", "Age: 50"), 5, "GET", cache.Hit},
-		{"the response is already too old", "GET", ok("Cache-Control: max-age=60", "Age: 50"), 15, "GET", cache.Miss},
-		{"an old Date", "GET", ok("Cache-Control: max-age=60", "Date: "+date(-50)), 15, "GET", cache.Miss},
-		{"an invalid Age", "GET", ok("Cache-Control: max-age=60", "Age: 50x"), 15, "GET", cache.Hit},
-		{"several ages: the first counts", "GET", ok("Cache-Control: max-age=60", "Age: 50, 0"), 15, "GET", cache.Miss},
+		{
+			name:     "a lifetime",
+			response: ok("Cache-Control: max-age=60"),
+			after:    59,
+			want:     cache.Hit,
+		},
+		{
+			name:     "a lifetime that has passed",
+			response: ok("Cache-Control: max-age=60"),
+			after:    60,
+			want:     cache.Miss,
+		},
+		{
+			name:     "no lifetime",
+			response: ok("Last-Modified: " + date(-10000)),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a lifetime of 0",
+			response: ok("Cache-Control: max-age=0"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a lifetime for shared caches",
+			response: ok("Cache-Control: s-maxage=60, max-age=1"),
+			after:    30,
+			want:     cache.Hit,
+		},
+		{
+			name:     "a shorter lifetime for shared caches",
+			response: ok("Cache-Control: max-age=3600, s-maxage=1"),
+			after:    30,
+			want:     cache.Miss,
+		},
+		{
+			name:     "a lifetime that no number can hold",
+			response: ok("Cache-Control: max-age=99999999999999999999"),
+			after:    10 * minute,
+			want:     cache.Hit,
+		},
+		{
+			name:     "the response is already old",
+			response: ok("Cache-Control: max-age=60", "Age: 50"),
+			after:    5,
+			want:     cache.Hit,
+		},
+		{
+			name:     "the response is already too old",
+			response: ok("Cache-Control: max-age=60", "Age: 50"),
+			after:    15,
+			want:     cache.Miss,
+		},
+		{
+			name:     "an old Date",
+			response: ok("Cache-Control: max-age=60", "Date: "+date(-50)),
+			after:    15,
+			want:     cache.Miss,
+		},
+		{
+			name:     "an invalid Age",
+			response: ok("Cache-Control: max-age=60", "Age: 50x"),
+			after:    15,
+			want:     cache.Hit,
+		},
+		{
+			name:     "several ages: the first counts",
+			response: ok("Cache-Control: max-age=60", "Age: 50, 0"),
+			after:    15,
+			want:     cache.Miss,
+		},
 
-		{"upper case", "GET", ok("Cache-Control: MAX-AGE=60"), 0, "GET", cache.Hit},
-		{"a quoted number", "GET", ok(`Cache-Control: max-age="60"`), 0, "GET", cache.Hit},
-		{"a number in single quotes", "GET", ok("Cache-Control: max-age='60'"), 0, "GET", cache.Miss},
-		{"a negative number", "GET", ok("Cache-Control: max-age=-60"), 0, "GET", cache.Miss},
-		{"a fraction", "GET", ok("Cache-Control: max-age=60.5"), 0, "GET", cache.Miss},
-		{"a space before =", "GET", ok("Cache-Control: max-age =60"), 0, "GET", cache.Miss},
-		{"a space after =", "GET", ok("Cache-Control: max-age= 60"), 0, "GET", cache.Miss},
-		{"two lines", "GET", ok("Cache-Control: foo", "Cache-Control: max-age=60"), 0, "GET", cache.Hit},
-		{"a directive in the text of another one", "GET", ok(`Cache-Control: ext="no-store, \", private", max-age=60`), 0, "GET", cache.Hit},
-		{"two lifetimes: the shorter one counts", "GET", ok("Cache-Control: max-age=60, max-age=1"), 5, "GET", cache.Miss},
+		{
+			name:     "upper case",
+			response: ok("Cache-Control: MAX-AGE=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a quoted number",
+			response: ok(`Cache-Control: max-age="60"`),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a number in single quotes",
+			response: ok("Cache-Control: max-age='60'"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a negative number",
+			response: ok("Cache-Control: max-age=-60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a fraction",
+			response: ok("Cache-Control: max-age=60.5"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a space before =",
+			response: ok("Cache-Control: max-age =60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a space after =",
+			response: ok("Cache-Control: max-age= 60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "two lines",
+			response: ok("Cache-Control: foo", "Cache-Control: max-age=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a directive in the text of another one",
+			response: ok(`Cache-Control: ext="no-store, \", private", max-age=60`),
+			want:     cache.Hit,
+		},
+		{
+			name:     "two lifetimes: the shorter one counts",
+			response: ok("Cache-Control: max-age=60, max-age=1"),
+			after:    5,
+			want:     cache.Miss,
+		},
 
-		{"Expires", "GET", ok("Expires: " + date(60)), 30, "GET", cache.Hit},
-		{"Expires has passed", "GET", ok("Expires: " + date(60)), 61, "GET", cache.Miss},
-		{"Expires counts from Date", "GET", ok("Date: "+date(-100), "Expires: "+date(10)), 30, "GET", cache.Miss},
-		{"Expires: 0", "GET", ok("Expires: 0"), 0, "GET", cache.Miss},
-		{"two Expires", "GET", ok("Expires: "+date(60), "Expires: "+date(90)), 0, "GET", cache.Miss},
-		{"the format of RFC 850", "GET", ok("Expires: Saturday, 01-Jan-00 01:00:00 GMT"), 0, "GET", cache.Hit},
-		{"the format of C", "GET", ok("Expires: Sat Jan  1 01:00:00 2000"), 0, "GET", cache.Hit},
-		{"another time zone", "GET", ok("Expires: Sat, 01 Jan 2000 01:00:00 CET"), 0, "GET", cache.Miss},
-		{"max-age wins over Expires", "GET", ok("Cache-Control: max-age=60", "Expires: 0"), 0, "GET", cache.Hit},
+		{
+			name:     "Expires",
+			response: ok("Expires: " + date(60)),
+			after:    30,
+			want:     cache.Hit,
+		},
+		{
+			name:     "Expires has passed",
+			response: ok("Expires: " + date(60)),
+			after:    61,
+			want:     cache.Miss,
+		},
+		{
+			name:     "Expires counts from Date",
+			response: ok("Date: "+date(-100), "Expires: "+date(10)),
+			after:    30,
+			want:     cache.Miss,
+		},
+		{
+			name:     "Expires: 0",
+			response: ok("Expires: 0"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "two Expires",
+			response: ok("Expires: "+date(60), "Expires: "+date(90)),
+			want:     cache.Miss,
+		},
+		{
+			name:     "the format of RFC 850",
+			response: ok("Expires: Saturday, 01-Jan-00 01:00:00 GMT"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "the format of C",
+			response: ok("Expires: Sat Jan  1 01:00:00 2000"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "another time zone",
+			response: ok("Expires: Sat, 01 Jan 2000 01:00:00 CET"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "max-age wins over Expires",
+			response: ok("Cache-Control: max-age=60", "Expires: 0"),
+			want:     cache.Hit,
+		},
 
-		{"no-store", "GET", ok("Cache-Control: no-store, max-age=60"), 0, "GET", cache.Miss},
-		{"private", "GET", ok("Cache-Control: private, max-age=60"), 0, "GET", cache.Miss},
-		{"no-cache", "GET", ok("Cache-Control: no-cache, max-age=60"), 0, "GET", cache.Miss},
-		{"must-understand, with a known status", "GET", ok("Cache-Control: must-understand, no-store, max-age=60"), 0, "GET", cache.Hit},
-		{"must-understand, with an unknown status", "GET", "299 Own\nCache-Control: must-understand, max-age=60", 0, "GET", cache.Miss},
-		{"Set-Cookie", "GET", ok("Cache-Control: max-age=60", "Set-Cookie: a=b"), 0, "GET", cache.Miss},
-		{"an event stream", "GET", ok("Cache-Control: max-age=60", "Content-Type: text/event-stream"), 0, "GET", cache.Miss},
+		{
+			name:     "no-store",
+			response: ok("Cache-Control: no-store, max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "private",
+			response: ok("Cache-Control: private, max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "no-cache",
+			response: ok("Cache-Control: no-cache, max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "must-understand, with a known status",
+			response: ok("Cache-Control: must-understand, no-store, max-age=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "must-understand, with an unknown status",
+			response: "299 Own\nCache-Control: must-understand, max-age=60",
+			want:     cache.Miss,
+		},
+		{
+			name:     "Set-Cookie",
+			response: ok("Cache-Control: max-age=60", "Set-Cookie: a=b"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "an event stream",
+			response: ok("Cache-Control: max-age=60", "Content-Type: text/event-stream"),
+			want:     cache.Miss,
+		},
 
-		{"CDN-Cache-Control wins", "GET", ok("CDN-Cache-Control: max-age=60", "Cache-Control: no-store"), 0, "GET", cache.Hit},
-		{"CDN-Cache-Control forbids", "GET", ok("CDN-Cache-Control: no-store", "Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"an invalid CDN-Cache-Control is ignored", "GET", ok("CDN-Cache-Control: max-age=", "Cache-Control: max-age=60"), 0, "GET", cache.Hit},
-		{"CDN-Cache-Control with text as a number", "GET", ok(`CDN-Cache-Control: max-age="60"`, "Cache-Control: no-store"), 0, "GET", cache.Miss},
-		{"CDN-Cache-Control without a lifetime", "GET", ok("CDN-Cache-Control: foo", "Expires: "+date(60)), 0, "GET", cache.Miss},
+		{
+			name:     "CDN-Cache-Control wins",
+			response: ok("CDN-Cache-Control: max-age=60", "Cache-Control: no-store"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "CDN-Cache-Control forbids",
+			response: ok("CDN-Cache-Control: no-store", "Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "an invalid CDN-Cache-Control is ignored",
+			response: ok("CDN-Cache-Control: max-age=", "Cache-Control: max-age=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "CDN-Cache-Control with text as a number",
+			response: ok(`CDN-Cache-Control: max-age="60"`, "Cache-Control: no-store"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "CDN-Cache-Control without a lifetime",
+			response: ok("CDN-Cache-Control: foo", "Expires: "+date(60)),
+			want:     cache.Miss,
+		},
 
-		{"404", "GET", "404 Not Found\nCache-Control: max-age=60", 0, "GET", cache.Hit},
-		{"404 without a lifetime", "GET", "404 Not Found", 0, "GET", cache.Miss},
-		{"503 with a lifetime", "GET", "503 Unavailable\nCache-Control: max-age=60", 0, "GET", cache.Hit},
-		{"an unknown status", "GET", "599 Own\nCache-Control: max-age=60", 0, "GET", cache.Hit},
-		{"a client has sent too many requests", "GET", "429 Too Many Requests\nCache-Control: max-age=60", 0, "GET", cache.Miss},
-		{"a client accepts only unknown formats", "GET\nAccept: a/b", "406 Not Acceptable\nCache-Control: max-age=60", 0, "GET", cache.Miss},
-		{"a client has sent too large headers", "GET", "431 Too Large\nCache-Control: max-age=60", 0, "GET", cache.Miss},
-		{"206", "GET", "206 Partial\nCache-Control: max-age=60", 0, "GET", cache.Miss},
+		{
+			name:     "404",
+			response: "404 Not Found\nCache-Control: max-age=60",
+			want:     cache.Hit,
+		},
+		{
+			name:     "404 without a lifetime",
+			response: "404 Not Found",
+			want:     cache.Miss,
+		},
+		{
+			name:     "503 with a lifetime",
+			response: "503 Unavailable\nCache-Control: max-age=60",
+			want:     cache.Hit,
+		},
+		{
+			name:     "an unknown status",
+			response: "599 Own\nCache-Control: max-age=60",
+			want:     cache.Hit,
+		},
+		{
+			name:     "a client has sent too many requests",
+			response: "429 Too Many Requests\nCache-Control: max-age=60",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a client accepts only unknown formats",
+			first:    "GET\nAccept: a/b",
+			response: "406 Not Acceptable\nCache-Control: max-age=60",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a client has sent too large headers",
+			response: "431 Too Large\nCache-Control: max-age=60",
+			want:     cache.Miss,
+		},
+		{
+			name:     "206",
+			response: "206 Partial\nCache-Control: max-age=60",
+			want:     cache.Miss,
+		},
 
-		{"another query", "GET /?a=1", ok("Cache-Control: max-age=60"), 0, "GET /?a=2", cache.Miss},
-		{"another path", "GET /a", ok("Cache-Control: max-age=60"), 0, "GET /b", cache.Miss},
-		{"HEAD after GET", "GET", ok("Cache-Control: max-age=60"), 0, "HEAD", cache.Hit},
-		{"GET after HEAD", "HEAD", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"POST after GET", "GET", ok("Cache-Control: max-age=60"), 0, "POST", cache.Bypass},
-		{"a range after GET", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nRange: bytes=0-3", cache.Hit},
-		{"the client wants no old response", "GET", ok("Cache-Control: max-age=60"), 30, "GET\nCache-Control: no-cache, max-age=0", cache.Hit},
-		{"the client forbids to store its response", "GET\nCache-Control: no-store", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a header that replaces the path", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nX-Original-URL: /admin", cache.Miss},
-		{"a header that has replaced the path", "GET\nX-Rewrite-URL: /admin", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a header that has replaced the path, with another spelling", "GET\nX_HTTP_METHOD_OVERRIDE: DELETE", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a header that has replaced the host, behind an empty one", "GET\nX-Host:\nX-Host: evil.example", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"Vary, and another spelling of the header", "GET\nAccept_Language: de", ok("Cache-Control: max-age=60", "Vary: Accept-Language"), 0, "GET", cache.Miss},
-		{"a client that closes its connection", "GET\nConnection: close", ok("Cache-Control: max-age=60"), 0, "GET\nConnection: keep-alive, Upgrade\nUpgrade: h2c", cache.Hit},
-		{"a WebSocket", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nConnection: Upgrade\nUpgrade: WebSocket", cache.Bypass},
+		{
+			name:     "another query",
+			first:    "GET /?a=1",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET /?a=2",
+			want:     cache.Miss,
+		},
+		{
+			name:     "another path",
+			first:    "GET /a",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET /b",
+			want:     cache.Miss,
+		},
+		{
+			name:     "HEAD after GET",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "HEAD",
+			want:     cache.Hit,
+		},
+		{
+			name:     "GET after HEAD",
+			first:    "HEAD",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "POST after GET",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "POST",
+			want:     cache.Bypass,
+		},
+		{
+			name:     "a range after GET",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nRange: bytes=0-3",
+			want:     cache.Hit,
+		},
+		{
+			name:     "the client wants no old response",
+			response: ok("Cache-Control: max-age=60"),
+			after:    30,
+			second:   "GET\nCache-Control: no-cache, max-age=0",
+			want:     cache.Hit,
+		},
+		{
+			name:     "the client forbids to store its response",
+			first:    "GET\nCache-Control: no-store",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a header that replaces the path",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nX-Original-URL: /admin",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a header that has replaced the path",
+			first:    "GET\nX-Rewrite-URL: /admin",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a header that has replaced the path, with another spelling",
+			first:    "GET\nX_HTTP_METHOD_OVERRIDE: DELETE",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a header that has replaced the host, behind an empty one",
+			first:    "GET\nX-Host:\nX-Host: evil.example",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "Vary, and another spelling of the header",
+			first:    "GET\nAccept_Language: de",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a client that closes its connection",
+			first:    "GET\nConnection: close",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nConnection: keep-alive, Upgrade\nUpgrade: h2c",
+			want:     cache.Hit,
+		},
+		{
+			name:     "a WebSocket",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nConnection: Upgrade\nUpgrade: WebSocket",
+			want:     cache.Bypass,
+		},
 
-		{"Vary, and the same value", "GET\nA: 1", ok("Cache-Control: max-age=60", "Vary: A"), 0, "GET\nA: 1", cache.Hit},
-		{"Vary, and another value", "GET\nA: 1", ok("Cache-Control: max-age=60", "Vary: A"), 0, "GET\nA: 2", cache.Miss},
-		{"Vary, and no value", "GET\nA: 1", ok("Cache-Control: max-age=60", "Vary: A"), 0, "GET", cache.Miss},
-		{"Vary, and no value before", "GET", ok("Cache-Control: max-age=60", "Vary: A"), 0, "GET\nA: 1", cache.Miss},
-		{"Vary, and other spaces and lines", "GET\nA: 1,  2\nA: 3", ok("Cache-Control: max-age=60", "Vary: A"), 0, "GET\nA: 1,2 ,3", cache.Hit},
-		{"Vary in two lines", "GET\nA: 1\nB: 1", ok("Cache-Control: max-age=60", "Vary: A", "Vary: b"), 0, "GET\nA: 1\nB: 2", cache.Miss},
-		{"Vary: *", "GET", ok("Cache-Control: max-age=60", "Vary: A, *"), 0, "GET", cache.Miss},
-		{"the same encodings", "GET\nAccept-Encoding: gzip, deflate, br", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: br;q=1.0, gzip; q=0.8, deflate", cache.Hit},
-		{"an encoding in a parameter, which nginx accepts", "GET\nAccept-Encoding: identity; gzip", ok("Cache-Control: max-age=60", "Content-Encoding: gzip"), 0, "GET\nAccept-Encoding: identity", cache.Miss},
-		{"nginx does not compress for proxies", "GET\nAccept-Encoding: gzip\nVia: 1.1 a", ok("Cache-Control: max-age=60"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
-		{"another proxy", "GET\nVia: 1.1 a", ok("Cache-Control: max-age=60"), 0, "GET\nVia: 1.1 b", cache.Hit},
-		{"a tab after an encoding", "GET\nAccept-Encoding: gzip\t, br", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip, br", cache.Miss},
-		{"an invalid weight", "GET\nAccept-Encoding: gzip;q=x", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
-		{"an encoding in upper case, which many upstreams do not know", "GET\nAccept-Encoding: GZIP", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
-		{"an upstream that repeats the origin *", "GET\nOrigin: *", ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"), 0, "GET\nOrigin: https://shop.example", cache.Miss},
-		{"an encoding is forbidden", "GET\nAccept-Encoding: gzip, br", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip, br;q=0", cache.Miss},
-		{"a compressed body without Vary, as nginx sends it", "GET\nAccept-Encoding: gzip", ok("Cache-Control: max-age=60", "Content-Encoding: gzip"), 0, "GET", cache.Miss},
-		{"an uncompressed body without Vary, for a client that accepts no compression", "GET\nAccept-Encoding: identity", ok("Cache-Control: max-age=60"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
-		{"a body that the upstream does not compress", "GET\nAccept-Encoding: br, gzip", ok("Cache-Control: max-age=60"), 0, "GET", cache.Hit},
-		{"languages in upper case", "GET\nAccept-Language: en-US", ok("Cache-Control: max-age=60", "Vary: Accept-Language"), 0, "GET\nAccept-Language: EN-us", cache.Hit},
-		{"the same the other way round", "GET\nAccept-Language: EN-us, ZH-hANS;q=0.5", ok("Cache-Control: max-age=60", "Vary: Accept-Language"), 0, "GET\nAccept-Language: en-US, zh-Hans;q=0.5", cache.Hit},
-		{"an upstream that ignores the weight of an encoding", "GET\nAccept-Encoding: gzip;q=0", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding", "Content-Encoding: gzip"), 0, "GET", cache.Miss},
-		{"no origin, and then one that needs permission", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nOrigin: http://a", cache.Miss},
-		{"every origin is allowed", "GET\nOrigin: http://a", ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"), 0, "GET\nOrigin: http://b", cache.Hit},
-		{"an origin without Vary", "GET\nOrigin: http://a", ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: http://a"), 0, "GET\nOrigin: http://b", cache.Miss},
+		{
+			name:     "Vary, and the same value",
+			first:    "GET\nA: 1",
+			response: ok("Cache-Control: max-age=60", "Vary: A"),
+			second:   "GET\nA: 1",
+			want:     cache.Hit,
+		},
+		{
+			name:     "Vary, and another value",
+			first:    "GET\nA: 1",
+			response: ok("Cache-Control: max-age=60", "Vary: A"),
+			second:   "GET\nA: 2",
+			want:     cache.Miss,
+		},
+		{
+			name:     "Vary, and no value",
+			first:    "GET\nA: 1",
+			response: ok("Cache-Control: max-age=60", "Vary: A"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "Vary, and no value before",
+			response: ok("Cache-Control: max-age=60", "Vary: A"),
+			second:   "GET\nA: 1",
+			want:     cache.Miss,
+		},
+		{
+			name:     "Vary, and other spaces and lines",
+			first:    "GET\nA: 1,  2\nA: 3",
+			response: ok("Cache-Control: max-age=60", "Vary: A"),
+			second:   "GET\nA: 1,2 ,3",
+			want:     cache.Hit,
+		},
+		{
+			name:     "Vary in two lines",
+			first:    "GET\nA: 1\nB: 1",
+			response: ok("Cache-Control: max-age=60", "Vary: A", "Vary: b"),
+			second:   "GET\nA: 1\nB: 2",
+			want:     cache.Miss,
+		},
+		{
+			name:     "Vary: *",
+			response: ok("Cache-Control: max-age=60", "Vary: A, *"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "the same encodings",
+			first:    "GET\nAccept-Encoding: gzip, deflate, br",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			second:   "GET\nAccept-Encoding: br;q=1.0, gzip; q=0.8, deflate",
+			want:     cache.Hit,
+		},
+		{
+			name:     "an encoding in a parameter, which nginx accepts",
+			first:    "GET\nAccept-Encoding: identity; gzip",
+			response: ok("Cache-Control: max-age=60", "Content-Encoding: gzip"),
+			second:   "GET\nAccept-Encoding: identity",
+			want:     cache.Miss,
+		},
+		{
+			name:     "nginx does not compress for proxies",
+			first:    "GET\nAccept-Encoding: gzip\nVia: 1.1 a",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nAccept-Encoding: gzip",
+			want:     cache.Miss,
+		},
+		{
+			name:     "another proxy",
+			first:    "GET\nVia: 1.1 a",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nVia: 1.1 b",
+			want:     cache.Hit,
+		},
+		{
+			name:     "a tab after an encoding",
+			first:    "GET\nAccept-Encoding: gzip\t, br",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			second:   "GET\nAccept-Encoding: gzip, br",
+			want:     cache.Miss,
+		},
+		{
+			name:     "an invalid weight",
+			first:    "GET\nAccept-Encoding: gzip;q=x",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			second:   "GET\nAccept-Encoding: gzip",
+			want:     cache.Miss,
+		},
+		{
+			name:     "an encoding in upper case, which many upstreams do not know",
+			first:    "GET\nAccept-Encoding: GZIP",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			second:   "GET\nAccept-Encoding: gzip",
+			want:     cache.Miss,
+		},
+		{
+			name:     "an upstream that repeats the origin *",
+			first:    "GET\nOrigin: *",
+			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
+			second:   "GET\nOrigin: https://shop.example",
+			want:     cache.Miss,
+		},
+		{
+			name:     "an encoding is forbidden",
+			first:    "GET\nAccept-Encoding: gzip, br",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			second:   "GET\nAccept-Encoding: gzip, br;q=0",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a compressed body without Vary, as nginx sends it",
+			first:    "GET\nAccept-Encoding: gzip",
+			response: ok("Cache-Control: max-age=60", "Content-Encoding: gzip"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "an uncompressed body without Vary, for a client that accepts no compression",
+			first:    "GET\nAccept-Encoding: identity",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nAccept-Encoding: gzip",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a body that the upstream does not compress",
+			first:    "GET\nAccept-Encoding: br, gzip",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "languages in upper case",
+			first:    "GET\nAccept-Language: en-US",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			second:   "GET\nAccept-Language: EN-us",
+			want:     cache.Hit,
+		},
+		{
+			name:     "the same the other way round",
+			first:    "GET\nAccept-Language: EN-us, ZH-hANS;q=0.5",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			second:   "GET\nAccept-Language: en-US, zh-Hans;q=0.5",
+			want:     cache.Hit,
+		},
+		{
+			name:     "an upstream that ignores the weight of an encoding",
+			first:    "GET\nAccept-Encoding: gzip;q=0",
+			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding", "Content-Encoding: gzip"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "no origin, and then one that needs permission",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nOrigin: http://a",
+			want:     cache.Miss,
+		},
+		{
+			name:     "every origin is allowed",
+			first:    "GET\nOrigin: http://a",
+			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
+			second:   "GET\nOrigin: http://b",
+			want:     cache.Hit,
+		},
+		{
+			name:     "an origin without Vary",
+			first:    "GET\nOrigin: http://a",
+			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: http://a"),
+			second:   "GET\nOrigin: http://b",
+			want:     cache.Miss,
+		},
 
-		{"a user before", "GET\nAuthorization: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a user afterwards", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nAuthorization: a", cache.Miss},
-		{"a cookie afterwards", "GET", ok("Cache-Control: max-age=60"), 0, "GET\nCookie: a=b", cache.Miss},
-		{"a cookie before, behind an empty one", "GET\nCookie:\nCookie: a=b", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"an API key before, with another spelling", "GET\nX_API_KEY: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"an unusual name for credentials before", "GET\nPrivate-Token: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a browser", "GET\nSec-Fetch-User: ?1\nUser-Agent: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Hit},
-		{"a user, and a public response", "GET\nAuthorization: a", ok("Cache-Control: public, max-age=60"), 0, "GET\nAuthorization: b", cache.Hit},
-		{"a cookie that fasthttp cannot parse", "GET\nCookie: a={\"b\":1}", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"a certificate", "GET\nSsl-Client-Subject-Dn: CN=a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"private fields for the gateway", "GET", ok(`CDN-Cache-Control: max-age=60, private="X-Account"`), 0, "GET", cache.Miss},
-		{"a space of Unicode", "GET\nOrigin: a\u00a0", ok("Cache-Control: max-age=60"), 0, "GET\nOrigin: a", cache.Miss},
-		{"cookies in two lines", "GET\nCookie: a=b\nCookie: c", ok("Cache-Control: s-maxage=60", "Vary: Cookie"), 0, "GET\nCookie: a=b,c", cache.Miss},
-		{"a user, and proxy-revalidate", "GET\nAuthorization: a", ok("Cache-Control: max-age=60, proxy-revalidate"), 0, "GET", cache.Miss},
-		{"a user, and a lifetime for the gateway", "GET\nAuthorization: a", ok("CDN-Cache-Control: max-age=60"), 0, "GET", cache.Miss},
-		{"the same with public", "GET\nAuthorization: a", ok("CDN-Cache-Control: max-age=60", "Cache-Control: public"), 0, "GET", cache.Hit},
-		{"a user's page that looks like a file", "GET /account/x.css\nCookie: a=b", ok("Cache-Control: max-age=60"), 0, "GET /account/x.css", cache.Miss},
-		{"a user, and s-maxage", "GET\nCookie: a=b", ok("Cache-Control: s-maxage=60"), 0, "GET", cache.Hit},
-		{"a user, and must-revalidate", "GET\nX-API-Key: a", ok("Cache-Control: max-age=60, must-revalidate"), 0, "GET", cache.Miss},
+		{
+			name:     "a user before",
+			first:    "GET\nAuthorization: a",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a user afterwards",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nAuthorization: a",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a cookie afterwards",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nCookie: a=b",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a cookie before, behind an empty one",
+			first:    "GET\nCookie:\nCookie: a=b",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "an API key before, with another spelling",
+			first:    "GET\nX_API_KEY: a",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "an unusual name for credentials before",
+			first:    "GET\nPrivate-Token: a",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a browser",
+			first:    "GET\nSec-Fetch-User: ?1\nUser-Agent: a",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a user, and a public response",
+			first:    "GET\nAuthorization: a",
+			response: ok("Cache-Control: public, max-age=60"),
+			second:   "GET\nAuthorization: b",
+			want:     cache.Hit,
+		},
+		{
+			name:     "a cookie that fasthttp cannot parse",
+			first:    "GET\nCookie: a={\"b\":1}",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a certificate",
+			first:    "GET\nSsl-Client-Subject-Dn: CN=a",
+			response: ok("Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "private fields for the gateway",
+			response: ok(`CDN-Cache-Control: max-age=60, private="X-Account"`),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a space of Unicode",
+			first:    "GET\nOrigin: a\u00a0",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET\nOrigin: a",
+			want:     cache.Miss,
+		},
+		{
+			name:     "cookies in two lines",
+			first:    "GET\nCookie: a=b\nCookie: c",
+			response: ok("Cache-Control: s-maxage=60", "Vary: Cookie"),
+			second:   "GET\nCookie: a=b,c",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a user, and proxy-revalidate",
+			first:    "GET\nAuthorization: a",
+			response: ok("Cache-Control: max-age=60, proxy-revalidate"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "a user, and a lifetime for the gateway",
+			first:    "GET\nAuthorization: a",
+			response: ok("CDN-Cache-Control: max-age=60"),
+			want:     cache.Miss,
+		},
+		{
+			name:     "the same with public",
+			first:    "GET\nAuthorization: a",
+			response: ok("CDN-Cache-Control: max-age=60", "Cache-Control: public"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a user's page that looks like a file",
+			first:    "GET /account/x.css\nCookie: a=b",
+			response: ok("Cache-Control: max-age=60"),
+			second:   "GET /account/x.css",
+			want:     cache.Miss,
+		},
+		{
+			name:     "a user, and s-maxage",
+			first:    "GET\nCookie: a=b",
+			response: ok("Cache-Control: s-maxage=60"),
+			want:     cache.Hit,
+		},
+		{
+			name:     "a user, and must-revalidate",
+			first:    "GET\nX-API-Key: a",
+			response: ok("Cache-Control: max-age=60, must-revalidate"),
+			want:     cache.Miss,
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				upstream := &script{responses: []string{test.response}}
 				g := newGateway(1<<20, upstream.forward)
 				defer g.cache.Close()
-				if _, _, err := send(t, g, test.first); err != nil {
+				if _, _, err := send(t, g, cmp.Or(test.first, "GET")); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(time.Duration(test.after) * time.Second)
-				if got, _, err := send(t, g, test.second); got != test.want || err != nil {
+				if got, _, err := send(t, g, cmp.Or(test.second, "GET")); got != test.want || err != nil {
 					t.Errorf("the second response is a %s (error %v), want a %s", got, err, test.want)
 				}
 				if sent, isHit := len(upstream.requests), test.want == cache.Hit; (sent == 1) != isHit {
@@ -235,18 +777,22 @@ func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 		modified int // seconds before Date
 		want     bool
 	}{
-		{0, false}, {1, true},
+		{modified: 0, want: false},
+		{modified: 1, want: true},
 	} {
 		t.Run(fmt.Sprint(test.modified, "s before Date"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				upstream := &script{responses: []string{"200 OK\nETag: \"a\"\nLast-Modified: " + date(-test.modified) + "\nDate: " + date(0)}}
+				upstream := &script{responses: []string{
+					"200 OK\nETag: \"a\"\nLast-Modified: " + date(-test.modified) + "\nDate: " + date(0),
+				}}
 				g := newGateway(1<<20, upstream.forward)
 				defer g.cache.Close()
 				_, _, _ = send(t, g, "GET")
 				_, _, _ = send(t, g, "GET")
 				h := &upstream.requests[1].Header
 				if got := len(h.Peek("If-None-Match"))+len(h.Peek("If-Modified-Since")) > 0; got != test.want {
-					t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t", test.modified, got)
+					t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t",
+						test.modified, got)
 				}
 			})
 		})
@@ -261,11 +807,16 @@ func TestErrorDoesNotReplaceResponse(t *testing.T) {
 		status string
 		want   int // what the next client gets
 	}{
-		{"500 Internal Server Error", 200}, {"400 Bad Request", 200}, {"404 Not Found", 404},
+		{status: "500 Internal Server Error", want: 200},
+		{status: "400 Bad Request", want: 200},
+		{status: "404 Not Found", want: 404},
 	} {
 		t.Run(test.status, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=1", test.status + "\nCache-Control: max-age=60"}}
+				upstream := &script{responses: []string{
+					"200 OK\nCache-Control: max-age=1",
+					test.status + "\nCache-Control: max-age=60",
+				}}
 				g := newGateway(1<<20, upstream.forward)
 				g.policy.StaleIfError = time.Hour
 				defer g.cache.Close()
@@ -287,7 +838,8 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 		took time.Duration
 		want cache.Outcome
 	}{
-		{time.Millisecond, cache.Miss}, {10 * time.Second, cache.Stale},
+		{took: time.Millisecond, want: cache.Miss},
+		{took: 10 * time.Second, want: cache.Stale},
 	} {
 		t.Run(test.took.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -307,7 +859,8 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 					time.Sleep(after)
 					_, _, _ = send(t, g, "GET\nX-Bad: 1")
 					if outcome, _, _ := send(t, g, "GET"); outcome != test.want {
-						t.Errorf("%s later, after an error that took %s: got a %s, want a %s", after, test.took, outcome, test.want)
+						t.Errorf("%s later, after an error that took %s: got a %s, want a %s",
+							after, test.took, outcome, test.want)
 					}
 					synctest.Wait()
 				}
@@ -319,14 +872,16 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 // Clients can invent any number of values for a header that Vary lists.
 func TestVariantsAreLimited(t *testing.T) {
 	t.Parallel()
-	g := newGateway(1<<20, (&script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 20)}).forward)
+	upstream := &script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 20)}
+	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
 	for i := range 20 {
 		_, _, _ = send(t, g, fmt.Sprintf("GET\nA: %d", i))
 	}
 	stored := 0
 	for i := range 20 {
-		if outcome, _, _ := send(t, g, fmt.Sprintf("GET\nCache-Control: only-if-cached\nA: %d", i)); outcome == cache.Hit {
+		outcome, _, _ := send(t, g, fmt.Sprintf("GET\nCache-Control: only-if-cached\nA: %d", i))
+		if outcome == cache.Hit {
 			stored++
 		}
 	}
@@ -377,7 +932,8 @@ func TestVaryOnHeadersOfTheGateway(t *testing.T) {
 // The least recently used variant is evicted, not the oldest.
 func TestPopularVariantStays(t *testing.T) {
 	t.Parallel()
-	g := newGateway(1<<20, (&script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 50)}).forward)
+	upstream := &script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 50)}
+	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
 	for i := range 40 {
 		if outcome, _, _ := send(t, g, "GET\nA: popular"); i > 0 && outcome != cache.Hit {
@@ -389,7 +945,8 @@ func TestPopularVariantStays(t *testing.T) {
 
 func TestVaryOfTheRoute(t *testing.T) {
 	t.Parallel()
-	g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: max-age=60", "200 OK\nCache-Control: max-age=60"}}).forward)
+	upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=60", "200 OK\nCache-Control: max-age=60"}}
+	g := newGateway(1<<20, upstream.forward)
 	g.policy.Vary = []string{"x-tenant"}
 	defer g.cache.Close()
 	for i, want := range []cache.Outcome{cache.Miss, cache.Miss, cache.Hit, cache.Hit} {

@@ -62,7 +62,8 @@ func TestNobodyMakesUsersCollapse(t *testing.T) {
 				defer g.cache.Close()
 				delayUpstream(g)
 				sendAndWait(t, g, "GET\nAuthorization: first")
-				sendAndWait(t, g, "GET\nAuthorization: wrong"+origin+"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
+				sendAndWait(t, g, "GET\nAuthorization: wrong"+origin+
+					"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
 				time.Sleep(time.Minute)
 				var users []*client
 				for i := range byte(3) {
@@ -82,8 +83,14 @@ func TestNobodyMakesUsersCollapse(t *testing.T) {
 // The attacker and the visitor get responses with different Vary headers, in either order.
 func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
-	const visit, attack = "GET\nAccept-Language: de", "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
-	for name, requests := range map[string][2]string{"visitor first": {visit, attack}, "attacker first": {attack, visit}} {
+	const (
+		visit  = "GET\nAccept-Language: de"
+		attack = "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
+	)
+	for name, requests := range map[string][2]string{
+		"visitor first":  {visit, attack},
+		"attacker first": {attack, visit},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := obedient("max-age=600|Vary: Accept-Language")
@@ -93,7 +100,8 @@ func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 				sendAndWait(t, g, requests[1])
 				var visitors []*client
 				for i := range byte(3) {
-					visitors = append(visitors, connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))...)
+					visitor := connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))
+					visitors = append(visitors, visitor...)
 				}
 				if n := count(visitors); n[cache.Collapsed] != 2 {
 					t.Errorf("after %q: got %v, want one request for all", requests, n)
@@ -120,7 +128,9 @@ func TestExpiredResponseDoesNotEndCollapsing(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				var visitors []*client
 				for i := range byte(3) {
-					visitors = append(visitors, connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i), "Respond", response)...)
+					visitor := connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i),
+						"Respond", response)
+					visitors = append(visitors, visitor...)
 				}
 				if n := count(visitors); n[cache.Collapsed] != 2 {
 					t.Errorf("%s: got %v, want one request for all", response, n)

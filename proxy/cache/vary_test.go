@@ -14,8 +14,15 @@ import (
 func TestCanonicalizeLanguages(t *testing.T) {
 	t.Parallel()
 	cases := map[string]string{
-		"DE": "de", "de-DE,de;q=0.9": "de-DE,de;q=0.9", "EN-us, ZH-hANS-cn;q=0.8, *;Q=0.5": "en-US, zh-Hans-CN;q=0.8, *;q=0.5",
-		"": "", "-": "-", "a-": "a-", "es-419": "es-419", "\xff": "\xff",
+		"DE":                               "de",
+		"de-DE,de;q=0.9":                   "de-DE,de;q=0.9",
+		"EN-us, ZH-hANS-cn;q=0.8, *;Q=0.5": "en-US, zh-Hans-CN;q=0.8, *;q=0.5",
+
+		"":       "",
+		"-":      "-",
+		"a-":     "a-",
+		"es-419": "es-419",
+		"\xff":   "\xff",
 	}
 	for _, in := range slices.Sorted(maps.Keys(cases)) {
 		t.Run(testutil.CaseName(in), func(t *testing.T) {
