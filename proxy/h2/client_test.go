@@ -76,14 +76,17 @@ func TestClient(t *testing.T) {
 	t.Parallel()
 	c := connect(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Trailer", "Sum")
-		w.Header().Add("X-Got", fmt.Sprint(r.Method, " ", r.URL, " ", r.Host, " ", r.Header["X-A"], r.Header["Connection"], r.ContentLength))
+		got := fmt.Sprint(r.Method, " ", r.URL, " ", r.Host, " ",
+			r.Header["X-A"], r.Header["Connection"], r.ContentLength)
+		w.Header().Add("X-Got", got)
 		w.WriteHeader(http.StatusEarlyHints)
 		w.WriteHeader(http.StatusCreated)
 		_, _ = io.Copy(w, r.Body)
 		w.Header().Set("Sum", "42")
 	})
 	for range 3 {
-		header, body := roundTrip(t, c, newRequest("POST", "/a?b=c", "hello", "X-A", "1", "X-A", "2", "Connection", "x"))
+		req := newRequest("POST", "/a?b=c", "hello", "X-A", "1", "X-A", "2", "Connection", "x")
+		header, body := roundTrip(t, c, req)
 		if got := string(header.Peek("X-Got")); got != "POST /a?b=c api.example [1 2] [] 5" {
 			t.Errorf("the server got %q", got)
 		}
@@ -214,16 +217,25 @@ func TestClientLearnsWhatWasNotProcessed(t *testing.T) {
 			}
 		})
 	}
-	f("REFUSED_STREAM", func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeRefusedStream) })
+	f("REFUSED_STREAM", func(f *http2.Framer, id uint32) error {
+		return f.WriteRSTStream(id, http2.ErrCodeRefusedStream)
+	})
 	f("GOAWAY", func(f *http2.Framer, _ uint32) error { return f.WriteGoAway(0, http2.ErrCodeNo, nil) })
 }
 
 // Without the error, a response that lacks its declared body would be a complete one with an empty body.
 func TestClientRejectsInvalidResponses(t *testing.T) {
 	t.Parallel()
-	f := func(method, status, length string, isValid bool) {
+
+	type testCase struct {
+		method  string
+		status  string
+		length  string // Content-Length; the response has no body
+		isValid bool
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, length, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.method, test.length, test.status), func(t *testing.T) {
 			t.Helper()
 			here, there := net.Pipe()
 			defer there.Close()
@@ -236,24 +248,36 @@ func TestClientRejectsInvalidResponses(t *testing.T) {
 				go func() { _, _ = io.Copy(io.Discard, there) }()
 				var block bytes.Buffer
 				encoder := hpack.NewEncoder(&block)
-				_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: status})
-				_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: length})
+				_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: test.status})
+				_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: test.length})
 				_ = f.WriteSettings()
-				_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+				_ = f.WriteHeaders(http2.HeadersFrameParam{
+					StreamID:      id,
+					BlockFragment: block.Bytes(),
+					EndStream:     true,
+					EndHeaders:    true,
+				})
 			}()
-			s := c.Open(newRequest(method, "/", ""), "http", time.Minute)
+			s := c.Open(newRequest(test.method, "/", ""), "http", time.Minute)
 			defer s.Close()
-			if err := s.ReadNextHeader(new(fasthttp.ResponseHeader)); (err == nil) != isValid {
-				t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t", method, status, length, err, isValid)
+			if err := s.ReadNextHeader(new(fasthttp.ResponseHeader)); (err == nil) != test.isValid {
+				t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t",
+					test.method, test.status, test.length, err, test.isValid)
 			}
 		})
 	}
-	f("GET", "200", "1000", false)
-	f("GET", "200", "0", true)
-	f("HEAD", "200", "1000", true)
-	f("GET", "204", "1000", true)
-	f("GET", "304", "1000", true)
-	f("GET", "099", "0", false) // the transport would read it again and again, waiting for a final response
+
+	f(testCase{method: "GET", status: "200", length: "1000", isValid: false})
+	f(testCase{method: "GET", status: "200", length: "0", isValid: true})
+	f(testCase{method: "HEAD", status: "200", length: "1000", isValid: true})
+	f(testCase{method: "GET", status: "204", length: "1000", isValid: true})
+	f(testCase{method: "GET", status: "304", length: "1000", isValid: true})
+	f(testCase{ // the transport would read it again and again, waiting for a final response
+		method:  "GET",
+		status:  "099",
+		length:  "0",
+		isValid: false,
+	})
 }
 
 // A connection that was idle for too long is not used again.
@@ -287,8 +311,10 @@ func FuzzClient(f *testing.F) {
 	_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: "200"})
 	_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: "4"})
 	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()) + frame(frameData, flagEndStream, 1, "body")))
-	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()[:1]) + frame(frameHeaders, flagEndHeaders|flagEndStream, 1, "\x00\x01a\x01b")))
-	f.Add([]byte(frame(frameGoAway, 0, 0, "\x00\x00\x00\x00\x00\x00\x00\x00") + frame(frameReset, 0, 1, "\x00\x00\x00\x07")))
+	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()[:1]) +
+		frame(frameHeaders, flagEndHeaders|flagEndStream, 1, "\x00\x01a\x01b")))
+	f.Add([]byte(frame(frameGoAway, 0, 0, "\x00\x00\x00\x00\x00\x00\x00\x00") +
+		frame(frameReset, 0, 1, "\x00\x00\x00\x07")))
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		here, there := net.Pipe()
 		c := NewClient(here, testLimits)

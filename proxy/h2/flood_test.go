@@ -52,7 +52,8 @@ func dialAsProxy(t *testing.T) *proxyConn {
 // send sends a request and returns its stream.
 func (c *proxyConn) send(client, path string, more ...string) uint32 {
 	c.t.Helper()
-	fields := append([]string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", path, "x-forwarded-for", client}, more...)
+	fields := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", path, "x-forwarded-for", client}
+	fields = append(fields, more...)
 	c.must(c.request(c.next, fields...))
 	c.next += 2
 	return c.next - 2
@@ -88,7 +89,8 @@ func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 		}
 		c.check(other, "200")
 		for range 2 * maxGlitches {
-			c.must(c.WriteRSTStream(1, http2.ErrCodeCancel)) // the client has cancelled it just when the response was sent
+			// The client has cancelled the request just when the response was sent.
+			c.must(c.WriteRSTStream(1, http2.ErrCodeCancel))
 		}
 		c.check(other, "200")
 	})
@@ -138,9 +140,13 @@ func TestTrailersAfterManyResetsBehindProxy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := dialAsProxy(t)
-		fields := []string{":method", "POST", ":scheme", "http", ":authority", "a", ":path", "/", "x-forwarded-for", attacker}
+		fields := []string{
+			":method", "POST", ":scheme", "http", ":authority", "a", ":path", "/",
+			"x-forwarded-for", attacker,
+		}
 		for range maxStreams {
-			c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: c.next, BlockFragment: c.fields(fields...), EndHeaders: true}))
+			headers := http2.HeadersFrameParam{StreamID: c.next, BlockFragment: c.fields(fields...), EndHeaders: true}
+			c.must(c.WriteHeaders(headers))
 			if first, second := c.result(c.next), c.result(c.next); first != "200" || second != "NO_ERROR" {
 				t.Fatalf("got %s and %s, want the response and then a reset", first, second)
 			}
@@ -203,7 +209,8 @@ func TestClientsBehindProxyAreEvicted(t *testing.T) {
 func TestBusyClientsBehindProxyAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	var addr netip.Addr
-	c := &serverConn{conn: &conn{}, server: &Server{ClientOf: func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }}}
+	clientOf := func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }
+	c := &serverConn{conn: &conn{}, server: &Server{ClientOf: clientOf}}
 	guardOf := func(i int) *floodGuard {
 		addr = netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
 		return c.guardOf(nil)

@@ -57,7 +57,11 @@ func TestIdleConnectionDoesNotKeepItsLargestFrame(t *testing.T) {
 // A language model streams its answer for minutes after a large prompt.
 func TestStreamDoesNotKeepABodyThatWasRead(t *testing.T) {
 	c, data := newConn(discardingConn{}, testLimits, nil), make([]byte, maxFrame)
-	for name, length := range map[string]int64{"known length": maxFrame, "unknown length": -1, "unfinished": 2 * maxFrame} {
+	for name, length := range map[string]int64{
+		"known length":   maxFrame,
+		"unknown length": -1,
+		"unfinished":     2 * maxFrame,
+	} {
 		got := keptBytes(func() any {
 			s := c.newStream(1)
 			s.remaining = length

@@ -26,7 +26,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-var testLimits = Limits{MaxHeaderBytes: 16 << 10, ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute}
+var testLimits = Limits{
+	MaxHeaderBytes: 16 << 10,
+	ReadTimeout:    time.Minute,
+	WriteTimeout:   time.Minute,
+	IdleTimeout:    time.Minute,
+}
 
 // testServer is a server on a port of its own.
 type testServer struct {
@@ -117,7 +122,9 @@ func TestBodies(t *testing.T) {
 				t.Errorf("got %d bytes and %v, want the %d bytes that were sent", len(got), err, len(body))
 			}
 			want := "POST " + strings.TrimPrefix(s.url, "http://") + " /a?b=c"
-			if resp.Header.Get("X-Request") != want || resp.Header.Get("X-Cookie") != "a=b; c=d" || resp.Header.Get("Date") == "" {
+			if resp.Header.Get("X-Request") != want ||
+				resp.Header.Get("X-Cookie") != "a=b; c=d" ||
+				resp.Header.Get("Date") == "" {
 				t.Errorf("got headers %v, want %s", resp.Header, want)
 			}
 		})
@@ -153,7 +160,8 @@ func TestResponses(t *testing.T) {
 		switch string(ctx.Path()) {
 		case "/trailers":
 			_ = ctx.Response.Header.SetTrailer("X-Sum")
-			ctx.Response.SetBodyStream(io.MultiReader(strings.NewReader("body"), onRead(func() { ctx.Response.Header.Set("X-Sum", "4") })), -1)
+			setTrailer := onRead(func() { ctx.Response.Header.Set("X-Sum", "4") })
+			ctx.Response.SetBodyStream(io.MultiReader(strings.NewReader("body"), setTrailer), -1)
 		case "/204":
 			ctx.SetStatusCode(204)
 		case "/304":
@@ -176,7 +184,9 @@ func TestResponses(t *testing.T) {
 			}
 			defer resp.Body.Close()
 			body, err := io.ReadAll(resp.Body)
-			got := fmt.Sprintf("%d %s length %d, trailer %q, large header %d, %v", resp.StatusCode, body, resp.ContentLength, resp.Trailer.Get("X-Sum"), len(resp.Header.Get("X-Large")), err)
+			got := fmt.Sprintf("%d %s length %d, trailer %q, large header %d, %v",
+				resp.StatusCode, body, resp.ContentLength,
+				resp.Trailer.Get("X-Sum"), len(resp.Header.Get("X-Large")), err)
 			if got != want {
 				t.Errorf("%s %s: got %s, want %s", method, path, got, want)
 			}
@@ -220,7 +230,8 @@ func TestClientGivesUp(t *testing.T) {
 	}
 }
 
-// A request in progress finishes, and then the connection ends. That includes a connection that begins during the drain.
+// A request in progress finishes, and then the connection ends. That includes a connection that begins during the
+// drain.
 func TestDrainLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	for _, isLate := range []bool{false, true} {
@@ -255,7 +266,10 @@ func TestDrainLosesNoRequest(t *testing.T) {
 func TestIdleTimeoutBeginsWithTheLastRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{Limits: testLimits, Handler: func(*Stream, *fasthttp.RequestCtx) { time.Sleep(2 * testLimits.IdleTimeout) }}
+		s := &Server{
+			Limits:  testLimits,
+			Handler: func(*Stream, *fasthttp.RequestCtx) { time.Sleep(2 * testLimits.IdleTimeout) },
+		}
 		client, server := net.Pipe()
 		ended := make(chan struct{})
 		go func() {
@@ -298,21 +312,32 @@ func TestCloseIdle(t *testing.T) {
 			go func() { _, _ = io.Copy(io.Discard, client) }()
 			time.Sleep(time.Second)
 		}
-		closeIdle := func(deadline time.Time, want bool, stillOpen [4]bool) {
+
+		type step struct {
+			deadline  time.Time
+			want      bool
+			stillOpen [4]bool
+		}
+		closeIdle := func(test step) {
 			t.Helper()
-			got := s.CloseIdle(deadline)
+			got := s.CloseIdle(test.deadline)
 			synctest.Wait()
-			if got != want || open != stillOpen {
-				t.Errorf("got %v, and the connections are open: %v; want %v, %v", got, open, want, stillOpen)
+			if got != test.want || open != test.stillOpen {
+				t.Errorf("got %v, and the connections are open: %v; want %v, %v", got, open, test.want, test.stillOpen)
 			}
 		}
+
 		now := time.Now()
-		closeIdle(time.Time{}, true, [4]bool{false, true, true, true})
-		closeIdle(now.Add(testLimits.IdleTimeout), true, [4]bool{false, false, true, true})
-		closeIdle(now, false, [4]bool{false, false, true, true})
-		closeIdle(time.Time{}, true, [4]bool{false, false, false, true})
-		closeIdle(time.Time{}, true, [4]bool{})
-		closeIdle(time.Time{}, false, [4]bool{})
+		closeIdle(step{deadline: time.Time{}, want: true, stillOpen: [4]bool{false, true, true, true}})
+		closeIdle(step{
+			deadline:  now.Add(testLimits.IdleTimeout),
+			want:      true,
+			stillOpen: [4]bool{false, false, true, true},
+		})
+		closeIdle(step{deadline: now, want: false, stillOpen: [4]bool{false, false, true, true}})
+		closeIdle(step{deadline: time.Time{}, want: true, stillOpen: [4]bool{false, false, false, true}})
+		closeIdle(step{deadline: time.Time{}, want: true, stillOpen: [4]bool{}})
+		closeIdle(step{deadline: time.Time{}, want: false, stillOpen: [4]bool{}})
 		serving.Wait()
 	})
 }
@@ -327,7 +352,9 @@ func TestDrainDoesNotWaitForSlowClient(t *testing.T) {
 		defer close(served)
 		_ = s.ServeConn(writeTimeoutConn{server, time.Hour}, netip.Addr{})
 	}()
-	_, _ = io.WriteString(client, Preface+"\x00\x00\x00\x04\x00\x00\x00\x00\x00") // an empty SETTINGS, which the server acknowledges
+
+	const emptySettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00" // which the server acknowledges
+	_, _ = io.WriteString(client, Preface+emptySettings)
 	s.Drain()
 	_ = client.Close()
 	<-served
@@ -385,7 +412,12 @@ func (c *rawConn) fields(pairs ...string) []byte {
 func (c *rawConn) request(id uint32, fields ...string) error {
 	block := c.fields(fields...)
 	part, rest := block[:min(len(block), maxFrame)], block[min(len(block), maxFrame):]
-	err := c.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: part, EndStream: true, EndHeaders: len(rest) == 0})
+	err := c.WriteHeaders(http2.HeadersFrameParam{
+		StreamID:      id,
+		BlockFragment: part,
+		EndStream:     true,
+		EndHeaders:    len(rest) == 0,
+	})
 	for len(rest) > 0 && err == nil {
 		part, rest = rest[:min(len(rest), maxFrame)], rest[min(len(rest), maxFrame):]
 		err = c.WriteContinuation(id, len(rest) == 0, part)
@@ -465,7 +497,8 @@ func TestMalformedRequests(t *testing.T) {
 	f(malformed, ":method", "GET", ":scheme", "http", ":authority", "a b", ":path", "/")
 	f(malformed, ":method", "GET", ":scheme", "ftp", ":authority", "a", ":path", "/")
 	uris.Range(func(header, _ any) bool {
-		if lines := strings.Count(header.(string), "\r\n"); lines > 5 || !strings.HasPrefix(header.(string), "GET / HTTP/1.1\r\n") {
+		lines := strings.Count(header.(string), "\r\n")
+		if lines > 5 || !strings.HasPrefix(header.(string), "GET / HTTP/1.1\r\n") {
 			t.Errorf("a handler received %q", header)
 		}
 		return true
@@ -527,7 +560,8 @@ func TestContinue(t *testing.T) {
 			t.Helper()
 			const id = 1
 			c := dial(t, s)
-			fields := c.fields(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path, "expect", "100-continue", "content-length", "4")
+			fields := c.fields(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path,
+				"expect", "100-continue", "content-length", "4")
 			c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: fields, EndHeaders: true}))
 			for _, status := range want {
 				if got := c.result(id); got != status {
@@ -600,8 +634,12 @@ func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 func TestResponseBreaksOff(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(ctx *fasthttp.RequestCtx) {
-		err := map[string]error{"/cancelled": resetError{cancelled}, "/reset": resetError{protocolError}, "/": io.ErrUnexpectedEOF}[string(ctx.Path())]
-		ctx.SetBodyStream(iotest.ErrReader(err), -1)
+		errs := map[string]error{
+			"/cancelled": resetError{cancelled},
+			"/reset":     resetError{protocolError},
+			"/":          io.ErrUnexpectedEOF,
+		}
+		ctx.SetBodyStream(iotest.ErrReader(errs[string(ctx.Path())]), -1)
 	})
 	f := func(path, want string) {
 		t.Helper()
@@ -658,7 +696,11 @@ func TestFloods(t *testing.T) {
 	})
 	f("empty data", func(c *rawConn, i uint32) error {
 		if i == 0 {
-			return c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.fields(line...), EndHeaders: true})
+			return c.WriteHeaders(http2.HeadersFrameParam{
+				StreamID:      1,
+				BlockFragment: c.fields(line...),
+				EndHeaders:    true,
+			})
 		}
 		return c.WriteData(1, false, nil)
 	})
@@ -703,9 +745,14 @@ func FuzzServer(f *testing.F) {
 		_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 	}
 	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()) + frame(frameData, flagEndStream, 1, "body")))
-	f.Add([]byte(frame(frameHeaders, 0, 1, block.String()[:3]) + frame(frameContinuation, flagEndHeaders, 1, block.String()[3:])))
-	f.Add([]byte(frame(frameHeaders, flagEndHeaders|flagPadded|flagPriority, 1, "\x01\x00\x00\x00\x03\x10"+block.String()+"\x00") + frame(frameReset, 0, 1, "\x00\x00\x00\x08")))
-	f.Add([]byte(frame(frameSettings, 0, 0, "\x00\x04\x00\x00\x00\x01") + frame(framePing, 0, 0, "12345678") + frame(frameWindowUpdate, 0, 0, "\x00\x00\x10\x00")))
+	f.Add([]byte(frame(frameHeaders, 0, 1, block.String()[:3]) +
+		frame(frameContinuation, flagEndHeaders, 1, block.String()[3:])))
+	padded := "\x01\x00\x00\x00\x03\x10" + block.String() + "\x00"
+	f.Add([]byte(frame(frameHeaders, flagEndHeaders|flagPadded|flagPriority, 1, padded) +
+		frame(frameReset, 0, 1, "\x00\x00\x00\x08")))
+	f.Add([]byte(frame(frameSettings, 0, 0, "\x00\x04\x00\x00\x00\x01") +
+		frame(framePing, 0, 0, "12345678") +
+		frame(frameWindowUpdate, 0, 0, "\x00\x00\x10\x00")))
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		s := &Server{
 			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.Response.SetBody(ctx.Request.Body()) },
@@ -758,7 +805,11 @@ func TestMaxStreamsCountsAllConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		released := make(chan struct{})
-		s := &Server{Handler: func(*Stream, *fasthttp.RequestCtx) { <-released }, Limits: testLimits, MaxStreams: func() int { return 1 }}
+		s := &Server{
+			Handler:    func(*Stream, *fasthttp.RequestCtx) { <-released },
+			Limits:     testLimits,
+			MaxStreams: func() int { return 1 },
+		}
 		connect := func() *rawConn {
 			near, far := net.Pipe()
 			t.Cleanup(func() { _ = near.Close(); time.Sleep(2 * workerIdleTime) })

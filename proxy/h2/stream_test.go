@@ -23,13 +23,17 @@ func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				client, server := net.Pipe()
 				c := newConn(server, testLimits, nil)
-				c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+				c.sendWindow = 1 << 30
+				c.output = make([]byte, maxQueued) // full until the test flushes it
+				c.willFlush = true
+
 				first, second := c.newStream(1), c.newStream(3)
 				first.sendWindow, second.sendWindow = 1<<20, 1<<20
 				var running sync.WaitGroup
 				running.Go(func() { send(&first) })
 				synctest.Wait()
-				running.Go(func() { _ = second.send([]byte("second"), false, time.Minute) }) // the test checks what arrives
+				// The test checks what arrives, and not the error.
+				running.Go(func() { _ = second.send([]byte("second"), false, time.Minute) })
 				synctest.Wait()
 				change(&first)
 				running.Go(func() { _ = c.flush() })
@@ -66,7 +70,10 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
 		c := newConn(server, testLimits, nil)
-		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		c.sendWindow = 1 << 30
+		c.output = make([]byte, maxQueued) // full until the test flushes it
+		c.willFlush = true
+
 		waiting := c.newStream(1)
 		waiting.sendWindow = 1
 		sent := make(chan error, 1)
@@ -138,14 +145,24 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second
-	f := func(name string, isResponse bool, progress func(*stream)) {
-		t.Run(name, func(t *testing.T) {
+
+	type testCase struct {
+		name       string
+		isResponse bool          // the waiting stream sends a response
+		progress   func(*stream) // what the other stream does
+	}
+	f := func(test testCase) {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newConn(&slowLink{}, testLimits, nil)
-				c.sendWindow, c.willFlush = 0, true // nothing is written
+				c.sendWindow = 0
+				c.willFlush = true // nothing is written
 				waiting, other := c.newStream(1), c.newStream(3)
-				waiting.sendWindow, other.sendWindow, waiting.isResponse = 1, 1, isResponse
-				time.AfterFunc(timeout/2, func() { progress(&other) })
+				waiting.sendWindow = 1
+				waiting.isResponse = test.isResponse
+				other.sendWindow = 1
+
+				time.AfterFunc(timeout/2, func() { test.progress(&other) })
 				start := time.Now()
 				if err := waiting.send([]byte("x"), false, timeout); err == nil || time.Since(start) != timeout {
 					t.Errorf("got %v after %s, want an error after %s", err, time.Since(start), timeout)
@@ -153,12 +170,20 @@ func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 			})
 		})
 	}
-	f("a response without a body", true, func(s *stream) { _ = s.send(nil, false, timeout) })
-	f("the request of another client", false, func(s *stream) {
-		s.conn.mu.Lock()
-		s.conn.sendWindow = 1
-		s.conn.mu.Unlock()
-		_ = s.send([]byte("x"), false, timeout)
+
+	f(testCase{
+		name:       "a response without a body",
+		isResponse: true,
+		progress:   func(s *stream) { _ = s.send(nil, false, timeout) },
+	})
+	f(testCase{
+		name: "the request of another client",
+		progress: func(s *stream) {
+			s.conn.mu.Lock()
+			s.conn.sendWindow = 1
+			s.conn.mu.Unlock()
+			_ = s.send([]byte("x"), false, timeout)
+		},
 	})
 }
 
@@ -241,11 +266,16 @@ func (delayedConn) Write(b []byte) (int, error) {
 // It is not parallel, because it uses up the large buffers.
 func TestStreamsTakeTurns(t *testing.T) {
 	const size = 16 << 20 // takes seconds to send
-	f := func(freeBuffers int32, part int) {
+
+	type testCase struct {
+		freeBuffers int32
+		part        int // bytes of the large body per call of send
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(freeBuffers, part), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.freeBuffers, test.part), func(t *testing.T) {
 			t.Helper()
-			for range largeOutputs.Max - freeBuffers {
+			for range largeOutputs.Max - test.freeBuffers {
 				defer largeOutputs.Put(largeOutputs.Get())
 			}
 			synctest.Test(t, func(t *testing.T) {
@@ -253,22 +283,24 @@ func TestStreamsTakeTurns(t *testing.T) {
 				large, small := c.newStream(1), c.newStream(3)
 				c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
 				go func() {
-					data := make([]byte, part)
-					for range size / part {
+					data := make([]byte, test.part)
+					for range size / test.part {
 						_ = large.send(data, false, time.Minute)
 					}
 				}()
 				time.Sleep(105 * time.Millisecond)
 				if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
-					t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v", freeBuffers, part, err)
+					t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v",
+						test.freeBuffers, test.part, err)
 				}
 				time.Sleep(time.Minute)
 			})
 		})
 	}
+
 	for _, freeBuffers := range []int32{0, 1, largeOutputs.Max} {
-		f(freeBuffers, maxFrame) // as a body without a length
-		f(freeBuffers, size)
+		f(testCase{freeBuffers: freeBuffers, part: maxFrame}) // as a body without a length
+		f(testCase{freeBuffers: freeBuffers, part: size})
 	}
 }
 
@@ -277,13 +309,17 @@ func TestSmallPartsShareAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newConn(delayedConn{}, testLimits, nil)
-		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		c.sendWindow = 1 << 30
+		c.output = make([]byte, maxQueued) // full until the test flushes it
+		c.willFlush = true
+
 		start := time.Now()
 		var running sync.WaitGroup
 		for i := range uint32(20) {
 			s := c.newStream(2*i + 1)
 			s.sendWindow = 100
-			running.Go(func() { _ = s.send(make([]byte, 100), false, time.Minute) }) // the test checks how long it takes
+			// The test checks how long it takes, and not the error.
+			running.Go(func() { _ = s.send(make([]byte, 100), false, time.Minute) })
 		}
 		synctest.Wait()
 		go c.flush()
@@ -299,7 +335,10 @@ func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newConn(delayedConn{}, testLimits, nil)
-		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		c.sendWindow = 1 << 30
+		c.output = make([]byte, maxQueued) // full until the test flushes it
+		c.willFlush = true
+
 		first, second := c.newStream(1), c.newStream(3)
 		first.sendWindow, second.sendWindow = 1, 1
 		if err := first.send([]byte("x"), false, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -327,10 +366,15 @@ func TestResponseNeedsAMinimumRate(t *testing.T) {
 		"connection": func(s *stream) *int64 { return &s.conn.sendWindow },
 	}
 
-	// The client grants bytes ten times. A cutOffAfter of 0 means that it gets all of them.
-	f := func(name string, grant int64, every, cutOffAfter time.Duration) {
+	type testCase struct {
+		name        string
+		grant       int64 // bytes that the client grants, ten times
+		every       time.Duration
+		cutOffAfter time.Duration // 0 if the client gets all of them
+	}
+	f := func(test testCase) {
 		for owner, windowOf := range windows {
-			t.Run(name+" of the "+owner, func(t *testing.T) {
+			t.Run(test.name+" of the "+owner, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					c := newConn(&fastLink{}, testLimits, nil)
 					c.sendWindow = 1 << 30
@@ -345,32 +389,33 @@ func TestResponseNeedsAMinimumRate(t *testing.T) {
 					client.Go(func() {
 						for range 10 {
 							c.mu.Lock()
-							*windowOf(s) += grant
+							*windowOf(s) += test.grant
 							c.wakeWriters()
 							c.mu.Unlock()
-							time.Sleep(every)
+							time.Sleep(test.every)
 						}
 					})
 
 					start := time.Now()
 					var err error
 					for part := 0; part < 10 && err == nil; part++ {
-						err = s.send(make([]byte, grant), false, timeout)
+						err = s.send(make([]byte, test.grant), false, timeout)
 					}
 
 					var failedAfter time.Duration
 					if err != nil {
 						failedAfter = time.Since(start).Round(time.Second)
 					}
-					if failedAfter != cutOffAfter {
-						t.Errorf("got %v after %s, want a failure after %s", err, failedAfter, cutOffAfter)
+					if failedAfter != test.cutOffAfter {
+						t.Errorf("got %v after %s, want a failure after %s", err, failedAfter, test.cutOffAfter)
 					}
 				})
 			})
 		}
 	}
-	f("a trickle in the window", 1, 2*time.Second, timeout)
-	f("40 kbit per second in the window", 5000, time.Second, 0)
-	f("pauses in the window", 1<<20, 30*time.Second, 0)
-	f("a stall in the window", 1<<20, time.Hour, time.Minute)
+
+	f(testCase{name: "a trickle in the window", grant: 1, every: 2 * time.Second, cutOffAfter: timeout})
+	f(testCase{name: "40 kbit per second in the window", grant: 5000, every: time.Second})
+	f(testCase{name: "pauses in the window", grant: 1 << 20, every: 30 * time.Second})
+	f(testCase{name: "a stall in the window", grant: 1 << 20, every: time.Hour, cutOffAfter: time.Minute})
 }

@@ -31,21 +31,24 @@ func TestProtocolViolations(t *testing.T) {
 	})
 	t.Cleanup(func() { close(ended) })
 	line := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/"}
-	// want is what happens to stream 1, or to the connection. Empty: nothing.
+	// want is what happens to stream 1, or to the connection. It is empty if nothing happens.
 	f := func(what, want string, frames ...rawFrame) {
 		t.Helper()
 		t.Run(testutil.CaseName(what), func(t *testing.T) {
 			t.Helper()
 			c := dial(t, s)
 			post := append([]string{":method", "POST"}, line[2:]...)
-			c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.fields(post...), EndHeaders: true}))
+			headers := http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.fields(post...), EndHeaders: true}
+			c.must(c.WriteHeaders(headers))
 			for _, frame := range frames {
 				// The server may have closed the connection already.
-				_ = c.WriteRawFrame(http2.FrameType(frame.kind), http2.Flags(frame.flags), frame.stream, []byte(frame.payload))
+				_ = c.WriteRawFrame(http2.FrameType(frame.kind), http2.Flags(frame.flags), frame.stream,
+					[]byte(frame.payload))
 			}
 			stream := uint32(1)
 			if want == "" { // the next request works
-				stream, want = 101, "200"
+				stream = 101
+				want = "200"
 				c.must(c.request(stream, line...))
 			}
 			if got := c.result(stream); got != want {
@@ -54,69 +57,91 @@ func TestProtocolViolations(t *testing.T) {
 		})
 	}
 	const (
-		protocol, frameSize, flowControl = "PROTOCOL_ERROR", "FRAME_SIZE_ERROR", "FLOW_CONTROL_ERROR"
+		protocol    = "PROTOCOL_ERROR"
+		frameSize   = "FRAME_SIZE_ERROR"
+		flowControl = "FLOW_CONTROL_ERROR"
 
 		end      = "GOAWAY " // of the connection
 		tooLarge = "\x7f\xff\xff\xff"
 	)
-	f("an unknown frame", "", rawFrame{0x20, 0, 1, "abc"})
-	f("a frame of 16 KiB + 1", end+frameSize, rawFrame{frameData, 0, 1, strings.Repeat("a", maxFrame+1)})
-	f("PUSH_PROMISE", end+protocol, rawFrame{framePushPromise, 0, 1, "\x00\x00\x00\x02"})
+	f("an unknown frame", "", rawFrame{kind: 0x20, stream: 1, payload: "abc"})
+	f("a frame of 16 KiB + 1", end+frameSize,
+		rawFrame{kind: frameData, stream: 1, payload: strings.Repeat("a", maxFrame+1)})
+	f("PUSH_PROMISE", end+protocol, rawFrame{kind: framePushPromise, stream: 1, payload: "\x00\x00\x00\x02"})
 
-	f("SETTINGS in a stream", end+protocol, rawFrame{frameSettings, 0, 1, ""})
-	f("SETTINGS of 3 bytes", end+frameSize, rawFrame{frameSettings, 0, 0, "abc"})
-	f("100 settings", "", rawFrame{frameSettings, 0, 0, strings.Repeat("\x00\x02\x00\x00\x00\x00", 100)})
+	f("SETTINGS in a stream", end+protocol, rawFrame{kind: frameSettings, stream: 1})
+	f("SETTINGS of 3 bytes", end+frameSize, rawFrame{kind: frameSettings, payload: "abc"})
+	f("100 settings", "", rawFrame{kind: frameSettings, payload: strings.Repeat("\x00\x02\x00\x00\x00\x00", 100)})
 	f("101 settings", end+"ENHANCE_YOUR_CALM",
-		rawFrame{frameSettings, 0, 0, strings.Repeat("\x00\x02\x00\x00\x00\x00", 101)})
-	f("an acknowledgement with settings", end+frameSize, rawFrame{frameSettings, flagAck, 0, "\x00\x02\x00\x00\x00\x00"})
-	f("an acknowledgement", "", rawFrame{frameSettings, flagAck, 0, ""})
-	f("ENABLE_PUSH of 2", end+protocol, rawFrame{frameSettings, 0, 0, "\x00\x02\x00\x00\x00\x02"})
-	f("a window of 4 GiB", end+flowControl, rawFrame{frameSettings, 0, 0, "\x00\x04\xff\xff\xff\xff"})
+		rawFrame{kind: frameSettings, payload: strings.Repeat("\x00\x02\x00\x00\x00\x00", 101)})
+	f("an acknowledgement with settings", end+frameSize,
+		rawFrame{kind: frameSettings, flags: flagAck, payload: "\x00\x02\x00\x00\x00\x00"})
+	f("an acknowledgement", "", rawFrame{kind: frameSettings, flags: flagAck})
+	f("ENABLE_PUSH of 2", end+protocol, rawFrame{kind: frameSettings, payload: "\x00\x02\x00\x00\x00\x02"})
+	f("a window of 4 GiB", end+flowControl, rawFrame{kind: frameSettings, payload: "\x00\x04\xff\xff\xff\xff"})
 	f("a window that becomes too large", end+flowControl,
-		rawFrame{frameWindowUpdate, 0, 1, "\x00\x00\x00\x01"}, rawFrame{frameSettings, 0, 0, "\x00\x04" + tooLarge})
-	f("frames of 1 byte", end+protocol, rawFrame{frameSettings, 0, 0, "\x00\x05\x00\x00\x00\x01"})
+		rawFrame{kind: frameWindowUpdate, stream: 1, payload: "\x00\x00\x00\x01"},
+		rawFrame{kind: frameSettings, payload: "\x00\x04" + tooLarge})
+	f("frames of 1 byte", end+protocol, rawFrame{kind: frameSettings, payload: "\x00\x05\x00\x00\x00\x01"})
 
-	f("PING in a stream", end+protocol, rawFrame{framePing, 0, 1, "12345678"})
-	f("PING of 3 bytes", end+frameSize, rawFrame{framePing, 0, 0, "abc"})
-	f("the answer to a PING", "", rawFrame{framePing, flagAck, 0, "12345678"})
-	f("GOAWAY in a stream", end+protocol, rawFrame{frameGoAway, 0, 1, "12345678"})
-	f("GOAWAY of 3 bytes", end+frameSize, rawFrame{frameGoAway, 0, 0, "abc"})
-	f("GOAWAY", "", rawFrame{frameGoAway, 0, 0, "\x00\x00\x00\x00\x00\x00\x00\x00"})
+	f("PING in a stream", end+protocol, rawFrame{kind: framePing, stream: 1, payload: "12345678"})
+	f("PING of 3 bytes", end+frameSize, rawFrame{kind: framePing, payload: "abc"})
+	f("the answer to a PING", "", rawFrame{kind: framePing, flags: flagAck, payload: "12345678"})
+	f("GOAWAY in a stream", end+protocol, rawFrame{kind: frameGoAway, stream: 1, payload: "12345678"})
+	f("GOAWAY of 3 bytes", end+frameSize, rawFrame{kind: frameGoAway, payload: "abc"})
+	f("GOAWAY", "", rawFrame{kind: frameGoAway, payload: "\x00\x00\x00\x00\x00\x00\x00\x00"})
 
-	f("WINDOW_UPDATE of 3 bytes", end+frameSize, rawFrame{frameWindowUpdate, 0, 0, "abc"})
-	f("WINDOW_UPDATE by 0", end+protocol, rawFrame{frameWindowUpdate, 0, 0, "\x00\x00\x00\x00"})
-	f("WINDOW_UPDATE by 2 GiB", end+flowControl, rawFrame{frameWindowUpdate, 0, 0, tooLarge})
-	f("WINDOW_UPDATE of an unused stream", end+protocol, rawFrame{frameWindowUpdate, 0, 5, "\x00\x00\x00\x01"})
-	f("WINDOW_UPDATE by 0 of a stream", protocol, rawFrame{frameWindowUpdate, 0, 1, "\x00\x00\x00\x00"})
-	f("WINDOW_UPDATE by 2 GiB of a stream", flowControl, rawFrame{frameWindowUpdate, 0, 1, tooLarge})
+	f("WINDOW_UPDATE of 3 bytes", end+frameSize, rawFrame{kind: frameWindowUpdate, payload: "abc"})
+	f("WINDOW_UPDATE by 0", end+protocol, rawFrame{kind: frameWindowUpdate, payload: "\x00\x00\x00\x00"})
+	f("WINDOW_UPDATE by 2 GiB", end+flowControl, rawFrame{kind: frameWindowUpdate, payload: tooLarge})
+	f("WINDOW_UPDATE of an unused stream", end+protocol,
+		rawFrame{kind: frameWindowUpdate, stream: 5, payload: "\x00\x00\x00\x01"})
+	f("WINDOW_UPDATE by 0 of a stream", protocol,
+		rawFrame{kind: frameWindowUpdate, stream: 1, payload: "\x00\x00\x00\x00"})
+	f("WINDOW_UPDATE by 2 GiB of a stream", flowControl,
+		rawFrame{kind: frameWindowUpdate, stream: 1, payload: tooLarge})
 
-	f("PRIORITY without a stream", end+protocol, rawFrame{framePriority, 0, 0, "\x00\x00\x00\x03\x10"})
-	f("PRIORITY of 3 bytes", frameSize, rawFrame{framePriority, 0, 1, "abc"})
-	f("PRIORITY over itself", protocol, rawFrame{framePriority, 0, 1, "\x00\x00\x00\x01\x10"})
-	f("PRIORITY", "", rawFrame{framePriority, 0, 1, "\x00\x00\x00\x03\x10"})
+	f("PRIORITY without a stream", end+protocol, rawFrame{kind: framePriority, payload: "\x00\x00\x00\x03\x10"})
+	f("PRIORITY of 3 bytes", frameSize, rawFrame{kind: framePriority, stream: 1, payload: "abc"})
+	f("PRIORITY over itself", protocol, rawFrame{kind: framePriority, stream: 1, payload: "\x00\x00\x00\x01\x10"})
+	f("PRIORITY", "", rawFrame{kind: framePriority, stream: 1, payload: "\x00\x00\x00\x03\x10"})
 
-	f("RST_STREAM of 3 bytes", end+frameSize, rawFrame{frameReset, 0, 1, "abc"})
-	f("RST_STREAM of an unused stream", end+protocol, rawFrame{frameReset, 0, 5, "\x00\x00\x00\x08"})
+	f("RST_STREAM of 3 bytes", end+frameSize, rawFrame{kind: frameReset, stream: 1, payload: "abc"})
+	f("RST_STREAM of an unused stream", end+protocol,
+		rawFrame{kind: frameReset, stream: 5, payload: "\x00\x00\x00\x08"})
 
-	f("DATA in an unused stream", end+protocol, rawFrame{frameData, 0, 5, "abc"})
-	f("DATA after the end", "STREAM_CLOSED", rawFrame{frameData, flagEndStream, 1, "abc"}, rawFrame{frameData, 0, 1, "abc"})
-	f("more padding than DATA", end+protocol, rawFrame{frameData, flagPadded, 1, "\x09abc"})
+	f("DATA in an unused stream", end+protocol, rawFrame{kind: frameData, stream: 5, payload: "abc"})
+	f("DATA after the end", "STREAM_CLOSED",
+		rawFrame{kind: frameData, flags: flagEndStream, stream: 1, payload: "abc"},
+		rawFrame{kind: frameData, stream: 1, payload: "abc"})
+	f("more padding than DATA", end+protocol,
+		rawFrame{kind: frameData, flags: flagPadded, stream: 1, payload: "\x09abc"})
 
 	const trailers = "\x10\x03x-a\x01b"
-	f("trailers", "", rawFrame{frameHeaders, flagEndHeaders | flagEndStream, 1, trailers})
-	f("trailers that end nothing", end+protocol, rawFrame{frameHeaders, flagEndHeaders, 1, trailers})
-	f("trailers after the end", end+"STREAM_CLOSED", rawFrame{frameData, flagEndStream, 1, ""}, rawFrame{frameHeaders, flagEndHeaders | flagEndStream, 1, trailers})
-	f("HEADERS in an even stream", end+protocol, rawFrame{frameHeaders, flagEndHeaders, 2, ""})
-	f("HEADERS that is too short for its priority", end+frameSize, rawFrame{frameHeaders, flagPriority, 3, "ab"})
-	f("HEADERS that depends on itself", end+protocol, rawFrame{frameHeaders, flagPriority, 3, "\x00\x00\x00\x03\x10"})
-	f("more padding than HEADERS", end+protocol, rawFrame{frameHeaders, flagPadded, 3, "\x09"})
-	f("CONTINUATION without HEADERS", end+protocol, rawFrame{frameContinuation, flagEndHeaders, 1, ""})
-	f("PING between HEADERS and CONTINUATION", end+protocol, rawFrame{frameHeaders, 0, 3, "\x82"}, rawFrame{framePing, 0, 0, "12345678"})
-	f("an unknown field", end+"COMPRESSION_ERROR", rawFrame{frameHeaders, flagEndHeaders, 3, "\xff\xff\x03"})
-	f("half a field", end+"COMPRESSION_ERROR", rawFrame{frameHeaders, flagEndHeaders, 3, "\x40\x05ab"})
-	large := []rawFrame{{frameHeaders, 0, 3, "\x82"}}
+	f("trailers", "", rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagEndStream, stream: 1, payload: trailers})
+	f("trailers that end nothing", end+protocol,
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 1, payload: trailers})
+	f("trailers after the end", end+"STREAM_CLOSED",
+		rawFrame{kind: frameData, flags: flagEndStream, stream: 1},
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagEndStream, stream: 1, payload: trailers})
+	f("HEADERS in an even stream", end+protocol, rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 2})
+	f("HEADERS that is too short for its priority", end+frameSize,
+		rawFrame{kind: frameHeaders, flags: flagPriority, stream: 3, payload: "ab"})
+	f("HEADERS that depends on itself", end+protocol,
+		rawFrame{kind: frameHeaders, flags: flagPriority, stream: 3, payload: "\x00\x00\x00\x03\x10"})
+	f("more padding than HEADERS", end+protocol,
+		rawFrame{kind: frameHeaders, flags: flagPadded, stream: 3, payload: "\x09"})
+	f("CONTINUATION without HEADERS", end+protocol, rawFrame{kind: frameContinuation, flags: flagEndHeaders, stream: 1})
+	f("PING between HEADERS and CONTINUATION", end+protocol,
+		rawFrame{kind: frameHeaders, stream: 3, payload: "\x82"},
+		rawFrame{kind: framePing, payload: "12345678"})
+	f("an unknown field", end+"COMPRESSION_ERROR",
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 3, payload: "\xff\xff\x03"})
+	f("half a field", end+"COMPRESSION_ERROR",
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 3, payload: "\x40\x05ab"})
+	large := []rawFrame{{kind: frameHeaders, stream: 3, payload: "\x82"}}
 	for range maxHeaderBlock/maxFrame + 1 {
-		large = append(large, rawFrame{frameContinuation, 0, 3, strings.Repeat("\x82", maxFrame)})
+		large = append(large, rawFrame{kind: frameContinuation, stream: 3, payload: strings.Repeat("\x82", maxFrame)})
 	}
 	f("a header block without end", end+"ENHANCE_YOUR_CALM", large...)
 }
