@@ -155,7 +155,8 @@ func (n *testNode) play(script string) {
 		default:
 			ticket, ok := n.Admit()
 			if ok == (op == 'x') {
-				n.cluster.t.Fatalf("%s: %s[%d]: admitted %v in state %v after %v", n.name, script, i, ok, n.state, n.changes)
+				n.cluster.t.Fatalf("%s: %s[%d]: admitted %v in state %v after %v",
+					n.name, script, i, ok, n.state, n.changes)
 			}
 			if op == 'a' {
 				n.left = append(n.left, ticket)

@@ -72,7 +72,8 @@ func TestMergeLaws(t *testing.T) {
 			if got := full(t, g); round == 0 {
 				want = got
 			} else if !bytes.Equal(got, want) {
-				t.Fatalf("seed %d, round %d: %d bytes differ from the first round's %d", seed, round, len(got), len(want))
+				t.Fatalf("seed %d, round %d: %d bytes differ from the first round's %d",
+					seed, round, len(got), len(want))
 			}
 		}
 		if len(want) < 50 {
@@ -104,7 +105,8 @@ func TestCopiesDoNotExtendLifetime(t *testing.T) {
 func TestNodesCannotForgeReportsOfOthers(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	forged := appendReport([]byte{wire.Version}, backend, "a", &peerReport{version: 99, kind: reportOpen, expires: l.clock.Now().Add(reportTTL)}, l.clock.Now())
+	report := &peerReport{version: 99, kind: reportOpen, expires: l.clock.Now().Add(reportTTL)}
+	forged := appendReport([]byte{wire.Version}, backend, "a", report, l.clock.Now())
 	if err := l.nodes[0].group.Merge(forged); err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +118,8 @@ func TestNodesCannotForgeReportsOfOthers(t *testing.T) {
 func TestMergeRejectsInvalidMessages(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1_000_000, 0)
-	good := appendReport([]byte{wire.Version}, backend, "a", &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}, now)
+	report := &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}
+	good := appendReport([]byte{wire.Version}, backend, "a", report, now)
 	bad := func(change func(r *peerReport)) []byte {
 		r := &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}
 		change(r)
@@ -179,13 +182,22 @@ func TestTimesInMessagesAreBounded(t *testing.T) {
 	l := newTestCluster(t, "a", "b")
 	a := l.nodes[0]
 	far := l.clock.Now().Add(1000 * time.Hour)
-	r := &peerReport{version: 1, kind: reportOpen, firsthand: true, incidentID: 1, attempt: 3, probeAt: far, expires: far}
+	r := &peerReport{
+		version:    1,
+		kind:       reportOpen,
+		firsthand:  true,
+		incidentID: 1,
+		attempt:    3,
+		probeAt:    far,
+		expires:    far,
+	}
 	if err := a.group.Merge(appendReport([]byte{wire.Version}, backend, "b", r, l.clock.Now())); err != nil {
 		t.Fatal(err)
 	}
 	a.play("f")
 	if a.state != Open || a.clusterProbeScheduleLocked(l.clock.Now()).at.After(l.clock.Now().Add(time.Second)) {
-		t.Errorf("state %v, next probe %v from now", a.state, a.clusterProbeScheduleLocked(l.clock.Now()).at.Sub(l.clock.Now()))
+		t.Errorf("state %v, next probe %v from now",
+			a.state, a.clusterProbeScheduleLocked(l.clock.Now()).at.Sub(l.clock.Now()))
 	}
 	if left := a.backend.reports["b"].expires.Sub(l.clock.Now()); left > reportTTL {
 		t.Errorf("the row lives for %v", left)
@@ -199,7 +211,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	var err error
 	for i := range maxReports + 10 {
 		name := fmt.Sprintf("%s-%d", backend, i)
-		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", &peerReport{kind: reportOpen, expires: clock.Now().Add(reportTTL)}, clock.Now())))
+		report := &peerReport{kind: reportOpen, expires: clock.Now().Add(reportTTL)}
+		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", report, clock.Now())))
 	}
 	if !errors.Is(err, ErrTooManyReports) || g.reportCount != maxReports || len(g.backends) != maxReports {
 		t.Errorf("%d rows, %d backends, error %v", g.reportCount, len(g.backends), err)
@@ -239,10 +252,15 @@ func TestRenewalFitsPackets(t *testing.T) {
 
 func FuzzMerge(f *testing.F) {
 	now := time.Unix(1_000_000, 0)
-	f.Add(appendReport([]byte{wire.Version}, backend, "b", &peerReport{version: 3, kind: reportProbing, incidentID: 2, attempt: 4, expires: now.Add(reportTTL)}, now))
+	report := &peerReport{version: 3, kind: reportProbing, incidentID: 2, attempt: 4, expires: now.Add(reportTTL)}
+	f.Add(appendReport([]byte{wire.Version}, backend, "b", report, now))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, message []byte) {
-		g := NewGroup(Options{Self: "a", Now: func() time.Time { return now }, Members: func() []string { return []string{"a", "b"} }})
+		g := NewGroup(Options{
+			Self:    "a",
+			Now:     func() time.Time { return now },
+			Members: func() []string { return []string{"a", "b"} },
+		})
 		b := g.Add(Backend{Name: backend, Config: testConfig()})
 		if g.Merge(message) != nil {
 			return
@@ -288,7 +306,8 @@ func TestConflictingReportsWithSameVersion(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1_000_000, 0)
 	message := func(c reportKind) []byte {
-		return appendReport([]byte{wire.Version}, backend, "a", &peerReport{version: 7, kind: c, expires: now.Add(reportTTL)}, now)
+		report := &peerReport{version: 7, kind: c, expires: now.Add(reportTTL)}
+		return appendReport([]byte{wire.Version}, backend, "a", report, now)
 	}
 	one, other := listener(func() time.Time { return now }), listener(func() time.Time { return now })
 	for _, m := range []reportKind{reportSuccess, reportOpen} {

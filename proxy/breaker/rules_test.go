@@ -89,26 +89,33 @@ func TestClientAbortsNeverCount(t *testing.T) {
 
 func TestRatio(t *testing.T) {
 	t.Parallel()
-	f := func(ratio float64, script, want string) {
+
+	type testCase struct {
+		ratio  float64 // failure_ratio
+		script string  // see testNode.play
+		want   string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(ratio, script), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.ratio, test.script), func(t *testing.T) {
 			t.Helper()
 			l := newTestCluster(t, "a")
 			c := testConfig()
-			c.FailureRatio = ratio
+			c.FailureRatio = test.ratio
 			l.nodes[0].Configure(c)
-			l.nodes[0].play(script)
-			if got := l.nodes[0].state.String(); got != want {
-				t.Errorf("ratio %v, %s: %s, want %s", ratio, script, got, want)
+			l.nodes[0].play(test.script)
+			if got := l.nodes[0].state.String(); got != test.want {
+				t.Errorf("ratio %v, %s: %s, want %s", test.ratio, test.script, got, test.want)
 			}
 		})
 	}
-	f(0.5, "fsfsf", "open")
-	f(0.5, "fsfs", "closed") // too few requests
-	f(0.5, "ssssfsfsf", "closed")
-	f(0.3, "ssssfsfsf", "open")
-	f(0.5, "fsfswwf", "closed") // outside the window
-	f(0, "fsfsfsfsfs", "closed")
+
+	f(testCase{ratio: 0.5, script: "fsfsf", want: "open"})
+	f(testCase{ratio: 0.5, script: "fsfs", want: "closed"}) // too few requests
+	f(testCase{ratio: 0.5, script: "ssssfsfsf", want: "closed"})
+	f(testCase{ratio: 0.3, script: "ssssfsfsf", want: "open"})
+	f(testCase{ratio: 0.5, script: "fsfswwf", want: "closed"}) // outside the window
+	f(testCase{ratio: 0, script: "fsfsfsfsfs", want: "closed"})
 }
 
 // Rule 2.
@@ -601,19 +608,27 @@ func TestSimultaneousOverridesAgree(t *testing.T) {
 
 func TestOverrideErrors(t *testing.T) {
 	t.Parallel()
-	f := func(name string, m Mode, hold time.Duration, want string) {
+
+	type testCase struct {
+		backend  string
+		mode     Mode
+		duration time.Duration
+		wantErr  string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(name, hold), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.backend, test.duration), func(t *testing.T) {
 			t.Helper()
-			_, err := newTestCluster(t, "a").nodes[0].group.Override(name, m, hold)
-			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("got %v, want %s", err, want)
+			_, err := newTestCluster(t, "a").nodes[0].group.Override(test.backend, test.mode, test.duration)
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %v, want %s", err, test.wantErr)
 			}
 		})
 	}
-	f("nobody:80", ForceOpen, time.Minute, "unknown backend")
-	f(backend, ForceOpen, 0, "at most 24h0m0s, got 0s")
-	f(backend, ForceOpen, 25*time.Hour, "at most 24h0m0s, got 25h0m0s")
+
+	f(testCase{backend: "nobody:80", mode: ForceOpen, duration: time.Minute, wantErr: "unknown backend"})
+	f(testCase{backend: backend, mode: ForceOpen, duration: 0, wantErr: "at most 24h0m0s, got 0s"})
+	f(testCase{backend: backend, mode: ForceOpen, duration: 25 * time.Hour, wantErr: "at most 24h0m0s, got 25h0m0s"})
 }
 
 // Failed health checks count like failed requests.
@@ -707,7 +722,11 @@ func TestStatus(t *testing.T) {
 	a, b := l.nodes[0], l.nodes[1]
 	a.play("fff")
 	s := b.group.Status()[0]
-	if s.Backend != backend || s.State != "suspect" || strings.Join(s.By, " ") != "a" || !s.Since.Equal(l.clock.Now()) || !s.NextProbe.IsZero() {
+	if s.Backend != backend ||
+		s.State != "suspect" ||
+		strings.Join(s.By, " ") != "a" ||
+		!s.Since.Equal(l.clock.Now()) ||
+		!s.NextProbe.IsZero() {
 		t.Errorf("b: %+v", s)
 	}
 	s = a.group.Status()[0]
@@ -716,7 +735,10 @@ func TestStatus(t *testing.T) {
 	}
 	a.override(ForceOpen, time.Minute)
 	s = b.group.Status()[0]
-	if s.State != "open" || s.Override != ForceOpen || s.OverrideBy != "a" || !s.OverrideUntil.Equal(l.clock.Now().Add(time.Minute)) {
+	if s.State != "open" ||
+		s.Override != ForceOpen ||
+		s.OverrideBy != "a" ||
+		!s.OverrideUntil.Equal(l.clock.Now().Add(time.Minute)) {
 		t.Errorf("b: %+v", s)
 	}
 }

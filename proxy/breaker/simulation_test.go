@@ -16,39 +16,51 @@ func worlds() uint64 { return testutil.Size[uint64](2, 25) }
 // breaker. For comparison, it runs nodes that share nothing.
 func TestDeadBackendOpensAllBreakers(t *testing.T) {
 	t.Parallel()
-	f := func(nodes int, loss float64, limit int) {
+
+	type testCase struct {
+		nodes       int
+		loss        float64 // share of messages that are lost
+		maxFailures int
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(nodes, loss), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.nodes, test.loss), func(t *testing.T) {
 			t.Helper()
-			worst, longest, baseline := 0, time.Duration(0), 0
+			var worst, baseline int
+			var longest time.Duration
 			for seed := range worlds() {
-				failures, spread := dieOneAtATime(t, newSimulation(seed, nodes, 1), loss)
-				worst, longest = max(worst, failures), max(longest, spread)
-				lone := newSimulation(seed, nodes, 1)
+				failures, spread := dieOneAtATime(t, newSimulation(seed, test.nodes, 1), test.loss)
+				worst = max(worst, failures)
+				longest = max(longest, spread)
+
+				lone := newSimulation(seed, test.nodes, 1)
 				lone.isolate()
-				failures, _ = dieOneAtATime(t, lone, loss)
+				failures, _ = dieOneAtATime(t, lone, test.loss)
 				baseline = max(baseline, failures)
 			}
-			t.Logf("%d nodes, %2.0f %% of messages lost: at most %2d failures (independent: %d), %v from first to all open",
-				nodes, 100*loss, worst, baseline, longest)
-			if worst > limit {
-				t.Errorf("%d failures, want at most %d", worst, limit)
+
+			t.Logf("%d nodes, %2.0f %% of messages lost: at most %2d failures (independent: %d), "+
+				"%v from first to all open",
+				test.nodes, 100*test.loss, worst, baseline, longest)
+			if worst > test.maxFailures {
+				t.Errorf("%d failures, want at most %d", worst, test.maxFailures)
 			}
 			if longest > 500*time.Millisecond {
 				t.Errorf("%v from first to all open, want at most 500ms", longest)
 			}
-			if baseline != 5*nodes {
-				t.Errorf("independent nodes: %d failures, want %d", baseline, 5*nodes)
+			if baseline != 5*test.nodes {
+				t.Errorf("independent nodes: %d failures, want %d", baseline, 5*test.nodes)
 			}
 		})
 	}
-	f(2, 0, 5)
-	f(3, 0, 7)
-	f(4, 0, 9)
-	f(9, 0, 18)
-	f(3, 0.1, 9)
-	f(3, 0.3, 11)
-	f(9, 0.3, 27)
+
+	f(testCase{nodes: 2, maxFailures: 5})
+	f(testCase{nodes: 3, maxFailures: 7})
+	f(testCase{nodes: 4, maxFailures: 9})
+	f(testCase{nodes: 9, maxFailures: 18})
+	f(testCase{nodes: 3, loss: 0.1, maxFailures: 9})
+	f(testCase{nodes: 3, loss: 0.3, maxFailures: 11})
+	f(testCase{nodes: 9, loss: 0.3, maxFailures: 27})
 }
 
 // isolate lets the nodes share nothing, for comparison.
@@ -82,35 +94,46 @@ func dieOneAtATime(t *testing.T, w *simulation, loss float64) (failures int, spr
 // With many requests at once, those in flight when the first node opens its breaker fail too.
 func TestDeadBackendUnderLoadCostsFewFailures(t *testing.T) {
 	t.Parallel()
-	f := func(nodes int, perSecond float64, latency time.Duration) {
+
+	type testCase struct {
+		nodes     int
+		perSecond float64 // requests per node
+		latency   time.Duration
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(nodes, perSecond, latency), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.nodes, test.perSecond, test.latency), func(t *testing.T) {
 			t.Helper()
-			worst, worstExcess, inFlight, longest := 0, 0, 0, time.Duration(0)
+			var worst, worstExcess, inFlight int
+			var longest time.Duration
 			for seed := range worlds() {
-				w := newSimulation(seed, nodes, 1)
+				w := newSimulation(seed, test.nodes, 1)
 				b := w.backends[0]
-				b.latency = latency
+				b.latency = test.latency
 				for _, n := range w.nodes {
-					n.load(0, perSecond)
+					n.load(0, test.perSecond)
 				}
 				w.run(time.Second)
 				b.dead = true
 				w.runUntil(20*time.Second, func() bool { return w.open(0) > 0 })
-				first, then := w.now, b.inFlight
-				if !w.runUntil(20*time.Second, func() bool { return w.open(0) == nodes }) {
-					t.Fatalf("only %d of %d nodes open", w.open(0), nodes)
+				first := w.now
+				then := b.inFlight
+				if !w.runUntil(20*time.Second, func() bool { return w.open(0) == test.nodes }) {
+					t.Fatalf("only %d of %d nodes open", w.open(0), test.nodes)
 				}
 				longest = max(longest, w.now.Sub(first))
-				w.run(latency)
-				worst, inFlight = max(worst, b.failures), max(inFlight, then)
+				w.run(test.latency)
+				worst = max(worst, b.failures)
+				inFlight = max(inFlight, then)
 				worstExcess = max(worstExcess, b.failures-then)
 			}
-			t.Logf("%d nodes, %4.0f requests/s each, %v: at most %d failures, %d beyond those in flight at the first opening (at most %d), %v from first to all open",
-				nodes, perSecond, latency, worst, worstExcess, inFlight, longest)
+
+			t.Logf("%d nodes, %4.0f requests/s each, %v: at most %d failures, "+
+				"%d beyond those in flight at the first opening (at most %d), %v from first to all open",
+				test.nodes, test.perSecond, test.latency, worst, worstExcess, inFlight, longest)
 			// Until the report arrives, up to 2 ms later, more requests start.
-			started := int(perSecond * float64(nodes) * 0.002 * 3)
-			if limit := 7*nodes/3 + 3 + started; worstExcess > limit {
+			started := int(test.perSecond * float64(test.nodes) * 0.002 * 3)
+			if limit := 7*test.nodes/3 + 3 + started; worstExcess > limit {
 				t.Errorf("%d failures beyond those in flight, want at most %d", worstExcess, limit)
 			}
 			if longest > 500*time.Millisecond {
@@ -118,68 +141,84 @@ func TestDeadBackendUnderLoadCostsFewFailures(t *testing.T) {
 			}
 		})
 	}
-	f(3, 50, 5*time.Millisecond)
-	f(3, 500, 5*time.Millisecond)
-	f(3, 500, 50*time.Millisecond)
-	f(9, 500, 50*time.Millisecond)
+
+	f(testCase{nodes: 3, perSecond: 50, latency: 5 * time.Millisecond})
+	f(testCase{nodes: 3, perSecond: 500, latency: 5 * time.Millisecond})
+	f(testCase{nodes: 3, perSecond: 500, latency: 50 * time.Millisecond})
+	f(testCase{nodes: 9, perSecond: 500, latency: 50 * time.Millisecond})
 }
 
 // One node cannot reach a backend that fails one percent of the requests of the others. The others must
 // keep using it.
 func TestIsolatedNodeAndFewErrorsKeepBreakersClosed(t *testing.T) {
 	t.Parallel()
-	f := func(nodes int, perSecond, errors float64, restarts bool) {
+
+	type testCase struct {
+		nodes     int
+		perSecond float64 // requests per node
+		errorRate float64
+		restarts  bool // the isolated node restarts regularly
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(nodes, perSecond, errors, restarts), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.nodes, test.perSecond, test.errorRate, test.restarts), func(t *testing.T) {
 			t.Helper()
 			const span = 5 * time.Minute
-			shut, refused := 0.0, 0.0
+			var shut, refused float64
 			for seed := range uint64(2) {
-				w := newSimulation(seed, nodes, 1)
+				w := newSimulation(seed, test.nodes, 1)
 				w.network.SetLoss(0.05)
-				w.backends[0].errors = errors
+				w.backends[0].errors = test.errorRate
 				for _, n := range w.nodes {
-					n.load(0, perSecond)
+					n.load(0, test.perSecond)
 				}
-				last := w.nodes[nodes-1]
+				last := w.nodes[test.nodes-1]
 				last.cut = true
-				if restarts {
+				if test.restarts {
 					w.every(40*time.Second, last.start)
 				}
 				w.run(span)
-				for _, n := range w.nodes[:nodes-1] {
+				for _, n := range w.nodes[:test.nodes-1] {
 					shut = max(shut, n.shutFor(0, span))
 					refused = max(refused, float64(n.refused)/float64(n.asked))
 				}
 			}
-			t.Logf("%d nodes, %3.0f requests/s each, %2.0f %% errors, one isolated, restarts %v: the others open %.3f %% of the time, %.3f %% of their requests rejected",
-				nodes, perSecond, 100*errors, restarts, 100*shut, 100*refused)
+
+			t.Logf("%d nodes, %3.0f requests/s each, %2.0f %% errors, one isolated, restarts %v: "+
+				"the others open %.3f %% of the time, %.3f %% of their requests rejected",
+				test.nodes, test.perSecond, 100*test.errorRate, test.restarts, 100*shut, 100*refused)
 			if shut > 0.01 || refused > 0.01 {
 				t.Errorf("open %.2f %% of the time, rejected %.2f %%, want at most 1 %%", 100*shut, 100*refused)
 			}
 		})
 	}
+
 	for _, perSecond := range []float64{10, 50, 100} {
-		f(3, perSecond, 0.01, false)
+		f(testCase{nodes: 3, perSecond: perSecond, errorRate: 0.01})
 	}
-	f(2, 50, 0.01, false)
-	f(4, 50, 0.01, false)
-	f(9, 50, 0.01, false)
-	f(3, 50, 0.01, true)
-	f(3, 50, 0, false) // healthy for two, unreachable from one
-	f(3, 50, 0, true)
+	f(testCase{nodes: 2, perSecond: 50, errorRate: 0.01})
+	f(testCase{nodes: 4, perSecond: 50, errorRate: 0.01})
+	f(testCase{nodes: 9, perSecond: 50, errorRate: 0.01})
+	f(testCase{nodes: 3, perSecond: 50, errorRate: 0.01, restarts: true})
+	f(testCase{nodes: 3, perSecond: 50}) // healthy for two, unreachable from one
+	f(testCase{nodes: 3, perSecond: 50, restarts: true})
 }
 
 // Some requests fail at random and no node is isolated. If a tenth of the requests fail, rule 3 opens breakers
 // unnecessarily.
 func TestFewErrorsKeepBreakersClosed(t *testing.T) {
 	t.Parallel()
-	f := func(errors, limit float64) {
+
+	type testCase struct {
+		errorRate float64
+		maxOpen   float64 // share of the time
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(errors), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.errorRate), func(t *testing.T) {
 			t.Helper()
 			const span = 5 * time.Minute
-			shut, lone := 0.0, 0.0
+			var shut, lone float64
 			for seed := range uint64(3) {
 				for _, alone := range []bool{false, true} {
 					w := newSimulation(seed, 3, 1)
@@ -188,7 +227,7 @@ func TestFewErrorsKeepBreakersClosed(t *testing.T) {
 						w.isolate()
 						to = &lone
 					}
-					w.backends[0].errors = errors
+					w.backends[0].errors = test.errorRate
 					for _, n := range w.nodes {
 						n.load(0, 50)
 					}
@@ -198,65 +237,80 @@ func TestFewErrorsKeepBreakersClosed(t *testing.T) {
 					}
 				}
 			}
-			t.Logf("3 nodes, 50 requests/s each, %2.0f %% errors: open %.2f %% of the time (independent: %.2f %%)", 100*errors, 100*shut, 100*lone)
-			if shut > limit {
-				t.Errorf("open %.2f %% of the time, want at most %.2f %%", 100*shut, 100*limit)
+
+			t.Logf("3 nodes, 50 requests/s each, %2.0f %% errors: open %.2f %% of the time (independent: %.2f %%)",
+				100*test.errorRate, 100*shut, 100*lone)
+			if shut > test.maxOpen {
+				t.Errorf("open %.2f %% of the time, want at most %.2f %%", 100*shut, 100*test.maxOpen)
 			}
 		})
 	}
-	f(0.01, 0.001)
-	f(0.05, 0.01)
-	f(0.10, 0.05)
+
+	f(testCase{errorRate: 0.01, maxOpen: 0.001})
+	f(testCase{errorRate: 0.05, maxOpen: 0.01})
+	f(testCase{errorRate: 0.10, maxOpen: 0.05})
 }
 
 // A backend that is down and not used receives one probe per interval from the whole cluster, not one from
 // each node.
 func TestClusterProbesOncePerInterval(t *testing.T) {
 	t.Parallel()
-	f := func(nodes int, latency time.Duration, loss float64, sick bool) {
+
+	type testCase struct {
+		nodes         int
+		latency       time.Duration
+		loss          float64 // share of messages that are lost
+		isOneIsolated bool    // one node cannot reach the backend after it has recovered
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(nodes, latency, loss, sick), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.nodes, test.latency, test.loss, test.isOneIsolated), func(t *testing.T) {
 			t.Helper()
 			const span = 2 * time.Minute
-			most, lone, recovery := 0, 0, time.Duration(0)
+			var most, lone int
+			var recovery time.Duration
 			for seed := range uint64(4) {
-				w := newSimulation(seed, nodes, 1)
-				most = max(most, probesWhileDead(w, latency, loss, span))
+				w := newSimulation(seed, test.nodes, 1)
+				most = max(most, probesWhileDead(w, test.latency, test.loss, span))
 				w.backends[0].dead = false
-				w.nodes[0].cut = sick
+				w.nodes[0].cut = test.isOneIsolated
 				w.nodes[0].group.Tick()
 				began := w.now
-				healthy := nodes
-				if sick {
+				healthy := test.nodes
+				if test.isOneIsolated {
 					healthy--
 				}
-				if !w.runUntil(time.Minute, func() bool { return nodes-w.open(0) >= healthy }) {
+				if !w.runUntil(time.Minute, func() bool { return test.nodes-w.open(0) >= healthy }) {
 					t.Fatalf("%d nodes still have it open", w.open(0))
 				}
 				recovery = max(recovery, w.now.Sub(began))
-				alone := newSimulation(seed, nodes, 1)
+				alone := newSimulation(seed, test.nodes, 1)
 				alone.isolate()
-				lone = max(lone, probesWhileDead(alone, latency, 0, span))
+				lone = max(lone, probesWhileDead(alone, test.latency, 0, span))
 			}
+
 			intervals := int(span / simConfig().openFor())
-			t.Logf("%d nodes, responses after %v, %2.0f %% lost, one of them isolated %v: at most %d probes in %d intervals (independent: %d), all use it again within %v",
-				nodes, latency, 100*loss, sick, most, intervals, lone, recovery)
-			if limit := intervals + int(float64(intervals)*loss*float64(nodes)); most > limit {
+			t.Logf("%d nodes, responses after %v, %2.0f %% lost, one of them isolated %v: "+
+				"at most %d probes in %d intervals (independent: %d), all use it again within %v",
+				test.nodes, test.latency, 100*test.loss, test.isOneIsolated, most, intervals, lone, recovery)
+			if limit := intervals + int(float64(intervals)*test.loss*float64(test.nodes)); most > limit {
 				t.Errorf("%d probes in %d intervals, want at most %d", most, intervals, limit)
 			}
 		})
 	}
-	f(3, 5*time.Millisecond, 0, false)
-	f(3, 2*time.Second, 0, false) // slow to fail
-	f(9, 5*time.Millisecond, 0, false)
-	f(9, 5*time.Millisecond, 0.1, false)
-	f(3, 5*time.Millisecond, 0, true)
+
+	f(testCase{nodes: 3, latency: 5 * time.Millisecond})
+	f(testCase{nodes: 3, latency: 2 * time.Second}) // slow to fail
+	f(testCase{nodes: 9, latency: 5 * time.Millisecond})
+	f(testCase{nodes: 9, latency: 5 * time.Millisecond, loss: 0.1})
+	f(testCase{nodes: 3, latency: 5 * time.Millisecond, isOneIsolated: true})
 }
 
 func probesWhileDead(w *simulation, latency time.Duration, loss float64, span time.Duration) int {
 	b := w.backends[0]
 	w.network.SetLoss(loss)
-	b.latency, b.dead = latency, true
+	b.latency = latency
+	b.dead = true
 	for _, n := range w.nodes {
 		n.load(0, 50)
 	}
@@ -295,7 +349,9 @@ func TestBrokenNodeKeepsBreakersOfOthersClosed(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("one broken node and two healthy ones, four upstreams: the others open %.3f %% of the time; its reports were suppressed for %d s per run", 100*shut, silent/3)
+
+	t.Logf("one broken node and two healthy ones, four upstreams: the others open %.3f %% of the time; "+
+		"its reports were suppressed for %d s per run", 100*shut, silent/3)
 	if shut > 0.01 || silent == 0 {
 		t.Errorf("open %.2f %% of the time, reports suppressed for %d s", 100*shut, silent)
 	}
@@ -355,7 +411,8 @@ func chaos(t *testing.T, w *simulation, seed uint64) {
 		}
 	}
 	for i, b := range w.backends {
-		b.errors, b.dead = 0, i == 0
+		b.errors = 0
+		b.dead = i == 0
 	}
 	w.run(90 * time.Second)
 	for _, n := range w.nodes {

@@ -79,7 +79,10 @@ func newSimulation(seed uint64, nodes, backends int) *simulation {
 	w := &simulation{now: time.Unix(1_000_000, 0), rand: newRand(seed)}
 	w.network = testutil.Network{Rand: w.rand, Delay: w.delay, After: w.after}
 	for i := range backends {
-		w.backends = append(w.backends, &simBackend{name: fmt.Sprintf("service%d:80/10.0.0.%d:80", i, i), latency: 5 * time.Millisecond})
+		w.backends = append(w.backends, &simBackend{
+			name:    fmt.Sprintf("service%d:80/10.0.0.%d:80", i, i),
+			latency: 5 * time.Millisecond,
+		})
 	}
 	for i := range nodes {
 		n := &simNode{w: w, place: i, openTime: make([]time.Duration, backends), shut: make([]time.Time, backends)}
@@ -155,14 +158,21 @@ func (n *simNode) start() {
 // use creates the breaker of a backend, as when its address is resolved.
 func (n *simNode) use(i int) {
 	upstream, _, _ := strings.Cut(n.w.backends[i].name, "/")
-	n.breakers[i] = n.group.Add(Backend{Name: n.w.backends[i].name, Upstream: upstream, Config: simConfig(), Notify: func(c Change) {
+	notify := func(c Change) {
 		switch {
 		case c.From < HalfOpen && c.To >= HalfOpen:
 			n.shut[i] = n.w.now
 		case c.From >= HalfOpen && c.To < HalfOpen:
 			n.openTime[i] += n.w.now.Sub(n.shut[i])
 		}
-	}})
+	}
+
+	n.breakers[i] = n.group.Add(Backend{
+		Name:     n.w.backends[i].name,
+		Upstream: upstream,
+		Config:   simConfig(),
+		Notify:   notify,
+	})
 }
 
 func (w *simulation) members() []string {
