@@ -19,26 +19,34 @@ func node(name string) *memberlist.Node {
 
 func TestSetAddrs(t *testing.T) {
 	t.Parallel()
-	f := func(c Config, wantAddr string, wantPort int) {
+
+	type testCase struct {
+		config   Config
+		wantAddr string
+		wantPort int
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(wantAddr, wantPort), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.wantAddr, test.wantPort), func(t *testing.T) {
 			t.Helper()
 			conf := memberlist.DefaultLANConfig()
-			if err := setAddrs(conf, c); err != nil {
+			if err := setAddrs(conf, test.config); err != nil {
 				t.Fatal(err)
 			}
-			if conf.AdvertiseAddr != wantAddr || conf.AdvertisePort != wantPort {
-				t.Errorf("%v: advertises %s port %d, want %s port %d", c, conf.AdvertiseAddr, conf.AdvertisePort, wantAddr, wantPort)
+			if conf.AdvertiseAddr != test.wantAddr || conf.AdvertisePort != test.wantPort {
+				t.Errorf("%v: advertises %s port %d, want %s port %d",
+					test.config, conf.AdvertiseAddr, conf.AdvertisePort, test.wantAddr, test.wantPort)
 			}
 		})
 	}
-	f(Config{Bind: "127.0.0.1:5"}, "127.0.0.1", 5)
-	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:6"}, "10.1.2.3", 6)
-	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:0"}, "10.1.2.3", 5)
-	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3"}, "10.1.2.3", 5)
-	f(Config{Bind: "0.0.0.0:5", Advertise: "fd00::7"}, "fd00::7", 5)
-	f(Config{Bind: "0.0.0.0:5", Advertise: "[fd00::7]:6"}, "fd00::7", 6)
-	f(Config{Bind: "[::1]:5"}, "::1", 5)
+
+	f(testCase{config: Config{Bind: "127.0.0.1:5"}, wantAddr: "127.0.0.1", wantPort: 5})
+	f(testCase{config: Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:6"}, wantAddr: "10.1.2.3", wantPort: 6})
+	f(testCase{config: Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:0"}, wantAddr: "10.1.2.3", wantPort: 5})
+	f(testCase{config: Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3"}, wantAddr: "10.1.2.3", wantPort: 5})
+	f(testCase{config: Config{Bind: "0.0.0.0:5", Advertise: "fd00::7"}, wantAddr: "fd00::7", wantPort: 5})
+	f(testCase{config: Config{Bind: "0.0.0.0:5", Advertise: "[fd00::7]:6"}, wantAddr: "fd00::7", wantPort: 6})
+	f(testCase{config: Config{Bind: "[::1]:5"}, wantAddr: "::1", wantPort: 5})
 }
 
 // Whatever networks the machine has, the advertised address is one of them and not 0.0.0.0.
@@ -55,23 +63,31 @@ func TestReachable(t *testing.T) {
 
 func TestShouldRebind(t *testing.T) {
 	t.Parallel()
-	f := func(what, here, routes string, want bool) {
+
+	type testCase struct {
+		name       string
+		advertised string
+		routes     string // the local address of each route to a peer
+		want       bool
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Helper()
 			var to []route
-			for _, r := range strings.Fields(routes) {
+			for _, r := range strings.Fields(test.routes) {
 				to = append(to, route{local: netip.MustParseAddr(r)})
 			}
-			if got := shouldRebind(netip.MustParseAddr(here), to); got != want {
-				t.Errorf("got %v, want %v", got, want)
+			if got := shouldRebind(netip.MustParseAddr(test.advertised), to); got != test.want {
+				t.Errorf("got %v, want %v", got, test.want)
 			}
 		})
 	}
-	f("the peers are reached from here", "10.0.0.1", "10.0.0.1", false)
-	f("one of them is", "10.0.0.1", "10.9.0.1 10.0.0.1", false)
-	f("another network", "10.0.0.1", "10.9.0.1", true)
-	f("no network at all", "10.0.0.1", "", false)
+
+	f(testCase{name: "the peers are reached from here", advertised: "10.0.0.1", routes: "10.0.0.1", want: false})
+	f(testCase{name: "one of them is", advertised: "10.0.0.1", routes: "10.9.0.1 10.0.0.1", want: false})
+	f(testCase{name: "another network", advertised: "10.0.0.1", routes: "10.9.0.1", want: true})
+	f(testCase{name: "no network at all", advertised: "10.0.0.1", want: false})
 }
 
 func TestOwnNameDoesNotConfirmWrongNetwork(t *testing.T) {
@@ -127,27 +143,34 @@ func TestLocalAddrs(t *testing.T) {
 	everywhere := newLocalAddrs("0.0.0.0", 7946, "10.9.9.9:7000").withInterfaces()
 	one := newLocalAddrs("127.0.0.1", 7946, "127.0.0.1:7946").withInterfaces()
 	foreign := newLocalAddrs("", 0, "10.9.9.9:7000").withInterfaces()
-	f := func(l localAddrs, at string, want bool) {
+
+	type testCase struct {
+		local localAddrs
+		addr  string
+		want  bool
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(at, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.addr, test.want), func(t *testing.T) {
 			t.Helper()
-			if got := l.has(netip.MustParseAddrPort(at)); got != want {
-				t.Errorf("%v has %s: got %v, want %v", l.bind, at, got, want)
+			if got := test.local.has(netip.MustParseAddrPort(test.addr)); got != test.want {
+				t.Errorf("%v has %s: got %v, want %v", test.local.bind, test.addr, got, test.want)
 			}
 		})
 	}
-	f(everywhere, "10.9.9.9:7000", true)
-	f(everywhere, "127.0.0.1:7946", true)
-	f(everywhere, "127.0.0.1:7947", false)
-	f(everywhere, "203.0.113.7:7946", false)
-	f(one, "127.0.0.1:7946", true)
-	f(one, "127.0.0.2:7946", false)
-	f(foreign, "10.9.9.9:7000", true)
-	f(foreign, "127.0.0.1:7946", false)
+
+	f(testCase{local: everywhere, addr: "10.9.9.9:7000", want: true})
+	f(testCase{local: everywhere, addr: "127.0.0.1:7946", want: true})
+	f(testCase{local: everywhere, addr: "127.0.0.1:7947", want: false})
+	f(testCase{local: everywhere, addr: "203.0.113.7:7946", want: false})
+	f(testCase{local: one, addr: "127.0.0.1:7946", want: true})
+	f(testCase{local: one, addr: "127.0.0.2:7946", want: false})
+	f(testCase{local: foreign, addr: "10.9.9.9:7000", want: true})
+	f(testCase{local: foreign, addr: "127.0.0.1:7946", want: false})
 	after := interfaceAddrs()
 	for _, ip := range before {
 		if slices.Contains(after, ip) { // other programs may add and remove interfaces meanwhile
-			f(everywhere, netip.AddrPortFrom(ip, 7946).String(), true)
+			f(testCase{local: everywhere, addr: netip.AddrPortFrom(ip, 7946).String(), want: true})
 		}
 	}
 }

@@ -42,13 +42,17 @@ func TestValidate(t *testing.T) {
 	f(func(c *Config) { c.Advertise = "10.0.0.1:0"; c.Join = []string{"gateway:7946", "", "[::1]:1"} })
 	f(func(c *Config) { c.Bind = "0.0.0.0:7946" },
 		"bind: 0.0.0.0:7946 needs secret_key: gossip without a key is allowed on loopback only")
-	f(func(c *Config) { c.Bind = "localhost:7946" }, `bind: must be ip:port, such as 0.0.0.0:7946, got "localhost:7946"`)
-	f(func(c *Config) { c.Bind = "[fe80::1%eth0]:1" }, `bind: must be ip:port, such as 0.0.0.0:7946, got "[fe80::1%eth0]:1"`)
+	f(func(c *Config) { c.Bind = "localhost:7946" },
+		`bind: must be ip:port, such as 0.0.0.0:7946, got "localhost:7946"`)
+	f(func(c *Config) { c.Bind = "[fe80::1%eth0]:1" },
+		`bind: must be ip:port, such as 0.0.0.0:7946, got "[fe80::1%eth0]:1"`)
 	f(func(c *Config) { c.Advertise = "fd00::7" })
-	f(func(c *Config) { c.Advertise = "::" }, `advertise: must be the IP address or ip:port at which others reach this node, got "::"`)
+	f(func(c *Config) { c.Advertise = "::" },
+		`advertise: must be the IP address or ip:port at which others reach this node, got "::"`)
 	f(func(c *Config) { c.Advertise = "fe80::1%eth0" },
 		`advertise: must be the IP address or ip:port at which others reach this node, got "fe80::1%eth0"`)
-	f(func(c *Config) { c.Advertise = "0.0.0.0:1" }, `advertise: must be the IP address or ip:port at which others reach this node, got "0.0.0.0:1"`)
+	f(func(c *Config) { c.Advertise = "0.0.0.0:1" },
+		`advertise: must be the IP address or ip:port at which others reach this node, got "0.0.0.0:1"`)
 	f(func(c *Config) { c.SecretKey = Keys{"0123456789abcde"} },
 		"secret_key: must be at least 16 bytes, got 15")
 	f(func(c *Config) { c.SecretKey = Keys{secret, "0123456789"} },
@@ -57,7 +61,10 @@ func TestValidate(t *testing.T) {
 	f(func(c *Config) { c.Bind = ""; c.Join = []string{"a:1"} },
 		`join[0]: needs bind, which is empty: a node without it cannot reach "a:1"`)
 	f(func(c *Config) {
-		c.Bind, c.Advertise, c.Join, c.Label = "x", "y", []string{"z:1", "z", ":1", "z:0", "z:70000"}, ""
+		c.Bind = "x"
+		c.Advertise = "y"
+		c.Join = []string{"z:1", "z", ":1", "z:0", "z:70000"}
+		c.Label = ""
 	},
 		`bind: must be ip:port, such as 0.0.0.0:7946, got "x"`,
 		`advertise: must be the IP address or ip:port at which others reach this node, got "y"`,

@@ -44,7 +44,9 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 	o := options("new", peers[0].Addr())
 	o.Config.SecretKey = Keys{next}
 	join(t, start(t, o))
-	testutil.Eventually(t, "a peer with the new key has joined", func() bool { return names(peers[1]) == "new node-0 node-1 node-2" })
+	testutil.Eventually(t, "a peer with the new key has joined", func() bool {
+		return names(peers[1]) == "new node-0 node-1 node-2"
+	})
 	if old.Size() != 1 {
 		t.Errorf("a peer with the old key has joined: %s", names(old))
 	}
@@ -52,21 +54,28 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 
 func TestUseKeysErrors(t *testing.T) {
 	t.Parallel()
-	f := func(running, next Keys, want error) {
+
+	type testCase struct {
+		running Keys
+		next    Keys
+		want    error
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(running, next), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.running, test.next), func(t *testing.T) {
 			t.Helper()
 			o := options("one")
-			o.Config.SecretKey = running
-			if got := start(t, o).UseKeys(next); !errors.Is(got, want) {
-				t.Errorf("from %d to %d keys: got %v, want %v", len(running), len(next), got, want)
+			o.Config.SecretKey = test.running
+			if got := start(t, o).UseKeys(test.next); !errors.Is(got, test.want) {
+				t.Errorf("from %d to %d keys: got %v, want %v", len(test.running), len(test.next), got, test.want)
 			}
 		})
 	}
-	f(nil, Keys{testKey}, ErrEncryptionFixed)
-	f(Keys{testKey}, nil, ErrEncryptionFixed)
-	f(nil, nil, nil)
-	f(Keys{testKey}, Keys{testKey}, nil)
+
+	f(testCase{running: nil, next: Keys{testKey}, want: ErrEncryptionFixed})
+	f(testCase{running: Keys{testKey}, next: nil, want: ErrEncryptionFixed})
+	f(testCase{running: nil, next: nil})
+	f(testCase{running: Keys{testKey}, next: Keys{testKey}})
 	if err := start(t, Options{Name: "alone"}).UseKeys(Keys{testKey}); err != nil {
 		t.Errorf("without sockets: %v", err)
 	}

@@ -82,25 +82,32 @@ func startWithLog(t *testing.T, o Options) (*Peer, *testutil.Buffer) {
 
 func waitForLine(t *testing.T, logs *testutil.Buffer, parts ...string) {
 	t.Helper()
-	testutil.Eventually(t, fmt.Sprintf("the log has a line with %q", parts), func() bool { return logs.Line(parts...) != "" })
+	testutil.Eventually(t, fmt.Sprintf("the log has a line with %q", parts), func() bool {
+		return logs.Line(parts...) != ""
+	})
 }
 
 // A peer that speaks another protocol, such as plain memberlist, is rejected, and the log says why.
 func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 	t.Parallel()
 	conf := memberlist.DefaultLANConfig()
-	conf.BindAddr, conf.BindPort, conf.Label, conf.LogOutput = "127.0.0.1", 0, "test", io.Discard
+	conf.BindAddr = "127.0.0.1"
+	conf.BindPort = 0
+	conf.Label = "test"
+	conf.LogOutput = io.Discard
 	other, err := memberlist.Create(conf)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Shutdown()
+
 	p, logs := startWithLog(t, options("home", other.LocalNode().Address()))
 	if _, err := other.Join([]string{p.Addr()}); err == nil {
 		t.Fatal("the peer with another protocol has joined")
 	}
 	join(t, p)
-	waitForLine(t, logs, "rejected gossip from a peer with a different key, label or version", "a version with a different gossip protocol")
+	waitForLine(t, logs, "rejected gossip from a peer with a different key, label or version",
+		"a version with a different gossip protocol")
 	waitForLine(t, logs, "cannot join peer", "a version with a different gossip protocol")
 }
 
@@ -151,18 +158,24 @@ func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 	o, clock := options("first", "127.0.0.1:1"), testutil.NewClock(time.Now())
 	o.Now = clock.Now
 	p, logs := startWithLog(t, o)
-	expectLines := func(infos, warnings int) {
+
+	type lines struct{ infos, warnings int }
+	expectLines := func(want lines) {
 		t.Helper()
 		before := count(t, p.metrics.joinFailures)
-		testutil.Eventually(t, "more attempts fail", func() bool { return count(t, p.metrics.joinFailures) >= before+3 })
-		if logs.Count("cannot join peer", `"level":"info"`) != infos || logs.Count("cannot join peer", `"level":"warn"`) != warnings {
-			t.Errorf("want %d lines at level info and %d at warn:\n%s", infos, warnings, logs)
+		testutil.Eventually(t, "more attempts fail", func() bool {
+			return count(t, p.metrics.joinFailures) >= before+3
+		})
+		if logs.Count("cannot join peer", `"level":"info"`) != want.infos ||
+			logs.Count("cannot join peer", `"level":"warn"`) != want.warnings {
+			t.Errorf("want %d lines at level info and %d at warn:\n%s", want.infos, want.warnings, logs)
 		}
 	}
+
 	join(t, p)
-	expectLines(1, 0)
+	expectLines(lines{infos: 1})
 	clock.Advance(30 * time.Second)
-	expectLines(1, 1)
+	expectLines(lines{infos: 1, warnings: 1})
 }
 
 func newWriter(out io.Writer, m *metrics) logWriter {

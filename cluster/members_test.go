@@ -172,7 +172,11 @@ func TestDrainedMemberDepartsOnce(t *testing.T) {
 
 func TestMeta(t *testing.T) {
 	t.Parallel()
-	want := wireMeta{Started: 1234567890123456789, Version: "v1.2.3", Meta: Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
+	want := wireMeta{
+		Started: 1234567890123456789,
+		Version: "v1.2.3",
+		Meta:    Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true},
+	}
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}

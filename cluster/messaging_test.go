@@ -28,10 +28,12 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 		o := options(fmt.Sprint("node-", i), addrs...)
 		o.Config.Bind = fmt.Sprint("127.0.0.1:", port)
 		r := startRecorder(t, o.Config.Bind)
-		o.Config.Advertise, o.rejoin = r.addr, time.Hour
+		o.Config.Advertise = r.addr
+		o.rejoin = time.Hour
 		o.tune = func(conf *memberlist.Config) { // nothing else opens connections
 			fastGossip(conf)
-			conf.PushPullInterval, conf.ProbeInterval = 0, 0
+			conf.PushPullInterval = 0
+			conf.ProbeInterval = 0
 		}
 		p := start(t, o)
 		broadcasts = append(broadcasts, p.Handle("topic", func(msg []byte) error {
@@ -39,30 +41,44 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 			return nil
 		}))
 		join(t, p)
-		peers, recorders, addrs = append(peers, p), append(recorders, r), append(addrs, r.addr)
+
+		peers = append(peers, p)
+		recorders = append(recorders, r)
+		addrs = append(addrs, r.addr)
 	}
 	for _, p := range peers {
 		testutil.Eventually(t, "the peer sees all members", func() bool { return p.Size() == size })
 	}
-	burst := func(senders, messages, length int) (connections int) {
+
+	type burst struct {
+		senders  int
+		messages int // per sender
+		length   int // bytes per message
+	}
+	send := func(b burst) (connections int) {
 		t.Helper()
 		received.Store(0)
-		for _, broadcast := range broadcasts[:senders] {
-			for range messages {
-				broadcast(make([]byte, length))
+		for _, broadcast := range broadcasts[:b.senders] {
+			for range b.messages {
+				broadcast(make([]byte, b.length))
 			}
 		}
-		want := int64(senders * messages * length * (size - 1))
+		want := int64(b.senders * b.messages * b.length * (size - 1))
 		testutil.Eventually(t, "each message has arrived once", func() bool { return received.Load() == want })
 		for _, r := range recorders {
 			connections += len(r.streams())
 		}
 		return connections
 	}
-	open := burst(size, 1, 1)
-	for _, c := range []struct{ senders, messages, length int }{{size, 100, 1 << 10}, {size, 2, 60 << 10}, {1, 1, 4 << 20}} {
-		if got := burst(c.senders, c.messages, c.length); got != open {
-			t.Errorf("messages of %d bytes have opened %d connections, want 0", c.length, got-open)
+
+	open := send(burst{senders: size, messages: 1, length: 1})
+	for _, b := range []burst{
+		{senders: size, messages: 100, length: 1 << 10},
+		{senders: size, messages: 2, length: 60 << 10},
+		{senders: 1, messages: 1, length: 4 << 20},
+	} {
+		if got := send(b); got != open {
+			t.Errorf("messages of %d bytes have opened %d connections, want 0", b.length, got-open)
 		}
 	}
 }

@@ -86,7 +86,9 @@ func join(t *testing.T, p *Peer) {
 }
 
 // startThree starts three peers that form a cluster. Each shares records under the same key.
-func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, records []*recordSet, send []func([]byte)) {
+func startThree(
+	t *testing.T, tune func(*memberlist.Config),
+) (peers []*Peer, records []*recordSet, send []func([]byte)) {
 	t.Helper()
 	var addrs []string
 	for i := range 3 {
@@ -94,7 +96,10 @@ func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, rec
 		o.tune = tune
 		p := start(t, o)
 		r := newRecords(p.Name())
-		peers, records, send = append(peers, p), append(records, r), append(send, p.AddState("records", r))
+
+		peers = append(peers, p)
+		records = append(records, r)
+		send = append(send, p.AddState("records", r))
 		addrs = append(addrs, p.Addr())
 	}
 	for _, p := range peers {
@@ -193,7 +198,13 @@ func TestClusterOfOne(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	started := time.Unix(1_000_000, 0)
-	p := start(t, Options{Name: "one", Version: "v1", Log: zerolog.Nop(), Registerer: reg, Now: func() time.Time { return started }})
+	p := start(t, Options{
+		Name:       "one",
+		Version:    "v1",
+		Log:        zerolog.Nop(),
+		Registerer: reg,
+		Now:        func() time.Time { return started },
+	})
 	send := p.AddState("records", newRecords("one"))
 	p.Join(t.Context())
 	send([]byte("to nobody"))
@@ -330,14 +341,17 @@ func TestMemberChangesAddress(t *testing.T) {
 		testutil.Eventually(t, "all peers see the member at "+to, func() bool {
 			for _, p := range peers {
 				at := slices.IndexFunc(p.Members(), func(m Member) bool { return m.Name == "mover" })
-				if p.Size() != 4 || at < 0 || !strings.HasPrefix(p.Members()[at].Address, to+":") || !p.Members()[at].WithoutRedis {
+				if p.Size() != 4 || at < 0 || !strings.HasPrefix(p.Members()[at].Address, to+":") ||
+					!p.Members()[at].WithoutRedis {
 					return false
 				}
 			}
 			return mover.Size() == 4 && strings.HasPrefix(mover.Addr(), to+":")
 		})
 		send(own.Set([]byte(to)))
-		testutil.Eventually(t, "another peer receives its record", func() bool { return payloads(records[0]) == "mover="+to })
+		testutil.Eventually(t, "another peer receives its record", func() bool {
+			return payloads(records[0]) == "mover="+to
+		})
 	}
 	if err := mover.Leave(t.Context()); err != nil {
 		t.Errorf("leave: %v", err)
@@ -386,15 +400,21 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 
 func TestPeersWithWrongKeyOrLabelAreRejected(t *testing.T) {
 	t.Parallel()
-	f := func(what, reason string, change func(*Config)) {
+
+	type testCase struct {
+		name       string
+		wantReason string // label of the metric
+		change     func(*Config)
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Helper()
 			home := start(t, options("home"))
 			reg := prometheus.NewRegistry()
 			o := options("other", home.Addr())
 			o.Registerer = reg
-			change(&o.Config)
+			test.change(&o.Config)
 			other := start(t, o)
 			join(t, other)
 			if home.Size() != 1 || other.Size() != 1 {
@@ -404,13 +424,26 @@ func TestPeersWithWrongKeyOrLabelAreRejected(t *testing.T) {
 				t.Errorf("got %v join failures, want at least 1", got)
 			}
 			testutil.Eventually(t, "the rejection is counted", func() bool {
-				return count(t, home.metrics.rejected.WithLabelValues(reason)) > 0
+				return count(t, home.metrics.rejected.WithLabelValues(test.wantReason)) > 0
 			})
 		})
 	}
-	f("other key", "key", func(c *Config) { c.SecretKey = Keys{"another passphrase, also long"} })
-	f("no key", "key", func(c *Config) { c.SecretKey = nil })
-	f("other label", "label", func(c *Config) { c.Label = "foreign" })
+
+	f(testCase{
+		name:       "other key",
+		wantReason: "key",
+		change:     func(c *Config) { c.SecretKey = Keys{"another passphrase, also long"} },
+	})
+	f(testCase{
+		name:       "no key",
+		wantReason: "key",
+		change:     func(c *Config) { c.SecretKey = nil },
+	})
+	f(testCase{
+		name:       "other label",
+		wantReason: "label",
+		change:     func(c *Config) { c.Label = "foreign" },
+	})
 }
 
 func TestJoinEndsWithContext(t *testing.T) {
@@ -466,23 +499,32 @@ func TestJoinListContainsOwnAddress(t *testing.T) {
 // A node that cannot reach any peer still knows the expected cluster size.
 func TestExpectedSizeWithoutOtherMembers(t *testing.T) {
 	t.Parallel()
-	f := func(want int, list func(self string) []string) {
+
+	type testCase struct {
+		want int
+		join func(self string) []string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.want), func(t *testing.T) {
 			t.Helper()
 			p := start(t, options("one"))
-			p.joiner.peers = list(p.Addr())
+			p.joiner.peers = test.join(p.Addr())
 			join(t, p)
-			if got := p.Expected(); p.Size() != 1 || got != want {
-				t.Errorf("join %v: size %d, expected %d; want 1 and %d", p.joiner.peers, p.Size(), got, want)
+			if got := p.Expected(); p.Size() != 1 || got != test.want {
+				t.Errorf("join %v: size %d, expected %d; want 1 and %d", p.joiner.peers, p.Size(), got, test.want)
 			}
 		})
 	}
-	f(3, func(string) []string { return []string{"127.0.0.1:1", "127.0.0.1:2"} })
-	f(3, func(self string) []string { return []string{self, "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:2"} })
-	f(2, func(string) []string { return []string{"127.0.0.1:1", unknownHost + ":7946"} })
-	f(1, func(self string) []string { return []string{self} })
-	f(1, func(string) []string { return nil })
+
+	f(testCase{want: 3, join: func(string) []string { return []string{"127.0.0.1:1", "127.0.0.1:2"} }})
+	f(testCase{
+		want: 3,
+		join: func(self string) []string { return []string{self, "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:2"} },
+	})
+	f(testCase{want: 2, join: func(string) []string { return []string{"127.0.0.1:1", unknownHost + ":7946"} }})
+	f(testCase{want: 1, join: func(self string) []string { return []string{self} }})
+	f(testCase{want: 1, join: func(string) []string { return nil }})
 }
 
 func TestPeersNoticeLeaveWithoutAnnouncement(t *testing.T) {
@@ -493,7 +535,9 @@ func TestPeersNoticeLeaveWithoutAnnouncement(t *testing.T) {
 	if err := peers[0].Leave(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want the error of the context", err)
 	}
-	testutil.Eventually(t, "the others see two members", func() bool { return peers[1].Size() == 2 && peers[2].Size() == 2 })
+	testutil.Eventually(t, "the others see two members", func() bool {
+		return peers[1].Size() == 2 && peers[2].Size() == 2
+	})
 }
 
 func TestCustomTransport(t *testing.T) {
@@ -521,25 +565,48 @@ func TestCustomTransport(t *testing.T) {
 func TestNewErrors(t *testing.T) {
 	t.Parallel()
 	taken := start(t, options("taken"))
-	f := func(name string, change func(*Options), want string) {
+
+	type testCase struct {
+		name    string
+		change  func(*Options)
+		wantErr string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Helper()
 			o := options("one")
-			change(&o)
+			test.change(&o)
 			p, err := New(o)
 			if err == nil {
 				_ = p.Leave(t.Context())
 			}
-			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("got error %v, want %q in it", err, want)
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got error %v, want %q in it", err, test.wantErr)
 			}
 		})
 	}
-	f("no name", func(o *Options) { o.Name = "" }, "name must be 1 to 255 bytes, got 0")
-	f("long version", func(o *Options) { o.Version = strings.Repeat("v", 57) }, "version must be at most 56 bytes, got 57")
-	f("invalid address", func(o *Options) { o.Config.Bind = "localhost" }, "invalid cluster config: bind: must be ip:port")
-	f("address in use", func(o *Options) { o.Config.Bind = taken.Addr() }, "cannot gossip on "+taken.Addr())
+
+	f(testCase{
+		name:    "no name",
+		change:  func(o *Options) { o.Name = "" },
+		wantErr: "name must be 1 to 255 bytes, got 0",
+	})
+	f(testCase{
+		name:    "long version",
+		change:  func(o *Options) { o.Version = strings.Repeat("v", 57) },
+		wantErr: "version must be at most 56 bytes, got 57",
+	})
+	f(testCase{
+		name:    "invalid address",
+		change:  func(o *Options) { o.Config.Bind = "localhost" },
+		wantErr: "invalid cluster config: bind: must be ip:port",
+	})
+	f(testCase{
+		name:    "address in use",
+		change:  func(o *Options) { o.Config.Bind = taken.Addr() },
+		wantErr: "cannot gossip on " + taken.Addr(),
+	})
 }
 
 func TestMetrics(t *testing.T) {

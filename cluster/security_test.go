@@ -128,7 +128,9 @@ func TestConnectionsAreLimited(t *testing.T) {
 	})
 	b := start(t, options("b", p.Addr()))
 	join(t, b)
-	testutil.Eventually(t, "a member can join while they are open", func() bool { return p.Size() == 2 && b.Size() == 2 })
+	testutil.Eventually(t, "a member can join while they are open", func() bool {
+		return p.Size() == 2 && b.Size() == 2
+	})
 }
 
 func dialWithoutKey(t *testing.T, p *Peer) net.Conn {

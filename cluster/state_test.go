@@ -85,7 +85,9 @@ func TestInboxIsBounded(t *testing.T) {
 	close(slow.hold)
 	testutil.Eventually(t, "all messages are merged", func() bool { return p.inbox.bytes.Load() == 0 })
 	d.NotifyMsg([]byte{wire.Version, 1})
-	testutil.Eventually(t, "malformed state is counted", func() bool { return count(t, p.metrics.rejected.WithLabelValues("state")) == 1 })
+	testutil.Eventually(t, "malformed state is counted", func() bool {
+		return count(t, p.metrics.rejected.WithLabelValues("state")) == 1
+	})
 }
 
 // A message for one member causes no traffic to the others.
@@ -107,28 +109,38 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 
 func TestDecodeParts(t *testing.T) {
 	t.Parallel()
-	f := func(in []byte, want []envelope, wantErr string) {
+
+	type testCase struct {
+		in      []byte
+		want    []envelope
+		wantErr string
+	}
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(in), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.in), func(t *testing.T) {
 			t.Helper()
-			got, err := decodeEnvelopes(in)
-			if text := errText(err); text != wantErr {
-				t.Errorf("%x: got error %q, want %q", in, text, wantErr)
+			got, err := decodeEnvelopes(test.in)
+			if text := errText(err); text != test.wantErr {
+				t.Errorf("%x: got error %q, want %q", test.in, text, test.wantErr)
 			}
-			if diff := cmp.Diff(want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
-				t.Errorf("%x: parts differ (-want +got):\n%s", in, diff)
+			if diff := cmp.Diff(test.want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
+				t.Errorf("%x: parts differ (-want +got):\n%s", test.in, diff)
 			}
 		})
 	}
+
 	two := []envelope{{"a", []byte("1")}, {"b", []byte{}}}
 	whole := appendEnvelope(appendEnvelope([]byte{wire.Version}, two[0]), two[1])
-	f(nil, nil, "")
-	f([]byte{wire.Version}, nil, "")
-	f(whole, two, "")
-	f(whole[:len(whole)-1], nil, "message is truncated")
-	f(append([]byte{wire.Version + 1}, whole[1:]...), two, "")
-	f([]byte{0, 1}, nil, "message has no version")
-	f([]byte{wire.Version, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x01, 0}, nil, "message is truncated")
+	f(testCase{in: nil})
+	f(testCase{in: []byte{wire.Version}})
+	f(testCase{in: whole, want: two})
+	f(testCase{in: whole[:len(whole)-1], wantErr: "message is truncated"})
+	f(testCase{in: append([]byte{wire.Version + 1}, whole[1:]...), want: two})
+	f(testCase{in: []byte{0, 1}, wantErr: "message has no version"})
+	f(testCase{
+		in:      []byte{wire.Version, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x01, 0},
+		wantErr: "message is truncated",
+	})
 }
 
 func errText(err error) string {

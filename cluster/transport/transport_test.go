@@ -19,7 +19,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func listen(t *testing.T) *Transport {
 	t.Helper()
 	conf := &memberlist.Config{BindAddr: "127.0.0.1", TCPTimeout: time.Minute}
-	transport, err := Listen(conf, &Keyring{}, func(reason, cause string) { t.Errorf("rejected: %s %s", reason, cause) }, func() {})
+	onReject := func(reason, cause string) { t.Errorf("rejected: %s %s", reason, cause) }
+	transport, err := Listen(conf, &Keyring{}, onReject, func() {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +156,12 @@ func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
 	for _, step := range []struct {
 		keys Keys
 		want bool
-	}{{Keys{old}, true}, {Keys{old, next}, true}, {Keys{next, old}, true}, {Keys{next}, false}} {
+	}{
+		{keys: Keys{old}, want: true},
+		{keys: Keys{old, next}, want: true},
+		{keys: Keys{next, old}, want: true},
+		{keys: Keys{next}, want: false},
+	} {
 		useKeys(receiver, step.keys...)
 		_, _ = conn.Write([]byte("\x00\x00\x00\x06packet"))
 		delivered := false
