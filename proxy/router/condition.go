@@ -11,6 +11,7 @@ import (
 
 // Condition is a header or a query parameter that a request must have.
 type Condition struct {
+	// IsQuery is set if Name is a query parameter instead of a header.
 	IsQuery bool
 	Name    string
 	// Value is compared case-insensitively. A * at its beginning or end stands for any text.
@@ -19,16 +20,24 @@ type Condition struct {
 
 // Equal reports whether two conditions match the same requests.
 func (c Condition) Equal(other Condition) bool {
-	return c.IsQuery == other.IsQuery && strings.EqualFold(c.Name, other.Name) && strings.EqualFold(c.Value, other.Value)
+	return c.isSameField(other) && strings.EqualFold(c.Value, other.Value)
 }
 
-// Matches reports whether a value of the header or parameter fulfils the condition.
+// isSameField reports whether two conditions test the same header or the same query parameter.
+func (c Condition) isSameField(other Condition) bool {
+	return c.IsQuery == other.IsQuery && strings.EqualFold(c.Name, other.Name)
+}
+
+// Matches reports whether a value of the header or parameter satisfies the condition.
 func (c Condition) Matches(value []byte) bool {
 	text, anyBefore := strings.CutPrefix(c.Value, "*")
 	text, anyAfter := strings.CutSuffix(text, "*")
-	last := len(value) - len(text)
-	for start := 0; start <= last && (start == 0 || anyBefore); start++ {
-		if (start == last || anyAfter) && bytes.EqualFold(value[start:start+len(text)], []byte(text)) {
+
+	// Look for the text at each position that the wildcards allow.
+	lastStart := len(value) - len(text)
+	for start := 0; start <= lastStart && (start == 0 || anyBefore); start++ {
+		isAllowed := start == lastStart || anyAfter
+		if isAllowed && bytes.EqualFold(value[start:start+len(text)], []byte(text)) {
 			return true
 		}
 	}
@@ -45,37 +54,47 @@ func (c Condition) MatchesQuery(query string) bool {
 	return false
 }
 
-// Conditions are the match conditions of one route. A request must fulfil all of them.
+// Conditions are the match conditions of one route. A request must satisfy all of them.
 type Conditions []Condition
 
-// Compare returns a negative number if c is more specific: it has more conditions, or else more literal text, or else
-// fewer wildcards.
+// Compare returns a negative number if c is more specific than other, a positive number if it is less specific, and
+// zero otherwise. The list with more conditions is more specific. Ties go to the list with more literal text, and then
+// to the list with fewer wildcards.
 func (c Conditions) Compare(other Conditions) int {
 	count := func(list Conditions) (text, stars int) {
 		for _, condition := range list {
 			n := strings.Count(condition.Value, "*")
-			text = text + len(condition.Value) - n
-			stars = stars + n
+			text += len(condition.Value) - n
+			stars += n
 		}
 		return text, stars
 	}
+
 	text, stars := count(c)
 	otherText, otherStars := count(other)
 	return cmp.Or(len(other)-len(c), otherText-text, stars-otherStars)
 }
 
-// Excludes reports whether no request with one value for each name fulfils both lists.
+// Excludes reports whether no request can satisfy both lists, provided that it has only one value for each header and
+// parameter.
 func (c Conditions) Excludes(other Conditions) bool {
 	for _, a := range c {
 		for _, b := range other {
-			x := strings.Trim(a.Value, "*")
-			y := strings.Trim(b.Value, "*")
-			matchesBoth := func(value string) bool { return a.Matches([]byte(value)) && b.Matches([]byte(value)) }
-			isSameField := a.IsQuery == b.IsQuery && strings.EqualFold(a.Name, b.Name)
-			if isSameField && !slices.ContainsFunc([]string{x, y, x + y, y + x}, matchesBoth) {
+			if a.isSameField(b) && !a.overlaps(b) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// overlaps reports whether some value satisfies both conditions. Wildcards are only at the ends of a value, so it is
+// enough to try each literal text alone, and the two joined in either order.
+func (c Condition) overlaps(other Condition) bool {
+	a := strings.Trim(c.Value, "*")
+	b := strings.Trim(other.Value, "*")
+
+	return slices.ContainsFunc([]string{a, b, a + b, b + a}, func(value string) bool {
+		return c.Matches([]byte(value)) && other.Matches([]byte(value))
+	})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// filter restricts the segments that a wildcard matches: "eyJ*", "*.png" or ":id(digits)". The zero value matches all
-// but the empty one.
+// filter restricts the segments that a wildcard matches, as in "eyJ*", "*.png" or ":id(digits)". The zero value matches
+// every non-empty segment.
 type filter struct {
 	prefix, suffix string
 	digits         bool
@@ -18,12 +18,20 @@ type filter struct {
 func (f filter) matches(segment string) bool {
 	middle, hasPrefix := strings.CutPrefix(segment, f.prefix)
 	middle, hasSuffix := strings.CutSuffix(middle, f.suffix)
-	splitsEscape := strings.Contains(middle[max(len(middle)-2, 0):], "%") // *0 must not match a%20
-	return segment != "" && hasPrefix && hasSuffix && !splitsEscape &&
-		(!f.digits || strings.Trim(segment, "0123456789") == "")
+	if segment == "" || !hasPrefix || !hasSuffix {
+		return false
+	}
+
+	// The suffix must not begin inside an escape. For example, *0 must not match a%20.
+	lastTwo := middle[max(len(middle)-2, 0):]
+	if strings.Contains(lastTwo, "%") {
+		return false
+	}
+
+	return !f.digits || strings.Trim(segment, "0123456789") == ""
 }
 
-// length is the amount of literal text. The longer filter is more specific.
+// length returns the number of literal bytes in the filter. A longer filter is more specific.
 func (f filter) length() int { return len(f.prefix) + len(f.suffix) }
 
 // filteredChild is the node for the segments that a filter matches.
@@ -32,44 +40,65 @@ type filteredChild struct {
 	node *node
 }
 
-// filteredNode returns the child for a filter. It creates a missing one.
+// filteredNode returns the child for a filter, creating it if necessary. It keeps the longest filters first.
 func (n *node) filteredNode(f filter) *node {
-	i, exists := slices.BinarySearchFunc(n.filtered, f, func(c filteredChild, f filter) int {
-		return cmp.Or(f.length()-c.length(), cmp.Compare(f.prefix, c.prefix), cmp.Compare(f.suffix, c.suffix))
+	i, exists := slices.BinarySearchFunc(n.filtered, f, func(child filteredChild, f filter) int {
+		return cmp.Or(
+			f.length()-child.length(),
+			cmp.Compare(f.prefix, child.prefix),
+			cmp.Compare(f.suffix, child.suffix),
+		)
 	})
 	if !exists {
-		n.filtered = slices.Insert(n.filtered, i, filteredChild{f, &node{}})
+		n.filtered = slices.Insert(n.filtered, i, filteredChild{filter: f, node: &node{}})
 	}
 	return n.filtered[i].node
 }
 
 func (s segment) matches(text string) bool {
-	return (s.wild && s.filter.matches(text)) || (!s.wild && s.text == text)
+	if s.wild {
+		return s.filter.matches(text)
+	}
+	return s.text == text
 }
 
-// commonPath returns a path that both patterns match, or false if there is none.
+// commonPath returns a path that both patterns match, or false if there is none. For example, /a*/x and /*b/* have
+// /a0b/x in common.
 func commonPath(p, q pattern) (path string, exists bool) {
+	// Make p the longer pattern.
 	if len(p.segments) < len(q.segments) {
 		p, q = q, p
 	}
+
 	for i, a := range p.segments {
+		// Beyond the last segment of q, only its trailing /* can match, and that adds no restriction.
 		b := a
 		if i < len(q.segments) {
 			b = q.segments[i]
 		} else if !q.catchAll {
 			return "", false
 		}
-		text := max(a.prefix, b.prefix) + "0" + slices.MaxFunc([]string{a.suffix, b.suffix}, compareLength)
-		if !a.wild {
+
+		// Choose a text that matches both segments if any text does.
+		var text string
+		switch {
+		case !a.wild:
 			text = a.text
-		} else if !b.wild {
+		case !b.wild:
 			text = b.text
+		default:
+			// If one prefix begins with the other, max returns the longer one. The filler "0" also matches (digits).
+			prefix := max(a.prefix, b.prefix)
+			suffix := slices.MaxFunc([]string{a.suffix, b.suffix}, compareLength)
+			text = prefix + "0" + suffix
 		}
 		if !a.matches(text) || !b.matches(text) {
 			return "", false
 		}
+
 		path += "/" + text
 	}
+
 	if p.catchAll && q.catchAll {
 		path += "/0"
 	}
@@ -90,8 +119,10 @@ func CommonPath(a, b string) (path string, exists bool) {
 
 // tiesWith reports whether the first segments in which two patterns differ are equally specific, as a* and *b are.
 func (p pattern) tiesWith(q pattern) bool {
-	for i, a := range p.segments[:min(len(p.segments), len(q.segments))] {
-		if b := q.segments[i]; a.wild != b.wild || a.filter != b.filter {
+	for i := range min(len(p.segments), len(q.segments)) {
+		a := p.segments[i]
+		b := q.segments[i]
+		if a.wild != b.wild || a.filter != b.filter {
 			return a.length() > 0 && a.length() == b.length()
 		}
 	}
@@ -101,30 +132,34 @@ func (p pattern) tiesWith(q pattern) bool {
 // routePattern is one path of a route.
 type routePattern struct {
 	pattern
-	route int
-	key   string // in the configuration, such as routes[2].path[1]
-	text  string
+	route int    // the index of the route
+	key   string // the key in the configuration, such as routes[2].path[1]
+	text  string // the path as it is written
 }
 
 // findTies returns an error for each pattern that is as specific as an earlier one, if a request can match both.
 func findTies(routes []Match, patterns []routePattern) (problems []error) {
-	share := func(a, b []string) bool {
+	intersect := func(a, b []string) bool {
 		return slices.ContainsFunc(a, func(x string) bool {
 			return slices.ContainsFunc(b, func(y string) bool { return strings.EqualFold(x, y) })
 		})
 	}
-	for i, p := range patterns {
-		for _, q := range patterns[:i] {
-			a := routes[p.route]
-			b := routes[q.route]
-			sameHost := len(a.Hosts)+len(b.Hosts) == 0 || share(a.Hosts, b.Hosts)
-			sameMethod := len(a.Methods) == 0 || len(b.Methods) == 0 || share(a.Methods, b.Methods)
-			if p.route == q.route || !sameHost || !sameMethod || !p.tiesWith(q.pattern) {
+
+	for i, later := range patterns {
+		for _, earlier := range patterns[:i] {
+			a := routes[later.route]
+			b := routes[earlier.route]
+			sameHost := len(a.Hosts)+len(b.Hosts) == 0 || intersect(a.Hosts, b.Hosts)
+			sameMethod := len(a.Methods) == 0 || len(b.Methods) == 0 || intersect(a.Methods, b.Methods)
+			routesCompete := later.route != earlier.route && sameHost && sameMethod
+			if !routesCompete || !later.tiesWith(earlier.pattern) {
 				continue
 			}
-			if path, exists := commonPath(p.pattern, q.pattern); exists {
-				problems = append(problems, check.Errorf(p.key,
-					"must have more or less text around * than %s of routes[%d], because both match %s, got %q", q.text, q.route, path, p.text))
+
+			if path, exists := commonPath(later.pattern, earlier.pattern); exists {
+				problems = append(problems, check.Errorf(later.key,
+					"must have more or less text around * than %s of routes[%d], because both match %s, got %q",
+					earlier.text, earlier.route, path, later.text))
 			}
 		}
 	}

@@ -9,34 +9,40 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// maxHost is the maximum length of a DNS name. Longer names match no host.
+// maxHost is the maximum length of a DNS name, in bytes. A longer name matches only routes without hosts.
 const maxHost = 253
 
-func checkHosts(i int, hosts []string) error {
+// checkHosts validates the hosts of the route with the given index.
+func checkHosts(route int, hosts []string) error {
 	var problems []error
-	for j, host := range hosts {
-		at := fmt.Sprintf("routes[%d].hosts[%d]", i, j)
+	for i, host := range hosts {
+		key := fmt.Sprintf("routes[%d].hosts[%d]", route, i)
 		if !isHost(host) {
-			problems = append(problems, check.Errorf(at, "must be a name such as api.example.com or *.example.com, without port, got %q", host))
+			problems = append(problems, check.Errorf(key,
+				"must be a name such as api.example.com or *.example.com, without port, got %q", host))
 		}
-		same := func(other string) bool { return strings.EqualFold(host, other) }
-		if slices.ContainsFunc(hosts[:j], same) {
-			problems = append(problems, check.Errorf(at, "must appear once, got %q again", host))
+
+		isSame := func(other string) bool { return strings.EqualFold(host, other) }
+		if slices.ContainsFunc(hosts[:i], isSame) {
+			problems = append(problems, check.Errorf(key, "must appear once, got %q again", host))
 		}
 	}
 	return errors.Join(problems...)
 }
 
-// isHost accepts names, IPv4 addresses, and IPv6 addresses in brackets.
+// isHost reports whether host is a name, which may begin with "*.", an IPv4 address, or an IPv6 address in brackets.
 func isHost(host string) bool {
-	name := strings.TrimPrefix(host, "*.")
+	name, hasWildcard := strings.CutPrefix(host, "*.")
 	if name == "" || len(host) > maxHost {
 		return false
 	}
-	if inner, ok := strings.CutPrefix(name, "["); ok {
-		inner, ok = strings.CutSuffix(inner, "]")
-		return ok && name == host && !strings.ContainsAny(inner, "[]*/ ") && strings.Contains(inner, ":")
+
+	if address, isIPv6 := strings.CutPrefix(name, "["); isIPv6 {
+		address, isClosed := strings.CutSuffix(address, "]")
+		looksLikeAddress := !strings.ContainsAny(address, "[]*/ ") && strings.Contains(address, ":")
+		return isClosed && !hasWildcard && looksLikeAddress
 	}
+
 	for label := range strings.SplitSeq(name, ".") {
 		if label == "" || strings.TrimFunc(label, isHostRune) != "" {
 			return false
@@ -53,23 +59,26 @@ func isHostRune(c rune) bool {
 	return false
 }
 
-// appendHost appends the normalized name of a Host header: lower case, without port and trailing
-// dot. It appends nothing if the name is too long.
-func appendHost(to []byte, host string) []byte {
+// appendHost appends the name in a Host header to dst, in lower case and without the port or a trailing dot.
+// It appends nothing if the name is too long.
+func appendHost(dst []byte, host string) []byte {
+	// Remove the port. An IPv6 address is in brackets, and has colons of its own.
 	if len(host) > 0 && host[0] == '[' {
 		host = host[:strings.IndexByte(host, ']')+1]
 	} else if i := strings.IndexByte(host, ':'); i >= 0 {
 		host = host[:i]
 	}
+
 	host = strings.TrimSuffix(host, ".")
 	if len(host) > maxHost {
-		return to
+		return dst
 	}
+
 	for _, c := range []byte(host) {
 		if 'A' <= c && c <= 'Z' {
 			c += 'a' - 'A'
 		}
-		to = append(to, c)
+		dst = append(dst, c)
 	}
-	return to
+	return dst
 }

@@ -11,16 +11,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
-// LenientRouter finds the routes that a request only just misses. Servers are less strict than the router. Some ignore
-// the case, a slash at the end, path parameters (";a=b") or the method, some decode escapes twice, and some run /a.php
-// for /a.php/x. A client could then reach a protected path through an open route.
+// LenientRouter finds the routes that a request only just misses.
+//
+// Servers are less strict than [Router]. Some ignore the case, a trailing slash, path parameters (";a=b") or the
+// method. Some decode escapes twice, and some run /a.php for /a.php/x. A client could use this to reach a protected
+// path through an open route. For example, /ADMIN matches the route /* and not the route /admin, but the upstream may
+// serve its admin page for it.
+//
+// Each way in which a server may interpret a path is called a reading of that path.
 type LenientRouter struct {
 	strict *Router
-	// tree has the patterns in lower case and without a slash at the end. Several can then be equal, so its tables are
-	// empty, and only serve as the keys of entries.
+
+	// tree holds the normalized patterns, which are in lower case and have no trailing slash. Several patterns can
+	// share a normalized form, so the tree's method tables stay empty and only serve as keys into entries.
 	tree    *Router
 	entries map[*methodTable][]entry
-	twins   map[int]bool // see HasTwin
+
+	twins map[int]bool // by route index; see HasTwin
 }
 
 // Difference is what keeps a request from matching a route.
@@ -28,30 +35,35 @@ type Difference uint8
 
 // The differences that servers may ignore.
 const (
-	BySpelling Difference = iota // at most the case, slashes, path parameters or escapes
-	ByMethod                     // the method, and the route has GET
-	ByPathInfo                   // what follows a file name (PATH_INFO, RFC 3875 section 4.1.5)
+	// BySpelling means that the path differs at most in case, slashes, path parameters or escapes.
+	BySpelling Difference = iota
+	// ByMethod means that the route accepts GET, but not the request's method.
+	ByMethod
+	// ByPathInfo means that the path continues after a file name (PATH_INFO, RFC 3875 section 4.1.5).
+	ByPathInfo
 )
 
-// NearMiss is a route for which a server may take a request.
+// NearMiss is a route whose resource a server may serve for a request, even if the request does not match the route.
 type NearMiss struct {
-	Route   int
-	Pattern string // as it is written
+	Route   int    // the index of the route
+	Pattern string // the route's path pattern, as written in the configuration
 	By      Difference
 
-	matcher *Router // has only Pattern
+	matcher *Router // a router whose only route is Pattern
 }
 
-// Covers reports whether the pattern of m matches all paths of another pattern.
+// Covers reports whether m.Pattern matches every path that the given pattern matches.
 func (m NearMiss) Covers(pattern string) bool {
 	if strings.HasSuffix(pattern, "/*") && !strings.HasSuffix(m.Pattern, "/*") {
 		return false
 	}
-	return m.matches(pattern) // a wildcard, read as text, matches only a wildcard
+
+	// Treat the pattern as a path. Its wildcards are then plain text, which only a wildcard in m.Pattern can match.
+	return m.matches(pattern)
 }
 
 func (m NearMiss) matches(path string) bool {
-	return m.matcher.find(nil, path, "GET") != 0
+	return m.matcher.find(nil, path, "GET") != noRoute
 }
 
 // entry is one pattern of a route.
@@ -61,14 +73,15 @@ type entry struct {
 	methods *methodTable
 }
 
-func (e entry) accepts(method string) bool { return e.methods.route(method) != 0 }
+func (e entry) accepts(method string) bool { return e.methods.route(method) != noRoute }
 
-// nearMiss reports whether a request whose normalized path has led to e is close enough to its route, and how it differs.
+// nearMiss is called for a request whose normalized path matches e. It reports whether the request is close enough to
+// count as a near miss, and how it differs from the route.
 func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 	miss := e.NearMiss
 	switch {
 	case !e.accepts(method) && !e.accepts("GET"):
-		return miss, false // reading is public, and only writing is protected
+		return miss, false // a route without GET protects only writing, and leaves reading public
 	case miss.By == ByPathInfo:
 		hasPathInfo := strings.Count(path, "/") > strings.Count(e.Pattern, "/")
 		return miss, hasPathInfo
@@ -78,7 +91,7 @@ func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 	return miss, true
 }
 
-// fileExtension matches the end of /index.php and /*.cgi, but not of /v1.0.
+// fileExtension matches the extension in /index.php and /*.cgi, but not the ".0" in /v1.0.
 var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
 
 // NewLenient builds a LenientRouter from valid routes.
@@ -92,14 +105,18 @@ func NewLenient(routes []Match) *LenientRouter {
 			continue
 		}
 		methods := &methodTable{}
-		methods.register(int32(i+1), route.Methods)
+		methods.register(refTo(i), route.Methods)
 		methods.implyHead()
 
 		for _, pattern := range route.Paths {
 			matcher, _, _ := build([]Match{{Paths: []string{pattern}}})
-			e := entry{NearMiss{Route: i, Pattern: pattern, matcher: matcher}, methods}
+			e := entry{
+				NearMiss: NearMiss{Route: i, Pattern: pattern, matcher: matcher},
+				methods:  methods,
+			}
 			l.add(route.Hosts, pattern, e)
 
+			// A server may run /a.php for any path below it.
 			if fileExtension.MatchString(pattern) {
 				e.By = ByPathInfo
 				l.add(route.Hosts, pattern+"/*", e)
@@ -109,8 +126,9 @@ func NewLenient(routes []Match) *LenientRouter {
 	return l
 }
 
+// add files e under the normalized pattern for each host, and records any twins that it finds there.
 func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
-	parsed, _ := parsePattern(pattern) // it is valid
+	parsed, _ := parsePattern(pattern) // NewLenient requires valid routes
 	parsed = parsed.normalized()
 
 	var trees []*node
@@ -133,11 +151,13 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 	}
 }
 
-// HasTwin reports whether a pattern of a route differs from another pattern only in case, or in a slash at the end.
+// HasTwin reports whether one of the route's patterns differs from another pattern only in case or in a trailing
+// slash, as /faq and /FAQ/ do.
 func (l *LenientRouter) HasTwin(route int) bool { return l.twins[route] }
 
-// A path is read in up to eight ways before any rate limit applies, and HPACK lets a client repeat a long one for a
-// single byte. So a path that needs more work than this counts as ambiguous.
+// These limits bound the work for one request. A path has up to eight readings, which are checked before any rate limit
+// applies, and HPACK lets a client repeat a long path by sending a single byte. A path that exceeds a limit counts as
+// ambiguous.
 const (
 	maxSegments  = 128
 	maxBytesRead = 16 << 10 // two readings of the longest path that nginx accepts
@@ -146,16 +166,22 @@ const (
 // ErrAmbiguous means that a server may read a path in a way that the routes do not allow for.
 var ErrAmbiguous = errors.New("ambiguous path")
 
-// Check calls check for each route for which a server may take a request with a canonical path, including the route that
-// it matches. It returns the first error of check, or [ErrAmbiguous].
+// Check calls check for each route that a server may take the request for, including the route that the request
+// matches. The path must be canonical.
+//
+// It returns the first error from check. It returns [ErrAmbiguous] if the path is too expensive to check, or if servers
+// disagree about its segments and one reading matches no route.
 func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) error) error {
-	if !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.") {
+	// Most paths have no path parameters, escapes, empty segments or dot segments.
+	hasOneReading := !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.")
+	if hasOneReading {
 		return l.CheckAsWritten(method, host, path, check)
 	}
 
 	bytesRead := 0
-	for i, decoded := range decodings(path) {
-		if strings.Count(decoded, "/")+strings.Count(decoded, `\`) > maxSegments {
+	for round, decoded := range decodings(path) {
+		segments := strings.Count(decoded, "/") + strings.Count(decoded, `\`)
+		if segments > maxSegments {
 			return ErrAmbiguous
 		}
 
@@ -165,44 +191,48 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 				return ErrAmbiguous
 			}
 
-			if i > 0 {
+			// Patterns are written with escapes, so a decoded path must be escaped again to match them.
+			if round > 0 {
 				reading = escapePath(reading)
 			}
+
 			hasRoute, err := l.checkReading(method, host, reading, check)
 			if err != nil {
 				return err
 			}
 			if !hasRoute && hasOtherSegments(path) {
-				return ErrAmbiguous // it may lead to something that no route is meant for
+				return ErrAmbiguous // the reading may lead to something that no route is meant to expose
 			}
 		}
 	}
 	return nil
 }
 
-// CheckAsWritten is Check for a server that neither decodes nor cleans the path.
+// CheckAsWritten is like [LenientRouter.Check], but for a server that neither decodes nor cleans the path.
 func (l *LenientRouter) CheckAsWritten(method, host, path string, check func(NearMiss) error) error {
 	_, err := l.checkReading(method, host, path, check)
 	return err
 }
 
-// checkReading calls check for the routes that accept one reading of a path, and for the more specific routes that the
-// reading misses only by its method or by what follows a file name.
-func (l *LenientRouter) checkReading(method, host, reading string, check func(NearMiss) error) (hasRoute bool, err error) {
+// checkReading calls check for the routes that accept one reading of a path. It also calls check for more specific
+// routes that the reading misses only by [ByMethod] or [ByPathInfo]. It reports whether any route accepts the reading.
+func (l *LenientRouter) checkReading(
+	method, host, reading string, check func(NearMiss) error,
+) (hasRoute bool, err error) {
 	var stack [maxHost]byte
-	name := appendHost(stack[:0], host)
+	hostName := appendHost(stack[:0], host)
 	normalized := normalize(reading)
 
 	isMatch := func(e entry) bool { return e.By == BySpelling && e.accepts(method) }
 	isExactMatch := func(e entry) bool {
-		return isMatch(e) && e.matches(reading) && l.strict.find(name, reading, method) == int32(e.Route+1)
+		return isMatch(e) && e.matches(reading) && l.strict.find(hostName, reading, method) == refTo(e.Route)
 	}
 
-	l.tree.search(name, normalized, func(table *methodTable) bool {
+	l.tree.search(hostName, normalized, func(table *methodTable) bool {
 		entries := l.entries[table]
 		hasRoute = slices.ContainsFunc(entries, isMatch)
 
-		// If there are routes for both /faq and /FAQ, each of them has its own spelling to itself.
+		// If there are routes for both /faq and /FAQ, a request for exactly one of them is no near miss for the other.
 		if len(entries) > 1 {
 			if i := slices.IndexFunc(entries, isExactMatch); i >= 0 {
 				entries = entries[i : i+1]
@@ -222,7 +252,8 @@ func (l *LenientRouter) checkReading(method, host, reading string, check func(Ne
 // maxDecodings is how often a chain of servers may percent-decode a path.
 const maxDecodings = 3
 
-// decodings yields a path with the number 0, and then what each round of percent-decoding makes of it.
+// decodings yields the path itself as round 0, and then the result of each further round of percent-decoding.
+// It stops when decoding changes nothing.
 func decodings(path string) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		for round := range maxDecodings + 1 {
@@ -239,14 +270,14 @@ func decodings(path string) iter.Seq2[int, string] {
 	}
 }
 
-// SameLocation reports whether two patterns differ only in their case, or in what is below the same path: /a, /a/ and
-// /a/*. One often redirects to the other.
+// SameLocation reports whether two patterns differ only in case, a trailing slash or a trailing /*, as /a, /A/ and /a/*
+// do. One such path often redirects to the other.
 func SameLocation(a, b string) bool {
 	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "/*"), "/") }
 	return strings.EqualFold(base(a), base(b))
 }
 
-// normalize removes from a path what lenient servers ignore: the case, and a slash at the end.
+// normalize removes the differences that lenient servers ignore: case and a trailing slash.
 func normalize(path string) string {
 	if len(path) > 1 {
 		path = strings.TrimSuffix(path, "/")
@@ -254,13 +285,14 @@ func normalize(path string) string {
 	return lowerCase(path)
 }
 
-// normalized is [normalize] for a pattern.
+// normalized is like [normalize], but for a pattern.
 func (p pattern) normalized() pattern {
 	out := pattern{catchAll: p.catchAll}
 	for i, s := range p.segments {
 		if i > 0 && s == (segment{}) {
-			break // only a slash at the end leaves an empty segment
+			break // only a trailing slash leaves an empty segment
 		}
+
 		s.text = lowerCase(s.text)
 		s.prefix = lowerCase(s.prefix)
 		s.suffix = lowerCase(s.suffix)
@@ -269,19 +301,25 @@ func (p pattern) normalized() pattern {
 	return out
 }
 
-// readings returns what servers can read in a path. Some take it as a URL, in which a host follows "//": new
-// URL(request.url, base) in Node.js reads //x/admin as /admin. The gateway may have removed a prefix before that.
+// readings returns the paths that servers may read in a path, without decoding it further.
+//
+// A path that contains "//" has a second reading, because some servers parse the path as a URL, in which a host follows
+// "//". For example, new URL(request.url, base) in Node.js reads //x/admin as /admin. The "//" need not be at the
+// start, because the gateway may strip the prefix before it.
 func readings(decoded string) []string {
 	decoded = strings.ReplaceAll(decoded, `\`, "/")
 	list := []string{readSegments(decoded)}
+
 	if i := strings.Index(decoded, "//"); i >= 0 {
-		_, afterHost, _ := strings.Cut(strings.TrimLeft(decoded[i:], "/"), "/")
+		hostAndPath := strings.TrimLeft(decoded[i:], "/")
+		_, afterHost, _ := strings.Cut(hostAndPath, "/")
 		list = append(list, readSegments(decoded[:i]+"/"+afterHost))
 	}
 	return list
 }
 
-// readSegments returns the path for a server that removes path parameters, and resolves dot segments and empty ones.
+// readSegments returns the path as seen by a server that removes path parameters and resolves dot segments and empty
+// segments. For example, it reads /a;x=1//./b as /a/b.
 func readSegments(decoded string) string {
 	segments := strings.Split(decoded, "/")
 	for i, segment := range segments {
@@ -289,6 +327,7 @@ func readSegments(decoded string) string {
 	}
 	clean := path.Clean(strings.Join(segments, "/"))
 
+	// Restore the trailing slash, which path.Clean removes.
 	last := segments[len(segments)-1]
 	isDirectory := last == "" || last == "." || last == ".."
 	if isDirectory && clean != "/" {
@@ -297,7 +336,8 @@ func readSegments(decoded string) string {
 	return clean
 }
 
-// escapePath escapes only what a path cannot contain. Package url also escapes parentheses, which patterns can have.
+// escapePath escapes only the bytes that a path cannot contain. Package url would also escape parentheses, which
+// patterns can contain.
 func escapePath(decoded string) string {
 	out := make([]byte, 0, len(decoded))
 	for _, c := range []byte(decoded) {
@@ -315,10 +355,11 @@ func lowerCase(path string) string {
 	if !strings.ContainsFunc(path, func(r rune) bool { return 'A' <= r && r <= 'Z' }) {
 		return path
 	}
+
 	out := []byte(path)
 	for i := 0; i < len(out); i++ {
 		if out[i] == '%' {
-			i += 2
+			i += 2 // canonical escapes are in upper case
 		} else if 'A' <= out[i] && out[i] <= 'Z' {
 			out[i] += 'a' - 'A'
 		}
@@ -326,8 +367,9 @@ func lowerCase(path string) string {
 	return string(out)
 }
 
-// HasSecondReading reports whether some servers read a canonical path as another one, whatever the routes are: it has
-// empty or dot segments, escaped slashes, path parameters, or escapes that can be decoded twice.
+// HasSecondReading reports whether some servers read a canonical path as a different path, regardless of the routes.
+// That is the case if it has empty or dot segments, escaped slashes, path parameters, or escapes that can be decoded
+// twice.
 func HasSecondReading(path string) bool {
 	decoded := reqvalue.DecodeEscapes(path)
 	return !IsPlainPath(path) || strings.Contains(decoded, ";") || reqvalue.DecodeEscapes(decoded) != decoded

@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// commonMethods are in the order of the Allow header.
+// commonMethods returns the usual HTTP methods, in the order in which the Allow header lists them.
 func commonMethods() []string {
 	return []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 }
@@ -19,11 +19,13 @@ func commonMethods() []string {
 // adds for the upstream, and CONNECT requests a tunnel.
 func mustBeNamed(method string) bool { return method == "TRACE" || method == "CONNECT" }
 
-func checkMethods(i int, methods []string) error {
+// checkMethods validates the methods of the route with the given index.
+func checkMethods(route int, methods []string) error {
 	var problems []error
-	for j, method := range methods {
+	for i, method := range methods {
 		if err := CheckMethod(method); err != nil {
-			problems = append(problems, check.Errorf(fmt.Sprintf("routes[%d].methods[%d]", i, j), "%w", err))
+			key := fmt.Sprintf("routes[%d].methods[%d]", route, i)
+			problems = append(problems, check.Errorf(key, "%w", err))
 		}
 	}
 	return errors.Join(problems...)
@@ -37,18 +39,18 @@ func CheckMethod(method string) error {
 	return nil
 }
 
-// methodTable holds the routes of one pattern by method, as their indexes plus 1. 0 means none.
+// methodTable holds the routes of one pattern, by method.
 type methodTable struct {
-	named  map[string]int32
-	others int32 // for the methods that are not in named
+	named  map[string]routeRef
+	others routeRef // the route for methods that are not in named
 }
 
-// route returns 0 if the table is nil.
-func (m *methodTable) route(method string) int32 {
+// route returns the route that accepts the method, or noRoute. The table may be nil.
+func (m *methodTable) route(method string) routeRef {
 	if m == nil {
-		return 0
+		return noRoute
 	}
-	if route := m.named[method]; route != 0 || mustBeNamed(method) {
+	if route := m.named[method]; route != noRoute || mustBeNamed(method) {
 		return route
 	}
 	return m.others
@@ -56,11 +58,11 @@ func (m *methodTable) route(method string) int32 {
 
 // conflict describes a method that another route has already registered.
 type conflict struct {
-	route  int32
+	route  routeRef
 	method string
 }
 
-// advice returns the end of the error message, or "".
+// advice returns a hint to append to the error message, or "" if there is none.
 func (c *conflict) advice() string {
 	if c.method != "OPTIONS" {
 		return ""
@@ -68,32 +70,40 @@ func (c *conflict) advice() string {
 	return "; to give CORS preflights their own route, list the methods of both routes, with OPTIONS in only one"
 }
 
-// register adds a route for its methods, or for all others if it has none.
-func (m *methodTable) register(route int32, methods []string) *conflict {
+// register adds a route for the given methods. Without methods, the route accepts all that need not be named.
+// If another route already accepts one of the methods, register returns that conflict.
+func (m *methodTable) register(route routeRef, methods []string) *conflict {
 	if len(methods) == 0 {
-		for _, method := range append(commonMethods(), slices.Sorted(maps.Keys(m.named))...) {
-			if other := m.route(method); other != 0 && other != route && !mustBeNamed(method) {
-				return &conflict{other, method}
+		candidates := append(commonMethods(), slices.Sorted(maps.Keys(m.named))...)
+		for _, method := range candidates {
+			other := m.route(method)
+			if other != noRoute && other != route && !mustBeNamed(method) {
+				return &conflict{route: other, method: method}
 			}
 		}
+
 		m.others = route
 		return nil
 	}
+
 	if m.named == nil {
-		m.named = map[string]int32{}
+		m.named = map[string]routeRef{}
 	}
-	for _, method := range slices.Compact(slices.Sorted(slices.Values(methods))) {
-		if other := m.route(method); other != 0 && other != route {
-			return &conflict{other, method}
+
+	distinct := slices.Compact(slices.Sorted(slices.Values(methods)))
+	for _, method := range distinct {
+		other := m.route(method)
+		if other != noRoute && other != route {
+			return &conflict{route: other, method: method}
 		}
 		m.named[method] = route
 	}
 	return nil
 }
 
-// implyHead lets the route for GET also accept HEAD, unless another one has it.
+// implyHead lets the route for GET also accept HEAD, unless a route lists HEAD. The table may be nil.
 func (m *methodTable) implyHead() {
-	if m != nil && m.named["GET"] != 0 && m.named["HEAD"] == 0 {
+	if m != nil && m.named["GET"] != noRoute && m.named["HEAD"] == noRoute {
 		m.named["HEAD"] = m.named["GET"]
 	}
 }

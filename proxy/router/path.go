@@ -10,35 +10,36 @@ import (
 // ErrBadPath means that the path is ambiguous or invalid. The status is 400.
 var ErrBadPath = errors.New("bad path")
 
-// CanonicalPath normalizes a raw request path without query (RFC 3986 section 6.2.2).
+// CanonicalPath normalizes a raw request path, which must not include the query (RFC 3986 section 6.2.2). It decodes
+// escaped unreserved characters, writes other escapes in upper case, and escapes bytes that are not allowed in a path.
+// The result does not alias raw.
 //
-// It decodes escaped unreserved characters, writes other escapes in upper case and escapes bytes that are not allowed
-// in a path. It returns [ErrBadPath] for what only attacks contain: ".." segments in any spelling, "%00" and invalid
-// escapes. The result does not alias raw.
+// It returns [ErrBadPath] for input that only attacks contain: ".." segments in any spelling, "%00" and invalid
+// escapes.
 //
-// Servers can read the result in different ways if it contains "//" or "%2F", see [LenientRouter].
+// Servers can still read the result in different ways if it contains "//" or "%2F". See [LenientRouter].
 func CanonicalPath(raw []byte) (string, error) {
 	if len(raw) == 0 || raw[0] != '/' {
 		return "", badPath("must start with /")
 	}
-	ordinary := 0
-	for ordinary < len(raw) && isPathByte(raw[ordinary]) {
-		ordinary++
+
+	// Copy the leading bytes that need no change in one step. Usually that is the whole path.
+	unchanged := 0
+	for unchanged < len(raw) && isPathByte(raw[unchanged]) {
+		unchanged++
 	}
 	var stack [256]byte
-	out := append(stack[:0], raw[:ordinary]...)
-	for i := ordinary; i < len(raw); i++ {
-		c := raw[i]
-		if c == '%' {
-			plain, ok := unescape(raw[i:])
+	out := append(stack[:0], raw[:unchanged]...)
+
+	for i := unchanged; i < len(raw); i++ {
+		switch c := raw[i]; {
+		case c == '%':
+			decoded, ok := unescape(raw[i:])
 			if !ok {
 				return "", badPath("invalid or forbidden escape")
 			}
-			out = appendDecoded(out, plain)
-			i += 2
-			continue
-		}
-		switch {
+			out = appendDecoded(out, decoded)
+			i += 2 // the two hex digits
 		case isPathByte(c):
 			out = append(out, c)
 		case isForbidden(c):
@@ -47,6 +48,7 @@ func CanonicalPath(raw []byte) (string, error) {
 			out = appendEscape(out, c)
 		}
 	}
+
 	canonical := string(out)
 	if hasDotDot(canonical) {
 		return "", badPath("dot segment")
@@ -54,14 +56,16 @@ func CanonicalPath(raw []byte) (string, error) {
 	return canonical, nil
 }
 
-// IsPlainPath reports whether a path is canonical, and all servers read it in the same way. The paths in a
+// IsPlainPath reports whether a path is canonical and all servers read it in the same way. The paths in a
 // configuration must be plain.
 func IsPlainPath(path string) bool {
 	canonical, err := CanonicalPath([]byte(path))
-	return err == nil && canonical == path && !hasOtherSegments(path) && !strings.Contains(path+"/", "/./")
+	isCanonical := err == nil && canonical == path
+	return isCanonical && !hasOtherSegments(path) && !strings.Contains(path+"/", "/./")
 }
 
-// hasOtherSegments reports whether some servers split a canonical path at other places.
+// hasOtherSegments reports whether some servers split a canonical path into different segments than the router does,
+// because it has an empty segment, an escaped slash or an escaped backslash.
 func hasOtherSegments(path string) bool {
 	return strings.Contains(path, "//") || strings.Contains(path, "%2F") || strings.Contains(path, "%5C")
 }
@@ -70,15 +74,17 @@ func badPath(reason string) error {
 	return fmt.Errorf("invalid path: %s: %w", reason, ErrBadPath)
 }
 
-// unescape decodes the escape at the start of b. Some servers take %00 as the end of the path.
+// unescape decodes the escape at the start of b. It reports false if the escape is invalid or is %00, at which some
+// servers truncate the path.
 func unescape(b []byte) (byte, bool) {
-	if len(b) < 3 {
+	if len(b) < len("%XX") {
 		return 0, false
 	}
-	high, ok1 := unhex(b[1])
-	low, ok2 := unhex(b[2])
+
+	high, highOK := unhex(b[1])
+	low, lowOK := unhex(b[2])
 	c := high<<4 | low
-	return c, ok1 && ok2 && c != 0
+	return c, highOK && lowOK && c != 0
 }
 
 func unhex(c byte) (byte, bool) {
@@ -93,6 +99,7 @@ func unhex(c byte) (byte, bool) {
 	return 0, false
 }
 
+// appendDecoded appends the canonical form of a byte that was escaped. Only unreserved characters lose their escape.
 func appendDecoded(out []byte, c byte) []byte {
 	if isUnreserved(c) {
 		return append(out, c)
@@ -105,6 +112,7 @@ func appendEscape(out []byte, c byte) []byte {
 	return append(out, '%', digits[c>>4], digits[c&15])
 }
 
+// isUnreserved reports whether c means the same with and without an escape (RFC 3986 section 2.3).
 func isUnreserved(c byte) bool {
 	switch {
 	case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
@@ -113,6 +121,7 @@ func isUnreserved(c byte) bool {
 	return c == '-' || c == '.' || c == '_' || c == '~'
 }
 
+// isPathByte reports whether a path can contain c without an escape (RFC 3986 section 3.3).
 func isPathByte(c byte) bool {
 	if isUnreserved(c) {
 		return true
@@ -124,12 +133,13 @@ func isPathByte(c byte) bool {
 	return false
 }
 
+// isForbidden reports whether a path is rejected if it contains c without an escape.
 func isForbidden(c byte) bool {
 	return c <= ' ' || c == 0x7f || c == '?' || c == '#'
 }
 
-// hasDotDot reports whether a path has a ".." segment for any server. Some also split it at escaped slashes and at
-// backslashes, or remove path parameters first, as in "..;x".
+// hasDotDot reports whether any server may find a ".." segment in a canonical path. Some servers also split a path at
+// escaped slashes and at backslashes, or first remove path parameters, as in "..;x".
 func hasDotDot(path string) bool {
 	if !strings.Contains(path, "..") {
 		return false
@@ -150,7 +160,7 @@ func hasDotDot(path string) bool {
 	return false
 }
 
-// endsSegment reports whether the name of a segment ends where this rest of a path begins, for any server.
+// endsSegment reports whether any server may treat the start of rest as the end of a segment's name.
 func endsSegment(rest string) bool {
 	isNext := func(delimiter string) bool { return strings.HasPrefix(rest, delimiter) }
 	return rest == "" || slices.ContainsFunc([]string{"/", "%2F", "%5C", ";", "%3B"}, isNext)

@@ -32,54 +32,67 @@ var (
 	errRegexp = errors.New("must not be a regular expression; " +
 		"write /* for all paths below, :id for a segment, or a list of paths")
 
+	// regexpSyntax matches segments that are probably meant as a regular expression, such as ".*" and "(a|b)".
 	regexpSyntax = regexp.MustCompile(`^\.[*+]$|\(\.[*+]|\(\?|[\[|\\]`)
 )
 
 // parsePattern parses a path with parameters (":id"), wildcards in one segment ("*", "a*b") and a trailing "/*".
 func parsePattern(text string) (pattern, error) {
+	// Recognize the syntax of other proxies, so that the error can say what to write instead.
 	if strings.Contains(text, "{") {
 		return pattern{}, errBraces
 	}
-	if strings.IndexAny(text, "~^") == 0 {
+	if strings.HasPrefix(text, "~") || strings.HasPrefix(text, "^") {
 		return pattern{}, errRegexp
 	}
-	var p pattern
+
 	path, catchAll := strings.CutSuffix(text, "/*")
-	p.catchAll = catchAll
-	plain := "" // the path with a literal instead of each wildcard
-	for rest, more := strings.CutPrefix(path, "/"); more; {
+	p := pattern{catchAll: catchAll}
+
+	// sample is the path with an "x" in place of each wildcard. It lets IsPlainPath validate the literal text.
+	sample := ""
+	for rest, hasMore := strings.CutPrefix(path, "/"); hasMore; {
 		var element string
-		element, rest, more = strings.Cut(rest, "/")
-		s := segment{text: element}
-		if name, named := strings.CutPrefix(element, ":"); named {
-			s.text, s.digits = strings.CutSuffix(name, "(digits)")
-			if !isName(s.text) || p.paramIndex(s.text) >= 0 {
+		element, rest, hasMore = strings.Cut(rest, "/")
+
+		switch {
+		case strings.HasPrefix(element, ":"):
+			name, digits := strings.CutSuffix(element[len(":"):], "(digits)")
+			if !isName(name) || p.paramIndex(name) >= 0 {
 				return pattern{}, errParameter
 			}
-			s.wild = true
-			element = "x"
-		} else if regexpSyntax.MatchString(element) {
+			p.segments = append(p.segments, segment{text: name, wild: true, filter: filter{digits: digits}})
+			sample += "/x"
+
+		case regexpSyntax.MatchString(element):
 			return pattern{}, errRegexp
-		} else if prefix, suffix, hasStar := strings.Cut(element, "*"); hasStar {
+
+		case strings.Contains(element, "*"):
+			prefix, suffix, _ := strings.Cut(element, "*")
 			if strings.Contains(suffix, "*") {
 				return pattern{}, errStars
 			}
-			s = segment{wild: true, filter: filter{prefix: prefix, suffix: suffix}}
-			element = prefix + "x" + suffix
+			p.segments = append(p.segments, segment{wild: true, filter: filter{prefix: prefix, suffix: suffix}})
+			sample += "/" + prefix + "x" + suffix
+
+		default:
+			p.segments = append(p.segments, segment{text: element})
+			sample += "/" + element
 		}
-		p.segments = append(p.segments, s)
-		plain += "/" + element
 	}
-	if plain == "" && text == "/*" {
-		plain = "/"
+
+	if text == "/*" {
+		sample = "/" // this pattern has no segments
 	}
-	if !IsPlainPath(plain) || (catchAll && strings.HasSuffix(path, "/")) {
+	endsInDoubleSlash := catchAll && strings.HasSuffix(path, "/") // as in /a//*
+	if !IsPlainPath(sample) || endsInDoubleSlash {
 		return pattern{}, errNotCanonical
 	}
 	return p, nil
 }
 
-// checkEscapes returns an error for an escape that a path does not need. The route /%40a would not protect /@a.
+// checkEscapes returns an error if a pattern has an unnecessary escape. A route for /%40a would not protect /@a, which
+// upstreams treat as the same path.
 func checkEscapes(text string) error {
 	for i := range len(text) {
 		if text[i] != '%' {
@@ -92,6 +105,7 @@ func checkEscapes(text string) error {
 	return nil
 }
 
+// isName reports whether s is valid as the name of a parameter.
 func isName(s string) bool {
 	for _, c := range []byte(s) {
 		switch {
@@ -118,27 +132,39 @@ type Template struct {
 	CatchAll bool
 }
 
-// ParseTemplate converts a valid pattern.
+// ParseTemplate converts a route's path pattern to OpenAPI syntax. If the pattern is invalid, the error is a
+// [check.FieldError] for the key "path".
 func ParseTemplate(text string) (Template, error) {
 	p, err := parsePattern(text)
 	if err != nil {
 		return Template{}, check.Errorf("path", "%w, got %q", err, text)
 	}
-	t := Template{CatchAll: p.catchAll}
+
+	template := Template{CatchAll: p.catchAll}
+	isTaken := func(name string) bool {
+		return p.paramIndex(name) >= 0 || slices.Contains(template.Parameters, name)
+	}
+
 	for _, s := range p.segments {
-		element := s.text
-		if s.wild {
-			name := s.text
-			for n := 1; name == "" || (s.text == "" && p.paramIndex(name) >= 0) || slices.Contains(t.Parameters, name); n++ {
-				name = fmt.Sprintf("part%d", n)
-			}
-			t.Parameters = append(t.Parameters, name)
-			element = s.prefix + "{" + name + "}" + s.suffix
+		if !s.wild {
+			template.Path += "/" + s.text
+			continue
 		}
-		t.Path += "/" + element
+
+		// An unnamed wildcard gets the first free name of part1, part2 and so on.
+		name := s.text
+		for n := 1; name == ""; n++ {
+			if candidate := fmt.Sprintf("part%d", n); !isTaken(candidate) {
+				name = candidate
+			}
+		}
+
+		template.Parameters = append(template.Parameters, name)
+		template.Path += "/" + s.prefix + "{" + name + "}" + s.suffix
 	}
-	if t.Path == "" {
-		t.Path = "/"
+
+	if template.Path == "" {
+		template.Path = "/"
 	}
-	return t, nil
+	return template, nil
 }

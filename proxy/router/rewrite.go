@@ -10,24 +10,26 @@ import (
 
 // Rewrite creates the upstream path from the request path. It is immutable and safe for concurrent use.
 type Rewrite struct {
-	parts    []part
-	keepTail bool // append what the trailing /* of the route matched
-	prefix   int  // number of segments before the trailing /* of the route
+	parts     []part
+	keepTail  bool // whether to append the tail, which is what the route's trailing /* matched
+	tailStart int  // the number of segments before the tail
 }
 
-// part is either a literal or a segment of the request path.
+// part is one segment of the new path. It is either a literal or a segment copied from the request path.
 type part struct {
-	literal string
-	segment int // index, used if literal is empty
+	literal string // includes the leading slash
+	segment int    // the index of the segment to copy if literal is empty
 }
 
-// NewRewrite parses a template such as "/v2/people/:id/*" for a route's path. Parameters are replaced by their values
-// in the request path. A trailing "/*" is replaced by what the route's "/*" matched. Errors have the path rewrite.
+// NewRewrite parses a template such as "/v2/people/:id/*" for a route with the given path pattern. Parameters are
+// replaced by their values in the request path. A trailing "/*" is replaced by what the route's "/*" matched.
+// The error is a [check.FieldError] for the key "rewrite".
 func NewRewrite(path, template string) (*Rewrite, error) {
 	from, err := parsePattern(path)
 	if err != nil {
 		return nil, check.Errorf("rewrite", "needs a valid path, got %q for %q", template, path)
 	}
+
 	to, err := parsePattern(template)
 	if err != nil {
 		return nil, check.Errorf("rewrite", "%w, got %q", err, template)
@@ -35,7 +37,8 @@ func NewRewrite(path, template string) (*Rewrite, error) {
 	if to.catchAll && !from.catchAll {
 		return nil, check.Errorf("rewrite", "must end in /* only if path does, got %q for %q", template, path)
 	}
-	r := &Rewrite{keepTail: to.catchAll, prefix: len(from.segments)}
+
+	r := &Rewrite{keepTail: to.catchAll, tailStart: len(from.segments)}
 	for _, s := range to.segments {
 		next, err := from.part(s)
 		if err != nil {
@@ -46,6 +49,7 @@ func NewRewrite(path, template string) (*Rewrite, error) {
 	return r, nil
 }
 
+// part resolves one segment of a rewrite template against the route's pattern p.
 func (p pattern) part(s segment) (part, error) {
 	switch index := p.paramIndex(s.text); {
 	case !s.wild:
@@ -63,44 +67,50 @@ func (p pattern) part(s segment) (part, error) {
 func (r *Rewrite) Apply(path string) string {
 	var stack [256]byte
 	out := stack[:0]
+
 	for _, p := range r.parts {
 		if p.literal != "" {
 			out = append(out, p.literal...)
 			continue
 		}
-		_, after := cutSegments(path, p.segment)
-		first, _ := cutSegments(after, 1)
-		out = append(out, first...)
+		_, rest := cutSegments(path, p.segment)
+		segment, _ := cutSegments(rest, 1)
+		out = append(out, segment...)
 	}
+
 	if r.keepTail {
-		_, after := cutSegments(path, r.prefix)
-		out = append(out, after...)
+		_, tail := cutSegments(path, r.tailStart)
+		out = append(out, tail...)
 	}
+
 	if len(out) == 0 {
 		return "/"
 	}
 	return string(out)
 }
 
-// Params finds the parameters of a pattern in a canonical path that matches it. The name of what a trailing /* has
-// matched is "*". The result is not decoded, and "" for an unknown name.
+// Params returns the value of a route's parameter in a canonical path that matched the route. The name "*" selects what
+// a trailing /* matched. The result is not decoded. It is empty if the name is unknown.
 type Params func(path, name string) string
 
-// NewParams parses a route's path. It has the signature that [NewPerPath] needs.
+// NewParams returns the Params for a route's path pattern. It has an unused second argument so that it can be passed
+// to [NewPerPath].
 func NewParams(routePath, _ string) (Params, error) {
 	p, err := parsePattern(routePath)
-	return func(path, name string) (value string) {
+
+	params := func(path, name string) (value string) {
 		if name == "*" && p.catchAll {
 			_, value = cutSegments(path, len(p.segments))
 		} else if i := p.paramIndex(name); i >= 0 && name != "" {
-			_, value = cutSegments(path, i)
-			value, _ = cutSegments(value, 1)
+			_, rest := cutSegments(path, i)
+			value, _ = cutSegments(rest, 1)
 		}
 		return strings.TrimPrefix(value, "/")
-	}, err
+	}
+	return params, err
 }
 
-// cutSegments splits a path after n segments.
+// cutSegments splits a path after n segments. For example, cutSegments("/a/b/c", 2) returns "/a/b" and "/c".
 func cutSegments(path string, n int) (first, after string) {
 	end := 0
 	for ; n > 0 && end < len(path); n-- {

@@ -13,7 +13,7 @@ import (
 var ErrNoRoute = errors.New("no route")
 
 // MethodError means that routes match the host and path, but not the method. The status is 405, and
-// Allow is the value of the Allow header.
+// Allow lists the methods for the Allow header.
 type MethodError struct{ Allow []string }
 
 func (e *MethodError) Error() string {
@@ -22,13 +22,13 @@ func (e *MethodError) Error() string {
 
 // Match is the part of a route that the router uses.
 //
-// A path consists of literals, parameters (":name", ":name(digits)") and "*", which match one non-empty segment. Text
-// before or after "*" must be at the beginning or end of that segment.
+// A path consists of literals, parameters (":name", ":name(digits)") and "*". A parameter or "*" matches one non-empty
+// segment. If "*" has text around it, as in "img-*.png", the segment must begin and end with that text.
 // A trailing "/*" also matches the path before it and everything below. So "/users/:id/*" matches
 // /users/1, /users/1/ and /users/1/a/b, but not /users.
 //
-// Without methods, the route matches all except TRACE and CONNECT. GET includes HEAD unless another route with the same
-// path has it.
+// A route without methods matches every method except TRACE and CONNECT. GET includes HEAD, unless another route with
+// the same path lists HEAD.
 //
 // Hosts can be names or "*.example.com" for all subdomains. Without hosts, the route matches every
 // host. Case and port are ignored.
@@ -36,107 +36,139 @@ type Match struct {
 	Paths   []string
 	Methods []string
 	Hosts   []string
-	// IsVariant means that the router never selects the route. It has conditions, and the caller uses it instead
-	// of its base route, which has the same paths, methods and hosts.
+
+	// IsVariant marks a route that has conditions. The router never selects a variant. It selects the base route,
+	// which has the same paths, methods and hosts, and the caller substitutes the variant if its conditions hold.
 	IsVariant bool
 }
 
 // Router finds the route of a request. It is immutable and safe for concurrent use.
 type Router struct {
-	hosts   map[string]*node // by exact name
-	domains map[string]*node // by the part after the star of *.example.com
-	anyHost node
-	methods []string // all methods that routes accept, in the order of the Allow header
+	hosts   map[string]*node // the trees for exact host names
+	domains map[string]*node // the trees for wildcard hosts; the key for *.example.com is ".example.com"
+	anyHost node             // the tree for routes without hosts
+	methods []string         // all methods that routes accept, in the order of the Allow header
 }
 
-// node is one path segment in the tree. exact holds the routes that end here, and catchAll the routes that end here
-// with /*.
+// routeRef refers to a route by its index plus one, so that the zero value means no route.
+type routeRef int32
+
+const noRoute routeRef = 0
+
+func refTo(index int) routeRef { return routeRef(index + 1) }
+
+func (r routeRef) index() int { return int(r - 1) }
+
+// node is one path segment in the tree.
 type node struct {
-	children map[string]*node
-	filtered []filteredChild // the most specific first
-	param    *node           // matches any segment
-	exact    *methodTable
-	catchAll *methodTable
+	children map[string]*node // the children for literal segments
+	filtered []filteredChild  // the children for restricted wildcards, the most specific first
+	param    *node            // the child that matches any non-empty segment
+	exact    *methodTable     // the routes whose pattern ends here
+	catchAll *methodTable     // the routes whose pattern ends here with /*
 }
 
-// New builds a router. Route numbers are the indexes in the list. It returns all problems joined.
-// Each starts with "routes[i].path: ", "routes[i].methods" or "routes[i].hosts".
+// New builds a router, which identifies each route by its index in routes. The error joins all problems.
+// Each of them starts with "routes[i].path: ", "routes[i].methods" or "routes[i].hosts".
 func New(routes []Match) (*Router, error) {
 	r, filtered, err := build(routes)
-	return r, errors.Join(append([]error{err}, findTies(routes, filtered)...)...)
+	problems := append([]error{err}, findTies(routes, filtered)...)
+	return r, errors.Join(problems...)
 }
 
-// build is [New] without the check for ties. It also returns the patterns that have text around a *.
+// build is like [New], but does not check for ties. It returns the patterns that can tie, which are those with text
+// around a *.
 func build(routes []Match) (r *Router, filtered []routePattern, err error) {
-	r = &Router{hosts: map[string]*node{}, domains: map[string]*node{}, methods: commonMethods()}
+	r = &Router{
+		hosts:   map[string]*node{},
+		domains: map[string]*node{},
+		methods: commonMethods(),
+	}
+	hasTextAroundStar := func(s segment) bool { return s.length() > 0 }
+
 	var problems []error
-	for i, m := range routes {
-		patterns, err := parsePaths(i, m.Paths)
-		if err = errors.Join(err, checkMethods(i, m.Methods), checkHosts(i, m.Hosts)); err != nil {
+	for i, route := range routes {
+		patterns, err := parsePaths(i, route.Paths)
+		err = errors.Join(err, checkMethods(i, route.Methods), checkHosts(i, route.Hosts))
+		if err != nil {
 			problems = append(problems, err)
 			continue
 		}
-		if m.IsVariant {
+		if route.IsVariant {
 			continue
 		}
+
 		for _, p := range patterns {
-			problems = append(problems, r.add(m, p))
-			if slices.ContainsFunc(p.segments, func(s segment) bool { return s.length() > 0 }) {
+			problems = append(problems, r.add(route, p))
+			if slices.ContainsFunc(p.segments, hasTextAroundStar) {
 				filtered = append(filtered, p)
 			}
 		}
-		for _, method := range m.Methods {
+
+		for _, method := range route.Methods {
 			if !slices.Contains(r.methods, method) {
 				r.methods = append(r.methods, method)
 			}
 		}
 	}
+
 	r.anyHost.implyHead()
 	for _, trees := range []map[string]*node{r.hosts, r.domains} {
 		for _, tree := range trees {
 			tree.implyHead()
 		}
 	}
+
 	return r, filtered, errors.Join(problems...)
 }
 
+// parsePaths parses the paths of the route with the given index. The error joins the problems of all paths.
 func parsePaths(route int, paths []string) (patterns []routePattern, err error) {
 	if len(paths) == 0 {
-		paths = []string{""} // for the error
+		paths = []string{""} // report a missing path as an invalid one
 	}
-	for j, text := range paths {
-		key := check.Element(fmt.Sprintf("routes[%d].path", route), j, len(paths))
-		p, invalid := parsePattern(text)
-		if invalid == nil {
-			invalid = checkEscapes(text)
+
+	for i, text := range paths {
+		key := check.Element(fmt.Sprintf("routes[%d].path", route), i, len(paths))
+
+		parsed, problem := parsePattern(text)
+		if problem == nil {
+			problem = checkEscapes(text)
 		}
-		if invalid != nil {
-			err = errors.Join(err, check.Errorf(key, "%w, got %q", invalid, text))
+		if problem != nil {
+			err = errors.Join(err, check.Errorf(key, "%w, got %q", problem, text))
 		}
-		patterns = append(patterns, routePattern{p, route, key, text})
+
+		patterns = append(patterns, routePattern{pattern: parsed, route: route, key: key, text: text})
 	}
 	return patterns, err
 }
 
-func (r *Router) add(m Match, p routePattern) error {
-	if len(m.Hosts) == 0 {
-		if conflict := r.anyHost.methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
+// add inserts one pattern of a route into the tree for each of the route's hosts. It returns an error if another route
+// has an equivalent pattern for the same host and method.
+func (r *Router) add(route Match, p routePattern) error {
+	if len(route.Hosts) == 0 {
+		conflict := r.anyHost.methodsOf(p.pattern).register(refTo(p.route), route.Methods)
+		if conflict != nil {
 			return check.Errorf(p.key, "must differ from the path of routes[%d] for the same method (%s), got %q%s",
-				conflict.route-1, conflict.method, p.text, conflict.advice())
+				conflict.route.index(), conflict.method, p.text, conflict.advice())
 		}
 		return nil
 	}
+
 	var problems []error
-	for _, host := range m.Hosts {
-		if conflict := r.hostTree(host).methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
+	for _, host := range route.Hosts {
+		conflict := r.hostTree(host).methodsOf(p.pattern).register(refTo(p.route), route.Methods)
+		if conflict != nil {
 			problems = append(problems, check.Errorf(p.key,
 				"must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q%s",
-				conflict.route-1, conflict.method, host, p.text, conflict.advice()))
+				conflict.route.index(), conflict.method, host, p.text, conflict.advice()))
 		}
 	}
 	return errors.Join(problems...)
 }
 
+// hostTree returns the tree for a host such as api.example.com or *.example.com, creating it if necessary.
 func (r *Router) hostTree(host string) *node {
 	name := strings.ToLower(host)
 	trees := r.hosts
@@ -144,17 +176,19 @@ func (r *Router) hostTree(host string) *node {
 		name = domain
 		trees = r.domains
 	}
+
 	if trees[name] == nil {
 		trees[name] = &node{}
 	}
 	return trees[name]
 }
 
-// methodsOf returns the method table of a pattern. It creates missing nodes.
+// methodsOf returns the method table for a pattern, creating the table and the nodes above it if necessary.
 func (n *node) methodsOf(p pattern) *methodTable {
 	for _, s := range p.segments {
 		n = n.child(s)
 	}
+
 	table := &n.exact
 	if p.catchAll {
 		table = &n.catchAll
@@ -165,16 +199,19 @@ func (n *node) methodsOf(p pattern) *methodTable {
 	return *table
 }
 
+// child returns the child for a segment, creating it if necessary.
 func (n *node) child(s segment) *node {
 	if s.filter != (filter{}) {
 		return n.filteredNode(s.filter)
 	}
+
 	if s.wild {
 		if n.param == nil {
 			n.param = &node{}
 		}
 		return n.param
 	}
+
 	if n.children == nil {
 		n.children = make(map[string]*node)
 	}
@@ -184,10 +221,12 @@ func (n *node) child(s segment) *node {
 	return n.children[s.text]
 }
 
-// implyHead adds HEAD to GET routes. It runs last, so that explicit HEAD routes win.
+// implyHead adds HEAD to the GET routes in the tree. It runs after all routes are added, so that explicit HEAD routes
+// win.
 func (n *node) implyHead() {
 	n.exact.implyHead()
 	n.catchAll.implyHead()
+
 	for _, next := range n.children {
 		next.implyHead()
 	}
@@ -204,13 +243,15 @@ func (n *node) implyHead() {
 // The error is [ErrNoRoute] or a *[MethodError]. Match allocates only if it fails.
 func (r *Router) Match(method, host, path string) (int, error) {
 	var stack [maxHost]byte
-	name := appendHost(stack[:0], host)
-	if route := r.find(name, path, method); route != 0 {
-		return int(route - 1), nil
+	hostName := appendHost(stack[:0], host)
+	if route := r.find(hostName, path, method); route != noRoute {
+		return route.index(), nil
 	}
+
+	// Choose between 404 and 405 by trying the other methods.
 	var allow []string
 	for _, other := range r.methods {
-		if r.find(name, path, other) != 0 {
+		if r.find(hostName, path, other) != noRoute {
 			allow = append(allow, other)
 		}
 	}
@@ -220,56 +261,63 @@ func (r *Router) Match(method, host, path string) (int, error) {
 	return -1, &MethodError{Allow: allow}
 }
 
-// find returns the most specific route of the method, as its index plus 1, or 0.
-func (r *Router) find(host []byte, path, method string) (route int32) {
+// find returns the most specific route that accepts the request, or noRoute.
+func (r *Router) find(host []byte, path, method string) (route routeRef) {
 	r.search(host, path, func(table *methodTable) bool {
 		route = table.route(method)
-		return route != 0
+		return route != noRoute
 	})
 	return route
 }
 
-// search visits the patterns that match the host and the path, the most specific one first. It stops as soon as
-// isFound returns true.
+// search calls isFound with the method table of each pattern that matches the host and the path, the most specific
+// pattern first. It stops as soon as isFound returns true.
 func (r *Router) search(host []byte, path string, isFound func(*methodTable) bool) {
-	rest, more := strings.CutPrefix(path, "/")
+	rest, hasMore := strings.CutPrefix(path, "/")
 
-	if r.hosts[string(host)].search(rest, more, isFound) {
+	if r.hosts[string(host)].search(rest, hasMore, isFound) {
 		return
 	}
+
+	// For a.b.example.com, try *.b.example.com, then *.example.com, then *.com.
 	for i := 0; i < len(host) && len(r.domains) > 0; i++ {
-		if host[i] == '.' && r.domains[string(host[i:])].search(rest, more, isFound) {
+		if host[i] == '.' && r.domains[string(host[i:])].search(rest, hasMore, isFound) {
 			return
 		}
 	}
-	r.anyHost.search(rest, more, isFound)
+
+	r.anyHost.search(rest, hasMore, isFound)
 }
 
-// search is [Router.search] for one tree, which can be nil. It reports whether isFound has returned true. Its depth is
-// limited by the tree, not by the length of the path.
-func (n *node) search(rest string, more bool, isFound func(*methodTable) bool) bool {
+// search is like [Router.search], but for the tree below n, which may be nil. It reports whether isFound returned true.
+//
+// If hasMore is set, rest holds the remaining segments of the path, without the leading slash. It can still be empty,
+// because a trailing slash is followed by an empty segment. The depth of the recursion is limited by the tree, not by
+// the length of the path.
+func (n *node) search(rest string, hasMore bool, isFound func(*methodTable) bool) bool {
 	switch {
 	case n == nil:
 		return false
-	case more && n.searchChildren(rest, isFound):
+	case hasMore && n.searchChildren(rest, isFound):
 		return true
-	case !more && n.exact != nil && isFound(n.exact):
+	case !hasMore && n.exact != nil && isFound(n.exact):
 		return true
 	}
 	return n.catchAll != nil && isFound(n.catchAll)
 }
 
+// searchChildren continues the search in each child that matches the first segment of rest, the most specific first.
 func (n *node) searchChildren(rest string, isFound func(*methodTable) bool) bool {
-	segment, after, deeper := strings.Cut(rest, "/")
+	segment, after, hasMore := strings.Cut(rest, "/")
 
-	if n.children[segment].search(after, deeper, isFound) {
+	if n.children[segment].search(after, hasMore, isFound) {
 		return true
 	}
 	for i := range n.filtered {
-		next := &n.filtered[i]
-		if next.matches(segment) && next.node.search(after, deeper, isFound) {
+		child := &n.filtered[i]
+		if child.matches(segment) && child.node.search(after, hasMore, isFound) {
 			return true
 		}
 	}
-	return segment != "" && n.param.search(after, deeper, isFound)
+	return segment != "" && n.param.search(after, hasMore, isFound)
 }
