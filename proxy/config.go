@@ -38,10 +38,9 @@ type UpstreamConfig struct {
 	PreserveHost bool `yaml:"preserve_host" is:"sent" needs:"upstream or upstreams"`
 	// UpstreamHost is a fixed Host header, instead of PreserveHost. The TLS server name still comes from the URL.
 	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host" needs:"upstream or upstreams"`
-	// PrefixRedirects is for applications that do not know their prefix: all their redirects get it.
+	// PrefixRedirects adds the removed prefix to all redirects, for applications that do not know their prefix.
 	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent" needs:"upstream or upstreams"`
-	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
-	// the public one.
+	// TranslateDestination replaces the public address in a WebDAV Destination header with the upstream's address.
 	TranslateDestination bool `yaml:"translate_destination" is:"on" needs:"upstream or upstreams"`
 	// TimeoutMS limits a request including all retries.
 	TimeoutMS int `yaml:"timeout_ms" is:"unlimited runtime"`
@@ -63,12 +62,12 @@ type UpstreamConfig struct {
 // WeightedURL is one of several upstreams of a route.
 type WeightedURL struct {
 	URL string `yaml:"url" is:"url placeholder"`
-	// Weight is the share of all addresses of the upstream together. If no upstream of a route has one, all addresses
-	// compete. Otherwise nil counts as 1.
+	// Weight is the upstream's share of the requests, however many addresses it has. If no upstream of the route has a
+	// weight, all their addresses compete as equals. Otherwise, a missing weight counts as 1.
 	Weight *int `yaml:"weight"`
-	// Backup means that the upstream only gets requests while no other one of the route is available.
+	// Backup means that the upstream only gets requests while the route's other upstreams are unavailable.
 	Backup bool `yaml:"backup"`
-	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
+	// RequestHeaders apply after the route's rules, and only to requests for this upstream.
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off placeholder" required:"rules"`
 }
 
@@ -79,12 +78,12 @@ func (w WeightedURL) IsPrimary() bool { return !w.Backup && w.weight() > 0 }
 
 // RetryConfig limits retries.
 type RetryConfig struct {
-	// Attempts is the number of retries. 0 disables them.
+	// Attempts is the number of retries. Zero disables them.
 	Attempts int `yaml:"attempts"`
 	// BackoffMS is the maximum wait before the first retry. It doubles with every further retry.
 	// The actual wait is random, between 0 and the maximum.
 	BackoffMS int `yaml:"backoff_ms"`
-	// TryTimeoutMS limits one attempt. At 0, an attempt may use half of the remaining time if
+	// TryTimeoutMS limits one attempt. If it is 0, an attempt may use half of the remaining time if
 	// another backend can be tried afterwards, otherwise all of it.
 	TryTimeoutMS int `yaml:"try_timeout_ms" is:"unlimited"`
 	// Methods lists idempotent methods. Other requests are only retried if no byte was written to the upstream.
@@ -98,14 +97,16 @@ type RetryConfig struct {
 }
 
 const (
-	maxTimeoutMS = 3_600_000
-	maxAttempts  = 10
-	maxBackoffMS = 60_000
-	maxWeight    = 1_000
-	maxUpstreams = 1_000
+	maxTimeoutMS      = 3_600_000
+	maxIdleTimeoutMS  = 24 * maxTimeoutMS
+	maxAttempts       = 10
+	maxBackoffMS      = 60_000
+	maxRetryBodyBytes = 1 << 30
+	maxWeight         = 1_000
+	maxUpstreams      = 1_000
 )
 
-// DefaultUpstreamConfig returns the defaults. URL has none.
+// DefaultUpstreamConfig returns the default settings. URL has no default.
 func DefaultUpstreamConfig() UpstreamConfig {
 	return UpstreamConfig{
 		Balance:              balanceP2C,
@@ -119,7 +120,11 @@ func DefaultUpstreamConfig() UpstreamConfig {
 			BudgetRatio:  0.2,
 			MaxBodyBytes: 4 << 20,
 			Methods:      []string{"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"},
-			Statuses:     []int{fasthttp.StatusBadGateway, fasthttp.StatusServiceUnavailable, fasthttp.StatusGatewayTimeout},
+			Statuses: []int{
+				fasthttp.StatusBadGateway,
+				fasthttp.StatusServiceUnavailable,
+				fasthttp.StatusGatewayTimeout,
+			},
 		},
 	}
 }
@@ -128,6 +133,7 @@ func DefaultUpstreamConfig() UpstreamConfig {
 func (c UpstreamConfig) Validate() error {
 	health := cmp.Or(c.HealthCheck, &pool.HealthCheckConfig{})
 	_, isValue := reqvalue.ParseName(c.HashBy)
+
 	return errors.Join(
 		c.checkURLs(),
 		check.OneOf("balance", c.Balance, balanceP2C, balanceRoundRobin, balanceHash),
@@ -138,7 +144,7 @@ func (c UpstreamConfig) Validate() error {
 		checkHost("health_check.host", health.Host),
 		rewrite.ValidateHeaders("health_check.headers", health.Headers),
 		check.Limit("timeout_ms", c.TimeoutMS, maxTimeoutMS),
-		check.Limit("idle_timeout_ms", c.IdleTimeoutMS, 24*maxTimeoutMS),
+		check.Limit("idle_timeout_ms", c.IdleTimeoutMS, maxIdleTimeoutMS),
 		c.Retry.validate(),
 		c.poolConfig(upstreamURL{}).Validate(),
 		c.RequestHeaders.Validate("request_headers"),
@@ -167,8 +173,10 @@ func ValidateShared(routes []UpstreamConfig) error {
 	)
 }
 
-// FailoverWarnings names the routes that have several upstreams, but would keep using a frozen one. Clients give up
-// before the default timeout, and a canceled request does not count as a failure, because it may be a long poll.
+// FailoverWarnings returns a warning for each route that has several upstreams but would keep using a frozen one.
+//
+// That happens if there is neither a health check nor a short timeout. Clients give up before the default timeout, and
+// a canceled request does not count as a failure, because it may be a long poll.
 func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
 	// A health check belongs to the upstream, so any route can define it.
 	isChecked := map[pool.Address]bool{}
@@ -202,29 +210,34 @@ func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
 	return warnings
 }
 
-// checkConsistent compares the section of each route with the first route that defines it.
+// checkConsistent checks that routes with the same upstream agree on one section of the configuration. It compares each
+// route with the first route that defines the section for that upstream.
 func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
-	var errs []error
 	hint := ", or be omitted"
 	if section == "upstream_tls" {
 		hint = "" // omitting it means the default trust settings
 	}
-	first := map[pool.Address]int{}
-	for i, c := range routes {
-		value := sectionOf(c)
+
+	var errs []error
+	firstRoute := map[pool.Address]int{}
+	for i, route := range routes {
+		value := sectionOf(route)
 		if value == nil {
 			continue
 		}
-		for _, w := range c.urls() {
-			a, err := parseURL(w.URL)
+
+		for _, upstream := range route.urls() {
+			parsed, err := parseURL(upstream.URL)
 			if err != nil {
 				continue // reported by UpstreamConfig.Validate
 			}
-			other, known := first[a.Address]
-			if !known {
-				first[a.Address] = i
-			} else if !reflect.DeepEqual(sectionOf(routes[other]), value) {
-				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, section), "must be the same as in routes[%d], which has the same upstream %s%s", other, w.URL, hint))
+
+			first, isKnown := firstRoute[parsed.Address]
+			if !isKnown {
+				firstRoute[parsed.Address] = i
+			} else if !reflect.DeepEqual(sectionOf(routes[first]), value) {
+				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, section),
+					"must be the same as in routes[%d], which has the same upstream %s%s", first, upstream.URL, hint))
 			}
 		}
 	}
@@ -244,34 +257,52 @@ func (c UpstreamConfig) checkURLs() error {
 		_, err := parseURL(c.URL)
 		return check.Section("upstream", err)
 	}
+
 	errs := []error{
 		check.Between("upstreams", len(c.Upstreams), 1, maxUpstreams),
 		check.If(c.URL != "", "upstreams", "must not be set together with upstream"),
 	}
+
 	seen := map[pool.Address]int{}
-	for i, w := range c.Upstreams {
-		at := fmt.Sprintf("upstreams[%d]", i)
-		a, err := parseURL(w.URL)
-		errs = append(errs, check.Section(at+".url", err), check.Between(at+".weight", w.weight(), 0, maxWeight))
-		errs = append(errs, w.RequestHeaders.Validate(at+".request_headers"))
-		if first, twice := seen[a.Address]; twice && err == nil {
-			errs = append(errs, check.Errorf(at+".url", "must differ from upstreams[%d] in host or port, got %q", first, w.URL))
+	for i, upstream := range c.Upstreams {
+		key := fmt.Sprintf("upstreams[%d]", i)
+		parsed, err := parseURL(upstream.URL)
+		errs = append(errs,
+			check.Section(key+".url", err),
+			check.Between(key+".weight", upstream.weight(), 0, maxWeight),
+			upstream.RequestHeaders.Validate(key+".request_headers"),
+		)
+
+		if earlier, isDuplicate := seen[parsed.Address]; isDuplicate && err == nil {
+			errs = append(errs, check.Errorf(key+".url",
+				"must differ from upstreams[%d] in host or port, got %q", earlier, upstream.URL))
 		}
-		seen[a.Address] = i
+		seen[parsed.Address] = i
 	}
-	if !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup }) {
+
+	areAllBackups := !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup })
+	if areAllBackups {
 		errs = append(errs, check.Errorf("upstreams[0].backup", "must be false for at least one of the upstreams"))
 	} else if !slices.ContainsFunc(c.Upstreams, WeightedURL.IsPrimary) {
-		errs = append(errs, check.Errorf("upstreams", "must have a weight above 0 for an upstream that is no backup, got only 0"))
+		errs = append(errs, check.Errorf("upstreams",
+			"must have a weight above 0 for an upstream that is no backup, got only 0"))
 	}
+
 	return errors.Join(errs...)
 }
 
+// checkHost validates an optional setting whose value is sent as the Host header.
 func checkHost(field, host string) error {
+	if host == "" {
+		return nil
+	}
+
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-._:[]"
-	u, err := url.Parse("//" + host)
-	return check.If(host != "" && (err != nil || u.Hostname() == "" || strings.Trim(strings.ToLower(host), allowed) != ""),
-		field, "must be host[:port] such as bucket.example.com, got %q", host)
+	hasOnlyAllowed := strings.Trim(strings.ToLower(host), allowed) == ""
+	parsed, err := url.Parse("//" + host)
+	isValid := err == nil && parsed.Hostname() != "" && hasOnlyAllowed
+
+	return check.If(!isValid, field, "must be host[:port] such as bucket.example.com, got %q", host)
 }
 
 func (c RetryConfig) validate() error {
@@ -280,8 +311,9 @@ func (c RetryConfig) validate() error {
 		check.Between("retry.backoff_ms", c.BackoffMS, 0, maxBackoffMS),
 		check.Limit("retry.try_timeout_ms", cmp.Or(c.TryTimeoutMS, 1), maxTimeoutMS),
 		check.Between("retry.budget_ratio", c.BudgetRatio, 0, 1),
-		check.Between("retry.max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
+		check.Between("retry.max_body_bytes", c.MaxBodyBytes, 0, maxRetryBodyBytes),
 	}
+
 	for i, method := range c.Methods {
 		errs = append(errs, check.Section(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
 	}
@@ -298,16 +330,20 @@ type upstreamURL struct {
 	base      string // path prepended to requests, without trailing slash
 }
 
-// parseURL returns errors without the field name.
+// parseURL parses the URL of an upstream. Its errors do not name the setting, which the caller adds.
 func parseURL(raw string) (upstreamURL, error) {
 	u, err := url.Parse(raw)
-	if err != nil || u.Host == "" || u.Hostname() == "" || !slices.Contains([]string{"http", "https", "h2c", "h2"}, u.Scheme) {
+	hasHost := err == nil && u.Host != "" && u.Hostname() != ""
+	if !hasHost || !slices.Contains([]string{"http", "https", "h2c", "h2"}, u.Scheme) {
 		return upstreamURL{}, fmt.Errorf("must be an http, https, h2c or h2 URL with a host, got %q", secret.InURL(raw))
 	}
-	if u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" {
+
+	hasQuery := u.RawQuery != "" || u.ForceQuery
+	if u.User != nil || hasQuery || u.Fragment != "" {
 		return upstreamURL{}, fmt.Errorf("must have no user, query or fragment, got %q", secret.InURL(raw))
 	}
-	a := pool.Address{
+
+	address := pool.Address{
 		TLS:   u.Scheme == "https" || u.Scheme == "h2",
 		HTTP2: strings.HasPrefix(u.Scheme, "h2"),
 		Host:  strings.ToLower(u.Hostname()),
@@ -318,13 +354,15 @@ func parseURL(raw string) (upstreamURL, error) {
 		if err != nil || port == 0 {
 			return upstreamURL{}, fmt.Errorf("must have a port between 1 and 65535, got %q", text)
 		}
-		a.Port = uint16(port)
-	} else if a.TLS {
-		a.Port = 443
+		address.Port = uint16(port)
+	} else if address.TLS {
+		address.Port = 443
 	}
+
 	base := strings.TrimRight(u.EscapedPath(), "/")
 	if base != "" && !router.IsPlainPath(base) {
 		return upstreamURL{}, fmt.Errorf("must have a canonical path, got %q", raw)
 	}
-	return upstreamURL{Address: a, authority: strings.ToLower(u.Host), base: base}, nil
+
+	return upstreamURL{Address: address, authority: strings.ToLower(u.Host), base: base}, nil
 }

@@ -13,13 +13,19 @@
 //
 // # Load balancing
 //
-// The first attempt and each retry select a backend in the same way. The candidates are ranked: untried ones with a
-// free connection, saturated ones, ones before their first health check, backups, and then backends that leave the
-// request to another upstream because of slow start or an account limit. The last resort is a backend that this request
-// has already tried, or any but a backup once the retry budget is used up. Unhealthy backends and backends with an open
-// breaker are skipped. Within the best rank, written weights select the upstream, by smooth weighted round robin (nginx)
-// or by the hash. Then the setting balance selects the backend: by two choices (least_busy.go), round robin or
-// rendezvous hashing.
+// The first attempt and each retry select a backend in the same way. Unhealthy backends and backends with an open
+// breaker are skipped. The other candidates are ranked, best first:
+//
+//  1. Backends that have a free connection.
+//  2. Backends whose connections are all in use.
+//  3. Backends that have yet to pass their first health check.
+//  4. Backups.
+//  5. Backends that leave the request to another upstream, for example because of slow start or an account limit.
+//  6. Backends that this request has already tried. Once the retry budget is used up, all primaries rank here too.
+//
+// If the configuration has weights, they select an upstream within the best rank, by smooth weighted round robin (as in
+// nginx) or by hash. Then the balance setting selects the backend, by the power of two choices (least_busy.go), round
+// robin or rendezvous hashing.
 //
 // # Retries
 //

@@ -10,40 +10,30 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Fetch returns the body of a resource that the gateway itself needs from the upstream. The status must be 200.
+// Fetch returns the body of a resource that the gateway itself needs from the upstream. It returns an error unless the
+// status is 200 and the body has at most maxBytes.
 //
-// As for a health check, target is the whole path and query on the server, and the request has the TLS settings and
-// request_headers of the route. host is for preserve_host, and can be empty. A bad response does not count for the
-// circuit breaker, because it says little about the requests of clients.
+// As with a health check, target is the complete path and query on the server, and the request uses the route's TLS
+// settings and request_headers. The host is used for preserve_host, and may be empty. A bad response does not count for
+// the circuit breaker, because it says little about the requests of clients.
 func (f *Forwarder) Fetch(ctx context.Context, host string, target *url.URL, maxBytes int) ([]byte, error) {
-	own := &Forwarder{
-		config:          f.config,
-		upstreams:       slices.Clone(f.upstreams),
-		hasBackups:      f.hasBackups,
-		timeout:         f.timeout,
-		hasWeights:      f.hasWeights,
-		headers:         f.headers,
-		now:             f.now,
-		rand:            f.rand,
-		ignoresFailures: true,
-	}
-	own.config.StripPrefix = ""
-	own.turns.Store(f.turns.Load())
-	own.cachedCandidates.Store(&candidateSet{})
-	for i := range own.upstreams {
-		own.upstreams[i].url.base = ""
-		own.upstreams[i].rotation = &rotation{}
-	}
 	resp := &fasthttp.Response{}
-	ex := &Exchange{Request: &fasthttp.Request{}, Response: resp, Host: host, Path: target.EscapedPath()}
+	ex := &Exchange{
+		Request:  &fasthttp.Request{},
+		Response: resp,
+		Host:     host,
+		Path:     target.EscapedPath(),
+	}
 	if target.RawQuery != "" {
 		ex.Query = "?" + target.RawQuery
 	}
-	_, err := own.Forward(ctx, ex)
+
+	_, err := f.cloneForFetch().Forward(ctx, ex)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.CloseBodyStream() //nolint:errcheck // everything needed was read
+
 	var body []byte
 	switch {
 	case resp.StatusCode() != fasthttp.StatusOK:
@@ -57,6 +47,31 @@ func (f *Forwarder) Fetch(ctx context.Context, host string, target *url.URL, max
 		return nil, fmt.Errorf("the body must have at most %d bytes", maxBytes)
 	}
 	return body, err
+}
+
+// cloneForFetch returns a forwarder for the same upstreams that sends paths unchanged. It has its own load balancing
+// state, does not trace, and does not report bad responses to the circuit breakers.
+func (f *Forwarder) cloneForFetch() *Forwarder {
+	clone := &Forwarder{
+		config:          f.config,
+		upstreams:       slices.Clone(f.upstreams),
+		hasBackups:      f.hasBackups,
+		timeout:         f.timeout,
+		hasWeights:      f.hasWeights,
+		headers:         f.headers,
+		now:             f.now,
+		rand:            f.rand,
+		ignoresFailures: true,
+	}
+	clone.turns.Store(f.turns.Load())
+	clone.cachedCandidates.Store(&candidateSet{})
+
+	clone.config.StripPrefix = ""
+	for i := range clone.upstreams {
+		clone.upstreams[i].url.base = ""
+		clone.upstreams[i].rotation = &rotation{}
+	}
+	return clone
 }
 
 // BasePath returns the path in the URL of the first upstream, without a trailing slash.

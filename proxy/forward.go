@@ -17,23 +17,31 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// minTimeFraction is the part of timeout_ms, or of a shorter retry.try_timeout_ms, that an attempt must have had before
-// its timeout counts as a failure of the upstream: a tenth.
+// minTimeFraction decides when a timeout counts as a failure of the upstream. The attempt must have had at least
+// 1/minTimeFraction of timeout_ms, or of retry.try_timeout_ms if that is shorter.
 const minTimeFraction = 10
 
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error: if no retry is left,
 // the client receives it. On error, ex.Response is empty.
 //
-// The end of ctx ends everything: waiting for a free connection, an attempt, the backoff, and a streamed response after
-// Forward has returned. timeout_ms only lasts until the response header, and is extended by the duration of an upload.
-// For streamed bodies, idle_timeout_ms applies.
+// Canceling ctx aborts whatever is in progress: the wait for a free connection, an attempt, the backoff, or a streamed
+// response after Forward has returned. In contrast, timeout_ms only applies until the response header arrives, and is
+// extended by the duration of an upload. Streamed bodies are subject to idle_timeout_ms.
 func (f *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
-	call := forwardCall{Forwarder: f, ctx: ctx, ex: ex, began: time.Now(), isUpload: ex.Request.IsBodyStream()}
-	call.deadline = cmp.Or(ex.Deadline, call.began.Add(f.timeout))
-	if end, ok := ctx.Deadline(); ok && end.Before(call.deadline) {
-		call.deadline = end
+	call := forwardCall{
+		Forwarder: f,
+		ctx:       ctx,
+		ex:        ex,
+		began:     time.Now(),
+		isUpload:  ex.Request.IsBodyStream(),
 	}
 	call.retryable = !call.isUpload && slices.Contains(f.config.Retry.Methods, string(ex.Request.Header.Method()))
+
+	call.deadline = cmp.Or(ex.Deadline, call.began.Add(f.timeout))
+	if ctxDeadline, ok := ctx.Deadline(); ok && ctxDeadline.Before(call.deadline) {
+		call.deadline = ctxDeadline
+	}
+
 	call.out = transport.Request{
 		Request:     fasthttp.AcquireRequest(),
 		IdleTimeout: time.Duration(f.config.IdleTimeoutMS) * time.Millisecond,
@@ -44,10 +52,12 @@ func (f *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	}
 	defer fasthttp.ReleaseRequest(call.out.Request)
 	f.rewriteRequest(ex, &call.out)
+
 	if err := call.run(); err != nil {
 		ex.Response.Reset()
 		return call.result, err
 	}
+
 	call.rewriteResponse()
 	return call.result, nil
 }
@@ -66,82 +76,109 @@ type forwardCall struct {
 	onlyBackups bool
 	// isTranslated means that out was translated from gRPC-Web to gRPC.
 	isTranslated bool
-	// routeHeader is the header of out without the rules of the current upstream, or nil if that has none.
+	// routeHeader is a copy of out's header from before the current upstream's rules were applied. It is nil if that
+	// upstream has no rules.
 	routeHeader *fasthttp.RequestHeader
 
 	result     Result
-	sentAfter  time.Duration    // from began until the last attempt had left the queue for connections
-	last       transport.Result // result of the last attempt
-	candidates *candidateSet    // from which the last attempt was selected
-	current    *candidate       // backend of the last attempt
-	tried      [4]*pool.Backend // ring buffer of the latest attempts
+	sentAfter  time.Duration    // the time from began until the last attempt left the connection queue
+	last       transport.Result // the result of the last attempt
+	candidates *candidateSet    // the backends that the last attempt could choose from
+	current    *candidate       // the backend of the last attempt
+	tried      [4]*pool.Backend // a ring buffer with the backends of the latest attempts
 }
 
 // run makes attempts until one has a final result.
 func (f *forwardCall) run() error {
 	for {
+		isFirst := f.result.Tries == 0
 		if err := cmp.Or(f.ex.Wanted, f.ctx).Err(); errors.Is(err, context.Canceled) {
 			return fmt.Errorf("cannot forward to %s: %w", f.Name(), err)
 		}
-		if f.result.Tries == 0 && !f.began.Before(f.deadline) {
+		if isFirst && !f.began.Before(f.deadline) {
 			return fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), f.timeoutError())
 		}
+
 		next, ticket, err := f.pick()
-		if err != nil && f.result.Tries == 0 {
-			return err
-		} else if err != nil {
+		if err != nil {
+			if isFirst {
+				return err
+			}
 			return f.finalError() // no backend is left for a retry, so the last result stands
 		}
-		if addressChanged := f.attempt(next, ticket); !addressChanged && !f.waitForRetry() {
+
+		addressChanged := f.attempt(next, ticket)
+		if addressChanged {
+			continue
+		}
+
+		shouldRetry := f.waitForRetry()
+		if !shouldRetry {
 			return f.finalError()
 		}
 	}
 }
 
-// attempt sends the request to one backend, and records the result. addressChanged means that no connection could be
-// opened, and that the upstream has other addresses now. The request is then sent to one of them at once.
+// attempt sends the request to one backend, and records the result.
+//
+// It returns true if no connection could be opened and the backend's address no longer belongs to the upstream. The
+// caller then tries one of the new addresses at once.
 func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged bool) {
 	if f.last.Body != nil {
 		_ = f.ex.Response.CloseBodyStream() // discard the response that is being retried
 		f.ex.Output = Output{}              // otherwise the next response would count as cut short
 	}
+
 	if f.result.Tries == 0 {
 		c.upstream.Retries.Deposit(f.config.Retry.BudgetRatio)
 	} else {
 		f.sentAfter = time.Since(f.began)
 		c.upstream.Metrics.Retries.Inc()
-		// A client whose requests fail everywhere must not take the idle backup away from others.
+
+		// A client whose requests fail everywhere must not open the breaker of an idle backup that others need.
 		ticket.IgnoreFailure = c.upstream.isBackup
 	}
 	ticket.IgnoreFailure = ticket.IgnoreFailure || f.ignoresFailures
-	f.current, f.tried[f.result.Tries%len(f.tried)] = c, c.Backend
+
+	f.current = c
+	f.tried[f.result.Tries%len(f.tried)] = c.Backend
 	f.result.Tries++
 	f.result.Upstream = c.Addr
 	f.result.IsBackup = c.upstream.isBackup
-	f.last = transport.Result{Outcome: transport.Aborted} // in case of a panic
+
+	// The ticket must be returned even after a panic. In that case, the attempt counts as aborted.
+	f.last = transport.Result{Outcome: transport.Aborted}
 	defer f.recordAttempt(c, ticket)
 
 	f.undoUpstreamRules()
 	f.setURL(f.ex, &f.out.Header, c.upstream.url)
 	span := f.startSpan(c)
 	f.send(c)
-	f.result.Status, f.result.HasUpstreamFailed = f.last.Status, f.last.Outcome.IsUpstreamFailure()
+
+	f.result.Status = f.last.Status
+	f.result.HasUpstreamFailed = f.last.Outcome.IsUpstreamFailure()
 	if f.last.Status == fasthttp.StatusTooManyRequests && c.upstream.hasSharedAccount {
 		f.recordAccountLimit(c)
 	}
 	c.upstream.Metrics.CountAttempt(&f.last)
 	endSpan(span, &f.last)
+
 	addressChanged = f.last.Outcome == transport.DialFailed && !slices.Contains(*c.upstream.Backends(), c.Backend)
-	f.last.Inconclusive = f.last.Inconclusive || addressChanged
+	if addressChanged {
+		f.last.Inconclusive = true
+	}
 	return addressChanged
 }
 
 // send waits for a free connection, makes the round trip and sets f.last. If a pooled connection turns out to be
 // closed, it tries once more. This does not count as a retry.
 func (f *forwardCall) send(c *candidate) {
-	ex, client := f.ex, f.ex.Client.LimitAddr
+	ex := f.ex
+	client := ex.Client.LimitAddr
+
 	var timeLeft time.Duration
 	f.out.Deadline, timeLeft = f.tryDeadline()
+
 	waited, err := c.Conns.Acquire(f.ctx, client, timeLeft)
 	f.result.Waited += waited
 	f.sentAfter += waited
@@ -154,7 +191,9 @@ func (f *forwardCall) send(c *candidate) {
 		}
 		return
 	}
-	isHandedOver := false // a body or tunnel releases the connection at its end
+
+	// Release the connection on return, unless a streamed body or a tunnel has taken over that duty.
+	isHandedOver := false
 	defer func() {
 		if !isHandedOver {
 			c.Conns.Release(client)
@@ -166,7 +205,7 @@ func (f *forwardCall) send(c *candidate) {
 	if f.last.StaleConn && f.canResend() {
 		f.roundTrip(c)
 	}
-	f.excuse(timeLeft)
+	f.excuseFailure(timeLeft)
 
 	body := f.last.Body
 	if f.isTranslated && c.upstream.Address.HTTP2 && f.last.Outcome == transport.Answered {
@@ -174,65 +213,77 @@ func (f *forwardCall) send(c *candidate) {
 	}
 	ex.Tunnel = f.last.Tunnel
 	if body == nil && ex.Tunnel == nil {
-		return
+		return // nothing is left to stream
 	}
-	// WebSockets and event streams stay open without work for the backend, so they no longer count as connections to
-	// it; server.max_in_flight_per_client bounds them. The response to a POST request, or one with a cost, is work,
-	// such as the output of a language model.
+
+	// WebSockets and event streams stay open without keeping the backend busy. So from here on they do not count toward
+	// its connection limit, and only server.max_in_flight_per_client bounds them. That does not apply to the response
+	// to a POST request or a response with a cost. Those are real work, such as the output of a language model.
 	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
+	isMostlyIdle := staysOpen && f.out.Header.IsGet() && ex.OnBody == nil
 	release := func() {}
-	isHandedOver = !staysOpen || !f.out.Header.IsGet() || ex.OnBody != nil
-	if isHandedOver {
+	if !isMostlyIdle {
+		isHandedOver = true
 		release = func() { c.Conns.Release(client) }
 	}
+
 	if ex.Tunnel != nil {
 		ex.Tunnel.OnClose = release
 		return
 	}
-	size := max(ex.Response.Header.ContentLength(), -1)
-	ex.Response.SetBodyStream(&responseBody{
+
+	size := max(ex.Response.Header.ContentLength(), -1) // fasthttp has several negative values for an unknown length
+	stream := &responseBody{
 		ctx:         f.ctx,
 		ex:          ex,
 		source:      body,
 		size:        size,
 		idleTimeout: f.out.IdleTimeout,
 		release:     release,
-	}, size)
-	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take long
+	}
+	ex.Response.SetBodyStream(stream, size)
+	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take a long time
 }
 
-// roundTrip sets f.last. Quotas depend on WasSent, so it is noted before excuse or a second round trip replaces the
-// outcome.
+// roundTrip sends the request once and sets f.last. It updates WasSent right away, because quotas depend on it, and
+// excuseFailure or a second round trip may replace the outcome.
 func (f *forwardCall) roundTrip(c *candidate) {
 	f.last = c.transport.RoundTrip(f.ctx, f.out, f.ex.Response)
 	f.result.WasSent = f.result.WasSent || f.last.WasSent()
 }
 
-// excuse marks a failure that the client has caused, so that it does not count against the backend. timeLeft is the
-// time that the attempt had.
-func (f *forwardCall) excuse(timeLeft time.Duration) {
+// excuseFailure adjusts f.last so that a failure that the client has caused does not count against the backend.
+// timeLeft is the time that the attempt was given.
+func (f *forwardCall) excuseFailure(timeLeft time.Duration) {
 	last := &f.last
 	hasFailed := last.Outcome != transport.Answered
+
 	if hasFailed && errors.Is(f.ctx.Err(), context.Canceled) {
 		last.Outcome = transport.Aborted
 	}
-	if end, ok := f.ctx.Deadline(); ok && !time.Now().Before(end) {
-		last.Inconclusive = true // the client has chosen the deadline
+
+	if ctxDeadline, ok := f.ctx.Deadline(); ok && !time.Now().Before(ctxDeadline) {
+		last.Inconclusive = true // the client chose this deadline
 		if hasFailed {
-			// The context has closed the connection, or a gRPC server has ended the call.
+			// The expired context has closed the connection, or a gRPC server has canceled the call.
 			last.Outcome = transport.TimedOut
 		}
 	}
+
+	// A WebDAV server responds with 502 if it thinks that Destination names another server (RFC 4918 section 9.8.5).
 	if last.Status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
-		last.Inconclusive = true // the server thinks that Destination names another server (RFC 4918 section 9.8.5)
+		last.Inconclusive = true
 	}
+
+	// A timeout proves nothing if the attempt had very little time.
 	tryTimeout := cmp.Or(time.Duration(f.config.Retry.TryTimeoutMS)*time.Millisecond, f.timeout)
-	if last.Outcome == transport.TimedOut && timeLeft < min(f.timeout, tryTimeout)/minTimeFraction {
+	minTime := min(f.timeout, tryTimeout) / minTimeFraction
+	if last.Outcome == transport.TimedOut && timeLeft < minTime {
 		last.Inconclusive = true
 	}
 }
 
-// finalError converts the result of the last attempt to the error of Forward.
+// finalError converts the result of the last attempt to the error that Forward returns.
 func (f *forwardCall) finalError() error {
 	kind := ErrUpstream
 	switch f.last.Outcome {
@@ -242,13 +293,15 @@ func (f *forwardCall) finalError() error {
 		kind = f.timeoutError()
 	case transport.NoFreeConn:
 		limits := f.current.Conns.Config()
-		kind = setting.Errorf("%w, %s is %d, connections.wait_ms is %d", ErrNoBackend, setting.OfRoute("connections.max"), limits.Max, limits.WaitMS)
+		kind = setting.Errorf("%w, %s is %d, connections.wait_ms is %d",
+			ErrNoBackend, setting.OfRoute("connections.max"), limits.Max, limits.WaitMS)
 		if time.Until(f.deadline) <= 0 {
 			kind = f.timeoutError()
 		}
 	case transport.ClientLimited:
 		limit := f.current.Conns.Config().MaxPerClient
-		return setting.Errorf("cannot forward to %s: %w, %s is %d", f.result.Upstream, ErrClientLimit, setting.OfRoute("connections.max_per_client"), limit)
+		return setting.Errorf("cannot forward to %s: %w, %s is %d",
+			f.result.Upstream, ErrClientLimit, setting.OfRoute("connections.max_per_client"), limit)
 	case transport.ClientBodyFailed, transport.RequestTooLarge:
 		return fmt.Errorf("cannot forward to %s: %w", f.result.Upstream, f.last.Err)
 	case transport.Aborted:
@@ -257,17 +310,24 @@ func (f *forwardCall) finalError() error {
 	return fmt.Errorf("cannot forward to %s: %w (%s): %w", f.result.Upstream, kind, f.last.Outcome, f.last.Err)
 }
 
-// timeoutError returns [ErrTimeout] with the setting whose time has passed.
+// timeoutError returns an error that wraps [ErrTimeout] and names the timeout that has expired.
 func (f *forwardCall) timeoutError() error {
 	now := time.Now()
-	if end, ok := f.ctx.Deadline(); ok && !now.Before(end) && end.Before(cmp.Or(f.ex.Deadline, f.began.Add(f.timeout))) {
-		return fmt.Errorf("%w, grpc-timeout of the client or the deadline of a middleware is shorter than timeout_ms", ErrTimeout)
-	}
+
+	ownDeadline := cmp.Or(f.ex.Deadline, f.began.Add(f.timeout))
+	ctxDeadline, hasDeadline := f.ctx.Deadline()
+	ctxExpiredFirst := hasDeadline && !now.Before(ctxDeadline) && ctxDeadline.Before(ownDeadline)
+
 	switch {
-	case f.config.Retry.TryTimeoutMS > 0 && !f.isUpload && now.Before(f.deadline):
-		return setting.Errorf("%w, %s is %d", ErrTimeout, setting.OfRoute("retry.try_timeout_ms"), f.config.Retry.TryTimeoutMS)
+	case ctxExpiredFirst:
+		return fmt.Errorf("%w, grpc-timeout of the client or the deadline of a middleware is shorter than timeout_ms",
+			ErrTimeout)
 	case f.isUpload:
-		return setting.Errorf("%w, %s is %d, and idle_timeout_ms is %d during the upload", ErrTimeout, setting.OfRoute("timeout_ms"), f.config.TimeoutMS, f.config.IdleTimeoutMS)
+		return setting.Errorf("%w, %s is %d, and idle_timeout_ms is %d during the upload",
+			ErrTimeout, setting.OfRoute("timeout_ms"), f.config.TimeoutMS, f.config.IdleTimeoutMS)
+	case f.config.Retry.TryTimeoutMS > 0 && now.Before(f.deadline):
+		return setting.Errorf("%w, %s is %d",
+			ErrTimeout, setting.OfRoute("retry.try_timeout_ms"), f.config.Retry.TryTimeoutMS)
 	}
 	return setting.Errorf("%w, %s is %d", ErrTimeout, setting.OfRoute("timeout_ms"), f.config.TimeoutMS)
 }

@@ -16,76 +16,91 @@ import (
 // translateGRPCWebRequest turns a gRPC-Web request into a gRPC request, unless an earlier attempt has done so.
 func (f *forwardCall) translateGRPCWebRequest() {
 	format := f.ex.GRPC
-	out := &f.out
 	if format == "" || format == grpc.Native || f.isTranslated {
 		return
 	}
 	f.isTranslated = true
+
+	out := &f.out
 	out.AlwaysStream = true
-	out.Header.SetContentType(string(grpc.Native) + strings.TrimPrefix(string(out.Header.ContentType()), string(format)))
+	out.Header.SetContentType(string(grpc.Native) +
+		strings.TrimPrefix(string(out.Header.ContentType()), string(format))) // keeps a suffix such as "+proto"
+
+	// Only the text format needs a different body, because it is encoded in base64.
 	if format != grpc.WebText {
 		return
 	}
 	if out.IsBodyStream() {
 		out.SetBodyStream(base64.NewDecoder(base64.StdEncoding, out.BodyStream()), -1)
-	} else if body, err := base64.StdEncoding.DecodeString(string(out.Body())); err == nil {
-		// Otherwise the upstream rejects it.
-		out.SetBodyRaw(body) // not a pooled copy, because an upload can outlast out
+		return
 	}
+
+	body, err := base64.StdEncoding.DecodeString(string(out.Body()))
+	if err != nil {
+		return // send the body as it is, and let the upstream reject it
+	}
+	out.SetBodyRaw(body) // SetBody would copy it to a pooled buffer, but an upload can outlast out
 }
 
-// translateGRPCWebResponse turns a gRPC response into a gRPC-Web response, and leaves others as they are. It returns
-// the body for the client. body is nil if the response has none.
+// translateGRPCWebResponse turns a gRPC response into a gRPC-Web response, and leaves other responses unchanged. It
+// returns the body for the client. The body argument is nil if the response has no body.
 func translateGRPCWebResponse(format grpc.Format, resp *fasthttp.Response, body transport.Body) transport.Body {
-	rest, isGRPC := bytes.CutPrefix(resp.Header.ContentType(), []byte(grpc.Native))
+	suffix, isGRPC := bytes.CutPrefix(resp.Header.ContentType(), []byte(grpc.Native))
 	if !isGRPC {
 		return body
 	}
-	resp.Header.SetContentType(string(format) + string(rest))
+	resp.Header.SetContentType(string(format) + string(suffix))
+
 	if body == nil {
 		format.SetStatusBody(resp)
 		return nil
 	}
-	resp.Header.SetContentLength(-1) // the trailers follow
+
+	resp.Header.SetContentLength(-1) // the length is unknown, because the trailers become part of the body
 	return &grpcWebBody{Body: body, isText: format == grpc.WebText}
 }
 
-// grpcWebBody translates the body of a response to gRPC-Web.
+// grpcWebBody translates a response body to gRPC-Web. It appends the trailers as a last message, and encodes everything
+// in base64 if isText is set.
 type grpcWebBody struct {
 	transport.Body
 	isText   bool
 	trailers fasthttp.ResponseHeader
-	rest     []byte // translated, but not read yet
-	ended    bool
+	pending  []byte // translated, but not read yet
+	sawEOF   bool
 }
 
 // Read implements [io.Reader].
 func (b *grpcWebBody) Read(p []byte) (int, error) {
-	for len(b.rest) == 0 {
-		if b.ended {
+	for len(b.pending) == 0 {
+		if b.sawEOF {
 			return 0, io.EOF
 		}
+
 		part := make([]byte, len(p))
 		n, err := b.Body.Read(part)
 		part = part[:n]
 		if errors.Is(err, io.EOF) {
-			b.ended = true
+			b.sawEOF = true
 			b.Body.CopyTrailers(&b.trailers)
 			part = grpc.AppendTrailerMessage(part, &b.trailers, b.trailers.PeekTrailerKeys()...)
 		} else if err != nil {
 			return 0, err
 		}
-		b.rest = part
+
+		b.pending = part
 		if b.isText {
-			b.rest = base64.StdEncoding.AppendEncode(nil, part)
+			b.pending = base64.StdEncoding.AppendEncode(nil, part)
 		}
 	}
-	n := copy(p, b.rest)
-	b.rest = b.rest[n:]
+
+	n := copy(p, b.pending)
+	b.pending = b.pending[n:]
 	return n, nil
 }
 
-// CopyTrailers only sets the status, for logs and metrics. The header was sent long ago.
+// CopyTrailers copies only the status, for logs and metrics. The header has already been sent, and the client receives
+// the trailers in the body.
 func (b *grpcWebBody) CopyTrailers(to *fasthttp.ResponseHeader) {
 	to.SetBytesV("Grpc-Status", b.trailers.Peek("Grpc-Status"))
 }

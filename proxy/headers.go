@@ -14,14 +14,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// rewriteRequest writes the request for the upstream to out. The client's request does not change. What can differ
-// between attempts is set later: the target, Host and Destination (setURL), the trace headers (startSpan), the
-// Content-Type and body of gRPC-Web (translateGRPCWebRequest), and the rules of one upstream (applyUpstreamRules).
+// rewriteRequest writes the request for the upstream to out, and leaves the client's request unchanged.
+//
+// Whatever can differ between attempts is set later:
+//
+//   - setURL sets the request target, Host and Destination.
+//   - startSpan sets the tracing headers.
+//   - translateGRPCWebRequest changes the Content-Type and the body of a gRPC-Web request.
+//   - applyUpstreamRules applies the header rules of one upstream.
 func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	in := ex.Request
 	h := &out.Header
 	h.SetMethodBytes(in.Header.Method())
 	h.SetNoDefaultContentType(true)
+
+	// Copy the client's headers, except for the ones that the gateway removes or replaces.
 	header.Copy(h, &in.Header, func(name []byte, class header.Class) bool {
 		return class.Has(header.HopByHop|header.Forwarding) || ex.replaces(name) || f.headers.Replaces(name)
 	})
@@ -32,11 +39,14 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 			header.Add(h, []byte(fasthttp.HeaderCookie), others)
 		}
 	}
+
 	forwarded := ex.Client.Forwarded
 	if removed := f.config.StripPrefix; rewrite.IsBelow(ex.Path, removed) {
 		forwarded.Prefix += strings.TrimSuffix(removed, "/")
 	}
 	forwarded.Set(h)
+
+	// Add the gateway's own headers, and then apply the route's rules.
 	if ex.RequestID != "" {
 		h.SetCanonical([]byte("X-Request-Id"), []byte(ex.RequestID))
 	}
@@ -46,17 +56,21 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 		}
 	}
 	f.headers.Request(h, ex.Values)
+
+	// Restore the hop-by-hop headers that the upstream needs to see.
 	if bytes.EqualFold(in.Header.Peek("Te"), []byte("trailers")) {
 		h.Set("Te", "trailers")
 	}
 	if ex.Upgrade {
 		setUpgrade(h)
 	}
+
 	if !in.IsBodyStream() {
 		out.SetBodyRaw(in.Body())
 		return
 	}
-	// The struct hides Close from fasthttp, because an upload can outlast out.
+
+	// fasthttp would close the stream when out is released, but an upload can outlast out. The struct hides Close.
 	out.SetBodyStream(struct{ io.Reader }{in.BodyStream()}, in.Header.ContentLength())
 	out.StopBody = func() {}
 	if body, ok := in.BodyStream().(interface{ Stop() }); ok {
@@ -73,18 +87,21 @@ func (f *forwardCall) adaptTo(u *routeUpstream) {
 }
 
 // applyUpstreamRules applies the request_headers of one upstream. The next attempt must call undoUpstreamRules first,
-// or another upstream would receive the credentials of this one.
+// or another upstream would receive this upstream's credentials.
 func (f *forwardCall) applyUpstreamRules(rules *rewrite.CompiledRules) {
 	if rules.IsEmpty() {
 		return
 	}
+
 	h := &f.out.Header
 	f.routeHeader = &fasthttp.RequestHeader{}
 	h.CopyTo(f.routeHeader)
+
 	header.Delete(h, func(name, _ []byte, _ header.Class) bool { return rules.Replaces(name) })
 	rules.Request(h, f.ex.Values)
 }
 
+// undoUpstreamRules restores the header that applyUpstreamRules has saved, if any.
 func (f *forwardCall) undoUpstreamRules() {
 	if f.routeHeader != nil {
 		f.routeHeader.CopyTo(&f.out.Header)
@@ -94,44 +111,68 @@ func (f *forwardCall) undoUpstreamRules() {
 
 // replaces reports whether the gateway sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (ex *Exchange) replaces(name []byte) bool {
-	return (ex.RequestID != "" && header.Same(name, "X-Request-Id")) ||
-		(ex.Trace.IsValid() && ex.Injector == nil && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate"))) ||
-		header.IsOneOf(name, ex.Remove) || slices.ContainsFunc(ex.Headers, func(f Header) bool { return header.Same(name, f.Name) })
+	if ex.RequestID != "" && header.Same(name, "X-Request-Id") {
+		return true
+	}
+
+	setsTraceContext := ex.Trace.IsValid() && ex.Injector == nil
+	if setsTraceContext && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) {
+		return true
+	}
+
+	return header.IsOneOf(name, ex.Remove) ||
+		slices.ContainsFunc(ex.Headers, func(field Header) bool { return header.Same(name, field.Name) })
 }
 
 // setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which
 // would normalize the path.
 func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamURL) {
 	var stack [512]byte
-	uri := append(append(stack[:0], to.base...), rewrite.StripPrefix(ex.Path, f.config.StripPrefix)...)
-	h.SetRequestURIBytes(append(uri, ex.Query...))
+	uri := append(stack[:0], to.base...)
+	uri = append(uri, rewrite.StripPrefix(ex.Path, f.config.StripPrefix)...)
+	uri = append(uri, ex.Query...)
+	h.SetRequestURIBytes(uri)
+
 	host := to.authority
 	if f.config.PreserveHost && ex.Host != "" {
 		host = ex.Host
 	}
 	host = cmp.Or(f.config.UpstreamHost, host)
 	h.SetHost(host)
-	if ex.Destination != "" && f.config.TranslateDestination { // Apache refuses any other address, even another scheme
-		h.Set("Destination", to.Scheme()+"://"+host+to.base+rewrite.StripPrefix(ex.Destination, f.config.StripPrefix))
+
+	// Apache rejects a WebDAV Destination with any other address, even if only the scheme differs.
+	if ex.Destination != "" && f.config.TranslateDestination {
+		path := rewrite.StripPrefix(ex.Destination, f.config.StripPrefix)
+		h.Set("Destination", to.Scheme()+"://"+host+to.base+path)
 	}
 }
 
 // rewriteResponse prepares the header of the upstream's response for the client.
 func (f *forwardCall) rewriteResponse() {
-	ex, h, from := f.ex, &f.ex.Response.Header, f.current.upstream.url
+	ex := f.ex
+	h := &ex.Response.Header
+	from := f.current.upstream.url
+
 	if !from.HTTP2 && len(h.Peek("Date")) == 0 {
 		rewrite.AddDate(h, f.now())
 	}
-	if hasAddress := rewrite.CleanResponse(ex.Response); hasAddress {
-		path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
+
+	mayNameUpstream := rewrite.CleanResponse(ex.Response)
+	if mayNameUpstream {
 		public := rewrite.URL{
 			Scheme: ex.Client.Scheme,
 			Host:   ex.Client.Host,
 			Path:   ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path),
 		}
-		sent := rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)}
+		sentPath, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
+		sent := rewrite.URL{
+			Scheme: from.Scheme(),
+			Host:   string(f.out.Header.Host()),
+			Path:   string(sentPath),
+		}
 		rewrite.Redirects(h, public, sent, from.authority, f.config.PrefixRedirects)
 	}
+
 	if ex.Tunnel != nil {
 		setUpgrade(h)
 	}
@@ -141,12 +182,16 @@ func (f *forwardCall) rewriteResponse() {
 // upgrades are ignored, as RFC 9110, section 7.8 allows.
 func IsWebSocketUpgrade(r *fasthttp.Request) bool {
 	h := &r.Header
-	if !h.IsGet() || !h.IsHTTP11() || h.ConnectionClose() || r.IsBodyStream() || h.ContentLength() > 0 {
+	if !h.IsGet() || !h.IsHTTP11() || h.ConnectionClose() {
+		return false
+	}
+	if hasBody := r.IsBodyStream() || h.ContentLength() > 0; hasBody {
 		return false
 	}
 	if !bytes.EqualFold(h.Peek("Upgrade"), []byte("websocket")) {
 		return false
 	}
+
 	for _, value := range h.PeekAll("Connection") {
 		for token := range bytes.SplitSeq(value, []byte(",")) {
 			if bytes.EqualFold(bytes.TrimSpace(token), []byte("upgrade")) {

@@ -13,29 +13,44 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// healthCheckFor returns the health check of one upstream, or nil. It gets the Host and the headers that requests on
-// the route would have. Otherwise, an application that insists on its public name or on a key would seem to be down.
-func (c UpstreamConfig) healthCheckFor(w WeightedURL, url upstreamURL, hosts []string) *pool.HealthCheckConfig {
+// healthCheckFor returns the health check for one upstream, or nil if the route has none.
+//
+// The check gets the Host and the headers that the route's requests would have. Otherwise, an application that insists
+// on its public name or on a key would seem to be down.
+func (c UpstreamConfig) healthCheckFor(upstream WeightedURL, url upstreamURL, hosts []string) *pool.HealthCheckConfig {
 	if c.HealthCheck == nil {
 		return nil
 	}
 	check := *c.HealthCheck
+
+	// With preserve_host, use the route's first host that has no wildcard.
 	host := url.authority
-	if i := slices.IndexFunc(hosts, func(h string) bool { return !strings.Contains(h, "*") }); i >= 0 && c.PreserveHost {
+	isExact := func(pattern string) bool { return !strings.Contains(pattern, "*") }
+	if i := slices.IndexFunc(hosts, isExact); i >= 0 && c.PreserveHost {
 		host = hosts[i]
 	}
 	check.Host = cmp.Or(check.Host, c.UpstreamHost, host)
 
-	var h fasthttp.RequestHeader
-	own := rewrite.Rules[string]{Set: map[string]string{}}
+	// The check's own headers are literal text, not templates.
+	checkRules := rewrite.Rules[string]{Set: map[string]string{}}
 	for name, value := range check.Headers {
-		own.Set[name] = reqvalue.Quote(string(value))
+		checkRules.Set[name] = reqvalue.Quote(string(value))
 	}
-	for _, rules := range []rewrite.CompiledRules{rewrite.Compile(c.RequestHeaders), rewrite.Compile(w.RequestHeaders), rewrite.Compile(own)} {
-		rules.Request(&h, noRequest{})
+
+	// Apply the rules of the route, the upstream and the check to an empty header, in that order.
+	var header fasthttp.RequestHeader
+	allRules := []rewrite.CompiledRules{
+		rewrite.Compile(c.RequestHeaders),
+		rewrite.Compile(upstream.RequestHeaders),
+		rewrite.Compile(checkRules),
 	}
+	for _, rules := range allRules {
+		rules.Request(&header, noRequest{})
+	}
+
+	// Store the result in the check, joining the values of repeated headers.
 	check.Headers = map[string]secret.String{}
-	for name, value := range h.All() {
+	for name, value := range header.All() {
 		if earlier := check.Headers[string(name)]; earlier != "" {
 			value = slices.Concat([]byte(earlier), []byte(", "), value)
 		}

@@ -12,87 +12,113 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// A backend is avoided after its second server error in a row. The time doubles with each further one.
-const minAvoidTime, maxAvoidTime = 100 * time.Millisecond, 10 * time.Second
+// A backend is avoided for minAvoidTime after its second server error in a row. The time doubles with each further
+// error, up to maxAvoidTime.
+const (
+	minAvoidTime = 100 * time.Millisecond
+	maxAvoidTime = 10 * time.Second
+)
 
-// track is how a backend has answered the last requests of a route.
-type track struct {
+// history records how a backend has answered a route's latest requests.
+type history struct {
 	hasSucceeded atomic.Bool                 // the last response had a status below 400
-	streak       atomic.Pointer[errorStreak] // nil: the last response was no server error
+	streak       atomic.Pointer[errorStreak] // nil unless the last response was a server error
 }
 
-// errorStreak counts the server errors in a row.
+// errorStreak describes a series of consecutive server errors.
 type errorStreak struct {
-	avoidTime    time.Duration // 0 after the first error
+	avoidTime    time.Duration // how long the backend was last avoided; 0 after the first error
 	avoidedUntil time.Time
 }
 
-func (t *track) isAvoided(now func() time.Time) bool {
-	streak := t.streak.Load()
+// isAvoided reports whether requests should stay away from the backend because of its recent errors. It calls now only
+// if there were any.
+func (h *history) isAvoided(now func() time.Time) bool {
+	streak := h.streak.Load()
 	return streak != nil && now().Before(streak.avoidedUntil)
 }
 
-// twoChoices is the setting p2c. The first choice is a random backend. It keeps the request unless it is failing, or
-// busier than the second choice: the median, by active requests, of the backends whose last response was a success.
+// twoChoices implements balance: p2c, a variant of the power of two choices. It returns an index into candidates.
 //
-// The second choice of the textbook algorithm (Mitzenmacher, 2001) is random too. But a backend that answers 404 at once
-// has no active requests, so it would win every comparison, and turn half an outage into a whole one.
+// The first choice is a random backend. The second choice comes from the backends whose last response was a success:
+// it is their median by number of active requests. The first choice wins unless it is failing, or is busier than the
+// second.
+//
+// In the textbook algorithm (Mitzenmacher, 2001), the second choice is random too. But a backend that answers 404 at
+// once has no active requests, so it would win every comparison, and turn half an outage into a whole one.
 func (f *Forwarder) twoChoices(candidates []*candidate) int {
+	randomIndex := func() int { return int(f.rand() * float64(len(candidates))) }
+	firstIndex := randomIndex()
+	first := candidates[firstIndex]
+
+	// Start at a random offset, so that ties are broken randomly.
+	offset := randomIndex()
 	type load struct{ index, active int }
-	random := func() int { return int(f.rand() * float64(len(candidates))) }
-	first, offset := random(), random() // the offset breaks ties
-	succeeding := make([]load, 0, 16)
-	for i := range candidates {
-		i = (i + offset) % len(candidates)
+	succeeding := make([]load, 0, stackCandidates)
+	for n := range candidates {
+		i := (n + offset) % len(candidates)
 		if candidates[i].hasSucceeded.Load() {
-			succeeding = append(succeeding, load{i, candidates[i].Conns.InUse()})
+			succeeding = append(succeeding, load{index: i, active: candidates[i].Conns.InUse()})
 		}
 	}
+
 	if len(succeeding) == 0 {
-		// Errors that all share say nothing about one. Otherwise, the first backend to recover would get all requests.
-		candidates[first].streak.Store(nil)
-		return first
+		// Errors that all backends share say nothing about any one of them, so reset the streak. Otherwise, the first
+		// backend to recover would get all requests.
+		first.streak.Store(nil)
+		return firstIndex
 	}
+
 	slices.SortStableFunc(succeeding, func(a, b load) int { return a.active - b.active })
 	median := succeeding[(len(succeeding)-1)/2]
-	if c := candidates[first]; c.Conns.InUse() > median.active || c.isAvoided(f.now) {
+	if first.Conns.InUse() > median.active || first.isAvoided(f.now) {
 		return median.index
 	}
-	return first
+	return firstIndex
 }
 
-// recordAttempt tells the circuit breaker and p2c how the last attempt has ended, and records its duration.
+// recordAttempt records the duration of the last attempt, and reports its outcome to the circuit breaker and to p2c.
 func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	elapsed := time.Since(f.began)
-	f.result.Took += elapsed - f.sentAfter
-	if !f.last.Outcome.IsRefusal() { // a backend that refuses connections is not fast
-		c.RecordLatency(elapsed - f.sentAfter)
+	took := elapsed - f.sentAfter
+	f.result.Took += took
+	if !f.last.Outcome.IsRefusal() { // a backend that refuses connections must not look fast
+		c.RecordLatency(took)
 	}
 
-	isError := f.last.Outcome != transport.Answered || f.last.Status >= fasthttp.StatusInternalServerError
+	isAnswered := f.last.Outcome == transport.Answered
+	isError := !isAnswered || f.last.Status >= fasthttp.StatusInternalServerError
 	ticket.IsOutlier = isError && f.othersServeAll(c)
-
 	result := c.Done(ticket, &f.last, elapsed)
+
+	// The rest is for p2c, which needs no history if there is only one backend.
 	hasFailed := result == breaker.Failure || result == breaker.PartialFailure
-	if len(f.candidates.all) == 1 || (!hasFailed && f.last.Outcome != transport.Answered) {
-		return // there is no choice, or the attempt says nothing about the backend
+	isInconclusive := !hasFailed && !isAnswered
+	if len(f.candidates.all) == 1 || isInconclusive {
+		return
 	}
 
 	c.hasSucceeded.Store(!hasFailed && f.last.Status < fasthttp.StatusBadRequest)
-	switch streak := c.streak.Load(); {
-	case result == breaker.Failure: // the breaker needs several failures in a row to open, and then tells the other nodes
+
+	streak := c.streak.Load()
+	switch {
+	case result == breaker.Failure:
+		// Leave this to the breaker. It needs to see several failures in a row to open, and then tells the other nodes.
 	case !isError:
 		c.streak.Store(nil)
 	case streak == nil:
 		c.streak.Store(&errorStreak{})
-	case !c.isAvoided(f.now): // otherwise, one burst of bad requests would keep a backend idle for seconds
-		wait := min(max(2*streak.avoidTime, minAvoidTime), maxAvoidTime)
-		c.streak.Store(&errorStreak{wait, f.now().Add(wait)})
+	case !c.isAvoided(f.now):
+		// Errors do not count while the backend is avoided. Otherwise, one burst of bad requests would keep it idle for
+		// seconds.
+		avoidTime := min(max(2*streak.avoidTime, minAvoidTime), maxAvoidTime)
+		c.streak.Store(&errorStreak{avoidTime: avoidTime, avoidedUntil: f.now().Add(avoidTime)})
 	}
 }
 
-// othersServeAll reports whether the route spreads its requests evenly over c and other backends, and none of the others
-// has failures. A request that provokes failures would reach them too, unless they are down.
+// othersServeAll reports whether the route spreads its requests evenly over c and other backends, and none of the
+// others has recent failures. If so, c is to blame for its failures: a client that provokes failures would cause them
+// on the other backends too. Backends that are down are left out of the comparison.
 func (f *forwardCall) othersServeAll(c *candidate) bool {
 	if f.config.Balance == balanceHash || f.hasWeights || c.upstream.isBackup {
 		return false

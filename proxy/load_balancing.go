@@ -14,70 +14,89 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// Values of balance.
+// The values of the balance setting.
 const (
 	balanceP2C        = "p2c"
 	balanceRoundRobin = "round_robin"
 	balanceHash       = "hash"
 )
 
-// pick selects the backend of the next attempt, whether that is the first one or a retry. It takes the best rank that
-// has a candidate whose breaker admits the request, an upstream within that rank if they have weights, and then
-// lets the setting balance choose a backend.
+// stackCandidates is the initial capacity of the slices that are needed to select a backend. Up to this many backends,
+// they fit on the stack.
+const stackCandidates = 16
+
+// pick selects the backend for the next attempt, whether that is the first one or a retry.
+//
+// It goes through the ranks, best first. Within a rank, it selects an upstream if the route has weights, and then lets
+// the balance setting choose a backend. If that backend's breaker rejects the request, pick tries the upstream's other
+// backends, then the other upstreams, and then the next rank.
 func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	set, err := f.waitForCandidates()
 	if err != nil {
 		return nil, pool.Ticket{}, err
 	}
 	f.candidates = set
-	// If all backends are unhealthy, the checks are more likely to be wrong than all backends down.
+
+	// If all backends are unhealthy, it is more likely that the checks are wrong than that all backends are down.
 	ignoreHealth := !slices.ContainsFunc(set.all, (*candidate).IsHealthy)
 	if ignoreHealth {
 		set.all[0].upstream.Metrics.PanicPicks.Inc()
 	}
-	ranks := make([]rank, 0, 16)
-	for _, c := range set.all { // only once: a backend whose rank changes in between would be skipped
+
+	// Rank each backend only once. If its rank changed during the loop below, it could be skipped.
+	ranks := make([]rank, 0, stackCandidates)
+	for _, c := range set.all {
 		ranks = append(ranks, f.rankOf(c, ignoreHealth))
 	}
-	turn := f.turns.Add(1) - 1
-	for r := range rankUnhealthy {
-		candidates := make([]*candidate, 0, 16)
+
+	routeTurn := f.turns.Add(1) - 1
+	for wanted := range rankUnhealthy {
+		candidates := make([]*candidate, 0, stackCandidates)
 		for i, c := range set.all {
-			if ranks[i] == r {
+			if ranks[i] == wanted {
 				candidates = append(candidates, c)
 			}
 		}
+
 		for len(candidates) > 0 {
-			start, end, turn := f.pickUpstream(candidates, turn)
-			if c, ticket := f.pickAdmitted(candidates[start:end], turn); c != nil {
+			start, end, turn := f.pickUpstream(candidates, routeTurn)
+			c, ticket := f.pickAdmitted(candidates[start:end], turn)
+			if c != nil {
 				return c, ticket, nil
 			}
 			candidates = slices.Delete(candidates, start, end)
 		}
 	}
 
-	// Before a client is turned away because of the failures of others, it gets a trial. A retry has had its chance.
+	// No breaker admits the request. Before a client is rejected because other requests have failed, it gets a trial.
+	// A retry has already had its chance.
 	if f.result.Tries == 0 {
 		for _, c := range set.all {
-			if ticket, ok := c.AdmitTrial(f.poolRequest()); ok {
+			ticket, ok := c.AdmitTrial(f.poolRequest())
+			if ok {
 				return c, ticket, nil
 			}
 		}
 	}
 
-	wait := time.Duration(math.MaxInt64)
+	untilProbe := time.Duration(math.MaxInt64)
 	for _, c := range set.all {
-		wait = min(wait, c.Breaker.RetryAt().Sub(f.now()))
+		untilProbe = min(untilProbe, c.Breaker.RetryAt().Sub(f.now()))
 	}
-	open := &OpenError{Upstream: f.Name(), RetryAfter: max(wait, time.Second), settings: f.upstreams[0].BreakerConfig()}
-	return nil, pool.Ticket{}, open
+	return nil, pool.Ticket{}, &OpenError{
+		Upstream:   f.Name(),
+		RetryAfter: max(untilProbe, time.Second),
+		settings:   f.upstreams[0].BreakerConfig(),
+	}
 }
 
-// pickAdmitted returns nil if no breaker admits the request. It overwrites the candidates.
+// pickAdmitted chooses among the candidates until a breaker admits the request. It returns nil if none does.
+// It modifies the candidates slice.
 func (f *forwardCall) pickAdmitted(candidates []*candidate, turn uint32) (*candidate, pool.Ticket) {
 	for len(candidates) > 0 {
 		i := f.balance(candidates, turn)
-		if ticket, ok := candidates[i].Admit(f.poolRequest()); ok {
+		ticket, ok := candidates[i].Admit(f.poolRequest())
+		if ok {
 			return candidates[i], ticket
 		}
 		candidates = slices.Delete(candidates, i, i+1)
@@ -102,10 +121,10 @@ const (
 	rankUntried         rank = iota // not tried yet, has a free connection
 	rankSaturated                   // not tried yet, all connections in use
 	rankUnchecked                   // not tried yet, and has not passed a health check
-	rankBackup                      // as rankUntried, but a backup
-	rankSaturatedBackup             // as rankSaturated or rankUnchecked, but a backup
-	rankAfterBackup                 // available, but a backup or another account should get the request
-	rankLastResort                  // already tried for this request, or not a backup although onlyBackups is set
+	rankBackup                      // like rankUntried, but a backup
+	rankSaturatedBackup             // like rankSaturated or rankUnchecked, but a backup
+	rankAfterBackup                 // available, but another upstream should get the request, see shouldYield
+	rankLastResort                  // already tried for this request, or a primary while onlyBackups is set
 	rankUnhealthy                   // never selected
 )
 
@@ -122,10 +141,7 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 		return rankBackup
 	case f.onlyBackups:
 		return rankLastResort
-	// The addresses of a provider fail together.
-	case f.hasBackups && f.isLastRetry() && c.upstream == f.current.upstream,
-		c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
-		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
+	case f.shouldYield(c):
 		return rankAfterBackup
 	case isUnchecked:
 		return rankUnchecked
@@ -135,64 +151,98 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 	return rankUntried
 }
 
+// shouldYield reports whether a primary backend should leave the request to a backup or to another account, although it
+// is available.
+func (f *forwardCall) shouldYield(c *candidate) bool {
+	// The addresses of a provider tend to fail together, so the last retry should go to another upstream.
+	if f.hasBackups && f.isLastRetry() && c.upstream == f.current.upstream {
+		return true
+	}
+
+	if c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()) {
+		return true
+	}
+
+	// A backend that has become healthy again takes its requests back from the backup gradually.
+	return f.hasBackups && c.SlowStartShare(f.now()) < f.rand()
+}
+
 // candidate is a backend as one route uses it.
 type candidate struct {
 	*pool.Backend
 	upstream  *routeUpstream
 	transport transport.Transport
 
-	track // for p2c
+	history // for p2c
 }
 
 // candidateSet holds all backends of a route. It is replaced when addresses change.
 type candidateSet struct {
-	lists []*[]*pool.Backend // the lists it was built from, to detect changes
+	lists []*[]*pool.Backend // each upstream's list of backends when the set was built, to detect changes
 	all   []*candidate       // in the order of their upstreams, so backups are last
 }
 
 // loadCandidates returns the current backends. The set is empty until a name is resolved.
 func (f *Forwarder) loadCandidates() *candidateSet {
-	isCurrent := func(list *[]*pool.Backend, u routeUpstream) bool { return list == u.Backends() }
 	old := f.cachedCandidates.Load()
+	isCurrent := func(list *[]*pool.Backend, u routeUpstream) bool { return list == u.Backends() }
 	if slices.EqualFunc(old.lists, f.upstreams, isCurrent) {
 		return old
 	}
+
 	set := &candidateSet{}
 	for i := range f.upstreams {
-		u := &f.upstreams[i]
-		list := u.Backends()
+		upstream := &f.upstreams[i]
+		list := upstream.Backends()
 		set.lists = append(set.lists, list)
-		for _, b := range *list {
-			if known := slices.IndexFunc(old.all, func(c *candidate) bool { return c.Backend == b }); known >= 0 {
-				set.all = append(set.all, old.all[known]) // with its track
-			} else {
-				set.all = append(set.all, &candidate{Backend: b, upstream: u, transport: u.Transport(b)})
+
+		for _, backend := range *list {
+			// Reuse the candidate of a known backend, so that it keeps its history.
+			known := slices.IndexFunc(old.all, func(c *candidate) bool { return c.Backend == backend })
+			if known >= 0 {
+				set.all = append(set.all, old.all[known])
+				continue
 			}
+			set.all = append(set.all, &candidate{
+				Backend:   backend,
+				upstream:  upstream,
+				transport: upstream.Transport(backend),
+			})
 		}
 	}
+
 	f.cachedCandidates.Store(set)
 	return set
 }
 
-// waitForCandidates returns at least one backend. If necessary it waits for a DNS lookup, until the deadline. Backups
-// are used without waiting only if the lookups of all other upstreams have failed. After a start, the first lookup is
-// still running, which is no reason to use a backup until it is overdue.
+// waitForCandidates returns a set with at least one backend. If necessary, it waits for DNS until the request's
+// deadline.
+//
+// If only backups have addresses, they are used without waiting only if the lookups of all primaries have failed. Right
+// after a start, a primary's first lookup is still running. That is no reason to use a backup until the lookup is
+// overdue.
 func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
-	mayResolve := func(u routeUpstream) bool { return !u.isBackup && u.LookupError() == nil }
 	set := f.loadCandidates()
-	if len(set.all) > 0 && (!set.all[0].upstream.isBackup || !slices.ContainsFunc(f.upstreams, mayResolve)) {
+	hasPrimary := len(set.all) > 0 && !set.all[0].upstream.isBackup // backups come last
+	if hasPrimary {
 		return set, nil
 	}
 
 	hasBackup := len(set.all) > 0
+	primaryMayResolve := func(u routeUpstream) bool { return !u.isBackup && u.LookupError() == nil }
+	if hasBackup && !slices.ContainsFunc(f.upstreams, primaryMayResolve) {
+		return set, nil
+	}
+
+	// Wait for each upstream in turn, until one has an address.
 	var err error
 	for _, u := range f.upstreams {
-		end := f.deadline
-		if dueAt := u.LookupDueAt(); hasBackup && dueAt.Before(end) {
-			end = dueAt
+		waitUntil := f.deadline
+		if dueAt := u.LookupDueAt(); hasBackup && dueAt.Before(waitUntil) {
+			waitUntil = dueAt
 		}
 
-		ctx, cancel := context.WithDeadline(f.ctx, end)
+		ctx, cancel := context.WithDeadline(f.ctx, waitUntil)
 		err = u.WaitResolved(ctx)
 		cancel()
 		if err == nil {
@@ -200,36 +250,48 @@ func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 		}
 		err = fmt.Errorf("cannot resolve %s: %w: %w", u.Address.Host, ErrNoBackend, err)
 	}
-	if set = f.loadCandidates(); len(set.all) > 0 {
-		return set, nil
+
+	set = f.loadCandidates()
+	if len(set.all) == 0 {
+		return nil, err
 	}
-	return nil, err
+	return set, nil
 }
 
-// pickUpstream returns the range of the candidates that belong to one upstream, which it selects by weight. Without
-// weights, all candidates compete. For round robin, it also returns the turn of the upstream, or else of the route.
-func (f *forwardCall) pickUpstream(candidates []*candidate, turn uint32) (start, end int, _ uint32) {
+// pickUpstream selects an upstream by weight, and returns the range candidates[start:end] that holds its backends.
+// If the route has no weights, the range covers all candidates.
+//
+// It also returns the round-robin counter for choosing within the range. That is the upstream's own counter if weighted
+// round robin has selected it, and routeTurn otherwise.
+func (f *forwardCall) pickUpstream(candidates []*candidate, routeTurn uint32) (start, end int, turn uint32) {
 	if !f.hasWeights {
-		return 0, len(candidates), turn
+		return 0, len(candidates), routeTurn
 	}
-	upstreams := make([]*routeUpstream, 0, 16)
+
+	// The candidates of one upstream are adjacent.
+	upstreams := make([]*routeUpstream, 0, stackCandidates)
 	for _, c := range candidates {
 		upstreams = append(upstreams, c.upstream)
 	}
+	distinct := slices.Compact(slices.Clone(upstreams))
+
 	var chosen *routeUpstream
-	if distinct := slices.Compact(slices.Clone(upstreams)); f.config.Balance == balanceHash {
+	if f.config.Balance == balanceHash {
 		chosen = rendezvous(distinct, f.ex.hash())
+		turn = routeTurn
 	} else {
 		chosen, turn = f.smoothWeightedRR(distinct)
 	}
+
 	start = slices.Index(upstreams, chosen)
-	for end = start; end < len(upstreams) && upstreams[end] == chosen; {
+	end = start
+	for end < len(upstreams) && upstreams[end] == chosen {
 		end++
 	}
 	return start, end, turn
 }
 
-// balance returns the index of one of the candidates.
+// balance chooses one of the candidates as the balance setting says, and returns its index.
 func (f *forwardCall) balance(candidates []*candidate, turn uint32) int {
 	switch {
 	case len(candidates) == 1:
@@ -242,11 +304,15 @@ func (f *forwardCall) balance(candidates []*candidate, turn uint32) int {
 	return f.twoChoices(candidates)
 }
 
-// smoothWeightedRR is nginx's smooth weighted round robin. Weights 5, 1, 1 give the order a a b a c a a.
+// smoothWeightedRR selects an upstream with nginx's smooth weighted round robin. For example, the weights 5, 1, 1 give
+// the order a a b a c a a. It also returns how often that upstream has been selected.
 func (f *Forwarder) smoothWeightedRR(upstreams []*routeUpstream) (best *routeUpstream, turn uint32) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	best, total := upstreams[0], 0
+
+	// Each upstream earns its weight, and the one with the most credit pays for all.
+	best = upstreams[0]
+	total := 0
 	for _, u := range upstreams {
 		u.credit += u.weight
 		total += u.weight
@@ -255,6 +321,7 @@ func (f *Forwarder) smoothWeightedRR(upstreams []*routeUpstream) (best *routeUps
 		}
 	}
 	best.credit -= total
+
 	best.turns++
 	return best, best.turns
 }
@@ -265,19 +332,23 @@ type hashTarget interface{ idAndWeight() (uint64, int) }
 func (c *candidate) idAndWeight() (uint64, int)     { return c.ID, 1 }
 func (u *routeUpstream) idAndWeight() (uint64, int) { return xxhash.Sum64String(u.Name), u.weight }
 
-// rendezvous returns the target with the highest score for the key. Scores depend only on the key and the address, so
-// all nodes select the same target, even if their versions differ. If a target is added or removed, only its own keys
-// move. Each target receives keys in proportion to its weight (Schindelhauer and Schomaker, "Weighted distributed hash
-// tables", 2005).
+// rendezvous returns the target with the highest score for the key (rendezvous hashing).
+//
+// Scores depend only on the key and the address, so all nodes select the same target, even if their versions differ.
+// If a target is added or removed, only its own keys move. Each target receives keys in proportion to its weight
+// (Schindelhauer and Schomaker, "Weighted distributed hash tables", 2005).
 func rendezvous[T hashTarget](targets []T, key uint64) (best T) {
-	var pair [16]byte
-	binary.LittleEndian.PutUint64(pair[:8], key)
-	bestHash := uint64(0)
-	bestWeight := 0
+	var keyAndID [16]byte
+	binary.LittleEndian.PutUint64(keyAndID[:8], key)
+
+	var bestHash uint64
+	var bestWeight int
 	for i, target := range targets {
 		id, weight := target.idAndWeight()
-		binary.LittleEndian.PutUint64(pair[8:], id)
-		if hashed := xxhash.Sum64(pair[:]); i == 0 || hasHigherScore(hashed, weight, bestHash, bestWeight) {
+		binary.LittleEndian.PutUint64(keyAndID[8:], id)
+		hashed := xxhash.Sum64(keyAndID[:])
+
+		if i == 0 || hasHigherScore(hashed, weight, bestHash, bestWeight) {
 			best = target
 			bestHash = hashed
 			bestWeight = weight
@@ -286,19 +357,21 @@ func rendezvous[T hashTarget](targets []T, key uint64) (best T) {
 	return best
 }
 
-// hasHigherScore compares two hashes with their weights. For equal weights it avoids the logarithm.
+// hasHigherScore reports whether hash a scores higher than hash b, given their weights.
 func hasHigherScore(a uint64, weightA int, b uint64, weightB int) bool {
 	if weightA == weightB {
-		return a > b
+		return a > b // the score grows with the hash, so the logarithm is not needed
 	}
+
 	score := func(hashed uint64, weight int) float64 {
-		fraction := (float64(hashed>>12) + 0.5) / (1 << 52) // 52 bits make it exact, and never 0 or 1
+		// Map the hash to a number strictly between 0 and 1. Using only 52 bits keeps the float64 exact.
+		fraction := (float64(hashed>>12) + 0.5) / (1 << 52)
 		return float64(weight) / -math.Log(fraction)
 	}
 	return score(a, weightA) > score(b, weightB)
 }
 
-// hash returns the key for Balance hash.
+// hash returns the request's key for rendezvous hashing.
 func (ex *Exchange) hash() uint64 {
 	if ex.HashKey != "" {
 		return xxhash.Sum64String(ex.HashKey)

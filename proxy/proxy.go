@@ -21,63 +21,74 @@ type Proxy struct {
 	tracer  trace.Tracer
 }
 
-// New returns a proxy that must be closed. The tracer creates a client span for each attempt of a traced request, and
-// can be nil.
+// New returns a proxy, which the caller must close. The tracer creates a client span for each attempt of a traced
+// request. It may be nil.
 func New(o pool.Options, tracer trace.Tracer) *Proxy {
 	return &Proxy{Manager: pool.NewManager(o), options: o.WithDefaults(), tracer: tracer}
 }
 
-// Forwarder returns a forwarder for a valid configuration. route identifies it across reloads. hosts are the host
-// patterns that it matches. Forwarder never blocks. [Proxy.Retain] must be called afterwards.
+// Forwarder returns the forwarder for a route with a valid configuration. The route argument identifies the route
+// across reloads, and hosts are the host patterns that the route matches.
+//
+// Forwarder never blocks. [Proxy.Retain] must be called afterwards.
 func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forwarder {
 	f := &Forwarder{
-		config:  c,
-		headers: rewrite.Compile(c.RequestHeaders),
-		timeout: time.Duration(c.TimeoutMS) * time.Millisecond,
-		now:     p.options.Now,
-		rand:    p.options.Rand,
-		tracer:  p.tracer,
+		config:     c,
+		hasWeights: slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return w.Weight != nil }),
+		hasBackups: slices.ContainsFunc(c.urls(), func(w WeightedURL) bool { return w.Backup }),
+		headers:    rewrite.Compile(c.RequestHeaders),
+		timeout:    time.Duration(c.TimeoutMS) * time.Millisecond,
+		now:        p.options.Now,
+		rand:       p.options.Rand,
+		tracer:     p.tracer,
 	}
+	f.cachedCandidates.Store(&candidateSet{})
+
 	f.Values = f.headers.Values()
 	if c.Balance == balanceHash && c.HashBy != reqvalue.IP {
 		f.HashBy, _ = reqvalue.ParseName(c.HashBy)
 	}
+
 	// A random start keeps routes with few requests from all using the first address.
 	f.turns.Store(uint32(f.rand() * (1 << 32)))
-	f.cachedCandidates.Store(&candidateSet{})
-	f.hasWeights = slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return w.Weight != nil })
-	f.hasBackups = slices.ContainsFunc(c.urls(), func(w WeightedURL) bool { return w.Backup })
-	// A credential of the route is the same account at each upstream. Only a backup is meant to take over from it.
+
+	// A credential in the route's rules is sent to every upstream, so they all use the same account and switching
+	// between them does not avoid its limit. It only matters if there is a backup, which is meant to take over.
 	var routeRules rewrite.Rules[secret.String]
 	if f.hasBackups {
 		routeRules = c.RequestHeaders
 	}
+
 	var backups []routeUpstream
-	for _, w := range c.urls() {
-		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
+	for _, entry := range c.urls() {
+		url, _ := parseURL(entry.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
 		settings := c.poolConfig(url)
-		settings.HealthCheck = c.healthCheckFor(w, url, hosts)
-		u := routeUpstream{
-			Upstream: p.Upstream(route, settings),
-			url:      url,
-			weight:   w.weight(),
-			isBackup: w.Backup,
-			rotation: &rotation{},
+		settings.HealthCheck = c.healthCheckFor(entry, url, hosts)
+
+		upstream := routeUpstream{
+			Upstream:         p.Upstream(route, settings),
+			url:              url,
+			weight:           entry.weight(),
+			isBackup:         entry.Backup,
+			headers:          rewrite.Compile(entry.RequestHeaders),
+			hasSharedAccount: setsCredential(routeRules, entry.RequestHeaders),
+			rotation:         &rotation{},
 		}
-		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(routeRules, w.RequestHeaders)
-		f.Values = append(f.Values, u.headers.Values()...)
-		if w.Backup {
-			backups = append(backups, u)
+		f.Values = append(f.Values, upstream.headers.Values()...)
+
+		if entry.Backup {
+			backups = append(backups, upstream)
 		} else {
-			f.upstreams = append(f.upstreams, u)
+			f.upstreams = append(f.upstreams, upstream)
 		}
 	}
 	f.upstreams = append(f.upstreams, backups...)
+
 	return f
 }
 
-// Retain applies the breaker, connection and health check settings of the forwarders of a configuration. It closes the
-// pools that none of them uses. Requests in flight still finish.
+// Retain takes all forwarders of a configuration, and applies their breaker, connection and health check settings.
+// It closes the pools that none of them uses. Requests in flight still finish.
 func (p *Proxy) Retain(forwarders []*Forwarder) {
 	var upstreams []*pool.Upstream
 	for _, f := range forwarders {
@@ -90,13 +101,15 @@ func (p *Proxy) Retain(forwarders []*Forwarder) {
 
 // Forwarder forwards the requests of one route. It is safe for concurrent use.
 type Forwarder struct {
-	// Values lists the request values that upstreams receive, see [Exchange.Values].
+	// Values names the request values that the caller must supply in [Exchange.Values].
 	Values []reqvalue.Name
-	// HashBy is the request value for [Exchange.HashKey]. It is the zero Name if none is needed.
+	// HashBy names the request value that the caller must supply in [Exchange.HashKey]. It is the zero Name if no
+	// value is needed.
 	HashBy reqvalue.Name
 
-	config     UpstreamConfig
-	upstreams  []routeUpstream // at least one; backups last, because the first names the route in metrics and errors
+	config UpstreamConfig
+	// upstreams is never empty. Backups come last, because metrics and errors use the name of the first upstream.
+	upstreams  []routeUpstream
 	hasBackups bool
 	hasWeights bool // the configuration has a weight for at least one upstream
 	timeout    time.Duration
@@ -104,11 +117,11 @@ type Forwarder struct {
 	now        func() time.Time
 	rand       func() float64
 	tracer     trace.Tracer
-	// ignoresFailures keeps bad responses from the circuit breaker, see [Forwarder.Fetch].
+	// ignoresFailures hides bad responses from the circuit breaker, see [Forwarder.Fetch].
 	ignoresFailures bool
 
 	cachedCandidates atomic.Pointer[candidateSet]
-	turns            atomic.Uint32 // for round robin without weights
+	turns            atomic.Uint32 // the counter for round robin without weights
 	mu               sync.Mutex    // guards the rotation of each upstream
 }
 
@@ -120,7 +133,7 @@ type routeUpstream struct {
 	// isBackup means that requests only go here while no other upstream of the route is available.
 	isBackup bool
 	headers  rewrite.CompiledRules // applied in addition to the route's rules
-	// hasSharedAccount means that all clients use one credential, so that a 429 can be about all of them.
+	// hasSharedAccount means that the gateway sends one credential for all clients, so a 429 may apply to all of them.
 	hasSharedAccount bool
 
 	*rotation
@@ -128,8 +141,8 @@ type routeUpstream struct {
 
 // rotation is the state of an upstream in weighted round robin.
 type rotation struct {
-	credit int
-	turns  uint32
+	credit int    // nginx's current_weight; the upstream with the most credit is selected next
+	turns  uint32 // how often the upstream was selected; drives round robin among its backends
 }
 
 // Name returns the name of the first upstream, see [pool.Pool.Name].
@@ -147,19 +160,23 @@ func (f *Forwarder) Names() (primaries, backups []string) {
 	return primaries, backups
 }
 
-// IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
+// IsOpen reports whether the breakers of all backends are open, so that only probes are sent.
 func (f *Forwarder) IsOpen() bool {
 	all := f.loadCandidates().all
-	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.Breaker.IsOpen() })
+	isAvailable := func(c *candidate) bool { return !c.Breaker.IsOpen() }
+	return len(all) > 0 && !slices.ContainsFunc(all, isAvailable)
 }
 
-// ArePrimariesDown reports whether requests go to a backup or fail at once, except for probes.
+// ArePrimariesDown reports whether no primary backend is available. Except for probes, requests then go to a backup or
+// fail at once.
 func (f *Forwarder) ArePrimariesDown() bool {
 	all := f.loadCandidates().all
 	ignoreHealth := !slices.ContainsFunc(all, (*candidate).IsHealthy) // as in pick
-	return !slices.ContainsFunc(all, func(c *candidate) bool {
+
+	isAvailablePrimary := func(c *candidate) bool {
 		return !c.upstream.isBackup && (ignoreHealth || c.IsHealthy()) && !c.Breaker.IsOpen()
-	})
+	}
+	return !slices.ContainsFunc(all, isAvailablePrimary)
 }
 
 // HasBackups reports whether one of the upstreams is a backup.

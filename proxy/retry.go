@@ -19,18 +19,26 @@ import (
 const (
 	// maxBackoff limits the wait between attempts.
 	maxBackoff = 10 * time.Second
-	// maxLimitedTime limits the Retry-After of an account limit, because many upstreams accept requests again earlier.
+	// maxLimitedTime caps how long a 429 keeps requests away from an account. Many upstreams accept requests again
+	// sooner than their Retry-After says.
 	maxLimitedTime = time.Minute
-	// defaultLimitedTime is the Retry-After of a 429 that has none, as with Vertex AI.
+	// defaultLimitedTime stands in for the Retry-After header of a 429 that has none, as with Vertex AI.
 	defaultLimitedTime = 3 * time.Second
 )
 
 // canResend reports whether a request can be sent again after a pooled connection broke. If the upstream may have
 // received it and the route has no retries, only safe methods qualify (RFC 9110 section 9.2.1).
 func (f *forwardCall) canResend() bool {
+	if f.ctx.Err() != nil {
+		return false
+	}
+	if f.last.Outcome == transport.FailedBeforeWrite && !f.isUpload {
+		return true
+	}
+
 	h := &f.out.Header
-	mayRepeat := f.retryable && (h.IsGet() || h.IsHead() || h.IsOptions() || f.config.Retry.Attempts > 0)
-	return f.ctx.Err() == nil && (mayRepeat || (f.last.Outcome == transport.FailedBeforeWrite && !f.isUpload))
+	isSafeMethod := h.IsGet() || h.IsHead() || h.IsOptions()
+	return f.retryable && (isSafeMethod || f.config.Retry.Attempts > 0)
 }
 
 // canRetry reports whether an attempt is left and the request can safely be sent again.
@@ -38,6 +46,7 @@ func (f *forwardCall) canRetry(isUpload bool) bool {
 	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
 		return false
 	}
+
 	mayRepeat := !isUpload && slices.Contains(f.config.Retry.Methods, string(f.out.Header.Method()))
 	switch f.last.Outcome {
 	case transport.DialFailed, transport.NoFreeConn:
@@ -52,14 +61,19 @@ func (f *forwardCall) canRetry(isUpload bool) bool {
 	return false
 }
 
-// waitForRetry returns false if the request must not be retried. Otherwise it waits for the backoff, or until the
-// context ends. If no other backend is left, the backoff is at least the Retry-After of the response.
+// waitForRetry decides whether to retry the request. If so, it sleeps for the backoff, or until the context is done,
+// and returns true.
 func (f *forwardCall) waitForRetry() bool {
 	if !f.canRetry(f.isUpload) {
+		// Tell the caller if a buffered body would have allowed a retry.
 		f.result.MissedRetry = f.isUpload && f.canRetry(false)
 		return false
 	}
-	limit := min(time.Duration(f.config.Retry.BackoffMS)*time.Millisecond<<(f.result.Tries-1), maxBackoff)
+
+	// The backoff is exponential with full jitter. If no other backend is left, it is at least the response's
+	// Retry-After.
+	firstBackoff := time.Duration(f.config.Retry.BackoffMS) * time.Millisecond
+	limit := min(firstBackoff<<(f.result.Tries-1), maxBackoff)
 	wait := time.Duration(f.rand() * float64(limit))
 	if f.last.Outcome == transport.Answered && !f.hasUntriedBackends() {
 		wait = max(wait, retryAfter(&f.ex.Response.Header, f.now()))
@@ -67,9 +81,12 @@ func (f *forwardCall) waitForRetry() bool {
 	if time.Until(f.deadline) <= wait {
 		return false
 	}
-	if failed := f.current.upstream; !failed.Retries.TryWithdraw(f.now()) {
-		// A backup needs no retry budget, because it adds no load to the failing upstream. Otherwise, most requests in
-		// progress would be lost when an upstream dies.
+
+	failed := f.current.upstream
+	isWithinBudget := failed.Retries.TryWithdraw(f.now())
+	if !isWithinBudget {
+		// A retry at a backup needs no budget, because it adds no load to the failing upstream. Without this exception,
+		// most requests in progress would be lost when an upstream dies.
 		f.onlyBackups = slices.ContainsFunc(f.candidates.all, func(c *candidate) bool {
 			return c.upstream.isBackup && !f.wasTried(c) && c.Breaker.AdmitsAll()
 		})
@@ -78,6 +95,7 @@ func (f *forwardCall) waitForRetry() bool {
 			return false
 		}
 	}
+
 	deadline.Sleep(f.ctx, wait)
 	return true
 }
@@ -95,16 +113,20 @@ func (f *forwardCall) hasUntriedBackends() bool { return len(f.candidates.all) >
 // gets half of the remaining time if another backend can be tried afterwards.
 func (f *forwardCall) tryDeadline() (time.Time, time.Duration) {
 	left := time.Until(f.deadline)
+	mayRetryElsewhere := f.retryable && f.result.Tries <= f.config.Retry.Attempts && f.hasUntriedBackends()
+
 	share := left
-	if limit := f.config.Retry.TryTimeoutMS; limit > 0 {
-		share = min(left, time.Duration(limit)*time.Millisecond)
-	} else if f.retryable && f.result.Tries <= f.config.Retry.Attempts && f.hasUntriedBackends() {
+	if limitMS := f.config.Retry.TryTimeoutMS; limitMS > 0 {
+		share = min(left, time.Duration(limitMS)*time.Millisecond)
+	} else if mayRetryElsewhere {
 		share = left / 2
 	}
+
 	return f.deadline.Add(share - left), share
 }
 
-// retryAfter parses the Retry-After header. If it is missing or invalid, the result is 0, except for a 429.
+// retryAfter returns the delay in the Retry-After header. If the header is missing or invalid, it returns
+// defaultLimitedTime for a 429, and 0 for other responses.
 func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	value := h.Peek("Retry-After")
 	if seconds, err := strconv.ParseUint(string(value), 10, 31); err == nil {
@@ -113,13 +135,14 @@ func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	if at, err := fasthttp.ParseHTTPDate(value); err == nil {
 		return max(at.Sub(now), 0)
 	}
+
 	if h.StatusCode() == fasthttp.StatusTooManyRequests {
 		return defaultLimitedTime
 	}
 	return 0
 }
 
-// recordAccountLimit evaluates a 429 for the account that all clients share.
+// recordAccountLimit records a 429 from an upstream at which all clients share one account.
 func (f *forwardCall) recordAccountLimit(c *candidate) {
 	now := f.now()
 	if wait := min(retryAfter(&f.ex.Response.Header, now), maxLimitedTime); wait > 0 {
@@ -135,12 +158,14 @@ func setsCredential(route, upstream rewrite.Rules[secret.String]) bool {
 		isCredential := name == "authorization" || strings.HasSuffix(name, "api-key")
 		return isCredential && len(reqvalue.Compile(string(value), reqvalue.InURLPart).Names()) == 0
 	}
-	own := rewrite.Compile(upstream)
+
+	upstreamRules := rewrite.Compile(upstream)
 	for name, value := range route.Set {
-		if isFixed(name, value) && !own.Replaces([]byte(name)) {
+		if isFixed(name, value) && !upstreamRules.Replaces([]byte(name)) {
 			return true
 		}
 	}
+
 	for name, value := range upstream.Set {
 		if isFixed(name, value) {
 			return true
