@@ -7,20 +7,22 @@ import (
 	"time"
 )
 
-// clientsToLimitAll is how many clients must get a 429 before all clients use another upstream. A computer often has two
-// addresses, one for IPv4 and one for IPv6, so two are not enough.
+// clientsToLimitAll is how many clients must get a 429 before all clients use another upstream. Two are not enough,
+// because a single computer often has both an IPv4 and an IPv6 address.
 const clientsToLimitAll = 3
 
-// AccountLimit remembers which clients got a 429 because of a rate limit for the account that the gateway has at an
-// upstream. Their requests go to another upstream of the route. One client can provoke a 429, for example with requests
-// that are too large, so the others follow only after several clients.
+// AccountLimit remembers which clients got a 429 from an upstream at which the gateway has one rate-limited account for
+// all of them. Their requests go to another upstream of the route.
+//
+// A single client can provoke a 429, for example with requests that are too large. So the other clients only follow
+// once several clients have had one.
 type AccountLimit struct {
 	mu      sync.Mutex
-	clients []limitedClient // the last ones, at most clientsToLimitAll
+	clients []limitedClient // the most recent ones, oldest first; at most clientsToLimitAll
 }
 
 type limitedClient struct {
-	addr  netip.Addr // invalid for all clients that cannot be distinguished
+	addr  netip.Addr // clients with an unknown address share the invalid address
 	until time.Time
 }
 
@@ -28,17 +30,23 @@ type limitedClient struct {
 func (l *AccountLimit) Add(client netip.Addr, until, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.clients = slices.DeleteFunc(l.clients, func(c limitedClient) bool { return c.addr == client || !now.Before(c.until) })
+
+	// Drop the client's previous entry and all expired ones. If the list is still full, evict the oldest.
+	l.clients = slices.DeleteFunc(l.clients, func(c limitedClient) bool {
+		return c.addr == client || !now.Before(c.until)
+	})
 	if len(l.clients) == clientsToLimitAll {
 		l.clients = slices.Delete(l.clients, 0, 1)
 	}
-	l.clients = append(l.clients, limitedClient{client, until})
+
+	l.clients = append(l.clients, limitedClient{addr: client, until: until})
 }
 
 // AppliesTo reports whether requests of a client should go to another upstream.
 func (l *AccountLimit) AppliesTo(client netip.Addr, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	limited := 0
 	for _, c := range l.clients {
 		if now.Before(c.until) {

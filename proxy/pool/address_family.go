@@ -8,61 +8,70 @@ import (
 )
 
 const (
-	// familyCheckTimeout is longer than any usual round trip.
+	// familyCheckTimeout limits the attempt to connect to one family. It is longer than any usual round trip.
 	familyCheckTimeout = 500 * time.Millisecond
-	// familyCheckInterval limits the checks while an upstream is down.
+	// familyCheckInterval is the minimum time between two checks, which limits them while an upstream is down.
 	familyCheckInterval = 500 * time.Millisecond
 )
 
 // familyCheck is the state of checkFamily.
 type familyCheck struct {
 	sync.Mutex // held during a check, so that requests that fail at the same time wait for one result
-	endedAt    time.Time
+	finishedAt time.Time
 }
 
 // splitFamilies splits the addresses of a name into the family in use and the other one. Only one family is used,
 // because both usually lead to the same servers, which would get twice their share of the requests.
 func splitFamilies(ips []netip.Addr, preferIPv6 bool) (used, others []netip.Addr) {
 	for _, ip := range ips {
-		if ip = ip.Unmap(); ip.Is6() == preferIPv6 {
+		ip = ip.Unmap()
+		if ip.Is6() == preferIPv6 {
 			used = append(used, ip)
 		} else {
 			others = append(others, ip)
 		}
 	}
+
 	if len(used) == 0 {
 		return others, nil
 	}
 	return used, others
 }
 
-// checkFamily is called when a connection could not be opened. If none of the addresses in use accepts connections, but
-// one of the other family does, it changes the family. For example, localhost is 127.0.0.1 and ::1, and many servers
-// listen on one of them only.
+// checkFamily is called when a connection could not be opened. It switches between IPv4 and IPv6 if none of the
+// addresses in use accepts connections, but an address of the other family does. For example, localhost is 127.0.0.1
+// and ::1, and many servers listen on only one of them.
 func (p *Pool) checkFamily() {
 	p.familyCheck.Lock()
 	defer p.familyCheck.Unlock()
+
 	p.mu.Lock()
 	used, others := splitFamilies(p.dns.addresses, p.dns.preferIPv6)
 	p.mu.Unlock()
-	if len(others) == 0 || time.Since(p.familyCheck.endedAt) < familyCheckInterval {
+
+	if len(others) == 0 || time.Since(p.familyCheck.finishedAt) < familyCheckInterval {
 		return
 	}
-	if !p.accepts(used) && p.accepts(others) {
+
+	onlyOthersAccept := !p.accepts(used) && p.accepts(others)
+	if onlyOthersAccept {
 		p.mu.Lock()
 		p.dns.preferIPv6 = !p.dns.preferIPv6
 		p.updateBackendsLocked()
 		p.mu.Unlock()
 	}
-	p.familyCheck.endedAt = time.Now()
+
+	p.familyCheck.finishedAt = time.Now()
 }
 
 // accepts reports whether one of the addresses accepts connections.
 func (p *Pool) accepts(ips []netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(p.env.ctx, familyCheckTimeout)
 	defer cancel()
+
+	// Dial them concurrently, because an address that does not respond takes the whole timeout.
 	accepted := make(chan bool, len(ips))
-	for _, ip := range ips { // at the same time, because one that does not respond takes the whole timeout
+	for _, ip := range ips {
 		go func() {
 			conn, err := p.env.Dial(ctx, "tcp", netip.AddrPortFrom(ip, p.Address.Port).String())
 			if err == nil {
@@ -71,6 +80,7 @@ func (p *Pool) accepts(ips []netip.Addr) bool {
 			accepted <- err == nil
 		}()
 	}
+
 	for range ips {
 		if <-accepted {
 			return true

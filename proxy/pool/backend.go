@@ -17,7 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// A success shows that a backend works for twice the time that it has taken, within these bounds.
+// After a successful request, a backend is assumed to keep working for twice as long as that request took, within these
+// bounds. See Backend.busyUntil.
 const (
 	minBusyTime = 250 * time.Millisecond
 	maxBusyTime = 30 * time.Second
@@ -25,9 +26,10 @@ const (
 
 // Backend is one IP address of a pool. It is safe for concurrent use.
 type Backend struct {
-	// Addr is the ip:port, or behind a proxy the host:port. Name is the label "backend" in logs and metrics: the name
-	// of the pool, and Addr.
-	Addr, Name string
+	// Addr is the ip:port, or the host:port if the backend is reached through a proxy.
+	Addr string
+	// Name is the label "backend" in logs and metrics. It is the pool's name, followed by Addr if that comes from DNS.
+	Name string
 	// ID is a hash of the address that is the same on all nodes.
 	ID      uint64
 	Breaker *breaker.Breaker
@@ -35,27 +37,30 @@ type Backend struct {
 
 	now          func() time.Time
 	evidence     evidence
-	trials       budget.Budget // in progress
-	successes    atomic.Uint64 // attempts that have succeeded
+	trials       budget.Budget // limits the trials in progress, see AdmitTrial
+	successes    atomic.Uint64 // the number of attempts that have succeeded
 	busyUntil    atomic.Int64  // Unix time in nanoseconds until which the last success shows that the backend works
-	wasConnected atomic.Bool   // a connection has been opened
+	wasConnected atomic.Bool   // a connection has been opened at least once
 	lastFailure  atomic.Pointer[failure]
-	requests     atomic.Uint64 // attempts that were sent
-	micros       atomic.Uint64 // the sum of their durations
+	requests     atomic.Uint64 // the number of attempts that were sent
+	micros       atomic.Uint64 // the total duration of these attempts, in microseconds
 
 	hasPassed      atomic.Bool  // a health check has succeeded
 	unhealthy      atomic.Bool  // the result of health checks
-	healthyAgainAt atomic.Int64 // Unix time in nanoseconds; 0: it was never unhealthy
-	checkStreak    int          // consecutive checks that contradict unhealthy; guarded by Pool.mu
+	healthyAgainAt atomic.Int64 // Unix time in nanoseconds of the last recovery, or 0 if there was none
+	checkStreak    int          // consecutive checks that contradict the current health; guarded by Pool.mu
 	lastResolved   time.Time    // when DNS last returned the address; guarded by Pool.mu
 }
 
+// newBackendLocked creates the backend for an IP address. The address is invalid if a proxy resolves the pool's host.
 func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 	env := p.env
+
 	host := p.Address.Host
 	if ip.IsValid() {
 		host = ip.String()
 	}
+
 	b := &Backend{
 		Addr:  p.Address.hostPort(host),
 		Name:  p.Name,
@@ -66,11 +71,13 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 	if !p.dns.isStatic {
 		b.Name += "/" + b.Addr
 	}
+
 	state := env.metrics.state.WithLabelValues(b.Name) // starts at 0, which is closed
 	var transitions [breaker.Open + 1]prometheus.Counter
-	for s := range transitions {
-		transitions[s] = env.metrics.transitions.WithLabelValues(b.Name, breaker.State(s).String())
+	for to := range transitions {
+		transitions[to] = env.metrics.transitions.WithLabelValues(b.Name, breaker.State(to).String())
 	}
+
 	b.Breaker = env.breakers.Add(breaker.Backend{
 		Name:     b.Name,
 		Upstream: p.Name,
@@ -84,7 +91,8 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 	})
 	b.evidence.openFor = b.Breaker.OpenFor
 	b.trials.SetLimit(budget.Quarter(maxTrials))
-	if p.stopChecks != nil {
+
+	if p.hasChecksLocked() {
 		p.setHealthyLocked(b, true) // until a check fails
 	}
 	return b
@@ -94,8 +102,8 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 type Ticket struct {
 	// IgnoreFailure keeps a failure from counting, unless no connection could be opened.
 	IgnoreFailure bool
-	// IsOutlier means that other backends get the same kind of requests and serve all of them. Then a failure is the
-	// fault of this backend, and counts at once.
+	// IsOutlier means that other backends get the same kind of requests and serve all of them. A failure is then
+	// this backend's fault, and counts at once.
 	IsOutlier bool
 
 	breaker   breaker.Ticket
@@ -103,7 +111,8 @@ type Ticket struct {
 	successes uint64 // the backend's success count before the attempt
 }
 
-// Admit asks the circuit breaker whether a request may be sent.
+// Admit asks the circuit breaker whether a request may be sent. If so, the caller must pass the ticket to
+// [Backend.Done].
 func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
 	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r, b.now()) {
 		return Ticket{}, false
@@ -121,8 +130,8 @@ func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
 	return t, ok
 }
 
-// AdmitTrial is the last resort for a request that no backend has admitted. It admits the request if the backend accepts
-// connections and has only failed other requests, which may have provoked their failures.
+// AdmitTrial is the last resort for a request that no backend has admitted. It admits the request if the backend
+// accepts connections and has only failed other requests, which may have provoked their own failures.
 func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 	if !b.IsUp() || b.evidence.hasFailed(r, b.now()) {
 		return Ticket{}, false
@@ -134,7 +143,8 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 		return Ticket{}, false
 	}
 	if t.breaker.IsTrial() {
-		return t, b.trials.Acquire(r.Client, 1) == nil
+		err := b.trials.Acquire(r.Client, 1)
+		return t, err == nil
 	}
 
 	// The breaker is in its slow start. A backend needs that after a restart, but not after provoked failures.
@@ -143,8 +153,8 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 	return t, !hasRestarted
 }
 
-// Done tells the circuit breaker how an attempt has ended, and returns how the attempt was counted. took is the duration
-// of the whole request so far.
+// Done reports the outcome of an attempt to the circuit breaker, and returns how the attempt was counted. took is the
+// duration of the whole request so far.
 func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) breaker.Result {
 	now := b.now()
 
@@ -194,8 +204,8 @@ func (b *Backend) onFailure(t Ticket, r *transport.Result, now time.Time) breake
 	return result
 }
 
-// IsUp reports whether the backend passes its health checks, and has accepted a connection for the latest attempt of this
-// node. Clients can influence neither. It is false before the first attempt.
+// IsUp reports whether the backend passes its health checks, and accepted the connection for this node's latest
+// attempt. Clients can influence neither. It returns false before the first attempt.
 func (b *Backend) IsUp() bool {
 	if !b.IsHealthy() {
 		return false
@@ -219,41 +229,58 @@ func (b *Backend) ServesAll() bool {
 
 // classify decides what an attempt says about the backend.
 func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker.Result {
-	failureUnless := func(isExcused bool) breaker.Result {
-		if isExcused {
-			return breaker.Neutral
-		}
-		return breaker.Failure
-	}
 	if r.Inconclusive {
 		return breaker.Neutral
 	}
+
 	switch r.Outcome {
 	case transport.Answered:
-		switch r.Status {
-		case fasthttp.StatusBadGateway, fasthttp.StatusGatewayTimeout:
-			return breaker.Failure
-		case fasthttp.StatusServiceUnavailable:
-			// A backend that works on other requests, and has recently completed one, is only shedding load. An open
-			// breaker would keep it idle.
-			others := b.Conns.InUse()
-			if r.Body != nil {
-				others--
-			}
-			return failureUnless(others > 0 && now.UnixNano() < b.busyUntil.Load())
-		}
-		return breaker.Success
+		return b.classifyResponse(r, now)
+
 	case transport.DialFailed:
-		// One client can use up the file descriptors or ports of this computer. But if there was never a connection, a
-		// missing port can also mean that the address cannot be reached.
-		return failureUnless(errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE) ||
-			(errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load()))
+		// One client can use up this machine's file descriptors or ports, which is not the backend's fault. But if
+		// there has never been a connection, EADDRNOTAVAIL can also mean that the address is unreachable.
+		isOutOfFiles := errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE)
+		isOutOfPorts := errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load()
+		return failureUnless(isOutOfFiles || isOutOfPorts)
+
 	case transport.TimedOut:
-		return failureUnless(b.successes.Load() > t.successes) // only this request takes long
+		// If other requests have succeeded in the meantime, only this one is slow.
+		othersSucceeded := b.successes.Load() > t.successes
+		return failureUnless(othersSucceeded)
+
 	case transport.FailedBeforeWrite, transport.FailedBeforeResponse:
 		return failureUnless(r.StaleConn)
+
 	case transport.Malformed:
 		return breaker.Failure
 	}
 	return breaker.Neutral
+}
+
+// classifyResponse decides what the status of a response says about the backend.
+func (b *Backend) classifyResponse(r *transport.Result, now time.Time) breaker.Result {
+	switch r.Status {
+	case fasthttp.StatusBadGateway, fasthttp.StatusGatewayTimeout:
+		return breaker.Failure
+
+	case fasthttp.StatusServiceUnavailable:
+		others := b.Conns.InUse()
+		if r.Body != nil {
+			others-- // a streamed response still holds its own connection
+		}
+
+		// A backend that is working on other requests, and has recently completed one, is only shedding load. An open
+		// breaker would keep it idle.
+		isSheddingLoad := others > 0 && now.UnixNano() < b.busyUntil.Load()
+		return failureUnless(isSheddingLoad)
+	}
+	return breaker.Success
+}
+
+func failureUnless(isExcused bool) breaker.Result {
+	if isExcused {
+		return breaker.Neutral
+	}
+	return breaker.Failure
 }

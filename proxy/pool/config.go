@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	maxConnections = 100_000
-	maxDurationMS  = 3_600_000
+	maxConnections      = 100_000
+	minHealthIntervalMS = 100
+	maxDurationMS       = 3_600_000
 )
 
 // Address identifies a pool.
@@ -38,12 +39,15 @@ func (a Address) Scheme() string {
 	return "http"
 }
 
-// name returns the name in metrics of this address with a host or IP address. Names omit the scheme http.
+// name returns the address as it appears in metrics, with the given host name or IP address in place of a.Host.
+// It omits the scheme if that is http.
 func (a Address) name(host string) string {
 	hostPort := a.hostPort(host)
-	if a.isProxied { // another route can reach the same address directly, with its own breaker
+	if a.isProxied {
+		// Another route can reach the same address directly, with its own breaker.
 		hostPort += "+proxy"
 	}
+
 	switch {
 	case a.HTTP2 && a.TLS:
 		return "h2://" + hostPort
@@ -73,35 +77,45 @@ type Config struct {
 // Validate checks the sections and returns all problems joined. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	var errs []error
+
 	if c.Breaker != nil {
 		errs = append(errs, check.Section("breaker", c.Breaker.Validate()))
 	}
+
 	if limits := c.Connections; limits != nil {
 		errs = append(errs,
 			check.Limit("connections.max", limits.Max, maxConnections),
 			check.Limit("connections.max_per_client", cmp.Or(limits.MaxPerClient, 1), maxConnections),
 			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS))
 	}
+
 	if health := c.HealthCheck; health != nil {
 		errs = append(errs,
-			check.Between("health_check.interval_ms", health.IntervalMS, 100, maxDurationMS),
+			check.Between("health_check.interval_ms", health.IntervalMS, minHealthIntervalMS, maxDurationMS),
 			check.Between("health_check.timeout_ms", health.TimeoutMS, 1, health.IntervalMS))
+
 		path, query, _ := strings.Cut(health.Path, "?")
-		if !router.IsPlainPath(path) || strings.ContainsFunc(query, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }) {
-			errs = append(errs, check.Errorf("health_check.path", "must be a canonical path such as /health, got %q", health.Path))
+		needsEscape := func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }
+		if !router.IsPlainPath(path) || strings.ContainsFunc(query, needsEscape) {
+			errs = append(errs, check.Errorf("health_check.path",
+				"must be a canonical path such as /health, got %q", health.Path))
 		}
 	}
+
 	_, err := c.TLS.load(&tls.Config{}, nil)
-	return errors.Join(append(errs, check.Section("upstream_tls", err))...)
+	errs = append(errs, check.Section("upstream_tls", err))
+
+	return errors.Join(errs...)
 }
 
 // ConnectionsConfig limits the connections to each address of an upstream.
 type ConnectionsConfig struct {
 	// Max is the maximum number of connections, and so of concurrent requests.
 	Max int `yaml:"max" is:"unlimited"`
-	// MaxPerClient is the maximum for one client address. 0 is a quarter of Max.
+	// MaxPerClient is the maximum for one client address. If it is 0, a quarter of Max applies.
 	MaxPerClient int `yaml:"max_per_client" is:"unlimited"`
-	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0, requests do not wait.
+	// WaitMS is how long a request waits for a free connection. At most Max requests wait at a time.
+	// If it is 0, requests do not wait.
 	WaitMS int `yaml:"wait_ms"`
 }
 
@@ -116,7 +130,7 @@ type HealthCheckConfig struct {
 	IntervalMS int `yaml:"interval_ms"`
 	// TimeoutMS limits one check.
 	TimeoutMS int `yaml:"timeout_ms"`
-	// Host and Headers are sent with each check. Package proxy completes them from the settings of the route.
+	// Host and Headers are sent with each check. Package proxy completes them from the route's settings.
 	Host    string                   `yaml:"host"`
 	Headers map[string]secret.String `yaml:"headers"`
 }
@@ -127,8 +141,8 @@ func (c *HealthCheckConfig) SetDefaults() { *c = HealthCheckConfig{IntervalMS: 5
 // TLSConfig configures connections to https upstreams. Certificates are always verified. The zero
 // value uses the system's root certificates and no client certificate.
 type TLSConfig struct {
-	// CAFile contains the trusted root certificates in PEM format. They replace the system's and
-	// are read at each reload.
+	// CAFile contains the trusted root certificates in PEM format. They replace the system's roots.
+	// The file is read again at each reload.
 	CAFile string `yaml:"ca_file" is:"file"`
 	// CertFile and KeyFile are the client certificate, see [certfile.Reloader].
 	CertFile string `yaml:"cert_file" is:"file"`
@@ -140,10 +154,12 @@ type TLSConfig struct {
 // load reads the files and applies the settings to a copy of base. It returns all problems joined.
 func (c TLSConfig) load(base *tls.Config, onReload func(error)) (*tls.Config, error) {
 	out := base.Clone()
+
 	var caErr, certErr error
 	if c.CAFile != "" {
 		out.RootCAs, caErr = certfile.ReadRoots(c.CAFile)
 	}
+
 	switch {
 	case (c.CertFile == "") != (c.KeyFile == ""):
 		certErr = fmt.Errorf("must be set together with key_file, got %q and %q", c.CertFile, c.KeyFile)
@@ -154,5 +170,6 @@ func (c TLSConfig) load(base *tls.Config, onReload func(error)) (*tls.Config, er
 			return reloader.Certificate(), nil
 		}
 	}
+
 	return out, errors.Join(check.Section("ca_file", caErr), check.Section("cert_file", certErr))
 }

@@ -23,15 +23,16 @@ var (
 // ConnLimiter limits the connections to a backend. When all are in use, further requests wait in a FIFO queue of the
 // same size.
 type ConnLimiter struct {
-	clients *budget.Budget // so that one client with slow requests cannot use all connections
+	clients *budget.Budget // keeps one client with slow requests from using all connections
 
-	mu      sync.Mutex // is held for all changes; the atomic fields can be read without it
+	// mu is held for all changes to the fields below. The atomic ones can be read without it.
+	mu      sync.Mutex
 	config  atomic.Pointer[ConnectionsConfig]
 	inUse   atomic.Int64
-	waiters []chan struct{} // closed when a connection was acquired for the waiter
+	waiters []chan struct{} // a waiter's channel is closed once a connection is reserved for it
 }
 
-// NewConnLimiter returns a limiter that counts rejected clients in r, which can be nil.
+// NewConnLimiter returns a limiter that counts rejected clients in r, which may be nil.
 func NewConnLimiter(config ConnectionsConfig, r prometheus.Registerer) *ConnLimiter {
 	c := &ConnLimiter{clients: budget.New("connections.max_per_client", budget.Limit{}, r)}
 	c.configure(config)
@@ -42,8 +43,10 @@ func NewConnLimiter(config ConnectionsConfig, r prometheus.Registerer) *ConnLimi
 func (c *ConnLimiter) configure(config ConnectionsConfig) {
 	config.MaxPerClient = cmp.Or(config.MaxPerClient, budget.Quarter(config.Max).PerClient)
 	c.clients.SetLimit(budget.Limit{PerClient: config.MaxPerClient})
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.config.Store(&config)
 	c.wakeWaitersLocked()
 }
@@ -57,27 +60,34 @@ func (c *ConnLimiter) InUse() int { return int(c.inUse.Load()) }
 // IsFull reports whether Acquire would have to wait.
 func (c *ConnLimiter) IsFull() bool { return c.InUse() >= c.Config().Max }
 
-// Acquire reserves a connection for a client. It waits for a free one for at most timeLeft and connections.wait_ms. If
-// err is nil, the caller must call Release. If the client has its share, err is [budget.ErrPerClient].
-func (c *ConnLimiter) Acquire(ctx context.Context, client netip.Addr, timeLeft time.Duration) (waited time.Duration, err error) {
+// Acquire reserves a connection for a client. If none is free, it waits for timeLeft or connections.wait_ms, whichever
+// is shorter. It returns [budget.ErrPerClient] if the client already has its share of the connections.
+// If err is nil, the caller must call Release.
+func (c *ConnLimiter) Acquire(
+	ctx context.Context, client netip.Addr, timeLeft time.Duration,
+) (waited time.Duration, err error) {
 	if err := c.clients.Acquire(client, 1); err != nil {
 		return 0, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !c.IsFull() {
 		c.inUse.Add(1)
 		return 0, nil
 	}
+
 	start := time.Now()
-	err = c.waitLocked(ctx, min(timeLeft, time.Duration(c.Config().WaitMS)*time.Millisecond))
+	maxWait := time.Duration(c.Config().WaitMS) * time.Millisecond
+	err = c.waitLocked(ctx, min(timeLeft, maxWait))
 	if err != nil {
 		c.clients.Release(client, 1)
 	}
 	return time.Since(start), err
 }
 
-// waitLocked joins the queue. It unlocks mu while it waits.
+// waitLocked joins the queue, and returns nil once a connection is reserved. It unlocks mu while it waits.
 func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error {
 	if wait <= 0 {
 		return errAcquireTimeout
@@ -85,8 +95,10 @@ func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error 
 	if len(c.waiters) >= c.Config().Max {
 		return errQueueFull
 	}
+
 	ready := make(chan struct{})
 	c.waiters = append(c.waiters, ready)
+
 	c.mu.Unlock()
 	select {
 	case <-ready:
@@ -94,6 +106,9 @@ func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error 
 	case <-ctx.Done():
 	}
 	c.mu.Lock()
+
+	// A connection may have been reserved just as the wait timed out. So the queue decides, not the select: a waiter
+	// that is no longer in it has a connection.
 	if i := slices.Index(c.waiters, ready); i >= 0 {
 		c.waiters = slices.Delete(c.waiters, i, i+1)
 		return errAcquireTimeout
@@ -104,12 +119,15 @@ func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error 
 // Release returns the connection that Acquire has reserved.
 func (c *ConnLimiter) Release(client netip.Addr) {
 	c.clients.Release(client, 1)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.inUse.Add(-1)
 	c.wakeWaitersLocked()
 }
 
+// wakeWaitersLocked reserves the free connections for the requests that have waited longest.
 func (c *ConnLimiter) wakeWaitersLocked() {
 	for len(c.waiters) > 0 && !c.IsFull() {
 		c.inUse.Add(1)

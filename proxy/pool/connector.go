@@ -13,15 +13,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// connector holds the connections of a pool that use one set of TLS settings. A connection has the identity of its
-// client certificate and the trust of its CA file, so it must never serve a route with other settings.
+// connector holds a pool's connections that use one set of TLS settings. A connection is authenticated by its client
+// certificate and was verified against its CA file, so it must never serve a route with other settings.
 type connector struct {
 	tls        *tls.Config                      // nil for clear text
 	err        error                            // why tls is unusable; every dial fails with it
 	transports map[*Backend]transport.Transport // guarded by Pool.mu
 }
 
-// connectorKey has the text of the CA file, so that a reload notices a change in it.
+// connectorKey identifies a connector. It includes the contents of the CA file, so that a reload notices changes to it.
 type connectorKey struct {
 	settings TLSConfig
 	roots    string
@@ -32,6 +32,7 @@ func (p *Pool) newConnector(settings TLSConfig) *connector {
 	if !p.Address.TLS {
 		return c
 	}
+
 	log := p.env.Log.With().Str("upstream", p.Name).Logger()
 	c.tls, c.err = settings.load(p.env.TLS, func(err error) {
 		if err != nil {
@@ -43,6 +44,7 @@ func (p *Pool) newConnector(settings TLSConfig) *connector {
 	if c.err != nil {
 		log.Error().Err(c.err).Msg("cannot configure upstream TLS")
 	}
+
 	c.tls.ServerName = cmp.Or(settings.ServerName, p.Address.Host)
 	c.tls.NextProtos = []string{"http/1.1"}
 	if p.Address.HTTP2 {
@@ -51,11 +53,12 @@ func (p *Pool) newConnector(settings TLSConfig) *connector {
 	return c
 }
 
-// Transport returns the connections to a backend of the pool that have the TLS settings of the route. It takes a lock,
-// so callers keep the result.
+// Transport returns the transport for one of the pool's backends, with the route's TLS settings. It takes a lock, so
+// callers should keep the result.
 func (u *Upstream) Transport(b *Backend) transport.Transport {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.connector.transports[b] == nil {
 		u.connector.transports[b] = u.newTransport(b, u.connector)
 	}
@@ -63,34 +66,43 @@ func (u *Upstream) Transport(b *Backend) transport.Transport {
 }
 
 func (p *Pool) newTransport(b *Backend, c *connector) transport.Transport {
-	o := p.env.transport
-	o.Addr, o.Scheme, o.DialTimeout, o.MaxIdle = b.Addr, p.Address.Scheme(), p.env.DialTimeout, p.env.MaxIdle
-	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) { return p.dial(b, c, timeout) }
+	options := p.env.transport
+	options.Addr = b.Addr
+	options.Scheme = p.Address.Scheme()
+	options.DialTimeout = p.env.DialTimeout
+	options.MaxIdle = p.env.MaxIdle
+	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) { return p.dial(b, c, timeout) }
+
 	if p.Address.HTTP2 {
-		return transport.NewHTTP2(o)
+		return transport.NewHTTP2(options)
 	}
-	return transport.NewHTTP1(o)
+	return transport.NewHTTP1(options)
 }
 
-// dial opens a connection, including its TLS handshake.
+// dial opens a connection, including its TLS handshake. It also returns the underlying TCP socket.
 func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, socket net.Conn, err error) {
 	if c.err != nil {
 		return nil, nil, c.err
 	}
+
 	ctx, cancel := context.WithTimeout(p.env.ctx, timeout)
 	defer cancel()
+
 	dial := p.env.Dial
 	if p.Address.isProxied {
 		dial = p.env.dialThroughProxy
 	}
-	if socket, err = dial(ctx, "tcp", b.Addr); err != nil {
+	socket, err = dial(ctx, "tcp", b.Addr)
+	if err != nil {
 		p.checkFamily()
 		return nil, nil, fmt.Errorf("cannot connect to %s: %w", b.Addr, err)
 	}
 	b.wasConnected.Store(true)
+
 	if c.tls == nil {
 		return rawsock.Wrap(socket), socket, nil
 	}
+
 	secure := tls.Client(rawsock.Wrap(socket), c.tls)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		_ = socket.Close()

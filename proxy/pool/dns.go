@@ -14,9 +14,10 @@ import (
 const (
 	// ResolveInterval is the time between the lookups of a name.
 	ResolveInterval = 5 * time.Second
-	// maxConcurrentLookups, with two queries each, stay below the 150 that dnsmasq forwards at a time.
+	// maxConcurrentLookups limits the lookups of all pools. Each sends two queries, and dnsmasq forwards at most 150 at
+	// a time.
 	maxConcurrentLookups = 64
-	// lookupBackoff limits the lookups that requests cause while a name does not resolve.
+	// lookupBackoff is how long after a lookup a request can trigger the next one, while a name does not resolve.
 	lookupBackoff = 500 * time.Millisecond
 	// slowLookup is the age at which a running lookup is overdue, see [Pool.LookupDueAt].
 	slowLookup = 2 * time.Second
@@ -24,13 +25,16 @@ const (
 
 // dnsState is what a pool knows about its host name.
 type dnsState struct {
-	isStatic   bool          // the host is an IP address, or a proxy resolves it
-	addresses  []netip.Addr  // of both families
-	preferIPv6 bool          // false at first: servers often do not listen on the IPv6 addresses of their name
-	running    chan struct{} // closed when the lookup ends; nil if none is running
+	isStatic  bool         // the host is an IP address, or a proxy resolves it
+	addresses []netip.Addr // both IPv4 and IPv6
+
+	// preferIPv6 is false at first, because servers often do not listen on the IPv6 addresses of their name.
+	preferIPv6 bool
+
+	running    chan struct{} // closed when the current lookup finishes; nil if none is running
 	dueAt      time.Time     // when the running lookup becomes overdue
-	err        error         // result of the last lookup
-	endedAt    time.Time     // when the last lookup ended
+	err        error         // the error of the last lookup
+	finishedAt time.Time     // when the last lookup finished
 }
 
 // lookUpLocked starts a lookup in the background, unless one is running or none is needed.
@@ -38,16 +42,21 @@ func (p *Pool) lookUpLocked() {
 	if p.dns.isStatic || p.dns.running != nil {
 		return
 	}
-	if p.env.spawn(p.lookUp) {
+
+	hasStarted := p.env.spawn(p.lookUp)
+	if hasStarted {
 		p.dns.running = make(chan struct{})
 		p.dns.dueAt = time.Now().Add(slowLookup)
 	}
 }
 
+// lookUp resolves the pool's host and updates its backends. If the lookup fails, the previous addresses stay in use.
 func (p *Pool) lookUp() {
 	env := p.env
+
+	// There is no timeout, because only the resolver knows how long a lookup may take. For example, it asks its second
+	// name server after 5 s.
 	env.lookups <- struct{}{}
-	// Only the resolver knows how long a lookup may take: it asks its second name server after 5 s.
 	ips, err := env.Resolve(env.ctx, p.Address.Host)
 	<-env.lookups
 	if err == nil && len(ips) == 0 {
@@ -56,19 +65,24 @@ func (p *Pool) lookUp() {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err == nil {
 		p.dns.addresses = ips
 		p.updateBackendsLocked()
 	} else if p.dns.err == nil && env.ctx.Err() == nil {
+		// Only the first failure in a row is logged, and none during shutdown.
 		env.Log.Warn().Err(err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
 			Msg("cannot resolve upstream, keeping last known addresses")
 	}
+
 	close(p.dns.running)
-	p.dns.running, p.dns.err, p.dns.endedAt = nil, err, time.Now()
+	p.dns.running = nil
+	p.dns.err = err
+	p.dns.finishedAt = time.Now()
 }
 
-// resolveHost asks the resolver of the machine. The file /etc/hosts often lacks the IPv6 address of localhost, so curl
-// and browsers add it too.
+// resolveHost asks the system's resolver. For localhost it adds ::1, as curl and browsers do, because /etc/hosts often
+// lacks that address.
 func resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	ips, err := dns.System(ctx, host)
 	if host == "localhost" && err == nil {
@@ -77,7 +91,7 @@ func resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	return ips, err
 }
 
-// LookupError returns the error of the last lookup. It is nil before the first one has ended.
+// LookupError returns the error of the last lookup. It is nil until the first lookup has finished.
 func (p *Pool) LookupError() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -92,14 +106,17 @@ func (p *Pool) LookupDueAt() time.Time {
 	return p.dns.dueAt
 }
 
-// WaitResolved returns nil as soon as the pool has a backend. All callers share one lookup, and wait for the first one
-// until ctx ends. After a lookup has failed, they get its error for a moment, and whenever the next one is overdue.
+// WaitResolved returns nil as soon as the pool has a backend. If it has none, WaitResolved starts a lookup or joins the
+// one that is running, and waits for it until ctx is done.
+//
+// Once a lookup has failed, callers wait less. They get its error at once during lookupBackoff, and after that as soon
+// as the next lookup is overdue.
 func (p *Pool) WaitResolved(ctx context.Context) error {
 	var running chan struct{}
 	var overdue <-chan time.Time
 
 	p.mu.Lock()
-	if len(*p.Backends()) == 0 && time.Since(p.dns.endedAt) >= lookupBackoff {
+	if len(*p.Backends()) == 0 && time.Since(p.dns.finishedAt) >= lookupBackoff {
 		p.lookUpLocked()
 		running = p.dns.running
 	}
@@ -116,6 +133,7 @@ func (p *Pool) WaitResolved(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+
 	if len(*p.Backends()) > 0 {
 		return nil
 	}

@@ -1,21 +1,22 @@
 // Package pool keeps what a node knows about its upstreams: their addresses, health, circuit breakers, connections and
-// retry budgets. It hands out backends and is told how attempts have ended, but it reads no request.
+// retry budgets. It hands out backends and is told the outcome of each attempt, but it never reads a request.
 //
-// The [Manager] has one [Pool] for each scheme, host and port in the configuration; Envoy calls these cluster manager
-// and cluster. A pool has one [Backend] for each IP address. An [Upstream] is a pool as one route uses it.
+// The [Manager] has one [Pool] for each scheme, host and port in the configuration. (Envoy calls them the cluster
+// manager and clusters.) A pool has one [Backend] for each IP address. An [Upstream] is a pool as one route uses it.
 //
 // # Rules
 //
 //  1. Reloads: a pool describes the outside world, so it lives as long as any route names its address, whatever other
-//     settings change. Only connections belong to the TLS settings with which they were opened.
+//     settings change. The exception is its connections, which are tied to the TLS settings that opened them.
 //  2. DNS: names are resolved every 5 s in the background. If a lookup fails, the last addresses stay in use. An
 //     address that disappears keeps its state for a minute.
-//  3. Address families: if a name has both, IPv6 is only used if no IPv4 address accepts connections.
+//  3. Address families: if a name has IPv4 and IPv6 addresses, IPv6 is only used if no IPv4 address accepts
+//     connections.
 //  4. Health: two consecutive checks with the same result change the health of a backend. If all backends are
 //     unhealthy, the checks are more likely wrong than the backends, and they are ignored (panic mode in Envoy).
 //  5. Breakers: a failure counts only if it says something about the backend. One that serves other requests stays in
 //     use, see evidence.go. The nodes of a cluster share their breakers, see package breaker.
-//  6. Limits: each backend has a limit of connections with a queue, and one client gets only a share of them.
+//  6. Limits: each backend has a connection limit with a queue. One client gets only a share of the connections.
 //
 // # Trade-offs
 //

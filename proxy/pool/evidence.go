@@ -13,11 +13,12 @@ const (
 	// quiet service. It is also the time that it takes to notice a backend that accepts connections but serves nobody.
 	successTTL = 5 * time.Second
 
-	// failureTTL is how often the failures of clients expire, unless open_ms is longer. If strangers take all probes after
-	// an outage, it is the longest time until users get a trial.
+	// failureTTL is how often the recorded failures expire, unless open_ms is longer. If clients with failing requests
+	// take all probes after an outage, it is the longest time until the other clients get a trial.
 	failureTTL = 10 * time.Second
 
-	// maxFailedClients is how many clients stand for everybody.
+	// maxFailedClients limits the clients whose failures are recorded. Once a backend has failed this many, it is
+	// assumed to fail every client.
 	maxFailedClients = 1024
 
 	// maxTrials is how many trials can be in progress, and so how many requests a frozen backend can hold.
@@ -29,7 +30,7 @@ const (
 
 // Request is what a backend needs to know about a request in order to admit it and to judge its result.
 type Request struct {
-	// Client is the address of the client. It is invalid if that is unknown.
+	// Client is the client's address. It is invalid if the address is unknown.
 	Client netip.Addr
 	// Target is a hash of the method and the URL.
 	Target uint64
@@ -37,7 +38,7 @@ type Request struct {
 	IsUpload bool
 }
 
-// repeats reports whether the same client is known to ask for the same thing again.
+// repeats reports whether r is known to be the same request as other, from the same client.
 func (r Request) repeats(other Request) bool {
 	return r.Client.IsValid() && r == other
 }
@@ -48,7 +49,7 @@ func (r Request) repeats(other Request) bool {
 // that a failure says nothing about other clients or other URLs:
 //
 //   - While the backend serves others, failures do not open its breaker. See addFailure.
-//   - If nobody else was there, they do open it. But a request that comes later is only turned away once the backend
+//   - If it has served nobody else recently, they do open it. But a later request is only rejected once the backend
 //     has failed that request too. See [Backend.AdmitTrial] and mustYieldProbe.
 //
 // The rule does not apply to failures that no request can provoke: connection errors, and failures that only one of
@@ -62,10 +63,14 @@ type evidence struct {
 	lastServedAt  time.Time
 	otherServedAt time.Time // the latest success of a request other than lastServed
 
-	failures         map[netip.Addr]clientFailure // since each client's last success; unknown clients share one entry
-	failuresExpire   time.Time                    // all at once
+	// failures holds what has failed for each client since its last success. Clients with an unknown address share one
+	// entry. All entries expire together, at failuresExpire.
+	failures         map[netip.Addr]clientFailure
+	failuresExpire   time.Time
 	lastFailedClient netip.Addr
-	reservedUntil    time.Time // until then, requests that have failed send no probes
+
+	// Until reservedUntil, a request that the backend has already failed cannot become the probe.
+	reservedUntil time.Time
 }
 
 // clientFailure is what a backend has failed to serve to one client.
@@ -100,6 +105,7 @@ func (e *evidence) addFailure(r Request, now time.Time) breaker.Result {
 		e.reservedUntil = time.Time{}
 	}
 
+	// A client fails alone if it also had the previous failure, and the latest success was another client's.
 	failsAlone := r.Client.IsValid() && r.Client == e.lastFailedClient && r.Client != e.lastServed.Client
 	e.lastFailedClient = r.Client
 
@@ -146,7 +152,8 @@ func (e *evidence) hasFailedLocked(r Request, now time.Time) bool {
 	return failure.isGeneral || failure.target == r.Target
 }
 
-// addRejection records that the breaker has rejected a request.
+// addRejection records that the breaker has rejected a request. If the backend has not failed that request, the next
+// probe is reserved for requests like it.
 func (e *evidence) addRejection(r Request, now time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -21,13 +21,13 @@ const (
 	maxConcurrentChecks = 32
 	// healthThreshold is the number of consecutive results needed to change the health, once a backend has passed.
 	healthThreshold = 2
-	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
+	// slowStartTime is how long a backend that is healthy again takes to win all its requests back from the backup.
 	slowStartTime = 5 * time.Second
 	// maxHealthBody is how many bytes of a streamed response to a health check are read.
 	maxHealthBody = transport.MaxBufferedBody
 )
 
-// healthCheck has the settings of the first route that defines the checks of a pool.
+// healthCheck holds a pool's health check settings. They come from the first route that defines them.
 type healthCheck struct {
 	HealthCheckConfig
 	connector *connector
@@ -37,7 +37,7 @@ func (h healthCheck) equals(other healthCheck) bool {
 	return h.connector == other.connector && reflect.DeepEqual(h.HealthCheckConfig, other.HealthCheckConfig)
 }
 
-// IsHealthy reports the result of health checks. Without them, it is true.
+// IsHealthy reports the result of health checks. It returns true if there are none.
 func (b *Backend) IsHealthy() bool { return !b.unhealthy.Load() }
 
 // HasPassed reports whether a health check has ever succeeded.
@@ -49,13 +49,19 @@ func (b *Backend) SlowStartShare(now time.Time) float64 {
 	return 0.1 + 0.9*float64(now.UnixNano()-b.healthyAgainAt.Load())/float64(slowStartTime)
 }
 
-// restartChecksLocked applies new settings for health checks. A backend that is down stays unhealthy until checks say
-// otherwise, or else each such reload would send requests to it. Only removing the checks discards their results.
+// hasChecksLocked reports whether the pool has active health checks.
+func (p *Pool) hasChecksLocked() bool { return p.stopChecks != nil }
+
+// restartChecksLocked applies new health check settings.
+//
+// A backend that is down stays unhealthy until the new checks say otherwise. If it did not, each such reload would send
+// requests to it. The results are only discarded if the checks are removed.
 func (p *Pool) restartChecksLocked(h healthCheck) {
 	if p.stopChecks != nil {
 		p.stopChecks()
 		p.stopChecks = nil
 	}
+
 	if h.Path == "" {
 		for _, b := range p.all {
 			b.unhealthy.Store(false)
@@ -65,19 +71,23 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 		}
 		return
 	}
+
+	// Keep each backend's health, but reset its streak and make sure that it has a gauge.
 	for _, b := range p.all {
 		p.setHealthyLocked(b, b.IsHealthy())
 	}
+
 	ctx, cancel := context.WithCancel(p.env.ctx)
 	p.stopChecks = cancel
 	p.env.spawn(func() { p.runChecks(ctx, h) })
 }
 
-// runChecks checks all backends at once, and then at regular intervals until ctx ends. The intervals are random, so that
-// the nodes of a cluster do not check at the same time. A new address does not wait for the next interval.
+// runChecks checks all backends right away, and then at regular intervals until ctx is canceled. A new address is
+// checked without waiting for the next interval.
 func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 	interval := float64(time.Duration(h.IntervalMS) * time.Millisecond)
-	regular := time.After(0)
+	nextRound := time.After(0)
+
 	for {
 		onlyNew := false
 		select {
@@ -85,13 +95,15 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 			return
 		case <-p.newBackends:
 			onlyNew = true
-		case <-regular:
+		case <-nextRound:
 		}
+
 		var checks sync.WaitGroup
 		for _, b := range *p.Backends() {
 			if onlyNew && b.HasPassed() {
 				continue
 			}
+
 			select {
 			case p.env.checks <- struct{}{}:
 				checks.Go(func() {
@@ -103,21 +115,72 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 			}
 		}
 		checks.Wait()
+
 		if !onlyNew {
-			regular = time.After(time.Duration((0.9 + 0.2*p.env.Rand()) * interval))
+			// Vary the interval by up to 10 %, so that the nodes of a cluster do not check at the same time.
+			jitter := 0.9 + 0.2*p.env.Rand()
+			nextRound = time.After(time.Duration(jitter * interval))
 		}
 	}
 }
 
-// check sends one request on a new connection, to verify that the backend accepts them. Over HTTP/2, the path of the
-// standard health service of gRPC is called as gRPC.
+// check runs one health check. It uses a new connection, to verify that the backend still accepts connections.
+// If the upstream uses HTTP/2 and the path names gRPC's standard health service, the check is a gRPC call.
 func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	timeout := time.Duration(h.TimeoutMS) * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	isGRPC := p.Address.HTTP2 && h.Path == grpc.HealthPath
-	req := transport.Request{Request: new(fasthttp.Request), IdleTimeout: timeout, AlwaysStream: true}
+	req := transport.Request{
+		Request:      h.newRequest(isGRPC),
+		IdleTimeout:  timeout,
+		AlwaysStream: true,
+	}
 	req.Deadline, _ = ctx.Deadline()
+
+	t := p.newTransport(b, h.connector)
+	defer t.Close()
+
+	var resp fasthttp.Response
+	result := t.RoundTrip(ctx, req, &resp)
+	err := result.Err
+
+	// Read the body, because closing it early resets the connection, which many servers log as an error.
+	var body []byte
+	if result.Body != nil {
+		body, err = io.ReadAll(io.LimitReader(result.Body, maxHealthBody+1))
+		if err == nil && len(body) <= maxHealthBody {
+			result.Body.CopyTrailers(&resp.Header)
+		}
+		result.Body.Close()
+	}
+
+	if err != nil {
+		// After a timeout, err may only say that the connection was closed.
+		if time.Until(req.Deadline) <= 0 {
+			return fmt.Errorf("health check of %s timed out, health_check.timeout_ms is %d", b.Addr, h.TimeoutMS)
+		}
+		return fmt.Errorf("health check of %s failed: %w", b.Addr, err)
+	}
+
+	status := resp.StatusCode()
+	if isGRPC && status == fasthttp.StatusOK {
+		status = grpc.HTTPStatus(&resp.Header)
+		message := body[min(grpc.PrefixSize, len(body)):]
+		if status == fasthttp.StatusOK && string(message) != grpc.Serving {
+			status = fasthttp.StatusServiceUnavailable
+		}
+	}
+	if status < fasthttp.StatusOK || status >= fasthttp.StatusBadRequest {
+		return fmt.Errorf("health check of %s failed: status %d", b.Addr, status)
+	}
+	return nil
+}
+
+// newRequest returns the request for one check.
+func (h healthCheck) newRequest(isGRPC bool) *fasthttp.Request {
+	req := new(fasthttp.Request)
 	req.SetRequestURI(h.Path)
 	req.Header.SetHost(h.Host)
 	req.Header.SetUserAgent("gateway-health-check")
@@ -125,50 +188,25 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 		req.Header.Set(name, string(value))
 	}
 	req.SetConnectionClose()
+
 	if isGRPC {
 		req.Header.SetMethod(fasthttp.MethodPost)
 		req.Header.SetContentType(string(grpc.Native))
 		req.SetBody(make([]byte, grpc.PrefixSize)) // an empty message
 	}
-	t := p.newTransport(b, h.connector)
-	defer t.Close()
-	var resp fasthttp.Response
-	result := t.RoundTrip(ctx, req, &resp)
-	var body []byte
-	err := result.Err
-	if result.Body != nil { // closing it before its end resets the connection, which many servers log as an error
-		body, err = io.ReadAll(io.LimitReader(result.Body, maxHealthBody+1))
-		if err == nil && len(body) <= maxHealthBody {
-			result.Body.CopyTrailers(&resp.Header)
-		}
-		result.Body.Close()
-	}
-	if err != nil && time.Until(req.Deadline) <= 0 { // err may only say that ctx has closed the connection
-		return fmt.Errorf("health check of %s timed out, health_check.timeout_ms is %d", b.Addr, h.TimeoutMS)
-	}
-	if err != nil {
-		return fmt.Errorf("health check of %s failed: %w", b.Addr, err)
-	}
-	status := resp.StatusCode()
-	if isGRPC && status == fasthttp.StatusOK {
-		status = grpc.HTTPStatus(&resp.Header)
-		if status == fasthttp.StatusOK && string(body[min(grpc.PrefixSize, len(body)):]) != grpc.Serving {
-			status = fasthttp.StatusServiceUnavailable
-		}
-	}
-	if status < 200 || status > 399 {
-		return fmt.Errorf("health check of %s failed: status %d", b.Addr, status)
-	}
-	return nil
+	return req
 }
 
-// recordCheck updates the health of a backend. It ignores the result if health checks were stopped.
+// recordCheck updates the health of a backend with the result of a check. It ignores the result if health checks have
+// been stopped.
 func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if ctx.Err() != nil {
 		return
 	}
+
 	passed := err == nil
 	counter := p.Metrics.checksPassed
 	level := zerolog.InfoLevel
@@ -178,6 +216,9 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 		b.recordFailure(err, false)
 	}
 	counter.Inc()
+
+	// The health changes after healthThreshold consecutive results that contradict it. Until the backend has passed
+	// a check, one result is enough.
 	b.checkStreak++
 	if passed == b.IsHealthy() {
 		b.checkStreak = 0
@@ -189,21 +230,26 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 		p.env.Log.WithLevel(level).Err(err).Str("backend", b.Name).Bool("healthy", passed).Msg("backend health changed")
 	}
 	b.hasPassed.Store(passed || b.HasPassed())
-	// The breaker shares the health with the other nodes. If all backends are unhealthy, the checks are probably wrong.
-	// Then all are reported as healthy, so that their breakers do not block requests.
-	list := *p.Backends()
-	if slices.ContainsFunc(list, (*Backend).IsHealthy) {
+
+	// Tell the breaker, which shares the health with the other nodes.
+	backends := *p.Backends()
+	if slices.ContainsFunc(backends, (*Backend).IsHealthy) {
 		b.Breaker.SetHealthy(b.IsHealthy())
 		return
 	}
-	for _, b := range list {
-		b.Breaker.SetHealthy(true)
+
+	// All backends are unhealthy, so the checks are probably wrong. Report all as healthy, so that their breakers do
+	// not reject requests.
+	for _, backend := range backends {
+		backend.Breaker.SetHealthy(true)
 	}
 }
 
+// setHealthyLocked sets the health of a backend and its gauge, and resets the streak of checks.
 func (p *Pool) setHealthyLocked(b *Backend, healthy bool) {
 	b.checkStreak = 0
 	b.unhealthy.Store(!healthy)
+
 	value := 0.0
 	if healthy {
 		value = 1

@@ -21,16 +21,19 @@ import (
 // maxConnectResponse limits the response header of a forward proxy, in bytes.
 const maxConnectResponse = 16 << 10
 
-// staleDNSDelay is how long a new connection waits for DNS before it uses the previous addresses of the proxy. It
-// leaves a health check most of its second.
+// staleDNSDelay is how long a new connection waits for DNS before it uses the proxy's previous addresses. It is short
+// enough to leave a health check most of its default timeout of one second.
 const staleDNSDelay = 250 * time.Millisecond
 
 // usesProxy reports whether HTTPS_PROXY is set, and NO_PROXY does not exclude an address. As in net/http, localhost and
 // loopback addresses are always excluded.
 func (e *environment) usesProxy(a Address) bool {
+	// Evaluate NO_PROXY with a placeholder for the proxy. Package httpproxy ignores an invalid URL, and requests would
+	// then bypass the proxy.
 	rules := *e.Proxy
-	rules.HTTPSProxy = "proxy" // the package ignores an invalid URL, and requests would then bypass the proxy
+	rules.HTTPSProxy = "proxy"
 	proxy, _ := rules.ProxyFunc()(&url.URL{Scheme: "https", Host: a.hostPort(a.Host)})
+
 	return e.Proxy.HTTPSProxy != "" && proxy != nil
 }
 
@@ -40,9 +43,17 @@ func (e *environment) proxyURL() (*url.URL, error) {
 	if !strings.Contains(raw, "://") {
 		raw = "http://" + raw
 	}
-	proxy, err := url.Parse(raw) // its error would quote the password
-	if err != nil || proxy.Scheme != "http" || proxy.Hostname() == "" || (proxy.User == nil && strings.Contains(raw, "@")) {
-		return nil, fmt.Errorf("HTTPS_PROXY must be http://[user:password@]host[:port] with special characters percent-encoded, got %q",
+
+	// The error from url.Parse is not passed on, because it would quote the password.
+	proxy, err := url.Parse(raw)
+	isHTTP := err == nil && proxy.Scheme == "http" && proxy.Hostname() != ""
+
+	// An "@" without a user suggests that an unescaped character in the password has cut the host short.
+	isMisparsed := isHTTP && proxy.User == nil && strings.Contains(raw, "@")
+
+	if !isHTTP || isMisparsed {
+		return nil, fmt.Errorf(
+			"HTTPS_PROXY must be http://[user:password@]host[:port] with special characters percent-encoded, got %q",
 			secret.InURL(raw))
 	}
 	return proxy, nil
@@ -51,9 +62,10 @@ func (e *environment) proxyURL() (*url.URL, error) {
 // prefetchProxy looks up the name of the proxy before a request needs it.
 func (e *environment) prefetchProxy() {
 	proxy, err := e.proxyURL()
-	if err == nil { // otherwise dialThroughProxy reports it
-		e.proxyDNS.Prefetch(proxy.Hostname())
+	if err != nil {
+		return // dialThroughProxy reports the error
 	}
+	e.proxyDNS.Prefetch(proxy.Hostname())
 }
 
 // dialThroughProxy opens a tunnel to host:port (RFC 9110, section 9.3.6). The proxy resolves the name.
@@ -68,8 +80,12 @@ func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (n
 	if err != nil {
 		return nil, fmt.Errorf("HTTPS_PROXY %s: %w", addr, err)
 	}
+
+	// Closing the connection interrupts requestTunnel when ctx is done.
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	if err = requestTunnel(conn, target, proxy.User); !stop() {
+	err = requestTunnel(conn, target, proxy.User)
+	wasInterrupted := !stop()
+	if wasInterrupted {
 		err = ctx.Err()
 	}
 	if err != nil {
@@ -79,26 +95,36 @@ func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (n
 	return conn, nil
 }
 
-// requestTunnel sends CONNECT and reads the response. user can be nil.
+// requestTunnel sends CONNECT and reads the response. The user may be nil.
 func requestTunnel(conn net.Conn, target string, user *url.Userinfo) error {
-	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: target}, Host: target, Header: http.Header{}}
+	req := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: target},
+		Host:   target,
+		Header: http.Header{},
+	}
 	if user != nil {
 		password, _ := user.Password()
-		req.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+		credentials := base64.StdEncoding.EncodeToString([]byte(user.Username() + ":" + password))
+		req.Header.Set("Proxy-Authorization", "Basic "+credentials)
 	}
 	if err := req.Write(conn); err != nil {
 		return err
 	}
-	// A buffered reader could swallow the first bytes of the upstream, because an HTTP/2 server does not
-	// wait for its client.
+
+	// Read the response header one byte at a time. A buffered reader could swallow the upstream's first bytes, because
+	// an HTTP/2 server does not wait for its client.
 	var head []byte
-	for next := make([]byte, 1); !bytes.HasSuffix(head, []byte("\r\n\r\n")) && len(head) < maxConnectResponse; {
+	next := make([]byte, 1)
+	for !bytes.HasSuffix(head, []byte("\r\n\r\n")) && len(head) < maxConnectResponse {
 		if _, err := io.ReadFull(conn, next); err != nil {
 			return err
 		}
 		head = append(head, next[0])
 	}
-	resp, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(head)), req) //nolint:bodyclose // it reads from memory
+
+	headReader := bufio.NewReader(bytes.NewReader(head))
+	resp, err := http.ReadResponse(headReader, req) //nolint:bodyclose // it reads from memory
 	switch {
 	case err != nil:
 		return errors.New("the response is not valid HTTP")

@@ -12,13 +12,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"golang.org/x/net/http/httpproxy"
 
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -31,6 +30,8 @@ const (
 	DefaultMaxIdle = 4 * time.Second
 	// breakerTickInterval is how often breakers renew and expire their reports.
 	breakerTickInterval = time.Second
+	// tcpKeepAlive is the idle time after which the default dialer's connections send a TCP keep-alive probe.
+	tcpKeepAlive = 15 * time.Second
 )
 
 // Options configure a [Manager]. All fields are optional.
@@ -41,7 +42,7 @@ type Options struct {
 	// Without them, breakers are not shared.
 	Self    string
 	Members func() []string
-	// Shared gets the map of breaker overrides.
+	// Shared is the group in which the replicated map of breaker overrides is registered.
 	Shared *replicated.Group
 	// Now is used for breakers and retry budgets. Connection deadlines always use the real time.
 	Now func() time.Time
@@ -51,17 +52,19 @@ type Options struct {
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 	// Dial opens a connection to an ip:port.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Proxy has the variables HTTPS_PROXY and NO_PROXY. The default is the environment of the process.
+	// Proxy holds the values of HTTPS_PROXY and NO_PROXY. By default, they come from the environment.
 	Proxy *httpproxy.Config
 	// TLS is the base configuration for https upstreams, for example with custom root certificates.
 	TLS *tls.Config
-	// DialTimeout limits opening a connection. MaxIdle is how long one stays open without requests.
-	DialTimeout, MaxIdle time.Duration
+	// DialTimeout limits the time to open a connection. The default is [DefaultDialTimeout].
+	DialTimeout time.Duration
+	// MaxIdle is how long a connection stays open without requests. The default is [DefaultMaxIdle].
+	MaxIdle time.Duration
 	// MaxWindowBytes bounds the memory for HTTP/2 flow control.
 	MaxWindowBytes int
 }
 
-// WithDefaults fills the fields that are not set.
+// WithDefaults returns a copy of the options with defaults for the fields that are not set.
 func (o Options) WithDefaults() Options {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -73,11 +76,13 @@ func (o Options) WithDefaults() Options {
 		o.Resolve = resolveHost
 	}
 	if o.Dial == nil {
-		o.Dial = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext
+		o.Dial = (&net.Dialer{KeepAlive: tcpKeepAlive}).DialContext
 	}
+
 	o.Proxy = cmp.Or(o.Proxy, httpproxy.FromEnvironment())
 	o.TLS = cmp.Or(o.TLS, &tls.Config{MinVersion: tls.VersionTLS12})
-	o.DialTimeout, o.MaxIdle = cmp.Or(o.DialTimeout, DefaultDialTimeout), cmp.Or(o.MaxIdle, DefaultMaxIdle)
+	o.DialTimeout = cmp.Or(o.DialTimeout, DefaultDialTimeout)
+	o.MaxIdle = cmp.Or(o.MaxIdle, DefaultMaxIdle)
 	return o
 }
 
@@ -91,8 +96,8 @@ type environment struct {
 	checks    chan struct{}     // limits concurrent health checks
 	proxyDNS  *dns.Resolver     // for the name in HTTPS_PROXY
 
-	ctx     context.Context // ends with the manager
-	spawnMu sync.Mutex      // orders spawn and the end of ctx
+	ctx     context.Context // canceled when the manager is closed
+	spawnMu sync.Mutex      // keeps spawn from racing with the cancellation of ctx
 	spawned sync.WaitGroup
 }
 
@@ -100,6 +105,7 @@ type environment struct {
 func (e *environment) spawn(f func()) bool {
 	e.spawnMu.Lock()
 	defer e.spawnMu.Unlock()
+
 	if e.ctx.Err() != nil {
 		return false
 	}
@@ -119,32 +125,48 @@ type Manager struct {
 	pools map[Address]*Pool
 }
 
-// NewManager starts a background goroutine. Stop it with [Manager.Close].
+// NewManager returns a manager without pools. It starts a background goroutine, which [Manager.Close] stops.
 func NewManager(o Options) *Manager {
 	o = o.WithDefaults()
+	ctx, cancel := context.WithCancel(context.Background())
+
 	env := &environment{
-		Options:  o,
-		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members, Shared: o.Shared}),
+		Options: o,
+		breakers: breaker.NewGroup(breaker.Options{
+			Self:    o.Self,
+			Now:     o.Now,
+			Members: o.Members,
+			Shared:  o.Shared,
+		}),
 		lookups:  make(chan struct{}, maxConcurrentLookups),
 		checks:   make(chan struct{}, maxConcurrentChecks),
 		proxyDNS: dns.NewResolver(o.Resolve, staleDNSDelay),
+		ctx:      ctx,
 	}
 	env.transport = transport.SharedOptions(&env.Log, o.Registerer, o.MaxWindowBytes)
-	m := &Manager{Tunnels: env.transport.Tunnels, env: env, pools: map[Address]*Pool{}}
-	env.ctx, m.cancel = context.WithCancel(context.Background())
 	env.metrics = newMetrics(o.Registerer, env.breakers.ReportsSuppressed)
+
+	m := &Manager{
+		Tunnels: env.transport.Tunnels,
+		env:     env,
+		cancel:  cancel,
+		pools:   map[Address]*Pool{},
+	}
 	if o.Registerer != nil {
 		o.Registerer.MustRegister(newCollector(m.listPools))
 	}
+
 	env.spawn(m.run)
 	return m
 }
 
+// run drives the periodic work of the breakers and the DNS lookups, until the manager is closed.
 func (m *Manager) run() {
 	lookups := time.NewTicker(ResolveInterval)
-	breakers := time.NewTicker(breakerTickInterval)
 	defer lookups.Stop()
+	breakers := time.NewTicker(breakerTickInterval)
 	defer breakers.Stop()
+
 	for {
 		select {
 		case <-m.env.ctx.Done():
@@ -167,8 +189,9 @@ func (m *Manager) listPools() []*Pool {
 	return slices.Collect(maps.Values(m.pools))
 }
 
-// Upstream returns the pool of c.Address for a route. The ID of the route must stay the same across reloads. Upstream
-// never blocks, because names are resolved in the background. The settings take effect with [Manager.Retain].
+// Upstream returns the pool for c.Address as one route uses it. The route argument must identify the route across
+// reloads. Upstream never blocks, because names are resolved in the background. The settings in c take effect with
+// [Manager.Retain].
 func (m *Manager) Upstream(route string, c Config) *Upstream {
 	c.Address.isProxied = c.UseHTTPSProxy && m.env.usesProxy(c.Address)
 	if c.Address.isProxied {
@@ -177,21 +200,24 @@ func (m *Manager) Upstream(route string, c Config) *Upstream {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.pools[c.Address] == nil {
 		m.pools[c.Address] = newPool(m.env, c)
 	}
 	return m.pools[c.Address].newUpstream(route, c)
 }
 
-// Retain applies the settings of the upstreams of a configuration, and closes the pools and connections that none of
-// them uses. Requests in flight still finish.
+// Retain takes all upstreams of a configuration and applies their settings. It closes the pools and connections that
+// none of them uses. Requests in flight still finish.
 func (m *Manager) Retain(upstreams []*Upstream) {
 	users := map[*Pool][]*Upstream{}
 	for _, u := range upstreams {
 		users[u.Pool] = append(users[u.Pool], u)
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for address, p := range m.pools {
 		if len(users[p]) > 0 {
 			p.configure(users[p])
@@ -203,12 +229,13 @@ func (m *Manager) Retain(upstreams []*Upstream) {
 }
 
 // Close stops all background work, closes idle connections and removes all metrics. Connections in use are closed when
-// their requests end.
+// their requests finish.
 func (m *Manager) Close() {
 	m.env.spawnMu.Lock()
 	m.cancel()
 	m.env.spawnMu.Unlock()
 	m.env.spawned.Wait()
+
 	m.env.proxyDNS.Close()
 	m.Retain(nil)
 }
@@ -225,8 +252,8 @@ func (m *Manager) SetBroadcast(send func(message []byte)) {
 // MarshalBinary returns the breaker state of all nodes, as far as this node knows it.
 func (m *Manager) MarshalBinary() ([]byte, error) { return m.env.breakers.MarshalBinary() }
 
-// Merge merges breaker messages and full states of other nodes. It is idempotent, commutative and associative, and
-// never blocks.
+// Merge applies a breaker message or a full state from another node. It is idempotent, commutative and associative,
+// and never blocks.
 func (m *Manager) Merge(message []byte) error {
 	m.env.metrics.messagesReceived.Inc()
 	return m.env.breakers.Merge(message)

@@ -30,17 +30,20 @@ func newMetrics(r prometheus.Registerer, reportsSuppressed func() bool) *metrics
 		reportsSuppressed)
 	messages := metric.CounterVec(r, "gateway_breaker_messages_total",
 		"Circuit breaker messages sent to or received from other nodes, including full state syncs.", "direction")
+
 	return &metrics{
 		requests: metric.CounterVec(r, "gateway_upstream_requests_total",
 			"Attempts to send a request to an upstream, by status class or type of failure.", "upstream", "outcome"),
 		retries: metric.CounterVec(r, "gateway_upstream_retries_total", "Attempts after the first one.", "upstream"),
 		state: metric.GaugeVec(r, "gateway_breaker_state",
-			"State of a backend's circuit breaker: 0 closed, 1 suspect (another node opened its breaker), 2 half open, 3 open.", "backend"),
+			"State of a backend's circuit breaker: 0 closed, 1 suspect (another node opened its breaker), 2 half open, 3 open.",
+			"backend"),
 		transitions: metric.CounterVec(r, "gateway_breaker_transitions_total",
 			"State transitions of a backend's circuit breaker.", "backend", "to"),
 		healthy: metric.GaugeVec(r, "gateway_upstream_healthy",
 			"Result of active health checks: 1 healthy, 0 unhealthy. Absent without health checks.", "backend"),
-		checks: metric.CounterVec(r, "gateway_upstream_health_checks_total", "Active health checks, by result.", "upstream", "result"),
+		checks: metric.CounterVec(r, "gateway_upstream_health_checks_total",
+			"Active health checks, by result.", "upstream", "result"),
 		budgetExhausted: metric.CounterVec(r, "gateway_upstream_retry_budget_exhausted_total",
 			"Retries skipped because the retry budget of the upstream was used up.", "upstream"),
 		panicPicks: metric.CounterVec(r, "gateway_upstream_panic_picks_total",
@@ -52,31 +55,36 @@ func newMetrics(r prometheus.Registerer, reportsSuppressed func() bool) *metrics
 
 // Metrics holds the series of one pool.
 type Metrics struct {
-	// Retries counts attempts after the first one, and BudgetExhausted the retries that the retry budget has prevented.
-	Retries, BudgetExhausted prometheus.Counter
-	// PanicPicks counts selections that ignore health checks.
+	// Retries counts attempts after the first one.
+	Retries prometheus.Counter
+	// BudgetExhausted counts the retries that the retry budget has prevented.
+	BudgetExhausted prometheus.Counter
+	// PanicPicks counts the selections that ignored health checks, because all backends were unhealthy.
 	PanicPicks prometheus.Counter
 
-	classes                    [6]prometheus.Counter // index is status / 100
-	failures                   [transport.NumOutcomes]prometheus.Counter
-	checksPassed, checksFailed prometheus.Counter
+	classes      [6]prometheus.Counter                     // indexed by status / 100
+	failures     [transport.NumOutcomes]prometheus.Counter // indexed by outcome
+	checksPassed prometheus.Counter
+	checksFailed prometheus.Counter
 }
 
+// forPool returns the series for the pool with the given name, creating them if necessary.
 func (m *metrics) forPool(name string) *Metrics {
-	p := &Metrics{
+	series := &Metrics{
 		Retries:         m.retries.WithLabelValues(name),
 		BudgetExhausted: m.budgetExhausted.WithLabelValues(name),
 		PanicPicks:      m.panicPicks.WithLabelValues(name),
 		checksPassed:    m.checks.WithLabelValues(name, "ok"),
 		checksFailed:    m.checks.WithLabelValues(name, "failed"),
 	}
+
 	for class := 2; class <= 5; class++ {
-		p.classes[class] = m.requests.WithLabelValues(name, fmt.Sprintf("%dxx", class))
+		series.classes[class] = m.requests.WithLabelValues(name, fmt.Sprintf("%dxx", class))
 	}
-	for o := transport.Answered + 1; o < transport.NumOutcomes; o++ {
-		p.failures[o] = m.requests.WithLabelValues(name, o.String())
+	for outcome := transport.Answered + 1; outcome < transport.NumOutcomes; outcome++ {
+		series.failures[outcome] = m.requests.WithLabelValues(name, outcome.String())
 	}
-	return p
+	return series
 }
 
 // CountAttempt counts an attempt by its status class or type of failure.
@@ -127,6 +135,7 @@ func (g *collector) Collect(to chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
+
 	for _, p := range g.pools() {
 		gauge(g.budget, p.Retries.available(p.env.Now()), p.Name)
 		for _, b := range *p.Backends() {
@@ -136,9 +145,11 @@ func (g *collector) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
+// idleConns returns the number of idle connections to a backend, across all TLS settings.
 func (p *Pool) idleConns(b *Backend) (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, c := range p.connectors {
 		if t := c.transports[b]; t != nil {
 			n += t.IdleConns()

@@ -1,7 +1,6 @@
 package pool
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"net/netip"
@@ -21,7 +20,7 @@ const staleBackendTTL = time.Minute
 // Pool holds the backends of one address of the configuration. It is safe for concurrent use.
 type Pool struct {
 	Address Address
-	// Name is the label "upstream" in metrics: host:port, after the scheme unless that is http.
+	// Name is the label "upstream" in metrics. It is host:port, preceded by the scheme unless that is http.
 	Name    string
 	Metrics *Metrics
 	Retries *RetryBudget
@@ -29,15 +28,15 @@ type Pool struct {
 	env         *environment
 	current     atomic.Pointer[[]*Backend] // replaced, never modified
 	familyCheck familyCheck
-	newBackends chan struct{} // wakes up the health checks; has the capacity 1
+	newBackends chan struct{} // wakes up the health checks; its capacity is 1
 
 	mu         sync.Mutex
 	settings   settings
 	dns        dnsState
-	all        map[netip.Addr]*Backend // current and recently removed ones
+	all        map[netip.Addr]*Backend // the current backends and recently removed ones
 	connectors map[connectorKey]*connector
 	accounts   map[string]*AccountLimit // by route
-	stopChecks context.CancelFunc       // nil without health checks
+	stopChecks context.CancelFunc       // nil unless health checks are running
 	closed     bool
 }
 
@@ -82,32 +81,47 @@ func newPool(env *environment, c Config) *Pool {
 		p.settings.breaker = *c.Breaker
 	}
 	p.current.Store(&[]*Backend{})
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Only the proxy may be able to resolve a name, so a proxied upstream is one backend without an IP address.
-	if ip, err := netip.ParseAddr(c.Address.Host); err == nil || c.Address.isProxied {
+
+	// An IP address needs no lookup. Neither does a name behind a proxy, which may be the only one that can resolve it.
+	// Such an upstream has a single backend without an IP address.
+	ip, err := netip.ParseAddr(c.Address.Host)
+	if err == nil || c.Address.isProxied {
 		p.dns = dnsState{isStatic: true, addresses: []netip.Addr{ip}}
 		p.updateBackendsLocked()
 	}
+
 	p.lookUpLocked()
 	return p
 }
 
+// newUpstream returns the pool as one route uses it. The connections and the account limit survive a reload, because
+// they are looked up by TLS settings and by route.
 func (p *Pool) newUpstream(route string, c Config) *Upstream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if !p.Address.TLS {
 		c.TLS = TLSConfig{}
 	}
 	roots, _ := os.ReadFile(c.TLS.CAFile) // newConnector reports the error
-	key := connectorKey{c.TLS, string(roots)}
+	key := connectorKey{settings: c.TLS, roots: string(roots)}
 	if p.connectors[key] == nil {
 		p.connectors[key] = p.newConnector(c.TLS)
 	}
+
 	if p.accounts[route] == nil {
 		p.accounts[route] = &AccountLimit{}
 	}
-	return &Upstream{Pool: p, AccountLimit: p.accounts[route], config: c, connector: p.connectors[key]}
+
+	return &Upstream{
+		Pool:         p,
+		AccountLimit: p.accounts[route],
+		config:       c,
+		connector:    p.connectors[key],
+	}
 }
 
 // Backends returns the current backends, sorted by address. The list is empty until the name is resolved. It must not
@@ -121,13 +135,16 @@ func (p *Pool) BreakerConfig() breaker.Config {
 	return p.settings.breaker
 }
 
-// updateBackendsLocked replaces the list of backends. Backends with known addresses keep their state.
+// updateBackendsLocked rebuilds the list of backends from the addresses in p.dns. Backends with known addresses keep
+// their state.
 func (p *Pool) updateBackendsLocked() {
 	if p.closed {
 		return
 	}
+
 	ips, _ := splitFamilies(p.dns.addresses, p.dns.preferIPv6)
 	slices.SortFunc(ips, netip.Addr.Compare)
+
 	now := time.Now()
 	var list []*Backend
 	for _, ip := range slices.Compact(ips) {
@@ -137,14 +154,19 @@ func (p *Pool) updateBackendsLocked() {
 		p.all[ip].lastResolved = now
 		list = append(list, p.all[ip])
 	}
+
 	if old := *p.Backends(); !slices.Equal(old, list) {
 		p.current.Store(&list)
-		if p.stopChecks != nil && len(p.newBackends) == 0 { // p.mu guards all sends
+
+		// Wake up the health checks. The send cannot block, because every sender holds p.mu.
+		if p.hasChecksLocked() && len(p.newBackends) == 0 {
 			p.newBackends <- struct{}{}
 		}
-		p.env.Log.Info().Str("upstream", p.Name).Int("was", len(old)).Int("backends", len(list)).Bool("ipv6", ips[0].Is6()).
-			Msg("upstream addresses changed")
+
+		p.env.Log.Info().Str("upstream", p.Name).Int("was", len(old)).Int("backends", len(list)).
+			Bool("ipv6", ips[0].Is6()).Msg("upstream addresses changed")
 	}
+
 	for ip, b := range p.all {
 		if now.Sub(b.lastResolved) > staleBackendTTL {
 			delete(p.all, ip)
@@ -161,53 +183,67 @@ func (p *Pool) closeBackendLocked(b *Backend) {
 			delete(c.transports, b)
 		}
 	}
-	if b.Breaker.Release() {
+
+	wasLastUser := b.Breaker.Release()
+	if wasLastUser {
 		p.env.metrics.deleteBackend(b.Name)
 	}
 }
 
-// configure merges the settings of all routes that use the pool, and drops what belongs to none of them.
+// configure merges and applies the settings of all routes that use the pool. It drops the account limits and the
+// connections that none of these routes uses.
 func (p *Pool) configure(users []*Upstream) {
-	s := defaultSettings()
-	connectors := map[*connector]bool{}
-	accounts := map[*AccountLimit]bool{}
+	merged := defaultSettings()
+	usedConnectors := map[*connector]bool{}
+	usedAccounts := map[*AccountLimit]bool{}
 	for _, u := range users {
-		s.breaker = *cmp.Or(u.config.Breaker, &s.breaker)
-		s.connections = *cmp.Or(u.config.Connections, &s.connections)
-		if c := u.config.HealthCheck; c != nil && s.healthCheck.Path == "" {
-			s.healthCheck = healthCheck{*c, u.connector}
+		if u.config.Breaker != nil {
+			merged.breaker = *u.config.Breaker
 		}
-		connectors[u.connector], accounts[u.AccountLimit] = true, true
+		if u.config.Connections != nil {
+			merged.connections = *u.config.Connections
+		}
+		if u.config.HealthCheck != nil && merged.healthCheck.Path == "" {
+			merged.healthCheck = healthCheck{HealthCheckConfig: *u.config.HealthCheck, connector: u.connector}
+		}
+
+		usedConnectors[u.connector] = true
+		usedAccounts[u.AccountLimit] = true
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.accounts, func(_ string, a *AccountLimit) bool { return !accounts[a] })
+
+	maps.DeleteFunc(p.accounts, func(_ string, a *AccountLimit) bool { return !usedAccounts[a] })
 	for key, c := range p.connectors {
-		if !connectors[c] {
+		if !usedConnectors[c] {
 			delete(p.connectors, key)
 			for _, t := range c.transports {
 				t.Close()
 			}
 		}
 	}
+
 	for _, b := range p.all {
-		b.Conns.configure(s.connections)
-		b.Breaker.Configure(s.breaker)
+		b.Conns.configure(merged.connections)
+		b.Breaker.Configure(merged.breaker)
 	}
-	if !s.healthCheck.equals(p.settings.healthCheck) {
-		p.restartChecksLocked(s.healthCheck)
+	if !merged.healthCheck.equals(p.settings.healthCheck) {
+		p.restartChecksLocked(merged.healthCheck)
 	}
-	p.settings = s
+	p.settings = merged
 }
 
+// close stops the health checks, closes all backends and deletes the pool's metrics.
 func (p *Pool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.closed = true
 	if p.stopChecks != nil {
 		p.stopChecks()
 	}
+
 	for _, b := range p.all {
 		p.closeBackendLocked(b)
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// retryCost is the time in which the budget regains one retry by itself.
+	// retryCost is the price of one retry. The budget regains one retry in this time, even without requests.
 	retryCost = time.Second
 	// MaxRetryBurst is how many retries in a row a full budget allows.
 	MaxRetryBurst = 10
@@ -22,7 +22,8 @@ type RetryBudget struct {
 
 // Deposit credits one request with a fraction of a retry.
 func (r *RetryBudget) Deposit(ratio float64) {
-	if r.fullAt.Load() > 0 { // otherwise the budget is full, and requests need not contend for it
+	// If fullAt is not positive, the budget is full. Skipping the write then keeps requests from contending for it.
+	if r.fullAt.Load() > 0 {
 		r.fullAt.Add(-int64(ratio * float64(retryCost)))
 	}
 }

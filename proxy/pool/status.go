@@ -15,7 +15,7 @@ const (
 	Healthy     Health = "healthy"     // it passes its health check, or has answered its latest request
 	Unreachable Health = "unreachable" // the latest request could not connect
 	Unhealthy   Health = "unhealthy"   // it fails its health check
-	Unresolved  Health = "unresolved"  // the host name of the upstream has no address, so there is no backend
+	Unresolved  Health = "unresolved"  // the upstream's host name has no address, so there is no backend
 )
 
 // IsDown reports whether the backend is known not to work.
@@ -32,7 +32,8 @@ type BackendStatus struct {
 	LastError   string    `json:"last_error,omitempty"` // from a request, a health check or a DNS lookup
 	LastErrorAt time.Time `json:"last_error_at,omitzero"`
 
-	// Requests counts the attempts that this node has sent so far, and Micros is the sum of their durations.
+	// Requests counts the attempts that this node has sent so far, and Micros is their total duration in
+	// microseconds.
 	Requests, Micros uint64 `json:"-"`
 }
 
@@ -60,47 +61,57 @@ func (m *Manager) Statuses() []BackendStatus {
 	for _, p := range m.listPools() {
 		p.mu.Lock()
 		backends := *p.Backends()
+
+		// A name that has never resolved has no backends, so the pool itself is listed.
 		if len(backends) == 0 && p.dns.err != nil {
 			all = append(all, BackendStatus{
 				Backend:     p.Name,
 				Upstream:    p.Name,
 				Health:      Unresolved,
 				LastError:   p.dns.err.Error(),
-				LastErrorAt: p.dns.endedAt.UTC(),
+				LastErrorAt: p.dns.finishedAt.UTC(),
 			})
 		}
+
 		for _, b := range backends {
-			all = append(all, b.status(p.Name, p.stopChecks != nil))
+			all = append(all, b.status(p.Name, p.hasChecksLocked()))
 		}
 		p.mu.Unlock()
 	}
 	return all
 }
 
+// status describes the backend for display. isChecked says whether its pool has health checks.
 func (b *Backend) status(upstream string, isChecked bool) BackendStatus {
-	s := BackendStatus{
+	status := BackendStatus{
 		Backend:  b.Name,
 		Upstream: upstream,
 		Health:   Unknown,
 		Requests: b.requests.Load(),
 		Micros:   b.micros.Load(),
 	}
+
 	last := b.lastFailure.Load()
-	since := b.now().Add(-evidenceTTL)
 	if last != nil {
-		s.LastError, s.LastErrorAt = last.err.Error(), last.at.UTC()
+		status.LastError = last.err.Error()
+		status.LastErrorAt = last.at.UTC()
 		if op, ok := errors.AsType[*net.OpError](last.err); ok && op.Op == "dial" {
-			s.LastError = op.Error() // the errors around it only repeat the address
+			status.LastError = op.Error() // the errors that wrap it only repeat the address
 		}
 	}
-	hasJustFailed := last != nil && last.at.After(since) && last.successes == b.successes.Load()
+
+	// A failure only matters if it is recent, and no request has succeeded since.
+	cutoff := b.now().Add(-evidenceTTL)
+	hasJustFailed := last != nil && last.at.After(cutoff) && last.successes == b.successes.Load()
+	hasJustSucceeded := !hasJustFailed && b.busyUntil.Load() > cutoff.UnixNano()
+
 	switch {
 	case !b.IsHealthy():
-		s.Health = Unhealthy
-	case isChecked, !hasJustFailed && b.busyUntil.Load() > since.UnixNano():
-		s.Health = Healthy
+		status.Health = Unhealthy
+	case isChecked, hasJustSucceeded:
+		status.Health = Healthy
 	case hasJustFailed && last.isDial:
-		s.Health = Unreachable
+		status.Health = Unreachable
 	}
-	return s
+	return status
 }
