@@ -14,7 +14,7 @@ import (
 var (
 	// errNotIdle means that the upstream has closed the connection, or sent something, since the last response.
 	errNotIdle = errors.New("the connection was not idle")
-	// errEarlyResponse stops an upload because the response arrived before its end.
+	// errEarlyResponse stops an upload because the response has arrived before the upload was complete.
 	errEarlyResponse = errors.New("response received before the request was complete")
 )
 
@@ -28,18 +28,19 @@ type conn struct {
 	poll       poller
 	isTLS      bool
 	usedBefore bool
-	// abort closes the connection, from any goroutine. release returns it to its pool, or closes it.
-	abort   func()
-	release func(reuse bool)
+	abort      func()           // closes the connection; any goroutine may call it
+	release    func(reuse bool) // returns the connection to its pool, or closes it
+
+	// The fields below belong to the current round trip.
 
 	reader *bufio.Reader // nil while the connection is idle
-	// stopWatching stops watching the context of the round trip. It returns false if abort was called.
+	// stopWatching stops watching the round trip's context. It returns false if that has already triggered abort.
 	stopWatching func() bool
 	wrote        bool // a byte of the request was sent
-	// readTimeout and writeTimeout limit every single read or write. They replace the request deadline
-	// while a body is streamed, because streams may take any time. 0 disables them.
+	// readTimeout and writeTimeout limit each single read or write, unless they are 0. They replace the request's
+	// deadline while a body is streamed, because streams may take any time.
 	readTimeout, writeTimeout time.Duration
-	responded                 atomic.Bool // the upstream has responded before the end of the upload
+	responded                 atomic.Bool // the upstream has responded before the upload was complete
 	notReusable               bool        // another request on this connection could receive a wrong response
 }
 
@@ -54,38 +55,51 @@ func newConn(nc, socket net.Conn) *conn {
 	return c
 }
 
-// prepare sets the deadline and checks that a reused connection is still open and has no unread input. Leftover bytes
-// would be parsed as the next response. Without TLS, writeAndWait checks this for requests that are not uploads.
-func (c *conn) prepare(deadline time.Time, isUpload bool) bool {
-	if c.SetDeadline(deadline) != nil {
+// prepare sets the deadline, and reports whether the connection is usable. A reused connection must still be open and
+// have no unread input, because leftover bytes would be parsed as the next response.
+//
+// mayBlock says that the request has a streamed or large body. Other requests on a connection without TLS skip the
+// check here, because writeAndWait makes it.
+func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
+	if err := c.SetDeadline(deadline); err != nil {
 		return false
 	}
+
 	switch {
 	case !c.usedBefore:
 		return true
 	case !c.isTLS:
-		return !isUpload || c.isIdle()
+		return !mayBlock || c.isIdle()
 	case !c.isIdle():
 		return false
 	}
+
 	// The TLS layer can hold data that is no longer visible on the socket. A read with an expired deadline finds it.
 	var b [1]byte
 	_ = c.SetReadDeadline(longAgo)
 	n, err := c.Conn.Read(b[:])
-	return n == 0 && isTimeout(err) && c.SetReadDeadline(deadline) == nil
+	if n != 0 || !isTimeout(err) {
+		return false
+	}
+	return c.SetReadDeadline(deadline) == nil
 }
 
-// finish ends a round trip. The connection is reused if the response was complete, and nothing has followed it.
+// finish releases the connection after a round trip. The connection is reused if the response was complete, and nothing
+// has followed it.
 func (c *conn) finish(isComplete bool) {
 	if !isComplete {
 		resetOnClose(c.socket)
 	}
-	reuse := c.stopWatching() && isComplete && !c.notReusable && c.reader.Buffered() == 0
+
+	wasAborted := !c.stopWatching()
+	reuse := !wasAborted && isComplete && !c.notReusable && c.reader.Buffered() == 0
+
 	if c.reader != nil {
 		releaseReader(c.reader)
 	}
 	c.reader = nil
 	c.readTimeout = 0
+
 	c.release(reuse)
 }
 
@@ -111,6 +125,7 @@ func (c *conn) Read(b []byte) (int, error) {
 func (c *conn) writeRequest(request *fasthttp.Request) error {
 	w := writers.Get().(*bufio.Writer)
 	defer writers.Put(w)
+
 	w.Reset(c)
 	if err := request.Write(w); err != nil {
 		return err
@@ -125,10 +140,13 @@ func (c *conn) Write(b []byte) (int, error) {
 		if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
 			return 0, err
 		}
-		if c.responded.Load() { // the new deadline may have replaced the one that was to interrupt the upload
+
+		// The new deadline may have overwritten the one that was set to interrupt the upload.
+		if c.responded.Load() {
 			return 0, errEarlyResponse
 		}
 	}
+
 	n, err := c.Conn.Write(b)
 	c.wrote = c.wrote || n > 0
 	return n, err

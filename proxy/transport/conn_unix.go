@@ -10,19 +10,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
-// poller has the callbacks for [syscall.RawConn.Read] with their arguments and results, so that calls allocate nothing.
+// poller holds the callbacks for [syscall.RawConn.Read], along with their arguments and results. They are created once
+// per connection, so that calls allocate nothing.
 type poller struct {
-	raw         syscall.RawConn // nil if the socket does not support it
-	peek, write func(fd uintptr) bool
-	wasIdle     bool              // result of peek
-	request     *fasthttp.Request // argument of write; nil once it has run
-	err         error             // result of write
+	raw syscall.RawConn // nil if the socket does not support it
+
+	peek  func(fd uintptr) bool // the callback for isIdle
+	write func(fd uintptr) bool // the callback for writeAndWait
+
+	wasIdle bool              // the result of peek
+	request *fasthttp.Request // the argument for write, which resets it to nil
+	err     error             // the result of write
 }
 
 func (c *conn) initPoller() {
 	if s, ok := c.socket.(syscall.Conn); ok {
 		c.poll.raw, _ = s.SyscallConn()
 	}
+
 	c.poll.write = c.writeOnce
 	c.poll.peek = func(fd uintptr) bool {
 		c.poll.wasIdle = hasNoInput(fd)
@@ -32,9 +37,15 @@ func (c *conn) initPoller() {
 
 // isIdle reports whether the connection is open and has no unread input. It neither blocks nor consumes data.
 func (c *conn) isIdle() bool {
-	return c.poll.raw == nil || (c.poll.raw.Read(c.poll.peek) == nil && c.poll.wasIdle)
+	if c.poll.raw == nil {
+		return true // there is no way to tell
+	}
+
+	err := c.poll.raw.Read(c.poll.peek)
+	return err == nil && c.poll.wasIdle
 }
 
+// hasNoInput reports whether a read from the socket would have to wait.
 func hasNoInput(fd uintptr) bool {
 	var b [1]byte
 	_, err := rawsock.Peek(fd, b[:])
@@ -51,20 +62,25 @@ func (c *conn) writeAndWait(request *fasthttp.Request) error {
 	if c.isTLS || p.raw == nil {
 		return c.writeRequest(request)
 	}
+
 	p.request = request
 	err := p.raw.Read(p.write)
-	if p.request != nil { // writeOnce has not run: the connection is closed, or the deadline has passed
+	if p.request != nil {
+		// writeOnce has not run, because the connection is closed or the deadline has passed.
 		p.request = nil
 		return err
 	}
-	return p.err // if the wait has failed, for example with a timeout, the caller's read fails in the same way
+
+	// Return only the result of the write. If the wait has failed, for example with a timeout, the caller's next read
+	// fails in the same way.
+	return p.err
 }
 
-// writeOnce is the callback of writeAndWait. The first call writes the request, and returns false to wait for input.
-// The second call ends the wait.
+// writeOnce is the callback for writeAndWait. RawConn.Read calls it once at the start, and again when input has
+// arrived if it returned false. The first call writes the request, and the second call only returns true.
 //
-// The write must be inside the callback. RawConn.Read forgets earlier input when it starts, so it would miss a fast
-// response and time out.
+// The write must happen inside the callback. RawConn.Read forgets about earlier input when it starts, so it would
+// otherwise miss a fast response and time out.
 func (c *conn) writeOnce(fd uintptr) bool {
 	p := &c.poll
 	request := p.request
@@ -72,11 +88,14 @@ func (c *conn) writeOnce(fd uintptr) bool {
 		return true
 	}
 	p.request = nil
+
 	isIdle := hasNoInput(fd)
 	if !isIdle && c.usedBefore {
 		p.err = errNotIdle
 		return true
 	}
+
 	p.err = c.writeRequest(request)
-	return !isIdle || p.err != nil
+	mustWait := isIdle && p.err == nil
+	return !mustWait
 }

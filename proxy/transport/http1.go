@@ -27,18 +27,20 @@ type http1 struct {
 
 // NewHTTP1 returns a transport for HTTP/1.1.
 func NewHTTP1(o Options) Transport {
+	dial := func(_ string, remaining time.Duration) (net.Conn, error) {
+		c, socket, err := o.Dial(min(remaining, o.DialTimeout))
+		if err != nil {
+			return nil, err
+		}
+		return newConn(c, socket), nil
+	}
+
 	return &http1{
 		options: o,
 		conns: &fasthttp.HostClient{
-			Addr: o.Addr,
-			DialTimeout: func(_ string, remaining time.Duration) (net.Conn, error) {
-				c, socket, err := o.Dial(min(remaining, o.DialTimeout))
-				if err != nil {
-					return nil, err
-				}
-				return newConn(c, socket), nil
-			},
-			MaxConns:            math.MaxInt32, // the caller limits them
+			Addr:                o.Addr,
+			DialTimeout:         dial,
+			MaxConns:            math.MaxInt32, // the caller limits the connections
 			MaxIdleConnDuration: o.MaxIdle,
 			ConnPoolStrategy:    fasthttp.LIFO,
 		},
@@ -49,18 +51,29 @@ func (t *http1) IdleConns() int { return t.conns.IdleConnsCount() }
 
 func (t *http1) Close() { t.conns.CloseIdleConnections() }
 
+// RoundTrip implements [Transport]. If a pooled connection turns out to be unusable before anything was written to it,
+// RoundTrip takes another one.
 func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result {
-	for remaining := time.Until(req.Deadline); remaining > 0; remaining = time.Until(req.Deadline) {
+	for {
+		remaining := time.Until(req.Deadline)
+		if remaining <= 0 {
+			return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
+		}
+
 		pooled, err := t.conns.AcquireConn(remaining, req.Header.ConnectionClose())
 		if errors.Is(err, fasthttp.ErrTimeout) { // from the connection pool; Dial errors have other types
 			return Result{Outcome: NoFreeConn, Err: err}
-		} else if err != nil {
+		}
+		if err != nil {
 			return dialFailure(err, req.Deadline)
 		}
-		if err := ctx.Err(); err != nil { // AfterFunc would close the connection only after the request is written
+
+		// If ctx is already done, AfterFunc below would close the connection only after the request is written.
+		if err := ctx.Err(); err != nil {
 			t.conns.CloseConn(pooled)
 			return Result{Outcome: Aborted, Err: err, wroteNothing: true}
 		}
+
 		c := pooled.Conn().(*conn)
 		if !c.usedBefore {
 			c.release = func(reuse bool) {
@@ -72,22 +85,29 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			}
 		}
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
+
 		result := t.sendAndReceive(c, &req, resp)
 		result.wroteNothing = !c.wrote
 		c.usedBefore = true
+
+		// A body or a tunnel keeps the connection until it is closed.
 		if result.Body == nil && result.Tunnel == nil {
 			c.finish(result.Outcome == Answered)
 		}
+
 		wasNotIdle := errors.Is(result.Err, errNotIdle)
-		if (!wasNotIdle && !result.StaleConn) || ctx.Err() != nil {
+		wasUnusable := wasNotIdle || result.StaleConn
+		if !wasUnusable || ctx.Err() != nil {
 			return result
 		}
-		t.conns.CloseIdleConnections() // the pool is last in, first out, so the others have been idle even longer
+
+		// The pool is last in, first out, so the other connections have been idle even longer.
+		t.conns.CloseIdleConnections()
+
 		if !wasNotIdle {
-			return result // the upstream may have received the request, so the caller decides
+			return result // the upstream may have received the request, so the caller decides whether to resend it
 		}
 	}
-	return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 }
 
 // sendAndReceive writes the request to c and reads the response.
@@ -95,46 +115,58 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	rewrite.ResetResponse(resp)
 	resp.SkipBody = req.Header.IsHead()
 	c.wrote = false
-	isUpload := req.IsBodyStream() // false after it was written
+
+	isUpload := req.IsBodyStream() // fasthttp forgets the stream once it has written it
 	mayBlock := isUpload || req.hasLargeBuffer()
-	var err error
+	isUsable := c.prepare(req.Deadline, mayBlock)
+
+	// Even if writing fails, there may be a response. An upstream can reject a body and close the connection before it
+	// has read everything.
+	var writeErr error
 	mayHaveResponse := false
 	switch {
-	case !c.prepare(req.Deadline, mayBlock):
-		err = errNotIdle
+	case !isUsable:
+		writeErr = errNotIdle
 	case mayBlock:
 		c.acquireReader()
-		mayHaveResponse, err = t.upload(c, *req)
+		mayHaveResponse, writeErr = t.upload(c, *req)
 	default:
-		err = c.writeAndWait(req.Request)
-		// An upstream can reject a body and close the connection before it has read everything.
-		mayHaveResponse = err != nil && c.wrote && !isTimeout(err)
+		writeErr = c.writeAndWait(req.Request)
+		mayHaveResponse = writeErr != nil && c.wrote && !isTimeout(writeErr)
 		c.acquireReader() // only now, so that requests to a slow upstream need less memory
 	}
-	if failed, ok := errors.AsType[*BodyError](err); ok {
-		return Result{Outcome: ClientBodyFailed, Err: failed}
+
+	if bodyErr, ok := errors.AsType[*BodyError](writeErr); ok {
+		return Result{Outcome: ClientBodyFailed, Err: bodyErr}
 	}
-	if err != nil && !mayHaveResponse {
-		return connFailure(c, isUpload, err)
+	if writeErr != nil && !mayHaveResponse {
+		return connFailure(c, isUpload, writeErr)
 	}
-	// After an error, the upstream lacks a part of the request.
-	c.notReusable = err != nil || req.Header.ConnectionClose()
+
+	// After a write error, the upstream lacks a part of the request, so the connection cannot carry another one.
+	c.notReusable = writeErr != nil || req.Header.ConnectionClose()
 	if hasConnectionAuth(&req.Header) {
 		c.notReusable = true
 		resetOnClose(c.socket)
 	}
+
+	// Wait for the first byte, to tell a broken connection from a malformed response.
 	if _, readErr := c.reader.Peek(1); readErr != nil {
-		return connFailure(c, isUpload, cmp.Or(err, readErr))
+		return connFailure(c, isUpload, cmp.Or(writeErr, readErr))
 	}
 	return t.receive(c, req, resp)
 }
 
-// upload sends a streamed or large body. At the same time it waits for the response, because an upstream can reject a
-// request before it has received everything. After an error, mayHaveResponse reports whether that may have happened.
-// The idle timeout limits a stream, not the deadline, so the deadline is extended by its duration.
+// upload sends a request with a streamed or large body. At the same time it waits for the response, because an upstream
+// can reject a request before it has received all of it. After an error, mayHaveResponse reports whether that may have
+// happened.
+//
+// A streamed body is subject to the idle timeout instead of the deadline. The deadline is therefore extended by the
+// time that the stream has taken.
 func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	began := time.Now()
 	isStream := req.IsBodyStream()
+
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return false, err
 	}
@@ -142,57 +174,76 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 		c.writeTimeout = req.IdleTimeout
 	}
 	c.responded.Store(false)
+
+	// Watch for the response in the background, and interrupt the upload if it is pointless to continue.
 	var isSent atomic.Bool
-	statusErr := make(chan error, 1)
+	watchErr := make(chan error, 1)
 	go func() {
 		var status int
 		err := panics.Catch(t.options.log, req.ID, func() (err error) {
 			status, err = awaitStatus(c.reader, req.Interim)
 			return err
 		})
-		// A success does not end the upload, because the upstream may still read the body.
-		if isSuccess := err == nil && status/100 == 2; !isSuccess && !isSent.Load() && !isTimeout(err) {
+
+		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body.
+		isSuccess := err == nil && status/100 == 2
+		if !isSuccess && !isSent.Load() && !isTimeout(err) {
 			c.responded.Store(true)
 			_ = c.SetWriteDeadline(longAgo)
 			if isStream {
 				req.StopBody()
 			}
 		}
-		statusErr <- err
+		watchErr <- err
 	}()
+
 	err = c.writeRequest(req.Request)
 	isSent.Store(true)
 	c.writeTimeout = 0
+
 	deadline := req.Deadline
 	if isStream {
 		deadline = deadline.Add(time.Since(began))
 	}
-	wait := deadline
-	if _, isClient := errors.AsType[*BodyError](err); isClient || isTimeout(err) || (err != nil && !c.wrote) {
-		wait = longAgo // there will be no response
+
+	// Wait for the watcher until the deadline. If no response will come, interrupt it instead.
+	_, hasClientFailed := errors.AsType[*BodyError](err)
+	expectsNoResponse := hasClientFailed || isTimeout(err) || (err != nil && !c.wrote)
+	watchUntil := deadline
+	if expectsNoResponse {
+		watchUntil = longAgo
 	}
-	_ = c.SetReadDeadline(wait)
-	if readErr := <-statusErr; err != nil && c.responded.Load() {
+	_ = c.SetReadDeadline(watchUntil)
+	readErr := <-watchErr
+
+	// If the watcher has interrupted the write, report its reason instead of the resulting write error.
+	if err != nil && c.responded.Load() {
 		err = cmp.Or(readErr, errEarlyResponse)
 	}
-	deadlineErr := c.SetDeadline(deadline) // also after an error, for the rest of the response
+
+	// Restore the deadline even after an error, because the rest of the response still has to be read.
+	deadlineErr := c.SetDeadline(deadline)
 	if err == nil {
 		return deadlineErr == nil, deadlineErr
 	}
 	return c.wrote && !isTimeout(err), err
 }
 
-// awaitStatus passes on 1xx responses until the final response begins. It returns its status, or 0 if it is malformed.
+// awaitStatus passes on 1xx responses until the final response begins, which it leaves unread. It returns the final
+// status, or 0 if that is malformed.
 func awaitStatus(r *bufio.Reader, to InterimSender) (status int, err error) {
 	for range maxInterim {
 		start, err := r.Peek(len("HTTP/1.1 200"))
 		if err != nil {
 			return 0, err
 		}
+
 		status, _ = strconv.Atoi(string(start[len("HTTP/1.1 "):]))
-		if status/100 != 1 || status == fasthttp.StatusSwitchingProtocols {
+		isFinal := status/100 != 1 || status == fasthttp.StatusSwitchingProtocols
+		if isFinal {
 			return status, nil
 		}
+
 		var interim fasthttp.ResponseHeader
 		if err := interim.Read(r); err != nil {
 			return 0, err
@@ -208,11 +259,21 @@ func connFailure(c *conn, isUpload bool, err error) Result {
 	if isTimeout(err) {
 		return Result{Outcome: TimedOut, Err: err}
 	}
+
 	outcome := FailedBeforeResponse
 	if !c.wrote {
 		outcome = FailedBeforeWrite
 	}
-	stale := c.usedBefore && (errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE))
-	return Result{Outcome: outcome, StaleConn: stale, Inconclusive: isUpload, Err: err}
+	return Result{
+		Outcome:      outcome,
+		StaleConn:    c.usedBefore && isConnClosed(err),
+		Inconclusive: isUpload,
+		Err:          err,
+	}
+}
+
+// isConnClosed reports whether err means that a connection was closed or reset.
+func isConnClosed(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

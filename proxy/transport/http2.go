@@ -17,7 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// ErrRequestTooLarge is the error of the outcome [RequestTooLarge].
+// ErrRequestTooLarge is the [Result.Err] for the outcome [RequestTooLarge].
 var ErrRequestTooLarge = errors.New("request header is too large for the upstream")
 
 // http2 sends each request as a stream of a connection that other requests use too.
@@ -35,7 +35,8 @@ func NewHTTP2(o Options) Transport {
 
 func (t *http2) IdleConns() int { return 0 }
 
-// Close lets the connections end with their last requests. One that is being opened ends when it is idle.
+// Close lets each connection close after its last request. A connection that is still being opened closes later, when
+// it has been idle.
 func (t *http2) Close() {
 	for _, c := range *t.conns.Load() {
 		if isClosed(c.opened) && c.err == nil {
@@ -49,48 +50,59 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	if remaining <= 0 {
 		return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 	}
+
 	rewrite.ResetResponse(resp)
 	resp.SkipBody = req.Header.IsHead()
+
+	// Send a large buffered body as a stream. That needs a new request, because the caller keeps its own for retries.
 	dependsOnClient := req.IsBodyStream()
 	if req.hasLargeBuffer() {
-		streamed := new(fasthttp.Request) // the caller keeps its request for retries
+		streamed := new(fasthttp.Request)
 		req.Header.CopyTo(&streamed.Header)
 		streamed.SetBodyStream(bytes.NewReader(req.Body()), len(req.Body()))
 		req.Request = streamed
 		req.StopBody = func() {}
 	}
-	s, err := t.openStream(ctx, &req)
+
+	stream, err := t.openStream(ctx, &req)
 	if errors.Is(err, ErrRequestTooLarge) {
 		return Result{Outcome: RequestTooLarge, Err: err, wroteNothing: true}
-	} else if err != nil {
+	}
+	if err != nil {
 		return dialFailure(err, req.Deadline)
 	}
-	s.SetHeaderDeadline(req.Deadline)
-	s.stopWatching = context.AfterFunc(ctx, s.Abort)
-	s.dependsOnClient = dependsOnClient
+
+	stream.SetHeaderDeadline(req.Deadline)
+	stream.stopWatching = context.AfterFunc(ctx, stream.Abort)
+	stream.dependsOnClient = dependsOnClient
 	if req.IsBodyStream() {
-		s.upload = t.startUpload(s, req, remaining)
+		stream.upload = t.startUpload(stream, req, remaining)
 	}
-	result := s.receive(&req, resp)
-	if result.Body == nil {
-		s.Close()
-		if result.Outcome != Answered && s.upload != nil && s.upload.err != nil {
-			return Result{Outcome: ClientBodyFailed, Err: s.upload.err}
-		}
+
+	result := stream.receive(&req, resp)
+	if result.Body != nil {
+		return result // the caller closes the stream
+	}
+
+	// Close waits for the upload, so its error is known afterwards.
+	stream.Close()
+	if result.Outcome != Answered && stream.upload != nil && stream.upload.err != nil {
+		return Result{Outcome: ClientBodyFailed, Err: stream.upload.err}
 	}
 	return result
 }
 
-// http2Stream is one round trip, and the [Body] of its response. The request may still be sent while that is read.
+// http2Stream is one round trip. It is also the [Body] of its response, which can be read while the request is still
+// being sent.
 type http2Stream struct {
 	*h2.ClientStream
 	conn         *http2Conn
-	ownsConn     bool    // conn is only for this stream
-	upload       *upload // nil: the request has no streamed or large body
+	ownsConn     bool    // conn serves only this stream
+	upload       *upload // nil unless the request has a streamed or large body
 	idleTimeout  time.Duration
-	stopWatching func() bool // stops watching the context of the round trip
+	stopWatching func() bool // stops watching the round trip's context
 
-	dependsOnClient bool // upload reads from the client, and not from memory
+	dependsOnClient bool // the upload reads from the client, and not from memory
 }
 
 // receive reads the header of a response, and its body if that is small.
@@ -105,21 +117,26 @@ func (s *http2Stream) receive(req *Request, resp *fasthttp.Response) Result {
 		}
 		passInterim(req.Interim, h)
 	}
+
 	status := h.StatusCode()
 	size := h.ContentLength()
 	result := Result{Outcome: Answered, Status: cmp.Or(grpc.HTTPStatus(h), status)}
+
 	switch {
 	case size == 0, resp.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:
+		// There is no body.
+
 	case size < 0, size > MaxBufferedBody, s.dependsOnClient, req.AlwaysStream:
 		result.Body = s
+
 	default:
 		_ = s.SetReadDeadline(req.Deadline)
-		whole := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
-		if _, err := whole.ReadFrom(s.ClientStream); err != nil {
+		body := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead)) // with less room, ReadFrom would reallocate
+		if _, err := body.ReadFrom(s.ClientStream); err != nil {
 			return s.failure(err)
 		}
 		s.CopyTrailers(h)
-		resp.SetBodyRaw(whole.Bytes())
+		resp.SetBodyRaw(body.Bytes())
 	}
 	return result
 }
@@ -134,9 +151,12 @@ func (s *http2Stream) failure(err error) Result {
 		return Result{Outcome: TimedOut, Inconclusive: true, Err: err}
 	case errors.Is(err, h2.ErrHeaderTooLarge):
 		return Result{Outcome: HeaderTooLarge, Inconclusive: true, Err: err}
-	case isTimeout(err): // the upstream may wait for the rest of the request
-		return Result{Outcome: TimedOut, Inconclusive: isUpload && !isClosed(s.upload.done), Err: err}
+	case isTimeout(err):
+		// During an upload, the upstream may be waiting for the rest of the request.
+		isStillUploading := isUpload && !isClosed(s.upload.done)
+		return Result{Outcome: TimedOut, Inconclusive: isStillUploading, Err: err}
 	}
+
 	return Result{
 		Outcome:      FailedBeforeResponse,
 		StaleConn:    errors.Is(err, h2.ErrConnectionEnded) && s.IsReused(),
@@ -145,15 +165,25 @@ func (s *http2Stream) failure(err error) Result {
 	}
 }
 
-// Read waits for the next part, as long as either side sends something within the idle timeout.
+// Read waits for the next part of the response. It times out only if neither the upstream nor the client has sent
+// anything for the idle timeout.
 func (s *http2Stream) Read(p []byte) (int, error) {
 	for {
 		_ = s.SetReadDeadline(time.Now().Add(s.idleTimeout))
 		n, err := s.ClientStream.Read(p)
-		if n > 0 || !isTimeout(err) || s.upload == nil || time.Since(time.Unix(0, s.upload.lastRead.Load())) >= s.idleTimeout {
+		if n > 0 || !isTimeout(err) || !s.isUploadActive() {
 			return n, err
 		}
 	}
+}
+
+// isUploadActive reports whether the request body has made progress within the idle timeout.
+func (s *http2Stream) isUploadActive() bool {
+	if s.upload == nil {
+		return false
+	}
+	lastRead := time.Unix(0, s.upload.lastRead.Load())
+	return time.Since(lastRead) < s.idleTimeout
 }
 
 func (s *http2Stream) WaitForUpload() {
@@ -162,15 +192,21 @@ func (s *http2Stream) WaitForUpload() {
 	}
 }
 
-// Close ends the stream and its upload.
+// Close closes the stream, stops its upload, and waits for the upload to return.
 func (s *http2Stream) Close() {
 	s.stopWatching()
-	if isComplete := s.ClientStream.Close(); isComplete {
+
+	// An incomplete stream is reset, and keeps counting against its client. See http2Conn.requests.
+	isComplete := s.ClientStream.Close()
+	if isComplete {
 		s.conn.leave(s.Client)
 	}
+
+	// This must not happen earlier, because a server may react to the GOAWAY by aborting open streams too.
 	if s.ownsConn {
-		s.conn.client.Close() // not earlier, because a server may take the GOAWAY as the end of open streams too
+		s.conn.client.Close()
 	}
+
 	if s.upload != nil {
 		s.upload.stop()
 		<-s.upload.done
@@ -180,30 +216,44 @@ func (s *http2Stream) Close() {
 // upload sends a request body while the response is received.
 type upload struct {
 	body      io.Reader
-	stop      func() // ends a Read of body
+	stop      func() // interrupts a Read of body
 	stream    *http2Stream
-	timeLimit time.Duration // for the response header; it restarts with each part from the client
+	timeLimit time.Duration // the time allowed for the response header; restarts with each part from the client
 	lastRead  atomic.Int64  // Unix time in nanoseconds
 	done      chan struct{}
-	err       *BodyError // from reading the client's body; valid when done is closed
+	err       *BodyError // the error from reading the client's body; valid once done is closed
 }
 
+// startUpload sends the body of req in the background.
 func (t *http2) startUpload(s *http2Stream, req Request, timeLimit time.Duration) *upload {
-	u := &upload{body: req.BodyStream(), stop: req.StopBody, stream: s, timeLimit: timeLimit, done: make(chan struct{})}
+	u := &upload{
+		body:      req.BodyStream(),
+		stop:      req.StopBody,
+		stream:    s,
+		timeLimit: timeLimit,
+		done:      make(chan struct{}),
+	}
+
 	go func() {
 		defer close(u.done)
+
 		err := panics.Catch(t.options.log, req.ID, func() error { return s.SendBody(u, req.IdleTimeout) })
 		if errors.Is(err, panics.ErrPanic) {
 			s.Abort()
 			err = &BodyError{Err: err}
 		}
-		errors.As(err, &u.err) // the response shows errors of the upstream
+
+		// Keep only errors from the client's body. If the upstream has failed, reading the response reports that.
+		errors.As(err, &u.err)
 	}()
 	return u
 }
 
+// Read reads from the request body and records the progress. If the body comes from the client, each read also
+// postpones the deadline for the response header.
 func (u *upload) Read(p []byte) (int, error) {
 	n, err := u.body.Read(p)
+
 	now := time.Now()
 	u.lastRead.Store(now.UnixNano())
 	if u.stream.dependsOnClient {

@@ -24,8 +24,8 @@ const (
 
 // http2Conn is a connection that exists, or that is being opened.
 //
-// Its requests share a flow control window for their bodies, and servers end a connection after too many resets. So a
-// client could harm the others. That is why a client that sends a streamed or large body, or more than
+// Its requests share a flow control window for their bodies, and servers close a connection after too many resets. So
+// one client could harm the others. That is why a client that sends a streamed or large body, or more than
 // maxStreamsPerClient requests, gets a connection of its own.
 type http2Conn struct {
 	opened chan struct{} // closed when client and err are valid
@@ -33,7 +33,7 @@ type http2Conn struct {
 	err    error // why there is no connection
 
 	mu sync.Mutex
-	// requests counts the streams of each client. A stream that was reset counts until the connection ends.
+	// requests counts the streams of each client. A stream that was reset counts until the connection is closed.
 	requests  map[netip.Addr]int
 	isPrivate bool // no other client can join
 }
@@ -42,14 +42,16 @@ type http2Conn struct {
 func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n := c.requests[client]
-	isAlone := len(c.requests) == 0 || (len(c.requests) == 1 && n > 0)
-	needsOwn := isUpload || n >= maxStreamsPerClient
-	if !isAlone && (c.isPrivate || needsOwn) {
+
+	streams := c.requests[client]
+	isAlone := len(c.requests) == 0 || (len(c.requests) == 1 && streams > 0)
+	needsOwnConn := isUpload || streams >= maxStreamsPerClient
+	if !isAlone && (c.isPrivate || needsOwnConn) {
 		return false
 	}
-	c.requests[client] = n + 1
-	c.isPrivate = c.isPrivate || needsOwn
+
+	c.requests[client] = streams + 1
+	c.isPrivate = c.isPrivate || needsOwnConn
 	return true
 }
 
@@ -57,11 +59,14 @@ func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
 func (c *http2Conn) leave(client netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.requests[client]--
 	if c.requests[client] == 0 {
 		delete(c.requests, client)
 	}
-	c.isPrivate = c.isPrivate && len(c.requests) > 0
+	if len(c.requests) == 0 {
+		c.isPrivate = false
+	}
 }
 
 // hasEnded reports whether the connection accepts no further requests, and never will.
@@ -73,43 +78,60 @@ func (c *http2Conn) hasEnded() bool {
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
 	isUpload := req.IsBodyStream()
 	isSingleUse := req.Header.ConnectionClose() || hasConnectionAuth(&req.Header)
+
 	for {
-		list := t.conns.Load()
-		for _, c := range *list {
-			if isSingleUse || c.hasEnded() || !c.join(req.Client, isUpload) {
+		// Try the existing connections first.
+		existing := t.conns.Load()
+		for _, c := range *existing {
+			if isSingleUse || c.hasEnded() {
 				continue
 			}
-			if s, err := t.send(ctx, c, req); s != nil || err != nil {
-				return s, err
+			hasJoined := c.join(req.Client, isUpload)
+			if !hasJoined {
+				continue
+			}
+
+			stream, err := t.send(ctx, c, req)
+			if stream != nil || err != nil {
+				return stream, err
 			}
 		}
+
+		// Open a new connection. A shared one is added to the list first, so that other requests can wait for it.
 		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
 		c.join(req.Client, isUpload)
 		if isSingleUse {
 			t.connect(c, req)
 		} else {
-			changed := append(slices.DeleteFunc(slices.Clone(*list), (*http2Conn).hasEnded), c)
-			if !t.conns.CompareAndSwap(list, &changed) {
-				continue // another request is opening one
+			updated := slices.DeleteFunc(slices.Clone(*existing), (*http2Conn).hasEnded)
+			updated = append(updated, c)
+			if !t.conns.CompareAndSwap(existing, &updated) {
+				continue // another request is opening a connection
 			}
-			go t.connect(c, nil) // several requests may wait, so no deadline of one applies
+			go t.connect(c, nil) // several requests may wait for it, so no single request's deadline applies
 		}
-		s, err := t.send(ctx, c, req)
-		if s != nil {
-			s.ownsConn = isSingleUse
-		} else if isSingleUse && c.err == nil {
+
+		stream, err := t.send(ctx, c, req)
+		if stream != nil {
+			stream.ownsConn = isSingleUse
+			return stream, err
+		}
+		if isSingleUse && c.err == nil {
 			c.client.Close()
 		}
-		if s != nil || err != nil {
-			return s, err
+		if err != nil {
+			return nil, err
 		}
+
+		// The new connection has no room. Start over if other requests have filled it. Give up if it never took any.
 		if !c.client.HadRequests() {
 			return nil, fmt.Errorf("%s accepts no requests: %w", t.options.Addr, h2.ErrNotProcessed)
-		} // otherwise, other requests have filled the new connection
+		}
 	}
 }
 
-// send sends a request that has joined the connection. It returns nil if the connection has no room for it.
+// send sends a request that has joined the connection, waiting for the connection to open if necessary. It returns
+// neither a stream nor an error if the connection has no room. Unless it returns a stream, it undoes the join.
 func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Stream, error) {
 	if !isClosed(c.opened) {
 		select {
@@ -119,30 +141,38 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 			return nil, fmt.Errorf("cannot connect in time: %w", os.ErrDeadlineExceeded)
 		}
 	}
-	err := cmp.Or(c.err, ctx.Err()) // the client may have left in the meantime
+
+	err := cmp.Or(c.err, ctx.Err()) // the client may have disconnected in the meantime
 	if err == nil && !c.client.AcceptsHeader(&req.Header) {
 		err = ErrRequestTooLarge
 	}
-	if err == nil {
-		if s := c.client.Open(req.Request, t.options.Scheme, time.Until(req.Deadline)); s != nil {
-			s.Client = req.Client
-			return &http2Stream{ClientStream: s, conn: c, idleTimeout: req.IdleTimeout}, nil
-		}
+	if err != nil {
+		c.leave(req.Client)
+		return nil, err
 	}
-	c.leave(req.Client)
-	return nil, err
+
+	stream := c.client.Open(req.Request, t.options.Scheme, time.Until(req.Deadline))
+	if stream == nil {
+		c.leave(req.Client)
+		return nil, nil
+	}
+
+	stream.Client = req.Client
+	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout}, nil
 }
 
-// connect opens c. DialTimeout applies to dialing, and again to the settings of the server. If c is for a single
-// request, its deadline limits both steps too. For a shared connection, single is nil.
+// connect opens c. DialTimeout applies to dialing, and again to the wait for the server's settings. If c is for a
+// single request, that request's deadline limits both steps too. For a shared connection, single is nil.
 func (t *http2) connect(c *http2Conn, single *Request) {
 	defer close(c.opened)
+
 	timeout := func() time.Duration {
 		if single == nil {
 			return t.options.DialTimeout
 		}
 		return min(time.Until(single.Deadline), t.options.DialTimeout)
 	}
+
 	nc, socket, err := t.options.Dial(timeout())
 	if err != nil {
 		c.err = err
@@ -151,6 +181,7 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 	if single != nil && hasConnectionAuth(&single.Header) {
 		resetOnClose(socket)
 	}
+
 	c.client = h2.NewClient(nc, h2.Limits{
 		MaxHeaderBytes: MaxResponseHeader,
 		ReadTimeout:    stallTimeout,

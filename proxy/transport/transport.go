@@ -1,5 +1,5 @@
 // Package transport sends one request to one address and reads the response, over HTTP/1.1 (RFC 9112) or HTTP/2
-// (RFC 9113). It does not retry, and knows neither routes nor other addresses. Instead, each round trip ends with an
+// (RFC 9113). It does not retry, and knows neither routes nor other addresses. Instead, each round trip returns an
 // [Outcome] that tells the caller how far the request got.
 //
 // # Rules
@@ -7,10 +7,10 @@
 //  1. An HTTP/1.1 connection is reused only if both messages were complete and no further byte has arrived. Otherwise
 //     the next client could receive a response that is not its own.
 //  2. A connection that has carried an NTLM or Negotiate login is never reused, with either protocol.
-//  3. A connection that ends early is closed with a TCP reset, so that it leaves no local port in TIME_WAIT.
+//  3. A connection that is abandoned early is closed with a TCP reset, so that it leaves no local port in TIME_WAIT.
 //  4. Clients share HTTP/2 connections, unless one of them could harm the others, see http2Conn.
-//  5. The deadline of a request lasts until the response header. Streamed bodies may take any time, as long as they do
-//     not stall for the idle timeout.
+//  5. A request's deadline applies until the response header arrives. Streamed bodies may take any time, as long as
+//     they do not stall for the idle timeout.
 //
 // # Trade-offs
 //
@@ -53,8 +53,8 @@ const (
 // Transport holds the connections to one address. It is safe for concurrent use.
 type Transport interface {
 	// RoundTrip sends req once and replaces resp with the response. If the result has a Body or a Tunnel, the caller
-	// must close it, and leave the bytes of the request body unchanged until then. The end of ctx aborts the round
-	// trip, and a Body too.
+	// must close it, and leave the bytes of the request body unchanged until then. Canceling ctx aborts the round
+	// trip, including a Body that is still being read.
 	RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result
 	// IdleConns returns the number of HTTP/1.1 connections that wait for a request.
 	IdleConns() int
@@ -64,9 +64,12 @@ type Transport interface {
 
 // Options configure a [Transport].
 type Options struct {
-	// Addr is the ip:port, and Scheme is http or https.
-	Addr, Scheme string
-	// Dial connects to Addr within the timeout. socket is the TCP connection below c, which may use TLS.
+	// Addr is the ip:port to connect to.
+	Addr string
+	// Scheme is http or https.
+	Scheme string
+	// Dial connects to Addr within the timeout. It returns the connection c, which may use TLS, and the underlying TCP
+	// socket.
 	Dial func(timeout time.Duration) (c, socket net.Conn, err error)
 	// DialTimeout limits Dial, and the wait for the SETTINGS frame of an HTTP/2 server.
 	DialTimeout time.Duration
@@ -80,7 +83,7 @@ type Options struct {
 }
 
 // SharedOptions returns options with the parts that all transports of a node share. The caller adds the other fields.
-// The log receives panics, and r can be nil. For maxWindowBytes, see [h2.NewWindows].
+// Panics are written to log, and r may be nil. For maxWindowBytes, see [h2.NewWindows].
 func SharedOptions(log *zerolog.Logger, r prometheus.Registerer, maxWindowBytes int) Options {
 	active := metric.Gauge(r, "gateway_websockets_active", "Active WebSocket connections.")
 	return Options{
@@ -105,10 +108,10 @@ type Request struct {
 	Upgrade bool
 	// AlwaysStream returns even a small HTTP/2 response as a Body.
 	AlwaysStream bool
-	// Interim receives the 1xx responses before the final one. nil drops them.
+	// Interim receives the 1xx responses before the final one. If it is nil, they are dropped.
 	Interim InterimSender
-	// StopBody ends a Read of the body stream that waits for the client. It is called if the response ends before the
-	// request does. It is required if there is a body stream.
+	// StopBody interrupts a Read of the body stream that is waiting for the client. It is called if the response
+	// finishes before the request does. It is required if there is a body stream.
 	StopBody func()
 }
 
@@ -120,7 +123,7 @@ func (r *Request) hasLargeBuffer() bool { return !r.IsBodyStream() && len(r.Body
 // InterimSender passes 1xx responses of the upstream to the client.
 type InterimSender interface {
 	// SendInterim receives a copy of the header without hop-by-hop fields. If the request has a body, the call can
-	// come from another goroutine, but it ends before the round trip does.
+	// come from another goroutine, but it returns before the round trip finishes.
 	SendInterim(h *fasthttp.ResponseHeader)
 }
 
@@ -130,13 +133,18 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 	if to == nil || h.StatusCode() <= fasthttp.StatusSwitchingProtocols {
 		return
 	}
-	interim := new(fasthttp.Response) // the next response is read into h
+
+	// Work on a copy, because the next response is read into h.
+	interim := new(fasthttp.Response)
 	h.CopyTo(&interim.Header)
 	interim.Header.SetNoDefaultContentType(true)
 	rewrite.CleanResponse(interim)
-	for _, name := range []string{fasthttp.HeaderContentLength, fasthttp.HeaderTransferEncoding, fasthttp.HeaderTrailer} {
-		interim.Header.Del(name) // a client would wait for a body
-	}
+
+	// With any of these headers, a client would wait for a body.
+	interim.Header.Del(fasthttp.HeaderContentLength)
+	interim.Header.Del(fasthttp.HeaderTransferEncoding)
+	interim.Header.Del(fasthttp.HeaderTrailer)
+
 	to.SendInterim(&interim.Header)
 }
 
@@ -198,18 +206,28 @@ const (
 // String returns the name of the outcome in metrics, traces and errors.
 func (o Outcome) String() string {
 	return [NumOutcomes]string{
-		"answered", "connect_failed", "busy", "client_limit", "unsent", "reset", "malformed", "header_too_large", "unread",
-		"request_too_large", "timeout", "aborted",
+		Answered:             "answered",
+		DialFailed:           "connect_failed",
+		NoFreeConn:           "busy",
+		ClientLimited:        "client_limit",
+		FailedBeforeWrite:    "unsent",
+		FailedBeforeResponse: "reset",
+		Malformed:            "malformed",
+		HeaderTooLarge:       "header_too_large",
+		ClientBodyFailed:     "unread",
+		RequestTooLarge:      "request_too_large",
+		TimedOut:             "timeout",
+		Aborted:              "aborted",
 	}[o]
 }
 
-// IsUpstreamFailure reports whether the upstream is down, broken or too slow. A client can cause HeaderTooLarge, with
-// a value that the upstream repeats.
+// IsUpstreamFailure reports whether the upstream is down, broken or too slow. HeaderTooLarge does not count, because a
+// client can cause it by sending a value that the upstream repeats.
 func (o Outcome) IsUpstreamFailure() bool {
 	return (DialFailed <= o && o <= Malformed) || o == TimedOut
 }
 
-// IsRefusal reports whether the request was denied a working connection, so that nothing was sent.
+// IsRefusal reports whether the request did not get a working connection, so that nothing was sent.
 func (o Outcome) IsRefusal() bool { return DialFailed <= o && o <= FailedBeforeWrite }
 
 // Result is the outcome of a round trip with its details.
@@ -219,14 +237,17 @@ type Result struct {
 	StaleConn bool
 	// Inconclusive means that a failure says nothing about the upstream, because the client may have caused it.
 	Inconclusive bool
-	// Status is set if the outcome is Answered, and Err otherwise. For gRPC, Status is the equivalent of grpc-status.
+	// Status is set if the outcome is Answered. For gRPC, it is the HTTP equivalent of grpc-status.
 	Status int
-	Err    error
-	// Body is set if the response is streamed, and Tunnel if its status is 101.
-	Body   Body
+	// Err is set for all other outcomes.
+	Err error
+	// Body is set if the response is streamed.
+	Body Body
+	// Tunnel is set if the status is 101.
 	Tunnel *Tunnel
 
-	// wroteNothing is for outcomes that can occur both before and after the request is written, such as TimedOut.
+	// wroteNothing means that no byte of the request was written. It is needed for outcomes that can occur both before
+	// and after the write, such as TimedOut.
 	wroteNothing bool
 }
 

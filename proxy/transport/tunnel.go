@@ -20,7 +20,7 @@ const tunnelBufferSize = 4 << 10
 // Tunnel connects the client and the upstream of a WebSocket. It copies bytes without parsing them.
 // The owner must call Run or Close.
 type Tunnel struct {
-	// OnClose is called once when the upstream connection is closed. It can be nil.
+	// OnClose is called once when the upstream connection is closed. It may be nil.
 	OnClose func()
 
 	all         *Tunnels
@@ -35,24 +35,33 @@ type Tunnel struct {
 	closed         sync.Once
 }
 
-// Run copies data until both directions have ended, one has failed, both were idle for the idle timeout, or the gateway
-// shuts down. If one direction ends, the other one continues. The caller must close the client connection.
+// Run copies data in both directions. If one side stops sending, the other direction continues. Run returns when both
+// directions have finished, one has failed, both have been idle for the idle timeout, or the gateway shuts down.
+// The caller must close the client connection.
 func (t *Tunnel) Run(client net.Conn) {
 	defer t.Close()
+
 	t.client = client
-	if !t.all.add(t) {
+	isAdded := t.all.add(t)
+	if !isAdded {
 		return
 	}
 	defer t.all.remove(t)
+
 	t.lastActivity.Store(time.Now().UnixNano())
 	_ = t.upstream.SetDeadline(time.Time{})
-	var up sync.WaitGroup
-	up.Go(func() {
+
+	var toUpstream sync.WaitGroup
+	toUpstream.Go(func() {
 		err := panics.Catch(t.log, "", func() error { return t.copyOneWay(client, client, t.upstream, &t.received) })
-		t.endOneWay(t.upstream.Conn, err)
+		t.finishOneWay(t.upstream.Conn, err)
 	})
-	t.endOneWay(client, t.copyOneWay(t.upstream.reader, t.upstream, client, &t.sent))
-	up.Wait()
+
+	// Read through the upstream's buffer, which may already hold data that followed the response header.
+	err := t.copyOneWay(t.upstream.reader, t.upstream, client, &t.sent)
+	t.finishOneWay(client, err)
+
+	toUpstream.Wait()
 }
 
 // BytesTransferred returns the number of bytes received from and sent to the client.
@@ -68,39 +77,52 @@ func (t *Tunnel) Close() {
 	})
 }
 
-// copyOneWay copies one direction. from reads from the connection source. It returns io.EOF if the sender has ended it.
+// copyOneWay copies one direction of the tunnel, and adds the bytes to count. It reads through from, and sets read
+// deadlines on source, which is the connection behind from. It returns io.EOF if the sender has closed its side.
 func (t *Tunnel) copyOneWay(from io.Reader, source, to net.Conn, count *atomic.Int64) error {
 	buffer := make([]byte, tunnelBufferSize)
 	for {
-		// A new deadline may replace the one that interrupt has set, so interrupted is checked after each.
-		if source.SetReadDeadline(time.Unix(0, t.lastActivity.Load()).Add(t.idleTimeout)) != nil || t.interrupted.Load() {
+		// A new deadline may overwrite the one that interrupt has set, so check for an interruption after each.
+		err := source.SetReadDeadline(t.lastActiveAt().Add(t.idleTimeout))
+		if err != nil || t.interrupted.Load() {
 			return net.ErrClosed
 		}
+
 		n, err := from.Read(buffer)
 		if n > 0 {
 			t.lastActivity.Store(time.Now().UnixNano())
 			count.Add(int64(n))
-			if _ = to.SetWriteDeadline(time.Now().Add(t.idleTimeout)); t.interrupted.Load() {
+
+			_ = to.SetWriteDeadline(time.Now().Add(t.idleTimeout))
+			if t.interrupted.Load() {
 				return net.ErrClosed
 			}
 			if _, err := to.Write(buffer[:n]); err != nil {
 				return net.ErrClosed
 			}
 		}
-		otherWayWasActive := isTimeout(err) && time.Since(time.Unix(0, t.lastActivity.Load())) < t.idleTimeout
+
+		// A read timeout only counts if the other direction has been idle too.
+		otherWayWasActive := isTimeout(err) && time.Since(t.lastActiveAt()) < t.idleTimeout
 		if err != nil && !otherWayWasActive {
 			return err
 		}
 	}
 }
 
-// endOneWay passes a regular end on as a half-close. After any other error, it ends both directions.
-func (t *Tunnel) endOneWay(to net.Conn, err error) {
+// lastActiveAt returns when data last arrived from either side.
+func (t *Tunnel) lastActiveAt() time.Time { return time.Unix(0, t.lastActivity.Load()) }
+
+// finishOneWay handles the error with which one direction has stopped. It passes io.EOF on to the receiver as a
+// half-close. After any other error, it interrupts both directions.
+func (t *Tunnel) finishOneWay(to net.Conn, err error) {
 	if !errors.Is(err, io.EOF) {
 		t.interrupt()
 		return
 	}
-	if hijacked, ok := to.(interface{ UnsafeConn() net.Conn }); ok { // fasthttp hides the type of the connection
+
+	// fasthttp wraps a hijacked connection, which hides its CloseWrite method.
+	if hijacked, ok := to.(interface{ UnsafeConn() net.Conn }); ok {
 		to = hijacked.UnsafeConn()
 	}
 	if c, ok := to.(interface{ CloseWrite() error }); ok {
@@ -108,7 +130,7 @@ func (t *Tunnel) endOneWay(to net.Conn, err error) {
 	}
 }
 
-// interrupt ends both directions.
+// interrupt makes both directions stop, even if they are blocked in a read or a write.
 func (t *Tunnel) interrupt() {
 	t.interrupted.Store(true)
 	resetOnClose(t.upstream.socket)
@@ -116,7 +138,7 @@ func (t *Tunnel) interrupt() {
 	_ = t.client.SetDeadline(longAgo)
 }
 
-// Tunnels tracks the running tunnels of all transports, so that a shutdown can end them.
+// Tunnels tracks the running tunnels of all transports, so that a shutdown can close them.
 type Tunnels struct {
 	active prometheus.Gauge
 
@@ -126,13 +148,15 @@ type Tunnels struct {
 	wg      sync.WaitGroup
 }
 
-// add returns false during shutdown.
+// add registers a running tunnel. It returns false during shutdown.
 func (s *Tunnels) add(tunnel *Tunnel) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closing {
 		return false
 	}
+
 	s.running[tunnel] = struct{}{}
 	s.wg.Add(1)
 	s.active.Inc()
@@ -142,12 +166,13 @@ func (s *Tunnels) add(tunnel *Tunnel) bool {
 func (s *Tunnels) remove(tunnel *Tunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.running, tunnel)
 	s.active.Dec()
 	s.wg.Done()
 }
 
-// Close ends all tunnels and waits for them. New ones are rejected.
+// Close interrupts all tunnels and waits for them to stop. New tunnels are rejected from then on.
 func (s *Tunnels) Close() {
 	s.mu.Lock()
 	s.closing = true
@@ -155,5 +180,6 @@ func (s *Tunnels) Close() {
 		tunnel.interrupt()
 	}
 	s.mu.Unlock()
+
 	s.wg.Wait()
 }
