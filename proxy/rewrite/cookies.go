@@ -19,7 +19,7 @@ type ResponseRules struct {
 	Cookies []string `yaml:"cookies"`
 }
 
-// Validate returns all errors, which begin with the name of the section.
+// Validate returns all problems joined. Each error begins with the name of the section.
 func (r ResponseRules) Validate(section string) error {
 	errs := []error{r.Rules.Validate(section)}
 	for i, attribute := range r.Cookies {
@@ -29,24 +29,30 @@ func (r ResponseRules) Validate(section string) error {
 	return errors.Join(errs...)
 }
 
-// SetCookieAttributes gives all cookies of a response these attributes. Each replaces the cookie's attribute of the
-// same name. Of two attributes with one name the first counts, because a route's attributes come before the defaults.
+// SetCookieAttributes adds the attributes to all cookies of a response. Each replaces the cookie's own attribute with
+// that name. If the list has two attributes with the same name, the first one wins, because a route's attributes come
+// before the defaults.
 func SetCookieAttributes(h *fasthttp.ResponseHeader, attributes []string) {
 	if len(attributes) == 0 {
 		return
 	}
+
 	nameOf := func(attribute string) string {
 		name, _, _ := strings.Cut(attribute, "=")
 		return strings.TrimSpace(name)
 	}
+
 	editCookies(h, func(cookie string) string {
+		// parts[0] is the cookie's name and value, and the rest are its attributes.
 		parts := strings.Split(strings.TrimRight(cookie, "; "), ";")
+
 		for i, attribute := range attributes {
-			isReplaced := func(old string) bool { return strings.EqualFold(nameOf(old), nameOf(attribute)) }
-			if slices.ContainsFunc(attributes[:i], isReplaced) {
+			hasSameName := func(other string) bool { return strings.EqualFold(nameOf(other), nameOf(attribute)) }
+			if slices.ContainsFunc(attributes[:i], hasSameName) {
 				continue
 			}
-			kept := slices.DeleteFunc(parts[1:], isReplaced)
+
+			kept := slices.DeleteFunc(parts[1:], hasSameName) // in place
 			parts = append(parts[:1+len(kept)], " "+attribute)
 		}
 		return strings.Join(parts, ";")

@@ -14,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// ResetResponse empties r for the response of an upstream, so that it keeps the Date that is read into it.
+// ResetResponse empties r before an upstream's response is read into it. Unlike a plain Reset, it makes r keep the
+// upstream's Date header.
 func ResetResponse(r *fasthttp.Response) {
 	r.Reset()
 	headerWithoutDate().CopyTo(&r.Header)
@@ -22,9 +23,9 @@ func ResetResponse(r *fasthttp.Response) {
 
 // headerWithoutDate returns an empty header to which fasthttp adds no Date. Its copies inherit that.
 //
-// By default, fasthttp replaces Date with the current time. Only its server can switch that off, and then responses of
-// the gateway itself would have no Date. So a server with this option responds to one request in memory, and its header
-// is the template for all responses of upstreams.
+// By default, fasthttp replaces Date with the current time. That can only be switched off for a whole server, but then
+// the gateway's own responses would have no Date. So a throwaway server with this option answers one request in memory,
+// and its response header becomes the template for all responses from upstreams.
 var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolint:gochecknoglobals // a constant
 	header := &fasthttp.ResponseHeader{}
 	server := fasthttp.Server{
@@ -33,6 +34,7 @@ var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolin
 		NoDefaultServerHeader: true,
 		Handler:               func(ctx *fasthttp.RequestCtx) { ctx.Response.Header.CopyTo(header) },
 	}
+
 	_ = server.ServeConn(&memoryConn{request: strings.NewReader("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")})
 	return header
 })
@@ -47,13 +49,20 @@ func (c *memoryConn) Read(p []byte) (int, error)  { return c.request.Read(p) }
 func (c *memoryConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *memoryConn) Close() error                { return nil }
 
-// AddDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands. It reads the header
-// again, because fasthttp ignores a Date that is set in any other way.
+// AddDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands.
+//
+// fasthttp ignores a Date that it has not parsed itself. So AddDate serializes the header, appends the field, and
+// parses the result. If that fails, the header stays as it was.
 func AddDate(h *fasthttp.ResponseHeader, now time.Time) {
 	var old fasthttp.ResponseHeader
 	h.CopyTo(&old)
-	text := bytes.TrimSuffix(bytes.Clone(old.Header()), []byte("\r\n"))
-	text = append(fasthttp.AppendHTTPDate(append(text, "Date: "...), now), "\r\n\r\n"...)
+
+	text := bytes.Clone(old.Header())
+	text = bytes.TrimSuffix(text, []byte("\r\n")) // the empty line after the fields
+	text = append(text, "Date: "...)
+	text = fasthttp.AppendHTTPDate(text, now)
+	text = append(text, "\r\n\r\n"...)
+
 	if err := h.Read(bufio.NewReaderSize(bytes.NewReader(text), len(text))); err != nil {
 		old.CopyTo(h)
 		return

@@ -10,19 +10,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// redirectRewriter replaces the address of the upstream in response headers with the public one. Otherwise, clients
+// redirectRewriter replaces the upstream's address in response headers with the public address. Without it, clients
 // could not follow redirects, and would not send cookies back.
 type redirectRewriter struct {
-	publicHost, clientPath string // what the client has requested, in front of any trusted proxy
-	// scheme, host and path are the address of the request as the upstream knows it.
-	scheme, host, path string
-	address            string // the host and port in the URL of the upstream; host differs with preserve_host or upstream_host
-	// publicBase and base are the prefixes in which the two paths differ, see differentBases.
-	publicBase, base string
-	prefixAll        bool // see [Redirects]
+	// public is the URL that the client has requested, in front of any trusted proxy.
+	public URL
+	// sent is the URL of the request as the upstream has received it.
+	sent URL
+	// address is the host and port in the upstream's URL. It differs from sent.Host if the route has preserve_host or
+	// upstream_host.
+	address string
+
+	// publicBase and sentBase are the prefixes in which the two paths differ, see differentBases.
+	publicBase, sentBase string
+
+	prefixAll bool // see [Redirects]
 }
 
-// namesAddress reports whether a response header can contain the address of the upstream.
+// namesAddress reports whether a response header can contain the upstream's address.
 func namesAddress(key []byte) bool {
 	switch string(key) {
 	case "Location", "Content-Location", "Refresh", "Set-Cookie":
@@ -34,63 +39,81 @@ func namesAddress(key []byte) bool {
 // URL is the address of a request. The host can have a port.
 type URL struct{ Scheme, Host, Path string }
 
-// Redirects replaces the address of the upstream with the public one in the redirects and cookies of a response, as
-// nginx's proxy_redirect and proxy_cookie_path do. public is what the client has asked for, and sent is what the
-// upstream at address has received. With prefixAll, a URL without a host or with the public host gets the removed prefix
-// too.
+// Redirects replaces the upstream's address with the public one in the redirects and cookies of a response, as nginx's
+// proxy_redirect and proxy_cookie_path do.
+//
+// public is the URL that the client has requested. sent is the URL that the upstream has received, and address is the
+// upstream's host and port. Normally, only URLs that name the upstream's own host get back the prefix that the gateway
+// has removed. With prefixAll, URLs without a host or with the public host get it too.
 func Redirects(response *fasthttp.ResponseHeader, public, sent URL, address string, prefixAll bool) {
-	t := redirectRewriter{
-		scheme:     sent.Scheme,
-		host:       sent.Host,
-		path:       sent.Path,
-		publicHost: public.Host,
-		clientPath: public.Path,
+	r := redirectRewriter{
+		public:    public,
+		sent:      sent,
+		address:   address,
+		prefixAll: prefixAll,
 	}
-	t.address = address
-	t.prefixAll = prefixAll
-	t.publicBase, t.base = differentBases(t.clientPath, t.path)
-	t.translateHeader(response, "Location", 0)
-	t.translateHeader(response, "Content-Location", 0)
-	t.translateHeader(response, "Refresh", 1+bytes.IndexByte(response.Peek("Refresh"), '=')) // such as 5; url=/login
-	editCookies(response, t.publicCookie)
+	r.publicBase, r.sentBase = differentBases(public.Path, sent.Path)
+
+	r.translateHeader(response, "Location", 0)
+	r.translateHeader(response, "Content-Location", 0)
+
+	// Refresh has a value such as "5; url=/login".
+	urlStart := bytes.IndexByte(response.Peek("Refresh"), '=') + 1
+	r.translateHeader(response, "Refresh", urlStart)
+
+	editCookies(response, r.publicCookie)
 }
 
-// translateHeader translates the URL that begins at a position in a header.
-func (t *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name string, start int) {
+// translateHeader translates the URL that begins at the index start in a header's value. The URL may be quoted.
+func (r *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name string, start int) {
 	value := string(h.Peek(name))
 	url := strings.TrimLeft(value[start:], `'"`)
-	if public := t.publicURL(url); public != url {
+	if public := r.publicURL(url); public != url {
 		h.Set(name, strings.TrimSuffix(value, url)+public)
 	}
 }
 
-// publicURL translates a URL, unless it names another host. The result has no host: a client could send a wrong one in
-// Host or X-Forwarded-Host, and a cache in front would then redirect others there.
-func (t *redirectRewriter) publicURL(url string) string {
+// publicURL translates a URL from the upstream for the client. It returns the URL unchanged if it names another host.
+//
+// A translated URL has no host. A client could send a false one in Host or X-Forwarded-Host, and a cache in front of
+// the gateway would then redirect other clients there.
+func (r *redirectRewriter) publicURL(url string) string {
 	scheme, rest, _ := strings.Cut(url, "://")
-	if strings.HasPrefix(url, "//") {
-		scheme, rest = t.scheme, url[len("//"):]
-	} else if strings.HasPrefix(url, "/") {
+	switch {
+	case strings.HasPrefix(url, "//"):
+		scheme = r.sent.Scheme
+		rest = url[len("//"):]
+
+	case strings.HasPrefix(url, "/"):
+		// The URL has no host, and the translation must not give it one.
 		path, query := cutBefore(url, "?#")
-		if path = t.publicPath(path, t.prefixAll && !beginsWithHost(path)); beginsWithHost(path) {
+		addPrefix := r.prefixAll && !beginsWithHost(path)
+		path = r.publicPath(path, addPrefix)
+		if beginsWithHost(path) {
 			return url
 		}
 		return path + query
 	}
+
 	host, rest := cutBefore(rest, "/?#")
-	isOwn, isPublic := t.classify(strings.ToLower(scheme), host)
+	isOwn, isPublic := r.classify(strings.ToLower(scheme), host)
 	if !isOwn {
 		return url
 	}
+
 	path, query := cutBefore(rest, "?#")
-	path = t.publicPath(cmp.Or(path, "/"), t.prefixAll || !isPublic)
+	addPrefix := r.prefixAll || !isPublic
+	path = r.publicPath(cmp.Or(path, "/"), addPrefix)
+
+	// Without the host before it, a path such as //evil.example would lead to another site. "/." keeps it a path.
 	if beginsWithHost(path) {
 		path = "/." + path
 	}
 	return path + query
 }
 
-// beginsWithHost reports whether browsers read a host in a path: after //, even if it is written as /\ or with a tab.
+// beginsWithHost reports whether browsers may read a host at the start of a path. They do after "//", even if it is
+// written as "/\" or has a tab between the slashes.
 func beginsWithHost(path string) bool {
 	return len(path) > 1 && strings.IndexByte("/\\\t", path[1]) >= 0
 }
@@ -103,24 +126,32 @@ func cutBefore(text, chars string) (before, after string) {
 	return text, ""
 }
 
-// classify reports whether a scheme and host name the upstream, and whether they do so by the public name, which the
-// upstream has received because of preserve_host.
-func (t *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) {
+// classify reports whether a scheme and host refer to the upstream. isPublic reports that they use the public name,
+// which the upstream has received because of preserve_host.
+func (r *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) {
 	if scheme != "http" && scheme != "https" {
 		return false, false
 	}
-	is := func(own string) bool {
-		return strings.EqualFold(withoutDefaultPort(scheme, host), withoutDefaultPort(t.scheme, own))
+
+	hostIs := func(own string) bool {
+		return strings.EqualFold(withoutDefaultPort(scheme, host), withoutDefaultPort(r.sent.Scheme, own))
 	}
+
 	// nginx and Apache combine the name in the Host header with the port on which they listen.
-	name, _ := header.SplitHost(t.host)
-	_, port := header.SplitHost(t.address)
-	if !is(t.host) && !is(strings.TrimSuffix(name+":"+port, ":")) {
-		return is(t.address), false
+	name, _ := header.SplitHost(r.sent.Host)
+	_, port := header.SplitHost(r.address)
+	isFromHostHeader := hostIs(r.sent.Host) || hostIs(strings.TrimSuffix(name+":"+port, ":"))
+	if !isFromHostHeader {
+		return hostIs(r.address), false
 	}
-	// With another scheme, the application requires https, and would redirect the client again and again.
-	isPublic = t.host == t.publicHost
-	return !isPublic || scheme == t.scheme, isPublic
+
+	if r.sent.Host != r.public.Host {
+		return true, false
+	}
+
+	// A redirect to the public host with another scheme means that the application requires https. It must stay as it
+	// is, or the application would redirect the client again and again.
+	return scheme == r.sent.Scheme, true
 }
 
 func withoutDefaultPort(scheme, host string) string {
@@ -130,40 +161,51 @@ func withoutDefaultPort(scheme, host string) string {
 	return strings.TrimSuffix(host, ":80")
 }
 
-// publicPath translates a path. If it was in a URL with the host of the upstream, it gets the prefix that the gateway
-// has removed, unless the application knows the prefix and has added it. Without that host, an API under /api can also
-// mean a page such as /login that another application serves. So only a redirect that adds or removes the slash at the
-// end is translated.
-func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
-	onlySlashDiffers := path == t.path+"/" || path+"/" == t.path
-	switch {
-	case t.base == "" && onlySlashDiffers:
-		return t.publicBase + path
-	case !hadOwnHost, len(t.publicBase) > len(t.base) && IsBelow(path, t.publicBase):
+// publicPath translates a path from the upstream for the client.
+//
+// If addPrefix is set, the path gets back the prefix that the gateway has removed, unless the application knows the
+// prefix and has added it itself. That is right for a URL that named the upstream's host.
+//
+// Other paths are ambiguous. An API under /api that redirects to /login may mean a page that another application
+// serves. So without addPrefix, only a redirect that adds or removes the request path's trailing slash is translated.
+func (r *redirectRewriter) publicPath(path string, addPrefix bool) string {
+	onlySlashDiffers := path == r.sent.Path+"/" || path+"/" == r.sent.Path
+	if r.sentBase == "" && onlySlashDiffers {
+		return r.publicBase + path
+	}
+	if !addPrefix {
 		return path
 	}
-	if rest, ok := cutBase(path, t.base); ok {
-		return cmp.Or(t.publicBase+rest, "/")
+
+	hasPrefixAlready := len(r.publicBase) > len(r.sentBase) && IsBelow(path, r.publicBase)
+	if hasPrefixAlready {
+		return path
+	}
+
+	if rest, ok := cutBase(path, r.sentBase); ok {
+		return cmp.Or(r.publicBase+rest, "/")
 	}
 	return path
 }
 
 // differentBases returns two paths without their common trailing segments. If the client asked for
 // /users/7/orders and the upstream received /v2/people/7/orders, they are /users and /v2/people.
-func differentBases(public, received string) (publicBase, base string) {
-	public, received = strings.TrimSuffix(public, "/"), strings.TrimSuffix(received, "/")
+func differentBases(public, sent string) (publicBase, sentBase string) {
+	public = strings.TrimSuffix(public, "/")
+	sent = strings.TrimSuffix(sent, "/")
+
 	for {
 		i := strings.LastIndexByte(public, '/')
-		j := strings.LastIndexByte(received, '/')
-		if i < 0 || j < 0 || public[i:] != received[j:] {
-			return public, received
+		j := strings.LastIndexByte(sent, '/')
+		if i < 0 || j < 0 || public[i:] != sent[j:] {
+			return public, sent
 		}
 		public = public[:i]
-		received = received[:j]
+		sent = sent[:j]
 	}
 }
 
-// editCookies replaces the value of each Set-Cookie header.
+// editCookies replaces the value of each Set-Cookie header with the result of edit.
 func editCookies(h *fasthttp.ResponseHeader, edit func(cookie string) string) {
 	var cookies []string
 	isChanged := false
@@ -175,47 +217,54 @@ func editCookies(h *fasthttp.ResponseHeader, edit func(cookie string) string) {
 	if !isChanged {
 		return
 	}
+
 	h.DelAllCookies()
 	for _, cookie := range cookies {
 		h.Add("Set-Cookie", cookie)
 	}
 }
 
-// publicCookie translates a cookie. Without a domain, it belongs to the host that the client used.
-func (t *redirectRewriter) publicCookie(cookie string) string {
+// publicCookie translates the path of a cookie, and removes its domain if that names the upstream. A cookie without a
+// domain belongs to the host that the client used.
+func (r *redirectRewriter) publicCookie(cookie string) string {
 	parts := strings.Split(cookie, ";")
-	kept := parts[:1]
+	kept := parts[:1] // the cookie's name and value
+
 	for _, attribute := range parts[1:] {
 		name, value, _ := strings.Cut(attribute, "=")
 		switch strings.ToLower(strings.TrimSpace(name)) {
 		case "domain":
-			if t.isOwnDomain(strings.TrimSpace(value)) {
+			if r.isOwnDomain(strings.TrimSpace(value)) {
 				continue
 			}
 		case "path":
-			attribute = strings.TrimSuffix(attribute, value) + t.cookiePath(value)
+			attribute = strings.TrimSuffix(attribute, value) + r.cookiePath(value)
 		}
 		kept = append(kept, attribute)
 	}
 	return strings.Join(kept, ";")
 }
 
-// isOwnDomain reports whether a domain is the upstream, and not one that the public host belongs to.
-func (t *redirectRewriter) isOwnDomain(domain string) bool {
+// isOwnDomain reports whether a cookie's domain names the upstream, and does not include the public host.
+func (r *redirectRewriter) isOwnDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
-	own, _ := header.SplitHost(strings.ToLower(t.host))
-	configured, _ := header.SplitHost(strings.ToLower(t.address))
-	public, _ := header.SplitHost(strings.ToLower(t.publicHost))
-	return (domain == "."+own || domain == "."+configured) && !strings.HasSuffix("."+public, domain)
+	sent, _ := header.SplitHost(strings.ToLower(r.sent.Host))
+	configured, _ := header.SplitHost(strings.ToLower(r.address))
+	public, _ := header.SplitHost(strings.ToLower(r.public.Host))
+
+	namesUpstream := domain == "."+sent || domain == "."+configured
+	return namesUpstream && !strings.HasSuffix("."+public, domain)
 }
 
 // cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for /
 // stay valid for all applications on the public host.
-func (t *redirectRewriter) cookiePath(path string) string {
-	public := t.publicPath(path, true)
-	// A ";" would begin an attribute.
-	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") {
+func (r *redirectRewriter) cookiePath(path string) string {
+	translated := r.publicPath(path, true)
+	if !strings.HasPrefix(path, "/") || IsBelow(r.public.Path, path) {
 		return path
 	}
-	return public
+	if strings.Contains(translated, ";") {
+		return path // the ";" would begin a new attribute
+	}
+	return translated
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// StripPrefix removes whole segments from the beginning of a path, if it has them.
+// StripPrefix removes prefix from the beginning of a path, if it matches whole segments there. The result is at least
+// "/". Other paths are returned unchanged.
 func StripPrefix(path, prefix string) string {
 	if rest, ok := cutBase(path, prefix); ok {
 		return cmp.Or(rest, "/")
@@ -23,7 +24,8 @@ func StripPrefix(path, prefix string) string {
 	return path
 }
 
-// cutBase removes the beginning of a path. It removes whole segments only: /api does not match /apix.
+// cutBase removes base from the beginning of a path, and reports whether it was there. It matches whole segments only,
+// so /api does not match /apix.
 func cutBase(path, base string) (rest string, ok bool) {
 	rest, ok = strings.CutPrefix(path, strings.TrimSuffix(base, "/"))
 	return rest, ok && (rest == "" || rest[0] == '/')
@@ -35,34 +37,41 @@ func IsBelow(path, base string) bool {
 	return ok
 }
 
-// CleanResponse removes hop-by-hop headers (RFC 9110 section 7.6.1) and invalid HTTP: names that are not tokens, and
-// control characters in the reason phrase. It returns whether a header can contain the address of the upstream.
+// CleanResponse removes hop-by-hop headers (RFC 9110 section 7.6.1). It also removes invalid HTTP: headers whose names
+// are not tokens, and a reason phrase with control characters. It reports whether the response has a header that can
+// contain the upstream's address, see [Redirects].
 func CleanResponse(r *fasthttp.Response) (hasAddress bool) {
 	h := &r.Header
 	if bytes.ContainsFunc(h.StatusMessage(), unicode.IsControl) {
 		h.SetStatusMessage(nil)
 	}
+
+	// Collect the names first, and delete the headers after the iteration.
 	var stack [16]string
-	names := stack[:0]
+	hopByHop := stack[:0]
 	var invalid []string
 	for key, value := range h.All() {
-		if !httptoken.IsValid(key) {
+		switch {
+		case !httptoken.IsValid(key):
 			invalid = append(invalid, string(key))
-		} else if string(key) == fasthttp.HeaderConnection {
-			names = header.AppendConnectionOptions(append(names, fasthttp.HeaderConnection), value)
-		} else if header.ClassOf(key).Has(header.HopByHop) {
-			names = append(names, string(key))
+		case string(key) == fasthttp.HeaderConnection:
+			hopByHop = append(hopByHop, fasthttp.HeaderConnection)
+			hopByHop = header.AppendConnectionOptions(hopByHop, value)
+		case header.ClassOf(key).Has(header.HopByHop):
+			hopByHop = append(hopByHop, string(key))
 		}
 		hasAddress = hasAddress || namesAddress(key)
 	}
-	for _, name := range names {
+
+	for _, name := range hopByHop {
 		h.Del(name)
 	}
 	for _, name := range invalid {
-		h.DisableNormalizing() // otherwise fasthttp does not find it
+		h.DisableNormalizing() // otherwise fasthttp does not find the name
 		h.Del(name)
 		h.EnableNormalizing()
 	}
+
 	h.ResetConnectionClose()
 	h.SetProtocol([]byte("HTTP/1.1"))
 	return hasAddress

@@ -17,65 +17,82 @@ import (
 )
 
 // Rules modify headers. Remove is applied first, then Set replaces headers, then Add appends
-// values. A value is a [reqvalue.Template]. Values for requests can be credentials for the upstream, so there V is
-// [secret.String].
+// values. A value is a [reqvalue.Template]. In rules for requests, V is [secret.String], because their values can be
+// credentials for the upstream.
 type Rules[V ~string] struct {
 	Set    map[string]V `yaml:"set" is:"template header"`
 	Add    map[string]V `yaml:"add" is:"template header"`
 	Remove []string     `yaml:"remove"` // a name can end in *
 }
 
-// Validate returns all errors, which begin with the name of the section. It does not quote header values, because they
-// may be secrets.
+// Validate returns all problems joined. Each error begins with the name of the section. Errors do not quote header
+// values, because those may be secrets.
 func (r Rules[V]) Validate(section string) error {
 	var errs []error
 	for i, name := range r.Remove {
 		if prefix, isPattern := strings.CutSuffix(name, "*"); isPattern {
-			name = prefix + "x" // any name that it matches
+			name = prefix + "x" // validate a name that the pattern matches
 		}
 		errs = append(errs, check.Section(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
 	}
+
 	errs = append(errs, ValidateHeaders(section+".set", r.Set), ValidateHeaders(section+".add", r.Add))
 	return errors.Join(errs...)
 }
 
-// Inherit adds the rules of base. It returns false if r has another rule for a header that base has a rule for.
+// Inherit merges the rules of base into r. It returns false if the two conflict, which means that one of them sets or
+// adds a header for which the other has a different rule. Repeating a rule from base is not a conflict.
 func (r *Rules[V]) Inherit(base Rules[V]) (ok bool) {
-	own := Rules[V]{Set: maps.Collect(maps.All(r.Set)), Add: maps.Collect(maps.All(r.Add))}
+	// Find the rules in r that do not just repeat a rule from base.
+	own := Rules[V]{
+		Set:    maps.Collect(maps.All(r.Set)), // unlike maps.Clone, this never returns nil
+		Add:    maps.Collect(maps.All(r.Add)),
+		Remove: slices.Clone(r.Remove),
+	}
 	maps.DeleteFunc(own.Set, func(name string, value V) bool { return base.Set[name] == value })
 	maps.DeleteFunc(own.Add, func(name string, value V) bool { return base.Add[name] == value })
-	own.Remove = slices.DeleteFunc(slices.Clone(r.Remove), func(name string) bool { return slices.Contains(base.Remove, name) })
-	ok = !own.writesOneOf(base.names()) && !base.writesOneOf(own.names())
+	own.Remove = slices.DeleteFunc(own.Remove, func(name string) bool { return slices.Contains(base.Remove, name) })
+
+	hasConflict := own.writesOneOf(base.names()) || base.writesOneOf(own.names())
+
 	maps.Copy(own.Set, base.Set)
 	maps.Copy(own.Add, base.Add)
-	*r = Rules[V]{own.Set, own.Add, slices.Concat(base.Remove, own.Remove)}
-	return ok
+	own.Remove = slices.Concat(base.Remove, own.Remove)
+	*r = own
+
+	return !hasConflict
 }
 
+// names returns the header names and patterns in all rules.
 func (r Rules[V]) names() []string {
 	return slices.Concat(r.Remove, slices.Collect(maps.Keys(r.Set)), slices.Collect(maps.Keys(r.Add)))
 }
 
 // writesOneOf reports whether r sets or adds a header that matches one of the patterns.
 func (r Rules[V]) writesOneOf(patterns []string) bool {
-	r.Remove = nil
-	return slices.ContainsFunc(r.names(), func(name string) bool { return header.MatchesOneOf([]byte(name), patterns) })
+	writes := Rules[V]{Set: r.Set, Add: r.Add}
+	return slices.ContainsFunc(writes.names(), func(name string) bool {
+		return header.MatchesOneOf([]byte(name), patterns)
+	})
 }
 
-// ValidateHeaders validates headers that the configuration contains at a path.
+// ValidateHeaders validates the names and values of headers. The path says where they are in the configuration, and
+// each error begins with it.
 func ValidateHeaders[V ~string](path string, headers map[string]V) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
-		at := path + "." + name
-		errs = append(errs, check.Section(at, checkRuleName(name)), check.Section(at, checkRuleValue(string(headers[name]))))
+		key := path + "." + name
+		value := string(headers[name])
+
+		errs = append(errs, check.Section(key, checkRuleName(name)), check.Section(key, checkRuleValue(value)))
 		if reqvalue.InHeader(name) == reqvalue.InURL {
-			errs = append(errs, check.Section(at, reqvalue.CheckURL(string(headers[name]))))
+			errs = append(errs, check.Section(key, reqvalue.CheckURL(value)))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// checkRuleName rejects headers that control message framing and connections.
+// checkRuleName rejects invalid names, and headers that only the gateway may set.
 func checkRuleName(name string) error {
 	if !httptoken.IsValid(name) {
 		return fmt.Errorf("must be a valid header name, got %q", name)
@@ -89,14 +106,17 @@ func checkRuleName(name string) error {
 	return nil
 }
 
+// isControlled reports whether a header is off limits for rules. That applies to Date, and to the headers that control
+// message framing and connections. Hop-by-hop credentials are the exception.
 func isControlled(name string) bool {
 	class := header.ClassOf(name)
-	return class.Has(header.Framing) || (class.Has(header.HopByHop) && !class.Has(header.Credential)) || header.Same(name, "Date")
+	controlsConnection := class.Has(header.HopByHop) && !class.Has(header.Credential)
+	return class.Has(header.Framing) || controlsConnection || header.Same(name, "Date")
 }
 
 func checkRuleValue(value string) error {
-	bad := func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f }
-	if value == "" || strings.TrimSpace(value) != value || strings.ContainsFunc(value, bad) {
+	isControl := func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f }
+	if value == "" || strings.TrimSpace(value) != value || strings.ContainsFunc(value, isControl) {
 		return errors.New("must be text without line breaks or surrounding spaces")
 	}
 	return nil
@@ -108,6 +128,7 @@ type CompiledRules struct {
 	set, add []field
 }
 
+// field is a header to set or add.
 type field struct {
 	Name  string
 	Value reqvalue.Template
@@ -121,7 +142,7 @@ func Compile[V ~string](r Rules[V]) CompiledRules {
 func sortedFields[V ~string](fields map[string]V) []field {
 	var out []field
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		out = append(out, field{name, reqvalue.Compile(string(fields[name]), reqvalue.InHeader(name))})
+		out = append(out, field{Name: name, Value: reqvalue.Compile(string(fields[name]), reqvalue.InHeader(name))})
 	}
 	return out
 }
@@ -129,7 +150,7 @@ func sortedFields[V ~string](fields map[string]V) []field {
 // IsEmpty reports whether there are no rules.
 func (c *CompiledRules) IsEmpty() bool { return len(c.remove)+len(c.set)+len(c.add) == 0 }
 
-// Values returns the request values in the rules.
+// Values returns the names of the request values that the rules use.
 func (c *CompiledRules) Values() (names []reqvalue.Name) {
 	for _, f := range slices.Concat(c.set, c.add) {
 		names = append(names, f.Value.Names()...)
@@ -141,19 +162,23 @@ func (c *CompiledRules) Values() (names []reqvalue.Name) {
 // Otherwise one client could cause an error that a shared cache stores for everybody.
 func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, values reqvalue.Source) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
+
 	for _, name := range c.removed(h.All()) {
 		if applies(name) {
 			h.Del(name)
 		}
 	}
+
 	for _, f := range c.set {
-		if applies(f.Name) {
-			h.Del(f.Name) // Set alone would keep duplicates
-			if value, isComplete := f.Value.Expand(values); isComplete {
-				h.Set(f.Name, value)
-			}
+		if !applies(f.Name) {
+			continue
+		}
+		h.Del(f.Name) // Set alone would keep duplicates
+		if value, isComplete := f.Value.Expand(values); isComplete {
+			h.Set(f.Name, value)
 		}
 	}
+
 	for _, f := range c.add {
 		if value, isComplete := f.Value.Expand(values); isComplete && applies(f.Name) {
 			h.Add(f.Name, value)
@@ -171,33 +196,45 @@ func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// Request applies the rules to a request for the upstream. If a value is missing, the header is removed. The upstream
-// would otherwise mistake the client's header for the gateway's (caddyserver/caddy#7545).
+// Request applies the rules to a request for the upstream.
+//
+// If the request lacks a value that a rule needs, the header is removed. The upstream would otherwise mistake the
+// client's header for the gateway's (caddyserver/caddy#7545).
 func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Source) {
 	add := func(f field) {
-		if value, isComplete := f.Value.Expand(values); isComplete {
+		value, isComplete := f.Value.Expand(values)
+		if isComplete {
 			header.Add(h, []byte(f.Name), []byte(value))
-		} else if !c.Replaces([]byte(f.Name)) { // otherwise the client's header was not copied
+			return
+		}
+
+		// If a rule replaces this header, the client's version was not copied to h in the first place.
+		if !c.Replaces([]byte(f.Name)) {
 			header.Delete(h, func(name, _ []byte, _ header.Class) bool { return header.Same(name, f.Name) })
 		}
 	}
+
 	header.Del(h, c.removed(header.Fields(h))...)
+
 	for _, f := range c.set {
 		if len(h.PeekAll(f.Name)) > 0 {
 			header.Del(h, f.Name)
 		}
 		add(f)
 	}
+
 	for _, f := range c.add {
 		add(f)
 	}
 }
 
-// removed returns the names of the fields that remove matches. A pattern leaves out what no rule may name.
+// removed returns the names of the fields that the remove rules match. Even a pattern with * never matches a header
+// that the gateway controls.
 func (c *CompiledRules) removed(fields iter.Seq2[[]byte, []byte]) (names []string) {
 	if len(c.remove) == 0 {
 		return nil
 	}
+
 	for name := range fields {
 		if header.MatchesOneOf(name, c.remove) && !isControlled(string(name)) {
 			names = append(names, string(name))
@@ -208,5 +245,6 @@ func (c *CompiledRules) removed(fields iter.Seq2[[]byte, []byte]) (names []strin
 
 // Replaces reports whether a rule sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (c *CompiledRules) Replaces(name []byte) bool {
-	return header.MatchesOneOf(name, c.remove) || slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
+	return header.MatchesOneOf(name, c.remove) ||
+		slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
 }
