@@ -14,7 +14,8 @@ import (
 // Format is the wire format of a call, as the prefix of its content type.
 type Format string
 
-// Browsers use gRPC-Web, because they cannot read trailers. There, the last message of the body contains them.
+// The formats. Browsers cannot read trailers, so they use gRPC-Web, which sends the trailers as the last message of
+// the body.
 const (
 	Native  Format = "application/grpc"
 	Web     Format = "application/grpc-web"
@@ -36,9 +37,9 @@ const (
 	// PrefixSize is the size in bytes of the prefix of each message: the compressed flag and the length.
 	PrefixSize = 5
 
-	// HealthPath is the standard health service. Its response is Serving if the server is healthy.
+	// HealthPath is the path of the standard health service. A healthy server responds with Serving.
 	HealthPath = "/grpc.health.v1.Health/Check"
-	// Serving is the message HealthCheckResponse{status: SERVING}.
+	// Serving is the encoded message HealthCheckResponse{status: SERVING}.
 	Serving = "\x08\x01"
 )
 
@@ -48,6 +49,7 @@ func RequestFormat(h *fasthttp.RequestHeader, isHTTP2 bool) Format {
 	if !h.IsPost() {
 		return ""
 	}
+
 	format := FormatOf(h.ContentType())
 	if format == Native && !isHTTP2 {
 		return ""
@@ -55,11 +57,24 @@ func RequestFormat(h *fasthttp.RequestHeader, isHTTP2 bool) Format {
 	return format
 }
 
-// ParseTimeout parses a grpc-timeout header: up to eight digits and a unit. It returns 0 for anything else.
+// ParseTimeout parses a grpc-timeout header, which has up to eight digits and a unit. It returns 0 for anything else.
+// The result is at most one year.
 func ParseTimeout(value []byte) time.Duration {
-	if len(value) < 2 || len(value) > 9 {
+	const (
+		maxDigits  = 8
+		maxTimeout = 365 * 24 * time.Hour
+	)
+
+	digits := len(value) - 1
+	if digits < 1 || digits > maxDigits {
 		return 0
 	}
+
+	number, err := strconv.ParseUint(string(value[:digits]), 10, 32)
+	if err != nil {
+		return 0
+	}
+
 	units := map[byte]time.Duration{
 		'H': time.Hour,
 		'M': time.Minute,
@@ -68,10 +83,8 @@ func ParseTimeout(value []byte) time.Duration {
 		'u': time.Microsecond,
 		'n': time.Nanosecond,
 	}
-	number, err := strconv.ParseUint(string(value[:len(value)-1]), 10, 32)
-	if err != nil {
-		return 0
-	}
-	unit := units[value[len(value)-1]]
-	return time.Duration(min(float64(number)*float64(unit), float64(24*365*time.Hour)))
+	unit := units[value[digits]] // 0 for an unknown unit
+
+	// Multiply as floats, because eight digits of hours overflow a Duration.
+	return time.Duration(min(float64(number)*float64(unit), float64(maxTimeout)))
 }

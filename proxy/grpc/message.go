@@ -6,30 +6,36 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// MessageLimit limits each message of a gRPC stream while it is read. The zero value has no limit.
+// MessageLimit limits the size of each message in a gRPC stream while the stream is read. The zero value has no limit.
 type MessageLimit struct {
-	MaxBytes int // the limit for one message
+	MaxBytes int // the limit for one message, without its prefix
 
-	rest       int              // bytes of the current message that are still to come
-	prefix     [PrefixSize]byte // of the next message
-	prefixRead int              // bytes of prefix that were read
+	rest       int              // the bytes of the current message that are still to come
+	prefix     [PrefixSize]byte // the prefix of the next message
+	prefixRead int              // the bytes of prefix that have arrived
 }
 
-// Accept reads the next part of the stream. It returns false at the beginning of a message that is too large.
+// Accept inspects the next part of the stream. It returns false as soon as a prefix announces a message that is too
+// large.
 func (m *MessageLimit) Accept(part []byte) bool {
 	for len(part) > 0 && m.MaxBytes > 0 {
+		// Skip the rest of the current message.
 		if m.rest > 0 {
 			n := min(m.rest, len(part))
 			m.rest -= n
 			part = part[n:]
 			continue
 		}
+
+		// Collect the next prefix, which can be spread over several parts.
 		n := copy(m.prefix[m.prefixRead:], part)
 		m.prefixRead += n
 		part = part[n:]
 		if m.prefixRead == PrefixSize {
-			m.prefixRead, m.rest = 0, int(binary.BigEndian.Uint32(m.prefix[1:]))
+			m.prefixRead = 0
+			m.rest = int(binary.BigEndian.Uint32(m.prefix[1:])) // the length follows the compressed flag
 		}
+
 		if m.rest > m.MaxBytes {
 			return false
 		}

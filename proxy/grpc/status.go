@@ -23,7 +23,7 @@ const (
 	unauthenticated   = 16
 )
 
-// codeOf returns the code that gRPC clients get for an HTTP status of the gateway.
+// codeOf returns the gRPC status code for an HTTP status that the gateway has produced itself.
 func codeOf(httpStatus int) int {
 	switch httpStatus {
 	case 400:
@@ -49,18 +49,38 @@ func codeOf(httpStatus int) int {
 // httpStatuses maps each gRPC status code to the equivalent HTTP status. It follows google.rpc.Code.
 //
 //nolint:gochecknoglobals // a constant
-var httpStatuses = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
+var httpStatuses = [...]int{
+	0:  200, // OK
+	1:  499, // CANCELLED
+	2:  500, // UNKNOWN
+	3:  400, // INVALID_ARGUMENT
+	4:  504, // DEADLINE_EXCEEDED
+	5:  404, // NOT_FOUND
+	6:  409, // ALREADY_EXISTS
+	7:  403, // PERMISSION_DENIED
+	8:  429, // RESOURCE_EXHAUSTED
+	9:  400, // FAILED_PRECONDITION
+	10: 409, // ABORTED
+	11: 400, // OUT_OF_RANGE
+	12: 501, // UNIMPLEMENTED
+	13: 500, // INTERNAL
+	14: 503, // UNAVAILABLE
+	15: 500, // DATA_LOSS
+	16: 401, // UNAUTHENTICATED
+}
 
 // HTTPStatus returns the HTTP status that is equivalent to the grpc-status of a response. It returns 0 if the response
-// has none, or not yet: servers usually send it as a trailer.
+// has no grpc-status. Servers usually send it as a trailer, so it is often missing until the body has been read.
 func HTTPStatus(h *fasthttp.ResponseHeader) int {
-	if !bytes.HasPrefix(h.ContentType(), []byte(Native)) { // also gRPC-Web
+	if !bytes.HasPrefix(h.ContentType(), []byte(Native)) { // this also matches gRPC-Web
 		return 0
 	}
+
 	value := h.Peek("Grpc-Status")
 	if len(value) == 0 {
 		return 0
 	}
+
 	code, err := strconv.Atoi(string(value))
 	if err != nil || code < 0 || code >= len(httpStatuses) {
 		return fasthttp.StatusInternalServerError
@@ -77,23 +97,34 @@ func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message str
 	h.Set("Grpc-Message", encodeMessage(message))
 }
 
-// encodeMessage percent-encodes a grpc-message. Only messages from middleware need that.
+// encodeMessage percent-encodes a grpc-message if necessary. Only messages from middleware ever need it.
 func encodeMessage(text string) string {
-	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '%' }) {
+	needsEscape := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
+	if strings.ContainsFunc(text, needsEscape) {
 		return url.PathEscape(text)
 	}
 	return text
 }
 
-// SetRetryInfo repeats the Retry-After of an error as a google.rpc.RetryInfo, which gRPC clients can read.
+// SetRetryInfo repeats an error's Retry-After header as a google.rpc.RetryInfo, which gRPC clients can read. It does
+// nothing unless Retry-After is a number of seconds.
 func SetRetryInfo(h *fasthttp.ResponseHeader, httpStatus int, message string) {
 	seconds, err := strconv.Atoi(string(h.Peek(fasthttp.HeaderRetryAfter)))
 	if err != nil {
 		return
 	}
-	retryInfo := appendBytes(nil, 1, appendNumber(nil, 1, uint64(seconds)))
-	detail := appendBytes(appendBytes(nil, 1, []byte("type.googleapis.com/google.rpc.RetryInfo")), 2, retryInfo)
-	status := appendNumber(nil, 1, uint64(codeOf(httpStatus)))
-	status = appendBytes(appendBytes(status, 2, []byte(message)), 3, detail)
+
+	// Encode the nested protobuf messages from the inside out. The comments name the fields.
+	delay := appendNumber(nil, 1, uint64(seconds)) // google.protobuf.Duration.seconds
+	retryInfo := appendBytes(nil, 1, delay)        // google.rpc.RetryInfo.retry_delay
+
+	const typeURL = "type.googleapis.com/google.rpc.RetryInfo"
+	detail := appendBytes(nil, 1, []byte(typeURL)) // google.protobuf.Any.type_url
+	detail = appendBytes(detail, 2, retryInfo)     // google.protobuf.Any.value
+
+	status := appendNumber(nil, 1, uint64(codeOf(httpStatus))) // google.rpc.Status.code
+	status = appendBytes(status, 2, []byte(message))           // google.rpc.Status.message
+	status = appendBytes(status, 3, detail)                    // google.rpc.Status.details
+
 	h.Set("Grpc-Status-Details-Bin", base64.RawStdEncoding.EncodeToString(status))
 }

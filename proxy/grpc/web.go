@@ -20,14 +20,17 @@ func AppendTrailerMessage(to []byte, h *fasthttp.ResponseHeader, names ...[]byte
 			text = fmt.Appendf(text, "%s: %s\r\n", bytes.ToLower(name), value)
 		}
 	}
-	to = binary.BigEndian.AppendUint32(append(to, trailerFlag), uint32(len(text)))
+
+	to = append(to, trailerFlag)
+	to = binary.BigEndian.AppendUint32(to, uint32(len(text)))
 	return append(to, text...)
 }
 
-// SetStatusBody repeats the status in the header of a response as its only message, because browsers may not read the
-// header.
+// SetStatusBody sets the body of a gRPC-Web response to a trailer message that repeats the status from its header.
+// Browsers may not be able to read the status in the header.
 func (f Format) SetStatusBody(resp *fasthttp.Response) {
-	message := AppendTrailerMessage(nil, &resp.Header, []byte("Grpc-Status"), []byte("Grpc-Message"), []byte("Grpc-Status-Details-Bin"))
+	message := AppendTrailerMessage(nil, &resp.Header,
+		[]byte("Grpc-Status"), []byte("Grpc-Message"), []byte("Grpc-Status-Details-Bin"))
 	if f == WebText {
 		message = base64.StdEncoding.AppendEncode(nil, message)
 	}
