@@ -22,7 +22,7 @@ type encoder struct {
 		Flush() error
 		Reset(io.Writer)
 	}
-	in  []byte // blockSize bytes
+	in  []byte // the read buffer for streams, of blockSize bytes
 	out bytes.Buffer
 }
 
@@ -32,25 +32,34 @@ func newGzipEncoder() any {
 	return e
 }
 
-// newGzipInPartsEncoder returns a slower encoder. Below level 7, a flush after less than 128 bytes discards the
-// dictionary, so that short rows grow instead of shrinking.
+// newGzipInPartsEncoder returns a slower gzip encoder that copes with small parts. Below level 7, a flush after less
+// than 128 bytes discards the dictionary, so that short rows grow instead of shrinking.
 func newGzipInPartsEncoder() any {
+	const level = 7
+
 	e := &encoder{in: make([]byte, blockSize)}
-	e.writer, _ = gzip.NewWriterLevel(&e.out, 7) // fails only for invalid levels
+	e.writer, _ = gzip.NewWriterLevel(&e.out, level) // fails only for invalid levels
 	return e
 }
 
-// newZstdEncoder returns an encoder without goroutines, and with a window of 128 KiB instead of several MiB. By
-// default, the fastest level does not compress a block without repetitions, such as a list of numbers.
+// newZstdEncoder returns a fast zstd encoder that starts no goroutines and needs little memory.
 func newZstdEncoder() any {
 	e := &encoder{in: make([]byte, blockSize)}
-	e.writer, _ = zstd.NewWriter(&e.out, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-		zstd.WithWindowSize(128<<10), zstd.WithLowerEncoderMem(true),
-		zstd.WithAllLitEntropyCompression(true)) // fails only for invalid options
+
+	// NewWriter fails only for invalid options.
+	e.writer, _ = zstd.NewWriter(&e.out,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(128<<10), // the default is several MiB
+		zstd.WithLowerEncoderMem(true),
+		// By default, the fastest level does not compress a block without repetitions, such as a list of numbers.
+		zstd.WithAllLitEntropyCompression(true),
+	)
 	return e
 }
 
-// write appends to out all that a client needs to decode a part. Writing to memory never fails.
+// write compresses a part of the body and flushes it to out, so that a client can decode it right away. It ignores
+// errors, because writing to memory never fails.
 func (e *encoder) write(part []byte, isLast bool) {
 	_, _ = e.writer.Write(part)
 	if isLast {
@@ -60,11 +69,15 @@ func (e *encoder) write(part []byte, isLast bool) {
 	}
 }
 
+// release resets an encoder and returns it to the pool for its kind.
 func (c *Compressor) release(kind string, e *encoder) {
+	const maxPooledBuffer = 4 * blockSize
+
 	e.out.Reset()
-	if e.out.Cap() > 4*blockSize {
-		e.out = bytes.Buffer{} // it has held a large body of a middleware
+	if e.out.Cap() > maxPooledBuffer {
+		e.out = bytes.Buffer{} // the buffer has held a large body from a middleware
 	}
+
 	e.writer.Reset(&e.out)
 	c.encoders[kind].Put(e)
 }
@@ -73,21 +86,31 @@ func (c *Compressor) release(kind string, e *encoder) {
 type stream struct {
 	compressor *Compressor
 	request    Request
-	kind       string            // of the encoder, see Compressor.encoders
+	kind       string            // the kind of encoder, see Compressor.encoders
 	encoder    *encoder          // nil after Close
 	source     fasthttp.Response // owns the uncompressed stream
-	missing    int               // bytes that the source has announced and not yet sent; negative: unknown
-	err        error             // the error that ended the source
+	missing    int               // bytes that the source has announced but not yet sent; negative if unknown
+	err        error             // the last error from the source, including io.EOF
 }
 
-// wrapStream replaces the body stream of resp, which has size bytes, by a compressed one.
+// wrapStream replaces the body stream of resp, which has size bytes, with a compressed one. The size is negative if it
+// is unknown.
 func (c *Compressor) wrapStream(r Request, resp *fasthttp.Response, size int) {
 	kind := r.coding
 	if kind == codingGzip && size < 0 {
 		kind = gzipInParts
 	}
-	s := &stream{compressor: c, request: r, kind: kind, encoder: c.encoders[kind].Get().(*encoder), missing: size}
-	// SetBodyStream closes the previous stream, and fasthttp has no method to take it out. So the whole response moves.
+
+	s := &stream{
+		compressor: c,
+		request:    r,
+		kind:       kind,
+		encoder:    c.encoders[kind].Get().(*encoder),
+		missing:    size,
+	}
+
+	// SetBodyStream closes the previous stream, and fasthttp has no method to detach it. So move the whole response
+	// into s, and copy its header back.
 	swap(resp, &s.source)
 	s.source.Header.CopyTo(&resp.Header)
 	resp.ImmediateHeaderFlush = s.source.ImmediateHeaderFlush
@@ -96,21 +119,24 @@ func (c *Compressor) wrapStream(r Request, resp *fasthttp.Response, size int) {
 
 func swap[T any](a, b *T) { *a, *b = *b, *a }
 
-// Read implements [io.Reader]. After an error of the source, the compressed body has no end, so that it does not look
-// complete.
+// Read implements [io.Reader]. If the source fails, Read does not finish the compressed stream, so that the client does
+// not mistake the body for a complete one.
 func (s *stream) Read(p []byte) (int, error) {
 	e := s.encoder
 	for e.out.Len() == 0 {
 		if s.err != nil {
 			return 0, s.err
 		}
+
 		var n int
 		n, s.err = s.source.BodyStream().Read(e.in)
 		s.missing -= n
 		if errors.Is(s.err, io.EOF) && s.missing > 0 {
 			s.err = io.ErrUnexpectedEOF
 		}
-		if isLast := errors.Is(s.err, io.EOF); isLast || n > 0 {
+
+		isLast := errors.Is(s.err, io.EOF)
+		if isLast || n > 0 {
 			e.write(e.in[:n], isLast)
 		}
 	}
