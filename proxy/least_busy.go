@@ -82,7 +82,7 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	elapsed := time.Since(f.began)
 	took := elapsed - f.sentAfter
 	f.result.Took += took
-	if !f.last.Outcome.IsRefusal() { // a backend that refuses connections must not look fast
+	if !f.last.Outcome.IsRejection() { // a backend that refuses connections must not look fast
 		c.RecordLatency(took)
 	}
 

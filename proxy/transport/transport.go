@@ -227,8 +227,9 @@ func (o Outcome) IsUpstreamFailure() bool {
 	return (DialFailed <= o && o <= Malformed) || o == TimedOut
 }
 
-// IsRefusal reports whether the request did not get a working connection, so that nothing was sent.
-func (o Outcome) IsRefusal() bool { return DialFailed <= o && o <= FailedBeforeWrite }
+// IsRejection reports whether the request was rejected before any of it was sent, because it did not get a working
+// connection. The cause can be the upstream or one of the gateway's own connection limits.
+func (o Outcome) IsRejection() bool { return DialFailed <= o && o <= FailedBeforeWrite }
 
 // Result is the outcome of a round trip with its details.
 type Result struct {
@@ -252,7 +253,7 @@ type Result struct {
 }
 
 // WasSent reports whether the upstream may have received the request, or a part of it.
-func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRefusal() }
+func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRejection() }
 
 // dialFailure classifies an error that left the request without a connection.
 func dialFailure(err error, deadline time.Time) Result {
