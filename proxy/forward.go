@@ -217,8 +217,8 @@ func (f *forwardCall) send(c *candidate) {
 	}
 
 	// WebSockets and event streams stay open without keeping the backend busy. So from here on they do not count toward
-	// its connection limit, and only server.max_in_flight_per_client bounds them. That does not apply to the response
-	// to a POST request or a response with a cost. Those are real work, such as the output of a language model.
+	// its connection limit, and only server.max_in_flight_per_client bounds them. A stream still counts if it answers
+	// a POST request or has a cost (OnBody is set), because it is then real work, such as a language model's output.
 	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
 	isMostlyIdle := staysOpen && f.out.Header.IsGet() && ex.OnBody == nil
 	release := func() {}

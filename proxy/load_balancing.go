@@ -218,9 +218,9 @@ func (f *Forwarder) loadCandidates() *candidateSet {
 // waitForCandidates returns a set with at least one backend. If necessary, it waits for DNS until the request's
 // deadline.
 //
-// If only backups have addresses, they are used without waiting only if the lookups of all primaries have failed. Right
-// after a start, a primary's first lookup is still running. That is no reason to use a backup until the lookup is
-// overdue.
+// Right after a start, the backups may have addresses while a primary's first lookup is still running. The request then
+// waits for that lookup until it is overdue. It goes to a backup at once only if the lookups of all primaries have
+// failed.
 func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 	set := f.loadCandidates()
 	hasPrimary := len(set.all) > 0 && !set.all[0].upstream.isBackup // backups come last
