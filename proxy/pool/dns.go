@@ -17,7 +17,7 @@ const (
 	// maxConcurrentLookups limits the lookups of all pools. Each sends two queries, and dnsmasq forwards at most 150 at
 	// a time.
 	maxConcurrentLookups = 64
-	// lookupBackoff is how long after a lookup a request can trigger the next one, while a name does not resolve.
+	// lookupBackoff is the minimum time between a failed lookup and the next one that a request triggers.
 	lookupBackoff = 500 * time.Millisecond
 	// slowLookup is the age at which a running lookup is overdue, see [Pool.LookupDueAt].
 	slowLookup = 2 * time.Second
