@@ -58,8 +58,8 @@ func newConn(nc, socket net.Conn) *conn {
 // prepare sets the deadline, and reports whether the connection is usable. A reused connection must still be open and
 // have no unread input, because leftover bytes would be parsed as the next response.
 //
-// mayBlock says that the request has a streamed or large body. Other requests on a connection without TLS skip the
-// check here, because writeAndWait makes it.
+// mayBlock says that the request has a streamed or large body. If it is false and the connection has no TLS, prepare
+// leaves the check to writeAndWait.
 func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 	if err := c.SetDeadline(deadline); err != nil {
 		return false
