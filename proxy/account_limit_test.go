@@ -13,36 +13,52 @@ import (
 
 func TestDefaultOfRetryAfter(t *testing.T) {
 	t.Parallel()
-	f := func(status int, value string, want time.Duration) {
+
+	type testCase struct {
+		status     int
+		retryAfter string
+		want       time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(value, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.retryAfter, tc.status), func(t *testing.T) {
 			t.Helper()
 			var h fasthttp.ResponseHeader
-			h.SetStatusCode(status)
-			h.Set("Retry-After", value)
-			if got := retryAfter(&h, time.Now()); got != want {
-				t.Errorf("%d with %q: got %s, want %s", status, value, got, want)
+			h.SetStatusCode(tc.status)
+			h.Set("Retry-After", tc.retryAfter)
+			if got := retryAfter(&h, time.Now()); got != tc.want {
+				t.Errorf("%d with %q: got %s, want %s", tc.status, tc.retryAfter, got, tc.want)
 			}
 		})
 	}
-	f(429, "", 3*time.Second)
-	f(429, "0", 0)
-	f(503, "", 0)
+
+	f(testCase{status: 429, want: 3 * time.Second})
+	f(testCase{status: 429, retryAfter: "0", want: 0})
+	f(testCase{status: 503, want: 0})
 }
 
 func TestSetsCredential(t *testing.T) {
 	t.Parallel()
 	type headers = map[string]secret.String
-	f := func(route, upstream headers, want bool) {
+
+	type testCase struct {
+		route    headers
+		upstream headers
+		want     bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(route, upstream), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.route, tc.upstream), func(t *testing.T) {
 			t.Helper()
-			if got := setsCredential(rewrite.Rules[secret.String]{Set: route}, rewrite.Rules[secret.String]{Set: upstream}); got != want {
-				t.Errorf("%v and %v: got %t", route, upstream, got)
+			routeRules := rewrite.Rules[secret.String]{Set: tc.route}
+			upstreamRules := rewrite.Rules[secret.String]{Set: tc.upstream}
+			if got := setsCredential(routeRules, upstreamRules); got != tc.want {
+				t.Errorf("%v and %v: got %t", tc.route, tc.upstream, got)
 			}
 		})
 	}
-	f(nil, headers{"X-Api-Key": "a"}, true)
-	f(headers{"Authorization": "a"}, headers{"X-Tenant": "b"}, true)
-	f(headers{"Authorization": "a"}, headers{"authorization": "{header:X-Key}"}, false)
+
+	f(testCase{upstream: headers{"X-Api-Key": "a"}, want: true})
+	f(testCase{route: headers{"Authorization": "a"}, upstream: headers{"X-Tenant": "b"}, want: true})
+	f(testCase{route: headers{"Authorization": "a"}, upstream: headers{"authorization": "{header:X-Key}"}, want: false})
 }

@@ -37,24 +37,33 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 		w := newFakeNetwork()
 		b, u := dualStack(w, 1, "127.0.0.1", "::1")
 		defer end(b)
-		check := func(listening, silent, want string, tries int) {
+
+		type step struct {
+			listening string
+			silent    string
+			want      string
+			wantTries int // for the first request
+		}
+		check := func(tc step) {
 			t.Helper()
-			w.set(silent, 0)
-			w.set(listening, 200)
+			w.set(tc.silent, 0)
+			w.set(tc.listening, 200)
 			for range 10 {
 				res, err := u.Forward(t.Context(), newExchange(t, request("POST", "/", "Content-Length: 0")))
-				if err != nil || res.Upstream != want || res.Tries != tries {
-					t.Errorf("a server on %s: got %+v, %v, want %s after %d tries", listening, res, err, want, tries)
+				if err != nil || res.Upstream != tc.want || res.Tries != tc.wantTries {
+					t.Errorf("a server on %s: got %+v, %v, want %s after %d tries",
+						tc.listening, res, err, tc.want, tc.wantTries)
 				}
-				tries = 1
+				tc.wantTries = 1
 			}
-			if got := addrsOf(u); got != want {
-				t.Errorf("a server on %s: %s is in use", listening, got)
+			if got := addrsOf(u); got != tc.want {
+				t.Errorf("a server on %s: %s is in use", tc.listening, got)
 			}
 			time.Sleep(2 * pool.ResolveInterval) // the next lookups do not change it
 		}
-		check(loopback6, loopback4, loopback6, 2)
-		check(loopback4, loopback6, loopback4, 2)
+
+		check(step{listening: loopback6, silent: loopback4, want: loopback6, wantTries: 2})
+		check(step{listening: loopback4, silent: loopback6, want: loopback4, wantTries: 2})
 		for _, s := range b.Breakers() {
 			if s.State != "closed" {
 				t.Errorf("got %+v, want a closed breaker", s)
@@ -66,44 +75,61 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 // One dead address, or a server that is down, does not switch the address family.
 func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 	t.Parallel()
-	f := func(name, want string, listening ...string) {
+
+	type testCase struct {
+		name      string
+		want      string
+		listening []string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				b, u := dualStack(newFakeNetwork(listening...), 1000, "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2")
+				network := newFakeNetwork(tc.listening...)
+				b, u := dualStack(network, 1000, "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2")
 				defer end(b)
 				for range 4 {
 					_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 					time.Sleep(time.Second) // so that the family is checked again
 				}
-				if got := addrsOf(u); got != want {
-					t.Errorf("got %s, want %s", got, want)
+				if got := addrsOf(u); got != tc.want {
+					t.Errorf("got %s, want %s", got, tc.want)
 				}
 			})
 		})
 	}
-	const v4, v6 = backendA + " " + backendB, "[2001:db8::1]:80 [2001:db8::2]:80"
-	f("one IPv4 address is dead", v4, backendB, "[2001:db8::1]:80", "[2001:db8::2]:80")
-	f("all are dead", v4)
-	f("only one IPv6 address works", v6, "[2001:db8::2]:80")
+
+	const v4 = backendA + " " + backendB
+	const v6 = "[2001:db8::1]:80 [2001:db8::2]:80"
+	f(testCase{
+		name:      "one IPv4 address is dead",
+		want:      v4,
+		listening: []string{backendB, "[2001:db8::1]:80", "[2001:db8::2]:80"},
+	})
+	f(testCase{name: "all are dead", want: v4})
+	f(testCase{name: "only one IPv6 address works", want: v6, listening: []string{"[2001:db8::2]:80"}})
 }
 
 // A host that is down does not even refuse connections.
 func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n, w := &names{}, newFakeNetwork(backendB, "[2001:db8::1]:80")
+		n := &names{}
+		w := newFakeNetwork(backendB, "[2001:db8::1]:80")
 		n.set(nil, "192.0.2.1", "192.0.2.2", "2001:db8::1")
-		b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if addr == backendA {
-				<-ctx.Done()
-			}
-			if ctx.Err() != nil {
-				return nil, ctx.Err()
-			}
-			return w.dial(ctx, network, addr)
-		}})
+		b := newProxy(pool.Options{
+			Resolve: n.resolve,
+			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if addr == backendA {
+					<-ctx.Done()
+				}
+				if ctx.Err() != nil {
+					return nil, ctx.Err()
+				}
+				return w.dial(ctx, network, addr)
+			},
+		})
 		defer end(b)
 		u := b.Forwarder("", configFor("http://users", balance("round_robin")))
 		synctest.Wait()
@@ -137,13 +163,17 @@ func TestFamilyOfHTTP2Upstreams(t *testing.T) {
 	url, _ := http2Upstream(t, false, func(http.ResponseWriter, *http.Request) {})
 	n := &names{}
 	n.set(nil, "127.0.0.1", "::1")
-	b := newTestProxy(t, pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		to := netip.MustParseAddrPort(addr)
-		if to.Addr().Is4() {
-			return nil, errors.New("refused")
-		}
-		ctx = context.WithoutCancel(ctx) // a busy machine can exceed the short timeout of the family check
-		return (&net.Dialer{}).DialContext(ctx, network, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port()).String())
-	}})
+	b := newTestProxy(t, pool.Options{
+		Resolve: n.resolve,
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			to := netip.MustParseAddrPort(addr)
+			if to.Addr().Is4() {
+				return nil, errors.New("refused")
+			}
+			ctx = context.WithoutCancel(ctx) // a busy machine can exceed the short timeout of the family check
+			actual := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port())
+			return (&net.Dialer{}).DialContext(ctx, network, actual.String())
+		},
+	})
 	forward(t, b.Forwarder("", configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
 }

@@ -165,8 +165,11 @@ func TestRetain(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	b := newTestProxy(t, pool.Options{Registerer: reg})
-	one, two := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	keep, drop := b.Forwarder("", configFor(one.url)), b.Forwarder("", configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+	one := startTestServer(t, always(ok))
+	two := startTestServer(t, always(status(503)))
+	keep := b.Forwarder("", configFor(one.url))
+	drop := b.Forwarder("", configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+
 	forward(t, keep, newExchange(t, get("/")))
 	forward(t, drop, newExchange(t, get("/")))
 	if got := backendsWithSeries(t, reg); len(got) != 2 {
@@ -229,8 +232,10 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	want := map[string]float64{
-		"gateway_upstream_requests_total reset": 1, "gateway_upstream_requests_total 5xx": 1,
-		"gateway_upstream_requests_total 2xx": 1, "gateway_upstream_retries_total " + up.addr: 2,
+		"gateway_upstream_requests_total reset":     1,
+		"gateway_upstream_requests_total 5xx":       1,
+		"gateway_upstream_requests_total 2xx":       1,
+		"gateway_upstream_retries_total " + up.addr: 2,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -40,10 +40,14 @@ func sentTo(t *testing.T, u *Forwarder) string {
 // return gradually.
 func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 	t.Parallel()
-	// secondsToNotice is how long the last success keeps the breaker closed.
-	f := func(failure, secondsToNotice int) {
+
+	type testCase struct {
+		failure         int // the status of the failing upstream
+		secondsToNotice int // how long the last success keeps the breaker closed
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(failure), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.failure), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				w := newFakeNetwork(backendA, backendB)
@@ -64,8 +68,8 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 				if got := share(); got != 0 || u.Name() != backendA {
 					t.Errorf("at first the backup gets %d %%, and the upstream is called %s", got, u.Name())
 				}
-				w.set(backendA, failure)
-				for range secondsToNotice {
+				w.set(backendA, tc.failure)
+				for range tc.secondsToNotice {
 					if got := share(); got != 100 {
 						t.Errorf("retries take %d %% of the requests to the backup, want all", got)
 					}
@@ -89,8 +93,9 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 			})
 		})
 	}
-	f(503, 5)
-	f(0, 0) // refuses connections
+
+	f(testCase{failure: 503, secondsToNotice: 5})
+	f(testCase{failure: 0}) // refuses connections
 }
 
 // Many requests can be in progress when all addresses of an upstream die. When its retry budget is used up, the backup
@@ -102,12 +107,16 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 		t.Run(testutil.CaseName(addresses), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				w, n := newFakeNetwork(backendB), &names{}
+				w := newFakeNetwork(backendB)
+				n := &names{}
 				n.set(nil, addresses...)
-				b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-					time.Sleep(time.Millisecond)
-					return w.dial(ctx, network, addr)
-				}})
+				b := newProxy(pool.Options{
+					Resolve: n.resolve,
+					Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+						time.Sleep(time.Millisecond)
+						return w.dial(ctx, network, addr)
+					},
+				})
 				defer end(b)
 				u := b.Forwarder("", withBackup(attempts(len(addresses)),
 					several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
@@ -174,21 +183,29 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 			c.Breaker.Failures = 1000
 		}))
 		b.Retain([]*Forwarder{u})
-		check := func(what string, statusA, statusB int, want string) {
+
+		type step struct {
+			name    string
+			statusA int
+			statusB int
+			want    string
+		}
+		check := func(tc step) {
 			t.Helper()
-			w.set(backendA, statusA)
-			w.set(backendB, statusB)
+			w.set(backendA, tc.statusA)
+			w.set(backendB, tc.statusB)
 			time.Sleep(3 * time.Second) // enough for two checks
 			w.set(backendA, 200)        // only the checks fail
 			w.set(backendB, 200)
-			if got := sentTo(t, u); got != want {
-				t.Errorf("%s: served by %s, want %s", what, got, want)
+			if got := sentTo(t, u); got != tc.want {
+				t.Errorf("%s: served by %s, want %s", tc.name, got, tc.want)
 			}
 		}
-		check("both are healthy", 200, 200, backendA)
-		check("the upstream is unhealthy", 503, 200, backendB)
-		check("both are unhealthy, so the checks are ignored", 503, 503, backendA)
-		check("the backup is unhealthy", 200, 503, backendA)
+
+		check(step{name: "both are healthy", statusA: 200, statusB: 200, want: backendA})
+		check(step{name: "the upstream is unhealthy", statusA: 503, statusB: 200, want: backendB})
+		check(step{name: "both are unhealthy, so the checks are ignored", statusA: 503, statusB: 503, want: backendA})
+		check(step{name: "the backup is unhealthy", statusA: 200, statusB: 503, want: backendA})
 	})
 }
 
@@ -209,7 +226,12 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 		for sentTo(t, u) == backendB {
 			time.Sleep(time.Millisecond)
 		}
-		expectBackupShare := func(atLeast, atMost int) {
+
+		type bounds struct {
+			atLeast int
+			atMost  int
+		}
+		expectBackupShare := func(want bounds) {
 			t.Helper()
 			n := 0
 			for range 1000 {
@@ -218,15 +240,16 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 				}
 				time.Sleep(time.Millisecond)
 			}
-			if n < atLeast || n > atMost {
-				t.Errorf("the backup gets %d of 1000 requests, want %d to %d", n, atLeast, atMost)
+			if n < want.atLeast || n > want.atMost {
+				t.Errorf("the backup gets %d of 1000 requests, want %d to %d", n, want.atLeast, want.atMost)
 			}
 		}
-		expectBackupShare(700, 950)
+
+		expectBackupShare(bounds{atLeast: 700, atMost: 950})
 		time.Sleep(2 * time.Second)
-		expectBackupShare(100, 500)
+		expectBackupShare(bounds{atLeast: 100, atMost: 500})
 		time.Sleep(2 * time.Second)
-		expectBackupShare(0, 0)
+		expectBackupShare(bounds{atLeast: 0, atMost: 0})
 	})
 }
 
@@ -238,14 +261,22 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 		t.Run(testutil.CaseName(result), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				w, n := newFakeNetwork(backendA, backendB), &names{}
+				w := newFakeNetwork(backendA, backendB)
+				n := &names{}
 				n.set(result, "192.0.2.1")
-				b := newProxy(pool.Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
-					time.Sleep(time.Second)
-					return n.resolve(ctx, host)
-				}})
+				b := newProxy(pool.Options{
+					Dial: w.dial,
+					Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+						time.Sleep(time.Second)
+						return n.resolve(ctx, host)
+					},
+				})
 				defer end(b)
-				u := b.Forwarder("", withBackup(several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
+				upstreams := several(
+					WeightedURL{URL: "http://eu"},
+					WeightedURL{URL: "http://" + backendB, Backup: true},
+				)
+				u := b.Forwarder("", withBackup(upstreams))
 				if got := sentTo(t, u); got != wantFirst {
 					t.Errorf("the first request went to %s, want %s", got, wantFirst)
 				}
@@ -309,7 +340,8 @@ func TestOrderOfBackups(t *testing.T) {
 		for i, addr := range addrs {
 			upstreams = append(upstreams, WeightedURL{URL: "http://" + addr, Backup: i >= 2})
 		}
-		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = "user" }))
+		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash),
+			func(c *UpstreamConfig) { c.HashBy = "user" }))
 		w.set(addrs[0], 503)
 		w.set(addrs[1], 503)
 		used := map[string]string{}
@@ -320,7 +352,8 @@ func TestOrderOfBackups(t *testing.T) {
 			if i == 0 && res.Tries != 3 {
 				t.Errorf("a request was answered after %d tries, want both upstreams and then a backup", res.Tries)
 			}
-			if first := used[ex.HashKey]; !slices.Contains(addrs[2:], res.Upstream) || first != "" && first != res.Upstream {
+			first := used[ex.HashKey]
+			if !slices.Contains(addrs[2:], res.Upstream) || (first != "" && first != res.Upstream) {
 				t.Errorf("%s went to %s, and before to %q", ex.HashKey, res.Upstream, first)
 			}
 			used[ex.HashKey] = res.Upstream
@@ -370,18 +403,25 @@ func TestOneClientCannotMoveOthersToBackup(t *testing.T) {
 // backup.
 func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 	t.Parallel()
-	f := func(status int, credential string, wantSame, wantFourth string) {
+
+	type testCase struct {
+		status     int
+		credential string
+		wantSame   string
+		wantFourth string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(credential, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.credential, tc.status), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				w := newFakeNetwork(backendA, backendB)
 				b := newProxy(pool.Options{Dial: w.dial})
 				defer end(b)
 				u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
-					c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
+					c.RequestHeaders.Set = map[string]secret.String{tc.credential: "secret"}
 				}))
-				send := func(client string) (status int, by string) {
+				send := func(client string) (code int, by string) {
 					ex := newExchange(t, get("/"))
 					ex.Client.LimitAddr = netip.MustParseAddr(client)
 					by = forward(t, u, ex).Upstream
@@ -390,28 +430,31 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 				check := func(what, client, want string) {
 					t.Helper()
 					if _, by := send(client); by != want {
-						t.Errorf("%d with %s: %s was served by %s, want %s", status, credential, what, by, want)
+						t.Errorf("%d with %s: %s was served by %s, want %s", tc.status, tc.credential, what, by, want)
 					}
 				}
 				for i, client := range []string{"192.0.2.11", "2001:db8::", "192.0.2.12"} {
 					check("a new client", "192.0.2.14", backendA)
-					w.set(backendA, status)
-					if got, _ := send(client); got != status {
+					w.set(backendA, tc.status)
+					if got, _ := send(client); got != tc.status {
 						t.Errorf("client %d got %d, want the response of the upstream", i, got)
 					}
 					w.set(backendA, 200)
-					check("the same client", client, wantSame)
+					check("the same client", client, tc.wantSame)
 				}
-				check("a fourth client", "192.0.2.14", wantFourth)
+				check("a fourth client", "192.0.2.14", tc.wantFourth)
 				time.Sleep(maxLimitedTime)
 				check("a client after a minute", "192.0.2.11", backendA)
 			})
 		})
 	}
-	f(429, "X-Tenant", backendA, backendA) // the client's own account is limited
-	f(429, "Authorization", backendB, backendB)
-	f(429, "x-goog-api-key", backendB, backendB)
-	f(503, "Authorization", backendA, backendA) // the circuit breaker decides
+
+	// The client's own account is limited.
+	f(testCase{status: 429, credential: "X-Tenant", wantSame: backendA, wantFourth: backendA})
+	f(testCase{status: 429, credential: "Authorization", wantSame: backendB, wantFourth: backendB})
+	f(testCase{status: 429, credential: "x-goog-api-key", wantSame: backendB, wantFourth: backendB})
+	// The circuit breaker decides.
+	f(testCase{status: 503, credential: "Authorization", wantSame: backendA, wantFourth: backendA})
 }
 
 // Three nodes with 100 requests per second each share what they see, so they stop using the upstream at nearly the same
@@ -419,10 +462,15 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 func TestNodesUseBackupTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w, names := newFakeNetwork(backendA, backendB), []string{"a", "b", "c"}
+		w := newFakeNetwork(backendA, backendB)
+		names := []string{"a", "b", "c"}
 		var nodes []*Proxy
 		for _, name := range names {
-			nodes = append(nodes, newProxy(pool.Options{Dial: w.dial, Self: name, Members: func() []string { return names }}))
+			nodes = append(nodes, newProxy(pool.Options{
+				Dial:    w.dial,
+				Self:    name,
+				Members: func() []string { return names },
+			}))
 		}
 		for _, from := range nodes {
 			defer end(from)

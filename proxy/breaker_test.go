@@ -22,13 +22,16 @@ import (
 func TestBreakersAreShared(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))
-	log, reg := &bytes.Buffer{}, prometheus.NewRegistry()
+	log := &bytes.Buffer{}
+	reg := prometheus.NewRegistry()
 	members := func() []string { return []string{"a", "b"} }
 	a := newTestProxy(t, pool.Options{Self: "a", Members: members})
 	b := newTestProxy(t, pool.Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: reg})
 	var messages [][]byte
 	a.SetBroadcast(func(m []byte) { messages = append(messages, m) })
-	ua, ub := a.Forwarder("", configFor(up.url)), b.Forwarder("", configFor(up.url))
+	ua := a.Forwarder("", configFor(up.url))
+	ub := b.Forwarder("", configFor(up.url))
+
 	for range 5 {
 		forward(t, ua, newExchange(t, get("/")))
 	}
@@ -39,7 +42,8 @@ func TestBreakersAreShared(t *testing.T) {
 	}
 	want := func(state string, by ...string) {
 		t.Helper()
-		if s := b.Breakers()[0]; s.Backend != up.addr || s.State != state || strings.Join(s.By, " ") != strings.Join(by, " ") {
+		s := b.Breakers()[0]
+		if s.Backend != up.addr || s.State != state || strings.Join(s.By, " ") != strings.Join(by, " ") {
 			t.Fatalf("got %+v, want %s by %v", s, state, by)
 		}
 	}
@@ -116,14 +120,16 @@ func TestOverrideOfABackend(t *testing.T) {
 		t.Fatal(err)
 	}
 	var open *OpenError
-	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.As(err, &open) || open.RetryAfter < 50*time.Second {
+	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
+	if !errors.As(err, &open) || open.RetryAfter < 50*time.Second {
 		t.Errorf("got %v, want to come back in a minute", err)
 	}
 	if _, err := b.Override(up.addr, "auto", 0); err != nil {
 		t.Fatal(err)
 	}
 	forward(t, u, newExchange(t, get("/")))
-	if _, err := b.Override(up.addr, "shut", time.Minute); err == nil || !strings.Contains(err.Error(), "must be one of open, closed, auto") {
+	_, err = b.Override(up.addr, "shut", time.Minute)
+	if err == nil || !strings.Contains(err.Error(), "must be one of open, closed, auto") {
 		t.Errorf("got %v", err)
 	}
 	if _, err := b.Override("nobody:80", "open", time.Minute); !errors.Is(err, breaker.ErrUnknownBackend) {

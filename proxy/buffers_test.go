@@ -49,5 +49,7 @@ func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	testutil.Eventually(t, "a request needs less than a buffer", func() bool { return liveHeap()-before < requests*bufferSize })
+	testutil.Eventually(t, "a request needs less than a buffer", func() bool {
+		return liveHeap()-before < requests*bufferSize
+	})
 }

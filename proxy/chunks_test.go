@@ -41,7 +41,8 @@ func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunke
 		}
 	}()
 	r := &chunkedResponse{Exchange: newExchange(t, get("/")), onChunk: func(string) {}}
-	r.cancel = forwardCancellable(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+l.Addr().String(), change...)), r.Exchange)
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+l.Addr().String(), change...))
+	r.cancel = forwardCancellable(t, u, r.Exchange)
 	r.upstream = <-accepted
 	t.Cleanup(func() {
 		_ = r.Response.CloseBodyStream()
@@ -74,8 +75,10 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 		next := map[byte]string{'<': "1\r\n>\r\n" + body[:cut], '>': body[cut:]}
 		r.onChunk = func(data string) { r.send(next[data[0]]) }
 		r.send("1\r\n<\r\n")
-		if err := r.copyToClient(); err != nil || r.received.String() != want || string(r.Response.Header.Peek("X-Sum")) != "4" {
-			t.Errorf("cut at %d: got %q, trailer %q and %v", cut, r.received.String(), r.Response.Header.Peek("X-Sum"), err)
+		err := r.copyToClient()
+		trailer := r.Response.Header.Peek("X-Sum")
+		if err != nil || r.received.String() != want || string(trailer) != "4" {
+			t.Errorf("cut at %d: got %q, trailer %q and %v", cut, r.received.String(), trailer, err)
 		}
 		if counted.String() != want || r.BytesSent != int64(len(want)) {
 			t.Errorf("cut at %d: counted %q and %d bytes", cut, counted.String(), r.BytesSent)
@@ -98,7 +101,14 @@ func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
 
 func TestMalformedChunksAreErrors(t *testing.T) {
 	t.Parallel()
-	for _, chunk := range []string{"2\r\nabc\r\n", "+1\r\na\r\n", "0x1\r\na\r\n", "1\na\r\n", "\r\n\r\n", "10000000000000001\r\na\r\n"} {
+	for _, chunk := range []string{
+		"2\r\nabc\r\n",
+		"+1\r\na\r\n",
+		"0x1\r\na\r\n",
+		"1\na\r\n",
+		"\r\n\r\n",
+		"10000000000000001\r\na\r\n",
+	} {
 		t.Run(testutil.CaseName(chunk), func(t *testing.T) {
 			r := startChunkedResponse(t)
 			r.send(chunk + "0\r\n\r\n")

@@ -101,7 +101,10 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 		})
 		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer func() { time.Sleep(2 * time.Hour); end(b) }()
-		u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
+		u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) {
+			c.TimeoutMS = 1050
+			c.Breaker.Failures = 2
+		}))
 		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
 			t.Errorf("got %v, want a timeout", err)
 		}
@@ -135,28 +138,35 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 // One client can exhaust the gateway's file descriptors or local ports. That is not an upstream failure.
 func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
-	f := func(cause error, connectsFirst bool, want string) {
+
+	type testCase struct {
+		cause         error
+		connectsFirst bool
+		want          string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(cause, connectsFirst), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.cause, tc.connectsFirst), func(t *testing.T) {
 			t.Helper()
 			up := startTestServer(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
 			b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				if connectsFirst {
-					connectsFirst = false
+				if tc.connectsFirst {
+					tc.connectsFirst = false
 					return new(net.Dialer).DialContext(ctx, network, addr)
 				}
-				return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", cause)}
+				return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", tc.cause)}
 			}})
 			u := b.Forwarder("", configFor(up.url))
 			for range 10 {
 				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 			}
-			checkBreaker(t, b, want)
+			checkBreaker(t, b, tc.want)
 		})
 	}
-	f(syscall.EMFILE, false, "closed")
-	f(syscall.EADDRNOTAVAIL, true, "closed")
-	f(syscall.EADDRNOTAVAIL, false, "open") // the upstream cannot be reached from here
+
+	f(testCase{cause: syscall.EMFILE, want: "closed"})
+	f(testCase{cause: syscall.EADDRNOTAVAIL, connectsFirst: true, want: "closed"})
+	f(testCase{cause: syscall.EADDRNOTAVAIL, want: "open"}) // the upstream cannot be reached from here
 }
 
 // Some requests always time out or get a 503, for example a large report. A client can send many of them at once.
@@ -275,9 +285,10 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer port.Close()
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) {
+		config := configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) {
 			c.TimeoutMS = int(timeout.Milliseconds())
-		}))
+		})
+		u := newTestProxy(t, pool.Options{}).Forwarder("", config)
 		ex := newExchange(t, get("/"))
 		ended := make(chan error, 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -312,23 +323,35 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 		}
 		return <-ended
 	}
-	f := func(what, response string, abort bool, timeout time.Duration) {
+
+	type testCase struct {
+		name     string
+		response string
+		abort    bool
+		timeout  time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			t.Helper()
-			err := run(t, response, abort, timeout)
-			for errors.Is(err, errNotSent) && timeout < testTimeout { // this machine is busy
-				timeout *= 10
-				err = run(t, response, abort, timeout)
+			err := run(t, tc.response, tc.abort, tc.timeout)
+			for errors.Is(err, errNotSent) && tc.timeout < testTimeout { // this machine is busy
+				tc.timeout *= 10
+				err = run(t, tc.response, tc.abort, tc.timeout)
 			}
 			if !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the upstream got %v, want a reset", err)
 			}
 		})
 	}
-	f("the client disconnects before the response", "", true, testTimeout)
-	f("the client disconnects during the response", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", false, testTimeout)
-	f("the request times out", "", false, 100*time.Millisecond)
+
+	f(testCase{name: "the client disconnects before the response", abort: true, timeout: testTimeout})
+	f(testCase{
+		name:     "the client disconnects during the response",
+		response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
+		timeout:  testTimeout,
+	})
+	f(testCase{name: "the request times out", timeout: 100 * time.Millisecond})
 }
 
 // One client can use a quarter of the connections of an upstream.
@@ -369,7 +392,9 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 // A browser's GET subscription costs a backend almost nothing, whereas a language model's streamed answer is expensive.
 func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"))
+	const response = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" +
+		"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
+	up := startTestServer(t, always(response))
 	b := newTestProxy(t, pool.Options{})
 	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
 	b.Retain([]*Forwarder{u})

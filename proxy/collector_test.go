@@ -40,7 +40,8 @@ func labelValues(m *dto.Metric) (text string) {
 func TestConnectionMetrics(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	arrived, release := make(chan struct{}, 2), make(chan struct{})
+	arrived := make(chan struct{}, 2)
+	release := make(chan struct{})
 	up := startTestServer(t, func(int, string) string {
 		arrived <- struct{}{}
 		<-release
@@ -48,14 +49,20 @@ func TestConnectionMetrics(t *testing.T) {
 	})
 	b := newTestProxy(t, pool.Options{Registerer: reg})
 	u := b.Forwarder("", configFor(up.url))
-	expect := func(inUse, idle float64) {
+
+	type connections struct {
+		inUse float64
+		idle  float64
+	}
+	expect := func(want connections) {
 		t.Helper()
 		got := gaugesOf(t, reg, "gateway_upstream_connections")
-		if got[up.addr+" in_use "] != inUse || got[up.addr+" idle "] != idle || len(got) != 2 {
-			t.Errorf("got %v, want %g in use and %g idle", got, inUse, idle)
+		if got[up.addr+" in_use "] != want.inUse || got[up.addr+" idle "] != want.idle || len(got) != 2 {
+			t.Errorf("got %v, want %g in use and %g idle", got, want.inUse, want.idle)
 		}
 	}
-	expect(0, 0)
+
+	expect(connections{inUse: 0, idle: 0})
 	done := make(chan error, 2)
 	for range 2 {
 		ex := newExchange(t, get("/"))
@@ -66,14 +73,14 @@ func TestConnectionMetrics(t *testing.T) {
 	}
 	<-arrived
 	<-arrived
-	expect(2, 0)
+	expect(connections{inUse: 2, idle: 0})
 	close(release)
 	for range 2 {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	}
-	expect(0, 2)
+	expect(connections{inUse: 0, idle: 2})
 	b.Retain(nil)
 	if got := gaugesOf(t, reg, "gateway_upstream_connections"); len(got) != 0 {
 		t.Errorf("%v of an upstream that is gone", got)

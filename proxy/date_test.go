@@ -32,7 +32,8 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 		if strings.Contains(head, "/old") {
 			date = "Date: " + old + "\r\n"
 		}
-		return "HTTP/1.1 404 Not Found\r\n" + date + "Vary: A\r\nVary: B\r\nSet-Cookie: a=b\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n" +
+		return "HTTP/1.1 404 Not Found\r\n" + date +
+			"Vary: A\r\nVary: B\r\nSet-Cookie: a=b\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n" +
 			"4\r\nbody\r\n0\r\nX-T: 1\r\n\r\n"
 	})
 	http2, _ := http2Upstream(t, false, handler)
@@ -54,7 +55,8 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 				if len(dates) != 1 || (dates[0] == old) != (path == "/old") {
 					t.Errorf("%s%s: the client gets the dates %q", url, path, dates)
 				}
-				if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 || string(ex.Response.Body()) != "body" {
+				if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 ||
+					string(ex.Response.Body()) != "body" {
 					t.Errorf("%s%s: the response has changed: %v", url, path, got)
 				}
 				if trailer := ex.Response.Header.Peek("X-T"); url == http1.url && string(trailer) != "1" {

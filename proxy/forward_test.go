@@ -25,39 +25,74 @@ func status(code int) string {
 
 func TestRetry(t *testing.T) {
 	t.Parallel()
-	f := func(method string, tries int, answers []string, wantStatus int, wantErr error, wantSent int) {
+
+	type testCase struct {
+		method     string
+		retries    int
+		answers    []string
+		wantStatus int
+		wantErr    error
+		wantSent   int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, tries, answers), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.method, tc.retries, tc.answers), func(t *testing.T) {
 			t.Helper()
-			up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
-			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-			_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
-			if !errors.Is(err, wantErr) || err == nil && ex.Response.StatusCode() != wantStatus {
-				t.Errorf("%s %q: got %d, %v", method, answers, ex.Response.StatusCode(), err)
+			up := startTestServer(t, func(n int, _ string) string { return tc.answers[min(n, len(tc.answers))-1] })
+			ex := newExchange(t, request(tc.method, "/", "Content-Length: 0"))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tc.retries)))
+			_, err := u.Forward(t.Context(), ex)
+			if !errors.Is(err, tc.wantErr) || (err == nil && ex.Response.StatusCode() != tc.wantStatus) {
+				t.Errorf("%s %q: got %d, %v", tc.method, tc.answers, ex.Response.StatusCode(), err)
 			}
-			if got := len(up.received()); got != wantSent {
-				t.Errorf("%s %q: sent %d times, want %d", method, answers, got, wantSent)
+			if got := len(up.received()); got != tc.wantSent {
+				t.Errorf("%s %q: sent %d times, want %d", tc.method, tc.answers, got, tc.wantSent)
 			}
 		})
 	}
-	f("GET", 3, []string{status(503), status(502), ok}, 200, nil, 3)
-	f("GET", 2, []string{status(503)}, 503, nil, 3)
-	f("GET", 0, []string{status(503), ok}, 503, nil, 1)
-	f("GET", 3, []string{status(500), ok}, 500, nil, 1)
-	f("GET", 3, []string{"", "", ok}, 200, nil, 3)
-	f("GET", 1, []string{""}, 0, ErrUpstream, 2)
-	f("GET", 0, []string{"", ok}, 0, ErrUpstream, 1)
-	f("HEAD", 1, []string{status(504), "HTTP/1.1 200 OK\r\n\r\n"}, 200, nil, 2)
-	f("OPTIONS", 1, []string{status(503), ok}, 200, nil, 2)
-	f("PUT", 1, []string{"", ok}, 200, nil, 2)
-	f("DELETE", 1, []string{"", ok}, 200, nil, 2)
-	f("POST", 3, []string{status(503), ok}, 503, nil, 1)
-	f("POST", 3, []string{"", ok}, 0, ErrUpstream, 1)
-	f("PATCH", 3, []string{"", ok}, 0, ErrUpstream, 1)
-	f("PROPFIND", 3, []string{"", ok}, 0, ErrUpstream, 1)
-	f("GET", 3, []string{"HTTP/1.1 200 OK\r\nContent-Length: 9\r\nConnection: close\r\n\r\nx"}, 0, ErrUpstream, 1)
-	f("GET", 3, []string{"nonsense\r\n\r\n"}, 0, ErrUpstream, 1)
-	f("GET", 3, []string{"HTTP/1.1 101 Switching Protocols\r\n\r\n"}, 0, ErrUpstream, 1)
+
+	f(testCase{
+		method:     "GET",
+		retries:    3,
+		answers:    []string{status(503), status(502), ok},
+		wantStatus: 200,
+		wantSent:   3,
+	})
+	f(testCase{method: "GET", retries: 2, answers: []string{status(503)}, wantStatus: 503, wantSent: 3})
+	f(testCase{method: "GET", retries: 0, answers: []string{status(503), ok}, wantStatus: 503, wantSent: 1})
+	f(testCase{method: "GET", retries: 3, answers: []string{status(500), ok}, wantStatus: 500, wantSent: 1})
+	f(testCase{method: "GET", retries: 3, answers: []string{"", "", ok}, wantStatus: 200, wantSent: 3})
+	f(testCase{method: "GET", retries: 1, answers: []string{""}, wantErr: ErrUpstream, wantSent: 2})
+	f(testCase{method: "GET", retries: 0, answers: []string{"", ok}, wantErr: ErrUpstream, wantSent: 1})
+	f(testCase{
+		method:     "HEAD",
+		retries:    1,
+		answers:    []string{status(504), "HTTP/1.1 200 OK\r\n\r\n"},
+		wantStatus: 200,
+		wantSent:   2,
+	})
+	f(testCase{method: "OPTIONS", retries: 1, answers: []string{status(503), ok}, wantStatus: 200, wantSent: 2})
+	f(testCase{method: "PUT", retries: 1, answers: []string{"", ok}, wantStatus: 200, wantSent: 2})
+	f(testCase{method: "DELETE", retries: 1, answers: []string{"", ok}, wantStatus: 200, wantSent: 2})
+	f(testCase{method: "POST", retries: 3, answers: []string{status(503), ok}, wantStatus: 503, wantSent: 1})
+	f(testCase{method: "POST", retries: 3, answers: []string{"", ok}, wantErr: ErrUpstream, wantSent: 1})
+	f(testCase{method: "PATCH", retries: 3, answers: []string{"", ok}, wantErr: ErrUpstream, wantSent: 1})
+	f(testCase{method: "PROPFIND", retries: 3, answers: []string{"", ok}, wantErr: ErrUpstream, wantSent: 1})
+	f(testCase{
+		method:   "GET",
+		retries:  3,
+		answers:  []string{"HTTP/1.1 200 OK\r\nContent-Length: 9\r\nConnection: close\r\n\r\nx"},
+		wantErr:  ErrUpstream,
+		wantSent: 1,
+	})
+	f(testCase{method: "GET", retries: 3, answers: []string{"nonsense\r\n\r\n"}, wantErr: ErrUpstream, wantSent: 1})
+	f(testCase{
+		method:   "GET",
+		retries:  3,
+		answers:  []string{"HTTP/1.1 101 Switching Protocols\r\n\r\n"},
+		wantErr:  ErrUpstream,
+		wantSent: 1,
+	})
 }
 
 func TestRefusedConnectionIsRetriedForAnyMethod(t *testing.T) {
@@ -82,7 +117,8 @@ func TestResultOfFailure(t *testing.T) {
 	const addr = "127.0.0.1:1" // nothing listens there
 	ex := newExchange(t, get("/"))
 	res, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+addr)).Forward(t.Context(), ex)
-	if !errors.Is(err, ErrUpstream) || res != (Result{Upstream: addr, Tries: 1, Took: res.Took, HasUpstreamFailed: true}) {
+	want := Result{Upstream: addr, Tries: 1, Took: res.Took, HasUpstreamFailed: true}
+	if !errors.Is(err, ErrUpstream) || res != want {
 		t.Errorf("got %+v, %v", res, err)
 	}
 }
@@ -114,8 +150,11 @@ func twoBackends(t *testing.T, first, second string, o pool.Options) *Proxy {
 
 func TestRetryGoesToTheOtherBackend(t *testing.T) {
 	t.Parallel()
-	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	b := twoBackends(t, bad.addr, good.addr, pool.Options{Rand: func() float64 { return 0 }}) // p2c always chooses the bad one
+	good := startTestServer(t, always(ok))
+	bad := startTestServer(t, always(status(503)))
+
+	// p2c always chooses the bad one.
+	b := twoBackends(t, bad.addr, good.addr, pool.Options{Rand: func() float64 { return 0 }})
 	u := b.Forwarder("", configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
 	for range 10 {
 		ex := newExchange(t, get("/"))
@@ -134,8 +173,10 @@ func balance(policy string) func(*UpstreamConfig) {
 
 func TestRoundRobin(t *testing.T) {
 	t.Parallel()
-	one, two := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := twoBackends(t, one.addr, two.addr, pool.Options{}).Forwarder("", configFor("http://users", balance("round_robin")))
+	one := startTestServer(t, always(ok))
+	two := startTestServer(t, always(ok))
+	b := twoBackends(t, one.addr, two.addr, pool.Options{})
+	u := b.Forwarder("", configFor("http://users", balance("round_robin")))
 	for range 10 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -225,26 +266,34 @@ func TestUploadOnBrokenConnectionIsNotRepeated(t *testing.T) {
 // Without retries, only requests that change nothing are sent again when a pooled connection breaks.
 func TestOnlySafeMethodsAreSentAgain(t *testing.T) {
 	t.Parallel()
-	f := func(method string, retries, want int) {
+
+	type testCase struct {
+		method   string
+		retries  int
+		wantSent int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, retries), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.method, tc.retries), func(t *testing.T) {
 			t.Helper()
 			up := startTestServer(t, func(n int, _ string) string { return []string{ok, "", ok}[n-1] })
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(retries)))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tc.retries)))
 			forward(t, u, newExchange(t, get("/")))
-			_, err := u.Forward(t.Context(), newExchange(t, request(method, "/", "Content-Length: 0")))
-			if got := len(up.received()) - 1; got != want || (err == nil) != (want == 2) {
-				t.Errorf("%s with %d retries: sent %d times, want %d (%v)", method, retries, got, want, err)
+			_, err := u.Forward(t.Context(), newExchange(t, request(tc.method, "/", "Content-Length: 0")))
+			if got := len(up.received()) - 1; got != tc.wantSent || (err == nil) != (tc.wantSent == 2) {
+				t.Errorf("%s with %d retries: sent %d times, want %d (%v)",
+					tc.method, tc.retries, got, tc.wantSent, err)
 			}
 		})
 	}
-	f("GET", 0, 2)
-	f("HEAD", 0, 2)
-	f("OPTIONS", 0, 2)
-	f("PUT", 0, 1)
-	f("DELETE", 0, 1)
-	f("PUT", 1, 2)
-	f("POST", 1, 1)
+
+	f(testCase{method: "GET", retries: 0, wantSent: 2})
+	f(testCase{method: "HEAD", retries: 0, wantSent: 2})
+	f(testCase{method: "OPTIONS", retries: 0, wantSent: 2})
+	f(testCase{method: "PUT", retries: 0, wantSent: 1})
+	f(testCase{method: "DELETE", retries: 0, wantSent: 1})
+	f(testCase{method: "PUT", retries: 1, wantSent: 2})
+	f(testCase{method: "POST", retries: 1, wantSent: 1})
 }
 
 func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
@@ -323,26 +372,38 @@ func TestTimeoutCoversTLSHandshake(t *testing.T) {
 
 func TestBackoff(t *testing.T) {
 	t.Parallel()
-	f := func(random float64, wantTries int) {
+
+	type testCase struct {
+		random    float64
+		wantTries int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(random), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.random), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				up := newMemoryBackend(always(status(503)))
-				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return random }})
+				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return tc.random }})
 				defer end(b)
-				u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
+				u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) {
+					c.Retry.BackoffMS = 60_000
+					c.TimeoutMS = 3000
+				}))
 				ex := newExchange(t, get("/"))
 				start := time.Now()
 				res := forward(t, u, ex)
-				if took := time.Since(start); res.Tries != wantTries || ex.Response.StatusCode() != 503 || took != 0 {
-					t.Errorf("got %+v, %d after %s, want %d tries at once", res, ex.Response.StatusCode(), took, wantTries)
+				took := time.Since(start)
+				if res.Tries != tc.wantTries || ex.Response.StatusCode() != 503 || took != 0 {
+					t.Errorf("got %+v, %d after %s, want %d tries at once",
+						res, ex.Response.StatusCode(), took, tc.wantTries)
 				}
 			})
 		})
 	}
-	f(0, 4)   // the random wait is zero
-	f(0.9, 1) // the wait would exceed the deadline, so the client receives the last response
+
+	f(testCase{random: 0, wantTries: 4}) // the random wait is zero
+	// The wait would exceed the deadline, so the client receives the last response.
+	f(testCase{random: 0.9, wantTries: 1})
 }
 
 func TestContextEndsBackoff(t *testing.T) {
@@ -409,9 +470,11 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 
 func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 	t.Parallel()
-	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(502)))
+	good := startTestServer(t, always(ok))
+	bad := startTestServer(t, always(status(502)))
 	c := testutil.NewClock(time.Unix(1000, 0))
-	u := twoBackends(t, good.addr, bad.addr, pool.Options{Now: c.Now}).Forwarder("", configFor("http://users", attempts(1)))
+	b := twoBackends(t, good.addr, bad.addr, pool.Options{Now: c.Now})
+	u := b.Forwarder("", configFor("http://users", attempts(1)))
 	for range 50 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -495,7 +558,8 @@ func benchmarkUpstream(t testing.TB) (*Forwarder, *Exchange, func()) {
 		_ = l.Close()
 		<-done
 	})
-	ex := newExchange(t, get("/api/users/1?a=b", "User-Agent: curl/8", "Accept: */*", "Authorization: Bearer abc", "Connection: keep-alive"))
+	ex := newExchange(t, get("/api/users/1?a=b",
+		"User-Agent: curl/8", "Accept: */*", "Authorization: Bearer abc", "Connection: keep-alive"))
 	ex.RequestID = "0123456789abcdef"
 	ex.Headers = []Header{{"X-User-ID", "alice"}}
 	original := &fasthttp.Request{}

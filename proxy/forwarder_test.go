@@ -22,7 +22,8 @@ func several(urls ...WeightedURL) func(*UpstreamConfig) {
 // Each of several upstreams receives its own path, Host header and share of the requests.
 func TestSeveralUpstreams(t *testing.T) {
 	t.Parallel()
-	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
+	a := startTestServer(t, always(ok))
+	b := startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"),
 		several(WeightedURL{URL: a.url + "/v1", Weight: new(3)}, WeightedURL{URL: b.url})))
 	for range 8 {
@@ -31,7 +32,10 @@ func TestSeveralUpstreams(t *testing.T) {
 	if len(a.received()) != 6 || len(b.received()) != 2 {
 		t.Errorf("got %d and %d requests, want 6 and 2", len(a.received()), len(b.received()))
 	}
-	for backend, want := range map[*testServer]string{a: "GET /v1/x?q=1 HTTP/1.1\nHost: " + a.addr, b: "GET /x?q=1 HTTP/1.1\nHost: " + b.addr} {
+	for backend, want := range map[*testServer]string{
+		a: "GET /v1/x?q=1 HTTP/1.1\nHost: " + a.addr,
+		b: "GET /x?q=1 HTTP/1.1\nHost: " + b.addr,
+	} {
 		if got := backend.last(t); !strings.HasPrefix(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
@@ -59,8 +63,10 @@ func TestRetryAtAnotherUpstream(t *testing.T) {
 
 func TestSameKeySameBackend(t *testing.T) {
 	t.Parallel()
-	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
+	a := startTestServer(t, always(ok))
+	b := startTestServer(t, always(ok))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("hash"),
+		func(c *UpstreamConfig) { c.HashBy = "user" },
 		several(WeightedURL{URL: a.url}, WeightedURL{URL: b.url})))
 	used := map[string]string{}
 	for i := range 50 {
@@ -102,7 +108,9 @@ func TestConnectionsOfABackendAreBounded(t *testing.T) {
 	up, release := hold(t)
 	defer release()
 	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 10} }))
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) {
+		c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 10}
+	}))
 	b.Retain([]*Forwarder{u})
 	var wg sync.WaitGroup
 	for range 2 {
@@ -119,8 +127,11 @@ func TestConnectionsOfABackendAreBounded(t *testing.T) {
 		t.Errorf("got %v, want no backend", err)
 	}
 	// A waiting request gets the connection of one that has ended.
-	b.Retain([]*Forwarder{b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 120_000} }))})
-	ex, ctx := newExchange(t, get("/")), &waitedContext{Context: t.Context()}
+	b.Retain([]*Forwarder{b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) {
+		c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 120_000}
+	}))})
+	ex := newExchange(t, get("/"))
+	ctx := &waitedContext{Context: t.Context()}
 	wg.Go(func() {
 		if _, err := u.Forward(ctx, ex); err != nil {
 			t.Error(err)
@@ -140,7 +151,8 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 	defer release()
 	other := startTestServer(t, always(ok))
 	b := newTestProxy(t, pool.Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
-	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.url}, WeightedURL{URL: other.url}),
+	u := b.Forwarder("", configFor("", balance("round_robin"),
+		several(WeightedURL{URL: up.url}, WeightedURL{URL: other.url}),
 		func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
 	b.Retain([]*Forwarder{u})
 	ex := newExchange(t, get("/"))
@@ -159,23 +171,32 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 func TestPreserveHost(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	f := func(preserve bool, host, want string) {
+
+	type testCase struct {
+		preserveHost bool
+		host         string
+		want         string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(host), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.host), func(t *testing.T) {
 			t.Helper()
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) {
+				c.PreserveHost = tc.preserveHost
+			}))
 			ex := newExchange(t, get("/"))
-			ex.Host = host
+			ex.Host = tc.host
 			forward(t, u, ex)
-			if got := field(up.last(t), "Host"); got != want {
-				t.Errorf("got %q, want %q", got, want)
+			if got := field(up.last(t), "Host"); got != tc.want {
+				t.Errorf("got %q, want %q", got, tc.want)
 			}
 		})
 	}
-	f(false, "shop.example", up.addr)
-	f(true, "Shop.example:8443", "Shop.example:8443")
-	f(true, "us:pw@shop.example", "us:pw@shop.example")
-	f(true, "", up.addr)
+
+	f(testCase{host: "shop.example", want: up.addr})
+	f(testCase{preserveHost: true, host: "Shop.example:8443", want: "Shop.example:8443"})
+	f(testCase{preserveHost: true, host: "us:pw@shop.example", want: "us:pw@shop.example"})
+	f(testCase{preserveHost: true, host: "", want: up.addr})
 }
 
 func TestRequestHeaderRules(t *testing.T) {
@@ -188,7 +209,8 @@ func TestRequestHeaderRules(t *testing.T) {
 			Remove: []string{"Cookie", "X-Debug"},
 		}
 	}))
-	forward(t, u, newExchange(t, get("/", "X-Tenant: red", "x_tenant: red", "Connection: X-Tenant", "Authorization: Bearer t",
+	forward(t, u, newExchange(t, get("/",
+		"X-Tenant: red", "x_tenant: red", "Connection: X-Tenant", "Authorization: Bearer t",
 		"Cookie: a=b", "X-Debug: 1", "X_Debug: 1", "Via: 1.0 old")))
 	head := up.last(t)
 	for _, bad := range []string{"red", "Bearer", "a=b", "ebug", "x_"} {
@@ -196,7 +218,12 @@ func TestRequestHeaderRules(t *testing.T) {
 			t.Errorf("%q is in %q", bad, head)
 		}
 	}
-	for _, good := range []string{"X-Tenant: blue\n", "Authorization: Basic eA==\n", "Via: 1.0 old\n", "Via: 1.1 gateway\n"} {
+	for _, good := range []string{
+		"X-Tenant: blue\n",
+		"Authorization: Basic eA==\n",
+		"Via: 1.0 old\n",
+		"Via: 1.1 gateway\n",
+	} {
 		if strings.Count(head, good) != 1 {
 			t.Errorf("%q is not in %q", good, head)
 		}

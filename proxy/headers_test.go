@@ -70,7 +70,9 @@ func TestRequestHopByHop(t *testing.T) {
 
 func TestConnectionHeaderCannotRemoveFraming(t *testing.T) {
 	t.Parallel()
-	head := sent(t, "POST / HTTP/1.1\r\nHost: shop.example\r\nConnection: Host, Content-Length\r\nContent-Length: 2\r\n\r\nhi")
+	const raw = "POST / HTTP/1.1\r\nHost: shop.example\r\nConnection: Host, Content-Length\r\n" +
+		"Content-Length: 2\r\n\r\nhi"
+	head := sent(t, raw)
 	if field(head, "Content-Length") != "2" || !strings.HasSuffix(head, "\n\nhi") || field(head, "Host") == "" {
 		t.Errorf("got %q", head)
 	}
@@ -199,17 +201,26 @@ func TestResponseHopByHop(t *testing.T) {
 			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
 			ex.Response.Header.SetNoDefaultContentType(true)
 			head := ex.Response.Header.String()
-			for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Authenticate", "Upgrade", "X-Hop", "Content-Type"} {
+			for _, name := range []string{
+				"Connection",
+				"Keep-Alive",
+				"Proxy-Authenticate",
+				"Upgrade",
+				"X-Hop",
+				"Content-Type",
+			} {
 				if got := field(strings.ReplaceAll(head, "\r", ""), name); got != "" {
 					t.Errorf("%q: %s: %s", response, name, got)
 				}
 			}
-			if !strings.HasPrefix(head, "HTTP/1.1 200 ") || !strings.Contains(head, "X-Kept: yes") || string(ex.Response.Body()) != "ok" {
+			if !strings.HasPrefix(head, "HTTP/1.1 200 ") || !strings.Contains(head, "X-Kept: yes") ||
+				string(ex.Response.Body()) != "ok" {
 				t.Errorf("%q: got %q %q", response, head, ex.Response.Body())
 			}
 		})
 	}
-	f("HTTP/1.1 200 OK\r\nConnection: X-Hop, keep-alive\r\nKeep-Alive: 5\r\nX-Hop: 1\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
+	f("HTTP/1.1 200 OK\r\nConnection: X-Hop, keep-alive\r\nKeep-Alive: 5\r\nX-Hop: 1\r\n" +
+		"X-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 200 OK\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.0 200 OK\r\nX-Kept: yes\r\nUpgrade: h2c\r\nProxy-Authenticate: x\r\nContent-Length: 2\r\n\r\nok")
@@ -221,67 +232,113 @@ func TestInvalidPartsOfResponseHeaderAreDropped(t *testing.T) {
 	up := startTestServer(t, always("HTTP/1.1 200 O\x01K\r\nX Bad: 1\r\nX-Good: 1\r\nContent-Length: 0\r\n\r\n"))
 	ex := newExchange(t, get("/"))
 	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
-	if got := ex.Response.Header.String(); strings.Contains(got, "Bad") || strings.Contains(got, "\x01") || !strings.Contains(got, "X-Good: 1") {
+	got := ex.Response.Header.String()
+	if strings.Contains(got, "Bad") || strings.Contains(got, "\x01") || !strings.Contains(got, "X-Good: 1") {
 		t.Errorf("got %q", got)
 	}
 }
 
 func TestResponsesWithoutBody(t *testing.T) {
 	t.Parallel()
-	f := func(method, response string, status, length, connections int) {
+
+	type testCase struct {
+		method          string
+		response        string
+		wantStatus      int
+		wantLength      int // -2 if there is no Content-Length
+		wantConnections int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.method, tc.response), func(t *testing.T) {
 			t.Helper()
-			up := startTestServer(t, always(response))
+			up := startTestServer(t, always(tc.response))
 			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 			for range 2 {
-				ex := newExchange(t, request(method, "/"))
+				ex := newExchange(t, request(tc.method, "/"))
 				forward(t, u, ex)
-				if ex.Response.StatusCode() != status || ex.Response.Header.ContentLength() != length || len(ex.Response.Body()) != 0 {
-					t.Errorf("%s: got %d, length %d, body %q", method, ex.Response.StatusCode(), ex.Response.Header.ContentLength(), ex.Response.Body())
+				if ex.Response.StatusCode() != tc.wantStatus || ex.Response.Header.ContentLength() != tc.wantLength ||
+					len(ex.Response.Body()) != 0 {
+					t.Errorf("%s: got %d, length %d, body %q",
+						tc.method, ex.Response.StatusCode(), ex.Response.Header.ContentLength(), ex.Response.Body())
 				}
 			}
-			if up.connections() != connections {
-				t.Errorf("%s %d: %d connections, want %d", method, status, up.connections(), connections)
+			if up.connections() != tc.wantConnections {
+				t.Errorf("%s %d: %d connections, want %d",
+					tc.method, tc.wantStatus, up.connections(), tc.wantConnections)
 			}
 		})
 	}
-	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", 200, 42, 2)
-	f("GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 42\r\n\r\n", 304, 42, 2)
-	f("GET", "HTTP/1.1 304 Not Modified\r\n\r\n", 304, -2, 1)
-	f("GET", "HTTP/1.1 204 No Content\r\n\r\n", 204, -2, 1) // none
+
+	f(testCase{
+		method:          "HEAD",
+		response:        "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n",
+		wantStatus:      200,
+		wantLength:      42,
+		wantConnections: 2,
+	})
+	f(testCase{
+		method:          "GET",
+		response:        "HTTP/1.1 304 Not Modified\r\nContent-Length: 42\r\n\r\n",
+		wantStatus:      304,
+		wantLength:      42,
+		wantConnections: 2,
+	})
+	f(testCase{
+		method:          "GET",
+		response:        "HTTP/1.1 304 Not Modified\r\n\r\n",
+		wantStatus:      304,
+		wantLength:      -2,
+		wantConnections: 1,
+	})
+	f(testCase{
+		method:          "GET",
+		response:        "HTTP/1.1 204 No Content\r\n\r\n",
+		wantStatus:      204,
+		wantLength:      -2,
+		wantConnections: 1,
+	})
 }
 
 func TestTarget(t *testing.T) {
 	t.Parallel()
-	f := func(base, strip, raw, want string) {
+
+	type testCase struct {
+		basePath    string
+		stripPrefix string
+		target      string
+		want        string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(base, strip, raw), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.basePath, tc.stripPrefix, tc.target), func(t *testing.T) {
 			t.Helper()
 			up := startTestServer(t, always(ok))
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
-			forward(t, u, newExchange(t, get(raw)))
+			config := configFor(up.url+tc.basePath, func(c *UpstreamConfig) { c.StripPrefix = tc.stripPrefix })
+			u := newTestProxy(t, pool.Options{}).Forwarder("", config)
+			forward(t, u, newExchange(t, get(tc.target)))
 			head := up.last(t)
-			if line, _, _ := strings.Cut(head, "\n"); line != "GET "+want+" HTTP/1.1" {
-				t.Errorf("%s + %s - %s: got %q, want %s", base, raw, strip, line, want)
+			if line, _, _ := strings.Cut(head, "\n"); line != "GET "+tc.want+" HTTP/1.1" {
+				t.Errorf("%s + %s - %s: got %q, want %s", tc.basePath, tc.target, tc.stripPrefix, line, tc.want)
 			}
 			if field(head, "Host") != up.addr {
 				t.Errorf("Host is %q, want %q", field(head, "Host"), up.addr)
 			}
 		})
 	}
-	f("", "", "/a/b", "/a/b")
-	f("", "", "/a%3Bb?x=%2F..%2f&y=+", "/a%3Bb?x=%2F..%2f&y=+")
-	f("", "", "/a?", "/a?")
-	f("/", "", "/a", "/a")
-	f("/base/", "", "/a", "/base/a")
-	f("/base", "/api", "/api", "/base/")
-	f("", "/api/users", "/api/users", "/")
-	f("", "/api/users", "/api/users/", "/")
-	f("", "/api/users", "/api/users/1?q", "/1?q")
-	f("", "/api/users/", "/api/users/1", "/1")
-	f("", "/api/users", "/api/usersX", "/api/usersX")
-	f("", "/", "/a", "/a")
+
+	f(testCase{target: "/a/b", want: "/a/b"})
+	f(testCase{target: "/a%3Bb?x=%2F..%2f&y=+", want: "/a%3Bb?x=%2F..%2f&y=+"})
+	f(testCase{target: "/a?", want: "/a?"})
+	f(testCase{basePath: "/", target: "/a", want: "/a"})
+	f(testCase{basePath: "/base/", target: "/a", want: "/base/a"})
+	f(testCase{basePath: "/base", stripPrefix: "/api", target: "/api", want: "/base/"})
+	f(testCase{stripPrefix: "/api/users", target: "/api/users", want: "/"})
+	f(testCase{stripPrefix: "/api/users", target: "/api/users/", want: "/"})
+	f(testCase{stripPrefix: "/api/users", target: "/api/users/1?q", want: "/1?q"})
+	f(testCase{stripPrefix: "/api/users/", target: "/api/users/1", want: "/1"})
+	f(testCase{stripPrefix: "/api/users", target: "/api/usersX", want: "/api/usersX"})
+	f(testCase{stripPrefix: "/", target: "/a", want: "/a"})
 }
 
 func FuzzRewrite(f *testing.F) {
@@ -289,11 +346,18 @@ func FuzzRewrite(f *testing.F) {
 	f.Add("POST / HTTP/1.0\r\nHost: u:p@h\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 	f.Add("PUT http://u:p@h/?q HTTP/1.1\r\nHost: h\r\nTE: x\r\nContent-Length: 1\r\nCookie: a=b\r\nCookie: c\r\n\r\nx")
 	f.Add("GET / HTTP/1.1\r\nHost: h\r\nX_Gate: mallory\r\nConnection: X-Gate\r\nx-drop: 1\r\nX_Drop: 1\r\n\r\n")
-	u := &Forwarder{headers: rewrite.Compile(rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
+	rules := rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}}
+	u := &Forwarder{headers: rewrite.Compile(rules)}
 	f.Fuzz(func(t *testing.T, raw string) {
 		outbound := &transport.Request{Request: &fasthttp.Request{}}
-		ex := &Exchange{Request: &fasthttp.Request{}, Path: "/p", Headers: []Header{{"X-User-ID", "alice"}}, Remove: []string{"X-Role"}}
-		if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil || len(ex.Request.Header.PeekTrailerKeys()) > 0 {
+		ex := &Exchange{
+			Request: &fasthttp.Request{},
+			Path:    "/p",
+			Headers: []Header{{"X-User-ID", "alice"}},
+			Remove:  []string{"X-Role"},
+		}
+		err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw)))
+		if err != nil || len(ex.Request.Header.PeekTrailerKeys()) > 0 {
 			return // the gateway rejects trailers
 		}
 		u.rewriteRequest(ex, outbound)
@@ -311,7 +375,8 @@ func FuzzRewrite(f *testing.F) {
 
 func checkRewritten(t *testing.T, ex *Exchange, lines []string) {
 	t.Helper()
-	if fields := strings.Split(lines[0], " "); len(fields) != 3 || !strings.HasPrefix(fields[1], "/base/p") || fields[2] != "HTTP/1.1" {
+	fields := strings.Split(lines[0], " ")
+	if len(fields) != 3 || !strings.HasPrefix(fields[1], "/base/p") || fields[2] != "HTTP/1.1" {
 		t.Fatalf("request line %q", lines[0])
 	}
 	count := map[string]int{}
@@ -323,7 +388,8 @@ func checkRewritten(t *testing.T, ex *Exchange, lines []string) {
 		name = strings.ToLower(regexp.MustCompile(`[^A-Za-z0-9]`).ReplaceAllString(name, "-"))
 		count[name]++
 		switch name {
-		case "connection", "keep-alive", "te", "upgrade", "expect", "proxy-authorization", "x-role", "x-drop", "forwarded", "x-real-ip":
+		case "connection", "keep-alive", "te", "upgrade", "expect", "proxy-authorization",
+			"x-role", "x-drop", "forwarded", "x-real-ip":
 			t.Fatalf("%q was passed on", line)
 		case "x-user-id":
 			if value != "alice" {
@@ -379,11 +445,16 @@ func TestFramingHeadersWithUnderscoreAreDropped(t *testing.T) {
 
 // BenchmarkRewrite rewrites the request of a browser for the upstream.
 func BenchmarkRewrite(b *testing.B) {
-	const raw = "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: Mozilla/5.0\r\nAccept: */*\r\nAccept-Encoding: gzip, br\r\n" +
+	const raw = "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: Mozilla/5.0\r\nAccept: */*\r\n" +
+		"Accept-Encoding: gzip, br\r\n" +
 		"Accept-Language: en\r\nCookie: a=1; b=2\r\nAuthorization: Bearer x\r\nConnection: keep-alive\r\n\r\n"
 	u := &Forwarder{}
-	request, outbound, reader := &fasthttp.Request{}, &transport.Request{Request: &fasthttp.Request{}}, bufio.NewReader(nil)
-	ids, drop := []Header{{"X-User-ID", "alice"}}, []string{"X-User-ID", "Authorization"}
+	request := &fasthttp.Request{}
+	outbound := &transport.Request{Request: &fasthttp.Request{}}
+	reader := bufio.NewReader(nil)
+	ids := []Header{{"X-User-ID", "alice"}}
+	drop := []string{"X-User-ID", "Authorization"}
+
 	b.ReportAllocs()
 	for b.Loop() {
 		reader.Reset(strings.NewReader(raw))
@@ -391,8 +462,17 @@ func BenchmarkRewrite(b *testing.B) {
 			b.Fatal(err)
 		}
 		ex := &Exchange{
-			Request: request, Path: "/api/1", Headers: ids, Remove: drop, RequestID: "0123456789abcdef",
-			Client: Client{Forwarded: header.Forwarded{Host: "a.example", Scheme: "http", Peer: netip.MustParseAddr("192.0.2.1"), IP: netip.MustParseAddr("192.0.2.1")}},
+			Request:   request,
+			Path:      "/api/1",
+			Headers:   ids,
+			Remove:    drop,
+			RequestID: "0123456789abcdef",
+			Client: Client{Forwarded: header.Forwarded{
+				Host:   "a.example",
+				Scheme: "http",
+				Peer:   netip.MustParseAddr("192.0.2.1"),
+				IP:     netip.MustParseAddr("192.0.2.1"),
+			}},
 		}
 		outbound.Reset()
 		u.rewriteRequest(ex, outbound)

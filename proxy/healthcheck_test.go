@@ -81,7 +81,8 @@ func (w *fakeNetwork) serve(c net.Conn, addr string) {
 		if status == 429 {
 			header = "Retry-After: 3600\r\n"
 		}
-		if _, err := c.Write([]byte("HTTP/1.1 " + strconv.Itoa(status) + " X\r\n" + header + "Content-Length: 0\r\n\r\n")); err != nil {
+		response := "HTTP/1.1 " + strconv.Itoa(status) + " X\r\n" + header + "Content-Length: 0\r\n\r\n"
+		if _, err := c.Write([]byte(response)); err != nil {
 			return
 		}
 	}
@@ -141,26 +142,34 @@ func TestHealthChecksRemoveAndRestoreBackends(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		b, u := checkedBackends(w, nil)
 		defer end(b)
-		check := func(what string, status int, after time.Duration, want string) {
+
+		type step struct {
+			name   string
+			status int // the status of backendA, see fakeNetwork
+			after  time.Duration
+			want   string
+		}
+		check := func(tc step) {
 			t.Helper()
-			w.set(backendA, status)
-			time.Sleep(after)
+			w.set(backendA, tc.status)
+			time.Sleep(tc.after)
 			synctest.Wait()
-			if got := servedBy(t, u); got != want {
-				t.Errorf("%s: served by %s, want %s", what, got, want)
+			if got := servedBy(t, u); got != tc.want {
+				t.Errorf("%s: served by %s, want %s", tc.name, got, tc.want)
 			}
 		}
+
 		const both = backendA + " " + backendB
 		// The first check runs after 0.5 s, the others follow every second.
-		check("at first", 200, 2*time.Second, both)
-		check("one failed check", 503, time.Second, both)
-		check("two failed checks", 503, time.Second, backendB)
-		check("one good check", 200, time.Second, backendB)
-		check("a relapse", 404, time.Second, backendB)
-		check("two good checks", 302, 2*time.Second, both)
-		check("silence", -1, 3*time.Second, backendB)
-		check("back again", 204, 3*time.Second, both)
-		check("refused connections", 0, 2*time.Second, backendB)
+		check(step{name: "at first", status: 200, after: 2 * time.Second, want: both})
+		check(step{name: "one failed check", status: 503, after: time.Second, want: both})
+		check(step{name: "two failed checks", status: 503, after: time.Second, want: backendB})
+		check(step{name: "one good check", status: 200, after: time.Second, want: backendB})
+		check(step{name: "a relapse", status: 404, after: time.Second, want: backendB})
+		check(step{name: "two good checks", status: 302, after: 2 * time.Second, want: both})
+		check(step{name: "silence", status: -1, after: 3 * time.Second, want: backendB})
+		check(step{name: "back again", status: 204, after: 3 * time.Second, want: both})
+		check(step{name: "refused connections", status: 0, after: 2 * time.Second, want: backendB})
 	})
 }
 
@@ -177,7 +186,8 @@ func TestHealthCheckRequest(t *testing.T) {
 			if len(heads) != 11 { // the first one at once
 				t.Errorf("%s received %d health checks in ten seconds", addr, len(heads))
 			}
-			if want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"; heads[0] != want {
+			want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"
+			if heads[0] != want {
 				t.Errorf("got %q", heads[0])
 			}
 		}

@@ -116,7 +116,9 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 		})
 	}
 	b := (*u.upstreams[0].Backends())[0]
-	testutil.Eventually(t, "all requests wait for a connection", func() bool { return b.Conns.InUse() == clients*requests })
+	testutil.Eventually(t, "all requests wait for a connection", func() bool {
+		return b.Conns.InUse() == clients*requests
+	})
 	close(released)
 	burst.Wait()
 	if n := connections.Load(); n != 1 {

@@ -55,7 +55,9 @@ func TestHTTP2Upstream(t *testing.T) {
 		t.Run(fmt.Sprint("TLS ", useTLS), func(t *testing.T) {
 			url, connections := http2Upstream(t, useTLS, func(w http.ResponseWriter, r *http.Request) {
 				body, _ := io.ReadAll(r.Body)
-				w.Header().Set("X-Got", fmt.Sprint(r.Method, " ", r.URL, " ", r.Proto, " ", r.Header["X-Forwarded-Host"], " ", len(body)))
+				received := fmt.Sprint(r.Method, " ", r.URL, " ", r.Proto, " ",
+					r.Header["X-Forwarded-Host"], " ", len(body))
+				w.Header().Set("X-Got", received)
 				if r.URL.Path == "/unknown" {
 					_ = http.NewResponseController(w).Flush() // the length is not known
 				}
@@ -63,7 +65,12 @@ func TestHTTP2Upstream(t *testing.T) {
 			})
 			b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
 			u := b.Forwarder("", configFor(url+"/base"))
-			for path, size := range map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100} {
+			for path, size := range map[string]int{
+				"/":        0,
+				"/small":   100,
+				"/large":   transport.MaxBufferedBody + 1,
+				"/unknown": 100,
+			} {
 				sent := strings.Repeat("x", size)
 				ex := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+sent)
 				forward(t, u, ex)
@@ -113,7 +120,8 @@ func TestHTTP2IsFullDuplex(t *testing.T) {
 		if message != "a" {
 			_, _ = io.WriteString(client, message)
 		}
-		if _, err := io.ReadFull(ex.Response.BodyStream(), answer); err != nil || string(answer) != strings.ToUpper(message) {
+		_, err := io.ReadFull(ex.Response.BodyStream(), answer)
+		if err != nil || string(answer) != strings.ToUpper(message) {
 			t.Fatalf("got %q, %v, want the answer to %q", answer, err, message)
 		}
 	}
@@ -176,25 +184,32 @@ func TestHTTP2Failures(t *testing.T) {
 		}
 	})
 	b := newTestProxy(t, pool.Options{})
-	f := func(path string, want error, requestsWant int32) {
+
+	type testCase struct {
+		path         string
+		wantErr      error
+		wantRequests int32
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
 			t.Helper()
 			requests.Store(0)
 			u := b.Forwarder("", configFor(url, attempts(1), func(c *UpstreamConfig) {
 				c.Retry.Methods = []string{"GET"}
 			}))
-			_, err := u.Forward(t.Context(), newExchange(t, get(path)))
-			if !errors.Is(err, want) {
-				t.Errorf("%s: got %v, want %v", path, err, want)
+			_, err := u.Forward(t.Context(), newExchange(t, get(tc.path)))
+			if !errors.Is(err, tc.wantErr) {
+				t.Errorf("%s: got %v, want %v", tc.path, err, tc.wantErr)
 			}
-			if n := requests.Load(); n != requestsWant {
-				t.Errorf("%s: the upstream got %d requests, want %d", path, n, requestsWant)
+			if n := requests.Load(); n != tc.wantRequests {
+				t.Errorf("%s: the upstream got %d requests, want %d", tc.path, n, tc.wantRequests)
 			}
 		})
 	}
-	f("/reset", ErrUpstream, 2)
-	f("/grpc", nil, 2) // UNAVAILABLE is retried like a 503
+
+	f(testCase{path: "/reset", wantErr: ErrUpstream, wantRequests: 2})
+	f(testCase{path: "/grpc", wantRequests: 2}) // UNAVAILABLE is retried like a 503
 	slow := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
 	if _, err := slow.Forward(t.Context(), newExchange(t, get("/slow"))); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
@@ -232,7 +247,8 @@ func TestUpstreamResetsExpiredRequest(t *testing.T) {
 	defer cancel()
 	ex := newExchange(t, request("POST", "/"))
 	ex.Request.SetBodyStream(bodyUntil{ctx}, -1)
-	if _, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)).Forward(ctx, ex); !errors.Is(err, ErrTimeout) {
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
+	if _, err := u.Forward(ctx, ex); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
 }
@@ -240,7 +256,9 @@ func TestUpstreamResetsExpiredRequest(t *testing.T) {
 // A client that sends only a part of its request does not open the circuit breaker.
 func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
+	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+	})
 	b := newTestProxy(t, pool.Options{})
 	oneFailure := func(c *UpstreamConfig) { c.Breaker.Failures = 1 }
 	u := b.Forwarder("", configFor(url, oneFailure))
@@ -263,7 +281,8 @@ func TestHTTP2IsNegotiated(t *testing.T) {
 	defer server.Close()
 	b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
 	u := b.Forwarder("", configFor("h2://"+server.Listener.Addr().String()))
-	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); err == nil || !strings.Contains(err.Error(), "no application protocol") {
+	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
+	if err == nil || !strings.Contains(err.Error(), "no application protocol") {
 		t.Errorf("got %v, want an error about the protocol", err)
 	}
 }
@@ -344,52 +363,80 @@ func TestGRPCWeb(t *testing.T) {
 		w.Header().Set("Grpc-Status", "0")
 	})
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
-	f := func(contentType, path, sent, want string) {
+
+	type testCase struct {
+		contentType string
+		path        string
+		sent        string
+		want        string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(contentType, path), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.contentType, tc.path), func(t *testing.T) {
 			t.Helper()
-			ex := newExchange(t, request("POST", path, "Content-Type: "+contentType, fmt.Sprint("Content-Length: ", len(sent)))+sent)
-			ex.GRPC = grpc.FormatOf([]byte(contentType))
+			head := request("POST", tc.path,
+				"Content-Type: "+tc.contentType, fmt.Sprint("Content-Length: ", len(tc.sent)))
+			ex := newExchange(t, head+tc.sent)
+			ex.GRPC = grpc.FormatOf([]byte(tc.contentType))
 			forward(t, u, ex)
 			var body bytes.Buffer
-			if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != want {
-				t.Errorf("%s %s: got %q, %v, want %q", contentType, path, body.String(), err, want)
+			if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != tc.want {
+				t.Errorf("%s %s: got %q, %v, want %q", tc.contentType, tc.path, body.String(), err, tc.want)
 			}
-			if got := string(ex.Response.Header.ContentType()); got != contentType && path != "/unknown" {
-				t.Errorf("got the content type %q, want %q", got, contentType)
+			if got := string(ex.Response.Header.ContentType()); got != tc.contentType && tc.path != "/unknown" {
+				t.Errorf("got the content type %q, want %q", got, tc.contentType)
 			}
-			if got := ex.Response.Header.ContentLength(); got > 0 && got != len(want) {
-				t.Errorf("%s %s: got the content length %d, want %d", contentType, path, got, len(want))
+			if got := ex.Response.Header.ContentLength(); got > 0 && got != len(tc.want) {
+				t.Errorf("%s %s: got the content length %d, want %d", tc.contentType, tc.path, got, len(tc.want))
 			}
 			_ = ex.Response.CloseBodyStream()
 		})
 	}
-	const message, succeeded = "\x00\x00\x00\x00\x02hi", "\x80\x00\x00\x00\x10grpc-status: 0\r\n"
-	f("application/grpc-web+proto", "/", message, message+succeeded)
-	f("application/grpc-web+proto", "/unknown", message, "no such method")
-	f("application/grpc-web+proto", "/fails", message, "\x80\x00\x00\x00\x27grpc-status: 5\r\ngrpc-message: unknown\r\n")
+
+	const message = "\x00\x00\x00\x00\x02hi"
+	const succeeded = "\x80\x00\x00\x00\x10grpc-status: 0\r\n"
+	f(testCase{contentType: "application/grpc-web+proto", path: "/", sent: message, want: message + succeeded})
+	f(testCase{contentType: "application/grpc-web+proto", path: "/unknown", sent: message, want: "no such method"})
+	f(testCase{
+		contentType: "application/grpc-web+proto",
+		path:        "/fails",
+		sent:        message,
+		want:        "\x80\x00\x00\x00\x27grpc-status: 5\r\ngrpc-message: unknown\r\n",
+	})
 	encode := base64.StdEncoding.EncodeToString
-	f("application/grpc-web-text+proto", "/", encode([]byte(message)), encode([]byte(message))+encode([]byte(succeeded)))
+	f(testCase{
+		contentType: "application/grpc-web-text+proto",
+		path:        "/",
+		sent:        encode([]byte(message)),
+		want:        encode([]byte(message)) + encode([]byte(succeeded)),
+	})
 }
 
 func TestGRPCStatus(t *testing.T) {
 	t.Parallel()
-	f := func(contentType, status string, want int) {
+
+	type testCase struct {
+		contentType string
+		grpcStatus  string
+		want        int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(contentType, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.contentType, tc.grpcStatus), func(t *testing.T) {
 			t.Helper()
 			var h fasthttp.ResponseHeader
-			h.SetContentType(contentType)
-			h.Set("Grpc-Status", status)
-			if got := grpc.HTTPStatus(&h); got != want {
-				t.Errorf("%s with %q: got %d, want %d", contentType, status, got, want)
+			h.SetContentType(tc.contentType)
+			h.Set("Grpc-Status", tc.grpcStatus)
+			if got := grpc.HTTPStatus(&h); got != tc.want {
+				t.Errorf("%s with %q: got %d, want %d", tc.contentType, tc.grpcStatus, got, tc.want)
 			}
 		})
 	}
-	f("application/grpc", "0", 200)
-	f("application/grpc+proto", "8", 429)
-	f("application/grpc", "99", 500)
-	f("application/grpc", "", 0)
-	f("application/grpc-web", "8", 429)
-	f("text/plain", "8", 0)
+
+	f(testCase{contentType: "application/grpc", grpcStatus: "0", want: 200})
+	f(testCase{contentType: "application/grpc+proto", grpcStatus: "8", want: 429})
+	f(testCase{contentType: "application/grpc", grpcStatus: "99", want: 500})
+	f(testCase{contentType: "application/grpc", grpcStatus: "", want: 0})
+	f(testCase{contentType: "application/grpc-web", grpcStatus: "8", want: 429})
+	f(testCase{contentType: "text/plain", grpcStatus: "8", want: 0})
 }

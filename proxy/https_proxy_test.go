@@ -28,7 +28,8 @@ func useHTTPSProxy(c *UpstreamConfig) { c.UseHTTPSProxy = true }
 func startForwardProxy(t *testing.T, addr string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodConnect || r.RequestURI != "example.com:8443" || r.Header.Get("Proxy-Authorization") != "Basic bWU6cEBzcw==" {
+		if r.Method != http.MethodConnect || r.RequestURI != "example.com:8443" ||
+			r.Header.Get("Proxy-Authorization") != "Basic bWU6cEBzcw==" {
 			w.WriteHeader(http.StatusProxyAuthRequired)
 			return
 		}
@@ -52,7 +53,12 @@ func startForwardProxy(t *testing.T, addr string) string {
 
 func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 	t.Parallel()
-	for scheme, want := range map[string]string{"http": "HTTP/1.1", "https": "HTTP/1.1", "h2c": "HTTP/2.0", "h2": "HTTP/2.0"} {
+	for scheme, want := range map[string]string{
+		"http":  "HTTP/1.1",
+		"https": "HTTP/1.1",
+		"h2c":   "HTTP/2.0",
+		"h2":    "HTTP/2.0",
+	} {
 		t.Run(scheme, func(t *testing.T) {
 			t.Parallel()
 			var wasChecked atomic.Bool
@@ -82,7 +88,11 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 				},
 			})
 			f := p.Forwarder("", configFor(scheme+"://example.com:8443", useHTTPSProxy, func(c *UpstreamConfig) {
-				c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: int(testTimeout.Milliseconds())}
+				c.HealthCheck = &pool.HealthCheckConfig{
+					Path:       "/health",
+					IntervalMS: 100,
+					TimeoutMS:  int(testTimeout.Milliseconds()),
+				}
 			}))
 			p.Retain([]*Forwarder{f})
 			ex := newExchange(t, get("/"))
@@ -96,54 +106,92 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 
 func TestWhichUpstreamsUseHTTPSProxy(t *testing.T) {
 	t.Parallel()
-	f := func(variable, url string, isAllowed bool, want string) {
+
+	type testCase struct {
+		httpsProxy    string // the value of HTTPS_PROXY
+		url           string
+		useHTTPSProxy bool
+		want          string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(variable, url, isAllowed), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.httpsProxy, tc.url, tc.useHTTPSProxy), func(t *testing.T) {
 			t.Helper()
-			p := newTestProxy(t, pool.Options{Resolve: resolveProxy, Proxy: &httpproxy.Config{HTTPSProxy: variable, NoProxy: "10.0.0.0/8"}})
-			if got := p.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.UseHTTPSProxy = isAllowed })).Name(); got != want {
-				t.Errorf("got %s, want %s", got, want)
+			p := newTestProxy(t, pool.Options{
+				Resolve: resolveProxy,
+				Proxy:   &httpproxy.Config{HTTPSProxy: tc.httpsProxy, NoProxy: "10.0.0.0/8"},
+			})
+			config := configFor(tc.url, func(c *UpstreamConfig) { c.UseHTTPSProxy = tc.useHTTPSProxy })
+			if got := p.Forwarder("", config).Name(); got != tc.want {
+				t.Errorf("got %s, want %s", got, tc.want)
 			}
 		})
 	}
-	f("proxy:3128", "https://192.0.2.1", true, "https://192.0.2.1:443+proxy")
-	f("proxy:3128", "https://192.0.2.1", false, "https://192.0.2.1:443")
-	f("", "https://192.0.2.1", true, "https://192.0.2.1:443")
-	f("proxy:3128", "https://10.0.0.1", true, "https://10.0.0.1:443")
-	f("proxy:3128", "https://127.0.0.1", true, "https://127.0.0.1:443")
+
+	f(testCase{
+		httpsProxy:    "proxy:3128",
+		url:           "https://192.0.2.1",
+		useHTTPSProxy: true,
+		want:          "https://192.0.2.1:443+proxy",
+	})
+	f(testCase{httpsProxy: "proxy:3128", url: "https://192.0.2.1", want: "https://192.0.2.1:443"})
+	f(testCase{url: "https://192.0.2.1", useHTTPSProxy: true, want: "https://192.0.2.1:443"})
+	f(testCase{httpsProxy: "proxy:3128", url: "https://10.0.0.1", useHTTPSProxy: true, want: "https://10.0.0.1:443"})
+	f(testCase{httpsProxy: "proxy:3128", url: "https://127.0.0.1", useHTTPSProxy: true, want: "https://127.0.0.1:443"})
 }
 
 func TestErrorsOfHTTPSProxy(t *testing.T) {
 	t.Parallel()
-	f := func(variable, response, want string) {
+
+	type testCase struct {
+		httpsProxy string // the value of HTTPS_PROXY
+		response   string
+		want       string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(variable, response), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.httpsProxy, tc.response), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				dial := func(context.Context, string, string) (net.Conn, error) {
 					client, server := net.Pipe()
 					go func() {
 						readHead(bufio.NewReader(server))
-						io.WriteString(server, response)
+						io.WriteString(server, tc.response)
 					}()
 					return client, nil
 				}
-				p := newProxy(pool.Options{Dial: dial, Resolve: resolveProxy, Proxy: &httpproxy.Config{HTTPSProxy: variable}})
+				p := newProxy(pool.Options{
+					Dial:    dial,
+					Resolve: resolveProxy,
+					Proxy:   &httpproxy.Config{HTTPSProxy: tc.httpsProxy},
+				})
 				defer end(p)
-				forwarder := p.Forwarder("", configFor("https://example.com", useHTTPSProxy, func(c *UpstreamConfig) { c.TimeoutMS = 60_000 }))
+				forwarder := p.Forwarder("", configFor("https://example.com", useHTTPSProxy, func(c *UpstreamConfig) {
+					c.TimeoutMS = 60_000
+				}))
 				_, err := forwarder.Forward(t.Context(), newExchange(t, get("/")))
-				if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "4711") {
-					t.Errorf("got %v, want %q and no password", err, want)
+				if err == nil || !strings.Contains(err.Error(), tc.want) || strings.Contains(err.Error(), "4711") {
+					t.Errorf("got %v, want %q and no password", err, tc.want)
 				}
 			})
 		})
 	}
+
 	const valid = "http://me:4711@proxy:3128"
-	f(valid, "HTTP/1.1 407 4711\r\n\r\n", "HTTPS_PROXY proxy:3128: CONNECT failed: status 407 Proxy Authentication Required")
-	f(valid, strings.Repeat("4711", 10_000), "CONNECT failed: the response is not valid HTTP")
-	f(valid, "HTTP/1.1 200", "CONNECT failed: context deadline exceeded")
+	f(testCase{
+		httpsProxy: valid,
+		response:   "HTTP/1.1 407 4711\r\n\r\n",
+		want:       "HTTPS_PROXY proxy:3128: CONNECT failed: status 407 Proxy Authentication Required",
+	})
+	f(testCase{
+		httpsProxy: valid,
+		response:   strings.Repeat("4711", 10_000),
+		want:       "CONNECT failed: the response is not valid HTTP",
+	})
+	f(testCase{httpsProxy: valid, response: "HTTP/1.1 200", want: "CONNECT failed: context deadline exceeded"})
 	for _, invalid := range []string{"socks5://me:4711@proxy", "http://me:4711%@proxy", "http://me:4711/@proxy"} {
-		f(invalid, "", "HTTPS_PROXY must be http://")
+		f(testCase{httpsProxy: invalid, want: "HTTPS_PROXY must be http://"})
 	}
 }
 

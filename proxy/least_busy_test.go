@@ -53,7 +53,8 @@ func (s balancingScenario) run(t *testing.T) (share []float64) {
 					return
 				}
 				status, factor := s.respond(slices.Index(addrs, addr), strings.Fields(head)[1])
-				time.Sleep(time.Duration(float64(40*time.Millisecond) * factor * math.Exp(0.3*draw(source.NormFloat64)-0.045)))
+				jitter := math.Exp(0.3*draw(source.NormFloat64) - 0.045)
+				time.Sleep(time.Duration(float64(40*time.Millisecond) * factor * jitter))
 				fmt.Fprintf(server, "HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n", status)
 			}
 		}()
@@ -104,11 +105,17 @@ func (s balancingScenario) run(t *testing.T) (share []float64) {
 	return share
 }
 
+// behavior is how a backend responds, see balancingScenario.respond.
+type behavior struct {
+	status        int
+	latencyFactor float64
+}
+
 // firstBackend lets the first backend respond differently from the healthy ones.
-func firstBackend(status int, factor float64) func(int, string) (int, float64) {
+func firstBackend(first behavior) func(int, string) (int, float64) {
 	return func(backend int, _ string) (int, float64) {
 		if backend == 0 {
-			return status, factor
+			return first.status, first.latencyFactor
 		}
 		return 200, 1
 	}
@@ -123,9 +130,10 @@ func TestSlowBackendLosesTraffic(t *testing.T) {
 		"just after a start": {nodes: 1, rate: 80, seconds: 3, backends: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s.respond = firstBackend(200, 10)
+			s.respond = firstBackend(behavior{status: 200, latencyFactor: 10})
 			if share, most := s.run(t), 40/float64(s.backends); share[0] > most {
-				t.Errorf("the slow backend got %.1f %%, want at most %.1f %%, two fifths of its equal share", share[0], most)
+				t.Errorf("the slow backend got %.1f %%, want at most %.1f %%, two fifths of its equal share",
+					share[0], most)
 			}
 		})
 	}
@@ -135,9 +143,14 @@ func TestSlowBackendLosesTraffic(t *testing.T) {
 func TestQuickRefusalsEarnNothing(t *testing.T) {
 	t.Parallel()
 	for _, status := range []int{404, 401, 429} {
-		for _, s := range []balancingScenario{{backends: 2, rate: 10, seconds: 100}, {backends: 2, rate: 500, seconds: 4}, {backends: 3, rate: 100, seconds: 20}} {
+		for _, s := range []balancingScenario{
+			{backends: 2, rate: 10, seconds: 100},
+			{backends: 2, rate: 500, seconds: 4},
+			{backends: 3, rate: 100, seconds: 20},
+		} {
 			t.Run(testutil.CaseName(status, s.backends, s.rate), func(t *testing.T) {
-				s.nodes, s.respond = 1, firstBackend(status, 0.025)
+				s.nodes = 1
+				s.respond = firstBackend(behavior{status: status, latencyFactor: 0.025})
 				if share, equal := s.run(t), 100/float64(s.backends); share[0] > equal+4 {
 					t.Errorf("the backend got %.1f %%, want at most about %.0f %%", share[0], equal)
 				}
@@ -148,7 +161,13 @@ func TestQuickRefusalsEarnNothing(t *testing.T) {
 
 func TestOneQuickBackendOfThreeGetsAboutItsShare(t *testing.T) {
 	t.Parallel()
-	if share := (balancingScenario{nodes: 1, rate: 240, seconds: 10, respond: firstBackend(200, 0.025)}).run(t); share[0] > 37 {
+	s := balancingScenario{
+		nodes:   1,
+		rate:    240,
+		seconds: 10,
+		respond: firstBackend(behavior{status: 200, latencyFactor: 0.025}),
+	}
+	if share := s.run(t); share[0] > 37 {
 		t.Errorf("the quick backend got %.1f %%, want about a third", share[0])
 	}
 }
@@ -160,7 +179,8 @@ func TestEarlierSuccessesEarnNothing(t *testing.T) {
 		nodes: 1, rate: 200, seconds: 10, backends: 2,
 		path: func(i int) string { return map[bool]string{true: "/before", false: "/"}[i < 1000] },
 		respond: func(backend int, path string) (int, float64) {
-			return firstBackend(404, 0.025)(map[string]int{"/before": 1, "/": backend}[path], path)
+			respond := firstBackend(behavior{status: 404, latencyFactor: 0.025})
+			return respond(map[string]int{"/before": 1, "/": backend}[path], path)
 		},
 	}.run(t)
 	if share[0] > 54 {
@@ -170,16 +190,27 @@ func TestEarlierSuccessesEarnNothing(t *testing.T) {
 
 func TestWrittenWeightsHoldForASlowVersion(t *testing.T) {
 	t.Parallel()
-	s := balancingScenario{nodes: 1, rate: 50, seconds: 20, backends: 2, weights: []int{50, 50}, respond: firstBackend(200, 6)}
+	s := balancingScenario{
+		nodes:    1,
+		rate:     50,
+		seconds:  20,
+		backends: 2,
+		weights:  []int{50, 50},
+		respond:  firstBackend(behavior{status: 200, latencyFactor: 6}),
+	}
 	near(t, "50:50", s.run(t), 50, 50)
 }
 
 // The failing backend has no active requests, so it looks better the busier the others are.
 func TestBackendThatFailsAtOnceIsAvoided(t *testing.T) {
 	t.Parallel()
-	for _, s := range []balancingScenario{{nodes: 3, rate: 240, seconds: 20}, {nodes: 1, rate: 1500, seconds: 8}, {nodes: 1, rate: 5, seconds: 120}} {
+	for _, s := range []balancingScenario{
+		{nodes: 3, rate: 240, seconds: 20},
+		{nodes: 1, rate: 1500, seconds: 8},
+		{nodes: 1, rate: 5, seconds: 120},
+	} {
 		t.Run(fmt.Sprint(s.rate, " per second"), func(t *testing.T) {
-			s.respond = firstBackend(500, 0.025)
+			s.respond = firstBackend(behavior{status: 500, latencyFactor: 0.025})
 			if share := s.run(t); share[0] > 5 {
 				t.Errorf("%d requests/s: the failing backend got %.1f %%, want at most 5 %%", s.rate, share[0])
 			}
@@ -213,7 +244,8 @@ func TestHealthyBackendsStayInUse(t *testing.T) {
 					},
 				}.run(t)
 				if slices.Min(share) < 15 {
-					t.Errorf("%s for %s: the other requests were spread as %.1f %%, want at least 15 %% each", name, hostile, share)
+					t.Errorf("%s for %s: the other requests were spread as %.1f %%, want at least 15 %% each",
+						name, hostile, share)
 				}
 			})
 		}

@@ -22,7 +22,11 @@ import (
 func candidatesOf(n int) (out []*candidate) {
 	for i := range n {
 		addr := fmt.Sprintf("192.0.2.%d:80", i)
-		b := &pool.Backend{Addr: addr, ID: xxhash.Sum64String(addr), Conns: pool.NewConnLimiter(pool.ConnectionsConfig{Max: 1000}, nil)}
+		b := &pool.Backend{
+			Addr:  addr,
+			ID:    xxhash.Sum64String(addr),
+			Conns: pool.NewConnLimiter(pool.ConnectionsConfig{Max: 1000}, nil),
+		}
 		out = append(out, &candidate{Backend: b})
 		out[i].hasSucceeded.Store(true)
 	}
@@ -58,33 +62,41 @@ func near(t *testing.T, what string, got []float64, want ...float64) {
 
 func TestUpstreamsAreChosenByWeight(t *testing.T) {
 	t.Parallel()
-	f := func(weights []int, want ...float64) {
+
+	type testCase struct {
+		weights     []int
+		wantPercent []float64
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(weights), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.weights), func(t *testing.T) {
 			t.Helper()
-			upstreams := upstreamsOf(weights...)
-			near(t, "hash", shares(len(weights), 20_000, func(i int) int {
+			upstreams := upstreamsOf(tc.weights...)
+			near(t, "hash", shares(len(tc.weights), 20_000, func(i int) int {
 				return slices.Index(upstreams, rendezvous(upstreams, xxhash.Sum64String(fmt.Sprint("user", i))))
-			}), want...)
-			near(t, "round robin", shares(len(weights), 20_000, func(int) int {
+			}), tc.wantPercent...)
+			near(t, "round robin", shares(len(tc.weights), 20_000, func(int) int {
 				chosen, _ := new(Forwarder).smoothWeightedRR(upstreams)
 				return slices.Index(upstreams, chosen)
-			}), want...)
+			}), tc.wantPercent...)
 		})
 	}
-	f([]int{1, 1}, 50, 50)
-	f([]int{1, 1, 1, 1}, 25, 25, 25, 25)
-	f([]int{3, 1}, 75, 25)
-	f([]int{5, 1, 4}, 50, 10, 40)
-	f([]int{1000, 1}, 99.9, 0.1)
+
+	f(testCase{weights: []int{1, 1}, wantPercent: []float64{50, 50}})
+	f(testCase{weights: []int{1, 1, 1, 1}, wantPercent: []float64{25, 25, 25, 25}})
+	f(testCase{weights: []int{3, 1}, wantPercent: []float64{75, 25}})
+	f(testCase{weights: []int{5, 1, 4}, wantPercent: []float64{50, 10, 40}})
+	f(testCase{weights: []int{1000, 1}, wantPercent: []float64{99.9, 0.1}})
 }
 
 // These requests do not end, so they show how p2c spreads load.
 func TestP2CSpreadsLoadEvenly(t *testing.T) {
 	t.Parallel()
-	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(8)
+	f := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}
+	candidates := candidatesOf(8)
 	for range 800 {
-		_, _ = candidates[f.twoChoices(candidates)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
+		// The limit is not reached.
+		_, _ = candidates[f.twoChoices(candidates)].Conns.Acquire(t.Context(), netip.Addr{}, 0)
 	}
 	for i, c := range candidates {
 		if got := c.Conns.InUse(); got < 90 || got > 110 {
@@ -118,40 +130,62 @@ func TestWeightedRoundRobinIsSmooth(t *testing.T) {
 func TestHashMovesFewKeys(t *testing.T) {
 	t.Parallel()
 	const keys = 10_000
-	f := func(before, after []*candidate, wantShare float64, mayMove func(from, to *candidate) bool) {
+
+	type testCase struct {
+		before    []*candidate
+		after     []*candidate
+		wantShare float64
+		mayMove   func(from, to *candidate) bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(wantShare), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.wantShare), func(t *testing.T) {
 			t.Helper()
 			moved := 0
 			for i := range keys {
 				key := xxhash.Sum64String(fmt.Sprint("key", i))
-				from, to := rendezvous(before, key), rendezvous(after, key)
+				from := rendezvous(tc.before, key)
+				to := rendezvous(tc.after, key)
 				if from == to {
 					continue
 				}
-				if moved++; !mayMove(from, to) {
+				moved++
+				if !tc.mayMove(from, to) {
 					t.Fatalf("key %d moved from %s to %s", i, from.Addr, to.Addr)
 				}
 			}
-			if share := float64(moved) / keys; math.Abs(share-wantShare) > 0.02 {
-				t.Errorf("%.3f of the keys moved, want about %.3f", share, wantShare)
+			if share := float64(moved) / keys; math.Abs(share-tc.wantShare) > 0.02 {
+				t.Errorf("%.3f of the keys moved, want about %.3f", share, tc.wantShare)
 			}
 		})
 	}
+
 	ten := candidatesOf(10)
-	f(ten, ten[:9], 0.1, func(from, _ *candidate) bool { return from == ten[9] })
-	f(ten[:9], ten, 0.1, func(_, to *candidate) bool { return to == ten[9] })
+	f(testCase{
+		before:    ten,
+		after:     ten[:9],
+		wantShare: 0.1,
+		mayMove:   func(from, _ *candidate) bool { return from == ten[9] },
+	})
+	f(testCase{
+		before:    ten[:9],
+		after:     ten,
+		wantShare: 0.1,
+		mayMove:   func(_, to *candidate) bool { return to == ten[9] },
+	})
 	reversed := slices.Clone(ten)
 	slices.Reverse(reversed)
-	f(ten, reversed, 0, nil)
+	f(testCase{before: ten, after: reversed, wantShare: 0})
 }
 
 // All nodes of a cluster must choose the same backend, even if their versions differ.
 func TestHashIsStable(t *testing.T) {
 	t.Parallel()
-	chosen, upstreams := "", upstreamsOf(1, 1, 2)
+	chosen := ""
+	upstreams := upstreamsOf(1, 1, 2)
 	for i := range 20 {
-		chosen += strconv.Itoa(slices.Index(upstreams, rendezvous(upstreams, xxhash.Sum64String(fmt.Sprint("user", i)))))
+		key := xxhash.Sum64String(fmt.Sprint("user", i))
+		chosen += strconv.Itoa(slices.Index(upstreams, rendezvous(upstreams, key)))
 	}
 	if chosen != "21111212010200200222" {
 		t.Errorf("got %s", chosen)
@@ -182,7 +216,8 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 		}
 		return time.Now()
 	}})
-	u := b.Forwarder("", configFor("", several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB})))
+	upstreams := several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB})
+	u := b.Forwarder("", configFor("", upstreams))
 	if _, err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}
@@ -201,7 +236,10 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 func BenchmarkChoose(b *testing.B) {
 	candidates := candidatesOf(8)
 	for _, policy := range []string{balanceP2C, balanceRoundRobin, balanceHash} {
-		u := &forwardCall{Forwarder: &Forwarder{config: UpstreamConfig{Balance: policy}, rand: rand.Float64}, ex: &Exchange{}}
+		u := &forwardCall{
+			Forwarder: &Forwarder{config: UpstreamConfig{Balance: policy}, rand: rand.Float64},
+			ex:        &Exchange{},
+		}
 		b.Run(policy, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {

@@ -63,7 +63,12 @@ func startTestServer(t *testing.T, answer func(n int, head string) string) *test
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &testServer{url: "http://" + l.Addr().String(), addr: l.Addr().String(), answer: answer, open: map[net.Conn]bool{}}
+	b := &testServer{
+		url:    "http://" + l.Addr().String(),
+		addr:   l.Addr().String(),
+		answer: answer,
+		open:   map[net.Conn]bool{},
+	}
 	b.wg.Go(func() {
 		for {
 			c, err := l.Accept()
@@ -233,10 +238,15 @@ func attempts(n int) func(*UpstreamConfig) {
 func newExchange(t testing.TB, raw string) *Exchange {
 	t.Helper()
 	ex := &Exchange{
-		Request: &fasthttp.Request{}, Response: &fasthttp.Response{},
-		Host: "shop.example",
+		Request:  &fasthttp.Request{},
+		Response: &fasthttp.Response{},
+		Host:     "shop.example",
 		Client: Client{Forwarded: header.Forwarded{
-			IP: netip.MustParseAddr("203.0.113.9"), Peer: netip.MustParseAddr("10.0.0.7"), Scheme: "http", Host: "shop.example", Port: "80",
+			IP:     netip.MustParseAddr("203.0.113.9"),
+			Peer:   netip.MustParseAddr("10.0.0.7"),
+			Scheme: "http",
+			Host:   "shop.example",
+			Port:   "80",
 		}},
 	}
 	if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {

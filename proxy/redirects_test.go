@@ -16,7 +16,8 @@ func received(t *testing.T, c UpstreamConfig, path, header, name string, change 
 	var up *testServer
 	up = startTestServer(t, func(int, string) string {
 		_, port, _ := strings.Cut(up.addr, ":")
-		return "HTTP/1.1 302 Found\r\n" + strings.NewReplacer("UP", up.addr, "PORT", port).Replace(header) + "\r\nContent-Length: 0\r\n\r\n"
+		lines := strings.NewReplacer("UP", up.addr, "PORT", port).Replace(header)
+		return "HTTP/1.1 302 Found\r\n" + lines + "\r\nContent-Length: 0\r\n\r\n"
 	})
 	c.URL = strings.Replace(c.URL, "UP", up.addr, 1)
 	ex := newExchange(t, get(path))
@@ -35,51 +36,76 @@ func strip(prefix string) func(*UpstreamConfig) {
 // URLs that point to the upstream are rewritten to the address that the client used.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
-	f := func(c UpstreamConfig, path, location, want string) {
+
+	type testCase struct {
+		config   UpstreamConfig
+		path     string
+		location string
+		want     string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(path, location), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.path, tc.location), func(t *testing.T) {
 			t.Helper()
 			for _, name := range []string{"Location", "Content-Location"} {
-				if got := received(t, c, path, name+": "+location, name); got != want {
-					t.Errorf("%s: %s %s: got %s, want %s", path, name, location, got, want)
+				if got := received(t, tc.config, tc.path, name+": "+tc.location, name); got != tc.want {
+					t.Errorf("%s: %s %s: got %s, want %s", tc.path, name, tc.location, got, tc.want)
 				}
 			}
 		})
 	}
-	plain, shop := configFor("http://UP"), configFor("http://UP", strip("/shop"))
-	f(plain, "/a", "http://UP/b?c=http://UP#d", "/b?c=http://UP#d")
-	f(plain, "/a", "HTTP://UP", "/")
-	f(plain, "/a", "http://UP?q", "/?q")
-	f(plain, "/a", "http://UP//other.example", "/.//other.example")
-	f(plain, "/a", `http://UP/\other.example`, `/./\other.example`)
-	f(plain, "/a", "http://UP/\t/other.example", "/./\t/other.example")
-	f(shop, "/shop/a", "http://UP/login", "/shop/login")
-	f(shop, "/shop", "http://UP/", "/shop/")
-	f(shop, "/other", "http://UP/login", "/login")
+
+	plain := configFor("http://UP")
+	shop := configFor("http://UP", strip("/shop"))
+	f(testCase{config: plain, path: "/a", location: "http://UP/b?c=http://UP#d", want: "/b?c=http://UP#d"})
+	f(testCase{config: plain, path: "/a", location: "HTTP://UP", want: "/"})
+	f(testCase{config: plain, path: "/a", location: "http://UP?q", want: "/?q"})
+	f(testCase{config: plain, path: "/a", location: "http://UP//other.example", want: "/.//other.example"})
+	f(testCase{config: plain, path: "/a", location: `http://UP/\other.example`, want: `/./\other.example`})
+	f(testCase{config: plain, path: "/a", location: "http://UP/\t/other.example", want: "/./\t/other.example"})
+	f(testCase{config: shop, path: "/shop/a", location: "http://UP/login", want: "/shop/login"})
+	f(testCase{config: shop, path: "/shop", location: "http://UP/", want: "/shop/"})
+	f(testCase{config: shop, path: "/other", location: "http://UP/login", want: "/login"})
 	// Applications that know their prefix have already added it.
-	f(shop, "/shop/a", "http://UP/shop/login", "/shop/login")
-	f(shop, "/shop/a", "http://UP/shopping", "/shop/shopping")
-	f(configFor("http://UP/v1", strip("/shop")), "/shop/a", "http://UP/v1/login", "/shop/login")
-	f(configFor("http://UP/shop/v1", strip("/shop")), "/shop/a", "http://UP/shop/v1/b", "/shop/b")
-	f(configFor("http://UP/v1"), "/a", "http://UP/v1", "/")
+	f(testCase{config: shop, path: "/shop/a", location: "http://UP/shop/login", want: "/shop/login"})
+	f(testCase{config: shop, path: "/shop/a", location: "http://UP/shopping", want: "/shop/shopping"})
+	f(testCase{
+		config:   configFor("http://UP/v1", strip("/shop")),
+		path:     "/shop/a",
+		location: "http://UP/v1/login",
+		want:     "/shop/login",
+	})
+	f(testCase{
+		config:   configFor("http://UP/shop/v1", strip("/shop")),
+		path:     "/shop/a",
+		location: "http://UP/shop/v1/b",
+		want:     "/shop/b",
+	})
+	f(testCase{config: configFor("http://UP/v1"), path: "/a", location: "http://UP/v1", want: "/"})
 	// A path without a host can mean another application on the public host, or contain the prefix.
-	f(shop, "/shop/login", "/login", "/login")
-	f(shop, "/shop/a", "/shop/login", "/shop/login")
-	f(shop, "/shop/a", "../login", "../login")
+	f(testCase{config: shop, path: "/shop/login", location: "/login", want: "/login"})
+	f(testCase{config: shop, path: "/shop/a", location: "/shop/login", want: "/shop/login"})
+	f(testCase{config: shop, path: "/shop/a", location: "../login", want: "../login"})
 	// But not if it only differs by the slash at the end.
-	f(shop, "/shop/a", "/a/?q=1", "/shop/a/?q=1")
-	f(shop, "/shop/a/", "/a", "/shop/a")
-	f(shop, "/shop/shop", "http://UP/shop/", "/shop/shop/")
-	f(configFor("http://UP/v1"), "/a", "/v1/a/", "/v1/a/") // which can also be public
+	f(testCase{config: shop, path: "/shop/a", location: "/a/?q=1", want: "/shop/a/?q=1"})
+	f(testCase{config: shop, path: "/shop/a/", location: "/a", want: "/shop/a"})
+	f(testCase{config: shop, path: "/shop/shop", location: "http://UP/shop/", want: "/shop/shop/"})
+	// This path can also be public.
+	f(testCase{config: configFor("http://UP/v1"), path: "/a", location: "/v1/a/", want: "/v1/a/"})
 	// Other hosts.
-	f(shop, "/shop/a", "http://UP0/login", "http://UP0/login")
-	f(shop, "/shop/a", "https://login.example/?back=http://UP/", "https://login.example/?back=http://UP/")
-	f(shop, "/shop/a", "https://login.example", "https://login.example")
-	f(shop, "/shop/a", "http://127.0.0.1/", "http://127.0.0.1/")
-	f(shop, "/shop/a", "http://UP@login.example/", "http://UP@login.example/")
-	f(shop, "/shop/a", "app://UP/login", "app://UP/login")
-	f(shop, "/shop/a", "//login.example/a", "//login.example/a")
-	f(shop, "/shop/a", "///UP/login", "///UP/login")
+	f(testCase{config: shop, path: "/shop/a", location: "http://UP0/login", want: "http://UP0/login"})
+	f(testCase{
+		config:   shop,
+		path:     "/shop/a",
+		location: "https://login.example/?back=http://UP/",
+		want:     "https://login.example/?back=http://UP/",
+	})
+	f(testCase{config: shop, path: "/shop/a", location: "https://login.example", want: "https://login.example"})
+	f(testCase{config: shop, path: "/shop/a", location: "http://127.0.0.1/", want: "http://127.0.0.1/"})
+	f(testCase{config: shop, path: "/shop/a", location: "http://UP@login.example/", want: "http://UP@login.example/"})
+	f(testCase{config: shop, path: "/shop/a", location: "app://UP/login", want: "app://UP/login"})
+	f(testCase{config: shop, path: "/shop/a", location: "//login.example/a", want: "//login.example/a"})
+	f(testCase{config: shop, path: "/shop/a", location: "///UP/login", want: "///UP/login"})
 }
 
 func TestRedirectsToEachFormOfTheAddress(t *testing.T) {
@@ -115,7 +141,8 @@ func TestRefreshHeader(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(refresh), func(t *testing.T) {
 			t.Helper()
-			if got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Refresh: "+refresh, "Refresh"); got != want {
+			got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Refresh: "+refresh, "Refresh")
+			if got != want {
 				t.Errorf("%s: got %s, want %s", refresh, got, want)
 			}
 		})
@@ -129,27 +156,39 @@ func TestRefreshHeader(t *testing.T) {
 // With preserve_host, an upstream knows the public host, but not that the client used https.
 func TestRedirectsWithPreserveHost(t *testing.T) {
 	t.Parallel()
-	f := func(scheme, location, want string) {
+
+	type testCase struct {
+		clientScheme string
+		location     string
+		want         string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(scheme, location), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.clientScheme, tc.location), func(t *testing.T) {
 			t.Helper()
 			c := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
-			got := received(t, c, "/shop/a", "Location: "+location, "Location", func(ex *Exchange) { ex.Client.Scheme = scheme })
-			if got != want {
-				t.Errorf("%s: %s: got %s, want %s", scheme, location, got, want)
+			got := received(t, c, "/shop/a", "Location: "+tc.location, "Location",
+				func(ex *Exchange) { ex.Client.Scheme = tc.clientScheme })
+			if got != tc.want {
+				t.Errorf("%s: %s: got %s, want %s", tc.clientScheme, tc.location, got, tc.want)
 			}
 		})
 	}
-	f("https", "http://shop.example/a/", "/shop/a/")
-	f("https", "http://shop.example:80/login", "/login")
-	f("http", "http://shop.example/login", "/login")
-	f("http", "https://shop.example/a", "https://shop.example/a") // it requires https
+
+	f(testCase{clientScheme: "https", location: "http://shop.example/a/", want: "/shop/a/"})
+	f(testCase{clientScheme: "https", location: "http://shop.example:80/login", want: "/login"})
+	f(testCase{clientScheme: "http", location: "http://shop.example/login", want: "/login"})
+	// The upstream requires https.
+	f(testCase{clientScheme: "http", location: "https://shop.example/a", want: "https://shop.example/a"})
 }
 
 func TestRedirectsBehindAnotherProxy(t *testing.T) {
 	t.Parallel()
-	got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Location: http://UP/b", "Location", func(ex *Exchange) {
-		ex.Host, ex.Client.Host, ex.Client.Prefix = "gateway:8080", "public.example", "/eu"
+	c := configFor("http://UP", strip("/shop"))
+	got := received(t, c, "/shop/a", "Location: http://UP/b", "Location", func(ex *Exchange) {
+		ex.Host = "gateway:8080"
+		ex.Client.Host = "public.example"
+		ex.Client.Prefix = "/eu"
 	})
 	if got != "/eu/shop/b" {
 		t.Errorf("got %s, want /eu/shop/b", got)
@@ -159,27 +198,37 @@ func TestRedirectsBehindAnotherProxy(t *testing.T) {
 // The route can rewrite the path to anything.
 func TestRedirectsOfRewrittenPaths(t *testing.T) {
 	t.Parallel()
-	f := func(public, path, location, want string) {
+
+	type testCase struct {
+		publicPath string
+		path       string
+		location   string
+		want       string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(public, path, location), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.publicPath, tc.path, tc.location), func(t *testing.T) {
 			t.Helper()
-			got := received(t, configFor("http://UP"), path, "Location: http://UP"+location, "Location", func(ex *Exchange) { ex.PublicPath = public })
-			if got != want {
-				t.Errorf("%s as %s: %s: got %s, want %s", public, path, location, got, want)
+			got := received(t, configFor("http://UP"), tc.path, "Location: http://UP"+tc.location, "Location",
+				func(ex *Exchange) { ex.PublicPath = tc.publicPath })
+			if got != tc.want {
+				t.Errorf("%s as %s: %s: got %s, want %s", tc.publicPath, tc.path, tc.location, got, tc.want)
 			}
 		})
 	}
-	f("/users/7/orders", "/v2/people/7/orders", "/v2/people/8", "/users/8")
-	f("/users/7", "/me", "/me/photo", "/users/7/photo")
-	f("/users/7", "/me", "/login", "/login")
-	f("/a/b", "/b", "/c", "/a/c")
-	f("//evil.example/b", "/b", "/b/", "/.//evil.example/b/")
+
+	f(testCase{publicPath: "/users/7/orders", path: "/v2/people/7/orders", location: "/v2/people/8", want: "/users/8"})
+	f(testCase{publicPath: "/users/7", path: "/me", location: "/me/photo", want: "/users/7/photo"})
+	f(testCase{publicPath: "/users/7", path: "/me", location: "/login", want: "/login"})
+	f(testCase{publicPath: "/a/b", path: "/b", location: "/c", want: "/a/c"})
+	f(testCase{publicPath: "//evil.example/b", path: "/b", location: "/b/", want: "/.//evil.example/b/"})
 }
 
 // The client chooses the path. It must not lead to another host.
 func TestRedirectsToAPathStayOnTheHost(t *testing.T) {
 	t.Parallel()
-	got := received(t, configFor("http://UP"), "/b", "Location: /b/", "Location", func(ex *Exchange) { ex.PublicPath = "//evil.example/b" })
+	got := received(t, configFor("http://UP"), "/b", "Location: /b/", "Location",
+		func(ex *Exchange) { ex.PublicPath = "//evil.example/b" })
 	if got != "/b/" {
 		t.Errorf("got %s", got)
 	}
@@ -188,35 +237,60 @@ func TestRedirectsToAPathStayOnTheHost(t *testing.T) {
 // Clients send a cookie back only if its domain and path are those that they used.
 func TestCookiesOfUpstreams(t *testing.T) {
 	t.Parallel()
-	f := func(c UpstreamConfig, path, cookie, want string) {
+
+	type testCase struct {
+		config UpstreamConfig
+		path   string
+		cookie string
+		want   string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(path, cookie), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.path, tc.cookie), func(t *testing.T) {
 			t.Helper()
-			if got := received(t, c, path, "Set-Cookie: "+cookie, "Set-Cookie"); got != want {
-				t.Errorf("%s: %s: got %s, want %s", path, cookie, got, want)
+			if got := received(t, tc.config, tc.path, "Set-Cookie: "+tc.cookie, "Set-Cookie"); got != tc.want {
+				t.Errorf("%s: %s: got %s, want %s", tc.path, tc.cookie, got, tc.want)
 			}
 		})
 	}
+
 	shop := configFor("http://UP", strip("/shop"))
-	f(shop, "/shop/login", "a=b; Path=/admin; HttpOnly", "a=b; Path=/shop/admin; HttpOnly")
-	f(shop, "/shop/login", "a=b; Path=/shop/admin", "a=b; Path=/shop/admin")
-	f(shop, "/shop/login", "a=b; Path=/", "a=b; Path=/") // other applications may need it too
-	f(shop, "/shop/login", "a=b; Path=/shop", "a=b; Path=/shop")
-	f(configFor("http://UP/app", strip("/shop")), "/shop/login", "JSESSIONID=1;path=/app;Secure", "JSESSIONID=1;path=/shop;Secure")
-	f(configFor("http://UP/app"), "/login", "a=b; Path=/app", "a=b; Path=/")
-	f(shop, "/shop/login", "a=b; Domain=127.0.0.1; Path=/", "a=b; Path=/")
-	f(shop, "/shop/login", "a=b; domain=.127.0.0.1", "a=b")
-	f(shop, "/shop/login", "a=b; Domain=shop.example", "a=b; Domain=shop.example")
+	f(testCase{
+		config: shop,
+		path:   "/shop/login",
+		cookie: "a=b; Path=/admin; HttpOnly",
+		want:   "a=b; Path=/shop/admin; HttpOnly",
+	})
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/shop/admin", want: "a=b; Path=/shop/admin"})
+	// Other applications may need it too.
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/", want: "a=b; Path=/"})
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/shop", want: "a=b; Path=/shop"})
+	f(testCase{
+		config: configFor("http://UP/app", strip("/shop")),
+		path:   "/shop/login",
+		cookie: "JSESSIONID=1;path=/app;Secure",
+		want:   "JSESSIONID=1;path=/shop;Secure",
+	})
+	f(testCase{config: configFor("http://UP/app"), path: "/login", cookie: "a=b; Path=/app", want: "a=b; Path=/"})
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Domain=127.0.0.1; Path=/", want: "a=b; Path=/"})
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; domain=.127.0.0.1", want: "a=b"})
+	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Domain=shop.example", want: "a=b; Domain=shop.example"})
 	const odd = `a={"b": "/c"} ;; PATH = / ; Path; sAmEsItE=Lax;Expires=Thu, 01 Jan 2099 00:00:00 GMT; x=é`
-	f(shop, "/shop/login", odd, odd)
-	f(shop, "/shop/login", odd+"\r\nSet-Cookie: a=2; Path=/x\r\nSet-Cookie: a=3", odd+" | a=2; Path=/shop/x | a=3")
+	f(testCase{config: shop, path: "/shop/login", cookie: odd, want: odd})
+	f(testCase{
+		config: shop,
+		path:   "/shop/login",
+		cookie: odd + "\r\nSet-Cookie: a=2; Path=/x\r\nSet-Cookie: a=3",
+		want:   odd + " | a=2; Path=/shop/x | a=3",
+	})
 }
 
 // A link to such a path must not change who receives the cookie.
 func TestPathAddsNoAttributesToCookies(t *testing.T) {
 	t.Parallel()
 	const cookie = "a=b; Path=/app; SameSite=Lax"
-	got := received(t, configFor("http://UP"), "/login", "Set-Cookie: "+cookie, "Set-Cookie", func(ex *Exchange) { ex.PublicPath = "/x;Domain=example.com/login" })
+	got := received(t, configFor("http://UP"), "/login", "Set-Cookie: "+cookie, "Set-Cookie",
+		func(ex *Exchange) { ex.PublicPath = "/x;Domain=example.com/login" })
 	if got != cookie {
 		t.Errorf("got %s, want %s", got, cookie)
 	}
@@ -228,7 +302,8 @@ func TestDomainsThatClientsAccept(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:8080", "shop.127.0.0.1"} {
 		t.Run(host, func(t *testing.T) {
-			got := received(t, configFor("http://UP"), "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie", func(ex *Exchange) { ex.Client.Host = host })
+			got := received(t, configFor("http://UP"), "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie",
+				func(ex *Exchange) { ex.Client.Host = host })
 			if got != "a=b; Domain=127.0.0.1" {
 				t.Errorf("%s: got %s", host, got)
 			}
@@ -255,26 +330,39 @@ func TestRedirectsOverHTTP2(t *testing.T) {
 
 func TestForwardedPrefix(t *testing.T) {
 	t.Parallel()
-	f := func(prefix, base, public, path string, trusted bool, want string) {
+
+	type testCase struct {
+		stripPrefix string
+		basePath    string
+		publicPath  string
+		path        string
+		trusted     bool
+		want        string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(prefix, base, public, path, trusted), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.stripPrefix, tc.basePath, tc.publicPath, tc.path, tc.trusted), func(t *testing.T) {
 			t.Helper()
 			up := startTestServer(t, always(ok))
-			ex := newExchange(t, get(path, "X-Forwarded-Prefix: /ignored"))
-			if ex.PublicPath = public; trusted {
+			ex := newExchange(t, get(tc.path, "X-Forwarded-Prefix: /ignored"))
+			ex.PublicPath = tc.publicPath
+			if tc.trusted {
 				ex.Client.Prefix = "/eu/de"
 			}
-			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, strip(prefix))), ex)
-			if got := field(up.last(t), "X-Forwarded-Prefix"); got != want {
-				t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q", prefix, path, trusted, got, want)
+			config := configFor(up.url+tc.basePath, strip(tc.stripPrefix))
+			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", config), ex)
+			if got := field(up.last(t), "X-Forwarded-Prefix"); got != tc.want {
+				t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q",
+					tc.stripPrefix, tc.path, tc.trusted, got, tc.want)
 			}
 		})
 	}
-	f("", "", "", "/a", false, "")
-	f("", "", "", "/a", true, "/eu/de")
-	f("/api", "", "", "/api/a", false, "/api")
-	f("/api/", "/v1", "", "/api", false, "/api")
-	f("/api", "", "", "/api/a", true, "/eu/de/api")
-	f("/api", "", "", "/other", false, "")
-	f("", "", "/api/a", "/v2/a", false, "") // rewrite: "/v2/*"
+
+	f(testCase{path: "/a", want: ""})
+	f(testCase{path: "/a", trusted: true, want: "/eu/de"})
+	f(testCase{stripPrefix: "/api", path: "/api/a", want: "/api"})
+	f(testCase{stripPrefix: "/api/", basePath: "/v1", path: "/api", want: "/api"})
+	f(testCase{stripPrefix: "/api", path: "/api/a", trusted: true, want: "/eu/de/api"})
+	f(testCase{stripPrefix: "/api", path: "/other", want: ""})
+	f(testCase{publicPath: "/api/a", path: "/v2/a", want: ""}) // rewrite: "/v2/*"
 }

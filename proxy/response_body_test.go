@@ -64,13 +64,16 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	for _, onBody := range []func([]byte){nil, func([]byte) {}} {
 		t.Run(fmt.Sprint("with cost ", onBody != nil), func(t *testing.T) {
 			b := newTestProxy(t, pool.Options{})
-			u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
+			u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) {
+				c.Connections = &pool.ConnectionsConfig{Max: 1}
+			}))
 			b.Retain([]*Forwarder{u})
-			first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/"))
+			first := newExchange(t, request("GET", "/"))
+			second := newExchange(t, request("GET", "/"))
 			first.OnBody = onBody
 			forward(t, u, first)
 			_, err := u.Forward(t.Context(), second)
-			if isRefused := err != nil; isRefused != (onBody != nil) {
+			if isRejected := err != nil; isRejected != (onBody != nil) {
 				t.Errorf("with a cost %t: got %v for the next request", onBody != nil, err)
 			}
 			_ = first.Response.CloseBodyStream()
@@ -169,6 +172,7 @@ func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 	var client bufferingClient
 	n, err := ex.Response.BodyStream().(io.WriterTo).WriteTo(&client)
 	if n != size || err != nil || client.sent.Len() != size-1 || client.buffered.Len() != 1 {
-		t.Errorf("got %d and %v; %d bytes were sent at once, and %d waited, want only the last one", n, err, client.sent.Len(), client.buffered.Len())
+		t.Errorf("got %d and %v; %d bytes were sent at once, and %d waited, want only the last one",
+			n, err, client.sent.Len(), client.buffered.Len())
 	}
 }

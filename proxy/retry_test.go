@@ -19,31 +19,107 @@ import (
 // status.
 func TestRetryLists(t *testing.T) {
 	t.Parallel()
-	f := func(what, method string, methods []string, statuses []int, answers []string, wantSent int) {
+
+	type testCase struct {
+		name          string
+		method        string
+		retryMethods  []string
+		retryStatuses []int
+		answers       []string
+		wantSent      int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			t.Helper()
-			up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
+			up := startTestServer(t, func(n int, _ string) string { return tc.answers[min(n, len(tc.answers))-1] })
 			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) {
-				c.Retry.Methods, c.Retry.Statuses = methods, statuses
+				c.Retry.Methods = tc.retryMethods
+				c.Retry.Statuses = tc.retryStatuses
 			}))
-			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
+			ex := newExchange(t, request(tc.method, "/", "Content-Length: 0"))
 			_, err := u.Forward(t.Context(), ex)
-			if got := len(up.received()); got != wantSent {
-				t.Errorf("sent %d times, want %d (%v)", got, wantSent, err)
+			if got := len(up.received()); got != tc.wantSent {
+				t.Errorf("sent %d times, want %d (%v)", got, tc.wantSent, err)
 			}
 		})
 	}
-	get, post, unavailable := []string{"GET"}, []string{"POST"}, []int{503}
-	f("a listed POST after its status", "POST", post, unavailable, []string{status(503), ok}, 2)
-	f("a listed POST after a reset", "POST", post, unavailable, []string{"", ok}, 2)
-	f("a POST that is not listed, status", "POST", get, unavailable, []string{status(503), ok}, 1)
-	f("a POST that is not listed, reset", "POST", get, unavailable, []string{"", ok}, 1)
-	f("a PUT that is not listed", "PUT", get, unavailable, []string{"", ok}, 1)
-	f("no methods", "GET", []string{}, unavailable, []string{"", ok}, 1)
-	f("a status that is not listed", "GET", get, unavailable, []string{status(502), ok}, 1)
-	f("another status that is", "GET", get, []int{429}, []string{status(429), ok}, 2)
-	f("no statuses", "GET", get, []int{}, []string{status(503), ok}, 1)
+
+	get := []string{"GET"}
+	post := []string{"POST"}
+	unavailable := []int{503}
+	f(testCase{
+		name:          "a listed POST after its status",
+		method:        "POST",
+		retryMethods:  post,
+		retryStatuses: unavailable,
+		answers:       []string{status(503), ok},
+		wantSent:      2,
+	})
+	f(testCase{
+		name:          "a listed POST after a reset",
+		method:        "POST",
+		retryMethods:  post,
+		retryStatuses: unavailable,
+		answers:       []string{"", ok},
+		wantSent:      2,
+	})
+	f(testCase{
+		name:          "a POST that is not listed, status",
+		method:        "POST",
+		retryMethods:  get,
+		retryStatuses: unavailable,
+		answers:       []string{status(503), ok},
+		wantSent:      1,
+	})
+	f(testCase{
+		name:          "a POST that is not listed, reset",
+		method:        "POST",
+		retryMethods:  get,
+		retryStatuses: unavailable,
+		answers:       []string{"", ok},
+		wantSent:      1,
+	})
+	f(testCase{
+		name:          "a PUT that is not listed",
+		method:        "PUT",
+		retryMethods:  get,
+		retryStatuses: unavailable,
+		answers:       []string{"", ok},
+		wantSent:      1,
+	})
+	f(testCase{
+		name:          "no methods",
+		method:        "GET",
+		retryMethods:  []string{},
+		retryStatuses: unavailable,
+		answers:       []string{"", ok},
+		wantSent:      1,
+	})
+	f(testCase{
+		name:          "a status that is not listed",
+		method:        "GET",
+		retryMethods:  get,
+		retryStatuses: unavailable,
+		answers:       []string{status(502), ok},
+		wantSent:      1,
+	})
+	f(testCase{
+		name:          "another status that is",
+		method:        "GET",
+		retryMethods:  get,
+		retryStatuses: []int{429},
+		answers:       []string{status(429), ok},
+		wantSent:      2,
+	})
+	f(testCase{
+		name:          "no statuses",
+		method:        "GET",
+		retryMethods:  get,
+		retryStatuses: []int{},
+		answers:       []string{status(503), ok},
+		wantSent:      1,
+	})
 }
 
 func TestRetryWaitsForRetryAfter(t *testing.T) {
@@ -51,14 +127,20 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 	later := func(value string) string {
 		return "HTTP/1.1 503 X\r\nContent-Length: 0\r\nRetry-After: " + value + "\r\n\r\n"
 	}
-	f := func(value string, wantTries int, wantWait time.Duration) {
+
+	type testCase struct {
+		retryAfter string
+		wantTries  int
+		wantWait   time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(value), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.retryAfter), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				up := newMemoryBackend(func(n int, _ string) string {
 					if n == 1 {
-						return later(value)
+						return later(tc.retryAfter)
 					}
 					return ok
 				})
@@ -67,17 +149,19 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 				u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
 				start := time.Now()
 				res := forward(t, u, newExchange(t, get("/")))
-				if took := time.Since(start); res.Tries != wantTries || took != wantWait {
-					t.Errorf("Retry-After %s: %d tries in %v, want %d after %v", value, res.Tries, took, wantTries, wantWait)
+				if took := time.Since(start); res.Tries != tc.wantTries || took != tc.wantWait {
+					t.Errorf("Retry-After %s: %d tries in %v, want %d after %v",
+						tc.retryAfter, res.Tries, took, tc.wantTries, tc.wantWait)
 				}
 			})
 		})
 	}
-	f("1", 2, time.Second)
-	f("9", 1, 0) // exceeds the deadline, so the client receives the last response
-	f("nonsense", 2, 0)
-	f("-1", 2, 0)
-	f("99999999999999999999", 2, 0)
+
+	f(testCase{retryAfter: "1", wantTries: 2, wantWait: time.Second})
+	f(testCase{retryAfter: "9", wantTries: 1}) // exceeds the deadline, so the client receives the last response
+	f(testCase{retryAfter: "nonsense", wantTries: 2})
+	f(testCase{retryAfter: "-1", wantTries: 2})
+	f(testCase{retryAfter: "99999999999999999999", wantTries: 2})
 }
 
 func TestRetryAfterForms(t *testing.T) {
@@ -140,7 +224,8 @@ func TestRetryBudget(t *testing.T) {
 	c := testutil.NewClock(time.Unix(1000, 0))
 	b := newTestProxy(t, pool.Options{Registerer: reg, Now: c.Now})
 	config := configFor(up.url, attempts(3), func(c *UpstreamConfig) {
-		c.Retry.BackoffMS, c.Breaker.Failures = 0, 1000
+		c.Retry.BackoffMS = 0
+		c.Breaker.Failures = 1000
 	})
 	// Two routes with the same upstream share its retry budget.
 	one, two := b.Forwarder("", config), b.Forwarder("", config)
@@ -149,7 +234,8 @@ func TestRetryBudget(t *testing.T) {
 		forward(t, two, newExchange(t, get("/")))
 	}
 	if got := len(up.received()); got != 200+10+39 {
-		t.Errorf("the upstream got %d requests for 200, want 249: a reserve of ten and a fifth of all but the first, which found it full", got)
+		t.Errorf("the upstream got %d requests for 200, want 249: "+
+			"a reserve of ten and a fifth of all but the first, which found it full", got)
 	}
 	if got := sumOf(t, reg, "gateway_upstream_retry_budget_exhausted_total"); got < 150 {
 		t.Errorf("%v times exhausted", got)
@@ -160,9 +246,16 @@ func TestRetryBudget(t *testing.T) {
 // Otherwise it gets all of it.
 func TestDeadlineIsSplitBetweenAttempts(t *testing.T) {
 	t.Parallel()
-	f := func(what string, tries int, wantSent time.Duration, change ...func(*UpstreamConfig)) {
+
+	type testCase struct {
+		name      string
+		wantTries int
+		wantTook  time.Duration
+		changes   []func(*UpstreamConfig)
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				w := newFakeNetwork(backendA, backendB)
@@ -170,23 +263,48 @@ func TestDeadlineIsSplitBetweenAttempts(t *testing.T) {
 				defer end(b)
 				w.set(backendA, -1)
 				config := u.config
-				config.HealthCheck, config.TimeoutMS, config.Retry.Attempts = nil, 1000, 1
-				for _, c := range change {
+				config.HealthCheck = nil
+				config.TimeoutMS = 1000
+				config.Retry.Attempts = 1
+				for _, c := range tc.changes {
 					c(&config)
 				}
 				start := time.Now()
 				ex := newExchange(t, get("/"))
 				res, err := b.Forwarder("", config).Forward(t.Context(), ex)
-				if res.Tries != tries || time.Since(start) != wantSent || tries > 1 == (err != nil) || err != nil && !errors.Is(err, ErrTimeout) {
-					t.Errorf("got %+v, %v after %v, want %d tries after %v", res, err, time.Since(start), tries, wantSent)
+				if res.Tries != tc.wantTries || time.Since(start) != tc.wantTook ||
+					(tc.wantTries > 1) == (err != nil) || (err != nil && !errors.Is(err, ErrTimeout)) {
+					t.Errorf("got %+v, %v after %v, want %d tries after %v",
+						res, err, time.Since(start), tc.wantTries, tc.wantTook)
 				}
 			})
 		})
 	}
+
 	backoff := time.Millisecond / 2
-	f("two backends", 2, 500*time.Millisecond+backoff)
-	f("a time of its own", 2, 100*time.Millisecond+backoff, func(c *UpstreamConfig) { c.Retry.TryTimeoutMS = 100 })
-	f("no tries left", 1, time.Second, func(c *UpstreamConfig) { c.Retry.Attempts = 0 })
-	f("not to be repeated", 1, time.Second, func(c *UpstreamConfig) { c.Retry.Methods = nil })
-	f("one backend", 1, time.Second, func(c *UpstreamConfig) { c.URL = "http://192.0.2.1" })
+	f(testCase{name: "two backends", wantTries: 2, wantTook: 500*time.Millisecond + backoff})
+	f(testCase{
+		name:      "a time of its own",
+		wantTries: 2,
+		wantTook:  100*time.Millisecond + backoff,
+		changes:   []func(*UpstreamConfig){func(c *UpstreamConfig) { c.Retry.TryTimeoutMS = 100 }},
+	})
+	f(testCase{
+		name:      "no tries left",
+		wantTries: 1,
+		wantTook:  time.Second,
+		changes:   []func(*UpstreamConfig){func(c *UpstreamConfig) { c.Retry.Attempts = 0 }},
+	})
+	f(testCase{
+		name:      "not to be repeated",
+		wantTries: 1,
+		wantTook:  time.Second,
+		changes:   []func(*UpstreamConfig){func(c *UpstreamConfig) { c.Retry.Methods = nil }},
+	})
+	f(testCase{
+		name:      "one backend",
+		wantTries: 1,
+		wantTook:  time.Second,
+		changes:   []func(*UpstreamConfig){func(c *UpstreamConfig) { c.URL = "http://192.0.2.1" }},
+	})
 }

@@ -112,6 +112,12 @@ func (c *breakerCluster) run(duration time.Duration, groups ...traffic) map[int]
 	return shares
 }
 
+// The networks for clientsIn.
+const (
+	userNet     = 1
+	strangerNet = 2
+)
+
 // clientsIn returns addresses in 10.network.0.0/16.
 func clientsIn(network byte, count int) (clients []netip.Addr) {
 	for i := range count {
@@ -122,26 +128,43 @@ func clientsIn(network byte, count int) (clients []netip.Addr) {
 
 func TestStrangersCannotCutOffAHealthyBackend(t *testing.T) {
 	t.Parallel()
-	f := func(nodes int, users, strangers traffic, headStart time.Duration) {
+
+	type testCase struct {
+		nodes     int
+		users     traffic
+		strangers traffic
+		headStart time.Duration
+	}
+	f := func(tc testCase) {
 		name := fmt.Sprintf("%d nodes, users at %d rps, %d strangers for %s, %s ahead",
-			nodes, users.rate, len(strangers.clients), strangers.path[1:], headStart)
+			tc.nodes, tc.users.rate, len(tc.strangers.clients), tc.strangers.path[1:], tc.headStart)
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newBreakerCluster(t, nodes)
-				c.run(headStart, strangers)
+				c := newBreakerCluster(t, tc.nodes)
+				c.run(tc.headStart, tc.strangers)
 
-				if shares := c.run(40*time.Second, users, strangers); shares[200] != 1 {
+				if shares := c.run(40*time.Second, tc.users, tc.strangers); shares[200] != 1 {
 					t.Errorf("the users got %v, want only 200", shares)
 				}
 			})
 		})
 	}
+
 	for _, nodes := range []int{1, 3} {
 		for _, rate := range []int{30, 2} {
 			for _, strangers := range []int{3, 200} {
-				users := traffic{clientsIn(1, 10), "/", rate}
-				f(nodes, users, traffic{clientsIn(2, strangers), "/drop", 22}, 0)
-				f(nodes, users, traffic{clientsIn(2, strangers), "/broken", 22}, 20*time.Second)
+				users := traffic{clients: clientsIn(userNet, 10), path: "/", rate: rate}
+				f(testCase{
+					nodes:     nodes,
+					users:     users,
+					strangers: traffic{clients: clientsIn(strangerNet, strangers), path: "/drop", rate: 22},
+				})
+				f(testCase{
+					nodes:     nodes,
+					users:     users,
+					strangers: traffic{clients: clientsIn(strangerNet, strangers), path: "/broken", rate: 22},
+					headStart: 20 * time.Second,
+				})
 			}
 		}
 	}
@@ -150,8 +173,8 @@ func TestStrangersCannotCutOffAHealthyBackend(t *testing.T) {
 func TestBrokenEndpointDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	for name, clients := range map[string][]netip.Addr{
-		"many clients":      clientsIn(1, 200),
-		"one client":        clientsIn(1, 1),
+		"many clients":      clientsIn(userNet, 200),
+		"one client":        clientsIn(userNet, 1),
 		"unknown addresses": {{}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -159,7 +182,8 @@ func TestBrokenEndpointDoesNotOpenBreaker(t *testing.T) {
 				c := newBreakerCluster(t, 1)
 				c.send(clients[0], "/") // see TestClientsOfABrokenEndpointReachTheOthers for the opposite order
 
-				shares := c.run(30*time.Second, traffic{clients, "/broken", 22}, traffic{clients, "/", 2})
+				broken := traffic{clients: clients, path: "/broken", rate: 22}
+				shares := c.run(30*time.Second, broken, traffic{clients: clients, path: "/", rate: 2})
 				if shares[502] != 1 {
 					t.Errorf("got %v, want only the 502 of the backend", shares)
 				}
@@ -172,7 +196,7 @@ func TestBackendThatFailsForEverybodyOpensAllBreakers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newBreakerCluster(t, 3)
-		users := traffic{clientsIn(1, 20), "/", 100}
+		users := traffic{clients: clientsIn(userNet, 20), path: "/", rate: 100}
 		c.run(5*time.Second, users)
 
 		c.isDown.Store(true)
@@ -188,7 +212,7 @@ func TestBackendThatFailsForEverybodyOpensAllBreakers(t *testing.T) {
 		// Now strangers compete for the probes.
 		c.isDown.Store(false)
 		users.rate = 2
-		strangers := traffic{clientsIn(2, 200), "/broken", 100}
+		strangers := traffic{clients: clientsIn(strangerNet, 200), path: "/broken", rate: 100}
 		c.run(10*time.Second, users, strangers)
 		if shares := c.run(10*time.Second, users, strangers); shares[200] != 1 {
 			t.Errorf("after the outage, the users got %v, want only 200", shares)
@@ -202,7 +226,7 @@ func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 		c := newBreakerCluster(t, 1)
 
 		forwarded := 0
-		for _, client := range clientsIn(1, 3000) {
+		for _, client := range clientsIn(userNet, 3000) {
 			if c.send(client, "/broken") == 502 {
 				forwarded++
 			}
@@ -219,10 +243,11 @@ func TestFailureRatioCountsFailuresWhileOthersAreServed(t *testing.T) {
 		t.Run(fmt.Sprint(ratio), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newBreakerCluster(t, 1, func(c *UpstreamConfig) { c.Breaker.FailureRatio = ratio })
-				users := traffic{clientsIn(1, 10), "/", 30}
+				users := traffic{clients: clientsIn(userNet, 10), path: "/", rate: 30}
 				c.run(time.Second, users)
 
-				shares := c.run(20*time.Second, users, traffic{clientsIn(2, 3), "/broken", 60})
+				strangers := traffic{clients: clientsIn(strangerNet, 3), path: "/broken", rate: 60}
+				shares := c.run(20*time.Second, users, strangers)
 				if hasOpened := shares[503] > 0; hasOpened != wantOpen {
 					t.Errorf("two thirds of the requests fail, and the users got %v", shares)
 				}
@@ -241,11 +266,12 @@ func TestOnlyTheFaultyOneOfSeveralBackendsIsCutOff(t *testing.T) {
 					c.URL = ""
 					c.Balance = balance
 				})
-				users := traffic{clientsIn(1, 10), "/", 30}
+				users := traffic{clients: clientsIn(userNet, 10), path: "/", rate: 30}
 				start := time.Now()
 				c.run(time.Second, users)
 
-				c.run(30*time.Second, users, traffic{clientsIn(2, 200), "/drop", 22})
+				strangers := traffic{clients: clientsIn(strangerNet, 200), path: "/drop", rate: 22}
+				c.run(30*time.Second, users, strangers)
 				for _, s := range c.nodes[0].Breakers() {
 					if s.Since.After(start) {
 						t.Errorf("strangers have changed the breaker of %s", s.Backend)
@@ -265,10 +291,12 @@ func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newBreakerCluster(t, 3)
-		c.routes[0] = c.nodes[0].Forwarder("", configFor(c.backend.url, func(c *UpstreamConfig) { c.Breaker.IsOff = true }))
+		c.routes[0] = c.nodes[0].Forwarder("", configFor(c.backend.url, func(c *UpstreamConfig) {
+			c.Breaker.IsOff = true
+		}))
 		c.nodes[0].Retain(c.routes[:1])
 
-		c.run(time.Second, traffic{clientsIn(1, 1), "/broken", 100})
+		c.run(time.Second, traffic{clients: clientsIn(userNet, 1), path: "/broken", rate: 100})
 		checkBreaker(t, c.nodes[0], "closed")
 		checkBreaker(t, c.nodes[1], "open")
 	})
@@ -278,11 +306,11 @@ func TestClientsOfABrokenEndpointReachTheOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newBreakerCluster(t, 3)
-		office := clientsIn(1, 1)
-		broken := traffic{office, "/broken", 22}
+		office := clientsIn(userNet, 1)
+		broken := traffic{clients: office, path: "/broken", rate: 22}
 		c.run(3*time.Second, broken)
 
-		if shares := c.run(time.Minute, traffic{office, "/", 2}, broken); shares[200] != 1 {
+		if shares := c.run(time.Minute, traffic{clients: office, path: "/", rate: 2}, broken); shares[200] != 1 {
 			t.Errorf("got %v, want only 200", shares)
 		}
 	})
@@ -296,12 +324,12 @@ func TestStrangersOnOtherNodesDoNotCutOffUsers(t *testing.T) {
 
 		for range 300 {
 			c.routes = all[2:]
-			if got := c.send(clientsIn(1, 1)[0], "/"); got != 200 {
+			if got := c.send(clientsIn(userNet, 1)[0], "/"); got != 200 {
 				t.Fatalf("the user got %d", got)
 			}
 
 			c.routes = all[:2]
-			c.run(100*time.Millisecond, traffic{clientsIn(2, 3), "/broken", 22})
+			c.run(100*time.Millisecond, traffic{clients: clientsIn(strangerNet, 3), path: "/broken", rate: 22})
 		}
 	})
 }
@@ -310,8 +338,8 @@ func TestStrangerDoesNotProlongAShortOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newBreakerCluster(t, 1)
-		users := traffic{clientsIn(1, 3), "/", 2}
-		stranger := traffic{clientsIn(2, 1), "/broken", 100}
+		users := traffic{clients: clientsIn(userNet, 3), path: "/", rate: 2}
+		stranger := traffic{clients: clientsIn(strangerNet, 1), path: "/broken", rate: 100}
 		c.run(time.Second, users, stranger)
 
 		c.isDown.Store(true)
@@ -328,16 +356,22 @@ func TestStrangerDoesNotProlongAShortOutage(t *testing.T) {
 // A browser sends several requests at once, but a frozen backend must not hold many.
 func TestConcurrentTrials(t *testing.T) {
 	t.Parallel()
-	f := func(clients, requestsEach int, want int32) {
-		t.Run(fmt.Sprint(clients, " clients with ", requestsEach), func(t *testing.T) {
+
+	type testCase struct {
+		clients      int
+		requestsEach int
+		wantServed   int32
+	}
+	f := func(tc testCase) {
+		t.Run(fmt.Sprint(tc.clients, " clients with ", tc.requestsEach), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newBreakerCluster(t, 1)
-				c.run(time.Second, traffic{clientsIn(2, 1), "/broken", 100})
+				c.run(time.Second, traffic{clients: clientsIn(strangerNet, 1), path: "/broken", rate: 100})
 
 				var served atomic.Int32
 				var running sync.WaitGroup
-				for _, client := range clientsIn(1, clients) {
-					for range requestsEach {
+				for _, client := range clientsIn(userNet, tc.clients) {
+					for range tc.requestsEach {
 						ex := newExchange(t, get("/slow"))
 						ex.Client.LimitAddr = client
 						running.Go(func() {
@@ -349,25 +383,27 @@ func TestConcurrentTrials(t *testing.T) {
 				}
 				running.Wait()
 
-				if served.Load() != want {
-					t.Errorf("%d requests were served, want %d", served.Load(), want)
+				if served.Load() != tc.wantServed {
+					t.Errorf("%d requests were served, want %d", served.Load(), tc.wantServed)
 				}
 			})
 		})
 	}
-	f(1, 6, 6)
-	f(1, 100, 16)
-	f(100, 1, 64)
+
+	f(testCase{clients: 1, requestsEach: 6, wantServed: 6})
+	f(testCase{clients: 1, requestsEach: 100, wantServed: 16})
+	f(testCase{clients: 100, requestsEach: 1, wantServed: 64})
 }
 
 func TestOneClientCannotReachTheFailureRatio(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newBreakerCluster(t, 1, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.5 })
-		users := traffic{clientsIn(1, 5), "/", 10}
+		users := traffic{clients: clientsIn(userNet, 5), path: "/", rate: 10}
 		c.run(time.Second, users)
 
-		if shares := c.run(20*time.Second, users, traffic{clientsIn(2, 1), "/broken", 100}); shares[200] != 1 {
+		stranger := traffic{clients: clientsIn(strangerNet, 1), path: "/broken", rate: 100}
+		if shares := c.run(20*time.Second, users, stranger); shares[200] != 1 {
 			t.Errorf("the users got %v, want only 200", shares)
 		}
 	})
@@ -380,7 +416,11 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 		network := newFakeNetwork(backendA, backendB)
 		p := newProxy(pool.Options{Dial: network.dial})
 		defer end(p)
-		upstreams := several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB}, WeightedURL{URL: "http://" + dead})
+		upstreams := several(
+			WeightedURL{URL: "http://" + backendA},
+			WeightedURL{URL: "http://" + backendB},
+			WeightedURL{URL: "http://" + dead},
+		)
 		route := p.Forwarder("", configFor("", upstreams, func(c *UpstreamConfig) { c.Balance = balanceRoundRobin }))
 		send := func() {
 			for range 60 {

@@ -91,38 +91,47 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := func(secure bool, method, answer, surplus string) {
+
+	type testCase struct {
+		secure  bool
+		method  string
+		answer  string
+		surplus string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, answer, surplus, secure), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.method, tc.answer, tc.surplus, tc.secure), func(t *testing.T) {
 			t.Helper()
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
 			}
 			config := configFor("http://" + l.Addr().String())
-			if secure {
+			if tc.secure {
 				config = configFor("https://" + l.Addr().String())
 				config.TLS.CAFile = filepath.Join(dir, "server.crt")
 				l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}})
 			}
-			say, dial := startSurplusUpstream(t, l, answer, surplus)
+			say, dial := startSurplusUpstream(t, l, tc.answer, tc.surplus)
 			b := newProxy(pool.Options{Dial: dial, DialTimeout: testTimeout})
 			t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
 			u := b.Forwarder("", config)
-			forward(t, u, newExchange(t, request(method, "/first")))
+			forward(t, u, newExchange(t, request(tc.method, "/first")))
 			say()
 			ex := newExchange(t, get("/second"))
 			res := forward(t, u, ex)
 			if string(ex.Response.Body()) != "ok" || res.Tries != 1 {
-				t.Errorf("%s, TLS %v: got %d in %d tries: %q", method, secure, ex.Response.StatusCode(), res.Tries, &ex.Response.Header)
+				t.Errorf("%s, TLS %v: got %d in %d tries: %q",
+					tc.method, tc.secure, ex.Response.StatusCode(), res.Tries, &ex.Response.Header)
 			}
 		})
 	}
+
 	const forged = "HTTP/1.1 200 OK\r\nX-Forged: yes\r\nContent-Length: 0\r\n\r\n"
 	const bye = "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 	for _, secure := range []bool{false, true} {
-		f(secure, "GET", ok, forged)
-		f(secure, "GET", "HTTP/1.1 304 Not Modified\r\n\r\n", forged)
-		f(secure, "GET", ok, bye)
+		f(testCase{secure: secure, method: "GET", answer: ok, surplus: forged})
+		f(testCase{secure: secure, method: "GET", answer: "HTTP/1.1 304 Not Modified\r\n\r\n", surplus: forged})
+		f(testCase{secure: secure, method: "GET", answer: ok, surplus: bye})
 	}
 }

@@ -35,7 +35,11 @@ func secureUpstream(t *testing.T, dir string) *httptest.Server {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.TLS.PeerCertificates[0].Subject.CommonName+" "+r.TLS.NegotiatedProtocol)
 	}))
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert}
+	s.TLS = &tls.Config{
+		Certificates: []tls.Certificate{pair},
+		ClientCAs:    roots,
+		ClientAuth:   tls.RequireAndVerifyClientCert,
+	}
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.StartTLS()
 	t.Cleanup(s.Close)
@@ -52,7 +56,8 @@ func TestUpstreamTLS(t *testing.T) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
+			config := configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })
+			u := newTestProxy(t, pool.Options{}).Forwarder("", config)
 			ex := newExchange(t, get("/"))
 			_, err := u.Forward(t.Context(), ex)
 			if got := string(ex.Response.Body()); got != want || (want == "") != errors.Is(err, ErrUpstream) {
@@ -76,11 +81,14 @@ func TestUpstreamTLS(t *testing.T) {
 func TestReloadReadsCAFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	up, p := secureUpstream(t, dir), newTestProxy(t, pool.Options{})
+	up := secureUpstream(t, dir)
+	p := newTestProxy(t, pool.Options{})
 	reloadAndForward := func() error {
 		f := p.Forwarder("", configFor(up.URL, func(c *UpstreamConfig) {
 			c.TLS = pool.TLSConfig{
-				CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key"),
+				CAFile:   filepath.Join(dir, "server.crt"),
+				CertFile: filepath.Join(dir, "client.crt"),
+				KeyFile:  filepath.Join(dir, "client.key"),
 			}
 		}))
 		p.Retain([]*Forwarder{f})
@@ -125,16 +133,20 @@ func TestTLSConfigReportsAllProblems(t *testing.T) {
 	f(pool.TLSConfig{})
 	f(pool.TLSConfig{CAFile: cert})
 	f(pool.TLSConfig{CAFile: noPEM}, "upstream_tls.ca_file: must contain a PEM certificate")
-	f(pool.TLSConfig{CAFile: "/absent", CertFile: cert}, "upstream_tls.ca_file: cannot read", "upstream_tls.cert_file: must be set together with key_file")
+	f(pool.TLSConfig{CAFile: "/absent", CertFile: cert},
+		"upstream_tls.ca_file: cannot read",
+		"upstream_tls.cert_file: must be set together with key_file")
 	f(pool.TLSConfig{CertFile: cert, KeyFile: key}, "upstream_tls.cert_file: cannot use the certificate")
 }
 
 func TestRoutesMustAgreeOnUpstreamTLS(t *testing.T) {
 	t.Parallel()
-	one, two := configFor("https://a"), configFor("https://a")
+	one := configFor("https://a")
+	two := configFor("https://a")
 	two.TLS.ServerName = "b"
 	err := ValidateShared([]UpstreamConfig{one, two})
-	if err == nil || err.Error() != "routes[1].upstream_tls: must be the same as in routes[0], which has the same upstream https://a" {
+	const want = "routes[1].upstream_tls: must be the same as in routes[0], which has the same upstream https://a"
+	if err == nil || err.Error() != want {
 		t.Errorf("got %v", err)
 	}
 	if err := ValidateShared([]UpstreamConfig{one, one, configFor("http://a")}); err != nil {
@@ -147,7 +159,11 @@ func TestUpstreamsWithOtherTLSSettingsShareNoConnection(t *testing.T) {
 	dir := t.TempDir()
 	up := secureUpstream(t, dir)
 	b := newTestProxy(t, pool.Options{})
-	secure := pool.TLSConfig{CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key")}
+	secure := pool.TLSConfig{
+		CAFile:   filepath.Join(dir, "server.crt"),
+		CertFile: filepath.Join(dir, "client.crt"),
+		KeyFile:  filepath.Join(dir, "client.key"),
+	}
 	ex := newExchange(t, get("/"))
 	forward(t, b.Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })), ex)
 	if _, err := b.Forwarder("", configFor(up.URL)).Forward(t.Context(), newExchange(t, get("/"))); err == nil {
@@ -168,20 +184,31 @@ func TestReloadOfTLSSettingsKeepsHealthButNoConnections(t *testing.T) {
 		t.Cleanup(s.Close)
 		return s
 	}
-	up, down := start(http.StatusOK), start(http.StatusServiceUnavailable)
+	up := start(http.StatusOK)
+	down := start(http.StatusServiceUnavailable)
 	reg := prometheus.NewRegistry()
-	p := newTestProxy(t, pool.Options{Registerer: reg, TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+	p := newTestProxy(t, pool.Options{
+		Registerer: reg,
+		TLS:        &tls.Config{InsecureSkipVerify: true}, //nolint:gosec // a test
+	})
 	reload := func(serverName string) *Forwarder {
-		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.URL}, WeightedURL{URL: down.URL}),
+		f := p.Forwarder("", configFor("", balance("round_robin"),
+			several(WeightedURL{URL: up.URL}, WeightedURL{URL: down.URL}),
 			func(c *UpstreamConfig) {
 				c.TLS.ServerName = serverName
-				c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: int(testTimeout.Milliseconds())}
+				c.HealthCheck = &pool.HealthCheckConfig{
+					Path:       "/health",
+					IntervalMS: 100,
+					TimeoutMS:  int(testTimeout.Milliseconds()),
+				}
 			}))
 		p.Retain([]*Forwarder{f})
 		return f
 	}
 	old := reload("old")
-	testutil.Eventually(t, "a backend is unhealthy", func() bool { return sumOf(t, reg, "gateway_upstream_healthy") == 1 })
+	testutil.Eventually(t, "a backend is unhealthy", func() bool {
+		return sumOf(t, reg, "gateway_upstream_healthy") == 1
+	})
 	forward(t, old, newExchange(t, get("/")))
 
 	current := reload("new")
@@ -191,7 +218,8 @@ func TestReloadOfTLSSettingsKeepsHealthButNoConnections(t *testing.T) {
 	for range 2 {
 		ex := newExchange(t, get("/"))
 		if res := forward(t, current, ex); "https://"+res.Upstream != up.URL || string(ex.Response.Body()) != "new" {
-			t.Errorf("%s has responded for the name %q, want %s and the new name", res.Upstream, ex.Response.Body(), up.URL)
+			t.Errorf("%s has responded for the name %q, want %s and the new name",
+				res.Upstream, ex.Response.Body(), up.URL)
 		}
 	}
 	if got := sumOf(t, reg, "gateway_upstream_requests_total"); got != 3 {

@@ -83,7 +83,8 @@ func TestEachAttemptHasASpan(t *testing.T) {
 		t.Fatalf("%d spans, want %d", len(tr.spans), len(want))
 	}
 	for i, head := range up.received() {
-		if got := field(head, "Traceparent"); got != fmt.Sprintf("00-%02x%s-%02x%s-01", i+1, strings.Repeat("0", 30), i+1, strings.Repeat("0", 14)) {
+		wantParent := fmt.Sprintf("00-%02x%s-%02x%s-01", i+1, strings.Repeat("0", 30), i+1, strings.Repeat("0", 14))
+		if got := field(head, "Traceparent"); got != wantParent {
 			t.Errorf("attempt %d receives %s", i, got)
 		}
 	}

@@ -26,13 +26,19 @@ type versions struct {
 	canary    names
 }
 
-func newVersions(stable, canary int, changes ...func(*UpstreamConfig)) *versions {
+// addressCounts says how many addresses each upstream has.
+type addressCounts struct{ stable, canary int }
+
+func newVersions(counts addressCounts, changes ...func(*UpstreamConfig)) *versions {
 	v := &versions{network: newFakeNetwork()}
-	v.resolveTo(&v.stable, "10.0.1.", stable)
-	v.resolveTo(&v.canary, "10.0.2.", canary)
-	v.Proxy = newProxy(pool.Options{Dial: v.network.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
-		return map[string]*names{"stable": &v.stable, "canary": &v.canary}[host].resolve(ctx, host)
-	}})
+	v.resolveTo(&v.stable, "10.0.1.", counts.stable)
+	v.resolveTo(&v.canary, "10.0.2.", counts.canary)
+	v.Proxy = newProxy(pool.Options{
+		Dial: v.network.dial,
+		Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+			return map[string]*names{"stable": &v.stable, "canary": &v.canary}[host].resolve(ctx, host)
+		},
+	})
 	v.configure(changes...)
 	return v
 }
@@ -64,12 +70,17 @@ func (v *versions) send(t *testing.T, n int) (backends []string) {
 }
 
 func percentWith(prefix string, backends []string) float64 {
-	others := slices.DeleteFunc(slices.Clone(backends), func(addr string) bool { return strings.HasPrefix(addr, prefix) })
+	others := slices.DeleteFunc(slices.Clone(backends), func(addr string) bool {
+		return strings.HasPrefix(addr, prefix)
+	})
 	return 100 * float64(len(backends)-len(others)) / float64(len(backends))
 }
 
 func weights(stable, canary int) func(*UpstreamConfig) {
-	return several(WeightedURL{URL: "http://stable", Weight: &stable}, WeightedURL{URL: "http://canary", Weight: &canary})
+	return several(
+		WeightedURL{URL: "http://stable", Weight: &stable},
+		WeightedURL{URL: "http://canary", Weight: &canary},
+	)
 }
 
 func TestWeightsAreSharesWhateverTheAddresses(t *testing.T) {
@@ -78,11 +89,13 @@ func TestWeightsAreSharesWhateverTheAddresses(t *testing.T) {
 		for _, addresses := range [][2]int{{1, 1}, {10, 1}, {1, 4}, {2, 8}} {
 			t.Run(testutil.CaseName(policy, addresses), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					v := newVersions(addresses[0], addresses[1], weights(9, 1), balance(policy))
+					counts := addressCounts{stable: addresses[0], canary: addresses[1]}
+					v := newVersions(counts, weights(9, 1), balance(policy))
 					defer end(v.Proxy)
 					backends := v.send(t, 2000)
 					near(t, "the canary", []float64{percentWith("10.0.2.", backends)}, 10)
-					if used := slices.Compact(slices.Sorted(slices.Values(backends))); len(used) != addresses[0]+addresses[1] {
+					used := slices.Compact(slices.Sorted(slices.Values(backends)))
+					if len(used) != addresses[0]+addresses[1] {
 						t.Errorf("only %v are used", used)
 					}
 				})
@@ -94,7 +107,8 @@ func TestWeightsAreSharesWhateverTheAddresses(t *testing.T) {
 func TestAddressesCompeteWithoutWeights(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(3, 1, several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}), balance(balanceRoundRobin))
+		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"})
+		v := newVersions(addressCounts{stable: 3, canary: 1}, upstreams, balance(balanceRoundRobin))
 		defer end(v.Proxy)
 		near(t, "one of four addresses", []float64{percentWith("10.0.2.", v.send(t, 100))}, 25)
 	})
@@ -103,7 +117,7 @@ func TestAddressesCompeteWithoutWeights(t *testing.T) {
 func TestWeightHoldsWhileAnAddressIsUsable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(2, 2, weights(1, 1), balance(balanceRoundRobin))
+		v := newVersions(addressCounts{stable: 2, canary: 2}, weights(1, 1), balance(balanceRoundRobin))
 		defer end(v.Proxy)
 		near(t, "one of four addresses", []float64{percentWith("10.0.2.1", v.send(t, 100))}, 25)
 		for i, want := range []float64{50, 0} {
@@ -118,7 +132,7 @@ func TestWeightHoldsWhileAnAddressIsUsable(t *testing.T) {
 func TestUsersKeepTheirVersionWhenItIsScaled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(2, 1, weights(3, 1), balance(balanceHash))
+		v := newVersions(addressCounts{stable: 2, canary: 1}, weights(3, 1), balance(balanceHash))
 		defer end(v.Proxy)
 		before := v.send(t, 200)
 		v.resolveTo(&v.canary, "10.0.2.", 5)
@@ -126,7 +140,8 @@ func TestUsersKeepTheirVersionWhenItIsScaled(t *testing.T) {
 		v.send(t, 1)
 		synctest.Wait()
 		after := v.send(t, 200)
-		if slices.Equal(before, after) || !slices.EqualFunc(before, after, func(a, b string) bool { return a[:7] == b[:7] }) {
+		if slices.Equal(before, after) ||
+			!slices.EqualFunc(before, after, func(a, b string) bool { return a[:7] == b[:7] }) {
 			t.Errorf("want new addresses within the same versions, got\n%v and then\n%v", before, after)
 		}
 	})
@@ -135,7 +150,8 @@ func TestUsersKeepTheirVersionWhenItIsScaled(t *testing.T) {
 func TestWeightZeroGetsNotEvenRetries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, weights(100, 0), attempts(2), func(c *UpstreamConfig) { c.Breaker.Failures = 1000 })
+		v := newVersions(addressCounts{stable: 1, canary: 1}, weights(100, 0), attempts(2),
+			func(c *UpstreamConfig) { c.Breaker.Failures = 1000 })
 		defer end(v.Proxy)
 		v.network.set("10.0.1.1:80", 503)
 		if v.send(t, 10); len(v.network.heads("10.0.2.1:80")) > 0 || len(v.network.heads("10.0.1.1:80")) <= 10 {
@@ -149,14 +165,20 @@ func TestUncheckedBackendGetsNoRequests(t *testing.T) {
 	checks := func(c *UpstreamConfig) {
 		c.HealthCheck = &pool.HealthCheckConfig{Path: "/ready", IntervalMS: 600_000, TimeoutMS: 2000}
 	}
-	stable, canary := WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}
+	stable := WeightedURL{URL: "http://stable"}
+	canary := WeightedURL{URL: "http://canary"}
 	for name, c := range map[string]struct {
 		status int
 		want   float64
-	}{"ready": {200, 50}, "not ready": {503, 0}, "no answer yet": {-1, 0}} {
+	}{
+		"ready":         {status: 200, want: 50},
+		"not ready":     {status: 503, want: 0},
+		"no answer yet": {status: -1, want: 0},
+	} {
 		t.Run(name+" after a reload", func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				v := newVersions(1, 1, several(stable), checks, balance(balanceRoundRobin))
+				v := newVersions(addressCounts{stable: 1, canary: 1},
+					several(stable), checks, balance(balanceRoundRobin))
 				defer end(v.Proxy)
 				v.network.set("10.0.2.1:80", c.status)
 				v.configure(several(stable, canary), checks, balance(balanceRoundRobin))
@@ -165,7 +187,8 @@ func TestUncheckedBackendGetsNoRequests(t *testing.T) {
 		})
 		t.Run(name+" in DNS", func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				v := newVersions(1, 1, several(stable), checks, balance(balanceRoundRobin))
+				v := newVersions(addressCounts{stable: 1, canary: 1},
+					several(stable), checks, balance(balanceRoundRobin))
 				defer end(v.Proxy)
 				v.network.set("10.0.2.1:80", c.status)
 				v.stable.set(nil, "10.0.1.1", "10.0.2.1")
@@ -182,10 +205,13 @@ func TestUncheckedBackendGetsNoRequests(t *testing.T) {
 func TestUncheckedBackendIsBetterThanNone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, several(WeightedURL{URL: "http://canary"}))
+		canary := several(WeightedURL{URL: "http://canary"})
+		v := newVersions(addressCounts{stable: 1, canary: 1}, canary)
 		defer end(v.Proxy)
-		v.forwarder = v.Forwarder("", configFor("", several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary", Backup: true}),
-			func(c *UpstreamConfig) { c.HealthCheck = &pool.HealthCheckConfig{Path: "/ready"} })) // without Retain, no check starts
+		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary", Backup: true})
+		v.forwarder = v.Forwarder("", configFor("", upstreams,
+			// Without Retain, no check starts.
+			func(c *UpstreamConfig) { c.HealthCheck = &pool.HealthCheckConfig{Path: "/ready"} }))
 		synctest.Wait()
 		near(t, "the backup", []float64{percentWith("10.0.2.", v.send(t, 10))}, 0)
 	})
@@ -195,7 +221,11 @@ func TestUncheckedBackendIsBetterThanNone(t *testing.T) {
 func TestAccountLimitIsRememberedWithoutABackup(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable", RequestHeaders: apiKey("a")}, WeightedURL{URL: "http://canary", RequestHeaders: apiKey("b")}),
+		upstreams := several(
+			WeightedURL{URL: "http://stable", RequestHeaders: apiKey("a")},
+			WeightedURL{URL: "http://canary", RequestHeaders: apiKey("b")},
+		)
+		v := newVersions(addressCounts{stable: 1, canary: 1}, upstreams,
 			attempts(1), func(c *UpstreamConfig) { c.Retry.Statuses = []int{429} })
 		defer end(v.Proxy)
 		v.network.set("10.0.2.1:80", 429)
@@ -209,7 +239,8 @@ func TestAccountLimitIsRememberedWithoutABackup(t *testing.T) {
 func TestFailingBackendStaysAvoidedWhenAddressesChange(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}))
+		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"})
+		v := newVersions(addressCounts{stable: 1, canary: 1}, upstreams)
 		defer end(v.Proxy)
 		v.network.set("10.0.2.1:80", 500)
 		v.send(t, 100)
@@ -231,7 +262,8 @@ func apiKey(key secret.String) rewrite.Rules[secret.String] {
 func TestLimitOfTheRoutesAccountMovesNobodyToTheCanary(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, weights(9, 1), func(c *UpstreamConfig) { c.RequestHeaders = apiKey("shared") })
+		v := newVersions(addressCounts{stable: 1, canary: 1}, weights(9, 1),
+			func(c *UpstreamConfig) { c.RequestHeaders = apiKey("shared") })
 		defer end(v.Proxy)
 		v.network.set("10.0.1.1:80", 429)
 		near(t, "the canary", []float64{percentWith("10.0.2.", v.send(t, 100))}, 10)
@@ -241,7 +273,7 @@ func TestLimitOfTheRoutesAccountMovesNobodyToTheCanary(t *testing.T) {
 func TestAllBackendsReturnAfterASharedOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(8, 0, several(WeightedURL{URL: "http://stable"}))
+		v := newVersions(addressCounts{stable: 8, canary: 0}, several(WeightedURL{URL: "http://stable"}))
 		defer end(v.Proxy)
 		for i := range 8 {
 			v.network.set(fmt.Sprintf("10.0.1.%d:80", i+1), 500)
@@ -260,7 +292,8 @@ func TestAllBackendsReturnAfterASharedOutage(t *testing.T) {
 func TestRoundRobinUsesAllBackups(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 2, several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary", Backup: true}), balance(balanceRoundRobin))
+		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary", Backup: true})
+		v := newVersions(addressCounts{stable: 1, canary: 2}, upstreams, balance(balanceRoundRobin))
 		defer end(v.Proxy)
 		if _, err := v.Override("stable:80/10.0.1.1:80", "open", time.Hour); err != nil {
 			t.Fatal(err)
@@ -275,10 +308,11 @@ func TestFirstPassedCheckIsEnough(t *testing.T) {
 		checks := func(c *UpstreamConfig) {
 			c.HealthCheck = &pool.HealthCheckConfig{Path: "/ready", IntervalMS: 1000, TimeoutMS: 300}
 		}
-		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable"}), checks)
+		v := newVersions(addressCounts{stable: 1, canary: 1}, several(WeightedURL{URL: "http://stable"}), checks)
 		defer end(v.Proxy)
 		v.network.set("10.0.2.1:80", 503)
-		v.configure(several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}), checks, balance(balanceRoundRobin))
+		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"})
+		v.configure(upstreams, checks, balance(balanceRoundRobin))
 		v.network.set("10.0.2.1:80", 200)
 		time.Sleep(1200 * time.Millisecond)
 		near(t, "the backend that has started", []float64{percentWith("10.0.2.", v.send(t, 10))}, 50)

@@ -30,7 +30,12 @@ func gateway(t *testing.T, u *Forwarder) string {
 			ctx.Error("", fasthttp.StatusBadRequest)
 			return
 		}
-		ex := &Exchange{Request: &ctx.Request, Response: &ctx.Response, Path: path, Client: Client{Forwarded: header.Forwarded{Peer: netip.MustParseAddr("127.0.0.1")}}}
+		ex := &Exchange{
+			Request:  &ctx.Request,
+			Response: &ctx.Response,
+			Path:     path,
+			Client:   Client{Forwarded: header.Forwarded{Peer: netip.MustParseAddr("127.0.0.1")}},
+		}
 		if _, err := u.Forward(t.Context(), ex); err != nil {
 			ctx.Error("", fasthttp.StatusBadGateway)
 		}
@@ -49,11 +54,18 @@ func gateway(t *testing.T, u *Forwarder) string {
 
 func TestResponsesAreForwarded(t *testing.T) {
 	t.Parallel()
-	f := func(method, response, wantLength, wantBody string) {
+
+	type testCase struct {
+		method     string
+		response   string
+		wantLength string
+		wantBody   string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.method, tc.response), func(t *testing.T) {
 			t.Helper()
-			up := startTestServer(t, always(response))
+			up := startTestServer(t, always(tc.response))
 			c, err := net.Dial("tcp", gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))))
 			if err != nil {
 				t.Fatal(err)
@@ -62,28 +74,41 @@ func TestResponsesAreForwarded(t *testing.T) {
 			r := bufio.NewReader(c)
 			// Twice, because the client connection must stay usable whatever the upstream does.
 			for range 2 {
-				if _, err := io.WriteString(c, request(method, "/")); err != nil {
+				if _, err := io.WriteString(c, request(tc.method, "/")); err != nil {
 					t.Fatal(err)
 				}
-				got, err := http.ReadResponse(r, &http.Request{Method: method})
+				got, err := http.ReadResponse(r, &http.Request{Method: tc.method})
 				if err != nil {
-					t.Fatalf("%s %q: %v", method, response, err)
+					t.Fatalf("%s %q: %v", tc.method, tc.response, err)
 				}
 				body, err := io.ReadAll(got.Body)
-				if err != nil || string(body) != wantBody || got.Header.Get("Content-Length") != wantLength || got.Close {
+				if err != nil || string(body) != tc.wantBody ||
+					got.Header.Get("Content-Length") != tc.wantLength || got.Close {
 					t.Errorf("%s %q: got body %q, %v, length %q, close %v",
-						method, response, body, err, got.Header.Get("Content-Length"), got.Close)
+						tc.method, tc.response, body, err, got.Header.Get("Content-Length"), got.Close)
 				}
 			}
 		})
 	}
-	f("GET", ok, "2", "ok")
-	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", "42", "")
-	f("GET", "HTTP/1.1 304 Not Modified\r\nETag: x\r\n\r\n", "", "")
-	f("GET", "HTTP/1.1 204 No Content\r\n\r\n", "", "")
-	f("GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "2", "ok")
-	f("GET", "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok", "", "ok") // streamed: the length is only known at the end
-	f("GET", "HTTP/1.0 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok", "2", "ok")
+
+	f(testCase{method: "GET", response: ok, wantLength: "2", wantBody: "ok"})
+	f(testCase{method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", wantLength: "42"})
+	f(testCase{method: "GET", response: "HTTP/1.1 304 Not Modified\r\nETag: x\r\n\r\n"})
+	f(testCase{method: "GET", response: "HTTP/1.1 204 No Content\r\n\r\n"})
+	f(testCase{
+		method:     "GET",
+		response:   "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+		wantLength: "2",
+		wantBody:   "ok",
+	})
+	// Streamed: the length is only known at the end.
+	f(testCase{method: "GET", response: "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok", wantBody: "ok"})
+	f(testCase{
+		method:     "GET",
+		response:   "HTTP/1.0 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok",
+		wantLength: "2",
+		wantBody:   "ok",
+	})
 }
 
 func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
