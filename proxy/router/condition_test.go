@@ -34,9 +34,18 @@ func TestConditionMatches(t *testing.T) {
 func TestConditionMatchesQuery(t *testing.T) {
 	t.Parallel()
 	for query, want := range map[string]bool{
-		"": false, "?service": false, "?x=service=w+s": false, "?services=w+s": false,
-		"?a=1;b=2&service=W+S": true, "?SERVICE=w+s": true, "?%73ervice=w%20s": true, "?service=other&service=w+s": true,
-		"?service=w+s&service=other": true, "?a=1;service=w+s": true, "?service=w+s;a=1": true, "?]service=w+s": true,
+		"":                           false,
+		"?service":                   false,
+		"?x=service=w+s":             false,
+		"?services=w+s":              false,
+		"?a=1;b=2&service=W+S":       true,
+		"?SERVICE=w+s":               true,
+		"?%73ervice=w%20s":           true,
+		"?service=other&service=w+s": true,
+		"?service=w+s&service=other": true,
+		"?a=1;service=w+s":           true,
+		"?service=w+s;a=1":           true,
+		"?]service=w+s":              true,
 	} {
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
 			if got := (Condition{IsQuery: true, Name: "service", Value: "w s"}).MatchesQuery(query); got != want {

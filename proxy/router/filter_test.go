@@ -23,7 +23,8 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 		}
 		r := mustNew(t, routes)
 		cases := map[string]string{
-			"/123": "/123", "/124": "/12*", "/12": "/12*", "/7": "/:id(digits)", "/7a": "/:any", "/7a7": "/:any", "/": "/*",
+			"/123": "/123", "/124": "/12*", "/12": "/12*",
+			"/7": "/:id(digits)", "/7a": "/:any", "/7a7": "/:any", "/": "/*",
 			"/eyJ": "/eyJ*", "/eyJx": "/eyJ*", "/eyJx/y": "/eyJ*/*", "/eyjx": "/:any",
 			"/eyJx.json": "/*.json", "/a/b.json": "/*",
 			"/abba": "/ab*ba", "/aba": "/:any", // prefix and suffix must not share text
@@ -71,14 +72,17 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, Match{Paths: paths("/*b"), Methods: []string{"PUT"}}, "")
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, path("/*b"), "because both match")
 	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, path("/*b"), "")
-	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, Match{Paths: paths("/*b"), Hosts: []string{"H"}}, "because both match")
+	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, Match{Paths: paths("/*b"), Hosts: []string{"H"}},
+		"because both match")
 }
 
 func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
 	t.Parallel()
 	cases := map[string]error{
-		"/users/{id}": errBraces, "/api/**": errStars, "/a*b*": errStars, `/:id(\d+)`: errParameter, "/%4*": errNotCanonical,
-		"/api/(.*)": errRegexp, "/api/.*": errRegexp, "^/api": errRegexp, "~/api": errRegexp, "/(a|b)": errRegexp, "/[0-9]+": errRegexp,
+		"/users/{id}": errBraces, "/api/**": errStars, "/a*b*": errStars,
+		`/:id(\d+)`: errParameter, "/%4*": errNotCanonical,
+		"/api/(.*)": errRegexp, "/api/.*": errRegexp, "^/api": errRegexp, "~/api": errRegexp,
+		"/(a|b)": errRegexp, "/[0-9]+": errRegexp,
 		"/px.api.*/*": nil, "/~ann/Products(1)": nil,
 	}
 	for _, pattern := range slices.Sorted(maps.Keys(cases)) {
@@ -105,12 +109,16 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 		{Paths: paths("/t/Ab*")},
 		{Paths: paths("/t/a*b")},
 	}
-	strict, lenient := mustNew(t, routes), NewLenient(routes)
+	strict := mustNew(t, routes)
+	lenient := NewLenient(routes)
+
 	cases := map[string]bool{
 		"/EYJx": true, "/eyJx/": true, "//eyJx": true, "/api/1;x/store": true, "/api/%2531/store": true, "/API/1": true,
-		"/nodes/1%3Astop": true, "/nodes/1:STOP": true, "/nodes/1:stop;x": true, "/files/secret;.css": true, "/files/a%2Fb.css": true,
+		"/nodes/1%3Astop": true, "/nodes/1:STOP": true, "/nodes/1:stop;x": true,
+		"/files/secret;.css": true, "/files/a%2Fb.css": true,
 		"/Users%281%29": true, "/Users(1%29": true, "/Users(%271%27)": false,
-		"/eyJX": false, "/api/1/X": false, "/api/x1": false, "/nodes/A:stop": false, "/files/A%20b.css": false, "/both/": false,
+		"/eyJX": false, "/api/1/X": false, "/api/x1": false, "/nodes/A:stop": false,
+		"/files/A%20b.css": false, "/both/": false,
 	}
 	for _, path := range slices.Sorted(maps.Keys(cases)) {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {

@@ -26,7 +26,19 @@ func isRoute(route int) func(NearMiss) bool {
 
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
-	routes := []Match{{Paths: paths("/*")}, {Paths: paths("/admin/*")}, {Paths: paths("/API/:id")}, {Paths: paths("/caf%C3%A9/*")}, {Paths: paths("/only"), Methods: []string{"POST"}}, {Paths: paths("/exact")}, {Paths: paths("/slash/")}, {Paths: paths("/moved")}, {Paths: paths("/moved/*")}, {Paths: paths("/users/:id")}, {Paths: paths("/users/:id/*")}}
+	routes := []Match{
+		{Paths: paths("/*")},                               // 0
+		{Paths: paths("/admin/*")},                         // 1
+		{Paths: paths("/API/:id")},                         // 2
+		{Paths: paths("/caf%C3%A9/*")},                     // 3
+		{Paths: paths("/only"), Methods: []string{"POST"}}, // 4
+		{Paths: paths("/exact")},                           // 5
+		{Paths: paths("/slash/")},                          // 6
+		{Paths: paths("/moved")},                           // 7
+		{Paths: paths("/moved/*")},                         // 8
+		{Paths: paths("/users/:id")},                       // 9
+		{Paths: paths("/users/:id/*")},                     // 10
+	}
 	strict, err := New(routes)
 	if err != nil {
 		t.Fatal(err)
@@ -41,15 +53,15 @@ func TestLenientRouter(t *testing.T) {
 				t.Fatal(err)
 			}
 			got := -1
-			refused := isAmbiguous(lenient, path, func(miss NearMiss) bool {
+			ambiguous := isAmbiguous(lenient, path, func(miss NearMiss) bool {
 				isSame := miss.Route == route || SameLocation(routes[route].Paths[0], miss.Pattern)
 				if !isSame {
 					got = miss.Route
 				}
 				return isSame
 			})
-			if got != want || refused != (want >= 0) {
-				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, refused, want)
+			if got != want || ambiguous != (want >= 0) {
+				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, ambiguous, want)
 			}
 		})
 	}
@@ -162,8 +174,8 @@ func TestReadingsAreBounded(t *testing.T) {
 	f("a URL for an image proxy", "/300x200/https%3A%2F%2Fa.example%2Fa%2520b%3F"+strings.Repeat("x", 2000), false)
 }
 
-// BenchmarkHostilePaths measures the work that a client can cause before any limit applies. HPACK repeats a path of up to
-// 4 KiB for one byte.
+// BenchmarkHostilePaths measures the work that a client can cause before any limit applies. HPACK repeats a path of up
+// to 4 KiB for one byte.
 func BenchmarkHostilePaths(b *testing.B) {
 	lenient := NewLenient([]Match{{Paths: paths("/api/users/*")}})
 	f := func(name, tail string) {

@@ -9,52 +9,73 @@ import (
 
 func TestRewrite(t *testing.T) {
 	t.Parallel()
-	f := func(pattern, template, path, want string) {
+
+	type testCase struct {
+		pattern  string
+		template string
+		path     string
+		want     string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(pattern, template, path), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.pattern, tc.template, tc.path), func(t *testing.T) {
 			t.Helper()
-			r, err := NewRewrite(pattern, template)
+			r, err := NewRewrite(tc.pattern, tc.template)
 			if err != nil {
-				t.Errorf("%s to %s: %v", pattern, template, err)
+				t.Errorf("%s to %s: %v", tc.pattern, tc.template, err)
 				return
 			}
-			if got := r.Apply(path); got != want {
-				t.Errorf("%s to %s: %s becomes %s, want %s", pattern, template, path, got, want)
+			if got := r.Apply(tc.path); got != tc.want {
+				t.Errorf("%s to %s: %s becomes %s, want %s", tc.pattern, tc.template, tc.path, got, tc.want)
 			}
 		})
 	}
-	f("/users/*", "/v2/people/*", "/users", "/v2/people")
-	f("/users/*", "/v2/people/*", "/users/", "/v2/people/")
-	f("/users/*", "/v2/people/*", "/users/1/a", "/v2/people/1/a")
-	f("/users/*", "/*", "/users/1", "/1")
-	f("/users/*", "/*", "/users", "/")
-	f("/*", "/v2/*", "/", "/v2/")
-	f("/*", "/v2/*", "/a/b", "/v2/a/b")
-	f("/users/:id/orders/:order", "/orders/:order/of/:id", "/users/7/orders/9", "/orders/9/of/7")
-	f("/users/:id/*", "/:id/*", "/users/7", "/7")
-	f("/users/:id/*", "/people/:id/*", "/users/7/a/", "/people/7/a/")
-	f("/users/:id/*", "/fixed", "/users/7/a", "/fixed")
-	f("/a/*/b/:c", "/:c", "/a/x/b/y", "/y")
-	f("/users/:id", "/people/:id/", "/users/%20", "/people/%20/")
+
+	f(testCase{pattern: "/users/*", template: "/v2/people/*", path: "/users", want: "/v2/people"})
+	f(testCase{pattern: "/users/*", template: "/v2/people/*", path: "/users/", want: "/v2/people/"})
+	f(testCase{pattern: "/users/*", template: "/v2/people/*", path: "/users/1/a", want: "/v2/people/1/a"})
+	f(testCase{pattern: "/users/*", template: "/*", path: "/users/1", want: "/1"})
+	f(testCase{pattern: "/users/*", template: "/*", path: "/users", want: "/"})
+	f(testCase{pattern: "/*", template: "/v2/*", path: "/", want: "/v2/"})
+	f(testCase{pattern: "/*", template: "/v2/*", path: "/a/b", want: "/v2/a/b"})
+	f(testCase{
+		pattern:  "/users/:id/orders/:order",
+		template: "/orders/:order/of/:id",
+		path:     "/users/7/orders/9",
+		want:     "/orders/9/of/7",
+	})
+	f(testCase{pattern: "/users/:id/*", template: "/:id/*", path: "/users/7", want: "/7"})
+	f(testCase{pattern: "/users/:id/*", template: "/people/:id/*", path: "/users/7/a/", want: "/people/7/a/"})
+	f(testCase{pattern: "/users/:id/*", template: "/fixed", path: "/users/7/a", want: "/fixed"})
+	f(testCase{pattern: "/a/*/b/:c", template: "/:c", path: "/a/x/b/y", want: "/y"})
+	f(testCase{pattern: "/users/:id", template: "/people/:id/", path: "/users/%20", want: "/people/%20/"})
 }
 
 func TestRewriteErrors(t *testing.T) {
 	t.Parallel()
-	f := func(pattern, template, want string) {
+
+	type testCase struct {
+		pattern  string
+		template string
+		wantErr  string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(pattern, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.pattern, tc.wantErr), func(t *testing.T) {
 			t.Helper()
-			if _, err := NewRewrite(pattern, template); err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+want) {
-				t.Errorf("%s to %s: got %v, want %q", pattern, template, err, want)
+			_, err := NewRewrite(tc.pattern, tc.template)
+			if err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+tc.wantErr) {
+				t.Errorf("%s to %s: got %v, want %q", tc.pattern, tc.template, err, tc.wantErr)
 			}
 		})
 	}
-	f("/a", "/b/*", "must end in /* only if path does")
-	f("/a/:id", "/b/:name", "must name parameters of path only, not :name")
-	f("/a/*/b", "/b/*/c", "must have no * before its end")
-	f("/a", "b", "must be a canonical path")
-	f("/a", "/../b", "must be a canonical path")
-	f("a", "/b", "needs a valid path")
+
+	f(testCase{pattern: "/a", template: "/b/*", wantErr: "must end in /* only if path does"})
+	f(testCase{pattern: "/a/:id", template: "/b/:name", wantErr: "must name parameters of path only, not :name"})
+	f(testCase{pattern: "/a/*/b", template: "/b/*/c", wantErr: "must have no * before its end"})
+	f(testCase{pattern: "/a", template: "b", wantErr: "must be a canonical path"})
+	f(testCase{pattern: "/a", template: "/../b", wantErr: "must be a canonical path"})
+	f(testCase{pattern: "a", template: "/b", wantErr: "needs a valid path"})
 }
 
 // The rewritten path is canonical, whatever path matched.

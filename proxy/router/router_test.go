@@ -20,7 +20,17 @@ func mustNew(t testing.TB, routes []Match) *Router {
 	return r
 }
 
-// checkMatch compares the match with the index of the expected route. If want is -1, it compares the allowed
+// noMatch is the wantRoute of a request that no route accepts.
+const noMatch = -1
+
+// matchCase is a request with the expected result of Router.Match.
+type matchCase struct {
+	request   string
+	wantRoute int    // the index of the route, or noMatch
+	wantAllow string // with noMatch, the allowed methods, or "" for ErrNoRoute
+}
+
+// checkMatch compares the match with the index of the expected route. If want is noMatch, it compares the allowed
 // methods instead, or "" for no route.
 func checkMatch(t *testing.T, r *Router, request string, want int, allow string) {
 	t.Helper()
@@ -56,89 +66,96 @@ func TestRouterMatch(t *testing.T) {
 		{Paths: paths("/"), Methods: get},                                   // 7
 		{Paths: paths("/traced"), Methods: []string{"TRACE", "CONNECT"}},    // 8
 	})
-	f := func(request string, want int, allow string) {
+
+	f := func(tc matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(request), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, request, want, allow)
+			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
 		})
 	}
-	f("POST /api", 0, "")
-	f("POST /api/", 0, "")
-	f("POST /api/x/y", 0, "")
-	f("GET /api/users", 1, "")
-	f("GET /api/users/", 1, "")
-	f("HEAD /api/users/1/2", 1, "")
-	f("GET /api/usersX", -1, "POST")
-	f("POST /api/users/1", 0, "")
-	f("GET /api/users/me", 2, "")
-	f("GET /api/users/me/x", 1, "")
-	f("DELETE /api/users/me", 2, "")
-	f("PUT /api/users/me", -1, "GET HEAD POST DELETE")
-	f("OPTIONS /all", 3, "")
-	f("CONNECT /all", -1, "GET HEAD POST PUT PATCH DELETE OPTIONS")
-	f("TRACE /all", -1, "GET HEAD POST PUT PATCH DELETE OPTIONS")
-	f("PROPFIND /all", 3, "")
-	f("PROPFIND /head", -1, "GET HEAD")
-	f("TRACE /traced", 8, "")
-	f("GET /traced", -1, "TRACE CONNECT")
-	f("GET /all/", -1, "")
-	f("GET /head", 4, "")
-	f("HEAD /head", 5, "")
-	f("GET /slash/", 6, "")
-	f("GET /slash", -1, "")
-	f("GET /", 7, "")
-	f("GET /nothing", -1, "")
-	f("GET /apix", -1, "")
+
+	f(matchCase{request: "POST /api", wantRoute: 0})
+	f(matchCase{request: "POST /api/", wantRoute: 0})
+	f(matchCase{request: "POST /api/x/y", wantRoute: 0})
+	f(matchCase{request: "GET /api/users", wantRoute: 1})
+	f(matchCase{request: "GET /api/users/", wantRoute: 1})
+	f(matchCase{request: "HEAD /api/users/1/2", wantRoute: 1})
+	f(matchCase{request: "GET /api/usersX", wantRoute: noMatch, wantAllow: "POST"})
+	f(matchCase{request: "POST /api/users/1", wantRoute: 0})
+	f(matchCase{request: "GET /api/users/me", wantRoute: 2})
+	f(matchCase{request: "GET /api/users/me/x", wantRoute: 1})
+	f(matchCase{request: "DELETE /api/users/me", wantRoute: 2})
+	f(matchCase{request: "PUT /api/users/me", wantRoute: noMatch, wantAllow: "GET HEAD POST DELETE"})
+	f(matchCase{request: "OPTIONS /all", wantRoute: 3})
+	f(matchCase{request: "CONNECT /all", wantRoute: noMatch, wantAllow: "GET HEAD POST PUT PATCH DELETE OPTIONS"})
+	f(matchCase{request: "TRACE /all", wantRoute: noMatch, wantAllow: "GET HEAD POST PUT PATCH DELETE OPTIONS"})
+	f(matchCase{request: "PROPFIND /all", wantRoute: 3})
+	f(matchCase{request: "PROPFIND /head", wantRoute: noMatch, wantAllow: "GET HEAD"})
+	f(matchCase{request: "TRACE /traced", wantRoute: 8})
+	f(matchCase{request: "GET /traced", wantRoute: noMatch, wantAllow: "TRACE CONNECT"})
+	f(matchCase{request: "GET /all/", wantRoute: noMatch})
+	f(matchCase{request: "GET /head", wantRoute: 4})
+	f(matchCase{request: "HEAD /head", wantRoute: 5})
+	f(matchCase{request: "GET /slash/", wantRoute: 6})
+	f(matchCase{request: "GET /slash", wantRoute: noMatch})
+	f(matchCase{request: "GET /", wantRoute: 7})
+	f(matchCase{request: "GET /nothing", wantRoute: noMatch})
+	f(matchCase{request: "GET /apix", wantRoute: noMatch})
 }
 
 func TestRouterParameters(t *testing.T) {
 	t.Parallel()
 	r := mustNew(t, []Match{
-		{Paths: paths("/users/:id")},                                        // 0
-		{Paths: paths("/users/me")},                                         // 1
-		{Paths: paths("/users/:id/orders/*")},                               // 2
-		{Paths: paths("/users/me/cart")},                                    // 3
-		{Paths: paths("/users/*"), Methods: []string{"GET"}},                // 4
-		{Paths: paths("/a/*/b")},                                            // 5
-		{Paths: paths("/a/x/c")},                                            // 6
-		{Paths: paths("/:one/:two/:three/end")},                             // 7
-		{Paths: paths("/a/:p"), Methods: []string{"GET"}},                   // 8
-		{Paths: paths("/a/lit"), Methods: []string{"POST"}},                 // 9
-		{Paths: paths("/slash/:id/")},                                       // 10
-		{Paths: paths("/users/:other"), Methods: nil, Hosts: []string{"h"}}, // 11: the same pattern for another host is no conflict
+		{Paths: paths("/users/:id")},                         // 0
+		{Paths: paths("/users/me")},                          // 1
+		{Paths: paths("/users/:id/orders/*")},                // 2
+		{Paths: paths("/users/me/cart")},                     // 3
+		{Paths: paths("/users/*"), Methods: []string{"GET"}}, // 4
+		{Paths: paths("/a/*/b")},                             // 5
+		{Paths: paths("/a/x/c")},                             // 6
+		{Paths: paths("/:one/:two/:three/end")},              // 7
+		{Paths: paths("/a/:p"), Methods: []string{"GET"}},    // 8
+		{Paths: paths("/a/lit"), Methods: []string{"POST"}},  // 9
+		{Paths: paths("/slash/:id/")},                        // 10
+
+		// The same pattern for another host is no conflict.
+		{Paths: paths("/users/:other"), Methods: nil, Hosts: []string{"h"}}, // 11
 	})
-	f := func(request string, want int, allow string) {
+
+	f := func(tc matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(request), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, request, want, allow)
+			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
 		})
 	}
-	f("GET /users/7", 0, "")
-	f("GET /users/me", 1, "")
-	f("POST /users/me", 1, "")
-	f("GET /users/", 4, "") // a parameter is never empty
-	f("POST /users/", -1, "GET HEAD")
-	f("GET /users", 4, "")
-	f("GET /users/7/", 4, "")
-	f("GET /users/7/orders", 2, "")
-	f("GET /users/7/orders/1/2", 2, "")
-	f("GET /users/me/orders/1", 2, "") // the literal does not match to the end, so the parameter does
-	f("GET /users/me/cart", 3, "")
-	f("GET /users/me/cars", 4, "")
-	f("GET /a/1/b", 5, "")
-	f("GET /a/x/b", 5, "") // here too
-	f("GET /a/x/c", 6, "")
-	f("GET /a//b", -1, "")
-	f("GET /a/1/2/end", 7, "")
-	f("GET /a/1/2/ends", -1, "")
-	f("GET /a/lit", 8, "") // the literal does not allow GET
-	f("POST /a/lit", 9, "")
-	f("PUT /a/lit", -1, "GET HEAD POST")
-	f("GET /slash/1/", 10, "")
-	f("GET /slash/1", -1, "")
-	f("GET h/users/7", 11, "")
+
+	f(matchCase{request: "GET /users/7", wantRoute: 0})
+	f(matchCase{request: "GET /users/me", wantRoute: 1})
+	f(matchCase{request: "POST /users/me", wantRoute: 1})
+	f(matchCase{request: "GET /users/", wantRoute: 4}) // a parameter is never empty
+	f(matchCase{request: "POST /users/", wantRoute: noMatch, wantAllow: "GET HEAD"})
+	f(matchCase{request: "GET /users", wantRoute: 4})
+	f(matchCase{request: "GET /users/7/", wantRoute: 4})
+	f(matchCase{request: "GET /users/7/orders", wantRoute: 2})
+	f(matchCase{request: "GET /users/7/orders/1/2", wantRoute: 2})
+	// The literal does not match to the end, so the parameter does.
+	f(matchCase{request: "GET /users/me/orders/1", wantRoute: 2})
+	f(matchCase{request: "GET /users/me/cart", wantRoute: 3})
+	f(matchCase{request: "GET /users/me/cars", wantRoute: 4})
+	f(matchCase{request: "GET /a/1/b", wantRoute: 5})
+	f(matchCase{request: "GET /a/x/b", wantRoute: 5}) // here too
+	f(matchCase{request: "GET /a/x/c", wantRoute: 6})
+	f(matchCase{request: "GET /a//b", wantRoute: noMatch})
+	f(matchCase{request: "GET /a/1/2/end", wantRoute: 7})
+	f(matchCase{request: "GET /a/1/2/ends", wantRoute: noMatch})
+	f(matchCase{request: "GET /a/lit", wantRoute: 8}) // the literal does not allow GET
+	f(matchCase{request: "POST /a/lit", wantRoute: 9})
+	f(matchCase{request: "PUT /a/lit", wantRoute: noMatch, wantAllow: "GET HEAD POST"})
+	f(matchCase{request: "GET /slash/1/", wantRoute: 10})
+	f(matchCase{request: "GET /slash/1", wantRoute: noMatch})
+	f(matchCase{request: "GET h/users/7", wantRoute: 11})
 }
 
 func TestRouterHosts(t *testing.T) {
@@ -152,31 +169,33 @@ func TestRouterHosts(t *testing.T) {
 		{Paths: paths("/y"), Methods: []string{"PUT"}, Hosts: []string{"api.example.com"}}, // 5
 		{Paths: paths("/v6"), Hosts: []string{"[2001:db8::1]"}},                            // 6
 	})
-	f := func(request string, want int, allow string) {
+
+	f := func(tc matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(request), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, request, want, allow)
+			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
 		})
 	}
-	f("GET api.example.com/x", 0, "")
-	f("GET API.Example.COM:8443/x", 0, "")
-	f("GET api2.example.com./x", 0, "")
-	f("GET other.example.com/x", 1, "")
-	f("GET a.b.example.com/x", 1, "")
-	f("GET a.deep.example.com/x", 2, "")
-	f("GET deep.example.com/x", 1, "")
-	f("GET example.com/x", 3, "")
-	f("GET notexample.com/x", 3, "")
-	f("GET /x", 3, "")
-	f("GET "+strings.Repeat("a", 400)+".example.com/x", 3, "")
-	f("GET api.example.com/y", 4, "") // found in the routes for all hosts
-	f("PUT api.example.com/y", 5, "")
-	f("PUT other.example.com/y", -1, "GET HEAD")
-	f("POST api.example.com/y", -1, "GET HEAD PUT")
-	f("GET [2001:DB8::1]:80/v6", 6, "")
-	f("GET [2001:db8::2]/v6", -1, "")
-	f("GET [2001:db8::1/v6", -1, "")
+
+	f(matchCase{request: "GET api.example.com/x", wantRoute: 0})
+	f(matchCase{request: "GET API.Example.COM:8443/x", wantRoute: 0})
+	f(matchCase{request: "GET api2.example.com./x", wantRoute: 0})
+	f(matchCase{request: "GET other.example.com/x", wantRoute: 1})
+	f(matchCase{request: "GET a.b.example.com/x", wantRoute: 1})
+	f(matchCase{request: "GET a.deep.example.com/x", wantRoute: 2})
+	f(matchCase{request: "GET deep.example.com/x", wantRoute: 1})
+	f(matchCase{request: "GET example.com/x", wantRoute: 3})
+	f(matchCase{request: "GET notexample.com/x", wantRoute: 3})
+	f(matchCase{request: "GET /x", wantRoute: 3})
+	f(matchCase{request: "GET " + strings.Repeat("a", 400) + ".example.com/x", wantRoute: 3})
+	f(matchCase{request: "GET api.example.com/y", wantRoute: 4}) // found in the routes for all hosts
+	f(matchCase{request: "PUT api.example.com/y", wantRoute: 5})
+	f(matchCase{request: "PUT other.example.com/y", wantRoute: noMatch, wantAllow: "GET HEAD"})
+	f(matchCase{request: "POST api.example.com/y", wantRoute: noMatch, wantAllow: "GET HEAD PUT"})
+	f(matchCase{request: "GET [2001:DB8::1]:80/v6", wantRoute: 6})
+	f(matchCase{request: "GET [2001:db8::2]/v6", wantRoute: noMatch})
+	f(matchCase{request: "GET [2001:db8::1/v6", wantRoute: noMatch})
 }
 
 func TestRouterRootWildcard(t *testing.T) {
@@ -204,12 +223,17 @@ func TestRouterErrors(t *testing.T) {
 	}
 	get := []string{"GET"}
 	path := func(p string) Match { return Match{Paths: paths(p), Methods: get} }
-	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/api/x/*"`, path("/api/x/*"), Match{Paths: paths("/api/x/*"), Methods: []string{"POST", "GET"}})
-	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/a"`, Match{Paths: paths("/a")}, path("/a"))
-	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/:name"`, path("/u/:id"), path("/u/:name"))
-	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/*/x"`, path("/u/:id/x"), path("/u/*/x"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/api/x/*"`,
+		path("/api/x/*"), Match{Paths: paths("/api/x/*"), Methods: []string{"POST", "GET"}})
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/a"`,
+		Match{Paths: paths("/a")}, path("/a"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/:name"`,
+		path("/u/:id"), path("/u/:name"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/*/x"`,
+		path("/u/:id/x"), path("/u/*/x"))
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET) and host (A.b), got "/a"`,
-		Match{Paths: paths("/a"), Hosts: []string{"x", "a.B"}}, Match{Paths: paths("/a"), Methods: get, Hosts: []string{"A.b"}})
+		Match{Paths: paths("/a"), Hosts: []string{"x", "a.B"}},
+		Match{Paths: paths("/a"), Methods: get, Hosts: []string{"A.b"}})
 	f(`routes[0].path: must not escape @ as %40, because upstreams treat both alike, got "/%40a"`, path("/%40a"))
 	f(`routes[0].path: must be a canonical path`, path("api"))
 	f(`routes[0].path: must be a canonical path`, path("/a//b"))
@@ -219,7 +243,8 @@ func TestRouterErrors(t *testing.T) {
 	f(`routes[0].path: parameter names must be unique`, path("/a/:"))
 	f(`routes[0].path: parameter names must be unique`, path("/a/:b-c"))
 	f(`routes[0].path: parameter names must be unique`, path("/:id/:id"))
-	f(`routes[0].methods[1]: must be a method such as GET or PROPFIND, got "get"`, Match{Paths: paths("/a"), Methods: []string{"GET", "get"}})
+	f(`routes[0].methods[1]: must be a method such as GET or PROPFIND, got "get"`,
+		Match{Paths: paths("/a"), Methods: []string{"GET", "get"}})
 	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a:80"}})
 	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a.*.b"}})
 	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"*"}})
@@ -230,25 +255,35 @@ func TestRouterErrors(t *testing.T) {
 
 func TestTemplate(t *testing.T) {
 	t.Parallel()
-	f := func(pattern, want string, below bool) {
+
+	type testCase struct {
+		pattern      string
+		wantPath     string
+		wantCatchAll bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(pattern, below), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.pattern, tc.wantCatchAll), func(t *testing.T) {
 			t.Helper()
-			got, err := ParseTemplate(pattern)
-			if err != nil || got.Path != want || got.CatchAll != below || strings.Count(want, "{") != len(got.Parameters) {
-				t.Errorf("%s: got %+v, %v, want %s", pattern, got, err, want)
+			got, err := ParseTemplate(tc.pattern)
+			if err != nil || got.Path != tc.wantPath || got.CatchAll != tc.wantCatchAll ||
+				strings.Count(tc.wantPath, "{") != len(got.Parameters) {
+				t.Errorf("%s: got %+v, %v, want %s", tc.pattern, got, err, tc.wantPath)
 			}
 		})
 	}
-	f("/", "/", false)
-	f("/*", "/", true)
-	f("/a/*", "/a", true)
-	f("/a/:id/b", "/a/{id}/b", false)
-	f("/*/:part2/*/*", "/{part1}/{part2}/{part3}", true)
+
+	f(testCase{pattern: "/", wantPath: "/"})
+	f(testCase{pattern: "/*", wantPath: "/", wantCatchAll: true})
+	f(testCase{pattern: "/a/*", wantPath: "/a", wantCatchAll: true})
+	f(testCase{pattern: "/a/:id/b", wantPath: "/a/{id}/b"})
+	f(testCase{pattern: "/*/:part2/*/*", wantPath: "/{part1}/{part2}/{part3}", wantCatchAll: true})
 }
 
 func TestRouterMatchDoesNotAllocate(t *testing.T) {
-	r := mustNew(t, []Match{{Paths: paths("/api/users/:id/*"), Methods: []string{"GET"}, Hosts: []string{"*.example.com"}}})
+	r := mustNew(t, []Match{
+		{Paths: paths("/api/users/:id/*"), Methods: []string{"GET"}, Hosts: []string{"*.example.com"}},
+	})
 	n := testing.AllocsPerRun(100, func() {
 		if _, err := r.Match("GET", "API.example.com:8080", "/api/users/1"); err != nil {
 			t.Fatal(err)
@@ -264,7 +299,9 @@ func FuzzRouter(f *testing.F) {
 	patterns := []string{"/*", "/a", "/a/*", "/a/:x", "/a/b", "/a/:x/b", "/a/b/*", "/:x/b", "/a/*/c/*", "/b/"}
 	var routes []Match
 	for _, p := range patterns {
-		routes = append(routes, Match{Paths: paths(p), Methods: []string{"GET"}}, Match{Paths: paths(p), Methods: []string{"GET"}, Hosts: []string{"*.h"}})
+		routes = append(routes,
+			Match{Paths: paths(p), Methods: []string{"GET"}},
+			Match{Paths: paths(p), Methods: []string{"GET"}, Hosts: []string{"*.h"}})
 	}
 	r := mustNew(f, routes)
 	for _, seed := range []string{"/", "/a/b", "/a/b/c", "/a/x/b", "/x/b", "/a/", "/b/"} {
