@@ -47,22 +47,32 @@ func TestHTTP2HealthCheck(t *testing.T) {
 	defer m.Close()
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
-	f := func(path string, timeout int, want bool) {
+
+	type testCase struct {
+		path        string
+		timeoutMS   int
+		wantHealthy bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
 			t.Helper()
-			check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: timeout, Host: addr.String()}, u.connector}
-			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
-				t.Errorf("%s: got %v, want healthy: %t", path, err, want)
+			check := healthCheck{
+				HealthCheckConfig: HealthCheckConfig{Path: tc.path, TimeoutMS: tc.timeoutMS, Host: addr.String()},
+				connector:         u.connector,
+			}
+			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != tc.wantHealthy {
+				t.Errorf("%s: got %v, want healthy: %t", tc.path, err, tc.wantHealthy)
 			}
 		})
 	}
-	f("/up", 60_000, true)
-	f("/down", 60_000, false)
-	f("/silent", 100, false)
-	f(grpc.HealthPath, 60_000, true)
+
+	f(testCase{path: "/up", timeoutMS: 60_000, wantHealthy: true})
+	f(testCase{path: "/down", timeoutMS: 60_000, wantHealthy: false})
+	f(testCase{path: "/silent", timeoutMS: 100, wantHealthy: false})
+	f(testCase{path: grpc.HealthPath, timeoutMS: 60_000, wantHealthy: true})
 	serving[6] = 2 // NOT_SERVING
-	f(grpc.HealthPath, 60_000, false)
+	f(testCase{path: grpc.HealthPath, timeoutMS: 60_000, wantHealthy: false})
 }
 
 // A check reads a small response like any other request does, so an incomplete message fails it.
@@ -87,9 +97,16 @@ func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 	}
 }
 
+// rawCheck describes a health check, and the response that it gets.
+type rawCheck struct {
+	isHTTP2   bool
+	timeoutMS int
+	response  string
+}
+
 // checkRawServer checks a server that sends the response, and then nothing. It returns the result of the check, and the
 // error with which the server sees the connection end: nil after a FIN.
-func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) (checkErr, connErr error) {
+func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 	t.Helper()
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -105,9 +122,9 @@ func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) 
 		}
 		defer conn.Close()
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
-		if response != "" {
+		if c.response != "" {
 			_, _ = conn.Read(make([]byte, 4096))
-			_, _ = io.WriteString(conn, response)
+			_, _ = io.WriteString(conn, c.response)
 			_ = conn.CloseWrite()
 		}
 		_, err = io.Copy(io.Discard, conn)
@@ -116,8 +133,11 @@ func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) 
 	m := NewManager(Options{DialTimeout: time.Minute, MaxIdle: time.Minute}) // both beyond the server's deadline
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
-	u := m.Upstream("", Config{Address: Address{HTTP2: isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
-	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: timeoutMS, Host: addr.String()}, u.connector}
+	u := m.Upstream("", Config{Address: Address{HTTP2: c.isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
+	check := healthCheck{
+		HealthCheckConfig: HealthCheckConfig{Path: "/", TimeoutMS: c.timeoutMS, Host: addr.String()},
+		connector:         u.connector,
+	}
 	checkErr = u.check(t.Context(), (*u.Backends())[0], check)
 	_ = listener.SetDeadline(time.Now().Add(time.Second)) // a check that timed out may not have connected
 	return checkErr, <-ended
@@ -125,22 +145,27 @@ func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) 
 
 func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
 	t.Parallel()
-	checkErr, connErr := checkRawServer(t, true, 100, "")
-	if opErr, ok := errors.AsType[*net.OpError](connErr); checkErr == nil || ok && opErr.Op != "accept" && opErr.Timeout() {
+	checkErr, connErr := checkRawServer(t, rawCheck{isHTTP2: true, timeoutMS: 100})
+	opErr, ok := errors.AsType[*net.OpError](connErr)
+	if checkErr == nil || (ok && opErr.Op != "accept" && opErr.Timeout()) {
 		t.Errorf("the check returned %v, and the server saw %v", checkErr, connErr)
 	}
 }
 
 func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 	t.Parallel()
-	if checkErr, connErr := checkRawServer(t, false, 60_000, "HTTP/1.0 200 OK\r\n\r\nok"); checkErr != nil || connErr != nil {
+	checkErr, connErr := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: "HTTP/1.0 200 OK\r\n\r\nok"})
+	if checkErr != nil || connErr != nil {
 		t.Errorf("the check returned %v, and the server saw %v, want success and a FIN", checkErr, connErr)
 	}
+
 	const chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-	if err, _ := checkRawServer(t, false, 60_000, chunked+"2\r\nok\r\n"); err == nil {
+	if err, _ := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: chunked + "2\r\nok\r\n"}); err == nil {
 		t.Error("a body without its last chunk passes the check")
 	}
-	if err, _ := checkRawServer(t, false, 60_000, chunked+"fffff\r\n"+strings.Repeat("a", 100_000)); err != nil {
+
+	large := chunked + "fffff\r\n" + strings.Repeat("a", 100_000)
+	if err, _ := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: large}); err != nil {
 		t.Errorf("got %v, want that only the beginning of a large body is read", err)
 	}
 }
@@ -149,7 +174,7 @@ func TestHealthCheckNamesItsTimeout(t *testing.T) {
 	t.Parallel()
 	for _, isHTTP2 := range []bool{false, true} {
 		t.Run(fmt.Sprint("HTTP2 ", isHTTP2), func(t *testing.T) {
-			err, _ := checkRawServer(t, isHTTP2, 50, "")
+			err, _ := checkRawServer(t, rawCheck{isHTTP2: isHTTP2, timeoutMS: 50})
 			if err == nil || !strings.HasSuffix(err.Error(), "timed out, health_check.timeout_ms is 50") {
 				t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
 			}
@@ -182,7 +207,12 @@ func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 				_ = f.WritePing(false, [8]byte{})
 			case *http2.PingFrame:
 				const status200 = 0x88 // in the static table of HPACK
-				_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{status200}, EndStream: true, EndHeaders: true})
+				_ = f.WriteHeaders(http2.HeadersFrameParam{
+					StreamID:      1,
+					BlockFragment: []byte{status200},
+					EndStream:     true,
+					EndHeaders:    true,
+				})
 			case *http2.GoAwayFrame:
 				return
 			}
