@@ -115,14 +115,22 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 // An event stream changes its buffer after the header. The events that have arrived with the header must survive that.
 func TestEventStreamsGetSmallBuffers(t *testing.T) {
 	t.Parallel()
-	f := func(header string, firstBytes, wantBuffer int) {
-		t.Run(testutil.CaseName(header, firstBytes), func(t *testing.T) {
+
+	type testCase struct {
+		header     string
+		firstBytes int
+		wantBuffer int
+	}
+	f := func(tc testCase) {
+		t.Run(testutil.CaseName(tc.header, tc.firstBytes), func(t *testing.T) {
 			t.Parallel()
-			first, rest := strings.Repeat("a", firstBytes), strings.Repeat("b", 3*bufferSize)
+			first := strings.Repeat("a", tc.firstBytes)
+			rest := strings.Repeat("b", 3*bufferSize)
 			near, far := net.Pipe()
 			go func() {
 				defer far.Close()
-				_, _ = io.WriteString(far, "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n"+header+"\r\n"+first)
+				head := "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + tc.header + "\r\n"
+				_, _ = io.WriteString(far, head+first)
 				_, _ = io.WriteString(far, rest)
 			}()
 			defer near.Close()
@@ -133,13 +141,14 @@ func TestEventStreamsGetSmallBuffers(t *testing.T) {
 			if got, err := io.ReadAll(body); string(got) != first+rest || err != nil {
 				t.Errorf("got %d bytes and %v, want the %d that were sent", len(got), err, len(first+rest))
 			}
-			if got := c.reader.Size(); got != wantBuffer {
-				t.Errorf("the buffer has %d bytes, want %d", got, wantBuffer)
+			if got := c.reader.Size(); got != tc.wantBuffer {
+				t.Errorf("the buffer has %d bytes, want %d", got, tc.wantBuffer)
 			}
 		})
 	}
-	f("", 0, streamBufferSize)
-	f("", streamBufferSize, streamBufferSize)
-	f("", streamBufferSize+1, bufferSize)
-	f("Trailer: X-Usage\r\n", 0, bufferSize)
+
+	f(testCase{wantBuffer: streamBufferSize})
+	f(testCase{firstBytes: streamBufferSize, wantBuffer: streamBufferSize})
+	f(testCase{firstBytes: streamBufferSize + 1, wantBuffer: bufferSize})
+	f(testCase{header: "Trailer: X-Usage\r\n", wantBuffer: bufferSize})
 }

@@ -26,7 +26,10 @@ const testTimeout = testutil.Timeout
 func optionsFor(addr net.Addr) Options {
 	log := zerolog.Nop()
 	o := SharedOptions(&log, nil, 64<<20)
-	o.Addr, o.Scheme, o.DialTimeout, o.MaxIdle = addr.String(), "http", testTimeout, testTimeout
+	o.Addr = addr.String()
+	o.Scheme = "http"
+	o.DialTimeout = testTimeout
+	o.MaxIdle = testTimeout
 	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
 		c, err := net.DialTimeout("tcp", o.Addr, timeout)
 		return c, c, err
@@ -172,27 +175,35 @@ func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 // A client gets a limited share of a shared connection, and more if it is the only user.
 func TestClientsShareHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	a := netip.MustParseAddr("192.0.2.1")
+	b := netip.MustParseAddr("192.0.2.2")
 	c := &http2Conn{requests: map[netip.Addr]int{}}
-	join := func(client netip.Addr, isUpload, want bool) {
+
+	type step struct {
+		client   netip.Addr
+		isUpload bool
+		want     bool
+	}
+	join := func(tc step) {
 		t.Helper()
-		if got := c.join(client, isUpload); got != want {
-			t.Errorf("%v with %v: got %v, want %v", client, c.requests, got, want)
+		if got := c.join(tc.client, tc.isUpload); got != tc.want {
+			t.Errorf("%v with %v: got %v, want %v", tc.client, c.requests, got, tc.want)
 		}
 	}
-	join(a, false, true)
-	join(b, false, true)
-	join(b, true, false) // a body
+
+	join(step{client: a, want: true})
+	join(step{client: b, want: true})
+	join(step{client: b, isUpload: true, want: false}) // a body
 	for range maxStreamsPerClient - 1 {
-		join(b, false, true)
+		join(step{client: b, want: true})
 	}
-	join(b, false, false)
+	join(step{client: b, want: false})
 	c.leave(a)
-	join(b, true, true) // it is alone now
-	join(a, false, false)
+	join(step{client: b, isUpload: true, want: true}) // it is alone now
+	join(step{client: a, want: false})
 	for range maxStreamsPerClient + 1 {
 		c.leave(b)
 	}
-	join(a, false, true) // nobody uses it
-	join(b, true, false)
+	join(step{client: a, want: true}) // nobody uses it
+	join(step{client: b, isUpload: true, want: false})
 }

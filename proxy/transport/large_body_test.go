@@ -49,27 +49,42 @@ func TestLargeBufferedBody(t *testing.T) {
 			req := get("/") // the same one each time, as for a retry
 			req.Header.SetMethod(http.MethodPost)
 			req.SetBodyRaw(body)
-			f := func(path string, timeout time.Duration, outcome Outcome, status int) {
+
+			type testCase struct {
+				path        string
+				timeout     time.Duration
+				wantOutcome Outcome
+				wantStatus  int
+			}
+			f := func(tc testCase) {
 				t.Helper()
-				t.Run(testutil.CaseName(path), func(t *testing.T) {
+				t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
 					t.Helper()
 					began := time.Now()
-					req.SetRequestURI(path)
-					req.Deadline = began.Add(timeout)
+					req.SetRequestURI(tc.path)
+					req.Deadline = began.Add(tc.timeout)
 					got := transport.RoundTrip(ctx, req, new(fasthttp.Response))
 					if got.Body != nil {
 						got.Body.Close()
 					}
 					took := time.Since(began)
-					if got.Outcome != outcome || got.Status != status || got.Inconclusive || took >= testTimeout {
-						t.Errorf("%s: got %+v after %v, want %v with status %d", path, got, took, outcome, status)
+					if got.Outcome != tc.wantOutcome || got.Status != tc.wantStatus ||
+						got.Inconclusive || took >= testTimeout {
+						t.Errorf("%s: got %+v after %v, want %v with status %d",
+							tc.path, got, took, tc.wantOutcome, tc.wantStatus)
 					}
 				})
 			}
-			f("/reject", testTimeout, Answered, http.StatusTooManyRequests)
-			f("/read", testTimeout, Answered, http.StatusOK)
-			f("/hang", 100*time.Millisecond, TimedOut, 0)
-			f("/leave", testTimeout, FailedBeforeResponse, 0)
+
+			f(testCase{
+				path:        "/reject",
+				timeout:     testTimeout,
+				wantOutcome: Answered,
+				wantStatus:  http.StatusTooManyRequests,
+			})
+			f(testCase{path: "/read", timeout: testTimeout, wantOutcome: Answered, wantStatus: http.StatusOK})
+			f(testCase{path: "/hang", timeout: 100 * time.Millisecond, wantOutcome: TimedOut})
+			f(testCase{path: "/leave", timeout: testTimeout, wantOutcome: FailedBeforeResponse})
 		})
 	}
 }

@@ -22,7 +22,9 @@ func TestInterruptedTunnelDoesNotWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, _ := net.Pipe()
 		upstream, _ := net.Pipe()
-		tunnel, start := &Tunnel{client: client, upstream: newConn(upstream, upstream), idleTimeout: time.Minute}, time.Now()
+		tunnel := &Tunnel{client: client, upstream: newConn(upstream, upstream), idleTimeout: time.Minute}
+
+		start := time.Now()
 		tunnel.copyOneWay(interruptingReader{tunnel}, client, tunnel.upstream, new(atomic.Int64))
 		if took := time.Since(start); took != 0 {
 			t.Errorf("the tunnel has ended after %s", took)
