@@ -22,9 +22,21 @@ const maxStreams = 128
 func TestNegotiate(t *testing.T) {
 	t.Parallel()
 	cases := map[string]string{
-		"": "", "br, deflate": "", "*": "", "GZIP": "gzip", "gzip, deflate, br, zstd": "zstd", "zstd, gzip": "zstd",
-		"gzip;q=0": "", "gzip; q=0.0, zstd;q=0": "", "gzip;q=x": "", "zstd;q=0.5, gzip": "gzip", "zstd;q=0, gzip;q=0.1": "gzip",
-		"identity, gzip;q=0.5": "", "gzip;q=0.5, identity": "", "identity, gzip": "gzip", "gzip, identity": "gzip",
+		"":                        "",
+		"br, deflate":             "",
+		"*":                       "",
+		"GZIP":                    "gzip",
+		"gzip, deflate, br, zstd": "zstd",
+		"zstd, gzip":              "zstd",
+		"gzip;q=0":                "",
+		"gzip; q=0.0, zstd;q=0":   "",
+		"gzip;q=x":                "",
+		"zstd;q=0.5, gzip":        "gzip",
+		"zstd;q=0, gzip;q=0.1":    "gzip",
+		"identity, gzip;q=0.5":    "",
+		"gzip;q=0.5, identity":    "",
+		"identity, gzip":          "gzip",
+		"gzip, identity":          "gzip",
 	}
 	for _, accepted := range slices.Sorted(maps.Keys(cases)) {
 		t.Run(testutil.CaseName(accepted), func(t *testing.T) {
@@ -59,40 +71,90 @@ func TestTagsAreRestored(t *testing.T) {
 func TestWhatIsCompressed(t *testing.T) {
 	t.Parallel()
 	c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
-	f := func(want bool, status, size int, contentType string, header ...string) {
+
+	type testCase struct {
+		want        bool
+		status      int
+		size        int
+		contentType string
+		header      []string // a name and a value, or nil
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(size, contentType, header, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.size, tc.contentType, tc.header, tc.status), func(t *testing.T) {
 			t.Helper()
 			var resp fasthttp.Response
-			resp.SetStatusCode(status)
-			resp.SetBodyString(strings.Repeat("a", size))
-			resp.Header.SetContentType(contentType)
-			if len(header) > 0 {
-				resp.Header.Set(header[0], header[1])
+			resp.SetStatusCode(tc.status)
+			resp.SetBodyString(strings.Repeat("a", tc.size))
+			resp.Header.SetContentType(tc.contentType)
+			if len(tc.header) > 0 {
+				resp.Header.Set(tc.header[0], tc.header[1])
 			}
 			c.Compress(Request{coding: codingGzip}, &resp)
-			if got := len(resp.Body()) != size; got != want || (len(resp.Header.Peek("Vary")) > 0) != want {
-				t.Errorf("%d bytes, got %d:\n%s", size, len(resp.Body()), &resp.Header)
+			if got := len(resp.Body()) != tc.size; got != tc.want || (len(resp.Header.Peek("Vary")) > 0) != tc.want {
+				t.Errorf("%d bytes, got %d:\n%s", tc.size, len(resp.Body()), &resp.Header)
 			}
 		})
 	}
+
 	for _, name := range []string{
-		"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json",
-		"application/wasm", "font/ttf", "font/otf", "application/yaml", "application/x-yaml", "application/openapi+yaml", "application/jsonl",
-		"application/x-ndjson", "application/x-javascript",
+		"text/css",
+		"Application/JSON ; charset=utf-8",
+		"image/svg+xml",
+		"application/problem+json",
+		"application/wasm",
+		"font/ttf",
+		"font/otf",
+		"application/yaml",
+		"application/x-yaml",
+		"application/openapi+yaml",
+		"application/jsonl",
+		"application/x-ndjson",
+		"application/x-javascript",
 	} {
-		f(true, 200, minSize, name)
+		f(testCase{want: true, status: 200, size: minSize, contentType: name})
 	}
-	for _, name := range []string{"image/png", "font/woff2", "application/epub+zip", "text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text"} {
-		f(false, 200, minSize, name)
+	for _, name := range []string{
+		"image/png",
+		"font/woff2",
+		"application/epub+zip",
+		"text/event-stream; charset=utf-8",
+		"application/grpc+json",
+		"application/grpc-web-text",
+	} {
+		f(testCase{want: false, status: 200, size: minSize, contentType: name})
 	}
-	f(true, 404, minSize, "text/html")
-	f(false, 200, minSize-1, "text/html")
-	f(false, 206, minSize, "text/html")
-	f(false, 416, minSize, "text/html", "Content-Range", "bytes */5")
-	f(false, 200, minSize, "text/html", "Content-Encoding", "br")
-	f(false, 200, minSize, "text/html", "Content-Digest", "sha-256=:AA==:")
-	f(false, 200, minSize, "text/html", "Cache-Control", "public, No-Transform")
+	f(testCase{want: true, status: 404, size: minSize, contentType: "text/html"})
+	f(testCase{want: false, status: 200, size: minSize - 1, contentType: "text/html"})
+	f(testCase{want: false, status: 206, size: minSize, contentType: "text/html"})
+	f(testCase{
+		want:        false,
+		status:      416,
+		size:        minSize,
+		contentType: "text/html",
+		header:      []string{"Content-Range", "bytes */5"},
+	})
+	f(testCase{
+		want:        false,
+		status:      200,
+		size:        minSize,
+		contentType: "text/html",
+		header:      []string{"Content-Encoding", "br"},
+	})
+	f(testCase{
+		want:        false,
+		status:      200,
+		size:        minSize,
+		contentType: "text/html",
+		header:      []string{"Content-Digest", "sha-256=:AA==:"},
+	})
+	f(testCase{
+		want:        false,
+		status:      200,
+		size:        minSize,
+		contentType: "text/html",
+		header:      []string{"Cache-Control", "public, No-Transform"},
+	})
 }
 
 // streamed returns a response that has announced size bytes, after Compress.
@@ -106,7 +168,8 @@ func streamed(c *Compressor, r Request, body string, size int) *fasthttp.Respons
 
 func TestShortStreamDoesNotLookComplete(t *testing.T) {
 	t.Parallel()
-	resp := streamed(New(prometheus.NewRegistry(), maxStreams*encoderBytes), Request{coding: codingGzip}, "short", minSize)
+	c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
+	resp := streamed(c, Request{coding: codingGzip}, "short", minSize)
 	if _, err := io.ReadAll(resp.BodyStream()); err == nil {
 		t.Error("the stream ended without an error")
 	}
@@ -155,13 +218,17 @@ func TestStreamsHaveBoundedMemory(t *testing.T) {
 	body := strings.Repeat("some text ", 50_000)
 	for _, coding := range []string{codingGzip, codingZstd} {
 		t.Run(coding, func(t *testing.T) {
-			c, before := New(prometheus.NewRegistry(), maxStreams*encoderBytes), heap()
+			c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
+			before := heap()
+
 			var open []*fasthttp.Response
 			begin := func(client byte, streams int) (compressed int) {
 				for range streams {
-					resp := streamed(c, Request{coding: coding, client: netip.AddrFrom4([4]byte{10, 0, 0, client})}, body, -1)
+					r := Request{coding: coding, client: netip.AddrFrom4([4]byte{10, 0, 0, client})}
+					resp := streamed(c, r, body, -1)
 					_, _ = io.Copy(io.Discard, resp.BodyStream())
-					if open = append(open, resp); len(resp.Header.ContentEncoding()) > 0 {
+					open = append(open, resp)
+					if len(resp.Header.ContentEncoding()) > 0 {
 						compressed++
 					}
 				}
