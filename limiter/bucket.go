@@ -16,6 +16,9 @@ const (
 //	now                         redis.tat                             local.tat
 //	 |---- used ----|-- lease --|---- unsynced usage x scaledFor ----|
 //	 |------- redisDebt --------|------------- localDebt ------------|
+//
+// Other code may read the fields of a part, but changes them only through the part's methods. The store's lock guards
+// all of them.
 type bucket struct {
 	entry
 
@@ -24,41 +27,6 @@ type bucket struct {
 	lease lease      // what Redis has charged, but this node has not used yet
 
 	receipts receipts // only of a quota
-}
-
-// redisState is the bucket in Redis, as far as this node knows.
-type redisState struct {
-	tat            bucketTime // when the bucket is full
-	refunded       debt       // the refund counter, which resets when its key expires
-	pending        tokens     // what the calls in progress ask for
-	pendingCharge  debt       // the unsynced charges that these calls carry
-	expected       bucketTime // an estimate of tat after these calls, see [item.expectedTAT]
-	uncertainSince instant    // when a call failed that Redis may have executed, see [bucket.assume]; 0: none
-	isStale        bool       // Redis has lost data since the last reply
-	reply          lastReply  // leases, refunds and failed calls change the fields above, but not this one
-}
-
-// lastReply is the newest reply for a bucket.
-type lastReply struct {
-	at                    instant    // when its call was sent; 0: there was none
-	tat                   bucketTime // the TAT that it reported
-	nodes                 int        // how many nodes had recently renewed a lease; 0: the limit has no leases
-	interval, burstOffset debt       // the limit's values at that time, by which a reload is detected
-}
-
-// localState is what this node has admitted, refunded and learned without Redis.
-type localState struct {
-	// tat is when the bucket is full, assuming that every other node has admitted as much without Redis as this one.
-	// With 3 nodes, each token admitted here moves it 3 intervals beyond redis.tat.
-	tat bucketTime
-	// refundsSeen sums up the refunds of all nodes and never resets, so that [Reservation.refundable] can tell how much
-	// was refunded since a charge. It may count a refund twice, which only makes later refunds smaller.
-	refundsSeen debt
-
-	scaledFor   int     // the number of nodes that tat assumes
-	unsynced    debt    // what the next call must charge: local admissions and corrected costs, less refunds
-	outageStart instant // when this node began to decide a quota locally; 0: Redis has replied since
-	averageCost tokens  // the recent average of costs that are known only at the end; 0: unknown
 }
 
 // totalDebt returns what is missing in the bucket, as far as this node can tell.
@@ -85,17 +53,19 @@ func (b *bucket) knownRefunds(now instant) debt {
 	return b.redis.refunded
 }
 
+// isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
+func (b *bucket) isDirty() bool {
+	return b.local.unsynced != 0 ||
+		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || len(b.receipts.lost) > 0
+}
+
 // availableAt returns when Redis has n tokens for the item, unless other nodes take them.
 func (it *item) availableAt(n tokens) bucketTime {
 	return it.bucket.redis.tat.add(n.toDebt(it.interval) - it.burstOffset)
 }
 
-// expectedTAT returns the TAT after the calls in progress. Replies can overtake each other, so the newest reply may
-// include some of these calls. Adding all of them to its TAT would count those twice, so that sum is only an upper bound.
-func (it *item) expectedTAT() bucketTime {
-	r := &it.bucket.redis
-	return min(max(r.expected, r.tat), r.tat.add(r.pending.toDebt(it.interval)))
-}
+// expectedTAT estimates the TAT of the item's bucket after the calls in progress.
+func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
 
 // knownShortfall is the deny cache. It returns what the item lacks according to the last reply, since other nodes can
 // only have taken more. If there is no recent reply, or if there may be enough tokens, it returns 0.
@@ -128,26 +98,24 @@ func (it *item) emptyBackoff() debt { return min(emptyBackoff, it.burstOffset/2)
 // addUnsynced notes a charge, or a negative amount for a refund. Every other node is expected to need as much.
 func (b *bucket) addUnsynced(amount debt, v view) {
 	b.rescale(v)
-	b.local.unsynced += amount
-	b.local.refundsSeen += max(-amount, 0)
-	b.local.tat = b.local.tat.add(amount.times(b.local.scaledFor))
+	b.local.addUnsynced(amount)
 }
 
 // takeUnsynced returns what the next call charges. Tokens that have been refilled since are not part of it. Example:
 // a burst of 10, 4 tokens used without Redis, 1 refilled since: 3.
 func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
-	amount := b.local.unsynced
 
 	if b.receipts.isBacklogged() {
 		return 0
 	}
 
 	// Redis refunds no more than is used, so a refund would be lost if it overtook its charge.
-	if b.limit.Kind == Quota && amount < 0 && b.redis.pendingCharge > 0 {
+	if b.limit.Kind == Quota && b.local.unsynced < 0 && b.redis.pendingCharge > 0 {
 		return 0
 	}
-	b.local.unsynced = 0
+
+	amount := b.local.takeUnsynced()
 
 	if b.limit.Kind != Quota {
 		used := b.localDebt(v.now) / debt(b.local.scaledFor)
@@ -156,72 +124,56 @@ func (b *bucket) takeUnsynced(v view) debt {
 
 	if amount < 0 {
 		// Other nodes can get the refunded tokens, even if this node gets no reply.
-		b.local.tat = max(b.local.tat, b.redis.tat)
+		b.local.raiseTo(b.redis.tat)
 	}
 	return amount
 }
 
-// restoreUnsynced undoes takeUnsynced after a call without effect. The reply to another one may have come meanwhile.
+// restoreUnsynced undoes [bucket.takeUnsynced] after a call that had no effect.
 func (b *bucket) restoreUnsynced(amount debt, v view) {
-	b.local.unsynced += amount
-	b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
+	b.local.restoreUnsynced(amount, b.redis.tat, b.nodes(v))
 }
 
-// cancelUnsynced takes back a local admission of a quota, because a late reply shows that Redis has charged it.
-func (b *bucket) cancelUnsynced(amount debt) {
-	b.local.unsynced -= amount
-	b.local.tat = b.redis.tat.add(max(b.local.unsynced, 0).times(b.local.scaledFor))
-}
+// rescale corrects the local TAT if the number of nodes has changed.
+func (b *bucket) rescale(v view) { b.local.rescale(b.nodes(v), b.localDebt(v.now)) }
 
-// assume notes a change of a rate that Redis may or may not have received. The next call sends the absolute level
-// instead of the delta, so it is idempotent.
-func (b *bucket) assume(amount debt, now instant) {
-	b.redis.tat = max(b.redis.tat, b.limit.clock(now)).add(amount)
-	b.redis.refunded += max(-amount, 0)
-	b.redis.uncertainSince = now
-}
-
-// update adopts the reply to a call that was sent at this time.
-func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
-	r := &b.redis
-	local := &b.local
-	tat := b.limit.clock(sent).add(answer.offset)
-	refunded := answer.refunded
-	switch {
-	case b.limit.Kind == Quota:
-		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the newest.
-		taken := max(tat.add(refunded), r.tat.add(r.refunded))
-		refunded = max(refunded, r.refunded)
-		tat = taken.add(-refunded)
-		sent = max(sent, r.reply.at)
-	case sent < r.reply.at:
-		return // a newer reply arrived first
-	}
-
-	if sent < r.uncertainSince { // a call that has failed since may be missing in this reply
-		tat, refunded = max(tat, r.tat), max(refunded, r.refunded)
-	} else {
-		r.uncertainSince = 0
-	}
-	local.refundsSeen += max(refunded-r.refunded, 0)
-	r.tat = tat
-	r.refunded = refunded
-	r.isStale = false
-	r.reply = lastReply{
+// applyReply updates the bucket with the reply to the item's call, which left this node at sent.
+func (b *bucket) applyReply(it *item, sent instant, answer *itemReply, v view) {
+	reported := lastReply{
 		at:          sent,
-		tat:         tat,
+		tat:         b.limit.clock(sent).add(answer.offset),
 		nodes:       answer.nodes,
 		interval:    it.limit.interval(),
 		burstOffset: it.limit.burstOffset(),
 	}
-	local.scaledFor = b.nodes(v)
-	local.outageStart = 0
-	local.tat = tat.add(local.unsynced.times(local.scaledFor))
-	if local.scaledFor > 1 && it.wasEmptyAndBusy() {
+	newRefunds, isApplied := b.redis.applyReply(reported, answer.refunded, b.limit.Kind)
+	if !isApplied {
+		return
+	}
+
+	nodes := b.nodes(v)
+	b.local.countRefund(newRefunds)
+	b.local.rebase(b.redis.tat, nodes)
+
+	if nodes > 1 && it.wasEmptyAndBusy() {
 		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these
 		// tokens again.
-		local.tat = local.tat.add(it.emptyBackoff())
+		b.local.withhold(it.emptyBackoff())
 	}
+}
+
+// applyRefundMessage updates the bucket with the refund counter that Redis has published.
+func (b *bucket) applyRefundMessage(refunded debt) {
+	newRefunds := b.redis.applyRefundMessage(refunded)
+	b.local.applyRefund(newRefunds)
+}
+
+// noteDataLoss records that Redis has lost its data. The bucket becomes dirty if it differs from a new one.
+func (b *bucket) noteDataLoss(now instant) {
+	if b.totalDebt(now) > 0 || b.lease.tokens > 0 || b.knownRefunds(now) > 0 {
+		b.redis.markStale()
+	}
+	b.lease.awaitRecount(now)
 }
 
 // expectedCost returns what to reserve for a request whose cost is only known when it ends: the average of the last

@@ -24,39 +24,17 @@ const (
 	earlyLease = 16
 )
 
-// lease is a number of tokens that this node has taken from a bucket before it needs them. A call for the bucket renews
-// it, unless another renewal is in progress: Redis learns how many tokens are left, and adds some.
-type lease struct {
-	tokens    tokens       // what is left
-	used      tokens       // what requests have used since the last renewal began
-	counted   debt         // what Redis counts for this lease
-	expiresAt instant      // when the tokens that are left expire: leaseTime after the last renewal
-	demand    demand       // decides the size of the next lease
-	renewal   renewalState // the calls that renew it
-
-	// Renewals also tell Redis which nodes use the bucket, see [bucket.nodes].
-	activeSince instant       // since when the node has used the bucket without being idle
-	idleTimeout time.Duration // the limit's idle timeout at the last renewal; 0: never renewed
-}
-
-// renewalState lets Redis match a renewal with the previous one.
-type renewalState struct {
-	isRunning bool       // a call is renewing the lease
-	repliedAt unixMicros // when Redis executed the last renewal that has a reply
-}
-
 // canLease reports whether nodes may take tokens before they need them. With a queue, requests with leased
 // tokens would jump it.
 func (l *Limit) canLease() bool { return !l.Strict && !l.Shadow && l.Wait == 0 && l.CostFrom == "" }
-
-// next returns how many tokens to lease next: twice as many as were used since the last call.
-func (l *lease) next(cost tokens) tokens { return max(2*(l.used+cost), firstLease) }
 
 // chargeLease notes that all tokens of the lease were missing in the bucket until now, even if it was refilled since
 // the last call. Otherwise, clients could use the whole burst and the lease.
 func (b *bucket) chargeLease(now instant) {
 	if tat := b.limit.clock(now).add(b.leasedDebt()); tat > b.redis.tat {
-		b.redis.tat, b.local.tat = tat, tat.add(b.localDebt(now))
+		localDebt := b.localDebt(now) // read first, because it is relative to the TAT in Redis
+		b.redis.raiseTo(tat)
+		b.local.setDebt(localDebt, tat)
 	}
 }
 
@@ -64,8 +42,7 @@ func (b *bucket) chargeLease(now instant) {
 func (it *item) useLease(now instant) {
 	b := it.bucket
 	b.chargeLease(now)
-	b.lease.tokens -= it.cost
-	b.lease.used += it.cost
+	b.lease.use(it.cost)
 	it.result = it.admission(now)
 }
 
@@ -73,8 +50,7 @@ func (it *item) useLease(now instant) {
 func (q *query) restoreLeases() {
 	for i := range q.items {
 		if it := &q.items[i]; it.decidedBy == byLease {
-			it.bucket.lease.tokens += it.cost
-			it.bucket.lease.used -= it.cost
+			it.bucket.lease.restore(it.cost)
 		}
 	}
 }
@@ -83,50 +59,32 @@ func (q *query) restoreLeases() {
 func (it *item) startRenewal(want tokens, now instant) leaseArgs {
 	b := it.bucket
 	l := &it.bucket.lease
-	r := &it.bucket.lease.renewal
-	if r.isRunning {
+	if l.isRenewing {
 		return leaseArgs{}
 	}
-	args := leaseArgs{IsRenewal: true, RenewedAt: r.repliedAt, Leased: l.counted, Unused: b.leasedDebt()}
+	args := leaseArgs{IsRenewal: true, RenewedAt: l.renewedAt, Leased: l.counted, Unused: b.leasedDebt()}
 	args.Missing = min(max(b.redisDebt(now), args.Unused), args.Leased)
 	if want > 0 && b.limit.Kind == TokenBucket && b.limit.Scope != ScopeGlobal && b.limit.canLease() {
-		args.Extra = l.next(it.cost)
+		args.Extra = l.nextSize(it.cost)
 	}
-	r.isRunning, l.used, l.counted = true, 0, 0 // without a reply, this node does not know what Redis counts
+	l.startRenewal()
 	return args
 }
 
-// endRenewal notes the result of a call. If its reply is lost, Redis may have leased tokens that nobody uses. For a
-// rate, they stop counting within 40 seconds. For a quota, the next call rolls them back.
-func (it *item) endRenewal(sent instant, answer *itemReply) {
-	l := &it.bucket.lease
-	args := &it.args
-	if !args.Lease.IsRenewal {
+// finishRenewal updates the lease with the result of the item's call, if that call was a renewal.
+func (it *item) finishRenewal(sent instant, answer *itemReply) {
+	if !it.args.Lease.IsRenewal {
 		return
 	}
-	l.renewal.isRunning = false
+
 	if answer.err != nil {
+		it.bucket.lease.failRenewal()
 		return
 	}
 
-	before := l.idleTimeout
-	l.idleTimeout = args.Limit.IdleTimeout
-	if before == 0 || l.isIdle(sent, before) {
-		l.activeSince = max(l.activeSince, sent)
-	} else if before != l.idleTimeout {
-		l.awaitRecount(sent) // after a reload, Redis counts in periods of another length
-	}
-	l.counted = args.Lease.Unused + max(it.taken-args.Request.Need, 0).toDebt(it.interval)
-	l.expiresAt = sent.add(leaseTime)
-	l.renewal.repliedAt = answer.at
-}
-
-// addToLease adds tokens that no request has used, as far as Redis counts them for the lease. It returns how many are
-// left, which must be refunded. Otherwise, a client could collect tokens on all nodes, and use them at the same moment.
-func (b *bucket) addToLease(n tokens) (left tokens) {
-	added := min(n, max(tokens(b.lease.counted/b.limit.interval())-b.lease.tokens, 0))
-	b.lease.tokens += added
-	return n - added
+	granted := max(it.taken-it.args.Request.Need, 0)
+	counted := it.args.Lease.Unused + granted.toDebt(it.interval)
+	it.bucket.lease.confirmRenewal(sent, answer.at, counted, it.args.Limit.IdleTimeout)
 }
 
 // refundLease refunds the tokens that are left.
@@ -134,7 +92,7 @@ func (b *bucket) refundLease(v view) {
 	if b.lease.tokens > 0 {
 		b.chargeLease(v.now)
 		b.addUnsynced(-b.leasedDebt(), v)
-		b.lease.tokens = 0
+		b.lease.drop()
 	}
 }
 
@@ -154,7 +112,7 @@ func (b *bucket) expireLease(v view) {
 	} else if missing := b.leasedDebt() - refilled; isSameLimit && missing > debt(leaseTime) {
 		b.addUnsynced(-missing, v)
 	}
-	b.lease.tokens = 0
+	b.lease.drop()
 }
 
 // leaseSize returns how many tokens to lease even if less than half of the bucket is left. For token buckets, it is 0
@@ -169,7 +127,7 @@ func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	if limit.Kind == Quota {
 		// No node may lease the last tokens of a quota. And if Redis loses its data, leases may be lost too.
 		left := tokens(max(limit.burstOffset()-b.redis.tat.sub(quotaClock), 0) / tokenTime)
-		size, most = b.lease.next(cost), left/tokens(64*nodes)
+		size, most = b.lease.nextSize(cost), left/tokens(64*nodes)
 	}
 	if most < 2*cost {
 		return 0
@@ -190,7 +148,7 @@ func (it *item) renewEarly(renewal *query, v view) *query {
 	settledAt := l.settledAt(last.nodes)
 	keepsShare := last.nodes > 0 && last.nodes < v.Members &&
 		(l.expiresAt.sub(v.now) <= keepAliveTime || (last.at < settledAt && settledAt <= v.now))
-	if l.renewal.isRunning || (!runsOut && !keepsShare) {
+	if l.isRenewing || (!runsOut && !keepsShare) {
 		return renewal
 	}
 	if renewal == nil {
@@ -209,28 +167,5 @@ func (it *item) renewEarly(renewal *query, v view) *query {
 // anyway. It must not be rejected because other nodes have emptied this one.
 func (it *item) renewsWithOthers(now instant) bool {
 	b := it.bucket
-	return !b.lease.renewal.isRunning && 2*b.leasedDebt() <= b.lease.counted && 2*b.usedDebt(now) <= it.burstOffset
+	return !b.lease.isRenewing && 2*b.leasedDebt() <= b.lease.counted && 2*b.usedDebt(now) <= it.burstOffset
 }
-
-// demand estimates how many tokens of a bucket this node needs per busyTime: an exponential moving average with a
-// half-life of one period.
-type demand struct {
-	period  int64   // index of the current period
-	current float32 // tokens in the current period
-	average float32 // tokens per period before it
-}
-
-func (d *demand) add(n tokens, now instant) {
-	period := int64(now) / int64(busyTime)
-	if passed := period - d.period; passed > 0 {
-		d.average = (d.average + d.current) / 2
-		if passed > 1 {
-			d.average = float32(math.Ldexp(float64(d.average), -int(min(passed-1, 64))))
-		}
-		d.period = period
-		d.current = 0
-	}
-	d.current += float32(n)
-}
-
-func (d *demand) estimate() float64 { return float64(max(d.average, d.current)) }

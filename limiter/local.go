@@ -1,7 +1,6 @@
 package limiter
 
 import (
-	"cmp"
 	"time"
 )
 
@@ -44,7 +43,7 @@ func (s *store) decideLocallyLocked(q *query, v view) {
 		}
 		if q.allowed && it.result.allowed {
 			interval, _ := it.limit.share(1, b.nodes(v), it.cost)
-			b.local.tat = it.limit.clock(v.now).add(b.totalDebt(v.now) + it.cost.toDebt(interval))
+			b.local.setDebt(b.totalDebt(v.now)+it.cost.toDebt(interval), it.limit.clock(v.now))
 		}
 	}
 	s.enqueueLocked(q)
@@ -53,7 +52,7 @@ func (s *store) decideLocallyLocked(q *query, v view) {
 // noteUnsynced notes that Redis must still be charged for an item, if the request was admitted.
 func (it *item) noteUnsynced(q *query) {
 	if q.allowed && it.result.allowed {
-		it.bucket.local.unsynced += it.limit.debtOf(it.cost)
+		it.bucket.local.deferCharge(it.limit.debtOf(it.cost))
 	}
 }
 
@@ -64,13 +63,13 @@ func (it *item) localResult(v view) result {
 	interval, burstOffset := limit.share(1, b.nodes(v), it.cost)
 	b.rescale(v)
 	// The limit may have been lowered.
-	b.local.tat = min(b.local.tat, limit.clock(v.now).add(limit.maxOffset().scale(float64(b.nodes(v)))))
+	b.local.lowerTo(limit.clock(v.now).add(limit.maxOffset().scale(float64(b.nodes(v)))))
 	before := b.totalDebt(v.now)
 	after := before + it.cost.toDebt(interval)
 
 	isUnconfirmed := limit.Kind == Quota && v.hasRedis
 	if isUnconfirmed {
-		b.local.outageStart = cmp.Or(b.local.outageStart, v.outageStart)
+		b.local.noteOutage(v.outageStart)
 		burstOffset = min(burstOffset, b.quotaWithoutRedis(it.cost.toDebt(interval), v.now))
 	}
 	r := result{remaining: (burstOffset - before).toTokens(interval), resetAfter: b.timeToRefill(before, v.now)}
@@ -134,25 +133,6 @@ func (b *bucket) nodes(v view) int {
 	return r.nodes
 }
 
-// isIdle reports whether the last renewal is older than the timeout.
-func (l *lease) isIdle(now instant, timeout time.Duration) bool {
-	return now >= l.expiresAt.add(timeout-leaseTime)
-}
-
-// settledAt returns the earliest time at which a reply with this node count can be trusted. If there are others, they
-// must all have had the time to learn of this node, or to become idle.
-func (l *lease) settledAt(nodes int) instant {
-	if nodes > 1 {
-		return l.activeSince.add(leaseTime + l.idleTimeout)
-	}
-	return l.activeSince.add(settleTime)
-}
-
-// awaitRecount distrusts the number of nodes for two idle timeouts. Redis needs that long to count them all again.
-func (l *lease) awaitRecount(now instant) {
-	l.activeSince = now.add(max(2*l.idleTimeout-settleTime, 0))
-}
-
 // idleTimeout returns for how long after its last call a node counts as using a bucket. It covers the longest pause of
 // a caller, and the time before it in which a lease has made calls unnecessary. It is a multiple of leaseTime.
 //
@@ -163,14 +143,4 @@ func (l *Limit) idleTimeout() time.Duration {
 	pause := time.Duration(min(l.burstOffset(), max(debt(pauseTime), l.debtOf(pauseTokens))))
 	withoutCall := leaseTime - keepAliveTime
 	return (pause + withoutCall + leaseTime - 1) / leaseTime * leaseTime
-}
-
-// rescale corrects the local TAT after the number of nodes has changed.
-func (b *bucket) rescale(v view) {
-	local := &b.local
-	nodes := b.nodes(v)
-	if old := b.localDebt(v.now); local.scaledFor != 0 && local.scaledFor != nodes {
-		local.tat = local.tat.add(old.scale(float64(nodes)/float64(local.scaledFor)) - old)
-	}
-	local.scaledFor = nodes
 }

@@ -198,9 +198,7 @@ func (s *store) receiveRefund(message string, now instant) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.moveUpLocked(fields[3], amount, now, func(t ticket) bool { return t.position > leaver && t.refunded < refunded })
-	if b := s.buckets[fields[3]]; b != nil && b.redis.refunded < refunded {
-		news := refunded - b.redis.refunded
-		b.redis.refunded, b.redis.tat = refunded, b.redis.tat.add(-news)
-		b.local.refundsSeen, b.local.tat = b.local.refundsSeen+news, b.local.tat.add(-news)
+	if b := s.buckets[fields[3]]; b != nil {
+		b.applyRefundMessage(refunded)
 	}
 }

@@ -14,7 +14,7 @@ type callID int64
 
 // receipts keep a quota exact when calls fail.
 //
-// A node cannot know whether Redis has run a call that timed out. For a rate it guesses, see [bucket.assume], because
+// A node cannot know whether Redis has run a call that timed out. For a rate it guesses, see [redisState.assume], because
 // time soon refills the difference. In a quota, each wrong guess would stay on the customer's bill. So Redis keeps a
 // receipt with what each call has charged. The node treats a failed call as if it had not run, and its next call makes
 // that true by rolling it back:

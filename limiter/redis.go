@@ -67,8 +67,6 @@ func (a *scriptArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
 func (it *item) startCall(need, want tokens, v view) {
 	b := it.bucket
 	l := it.limit
-	b.redis.expected = it.expectedTAT().add(want.toDebt(it.interval))
-	b.redis.pending += want
 	it.args = scriptArgs{
 		Limit: limitArgs{
 			Interval:    it.interval,
@@ -85,7 +83,7 @@ func (it *item) startCall(need, want tokens, v view) {
 		},
 		Lease: it.startRenewal(want, v.now),
 	}
-	b.redis.pendingCharge += max(it.args.Known.Unsynced, 0)
+	b.redis.startCall(want, it.interval, it.args.Known.Unsynced)
 
 	if l.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept

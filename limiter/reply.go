@@ -76,17 +76,16 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		b := it.bucket
 		answer := &replies[0]
 		replies = replies[1:]
-		b.redis.pending -= it.args.Request.Want
-		b.redis.pendingCharge -= max(it.args.Known.Unsynced, 0)
+		b.redis.finishCall(it.args.Request.Want, it.args.Known.Unsynced)
 		it.taken, it.isUncertain = answer.taken, answer.err != nil && !redisclient.WasNotExecuted(answer.err)
-		it.endRenewal(r.sent, answer)
+		it.finishRenewal(r.sent, answer)
 		switch {
 		case answer.err == nil:
 			if q.state.Load() == waiting && it.taken > 0 && it.limit.Wait > 0 {
 				it.ticket = ticketOf(it, answer, v.now)
 			}
 			b.receipts.confirm(it.args.Receipt)
-			b.update(it, r.sent, answer, v)
+			b.applyReply(it, r.sent, answer, v)
 			s.metrics.reconciled.Add(float64(max(it.args.Known.Unsynced, 0) / it.limit.interval()))
 		case q.isAtMostOnce:
 			b.receipts.fail(it.args.Receipt, false)
@@ -95,13 +94,13 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 			b.receipts.fail(it.args.Receipt, it.isUncertain && changesUsage)
 			b.restoreUnsynced(it.args.Known.Unsynced, v)
 		case it.isUncertain:
-			b.assume(it.args.Known.Unsynced, v.now)
+			b.redis.assume(it.args.Known.Unsynced, b.limit, v.now)
 		default:
 			b.restoreUnsynced(it.args.Known.Unsynced, v)
 		}
 		if q.state.Load() == decidedLocally {
 			// The request has stopped waiting, so Redis may be overloaded. Counting calls twice sends it fewer new ones.
-			b.redis.expected = b.redis.tat.add(b.redis.pending.toDebt(it.interval))
+			b.redis.expectAllPending(it.interval)
 		}
 	}
 }
@@ -113,12 +112,12 @@ func (it *item) reconcile(q *query, now instant) {
 	case it.limit.Kind == Quota: // the request is already unsynced
 		if it.taken > 0 {
 			it.taken -= it.cost
-			it.bucket.cancelUnsynced(it.limit.debtOf(it.cost))
+			it.bucket.local.cancelUnsynced(it.limit.debtOf(it.cost), it.bucket.redis.tat)
 		}
 	case it.taken > 0: // Redis has charged the request
 		it.taken = max(it.taken-it.cost, 0)
 	case it.isUncertain: // it may have
-		it.bucket.assume(it.limit.debtOf(it.cost), now)
+		it.bucket.redis.assume(it.limit.debtOf(it.cost), it.bucket.limit, now)
 	default: // it has not
 		it.noteUnsynced(q)
 	}
@@ -154,8 +153,8 @@ func (s *store) leaseSurplusLocked(it *item) {
 	b := it.bucket
 	left := max(it.taken, 0)
 	if left > 0 && it.limit.canLease() {
-		left = b.addToLease(it.taken)
+		left = b.lease.add(it.taken, b.limit.interval())
 		s.metrics.leaseGranted.Add(float64(it.taken - left))
 	}
-	b.local.unsynced -= it.limit.debtOf(left)
+	b.local.deferRefund(it.limit.debtOf(left))
 }

@@ -115,8 +115,7 @@ func (s *store) correct(r *Reservation, cost tokens, v view) {
 	difference := r.Limit.debtOf(cost - r.cost)
 	b.addUnsynced(max(difference, -r.refundable(r.Limit.debtOf(r.cost), v.now)), v)
 	s.noteDirtyLocked(b)
-	average := cmp.Or(b.local.averageCost, max(cost, 1))
-	b.local.averageCost = max((3*average+cost+3)/4, 1) // rounded up
+	b.local.noteCost(cost)
 }
 
 // refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that
@@ -133,9 +132,9 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
 		// of it is always refilled.
 		whole := tokens((amount + interval/100) / interval)
-		left := b.addToLease(whole)
+		left := b.lease.add(whole, b.limit.interval())
 		amount = left.toDebt(interval)
-		b.local.refundsSeen += (whole - left).toDebt(interval)
+		b.local.countRefund((whole - left).toDebt(interval))
 	}
 	b.addUnsynced(-amount, v)
 	s.noteDirtyLocked(b)

@@ -66,10 +66,7 @@ func (w *watcher) Prepare(ctx context.Context) error {
 func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 	switch v := w.view(); {
 	case event == redisclient.DataLost:
-		w.store.updateAll(func(b *bucket) {
-			b.redis.isStale = b.redis.isStale || b.totalDebt(v.now) > 0 || b.lease.tokens > 0 || b.knownRefunds(v.now) > 0
-			b.lease.awaitRecount(v.now)
-		})
+		w.store.updateAll(func(b *bucket) { b.noteDataLoss(v.now) })
 	case v.now.sub(w.leasesCheckedAt) >= leaseTime/2:
 		w.leasesCheckedAt = v.now
 		w.store.updateAll(func(b *bucket) { b.expireLease(v) })
@@ -132,57 +129,14 @@ func (s *store) refundQuery(b *bucket, n tokens, v view) *query {
 	defer s.mu.Unlock()
 
 	// What is unsynced must survive a failure, so it is left to the next call.
-	unsynced := b.local.unsynced
-	b.local.unsynced = 0
+	unsynced := b.local.takeUnsynced()
 	q := syncQuery(v, b)
-	b.local.unsynced = unsynced
+	b.local.deferCharge(unsynced)
 
 	q.isAtMostOnce = true
 	q.items[0].args.Known.Unsynced = -min(b.limit.debtOf(n), b.totalDebt(v.now))
 
 	return q
-}
-
-// isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
-func (b *bucket) isDirty() bool {
-	return b.local.unsynced != 0 ||
-		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || len(b.receipts.lost) > 0
-}
-
-// noteDirtyLocked must follow each change of a bucket.
-func (s *store) noteDirtyLocked(b *bucket) {
-	if b.isDirty() && !b.inDirtyList && len(s.dirty) < 2*maxBuckets {
-		s.dirty[b], b.inDirtyList = struct{}{}, true
-	}
-}
-
-func (s *store) dirtyCount() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.dirty)
-}
-
-// takeDirty returns a query for some of the dirty buckets.
-func (s *store) takeDirty(v view) *query {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var some []*bucket
-	seen := 0
-	for b := range s.dirty {
-		delete(s.dirty, b)
-		b.inDirtyList = false
-		if b.isDirty() { // a request may have synced it
-			some = append(some, b)
-		}
-		seen++
-		if seen == bucketsPerSync {
-			break
-		}
-	}
-	if len(s.dirty) == 0 {
-		s.dirty = map[*bucket]struct{}{} // a map never shrinks, and a loop over it visits its empty parts too
-	}
-	return syncQuery(v, some...)
 }
 
 // syncQuery returns a query that takes no tokens for a request. The store must be locked.

@@ -1,0 +1,113 @@
+package limiter
+
+import "cmp"
+
+// localState is the part of a [bucket] that this node has admitted, refunded and learned without Redis. Only its
+// methods change it.
+type localState struct {
+	// tat is when the bucket is full, assuming that every other node has admitted as much without Redis as this one.
+	// With 3 nodes, each token admitted here moves it 3 intervals beyond the TAT in Redis.
+	tat bucketTime
+	// refundsSeen sums up the refunds of all nodes and never resets, so that [Reservation.refundable] can tell how much
+	// was refunded since a charge. It may count a refund twice, which only makes later refunds smaller.
+	refundsSeen debt
+
+	// scaledFor is the number of nodes that tat assumes.
+	scaledFor int
+	// unsynced is what the next call must charge: local admissions and corrected costs, minus refunds.
+	unsynced debt
+	// outageStart is when this node began to decide a quota locally. It is 0 if Redis has replied since.
+	outageStart instant
+	// averageCost is the recent average of the real costs, see [Limit.CostFrom]. It is 0 until the first one is known.
+	averageCost tokens
+}
+
+// The methods below change the TAT and leave the unsynced usage alone.
+
+// rebase recomputes the TAT after a reply from Redis, which also means that an outage is over. Only the unsynced usage
+// remains on top of the TAT in Redis, once for each of the nodes.
+func (l *localState) rebase(redisTAT bucketTime, nodes int) {
+	l.scaledFor = nodes
+	l.outageStart = 0
+	l.tat = redisTAT.add(l.unsynced.times(nodes))
+}
+
+// rescale adapts the TAT to a new number of nodes. The caller passes the current [bucket.localDebt], which is the only
+// part of the TAT that depends on that number.
+func (l *localState) rescale(nodes int, localDebt debt) {
+	if l.scaledFor != 0 && l.scaledFor != nodes {
+		scaled := localDebt.scale(float64(nodes) / float64(l.scaledFor))
+		l.tat = l.tat.add(scaled - localDebt)
+	}
+	l.scaledFor = nodes
+}
+
+// setDebt places the TAT so that amount is missing at the given time.
+func (l *localState) setDebt(amount debt, at bucketTime) { l.tat = at.add(amount) }
+
+// withhold keeps local decisions from using an amount that other nodes are expected to take.
+func (l *localState) withhold(amount debt) { l.tat = l.tat.add(amount) }
+
+// raiseTo moves the TAT forward to tat, unless it is already later.
+func (l *localState) raiseTo(tat bucketTime) { l.tat = max(l.tat, tat) }
+
+// lowerTo moves the TAT back to tat, unless it is already earlier.
+func (l *localState) lowerTo(tat bucketTime) { l.tat = min(l.tat, tat) }
+
+// applyRefund puts back an amount that Redis has refunded.
+func (l *localState) applyRefund(amount debt) {
+	l.refundsSeen += amount
+	l.tat = l.tat.add(-amount)
+}
+
+// The methods below change the unsynced usage and leave the TAT alone.
+
+// deferCharge adds an amount to what the next call charges.
+func (l *localState) deferCharge(amount debt) { l.unsynced += amount }
+
+// deferRefund subtracts an amount from what the next call charges.
+func (l *localState) deferRefund(amount debt) { l.unsynced -= amount }
+
+// takeUnsynced returns the unsynced usage and resets it.
+func (l *localState) takeUnsynced() debt {
+	amount := l.unsynced
+	l.unsynced = 0
+	return amount
+}
+
+// The methods below change both the unsynced usage and the TAT.
+
+// addUnsynced records a charge that Redis does not know yet. A negative amount is a refund. The TAT moves as if every
+// other node had charged as much.
+func (l *localState) addUnsynced(amount debt) {
+	l.unsynced += amount
+	l.refundsSeen += max(-amount, 0)
+	l.tat = l.tat.add(amount.times(l.scaledFor))
+}
+
+// restoreUnsynced puts back the usage that a call without effect has carried. The reply to another call may have
+// rebased the TAT in the meantime, so the TAT is raised to include that usage again.
+func (l *localState) restoreUnsynced(amount debt, redisTAT bucketTime, nodes int) {
+	l.unsynced += amount
+	l.raiseTo(redisTAT.add(l.unsynced.times(nodes)))
+}
+
+// cancelUnsynced takes back a local admission to a quota, because a late reply shows that Redis has charged it.
+func (l *localState) cancelUnsynced(amount debt, redisTAT bucketTime) {
+	l.unsynced -= amount
+	l.tat = redisTAT.add(max(l.unsynced, 0).times(l.scaledFor))
+}
+
+// The methods below change neither the unsynced usage nor the TAT.
+
+// countRefund adds an amount to the refunds that this node has seen.
+func (l *localState) countRefund(amount debt) { l.refundsSeen += amount }
+
+// noteOutage records when an outage began, unless an earlier one is still recorded.
+func (l *localState) noteOutage(start instant) { l.outageStart = cmp.Or(l.outageStart, start) }
+
+// noteCost adds the real cost of a request to the moving average, with a weight of one quarter.
+func (l *localState) noteCost(cost tokens) {
+	average := cmp.Or(l.averageCost, max(cost, 1))
+	l.averageCost = max((3*average+cost+3)/4, 1) // rounded up
+}
