@@ -3,15 +3,20 @@ package limiter
 import "time"
 
 const (
-	// denyCacheTime is how long an empty bucket is believed to be empty without a call. Another node may have raised
-	// the limit, or an operator may have refunded tokens.
+	// denyCacheTime is how long a node assumes that an empty bucket is still empty, without asking Redis. It is short
+	// because another node may have raised the limit, or an operator may have refunded tokens.
 	denyCacheTime = time.Second
-	// emptyBackoff is what is refilled between two calls for a busy bucket that was empty. It takes less than busyTime.
-	// So the first call asks for all of it, and the requests that arrive before its reply cause no further calls.
+
+	// emptyBackoff is how long a node waits before it asks Redis again about a busy, empty bucket.
+	//
+	// It is shorter than busyTime, which is how much demand a lease covers. So the first call asks for everything that
+	// was refilled in the meantime, and the requests that arrive before its reply cause no further calls.
 	emptyBackoff = debt(48 * time.Millisecond)
 )
 
-// bucket is what this node knows about a bucket of the cluster. For a rate, its three parts add up like this:
+// bucket is what this node knows about a bucket that the whole cluster shares.
+//
+// For a rate, its three parts add up like this:
 //
 //	now                         redis.tat                             local.tat
 //	 |---- used ----|-- lease --|---- unsynced usage x scaledFor ----|
@@ -26,7 +31,7 @@ type bucket struct {
 	local localState // what this node has changed since
 	lease lease      // what Redis has charged, but this node has not used yet
 
-	receipts receipts // only of a quota
+	receipts receipts // used only for quotas
 }
 
 // totalDebt returns what is missing in the bucket, as far as this node can tell.
@@ -35,74 +40,54 @@ func (b *bucket) totalDebt(now instant) debt { return max(b.local.tat.sub(b.limi
 // redisDebt returns what is missing in Redis.
 func (b *bucket) redisDebt(now instant) debt { return max(b.redis.tat.sub(b.limit.clock(now)), 0) }
 
-// localDebt returns what is missing beyond redisDebt.
+// localDebt returns what this node counts as missing in addition to [bucket.redisDebt].
 func (b *bucket) localDebt(now instant) debt { return max(b.totalDebt(now)-b.redisDebt(now), 0) }
 
 // leasedDebt returns what this node has leased, but not used yet.
 func (b *bucket) leasedDebt() debt { return b.limit.debtOf(b.lease.tokens) }
 
-// usedDebt returns what requests have used.
+// usedDebt returns what is missing in the bucket, not counting this node's unused lease.
 func (b *bucket) usedDebt(now instant) debt { return max(b.totalDebt(now)-b.leasedDebt(), 0) }
 
-// knownRefunds returns the refunds that Redis must have. The keys of a rate expire when it would be full without its
-// refunds, and then the counter resets.
+// knownRefunds returns the lowest refund counter that Redis can have, unless it has lost data.
 func (b *bucket) knownRefunds(now instant) debt {
-	if b.limit.Kind == TokenBucket && b.redis.tat.add(b.redis.refunded-rounding) <= b.limit.clock(now) {
+	// The keys of a rate expire when the bucket would be full without its refunds, and that resets the counter.
+	keysExpireAt := b.redis.tat.add(b.redis.refunded - rounding)
+	if b.limit.Kind == TokenBucket && keysExpireAt <= b.limit.clock(now) {
 		return 0
 	}
 	return b.redis.refunded
 }
 
-// isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
+// isDirty reports whether the node must sync the bucket with Redis, even if no request uses it.
 func (b *bucket) isDirty() bool {
 	return b.local.unsynced != 0 ||
-		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || len(b.receipts.lost) > 0
+		b.redis.uncertainSince != 0 ||
+		b.redis.isStale ||
+		b.local.outageStart != 0 ||
+		len(b.receipts.lost) > 0
 }
 
-// availableAt returns when Redis has n tokens for the item, unless other nodes take them.
-func (it *item) availableAt(n tokens) bucketTime {
-	return it.bucket.redis.tat.add(n.toDebt(it.interval) - it.burstOffset)
-}
-
-// expectedTAT estimates the TAT of the item's bucket after the calls in progress.
-func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
-
-// knownShortfall is the deny cache. It returns what the item lacks according to the last reply, since other nodes can
-// only have taken more. If there is no recent reply, or if there may be enough tokens, it returns 0.
-func (it *item) knownShortfall(now instant) debt {
-	b := it.bucket
-	last := &it.bucket.redis.reply
-	if last.at == 0 || now.sub(last.at) >= denyCacheTime || last.burstOffset != it.limit.burstOffset() {
-		return 0
+// timeToRefill returns the time until a debt is refilled. A quota is refilled when its next window begins.
+func (b *bucket) timeToRefill(d debt, now instant) time.Duration {
+	if b.limit.Kind == Quota {
+		return max(b.windowEnd.sub(now), 1)
 	}
-	until := it.expectedTAT().add(it.cost.toDebt(it.interval) - it.burstOffset - it.maxDelay)
-	if it.wasEmptyAndBusy() {
-		// If all nodes asked for every single token, each would cost a call.
-		until = max(until, b.limit.clock(last.at).add(it.emptyBackoff()))
-	}
-	if shortfall := until.sub(b.limit.clock(now)); shortfall > rounding {
-		return shortfall
-	}
-	return 0
+	return time.Duration(d)
 }
 
-// wasEmptyAndBusy reports whether a busy rate had too few tokens for the item in the last reply.
-func (it *item) wasEmptyAndBusy() bool {
-	b := it.bucket
-	return it.leaseSize > 0 && b.limit.Kind == TokenBucket && it.availableAt(it.cost) > b.limit.clock(b.redis.reply.at)
-}
-
-// emptyBackoff is less for a small bucket, which would otherwise be full before the next call.
-func (it *item) emptyBackoff() debt { return min(emptyBackoff, it.burstOffset/2) }
-
-// addUnsynced notes a charge, or a negative amount for a refund. Every other node is expected to need as much.
+// addUnsynced records a charge that Redis does not know yet. A negative amount is a refund. Every other node is assumed
+// to charge as much.
 func (b *bucket) addUnsynced(amount debt, v view) {
 	b.rescale(v)
 	b.local.addUnsynced(amount)
 }
 
-// takeUnsynced returns what the next call charges. Tokens that have been refilled since are not part of it. Example:
-// a burst of 10, 4 tokens used without Redis, 1 refilled since: 3.
+// takeUnsynced removes the unsynced usage from the bucket, and returns what the next call must charge for it. The
+// result is negative for a refund.
+//
+// A rate is not charged for tokens that have been refilled since. For example, if the node has admitted 4 tokens
+// without Redis, and 1 has been refilled, the call charges 3.
 func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
 
@@ -111,19 +96,21 @@ func (b *bucket) takeUnsynced(v view) debt {
 	}
 
 	// Redis refunds no more than is used, so a refund would be lost if it overtook its charge.
-	if b.limit.Kind == Quota && b.local.unsynced < 0 && b.redis.pendingCharge > 0 {
+	isQuotaRefund := b.limit.Kind == Quota && b.local.unsynced < 0
+	if isQuotaRefund && b.redis.pendingCharge > 0 {
 		return 0
 	}
 
 	amount := b.local.takeUnsynced()
 
 	if b.limit.Kind != Quota {
-		used := b.localDebt(v.now) / debt(b.local.scaledFor)
-		return max(min(amount, used), -b.redisDebt(v.now))
+		maxCharge := b.localDebt(v.now) / debt(b.local.scaledFor)
+		maxRefund := b.redisDebt(v.now)
+		return max(min(amount, maxCharge), -maxRefund)
 	}
 
-	if amount < 0 {
-		// Other nodes can get the refunded tokens, even if this node gets no reply.
+	if isQuotaRefund {
+		// Other nodes can get the refunded tokens even if this node gets no reply, so it stops counting on them.
 		b.local.raiseTo(b.redis.tat)
 	}
 	return amount
@@ -176,15 +163,61 @@ func (b *bucket) noteDataLoss(now instant) {
 	b.lease.awaitRecount(now)
 }
 
-// expectedCost returns what to reserve for a request whose cost is only known when it ends: the average of the last
-// ones, or what is left if that is less. Otherwise a few expensive requests could make the rest of a quota unusable.
+// availableAt returns when Redis will have n tokens for the item, unless other nodes take them.
+func (it *item) availableAt(n tokens) bucketTime {
+	return it.bucket.redis.tat.add(n.toDebt(it.interval) - it.burstOffset)
+}
+
+// expectedTAT estimates the TAT of the item's bucket after the calls in progress.
+func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
+
+// knownShortfall implements the deny cache. It returns how much the bucket lacks to admit the item, judging by the last
+// reply. That is safe because other nodes can only have taken more since. It returns 0 if there is no recent reply, or
+// if the bucket may have enough tokens.
+func (it *item) knownShortfall(now instant) debt {
+	b := it.bucket
+	last := &b.redis.reply
+
+	isRecent := last.at != 0 && now.sub(last.at) < denyCacheTime
+	if !isRecent || last.burstOffset != it.limit.burstOffset() {
+		return 0
+	}
+
+	rejectUntil := it.expectedTAT().add(it.cost.toDebt(it.interval) - it.burstOffset - it.maxDelay)
+	if it.wasEmptyAndBusy() {
+		// Without a backoff, all nodes would ask for every token as it is refilled, and each would cost a call.
+		rejectUntil = max(rejectUntil, b.limit.clock(last.at).add(it.emptyBackoff()))
+	}
+
+	shortfall := rejectUntil.sub(b.limit.clock(now))
+	if shortfall <= rounding {
+		return 0
+	}
+	return shortfall
+}
+
+// wasEmptyAndBusy reports whether the item belongs to a busy rate that had too few tokens for it in the last reply.
+func (it *item) wasEmptyAndBusy() bool {
+	b := it.bucket
+	isBusyRate := it.leaseSize > 0 && b.limit.Kind == TokenBucket
+	return isBusyRate && it.availableAt(it.cost) > b.limit.clock(b.redis.reply.at)
+}
+
+// emptyBackoff returns how long to wait before asking Redis again about the item's empty bucket. A small bucket gets
+// less than the constant emptyBackoff, because it would otherwise be full before the next call.
+func (it *item) emptyBackoff() debt { return min(emptyBackoff, it.burstOffset/2) }
+
+// expectedCost returns how many tokens to reserve for a request whose real cost is known only when it finishes.
+//
+// That is the average cost of recent requests, but no more than the bucket has left. Otherwise a few expensive requests
+// could make the rest of a quota unusable. It is never less than the item's own cost.
 func (it *item) expectedCost(v view) tokens {
 	interval, burstOffset := it.limit.share(v.shares(it.limit), v.Members, it.cost)
 	left := burstOffset + it.maxDelay - it.bucket.totalDebt(v.now)
 	return max(it.cost, min(it.bucket.local.averageCost, left.toTokens(interval)))
 }
 
-// admission describes the bucket to a client that Redis or a lease has admitted. Leased tokens count as remaining.
+// admission returns the result for an item that Redis or a lease has admitted. Leased tokens count as remaining.
 func (it *item) admission(now instant) result {
 	b := it.bucket
 	used := max(b.redisDebt(now)-b.lease.tokens.toDebt(it.interval), 0)
@@ -195,17 +228,10 @@ func (it *item) admission(now instant) result {
 	}
 }
 
-// rejection describes the bucket to a client who lacks some tokens.
+// rejection returns the result for an item that is rejected because its bucket lacks the shortfall.
 func (it *item) rejection(shortfall debt, now instant) result {
-	r := it.admission(now)
-	r.allowed, r.retryAfter = false, it.bucket.timeToRefill(max(shortfall, 1), now)
-	return r
-}
-
-// timeToRefill returns the time until a debt is refilled. A quota is refilled when its window ends.
-func (b *bucket) timeToRefill(d debt, now instant) time.Duration {
-	if b.limit.Kind == Quota {
-		return max(b.windowEnd.sub(now), 1)
-	}
-	return time.Duration(d)
+	res := it.admission(now)
+	res.allowed = false
+	res.retryAfter = it.bucket.timeToRefill(max(shortfall, 1), now)
+	return res
 }

@@ -63,7 +63,8 @@ func (r *redisState) expectAllPending(interval debt) {
 func (r *redisState) applyReply(reply lastReply, refunded debt, kind Kind) (newRefunds debt, isApplied bool) {
 	switch {
 	case kind == Quota:
-		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the newest.
+		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the
+		// newest.
 		taken := max(reply.tat.add(refunded), r.tat.add(r.refunded))
 		refunded = max(refunded, r.refunded)
 		reply.tat = taken.add(-refunded)

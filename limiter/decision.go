@@ -7,28 +7,28 @@ import (
 
 // Bucket is what a request is charged to.
 type Bucket struct {
-	Limit *Limit // not nil, and valid
-	Key   string // user, address or value; empty for a global limit
-	Cost  int    // tokens; less than 1 counts as 1
+	Limit *Limit // must be valid and not nil
+	Key   string // the user, address or value that owns the bucket; empty for a global limit
+	Cost  int    // the tokens to take; less than 1 counts as 1
 }
 
 // Source is what a decision is based on.
 type Source uint8
 
-// The sources of a decision.
+// These are the sources of a decision.
 const (
 	SourceNone   Source = iota // there was no limit
 	SourceRedis                // a Redis call
 	SourceLease                // tokens that this node has leased
-	SourceDeny                 // an earlier response of Redis: the bucket is still empty
-	SourceLocal                // the share of this node
+	SourceDeny                 // the deny cache: an earlier reply shows that the bucket is still empty
+	SourceLocal                // this node's share of the limit
 	SourceOpen                 // on_redis_down: open
 	SourceClosed               // on_redis_down: closed
 )
 
 const sourceCount = int(SourceClosed) + 1
 
-// String returns the name in logs and metrics.
+// String returns the name of the source in logs and metrics.
 func (s Source) String() string {
 	return [sourceCount]string{"none", "redis", "lease", "deny_cache", "local", "open", "closed"}[s]
 }
@@ -38,41 +38,54 @@ func (s Source) Fallback() bool { return s >= SourceLocal }
 
 // Decision is the result of [Limiter.Check].
 type Decision struct {
-	// Allowed reports whether the request is admitted. If so, all its buckets were charged, otherwise none.
+	// Allowed reports whether the request is admitted. If so, all of its buckets were charged. Otherwise none was.
 	Allowed bool
-	// Limit is the limit that rejects the request for the longest time or, if it is admitted, the one with the fewest
-	// tokens left. The global limit is not reported then. The fields below describe this limit. nil: there is none.
+
+	// Limit is the limit that Unconfirmed, Remaining, RetryAfter and ResetAfter describe, or nil if there is none.
+	//
+	// For a rejected request, it is the limit that rejects the request for the longest time. For an admitted request,
+	// it is the limit with the smallest part of its capacity left, but never a global limit.
 	Limit *Limit
-	// Waiter is set if an admitted request must wait in a queue. The caller must then call [Waiter.Wait]. nil: the
-	// request can start.
+
+	// Waiter is not nil if an admitted request must wait in a queue. The caller must then call [Waiter.Wait] before it
+	// starts the request.
 	Waiter Waiter
-	// Shadow is the first shadow limit that would have rejected the request. nil: there is none.
+
+	// Shadow is the first shadow limit that would have rejected the request, or nil if there is none.
 	Shadow *Limit
+
 	// Source is what the decision is based on.
 	Source Source
-	// Unconfirmed reports that a quota has rejected the request only because Redis is unavailable. It may
-	// have tokens left.
+
+	// Unconfirmed reports that a quota has rejected the request only because Redis is unavailable. The quota may have
+	// tokens left.
 	Unconfirmed bool
-	// Remaining is the number of tokens left. Without Redis, it counts the share of this node.
+
+	// Remaining is the number of tokens left. Without Redis, it counts only this node's share.
 	Remaining int
-	// RetryAfter is the time until the request would be admitted. 0 if it is.
+
+	// RetryAfter is the time until the request would be admitted. It is 0 for an admitted request.
 	RetryAfter time.Duration
-	// ResetAfter is the time until the bucket is full. It is 0 for a concurrency limit, because request
-	// durations are unknown.
+
+	// ResetAfter is the time until the bucket is full. It is 0 for a concurrency limit, because request durations are
+	// unknown.
 	ResetAfter time.Duration
-	// Took is the duration of the check.
+
+	// Took is how long the check took.
 	Took time.Duration
 }
 
-// rejects reports whether this item has too few tokens. If one of them is known to be empty, the others are
-// not decided.
+// rejects reports whether the item's bucket had too few tokens. If the deny cache has rejected the query, only the
+// items that it knew to be empty count, because the others were never decided.
 func (q *query) rejects(it *item) bool {
-	return !it.result.allowed && (q.source != SourceDeny || it.decidedBy == byDenyCache)
+	wasDecided := q.source != SourceDeny || it.decidedBy == byDenyCache
+	return wasDecided && !it.result.allowed
 }
 
-// decision returns the result for the caller.
+// decision combines the results of the query's items into the decision for the caller.
 func (q *query) decision() Decision {
 	d := Decision{Allowed: q.allowed, Source: q.source}
+
 	for i := range q.items {
 		it := &q.items[i]
 		switch {
@@ -80,34 +93,51 @@ func (q *query) decision() Decision {
 			if q.rejects(it) && d.Shadow == nil {
 				d.Shadow = it.limit
 			}
+
 		case q.allowed:
-			hasFewest := d.Limit == nil || partLeft(int(it.result.remaining), it.limit) < partLeft(d.Remaining, d.Limit)
-			if hasFewest && it.limit.Scope != ScopeGlobal { // clients must not learn how much others use
+			// A global limit is not reported, because clients must not learn how much others use.
+			if it.limit.Scope != ScopeGlobal && d.isTighter(it.limit, int(it.result.remaining)) {
 				d.describe(it)
 			}
-		case q.rejects(it) && (d.Limit == nil || it.result.retryAfter > d.RetryAfter):
-			d.describe(it)
-			d.RetryAfter = it.result.retryAfter
-			d.Unconfirmed = it.result.unconfirmed
+
+		case q.rejects(it):
+			if d.Limit == nil || it.result.retryAfter > d.RetryAfter {
+				d.describe(it)
+				d.RetryAfter = it.result.retryAfter
+				d.Unconfirmed = it.result.unconfirmed
+			}
 		}
 	}
+
 	return d
 }
 
-// Join merges in an earlier decision that admitted the same request to other buckets.
+// Join merges an earlier decision into d. The earlier decision must have admitted the same request to other buckets.
 func (d *Decision) Join(earlier *Decision) {
 	d.Took += earlier.Took
-	d.Shadow, d.Source = cmp.Or(d.Shadow, earlier.Shadow), cmp.Or(d.Source, earlier.Source)
-	if d.Allowed && earlier.Limit != nil && (d.Limit == nil || partLeft(earlier.Remaining, earlier.Limit) < partLeft(d.Remaining, d.Limit)) {
+	d.Shadow = cmp.Or(d.Shadow, earlier.Shadow)
+	d.Source = cmp.Or(d.Source, earlier.Source)
+
+	if d.Allowed && earlier.Limit != nil && d.isTighter(earlier.Limit, earlier.Remaining) {
 		d.Limit = earlier.Limit
 		d.Remaining = earlier.Remaining
 		d.ResetAfter = earlier.ResetAfter
 	}
 }
 
-// partLeft makes limits with different bursts comparable.
+// isTighter reports whether a limit with this many tokens remaining is closer to empty than the limit that d describes.
+// It returns true if d describes no limit yet.
+func (d *Decision) isTighter(limit *Limit, remaining int) bool {
+	return d.Limit == nil || partLeft(remaining, limit) < partLeft(d.Remaining, d.Limit)
+}
+
+// partLeft returns the remaining tokens as a fraction of the capacity, so that limits of different sizes can be
+// compared.
 func partLeft(remaining int, l *Limit) float64 { return float64(remaining) / float64(l.Capacity) }
 
+// describe makes the decision report the item's limit.
 func (d *Decision) describe(it *item) {
-	d.Limit, d.Remaining, d.ResetAfter = it.limit, int(it.result.remaining), it.result.resetAfter
+	d.Limit = it.limit
+	d.Remaining = int(it.result.remaining)
+	d.ResetAfter = it.result.resetAfter
 }

@@ -1,31 +1,35 @@
-// Package limiter enforces rates and quotas for a whole cluster, whichever node receives a request. It also has the
-// types that its subpackages share: package semaphore limits concurrency, and package lockout failed logins.
+// Package limiter enforces rates and quotas for a whole cluster, whichever node receives a request. It also defines the
+// types that its subpackages share: package semaphore limits concurrency, and package lockout limits failed logins.
 //
 // # GCRA
 //
 // The generic cell rate algorithm (ITU-T I.371) is a token bucket that is stored as one number: the theoretical arrival
 // time (TAT), at which the bucket will be full again. Each token taken moves the TAT by the emission interval, which is
 // the period divided by the rate. A request is admitted if the TAT stays within the burst offset (burst × interval)
-// from now. Nothing has to run to refill a bucket, and most amounts of tokens in this package are debts: the time in
-// which they are refilled. units.go has the units, and bucket.go what a node knows about a bucket.
+// from now. Nothing has to run to refill a bucket.
+//
+// This package expresses most amounts of tokens as debts: the time it takes to refill them. At 10 tokens per second,
+// 3 missing tokens are a debt of 300 ms. units.go defines the units, and bucket.go what a node knows about a bucket.
 //
 // A quota is the same arithmetic with a clock that always shows 0, and a new bucket for each day, week or month.
 //
 // # Rules
 //
-//  1. Redis has the buckets, in the format of redis_rate. One script takes the tokens of a request from all of its
+//  1. Redis stores the buckets, in the format of redis_rate. One script takes the tokens of a request from all of its
 //     buckets, or from none (check.go, gcra.lua).
-//  2. Most requests need no call, because their node has leased tokens: it has taken them before it needed
-//     them, and can use them for 20 seconds (lease.go, leases.lua). A node also remembers for up to a
-//     second that a bucket is empty.
+//  2. Most requests need no call to Redis, because their node has leased tokens: it has taken them before it needed
+//     them, and can use them for 20 seconds (lease.go, leases.lua). A node also remembers for up to a second that a
+//     bucket is empty. This is the deny cache.
 //  3. An admitted request gets a [Reservation] for each bucket, which it commits, corrects or refunds (reservation.go).
 //  4. With [Limit.Wait], a request overdraws the bucket and waits until its tokens are refilled. So the bucket itself
-//     is the queue of the whole cluster. If a request leaves, a message lets those behind it move up (queue.go).
+//     is the queue for the whole cluster. If a request leaves, a message moves up the requests behind it (queue.go).
 //  5. If Redis does not reply in time, the node decides locally. It admits 1/N of what was left, where N is the number
-//     of nodes that use the bucket. Of a quota, it admits only a little, since others may have used it up (local.go).
+//     of nodes that use the bucket. It admits only a small part of a quota, because other nodes may have used it up
+//     (local.go).
 //  6. What a node has admitted locally is unsynced usage, which its next call charges. Each call also says how full the
 //     bucket is as far as the node knows, so a Redis that has lost data gives nobody a second burst (sync.go).
-//  7. If a call for a quota fails, the next one rolls it back, so that a timeout does not change the usage (receipts.go).
+//  7. If a call for a quota fails, the next one rolls it back, so that a timeout does not change the usage
+//     (receipts.go).
 //
 // Example for rule 2: Ann may send 100 requests per second, and 100 at once.
 //
@@ -39,6 +43,5 @@
 //
 // Leases save most calls, but a caller who switches nodes can be rejected while another node holds some of the tokens.
 // [Limit.Strict] turns them off. Without Redis, a caller who uses the nodes unevenly gets less than the limit, and a
-// node that is cut off on its own can let a caller exceed it by its share. DESIGN.md has the table of all
-// faults.
+// node that is cut off on its own can let a caller exceed it by its share. DESIGN.md has a table of all faults.
 package limiter

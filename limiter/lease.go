@@ -12,41 +12,54 @@ const (
 	keepAliveTime = 5 * time.Second
 	// leaseRefundTime is how long a node spends refunding leases at shutdown. The remaining leases expire.
 	leaseRefundTime = time.Second
-	// firstLease is the number of tokens that a node leases when it has used none yet. Otherwise, users who switch
-	// nodes would leave many unused tokens behind.
+	// firstLease is the number of tokens that a node leases when it has used none yet. It is small, because users who
+	// switch nodes leave their unused tokens behind.
 	firstLease = 4
 
 	// busyTime is how much demand a lease on a busy bucket covers, even if the bucket is nearly empty.
 	busyTime = 50 * time.Millisecond
 	// busyDemand is the number of tokens per busyTime, 50 per second, at which a bucket counts as busy.
 	busyDemand = 2.5
-	// earlyLease is the smallest lease that is worth renewing before it runs out.
+
+	// earlyLease is the smallest lease, in tokens, that is worth renewing before it runs out.
 	earlyLease = 16
+	// earlyRenewalDivisor says when such a lease is renewed: when an eighth of it is left.
+	earlyRenewalDivisor = 8
+
+	// busyLeaseDivisor limits the leases on a busy rate: all nodes together hold at most a quarter of the burst.
+	busyLeaseDivisor = 4
+	// quotaLeaseDivisor limits the leases on a quota: all nodes together hold at most 1/64 of what is left.
+	quotaLeaseDivisor = 64
 )
 
-// canLease reports whether nodes may take tokens before they need them. With a queue, requests with leased
-// tokens would jump it.
+// canLease reports whether nodes may take tokens before they need them. A limit with a queue has no leases, because
+// requests with leased tokens would jump the queue.
 func (l *Limit) canLease() bool { return !l.Strict && !l.Shadow && l.Wait == 0 && l.CostFrom == "" }
 
-// chargeLease notes that all tokens of the lease were missing in the bucket until now, even if it was refilled since
-// the last call. Otherwise, clients could use the whole burst and the lease.
+// isPerCallerRate reports whether the limit is a rate with a separate bucket for each caller.
+func (l *Limit) isPerCallerRate() bool { return l.Kind == TokenBucket && l.Scope != ScopeGlobal }
+
+// chargeLease makes the unused lease count as missing from the bucket until now, even if time has refilled the bucket
+// since the last call. Otherwise a client could use the whole burst and the lease on top of it.
 func (b *bucket) chargeLease(now instant) {
-	if tat := b.limit.clock(now).add(b.leasedDebt()); tat > b.redis.tat {
-		localDebt := b.localDebt(now) // read first, because it is relative to the TAT in Redis
-		b.redis.raiseTo(tat)
-		b.local.setDebt(localDebt, tat)
+	tat := b.limit.clock(now).add(b.leasedDebt())
+	if tat <= b.redis.tat {
+		return
 	}
+
+	localDebt := b.localDebt(now) // read first, because it is relative to the TAT in Redis
+	b.redis.raiseTo(tat)
+	b.local.setDebt(localDebt, tat)
 }
 
 // useLease admits an item with leased tokens.
 func (it *item) useLease(now instant) {
-	b := it.bucket
-	b.chargeLease(now)
-	b.lease.use(it.cost)
+	it.bucket.chargeLease(now)
+	it.bucket.lease.use(it.cost)
 	it.result = it.admission(now)
 }
 
-// restoreLeases undoes useLease, because another bucket may reject the request.
+// restoreLeases puts back the leased tokens that the query has used, because another bucket may reject the request.
 func (q *query) restoreLeases() {
 	for i := range q.items {
 		if it := &q.items[i]; it.decidedBy == byLease {
@@ -55,19 +68,27 @@ func (q *query) restoreLeases() {
 	}
 }
 
-// startRenewal returns the arguments with which a call takes a lease, or renews it.
+// startRenewal makes the item's call a renewal of the lease, and returns the script's arguments for that. If another
+// call is already renewing the lease, it returns the zero value.
 func (it *item) startRenewal(want tokens, now instant) leaseArgs {
 	b := it.bucket
-	l := &it.bucket.lease
-	if l.isRenewing {
+	if b.lease.isRenewing {
 		return leaseArgs{}
 	}
-	args := leaseArgs{IsRenewal: true, RenewedAt: l.renewedAt, Leased: l.counted, Unused: b.leasedDebt()}
-	args.Missing = min(max(b.redisDebt(now), args.Unused), args.Leased)
-	if want > 0 && b.limit.Kind == TokenBucket && b.limit.Scope != ScopeGlobal && b.limit.canLease() {
-		args.Extra = l.nextSize(it.cost)
+
+	unused := b.leasedDebt()
+	args := leaseArgs{
+		IsRenewal: true,
+		RenewedAt: b.lease.renewedAt,
+		Leased:    b.lease.counted,
+		Unused:    unused,
+		Missing:   min(max(b.redisDebt(now), unused), b.lease.counted),
 	}
-	l.startRenewal()
+	if want > 0 && b.limit.isPerCallerRate() && b.limit.canLease() {
+		args.Extra = b.lease.nextSize(it.cost)
+	}
+
+	b.lease.startRenewal()
 	return args
 }
 
@@ -87,7 +108,7 @@ func (it *item) finishRenewal(sent instant, answer *itemReply) {
 	it.bucket.lease.confirmRenewal(sent, answer.at, counted, it.args.Limit.IdleTimeout)
 }
 
-// refundLease refunds the tokens that are left.
+// refundLease turns the leased tokens that are left into a refund, which the next call sends to Redis.
 func (b *bucket) refundLease(v view) {
 	if b.lease.tokens > 0 {
 		b.chargeLease(v.now)
@@ -96,76 +117,114 @@ func (b *bucket) refundLease(v view) {
 	}
 }
 
-// expireLease drops leased tokens that were not used in time, or that were leased before a reload has changed the
-// limit. The tokens of a quota or of a slow rate would be missing for a long time, so they are refunded.
+// expireLease drops leased tokens that were not used in time, or that were leased before a reload changed the limit.
+// The tokens of a quota or a slow rate would be missing for a long time, so they are refunded.
 func (b *bucket) expireLease(v view) {
 	if b.lease.tokens == 0 {
 		return
 	}
-	isSameLimit := b.redis.reply.interval == b.limit.interval() && b.redis.reply.burstOffset == b.limit.burstOffset()
+
+	last := &b.redis.reply
+	isSameLimit := last.interval == b.limit.interval() && last.burstOffset == b.limit.burstOffset()
 	if v.now < b.lease.expiresAt && isSameLimit && b.limit.canLease() {
 		return
 	}
-	refilled := debt(max(v.now.sub(b.lease.expiresAt), 0)) // Redis refills leased tokens only after their expiry
+
 	if b.limit.Kind == Quota || !b.limit.canLease() {
 		b.refundLease(v)
-	} else if missing := b.leasedDebt() - refilled; isSameLimit && missing > debt(leaseTime) {
-		b.addUnsynced(-missing, v)
+	} else if isSameLimit {
+		// Redis begins to refill leased tokens only when they expire.
+		refilled := debt(max(v.now.sub(b.lease.expiresAt), 0))
+		missing := b.leasedDebt() - refilled
+		if missing > debt(leaseTime) {
+			b.addUnsynced(-missing, v)
+		}
 	}
+
 	b.lease.drop()
 }
 
-// leaseSize returns how many tokens to lease even if less than half of the bucket is left. For token buckets, it is 0
-// unless they are busy. All nodes together never hold more than a quarter of the burst.
+// leaseSize returns how many tokens to lease even if less than half of the bucket is left. For a rate per caller, that
+// is 0 unless the bucket is busy. All nodes together never hold more than a quarter of the burst.
 func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	demand := b.lease.demand.estimate()
-	if !limit.canLease() || (limit.Kind == TokenBucket && limit.Scope != ScopeGlobal && demand < busyDemand) {
+	if !limit.canLease() || (limit.isPerCallerRate() && demand < busyDemand) {
 		return 0
 	}
-	size := tokens(math.Ceil(demand))
-	most := min(tokens(limit.Capacity/(4*nodes)), tokens(debt(busyTime)/limit.interval()))
+
+	var size, maxSize tokens
 	if limit.Kind == Quota {
 		// No node may lease the last tokens of a quota. And if Redis loses its data, leases may be lost too.
 		left := tokens(max(limit.burstOffset()-b.redis.tat.sub(quotaClock), 0) / tokenTime)
-		size, most = b.lease.nextSize(cost), left/tokens(64*nodes)
+		size = b.lease.nextSize(cost)
+		maxSize = left / tokens(quotaLeaseDivisor*nodes)
+	} else {
+		shareOfBurst := tokens(limit.Capacity / (busyLeaseDivisor * nodes))
+		refilledInBusyTime := tokens(debt(busyTime) / limit.interval())
+		size = tokens(math.Ceil(demand))
+		maxSize = min(shareOfBurst, refilledInBusyTime)
 	}
-	if most < 2*cost {
-		return 0
+
+	if maxSize < 2*cost {
+		return 0 // the lease would not cover a second request
 	}
-	return min(max(size, cost), most)
+	return min(max(size, cost), maxSize)
 }
 
-// renewEarly adds the item to a background query if its lease should be renewed before it ends. renewal can be nil.
+// renewEarly checks whether the item's lease should be renewed before it runs out or expires. If so, it adds a call to
+// the background query renewal, which it creates if it is nil. It returns that query in either case.
 func (it *item) renewEarly(renewal *query, v view) *query {
 	b := it.bucket
-	l := &it.bucket.lease
-	last := &it.bucket.redis.reply
-	// The next requests of a busy bucket must not wait for Redis.
-	runsOut := it.leaseSize > 0 && l.counted >= it.interval.times(earlyLease) && 8*l.tokens.toDebt(it.interval) <= l.counted &&
-		it.availableAt(it.leaseSize) <= b.limit.clock(v.now)
-	// If few nodes use the bucket, each has a larger share without Redis, see [bucket.nodes]. That needs a reply after
-	// the number has settled, and a node that is not idle. A large lease would cause no call in time.
-	settledAt := l.settledAt(last.nodes)
-	keepsShare := last.nodes > 0 && last.nodes < v.Members &&
-		(l.expiresAt.sub(v.now) <= keepAliveTime || (last.at < settledAt && settledAt <= v.now))
-	if l.isRenewing || (!runsOut && !keepsShare) {
+	lease := &b.lease
+	last := &b.redis.reply
+
+	// The next requests for a busy bucket must not wait for Redis.
+	isRunningOut := it.leaseSize > 0 &&
+		lease.counted >= it.interval.times(earlyLease) &&
+		earlyRenewalDivisor*lease.tokens.toDebt(it.interval) <= lease.counted
+	needsTopUp := isRunningOut && it.availableAt(it.leaseSize) <= b.limit.clock(v.now)
+
+	// If few nodes use the bucket, each has a larger share without Redis, see [bucket.nodes]. To get that share, a node
+	// needs a reply after the number of nodes has settled, and must not become idle. With a large lease, requests alone
+	// would not cause these calls in time.
+	hasFewNodes := last.nodes > 0 && last.nodes < v.Members
+	expiresSoon := lease.expiresAt.sub(v.now) <= keepAliveTime
+	settledAt := lease.settledAt(last.nodes)
+	hasSettledSinceReply := last.at < settledAt && settledAt <= v.now
+	needsKeepAlive := hasFewNodes && (expiresSoon || hasSettledSinceReply)
+
+	if lease.isRenewing || (!needsTopUp && !needsKeepAlive) {
 		return renewal
 	}
+
 	if renewal == nil {
 		renewal = newQuery()
 		renewal.state.Store(inBackground)
 	}
-	call := item{limit: it.limit, bucket: b, cost: it.cost, leaseSize: it.leaseSize, decidedBy: byRedis}
-	call.interval = it.interval
-	call.burstOffset = it.burstOffset
+
+	call := item{
+		limit:       it.limit,
+		bucket:      b,
+		cost:        it.cost,
+		decidedBy:   byRedis,
+		interval:    it.interval,
+		burstOffset: it.burstOffset,
+		leaseSize:   it.leaseSize,
+	}
 	call.startCall(0, it.leaseSize, v)
 	renewal.items = append(renewal.items, call)
 	return renewal
 }
 
-// renewsWithOthers reports whether the lease should be renewed now, because the request needs a call for another bucket
-// anyway. It must not be rejected because other nodes have emptied this one.
-func (it *item) renewsWithOthers(now instant) bool {
+// shouldRenewWithOthers reports whether to renew the item's lease now, given that the request needs a call for another
+// bucket anyway.
+func (it *item) shouldRenewWithOthers(now instant) bool {
 	b := it.bucket
-	return !b.lease.isRenewing && 2*b.leasedDebt() <= b.lease.counted && 2*b.usedDebt(now) <= it.burstOffset
+	isLeaseHalfUsed := 2*b.leasedDebt() <= b.lease.counted
+
+	// A renewal lets Redis decide the item. The request must not be rejected because other nodes have emptied the
+	// bucket.
+	isBucketHalfFull := 2*b.usedDebt(now) <= it.burstOffset
+
+	return !b.lease.isRenewing && isLeaseHalfUsed && isBucketHalfFull
 }

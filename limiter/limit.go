@@ -13,30 +13,33 @@ import (
 // Kind is how the tokens of a limit are replenished.
 type Kind uint8
 
-// The kinds of limits.
+// These are the kinds of limits.
 const (
-	TokenBucket Kind = iota // a rate: continuously
-	Quota                   // all at once, when the next day, week or month begins
-	Concurrency             // each permit when its request ends. Package semaphore enforces these limits
+	// TokenBucket is a rate. Its tokens are refilled continuously.
+	TokenBucket Kind = iota
+	// Quota gets all of its tokens back at once, when the next day, week or month begins.
+	Quota
+	// Concurrency gets each permit back when its request finishes. Package semaphore enforces these limits.
+	Concurrency
 )
 
-// Values of [Limit.Window].
+// These are the values of [Limit.Window].
 const (
 	Day   = "day"
 	Week  = "week" // from Monday to Sunday
 	Month = "month"
 )
 
-// Values of [Limit.Scope].
+// These are the values of [Limit.Scope].
 const (
 	ScopeGlobal = "global" // one bucket for all requests
 	ScopeUser   = "user"   // one for each authenticated user
 	ScopeIP     = "ip"     // one for each client address
 	ScopeHeader = "header" // one for each value of a header
-	ScopeClaim  = "claim"  // one for each value of a claim of the token
+	ScopeClaim  = "claim"  // one for each value of a claim in the token
 )
 
-// Values of [Limit.OnRedisDown].
+// These are the values of [Limit.OnRedisDown].
 const (
 	DownShare  = "share"  // the node enforces its share of the limit
 	DownClosed = "closed" // all requests are rejected
@@ -44,54 +47,67 @@ const (
 )
 
 const (
-	maxRate        = 100_000         // per second and bucket; for higher rates, the stored time is too coarse
-	maxQuota       = 100_000_000_000 // tokens in each window
-	maxConcurrency = 10_000          // Redis keeps a list of the requests of each caller
-	maxFillTime    = 366 * 24 * time.Hour
+	// maxRate is the highest rate of a bucket, in tokens per second. For higher rates, the stored time is too coarse.
+	maxRate = 100_000
+	// maxQuota is the largest quota, in tokens per window.
+	maxQuota = 100_000_000_000
+	// maxConcurrency is the highest concurrency limit. Redis keeps a list of each caller's requests.
+	maxConcurrency = 10_000
+	// maxFillTime is the longest time that an empty bucket may take to refill.
+	maxFillTime = 366 * 24 * time.Hour
 )
 
 // Limit is a limit for the whole cluster. Limits with the same ID share their buckets, even after a reload. A Limit
 // must not be changed after it was passed to [Limiter.Check].
 type Limit struct {
-	ID    string // part of the Redis keys
-	Name  string // in response headers
+	ID    string // identifies the limit in Redis keys
+	Name  string // identifies the limit in response headers
 	Scope string // global, user, ip, header or claim
 	Kind  Kind
+
 	// Capacity is the number of tokens that can be used at once: the burst of a token bucket, the quota of a window, or
-	// the number of concurrent requests. At least 1.
+	// the number of concurrent requests. It must be at least 1.
 	Capacity int
 
-	Rate   int           // token bucket: tokens that are refilled in each Period, at least 1
-	Period time.Duration // token bucket: at least 1 ms
+	// A token bucket is refilled with Rate tokens in each Period. Rate must be at least 1, and Period at least 1 ms.
+	Rate   int
+	Period time.Duration
 
-	Window   string         // quota: day, week or month
-	TimeZone *time.Location // quota: where the day begins; nil means UTC
+	// A quota is reset after each Window: a day, week or month. Days begin at midnight in TimeZone, or in UTC if
+	// TimeZone is nil.
+	Window   string
+	TimeZone *time.Location
 
-	// CostFrom says where the real cost of a request comes from. It is known when the request ends; until then, an
-	// estimate is reserved. Empty: the cost of the bucket is the real one. The limiter does not read the value, see
-	// [Reservation.CommitCost].
+	// CostFrom says where the real cost of a request comes from. That cost is known only when the request finishes, so
+	// an estimate is reserved until then. If CostFrom is empty, [Bucket.Cost] is the real cost. The limiter does not
+	// interpret the value; the caller passes the cost to [Reservation.CommitCost].
 	CostFrom string
 
-	// Wait is how long a request waits in a queue instead of being rejected. Not for quotas.
+	// Wait is how long a request may wait in a queue instead of being rejected. Quotas do not support it.
 	Wait time.Duration
 	// Strict takes every token from Redis when it is needed. Otherwise, nodes lease tokens.
 	Strict bool
-	// Shadow rejects no request. See [Decision.Shadow].
+	// Shadow makes the limit report the requests that it would reject, but admit them. See [Decision.Shadow].
 	Shadow bool
-	// OnRedisDown is share, closed or open. Empty means share.
+	// OnRedisDown is what the limit does without Redis: [DownShare], [DownClosed] or [DownOpen]. The default is
+	// DownShare.
 	OnRedisDown string
 }
 
-// Validate returns all errors. They name the keys of the configuration.
+// Validate checks the limit and returns all errors joined. Each error names the configuration key that is wrong.
 func (l Limit) Validate() error {
 	var errs []error
-	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
+	fail := func(path, format string, args ...any) {
+		errs = append(errs, check.Errorf(path, format, args...))
+	}
+
 	if !slices.Contains(scopes(), l.Scope) {
 		fail("key_by", "must be one of global, user, ip, header:NAME, claim:NAME, got %q", l.Scope)
 	}
 	if !slices.Contains([]string{"", DownShare, DownClosed, DownOpen}, l.OnRedisDown) {
 		fail("on_redis_down", "must be one of share, closed, open, got %q", l.OnRedisDown)
 	}
+
 	switch l.Kind {
 	case TokenBucket:
 		l.validateRate(fail)
@@ -107,9 +123,11 @@ func (l Limit) Validate() error {
 			fail("concurrency", "must be from 1 to %d, got %d", maxConcurrency, l.Capacity)
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
+// validateRate checks the fields of a token bucket, and calls fail for each error.
 func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 	if l.Rate < 1 {
 		fail("rps", "must be at least 1, got %d", l.Rate)
@@ -121,26 +139,36 @@ func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 		fail("per", "must be at least 1ms, got %s", l.Period)
 	}
 	if l.Rate < 1 || l.Capacity < 1 || l.Period < time.Millisecond {
-		return // the rest would divide by them
+		return // the checks below need valid values, and would divide by them
 	}
-	if perSecond := float64(l.Rate) / l.Period.Seconds(); perSecond > maxRate {
+
+	perSecond := float64(l.Rate) / l.Period.Seconds()
+	if perSecond > maxRate {
 		fail("rps", "must be at most %d per second, got %.0f", maxRate, perSecond)
 	}
-	if fill := float64(l.Capacity) / float64(l.Rate) * l.Period.Seconds(); fill > maxFillTime.Seconds() {
-		fail("burst", "must fill within 366 days, got %d, which takes %.0f days", l.Capacity, fill/86400)
+
+	const secondsPerDay = 24 * 60 * 60
+	fillSeconds := float64(l.Capacity) / float64(l.Rate) * l.Period.Seconds()
+	if fillSeconds > maxFillTime.Seconds() {
+		fail("burst", "must fill within 366 days, got %d, which takes %.0f days", l.Capacity, fillSeconds/secondsPerDay)
 	}
 }
 
 // MaxNumber returns the largest valid Rate of a token bucket, or the largest valid Capacity of another limit.
 func (l *Limit) MaxNumber() int {
-	perPeriod := int(maxRate * l.Period.Seconds())
-	return [...]int{TokenBucket: perPeriod, Quota: maxQuota, Concurrency: maxConcurrency}[l.Kind]
+	maxByKind := [...]int{
+		TokenBucket: int(maxRate * l.Period.Seconds()),
+		Quota:       maxQuota,
+		Concurrency: maxConcurrency,
+	}
+	return maxByKind[l.Kind]
 }
 
 // ValidateCost returns an error if requests of this cost can never be admitted.
 func (l Limit) ValidateCost(cost int) error {
 	if cost < 1 || cost > l.Capacity {
-		return check.Errorf("cost", "must be from 1 to the %s %d, got %d", [...]string{"burst", "quota", "concurrency"}[l.Kind], l.Capacity, cost)
+		capacityKey := [...]string{TokenBucket: "burst", Quota: "quota", Concurrency: "concurrency"}[l.Kind]
+		return check.Errorf("cost", "must be from 1 to the %s %d, got %d", capacityKey, l.Capacity, cost)
 	}
 	return nil
 }
@@ -148,14 +176,17 @@ func (l Limit) ValidateCost(cost int) error {
 // WindowEnd returns the end of the day, week or month that contains now.
 func (l *Limit) WindowEnd(now time.Time) time.Time {
 	now = now.In(l.location())
+
+	// Find the last day of the window.
 	year, month, day := now.Date()
 	switch l.Window {
 	case Week:
 		day += (int(time.Sunday-now.Weekday()) + 7) % 7 // the next Sunday, or today
 	case Month:
-		month = month + 1
-		day = 0
+		month++
+		day = 0 // time.Date takes day 0 as the last day of the month before
 	}
+
 	end := time.Date(year, month, day+1, 0, 0, 0, 0, l.location())
 	if end.Hour() == 23 { // daylight saving time skips midnight
 		end = end.Add(time.Hour)
@@ -166,35 +197,40 @@ func (l *Limit) WindowEnd(now time.Time) time.Time {
 // appendWindow appends the name of the day, week or month, such as 2026-12-17, 2026-W51 or 2026-12.
 func (l *Limit) appendWindow(to []byte, now time.Time) []byte {
 	now = now.In(l.location())
+
 	switch l.Window {
 	case Week:
 		year, week := now.ISOWeek()
 		return fmt.Appendf(to, "%d-W%02d", year, week)
 	case Month:
 		return now.AppendFormat(to, "2006-01")
+	default:
+		return now.AppendFormat(to, "2006-01-02")
 	}
-	return now.AppendFormat(to, "2006-01-02")
 }
 
 func (l *Limit) location() *time.Location { return cmp.Or(l.TimeZone, time.UTC) }
 
-// longestWindow returns the length of a day, a week or a long month.
+// longestWindow returns the length of the limit's window. A month counts as 31 days.
 func (l *Limit) longestWindow() time.Duration {
 	switch l.Window {
 	case Week:
 		return 7 * 24 * time.Hour
 	case Month:
 		return 31 * 24 * time.Hour
+	default:
+		return 24 * time.Hour
 	}
-	return 24 * time.Hour
 }
 
 const (
-	quotaClock = bucketTime(0)          // what the clock of a quota always shows, because time does not refill it
-	tokenTime  = debt(time.Millisecond) // the emission interval of a quota; any value would do
+	// quotaClock is what a quota's clock always shows. It stands still because time does not refill a quota.
+	quotaClock = bucketTime(0)
+	// tokenTime is the emission interval of a quota. Any value would do.
+	tokenTime = debt(time.Millisecond)
 )
 
-// clock returns what the clock of a bucket shows.
+// clock converts an instant on the node's clock to the time on the clock of the limit's buckets.
 func (l *Limit) clock(now instant) bucketTime {
 	if l.Kind == TokenBucket {
 		return bucketTime(now)
@@ -210,30 +246,40 @@ func (l *Limit) interval() debt {
 	return max((debt(l.Period)+debt(l.Rate)-1)/debt(l.Rate), 1) // rounded up
 }
 
+// debtOf returns the debt of n tokens.
 func (l *Limit) debtOf(n tokens) debt { return n.toDebt(l.interval()) }
 
 // burstOffset returns the debt of an empty bucket.
 func (l *Limit) burstOffset() debt { return l.interval() * debt(l.Capacity) }
 
-// maxOffset returns the debt of the deepest overdraft. Queued and underestimated requests overdraw a bucket. A
-// quota is only bounded by the largest possible quota, because a user can have two plans at the same time.
+// maxOffset returns the highest debt that a bucket can have. That is more than the burst offset if requests can
+// overdraw the bucket, because they are queued or because their cost was underestimated.
+//
+// A quota is bounded only by the largest possible quota, because a user can have two plans at the same time.
 func (l *Limit) maxOffset() debt {
 	switch {
 	case l.Kind == Quota:
 		return maxQuota * tokenTime
 	case l.CostFrom != "":
 		return 2*l.burstOffset() + debt(l.Wait)
+	default:
+		return l.burstOffset() + debt(l.Wait)
 	}
-	return l.burstOffset() + debt(l.Wait)
 }
 
-// share returns interval and burstOffset for nodes that may use only n of all equal shares of the bucket. A request
-// must fit even if that is less than its cost, or it could never be admitted.
-func (l *Limit) share(n, all int, cost tokens) (interval, burstOffset debt) {
-	interval, burstOffset = l.interval(), l.burstOffset()
-	if n >= all {
+// share returns the emission interval and the burst offset for a node that may use only some of a bucket's equal
+// shares. With 1 of 3 shares, for example, the interval is three times as long, which leaves a third of the rate and a
+// third of the burst.
+//
+// The burst is raised to cost if it is smaller. Otherwise a request of that cost could never be admitted.
+func (l *Limit) share(usable, total int, cost tokens) (interval, burstOffset debt) {
+	interval = l.interval()
+	burstOffset = l.burstOffset()
+	if usable >= total {
 		return interval, burstOffset
 	}
-	interval = interval.scale(float64(all) / float64(n))
-	return interval, max(burstOffset, min(cost, tokens(l.Capacity)).toDebt(interval))
+
+	interval = interval.scale(float64(total) / float64(usable))
+	oneRequest := min(cost, tokens(l.Capacity)).toDebt(interval)
+	return interval, max(burstOffset, oneRequest)
 }

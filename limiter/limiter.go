@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// Results of [Limiter.Mode].
+// These are the results of [Limiter.Mode].
 const (
 	ModeRedis = "redis" // the limits hold for the whole cluster
 	ModeLocal = "local" // each node enforces its share
@@ -24,22 +24,31 @@ const (
 
 // Options configure a [Limiter].
 type Options struct {
-	Redis *redisclient.Client // nil: each node has its own buckets
+	// Redis stores the buckets for the whole cluster. If it is nil, each node has its own buckets.
+	Redis *redisclient.Client
 	// MinNodes is the smallest number by which limits are divided without Redis.
 	MinNodes int
-	// Size returns the number of nodes, including this one. Departed returns how many others have left gracefully since
-	// the start. MembersWithoutRedis returns how many others have no Redis. All are called several times a second and
-	// must not block. nil: this is the only node.
-	Size, Departed, MembersWithoutRedis func() int
-	// OnMode receives [Limiter.Mode] at the start and after each change. It must not block. nil: nothing is called.
+
+	// The next three functions describe the cluster. They are called several times a second and must not block. If they
+	// are nil, this is the only node.
+
+	// Size returns the number of nodes, including this one.
+	Size func() int
+	// Departed returns how many other nodes have left gracefully since this one started.
+	Departed func() int
+	// MembersWithoutRedis returns how many other nodes have no Redis.
+	MembersWithoutRedis func() int
+
+	// OnMode, if not nil, receives [Limiter.Mode] at the start and after each change. It must not block.
 	OnMode func(mode string)
-	// Now is the clock of this node. nil: time.Now. The limits use the Redis clock.
+	// Now is this node's clock, and defaults to [time.Now]. The limits themselves follow the Redis clock.
 	Now func() time.Time
-	// Rand returns random numbers from 0 to 1. nil: math/rand.
+	// Rand returns random numbers from 0 to 1. If it is nil, math/rand is used.
 	Rand func() float64
 
-	Log        zerolog.Logger
-	Registerer prometheus.Registerer // nil: no metrics
+	Log zerolog.Logger
+	// Registerer receives the limiter's metrics. If it is nil, none are exported.
+	Registerer prometheus.Registerer
 }
 
 // Limiter decides which requests are admitted. All methods are safe for concurrent use.
@@ -48,33 +57,33 @@ type Limiter struct {
 	background
 
 	log     zerolog.Logger
-	prefix  string // prefix of all Redis keys
+	prefix  string // the prefix of all Redis keys
 	store   *store
 	size    *clusterSize
 	metrics *metrics
-	queries sync.Pool
+	queries sync.Pool // holds *query values for reuse
 
-	redis     *redisclient.Client // nil: there is none
-	isCluster bool                // it is a Redis Cluster
+	redis     *redisclient.Client // nil if Redis is not configured
+	isCluster bool                // Redis is a Redis Cluster
 	health    *redisclient.Health
 	script    redisclient.Script
 	batcher   *redisclient.Batcher[*query]
 }
 
-// nodeClock is the time of this node.
+// nodeClock is this node's clock.
 type nodeClock struct {
 	clock   func() time.Time
 	created time.Time
-	epoch   atomic.Int64 // Unix time in nanoseconds at which the limiter was created, by the Redis clock
+	epoch   atomic.Int64 // when the limiter was created, in Unix nanoseconds on the Redis clock
 }
 
-// now is never 0, which stands for an unknown time.
+// now returns the current instant. It is never 0, because 0 stands for an unknown time.
 func (c *nodeClock) now() instant { return max(instant(c.clock().Sub(c.created)), 0) + 1 }
 
 // wallTime returns the time that decides when a quota resets. It follows Redis, so that all nodes agree.
 func (c *nodeClock) wallTime(now instant) time.Time { return time.Unix(0, c.epoch.Load()+int64(now)) }
 
-// background is the work that no request waits for.
+// background is the state of the work that no request waits for.
 type background struct {
 	ctx       context.Context
 	stop      context.CancelFunc
@@ -91,6 +100,7 @@ func New(o Options) *Limiter {
 	l := newLimiter(o)
 	l.registerGauges(o.Registerer)
 	l.reportMode()
+
 	if l.redis != nil {
 		l.running.Go(func() { l.batcher.Run(l.ctx) })
 		l.running.Go(func() { l.health.Run(l.ctx) })
@@ -107,20 +117,23 @@ func newLimiter(o Options) *Limiter {
 		redis:   o.Redis,
 		script:  redisclient.NewScript(leasesScript + receiptsScript + gcraScript),
 	}
+	l.store = newStore(rand.Text()[:12], l.metrics)
+	l.queries.New = func() any { return newQuery() }
+
 	l.clock = o.Now
-	l.onMode = o.OnMode
 	if l.clock == nil {
 		l.clock = time.Now
 	}
+	l.created = l.clock()
+	l.epoch.Store(l.created.UnixNano())
+
+	l.onMode = o.OnMode
+	l.ctx, l.stop = context.WithCancel(context.Background())
+
 	if o.Redis != nil {
 		l.prefix = o.Redis.Prefix
 		_, l.isCluster = o.Redis.UniversalClient.(*redis.ClusterClient)
 	}
-	l.created = l.clock()
-	l.epoch.Store(l.created.UnixNano())
-	l.store = newStore(rand.Text()[:12], l.metrics)
-	l.queries.New = func() any { return newQuery() }
-	l.ctx, l.stop = context.WithCancel(context.Background())
 	l.batcher = redisclient.NewBatcher(l.send)
 	l.health = redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
 		Now:                 func() int64 { return int64(l.now()) },
@@ -129,13 +142,15 @@ func newLimiter(o Options) *Limiter {
 		Log:                 o.Log,
 	})
 	l.health.Watch(&watcher{Limiter: l})
+
 	return l
 }
 
 // Redis returns the client, which is nil without Redis, and the circuit breaker that all kinds of limits share.
 func (l *Limiter) Redis() (*redisclient.Client, *redisclient.Health) { return l.redis, l.health }
 
-// Mode returns [ModeRedis] if Redis decides. After an outage, Redis must first learn what was admitted without it.
+// Mode returns [ModeRedis] if Redis decides, and [ModeLocal] otherwise. After an outage, the mode stays local until
+// Redis has learned what was admitted without it.
 func (l *Limiter) Mode() string {
 	if l.health.IsAvailable() && !l.reconciling.Load() {
 		return ModeRedis
@@ -143,8 +158,8 @@ func (l *Limiter) Mode() string {
 	return ModeLocal
 }
 
-// Failure returns why Redis does not decide, as [redisclient.Health.Failure] does. It is "" if it does or is
-// not configured.
+// Failure returns why the limiter is in [ModeLocal], in the format of [redisclient.Health.Failure]. It returns "" in
+// [ModeRedis], and if Redis is not configured.
 func (l *Limiter) Failure() string {
 	if l.Mode() == ModeRedis {
 		return ""
@@ -152,9 +167,11 @@ func (l *Limiter) Failure() string {
 	return l.health.Failure()
 }
 
+// reportMode passes the current mode to [Options.OnMode].
 func (l *Limiter) reportMode() {
 	l.modeMu.Lock()
 	defer l.modeMu.Unlock()
+
 	if l.onMode != nil {
 		l.onMode(l.Mode())
 	}
@@ -169,19 +186,21 @@ func (l *Limiter) Close() {
 	l.stop()
 	l.running.Wait()
 
-	// These calls can carry refunds. Dropping them makes their buckets dirty again.
+	// The calls that were not sent yet can carry refunds. Dropping them makes their buckets dirty again.
 	for _, q := range l.batcher.TakePending() {
 		l.drop(q)
 	}
 
 	if l.health.IsAvailable() {
 		l.syncDirty(context.Background())
+
 		v := l.view()
 		l.store.updateAll(func(b *bucket) {
 			b.expireLease(v)
 			b.refundLease(v)
 		})
 		l.syncLastTime()
+
 		l.health.Close()
 	}
 
@@ -190,7 +209,8 @@ func (l *Limiter) Close() {
 	}
 }
 
-// syncLastTime repeats failed calls for up to leaseRefundTime. What a quota misses now stays on the customer's bill.
+// syncLastTime sends the dirty buckets at shutdown, and repeats failed calls for up to leaseRefundTime. If the refund
+// for a quota is lost now, its tokens stay on the customer's bill.
 func (l *Limiter) syncLastTime() {
 	const retryPause = 50 * time.Millisecond
 
@@ -211,24 +231,27 @@ func (l *Limiter) syncLastTime() {
 
 // BucketState is what a caller has used of a limit.
 type BucketState struct {
-	Capacity   int
-	Used       int // tokens, or requests in progress
-	Remaining  int
-	ResetAfter time.Duration // as in [Decision]
+	Capacity   int           // see [Limit.Capacity]
+	Used       int           // the tokens used or, for a concurrency limit, the requests in progress
+	Remaining  int           // what is left of Capacity
+	ResetAfter time.Duration // see [Decision.ResetAfter]
 }
 
-// Errors of an operator's lookup or refund, for all kinds of limits.
+// All kinds of limits return these errors when an operator looks up or refunds the usage.
 var (
 	ErrUsageUnknown      = errors.New("the usage is unknown and was not changed, because Redis is unavailable")
 	ErrRefundUnconfirmed = errors.New("the refund was not confirmed by Redis, but may still take effect; " +
 		"look up the usage before you repeat it")
 )
 
-// Refund puts n tokens back into a bucket for an operator, and returns its state afterwards. With 0 tokens, it only
-// reads the state. If a Redis is configured, it waits for it, and the error is [ErrUsageUnknown] or
-// [ErrRefundUnconfirmed].
+// Refund puts n tokens back into a bucket for an operator, and returns the bucket's state afterwards. If n is 0, it
+// only reads the state.
+//
+// If Redis is configured, Refund waits for it. It returns [ErrUsageUnknown] if it could not read the bucket, and
+// [ErrRefundUnconfirmed] if Redis has not confirmed the refund.
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
-	bucket := l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now())
+	q := l.newQuery([]Bucket{b}, l.now())
+	bucket := l.store.find(q, l.now())
 
 	isCurrent := l.syncNow(bucket) // the node may not know yet how much there is to refund
 	if !isCurrent {

@@ -10,8 +10,8 @@ const (
 	quotaPercentWithoutRedis = 5
 	// unconfirmedRetry is the retry delay when a quota may have tokens left that only Redis can confirm.
 	unconfirmedRetry = 5 * time.Second
-	// DefaultRetry is the retry delay when the wait cannot be predicted: until a request ends, or until Redis is
-	// available for a limit that fails closed without it.
+	// DefaultRetry is the retry delay when the wait cannot be predicted. That is the case if the caller must wait for
+	// another request to finish, or if a limit fails closed until Redis is back.
 	DefaultRetry = time.Second
 
 	// settleTime is how long a caller must have used one node only, before that node admits the whole rate
@@ -22,96 +22,127 @@ const (
 	pauseTokens = 10
 )
 
-// decideLocallyLocked decides a query without Redis. It charges each request once for each node that uses the bucket,
-// as if all had admitted one. The caller must note what is unsynced.
+// decideLocallyLocked decides a query without Redis. It charges an admitted request once for each node that uses the
+// bucket, as if all of them had admitted one. The caller must record the unsynced usage with [item.noteUnsynced].
 func (s *store) decideLocallyLocked(q *query, v view) {
 	q.allowed = true
-	q.source = SourceOpen
 	for i := range q.items {
 		it := &q.items[i]
 		it.result = it.localResult(v)
 		q.allowed = q.allowed && (it.result.allowed || it.limit.Shadow)
 	}
+
+	// The source is "closed" if a limit that fails closed rejects the request, and "open" if all limits fail open.
+	q.source = SourceOpen
 	for i := range q.items {
 		it := &q.items[i]
-		b := q.items[i].bucket
 		switch {
 		case !q.allowed && !it.result.allowed && it.limit.OnRedisDown == DownClosed:
 			q.source = SourceClosed
 		case q.source == SourceOpen && (!q.allowed || it.limit.OnRedisDown != DownOpen):
 			q.source = SourceLocal
 		}
+	}
+
+	for i := range q.items {
+		it := &q.items[i]
 		if q.allowed && it.result.allowed {
+			b := it.bucket
 			interval, _ := it.limit.share(1, b.nodes(v), it.cost)
-			b.local.setDebt(b.totalDebt(v.now)+it.cost.toDebt(interval), it.limit.clock(v.now))
+			debtAfter := b.totalDebt(v.now) + it.cost.toDebt(interval)
+			b.local.setDebt(debtAfter, it.limit.clock(v.now))
 		}
 	}
+
 	s.enqueueLocked(q)
 }
 
-// noteUnsynced notes that Redis must still be charged for an item, if the request was admitted.
+// noteUnsynced records that Redis must still be charged for the item, if the request was admitted.
 func (it *item) noteUnsynced(q *query) {
 	if q.allowed && it.result.allowed {
 		it.bucket.local.deferCharge(it.limit.debtOf(it.cost))
 	}
 }
 
-// localResult is GCRA for the share of this node. It takes no tokens.
+// localResult runs GCRA on this node's share of the bucket. It takes no tokens. If the request must wait for its
+// tokens, it sets the item's ticket.
 func (it *item) localResult(v view) result {
 	b := it.bucket
 	limit := it.limit
-	interval, burstOffset := limit.share(1, b.nodes(v), it.cost)
-	b.rescale(v)
-	// The limit may have been lowered.
-	b.local.lowerTo(limit.clock(v.now).add(limit.maxOffset().scale(float64(b.nodes(v)))))
-	before := b.totalDebt(v.now)
-	after := before + it.cost.toDebt(interval)
+	nodes := b.nodes(v)
 
-	isUnconfirmed := limit.Kind == Quota && v.hasRedis
-	if isUnconfirmed {
+	// The number of nodes may have changed, and a reload may have lowered the limit.
+	b.rescale(v)
+	maxDebt := limit.maxOffset().scale(float64(nodes))
+	b.local.lowerTo(limit.clock(v.now).add(maxDebt))
+
+	interval, burstOffset := limit.share(1, nodes, it.cost)
+	cost := it.cost.toDebt(interval)
+	debtBefore := b.totalDebt(v.now)
+	debtAfter := debtBefore + cost
+
+	// Only Redis knows how much of a quota is really left, so the node may use just a part of it.
+	isQuotaInOutage := limit.Kind == Quota && v.hasRedis
+	if isQuotaInOutage {
 		b.local.noteOutage(v.outageStart)
-		burstOffset = min(burstOffset, b.quotaWithoutRedis(it.cost.toDebt(interval), v.now))
+		burstOffset = min(burstOffset, b.quotaWithoutRedis(cost, v.now))
 	}
-	r := result{remaining: (burstOffset - before).toTokens(interval), resetAfter: b.timeToRefill(before, v.now)}
-	switch delay := after - burstOffset; {
-	case limit.OnRedisDown == DownClosed:
-		r.remaining = 0
-		r.retryAfter = DefaultRetry
-	case limit.OnRedisDown == DownOpen || delay <= it.maxDelay:
-		if delay > 0 && limit.OnRedisDown != DownOpen {
+
+	failsOpen := limit.OnRedisDown == DownOpen
+	failsClosed := limit.OnRedisDown == DownClosed
+	delay := debtAfter - burstOffset
+
+	if failsOpen || (!failsClosed && delay <= it.maxDelay) {
+		if delay > 0 && !failsOpen {
 			it.ticket = ticket{startsAt: v.now.add(time.Duration(delay))}
 		}
 		return result{
 			allowed:    true,
-			remaining:  (burstOffset - after).toTokens(interval),
-			resetAfter: b.timeToRefill(after, v.now),
+			remaining:  (burstOffset - debtAfter).toTokens(interval),
+			resetAfter: b.timeToRefill(debtAfter, v.now),
 		}
-	default:
-		r.retryAfter = b.timeToRefill(delay-it.maxDelay, v.now)
 	}
-	if isUnconfirmed {
-		r.retryAfter = r.resetAfter
+
+	rejection := result{resetAfter: b.timeToRefill(debtBefore, v.now)}
+	if failsClosed {
+		rejection.retryAfter = DefaultRetry
+	} else {
+		rejection.remaining = (burstOffset - debtBefore).toTokens(interval)
+		rejection.retryAfter = b.timeToRefill(delay-it.maxDelay, v.now)
+	}
+
+	if isQuotaInOutage {
 		knownDebt := b.redis.tat.sub(quotaClock) + b.local.unsynced
-		if knownDebt+limit.debtOf(it.cost) <= limit.burstOffset()+rounding { // the quota may have tokens left
-			r.unconfirmed, r.retryAfter = true, min(unconfirmedRetry, r.resetAfter)
+		mayHaveTokensLeft := knownDebt+limit.debtOf(it.cost) <= limit.burstOffset()+rounding
+
+		rejection.retryAfter = rejection.resetAfter
+		if mayHaveTokensLeft {
+			rejection.unconfirmed = true
+			rejection.retryAfter = min(unconfirmedRetry, rejection.resetAfter)
 		}
 	}
-	return r
+
+	return rejection
 }
 
-// quotaWithoutRedis returns up to which debt the cluster may use a quota during an outage: a small part beyond the last
-// reply, but at least one request for each node, plus what the quota allows on average for the time of the outage.
-// However recent that reply is, the caller may have used up the quota on other nodes since.
+// quotaWithoutRedis returns the debt up to which the cluster may use a quota during an outage. oneRequestEach is the
+// debt of one request on every node.
 //
-// Several outages do not add up. Only a reply grants the part again, and it also reveals that the quota is used up.
+// However recent the last reply is, the caller may have used up the quota on other nodes since. So the cluster gets
+// only a small allowance beyond that reply, plus what the quota allows on average for the duration of the outage.
+//
+// Several outages do not add up. Only a reply grants the allowance again, and it also reveals if the quota is used up.
 func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 	quota := b.limit.burstOffset()
-	outage := float64(now.sub(b.local.outageStart)) / float64(b.limit.longestWindow())
-	return b.redis.reply.tat.sub(quotaClock) + max(quota/100*quotaPercentWithoutRedis, oneRequestEach) + quota.scale(outage)
+	usedAtLastReply := b.redis.reply.tat.sub(quotaClock)
+	allowance := max(quota/100*quotaPercentWithoutRedis, oneRequestEach)
+	partOfWindow := float64(now.sub(b.local.outageStart)) / float64(b.limit.longestWindow())
+
+	return usedAtLastReply + allowance + quota.scale(partOfWindow)
 }
 
-// nodes returns the divisor of the bucket without Redis: the number of nodes that use it, if the count in the last
-// reply is still valid, and otherwise the number of members.
+// nodes returns the number by which the bucket is divided without Redis. That is the number of nodes that use the
+// bucket if the count in the last reply is still valid, and otherwise the number of members.
 //
 // The nodes that take more than 1/N add up to the limit at most, because each of them has counted all others. Take any
 // two of them, and let A have the earlier reply:
@@ -124,23 +155,37 @@ func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 // several nodes. B trusts such a count only after it has been active for more than an idle timeout, see
 // [lease.settledAt]. So B was already active at the time of A's reply, and A has counted B too.
 func (b *bucket) nodes(v view) int {
-	r := &b.redis.reply
-	l := &b.lease
-	if r.nodes == 0 || r.nodes >= v.Members || r.at < l.settledAt(r.nodes) ||
-		l.isIdle(v.outageStart, min(l.idleTimeout, b.limit.idleTimeout())) { // a reload may have shortened it
+	last := &b.redis.reply
+
+	hasFewNodes := last.nodes != 0 && last.nodes < v.Members
+	if !hasFewNodes {
 		return v.Members
 	}
-	return r.nodes
+
+	isSettled := last.at >= b.lease.settledAt(last.nodes)
+	if !isSettled {
+		return v.Members
+	}
+
+	idleTimeout := min(b.lease.idleTimeout, b.limit.idleTimeout()) // a reload may have shortened it
+	if b.lease.isIdle(v.outageStart, idleTimeout) {
+		return v.Members
+	}
+
+	return last.nodes
 }
 
-// idleTimeout returns for how long after its last call a node counts as using a bucket. It covers the longest pause of
-// a caller, and the time before it in which a lease has made calls unnecessary. It is a multiple of leaseTime.
+// idleTimeout returns how long after its last call a node still counts as using a bucket. The timeout covers the
+// longest pause of a caller, plus the time before the pause in which a lease made calls unnecessary. It is rounded up
+// to a multiple of leaseTime.
 //
-// A caller who pauses until the bucket is full does not need the whole rate. Large buckets allow less than
-// that, because Redis must remember every caller for that long, and a node that the caller has left keeps
-// its share meanwhile.
+// The longest pause is the time that the bucket takes to refill, because a caller who pauses for longer does not need
+// the whole rate. Large buckets allow a shorter pause than that, for two reasons: Redis must remember every caller for
+// the whole timeout, and a node that the caller has left keeps its share in the meantime.
 func (l *Limit) idleTimeout() time.Duration {
-	pause := time.Duration(min(l.burstOffset(), max(debt(pauseTime), l.debtOf(pauseTokens))))
+	maxPause := max(debt(pauseTime), l.debtOf(pauseTokens))
+	pause := time.Duration(min(l.burstOffset(), maxPause))
 	withoutCall := leaseTime - keepAliveTime
+
 	return (pause + withoutCall + leaseTime - 1) / leaseTime * leaseTime
 }

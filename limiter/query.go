@@ -10,52 +10,57 @@ import (
 )
 
 const (
-	maxKeyLen  = 128 // longer keys are hashed, so that clients cannot choose how much memory a bucket needs
+	// maxKeyLen is the length in bytes above which a caller's key is hashed, so that clients cannot choose how much
+	// memory a bucket needs.
+	maxKeyLen = 128
+	// hashPrefix begins a hashed key.
 	hashPrefix = "sha256:"
 )
 
-// States of a query. They change while the store is locked.
+// These are the states of a query. They change while the store is locked.
 const (
-	waiting        int32 = iota // for a decision
-	decided                     // the query can be reused
+	waiting        int32 = iota // the request waits for a decision
+	decided                     // the request is decided, and the query can be reused
 	decidedLocally              // the reply was late, and the call may still be in progress
-	inBackground                // no request waits for it
+	inBackground                // no request waits for the query
 )
 
-// query is the check of one request on its way through the limiter.
+// query is the check of one request on its way through the limiter. A background query has no request; it syncs buckets
+// or renews their leases.
 type query struct {
-	items    []item
-	keys     []byte // all bucket keys, concatenated
-	allowed  bool
-	isQueued bool // see [Waiter]
+	items    []item // one for each bucket
+	keys     []byte // the keys of all buckets, concatenated
+	allowed  bool   // the request is admitted
+	isQueued bool   // the admitted request must wait, see [Waiter]
 	source   Source
 
 	state   atomic.Int32
 	replied chan struct{} // receives a value when Redis has decided
-	timer   *time.Timer
-	args    []any // the commands of its calls
+	timer   *time.Timer   // times the wait for Redis, and then the wait in a queue
+	args    []any         // the commands of the query's calls
 
-	hasFailed    bool // its last call has ended with an error
-	isAtMostOnce bool // see [Limiter.refundOnce]
+	hasFailed    bool // the query's last call has returned an error
+	isAtMostOnce bool // a failed call is not repeated, see [Limiter.refundOnce]
 }
 
-// item is the check of one bucket.
+// item is the part of a query that checks one bucket.
 type item struct {
 	limit     *Limit
 	bucket    *bucket
 	cost      tokens
 	maxDelay  debt    // how far the request may overdraw the bucket, and so how long it may be queued
-	keyEnd    int     // end offset in the query's keys
-	windowEnd instant // end of a quota's window
+	keyEnd    int     // the offset in query.keys after this item's key
+	windowEnd instant // when a quota's day, week or month is over
 	charge    charge
 
-	decidedBy             decider
-	interval, burstOffset debt   // of the share of the bucket that nodes with Redis may use
-	leaseSize             tokens // what to lease however full the bucket is, see [bucket.leaseSize]
-	args                  scriptArgs
+	decidedBy   decider
+	interval    debt   // the emission interval of the share that nodes with Redis may use
+	burstOffset debt   // the burst offset of that share
+	leaseSize   tokens // what to lease however full the bucket is, see [bucket.leaseSize]
+	args        scriptArgs
 
 	taken       tokens // see [itemReply]
-	isUncertain bool   // the call has failed, and Redis may have executed it
+	isUncertain bool   // the call has failed, but Redis may have executed it
 	result      result
 	ticket      ticket
 }
@@ -64,19 +69,22 @@ type item struct {
 type decider uint8
 
 const (
-	undecided decider = iota
-	byRedis
-	byLease     // with tokens that this node has leased
-	byDenyCache // the bucket is known to be empty
+	undecided   decider = iota
+	byRedis             // a call to Redis
+	byLease             // tokens that this node has leased
+	byDenyCache         // an earlier reply, which shows that the bucket is still empty
 )
 
-// result is the decision of one bucket. [Decision] explains the fields.
+// result is the decision for one bucket. [Decision] explains the fields.
 type result struct {
-	allowed, unconfirmed   bool
-	remaining              tokens
-	retryAfter, resetAfter time.Duration
+	allowed     bool
+	unconfirmed bool
+	remaining   tokens
+	retryAfter  time.Duration
+	resetAfter  time.Duration
 }
 
+// newQuery returns an empty query whose timer is stopped.
 func newQuery() *query {
 	timer := time.NewTimer(time.Hour)
 	timer.Stop()
@@ -86,6 +94,7 @@ func newQuery() *query {
 // newQuery returns a query for these buckets. It reuses the memory of an earlier one.
 func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	q := l.queries.Get().(*query)
+
 	clear(q.items)
 	clear(q.args)
 	q.items = q.items[:0]
@@ -95,29 +104,33 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	q.isQueued = false
 	q.source = SourceNone
 	q.state.Store(waiting)
+
 	for i := range buckets {
 		q.add(l.prefix, &buckets[i], now, l.wallTime(now))
 	}
 	return q
 }
 
-// add adds a bucket.
+// add appends an item for the bucket. The wall time selects the day, week or month of a quota.
 func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
 	it := item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
 	if !b.Limit.Shadow {
 		it.maxDelay = debt(b.Limit.Wait)
 	}
+
 	q.keys = AppendKey(q.keys, prefix, b.Limit.ID, b.Key)
 	if b.Limit.Kind == Quota {
-		q.keys = b.Limit.appendWindow(append(q.keys, ':'), wall)
+		q.keys = append(q.keys, ':')
+		q.keys = b.Limit.appendWindow(q.keys, wall)
 		it.windowEnd = now.add(b.Limit.WindowEnd(wall).Sub(wall))
 	}
 	q.keys = append(q.keys, '}')
 	it.keyEnd = len(q.keys)
+
 	q.items = append(q.items, it)
 }
 
-// key returns the name of the bucket of an item.
+// key returns the bucket key for item i.
 func (q *query) key(i int) []byte {
 	start := 0
 	if i > 0 {
@@ -137,6 +150,7 @@ func (q *query) called() iter.Seq[*item] {
 	}
 }
 
+// calledItems returns the number of items that Redis decides.
 func (q *query) calledItems() (n int) {
 	for range q.called() {
 		n++
@@ -147,8 +161,11 @@ func (q *query) calledItems() (n int) {
 // AppendKey appends the common prefix of the Redis keys for one limit and key: PREFIX{LIMIT:CALLER. The caller must
 // close the brace. In a Redis Cluster, the braces put keys with different suffixes on the same server.
 func AppendKey(to []byte, prefix, limitID, key string) []byte {
-	to = append(append(to, prefix...), '{')
-	for i := range len(limitID) { // without the separator, so that two limits never have the same bucket
+	to = append(to, prefix...)
+	to = append(to, '{')
+
+	// Escape the separator in the ID, so that two limits never have the same bucket.
+	for i := range len(limitID) {
 		switch limitID[i] {
 		case ':':
 			to = append(to, "%3A"...)
@@ -159,10 +176,13 @@ func AppendKey(to []byte, prefix, limitID, key string) []byte {
 		}
 	}
 	to = append(to, ':')
+
 	// Short keys that look like a hash are hashed too, so that a client cannot use another client's bucket.
 	if len(key) <= maxKeyLen && !strings.HasPrefix(key, hashPrefix) {
 		return append(to, key...)
 	}
+
 	sum := sha256.Sum256([]byte(key))
-	return base64.RawURLEncoding.AppendEncode(append(to, hashPrefix...), sum[:])
+	to = append(to, hashPrefix...)
+	return base64.RawURLEncoding.AppendEncode(to, sum[:])
 }

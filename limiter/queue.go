@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// maxQueue is the number of requests that can wait for a bucket on each node. When one of them leaves, all
-// others may move.
+// maxQueue is the number of requests that can wait for a bucket on each node. It is bounded because all of them may
+// have to move up when one leaves.
 const maxQueue = 1000
 
-// maxRefunded is max_refunded of gcra.lua, in microseconds.
+// maxRefunded is the highest valid refund counter, in microseconds. It matches max_refunded in gcra.lua.
 const maxRefunded = 1e15
 
 // Waiter is an admitted request that must wait in a queue, for its tokens or for a permit.
@@ -25,30 +25,36 @@ type Waiter interface {
 	Leave()
 }
 
-// Errors of [Waiter.Wait].
+// These errors are returned by [Waiter.Wait].
 var (
 	ErrStops   = errors.New("the node began to shut down while the request was queued")
 	ErrTooLong = errors.New("the request has waited for as long as its limit allows")
 )
 
-// ticket says when an admitted request can start. A request of a limit with [Limit.Wait] takes its tokens
-// when it arrives, even if they are only refilled later. So all nodes have one queue, which needs no other
-// data than the bucket.
+// ticket says when an admitted request can start.
+//
+// With [Limit.Wait], a request takes its tokens when it arrives, even if they are refilled only later. So all nodes
+// share one queue, which needs no data other than the bucket.
 //
 // Example: 10 requests per second, and the bucket is empty. Three requests that arrive now start after 100, 200 and
 // 300 ms. Then the client of the first one disconnects, and its token is refunded. Redis sends a message to all nodes,
 // and the others start after 100 and 200 ms.
 type ticket struct {
-	startsAt instant  // 0: at once
-	position position // 0: this node has decided locally
-	refunded debt     // the refunds of the bucket before this request
+	startsAt instant  // when the request can start, or 0 if it need not wait
+	position position // the position in the cluster's queue, or 0 if this node has decided locally
+	refunded debt     // the bucket's refund counter when the request took its tokens
 }
 
-// ticketOf returns the ticket of an item whose tokens Redis has taken.
+// ticketOf returns the ticket for an item whose tokens Redis has taken.
 func ticketOf(it *item, answer *itemReply, now instant) ticket {
-	t := ticket{position: position(answer.at) + position((answer.offset+answer.refunded)/microsecond), refunded: answer.refunded}
-	if delay := answer.offset - it.burstOffset; delay > rounding {
-		t.startsAt = now.add(time.Duration(delay))
+	t := ticket{
+		position: position(answer.at) + position((answer.offset+answer.refunded)/microsecond),
+		refunded: answer.refunded,
+	}
+
+	// The request waits until its overdraft is refilled.
+	if overdraft := answer.offset - it.burstOffset; overdraft > rounding {
+		t.startsAt = now.add(time.Duration(overdraft))
 	}
 	return t
 }
@@ -71,43 +77,54 @@ func (w *waiter) Wait(ctx context.Context) (err error) {
 	l := w.limiter
 	q := w.query
 	l.listening.Do(l.listen)
-	defer l.CountWait()(&err)
+
+	finishWait := l.CountWait()
+	defer finishWait(&err)
+
 	for {
-		starts, err := l.store.tryStart(q, l.now())
-		if starts {
+		canStart, err := l.store.tryStart(q, l.now())
+		if canStart {
 			return nil
 		}
-		if err == nil {
-			select {
-			case <-ctx.Done():
-				err = ctx.Err()
-			case <-q.timer.C:
-				continue
-			}
+		if err != nil {
+			w.Leave()
+			return err
 		}
-		w.Leave()
-		return err
+
+		select {
+		case <-q.timer.C:
+		case <-ctx.Done():
+			err = ctx.Err()
+			w.Leave()
+			return err
+		}
 	}
 }
 
 // Leave implements [Waiter].
 func (w *waiter) Leave() {
+	// Refund before dequeuing, because the request's position must be current when later requests move up.
 	for i := range w.reserved {
-		w.reserved[i].Refund() // first, because its position must be current when later requests move up
+		w.reserved[i].Refund()
 	}
+
 	s := w.limiter.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.dequeueLocked(w.query)
 }
 
-// EndWaits ends the wait of all requests that cannot start within this time, and applies the same deadline
-// to later requests.
+// EndWaits prepares for shutdown. Every queued request that cannot start within the given time stops waiting and gets
+// [ErrStops]. The same deadline applies to requests that are queued later.
 func (l *Limiter) EndWaits(after time.Duration) {
 	s := l.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.waitsEndAt = l.now().add(after)
+
+	// Wake up all queued requests, so that they check the deadline.
 	for _, queue := range s.queues {
 		for _, entry := range queue {
 			entry.query.timer.Reset(0)
@@ -115,7 +132,7 @@ func (l *Limiter) EndWaits(after time.Duration) {
 	}
 }
 
-// startsAt returns when all tokens of an admitted request are available; 0: now.
+// startsAt returns when all tokens of an admitted request are available, or 0 if it need not wait.
 func (q *query) startsAt() (at instant) {
 	for i := range q.items {
 		at = max(at, q.items[i].ticket.startsAt)
@@ -123,35 +140,46 @@ func (q *query) startsAt() (at instant) {
 	return at
 }
 
-// enqueueLocked queues an admitted request, if some of its tokens are not available yet.
+// enqueueLocked queues an admitted request if some of its tokens are not available yet.
 func (s *store) enqueueLocked(q *query) {
 	q.isQueued = q.allowed && q.startsAt() > 0
+	if !q.isQueued {
+		return
+	}
+
 	for i := range q.items {
-		if it := &q.items[i]; q.isQueued && it.limit.Wait > 0 {
-			s.queues[it.bucket.key()] = append(s.queues[it.bucket.key()], queued{query: q, item: it})
+		if it := &q.items[i]; it.limit.Wait > 0 {
+			key := it.bucket.key()
+			s.queues[key] = append(s.queues[key], queued{query: q, item: it})
 		}
 	}
 }
 
-// tryStart dequeues a request if it can start. Otherwise, it sets the timer of the request, or returns [ErrStops].
-func (s *store) tryStart(q *query, now instant) (starts bool, err error) {
+// tryStart dequeues a request if it can start now. Otherwise it sets the request's timer to its start. It returns
+// [ErrStops] if the node shuts down before the request can start.
+func (s *store) tryStart(q *query, now instant) (canStart bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch at := q.startsAt(); {
-	case at > s.waitsEndAt:
+
+	startsAt := q.startsAt()
+	switch {
+	case startsAt > s.waitsEndAt:
 		return false, ErrStops
-	case at > now:
-		q.timer.Reset(at.sub(now))
+	case startsAt > now:
+		q.timer.Reset(startsAt.sub(now))
 		return false, nil
+	default:
+		s.dequeueLocked(q)
+		return true, nil
 	}
-	s.dequeueLocked(q)
-	return true, nil
 }
 
+// dequeueLocked removes a request from the queues of all its buckets.
 func (s *store) dequeueLocked(q *query) {
 	for i := range q.items {
 		key := q.items[i].bucket.key()
 		queue := slices.DeleteFunc(s.queues[key], func(entry queued) bool { return entry.query == q })
+
 		s.queues[key] = queue
 		if len(queue) == 0 {
 			delete(s.queues, key)
@@ -159,46 +187,65 @@ func (s *store) dequeueLocked(q *query) {
 	}
 }
 
-// moveUpLocked lets requests of this node start earlier.
-func (s *store) moveUpLocked(key string, by debt, now instant, isBehind func(ticket) bool) {
+// moveUpLocked lets requests in this node's queue for a bucket start earlier, by the refunded amount. It moves the
+// requests for whose ticket isBehind returns true.
+func (s *store) moveUpLocked(key string, amount debt, now instant, isBehind func(ticket) bool) {
 	for _, entry := range s.queues[key] {
-		if t := &entry.item.ticket; t.startsAt > 0 && isBehind(*t) {
-			t.startsAt = max(t.startsAt.add(-time.Duration(by)), 1) // 0 would mean that it never waited
+		ticket := &entry.item.ticket
+		if ticket.startsAt > 0 && isBehind(*ticket) {
+			earlier := ticket.startsAt.add(-time.Duration(amount))
+			ticket.startsAt = max(earlier, 1) // 0 would mean that the request never waited
 			entry.query.timer.Reset(entry.query.startsAt().sub(now))
 		}
 	}
 }
 
-// listen receives the messages that the script sends when a bucket with a queue gets a refund. If one is lost, some
-// requests wait longer than necessary.
+// listen subscribes to the messages that the script publishes when a bucket with a queue gets a refund. If a message is
+// lost, some requests wait longer than necessary.
 func (l *Limiter) listen() {
 	if l.redis == nil {
 		return
 	}
+
 	l.running.Go(func() {
 		l.redis.Listen(l.ctx, "refunds", l.log, func(message string) {
 			start := time.Now()
 			l.store.receiveRefund(message, l.now())
-			time.Sleep(9 * time.Since(start)) // limits the cost of client churn to a tenth of a core
+
+			// Sleep nine times as long as the work took, so that client churn costs at most a tenth of a core.
+			time.Sleep(9 * time.Since(start))
 		})
 	})
 }
 
-// receiveRefund moves up the requests that were queued after the refunded request and before the message.
+// receiveRefund handles the message that a queued request was refunded. It moves up the requests that were queued after
+// the refunded request but before the refund.
+//
+// The message is "POSITION AMOUNT REFUNDED KEY": the position of the refunded request, the amount of this refund, the
+// bucket's refund counter afterwards, and the bucket's key. The numbers are in microseconds.
 func (s *store) receiveRefund(message string, now instant) {
-	var leaver position       // of the request that has left the queue
-	var amount, refunded debt // the message has them in microseconds
+	var leaverPosition position
+	var amount, refunded debt
+	numbers, _ := fmt.Sscan(message, &leaverPosition, &amount, &refunded)
 	fields := strings.SplitN(message, " ", 4)
-	n, _ := fmt.Sscan(message, &leaver, &amount, &refunded)
-	if n < 3 || len(fields) < 4 || amount <= 0 || amount > refunded+1 || refunded > maxRefunded {
-		return // not published by the script
+
+	isComplete := numbers == 3 && len(fields) == 4
+	isPlausible := amount > 0 && amount <= refunded+1 && refunded <= maxRefunded
+	if !isComplete || !isPlausible {
+		return // the script has not published this message
 	}
-	amount = amount * microsecond
-	refunded = refunded * microsecond
+
+	key := fields[3]
+	amount *= microsecond
+	refunded *= microsecond
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.moveUpLocked(fields[3], amount, now, func(t ticket) bool { return t.position > leaver && t.refunded < refunded })
-	if b := s.buckets[fields[3]]; b != nil {
+
+	isBehind := func(t ticket) bool { return t.position > leaverPosition && t.refunded < refunded }
+	s.moveUpLocked(key, amount, now, isBehind)
+
+	if b := s.buckets[key]; b != nil {
 		b.applyRefundMessage(refunded)
 	}
 }

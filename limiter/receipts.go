@@ -12,28 +12,31 @@ const maxLostCalls = 1024
 // clock, so it keeps growing if the bucket is evicted and recreated.
 type callID int64
 
-// receipts keep a quota exact when calls fail.
+// receipts keep a quota exact when calls fail. They are a part of a [bucket], and only their methods change them.
 //
-// A node cannot know whether Redis has run a call that timed out. For a rate it guesses, see [redisState.assume], because
-// time soon refills the difference. In a quota, each wrong guess would stay on the customer's bill. So Redis keeps a
-// receipt with what each call has charged. The node treats a failed call as if it had not run, and its next call makes
-// that true by rolling it back:
+// A node cannot know whether Redis has run a call that timed out. For a rate it guesses, see [redisState.assume],
+// because time soon refills the difference. In a quota, each wrong guess would stay on the customer's bill. So Redis
+// keeps a receipt with what each call has charged. The node treats a failed call as if it had not run, and its next
+// call makes that true by rolling it back:
 //
 //	call 1: take 4 tokens            Redis charges 4, but the reply is lost. The node admits 1 request locally.
 //	call 2: roll back 1, charge 1    Redis finds the receipt, and refunds 3. Without a receipt, it would charge 1.
 //
 // receipts.lua has the other half.
 type receipts struct {
-	last   callID
+	last   callID   // the most recent call
 	needed []callID // the calls that are running, or whose rollback is not confirmed, in ascending order
 	lost   []callID // the calls that the next one must roll back
 
-	unconfirmed int // counts the calls in lost, and those that running calls roll back
+	// unconfirmed counts the calls in lost, plus the calls that are being rolled back right now.
+	unconfirmed int
 }
 
-// isBacklogged reports whether calls must not charge or refund until Redis has confirmed the rollbacks. The node decides
-// locally meanwhile. That bounds the lists without forgetting a call, whose charge would then be sent again with every
-// further one. See TestQuotaStaysExactWhileRepliesAreLost.
+// isBacklogged reports whether too many rollbacks are unconfirmed. Until Redis confirms them, calls must not charge or
+// refund anything, and the node decides locally.
+//
+// That bounds the lists without forgetting a call. The charge of a forgotten call would be sent again with every
+// further call. See TestQuotaStaysExactWhileRepliesAreLost.
 func (r *receipts) isBacklogged() bool { return r.unconfirmed >= maxLostCalls }
 
 // receiptArgs is the part of [scriptArgs] for receipts.lua.
@@ -43,7 +46,8 @@ type receiptArgs struct {
 	RollBack []callID `json:",omitempty"`
 }
 
-// startCall returns the arguments of a new call.
+// startCall assigns an ID to a new call, and returns the script's arguments for it. The call carries the rollbacks
+// that are due.
 func (r *receipts) startCall(now instant) receiptArgs {
 	r.last = max(r.last+1, callID(time.Duration(now).Microseconds()))
 	r.needed = append(r.needed, r.last)
@@ -53,16 +57,18 @@ func (r *receipts) startCall(now instant) receiptArgs {
 	return args
 }
 
-// confirm notes that Redis has replied to a call.
+// confirm records that Redis has replied to a call, and so has executed its rollbacks.
 func (r *receipts) confirm(call receiptArgs) {
 	r.release(call.ID)
 	r.release(call.RollBack...)
 	r.unconfirmed -= len(call.RollBack)
 }
 
-// fail leaves the rollbacks of a failed call to the next one. Repeating a rollback has no effect.
+// fail records that a call has failed. The next call repeats its rollbacks, which is safe because they are idempotent.
+// If needsRollback is true, the next call also rolls back the failed call itself.
 func (r *receipts) fail(call receiptArgs, needsRollback bool) {
 	r.lost = append(r.lost, call.RollBack...)
+
 	if needsRollback {
 		r.lost = append(r.lost, call.ID)
 		r.unconfirmed++
@@ -71,6 +77,7 @@ func (r *receipts) fail(call receiptArgs, needsRollback bool) {
 	}
 }
 
+// release records that Redis no longer needs to keep the receipts of these calls.
 func (r *receipts) release(calls ...callID) {
 	for _, id := range calls {
 		if i, found := slices.BinarySearch(r.needed, id); found {

@@ -10,10 +10,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// quotaKept is how long Redis keeps a quota after the end of its day, week or month.
+// quotaKept is how long Redis keeps a quota after its day, week or month is over.
 const quotaKept = 24 * time.Hour
 
-// The parts of the script.
+// These are the parts of the script. They are concatenated in this order.
 var (
 	//go:embed leases.lua
 	leasesScript string
@@ -29,63 +29,78 @@ type scriptArgs struct {
 	Limit   limitArgs
 	Request requestArgs
 	Known   knownArgs
-	Lease   leaseArgs   `json:",omitzero"` // the zero value: the call does not renew the lease
-	Receipt receiptArgs `json:",omitzero"` // only for quotas
+	Lease   leaseArgs   `json:",omitzero"` // omitted unless the call renews the lease
+	Receipt receiptArgs `json:",omitzero"` // omitted unless the limit is a quota
 }
 
+// limitArgs describes the limit.
 type limitArgs struct {
-	Interval, BurstOffset, MaxOffset debt          // see the methods of [Limit]
-	IdleTimeout                      time.Duration // see [Limit.idleTimeout]
-	QuotaTTL                         time.Duration // how long Redis keeps a quota; 0: this is a rate
-	IsShadow                         bool          // too few tokens do not reject the request
+	Interval    debt          // see [Limit.interval]
+	BurstOffset debt          // see [Limit.burstOffset]
+	MaxOffset   debt          // see [Limit.maxOffset]
+	IdleTimeout time.Duration // see [Limit.idleTimeout]
+	QuotaTTL    time.Duration // how long Redis keeps a quota, or 0 for a rate
+	IsShadow    bool          // if true, a lack of tokens does not reject the request
 }
 
+// requestArgs says how many tokens to take.
 type requestArgs struct {
-	Need, Want tokens // the fewest and the most to take
-	MaxDelay   debt   // how far Need may overdraw the bucket
+	Need     tokens // the tokens that the request needs
+	Want     tokens // the tokens to take if the bucket has them
+	MaxDelay debt   // how far Need may overdraw the bucket
 }
 
 // knownArgs is what the node knows, and Redis may not.
 type knownArgs struct {
-	Offset, Refunded debt     // the lowest debt and refund counter that Redis can have, unless it has lost data
-	Unsynced         debt     // what to charge first; negative for a refund
-	Position         position `json:",string"` // of the refunded request; a Lua number would round it
+	Offset   debt // the lowest debt that Redis can have, unless it has lost data
+	Refunded debt // the lowest refund counter that Redis can have, unless it has lost data
+	Unsynced debt // what to charge before taking tokens; negative for a refund
+
+	// Position is the queue position of the refunded request. It is a string, because a Lua number would round it.
+	Position position `json:",string"`
 }
 
+// leaseArgs describes the lease that the call renews.
 type leaseArgs struct {
-	IsRenewal      bool       // always true, so that the first renewal is not the zero value
-	RenewedAt      unixMicros // when Redis executed the last renewal
-	Leased, Unused debt       // what the lease had then, and what is left of it
-	Missing        debt       // what is left, or was used and is not refilled yet
-	Extra          tokens     // what to lease if the bucket can spare it
+	IsRenewal bool       // always true, so that the first renewal is not the zero value
+	RenewedAt unixMicros // when Redis executed the last renewal
+	Leased    debt       // the size of the lease after the last renewal
+	Unused    debt       // what is left of the lease
+	Missing   debt       // what is left of the lease, plus what was used but is not refilled yet
+	Extra     tokens     // the tokens to lease if the bucket can spare them
 }
 
-// MarshalBinary is called by go-redis.
+// MarshalBinary encodes the arguments as JSON. go-redis calls it when it writes the command.
 func (a *scriptArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
 
-// startCall notes that a call for this item is in progress, and fills in its arguments. The store must be locked.
+// startCall fills in the script's arguments for the item, and records in the bucket that the call is in progress. The
+// call asks for at least need tokens, and for want tokens if the bucket has them. The store must be locked.
 func (it *item) startCall(need, want tokens, v view) {
 	b := it.bucket
-	l := it.limit
+	limit := it.limit
+
+	unsynced := b.takeUnsynced(v)
+	renewal := it.startRenewal(want, v.now)
+	b.redis.startCall(want, it.interval, unsynced)
+
 	it.args = scriptArgs{
 		Limit: limitArgs{
 			Interval:    it.interval,
 			BurstOffset: it.burstOffset,
-			MaxOffset:   l.maxOffset(),
-			IdleTimeout: l.idleTimeout(),
-			IsShadow:    l.Shadow,
+			MaxOffset:   limit.maxOffset(),
+			IdleTimeout: limit.idleTimeout(),
+			IsShadow:    limit.Shadow,
 		},
 		Request: requestArgs{Need: need, Want: want, MaxDelay: it.maxDelay},
 		Known: knownArgs{
-			Offset:   b.redis.tat.sub(l.clock(v.now)) - rounding,
+			Offset:   b.redis.tat.sub(limit.clock(v.now)) - rounding,
 			Refunded: b.knownRefunds(v.now),
-			Unsynced: b.takeUnsynced(v),
+			Unsynced: unsynced,
 		},
-		Lease: it.startRenewal(want, v.now),
+		Lease: renewal,
 	}
-	b.redis.startCall(want, it.interval, it.args.Known.Unsynced)
 
-	if l.Kind == Quota {
+	if limit.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept
 		it.args.Receipt = b.receipts.startCall(v.now)
 	}
@@ -93,21 +108,23 @@ func (it *item) startCall(need, want tokens, v view) {
 
 // enqueueCall sends a query without waiting for the reply.
 func (l *Limiter) enqueueCall(q *query) {
-	if !l.batcher.Add(q) {
+	isAccepted := l.batcher.Add(q)
+	if !isAccepted {
 		l.drop(q)
 	}
 }
 
-// drop ends a query that was not sent.
+// drop completes a query that was never sent, as if its call had failed.
 func (l *Limiter) drop(q *query) {
-	var r reply
-	r.add(q.calledItems(), nil, redisclient.ErrNotSent)
-	l.store.complete(q, r, l.view())
+	var failure reply
+	failure.add(q.calledItems(), nil, redisclient.ErrNotSent)
+	l.store.complete(q, failure, l.view())
 }
 
-// send decides queries with one write to Redis. It waits longer than their requests, because a late reply still says
-// what Redis has charged, and because the connection stays open. On a busy machine, new connections would make more
-// replies late.
+// send sends a batch of queries to Redis in one write, and completes them with the replies.
+//
+// It waits longer than the requests do, for two reasons. A late reply still says what Redis has charged. And waiting
+// keeps the connection open; on a busy machine, opening new connections would make even more replies late.
 func (l *Limiter) send(batch []*query) {
 	batch = slices.DeleteFunc(batch, func(q *query) bool {
 		isAbandoned := q.state.Load() == decidedLocally
@@ -119,37 +136,49 @@ func (l *Limiter) send(batch []*query) {
 	if len(batch) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), l.redis.SetupTimeout)
 	defer cancel()
+
 	var calls []redisclient.Call
-	ends := make([]int, len(batch)) // where each query's calls end
+	ends := make([]int, len(batch)) // for each query, the index after its last call
 	for i, q := range batch {
 		calls = l.appendCalls(ctx, calls, q)
 		ends[i] = len(calls)
 	}
+
 	sent := l.now()
 	l.metrics.writes.Inc()
 	l.redis.Run(ctx, l.script, calls)
 
 	start := 0
 	for i, q := range batch {
+		queryCalls := calls[start:ends[i]]
+		start = ends[i]
+
 		answer := reply{sent: sent}
-		for _, call := range calls[start:ends[i]] {
+		for _, call := range queryCalls {
 			values, err := call.Result()
 			l.CountCall(err)
-			if err == nil { // a truncated reply has values too, and a wrong time would reset all quotas
+
+			// A truncated reply has values too, and a wrong time would reset all quotas.
+			if err == nil {
 				l.learnTime(values, sent)
 			}
-			answer.add(q.calledItems()/(ends[i]-start), values, err)
+
+			itemsPerCall := q.calledItems() / len(queryCalls)
+			answer.add(itemsPerCall, values, err)
 		}
-		start = ends[i]
-		if l.store.complete(q, answer, l.view()) { // otherwise, its request has reported it as late
+
+		// A request that has given up has already reported the call as late.
+		wasNeeded := l.store.complete(q, answer, l.view())
+		if wasNeeded {
 			l.health.Report(answer.err)
 		}
 	}
 }
 
-// learnTime notes the time of Redis, which is the first value of a reply.
+// learnTime adopts the Redis clock, which is the first value of a reply, and records that Redis has replied.
 func (l *Limiter) learnTime(values []int64, sent instant) {
 	if len(values) > 0 {
 		l.epoch.Store(values[0]*int64(time.Microsecond) - int64(sent))
@@ -157,12 +186,13 @@ func (l *Limiter) learnTime(values []int64, sent instant) {
 	}
 }
 
-// appendCalls appends the call that decides a query. In a Redis Cluster, its buckets can be on several servers, so each
-// needs a call of its own.
+// appendCalls appends the calls that decide a query. That is one call, except in a Redis Cluster. There, the buckets
+// can be on different servers, so each bucket needs a call of its own.
 func (l *Limiter) appendCalls(ctx context.Context, calls []redisclient.Call, q *query) []redisclient.Call {
 	if !l.isCluster {
 		return append(calls, l.newCall(ctx, q, q.items))
 	}
+
 	for i := range q.items {
 		if q.items[i].decidedBy == byRedis {
 			calls = append(calls, l.newCall(ctx, q, q.items[i:i+1]))
@@ -171,23 +201,34 @@ func (l *Limiter) appendCalls(ctx context.Context, calls []redisclient.Call, q *
 	return calls
 }
 
-// newCall returns a call for some items of a query.
+// newCall returns a call for the given items of a query, skipping the ones that Redis does not decide. It appends the
+// command to q.args:
+//
+//	evalsha DIGEST NUMKEYS KEY... ARG...
+//
+// Each item has three keys and one argument.
 func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclient.Call {
 	start := len(q.args)
 	q.args = append(q.args, "evalsha", l.script.Digest, 0)
+
+	firstKey := len(q.args)
 	for i := range items {
-		if keys := &items[i].bucket.keys; items[i].decidedBy == byRedis {
+		if it := &items[i]; it.decidedBy == byRedis {
+			keys := &it.bucket.keys
 			q.args = append(q.args, &keys[0], &keys[1], &keys[2])
 		}
 	}
-	q.args[start+2] = len(q.args) - start - 3
+	q.args[firstKey-1] = len(q.args) - firstKey // NUMKEYS
+
 	for i := range items {
 		if it := &items[i]; it.decidedBy == byRedis {
 			if it.limit.Kind == TokenBucket {
-				it.args.Known.Offset -= debt(l.redis.Timeout) // the call may take that long
+				// The bucket refills while the call is on its way, which may take until the timeout.
+				it.args.Known.Offset -= debt(l.redis.Timeout)
 			}
 			q.args = append(q.args, &it.args)
 		}
 	}
+
 	return redisclient.NewCall(ctx, slices.Clip(q.args[start:]))
 }

@@ -7,48 +7,63 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-const valuesPerItem = 4 // values that the script returns per bucket, after the time
+// valuesPerItem is how many values the script returns for each bucket. They follow the time, which it returns first.
+const valuesPerItem = 4
 
-// reply is what came back for a query.
+// reply is the result of all calls for a query.
 type reply struct {
-	sent  instant
-	items []itemReply // one per item that Redis decides
-	err   error       // set if any item failed
+	sent  instant     // when the calls were sent
+	items []itemReply // one for each item that Redis decides
+	err   error       // not nil if the call for any item has failed
 }
 
 // itemReply is what the script has returned for one bucket, or an error.
 type itemReply struct {
+	// taken is the number of tokens that Redis has taken. It is 0 if this bucket had too few, and -1 if another
+	// bucket of the request had too few.
+	taken tokens
+
 	at       unixMicros // when Redis executed the call
-	taken    tokens     // 0: there were too few; -1: another bucket had too few
-	offset   debt       // what is missing in the bucket afterwards
-	refunded debt       // the refund counter of the bucket
-	nodes    int        // nodes that recently renewed a lease
+	offset   debt       // what is missing in the bucket after the call
+	refunded debt       // the bucket's refund counter
+	nodes    int        // how many nodes have recently renewed a lease
 	err      error
 }
 
-// add adds the result of a call for some items.
+// add appends the result of one call, which was made for the given number of items.
 func (r *reply) add(items int, values []int64, err error) {
 	if want := 1 + valuesPerItem*items; err == nil && len(values) != want {
 		err = fmt.Errorf("the script returned %d values, want %d", len(values), want)
 	}
+
 	for i := range items {
-		it := itemReply{err: err}
-		if err == nil {
-			v := values[1+valuesPerItem*i:]
-			it.at, it.taken, it.nodes = unixMicros(values[0]), tokens(v[0]), int(v[3])
-			it.offset, it.refunded = debt(v[1])*microsecond, debt(v[2])*microsecond
+		if err != nil {
+			r.items = append(r.items, itemReply{err: err})
+			continue
 		}
-		r.items = append(r.items, it)
+
+		itemValues := values[1+valuesPerItem*i:]
+		r.items = append(r.items, itemReply{
+			at:       unixMicros(values[0]),
+			taken:    tokens(itemValues[0]),
+			offset:   debt(itemValues[1]) * microsecond,
+			refunded: debt(itemValues[2]) * microsecond,
+			nodes:    int(itemValues[3]),
+		})
 	}
+
 	r.err = errors.Join(r.err, err)
 }
 
-// complete processes the reply to a query. It reports whether a request or a lease still needed it.
-func (s *store) complete(q *query, r reply, v view) (needed bool) {
+// complete processes the reply to a query, and wakes up the request if it is still waiting. It returns false if the
+// request had already given up and was decided locally.
+func (s *store) complete(q *query, r reply, v view) (wasNeeded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.updateBucketsLocked(q, &r, v)
 	q.hasFailed = r.err != nil
+
 	state := q.state.Load()
 	if state == waiting && r.err == nil {
 		s.decideByReplyLocked(q, r.sent)
@@ -56,29 +71,39 @@ func (s *store) complete(q *query, r reply, v view) (needed bool) {
 		if state == waiting {
 			s.decideWithoutReplyLocked(q, v)
 		}
+
+		// The reply has not decided a request, but Redis may have taken tokens all the same.
 		for it := range q.called() {
 			it.reconcile(q, v.now)
 			s.leaseSurplusLocked(it)
 		}
 	}
 	s.noteQueryLocked(q)
+
 	if state == waiting {
 		q.state.Store(decided)
-		q.replied <- struct{}{} // from now on, the caller may use the query again
+		q.replied <- struct{}{} // from now on, the caller may reuse the query
 	}
 	return state != decidedLocally
 }
 
-// updateBucketsLocked updates the buckets with what Redis has returned.
+// updateBucketsLocked updates the query's buckets with what Redis has returned for them, or with the failure of their
+// call.
 func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
-	replies := r.items
+	answers := r.items
 	for it := range q.called() {
+		answer := &answers[0]
+		answers = answers[1:]
+
 		b := it.bucket
-		answer := &replies[0]
-		replies = replies[1:]
-		b.redis.finishCall(it.args.Request.Want, it.args.Known.Unsynced)
-		it.taken, it.isUncertain = answer.taken, answer.err != nil && !redisclient.WasNotExecuted(answer.err)
+		unsynced := it.args.Known.Unsynced // what the call has carried
+
+		it.taken = answer.taken
+		it.isUncertain = answer.err != nil && !redisclient.WasNotExecuted(answer.err)
+
+		b.redis.finishCall(it.args.Request.Want, unsynced)
 		it.finishRenewal(r.sent, answer)
+
 		switch {
 		case answer.err == nil:
 			if q.state.Load() == waiting && it.taken > 0 && it.limit.Wait > 0 {
@@ -86,75 +111,105 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 			}
 			b.receipts.confirm(it.args.Receipt)
 			b.applyReply(it, r.sent, answer, v)
-			s.metrics.reconciled.Add(float64(max(it.args.Known.Unsynced, 0) / it.limit.interval()))
+			s.metrics.reconciled.Add(float64(max(unsynced, 0) / it.limit.interval()))
+
 		case q.isAtMostOnce:
+			// An operator's refund is neither repeated nor rolled back.
 			b.receipts.fail(it.args.Receipt, false)
+
 		case it.limit.Kind == Quota:
-			changesUsage := it.args.Request.Want > 0 || it.args.Known.Unsynced != 0
+			// Treat the call as not executed. If it may have been, the next call rolls it back.
+			changesUsage := it.args.Request.Want > 0 || unsynced != 0
 			b.receipts.fail(it.args.Receipt, it.isUncertain && changesUsage)
-			b.restoreUnsynced(it.args.Known.Unsynced, v)
+			b.restoreUnsynced(unsynced, v)
+
 		case it.isUncertain:
-			b.redis.assume(it.args.Known.Unsynced, b.limit, v.now)
+			// For a rate, a call that may have been executed counts as executed.
+			b.redis.assume(unsynced, b.limit, v.now)
+
 		default:
-			b.restoreUnsynced(it.args.Known.Unsynced, v)
+			// Redis has certainly not executed the call.
+			b.restoreUnsynced(unsynced, v)
 		}
+
 		if q.state.Load() == decidedLocally {
-			// The request has stopped waiting, so Redis may be overloaded. Counting calls twice sends it fewer new ones.
+			// The request has stopped waiting, so Redis may be overloaded. The highest estimate may count calls twice,
+			// which makes the deny cache send Redis fewer new ones.
 			b.redis.expectAllPending(it.interval)
 		}
 	}
 }
 
-// reconcile compares a local admission with what Redis has taken for it.
+// reconcile makes sure that a locally admitted item is charged once, now that its call has returned. Afterwards,
+// it.taken no longer includes the tokens that the request has used.
 func (it *item) reconcile(q *query, now instant) {
+	if !q.allowed || !it.result.allowed {
+		return
+	}
+
+	b := it.bucket
 	switch {
-	case !q.allowed || !it.result.allowed:
-	case it.limit.Kind == Quota: // the request is already unsynced
+	case it.limit.Kind == Quota:
+		// The request already counts as unsynced usage. Take that back if Redis has charged it too.
 		if it.taken > 0 {
 			it.taken -= it.cost
-			it.bucket.local.cancelUnsynced(it.limit.debtOf(it.cost), it.bucket.redis.tat)
+			b.local.cancelUnsynced(it.limit.debtOf(it.cost), b.redis.tat)
 		}
-	case it.taken > 0: // Redis has charged the request
+
+	case it.taken > 0:
+		// Redis has charged the request.
 		it.taken = max(it.taken-it.cost, 0)
-	case it.isUncertain: // it may have
-		it.bucket.redis.assume(it.limit.debtOf(it.cost), it.bucket.limit, now)
-	default: // it has not
+
+	case it.isUncertain:
+		// Redis may have charged the request.
+		b.redis.assume(it.limit.debtOf(it.cost), b.limit, now)
+
+	default:
+		// Redis has not charged the request, so the next call must.
 		it.noteUnsynced(q)
 	}
 }
 
-// decideByReplyLocked decides a query by the reply of Redis.
+// decideByReplyLocked decides a query by the tokens that Redis has taken for its items.
 func (s *store) decideByReplyLocked(q *query, sent instant) {
-	q.allowed = true
 	q.source = SourceRedis
+	q.allowed = true
 	for it := range q.called() {
 		q.allowed = q.allowed && (it.taken != 0 || it.limit.Shadow)
 	}
+
 	if !q.allowed {
 		q.restoreLeases()
 	}
+
 	for it := range q.called() {
 		if it.taken == 0 {
-			it.result = it.rejection(it.availableAt(it.cost).sub(it.limit.clock(sent))-it.maxDelay, sent)
+			shortfall := it.availableAt(it.cost).sub(it.limit.clock(sent)) - it.maxDelay
+			it.result = it.rejection(shortfall, sent)
 			continue
 		}
+
 		if q.allowed {
 			it.taken -= it.cost
 		}
 		s.leaseSurplusLocked(it)
 		it.result = it.admission(sent)
 	}
+
 	s.enqueueLocked(q)
 }
 
-// leaseSurplusLocked adds the tokens that Redis has taken, and that the request has not used, to the lease. Tokens that
-// Redis does not count as leased are refunded by the next call.
+// leaseSurplusLocked handles the tokens that Redis has taken but the request has not used. It adds them to the lease,
+// as far as Redis counts them as leased. The next call refunds the rest.
 func (s *store) leaseSurplusLocked(it *item) {
 	b := it.bucket
-	left := max(it.taken, 0)
-	if left > 0 && it.limit.canLease() {
-		left = b.lease.add(it.taken, b.limit.interval())
-		s.metrics.leaseGranted.Add(float64(it.taken - left))
+
+	surplus := max(it.taken, 0)
+	if surplus > 0 && it.limit.canLease() {
+		excess := b.lease.add(surplus, b.limit.interval())
+		s.metrics.leaseGranted.Add(float64(surplus - excess))
+		surplus = excess
 	}
-	b.local.deferRefund(it.limit.debtOf(left))
+
+	b.local.deferRefund(it.limit.debtOf(surplus))
 }

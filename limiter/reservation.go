@@ -11,8 +11,10 @@ import (
 // The request settles it with [Reservation.Commit], [Reservation.CommitCost] or [Reservation.Refund]. Only the first of
 // these calls counts, so nothing is charged or refunded twice. A Reservation belongs to one goroutine.
 type Reservation struct {
+	// Limit and Key identify the bucket, as in [Bucket].
 	Limit *Limit
 	Key   string
+
 	// Remaining and ResetAfter describe the bucket after the charge, as in [Decision].
 	Remaining  int
 	ResetAfter time.Duration
@@ -20,11 +22,11 @@ type Reservation struct {
 	// BaseCost is [Bucket.Cost]. With [Limit.CostFrom], more may be reserved.
 	BaseCost int
 
-	limiter *Limiter // nil: the reservation is settled
+	limiter *Limiter // nil once the reservation is settled
 	bucket  *bucket
-	cost    tokens
+	cost    tokens // the tokens that were reserved
 	charge  charge
-	queued  *item // has the position in the queue; nil: the request did not have to wait
+	queued  *item // holds the position in the queue, or is nil if the request did not have to wait
 }
 
 // charge is the state of a bucket when a request took its tokens. It bounds a later refund.
@@ -34,19 +36,20 @@ type charge struct {
 	nodes       int  // how often the request was charged: once, or once for each node while Redis is down
 }
 
-// appendReservations appends what an admitted query has taken.
+// appendReservations appends a reservation for each bucket from which an admitted query has taken tokens.
 func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Bucket) []Reservation {
 	for i, b := range buckets {
 		it := &q.items[i]
 		if !it.result.allowed {
-			continue // a shadow limit
+			continue // a shadow limit that had too few tokens was not charged
 		}
+
 		r := Reservation{
-			BaseCost:   b.Cost,
 			Limit:      it.limit,
 			Key:        b.Key,
 			Remaining:  int(it.result.remaining),
 			ResetAfter: it.result.resetAfter,
+			BaseCost:   b.Cost,
 			limiter:    l,
 			bucket:     it.bucket,
 			cost:       it.cost,
@@ -58,12 +61,14 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 		if q.isQueued {
 			r.queued = it
 		}
+
 		list = append(list, r)
 	}
+
 	return list
 }
 
-// settle returns the limiter, or nil if the reservation was settled before.
+// settle marks the reservation as settled and returns its limiter. It returns nil if it was already settled.
 func (r *Reservation) settle() *Limiter {
 	l := r.limiter
 	r.limiter = nil
@@ -73,20 +78,24 @@ func (r *Reservation) settle() *Limiter {
 // Commit leaves the reserved tokens charged.
 func (r *Reservation) Commit() { r.settle() }
 
-// CommitCost replaces the reserved tokens with the real cost, see [Limit.CostFrom]. If that is unknown or negative,
-// they stay charged. No request costs more than the capacity of the limit.
+// CommitCost replaces the reserved tokens with the real cost in tokens, see [Limit.CostFrom]. If the cost is unknown or
+// negative, the reserved tokens stay charged. The cost is capped at the limit's capacity.
 func (r *Reservation) CommitCost(cost int, isKnown bool) {
 	l := r.settle()
-	switch {
-	case l == nil:
-	case !isKnown || cost < 0:
-		l.metrics.unknownCosts.Inc()
-	default:
-		l.store.correct(r, tokens(min(cost, r.Limit.Capacity)), l.view())
+	if l == nil {
+		return
 	}
+
+	if !isKnown || cost < 0 {
+		l.metrics.unknownCosts.Inc()
+		return
+	}
+
+	l.store.correct(r, tokens(min(cost, r.Limit.Capacity)), l.view())
 }
 
-// CommitEstimate is like [Reservation.CommitCost] for a cost that is only estimated. It counts as an unknown cost.
+// CommitEstimate is like [Reservation.CommitCost] for a cost that is only estimated. The metrics count it as an unknown
+// cost.
 func (r *Reservation) CommitEstimate(cost int) {
 	if r.limiter != nil {
 		r.limiter.metrics.unknownCosts.Inc()
@@ -94,92 +103,118 @@ func (r *Reservation) CommitEstimate(cost int) {
 	r.CommitCost(cost, true)
 }
 
-// Refund returns the tokens of a request that was not served, except for those that time has refilled since. Requests
-// behind it in the queue move up.
+// Refund puts back the tokens of a request that was not served, except for tokens that time has already refilled.
+// Requests behind it in the queue move up.
 func (r *Reservation) Refund() {
 	l := r.settle()
 	if l == nil {
 		return
 	}
-	if call := l.store.refund(r, l.view()); call != nil {
+
+	call := l.store.refund(r, l.view())
+	if call != nil {
 		l.enqueueCall(call)
 	}
 }
 
-// correct replaces the reserved cost with the real one. Like a refund, it does not return tokens that time
-// has refilled.
+// correct replaces the reserved cost with the real one. Like a refund, it does not put back tokens that time has
+// already refilled.
 func (s *store) correct(r *Reservation, cost tokens, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	b := r.bucket
 	difference := r.Limit.debtOf(cost - r.cost)
-	b.addUnsynced(max(difference, -r.refundable(r.Limit.debtOf(r.cost), v.now)), v)
+	maxRefund := r.refundable(r.Limit.debtOf(r.cost), v.now)
+	b.addUnsynced(max(difference, -maxRefund), v)
 	s.noteDirtyLocked(b)
+
 	b.local.noteCost(cost)
 }
 
-// refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that
-// tells Redis.
+// refund puts back the tokens of a reservation. If other nodes must learn of the refund at once, it returns the call
+// that tells Redis.
 func (s *store) refund(r *Reservation, v view) (call *query) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	b := r.bucket
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
 	amount := r.refundable(r.cost.toDebt(interval), v.now)
+
+	// Put the tokens into the lease if possible, so that the next requests can use them without a call. Otherwise a
+	// client that is always rejected would cause a call each time.
 	b.expireLease(v)
 	if !v.Local && r.Limit.canLease() && v.now < b.lease.expiresAt {
-		// The next requests can use these tokens without a call. Otherwise a client that is always rejected
-		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
-		// of it is always refilled.
+		// A lease holds whole tokens. 99 % of a token counts as one, because a little of it is always refilled.
 		whole := tokens((amount + interval/100) / interval)
-		left := b.lease.add(whole, b.limit.interval())
-		amount = left.toDebt(interval)
-		b.local.countRefund((whole - left).toDebt(interval))
+		excess := b.lease.add(whole, b.limit.interval())
+		b.local.countRefund((whole - excess).toDebt(interval))
+		amount = excess.toDebt(interval)
 	}
+
+	// The next call refunds the rest.
 	b.addUnsynced(-amount, v)
 	s.noteDirtyLocked(b)
+
+	wasInQueue := r.queued != nil && r.Limit.Wait != 0
 	switch {
-	case r.queued == nil || r.Limit.Wait == 0: // no request waits behind this one
-		// Until Redis knows, other nodes would reject requests for these tokens: with a quota, until next month.
-		if amount > 0 && !v.Local && (r.Limit.Kind == Quota || r.Limit.Strict) {
+	case !wasInQueue:
+		// Until Redis knows of the refund, other nodes reject the requests that need these tokens. With a quota, that
+		// could last until next month.
+		isUrgent := r.Limit.Kind == Quota || r.Limit.Strict
+		if amount > 0 && !v.Local && isUrgent {
 			call = syncQuery(v, b)
 		}
+
 	case v.Local:
-		s.moveUpLocked(b.key(), amount.times(b.nodes(v)), v.now, func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt })
+		// Without Redis, only the requests on this node can move up.
+		isBehind := func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt }
+		s.moveUpLocked(b.key(), amount.times(b.nodes(v)), v.now, isBehind)
+
+		// Clear their positions, or they would move up again when Redis is back and learns of this refund.
 		for _, entry := range s.queues[b.key()] {
-			// Otherwise, they would move up again when Redis is back and learns of these tokens.
 			entry.item.ticket.position = 0
 		}
+
 	default:
+		// Redis tells all nodes to move up the requests behind this one. If this one was admitted locally, it has no
+		// position, and Redis cannot know which requests are behind it. It then counts as the last, so none moves up.
 		call = syncQuery(v, b)
-		// Redis does not know which requests are behind one that this node has admitted locally. So none of
-		// them moves up.
 		call.items[0].args.Known.Position = cmp.Or(r.queued.ticket.position, math.MaxInt64)
 	}
+
 	return call
 }
 
 // refundable returns how much of a cost has not been refilled yet.
 //
-// A bucket that has been full since the charge would look the same without it. Refunding such tokens would
-// let clients save them for later, and exceed the burst. So the refund is at most the fewest tokens that
-// can have been missing since.
+// A bucket that has been full since the charge would look the same without the charge. Refunding such tokens would let
+// clients save them for later, and exceed the burst. So the refund is at most the smallest number of tokens that can
+// have been missing at any time since the charge.
 //
-// Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still
-// are, and a cost of 4 is refunded as 3. If other requests have been refunded 2 in the meantime, only the part of its
-// own cost that cannot have been refilled is certain: 2.
+// For example, a bucket gets one token per second, and 5 are missing after a charge of 4. Two seconds later, at least 3
+// are still missing, so 3 are refunded. If other requests were refunded 2 tokens in the meantime, that bound drops to
+// 1. But at most 2 of the request's own 4 tokens can have been refilled in two seconds, so 2 are refunded.
 //
-// The tokens of a queued request only begin to be refilled when it can start. So if its client turns out to be gone at
-// that moment, the next request gets them. See TestQueueKeepsRateWhenClientsTimeOut.
+// The tokens of a queued request begin to refill only when it can start. So if its client turns out to be gone at that
+// moment, the next request gets them. See TestQueueKeepsRateWhenClientsTimeOut.
 func (r *Reservation) refundable(cost debt, now instant) debt {
 	if r.Limit.Kind != TokenBucket {
 		return cost
 	}
-	takenAt := r.charge.at
-	if r.queued != nil {
-		takenAt = max(takenAt, r.queued.ticket.startsAt)
-	}
+
+	// The first bound is what has been missing from the bucket all the time.
 	refilled := debt(now.sub(r.charge.at))
-	missing := (debt(r.ResetAfter)-refilled)/debt(r.charge.nodes) - (r.bucket.local.refundsSeen - r.charge.refundsSeen)
-	return min(max(missing, cost-debt(now.sub(takenAt)), 0), cost)
+	refundedSince := r.bucket.local.refundsSeen - r.charge.refundsSeen
+	stillMissing := (debt(r.ResetAfter)-refilled)/debt(r.charge.nodes) - refundedSince
+
+	// The second bound is the part of the request's own cost that time cannot have refilled.
+	refillStart := r.charge.at
+	if r.queued != nil {
+		refillStart = max(refillStart, r.queued.ticket.startsAt)
+	}
+	notRefilled := cost - debt(now.sub(refillStart))
+
+	return min(max(stillMissing, notRefilled, 0), cost)
 }

@@ -9,10 +9,13 @@ import (
 )
 
 const (
+	// bucketsPerSync is the largest number of dirty buckets that are sent in one query.
 	bucketsPerSync = 64
-	// syncPause is the time between two calls that sync buckets. Otherwise tens of thousands of them would
-	// delay checks.
+	// syncPause is the time between two queries that sync buckets. Without it, tens of thousands of dirty buckets would
+	// delay the checks of requests.
 	syncPause = 5 * time.Millisecond
+	// leaseScanInterval is the time between two searches for expired leases.
+	leaseScanInterval = leaseTime / 2
 )
 
 // watcher repairs the buckets in Redis after a fault. It implements [redisclient.Watcher].
@@ -20,7 +23,7 @@ type watcher struct {
 	*Limiter
 
 	leasesCheckedAt instant // when the buckets were last searched for expired leases
-	warnedEviction  bool
+	warnedEviction  bool    // the warning about the eviction policy has been logged
 }
 
 // RedisDown reports the outage.
@@ -32,16 +35,25 @@ func (w *watcher) RedisDown(cause error) {
 	w.reportMode()
 }
 
-// Prepare opens the connections, and shows that the script runs, with a bucket of its own.
+// Prepare opens the connections, and verifies that Redis can run the script. It uses a bucket of its own for that.
 func (w *watcher) Prepare(ctx context.Context) error {
 	w.redis.Load(ctx, w.script, redisclient.MaxConns/2)
+
 	ctx, cancel := context.WithTimeout(ctx, w.redis.SetupTimeout)
 	defer cancel()
-	probe := newQuery()
+
 	limit := &Limit{Rate: 1, Capacity: 1, Period: time.Second}
-	probe.items = []item{{limit: limit, bucket: w.store.newBucket([]byte(w.prefix+"{probe}"), limit), decidedBy: byRedis}}
-	probe.items[0].args.Limit = limitArgs{Interval: 1, BurstOffset: 1, MaxOffset: 1, IsShadow: true}
-	probe.items[0].args.Request = requestArgs{Need: 1, Want: 1}
+	probe := newQuery()
+	probe.items = []item{{
+		limit:     limit,
+		bucket:    w.store.newBucket([]byte(w.prefix+"{probe}"), limit),
+		decidedBy: byRedis,
+		args: scriptArgs{
+			Limit:   limitArgs{Interval: 1, BurstOffset: 1, MaxOffset: 1, IsShadow: true},
+			Request: requestArgs{Need: 1, Want: 1},
+		},
+	}}
+
 	calls := w.appendCalls(ctx, nil, probe)
 	sent := w.now()
 	w.redis.Run(ctx, w.script, calls)
@@ -51,27 +63,38 @@ func (w *watcher) Prepare(ctx context.Context) error {
 	}
 	w.learnTime(values, sent)
 
-	memory := w.redis.InfoMap(ctx, "memory") // unlike CONFIG GET, it needs no permission that exposes the password
+	w.warnAboutEviction(ctx)
+	return nil
+}
+
+// warnAboutEviction logs a warning, once, if Redis is configured to evict keys when its memory is full.
+func (w *watcher) warnAboutEviction(ctx context.Context) {
+	// Unlike CONFIG GET, INFO needs no permission that would also expose the password.
+	memory := w.redis.InfoMap(ctx, "memory")
 	policy := memory.Item("Memory", "maxmemory_policy")
-	if policy != "" && policy != "noeviction" && memory.Item("Memory", "maxmemory") != "0" && !w.warnedEviction {
+	mayEvict := policy != "" && policy != "noeviction" && memory.Item("Memory", "maxmemory") != "0"
+
+	if mayEvict && !w.warnedEviction {
 		w.warnedEviction = true
 		w.log.Warn().Str("maxmemory_policy", policy).
 			Msg("limiter: redis may evict buckets, which resets their limits; set maxmemory-policy noeviction")
 	}
-	return nil
 }
 
-// Sync sends the dirty buckets. After data loss, every bucket that differs from a new one is dirty, since each call
-// contains what the node knows.
+// Sync sends the dirty buckets to Redis. If Redis has lost data, every bucket that differs from a new one becomes
+// dirty. Sending it restores it, because each call contains what the node knows.
 func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
-	switch v := w.view(); {
+	v := w.view()
+	switch {
 	case event == redisclient.DataLost:
 		w.store.updateAll(func(b *bucket) { b.noteDataLoss(v.now) })
-	case v.now.sub(w.leasesCheckedAt) >= leaseTime/2:
+	case v.now.sub(w.leasesCheckedAt) >= leaseScanInterval:
 		w.leasesCheckedAt = v.now
 		w.store.updateAll(func(b *bucket) { b.expireLease(v) })
 	}
+
 	w.syncDirty(ctx)
+
 	if event == redisclient.Recovered && w.health.IsAvailable() {
 		w.reconciling.Store(false)
 		w.metrics.toRedis.Inc()
@@ -83,16 +106,19 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 // syncDirty sends the buckets that are dirty now, unless Redis is down. If a call fails, its buckets stay dirty.
 func (l *Limiter) syncDirty(ctx context.Context) {
 	for left := l.store.dirtyCount(); left > 0 && l.health.IsAvailable(); left -= bucketsPerSync {
-		if q := l.store.takeDirty(l.view()); len(q.items) > 0 {
+		q := l.store.takeDirty(l.view())
+		if len(q.items) > 0 {
 			l.send([]*query{q})
 		}
-		if left > bucketsPerSync && !deadline.Sleep(ctx, syncPause) {
+
+		hasMore := left > bucketsPerSync
+		if hasMore && !deadline.Sleep(ctx, syncPause) {
 			return
 		}
 	}
 }
 
-// syncNow sends one bucket and waits for the reply. It reports false if a Redis is configured and has not replied.
+// syncNow sends one bucket and waits for the reply. It returns false if Redis is configured but has not replied.
 func (l *Limiter) syncNow(b *bucket) bool {
 	if !l.health.IsAvailable() {
 		return l.redis == nil
@@ -108,8 +134,8 @@ func (l *Limiter) syncNow(b *bucket) bool {
 	return !q.hasFailed
 }
 
-// refundOnce refunds tokens for an operator, and reports whether that is confirmed. A failed call is neither repeated
-// nor rolled back: by then, the operator may have looked up the usage on another node, and acted on it.
+// refundOnce refunds tokens for an operator, and reports whether the refund is confirmed. A failed call is neither
+// repeated nor rolled back: by then, the operator may have looked up the usage on another node, and acted on it.
 func (l *Limiter) refundOnce(b *bucket, n tokens) bool {
 	v := l.view()
 	if l.redis == nil {
@@ -123,12 +149,12 @@ func (l *Limiter) refundOnce(b *bucket, n tokens) bool {
 	return !q.hasFailed
 }
 
-// refundQuery returns the query of [Limiter.refundOnce].
+// refundQuery returns the query with which [Limiter.refundOnce] refunds n tokens.
 func (s *store) refundQuery(b *bucket, n tokens, v view) *query {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// What is unsynced must survive a failure, so it is left to the next call.
+	// The unsynced usage must survive if this call fails, so set it aside for the next call.
 	unsynced := b.local.takeUnsynced()
 	q := syncQuery(v, b)
 	b.local.deferCharge(unsynced)
@@ -139,15 +165,22 @@ func (s *store) refundQuery(b *bucket, n tokens, v view) *query {
 	return q
 }
 
-// syncQuery returns a query that takes no tokens for a request. The store must be locked.
+// syncQuery returns a background query that syncs the buckets with Redis and takes no tokens. The store must be locked.
 func syncQuery(v view, buckets ...*bucket) *query {
 	q := newQuery()
 	q.state.Store(inBackground)
+
 	for _, b := range buckets {
-		it := item{limit: b.limit, bucket: b, decidedBy: byRedis}
-		it.interval, it.burstOffset = b.limit.interval(), b.limit.burstOffset()
+		it := item{
+			limit:       b.limit,
+			bucket:      b,
+			decidedBy:   byRedis,
+			interval:    b.limit.interval(),
+			burstOffset: b.limit.burstOffset(),
+		}
 		it.startCall(0, 0, v)
 		q.items = append(q.items, it)
 	}
+
 	return q
 }

@@ -10,18 +10,21 @@ import (
 
 // ClusterView is what a limit needs to know about the cluster.
 type ClusterView struct {
-	Members      int  // number of nodes by which limits are divided without Redis, at least 1
-	WithoutRedis int  // number of other nodes that have no Redis, and use their share
-	Local        bool // this node must not call Redis
+	// Members is the number of nodes by which limits are divided without Redis. It is at least 1.
+	Members int
+	// WithoutRedis is the number of other nodes that have lost Redis and enforce their share.
+	WithoutRedis int
+	// Local is true if this node must not call Redis.
+	Local bool
 }
 
-// view is the cluster at the moment of a check.
+// view is the state of the cluster at the moment of a check.
 type view struct {
 	ClusterView
 
 	now         instant
-	outageStart instant // when this node could last use Redis
-	hasRedis    bool    // one is configured
+	outageStart instant // when this node could last use Redis, which is now unless Redis is down
+	hasRedis    bool    // Redis is configured
 	isStalled   bool    // see [redisclient.Health.IsStalled]
 }
 
@@ -30,51 +33,68 @@ func (l *Limiter) Cluster() ClusterView { return l.view().ClusterView }
 
 func (l *Limiter) view() view { return l.viewAt(l.now()) }
 
+// viewAt returns the current view for a caller that has already read the clock.
 func (l *Limiter) viewAt(now instant) view {
-	v := view{now: now, outageStart: now, hasRedis: l.redis != nil, isStalled: l.health.IsStalled(int64(now))}
+	v := view{
+		now:         now,
+		outageStart: now,
+		hasRedis:    l.redis != nil,
+		isStalled:   l.health.IsStalled(int64(now)),
+	}
+
 	v.Local = !l.health.IsAvailable()
 	if v.Local {
 		v.outageStart = instant(l.health.DownSince())
 	}
-	v.Members = l.size.get(now, v.Local && v.hasRedis)
+
+	isOutage := v.Local && v.hasRedis
+	v.Members = l.size.get(now, isOutage)
 	v.WithoutRedis = min(int(l.size.withoutRedis.Load()), v.Members-1)
 	return v
 }
 
-// shares returns how many of the equal shares of a limit this node may draw on. Each node without Redis keeps one.
+// shares returns how many shares of a limit this node may draw on. A limit has one equal share for each member, and
+// each node without Redis keeps its own.
 func (v view) shares(limit *Limit) int {
 	switch {
 	case v.Local:
 		return 1
 	case limit.Kind == Quota:
-		return v.Members // nodes without Redis would not use up their share, and it would be missing
+		// Nodes without Redis would not use up their share of a quota, so setting it aside would waste it.
+		return v.Members
+	default:
+		return v.Members - v.WithoutRedis
 	}
-	return v.Members - v.WithoutRedis
 }
 
 const (
-	sizeMemory  = time.Minute
+	// sizeMemory is how long a node that has disappeared still counts toward the cluster size.
+	sizeMemory = time.Minute
+	// sizeRefresh is how often the cluster size is recomputed, at most.
 	sizeRefresh = 100 * time.Millisecond
 )
 
-// clusterSize is the number by which limits are divided without Redis. It is the largest size of the last minute,
-// because a node that loses Redis often loses its peers too. While this node has no Redis, the number only shrinks by
-// the nodes that left gracefully.
+// clusterSize tracks the number by which limits are divided without Redis. That is the largest size of the last minute,
+// because a node that loses Redis often loses its peers too. While this node has no Redis, the number shrinks only by
+// the nodes that leave gracefully.
 type clusterSize struct {
-	members             func() int // live nodes, including this one; nil: 1
-	departed            func() int // total nodes that left gracefully; nil: 0
-	membersWithoutRedis func() int // other nodes without Redis; nil: 0
-	minimum             int
+	// Each of these functions can be nil, which means that this is the only node.
+	members             func() int // returns the number of live nodes, including this one
+	departed            func() int // returns how many nodes have left gracefully in total
+	membersWithoutRedis func() int // returns the number of other nodes without Redis
 
-	current      atomic.Int64
-	withoutRedis atomic.Int64 // result of membersWithoutRedis
+	minimum int // the smallest size, see [Options.MinNodes]
+
+	current      atomic.Int64 // the size at the last refresh
+	withoutRedis atomic.Int64 // the result of membersWithoutRedis at the last refresh
 	due          atomic.Int64 // the instant of the next refresh
 
 	mu           sync.Mutex
-	seen         []sizeAt // newest last. Earlier ones are larger, so the first is the largest
-	lastDeparted int      // result of departed
+	seen         []sizeAt // recent sizes, oldest first; each is larger than the next, so the first is the largest
+	lastDeparted int      // the result of departed at the last refresh
 }
 
+// sizeAt is a cluster size, and when it was last seen.
 type sizeAt struct {
 	at   instant
 	size int
@@ -91,28 +111,36 @@ func newClusterSize(o Options) *clusterSize {
 	return c
 }
 
-// get returns the divisor. If hold is true, nodes that have disappeared still count.
+// get returns the divisor. If hold is true, nodes that have disappeared count however long ago that was.
 func (c *clusterSize) get(now instant, hold bool) int {
-	if now >= instant(c.due.Load()) && c.mu.TryLock() {
+	isDue := now >= instant(c.due.Load())
+	if isDue && c.mu.TryLock() {
 		c.refreshLocked(now, hold)
 		c.mu.Unlock()
 	}
+
 	size := int(c.current.Load())
-	if c.members != nil { // growth counts at once, or a new node would take a whole quota as its share
+	if c.members != nil {
+		// Growth counts at once. Otherwise a new node would take a whole quota as its share.
 		size = max(size, min(c.members(), redisclient.MaxMembers))
 	}
 	return size
 }
 
+// refreshLocked samples the cluster and recomputes its size. See [clusterSize.get] for hold.
 func (c *clusterSize) refreshLocked(now instant, hold bool) {
 	c.due.Store(int64(now.add(sizeRefresh)))
+
 	if c.membersWithoutRedis != nil {
 		c.withoutRedis.Store(int64(max(c.membersWithoutRedis(), 0)))
 	}
+
 	size := c.minimum
 	if c.members != nil {
 		size = min(max(size, c.members()), redisclient.MaxMembers)
 	}
+
+	// Nodes that have left gracefully stop counting at once, in the earlier sizes too.
 	if c.departed != nil {
 		departed := c.departed()
 		for i := range c.seen {
@@ -120,12 +148,17 @@ func (c *clusterSize) refreshLocked(now instant, hold bool) {
 		}
 		c.lastDeparted = departed
 	}
+
+	// An earlier size that is not larger than the new one can never be the maximum again.
 	for len(c.seen) > 0 && c.seen[len(c.seen)-1].size <= size {
 		c.seen = c.seen[:len(c.seen)-1]
 	}
 	c.seen = append(c.seen, sizeAt{at: now, size: size})
+
+	// Expire old sizes. The one that was just added always stays.
 	for !hold && now.sub(c.seen[0].at) > sizeMemory {
 		c.seen = c.seen[1:]
 	}
+
 	c.current.Store(int64(c.seen[0].size))
 }
