@@ -1,95 +1,130 @@
--- GCRA for all buckets of one request: it takes the tokens from all of them, or from none. The functions of leases.lua
--- and receipts.lua come before this text. Package limiter explains the terms.
+-- GCRA for all buckets of one request: the script takes the tokens from all of them, or from none. leases.lua and
+-- receipts.lua come before this file. The comment of package limiter explains the terms.
 --
--- A bucket is stored as redis_rate does it: as its theoretical arrival time (TAT), in seconds since 2017. A missing key
--- is a full bucket. Refunds are a second number that counts against the first. Both only grow, so after Redis has lost
--- data, the highest ones that any node has seen are right. Time does not refill a quota, so its clock always shows 0.
+-- A bucket is stored as in redis_rate: as its theoretical arrival time (TAT), in seconds since 2017. A missing key is a
+-- full bucket. Refunds are a second number, which counts against the first. Both only grow, so after Redis has lost
+-- data, the highest values that any node has seen are right. Time does not refill a quota, so its clock always shows 0.
 --
--- Returns the Unix time in microseconds, and four numbers for each bucket: the tokens taken, or why none were taken;
--- the time until the bucket is full and the refunds, in microseconds; and how many nodes have recently renewed a lease.
-local too_few, too_few_in_another = 0, -1
-local tolerance = 0.000001 -- stored times are rounded to 60 ns, so a bucket of ten would sometimes have nine tokens
-local max_refunded = 1000000000 -- seconds; larger values lose precision and overflow Go's integers
+-- Each bucket has three keys and one argument. The script returns the Unix time in microseconds, followed by four
+-- numbers for each bucket:
+--
+--   1. the tokens taken or, if none were, too_few or too_few_in_another
+--   2. the time until the bucket is full, in microseconds
+--   3. the refund counter, in microseconds
+--   4. how many nodes have recently renewed a lease
+local too_few = 0
+local too_few_in_another = -1
 
--- Reads the keys of a bucket and its argument, which is scriptArgs of redis.go as JSON. From here on, times are in
--- seconds. Amounts are debts (the time in which they are refilled), unless they are called tokens.
+local tolerance = 0.000001 -- stored times are rounded to 60 ns, so a bucket of ten would sometimes have nine tokens
+local max_refunded = 1000000000 -- in seconds; larger values lose precision and overflow Go's integers
+
+-- Reads the keys and the argument of bucket i. The argument is scriptArgs in redis.go, as JSON.
+--
+-- From here on, times are in seconds. Amounts are debts (the time it takes to refill them), unless they are called
+-- tokens.
 local function read_bucket(i)
   local args = cjson.decode(ARGV[i])
-  local limit, request, known = args.Limit, args.Request, args.Known
+  local limit = args.Limit
+  local request = args.Request
+  local known = args.Known
+
   return {
-    key = KEYS[3 * i - 2], refunded_key = KEYS[3 * i - 1], lease_key = KEYS[3 * i],
+    key = KEYS[3 * i - 2],
+    refunded_key = KEYS[3 * i - 1],
+    lease_key = KEYS[3 * i], -- holds the leases of a rate, or the receipts of a quota
 
-    interval = limit.Interval / second, -- emission interval: the debt of one token
-    burst_offset = limit.BurstOffset / second, -- the debt of an empty bucket
-    max_offset = limit.MaxOffset / second, -- the debt of the deepest overdraft
-    idle_timeout = limit.IdleTimeout / second, -- how long a node counts as using the bucket after its last renewal
-    quota_ttl = floor(limit.QuotaTTL / second), -- how long a quota is kept; 0: this is a rate
-    is_shadow = limit.IsShadow, -- too few tokens do not reject the request
+    interval = limit.Interval / nanos_per_second, -- the emission interval: the debt of one token
+    burst_offset = limit.BurstOffset / nanos_per_second, -- the debt of an empty bucket
+    max_offset = limit.MaxOffset / nanos_per_second, -- the debt of the deepest overdraft
+    idle_timeout = limit.IdleTimeout / nanos_per_second, -- how long after its last renewal a node is still counted
+    quota_ttl = floor(limit.QuotaTTL / nanos_per_second), -- how long a quota is kept, or 0 for a rate
+    is_shadow = limit.IsShadow, -- if true, a lack of tokens does not reject the request
 
-    need = request.Need, -- tokens that the request needs
-    want = request.Want, -- tokens to take if available
-    max_delay = request.MaxDelay / second, -- how long the request can be queued
+    need = request.Need, -- the tokens that the request needs
+    want = request.Want, -- the tokens to take if the bucket has them
+    max_delay = request.MaxDelay / nanos_per_second, -- how long the request may be queued
 
-    known_offset = known.Offset / second, -- the debt of the bucket, as far as the node knows
-    known_refunded = known.Refunded / second, -- the refunds, as far as the node knows
-    unsynced = known.Unsynced / second, -- what the node has admitted without Redis; negative for a refund
-    position = known.Position, -- queue position of the refunded request
+    known_offset = known.Offset / nanos_per_second, -- the bucket's debt, as far as the node knows
+    known_refunded = known.Refunded / nanos_per_second, -- the refund counter, as far as the node knows
+    unsynced = known.Unsynced / nanos_per_second, -- what the node has admitted without Redis; negative for a refund
+    position = known.Position, -- the queue position of the refunded request
 
-    lease = args.Lease and read_lease(args.Lease), -- nil: the node does not renew its lease
-    receipt = args.Receipt, -- nil: this is a rate
+    lease = args.Lease and read_lease(args.Lease), -- nil unless the node renews its lease
+    receipt = args.Receipt, -- nil unless the bucket is a quota
     taken = too_few,
   }
 end
 
--- Merges what Redis has stored with what the node knows and has not reported yet.
-local function load(b)
-  local stored = redis.call("MGET", b.key, b.refunded_key, b.lease_key) -- unlike GET, it accepts keys of any type
-  b.stored_tat, b.stored_refunded = parse(stored[1], math.huge), parse(stored[2], max_refunded) or 0
-  b.clock, b.refunded = b.quota_ttl > 0 and 0 or now, max(b.stored_refunded, b.known_refunded)
-  local full = b.clock + b.refunded -- the TAT of a full bucket
-  b.tat = max(b.stored_tat or 0, b.clock + b.known_offset + b.known_refunded, full)
+-- Loads a bucket, and merges it with what the node knows and has not reported yet.
+local function load_bucket(bucket)
+  -- Unlike GET, MGET accepts keys of any type.
+  local stored = redis.call("MGET", bucket.key, bucket.refunded_key, bucket.lease_key)
+  bucket.stored_tat = parse(stored[1], math.huge)
+  bucket.stored_refunded = parse(stored[2], max_refunded) or 0
+  local lease_record = stored[3]
 
+  -- Of what Redis has stored and what the node knows, the higher value wins.
+  bucket.clock = bucket.quota_ttl > 0 and 0 or now
+  bucket.refunded = max(bucket.stored_refunded, bucket.known_refunded)
+  local known_tat = bucket.clock + bucket.known_offset + bucket.known_refunded
+  local full_tat = bucket.clock + bucket.refunded -- the TAT of a full bucket
+  bucket.tat = max(bucket.stored_tat or 0, known_tat, full_tat)
+
+  -- A quota may have calls to roll back. In a rate, the leased tokens must count as missing.
   local rolled_back = 0
-  if b.receipt then
-    rolled_back = roll_back(b)
-  elseif stored[3] or b.lease then
-    b.tat = max(b.tat, load_rate_leases(b, stored[3]) + b.refunded)
+  if bucket.receipt then
+    rolled_back = roll_back(bucket)
+  elseif lease_record or bucket.lease then
+    bucket.tat = max(bucket.tat, load_rate_leases(bucket, lease_record) + bucket.refunded)
   end
 
-  local charge = max(b.unsynced - rolled_back, 0)
-  b.tat = min(b.tat + charge, full + b.max_offset) -- a limit can be lowered, and a clock be set back
-  local refund = min(max(rolled_back - b.unsynced, 0), b.tat - full)
-  b.refunded = b.refunded + refund
-  b.synced = charge - refund + rolled_back -- unsynced, unless that would have refunded more than was used
+  -- The unsynced usage minus the rollbacks is either a charge or a refund. The TAT is capped, because a limit can be
+  -- lowered and a clock can be set back. The refund is capped at what is used.
+  local charge = max(bucket.unsynced - rolled_back, 0)
+  bucket.tat = min(bucket.tat + charge, full_tat + bucket.max_offset)
+  local refund = min(max(rolled_back - bucket.unsynced, 0), bucket.tat - full_tat)
+  bucket.refunded = bucket.refunded + refund
+  bucket.synced = charge - refund + rolled_back -- equals unsynced, unless the refund was capped
 
-  if refund > 0 and b.tat - full > b.burst_offset + tolerance then
-    -- Requests are queued, and the ones behind the refunded one move up. Without permission to publish,
-    -- they wait longer.
-    local message = string.format("%s %.0f %.0f ", b.position, refund * 1000000, floor(b.refunded * 1000000))
-    redis.pcall("PUBLISH", string.match(b.key, "^[^{]*") .. "refunds", message .. b.key)
+  -- If the bucket was overdrawn, requests are queued. Tell the nodes to move up the ones behind the refunded request.
+  -- If an ACL forbids PUBLISH, these requests only wait longer.
+  if refund > 0 and bucket.tat - full_tat > bucket.burst_offset + tolerance then
+    local channel = string.match(bucket.key, "^[^{]*") .. "refunds"
+    local numbers = string.format("%s %.0f %.0f ",
+      bucket.position, refund * micros_per_second, floor(bucket.refunded * micros_per_second))
+    redis.pcall("PUBLISH", channel, numbers .. bucket.key)
   end
 end
 
--- Charges the tokens taken, and returns the time until the bucket is full.
-local function store(b)
-  -- The receipt comes first. If an ACL forbids it, the script ends here, and the node will send the charge again.
-  if b.receipt then
-    store_receipt(b, b.synced + max(b.taken, 0) * b.interval)
+-- Charges the tokens taken, stores the bucket, and returns the time until it is full.
+local function store_bucket(bucket)
+  local charge = max(bucket.taken, 0) * bucket.interval
+
+  -- The receipt comes first. If an ACL forbids it, the script aborts here, and the node will send the charge again.
+  if bucket.receipt then
+    store_receipt(bucket, bucket.synced + charge)
   end
 
-  b.tat = b.tat + max(b.taken, 0) * b.interval
-  local offset = b.tat - b.refunded - b.clock
-  if (offset > 0 or b.refunded > 0) and (b.tat ~= b.stored_tat or b.refunded ~= b.stored_refunded) then
-    local ttl = b.quota_ttl > 0 and b.quota_ttl or max(ceil(b.tat - now), 1) -- Redis rejects 0
-    redis.call("SET", b.key, string.format("%.17g", b.tat), "EX", ttl)
-    if b.refunded > 0 then
-      redis.call("SET", b.refunded_key, string.format("%.17g", b.refunded), "EX", ttl)
+  bucket.tat = bucket.tat + charge
+  local offset = bucket.tat - bucket.refunded - bucket.clock
+
+  local needs_key = offset > 0 or bucket.refunded > 0
+  local has_changed = bucket.tat ~= bucket.stored_tat or bucket.refunded ~= bucket.stored_refunded
+  if needs_key and has_changed then
+    local ttl = bucket.quota_ttl > 0 and bucket.quota_ttl or max(ceil(bucket.tat - now), 1) -- Redis rejects 0
+    redis.call("SET", bucket.key, string.format("%.17g", bucket.tat), "EX", ttl)
+    if bucket.refunded > 0 then
+      redis.call("SET", bucket.refunded_key, string.format("%.17g", bucket.refunded), "EX", ttl)
     end
   end
-  store_lease(b, max(b.taken - b.need, 0) * b.interval)
+
+  local leased_tokens = max(bucket.taken - bucket.need, 0)
+  store_lease(bucket, leased_tokens * bucket.interval)
+
   return offset
 end
 
+-- Read the arguments. A call that the node has already rolled back must have no effect.
 local buckets = {}
 for i = 1, #KEYS / 3 do
   buckets[i] = read_bucket(i)
@@ -98,25 +133,34 @@ for i = 1, #KEYS / 3 do
   end
 end
 
-local rejected = false
-for _, b in ipairs(buckets) do
-  load(b)
-  local left = b.burst_offset - (b.tat - b.refunded - b.clock) + tolerance
-  if b.need * b.interval <= left + b.max_delay then -- a queued request overdraws the bucket
-    b.taken = max(b.need, min(b.want, floor(left / b.interval)), b.need + spare_tokens(b, left))
-  elseif b.need > 0 and not b.is_shadow then
-    rejected = true
+-- Find out how many tokens each bucket can give.
+local is_rejected = false
+for _, bucket in ipairs(buckets) do
+  load_bucket(bucket)
+
+  local offset = bucket.tat - bucket.refunded - bucket.clock
+  local left = bucket.burst_offset - offset + tolerance
+
+  -- A request that may be queued can overdraw the bucket by max_delay.
+  if bucket.need * bucket.interval <= left + bucket.max_delay then
+    local wanted = min(bucket.want, floor(left / bucket.interval))
+    bucket.taken = max(bucket.need, wanted, bucket.need + spare_tokens(bucket, left))
+  elseif bucket.need > 0 and not bucket.is_shadow then
+    is_rejected = true
   end
 end
 
+-- Take the tokens from all buckets, or from none.
 local result = {unix_micros, 0, 0, 0, 0}
-for i, b in ipairs(buckets) do
-  if b.taken > 0 and rejected then
-    b.taken = too_few_in_another
+for i, bucket in ipairs(buckets) do
+  if bucket.taken > 0 and is_rejected then
+    bucket.taken = too_few_in_another
   end
-  result[4 * i - 2] = b.taken
-  result[4 * i - 1] = max(ceil(store(b) * 1000000 - 0.5), 0)
-  result[4 * i] = floor(b.refunded * 1000000)
-  result[4 * i + 1] = b.leases and b.leases.recent_nodes or 0
+  local offset = store_bucket(bucket)
+
+  result[4 * i - 2] = bucket.taken
+  result[4 * i - 1] = max(ceil(offset * micros_per_second - 0.5), 0)
+  result[4 * i] = floor(bucket.refunded * micros_per_second)
+  result[4 * i + 1] = bucket.leases and bucket.leases.recent_nodes or 0
 end
 return result

@@ -1,55 +1,76 @@
--- How Redis accounts for leases: tokens that nodes take before they need them. This text begins the script.
+-- This file accounts for leases: tokens that nodes take before they need them. It is the first part of the script, so
+-- it also defines what receipts.lua and gcra.lua have in common.
 --
--- Leased tokens of a rate are charged at once, but a node may use them when the bucket is full again. So each call
--- finds at least as many tokens missing as are leased. Redis only knows their sum, for this period and the one before.
+-- The leased tokens of a rate are charged at once, but a node may use them later, when the bucket is full again. So
+-- each call must find at least as many tokens missing as are leased. Redis does not track single leases. It divides
+-- time into periods, and keeps the sum of the leases for this period and for the one before.
 --
--- Leased tokens of a quota are simply charged, and the node refunds what it has not used.
-local max, min, floor, ceil, second = math.max, math.min, math.floor, math.ceil, 1000000000
-local time, epoch = redis.call("TIME"), 1483228800 -- 1 January 2017, as in redis_rate
-local unix_micros = time[1] * 1000000 + time[2]
-local now = unix_micros / 1000000 - epoch
-local lease_seconds = 20 -- a lease counts until the end of the next period of this length, so longer than it is used
-local period = floor(now / lease_seconds)
+-- The leased tokens of a quota are simply charged, and the node refunds what it has not used.
+local max, min, floor, ceil = math.max, math.min, math.floor, math.ceil
+
+local nanos_per_second = 1000000000
+local micros_per_second = 1000000
+local epoch = 1483228800 -- 1 January 2017, as in redis_rate
+
+local time = redis.call("TIME")
+local unix_micros = time[1] * micros_per_second + time[2]
+local now = unix_micros / micros_per_second - epoch
+
+-- A lease counts until the end of the next period, which is longer than its node can use it.
+local period_seconds = 20
+local period = floor(now / period_seconds)
 
 -- Returns a stored number, or nil if this script cannot have written it. Otherwise, a value that somebody else has
 -- stored could make every call fail, or turn off a limit forever.
 local function parse(value, highest)
   local number = tonumber(value or "")
-  if number and number >= 0 and number <= highest then -- "nan" is neither
+  if number and number >= 0 and number <= highest then -- "nan" fails both comparisons
     return number
   end
 end
 
--- Reads the arguments that describe the lease of the calling node.
-local function read_lease(lease)
+-- Converts the arguments that describe the lease of the calling node. They are leaseArgs in redis.go.
+local function read_lease(args)
+  local renewed_at = args.RenewedAt / micros_per_second - epoch
   return {
-    renewed_in = floor((lease.RenewedAt / 1000000 - epoch) / lease_seconds), -- period of the last renewal
-    leased = lease.Leased / second, -- what the lease had then
-    unused = lease.Unused / second, -- what is left of it
-    missing = lease.Missing / second, -- what is left, or was used and is not refilled yet
-    extra = lease.Extra, -- tokens to lease if the bucket can spare them
+    renewed_in = floor(renewed_at / period_seconds), -- the period of the last renewal
+    leased = args.Leased / nanos_per_second, -- the size of the lease after the last renewal
+    unused = args.Unused / nanos_per_second, -- what is left of the lease
+    missing = args.Missing / nanos_per_second, -- what is left, plus what was used but is not refilled yet
+    extra = args.Extra, -- the tokens to lease if the bucket can spare them
   }
 end
 
--- Counts the nodes that use a rate, in rounds of one idle timeout. l.nodes have renewed a lease in this round, and
--- l.recent_nodes in this one or the one before. last and renewed_in are the periods of the record and of the caller.
-local function count_nodes(b, l, last, renewed_in)
-  local function rounds_since(earlier)
-    return floor(period * lease_seconds / b.idle_timeout) - floor(earlier * lease_seconds / b.idle_timeout)
+-- Counts the nodes that use a rate, in rounds of one idle timeout. leases.nodes is the number of nodes that have
+-- renewed a lease in this round. leases.recent_nodes also includes the round before.
+--
+-- written_in is the period in which the record was written, and renewed_in the period of the caller's last renewal.
+local function count_nodes(leases, idle_timeout, written_in, renewed_in)
+  local round = floor(period * period_seconds / idle_timeout)
+  local rounds_since_write = round - floor(written_in * period_seconds / idle_timeout)
+  local rounds_since_renewal = round - floor(renewed_in * period_seconds / idle_timeout)
+
+  -- Start a new round if the record is from an earlier one.
+  if rounds_since_write > 0 then
+    leases.recent_nodes = rounds_since_write == 1 and leases.nodes or 0
+    leases.nodes = 0
   end
-  if rounds_since(last) > 0 then
-    l.nodes, l.recent_nodes = 0, rounds_since(last) == 1 and l.nodes or 0
+
+  -- Count the caller, unless its last renewal is counted already.
+  if rounds_since_renewal ~= 0 then
+    leases.nodes = leases.nodes + 1
   end
-  if rounds_since(renewed_in) ~= 0 then
-    l.nodes = l.nodes + 1
+  if rounds_since_renewal > 1 then
+    leases.recent_nodes = leases.recent_nodes + 1
   end
-  l.recent_nodes = max(l.recent_nodes + (rounds_since(renewed_in) > 1 and 1 or 0), l.nodes)
+  leases.recent_nodes = max(leases.recent_nodes, leases.nodes)
 end
 
--- Sets b.leases to the leases of all nodes, and returns the lowest TAT that they allow.
+-- Sets bucket.leases to the leases of all nodes, and returns the lowest TAT that they allow.
 --
--- The record was written in the period `last`. It has the sums of the leases of that period (leased) and of the one
--- before (old_leased). Each sum counts as missing until the end of the following period, and is refilled from then on:
+-- The record has five numbers: "LAST NODES LEASED RECENT_NODES OLD_LEASED". It was written in the period `last`. It has
+-- the sums of the leases from that period (leased) and from the one before (old_leased), in nanoseconds. Each sum
+-- counts as missing until the end of the following period, and is refilled from then on:
 --
 --   period       |  last - 1  |    last    |  last + 1  |  last + 2
 --   old_leased   |========= counts ========|-- refills -->
@@ -57,56 +78,94 @@ end
 --                                          t1           t2
 --
 -- At t1, both sums are missing, so TAT >= t1 + leased + old_leased. At t2, leased still is, so TAT >= t2 + leased.
-local function load_rate_leases(b, record)
-  local l, tat = {nodes = 0, leased = 0, recent_nodes = 0, old_leased = 0, record = record}, 0
+local function load_rate_leases(bucket, record)
+  local leases = {nodes = 0, leased = 0, recent_nodes = 0, old_leased = 0, record = record}
+  local tat = 0
+
+  local highest = 1e18
   local last, nodes, leased, recent_nodes, old_leased = string.match(record or "", "^(%d+) (%d+) (%d+) (%d+) (%d+)$")
-  last, nodes, leased = parse(last, period), parse(nodes, 1e18), parse(leased, 1e18)
-  recent_nodes, old_leased = parse(recent_nodes, 1e18), parse(old_leased, 1e18)
+  last = parse(last, period)
+  nodes = parse(nodes, highest)
+  leased = parse(leased, highest)
+  recent_nodes = parse(recent_nodes, highest)
+  old_leased = parse(old_leased, highest)
+
+  -- Bring a valid record forward to the current period.
   if last and nodes and leased and recent_nodes and old_leased then
-    l.nodes, l.recent_nodes = nodes, recent_nodes
-    local most = 0.75 * b.burst_offset -- nodes never hold more, so the rest are leases whose reply was lost
-    leased = min(leased / second, most)
-    old_leased = min(old_leased / second, most - leased)
+    leases.nodes = nodes
+    leases.recent_nodes = recent_nodes
+
+    -- The nodes never hold more than this. Anything beyond it comes from leases whose reply was lost.
+    local max_leased = 0.75 * bucket.burst_offset
+    leased = min(leased / nanos_per_second, max_leased)
+    old_leased = min(old_leased / nanos_per_second, max_leased - leased)
+
+    local t1 = (last + 1) * period_seconds
     if last == period then
-      l.leased, l.old_leased = leased, old_leased
-    elseif last == period - 1 then -- between t1 and t2
-      l.old_leased, tat = leased, period * lease_seconds + leased + old_leased
-    else -- after t2: the higher of the two bounds, with t2 = t1 + lease_seconds
-      local t1 = (last + 1) * lease_seconds
-      tat = t1 + leased + max(old_leased, lease_seconds)
+      -- Before t1, both sums still count.
+      leases.leased = leased
+      leases.old_leased = old_leased
+    elseif last == period - 1 then
+      -- Between t1 and t2, only the newer sum does.
+      leases.old_leased = leased
+      tat = t1 + leased + old_leased
+    else
+      -- After t2, the higher of the two bounds applies, with t2 = t1 + period_seconds.
+      tat = t1 + leased + max(old_leased, period_seconds)
     end
   end
-  local own = b.lease or {leased = 0, unused = 0, missing = 0, renewed_in = period}
-  count_nodes(b, l, last or period, own.renewed_in)
+
+  -- A call that is no renewal changes neither the number of nodes nor the sums.
+  local own = bucket.lease or {leased = 0, unused = 0, missing = 0, renewed_in = period}
+  count_nodes(leases, bucket.idle_timeout, last or period, own.renewed_in)
+
+  -- Take the caller's previous lease out of its sum, because the caller has reported how much of it still counts.
   if own.renewed_in == period then
-    l.leased = max(l.leased - own.leased, 0)
+    leases.leased = max(leases.leased - own.leased, 0)
   elseif own.renewed_in == period - 1 then
-    l.old_leased = max(l.old_leased - own.leased, 0)
+    leases.old_leased = max(leases.old_leased - own.leased, 0)
   end
-  tat = max(tat, now + l.leased + l.old_leased + own.missing)
-  b.leases, l.leased = l, l.leased + own.unused
+  tat = max(tat, now + leases.leased + leases.old_leased + own.missing)
+
+  -- The caller's unused tokens are now a lease from the current period.
+  leases.leased = leases.leased + own.unused
+
+  bucket.leases = leases
   return tat
 end
 
--- Returns how many tokens of a rate the node can lease. Half of the bucket stays, or three quarters if several nodes
--- use it. The node gets half of what is above, so that others get something too.
-local function spare_tokens(b, left)
-  if not (b.leases and b.lease) then
+-- Returns how many tokens of a rate the node can lease, given what is left in the bucket.
+--
+-- Half of the bucket stays in Redis, or three quarters if several nodes use it. The node gets half of what is above
+-- that, so that the other nodes get something too.
+local function spare_tokens(bucket, left)
+  if not (bucket.leases and bucket.lease) then
     return 0
   end
-  local stays = b.leases.recent_nodes > 1 and 0.75 or 0.5
-  return min(b.lease.extra, floor(((left - stays * b.burst_offset) / b.interval - b.need) / 2))
+
+  local part_that_stays = bucket.leases.recent_nodes > 1 and 0.75 or 0.5
+  local spare = (left - part_that_stays * bucket.burst_offset) / bucket.interval - bucket.need
+  return min(bucket.lease.extra, floor(spare / 2))
 end
 
--- Notes what this call has leased.
-local function store_lease(b, leased)
-  local l = b.leases
-  if l then
-    l.leased = l.leased + leased
-    local record = string.format("%d %d %d %d %d",
-      period, l.nodes, floor(l.leased * second), l.recent_nodes, floor(l.old_leased * second))
-    if record ~= l.record then -- often a node leases as many tokens as before
-      redis.call("SET", b.lease_key, record, "EX", ceil(lease_seconds + b.idle_timeout + l.leased + l.old_leased))
-    end
+-- Adds what this call has leased to the record, and stores it.
+local function store_lease(bucket, newly_leased)
+  local leases = bucket.leases
+  if not leases then
+    return
+  end
+
+  leases.leased = leases.leased + newly_leased
+  local record = string.format("%d %d %d %d %d",
+    period,
+    leases.nodes,
+    floor(leases.leased * nanos_per_second),
+    leases.recent_nodes,
+    floor(leases.old_leased * nanos_per_second))
+
+  -- The record is often unchanged, because a node leases as many tokens as before.
+  if record ~= leases.record then
+    local ttl = ceil(period_seconds + bucket.idle_timeout + leases.leased + leases.old_leased)
+    redis.call("SET", bucket.lease_key, record, "EX", ttl)
   end
 end

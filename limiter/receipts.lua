@@ -6,49 +6,55 @@
 local receipt_seconds = 3600
 local tombstone_micros = 60000000 -- added to the score, so that a tombstone is kept for a minute after the rollback
 
+-- Formats a number as an integer, without an exponent.
 local function integer(number)
   return string.format("%.0f", number)
 end
 
 -- Reports whether this call has arrived after its own rollback.
-local function is_rolled_back(b)
-  local id = integer(b.receipt.ID)
-  local score = redis.pcall("ZSCORE", b.lease_key, id)
-  if type(score) ~= "table" then
+local function is_rolled_back(bucket)
+  local id = integer(bucket.receipt.ID)
+  local score = redis.pcall("ZSCORE", bucket.lease_key, id)
+  local has_failed = type(score) == "table"
+  if not has_failed then
     return score
   end
 
-  -- Somebody may have stored something else in the key. Any other error occurs again.
-  redis.call("DEL", b.lease_key)
-  return redis.call("ZSCORE", b.lease_key, id)
+  -- Somebody may have stored something else in the key, so delete it. Any other error occurs again in the retry.
+  redis.call("DEL", bucket.lease_key)
+  return redis.call("ZSCORE", bucket.lease_key, id)
 end
 
--- Deletes the receipts of the calls that the node has given up, and returns what these calls have charged.
-local function roll_back(b)
+-- Replaces the receipts of the calls that the node has given up with tombstones, and returns what these calls have
+-- charged.
+local function roll_back(bucket)
   local charged = 0
-  for _, number in ipairs(b.receipt.RollBack or {}) do
-    local id = integer(number)
-    redis.call("ZADD", b.lease_key, integer(b.receipt.ID + tombstone_micros), id)
 
-    for _, member in ipairs(redis.call("ZRANGE", b.lease_key, id, id, "BYSCORE")) do
+  for _, number in ipairs(bucket.receipt.RollBack or {}) do
+    local id = integer(number)
+    redis.call("ZADD", bucket.lease_key, integer(bucket.receipt.ID + tombstone_micros), id)
+
+    for _, member in ipairs(redis.call("ZRANGE", bucket.lease_key, id, id, "BYSCORE")) do
       local amount = string.match(member, " (%-?%d+)$")
       if amount then
-        charged = charged + tonumber(amount) / 1000000
-        redis.call("ZREM", b.lease_key, member)
+        charged = charged + tonumber(amount) / micros_per_second
+        redis.call("ZREM", bucket.lease_key, member)
       end
     end
   end
+
   return charged
 end
 
--- Notes what this call has charged, which is negative for a refund, and deletes the receipts that are no longer needed.
-local function store_receipt(b, charged)
-  if charged == 0 and not b.receipt.RollBack then
+-- Records what this call has charged, which is negative for a refund. Also deletes the receipts that are no longer
+-- needed.
+local function store_receipt(bucket, charged)
+  if charged == 0 and not bucket.receipt.RollBack then
     return
   end
 
-  local id = integer(b.receipt.ID)
-  redis.call("ZADD", b.lease_key, id, id .. " " .. integer(charged * 1000000))
-  redis.call("ZREMRANGEBYSCORE", b.lease_key, "-inf", "(" .. integer(b.receipt.KeepFrom))
-  redis.call("EXPIRE", b.lease_key, receipt_seconds)
+  local id = integer(bucket.receipt.ID)
+  redis.call("ZADD", bucket.lease_key, id, id .. " " .. integer(charged * micros_per_second))
+  redis.call("ZREMRANGEBYSCORE", bucket.lease_key, "-inf", "(" .. integer(bucket.receipt.KeepFrom))
+  redis.call("EXPIRE", bucket.lease_key, receipt_seconds)
 end
