@@ -19,42 +19,59 @@ const (
 // Fingerprint identifies credentials on this node. The zero value stands for credentials that cannot be compared.
 type Fingerprint [16]byte
 
+func (f Fingerprint) isComparable() bool { return f != Fingerprint{} }
+
 // Fingerprint returns the HMAC of credentials under a random key, so that nobody can compute a collision or test
-// passwords against it. credentials must have everything in the attempt that can be a secret.
+// passwords against it. credentials must contain everything in the attempt that can be a secret.
 func (l *Lockout) Fingerprint(credentials []byte) Fingerprint {
 	mac := hmac.New(sha256.New, l.secret)
 	mac.Write(credentials)
 	return Fingerprint(mac.Sum(nil))
 }
 
-// group is the attempts of a caller with the same credentials. It is either known or holds a permit.
+// group stands for all attempts of a caller that have the same credentials. A group is either known, because its
+// credentials have succeeded, or it holds a permit.
 type group struct {
 	credentials Fingerprint
-	attempts    int       // in progress
-	failures    int       // failures counted so far
-	knownUntil  time.Time // zero: it is not known; it does not expire while attempts are in progress
-	isAbandoned bool      // a client has left while it was known, and no failure was counted for that
+	attempts    int // the attempts in progress
+	failures    int // the failures counted so far
+
+	// knownUntil is when the credentials stop being known, or zero if they are not known. They stay known beyond that
+	// time while attempts are in progress.
+	knownUntil time.Time
+	// isAbandoned is true if a client has left while the credentials were known, and no failure was counted for that.
+	isAbandoned bool
 }
 
 func (g *group) isKnown() bool { return !g.knownUntil.IsZero() }
 
 // expire deletes the groups that are neither in progress nor known.
 func (c *caller) expire(now time.Time) {
-	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool { return g.attempts == 0 && !now.Before(g.knownUntil) })
+	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
+		return g.attempts == 0 && !now.Before(g.knownUntil)
+	})
 }
 
-// find returns the group with these credentials, or nil.
+// find returns the group with these credentials, or nil if there is none.
 func (c *caller) find(credentials Fingerprint) *group {
+	if !credentials.isComparable() {
+		return nil
+	}
+
 	for _, g := range c.groups {
-		if g.credentials == credentials && credentials != (Fingerprint{}) {
+		if g.credentials == credentials {
 			return g
 		}
 	}
 	return nil
 }
 
+// hasFreePermit reports whether a new group can start. The node has its share of the failures that are left as permits,
+// but at least one, and each group that is not known holds one of them.
 func (c *caller) hasFreePermit(cluster limiter.ClusterView, now time.Time) bool {
-	free := max(c.bucket.remaining(c.debt(now))/cluster.Members, 1)
+	failuresLeft := c.bucket.remaining(c.debt(now))
+	free := max(failuresLeft/cluster.Members, 1)
+
 	for _, g := range c.groups {
 		if !g.isKnown() {
 			free--
@@ -63,28 +80,36 @@ func (c *caller) hasFreePermit(cluster limiter.ClusterView, now time.Time) bool 
 	return free > 0
 }
 
-// remember makes a group known if there is room, and returns the group that it has evicted, or nil. It evicts none that
-// is in progress, because then nothing would bound the attempts that are not judged yet.
+// remember makes a group known, or extends the time for which it is. If there is no room, it evicts the known group
+// that expires first, and returns it.
+//
+// It never evicts a group that is in progress, because then nothing would bound the attempts that are not judged yet.
+// If no group can be evicted, g stays unknown.
 func (c *caller) remember(g *group, cluster limiter.ClusterView, now time.Time) (evicted *group) {
 	b := c.bucket
 	room := min(max(b.Limit.Capacity/cluster.Members, 1), maxKnown)
+
+	var oldestIdle *group
 	for _, other := range c.groups {
-		if other.isKnown() {
-			room--
-			if other.attempts == 0 && (evicted == nil || other.knownUntil.Before(evicted.knownUntil)) {
-				evicted = other
-			}
+		if !other.isKnown() {
+			continue
+		}
+
+		room--
+		if other.attempts == 0 && (oldestIdle == nil || other.knownUntil.Before(oldestIdle.knownUntil)) {
+			oldestIdle = other
 		}
 	}
-	switch {
-	case g.isKnown() || room > 0:
-		evicted = nil
-	case evicted == nil:
-		return nil
-	default:
+
+	if !g.isKnown() && room <= 0 {
+		if oldestIdle == nil {
+			return nil
+		}
+		evicted = oldestIdle
 		evicted.knownUntil = time.Time{}
 	}
-	// If abandoned attempts expired faster than failures, they would be the cheaper way to guess.
+
+	// If abandoned attempts expired faster than failures, they would be the cheaper way to guess passwords.
 	g.knownUntil = now.Add(max(b.fullDebt(), minKnownTime))
 	return evicted
 }

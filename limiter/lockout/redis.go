@@ -26,29 +26,45 @@ type counter struct {
 func newCounter(o Options) (*counter, *redisclient.Batcher[*call]) {
 	batched := &client{Scripter: o.Redis, redis: o.Redis, health: o.Health}
 	batched.batcher = redisclient.NewBatcher(batched.sendBatch)
-	return &counter{redis_rate.NewLimiter(batched), o.Health, o.Metrics}, batched.batcher
+
+	c := &counter{
+		rate:    redis_rate.NewLimiter(batched),
+		health:  o.Health,
+		metrics: o.Metrics,
+	}
+	return c, batched.batcher
 }
 
-// add counts failures, starts a lockout if they fill the bucket, and returns the debt. With 0, it only reads. The burst
-// allows the highest debt, so that failures beyond the limit count too.
+// add counts failures, starts a lockout if they fill the bucket, and returns the debt. If failures is 0, it only reads
+// the debt.
 func (c *counter) add(name string, b Bucket, failures int) (time.Duration, error) {
-	limit := redis_rate.Limit{Rate: b.Limit.Rate, Period: b.Limit.Period, Burst: int(b.maxDebt()/b.interval()) + 1}
-	debt, err := c.take(name, limit, failures)
-	if failures > 0 && b.Block > 0 && debt > b.tolerance() && debt < b.lockoutDebt() {
-		ms := int(b.lockoutDebt().Milliseconds())
-		return c.take(name, milliseconds(ms), ms) // all that is left of a bucket of this size
+	// The burst allows the highest debt, so that failures beyond the limit count too.
+	limit := redis_rate.Limit{
+		Rate:   b.Limit.Rate,
+		Period: b.Limit.Period,
+		Burst:  int(b.maxDebt()/b.interval()) + 1,
 	}
+	debt, err := c.take(name, limit, failures)
+
+	startsLockout := failures > 0 && b.Block > 0 && debt > b.tolerance()
+	if startsLockout && debt < b.lockoutDebt() {
+		// Raise the debt to lockoutDebt, by taking all that is left of a bucket of exactly that size.
+		size := int(b.lockoutDebt().Milliseconds())
+		return c.take(name, milliseconds(size), size)
+	}
+
 	return debt, err
 }
 
-// lower subtracts from the debt.
-func (c *counter) lower(name string, by time.Duration) error {
-	debt, err := c.take(name, milliseconds(noBurst), -int(by.Milliseconds())-1)
+// lower subtracts an amount from the debt, by taking a negative number of tokens.
+func (c *counter) lower(name string, amount time.Duration) error {
+	debt, err := c.take(name, milliseconds(noBurst), -int(amount.Milliseconds())-1)
 	if err != nil || debt > 0 {
 		return err
 	}
 
-	return c.rate.Reset(context.Background(), name) // the script stores only debts above 0
+	// The script of redis_rate stores only debts above 0, so the key still has the old debt.
+	return c.rate.Reset(context.Background(), name)
 }
 
 // milliseconds returns a limit whose tokens are milliseconds of debt.
@@ -56,15 +72,19 @@ func milliseconds(burst int) redis_rate.Limit {
 	return redis_rate.Limit{Rate: 1000, Period: time.Second, Burst: burst}
 }
 
-// take takes at most n tokens, and returns the debt. It rounds down: redis_rate calculates with floating-point seconds,
-// and an error of a nanosecond upwards would lock a caller out one failure too early.
+// take takes at most n tokens, and returns the debt.
 func (c *counter) take(name string, limit redis_rate.Limit, n int) (time.Duration, error) {
 	result, err := c.rate.AllowAtMost(context.Background(), name, limit, n)
+
+	// The result is reported here rather than in [client.send], which also sees an unknown script as an error.
 	c.metrics.CountCall(err)
-	c.health.Report(err) // not in send, where an unknown script is an error too
+	c.health.Report(err)
 	if err != nil {
 		return 0, err
 	}
+
+	// Round down. redis_rate calculates with floating-point seconds, and a debt that is a nanosecond too high would
+	// lock a caller out one failure too early.
 	return max(result.ResetAfter-time.Microsecond, 0), nil
 }
 
@@ -83,10 +103,10 @@ type client struct {
 type call struct {
 	*redis.Cmd
 
-	done chan struct{}
+	done chan struct{} // closed when the command has its reply or error
 }
 
-// NoRetry is called by go-redis.
+// NoRetry tells go-redis not to repeat the command.
 func (*call) NoRetry() bool { return true }
 
 // HasReply reports whether Redis has returned a value.
@@ -104,34 +124,47 @@ func (c *client) Eval(ctx context.Context, script string, keys []string, args ..
 
 // Del deletes the one key that redis_rate passes.
 func (c *client) Del(ctx context.Context, keys ...string) *redis.IntCmd {
-	return redis.NewIntResult(c.send(redis.NewCmd(ctx, "del", c.redis.Prefix+keys[0])).Int64())
+	command := redis.NewCmd(ctx, "del", c.redis.Prefix+keys[0])
+	return redis.NewIntResult(c.send(command).Int64())
 }
 
+// script completes an EVAL or EVALSHA command with one key and the arguments, and sends it.
 func (c *client) script(ctx context.Context, command []any, key string, args []any) *redis.Cmd {
-	return c.send(redis.NewCmd(ctx, append(append(command, 1, c.redis.Prefix+key), args...)...))
+	const numKeys = 1
+
+	command = append(command, numKeys, c.redis.Prefix+key)
+	command = append(command, args...)
+	return c.send(redis.NewCmd(ctx, command...))
 }
 
-// send returns the command with its reply or error. It waits for at most the timeout of Redis, but a late
-// call keeps running.
+// send sends the command with the next batch, and returns it with its reply or error. It waits no longer than the
+// configured timeout, but a late call keeps running.
 func (c *client) send(command *redis.Cmd) *redis.Cmd {
 	pending := &call{Cmd: command, done: make(chan struct{})}
-	if !c.batcher.Add(pending) {
+	isAccepted := c.batcher.Add(pending)
+	if !isAccepted {
 		return redis.NewCmdResult(nil, redisclient.ErrNotSent)
 	}
+
+	// Await needs a stopped timer.
 	timer := time.NewTimer(time.Hour)
 	timer.Stop()
+
 	if err := c.health.Await(context.Background(), pending.done, timer); err != nil {
 		return redis.NewCmdResult(nil, err)
 	}
 	return command
 }
 
+// sendBatch sends calls as one pipeline, and wakes up their senders.
 func (c *client) sendBatch(calls []*call) {
-	// Not the shorter timeout of a check: a new connection needs several round trips, and a late failure
-	// must still count.
+	// This timeout is longer than a check's, because a new connection needs several round trips, and a failed login
+	// must count even if its call is late.
 	ctx, cancel := context.WithTimeout(context.Background(), c.redis.SetupTimeout)
 	defer cancel()
+
 	redisclient.SendOnce(ctx, c.redis, calls)
+
 	for _, call := range calls {
 		if call.Err() == nil {
 			c.health.Replied()

@@ -20,40 +20,57 @@ const (
 	maxRefreshes = 100
 )
 
+// view returns the current view of the cluster. If Redis is not configured, that view is always local.
 func (l *Lockout) view() limiter.ClusterView {
 	cluster := l.cluster()
 	cluster.Local = cluster.Local || l.redis == nil
 	return cluster
 }
 
-// sync sends Redis these failures and the unsent ones, and learns the debt. It reports whether Redis has replied.
+// sync sends the given failures and the caller's unsent ones to Redis, and adopts the debt that Redis returns. It
+// reports whether Redis has replied.
 func (l *Lockout) sync(c *caller, failures int) bool {
 	isLocal := l.view().Local
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if isLocal {
 		l.addUnsentLocked(c, failures)
 		return false
 	}
+
 	b := c.bucket
 	version := c.version
 	c.readAt = l.now()
-	failures += min(l.unsent[c], int((c.debt(c.readAt)+b.interval()-1)/b.interval())) // the others have expired
+
+	// Send no more of the unsent failures than the debt still contains. The others have expired.
+	failuresInDebt := int((c.debt(c.readAt) + b.interval() - 1) / b.interval()) // rounded up
+	failures += min(l.unsent[c], failuresInDebt)
 	delete(l.unsent, c)
+
 	l.mu.Unlock()
 	debt, err := l.redis.add(c.name, b, failures)
 	l.mu.Lock()
-	switch now := l.now(); {
-	case redisclient.IsTimeout(err) && !redisclient.WasNotExecuted(err):
-		// A stalled Redis runs the call later. Each retry would count the same failure again.
-	case err != nil:
-		l.addUnsentLocked(c, failures)
-	case debt > c.debt(now) || c.version == version: // a reply that is older than a change cannot lower the debt
+
+	now := l.now()
+	if err != nil {
+		// A stalled Redis runs the call later. Sending its failures again would count them again with each retry.
+		mayStillRun := redisclient.IsTimeout(err) && !redisclient.WasNotExecuted(err)
+		if !mayStillRun {
+			l.addUnsentLocked(c, failures)
+		}
+		return false
+	}
+
+	// If the debt has changed during the call, the reply may be outdated, and must not lower it.
+	if c.version == version || debt > c.debt(now) {
 		l.setDebtLocked(c, debt, now)
 	}
-	return err == nil
+	return true
 }
 
+// addUnsentLocked adds to the failures that Redis has yet to learn of. A negative number takes some back.
 func (l *Lockout) addUnsentLocked(c *caller, failures int) {
 	l.unsent[c] += failures
 	if l.unsent[c] <= 0 || l.redis == nil {
@@ -61,58 +78,72 @@ func (l *Lockout) addUnsentLocked(c *caller, failures int) {
 	}
 }
 
-// countFailure adds a failure to the debt, and starts a lockout if it was the last one.
+// countFailure adds a failure to the debt, and starts a lockout if the caller has no failures left.
 func (l *Lockout) countFailure(c *caller) {
-	if l.sync(c, 1) {
+	hasReply := l.sync(c, 1)
+	if hasReply {
 		return
 	}
-	// Each of the other nodes may be counting a failure too. This estimate is never sent to Redis.
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	b := c.bucket
 	members := l.view().Members
 	now := l.now()
+
+	// Without Redis, assume that each of the other nodes counts a failure too. This estimate is never sent to Redis.
 	debt := c.debt(now)
 	if debt < b.maxDebt() {
 		debt += time.Duration(members) * b.interval()
 	}
-	if b.remaining(debt) < members && (b.Block > 0 || members > 1) {
+
+	isShareUsedUp := b.remaining(debt) < members
+	if isShareUsedUp && (b.Block > 0 || members > 1) {
 		debt = max(debt, b.lockoutDebt())
 	}
-	c.readAt = time.Time{} // the next attempt asks Redis
+
+	c.readAt = time.Time{} // makes the next attempt ask Redis
 	l.setDebtLocked(c, debt, now)
 }
 
-// run reports all unsent failures and refreshes some lockouts in each interval, until ctx ends.
+// run reports all unsent failures and refreshes some lockouts, once per refreshInterval, until ctx is canceled.
 func (l *Lockout) run(ctx context.Context) {
 	for deadline.Sleep(ctx, refreshInterval) {
-		// If these waited for the caller's next request, other nodes would not know of the failures of an outage,
-		// and the next outage would bring back a lockout that an operator has ended.
-		for l.refresh(maps.Keys(l.unsent)) {
+		// Unsent failures must not wait for the caller's next request. Until then, other nodes would not know of the
+		// failures during an outage, and the next outage would bring back a lockout that an operator has lifted.
+		hasMore := true
+		for hasMore {
+			hasMore = l.refresh(maps.Keys(l.unsent))
 		}
+
 		l.refresh(maps.Keys(l.watched))
 	}
 }
 
-// refresh calls Redis for the first callers, which it reads under the lock. It reports whether it should run again
-// immediately.
+// refresh syncs up to maxRefreshes of the callers with Redis, concurrently. It iterates over callers under the lock. It
+// returns true if Redis has replied for a full batch, which means that more callers may be waiting.
 func (l *Lockout) refresh(callers iter.Seq[*caller]) bool {
 	var calls sync.WaitGroup
 	var replies atomic.Int64
-	n := 0
+
 	l.mu.Lock()
+	batchSize := 0
 	for c := range callers { // in random order
 		calls.Go(func() {
-			if l.sync(c, 0) {
+			hasReply := l.sync(c, 0)
+			if hasReply {
 				replies.Add(1)
 			}
 		})
-		n++
-		if n == maxRefreshes {
+
+		batchSize++
+		if batchSize == maxRefreshes {
 			break
 		}
 	}
 	l.mu.Unlock()
+
 	calls.Wait()
 	return replies.Load() == maxRefreshes
 }
