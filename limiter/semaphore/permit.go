@@ -17,86 +17,100 @@ const (
 	retryPause = 2 * time.Millisecond
 	// denyCacheTime is how long a node repeats a rejection without a call.
 	denyCacheTime = 15 * time.Millisecond
+	// holdTimeSmoothing damps the moving average of hold times: each request moves it by an eighth of the difference.
+	holdTimeSmoothing = 8
 )
 
 // state is the life cycle of a permit.
 type state uint8
 
 const (
-	asking state = iota // Redis has not replied yet
-	queued
-	holding
-	released // or rejected
+	asking   state = iota // Redis has not replied yet
+	queued                // the request waits for a free permit
+	holding               // the request may be in progress
+	released              // the request has finished, has left the queue, or was rejected
 )
 
 // Permit is the right of one request to be in progress, or its position in the queue for that right.
 type Permit struct {
 	Limit     *limiter.Limit
-	Remaining int // permits that were left after this one
+	Remaining int // how many permits were left after this one
 
 	set       *Set
 	semaphore *semaphore
-	name      string
-	giveUpAt  time.Time      // when the request leaves the queue
-	source    limiter.Source // source of the decision
-	granted   chan struct{}  // is closed when a queued request can start
+	name      string         // identifies the permit in Redis, as NODE:NUMBER
+	giveUpAt  time.Time      // when the request stops waiting in the queue
+	source    limiter.Source // what has decided the request
+	granted   chan struct{}  // closed when a queued request can start
 
 	state   state
-	since   time.Time // when the state began
+	since   time.Time // when the permit was granted or released
 	inRedis bool      // Redis may know the name
 }
 
 // Acquire takes a permit for a request. If the request is admitted, the caller must wait for [limiter.Decision.Waiter]
-// if there is one, and call [Permit.Release] in any case. The permit is nil if the request has none: because it is
-// rejected, or because a shadow limit would have rejected it.
+// if there is one, and call [Permit.Release] in any case. The permit is nil if the request is rejected, or if a shadow
+// limit would have rejected it.
 //
-// Acquire waits for Redis no longer than the configured timeout for each of at most two calls. Then this node decides
-// locally. The deadline of ctx bounds the time in the queue.
+// Acquire calls Redis at most twice, and waits no longer than the configured timeout for each call. After that, this
+// node decides locally. The deadline of ctx bounds the time in the queue.
 func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.Decision) {
 	start := time.Now()
 	limit := b.Limit
+	canQueue := hasQueue(limit)
+
 	var maxWait time.Duration
-	if hasQueue(limit) {
+	if canQueue {
 		maxWait = limit.Wait
-		if end, ok := ctx.Deadline(); ok {
-			maxWait = min(maxWait, end.Sub(start))
+		if expiry, ok := ctx.Deadline(); ok {
+			maxWait = min(maxWait, expiry.Sub(start))
 		}
 		s.listen()
 	}
-	p, first := s.try(ctx, b, maxWait, hasQueue(limit))
-	if first == released && p.source == limiter.SourceRedis && !hasQueue(limit) && deadline.Sleep(ctx, retryPause) {
-		p, first = s.try(ctx, b, 0, true)
+
+	// A request that cannot be queued gets a second try if Redis rejects it, see retryPause.
+	p, outcome := s.try(ctx, b, maxWait, canQueue)
+	shouldRetry := outcome == released && p.source == limiter.SourceRedis && !canQueue
+	if shouldRetry && deadline.Sleep(ctx, retryPause) {
+		p, outcome = s.try(ctx, b, 0, true)
+	}
+	isRejected := outcome == released
+
+	decision := limiter.Decision{Allowed: true, Source: p.source, Took: time.Since(start)}
+	s.limiter.CountCheck(decision.Source, decision.Took)
+	s.limiter.Count(limit, !isRejected, decision.Source)
+
+	switch {
+	case isRejected && limit.Shadow:
+		decision.Shadow = limit
+		return nil, decision
+	case isRejected:
+		decision.Allowed = false
+		decision.Limit = limit
+		decision.RetryAfter = limiter.DefaultRetry
+		return nil, decision
+	case outcome == queued:
+		decision.Waiter = p
 	}
 
-	d := limiter.Decision{Allowed: true, Source: p.source, Took: time.Since(start)}
-	s.limiter.CountCheck(d.Source, d.Took)
-	s.limiter.Count(limit, first != released, d.Source)
-	switch {
-	case first == released && limit.Shadow:
-		d.Shadow = limit
-		return nil, d
-	case first == released:
-		d.Allowed = false
-		d.Limit = limit
-		d.RetryAfter = limiter.DefaultRetry
-		return nil, d
-	case first == queued:
-		d.Waiter = p
+	// A global limit is not reported, because clients must not learn how much others use.
+	if !limit.Shadow && limit.Scope != limiter.ScopeGlobal {
+		decision.Limit = limit
+		decision.Remaining = p.Remaining
 	}
-	if !limit.Shadow && limit.Scope != limiter.ScopeGlobal { // clients must not learn how much others use
-		d.Limit = limit
-		d.Remaining = p.Remaining
-	}
-	return p, d
+	return p, decision
 }
 
-// try makes one attempt, and returns the state in which it has left the permit.
+// try makes one attempt to get a permit. If isLast is true and Redis rejects the request, the node caches the
+// rejection. try also returns the permit's state, because that can change as soon as the lock is released.
 func (s *Set) try(ctx context.Context, b limiter.Bucket, maxWait time.Duration, isLast bool) (*Permit, state) {
 	key := s.keyOf(b)
 	v := s.limiter.Cluster()
 	now := time.Now()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	sem := s.enterLocked(key, b.Limit)
 	s.lastName++
 	p := &Permit{
@@ -107,51 +121,66 @@ func (s *Set) try(ctx context.Context, b limiter.Bucket, maxWait time.Duration, 
 		giveUpAt:  now.Add(maxWait),
 	}
 	s.pending[p.name] = p
-	room := sem.queueRoom(maxWait)
 
+	queueRoom := sem.queueRoom(maxWait)
 	switch {
 	case v.Local:
-		s.decideLocallyLocked(p, room, v)
-	case now.Before(sem.fullUntil) && sem.waiting >= room:
+		s.decideLocallyLocked(p, queueRoom, v)
+
+	case now.Before(sem.fullUntil) && sem.waiting >= queueRoom:
+		// Redis has just rejected a request, and the queue has no room for this one either.
 		p.source = limiter.SourceDeny
 		s.releaseLocked(p)
+
 	default:
 		c := sem.newCall(v)
-		c.acquired, c.queueRoom, c.remembersRejection, c.replied = []*Permit{p}, room, isLast, make(chan struct{})
+		c.acquired = []*Permit{p}
+		c.queueRoom = queueRoom
+		c.remembersRejection = isLast
+		c.replied = make(chan struct{})
+
 		s.mu.Unlock()
 		s.askRedis(ctx, c)
 		s.mu.Lock()
-		if p.state == asking { // the call has failed, or is late
-			s.decideLocallyLocked(p, room, v)
+
+		// If the call has failed or is late, decide locally, and let the next sync tell Redis.
+		if p.state == asking {
+			s.decideLocallyLocked(p, queueRoom, v)
 			if p.state != released {
 				s.renewLocked(sem)
 			}
 		}
 	}
+
 	return p, p.state
 }
 
-// askRedis returns when the call has ended, or has taken too long.
+// askRedis sends a call, and waits until it has returned or has taken too long.
 func (s *Set) askRedis(ctx context.Context, c *call) {
+	// A call that the batcher does not accept counts as late.
 	err := redisclient.ErrLate
-	if s.batcher.Add(c) {
+	isAccepted := s.batcher.Add(c)
+	if isAccepted {
 		timer := time.NewTimer(time.Hour)
-		timer.Stop()
+		timer.Stop() // Await needs a stopped timer
 		err = s.health.Await(ctx, c.replied, timer)
 	}
+
 	if errors.Is(err, redisclient.ErrLate) {
 		s.health.Report(err)
 	}
 }
 
-// decideLocallyLocked grants, queues or rejects a request by the share of this node.
+// decideLocallyLocked grants, queues or rejects a request according to this node's share.
 func (s *Set) decideLocallyLocked(p *Permit, queueRoom int, v limiter.ClusterView) {
 	sem := p.semaphore
 	if v.Local {
 		s.grantLocallyLocked(sem, v) // the share may have grown
 	}
-	v.Local = true
+
+	v.Local = true // count only this node's share, even if just this one call has failed
 	p.source = limiter.SourceLocal
+
 	switch {
 	case sem.limit.OnRedisDown == limiter.DownClosed:
 		p.source = limiter.SourceClosed
@@ -161,25 +190,32 @@ func (s *Set) decideLocallyLocked(p *Permit, queueRoom int, v limiter.ClusterVie
 		s.grantLocked(p)
 	case len(sem.queue) == 0 && sem.hasLocalPermit(v):
 		s.grantLocked(p)
-	case len(sem.queue)*v.Members < queueRoom:
+	case len(sem.queue)*v.Members < queueRoom: // each node has its share of the queue
 		p.enqueue()
 	default:
 		s.releaseLocked(p)
 	}
+
 	p.Remaining = max(sem.permits(v)-len(sem.holders), 0)
 }
 
+// enqueue appends the request to this node's queue. The Set must be locked.
 func (p *Permit) enqueue() {
-	p.state, p.granted = queued, make(chan struct{})
+	p.state = queued
+	p.granted = make(chan struct{})
 	p.semaphore.queue = append(p.semaphore.queue, p)
 }
 
 // Wait implements [limiter.Waiter].
 func (p *Permit) Wait(ctx context.Context) (err error) {
 	s := p.set
-	defer s.limiter.CountWait()(&err)
+
+	finishWait := s.limiter.CountWait()
+	defer finishWait(&err)
+
 	timer := time.NewTimer(time.Until(p.giveUpAt))
 	defer timer.Stop()
+
 	select {
 	case <-p.granted:
 		return nil
@@ -191,6 +227,7 @@ func (p *Permit) Wait(ctx context.Context) (err error) {
 		err = limiter.ErrTooLong
 		s.limiter.Count(p.Limit, false, p.source)
 	}
+
 	p.Release()
 	return err
 }
@@ -202,29 +239,37 @@ func (p *Permit) Leave() { p.Release() }
 func (p *Permit) Release() {
 	s := p.set
 	sem := p.semaphore
-	v := p.set.limiter.Cluster()
+	v := s.limiter.Cluster()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch took := max(time.Since(p.since), 1); {
-	case p.state == released:
+
+	if p.state == released {
 		return
-	case p.state == holding && sem.holdTime == 0:
-		sem.holdTime = took
-	case p.state == holding:
-		sem.holdTime += (took - sem.holdTime) / 8
 	}
-	sem.fullUntil = time.Time{}
+
+	if p.state == holding {
+		held := max(time.Since(p.since), 1)
+		if sem.holdTime == 0 {
+			sem.holdTime = held
+		} else {
+			sem.holdTime += (held - sem.holdTime) / holdTimeSmoothing
+		}
+	}
+
+	sem.fullUntil = time.Time{} // the cached rejection no longer applies
 	s.releaseLocked(p)
 	if v.Local {
 		s.grantLocallyLocked(sem, v)
 	}
 }
 
-// releaseLocked ends a request, in whichever state it is.
+// releaseLocked removes a request from its semaphore, whether it is asking, queued or holding a permit.
 func (s *Set) releaseLocked(p *Permit) {
 	delete(p.semaphore.holders, p)
-	s.endPendingLocked(p, released)
+	s.transitionLocked(p, released)
 	s.leaveLocked(p.semaphore)
+
 	if p.inRedis {
 		s.sendReleaseLocked(p)
 	}

@@ -20,17 +20,25 @@ import (
 
 const (
 	// permitTTL is how long Redis counts a permit after its last renewal. It is max_ttl in the script.
-	permitTTL, permitRenewal = 15 * time.Second, 5 * time.Second
-	// queueTTL is permitTTL for limits with a queue, which would otherwise stall that long after a node is killed.
-	queueTTL, queueRenewal = 3 * time.Second, time.Second
-	// syncBackoff is the pause after a failed sync. It is short, because others may wait for the permits in it.
+	permitTTL = 15 * time.Second
+	// permitRenewal is how often a node renews its permits.
+	permitRenewal = 5 * time.Second
+
+	// queueTTL and queueRenewal replace these times for a limit with a queue. Otherwise the queue would stall for
+	// permitTTL after a node is killed.
+	queueTTL     = 3 * time.Second
+	queueRenewal = time.Second
+
+	// syncBackoff is the pause after a failed sync. It is short, because other requests may be waiting for the permits
+	// that the sync releases.
 	syncBackoff = 20 * time.Millisecond
-	// failuresToGrant is the number of failed syncs in a row after which a queue moves by the share of this node. The
-	// breaker can stay closed while one master of a Redis Cluster is down.
+	// failuresToGrant is the number of consecutive failed syncs after which a node grants permits to its queue from its
+	// own share. The circuit breaker is not enough, because it can stay closed while one master of a Redis Cluster is
+	// down.
 	failuresToGrant = redisclient.FailuresToOpen
 )
 
-// What the script answers for a permit, besides 0 for a rejection.
+// These are the script's answers for a permit. Its third answer, 0, is a rejection.
 const (
 	answerGranted = 1
 	answerQueued  = 2
@@ -39,41 +47,56 @@ const (
 //go:embed semaphore.lua
 var script string
 
-// remote is the connection of a [Set] to Redis, and its work in the background.
+// remote is the part of a [Set] that talks to Redis and works in the background.
 type remote struct {
 	log     zerolog.Logger
-	redis   *redisclient.Client // nil: there is none
+	redis   *redisclient.Client // nil if Redis is not configured
 	health  *redisclient.Health
 	script  redisclient.Script
 	batcher *redisclient.Batcher[*call]
-	prefix  string // prefix of all Redis keys
-	node    string // a random name of this process
+	prefix  string // the prefix of all Redis keys
+	node    string // a random name for this process
 
 	ctx       context.Context
 	stop      context.CancelFunc
 	running   sync.WaitGroup
 	listening sync.Once     // starts the subscription with the first request that can be queued
-	wake      chan struct{} // has a value if a sync is due
-	syncing   chan struct{} // has a value during a sync
+	wake      chan struct{} // holds a value while a sync is due
+	syncing   chan struct{} // holds a value during a sync, so that only one runs at a time
 }
 
 // call is one run of semaphore.lua, which explains the arguments and results.
 type call struct {
-	semaphore                   *semaphore
-	permits, queueRoom, held    int
-	ttl                         time.Duration
-	released, renewed, acquired []*Permit
+	semaphore *semaphore
 
-	replied            chan struct{} // is closed when the call has ended; nil: no request waits for it
-	remembersRejection bool          // the request is not retried
+	// These are the arguments.
+	permits   int           // how many permits may be in use
+	queueRoom int           // a request is queued only if fewer than this many wait
+	held      int           // how many permits this node has in use
+	ttl       time.Duration // how long a permit lasts without a renewal
+	released  []*Permit
+	renewed   []*Permit
+	acquired  []*Permit
 
-	lost, inUse, waiting int
-	answers              []int64 // one per entry of acquired
-	err                  error
+	replied            chan struct{} // closed when the call has returned; nil if no request waits for it
+	remembersRejection bool          // the request will not be retried, so its rejection is cached
+
+	// These are the results.
+	lost    int     // how many of this node's permits Redis has lost
+	inUse   int     // how many permits are in use in the cluster
+	waiting int     // the length of the cluster's queue
+	answers []int64 // one for each permit in acquired
+	err     error
 }
 
+// newCall returns a call for the semaphore that does not release, renew or acquire anything yet.
 func (sem *semaphore) newCall(v limiter.ClusterView) *call {
-	c := &call{semaphore: sem, permits: sem.permits(v), held: len(sem.holders), ttl: permitTTL}
+	c := &call{
+		semaphore: sem,
+		permits:   sem.permits(v),
+		held:      len(sem.holders),
+		ttl:       permitTTL,
+	}
 	if hasQueue(sem.limit) {
 		c.ttl = queueTTL
 	}
@@ -82,13 +105,19 @@ func (sem *semaphore) newCall(v limiter.ClusterView) *call {
 
 // exchange sends calls in one write, and sets their results.
 func (s *Set) exchange(ctx context.Context, calls []*call) {
+	const (
+		numKeys     = 3
+		firstAnswer = 3 // the index in the reply; three counts come before the answers
+	)
+
 	ctx, cancel := context.WithTimeout(ctx, s.redis.SetupTimeout)
 	defer cancel()
+
 	sent := make([]redisclient.Call, len(calls))
 	for i, c := range calls {
 		key := c.semaphore.key
 		command := []any{
-			"evalsha", s.script.Digest, 3, key, key + ":queue", key + ":nodes",
+			"evalsha", s.script.Digest, numKeys, key, key + ":queue", key + ":nodes",
 			s.node, c.permits, c.queueRoom, int(c.ttl.Seconds()), c.held, len(c.released), len(c.renewed),
 		}
 		for _, p := range slices.Concat(c.released, c.renewed, c.acquired) {
@@ -96,64 +125,88 @@ func (s *Set) exchange(ctx context.Context, calls []*call) {
 		}
 		sent[i] = redisclient.NewCall(ctx, command)
 	}
+
 	s.redis.Run(ctx, s.script, sent)
+
 	for i, c := range calls {
 		values, err := sent[i].Result()
-		if want := 3 + len(c.acquired); err == nil && len(values) != want {
+		if want := firstAnswer + len(c.acquired); err == nil && len(values) != want {
 			err = fmt.Errorf("the script returned %d values, want %d", len(values), want)
 		}
+
 		s.limiter.CountCall(err)
 		c.err = err
-		if err == nil {
-			s.health.Replied()
-			c.lost, c.inUse, c.waiting, c.answers = int(values[0]), int(values[1]), int(values[2]), values[3:]
+		if err != nil {
+			continue
 		}
+
+		s.health.Replied()
+		c.lost = int(values[0])
+		c.inUse = int(values[1])
+		c.waiting = int(values[2])
+		c.answers = values[firstAnswer:]
 	}
 }
 
-// sendAcquires sends the calls of new requests, and applies the replies.
+// sendAcquires sends the calls for new requests, and applies the replies. Each of these calls acquires one permit.
 func (s *Set) sendAcquires(calls []*call) {
+	// Skip the requests that have been decided locally in the meantime.
 	s.mu.Lock()
-	calls = slices.DeleteFunc(calls, func(c *call) bool { return c.acquired[0].state != asking }) // decided locally
+	calls = slices.DeleteFunc(calls, func(c *call) bool { return c.acquired[0].state != asking })
 	for _, c := range calls {
 		c.acquired[0].inRedis = true
 	}
 	s.mu.Unlock()
+
 	if len(calls) == 0 {
 		return
 	}
+
 	s.exchange(context.Background(), calls)
+
 	for _, c := range calls {
-		if s.applyAcquire(c) {
+		wasWaiting := s.applyAcquire(c)
+		if wasWaiting {
 			s.health.Report(c.err)
 		}
 		close(c.replied)
 	}
 }
 
-// applyAcquire decides a request by the reply of Redis. It returns false if the request has not waited for it.
+// applyAcquire decides a request by the reply from Redis. It returns false if the request was already decided.
 func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	p := c.acquired[0]
 	sem := c.semaphore
 	wasWaiting = p.state == asking
 	s.noteReplyLocked(c)
+
 	switch {
 	case p.state == released:
-		s.sendReleaseLocked(p) // the first release may have overtaken this call
+		// Release the permit again, because the first release may have overtaken this call.
+		s.sendReleaseLocked(p)
+
 	case !wasWaiting:
 		if p.source != limiter.SourceRedis {
 			s.renewLocked(sem) // Redis may have decided differently than this node
 		}
-	case c.err != nil: // the request decides locally
+
+	case c.err != nil:
+		// The request decides locally when it wakes up.
+
 	case c.answers[0] == answerGranted:
-		p.source, p.Remaining = limiter.SourceRedis, max(c.permits-c.inUse, 0)
+		p.source = limiter.SourceRedis
+		p.Remaining = max(c.permits-c.inUse, 0)
 		s.grantLocked(p)
+
 	case c.answers[0] == answerQueued:
 		p.source = limiter.SourceRedis
 		p.enqueue()
+
 	default:
+		// Redis has rejected the request, so it has nothing to release.
 		p.source = limiter.SourceRedis
 		p.inRedis = false
 		s.releaseLocked(p)
@@ -161,13 +214,16 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 			sem.fullUntil = time.Now().Add(denyCacheTime)
 		}
 	}
+
 	return wasWaiting
 }
 
+// noteReplyLocked updates the semaphore after a successful call. If Redis has lost permits, it schedules a renewal.
 func (s *Set) noteReplyLocked(c *call) {
 	if c.err != nil {
 		return
 	}
+
 	c.semaphore.waiting = c.waiting
 	c.semaphore.failedSyncs = 0
 	if c.lost > 0 {
@@ -175,26 +231,38 @@ func (s *Set) noteReplyLocked(c *call) {
 	}
 }
 
-// listen receives the names of the permits that Redis has granted to queued requests.
+// listen subscribes to the names of the permits that Redis grants to queued requests. Only the first call has an
+// effect.
 func (s *Set) listen() {
-	if s.redis != nil {
-		s.listening.Do(func() { s.running.Go(func() { s.redis.Listen(s.ctx, "permits", s.log, s.receiveGrant) }) })
+	if s.redis == nil {
+		return
 	}
+
+	s.listening.Do(func() {
+		s.running.Go(func() { s.redis.Listen(s.ctx, "permits", s.log, s.receiveGrant) })
+	})
 }
 
+// receiveGrant starts the request whose permit Redis has granted, if it waits on this node.
 func (s *Set) receiveGrant(name string) {
-	if name == "" { // messages may have been missed
+	// An empty message begins each subscription. Grants may have been missed, so ask Redis about all queues.
+	if name == "" {
 		s.renewAll(func(sem *semaphore) bool { return len(sem.queue) > 0 })
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p := s.pending[name]; p != nil {
-		if p.state == asking { // the grant arrived before the reply that queued the request
-			p.source = limiter.SourceRedis
-		}
-		s.grantLocked(p)
+
+	p := s.pending[name]
+	if p == nil {
+		return
 	}
+
+	if p.state == asking { // the grant arrived before the reply that queued the request
+		p.source = limiter.SourceRedis
+	}
+	s.grantLocked(p)
 }
 
 // sendReleaseLocked schedules the release of a permit for the next sync.
@@ -209,24 +277,28 @@ func (s *Set) renewLocked(sem *semaphore) {
 	s.syncSoonLocked(sem)
 }
 
+// syncSoonLocked schedules a sync that includes the semaphore.
 func (s *Set) syncSoonLocked(sem *semaphore) {
 	s.dirty[sem] = struct{}{}
 	s.wakeSync()
 }
 
+// wakeSync tells [Set.run] that a sync is due. It does not block.
 func (s *Set) wakeSync() {
 	select {
 	case s.wake <- struct{}{}:
-	default: // it is due already
+	default: // a sync is already due
 	}
 }
 
-// renewAll renews the selected semaphores, or all if selects is nil. During an outage, it lets their queues
-// move instead.
+// renewAll renews the semaphores for which selects returns true, or all of them if selects is nil. During an outage, it
+// instead grants this node's free permits to the queues of all semaphores.
 func (s *Set) renewAll(selects func(*semaphore) bool) {
 	v := s.limiter.Cluster()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, sem := range s.active {
 		if v.Local {
 			s.grantLocallyLocked(sem, v)
@@ -239,23 +311,30 @@ func (s *Set) renewAll(selects func(*semaphore) bool) {
 // run sends releases and renewals until the Set is closed.
 func (s *Set) run() {
 	s.redis.Load(s.ctx, s.script, 1)
-	short := time.NewTicker(queueRenewal)
-	long := time.NewTicker(permitRenewal)
-	defer short.Stop()
-	defer long.Stop()
+
+	queueTicker := time.NewTicker(queueRenewal)
+	defer queueTicker.Stop()
+	permitTicker := time.NewTicker(permitRenewal)
+	defer permitTicker.Stop()
+
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-short.C:
+
+		case <-queueTicker.C:
 			s.renewAll(func(sem *semaphore) bool { return hasQueue(sem.limit) || len(sem.queue) > 0 })
-		case <-long.C:
+
+		case <-permitTicker.C:
 			s.renewAll(nil)
+
 		case <-s.wake:
 			if !s.health.IsAvailable() {
-				continue // the watcher sends the changes when the outage ends
+				continue // the watcher sends the changes when Redis is back
 			}
-			if err := s.sync(s.ctx, true); err != nil && s.ctx.Err() == nil {
+
+			err := s.sync(s.ctx, true)
+			if err != nil && s.ctx.Err() == nil {
 				s.health.Report(err)
 				deadline.Sleep(s.ctx, syncBackoff)
 			}
@@ -263,70 +342,95 @@ func (s *Set) run() {
 	}
 }
 
-// sync sends the changes of the semaphores that are dirty now. If mayGrant is false, no queued request gets a permit.
+// sync sends the changes of the semaphores that are dirty now, and returns the first error. If mayGrant is false, Redis
+// gives no permits to queued requests.
 func (s *Set) sync(ctx context.Context, mayGrant bool) (err error) {
 	s.syncing <- struct{}{}
 	defer func() { <-s.syncing }()
+
 	s.mu.Lock()
 	dirty := s.dirty
 	s.dirty = map[*semaphore]struct{}{}
 	s.mu.Unlock()
-	for some := range slices.Chunk(slices.Collect(maps.Keys(dirty)), redisclient.MaxBatch) {
-		calls := s.takeChanges(some, mayGrant)
+
+	semaphores := slices.Collect(maps.Keys(dirty))
+	for batch := range slices.Chunk(semaphores, redisclient.MaxBatch) {
+		calls := s.takeChanges(batch, mayGrant)
 		s.exchange(ctx, calls)
+
 		for _, c := range calls {
 			s.applySync(c)
 			err = cmp.Or(err, c.err)
 		}
 	}
+
 	return err
 }
 
+// takeChanges returns one call for each semaphore, and moves the semaphore's pending releases and renewals into it.
 func (s *Set) takeChanges(semaphores []*semaphore, mayGrant bool) (calls []*call) {
 	v := s.limiter.Cluster()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, sem := range semaphores {
 		c := sem.newCall(v)
 		if !mayGrant {
 			c.permits = 0
 		}
+
 		if sem.renew {
-			c.renewed, c.acquired = slices.Collect(maps.Keys(sem.holders)), slices.Clone(sem.queue)
+			c.renewed = slices.Collect(maps.Keys(sem.holders))
+			c.acquired = slices.Clone(sem.queue)
+			sem.renew = false
 		}
 		if len(c.acquired) > 0 {
-			c.queueRoom = math.MaxInt32 // they were admitted before
+			c.queueRoom = math.MaxInt32 // these requests were already admitted to the queue
 		}
 		for _, p := range slices.Concat(c.renewed, c.acquired) {
 			p.inRedis = true
 		}
-		c.released, sem.released, sem.renew = sem.released, nil, false
+
+		c.released = sem.released
+		sem.released = nil
+
 		calls = append(calls, c)
 	}
+
 	return calls
 }
 
+// applySync starts the queued requests to which a sync has granted a permit. If the sync has failed, it schedules its
+// changes again.
 func (s *Set) applySync(c *call) {
 	sem := c.semaphore
 	v := s.limiter.Cluster()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.noteReplyLocked(c)
+
 	if c.err != nil {
 		for _, p := range c.released {
-			if time.Since(p.since) < permitTTL { // otherwise it has expired
+			hasExpired := time.Since(p.since) >= permitTTL
+			if !hasExpired {
 				s.sendReleaseLocked(p)
 			}
 		}
+
 		sem.failedSyncs++
 		if sem.failedSyncs >= failuresToGrant {
 			s.grantLocallyLocked(sem, v)
 		}
+
 		if sem.requests > 0 {
 			s.renewLocked(sem)
 		}
 		return
 	}
+
 	for i, p := range c.acquired {
 		if p.state == queued && c.answers[i] == answerGranted {
 			s.grantLocked(p)
@@ -337,24 +441,28 @@ func (s *Set) applySync(c *call) {
 // watcher restores the permits in Redis after a fault. It implements [redisclient.Watcher].
 type watcher struct{ *Set }
 
-// RedisDown lets this node decide who starts next.
+// RedisDown lets this node decide which queued requests start next.
 func (w watcher) RedisDown(error) { w.renewAll(nil) }
 
-// Prepare restores the permits before an outage ends. Even after a short one, Redis would give them to others.
+// Prepare restores this node's permits before it returns to Redis. Even after a short outage, Redis would otherwise
+// give them to other requests.
 func (w watcher) Prepare(ctx context.Context) error {
 	w.redis.Load(ctx, w.script, 1)
+
 	w.mu.Lock()
 	for _, sem := range w.active {
-		sem.renew, w.dirty[sem] = true, struct{}{}
+		sem.renew = true
+		w.dirty[sem] = struct{}{}
 	}
 	w.mu.Unlock()
+
 	return w.sync(ctx, false)
 }
 
-// Sync restores the permits.
+// Sync restores the permits after an outage, or after Redis has lost data.
 func (w watcher) Sync(_ context.Context, event redisclient.Event) {
 	if event != redisclient.Tick {
 		w.renewAll(nil)
-		w.wakeSync() // for the releases since Prepare
+		w.wakeSync() // sends the releases since Prepare
 	}
 }
