@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
-// Advice says what an operator must change so that an error of a call goes away. It returns "" if the error does not
+// Advice says what an operator must change to fix the error of a call. It returns "" if the error does not
 // point to a setting. It does not call Redis.
 //
 // It matches error messages, because most of these replies have only the code ERR. TestRedisAdvice provokes them on
@@ -19,16 +19,20 @@ func (c *Client) Advice(err error) string {
 	if err == nil {
 		return ""
 	}
+
 	text := strings.ToLower(err.Error())
 	has := func(parts ...string) bool {
 		return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(text, part) })
 	}
+
 	fromSentinel := has("all sentinels specified")
 	badPassword := has("wrongpass", "noauth", "invalid password", "without any password configured")
 	lacksCommand := has("unknown command", "unknown subcommand", "unknown redis command", "unsupported command")
+
 	switch {
 	case fromSentinel && badPassword:
-		return "correct redis.sentinel_username and redis.sentinel_password; if redis.addrs are not sentinels, change redis.mode"
+		return "correct redis.sentinel_username and redis.sentinel_password; " +
+			"if redis.addrs are not sentinels, change redis.mode"
 	case fromSentinel && lacksCommand:
 		return "redis.addrs are not sentinels: list the sentinels, or set redis.mode to standalone or cluster"
 	case fromSentinel && errors.Is(err, redis.Nil):
@@ -36,9 +40,11 @@ func (c *Client) Advice(err error) string {
 	case badPassword:
 		return "correct the username and the password in redis.url, or redis.username and redis.password"
 	case has("noperm") && has("cluster|slots"):
-		return "set redis.mode to standalone; or, for a Redis Cluster, give the user the ACL permissions that docs/operate/redis.md lists"
+		return "set redis.mode to standalone; or, for a Redis Cluster, " +
+			"give the user the ACL permissions that docs/operate/redis.md lists"
 	case has("noperm", "the user executing the script", "acl failure in script"):
-		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, for the keys of redis.key_prefix"
+		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, " +
+			"for the keys of redis.key_prefix"
 	case c.mode != ModeCluster && has("moved ", "crossslot", "clusterdown", "not allowed in cluster mode"):
 		return "the server is part of a Redis Cluster: set redis.mode to cluster"
 	case has("cluster support disabled"):
@@ -46,15 +52,19 @@ func (c *Client) Advice(err error) string {
 	case c.mode == ModeStandalone && has("readonly "):
 		return "the server is a replica: use the address of the master, or set redis.mode to sentinel"
 	case c.mode == ModeCluster && has("unknown command 'cluster'"):
-		return "the server is not part of a Redis Cluster: set redis.mode to sentinel for a sentinel, or to standalone for a proxy"
+		return "the server is not part of a Redis Cluster: " +
+			"set redis.mode to sentinel for a sentinel, or to standalone for a proxy"
 	case lacksCommand:
-		return "if the server is a sentinel, set redis.mode to sentinel; otherwise it or its proxy lacks a command that " +
-			"docs/operate/redis.md lists: enable the command, or connect to Redis directly"
+		return "if the server is a sentinel, set redis.mode to sentinel; " +
+			"otherwise it or its proxy lacks a command that docs/operate/redis.md lists: " +
+			"enable the command, or connect to Redis directly"
 	case errors.Is(err, errNoTLS):
 		return "unless Redis hangs, this port has no TLS: use its TLS port, or redis:// and no redis.tls"
 	case errors.Is(err, errClosedWithoutReply):
-		return "if Redis is running, check whether it needs TLS (rediss:// or redis.tls.enabled), or whether a proxy such as " +
-			"twemproxy closes connections on commands that it lacks: then connect to Redis directly"
+		return "if Redis is running, check whether it needs TLS (rediss:// or redis.tls.enabled), " +
+			"or whether a proxy such as twemproxy closes connections on commands that it lacks: " +
+			"then connect to Redis directly"
 	}
+
 	return certfile.Advice(err, "redis.tls.ca_file")
 }

@@ -8,15 +8,16 @@ import (
 
 const (
 	// MaxBatch is the largest number of calls in one write to Redis.
-	MaxBatch   = 128
-	maxPending = 4096 // calls that wait for a worker
+	MaxBatch = 128
+	// maxPending is how many calls can wait for a worker.
+	maxPending = 4096
 )
 
 // Batcher groups calls that are pending at the same time, so that they share one write to Redis. One of its workers
 // collects them, sends them and waits for the replies, while the next one collects. No call is delayed to fill a batch.
 type Batcher[T any] struct {
 	send func(batch []T)
-	wake chan struct{} // has a value while a worker should collect
+	wake chan struct{} // holds a value while a worker should collect
 
 	mu         sync.Mutex
 	pending    []T
@@ -28,7 +29,7 @@ func NewBatcher[T any](send func(batch []T)) *Batcher[T] {
 	return &Batcher[T]{send: send, wake: make(chan struct{}, 1)}
 }
 
-// Run sends batches until ctx ends, with one worker for each of the [MinConns] connections.
+// Run sends batches until ctx is canceled, with one worker for each of the [MinConns] connections.
 func (b *Batcher[T]) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	for range MinConns {
@@ -41,9 +42,11 @@ func (b *Batcher[T]) Run(ctx context.Context) {
 func (b *Batcher[T]) Add(call T) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if len(b.pending) >= maxPending {
 		return false
 	}
+
 	b.pending = append(b.pending, call)
 	b.wakeLocked()
 	return true
@@ -60,13 +63,15 @@ func (b *Batcher[T]) TakePending() []T {
 	return pending
 }
 
+// wakeLocked wakes up a worker, unless one is already about to collect.
 func (b *Batcher[T]) wakeLocked() {
 	if !b.collecting {
 		b.collecting = true
-		b.wake <- struct{}{} // never blocks, because there is one value at most
+		b.wake <- struct{}{} // never blocks, because the channel never has more than this one value
 	}
 }
 
+// work is one worker. It sends batches until ctx is canceled.
 func (b *Batcher[T]) work(ctx context.Context) {
 	batch := make([]T, 0, MaxBatch)
 	for {
@@ -75,22 +80,32 @@ func (b *Batcher[T]) work(ctx context.Context) {
 			return
 		case <-b.wake:
 		}
-		runtime.Gosched() // lets other requests add their calls first, because larger batches cost less
+
+		// Let other requests add their calls first, because larger batches cost less.
+		runtime.Gosched()
+
 		batch = b.collect(batch[:0])
 		b.send(batch)
 		clear(batch)
 	}
 }
 
+// collect moves up to [MaxBatch] pending calls into batch, which must be empty. If more are pending, it wakes up the
+// next worker.
 func (b *Batcher[T]) collect(batch []T) []T {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	batch = append(batch, b.pending[:min(len(b.pending), MaxBatch)]...)
-	rest := copy(b.pending, b.pending[len(batch):])
-	clear(b.pending[rest:])
-	b.pending = b.pending[:rest]
+
+	size := min(len(b.pending), MaxBatch)
+	batch = append(batch, b.pending[:size]...)
+
+	// Move the remaining calls to the front.
+	remaining := copy(b.pending, b.pending[len(batch):])
+	clear(b.pending[remaining:])
+	b.pending = b.pending[:remaining]
+
 	b.collecting = false
-	if rest > 0 {
+	if remaining > 0 {
 		b.wakeLocked()
 	}
 	return batch

@@ -25,41 +25,51 @@ import (
 const (
 	// MinConns is how many connections stay open, even when they are not used.
 	MinConns = 4
-	// MaxConns is one connection for each worker of the three [Batcher]s: rates, permits and lockouts. If all workers
-	// are busy, a call that is not batched waits for a connection, for at most the timeout.
+	// MaxConns is the size of the connection pool. It has one connection for each worker of the three [Batcher]s:
+	// rates, permits and lockouts. If all workers are busy, a call that is not batched waits for a connection, but no
+	// longer than the timeout.
 	MaxConns = 3 * MinConns
 
+	// minDialTimeout is the least time that a new connection gets, however short the timeout of a call is.
 	minDialTimeout = 100 * time.Millisecond
 	// staleDNSDelay is how long a new connection waits for DNS before it uses the previous addresses of a name.
 	staleDNSDelay = 50 * time.Millisecond
-	// setupRoundTrips cover TCP, TLS 1.2, HELLO, a script that Redis does not know yet, and two to spare.
+	// setupRoundTrips is how many round trips [Client.SetupTimeout] allows. They cover TCP, TLS 1.2, HELLO and a script
+	// that Redis does not know yet, with two to spare.
 	setupRoundTrips = 8
-	keepAlive       = 30 * time.Second
-	// clusterReload is how often the client reads which server of a Redis Cluster has which buckets. It gets no
-	// message when a server fails.
+	// keepAlive is the interval of TCP keep-alive probes.
+	keepAlive = 30 * time.Second
+	// clusterReload is how often the client reads which server of a Redis Cluster has which buckets. It must poll,
+	// because it gets no message when a server fails.
 	clusterReload = time.Second
+
 	// maxElements and maxBytes bound the array and string lengths that Redis may announce.
-	maxElements, maxBytes = 1 << 20, 8 << 20
+	maxElements = 1 << 20
+	maxBytes    = 8 << 20
 )
 
 // Client calls Redis. It never retries a call, and gives up after the timeout. By default, go-redis would do neither.
 type Client struct {
 	redis.UniversalClient
-	Prefix  string        // prefix of all keys
-	Timeout time.Duration // for a call
-	// SetupTimeout is for calls that no request waits for. It allows for a new connection with its handshakes.
+
+	// Prefix begins all keys. It includes the colon.
+	Prefix string
+	// Timeout is how long a request waits for a call.
+	Timeout time.Duration
+	// SetupTimeout is the timeout for calls that no request waits for. It allows for a new connection with its
+	// handshakes.
 	SetupTimeout time.Duration
 
 	mode     string // see [Config.Mode]
-	addrs    string // for messages
+	addrs    string // the configured addresses, for error messages
 	resolver *dns.Resolver
 }
 
 // DialFunc opens a connection.
 type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// New returns a client, or nil if the configuration has no address. It does not wait for Redis. dial can be nil. The
-// caller must call Close.
+// New returns a client, or nil if the configuration has no address. It does not wait for Redis. If dial is nil, the
+// client opens ordinary TCP connections. The caller must call [Client.Close].
 func New(cfg Config, dial DialFunc) (*Client, error) {
 	return newClient(cfg, dial, dns.System)
 }
@@ -68,11 +78,13 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 	if !cfg.Enabled() {
 		return nil, nil //nolint:nilnil // there is no Redis
 	}
+
 	cfg, err := cfg.expandURL()
 	if err != nil {
 		return nil, err
 	}
-	logging.Disable() // it would write a line to stderr for each failed connection
+
+	logging.Disable() // go-redis would write a line to stderr for each failed connection
 
 	resolver := dns.NewResolver(lookUp, staleDNSDelay)
 	client, err := connect(cfg, dial, resolver)
@@ -80,6 +92,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 		resolver.Close()
 		return nil, err
 	}
+
 	return &Client{
 		UniversalClient: client,
 		Prefix:          cfg.KeyPrefix + ":",
@@ -91,25 +104,31 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 	}, nil
 }
 
-// Close closes all connections, and cancels running lookups.
+// Close closes all connections, and cancels running DNS lookups.
 func (c *Client) Close() error {
 	defer c.resolver.Close()
 	return c.UniversalClient.Close()
 }
 
-// dialTimeout grows with the timeout of a call. Otherwise, no setting could make a distant or busy Redis usable.
+// dialTimeout returns the timeout for each step of opening a connection. It grows with the timeout of a call, because
+// otherwise no setting could make a distant or busy Redis usable.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
+// connect returns the go-redis client for the configured mode.
 func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.UniversalClient, error) {
 	encryption, err := cfg.TLS.config()
 	if err != nil {
 		return nil, err
 	}
-	timeout := cfg.dialTimeout() // for a connection; contexts carry the shorter timeout
+
+	// This is the timeout of connections. The shorter timeout of a call travels in its context.
+	timeout := cfg.dialTimeout()
 	if dial == nil {
-		dial = resolver.Dialer((&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext)
+		dialer := &net.Dialer{Timeout: timeout, KeepAlive: keepAlive}
+		dial = resolver.Dialer(dialer.DialContext)
 	}
-	o := &redis.UniversalOptions{
+
+	options := &redis.UniversalOptions{
 		Addrs:                    cfg.addresses(),
 		MasterName:               cfg.MasterName,
 		DB:                       cfg.DB,
@@ -133,50 +152,45 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		DisableIdentity:          true,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
+
 	switch cfg.Mode {
 	case ModeSentinel:
-		failover := o.Failover()
-		// Enough to find out twice that a sentinel hangs, to ask all of them, and to connect to the master.
+		failover := options.Failover()
+		// This is enough to find out twice that a sentinel hangs, to ask all of them, and to connect to the master.
 		failover.DialTimeout = 2*staleDNSDelay + 5*timeout
 		return redis.NewFailoverClient(failover), nil
+
 	case ModeCluster:
-		cluster := o.Cluster()
+		cluster := options.Cluster()
 		cluster.MaxRedirects = 3 // a server that redirects a call has not executed it
 		cluster.ClusterStateReloadInterval = clusterReload
 		cluster.MinRetryBackoff = time.Millisecond
 		cluster.MaxRetryBackoff = 2 * time.Millisecond
 		return redis.NewClusterClient(cluster), nil
+
+	default:
+		return redis.NewClient(options.Simple()), nil
 	}
-	return redis.NewClient(o.Simple()), nil
 }
 
-// safeDialer adds TLS, if it is configured, and checks replies.
+// safeDialer wraps dial. Its connections use TLS if encryption is not nil, and reject replies that are too large.
 func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, network, addr)
 		if err != nil {
 			return nil, err
 		}
+
 		discardUnsentOnClose(conn)
 		socket, isSocket := conn.(syscall.Conn)
+
 		if encryption != nil {
-			own := encryption.Clone()
-			if own.ServerName == "" {
-				own.ServerName, _, _ = net.SplitHostPort(addr)
-			}
-			encrypted := tls.Client(conn, own)
-			ctx, cancel := context.WithTimeout(ctx, timeout)
-			defer cancel()
-			if err := encrypted.HandshakeContext(ctx); err != nil {
-				_ = conn.Close()
-				if IsTimeout(err) || errors.As(err, &tls.RecordHeaderError{}) {
-					// A plain Redis waits for the end of a line.
-					err = fmt.Errorf("%w: %w", errNoTLS, err)
-				}
+			conn, err = startTLS(ctx, conn, addr, encryption, timeout)
+			if err != nil {
 				return nil, err
 			}
-			conn = encrypted
 		}
+
 		checked := &replyChecker{Conn: conn}
 		if isSocket {
 			return &socketConn{Conn: checked, socket: socket, isTLS: encryption != nil}, nil
@@ -185,59 +199,100 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 	}
 }
 
+// startTLS runs the TLS handshake on a new connection to addr. If that fails, it closes the connection.
+func startTLS(
+	ctx context.Context, conn net.Conn, addr string, config *tls.Config, timeout time.Duration,
+) (net.Conn, error) {
+	config = config.Clone()
+	if config.ServerName == "" {
+		config.ServerName, _, _ = net.SplitHostPort(addr)
+	}
+	encrypted := tls.Client(conn, config)
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	if err := encrypted.HandshakeContext(ctx); err != nil {
+		_ = conn.Close()
+
+		// A timeout also points to a Redis without TLS, because that keeps waiting for the end of a line.
+		if IsTimeout(err) || errors.As(err, &tls.RecordHeaderError{}) {
+			err = fmt.Errorf("%w: %w", errNoTLS, err)
+		}
+		return nil, err
+	}
+
+	return encrypted, nil
+}
+
 var errNoTLS = errors.New("the server accepted the connection, but did not complete the TLS handshake")
 
 var errClosedWithoutReply = errors.New("the server closed a new connection without a reply")
 
 var errReplyTooLarge = fmt.Errorf("redis announces a reply of more than %d elements or %d bytes", maxElements, maxBytes)
 
-// replyChecker fails if Redis announces a reply that is too large. The client would allocate the memory for it at once,
-// which can end the process.
+// replyChecker is a connection that fails if Redis announces a reply that is too large. go-redis would allocate the
+// memory for such a reply at once, which can crash the process.
 type replyChecker struct {
 	net.Conn
 
 	hasReplied bool // whether Redis has sent anything
 
-	kind   byte // first byte of the current line: * for an array, $ for a string; 0: between two lines
-	length int  // the length that the line announces
-	skip   int  // bytes of a string that are still to come
+	kind   byte // the first byte of the current line, such as * for an array or $ for a string, or 0 between lines
+	length int  // the length that the current line announces
+	skip   int  // how many bytes of a string are still to come
 }
 
 // Read implements [net.Conn].
 func (c *replyChecker) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if !c.check(b[:n]) {
+
+	isAcceptable := c.check(b[:n])
+	if !isAcceptable {
 		return 0, errReplyTooLarge
 	}
+
 	c.hasReplied = c.hasReplied || n > 0
 	if !c.hasReplied && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) {
 		return 0, fmt.Errorf("%w: %w", errClosedWithoutReply, err)
 	}
+
 	return n, err
 }
 
+// check parses the next bytes from Redis just enough to find the lengths of arrays and strings, such as "*3\r\n" and
+// "$5\r\n". It returns false if one of them is too large.
 func (c *replyChecker) check(b []byte) bool {
 	for len(b) > 0 {
+		// Skip the contents of a string, which can be anything.
 		if c.skip > 0 {
 			n := min(c.skip, len(b))
 			c.skip -= n
 			b = b[n:]
 			continue
 		}
+
 		next := b[0]
 		b = b[1:]
+
 		switch {
 		case c.kind == 0:
 			c.kind = next
 			c.length = 0
+
 		case next == '\n':
 			if c.kind == '$' && c.length >= 0 {
 				c.skip = c.length + len("\r\n")
 			}
 			c.kind = 0
+
 		case c.kind != '*' && c.kind != '$':
+			// Other kinds of lines announce no length.
+
 		case next == '-':
-			c.length = -maxBytes // -1 is a missing value
+			// The length -1 stands for a missing value. Starting this far below 0 keeps it negative after the digit.
+			c.length = -maxBytes
+
 		case '0' <= next && next <= '9':
 			c.length = 10*c.length + int(next-'0')
 			if c.length > maxBytes || (c.kind == '*' && c.length > maxElements) {
@@ -245,16 +300,21 @@ func (c *replyChecker) check(b []byte) bool {
 			}
 		}
 	}
+
 	return true
 }
 
 // TLSConfig encrypts the connections to Redis.
 type TLSConfig struct {
-	Enabled    bool   `yaml:"enabled"`
-	CAFile     string `yaml:"ca_file" is:"file"`   // PEM; empty: the certificate authorities of the system
-	CertFile   string `yaml:"cert_file" is:"file"` // PEM; empty: no client certificate
-	KeyFile    string `yaml:"key_file" is:"file"`  // PEM; the private key for CertFile
-	ServerName string `yaml:"server_name"`         // in the certificate of the server; empty: the host of the address
+	Enabled bool `yaml:"enabled"`
+	// CAFile is a PEM file with the certificate authorities to trust. If it is empty, the system's are used.
+	CAFile string `yaml:"ca_file" is:"file"`
+	// CertFile is a PEM file with the client certificate. If it is empty, the client sends none.
+	CertFile string `yaml:"cert_file" is:"file"`
+	// KeyFile is a PEM file with the private key for CertFile.
+	KeyFile string `yaml:"key_file" is:"file"`
+	// ServerName is the name to expect in the server's certificate. It defaults to the host in the address.
+	ServerName string `yaml:"server_name"`
 }
 
 // Shorthand lets the configuration contain tls: true.
@@ -264,26 +324,32 @@ func (c TLSConfig) validate() error {
 	if c != (TLSConfig{}) && !c.Enabled {
 		return check.Errorf("tls.enabled", "must be true when another key of tls is set, got false")
 	}
+
 	return check.If((c.CertFile == "") != (c.KeyFile == ""),
 		"tls", "must have both cert_file and key_file or neither, got %q and %q", c.CertFile, c.KeyFile)
 }
 
-// config reads the files. It returns nil without encryption.
+// config reads the files and returns the configuration for crypto/tls. It returns nil if TLS is not enabled.
 func (c TLSConfig) config() (*tls.Config, error) {
 	if !c.Enabled {
 		return nil, nil
 	}
+
 	roots, err := certfile.ReadRoots(c.CAFile)
 	if err != nil {
 		return nil, check.Errorf("tls.ca_file", "%w", err)
 	}
-	out := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName, RootCAs: roots}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName, RootCAs: roots}
+
 	if c.CertFile != "" {
-		own, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil)
+		reloader, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil)
 		if err != nil {
 			return nil, check.Errorf("tls.cert_file", "%w", err)
 		}
-		out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own.Certificate(), nil }
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return reloader.Certificate(), nil
+		}
 	}
-	return out, nil
+
+	return config, nil
 }

@@ -22,7 +22,7 @@ type Config struct {
 	Addrs []string `yaml:"addrs"`
 	// Mode says what the addresses are: standalone, sentinel or cluster.
 	Mode string `yaml:"mode" needs:"url or addrs"`
-	// MasterName is the name of the master for the sentinels.
+	// MasterName is the name under which the sentinels know the master.
 	MasterName string `yaml:"master_name"`
 	// Username and Password are sent to Redis if Password is not empty.
 	Username string        `yaml:"username" needs:"url or addrs"`
@@ -34,19 +34,19 @@ type Config struct {
 	TLS TLSConfig `yaml:"tls" is:"off" needs:"url or addrs"`
 	// DB is the database number. It must be 0 for a Redis Cluster.
 	DB int `yaml:"db" needs:"url or addrs"`
-	// TimeoutMS is how long a request waits for Redis.
+	// TimeoutMS is how long a request waits for Redis, in milliseconds.
 	TimeoutMS int `yaml:"timeout_ms" needs:"url or addrs"`
 	// KeyPrefix is the beginning of all keys, before a colon. It separates clusters that share one Redis.
 	KeyPrefix string `yaml:"key_prefix" needs:"url or addrs"`
 	// OnRevocationsMissing says what happens to valid tokens while a node that has just started has not loaded the
-	// revocations: closed answers 503, open accepts them.
+	// revocations: "closed" responds with 503, and "open" accepts them.
 	OnRevocationsMissing string `yaml:"on_revocations_missing"`
 	// MinNodes is the smallest number of nodes by which limits are divided without Redis. Set it to the planned size of
 	// the cluster, so that it is right even for a node that sees no other.
 	MinNodes int `yaml:"min_nodes"`
 }
 
-// Values of [Config.Mode].
+// These are the values of [Config.Mode].
 const (
 	ModeStandalone = "standalone"
 	ModeSentinel   = "sentinel"
@@ -58,6 +58,7 @@ const (
 	maxTimeoutMS = 1000
 	maxPrefixLen = 128
 	maxDB        = 1 << 20
+
 	// MaxMembers is the largest number of nodes by which limits are divided.
 	MaxMembers = 1000
 )
@@ -72,16 +73,18 @@ func DefaultConfig() Config {
 	}
 }
 
-// Enabled reports whether the node has a Redis.
+// Enabled reports whether Redis is configured.
 func (c Config) Enabled() bool { return c.URL != "" || len(c.addresses()) > 0 }
 
-// Validate returns all errors. Each is a [check.FieldError].
+// Validate checks the configuration and returns all errors joined. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	c, err := c.expandURL()
 	if err != nil {
 		return err // further errors could be its consequences
 	}
+
 	errs := []error{c.validateMode()}
+
 	for i, addr := range c.Addrs {
 		path := fmt.Sprintf("addrs[%d]", i)
 		shown := secret.InURL(addr)
@@ -91,7 +94,8 @@ func (c Config) Validate() error {
 			check.If(!isURL && addr != "" && !validAddr(addr),
 				path, "must be host:port with a port from 1 to 65535, got %q", shown))
 	}
-	return errors.Join(append(errs,
+
+	errs = append(errs,
 		check.If(c.Username != "" && c.Password == "", "password", "must not be empty when username is set"),
 		check.If(c.DB < 0 || c.DB > maxDB, "db", "must be from 0 to %d, got %d", maxDB, c.DB),
 		check.If(c.TimeoutMS < minTimeoutMS || c.TimeoutMS > maxTimeoutMS,
@@ -103,17 +107,20 @@ func (c Config) Validate() error {
 		check.If(c.MinNodes < 1 || c.MinNodes > MaxMembers,
 			"min_nodes", "must be from 1 to %d, got %d", MaxMembers, c.MinNodes),
 		c.TLS.validate(),
-	)...)
+	)
+	return errors.Join(errs...)
 }
 
 // validateMode checks the fields whose meaning depends on the mode.
 func (c Config) validateMode() error {
-	n := len(c.addresses())
+	addrCount := len(c.addresses())
 	return errors.Join(
 		check.OneOf("mode", c.Mode, ModeStandalone, ModeSentinel, ModeCluster),
-		check.If(c.Mode == ModeStandalone && n > 1, "addrs", "must be at most one address in mode %s, got %d; "+
-			"for a replica, use mode %s with the addresses of three sentinels", c.Mode, n, ModeSentinel),
-		check.If(c.Mode == ModeSentinel && n > 0 && c.MasterName == "", "master_name", "must not be empty in mode %s", c.Mode),
+		check.If(c.Mode == ModeStandalone && addrCount > 1,
+			"addrs", "must be at most one address in mode %s, got %d; "+
+				"for a replica, use mode %s with the addresses of three sentinels", c.Mode, addrCount, ModeSentinel),
+		check.If(c.Mode == ModeSentinel && addrCount > 0 && c.MasterName == "",
+			"master_name", "must not be empty in mode %s", c.Mode),
 		check.If(c.Mode == ModeCluster && c.DB != 0, "db", "must be 0 in mode %s, got %d", c.Mode, c.DB),
 		check.If(c.Mode != ModeSentinel && c.MasterName != "",
 			"master_name", "must be empty in mode %s, got %q", c.Mode, c.MasterName),
@@ -137,11 +144,13 @@ func (c Config) timeout() time.Duration {
 	return time.Duration(c.TimeoutMS) * time.Millisecond
 }
 
+// validAddr reports whether addr has the form host:port, with a port from 1 to 65535.
 func validAddr(addr string) bool {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" || strings.ContainsAny(host, " \t\r\n/") {
 		return false
 	}
-	n, err := strconv.Atoi(port)
-	return err == nil && n >= 1 && n <= 65535
+
+	number, err := strconv.Atoi(port)
+	return err == nil && number >= 1 && number <= 65535
 }

@@ -14,9 +14,13 @@ import (
 const (
 	// versionLength is the length of [Field.Version].
 	versionLength = 28
-	// One command carries at most this many fields and about this many bytes, so that it does not delay rate limits.
-	batchFields, batchBytes = 200, 128 << 10
-	ownersName              = "owner"
+
+	// One command carries at most batchFields fields and about batchBytes bytes, so that it does not delay rate limits.
+	batchFields = 200
+	batchBytes  = 128 << 10
+
+	// ownersName is the name of the value that lists the owners, see [Hashes.SetOwners].
+	ownersName = "owner"
 )
 
 // Hashes are Redis hashes in which each field has a version, and the higher version wins.
@@ -24,26 +28,39 @@ type Hashes struct{ Client *Client }
 
 // Field is a field of a hash.
 type Field struct {
-	Name string // not empty
+	Name string // must not be empty
 	// Version has 28 digits. The last 10 are a random number below 2^32.
 	Version string
 	Value   []byte
 }
 
-// writeFields keeps the higher version of each field, and in the field "" the sum of their random numbers modulo 2^32.
+// writeFields is the script that keeps the higher version of each field. It also maintains the digest of the hash in
+// the field "": the sum of the random numbers in all versions, modulo 2^32.
+//
 // ARGV has the lifetime of the hash in seconds, and then the name, the version and the value of each field.
 const writeFields = `
 local digest = redis.pcall("HGET", KEYS[1], "")
 if type(digest) == "table" then
-  if not string.find(digest.err, "WRONGTYPE") then return digest end
+  if not string.find(digest.err, "WRONGTYPE") then
+    return digest
+  end
+
+  -- Somebody has stored something else in the key.
   redis.call("DEL", KEYS[1])
   digest = 0
 end
 digest = tonumber(digest or 0) or 0
-local function nonce(version) return tonumber(string.sub(version, 19)) or 0 end
+
+local function nonce(version)
+  return tonumber(string.sub(version, 19)) or 0
+end
+
 for i = 2, #ARGV, 3 do
-  local name, version, value = ARGV[i], ARGV[i + 1], ARGV[i + 2]
+  local name = ARGV[i]
+  local version = ARGV[i + 1]
+  local value = ARGV[i + 2]
   local old = string.sub(redis.call("HGET", KEYS[1], name) or "", 1, 28)
+
   if value == "" and version == old then
     redis.call("HDEL", KEYS[1], name)
     digest = digest - nonce(old)
@@ -52,21 +69,32 @@ for i = 2, #ARGV, 3 do
     digest = digest - nonce(old) + nonce(version)
   end
 end
+
 redis.call("HSET", KEYS[1], "", string.format("%.0f", digest % 4294967296))
 return redis.call("EXPIRE", KEYS[1], ARGV[1])`
 
-// Write stores fields unless the hash has them with higher versions. A field without a value deletes
-// exactly its version.
+// Write stores fields unless the hash has them with higher versions. A field without a value deletes the stored field,
+// but only if that has exactly the same version.
 func (h Hashes) Write(ctx context.Context, hash string, fields []Field) error {
+	const argsPerField = 3
+
 	for len(fields) > 0 {
+		// Move as many fields into the command as fit.
 		args := []any{int(valueTime.Seconds())}
-		for size := 0; len(fields) > 0 && size < batchBytes && len(args) < 3*batchFields; fields = fields[1:] {
-			args, size = append(args, fields[0].Name, fields[0].Version, fields[0].Value), size+len(fields[0].Value)
+		size := 0
+		for len(fields) > 0 && size < batchBytes && len(args) < argsPerField*batchFields {
+			field := fields[0]
+			fields = fields[1:]
+
+			args = append(args, field.Name, field.Version, field.Value)
+			size += len(field.Value)
 		}
+
 		if err := h.Client.Eval(ctx, writeFields, []string{h.key(hash)}, args...).Err(); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -76,41 +104,66 @@ func (h Hashes) Digest(ctx context.Context, hash string) (uint32, error) {
 	if errors.Is(err, redis.Nil) || redis.HasErrorPrefix(err, "WRONGTYPE") {
 		return 0, nil
 	}
+
 	digest, _ := strconv.ParseUint(text, 10, 32)
 	return uint32(digest), err
 }
 
 // Scan calls each for every field. A field may be visited twice.
+//
+// It does not know in advance how large the fields are. So it starts with small pages, and adapts their size to about
+// batchBytes.
 func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
-	const maxTimeouts = 3 // in a row; one slow reply among hundreds must not make a large hash unreadable
-	for cursor, count, timeouts := uint64(0), 4, 0; ; {
-		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", int64(count)).Result()
+	const (
+		firstPageFields = 4
+		// maxTimeouts is how many timeouts in a row are retried. One slow reply among hundreds must not make a large
+		// hash unreadable.
+		maxTimeouts = 3
+	)
+
+	var cursor uint64
+	pageFields := firstPageFields
+	timeouts := 0
+
+	for {
+		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", int64(pageFields)).Result()
 		switch {
 		case redis.HasErrorPrefix(err, "WRONGTYPE"):
-			return nil // Write replaces it
+			return nil // Write replaces the key
 		case os.IsTimeout(err) && ctx.Err() == nil && timeouts < maxTimeouts:
-			count = max(count/4, 1)
-			timeouts = timeouts + 1
+			pageFields = max(pageFields/4, 1)
+			timeouts++
 			continue
 		case err != nil:
 			return err
 		}
-		size := 1
+
+		pageBytes := 1 // never 0, because it is a divisor
 		for ; len(pairs) >= 2; pairs = pairs[2:] {
-			if name, text := pairs[0], pairs[1]; name != "" {
-				end := min(len(text), versionLength)
-				each(Field{Name: name, Version: text[:end], Value: []byte(text[end:])})
-				size += len(text)
+			name := pairs[0]
+			text := pairs[1]
+			if name == "" {
+				continue // this field holds the digest
 			}
+
+			versionEnd := min(len(text), versionLength)
+			each(Field{Name: name, Version: text[:versionEnd], Value: []byte(text[versionEnd:])})
+			pageBytes += len(text)
 		}
+
 		if next == 0 {
 			return nil
 		}
-		cursor, timeouts, count = next, 0, max(min(count*batchBytes/size, 2*count, 2*batchFields), 1)
+		cursor = next
+		timeouts = 0
+
+		// Aim for batchBytes, but at most double the number of fields.
+		fitting := pageFields * batchBytes / pageBytes
+		pageFields = max(min(fitting, 2*pageFields, 2*batchFields), 1)
 	}
 }
 
-// Owners returns what SetOwners has stored, or nothing.
+// Owners returns the names that [Hashes.SetOwners] has stored. The result is empty if there are none.
 func (h Hashes) Owners(ctx context.Context) ([]string, error) {
 	text, err := Values(h).Get(ctx, ownersName)
 	return strings.Fields(string(text)), err
@@ -121,10 +174,10 @@ func (h Hashes) SetOwners(ctx context.Context, owners []string) error {
 	return Values(h).Put(ctx, ownersName, []byte(strings.Join(owners, " ")))
 }
 
-// OwnersKey returns the Redis key that has the owners.
+// OwnersKey returns the Redis key that holds the owners.
 func (h Hashes) OwnersKey() string { return Values(h).valueKey(ownersName) }
 
-// Now returns the time of Redis.
+// Now returns the time on the Redis clock.
 func (h Hashes) Now(ctx context.Context) (time.Time, error) { return h.Client.Time(ctx).Result() }
 
 func (h Hashes) key(hash string) string { return h.Client.Prefix + "map:" + hash }

@@ -1,7 +1,6 @@
 package redisclient
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
-// States of the circuit breaker. The metric shows these numbers.
+// These are the states of the circuit breaker. The metric shows these numbers.
 const (
 	closed int32 = iota
 	halfOpen
@@ -27,37 +26,41 @@ const (
 const (
 	// FailuresToOpen is the number of failed calls in a row after which Redis counts as down.
 	FailuresToOpen = 5
-	probesToClose  = 3 // consecutive successes
+	// probesToClose is the number of successful probes in a row after which Redis counts as available again.
+	probesToClose = 3
 
-	minBackoff = 250 * time.Millisecond // between two attempts to return to Redis
+	// minBackoff and maxBackoff bound the time between two attempts to return to Redis.
+	minBackoff = 250 * time.Millisecond
 	maxBackoff = 5 * time.Second
 
-	probeInterval = time.Second            // between two probes while Redis is available
-	peerInterval  = 100 * time.Millisecond // between checks of the other nodes during an outage
+	// probeInterval is the time between two probes while Redis is available.
+	probeInterval = time.Second
+	// peerInterval is how often a node checks during an outage whether another node has returned to Redis.
+	peerInterval = 100 * time.Millisecond
 )
 
-// Reasons why Redis is down. The log and its documentation use these words.
+// These are the reasons why Redis can be down. The log and its documentation use these words.
 const (
-	ReasonTimeout    = "timeout"    // it replies too late, or not at all
-	ReasonConnection = "connection" // it refuses or breaks connections
-	ReasonError      = "error"      // it replies with an error
+	ReasonTimeout    = "timeout"    // Redis replies too late, or not at all
+	ReasonConnection = "connection" // connections to Redis are refused, or break
+	ReasonError      = "error"      // Redis replies with an error
 )
 
 // Event is why [Watcher.Sync] is called.
 type Event uint8
 
-// The events.
+// These are the events.
 const (
 	Tick      Event = iota // a second has passed while Redis is available
-	Recovered              // an outage has ended
-	DataLost               // Redis is empty, or has an older copy of its data. It can still count as down
+	Recovered              // an outage is over
+	DataLost               // Redis is empty, or has an older copy of its data; it may still count as down
 )
 
 // Watcher keeps state in Redis, and repairs it after a fault. Prepare and Sync are called one at a time.
 type Watcher interface {
 	// RedisDown is called when an outage begins. It must not block.
 	RedisDown(cause error)
-	// Prepare is called at the start, and before an outage ends. An error keeps the breaker open.
+	// Prepare is called at the start, and before the breaker closes after an outage. An error keeps the breaker open.
 	Prepare(ctx context.Context) error
 	// Sync sends Redis what it has missed.
 	Sync(ctx context.Context, event Event)
@@ -67,11 +70,12 @@ type Watcher interface {
 type HealthOptions struct {
 	// Now is a monotonic clock in nanoseconds.
 	Now func() int64
-	// Rand returns numbers from 0 to 1. nil: math/rand.
+	// Rand returns numbers from 0 to 1. If it is nil, math/rand is used.
 	Rand func() float64
-	// MembersWithoutRedis returns how many other nodes have no Redis. nil: there are none.
+	// MembersWithoutRedis returns how many other nodes have no Redis. If it is nil, there are none.
 	MembersWithoutRedis func() int
-	Log                 zerolog.Logger
+
+	Log zerolog.Logger
 }
 
 // Health is the circuit breaker that decides whether requests call Redis. All methods are safe for concurrent use.
@@ -86,32 +90,33 @@ type Health struct {
 	HealthOptions
 
 	client  *Client
-	timeout int64 // per call, in nanoseconds
+	timeout int64 // the timeout of a call, in nanoseconds
 	probe   func(ctx context.Context) (lostData bool, err error)
 
 	state    atomic.Int32
-	openedAt atomic.Int64
+	openedAt atomic.Int64  // when the breaker last opened after it was closed
 	opened   chan struct{} // receives a value when the breaker opens
 
-	// For IsStalled.
+	// IsStalled uses these fields.
 	repliedAt atomic.Int64 // when Redis last replied, in time or not
 	lateAt    atomic.Int64 // when a request last waited for the whole timeout
-	waiting   atomic.Int64 // requests that wait for a reply
+	waiting   atomic.Int64 // how many requests wait for a reply
 
-	mu       sync.Mutex
+	mu       sync.Mutex // guards the fields below
 	watchers []Watcher
 	failures failures
 }
 
 // failures is what the breaker remembers about failed calls.
 type failures struct {
-	inRow    int
-	lastLate int64         // when a timeout last counted for inRow
-	backoff  time.Duration // upper bound of the next backoff
-	closedAt int64
-	reason   string // why the last outage began
-	cause    error  // the latest error of that outage
-	advice   string // already logged for this outage
+	inRow    int           // how many calls have failed in a row
+	lastLate int64         // when a timeout last counted toward inRow
+	backoff  time.Duration // the upper bound of the next backoff
+	closedAt int64         // when the breaker last closed
+
+	reason string // why the last outage began
+	cause  error  // the latest error of that outage
+	advice string // the advice that was last logged for that outage
 }
 
 // NewHealth returns a closed breaker. The caller must call [Health.Run]. If client is nil, Redis is never available.
@@ -122,12 +127,24 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 	if o.MembersWithoutRedis == nil {
 		o.MembersWithoutRedis = func() int { return 0 }
 	}
-	h := &Health{HealthOptions: o, client: client, opened: make(chan struct{}, 1), failures: failures{backoff: minBackoff}}
+
+	h := &Health{
+		HealthOptions: o,
+		client:        client,
+		opened:        make(chan struct{}, 1),
+		failures:      failures{backoff: minBackoff},
+	}
+
 	if client != nil {
-		p := &prober{client: client, node: strconv.FormatUint(rand.Uint64(), 36), counts: map[string]int64{}}
+		p := &prober{
+			client: client,
+			node:   strconv.FormatUint(rand.Uint64(), 36),
+			counts: map[string]int64{},
+		}
 		h.timeout = int64(client.Timeout)
 		h.probe = p.probe
 	}
+
 	return h
 }
 
@@ -150,10 +167,10 @@ func (h *Health) IsAvailable() bool { return h.probe != nil && h.state.Load() ==
 // State returns 0 if the breaker is closed, 1 if it is half open, and 2 if it is open.
 func (h *Health) State() int { return int(h.state.Load()) }
 
-// DownSince returns when the last outage began.
+// DownSince returns when the last outage began, on the clock of [HealthOptions.Now].
 func (h *Health) DownSince() int64 { return h.openedAt.Load() }
 
-// Reason returns the Reason constant of the last outage, or "" if there was none.
+// Reason returns [ReasonTimeout], [ReasonConnection] or [ReasonError] for the last outage, or "" if there was none.
 func (h *Health) Reason() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -164,23 +181,28 @@ func (h *Health) Reason() string {
 func (h *Health) Failure() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.failures.cause == nil {
 		return ""
 	}
+
 	text := h.withAdvice(h.failures.cause).Error()
-	if strings.Contains(text, h.client.addrs) { // as in an error of package net
+	if strings.Contains(text, h.client.addrs) { // errors from package net already name the address
 		return text
 	}
 	return h.client.addrs + ": " + text
 }
 
-// Await lets a request wait for its reply. It returns [ErrLate] after the timeout, or the error of ctx.
-// timer must be stopped.
+// Await blocks a request until it can receive from replied. It returns [ErrLate] if the timeout expires first, or the
+// error of ctx if that is done first. The caller provides the timer, which must be stopped.
 func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time.Timer) error {
-	timer.Reset(time.Duration(h.timeout)) // and not the deadline of ctx, which a client can choose
+	// Whether Redis is late must not depend on the deadline of ctx, because a client can choose that.
+	timer.Reset(time.Duration(h.timeout))
 	defer timer.Stop()
+
 	h.waiting.Add(1)
 	defer h.waiting.Add(-1)
+
 	select {
 	case <-replied:
 		return nil
@@ -194,41 +216,51 @@ func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time
 // IsStalled notices a hanging Redis before the breaker opens. It reports whether a request has just timed out without
 // a reply to any call, and another request is still waiting.
 //
-// Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, one
-// at a time has to. The breaker opens after about 300 ms.
+// Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, only
+// one request at a time has to wait. The breaker opens after about 300 ms.
 func (h *Health) IsStalled(now int64) bool {
 	lateAt := h.lateAt.Load()
-	return now-lateAt < h.timeout && h.repliedAt.Load() <= lateAt-h.timeout && h.waiting.Load() > 0
+	hasJustTimedOut := now-lateAt < h.timeout
+	return hasJustTimedOut && h.repliedAt.Load() <= lateAt-h.timeout && h.waiting.Load() > 0
 }
 
 // Replied notes that Redis has replied to a call, in time or not.
 func (h *Health) Replied() { h.repliedAt.Store(h.Now()) }
 
-// Report counts the result of a call: nil if Redis has replied in time.
+// Report counts the result of a call. err is nil if Redis has replied in time. If the breaker opens, Report tells the
+// watchers.
 func (h *Health) Report(err error) {
 	if errors.Is(err, ErrLate) {
 		h.lateAt.Store(h.Now())
 	}
-	if !h.opensAfter(err) {
+
+	hasOpened := h.countResult(err)
+	if !hasOpened {
 		return
 	}
+
 	for _, w := range h.allWatchers() {
 		w.RedisDown(h.withAdvice(err))
 	}
+
 	select {
 	case h.opened <- struct{}{}:
-	default: // Run has not received the last one yet
+	default: // Run has not received the previous value yet
 	}
 }
 
-func (h *Health) opensAfter(err error) bool {
+// countResult counts the result of a call, and opens the breaker if too many calls have failed in a row.
+func (h *Health) countResult(err error) (hasOpened bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	f := &h.failures
 	if err == nil || h.state.Load() != closed {
 		f.inRow = 0
 		return false
 	}
+
+	// Calls that time out together count as one failure.
 	now := h.Now()
 	reason := reasonOf(err)
 	if reason != ReasonTimeout {
@@ -240,10 +272,17 @@ func (h *Health) opensAfter(err error) bool {
 	if f.inRow < FailuresToOpen {
 		return false
 	}
+
+	// If Redis was available for some time, this is a new outage, and the backoff starts over.
 	if now-f.closedAt > int64(maxBackoff) {
-		f.backoff = minBackoff // Redis was available for some time
+		f.backoff = minBackoff
 	}
-	f.inRow, f.reason, f.cause, f.advice = 0, reason, err, h.client.Advice(err)
+
+	f.inRow = 0
+	f.reason = reason
+	f.cause = err
+	f.advice = h.client.Advice(err)
+
 	h.openedAt.Store(now)
 	h.state.Store(open)
 	return true
@@ -257,44 +296,59 @@ func (h *Health) withAdvice(err error) error {
 	return err
 }
 
+// reasonOf returns the Reason constant for the error of a call.
 func reasonOf(err error) string {
 	switch {
 	case IsTimeout(err):
 		return ReasonTimeout
 	case isReply(err):
 		return ReasonError
+	default:
+		return ReasonConnection
 	}
-	return ReasonConnection
 }
 
-// Run probes Redis and calls the watchers until ctx ends.
+// Run probes Redis and calls the watchers until ctx is canceled.
 func (h *Health) Run(ctx context.Context) {
-	_ = h.prepare(ctx) // requests see the same errors
+	// These errors can be ignored, because requests run into them too.
+	_ = h.prepare(ctx)
 	_ = h.probeOnce(ctx)
+
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
+
 		case <-ticker.C:
 			if h.IsAvailable() {
 				h.sync(ctx, Tick)
-				if err := h.probeOnce(ctx); err != nil && ctx.Err() == nil {
+
+				err := h.probeOnce(ctx)
+				if err != nil && ctx.Err() == nil {
 					h.Report(err)
 				}
 			}
+
 		case <-h.opened:
-			for h.backOff(ctx, h.nextBackoff()) && !h.Recover(ctx) {
+			for h.backOff(ctx, h.nextBackoff()) {
+				hasRecovered := h.Recover(ctx)
+				if hasRecovered {
+					break
+				}
 			}
 			ticker.Reset(probeInterval)
 		}
 	}
 }
 
-// Recover makes one attempt to end an outage, and reports whether it has ended. [Health.Run] calls it.
+// Recover makes one attempt to return to Redis after an outage, and reports whether it has succeeded. [Health.Run]
+// calls it.
 func (h *Health) Recover(ctx context.Context) bool {
 	h.state.Store(halfOpen)
+
 	var err error
 	for i := 0; i < probesToClose && err == nil; i++ {
 		err = h.probeOnce(ctx)
@@ -303,34 +357,53 @@ func (h *Health) Recover(ctx context.Context) bool {
 		err = h.prepare(ctx)
 	}
 
-	h.mu.Lock()
-	// An outage can turn out to need an operator, for example to correct a password or a certificate.
-	f := &h.failures
-	advice := h.client.Advice(err)
-	f.cause = cmp.Or(err, f.cause)
-	isNews := err != nil && ctx.Err() == nil && ((f.reason == ReasonTimeout && !IsTimeout(err)) || (advice != "" && advice != f.advice))
-	if isNews {
-		f.reason = reasonOf(err)
-		f.advice = advice
-	} else if err == nil {
-		f.closedAt = h.Now()
-	}
-	h.mu.Unlock()
-	if isNews {
-		h.Log.Warn().Err(h.withAdvice(err)).Msg("redis: still unavailable")
-	}
 	if err != nil {
+		isNews := h.noteFailedRecovery(ctx, err)
+		if isNews {
+			h.Log.Warn().Err(h.withAdvice(err)).Msg("redis: still unavailable")
+		}
+
 		h.state.Store(open)
 		return false
 	}
+
+	h.mu.Lock()
+	h.failures.closedAt = h.Now()
+	h.mu.Unlock()
+
 	h.state.Store(closed)
 	h.sync(ctx, Recovered)
+	return true
+}
+
+// noteFailedRecovery records why an attempt to recover has failed, and reports whether that is worth logging. An outage
+// can turn out to need an operator, for example to correct a password or a certificate.
+func (h *Health) noteFailedRecovery(ctx context.Context, err error) (isNews bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	f := &h.failures
+	f.cause = err
+	if ctx.Err() != nil {
+		return false
+	}
+
+	advice := h.client.Advice(err)
+	isNoLongerTimeout := f.reason == ReasonTimeout && !IsTimeout(err)
+	hasNewAdvice := advice != "" && advice != f.advice
+	if !isNoLongerTimeout && !hasNewAdvice {
+		return false
+	}
+
+	f.reason = reasonOf(err)
+	f.advice = advice
 	return true
 }
 
 // Close opens the breaker for good. [Health.Run] must have returned.
 func (h *Health) Close() { h.state.Store(open) }
 
+// probeOnce sends one probe. If that shows that Redis has lost data, it lets the watchers restore it.
 func (h *Health) probeOnce(ctx context.Context) error {
 	lostData, err := h.probe(ctx)
 	if lostData {
@@ -340,6 +413,7 @@ func (h *Health) probeOnce(ctx context.Context) error {
 	return err
 }
 
+// prepare calls [Watcher.Prepare] on all watchers, and stops at the first error.
 func (h *Health) prepare(ctx context.Context) error {
 	for _, w := range h.allWatchers() {
 		if err := w.Prepare(ctx); err != nil {
@@ -349,6 +423,7 @@ func (h *Health) prepare(ctx context.Context) error {
 	return nil
 }
 
+// sync calls [Watcher.Sync] on all watchers.
 func (h *Health) sync(ctx context.Context, event Event) {
 	for _, w := range h.allWatchers() {
 		w.Sync(ctx, event)
@@ -359,27 +434,31 @@ func (h *Health) sync(ctx context.Context, event Event) {
 func (h *Health) nextBackoff() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	d := minBackoff + time.Duration(h.Rand()*float64(h.failures.backoff-minBackoff))
+
+	jitter := time.Duration(h.Rand() * float64(h.failures.backoff-minBackoff))
 	h.failures.backoff = min(2*h.failures.backoff, maxBackoff)
-	return d
+	return minBackoff + jitter
 }
 
-// backOff sleeps for d, or until another node uses Redis again, but at least for minBackoff. It returns
-// false when ctx ends.
+// backOff sleeps for d. It wakes up early if another node returns to Redis, but not during the first minBackoff. It
+// returns false if ctx is canceled.
 func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
 	if !deadline.Sleep(ctx, min(d, minBackoff)) {
 		return false
 	}
-	before := h.MembersWithoutRedis()
+
+	previous := h.MembersWithoutRedis()
 	for rest := d - minBackoff; rest > 0; rest -= peerInterval {
 		if !deadline.Sleep(ctx, min(rest, peerInterval)) {
 			return false
 		}
-		now := h.MembersWithoutRedis()
-		if now < before {
+
+		current := h.MembersWithoutRedis()
+		if current < previous {
 			return true
 		}
-		before = now
+		previous = current
 	}
+
 	return true
 }

@@ -11,57 +11,77 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// maxProbeKeys is how many names are tried to find a key on each master. With a hash tag in the key prefix, all keys
-// are on one master, and so are all limits.
-const maxProbeKeys = 4096
+const (
+	// maxProbeKeys is how many names are tried to find a key on each master. The search must be bounded, because a hash
+	// tag in the key prefix puts all keys, and so all limits, on one master.
+	maxProbeKeys = 4096
+	// redirectKeys is how many keys [prober.checkRedirects] reads. That many are spread over all masters of a cluster.
+	redirectKeys = 32
 
-// The counter of a node that has stopped expires. A running node extends it after this many probes.
-const counterTTL, probesPerExpire = time.Hour, 600
+	// counterTTL is the time after which the counter of a stopped node expires.
+	counterTTL = time.Hour
+	// probesPerExpire is the number of probes after which a running node extends that time.
+	probesPerExpire = 600
+)
 
-// prober shows that each master accepts writes and replies in time. It increments a counter of this node on each. If
-// a counter is not higher than last time, that master has lost data.
+// prober verifies that each master accepts writes and replies in time. It increments a counter for this node on each
+// master. If a counter is not higher than last time, that master has lost data.
 type prober struct {
 	client *Client
-	node   string // a random name of this process
+	node   string // a random name for this process
 
-	hasAllKeys atomic.Bool // checkRedirects has passed
+	hasAllKeys atomic.Bool // checkRedirects has found that the server serves all keys
 
 	mu     sync.Mutex
-	counts map[string]int64 // by key
+	counts map[string]int64 // the last value of each counter, by key
 }
 
+// probe increments the counters on all masters concurrently, and reports whether any master has lost data.
 func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, p.client.SetupTimeout)
 	defer cancel()
+
 	keys, err := p.keys(ctx)
-	var all sync.WaitGroup
+
+	var increments sync.WaitGroup
 	for _, key := range keys {
-		all.Go(func() {
-			count, failure := p.increment(ctx, key)
+		increments.Go(func() {
+			count, incrementErr := p.increment(ctx, key)
+
 			p.mu.Lock()
 			defer p.mu.Unlock()
+
 			if count > 0 {
 				lostData = lostData || count <= p.counts[key]
 				p.counts[key] = count
 			}
-			err = errors.Join(err, failure)
+			err = errors.Join(err, incrementErr)
 		})
 	}
-	all.Wait()
+	increments.Wait()
+
 	return lostData, err
 }
 
 // keys returns one key for each master.
 func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 	name := p.client.Prefix + "probes:" + p.node
+
 	cluster, isCluster := p.client.UniversalClient.(*redis.ClusterClient)
 	if !isCluster {
 		return []string{name}, p.checkRedirects(ctx, name)
 	}
+
 	var masters atomic.Int64
-	if err := cluster.ForEachMaster(ctx, func(context.Context, *redis.Client) error { masters.Add(1); return nil }); err != nil {
+	err = cluster.ForEachMaster(ctx, func(context.Context, *redis.Client) error {
+		masters.Add(1)
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
+
+	// Try one name after the other until each master has a key.
 	covered := map[*redis.Client]bool{}
 	for i := 0; i < maxProbeKeys && len(keys) < int(masters.Load()); i++ {
 		key := name + ":" + strconv.Itoa(i)
@@ -69,52 +89,67 @@ func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if !covered[master] {
-			covered[master], keys = true, append(keys, key)
+			covered[master] = true
+			keys = append(keys, key)
 		}
 	}
+
 	return keys, nil
 }
 
-// checkRedirects fails if the server is one of several masters of a Redis Cluster. Otherwise, the probes would succeed
-// whenever that master has their key, and end each outage although most calls fail.
+// checkRedirects fails if the server is one of several masters in a Redis Cluster, although the client is not in
+// cluster mode. Without this check, the probes would succeed whenever that master has their key, and would close the
+// breaker although most calls fail.
 func (p *prober) checkRedirects(ctx context.Context, name string) error {
 	if p.hasAllKeys.Load() {
 		return nil
 	}
+
 	pipe := p.client.Pipeline()
-	for i := range 32 { // they are spread over all masters
+	for i := range redirectKeys {
 		pipe.Get(ctx, name+":"+strconv.Itoa(i))
 	}
 	commands, err := pipe.Exec(ctx)
+
 	for _, command := range commands {
 		if redis.HasErrorPrefix(command.Err(), "MOVED") {
 			return command.Err()
 		}
 	}
+
+	// The keys do not exist, so redis.Nil means that the server has replied. The probe reports any other error.
 	p.hasAllKeys.Store(errors.Is(err, redis.Nil))
-	return nil // the probe reports other errors
+	return nil
 }
 
-// increment returns the new count, or 0 without a reply. The first command on a connection takes several
-// round trips, so a slow one gets a second chance. Otherwise, a node would never return to a Redis that is
-// fast enough for its checks.
+// increment increments a counter and returns its new value, or 0 if Redis has not replied. It returns [ErrLate] if
+// Redis is too slow.
+//
+// A slow call gets a second chance, because the first command on a connection takes several round trips. Otherwise a
+// node would never return to a Redis that is fast enough for its checks.
 func (p *prober) increment(ctx context.Context, key string) (count int64, err error) {
 	for range 2 {
 		start := time.Now()
 		count, err = p.client.Incr(ctx, key).Result()
-		if isReply(err) { // if somebody has replaced the number, it must not stay broken
-			if err = p.client.Set(ctx, key, 1, 0).Err(); err == nil {
+		if isReply(err) {
+			// Somebody may have replaced the number with something else. The counter must not stay broken.
+			err = p.client.Set(ctx, key, 1, 0).Err()
+			if err == nil {
 				count = 1
 			}
 		}
 		isInTime := time.Since(start) <= p.client.Timeout
+
 		if count%probesPerExpire == 1 {
 			p.client.Expire(ctx, key, counterTTL)
 		}
+
 		if err != nil || isInTime {
 			return count, err
 		}
 	}
+
 	return count, ErrLate
 }

@@ -19,9 +19,12 @@ import (
 )
 
 // Script is a Lua script that returns a list of integers.
-type Script struct{ Source, Digest string }
+type Script struct {
+	Source string
+	Digest string // the SHA-1 of Source in hexadecimal, as EVALSHA needs it
+}
 
-// NewScript computes the digest by which Redis knows the script.
+// NewScript returns a script with the digest by which Redis knows it.
 func NewScript(source string) Script {
 	sum := sha1.Sum([]byte(source))
 	return Script{Source: source, Digest: hex.EncodeToString(sum[:])}
@@ -35,7 +38,7 @@ func NewCall(ctx context.Context, command []any) Call {
 	return Call{redis.NewIntSliceCmd(ctx, command...)}
 }
 
-// NoRetry is called by go-redis.
+// NoRetry tells go-redis not to repeat the call.
 func (Call) NoRetry() bool { return true }
 
 // HasReply reports whether Redis has returned a value.
@@ -47,24 +50,28 @@ func (c Call) HasReply() bool { return c.Val() != nil }
 func (c *Client) Load(ctx context.Context, script Script, conns int) {
 	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
 	defer cancel()
-	var all sync.WaitGroup
+
+	var loads sync.WaitGroup
 	for range conns {
-		all.Go(func() { c.ScriptLoad(ctx, script.Source) })
+		loads.Go(func() { c.ScriptLoad(ctx, script.Source) })
 	}
-	all.Wait()
+	loads.Wait()
 }
 
 // Run sends calls in one write, and sets their results. If Redis does not know the script, it has executed nothing, so
 // these calls are sent again with the source.
 func (c *Client) Run(ctx context.Context, script Script, calls []Call) {
 	SendOnce(ctx, c, calls)
+
 	var missed []Call
 	for i := range calls {
 		if redis.HasErrorPrefix(calls[i].Err(), "NOSCRIPT") {
-			calls[i] = NewCall(ctx, append([]any{"eval", script.Source}, calls[i].Args()[2:]...))
+			keysAndArgs := calls[i].Args()[2:] // everything after "evalsha" and the digest
+			calls[i] = NewCall(ctx, append([]any{"eval", script.Source}, keysAndArgs...))
 			missed = append(missed, calls[i])
 		}
 	}
+
 	if len(missed) > 0 {
 		SendOnce(ctx, c, missed)
 	}
@@ -80,81 +87,104 @@ type Once interface {
 func SendOnce[C Once](ctx context.Context, c *Client, commands []C) {
 	pipe := c.Pipeline()
 	for _, cmd := range commands {
-		_ = pipe.Process(ctx, cmd) // only queues
+		_ = pipe.Process(ctx, cmd) // this only queues the command
 	}
 	_, err := pipe.Exec(ctx)
+
 	for _, cmd := range commands {
-		// If a new connection fails, for example because of a wrong password, go-redis sets no error.
+		// If a new connection fails, for example because of a wrong password, go-redis sets no error on the commands.
 		if err != nil && cmd.Err() == nil && !cmd.HasReply() {
 			cmd.SetErr(err)
 		}
 	}
 }
 
-// Listen passes the messages of a channel to receive until ctx ends, and subscribes again after any failure. Each
-// subscription begins with an empty message, because others may have been missed. The name of the channel begins with
-// the key prefix up to its first brace, because that is the part that a script can find in a key.
+// Listen passes the messages of a channel to receive until ctx is canceled, and subscribes again after any failure.
+// Each subscription begins with an empty message, which tells the receiver that it may have missed messages.
+//
+// Listen prepends the key prefix to the channel's name, but only up to the prefix's first brace. That is the part that
+// a script can extract from a key.
 func (c *Client) Listen(ctx context.Context, channel string, log zerolog.Logger, receive func(message string)) {
 	prefix, _, _ := strings.Cut(c.Prefix, "{")
-	for warned := false; ctx.Err() == nil; deadline.Sleep(ctx, probeInterval) {
-		err := c.subscribe(ctx, prefix+channel, receive)
-		if isReply(err) && !warned {
-			warned = true
-			log.Warn().Err(err).Str("channel", prefix+channel).
+	channel = prefix + channel
+
+	hasWarned := false
+	for ctx.Err() == nil {
+		err := c.subscribe(ctx, channel, receive)
+		if isReply(err) && !hasWarned {
+			hasWarned = true
+			log.Warn().Err(err).Str("channel", channel).
 				Msg("redis: cannot subscribe, so queued requests wait longer than necessary")
 		}
+
+		deadline.Sleep(ctx, probeInterval)
 	}
 }
 
+// subscribe runs one subscription for [Client.Listen], until it fails or ctx is canceled.
 func (c *Client) subscribe(ctx context.Context, channel string, receive func(message string)) error {
 	subscription := c.Subscribe(ctx, channel)
 	defer subscription.Close()
-	defer context.AfterFunc(ctx, func() { _ = subscription.Close() })()
+
+	stopWatching := context.AfterFunc(ctx, func() { _ = subscription.Close() })
+	defer stopWatching()
+
+	// The first reply confirms the subscription.
 	if _, err := subscription.ReceiveTimeout(ctx, c.SetupTimeout); err != nil {
 		return err
 	}
 	receive("")
-	// go-redis can reconnect by itself, but does not notice if the new SUBSCRIBE is refused. So each
-	// failure ends this call.
-	for pinged := false; ; {
+
+	hasPinged := false
+	for {
+		// After one silent period, send a ping. A second one in a row is a failure.
 		received, err := subscription.ReceiveTimeout(ctx, subscriptionPing)
-		if IsTimeout(err) && !pinged {
-			pinged, err = true, subscription.Ping(ctx)
+		if IsTimeout(err) && !hasPinged {
+			hasPinged = true
+			err = subscription.Ping(ctx)
 		} else {
-			pinged = false
+			hasPinged = false
 		}
+
+		// go-redis can reconnect by itself, but does not notice if Redis rejects the new SUBSCRIBE. So return after any
+		// failure.
 		if err != nil {
 			return err
 		}
+
 		if message, ok := received.(*redis.Message); ok {
 			receive(message.Payload)
 		}
 	}
 }
 
-// subscriptionPing is how long a subscription can be silent before it is tested.
+// subscriptionPing is how long a subscription can be silent before it is tested with a ping.
 const subscriptionPing = 3 * time.Second
 
-// Errors of calls.
+// These are errors of calls.
 var (
-	// ErrLate is the failure of a call whose request has waited for the whole timeout.
+	// ErrLate means that a request has waited for its call for the whole timeout.
 	ErrLate = fmt.Errorf("no reply within redis.timeout_ms: %w", context.DeadlineExceeded)
-	// ErrNotSent is the failure of a call that was dropped, because too many were pending or nobody waited for it.
+	// ErrNotSent means that a call was dropped, because too many were pending or nobody waited for it.
 	ErrNotSent = errors.New("the call was not sent")
 )
 
 // IsTimeout reports whether a call has failed because Redis was too slow.
 func IsTimeout(err error) bool {
 	var netErr net.Error
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
-		errors.Is(err, redis.ErrPoolTimeout) || (errors.As(err, &netErr) && netErr.Timeout())
+	return errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, os.ErrDeadlineExceeded) ||
+		errors.Is(err, redis.ErrPoolTimeout) ||
+		(errors.As(err, &netErr) && netErr.Timeout())
 }
 
 // WasNotExecuted reports whether Redis has certainly not executed a call that has failed.
 func WasNotExecuted(err error) bool {
-	var network *net.OpError
-	return errors.Is(err, ErrNotSent) || errors.Is(err, redis.ErrPoolTimeout) || isReply(err) ||
-		(errors.As(err, &network) && network.Op == "dial")
+	var opErr *net.OpError
+	return errors.Is(err, ErrNotSent) ||
+		errors.Is(err, redis.ErrPoolTimeout) ||
+		isReply(err) ||
+		(errors.As(err, &opErr) && opErr.Op == "dial")
 }
 
 // isReply reports whether Redis itself has sent the error.

@@ -8,7 +8,7 @@ import (
 )
 
 // discardUnsentOnClose makes Close reset a TCP connection. go-redis closes a connection when a call times out. After an
-// ordinary close, the kernel keeps retransmitting the call, so Redis would run it when a partition ends, and take
+// ordinary close, the kernel keeps retransmitting the call, so Redis would run it when a partition heals, and take
 // permits and tokens for requests that are long gone.
 func discardUnsentOnClose(conn net.Conn) {
 	if tcp, ok := conn.(*net.TCPConn); ok {
@@ -23,7 +23,7 @@ type socketConn struct {
 
 	socket     syscall.Conn
 	isTLS      bool
-	hasWritten atomic.Bool
+	hasWritten atomic.Bool // whether the connection has sent a command
 }
 
 // Write implements [net.Conn].
@@ -39,8 +39,11 @@ func (c *socketConn) SyscallConn() (syscall.RawConn, error) {
 		// No reply is due, so this read only processes the tickets. The peek then sees whether the socket is closed.
 		_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
 		_, _ = c.Read(make([]byte, 1))
-		// go-redis would take a later ticket from a sentinel for a message, and wait for it without a deadline.
+
+		// If a sentinel sends a ticket later, go-redis mistakes it for the start of a message. Without a deadline, it
+		// would wait for that message forever.
 		_ = c.SetReadDeadline(time.Now().Add(minDialTimeout))
 	}
+
 	return c.socket.SyscallConn()
 }

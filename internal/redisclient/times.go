@@ -14,28 +14,32 @@ type Times struct {
 	Name   string
 }
 
-// Record stores times, unless later ones are known.
+// Record stores the time for each name, unless Redis already has a later one.
 func (t Times) Record(ctx context.Context, times map[string]int64) error {
 	members := make([]redis.Z, 0, len(times))
 	for name, at := range times {
 		members = append(members, redis.Z{Member: name, Score: float64(at)})
 	}
+
 	for batch := range slices.Chunk(members, batchFields) {
+		dropUntil := int64(batch[0].Score - valueTime.Seconds())
 		_, err := t.Client.Pipelined(ctx, func(p redis.Pipeliner) error {
 			p.ZAddGT(ctx, t.key(), batch...)
-			p.ZRemRangeByScore(ctx, t.key(), "-inf", fmt.Sprint(int64(batch[0].Score-valueTime.Seconds())))
+			p.ZRemRangeByScore(ctx, t.key(), "-inf", fmt.Sprint(dropUntil))
 			return p.Expire(ctx, t.key(), valueTime).Err()
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
-// Get returns the times of some names, 0 for an unknown one.
+// Get returns the times of the given names. An unknown name has the time 0.
 func (t Times) Get(ctx context.Context, names []string) (map[string]int64, error) {
 	scores, err := t.Client.ZMScore(ctx, t.key(), names...).Result()
+
 	times := map[string]int64{}
 	for i := range min(len(scores), len(names)) {
 		times[names[i]] = int64(scores[i])
@@ -46,6 +50,7 @@ func (t Times) Get(ctx context.Context, names []string) (map[string]int64, error
 // Latest returns the n names with the latest times.
 func (t Times) Latest(ctx context.Context, n int) (map[string]int64, error) {
 	members, err := t.Client.ZRangeWithScores(ctx, t.key(), int64(-n), -1).Result()
+
 	times := map[string]int64{}
 	for _, m := range members {
 		times[fmt.Sprint(m.Member)] = int64(m.Score)
