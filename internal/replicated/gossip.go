@@ -12,53 +12,72 @@ import (
 )
 
 const (
-	// pageSize is the size in bytes at which a page of entries ends. It fits the open connections between members.
+	// pageSize is the size of a page of entries in bytes, unless a single entry is larger. Such a page can be sent over
+	// the connections that members keep open.
 	pageSize = 48 << 10
-	// A pull asks again after pageTimeout without a page. It ends after pullTimeout without one, or when
-	// the member is gone.
-	pageTimeout, pullTimeout = time.Second, 30 * time.Second
+
+	// pageTimeout is how long a pull waits for a page before it asks again.
+	pageTimeout = time.Second
+	// pullTimeout is how long a pull can go without a page before it is abandoned.
+	pullTimeout = 30 * time.Second
+	// goneTimeout replaces pullTimeout if the member is no longer live.
+	goneTimeout = 3 * pageTimeout
 )
 
-// Kinds of messages. After its kind, each message has the name of its sender.
+// These are the kinds of messages. Each message has its kind, the name of its sender, and then the fields listed here.
 const (
-	kindChanges = iota + 1 // ID of the commit (0: no confirmation is needed); then pairs of map and entry
-	kindConfirm            // ID of the commit
+	kindChanges = iota + 1 // the ID of the commit, or 0 if it needs no confirmation; then pairs of map and entry
+	kindConfirm            // the ID of the commit
 	kindDigests            // pairs of map and digests
 	kindPull               // map, cursor, digests
-	kindPage               // map, cursor of the next page; then entries
+	kindPage               // map, the cursor of the next page; then entries
 )
 
 // cursor is the position of a pull. It travels with the messages, so the sender of the pages keeps no state.
 type cursor struct {
-	rangeIndex uint64 // ranges: the pull is complete
-	after      string // the last key of this range that was sent
+	// rangeIndex is the range at which the next page begins. It equals ranges when the pull is complete.
+	rangeIndex uint64
+	// after is the last key in that range that has been sent.
+	after string
 	// wasLoaded means that the sender's map was loaded for all pages so far.
 	wasLoaded bool
 }
 
+// firstPage returns the cursor with which a pull begins.
+func firstPage() cursor { return cursor{wasLoaded: true} }
+
+// pullKey identifies a pull by the map and the member that sends the pages.
 type pullKey struct {
 	m    *Map
 	from string
 }
 
-// pullState is a pull that is not complete.
+// pullState is the state of a pull that is not complete.
 type pullState struct {
 	next       cursor
-	progressAt time.Time // when it started or last received a page
-	askedAt    time.Time // zero: it waits for another pull
+	progressAt time.Time // when the pull started or last received a page
+	askedAt    time.Time // when it last asked for the next page, or zero while it waits for another pull
 }
 
 // isLong reports whether the pull has more than one page, and can load the map.
-func (p pullState) isLong() bool { return p.next.wasLoaded && p.next != cursor{wasLoaded: true} }
+func (p pullState) isLong() bool { return p.next.wasLoaded && p.next != firstPage() }
 
+// isRunning reports whether the pull has recently made progress and asked for its next page.
+func (p pullState) isRunning(now time.Time) bool {
+	return now.Sub(p.askedAt) < pageTimeout && now.Sub(p.progressAt) < pageTimeout
+}
+
+// newMessage returns the beginning of a message from this node.
 func (g *Group) newMessage(kind byte) []byte {
 	return wire.AppendBytes([]byte{wire.Version, kind}, g.options.Self)
 }
 
+// encodeChanges returns the message for a commit. If id is 0, the members do not confirm it.
 func (g *Group) encodeChanges(id uint64, changes []Change) []byte {
 	out := binary.AppendUvarint(g.newMessage(kindChanges), id)
 	for _, c := range changes {
-		out = wire.AppendBytes(wire.AppendBytes(out, c.m.options.Name), c.entry.encode())
+		out = wire.AppendBytes(out, c.m.options.Name)
+		out = wire.AppendBytes(out, c.entry.encode())
 	}
 	return out
 }
@@ -67,157 +86,235 @@ func (g *Group) encodeChanges(id uint64, changes []Change) []byte {
 func (g *Group) MarshalBinary() ([]byte, error) {
 	out := g.newMessage(kindDigests)
 	for _, m := range g.maps {
-		out = appendDigests(wire.AppendBytes(out, m.options.Name), m)
+		out = wire.AppendBytes(out, m.options.Name)
+		out = appendDigests(out, m)
 	}
 	return out, nil
 }
 
-// Merge handles a message of another member. It ignores kinds and maps that it does not know.
+// Merge handles a message from another member. It ignores kinds of messages and maps that it does not know, and returns
+// an error if the message is malformed.
 func (g *Group) Merge(message []byte) error {
 	r := wire.Open(message)
-	switch kind, from := r.Uvarint(), string(r.Bytes()); kind {
+	kind := r.Uvarint()
+	from := string(r.Bytes())
+
+	switch kind {
 	case kindChanges:
-		id := r.Uvarint()
-		hasAll := true
-		for r.More() {
-			m := g.findMap(r.Bytes())
-			e := decodeEntry(r.Element())
-			hasAll = m != nil && e != nil && m.merge(e) && hasAll
-		}
-		if id != 0 && hasAll && r.Err() == nil {
-			g.options.Send([]string{from}, binary.AppendUvarint(g.newMessage(kindConfirm), id))
-		}
+		g.mergeChanges(from, r)
+
 	case kindConfirm:
 		g.confirm(r.Uvarint(), from)
+
 	case kindDigests:
-		for r.More() {
-			m := g.findMap(r.Bytes())
-			theirs := readDigests(r)
-			if m != nil && r.Err() == nil && (theirs != m.currentDigests() || !m.IsLoaded()) {
-				g.pull(m, from, cursor{wasLoaded: true})
-			}
-		}
+		g.compareDigests(from, r)
+
 	case kindPull:
-		if m, at, theirs := g.findMap(r.Bytes()), readCursor(r), readDigests(r); m != nil && r.Err() == nil {
+		m := g.findMap(r.Bytes())
+		at := readCursor(r)
+		theirs := readDigests(r)
+		if m != nil && r.Err() == nil {
 			g.options.Send([]string{from}, g.encodePage(m, at, &theirs))
 		}
+
 	case kindPage:
-		if m := g.findMap(r.Bytes()); m != nil {
+		m := g.findMap(r.Bytes())
+		if m != nil {
 			g.mergePage(m, from, r)
 		}
 	}
+
 	return r.Err()
 }
 
-// pull asks a member for the page at a cursor, of the ranges in which its map differs.
-func (g *Group) pull(m *Map, from string, at cursor) {
-	key := pullKey{m, from}
-	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if p := g.pulls[key]; p.isLong() && at == (cursor{wasLoaded: true}) {
-		g.askLocked(key, p, now) // new digests do not restart it
-	} else {
-		g.askLocked(key, pullState{next: at, progressAt: now}, now)
+// mergeChanges applies the changes of a member's commit. It confirms the commit only if it could apply all of them.
+func (g *Group) mergeChanges(from string, r *wire.Reader) {
+	id := r.Uvarint()
+
+	hasAll := true
+	for r.More() {
+		m := g.findMap(r.Bytes())
+		e := decodeEntry(r.Element())
+		if m == nil || e == nil {
+			hasAll = false
+			continue
+		}
+
+		isMerged := m.merge(e)
+		hasAll = hasAll && isMerged
+	}
+
+	if id != 0 && hasAll && r.Err() == nil {
+		g.options.Send([]string{from}, binary.AppendUvarint(g.newMessage(kindConfirm), id))
 	}
 }
 
-// askLocked asks for the next page, unless an earlier request is outstanding. A node that joins meets all members at
-// once, and must not fetch a large map from each of them. So only one long pull of a map runs at a time.
-func (g *Group) askLocked(key pullKey, p pullState, now time.Time) {
-	g.pulls[key] = p
-	for otherKey, other := range g.pulls {
-		isRunning := otherKey.m == key.m && other.isLong() && now.Sub(other.askedAt) < pageTimeout && now.Sub(other.progressAt) < pageTimeout
-		if p.isLong() && isRunning {
-			return
+// compareDigests reads a member's digests, and pulls each map that differs from the member's or is not loaded yet.
+func (g *Group) compareDigests(from string, r *wire.Reader) {
+	for r.More() {
+		m := g.findMap(r.Bytes())
+		theirs := readDigests(r)
+		if m == nil || r.Err() != nil {
+			continue
+		}
+
+		if theirs != m.currentDigests() || !m.IsLoaded() {
+			g.pull(m, from, firstPage())
 		}
 	}
-	p.askedAt = now
-	g.pulls[key] = p
-	message := appendCursor(wire.AppendBytes(g.newMessage(kindPull), key.m.options.Name), p.next)
-	g.options.Send([]string{key.from}, appendDigests(message, key.m))
 }
 
-// resumePulls asks again for pages that were lost, and starts the pulls that have waited. It returns the maps with
-// pulls that are not complete.
-func (g *Group) resumePulls() (incomplete map[*Map]bool) {
-	now, members, incomplete := time.Now(), g.options.Members(), map[*Map]bool{}
+// pull asks a member for the page at a cursor. The member sends only the ranges in which its map differs.
+func (g *Group) pull(m *Map, from string, at cursor) {
+	key := pullKey{m: m, from: from}
+	now := time.Now()
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for key, p := range g.pulls {
-		silence := now.Sub(p.progressAt)
-		if silence > pullTimeout || (silence > 3*pageTimeout && !slices.Contains(members, key.from)) {
+
+	// A long pull continues where it is, so that new digests do not restart it.
+	state := g.pulls[key]
+	keepsPosition := state.isLong() && at == firstPage()
+	if !keepsPosition {
+		state = pullState{next: at, progressAt: now}
+	}
+	g.askLocked(key, state, now)
+}
+
+// askLocked stores the state of a pull and asks for its next page.
+//
+// A long pull does not ask while a long pull of the same map is running, which may be this very pull. A node that joins
+// meets all members at once, and must not fetch a large map from each of them.
+func (g *Group) askLocked(key pullKey, state pullState, now time.Time) {
+	g.pulls[key] = state
+
+	if state.isLong() {
+		for otherKey, other := range g.pulls {
+			if otherKey.m == key.m && other.isLong() && other.isRunning(now) {
+				return
+			}
+		}
+	}
+
+	state.askedAt = now
+	g.pulls[key] = state
+
+	message := wire.AppendBytes(g.newMessage(kindPull), key.m.options.Name)
+	message = appendCursor(message, state.next)
+	message = appendDigests(message, key.m)
+	g.options.Send([]string{key.from}, message)
+}
+
+// resumePulls asks again for pages that were lost, starts the pulls that have waited, and abandons the ones that make
+// no progress. It returns the maps with pulls that are not complete.
+func (g *Group) resumePulls() (incomplete map[*Map]bool) {
+	now := time.Now()
+	members := g.options.Members()
+	incomplete = map[*Map]bool{}
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	for key, state := range g.pulls {
+		silence := now.Sub(state.progressAt)
+		isMemberGone := silence > goneTimeout && !slices.Contains(members, key.from)
+		if silence > pullTimeout || isMemberGone {
 			delete(g.pulls, key)
 			continue
 		}
+
 		incomplete[key.m] = true
-		if now.Sub(p.askedAt) >= pageTimeout {
-			g.askLocked(key, p, now)
+		if now.Sub(state.askedAt) >= pageTimeout {
+			g.askLocked(key, state, now)
 		}
 	}
+
 	for _, m := range g.maps {
 		if !incomplete[m] {
 			m.isBehind.Store(false)
 		}
 	}
+
 	return incomplete
 }
 
-// encodePage returns the entries after a cursor in the ranges whose digests differ.
+// encodePage returns the message with the page at a cursor. It contains entries from the ranges whose digests differ
+// from theirs, and the cursor of the next page.
 func (g *Group) encodePage(m *Map, at cursor, theirs *[ranges]uint32) []byte {
 	at.wasLoaded = at.wasLoaded && m.IsLoaded()
-	var entries []byte
 	own := m.currentDigests()
-page:
-	for ; at.rangeIndex < ranges; at.rangeIndex, at.after = at.rangeIndex+1, "" {
-		if own[at.rangeIndex] == theirs[at.rangeIndex] {
-			continue
-		}
-		for _, e := range m.inRange(int(at.rangeIndex)) {
-			if e.Key <= at.after {
-				continue
+
+	var entries []byte
+fill:
+	for at.rangeIndex < ranges {
+		if own[at.rangeIndex] != theirs[at.rangeIndex] {
+			for _, e := range m.inRange(int(at.rangeIndex)) {
+				if e.Key <= at.after {
+					continue
+				}
+
+				isPageFull := len(entries) > 0 && len(entries)+e.size() > pageSize
+				if isPageFull {
+					break fill
+				}
+
+				entries = wire.AppendBytes(entries, e.encode())
+				at.after = e.Key
 			}
-			if len(entries) > 0 && len(entries)+e.size() > pageSize {
-				break page
-			}
-			entries = wire.AppendBytes(entries, e.encode())
-			at.after = e.Key
 		}
+
+		at.rangeIndex++
+		at.after = ""
 	}
-	return append(appendCursor(wire.AppendBytes(g.newMessage(kindPage), m.options.Name), at), entries...)
+
+	message := wire.AppendBytes(g.newMessage(kindPage), m.options.Name)
+	message = appendCursor(message, at)
+	return append(message, entries...)
 }
 
+// mergePage applies the entries of a page. Then it asks for the next page, or finishes the pull.
 func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 	next := readCursor(r)
+
 	var entries []*Entry
 	for r.More() {
-		if e := decodeEntry(r.Element()); e != nil {
-			entries = append(entries, e)
-		} else {
+		e := decodeEntry(r.Element())
+		if e == nil {
 			r.Fail(errors.New("invalid entry"))
+			break
 		}
+		entries = append(entries, e)
 	}
 	m.merge(entries...)
-	if r.Err() == nil && next.rangeIndex < ranges {
+
+	isValid := r.Err() == nil
+	if isValid && next.rangeIndex < ranges {
 		g.pull(m, from, next)
 		return
 	}
-	if r.Err() == nil && next.wasLoaded && !g.options.Store.HasWrongKey() { // then the member has missed a rotation too
+
+	// If this node has the wrong cluster key, the member has missed a rotation too, so its map does not count as
+	// loaded.
+	if isValid && next.wasLoaded && !g.options.Store.HasWrongKey() {
 		m.loaded.Store(true)
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.pulls, pullKey{m, from})
+
+	delete(g.pulls, pullKey{m: m, from: from})
 }
 
 // CatchUp returns when [Group.Run] has tried Redis once, and this node has fetched what the members have announced so
-// far. If ctx ends first, the maps that lack something do not count as loaded until they have it.
+// far. If ctx is done first, the maps that lack something do not count as loaded until they have it.
 func (g *Group) CatchUp(ctx context.Context) {
 	select {
 	case <-g.tried:
 	case <-ctx.Done():
 	}
-	for m := range g.awaitPulls(ctx) {
+
+	incomplete := g.awaitPulls(ctx)
+	for m := range incomplete {
 		m.isBehind.Store(true)
 	}
 }
@@ -228,7 +325,7 @@ func (g *Group) Refresh(ctx context.Context) error {
 	others := g.others()
 	for _, member := range others {
 		for _, m := range g.maps {
-			g.pull(m, member, cursor{wasLoaded: true})
+			g.pull(m, member, firstPage())
 		}
 	}
 
@@ -252,12 +349,17 @@ func (g *Group) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// awaitPulls waits until all pulls are complete or ctx ends, and returns the maps with pulls that are not complete.
+// awaitPulls waits until all pulls are complete or ctx is done. It returns the maps with pulls that are not complete.
 func (g *Group) awaitPulls(ctx context.Context) (incomplete map[*Map]bool) {
-	for incomplete = g.resumePulls(); len(incomplete) > 0 && ctx.Err() == nil; incomplete = g.resumePulls() {
-		time.Sleep(5 * time.Millisecond)
+	const pollInterval = 5 * time.Millisecond
+
+	for {
+		incomplete = g.resumePulls()
+		if len(incomplete) == 0 || ctx.Err() != nil {
+			return incomplete
+		}
+		time.Sleep(pollInterval)
 	}
-	return incomplete
 }
 
 // appendDigests appends an element with the index and the digest of each range that is not empty.
@@ -265,14 +367,17 @@ func appendDigests(out []byte, m *Map) []byte {
 	var element []byte
 	for i, digest := range m.currentDigests() {
 		if digest != 0 {
-			element = binary.AppendUvarint(binary.AppendUvarint(element, uint64(i)), uint64(digest))
+			element = binary.AppendUvarint(element, uint64(i))
+			element = binary.AppendUvarint(element, uint64(digest))
 		}
 	}
 	return wire.AppendBytes(out, element)
 }
 
+// readDigests reads what [appendDigests] has written.
 func readDigests(r *wire.Reader) (digests [ranges]uint32) {
-	for element := r.Element(); element.More(); {
+	element := r.Element()
+	for element.More() {
 		i := element.Uvarint() % ranges
 		digests[i] = uint32(element.Uvarint())
 	}
@@ -280,7 +385,8 @@ func readDigests(r *wire.Reader) (digests [ranges]uint32) {
 }
 
 func appendCursor(out []byte, c cursor) []byte {
-	out = wire.AppendBytes(binary.AppendUvarint(out, c.rangeIndex), c.after)
+	out = binary.AppendUvarint(out, c.rangeIndex)
+	out = wire.AppendBytes(out, c.after)
 	if c.wasLoaded {
 		return append(out, 1)
 	}
@@ -288,5 +394,9 @@ func appendCursor(out []byte, c cursor) []byte {
 }
 
 func readCursor(r *wire.Reader) cursor {
-	return cursor{rangeIndex: r.Uvarint(), after: string(r.Bytes()), wasLoaded: r.Uvarint() == 1}
+	var c cursor
+	c.rangeIndex = r.Uvarint()
+	c.after = string(r.Bytes())
+	c.wasLoaded = r.Uvarint() == 1
+	return c
 }
