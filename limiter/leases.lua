@@ -115,7 +115,7 @@ local function load_rate_leases(bucket, record)
     end
   end
 
-  -- A call that is no renewal changes neither the number of nodes nor the sums.
+  -- A call that renews no lease counts as an empty lease from this period, so it adds no node and no tokens.
   local own = bucket.lease or {leased = 0, unused = 0, missing = 0, renewed_in = period}
   count_nodes(leases, bucket.idle_timeout, last or period, own.renewed_in)
 
