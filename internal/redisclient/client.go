@@ -215,7 +215,7 @@ func startTLS(
 	if err := encrypted.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
 
-		// A timeout also points to a Redis without TLS, because that keeps waiting for the end of a line.
+		// A timeout also suggests that the port has no TLS: a plain Redis keeps waiting for the end of a line.
 		if IsTimeout(err) || errors.As(err, &tls.RecordHeaderError{}) {
 			err = fmt.Errorf("%w: %w", errNoTLS, err)
 		}
