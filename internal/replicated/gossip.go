@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// pageSize is the size of a page of entries in bytes, unless a single entry is larger. Such a page can be sent over
-	// the connections that members keep open.
+	// pageSize is the size of a page of entries in bytes, unless a single entry is larger. A page of this size can be
+	// sent over the connections that members keep open.
 	pageSize = 48 << 10
 
 	// pageTimeout is how long a pull waits for a page before it asks again.
