@@ -17,18 +17,23 @@ func threeBuckets(rate int) []Bucket {
 
 // BenchmarkCheck measures a check of three buckets for each decision source.
 func BenchmarkCheck(b *testing.B) {
-	f := func(want Source, prepare func(*Limiter, []Bucket), withRedis bool) {
-		b.Run(want.String(), func(b *testing.B) {
+	type benchCase struct {
+		want      Source
+		prepare   func(*Limiter, []Bucket)
+		withRedis bool
+	}
+	f := func(tc benchCase) {
+		b.Run(tc.want.String(), func(b *testing.B) {
 			l := newTest(b, func(o *Options) {
-				if withRedis {
+				if tc.withRedis {
 					NewFakeRedis(b).Use(o)
 				}
 				o.Now = newClock().Now // the clock does not advance, so nothing expires
 			})
 			buckets := threeBuckets(100_000)
-			prepare(l, buckets)
-			if d := l.Check(b.Context(), buckets, nil); d.Source != want {
-				b.Fatalf("got %+v, want %s", d, want)
+			tc.prepare(l, buckets)
+			if d := l.Check(b.Context(), buckets, nil); d.Source != tc.want {
+				b.Fatalf("got %+v, want %s", d, tc.want)
 			}
 			b.ReportAllocs()
 			for b.Loop() {
@@ -36,17 +41,26 @@ func BenchmarkCheck(b *testing.B) {
 			}
 		})
 	}
-	f(SourceLocal, func(*Limiter, []Bucket) {}, false)
-	f(SourceLease, func(l *Limiter, buckets []Bucket) {
-		admitted(b, l, 50, buckets...)
-		for _, bucket := range l.store.buckets {
-			bucket.lease.tokens = 1 << 40
-		}
-	}, true)
-	f(SourceDeny, func(l *Limiter, buckets []Bucket) {
-		buckets[1].Limit = perSecond("empty", ScopeUser, 1, 1)
-		admitted(b, l, 2, buckets...)
-	}, true)
+
+	f(benchCase{want: SourceLocal, prepare: func(*Limiter, []Bucket) {}})
+	f(benchCase{
+		want: SourceLease,
+		prepare: func(l *Limiter, buckets []Bucket) {
+			admitted(b, l, 50, buckets...)
+			for _, bucket := range l.store.buckets {
+				bucket.lease.tokens = 1 << 40
+			}
+		},
+		withRedis: true,
+	})
+	f(benchCase{
+		want: SourceDeny,
+		prepare: func(l *Limiter, buckets []Bucket) {
+			buckets[1].Limit = perSecond("empty", ScopeUser, 1, 1)
+			admitted(b, l, 2, buckets...)
+		},
+		withRedis: true,
+	})
 }
 
 // BenchmarkRedis measures concurrent checks in Redis. The server runs in this process and takes most of the time.

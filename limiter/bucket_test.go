@@ -15,7 +15,8 @@ func TestEachLimitHasRoomOfItsOwn(t *testing.T) {
 	t.Parallel()
 	l := newTest(t, func(o *Options) { o.Now = newClock().Now })
 	l.store.max = 1000
-	daily := Bucket{Limit: &Limit{ID: "daily", Scope: ScopeUser, Rate: 5, Capacity: 5, Period: 24 * time.Hour}, Key: "ann"}
+	perDay := &Limit{ID: "daily", Scope: ScopeUser, Rate: 5, Capacity: 5, Period: 24 * time.Hour}
+	daily := Bucket{Limit: perDay, Key: "ann"}
 	admitted(t, l, 5, daily)
 	invented := perSecond("header", ScopeHeader, 1, 5)
 	for i := range 20_000 {
@@ -83,28 +84,38 @@ func TestKeys(t *testing.T) {
 
 func TestClusterSize(t *testing.T) {
 	t.Parallel()
-	size, departed := 3, 0
+	size := 3
+	departed := 0
 	c := newClusterSize(Options{Size: func() int { return size }, Departed: func() int { return departed }})
 	sec := instant(time.Second)
-	expect := func(at instant, n int, hold bool, want int) {
+
+	type step struct {
+		at      instant
+		members int
+		hold    bool
+		want    int
+	}
+	expect := func(tc step) {
 		t.Helper()
-		size = n
-		if got := c.get(at, hold); got != want {
-			t.Errorf("at %d s with %d members (hold %v): got %d, want %d", at/sec, n, hold, got, want)
+		size = tc.members
+		if got := c.get(tc.at, tc.hold); got != tc.want {
+			t.Errorf("at %d s with %d members (hold %v): got %d, want %d", tc.at/sec, tc.members, tc.hold, got, tc.want)
 		}
 	}
-	expect(1*sec, 5, false, 5)
-	expect(1*sec+1, 9, false, 9) // growth counts at once
-	expect(2*sec, 2, false, 5)
-	expect(60*sec, 2, false, 5)
-	expect(62*sec, 2, false, 2) // the five members were last seen more than a minute ago
-	expect(63*sec, 4, true, 4)
-	expect(70*sec, 1, true, 4)
-	expect(500*sec, 1, true, 4) // does not shrink
-	departed++
-	expect((500 * sec).add(sizeRefresh), 1, true, 3) // unless a member announces that it is leaving
-	expect(501*sec, 6, true, 6)                      // but it may grow
-	expect(502*sec, 1, false, 6)
-	expect(562*sec, 1, false, 1)
-	expect(563*sec, 100_000, false, redisclient.MaxMembers)
+
+	expect(step{at: 1 * sec, members: 5, want: 5})
+	expect(step{at: 1*sec + 1, members: 9, want: 9}) // growth counts at once
+	expect(step{at: 2 * sec, members: 2, want: 5})
+	expect(step{at: 60 * sec, members: 2, want: 5})
+	expect(step{at: 62 * sec, members: 2, want: 2}) // the five members were last seen more than a minute ago
+	expect(step{at: 63 * sec, members: 4, hold: true, want: 4})
+	expect(step{at: 70 * sec, members: 1, hold: true, want: 4})
+	expect(step{at: 500 * sec, members: 1, hold: true, want: 4}) // does not shrink
+
+	departed++ // unless a member announces that it is leaving
+	expect(step{at: (500 * sec).add(sizeRefresh), members: 1, hold: true, want: 3})
+	expect(step{at: 501 * sec, members: 6, hold: true, want: 6}) // but it may grow
+	expect(step{at: 502 * sec, members: 1, want: 6})
+	expect(step{at: 562 * sec, members: 1, want: 1})
+	expect(step{at: 563 * sec, members: 100_000, want: redisclient.MaxMembers})
 }

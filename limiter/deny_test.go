@@ -45,8 +45,10 @@ func TestRememberedDenialsMatchRedis(t *testing.T) {
 			if d.Source == SourceDeny {
 				believed++
 				oracle.Retain(nil) // it must ask Redis
-				if o := oracle.Check(t.Context(), b, nil); o.Allowed || (o.RetryAfter-d.RetryAfter).Abs() > time.Millisecond {
-					t.Fatalf("request %d: denied for %s without a Redis call, but Redis returns %+v", i, d.RetryAfter, o)
+				o := oracle.Check(t.Context(), b, nil)
+				if o.Allowed || (o.RetryAfter-d.RetryAfter).Abs() > time.Millisecond {
+					t.Fatalf("request %d: denied for %s without a Redis call, but Redis returns %+v",
+						i, d.RetryAfter, o)
 				}
 			}
 			wait(11 * time.Millisecond)
@@ -154,35 +156,49 @@ func TestDenyCacheIsValidForOneLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		limit := perSecond("r", ScopeUser, 1, 5)
-		expect := func(limit *Limit, cost int, allowed bool, source Source) {
+
+		type step struct {
+			limit       *Limit
+			cost        int
+			wantAllowed bool
+			wantSource  Source
+		}
+		expect := func(tc step) {
 			t.Helper()
-			if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "ann", Cost: cost}}, nil); d.Allowed != allowed || d.Source != source {
-				t.Errorf("cost %d: got %+v, want allowed %v by %s", cost, d, allowed, source)
+			d := l.Check(t.Context(), []Bucket{{Limit: tc.limit, Key: "ann", Cost: tc.cost}}, nil)
+			if d.Allowed != tc.wantAllowed || d.Source != tc.wantSource {
+				t.Errorf("cost %d: got %+v, want allowed %v by %s", tc.cost, d, tc.wantAllowed, tc.wantSource)
 			}
 		}
-		expect(limit, 4, true, SourceRedis)
-		expect(limit, 4, false, SourceDeny)
-		expect(limit, 1, true, SourceRedis)
-		expect(limit, 1, false, SourceDeny)
+
+		expect(step{limit: limit, cost: 4, wantAllowed: true, wantSource: SourceRedis})
+		expect(step{limit: limit, cost: 4, wantSource: SourceDeny})
+		expect(step{limit: limit, cost: 1, wantAllowed: true, wantSource: SourceRedis})
+		expect(step{limit: limit, cost: 1, wantSource: SourceDeny})
 		raised := *limit
 		raised.Capacity = 100
-		expect(&raised, 4, true, SourceRedis)
+		expect(step{limit: &raised, cost: 4, wantAllowed: true, wantSource: SourceRedis})
 		same := raised
-		expect(&same, 97, false, SourceDeny)
+		expect(step{limit: &same, cost: 97, wantSource: SourceDeny})
 	})
 }
 
 // A client that waits for the time in Retry-After is admitted, whether Redis or the node has denied it.
 func TestClientIsAdmittedAfterRetryAfter(t *testing.T) {
 	t.Parallel()
-	f := func(limit *Limit, cost int) {
+
+	type testCase struct {
+		limit *Limit
+		cost  int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(limit.Scope, limit.Rate, limit.Period, cost), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.limit.Scope, tc.limit.Rate, tc.limit.Period, tc.cost), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
 				l := newTest(t, s.Use)
-				b := []Bucket{{Limit: limit, Key: "ann", Cost: cost}}
+				b := []Bucket{{Limit: tc.limit, Key: "ann", Cost: tc.cost}}
 				for round := range 50 {
 					d := l.Check(t.Context(), b, nil)
 					for i := 0; d.Allowed; i++ {
@@ -196,15 +212,17 @@ func TestClientIsAdmittedAfterRetryAfter(t *testing.T) {
 					}
 					wait(d.RetryAfter)
 					if again := l.Check(t.Context(), b, nil); !again.Allowed {
-						t.Fatalf("%+v, cost %d: has to wait for %s, by %s, but then got %+v", *limit, cost, d.RetryAfter, d.Source, again)
+						t.Fatalf("%+v, cost %d: has to wait for %s, by %s, but then got %+v",
+							*tc.limit, tc.cost, d.RetryAfter, d.Source, again)
 					}
 				}
 			})
 		})
 	}
-	f(perSecond("a", ScopeUser, 10, 10), 1)
-	f(perSecond("b", ScopeUser, 3, 7), 5)
-	f(perSecond("c", ScopeUser, 1000, 1000), 1)
-	f(&Limit{ID: "d", Scope: ScopeUser, Rate: 7, Capacity: 1, Period: time.Minute}, 1)
-	f(&Limit{ID: "e", Scope: ScopeGlobal, Rate: 1000, Capacity: 1000, Period: time.Second}, 1)
+
+	f(testCase{limit: perSecond("a", ScopeUser, 10, 10), cost: 1})
+	f(testCase{limit: perSecond("b", ScopeUser, 3, 7), cost: 5})
+	f(testCase{limit: perSecond("c", ScopeUser, 1000, 1000), cost: 1})
+	f(testCase{limit: &Limit{ID: "d", Scope: ScopeUser, Rate: 7, Capacity: 1, Period: time.Minute}, cost: 1})
+	f(testCase{limit: &Limit{ID: "e", Scope: ScopeGlobal, Rate: 1000, Capacity: 1000, Period: time.Second}, cost: 1})
 }

@@ -11,38 +11,47 @@ import (
 
 func TestOnRedisDown(t *testing.T) {
 	t.Parallel()
-	f := func(mode string, admits int, source, denier Source) {
+
+	type testCase struct {
+		mode         string
+		wantAdmitted int // of 20 requests
+		admittedBy   Source
+		rejectedBy   Source
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(mode), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.mode), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
 				l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 2 } })
 				limit := perSecond("r", ScopeUser, 1, 10)
-				limit.OnRedisDown = mode
+				limit.OnRedisDown = tc.mode
 				b := Bucket{Limit: limit, Key: "ann"}
 				outage(l)
 				got := 0
 				for range 20 {
 					d := l.Check(t.Context(), []Bucket{b}, nil)
-					want := denier
+					want := tc.rejectedBy
 					if d.Allowed {
-						got, want = got+1, source
+						got++
+						want = tc.admittedBy
 					}
-					if d.Source != want || !d.Allowed && d.RetryAfter <= 0 {
-						t.Errorf("%q: got %+v, want source %s", mode, d, want)
+					if d.Source != want || (!d.Allowed && d.RetryAfter <= 0) {
+						t.Errorf("%q: got %+v, want source %s", tc.mode, d, want)
 					}
 				}
-				if got != admits {
-					t.Errorf("%q: admitted %d of 20, want %d", mode, got, admits)
+				if got != tc.wantAdmitted {
+					t.Errorf("%q: admitted %d of 20, want %d", tc.mode, got, tc.wantAdmitted)
 				}
 			})
 		})
 	}
-	f("", 5, SourceLocal, SourceLocal)
-	f(DownShare, 5, SourceLocal, SourceLocal)
-	f(DownOpen, 20, SourceOpen, SourceNone)
-	f(DownClosed, 0, SourceNone, SourceClosed)
+
+	f(testCase{wantAdmitted: 5, admittedBy: SourceLocal, rejectedBy: SourceLocal})
+	f(testCase{mode: DownShare, wantAdmitted: 5, admittedBy: SourceLocal, rejectedBy: SourceLocal})
+	f(testCase{mode: DownOpen, wantAdmitted: 20, admittedBy: SourceOpen, rejectedBy: SourceNone})
+	f(testCase{mode: DownClosed, wantAdmitted: 0, admittedBy: SourceNone, rejectedBy: SourceClosed})
 }
 
 // Requests that were admitted because of on_redis_down: open are charged later, up to a full bucket.
@@ -115,20 +124,25 @@ func TestShadowLimitIsNotChargedForWhatItWouldReject(t *testing.T) {
 // users get only its share.
 func TestNodeEnforcesLimitOfItsUsersWithoutRedis(t *testing.T) {
 	t.Parallel()
-	f := func(nodes, want int) {
+
+	type testCase struct {
+		nodes int
+		want  int // requests admitted in 5 s
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(nodes), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.nodes), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
-				all := make([]*Limiter, nodes)
+				all := make([]*Limiter, tc.nodes)
 				for i := range all {
 					all[i] = newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 100 } })
 				}
 				b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 				load := func(seconds, perSecond int) (count int) {
 					for i := range seconds * perSecond {
-						count += admitted(t, all[i%nodes], 1, b)
+						count += admitted(t, all[i%tc.nodes], 1, b)
 						wait(time.Second / time.Duration(perSecond))
 					}
 					return count
@@ -144,14 +158,19 @@ func TestNodeEnforcesLimitOfItsUsersWithoutRedis(t *testing.T) {
 					end()
 				}
 				after := load(5, 300)
-				if during < want*95/100 || during > want*102/100 || after < want*95/100 || after > want*102/100 {
-					t.Errorf("%d nodes: admitted %d in 5 s without Redis and %d in 5 s after, want %d", nodes, during, after, want)
+
+				least := tc.want * 95 / 100
+				most := tc.want * 102 / 100
+				if during < least || during > most || after < least || after > most {
+					t.Errorf("%d nodes: admitted %d in 5 s without Redis and %d in 5 s after, want %d",
+						tc.nodes, during, after, tc.want)
 				}
 			})
 		})
 	}
-	f(1, 500)
-	f(3, 500)
+
+	f(testCase{nodes: 1, want: 500})
+	f(testCase{nodes: 3, want: 500})
 }
 
 // If Redis restarts empty, a client must not get a fresh quota from a node that has never seen the client.
@@ -229,7 +248,8 @@ func TestLeaseUsedWithoutRedisIsCharged(t *testing.T) {
 				during := admitted(t, l, 200, b)
 				end()
 				if after := admitted(t, other, 200, b); during != 100 || after > 0 {
-					t.Errorf("lease from %s ago: admitted %d without Redis and %d after it, want 100 and 0", pause, during, after)
+					t.Errorf("lease from %s ago: admitted %d without Redis and %d after it, want 100 and 0",
+						pause, during, after)
 				}
 			})
 		})

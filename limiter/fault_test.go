@@ -31,6 +31,11 @@ func TestFaults(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) { checkFault(t, dial) })
 		})
 	}
+
+	const (
+		staysOpen  = false
+		thenCloses = true
+	)
 	serve := func(reply string, closes bool) redisclient.DialFunc {
 		return func(context.Context, string, string) (net.Conn, error) {
 			client, server := net.Pipe()
@@ -45,14 +50,17 @@ func TestFaults(t *testing.T) {
 			return client, nil
 		}
 	}
-	f("refused", func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("connection refused") })
-	f("no response", serve("", false))
-	f("closing", serve("", true))
-	f("mid reply", serve("*4\r\n:1\r\n", true))
-	f("huge array", serve("*100000000000\r\n", false))
-	f("impossible array", serve("*9223372036854775807\r\n", false))
-	f("huge string", serve("$100000000000\r\n", false))
-	f("garbage", serve(strings.Repeat("no redis here\r\n", 100), false))
+
+	f("refused", func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("connection refused")
+	})
+	f("no response", serve("", staysOpen))
+	f("closing", serve("", thenCloses))
+	f("mid reply", serve("*4\r\n:1\r\n", thenCloses))
+	f("huge array", serve("*100000000000\r\n", staysOpen))
+	f("impossible array", serve("*9223372036854775807\r\n", staysOpen))
+	f("huge string", serve("$100000000000\r\n", staysOpen))
+	f("garbage", serve(strings.Repeat("no redis here\r\n", 100), staysOpen))
 	f("blackholed", func(ctx context.Context, _, _ string) (net.Conn, error) { // no response to a dial either
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -127,7 +135,10 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 		if want := 99 - redisclient.FailuresToOpen - 1; d.Source != SourceRedis || d.Remaining < want {
 			t.Errorf("got %+v, want at least %d left: one charge for each lost reply", d, want)
 		}
-		for _, want := range []string{"limiter: redis unavailable, using local limits", "limiter: redis available again"} {
+		for _, want := range []string{
+			"limiter: redis unavailable, using local limits",
+			"limiter: redis available again",
+		} {
 			if n := logged.Count(want); n != 1 {
 				t.Errorf("logged %q %d times, want once:\n%s", want, n, logged.String())
 			}
@@ -148,7 +159,10 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		for i := range checks {
 			s.Replies(nil)
 			if i%3 == 0 {
-				s.Replies(func(b []byte) ([]byte, bool) { time.Sleep(l.redis.Timeout + 20*time.Millisecond); return b, true })
+				s.Replies(func(b []byte) ([]byte, bool) {
+					time.Sleep(l.redis.Timeout + 20*time.Millisecond)
+					return b, true
+				})
 			}
 			if d := l.Check(t.Context(), []Bucket{b}, nil); d.Source == SourceLocal {
 				late++
@@ -219,7 +233,9 @@ func TestCheckAfterClose(t *testing.T) {
 		s.Use(&o)
 		l := New(o)
 		l.Close()
-		if d := l.Check(t.Context(), []Bucket{{Limit: perSecond("r", ScopeUser, 1, 1)}}, nil); !d.Allowed || d.Source != SourceLocal {
+
+		d := l.Check(t.Context(), []Bucket{{Limit: perSecond("r", ScopeUser, 1, 1)}}, nil)
+		if !d.Allowed || d.Source != SourceLocal {
 			t.Errorf("got %+v, want allowed locally", d)
 		}
 	})
@@ -254,7 +270,11 @@ func TestCauseIsLoggedOnce(t *testing.T) {
 		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
 		admitted(t, l, 2*redisclient.FailuresToOpen, b)
 		wait(time.Second)
-		if line := logged.Line("limiter: redis unavailable"); !strings.Contains(line, `"reason":"error"`) || !strings.Contains(line, "WRONGPASS") || !strings.Contains(line, "redis.password") {
+
+		line := logged.Line("limiter: redis unavailable")
+		if !strings.Contains(line, `"reason":"error"`) ||
+			!strings.Contains(line, "WRONGPASS") ||
+			!strings.Contains(line, "redis.password") {
 			t.Errorf("the log does not hold the cause:\n%s", logged.String())
 		}
 		if got := l.Failure(); !strings.Contains(got, "WRONGPASS") || !strings.Contains(got, "redis.password") {

@@ -182,13 +182,21 @@ func (c *cluster) exact(l *limiter.Limit, cost int) (admitted int) {
 	return admitted
 }
 
+// expectation is a number of admitted requests, with a tolerance.
+type expectation struct {
+	requests float64
+	minRatio float64 // the lowest acceptable multiple of requests
+	maxRatio float64 // the highest acceptable multiple of requests
+}
+
 // check compares a number of admitted requests with the expected one.
-func (c *cluster) check(what string, got int, expected, low, high float64) {
+func (c *cluster) check(what string, got int, want expectation) {
 	c.t.Helper()
-	ratio := float64(got) / expected
-	c.t.Logf("%s: admitted %d of %.0f: %.3f", what, got, expected, ratio)
-	if ratio < low || ratio > high {
-		c.t.Errorf("%s: admitted %d of %.0f, which is %.3f, want %.3f to %.3f", what, got, expected, ratio, low, high)
+	ratio := float64(got) / want.requests
+	c.t.Logf("%s: admitted %d of %.0f: %.3f", what, got, want.requests, ratio)
+	if ratio < want.minRatio || ratio > want.maxRatio {
+		c.t.Errorf("%s: admitted %d of %.0f, which is %.3f, want %.3f to %.3f",
+			what, got, want.requests, ratio, want.minRatio, want.maxRatio)
 	}
 	if c.late > 0 {
 		c.t.Errorf("%s: %d checks took longer than the timeout", what, c.late)
@@ -203,56 +211,93 @@ func limit(rate, burst int) *limiter.Limit {
 func TestClusterAdmitsLimit(t *testing.T) {
 	t.Parallel()
 	const seconds = 5
-	f := func(name string, l *limiter.Limit, perSecond int, parts []float64, low float64, scriptsPerSecond int) {
+
+	type testCase struct {
+		limit      *limiter.Limit
+		perSecond  int       // requests that arrive
+		parts      []float64 // their distribution over the nodes
+		minRatio   float64   // see expectation
+		maxScripts int       // per second
+	}
+	f := func(name string, tc testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t)
-				b := limiter.Bucket{Limit: l, Key: "192.0.2.1"}
-				c.load(time.Second, perSecond, parts, b)
+				b := limiter.Bucket{Limit: tc.limit, Key: "192.0.2.1"}
+				c.load(time.Second, tc.perSecond, tc.parts, b)
 				before := c.redis.Scripts()
-				c.load((seconds-1)*time.Second, perSecond, parts, b)
+				c.load((seconds-1)*time.Second, tc.perSecond, tc.parts, b)
 				c.requests.Wait()
-				expected := float64(min(l.Capacity+l.Rate*seconds, perSecond*seconds))
-				c.check(name, c.since(c.start), expected, low, 1.001)
-				if got, most := c.excess(c.start, float64(l.Rate)), float64(l.Capacity)*1.001; got > most {
+				expected := float64(min(tc.limit.Capacity+tc.limit.Rate*seconds, tc.perSecond*seconds))
+				c.check(name, c.since(c.start), expectation{requests: expected, minRatio: tc.minRatio, maxRatio: 1.001})
+
+				most := float64(tc.limit.Capacity) * 1.001
+				if got := c.excess(c.start, float64(tc.limit.Rate)); got > most {
 					t.Errorf("in some period the cluster admits %.0f more than the rate, want at most %.0f", got, most)
 				}
-				if got := (c.redis.Scripts() - before) / (seconds - 1); got > scriptsPerSecond {
-					t.Errorf("%d scripts per second, want at most %d", got, scriptsPerSecond)
+				if got := (c.redis.Scripts() - before) / (seconds - 1); got > tc.maxScripts {
+					t.Errorf("%d scripts per second, want at most %d", got, tc.maxScripts)
 				}
 			})
 		})
 	}
-	strict, address := limit(100, 100), limit(1000, 1000)
-	strict.Strict, address.Scope = true, limiter.ScopeIP
-	f("even", limit(1000, 1000), 3000, even(), .985, 66)
-	f("skewed", limit(1000, 1000), 3000, skewed(), .985, 66)
-	f("below the limit", limit(1000, 1000), 950, skewed(), .985, 66)
-	f("small burst", limit(1000, 100), 3000, skewed(), .985, 200)
-	f("one address", address, 3000, even(), .985, 80)
-	f("strict", strict, 300, skewed(), .99, 300)
-	f("low rate", limit(10, 10), 200, even(), .98, 45)
+
+	strict := limit(100, 100)
+	strict.Strict = true
+	address := limit(1000, 1000)
+	address.Scope = limiter.ScopeIP
+
+	f("even", testCase{limit: limit(1000, 1000), perSecond: 3000, parts: even(), minRatio: .985, maxScripts: 66})
+	f("skewed", testCase{limit: limit(1000, 1000), perSecond: 3000, parts: skewed(), minRatio: .985, maxScripts: 66})
+	f("below the limit", testCase{
+		limit:      limit(1000, 1000),
+		perSecond:  950,
+		parts:      skewed(),
+		minRatio:   .985,
+		maxScripts: 66,
+	})
+	f("small burst", testCase{
+		limit:      limit(1000, 100),
+		perSecond:  3000,
+		parts:      skewed(),
+		minRatio:   .985,
+		maxScripts: 200,
+	})
+	f("one address", testCase{limit: address, perSecond: 3000, parts: even(), minRatio: .985, maxScripts: 80})
+	f("strict", testCase{limit: strict, perSecond: 300, parts: skewed(), minRatio: .99, maxScripts: 300})
+	f("low rate", testCase{limit: limit(10, 10), perSecond: 200, parts: even(), minRatio: .98, maxScripts: 45})
 }
 
 // With a small burst the cluster admits what one exact bucket would.
 func TestClusterAdmitsSmallBurst(t *testing.T) {
 	t.Parallel()
-	f := func(l *limiter.Limit, cost, perSecond int) {
+
+	type testCase struct {
+		limit     *limiter.Limit
+		cost      int
+		perSecond int // requests that arrive
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(cost), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.cost), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t)
-				c.load(2*time.Second, perSecond, even(), limiter.Bucket{Limit: l, Cost: cost})
+				c.load(2*time.Second, tc.perSecond, even(), limiter.Bucket{Limit: tc.limit, Cost: tc.cost})
 				c.requests.Wait()
-				c.check("small burst", c.since(c.start), float64(c.exact(l, cost)), .95, 1.01)
+				c.check("small burst", c.since(c.start), expectation{
+					requests: float64(c.exact(tc.limit, tc.cost)),
+					minRatio: .95,
+					maxRatio: 1.01,
+				})
 			})
 		})
 	}
-	f(limit(50, 1), 1, 150)
-	f(limit(1000, 10), 9, 3000)
+
+	f(testCase{limit: limit(50, 1), cost: 1, perSecond: 150})
+	f(testCase{limit: limit(1000, 10), cost: 9, perSecond: 3000})
 }
 
 const (
@@ -267,35 +312,47 @@ func hot() limiter.Bucket { return limiter.Bucket{Limit: limit(rate, burst)} }
 // clients a second burst, and all nodes return to Redis.
 func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	t.Parallel()
-	f := func(name string, parts []float64, low, burstsAtEnd float64, begin func(*cluster) (end func())) {
+
+	type testCase struct {
+		parts       []float64 // the distribution of the requests over the nodes
+		minRatio    float64   // during the outage, see expectation
+		burstsAtEnd float64   // the most bursts above the rate when Redis returns
+	}
+	f := func(name string, tc testCase, begin func(*cluster) (end func())) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
-				c.load(2*time.Second, demand, parts, hot())
+				c.load(2*time.Second, demand, tc.parts, hot())
 				down := time.Now()
 				end := begin(c)
-				c.load(5*time.Second, demand, parts, hot())
-				c.check(name, c.since(down), 5*rate, low, 1.02)
+				c.load(5*time.Second, demand, tc.parts, hot())
+				c.check(name, c.since(down), expectation{requests: 5 * rate, minRatio: tc.minRatio, maxRatio: 1.02})
 				if got := c.excess(down, rate); got > .1*burst {
 					t.Errorf("the outage admits %.0f more than the rate, want at most a tenth of the burst", got)
 				}
 				c.expectMode(limiter.ModeLocal)
 				end()
 				up := time.Now()
-				c.load(8*time.Second, demand, parts, hot())
+				c.load(8*time.Second, demand, tc.parts, hot())
 				c.requests.Wait()
 				c.expectMode(limiter.ModeRedis)
-				if got := c.excess(up, rate); got > burstsAtEnd*burst {
-					t.Errorf("the return of Redis admits %.0f more than the rate, want at most %.1f bursts", got, burstsAtEnd)
+				if got := c.excess(up, rate); got > tc.burstsAtEnd*burst {
+					t.Errorf("the return of Redis admits %.0f more than the rate, want at most %.1f bursts",
+						got, tc.burstsAtEnd)
 				}
 			})
 		})
 	}
+
 	kill := func(c *cluster) func() { c.redis.Kill(); return c.redis.Start }
-	f("killed", even(), .95, .4, kill)
-	f("killed, skewed load", skewed(), .75, 1, kill) // the bucket holds what some nodes did not use
-	f("stopped", even(), .95, .4, func(c *cluster) func() {
+	f("killed", testCase{parts: even(), minRatio: .95, burstsAtEnd: .4}, kill)
+	f("killed, skewed load", testCase{ // the bucket holds what some nodes did not use
+		parts:       skewed(),
+		minRatio:    .75,
+		burstsAtEnd: 1,
+	}, kill)
+	f("stopped", testCase{parts: even(), minRatio: .95, burstsAtEnd: .4}, func(c *cluster) func() {
 		resumed := make(chan struct{})
 		c.faults(func(b []byte) ([]byte, bool) { <-resumed; return b, true }, nil)
 		return func() {
@@ -303,11 +360,11 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 			close(resumed) // Redis now runs the scripts that it received meanwhile
 		}
 	})
-	f("slow", even(), .95, .4, func(c *cluster) func() {
+	f("slow", testCase{parts: even(), minRatio: .95, burstsAtEnd: .4}, func(c *cluster) func() {
 		c.faults(nil, func(b []byte) ([]byte, bool) { time.Sleep(5 * timeout()); return b, true })
 		return func() { c.faults(nil, nil) }
 	})
-	f("out of memory", even(), .95, .4, func(c *cluster) func() {
+	f("out of memory", testCase{parts: even(), minRatio: .95, burstsAtEnd: .4}, func(c *cluster) func() {
 		c.redis.SetError("OOM command not allowed when used memory > 'maxmemory'.")
 		return func() { c.redis.SetError("") }
 	})
@@ -347,7 +404,9 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 					c.requests.Go(func() { c.request(0, []limiter.Bucket{hot()}) })
 					time.Sleep(timeout() * 3 / 5)
 				}
-				if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}, nil); d.Source != want || !d.Allowed {
+
+				d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}, nil)
+				if d.Source != want || !d.Allowed {
 					t.Errorf("got %+v, want an admission by %s", d, want)
 				}
 			})
@@ -386,20 +445,28 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 		c := newCluster(t)
 		l := limit(rate, rate/10)
 		l.Wait = time.Second
-		expectRate := func(lasts time.Duration, least, most float64) {
+
+		type phase struct {
+			lasts    time.Duration
+			minRatio float64 // of the admitted requests to the rate
+			maxRatio float64
+		}
+		expectRate := func(p phase) {
 			from := time.Now()
-			c.load(lasts, demand, even(), limiter.Bucket{Limit: l})
-			if got := float64(c.since(from)) / (rate * lasts.Seconds()); got < least || got > most {
-				t.Errorf("admitted %.3f of the rate, want %.2f to %.2f", got, least, most)
+			c.load(p.lasts, demand, even(), limiter.Bucket{Limit: l})
+			got := float64(c.since(from)) / (rate * p.lasts.Seconds())
+			if got < p.minRatio || got > p.maxRatio {
+				t.Errorf("admitted %.3f of the rate, want %.2f to %.2f", got, p.minRatio, p.maxRatio)
 			}
 		}
-		expectRate(time.Second, 1, 1.11) // and the burst
-		expectRate(3*time.Second, .985, 1.001)
+
+		expectRate(phase{lasts: time.Second, minRatio: 1, maxRatio: 1.11}) // and the burst
+		expectRate(phase{lasts: 3 * time.Second, minRatio: .985, maxRatio: 1.001})
 		c.redis.Kill()
-		expectRate(5*time.Second, .95, 1.05)
+		expectRate(phase{lasts: 5 * time.Second, minRatio: .95, maxRatio: 1.05})
 		c.redis.Start()
-		expectRate(6*time.Second, .95, 1.05)
-		expectRate(2*time.Second, .985, 1.001)
+		expectRate(phase{lasts: 6 * time.Second, minRatio: .95, maxRatio: 1.05})
+		expectRate(phase{lasts: 2 * time.Second, minRatio: .985, maxRatio: 1.001})
 		c.requests.Wait()
 	})
 }
@@ -442,7 +509,7 @@ func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 				})
 				c.load(4*time.Second, demand, even(), hot())
 				c.requests.Wait()
-				c.check(name, c.since(c.start), burst+5*rate, .8, 1.1)
+				c.check(name, c.since(c.start), expectation{requests: burst + 5*rate, minRatio: .8, maxRatio: 1.1})
 			})
 		})
 	}
@@ -468,7 +535,7 @@ func TestClusterAdmitsLimitAfterManyLostReplies(t *testing.T) {
 		for range 8 {
 			from := time.Now()
 			c.load(5*time.Second, demand, even(), hot())
-			c.check("5 seconds", c.since(from), 5*rate, .85, 1.25)
+			c.check("5 seconds", c.since(from), expectation{requests: 5 * rate, minRatio: .85, maxRatio: 1.25})
 		}
 		c.requests.Wait()
 	})
@@ -488,14 +555,14 @@ func TestClusterAdmitsLimitWhenNodesRestartDuringOutage(t *testing.T) {
 			restart(i)
 		}
 		c.load(2*time.Second, demand, even(), hot())
-		c.check("start", c.since(c.start), burst+2*rate, .95, 1.02)
+		c.check("start", c.since(c.start), expectation{requests: burst + 2*rate, minRatio: .95, maxRatio: 1.02})
 		restarted := time.Now()
 		for i := range size {
 			restart(i)
 			c.load(2*time.Second, demand, even(), hot())
 		}
 		c.requests.Wait()
-		c.check("restarts", c.since(restarted), burst+6*rate, .8, 1.02)
+		c.check("restarts", c.since(restarted), expectation{requests: burst + 6*rate, minRatio: .8, maxRatio: 1.02})
 	})
 }
 
@@ -514,7 +581,7 @@ func TestClusterAdmitsLimitWhenNodesRestart(t *testing.T) {
 			c.load(time.Second, demand, even(), hot())
 		}
 		c.requests.Wait()
-		c.check("restarts", c.since(c.start), burst+8*rate, .95, 1.02)
+		c.check("restarts", c.since(c.start), expectation{requests: burst + 8*rate, minRatio: .95, maxRatio: 1.02})
 		c.expectMode(limiter.ModeRedis)
 	})
 }
@@ -532,7 +599,7 @@ func TestClusterAdmitsLimitWhenRedisLosesBuckets(t *testing.T) {
 				fault(c)
 				c.load(3*time.Second, demand, even(), hot())
 				c.requests.Wait()
-				c.check(name, c.since(c.start), burst+5*rate, .95, 1.03)
+				c.check(name, c.since(c.start), expectation{requests: burst + 5*rate, minRatio: .95, maxRatio: 1.03})
 				c.expectMode(limiter.ModeRedis)
 			})
 		})
@@ -558,7 +625,11 @@ func TestClusterAdmitsLimitWhenClockOfNodeSteps(t *testing.T) {
 				c.nodes[0].clock.Advance(step)
 				c.load(3*time.Second, demand, even(), hot())
 				c.requests.Wait()
-				c.check(step.String(), c.since(c.start), burst+5*rate, .95, 1.02)
+				c.check(step.String(), c.since(c.start), expectation{
+					requests: burst + 5*rate,
+					minRatio: .95,
+					maxRatio: 1.02,
+				})
 			})
 		})
 	}
@@ -569,36 +640,50 @@ func TestClusterAdmitsLimitWhenClockOfNodeSteps(t *testing.T) {
 // never find out, and the excess continues.
 func TestClusterAdmitsLimitWhenNodeIsIsolated(t *testing.T) {
 	t.Parallel()
-	f := func(name string, fromRedis, fromPeers bool, high float64) {
+
+	type testCase struct {
+		fromRedis bool
+		fromPeers bool
+		maxRatio  float64 // during the isolation, see expectation
+	}
+	f := func(name string, tc testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.load(2*time.Second, demand, even(), hot())
-				isolated, begin := c.nodes[size-1], time.Now()
-				isolated.isolated.Store(fromPeers)
-				if fromRedis {
+
+				isolated := c.nodes[size-1]
+				begin := time.Now()
+				isolated.isolated.Store(tc.fromPeers)
+				if tc.fromRedis {
 					isolated.link.Requests(fakeredis.Lose)
 				}
 				c.load(5*time.Second, demand, even(), hot())
-				c.check(name, c.since(begin), 5*rate, .95, high)
+				c.check(name, c.since(begin), expectation{requests: 5 * rate, minRatio: .95, maxRatio: tc.maxRatio})
 				unnoticed := 5 * timeout().Seconds() * rate / size
-				if got := c.excess(begin, rate); !fromPeers && got > .1*burst+unnoticed {
-					t.Errorf("the cluster admits %.0f more than the rate, want at most a tenth of the burst and %.0f", got, unnoticed)
+				if got := c.excess(begin, rate); !tc.fromPeers && got > .1*burst+unnoticed {
+					t.Errorf("the cluster admits %.0f more than the rate, want at most a tenth of the burst and %.0f",
+						got, unnoticed)
 				}
 				healed := time.Now()
 				isolated.isolated.Store(false)
 				isolated.link.Requests(nil)
 				c.load(8*time.Second, demand, even(), hot())
 				c.requests.Wait()
-				c.check(name+", then healed", c.since(healed), 8*rate, .95, 1.02)
+				c.check(name+", then healed", c.since(healed), expectation{
+					requests: 8 * rate,
+					minRatio: .95,
+					maxRatio: 1.02,
+				})
 				c.expectMode(limiter.ModeRedis)
 			})
 		})
 	}
-	f("from Redis", true, false, 1.03)
-	f("from its peers", false, true, 1.02)
-	f("from both", true, true, 1+1./size+.02)
+
+	f("from Redis", testCase{fromRedis: true, maxRatio: 1.03})
+	f("from its peers", testCase{fromPeers: true, maxRatio: 1.02})
+	f("from both", testCase{fromRedis: true, fromPeers: true, maxRatio: 1 + 1./size + .02})
 }
 
 // Each client has its own bucket, and none gets more than its limit.
@@ -611,7 +696,8 @@ func TestClusterLimitsEachClient(t *testing.T) {
 		admitted := make([]int, clients)
 		for range seconds * 30 { // 30 requests per second and client
 			for client := range clients {
-				if c.nodes[client%size].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: l, Key: string(rune('a' + client))}}, nil).Allowed {
+				b := []limiter.Bucket{{Limit: l, Key: string(rune('a' + client))}}
+				if c.nodes[client%size].limiter.Load().Check(t.Context(), b, nil).Allowed {
 					admitted[client]++
 				}
 			}

@@ -116,49 +116,69 @@ func TestEmptyBusyBucketCostsFewCalls(t *testing.T) {
 
 func TestLeaseSize(t *testing.T) {
 	t.Parallel()
-	f := func(want int, l Limit, cost, members int, demand float32) {
+
+	type testCase struct {
+		limit   Limit
+		cost    int
+		members int
+		demand  float32 // tokens per busyTime
+		want    int     // tokens to lease
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(cost, members, demand, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.cost, tc.members, tc.demand, tc.want), func(t *testing.T) {
 			t.Helper()
 			b := &bucket{}
-			b.lease.demand.current = demand
-			if got := int(b.leaseSize(&l, tokens(cost), members)); got != want {
-				t.Errorf("%+v, cost %d, %d nodes, demand %v: takes %d at once, want %d", l, cost, members, demand, got, want)
+			b.lease.demand.current = tc.demand
+			if got := int(b.leaseSize(&tc.limit, tokens(tc.cost), tc.members)); got != tc.want {
+				t.Errorf("%+v, cost %d, %d nodes, demand %v: takes %d at once, want %d",
+					tc.limit, tc.cost, tc.members, tc.demand, got, tc.want)
 			}
 		})
 	}
+
 	limit := *perSecond("r", ScopeUser, 1000, 1000)
-	f(50, limit, 1, 3, 200)
-	f(10, limit, 1, 3, 10)
-	f(25, limit, 25, 3, 10)
-	f(0, limit, 26, 3, 200) // the lease would be used up by one request
-	f(0, limit, 1, 3, 2)
-	f(0, *perSecond("r", ScopeUser, 20, 1000), 1, 1, 200)
-	f(10, *perSecond("r", ScopeUser, 1000, 120), 1, 3, 200)
-	f(0, *perSecond("r", ScopeUser, 1000, 10), 1, 3, 200)
-	f(1, *perSecond("r", ScopeGlobal, 1000, 1000), 1, 3, 0)
+	f(testCase{limit: limit, cost: 1, members: 3, demand: 200, want: 50})
+	f(testCase{limit: limit, cost: 1, members: 3, demand: 10, want: 10})
+	f(testCase{limit: limit, cost: 25, members: 3, demand: 10, want: 25})
+	f(testCase{limit: limit, cost: 26, members: 3, demand: 200, want: 0}) // the lease would be used up by one request
+	f(testCase{limit: limit, cost: 1, members: 3, demand: 2, want: 0})
+	f(testCase{limit: *perSecond("r", ScopeUser, 20, 1000), cost: 1, members: 1, demand: 200, want: 0})
+	f(testCase{limit: *perSecond("r", ScopeUser, 1000, 120), cost: 1, members: 3, demand: 200, want: 10})
+	f(testCase{limit: *perSecond("r", ScopeUser, 1000, 10), cost: 1, members: 3, demand: 200, want: 0})
+	f(testCase{limit: *perSecond("r", ScopeGlobal, 1000, 1000), cost: 1, members: 3, want: 1})
+
 	limit.Strict = true
-	f(0, limit, 1, 3, 200)
-	limit.Strict, limit.Shadow = false, true
-	f(0, limit, 1, 3, 200)
+	f(testCase{limit: limit, cost: 1, members: 3, demand: 200, want: 0})
+
+	limit.Strict = false
+	limit.Shadow = true
+	f(testCase{limit: limit, cost: 1, members: 3, demand: 200, want: 0})
 }
 
 func TestDemand(t *testing.T) {
 	t.Parallel()
 	var d demand
-	add := func(at time.Duration, n tokens, want float64) {
+
+	type step struct {
+		at     time.Duration
+		tokens tokens
+		want   float64 // the estimate afterwards
+	}
+	add := func(tc step) {
 		t.Helper()
-		d.add(n, instant(at))
-		if got := d.estimate(); got != want {
-			t.Errorf("at %s: got %v, want %v", at, got, want)
+		d.add(tc.tokens, instant(tc.at))
+		if got := d.estimate(); got != tc.want {
+			t.Errorf("at %s: got %v, want %v", tc.at, got, tc.want)
 		}
 	}
-	add(0, 8, 8)
-	add(10*time.Millisecond, 8, 16) // a higher load counts at once
-	add(50*time.Millisecond, 0, 8)
-	add(100*time.Millisecond, 0, 4)
-	add(200*time.Millisecond, 0, 1)
-	add(time.Hour, 1, 1)
+
+	add(step{tokens: 8, want: 8})
+	add(step{at: 10 * time.Millisecond, tokens: 8, want: 16}) // a higher load counts at once
+	add(step{at: 50 * time.Millisecond, want: 8})
+	add(step{at: 100 * time.Millisecond, want: 4})
+	add(step{at: 200 * time.Millisecond, want: 1})
+	add(step{at: time.Hour, tokens: 1, want: 1})
 }
 
 // Tokens that arrive too late for their request are used by the next ones.

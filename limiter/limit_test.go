@@ -23,12 +23,15 @@ func TestLimitValidate(t *testing.T) {
 	f(func(l *Limit) { l.Rate = 100_000 })
 	f(func(l *Limit) { l.Rate, l.Period = 6_000_000, time.Minute })
 	f(func(l *Limit) { l.ID = strings.Repeat("/path ", 100) })
-	f(func(l *Limit) { l.Scope = "planet" }, `key_by: must be one of global, user, ip, header:NAME, claim:NAME, got "planet"`)
+	f(func(l *Limit) { l.Scope = "planet" },
+		`key_by: must be one of global, user, ip, header:NAME, claim:NAME, got "planet"`)
 	f(func(l *Limit) { l.OnRedisDown = "panic" }, `on_redis_down: must be one of share, closed, open, got "panic"`)
-	f(func(l *Limit) { l.Rate, l.Capacity = 0, 0 }, `rps: must be at least 1, got 0`, `burst: must be at least 1, got 0`)
+	f(func(l *Limit) { l.Rate, l.Capacity = 0, 0 },
+		`rps: must be at least 1, got 0`, `burst: must be at least 1, got 0`)
 	f(func(l *Limit) { l.Rate = 100_001 }, `rps: must be at most 100000 per second, got 100001`)
 	f(func(l *Limit) { l.Period = time.Microsecond }, `per: must be at least 1ms, got 1µs`)
-	f(func(l *Limit) { l.Rate, l.Capacity, l.Period = 1, 400, 24*time.Hour }, `burst: must fill within 366 days, got 400, which takes 400 days`)
+	f(func(l *Limit) { l.Rate, l.Capacity, l.Period = 1, 400, 24*time.Hour },
+		`burst: must fill within 366 days, got 400, which takes 400 days`)
 
 	cost := func(n int, want ...string) {
 		t.Helper()

@@ -22,6 +22,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
+// perSecond returns a token bucket that refills rate tokens per second, and holds burst tokens.
 func perSecond(id, scope string, rate, burst int) *Limit {
 	return &Limit{ID: id, Scope: scope, Rate: rate, Capacity: burst, Period: time.Second}
 }
@@ -67,31 +68,44 @@ func sameDecision(t *testing.T, got, want Decision) {
 
 func TestLocalShare(t *testing.T) {
 	t.Parallel()
-	f := func(members, minNodes, n, want, later int) {
+
+	type testCase struct {
+		members    int
+		minNodes   int
+		requests   int
+		wantAtOnce int
+		wantLater  int // a second later
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(members, minNodes), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.members, tc.minNodes), func(t *testing.T) {
 			t.Helper()
 			c := newClock()
 			l := newTest(t, func(o *Options) {
 				o.Now = c.Now
-				o.Size = func() int { return members }
-				o.MinNodes = minNodes
+				o.Size = func() int { return tc.members }
+				o.MinNodes = tc.minNodes
 			})
 			b := Bucket{Limit: perSecond("r", ScopeUser, 50, 100), Key: "ann"}
-			if got := admitted(t, l, n, b); got != want {
-				t.Errorf("%d members, min %d: admitted %d of %d, want %d", members, minNodes, got, n, want)
+			if got := admitted(t, l, tc.requests, b); got != tc.wantAtOnce {
+				t.Errorf("%d members, min %d: admitted %d of %d, want %d",
+					tc.members, tc.minNodes, got, tc.requests, tc.wantAtOnce)
 			}
 			c.Advance(time.Second)
-			if got := admitted(t, l, n, b); got != later {
-				t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d", members, minNodes, got, n, later)
+			if got := admitted(t, l, tc.requests, b); got != tc.wantLater {
+				t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d",
+					tc.members, tc.minNodes, got, tc.requests, tc.wantLater)
 			}
 		})
 	}
-	f(1, 1, 120, 100, 50)
-	f(5, 1, 120, 20, 10)
-	f(1, 10, 120, 10, 5)
-	f(0, 1, 120, 100, 50)
-	f(1000, 1, 120, 1, 0) // never less than the cost of one request
+
+	f(testCase{members: 1, minNodes: 1, requests: 120, wantAtOnce: 100, wantLater: 50})
+	f(testCase{members: 5, minNodes: 1, requests: 120, wantAtOnce: 20, wantLater: 10})
+	f(testCase{members: 1, minNodes: 10, requests: 120, wantAtOnce: 10, wantLater: 5})
+	f(testCase{members: 0, minNodes: 1, requests: 120, wantAtOnce: 100, wantLater: 50})
+
+	// A share is never less than the cost of one request.
+	f(testCase{members: 1000, minNodes: 1, requests: 120, wantAtOnce: 1, wantLater: 0})
 }
 
 func TestLocalDecision(t *testing.T) {

@@ -32,7 +32,8 @@ func TestMetrics(t *testing.T) {
 		expect(`gateway_limiter_decisions_total{denied,user,deny_cache}`, 2)
 		expect(`gateway_limiter_decisions_total{allowed,ip,redis}`, 2)
 		expect(`gateway_limiter_decisions_total{denied,ip,redis}`, 0)
-		expect(`gateway_limiter_decisions_total{denied,ip,local}`, 1) // the one remaining token cannot be split among three nodes
+		// The one remaining token cannot be split among three nodes.
+		expect(`gateway_limiter_decisions_total{denied,ip,local}`, 1)
 		expect(`gateway_limiter_check_duration_seconds{redis}`, 2)
 		expect(`gateway_limiter_check_duration_seconds{deny_cache}`, 2)
 		expect(`gateway_limiter_check_duration_seconds{local}`, 1)
@@ -43,7 +44,8 @@ func TestMetrics(t *testing.T) {
 		expect(`gateway_limiter_mode{redis}`, 0)
 		expect(`gateway_limiter_mode{local}`, 1)
 		expect(`gateway_limiter_divisor{}`, 3)
-		if n := got[`gateway_limiter_redis_connections{idle}`] + got[`gateway_limiter_redis_connections{in_use}`]; n < 1 || n > redisclient.MaxConns {
+		n := got[`gateway_limiter_redis_connections{idle}`] + got[`gateway_limiter_redis_connections{in_use}`]
+		if n < 1 || n > redisclient.MaxConns {
 			t.Errorf("%v connections to Redis", n)
 		}
 		expect(`gateway_limiter_mode_switches_total{local}`, 1)
@@ -59,7 +61,8 @@ func TestMetricsOfLeases(t *testing.T) {
 		admitted(t, l, 500, Bucket{Limit: perSecond("busy", ScopeUser, 1000, 1000)})
 		synctest.Wait()
 		got := gather(t, reg)
-		granted, used := got[`gateway_limiter_lease_tokens_total{granted}`], got[`gateway_limiter_lease_tokens_total{used}`]
+		granted := got[`gateway_limiter_lease_tokens_total{granted}`]
+		used := got[`gateway_limiter_lease_tokens_total{used}`]
 		if used < 400 || granted < used || granted > used+100 {
 			t.Errorf("%v tokens were granted and %v used, want at least 400 used and at most 100 left", granted, used)
 		}

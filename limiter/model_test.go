@@ -22,8 +22,10 @@ type reference struct {
 func (r *reference) tolerance() float64 { return 3e-6 * float64(r.limit.Rate) }
 
 func (r *reference) take(now time.Time, cost int) bool {
-	r.tokens = min(r.tokens+max(now.Sub(r.at).Seconds(), 0)*float64(r.limit.Rate)/r.limit.Period.Seconds(), float64(r.limit.Capacity))
+	refilled := max(now.Sub(r.at).Seconds(), 0) * float64(r.limit.Rate) / r.limit.Period.Seconds()
+	r.tokens = min(r.tokens+refilled, float64(r.limit.Capacity))
 	r.at = now
+
 	if r.tokens+r.tolerance() < float64(cost) {
 		return false
 	}
@@ -42,8 +44,10 @@ func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 	r.take(time.Now(), 0)
 	l.syncNow(b)
 	left := float64(r.limit.Capacity) - float64(b.redisDebt(l.now()))/float64(r.limit.interval())
-	if most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate); left < r.tokens-1e-3 || left > most+1e-3 {
-		t.Fatalf("%d/s, burst %d: %.4f tokens are left after Redis lost data, want %.4f to %.4f", r.limit.Rate, r.limit.Capacity, left, r.tokens, most)
+	most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate)
+	if left < r.tokens-1e-3 || left > most+1e-3 {
+		t.Fatalf("%d/s, burst %d: %.4f tokens are left after Redis lost data, want %.4f to %.4f",
+			r.limit.Rate, r.limit.Capacity, left, r.tokens, most)
 	}
 	r.tokens = left
 }
@@ -71,7 +75,9 @@ func compare(t *testing.T, fault string, rng *rand.Rand) {
 		end = outage(l)
 	}
 	for round := range 12 {
-		limit := perSecond(fmt.Sprint("r", round), ScopeUser, []int{1, 2, 4, 5, 10, 50, 100}[rng.IntN(7)], 1+rng.IntN(40))
+		rate := []int{1, 2, 4, 5, 10, 50, 100}[rng.IntN(7)]
+		burst := 1 + rng.IntN(40)
+		limit := perSecond(fmt.Sprint("r", round), ScopeUser, rate, burst)
 		limit.Strict = true
 		want := reference{limit: limit, tokens: float64(limit.Capacity), at: time.Now()}
 		old := ""
@@ -97,11 +103,15 @@ func compare(t *testing.T, fault string, rng *rand.Rand) {
 					want.checkReminder(t, l, key)
 				}
 			}
+
 			cost := 1 + rng.IntN(min(limit.Capacity, 4))
 			before := want.tokens
 			got := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "k", Cost: cost}}, nil)
-			if allowed := want.take(time.Now(), cost); got.Allowed != allowed || math.Abs(float64(got.Remaining)-math.Floor(want.tokens+want.tolerance())) > 0 {
-				t.Fatalf("%d/s, burst %d, step %d, cost %d: got %+v; the reference had %.4f tokens, allows %t and has %.4f left",
+			allowed := want.take(time.Now(), cost)
+			wantRemaining := math.Floor(want.tokens + want.tolerance())
+			if got.Allowed != allowed || math.Abs(float64(got.Remaining)-wantRemaining) > 0 {
+				t.Fatalf("%d/s, burst %d, step %d, cost %d: got %+v; "+
+					"the reference had %.4f tokens, allows %t and has %.4f left",
 					limit.Rate, limit.Capacity, step, cost, got, before, allowed, want.tokens)
 			}
 		}

@@ -23,10 +23,10 @@ func TestUsedUpQuotaDuringOutage(t *testing.T) {
 		seenBefore   time.Duration // 0: the other node has never seen the caller
 		first, later int           // requests that it admits at once, and after a day
 	}{
-		{"unknown caller", 9300, 0, 155, 100},
-		{"caller seen long ago", 9300, time.Minute, 155, 100},
-		{"caller seen just now", 9300, time.Millisecond, 155, 100},
-		{"small quota", 10, 0, 1, 0},
+		{name: "unknown caller", quota: 9300, first: 155, later: 100},
+		{name: "caller seen long ago", quota: 9300, seenBefore: time.Minute, first: 155, later: 100},
+		{name: "caller seen just now", quota: 9300, seenBefore: time.Millisecond, first: 155, later: 100},
+		{name: "small quota", quota: 10, first: 1, later: 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -43,13 +43,16 @@ func TestUsedUpQuotaDuringOutage(t *testing.T) {
 				admitted(t, known, 1, Bucket{Limit: b.Limit, Key: "ann", Cost: c.quota - used})
 				outage(known)
 				end := outage(other)
-				if d := known.Check(t.Context(), []Bucket{b}, nil); d.Allowed || d.Unconfirmed || d.RetryAfter < 24*time.Hour {
+
+				d := known.Check(t.Context(), []Bucket{b}, nil)
+				if d.Allowed || d.Unconfirmed || d.RetryAfter < 24*time.Hour {
 					t.Errorf("the node that knows the usage says %+v, want next month", d)
 				}
 				if got := admitted(t, other, 1000, b); got != c.first {
 					t.Errorf("admitted %d, want %d", got, c.first)
 				}
-				if d := other.Check(t.Context(), []Bucket{b}, nil); !d.Unconfirmed || d.RetryAfter != unconfirmedRetry {
+				d = other.Check(t.Context(), []Bucket{b}, nil)
+				if !d.Unconfirmed || d.RetryAfter != unconfirmedRetry {
 					t.Errorf("got %+v, want an unconfirmed rejection with a short wait", d)
 				}
 				wait(24 * time.Hour)
@@ -89,7 +92,8 @@ func TestCallerOfOneNodeKeepsLargeBucket(t *testing.T) {
 		t.Run(testutil.CaseName(seconds), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := newWithoutProber(t, NewFakeRedis(t), ofThree)
-				b := Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: 600, Capacity: 600, Period: time.Minute}, Key: "ann"}
+				limit := &Limit{ID: "r", Scope: ScopeUser, Rate: 600, Capacity: 600, Period: time.Minute}
+				b := Bucket{Limit: limit, Key: "ann"}
 				for range 4 * seconds {
 					admitted(t, l, 1, b)
 					wait(time.Second / 4)
@@ -139,7 +143,10 @@ func TestLostLeaseIsRefunded(t *testing.T) {
 // An operator refunds a whole bucket. After a loss of data, the nodes that remember the old usage must not undo that.
 func TestRefundSurvivesLossOfData(t *testing.T) {
 	t.Parallel()
-	for _, limit := range []*Limit{quota("q", 30, Month), {ID: "r", Scope: ScopeUser, Rate: 30, Capacity: 30, Period: 300 * time.Hour}} {
+	for _, limit := range []*Limit{
+		quota("q", 30, Month),
+		{ID: "r", Scope: ScopeUser, Rate: 30, Capacity: 30, Period: 300 * time.Hour},
+	} {
 		t.Run(limit.ID, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
@@ -161,7 +168,11 @@ func TestRefundSurvivesLossOfData(t *testing.T) {
 // A new connection needs several round trips. A node returns to Redis if and only if a single round trip is fast enough
 // for a check.
 func TestNodeReturnsToDistantRedis(t *testing.T) {
-	for roundTrip, want := range map[time.Duration]string{28 * time.Millisecond: ModeRedis, 45 * time.Millisecond: ModeRedis, 60 * time.Millisecond: ModeLocal} {
+	for roundTrip, want := range map[time.Duration]string{
+		28 * time.Millisecond: ModeRedis,
+		45 * time.Millisecond: ModeRedis,
+		60 * time.Millisecond: ModeLocal,
+	} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
@@ -191,7 +202,8 @@ func TestSyncVisitsOnlyDirtyBuckets(t *testing.T) {
 		}
 		estimated := *limit
 		estimated.CostFrom = "bytes"
-		reserve(t.Context(), l, []Bucket{{Limit: &estimated, Key: "ann"}}).commit(func(string) (int, bool) { return 3, true })
+		request := reserve(t.Context(), l, []Bucket{{Limit: &estimated, Key: "ann"}})
+		request.commit(func(string) (int, bool) { return 3, true })
 		if n := l.store.dirtyCount(); n != 1 {
 			t.Errorf("%d buckets are dirty, want 1", n)
 		}
@@ -217,7 +229,9 @@ func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 	checks.Go(func() { fill("new") })
 	l.Retain(nil)
 	checks.Wait()
-	if g := l.store.groups["q"]; g != nil && len(g.buckets) != len(l.store.buckets) || g == nil && len(l.store.buckets) > 0 {
+
+	g := l.store.groups["q"]
+	if (g != nil && len(g.buckets) != len(l.store.buckets)) || (g == nil && len(l.store.buckets) > 0) {
 		t.Errorf("the store has %d buckets, which differ from the limit's", len(l.store.buckets))
 	}
 }
@@ -275,7 +289,8 @@ func TestSlowRateLosesNoLeasedTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
-		b := Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: 24 * time.Hour}, Key: "ann"}
+		limit := &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: 24 * time.Hour}
+		b := Bucket{Limit: limit, Key: "ann"}
 		admitted(t, l, 20, b)
 		wait(75 * time.Second)
 		if got := admitted(t, l, 100, b); got != 80 {

@@ -35,7 +35,10 @@ func TestWaitMatchesReference(t *testing.T) {
 				if seed%2 == 0 {
 					nodes = threeNodes(t, NewFakeRedis(t))
 				}
-				perSec, burst, maxWait := 1+rng.IntN(50), 1+rng.IntN(20), time.Duration(rng.IntN(5000))*time.Millisecond
+
+				perSec := 1 + rng.IntN(50)
+				burst := 1 + rng.IntN(20)
+				maxWait := time.Duration(rng.IntN(5000)) * time.Millisecond
 				limit := perSecond("r", ScopeUser, perSec, burst)
 				limit.Wait = maxWait
 				reference := rate.NewLimiter(rate.Limit(perSec), burst)
@@ -54,15 +57,18 @@ func TestWaitMatchesReference(t *testing.T) {
 						continue
 					}
 					all.Go(func() {
-						d, allowed := waitInQueue(t.Context(), nodes[i%len(nodes)], Bucket{Limit: limit, Key: "ann", Cost: cost})
+						b := Bucket{Limit: limit, Key: "ann", Cost: cost}
+						d, allowed := waitInQueue(t.Context(), nodes[i%len(nodes)], b)
 						took := time.Since(now)
 						switch {
 						case allowed != (want <= maxWait):
-							t.Errorf("seed %d, request %d: allowed %t after %s, want a wait of %s, at most %s", seed, i, allowed, took, want, maxWait)
+							t.Errorf("seed %d, request %d: allowed %t after %s, want a wait of %s, at most %s",
+								seed, i, allowed, took, want, maxWait)
 						case allowed && (took-want).Abs() > 100*time.Microsecond:
 							t.Errorf("seed %d, request %d: waited %s, want %s", seed, i, took, want)
 						case !allowed && (took > time.Millisecond || d.RetryAfter > want-maxWait+100*time.Microsecond):
-							t.Errorf("seed %d, request %d: rejected after %s, Retry-After %s; want at once, %s", seed, i, took, d.RetryAfter, want-maxWait)
+							t.Errorf("seed %d, request %d: rejected after %s, Retry-After %s; want at once, %s",
+								seed, i, took, d.RetryAfter, want-maxWait)
 						}
 					})
 					synctest.Wait()
@@ -129,12 +135,18 @@ func TestLeavingTheQueueMovesOthersUp(t *testing.T) {
 func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
 	t.Parallel()
 	const interval, duration = 50 * time.Millisecond, 10 * time.Second
-	f := func(hasRedis bool, least, most time.Duration) {
+
+	type testCase struct {
+		hasRedis   bool
+		minTimeout time.Duration // each client gives up after a random time in this range
+		maxTimeout time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(hasRedis, least, most), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.hasRedis, tc.minTimeout, tc.maxTimeout), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				nodes := []*Limiter{newTest(t, nil)}
-				if hasRedis {
+				if tc.hasRedis {
 					nodes = threeNodes(t, NewFakeRedis(t))
 				}
 				limit := perSecond("r", ScopeUser, 20, 1)
@@ -144,7 +156,8 @@ func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
 				var served []time.Duration
 				var all sync.WaitGroup
 				for i := 0; time.Since(start) < duration; i++ {
-					leavesAt := time.Now().Add(least + time.Duration(rng.Int64N(int64(most-least)+1)))
+					timeout := tc.minTimeout + time.Duration(rng.Int64N(int64(tc.maxTimeout-tc.minTimeout)+1))
+					leavesAt := time.Now().Add(timeout)
 					all.Go(func() {
 						ctx, cancel := context.WithCancel(t.Context())
 						defer cancel()
@@ -176,10 +189,11 @@ func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
 			})
 		})
 	}
+
 	for _, hasRedis := range []bool{true, false} {
-		f(hasRedis, time.Second, time.Second)
-		f(hasRedis, 500*time.Millisecond, 1500*time.Millisecond)
-		f(hasRedis, 3*time.Second, 3*time.Second)
+		f(testCase{hasRedis: hasRedis, minTimeout: time.Second, maxTimeout: time.Second})
+		f(testCase{hasRedis: hasRedis, minTimeout: 500 * time.Millisecond, maxTimeout: 1500 * time.Millisecond})
+		f(testCase{hasRedis: hasRedis, minTimeout: 3 * time.Second, maxTimeout: 3 * time.Second})
 	}
 }
 
@@ -193,7 +207,8 @@ func TestQueueHasNoLeases(t *testing.T) {
 		admitted(t, l, 10, Bucket{Limit: limit, Key: "ann"})
 		withQueue := *limit
 		withQueue.Wait = time.Second
-		if d := reserve(t.Context(), l, []Bucket{{Limit: &withQueue, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
+		d := reserve(t.Context(), l, []Bucket{{Limit: &withQueue, Key: "ann"}})
+		if d.Source != SourceRedis || d.Remaining != 89 {
 			t.Errorf("got %+v, want a decision of Redis that leaves 89 tokens", d)
 		}
 	})
@@ -245,7 +260,8 @@ func TestLeavingTheQueueRefundsNothingThatWasRefilled(t *testing.T) {
 	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
 		limit := perSecond("queued", ScopeUser, 1, 1)
 		limit.Wait = time.Minute
-		queued, other := Bucket{Limit: limit, Key: "ann"}, Bucket{Limit: perSecond("other", ScopeUser, 10, 10), Key: "ann"}
+		queued := Bucket{Limit: limit, Key: "ann"}
+		other := Bucket{Limit: perSecond("other", ScopeUser, 10, 10), Key: "ann"}
 		admitted(t, l, 1, queued)
 		var all sync.WaitGroup
 		for range 8 {
@@ -256,7 +272,8 @@ func TestLeavingTheQueueRefundsNothingThatWasRefilled(t *testing.T) {
 		all.Wait()
 		wait(10 * time.Millisecond)
 		if second := admitted(t, l, 10, other); first < 8 || second > 2 {
-			t.Errorf("%d requests are admitted, and %d more after the others have left; want 8, and 20 ms of refill", first, second)
+			t.Errorf("%d requests are admitted, and %d more after the others have left; want 8, and 20 ms of refill",
+				first, second)
 		}
 	})
 }
@@ -355,11 +372,21 @@ func TestQueueIgnoresImpossibleMessages(t *testing.T) {
 		admitted(t, l, 1, b)
 		start := time.Now()
 		time.AfterFunc(500*time.Millisecond, func() {
-			for _, numbers := range []string{"0 -9000000 1", "0 9000000000000000 9000000000000000", "0 9000000 1", "0 x 1", "0 0", "", "0 0 999999999999999999999"} {
+			for _, numbers := range []string{
+				"0 -9000000 1",
+				"0 9000000000000000 9000000000000000",
+				"0 9000000 1",
+				"0 x 1",
+				"0 0",
+				"",
+				"0 0 999999999999999999999",
+			} {
 				s.Publish("rate:test:refunds", numbers+" rate:test:{r:ann}")
 			}
 		})
-		if _, allowed := waitInQueue(t.Context(), l, b); !allowed || time.Since(start).Round(time.Millisecond) != time.Second {
+
+		_, allowed := waitInQueue(t.Context(), l, b)
+		if !allowed || time.Since(start).Round(time.Millisecond) != time.Second {
 			t.Errorf("the request has started after %s (%t), want 1s", time.Since(start), allowed)
 		}
 	})

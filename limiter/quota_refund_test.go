@@ -56,11 +56,16 @@ func TestRefundStaysInItsWindow(t *testing.T) {
 // A node has several connections, so Redis can run its charges and refunds in any order.
 func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		f := func(size int, isStrict bool, servedEach int) {
+		type testCase struct {
+			nodes      int
+			isStrict   bool
+			servedEach int // how many requests of each client are not refunded
+		}
+		f := func(tc testCase) {
 			s := NewFakeRedis(t)
-			nodes := threeNodes(t, s)[:size]
+			nodes := threeNodes(t, s)[:tc.nodes]
 			b := Bucket{Limit: quota("q", 10_000, Month), Key: "ann"}
-			b.Limit.Strict = isStrict
+			b.Limit.Strict = tc.isStrict
 
 			var seed atomic.Uint64
 			pause := func() {
@@ -77,9 +82,9 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 			var all sync.WaitGroup
 			for client := range clients {
 				all.Go(func() {
-					for i := range servedEach + failedEach {
-						request := reserve(t.Context(), nodes[client%size], []Bucket{b})
-						if i >= servedEach {
+					for i := range tc.servedEach + failedEach {
+						request := reserve(t.Context(), nodes[client%tc.nodes], []Bucket{b})
+						if i >= tc.servedEach {
 							request.refund()
 						}
 						pause()
@@ -91,14 +96,16 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 			s.Replies(nil)
 			wait(2 * leaseTime)
 
-			if used := 10_000 - leftInRedis(t, s, b); used != clients*servedEach {
-				t.Errorf("%d nodes, strict %v: %d tokens are used, want %d", size, isStrict, used, clients*servedEach)
+			if used := 10_000 - leftInRedis(t, s, b); used != clients*tc.servedEach {
+				t.Errorf("%d nodes, strict %v: %d tokens are used, want %d",
+					tc.nodes, tc.isStrict, used, clients*tc.servedEach)
 			}
 		}
+
 		for _, isStrict := range []bool{false, true} {
-			f(1, isStrict, 0)
-			f(3, isStrict, 0)
-			f(3, isStrict, 5)
+			f(testCase{nodes: 1, isStrict: isStrict})
+			f(testCase{nodes: 3, isStrict: isStrict})
+			f(testCase{nodes: 3, isStrict: isStrict, servedEach: 5})
 		}
 	})
 }

@@ -303,7 +303,8 @@ func TestQuotaMatchesReference(t *testing.T) {
 					}
 					wait(time.Second)
 				}
-				// Nodes without Redis do not know what the others admit meanwhile. Each can use a third of what was left.
+				// Nodes without Redis do not know what the others admit meanwhile. Each can use a third of what was
+				// left.
 				if used < limit.Capacity || used > 2*limit.Capacity {
 					t.Errorf("seed %d: used %d of %d", seed, used, limit.Capacity)
 				}

@@ -105,7 +105,8 @@ func TestScriptIsLoadedAgainAfterFlush(t *testing.T) {
 			if err := client.ScriptFlush(t.Context()).Err(); err != nil {
 				t.Fatal(err)
 			}
-			if d := l.Check(t.Context(), []Bucket{b}, nil); !d.Allowed || d.Source != SourceRedis || d.Remaining != 4-i {
+			d := l.Check(t.Context(), []Bucket{b}, nil)
+			if !d.Allowed || d.Source != SourceRedis || d.Remaining != 4-i {
 				t.Errorf("check %d: got %+v, want %d left by redis", i, d, 4-i)
 			}
 		}
@@ -118,7 +119,10 @@ func TestTwoNodesShareALimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		nodes := []*Limiter{newTest(t, s.Use), newTest(t, s.Use)}
-		b := []Bucket{{Limit: perSecond("all", ScopeGlobal, 1, 300)}, {Limit: perSecond("u", ScopeUser, 1, 1000), Key: "ann"}}
+		b := []Bucket{
+			{Limit: perSecond("all", ScopeGlobal, 1, 300)},
+			{Limit: perSecond("u", ScopeUser, 1, 1000), Key: "ann"},
+		}
 		var passed, local atomic.Int64
 		var all sync.WaitGroup
 		for i := range 32 {
@@ -164,8 +168,10 @@ func TestSwitchToLocalAllowsNoSecondBurst(t *testing.T) {
 		}
 		leased := int(l.store.buckets["rate:test:{r:ann}"].lease.tokens)
 		d := l.Check(t.Context(), []Bucket{b}, nil)
-		if want := (70-leased)/2 + leased - 1; leased == 0 || !d.Allowed || d.Source != SourceLocal || d.Remaining != want {
-			t.Errorf("got %+v, want %d left: its lease of %d, and half of the others that were left, less this one", d, want, leased)
+		want := (70-leased)/2 + leased - 1
+		if leased == 0 || !d.Allowed || d.Source != SourceLocal || d.Remaining != want {
+			t.Errorf("got %+v, want %d left: its lease of %d, and half of the others that were left, less this one",
+				d, want, leased)
 		}
 	})
 }
@@ -213,7 +219,8 @@ func TestUnusualKeysInRedis(t *testing.T) {
 		if err := s.Set("rate:test:{r:broken}", "x"); err != nil {
 			t.Fatal(err)
 		}
-		if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "broken"}}, nil); !d.Allowed || d.Source != SourceRedis {
+		d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "broken"}}, nil)
+		if !d.Allowed || d.Source != SourceRedis {
 			t.Errorf("got %+v, want allowed by redis", d)
 		}
 	})
@@ -229,7 +236,10 @@ func TestAlmostFullBucketIsStored(t *testing.T) {
 			Limit: limitArgs{Interval: second, BurstOffset: second, MaxOffset: second, IdleTimeout: leaseTime},
 			Known: knownArgs{Refunded: refunded},
 		}
-		if err := s.Client(t).Eval(t.Context(), leasesScript+receiptsScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args).Err(); err != nil {
+		keys := []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}
+
+		err := s.Client(t).Eval(t.Context(), leasesScript+receiptsScript+gcraScript, keys, args).Err()
+		if err != nil {
 			t.Error(err)
 		}
 	})

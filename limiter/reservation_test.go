@@ -70,23 +70,30 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 				limit.CostFrom = "bytes"
 				b := Bucket{Limit: limit, Key: "ann", Cost: 100}
 				used := 0
-				check := func(cost int, known bool, charged int) {
+
+				type step struct {
+					cost        int
+					isKnown     bool
+					wantCharged int
+				}
+				check := func(tc step) {
 					t.Helper()
 					d := reserve(t.Context(), l, []Bucket{b})
 					if !d.Allowed {
 						t.Fatalf("got %+v", d)
 					}
-					d.commit(func(string) (int, bool) { return cost, known })
-					used += charged
+					d.commit(func(string) (int, bool) { return tc.cost, tc.isKnown })
+					used += tc.wantCharged
 					if got := testutil.Must(l.Refund(b, 0)); got.Used != used {
-						t.Errorf("%d used after a request of %d, want %d", got.Used, cost, used)
+						t.Errorf("%d used after a request of %d, want %d", got.Used, tc.cost, used)
 					}
 				}
-				check(0, false, 100)
-				check(-5, true, 100)
-				check(40, true, 40)
-				check(300, true, 300)
-				check(0, true, 0)
+
+				check(step{isKnown: false, wantCharged: 100})
+				check(step{cost: -5, isKnown: true, wantCharged: 100})
+				check(step{cost: 40, isKnown: true, wantCharged: 40})
+				check(step{cost: 300, isKnown: true, wantCharged: 300})
+				check(step{cost: 0, isKnown: true, wantCharged: 0})
 			})
 		})
 	}
@@ -162,14 +169,21 @@ func TestParallelRequestsCannotAllPass(t *testing.T) {
 // withAndWithoutRedis runs a test in virtual time.
 func withAndWithoutRedis(t *testing.T, test func(t *testing.T, l *Limiter)) {
 	t.Helper()
-	t.Run("local", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, newTest(t, nil)) }) })
-	t.Run("redis", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, newTest(t, NewFakeRedis(t).Use)) }) })
+	t.Run("local", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, newTest(t, nil)) })
+	})
+	t.Run("redis", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { test(t, newTest(t, NewFakeRedis(t).Use)) })
+	})
 }
 
 func TestReservationIsSettledOnce(t *testing.T) {
 	t.Parallel()
 	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
-		for _, limit := range []*Limit{quota("quota", 10, Day), {ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 10, Period: time.Hour}} {
+		for _, limit := range []*Limit{
+			quota("quota", 10, Day),
+			{ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 10, Period: time.Hour},
+		} {
 			b := Bucket{Limit: limit, Key: "ann"}
 			served := reserve(t.Context(), l, []Bucket{b})
 			served.commit(free)
@@ -211,7 +225,8 @@ func TestRefundExcludesRefilledTokens(t *testing.T) {
 					r.refund()
 				}
 				if atOnce += admitted(t, l, 40, b); atOnce != 20 {
-					t.Errorf("after %d early refunds, %d requests were admitted at once, want the burst of 20", early, atOnce)
+					t.Errorf("after %d early refunds, %d requests were admitted at once, want the burst of 20",
+						early, atOnce)
 				}
 			})
 		})

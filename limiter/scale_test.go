@@ -29,7 +29,8 @@ func TestCalmUsersNeedFewScripts(t *testing.T) {
 		byUser := scriptsPerRequest(t, n, func(user, _ int) int { return user % n })
 		t.Logf("| %d | %.3f | %.3f |", n, roundRobin, byUser)
 		if byUser > .05 || n <= size && roundRobin > .2 {
-			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2 on %d nodes; %.3f by user, want at most .05",
+			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2 on %d nodes; "+
+				"%.3f by user, want at most .05",
 				n, roundRobin, size, byUser)
 		}
 	}
@@ -78,23 +79,31 @@ func TestClusterAdmitsLimitWhenUserMoves(t *testing.T) {
 				c := newCluster(t)
 				l := c.moveUser(rand.New(rand.NewPCG(seed, 9)))
 				// The stored times are rounded, so a token can come a moment too early.
-				excess, ratio := c.excess(c.start, float64(l.Rate))/float64(l.Capacity), float64(c.since(c.start))/float64(c.exact(l, 1))
-				worst, least, sum = max(worst, excess), min(least, ratio), sum+ratio
+				excess := c.excess(c.start, float64(l.Rate)) / float64(l.Capacity)
+				ratio := float64(c.since(c.start)) / float64(c.exact(l, 1))
+
+				worst = max(worst, excess)
+				least = min(least, ratio)
+				sum += ratio
+
 				if excess > 1.001 || ratio < .95 {
-					t.Errorf("schedule %d, %+v: some period has %.3f bursts beyond the rate, want 1 at most; admitted %.3f of the exact bucket, want .95",
+					t.Errorf("schedule %d, %+v: some period has %.3f bursts beyond the rate, want 1 at most; "+
+						"admitted %.3f of the exact bucket, want .95",
 						seed, *l, excess, ratio)
 				}
 			})
 		})
 	}
-	t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket at least, %.3f on average", worst, least, sum/float64(schedules))
+	t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket at least, %.3f on average",
+		worst, least, sum/float64(schedules))
 }
 
 // moveUser sends the requests of a user to one node, two, or all, in ten phases with pauses. It returns the limit.
 func (c *cluster) moveUser(rng *rand.Rand) *limiter.Limit {
 	c.t.Helper()
 	rate := []int{5, 20, 40, 400}[rng.IntN(4)]
-	l := &limiter.Limit{ID: "u", Scope: limiter.ScopeUser, Rate: rate, Capacity: rate * (1 + 2*rng.IntN(2)), Period: time.Second}
+	burst := rate * (1 + 2*rng.IntN(2))
+	l := &limiter.Limit{ID: "u", Scope: limiter.ScopeUser, Rate: rate, Capacity: burst, Period: time.Second}
 	if rng.IntN(4) == 0 {
 		l.Scope = limiter.ScopeGlobal
 	}

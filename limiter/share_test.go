@@ -119,16 +119,16 @@ type habit struct {
 
 func slowHabits() []habit {
 	return []habit{
-		{6, 6, time.Minute, 1, 10 * time.Second},
-		{6, 6, time.Minute, 6, time.Minute},
-		{60, 60, time.Hour, 1, time.Minute},
-		{60, 60, time.Hour, 10, 10 * time.Minute},
-		{100, 100, 24 * time.Hour, 1, 864 * time.Second},
-		{600, 600, time.Minute, 100, 10 * time.Second},
-		{600, 600, time.Minute, 300, 30 * time.Second},
-		{600, 600, time.Minute, 1, 14 * time.Second},
-		{600, 600, time.Minute, 1, time.Minute},
-		{600, 100, time.Minute, 1, 10 * time.Second},
+		{rate: 6, burst: 6, per: time.Minute, batch: 1, pause: 10 * time.Second},
+		{rate: 6, burst: 6, per: time.Minute, batch: 6, pause: time.Minute},
+		{rate: 60, burst: 60, per: time.Hour, batch: 1, pause: time.Minute},
+		{rate: 60, burst: 60, per: time.Hour, batch: 10, pause: 10 * time.Minute},
+		{rate: 100, burst: 100, per: 24 * time.Hour, batch: 1, pause: 864 * time.Second},
+		{rate: 600, burst: 600, per: time.Minute, batch: 100, pause: 10 * time.Second},
+		{rate: 600, burst: 600, per: time.Minute, batch: 300, pause: 30 * time.Second},
+		{rate: 600, burst: 600, per: time.Minute, batch: 1, pause: 14 * time.Second},
+		{rate: 600, burst: 600, per: time.Minute, batch: 1, pause: time.Minute},
+		{rate: 600, burst: 100, per: time.Minute, batch: 1, pause: 10 * time.Second},
 	}
 }
 
@@ -204,7 +204,8 @@ func TestSlowCallerOfAllNodesGetsRateOnce(t *testing.T) {
 					h.send(t, batches, nodes...)
 					outageOfAll(nodes)
 					if rates, sum := h.rates(t, nodes); sum > 1.01 {
-						t.Errorf("%s: the nodes admit %.2f of the rate after %d batches, want a third each", h, rates, batches)
+						t.Errorf("%s: the nodes admit %.2f of the rate after %d batches, want a third each",
+							h, rates, batches)
 					}
 				})
 			})
@@ -222,7 +223,8 @@ func TestLargerSharesAddUpToRate(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				rng, s := rand.New(rand.NewPCG(seed, 6)), NewFakeRedis(t)
 				nodes := newNodes(t, s, size)
-				b := habit{rate: 60, burst: 60, per: []time.Duration{time.Second, time.Minute, time.Hour}[seed%3]}.bucket()
+				per := []time.Duration{time.Second, time.Minute, time.Hour}[seed%3]
+				b := habit{rate: 60, burst: 60, per: per}.bucket()
 				longest := []int{8, 60, 200}[seed%3] // pause in seconds
 				used := nodes[:1]
 				for step := range 100 {
@@ -240,7 +242,8 @@ func TestLargerSharesAddUpToRate(t *testing.T) {
 					wait(time.Duration(rng.IntN(longest*1000)) * time.Millisecond)
 					sum := 0.
 					for _, l := range nodes {
-						if known := l.store.buckets["rate:test:{r:ann}"]; known != nil && known.nodes(l.view()) < size {
+						known := l.store.buckets["rate:test:{r:ann}"]
+						if known != nil && known.nodes(l.view()) < size {
 							sum += 1 / float64(known.nodes(l.view()))
 						}
 					}

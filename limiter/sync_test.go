@@ -78,57 +78,77 @@ func TestUnsyncedUsageIsCharged(t *testing.T) {
 // Tokens that have been refilled since are not charged. What Redis has charged before the outage is not charged again.
 func TestUnsyncedUsageShrinksWithRefill(t *testing.T) {
 	t.Parallel()
-	f := func(before, during, wantLeft int) {
+
+	type testCase struct {
+		before   int // requests before the outage
+		during   int // requests during the outage
+		wantLeft int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(before, during), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.before, tc.during), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
 				l := newWithoutProber(t, s, nil)
 				b := Bucket{Limit: perSecond("r", ScopeUser, 8, 128), Key: "ann"}
 				b.Limit.Strict = true
-				admitted(t, l, before, b)
+				admitted(t, l, tc.before, b)
 				end := outage(l)
-				admitted(t, l, during, b)
+				admitted(t, l, tc.during, b)
 				wait(2 * time.Second)
 				end()
-				if left := s.tokensIn(t, b); left != wantLeft {
-					t.Errorf("%d left, want %d: 128 less %d and %d, and up to 16 came back", left, wantLeft, before, during)
+				if left := s.tokensIn(t, b); left != tc.wantLeft {
+					t.Errorf("%d left, want %d: 128 less %d and %d, and up to 16 came back",
+						left, tc.wantLeft, tc.before, tc.during)
 				}
 			})
 		})
 	}
-	f(0, 30, 114)
-	f(50, 20, 74)
-	f(0, 10, 128)
-	f(8, 20, 116)
+
+	f(testCase{during: 30, wantLeft: 114})
+	f(testCase{before: 50, during: 20, wantLeft: 74})
+	f(testCase{during: 10, wantLeft: 128})
+	f(testCase{before: 8, during: 20, wantLeft: 116})
 }
 
 // What was admitted without Redis is charged completely, although new nodes have joined since.
 func TestUnsyncedUsageIsChargedAfterClusterHasGrown(t *testing.T) {
 	t.Parallel()
-	f := func(limit *Limit, grown int) {
+
+	type testCase struct {
+		limit   *Limit
+		grownTo int // nodes
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(grown), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.grownTo), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
 				size := 3
 				l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return size } })
-				b := Bucket{Limit: limit, Key: "ann"}
+				b := Bucket{Limit: tc.limit, Key: "ann"}
 				end := outage(l)
 				admitted(t, l, 900, b)
-				size = grown
+				size = tc.grownTo
 				wait(time.Second)
 				end()
 				if left := s.tokensIn(t, b); left != 2100 {
-					t.Errorf("%s: Redis has %d tokens left, want 2100 of 3000", limit.ID, left)
+					t.Errorf("%s: Redis has %d tokens left, want 2100 of 3000", tc.limit.ID, left)
 				}
 			})
 		})
 	}
-	f(&Limit{ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 3000, Period: time.Hour, Strict: true}, 6)
-	f(&Limit{ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 3000, Period: time.Hour, Strict: true}, 12)
+
+	f(testCase{
+		limit:   &Limit{ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 3000, Period: time.Hour, Strict: true},
+		grownTo: 6,
+	})
+	f(testCase{
+		limit:   &Limit{ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 3000, Period: time.Hour, Strict: true},
+		grownTo: 12,
+	})
 }
 
 // If the connection breaks during a report to Redis, the node cannot know whether Redis has received it. It is charged
@@ -212,26 +232,35 @@ func TestLimitIsReducedWhileOthersLackRedis(t *testing.T) {
 			o.Size = func() int { return 4 }
 			o.MembersWithoutRedis = func() int { return absent }
 		})
-		expect := func(others, burst, perSecondLater int) {
+
+		type step struct {
+			withoutRedis int // other nodes
+			wantBurst    int
+			wantRate     int // requests admitted a second later
+		}
+		expect := func(tc step) {
 			t.Helper()
-			absent = others
+			absent = tc.withoutRedis
 			wait(time.Minute) // full again, and the number of members is read again
 			b := Bucket{Limit: perSecond("r", ScopeUser, 100, 200), Key: "ann"}
 			b.Limit.Strict = true
 			got := admitted(t, l, 300, b)
-			if got < burst-1 || got > burst { // the stored seconds are rounded
-				t.Errorf("%d of 4 without Redis: admitted %d, want %d", others, got, burst)
+			if got < tc.wantBurst-1 || got > tc.wantBurst { // the stored seconds are rounded
+				t.Errorf("%d of 4 without Redis: admitted %d, want %d", tc.withoutRedis, got, tc.wantBurst)
 			}
 			wait(time.Second + time.Microsecond)
-			if got += admitted(t, l, 300, b); got != burst+perSecondLater {
-				t.Errorf("%d of 4 without Redis: with the next second admitted %d, want %d", others, got, burst+perSecondLater)
+			if got += admitted(t, l, 300, b); got != tc.wantBurst+tc.wantRate {
+				t.Errorf("%d of 4 without Redis: with the next second admitted %d, want %d",
+					tc.withoutRedis, got, tc.wantBurst+tc.wantRate)
 			}
 		}
-		expect(0, 200, 100)
-		expect(1, 150, 75)
-		expect(3, 50, 25)
-		expect(9, 50, 25) // more than the cluster has: this node keeps its own share
-		expect(0, 200, 100)
+
+		expect(step{withoutRedis: 0, wantBurst: 200, wantRate: 100})
+		expect(step{withoutRedis: 1, wantBurst: 150, wantRate: 75})
+		expect(step{withoutRedis: 3, wantBurst: 50, wantRate: 25})
+		// More nodes than the cluster has: this node keeps its own share.
+		expect(step{withoutRedis: 9, wantBurst: 50, wantRate: 25})
+		expect(step{withoutRedis: 0, wantBurst: 200, wantRate: 100})
 	})
 }
 
@@ -251,7 +280,8 @@ func TestBurstAfterAnOutageDependsOnTheOtherNodes(t *testing.T) {
 			during := admitted(t, l, 400, b)
 			end()
 			if after := admitted(t, l, 400, b); during != 100 || after != want {
-				t.Errorf("%d nodes still without Redis: admitted %d and then %d, want 100 and %d", stillAbsent, during, after, want)
+				t.Errorf("%d nodes still without Redis: admitted %d and then %d, want 100 and %d",
+					stillAbsent, during, after, want)
 			}
 		})
 	}
@@ -260,14 +290,20 @@ func TestBurstAfterAnOutageDependsOnTheOtherNodes(t *testing.T) {
 // After an outage, a report and a request can be in flight together. The report is charged whichever reply comes first.
 func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 	t.Parallel()
-	f := func(err error, failsFirst bool) {
+
+	type testCase struct {
+		err        error // of the call that carries the unsynced usage
+		failsFirst bool  // the error arrives before the reply to the other call
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(err, failsFirst), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.err, tc.failsFirst), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				l := newWithoutProber(t, NewFakeRedis(t), nil)
 				b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
-				b.Limit.Strict, b.Limit.OnRedisDown = true, DownOpen
+				b.Limit.Strict = true
+				b.Limit.OnRedisDown = DownOpen
 				outage(l)
 				admitted(t, l, 500, b)
 				endOutageWithoutSync(l)
@@ -279,13 +315,14 @@ func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 					if isDecided, _ := l.store.decideWithoutCall(q, l.view()); isDecided {
 						t.Fatal("decided without a call")
 					}
-					calls, replies = append(calls, q), append(replies, reply{sent: l.now()})
+					calls = append(calls, q)
+					replies = append(replies, reply{sent: l.now()})
 				}
-				replies[0].add(1, nil, err)
+				replies[0].add(1, nil, tc.err)
 				replies[1].add(1, []int64{0, 1, int64(tokenTime / microsecond), 0, 0}, nil)
 				wait(time.Millisecond)
 				order := []int{1, 0}
-				if failsFirst {
+				if tc.failsFirst {
 					order = []int{0, 1}
 				}
 				for _, i := range order {
@@ -294,23 +331,31 @@ func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 				next := l.newQuery([]Bucket{b}, l.now())
 				l.store.decideWithoutCall(next, l.view())
 				if known := next.items[0].args.Known; known.Unsynced+known.Offset < 500*tokenTime-rounding {
-					t.Errorf("%v, first %t: the next call reports a debt of %d and a level of %d tokens, want 500 at least", err, failsFirst, known.Unsynced/tokenTime, known.Offset/tokenTime)
+					t.Errorf("%v, first %t: the next call reports a debt of %d and a level of %d tokens, "+
+						"want 500 at least",
+						tc.err, tc.failsFirst, known.Unsynced/tokenTime, known.Offset/tokenTime)
 				}
 			})
 		})
 	}
+
 	for _, err := range []error{&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, io.EOF} {
-		f(err, true)
-		f(err, false)
+		f(testCase{err: err, failsFirst: true})
+		f(testCase{err: err, failsFirst: false})
 	}
 }
 
 // In a Redis Cluster, one server can fail while the others respond. Only what it has not charged is unsynced usage.
 func TestUnsyncedUsageOfOneServer(t *testing.T) {
 	t.Parallel()
-	f := func(err error, wantRollbacks int) {
+
+	type testCase struct {
+		err           error
+		wantRollbacks int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(err), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.err), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				l := newWithoutProber(t, NewFakeRedis(t), nil)
@@ -321,19 +366,21 @@ func TestUnsyncedUsageOfOneServer(t *testing.T) {
 				}
 				r := reply{sent: l.now()}
 				r.add(1, []int64{0, 1, int64(tokenTime / microsecond), 0, 0}, nil)
-				r.add(1, nil, err)
+				r.add(1, nil, tc.err)
 				l.store.complete(q, r, l.view())
 				ann, bob := q.items[0].bucket, q.items[1].bucket
 				if !q.allowed || ann.local.unsynced != 0 || ann.redis.tat.sub(0) != tokenTime {
-					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token", err, q.allowed, ann.local.unsynced, ann.redis.tat)
+					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token",
+						tc.err, q.allowed, ann.local.unsynced, ann.redis.tat)
 				}
-				if bob.local.unsynced != tokenTime || len(bob.receipts.lost) != wantRollbacks {
+				if bob.local.unsynced != tokenTime || len(bob.receipts.lost) != tc.wantRollbacks {
 					t.Errorf("%v: bob has a debt of %d and the rollbacks %v, want one token and %d",
-						err, bob.local.unsynced, bob.receipts.lost, wantRollbacks)
+						tc.err, bob.local.unsynced, bob.receipts.lost, tc.wantRollbacks)
 				}
 			})
 		})
 	}
-	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, 0)
-	f(&net.OpError{Op: "read", Err: syscall.ECONNRESET}, 1) // it may have been charged
+
+	f(testCase{err: &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, wantRollbacks: 0})
+	f(testCase{err: &net.OpError{Op: "read", Err: syscall.ECONNRESET}, wantRollbacks: 1}) // it may have been charged
 }
