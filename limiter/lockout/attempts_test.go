@@ -45,25 +45,34 @@ func TestRotatingKnownCredentialsGainOneLimit(t *testing.T) {
 
 func TestOverlappingAttemptsCountOnce(t *testing.T) {
 	t.Parallel()
-	f := func(password string, takes time.Duration, outcome Outcome, want int) {
+
+	type testCase struct {
+		password     string // empty for a form
+		takes        time.Duration
+		outcome      Outcome
+		wantFailures int
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(password, takes, outcome), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.password, tc.takes, tc.outcome), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				l, b := oneOf(1), tenPerHour("ann")
 				_, _ = login(t, l, b, "known", 0, Succeeded)
-				parallel(t, l, 1000, always(password), takes, outcome)
-				if got := testutil.Must(l.Refund(b, 0)).Used; got != want {
-					t.Errorf("%q with outcome %d: got %d failures, want %d", password, outcome, got, want)
+				parallel(t, l, 1000, always(tc.password), tc.takes, tc.outcome)
+				if got := testutil.Must(l.Refund(b, 0)).Used; got != tc.wantFailures {
+					t.Errorf("%q with outcome %d: got %d failures, want %d",
+						tc.password, tc.outcome, got, tc.wantFailures)
 				}
 			})
 		})
 	}
-	f("known", time.Second, Failed, 1)
-	f("known", time.Second, Abandoned, 0)
-	f("other", time.Second, Failed, 1)
-	f("other", 30*time.Second, Abandoned, 1)
-	f("", time.Second, Failed, 10)
+
+	f(testCase{password: "known", takes: time.Second, outcome: Failed, wantFailures: 1})
+	f(testCase{password: "known", takes: time.Second, outcome: Abandoned, wantFailures: 0})
+	f(testCase{password: "other", takes: time.Second, outcome: Failed, wantFailures: 1})
+	f(testCase{password: "other", takes: 30 * time.Second, outcome: Abandoned, wantFailures: 1})
+	f(testCase{takes: time.Second, outcome: Failed, wantFailures: 10})
 }
 
 func TestUserWhoKeepsLeavingPagesIsNotCharged(t *testing.T) {

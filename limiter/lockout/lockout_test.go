@@ -25,11 +25,14 @@ func tenPerHour(key string) Bucket {
 
 // oneOf returns a node of a cluster without Redis.
 func oneOf(members int) *Lockout {
-	return New(Options{Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: members, Local: true} }})
+	cluster := limiter.ClusterView{Members: members, Local: true}
+	return New(Options{Cluster: func() limiter.ClusterView { return cluster }})
 }
 
 // login makes an attempt whose check takes some time. An empty password stands for a form.
-func login(t *testing.T, l *Lockout, b Bucket, password string, takes time.Duration, outcome Outcome) (limiter.Decision, error) {
+func login(
+	t *testing.T, l *Lockout, b Bucket, password string, takes time.Duration, outcome Outcome,
+) (limiter.Decision, error) {
 	t.Helper()
 	request := Request{CanFail: true}
 	if password != "" {
@@ -77,7 +80,8 @@ func TestNodesDivideTheFailures(t *testing.T) {
 					if got := parallel(t, l, 200, strconv.Itoa, takes, Failed); got != want {
 						t.Errorf("one of %d nodes has checked %d attempts of %s, want %d", members, got, takes, want)
 					}
-					if d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded); d.Allowed || d.RetryAfter < block {
+					d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded)
+					if d.Allowed || d.RetryAfter < block {
 						t.Errorf("one of %d nodes: got %+v, want a lockout of at least %s", members, d, block)
 					}
 				})
@@ -88,48 +92,68 @@ func TestNodesDivideTheFailures(t *testing.T) {
 
 func TestLockoutEnds(t *testing.T) {
 	t.Parallel()
-	f := func(block, want time.Duration) {
+
+	type testCase struct {
+		block       time.Duration
+		wantLockout time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(block), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.block), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				l, b := oneOf(1), tenPerHour("ann")
-				b.Block = block
+				b.Block = tc.block
 				for range 30 { // rejected attempts do not count
 					_, _ = login(t, l, b, "wrong", 0, Failed)
 				}
-				time.Sleep(want - time.Second)
+				time.Sleep(tc.wantLockout - time.Second)
 				if d, _ := login(t, l, b, "right", 0, Succeeded); d.Allowed || d.RetryAfter != time.Second {
 					t.Errorf("a second before the end: got %+v", d)
 				}
 				time.Sleep(time.Second)
 				if d, _ := login(t, l, b, "right", 0, Succeeded); !d.Allowed {
-					t.Errorf("after %s: got %+v", want, d)
+					t.Errorf("after %s: got %+v", tc.wantLockout, d)
 				}
 			})
 		})
 	}
-	f(block, block)
-	f(0, 6*time.Minute)
+
+	f(testCase{block: block, wantLockout: block})
+	f(testCase{block: 0, wantLockout: 6 * time.Minute})
 }
 
 func TestRightPasswordsAreNotRefused(t *testing.T) {
 	t.Parallel()
-	f := func(what string, members, n int, password string, takes time.Duration) {
+
+	type testCase struct {
+		members  int
+		attempts int
+		password string // empty for a form
+		takes    time.Duration
+	}
+	f := func(what string, tc testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				if got := parallel(t, oneOf(members), n, always(password), takes, Succeeded); got != n {
-					t.Errorf("%d of %d have passed", got, n)
+				got := parallel(t, oneOf(tc.members), tc.attempts, always(tc.password), tc.takes, Succeeded)
+				if got != tc.attempts {
+					t.Errorf("%d of %d have passed", got, tc.attempts)
 				}
 			})
 		})
 	}
-	f("forms", 3, 30, "", 500*time.Millisecond)
-	f("the images of a page", 3, 1000, "right", 5*time.Second)
-	f("long polls and a page", 3, 6, "right", time.Minute)
-	f("long polls and a page with one permit", 10, 6, "right", time.Minute)
+
+	f("forms", testCase{members: 3, attempts: 30, takes: 500 * time.Millisecond})
+	f("the images of a page", testCase{members: 3, attempts: 1000, password: "right", takes: 5 * time.Second})
+	f("long polls and a page", testCase{members: 3, attempts: 6, password: "right", takes: time.Minute})
+	f("long polls and a page with one permit", testCase{
+		members:  10,
+		attempts: 6,
+		password: "right",
+		takes:    time.Minute,
+	})
 }
 
 func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
@@ -170,12 +194,16 @@ func TestPasswordsAcceptedByPublicPageGainOneLimit(t *testing.T) {
 
 func TestOnRedisDown(t *testing.T) {
 	t.Parallel()
-	for mode, want := range map[string]limiter.Source{limiter.DownOpen: limiter.SourceOpen, limiter.DownClosed: limiter.SourceClosed} {
+	for mode, want := range map[string]limiter.Source{
+		limiter.DownOpen:   limiter.SourceOpen,
+		limiter.DownClosed: limiter.SourceClosed,
+	} {
 		t.Run(mode, func(t *testing.T) {
 			l, b := oneOf(3), tenPerHour("ann")
 			b.Limit.OnRedisDown = mode
 			for range 20 {
-				if d, _ := login(t, l, b, "wrong", 0, Failed); d.Source != want || d.Allowed != (mode == limiter.DownOpen) {
+				d, _ := login(t, l, b, "wrong", 0, Failed)
+				if d.Source != want || d.Allowed != (mode == limiter.DownOpen) {
 					t.Fatalf("%s: got %+v", mode, d)
 				}
 			}

@@ -26,10 +26,16 @@ func (n *redisNode) CountCheck(limiter.Source, time.Duration) { n.checks.Add(1) 
 
 func startRedisNode(t *testing.T, server *fakeredis.Server) *redisNode {
 	t.Helper()
-	client, start := server.Connect(""), time.Now()
-	n := &redisNode{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})}
+	client := server.Connect("")
+	start := time.Now()
+	now := func() int64 { return int64(time.Since(start)) }
+
+	n := &redisNode{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: now})}
 	n.Lockout = New(Options{
-		Redis: client, Health: n.health, Metrics: n, Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3} },
+		Redis:   client,
+		Health:  n.health,
+		Metrics: n,
+		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3} },
 	})
 	t.Cleanup(n.Close)
 	return n
