@@ -81,14 +81,21 @@ func (s *service) sendMany(ctx context.Context, n int) time.Duration {
 // Requests start in order of arrival, no permit is idle, and the limit is never exceeded.
 func TestQueue(t *testing.T) {
 	t.Parallel()
-	f := func(name string, atLeast, atMost time.Duration, nodes func(t *testing.T) []*Set) {
+
+	type testCase struct {
+		atLeast time.Duration // for all requests together
+		atMost  time.Duration
+		nodes   func(t *testing.T) []*Set
+	}
+	f := func(name string, tc testCase) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := newService(t, 4, time.Minute, nodes(t)...)
+				s := newService(t, 4, time.Minute, tc.nodes(t)...)
 				took := s.sendMany(t.Context(), 100)
-				if s.most != 4 || len(s.started) != 100 || took < atLeast || took > atMost {
-					t.Errorf("%d requests in %s, at most %d at once, %d rejected; want 100 in %s to %s, 4, 0", len(s.started), took, s.most, len(s.rejected), atLeast, atMost)
+				if s.most != 4 || len(s.started) != 100 || took < tc.atLeast || took > tc.atMost {
+					t.Errorf("%d requests in %s, at most %d at once, %d rejected; want 100 in %s to %s, 4, 0",
+						len(s.started), took, s.most, len(s.rejected), tc.atLeast, tc.atMost)
 				}
 				if !slices.IsSorted(s.started) {
 					t.Errorf("the requests have started in the order %v", s.started)
@@ -96,8 +103,17 @@ func TestQueue(t *testing.T) {
 			})
 		})
 	}
-	f("three nodes", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Set { return threeNodes(t, fakeredis.New(t)) })
-	f("one node without Redis", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Set { return []*Set{newTest(t, nil)} })
+
+	f("three nodes", testCase{
+		atLeast: 2500 * time.Millisecond,
+		atMost:  2510 * time.Millisecond,
+		nodes:   func(t *testing.T) []*Set { return threeNodes(t, fakeredis.New(t)) },
+	})
+	f("one node without Redis", testCase{
+		atLeast: 2500 * time.Millisecond,
+		atMost:  2510 * time.Millisecond,
+		nodes:   func(t *testing.T) []*Set { return []*Set{newTest(t, nil)} },
+	})
 }
 
 // If the Redis user may not subscribe or messages are lost, permits are still handed over once a second.
@@ -131,8 +147,11 @@ func TestLeavingTheQueue(t *testing.T) {
 		leave()
 		start := time.Now()
 		s.all.Wait()
-		if !slices.Equal(s.started, []int{0, 31}) || !errors.Is(s.rejected[len(s.rejected)-1], limiter.ErrTooLong) || time.Since(start) > 12100*time.Millisecond {
-			t.Errorf("requests %v have started within %s, the last error is %v; want 0 and 31 in 12 s, and that the other one has waited too long",
+		if !slices.Equal(s.started, []int{0, 31}) ||
+			!errors.Is(s.rejected[len(s.rejected)-1], limiter.ErrTooLong) ||
+			time.Since(start) > 12100*time.Millisecond {
+			t.Errorf("requests %v have started within %s, the last error is %v; "+
+				"want 0 and 31 in 12 s, and that the other one has waited too long",
 				s.started, time.Since(start), s.rejected[len(s.rejected)-1])
 		}
 	})
@@ -160,7 +179,10 @@ func TestQueueOfKilledNode(t *testing.T) {
 		wait(15 * time.Second)
 		r.SetTime(r.Now())
 		r.FastForward(15 * time.Second)
-		if keys := slices.DeleteFunc(r.Keys(), func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }); len(keys) > 0 {
+
+		isProbe := func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }
+		keys := slices.DeleteFunc(r.Keys(), isProbe)
+		if len(keys) > 0 {
 			t.Errorf("Redis still has %v", keys)
 		}
 	})
@@ -179,7 +201,8 @@ func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 		s.send(t.Context(), 1, 20*time.Second)
 		s.all.Wait()
 		if took := time.Since(start); took > 45*time.Second || s.most != 1 || len(s.started) != 2 {
-			t.Errorf("%d requests in %s, %d at once; want 2 within 45 s, one after the other", len(s.started), took, s.most)
+			t.Errorf("%d requests in %s, %d at once; want 2 within 45 s, one after the other",
+				len(s.started), took, s.most)
 		}
 	})
 }
@@ -251,7 +274,9 @@ func TestQueueDuringOutage(t *testing.T) {
 		time.AfterFunc(time.Second, r.Kill)
 		time.AfterFunc(3*time.Second, r.Start)
 		if took := s.sendMany(t.Context(), 240); s.most > 5 || len(s.started) != 240 || took > 12*time.Second {
-			t.Errorf("%d requests in %s, at most %d at once; want 240 within 12 s, 5: one node has all permits, and the others have their share", len(s.started), took, s.most)
+			t.Errorf("%d requests in %s, at most %d at once; want 240 within 12 s, 5: "+
+				"one node has all permits, and the others have their share",
+				len(s.started), took, s.most)
 		}
 	})
 }
@@ -292,7 +317,8 @@ func TestQueueBesideNodeWithoutRedis(t *testing.T) {
 		wait(2 * time.Second) // until it knows the others
 		s := newService(t, 6, time.Minute, l)
 		if s.sendMany(t.Context(), 40); s.most != 4 || len(s.started) != 40 {
-			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 permits", len(s.started), s.most)
+			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 permits",
+				len(s.started), s.most)
 		}
 	})
 }
@@ -300,7 +326,13 @@ func TestQueueBesideNodeWithoutRedis(t *testing.T) {
 // A reload also applies to requests that are already queued.
 func TestQueueAfterReload(t *testing.T) {
 	t.Parallel()
-	f := func(name string, change func(*limiter.Limit), most int, atMost time.Duration) {
+
+	type testCase struct {
+		change     func(*limiter.Limit)
+		wantAtOnce int
+		wantWithin time.Duration
+	}
+	f := func(name string, tc testCase) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
@@ -310,7 +342,7 @@ func TestQueueAfterReload(t *testing.T) {
 				}
 				wait(10 * time.Millisecond)
 				changed := *s.limit
-				change(&changed)
+				tc.change(&changed)
 				s.limit = &changed
 				for i := range 3 { // each node learns of the change
 					s.send(t.Context(), i, 100*time.Millisecond)
@@ -318,14 +350,21 @@ func TestQueueAfterReload(t *testing.T) {
 				wait(100 * time.Millisecond)
 				s.note(func() { s.most = 0 })
 				start := time.Now()
-				if s.all.Wait(); s.most != most || time.Since(start) > atMost {
-					t.Errorf("at most %d requests at once, the last one has ended after %s; want %d, at most %s", s.most, time.Since(start), most, atMost)
+				s.all.Wait()
+				if s.most != tc.wantAtOnce || time.Since(start) > tc.wantWithin {
+					t.Errorf("at most %d requests at once, the last one has ended after %s; want %d, at most %s",
+						s.most, time.Since(start), tc.wantAtOnce, tc.wantWithin)
 				}
 			})
 		})
 	}
-	f("fewer permits", func(l *limiter.Limit) { l.Capacity = 1 }, 1, 7*time.Second)
-	f("no queue", func(l *limiter.Limit) { l.Wait = 0 }, 4, 2*time.Second)
+
+	f("fewer permits", testCase{
+		change:     func(l *limiter.Limit) { l.Capacity = 1 },
+		wantAtOnce: 1,
+		wantWithin: 7 * time.Second,
+	})
+	f("no queue", testCase{change: func(l *limiter.Limit) { l.Wait = 0 }, wantAtOnce: 4, wantWithin: 2 * time.Second})
 }
 
 // A bad configuration removes a route, and a rollback restores it.
@@ -363,7 +402,8 @@ func TestQueueIsFull(t *testing.T) {
 		}
 		synctest.Wait()
 		if len(s.rejected) != 8 {
-			t.Errorf("%d of 20 requests are rejected at once, want 8: 2 are in progress, and 10 can wait", len(s.rejected))
+			t.Errorf("%d of 20 requests are rejected at once, want 8: 2 are in progress, and 10 can wait",
+				len(s.rejected))
 		}
 		s.all.Wait()
 		if len(s.started) != 4+12 {

@@ -202,32 +202,38 @@ func TestLateReplyKeepsNoPermit(t *testing.T) {
 // Without Redis, each node admits its share, but at least one request.
 func TestConcurrencyWithoutRedis(t *testing.T) {
 	t.Parallel()
-	f := func(capacity, want int) {
+
+	type testCase struct {
+		capacity int
+		want     int // requests that one of three nodes admits
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(capacity), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.capacity), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				l := newTest(t, func(o *limiter.Options) { o.Size = func() int { return 3 } })
-				b := limiter.Bucket{Limit: parallel("c", capacity), Key: "ann"}
+				b := limiter.Bucket{Limit: parallel("c", tc.capacity), Key: "ann"}
 				var held []*request
 				for range 20 {
 					if d := acquire(t.Context(), l, b); d.Allowed {
 						held = append(held, d)
 					}
 				}
-				if len(held) != want {
-					t.Errorf("limit %d: one of three nodes admitted %d, want %d", capacity, len(held), want)
+				if len(held) != tc.want {
+					t.Errorf("limit %d: one of three nodes admitted %d, want %d", tc.capacity, len(held), tc.want)
 				}
 				held[0].release()
 				if !acquire(t.Context(), l, b).Allowed {
-					t.Errorf("limit %d: the permit of an ended request is not free", capacity)
+					t.Errorf("limit %d: the permit of an ended request is not free", tc.capacity)
 				}
 			})
 		})
 	}
-	f(9, 3)
-	f(4, 1)
-	f(1, 1)
+
+	f(testCase{capacity: 9, want: 3})
+	f(testCase{capacity: 4, want: 1})
+	f(testCase{capacity: 1, want: 1})
 }
 
 // A node that finds Redis empty counts its own permits at once, and the probe restores those of the other nodes.
@@ -236,7 +242,8 @@ func TestPermitsAreRestoredWhenRedisIsEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := fakeredis.New(t)
 		nodes := threeNodes(t, r)
-		ann, bob := limiter.Bucket{Limit: parallel("c", 2), Key: "ann"}, limiter.Bucket{Limit: parallel("c", 2), Key: "bob"}
+		ann := limiter.Bucket{Limit: parallel("c", 2), Key: "ann"}
+		bob := limiter.Bucket{Limit: parallel("c", 2), Key: "bob"}
 		for range 2 {
 			acquire(t.Context(), nodes[0], ann)
 			acquire(t.Context(), nodes[1], bob)
@@ -328,7 +335,8 @@ func TestShadowLimit(t *testing.T) {
 		first.release()
 		first.release()
 		if synctest.Wait(); len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
-			t.Errorf("%d semaphores, %d pending permits and %d changes are left", len(s.active), len(s.pending), len(s.dirty))
+			t.Errorf("%d semaphores, %d pending permits and %d changes are left",
+				len(s.active), len(s.pending), len(s.dirty))
 		}
 	})
 }
@@ -340,7 +348,8 @@ func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 		registry := prometheus.NewRegistry()
 		node := newTest(t, func(o *limiter.Options) { use(r)(o); o.Registerer = registry })
 		r.Requests(func(b []byte) ([]byte, bool) { // with too few keys, the script fails
-			return bytes.ReplaceAll(b, []byte("3\r\n$27\r\nrate:test:{gpu:"), []byte("0\r\n$27\r\nrate:test:{gpu:")), true
+			const firstKey = "\r\n$27\r\nrate:test:{gpu:"
+			return bytes.ReplaceAll(b, []byte("3"+firstKey), []byte("0"+firstKey)), true
 		})
 		s := newService(t, 1, 3*time.Second, node)
 		for i := range 100 {
@@ -355,7 +364,8 @@ func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 		local := localDecisions(t, registry)
 		s.note(func() {
 			if len(s.started) != 4 || s.most != 1 || local != 5 {
-				t.Errorf("%d requests have started, at most %d at once, %g were decided locally; want 4, 1, 5", len(s.started), s.most, local)
+				t.Errorf("%d requests have started, at most %d at once, %g were decided locally; want 4, 1, 5",
+					len(s.started), s.most, local)
 			}
 		})
 		s.all.Wait()
