@@ -118,9 +118,12 @@ func listen(t *testing.T, serve func(net.Conn)) string {
 func TestClientLeavesHungSentinel(t *testing.T) {
 	t.Parallel()
 	master := miniredis.RunT(t)
-	first, second := &sentinel{master: master.Addr(), awake: make(chan struct{})}, &sentinel{master: master.Addr(), awake: make(chan struct{})}
+	first := &sentinel{master: master.Addr(), awake: make(chan struct{})}
+	second := &sentinel{master: master.Addr(), awake: make(chan struct{})}
+
 	cfg := DefaultConfig()
-	cfg.Mode, cfg.MasterName = ModeSentinel, "main"
+	cfg.Mode = ModeSentinel
+	cfg.MasterName = "main"
 	cfg.Addrs = []string{listen(t, first.serve), listen(t, second.serve)}
 	close(first.awake)
 	client, err := New(cfg, nil)
@@ -156,7 +159,10 @@ func TestTLSFiles(t *testing.T) {
 			t.Helper()
 			c.Enabled = true
 			out, err := c.config()
-			if want == "" && (err != nil || out.RootCAs == nil || out.GetClientCertificate == nil) || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+
+			isUnusable := want == "" && (err != nil || out.RootCAs == nil || out.GetClientCertificate == nil)
+			lacksError := want != "" && (err == nil || !strings.HasPrefix(err.Error(), want))
+			if isUnusable || lacksError {
 				t.Errorf("%+v: got the error %v, want %q", c, err, want)
 			}
 		})

@@ -69,12 +69,20 @@ func TestBreakerOpens(t *testing.T) {
 		downs int64
 		play  func(*watched)
 	}{
-		{"4 in a row", 0, func(w *watched) { w.fail(4, errBroken) }},
-		{"5 in a row", 1, func(w *watched) { w.fail(5, errBroken) }},
-		{"many more", 1, func(w *watched) { w.fail(50, errBroken) }},
-		{"a success between", 0, func(w *watched) { w.fail(4, errBroken); w.Report(nil); w.fail(4, errBroken) }},
-		{"4 stalls with many timeouts each", 0, stalls(4)},
-		{"5 stalls", 1, stalls(5)},
+		{name: "4 in a row", downs: 0, play: func(w *watched) { w.fail(4, errBroken) }},
+		{name: "5 in a row", downs: 1, play: func(w *watched) { w.fail(5, errBroken) }},
+		{name: "many more", downs: 1, play: func(w *watched) { w.fail(50, errBroken) }},
+		{
+			name:  "a success between",
+			downs: 0,
+			play: func(w *watched) {
+				w.fail(4, errBroken)
+				w.Report(nil)
+				w.fail(4, errBroken)
+			},
+		},
+		{name: "4 stalls with many timeouts each", downs: 0, play: stalls(4)},
+		{name: "5 stalls", downs: 1, play: stalls(5)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -132,7 +140,8 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 			t.Errorf("available %t after %d probes, want not after 6", w.IsAvailable(), probes.Load())
 		}
 		time.Sleep(time.Nanosecond)
-		if synctest.Wait(); !w.IsAvailable() || probes.Load() != 9 || w.recoveries.Load() != 1 || w.prepares.Load() != 2 {
+		synctest.Wait()
+		if !w.IsAvailable() || probes.Load() != 9 || w.recoveries.Load() != 1 || w.prepares.Load() != 2 {
 			t.Errorf("available %t, %d probes, %d recoveries, %d preparations; want true, 9, 1, 2",
 				w.IsAvailable(), probes.Load(), w.recoveries.Load(), w.prepares.Load())
 		}
@@ -144,34 +153,41 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 func TestBackoffEndsWhenPeersRecover(t *testing.T) {
 	t.Parallel()
 	const second, wait = time.Second, 4 * time.Second
-	f := func(peers func(at time.Duration) int, want time.Duration) {
+
+	type testCase struct {
+		peersBefore int // peers without Redis
+		changeAt    time.Duration
+		peersAfter  int
+		wantWait    time.Duration
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.wantWait), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
-				h := NewHealth(nil, HealthOptions{MembersWithoutRedis: func() int { return peers(time.Since(start)) }})
+				peers := func() int {
+					if time.Since(start) < tc.changeAt {
+						return tc.peersBefore
+					}
+					return tc.peersAfter
+				}
+
+				h := NewHealth(nil, HealthOptions{MembersWithoutRedis: peers})
 				if !h.backOff(t.Context(), wait) {
 					t.Fatal("the wait was broken off")
 				}
-				if got := time.Since(start); got != want {
-					t.Errorf("waited %s, want %s", got, want)
+				if got := time.Since(start); got != tc.wantWait {
+					t.Errorf("waited %s, want %s", got, tc.wantWait)
 				}
 			})
 		})
 	}
-	from := func(before int, at time.Duration, after int) func(time.Duration) int {
-		return func(now time.Duration) int {
-			if now < at {
-				return before
-			}
-			return after
-		}
-	}
-	f(from(2, 0, 2), wait)
-	f(from(2, second, 1), minBackoff+8*peerInterval)
-	f(from(2, 100*time.Millisecond, 1), wait)
-	f(from(1, second, 2), wait)
+
+	f(testCase{peersBefore: 2, peersAfter: 2, wantWait: wait})
+	f(testCase{peersBefore: 2, changeAt: second, peersAfter: 1, wantWait: minBackoff + 8*peerInterval})
+	f(testCase{peersBefore: 2, changeAt: 100 * time.Millisecond, peersAfter: 1, wantWait: wait})
+	f(testCase{peersBefore: 1, changeAt: second, peersAfter: 2, wantWait: wait})
 }
 
 func TestIdleNodeNoticesRedisOutage(t *testing.T) {

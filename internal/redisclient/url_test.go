@@ -27,7 +27,8 @@ func TestURL(t *testing.T) {
 				t.Errorf("%s: got the error %v, or no Redis", string(url), err)
 			}
 			c, _ = c.expandURL()
-			if got := fmt.Sprintf("%v %q %q %d %t", c.Addrs, c.Username, string(c.Password), c.DB, c.TLS.Enabled); got != want {
+			got := fmt.Sprintf("%v %q %q %d %t", c.Addrs, c.Username, string(c.Password), c.DB, c.TLS.Enabled)
+			if got != want {
 				t.Errorf("%s: got %s, want %s", string(url), got, want)
 			}
 		})
@@ -52,8 +53,16 @@ func TestURLErrors(t *testing.T) {
 		})
 	}
 	for _, malformed := range []secret.String{
-		"a:6380,password=planted", "https://:planted@a", "redis:planted", "redis://:planted@", "redis://:planted@a:0",
-		"redis://:planted@a/-1", "redis://:planted%@a", "redis://u:planted/@a", "redis://u:1/planted@a", "redis://u:1#planted@a",
+		"a:6380,password=planted",
+		"https://:planted@a",
+		"redis:planted",
+		"redis://:planted@",
+		"redis://:planted@a:0",
+		"redis://:planted@a/-1",
+		"redis://:planted%@a",
+		"redis://u:planted/@a",
+		"redis://u:1/planted@a",
+		"redis://u:1#planted@a",
 	} {
 		f(malformed, nil, "url: must be redis://")
 	}
