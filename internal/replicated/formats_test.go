@@ -24,7 +24,7 @@ func (c *testCluster) storeFromTheFuture(name, plain string) (hash string) {
 
 func TestOnlyEntriesThatCannotBeDecryptedAreDeleted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
 		hash := c.storeFromTheFuture("later", "\x02\xff")
 		forged := redisclient.Field{Name: "forged", Version: strings.Repeat("0", 28), Value: []byte("x")}
 		c.redis.hashes[hash][forged.Name] = forged
@@ -45,7 +45,7 @@ func TestOnlyEntriesThatCannotBeDecryptedAreDeleted(t *testing.T) {
 // A copy without the field would have the same version, so no later release could replace it with the whole entry.
 func TestUnknownFieldsOfAnEntryArePassedOn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		const entry = "\x01a\x011" + "\x00\x00\x01\x00" + "\x03new" // key and value; version and expiry; another field
 		hash := c.storeFromTheFuture("later", "\x02\x0c"+entry)
 		_ = c.reconcile(0)

@@ -116,6 +116,12 @@ type testNode struct {
 	skew  time.Duration
 }
 
+// These are the values for the parameter hasRedis of newTestCluster.
+const (
+	withRedis    = true
+	withoutRedis = false
+)
+
 func newTestCluster(t *testing.T, size int, hasRedis bool, o MapOptions) *testCluster {
 	c := &testCluster{t: t, options: o, keys: []secret.String{"key"}, nodes: make([]*testNode, size)}
 	if hasRedis {
@@ -218,7 +224,7 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for seed := range uint64(100) {
 			random := rand.New(rand.NewPCG(seed, 1))
-			c := newTestCluster(t, 4, true, MapOptions{Capacity: 100})
+			c := newTestCluster(t, 4, withRedis, MapOptions{Capacity: 100})
 			c.network.DropIf(func(_, _ string) bool { return random.IntN(2) == 0 })
 			want, isStored := map[string]string{}, true
 			for step := range 60 {
@@ -263,7 +269,7 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 
 func TestAWriteReplacesWhatItsWriterHasSeen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, false, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withoutRedis, MapOptions{Capacity: 10})
 		c.nodes[0].skew = 24 * time.Hour
 		c.commit(0, c.set(0, "a", "old"))
 		c.commit(1, c.set(1, "a", "new"))
@@ -278,39 +284,58 @@ func TestAWriteReplacesWhatItsWriterHasSeen(t *testing.T) {
 
 func TestReceipts(t *testing.T) {
 	t.Parallel()
-	f := func(what string, size int, redisErr error, isLost func(_, _ string) bool, want string) {
+
+	type testCase struct {
+		nodes    int
+		redisErr error // errors.ErrUnsupported if there is no Redis
+		isLost   func(from, to string) bool
+		want     string // Durable and Unconfirmed
+	}
+	f := func(what string, tc testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				c := newTestCluster(t, size, !errors.Is(redisErr, errors.ErrUnsupported), MapOptions{Capacity: 10})
-				c.network.DropIf(isLost)
+				hasRedis := !errors.Is(tc.redisErr, errors.ErrUnsupported)
+				c := newTestCluster(t, tc.nodes, hasRedis, MapOptions{Capacity: 10})
+				c.network.DropIf(tc.isLost)
 				if c.redis != nil {
-					c.redis.err = redisErr
+					c.redis.err = tc.redisErr
 				}
 				receipt := c.commit(0, c.set(0, "a", "1"))
-				if got := fmt.Sprintf("{%t %v}", receipt.Durable, receipt.Unconfirmed); got != want {
-					t.Errorf("%s: got %s, want %s", what, got, want)
+				if got := fmt.Sprintf("{%t %v}", receipt.Durable, receipt.Unconfirmed); got != tc.want {
+					t.Errorf("%s: got %s, want %s", what, got, tc.want)
 				}
 				c.expect(what, 0, "a:1")
 			})
 		})
 	}
-	none, all, third := func(_, _ string) bool { return false }, func(_, _ string) bool { return true }, func(_, to string) bool { return to == "2" }
-	noRedis, down, lost := errors.ErrUnsupported, errors.New("down"), 0
-	f("all is well", 3, nil, none, "{true []}")
-	f("one member is cut off", 3, nil, third, "{true [2]}")
-	f("only Redis responds", 3, nil, all, "{true [1 2]}")
-	f("Redis is down", 3, down, none, "{false []}")
-	f("a cluster without Redis", 3, noRedis, third, "{true [2]}")
-	f("cut off, without Redis", 3, noRedis, all, "{false [1 2]}")
-	f("a single node", 1, noRedis, none, "{false []}")
-	f("the first messages are lost", 3, noRedis, func(_, _ string) bool { lost++; return lost <= 3 }, "{true []}")
+
+	none := func(_, _ string) bool { return false }
+	all := func(_, _ string) bool { return true }
+	third := func(_, to string) bool { return to == "2" }
+	noRedis := errors.ErrUnsupported
+	down := errors.New("down")
+	lost := 0
+
+	f("all is well", testCase{nodes: 3, isLost: none, want: "{true []}"})
+	f("one member is cut off", testCase{nodes: 3, isLost: third, want: "{true [2]}"})
+	f("only Redis responds", testCase{nodes: 3, isLost: all, want: "{true [1 2]}"})
+	f("Redis is down", testCase{nodes: 3, redisErr: down, isLost: none, want: "{false []}"})
+	f("a cluster without Redis", testCase{nodes: 3, redisErr: noRedis, isLost: third, want: "{true [2]}"})
+	f("cut off, without Redis", testCase{nodes: 3, redisErr: noRedis, isLost: all, want: "{false [1 2]}"})
+	f("a single node", testCase{nodes: 1, redisErr: noRedis, isLost: none, want: "{false []}"})
+	f("the first messages are lost", testCase{
+		nodes:    3,
+		redisErr: noRedis,
+		isLost:   func(_, _ string) bool { lost++; return lost <= 3 },
+		want:     "{true []}",
+	})
 }
 
 func TestRunStoresWhatWasNotDurable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		_ = c.reconcile(1)
 		c.redis.err = errors.New("down")
 		c.commit(0, c.set(0, "a", "1"))
@@ -328,10 +353,11 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 
 func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 3, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 3, withRedis, MapOptions{Capacity: 10})
 		expectLoaded := func(what string, want ...bool) {
 			t.Helper()
-			if got := []bool{c.nodes[0].IsLoaded(), c.nodes[1].IsLoaded(), c.nodes[2].IsLoaded()}; !slices.Equal(got, want) {
+			got := []bool{c.nodes[0].IsLoaded(), c.nodes[1].IsLoaded(), c.nodes[2].IsLoaded()}
+			if !slices.Equal(got, want) {
 				t.Errorf("%s: loaded are %v, want %v", what, got, want)
 			}
 		}
@@ -349,7 +375,7 @@ func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
 
 func TestAFullRedisLoadsAMap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
 		c.redis.isFull = true
 		c.set(0, "a", "1")
 		if err := c.reconcile(0); err == nil || !c.nodes[0].IsLoaded() {
@@ -360,7 +386,7 @@ func TestAFullRedisLoadsAMap(t *testing.T) {
 
 func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
 		change, _ := c.nodes[0].Set("a", []byte("1"), time.Now().Add(time.Hour))
 		c.commit(0, change)
 		for _, skew := range []time.Duration{1000 * time.Hour, 0} {
@@ -374,7 +400,7 @@ func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
 // Two nodes each add an entry at the same time, although there is only room for one.
 func TestFullMapsConverge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, false, MapOptions{Capacity: 2})
+		c := newTestCluster(t, 2, withoutRedis, MapOptions{Capacity: 2})
 		c.commit(0, c.set(0, "a", "1"))
 		c.set(0, "b", "2")
 		c.set(1, "c", "3")
@@ -390,7 +416,7 @@ func TestFullMapsConverge(t *testing.T) {
 
 func TestKeepNewestAlsoEvictsInRedis(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 2, KeepNewest: true})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 2, KeepNewest: true})
 		c.nodes[1].skew = -time.Hour
 		for i, key := range []string{"a", "b", "c", "d"} {
 			c.commit(i%2, c.set(i%2, key, "1"))
@@ -407,7 +433,7 @@ func TestKeepNewestAlsoEvictsInRedis(t *testing.T) {
 
 func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 2})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 2})
 		n := c.nodes[0]
 		_, _ = n.Set("a", []byte("1"), time.Now().Add(90*time.Minute))
 		go n.group.Run(t.Context())
@@ -426,7 +452,7 @@ func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 // All nodes can restart after any of the three documented steps.
 func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
 		c.commit(0, c.set(0, "a", "1"))
 		_ = c.reconcile(0)
 		c.keys = []secret.String{"wrong"}
@@ -444,7 +470,7 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 // A node with a wrong or a retired key would accept what has been revoked.
 func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
 		expectLoaded := func(want bool, keys ...secret.String) {
 			t.Helper()
 			c.keys = keys
@@ -468,11 +494,11 @@ func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 	})
 }
 
-// The old key is lost, so the operator deletes the record of owners, and a node with the new key takes over. A node that
-// was fenced off with that new key must notice this without a restart.
+// The old key is lost, so the operator deletes the record of owners, and a node with the new key takes over. A node
+// that was fenced off with that new key must notice this without a restart.
 func TestNodeWithAWrongKeyAdoptsANewOwner(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		c.network.DropIf(func(_, _ string) bool { return true })
 		if err := c.reconcile(0); err != nil {
 			t.Fatal(err)
@@ -498,27 +524,34 @@ func TestNodeWithAWrongKeyAdoptsANewOwner(t *testing.T) {
 	})
 }
 
-// Node 0 misses some steps of a rotation that node 1 completes. What it calls durable must be readable with the new key.
+// Node 0 misses some steps of a rotation that node 1 completes. What it calls durable must be readable with the new
+// key.
 func TestANodeThatMissesARotation(t *testing.T) {
 	t.Parallel()
-	f := func(what string, restarts bool, want string, keys ...secret.String) {
+
+	type testCase struct {
+		restarts bool
+		want     string          // what a node with only the new key reads
+		keys     []secret.String // of node 0
+	}
+	f := func(what string, tc testCase) {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+				c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 				c.network.DropIf(func(_, _ string) bool { return true })
 				start := func(i int, keys ...secret.String) {
 					c.keys = keys
 					c.restart(i)
 					_ = c.reconcile(i)
 				}
-				start(0, keys...)
+				start(0, tc.keys...)
 				c.commit(0, c.set(0, "a", "1"))
 				start(1, "new", "old")
 				start(1, "new")
-				if restarts {
-					start(0, keys...)
+				if tc.restarts {
+					start(0, tc.keys...)
 				}
-				if got := c.commit(0, c.set(0, "a", "2")).Durable; got != (want == "a:2") {
+				if got := c.commit(0, c.set(0, "a", "2")).Durable; got != (tc.want == "a:2") {
 					t.Errorf("durable is %t", got)
 				}
 				_ = c.reconcile(0)
@@ -526,13 +559,14 @@ func TestANodeThatMissesARotation(t *testing.T) {
 					t.Error("the node is not loaded any more")
 				}
 				start(1, "new")
-				c.expect("with the new key", 1, want)
+				c.expect("with the new key", 1, tc.want)
 			})
 		})
 	}
-	f("all steps", false, "a:1", "old")
-	f("the last two steps", false, "a:2", "old", "new")
-	f("the last two steps, and restarts", true, "a:2", "old", "new")
+
+	f("all steps", testCase{want: "a:1", keys: []secret.String{"old"}})
+	f("the last two steps", testCase{want: "a:2", keys: []secret.String{"old", "new"}})
+	f("the last two steps, and restarts", testCase{restarts: true, want: "a:2", keys: []secret.String{"old", "new"}})
 }
 
 // Node 0 is one step of the rotation behind. If the old key became the owner again, the new one would stay locked out.
@@ -544,7 +578,7 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+				c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 				start := func(i int, keys ...secret.String) error {
 					c.keys = keys
 					c.restart(i)
@@ -557,7 +591,8 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 					c.redis.owners = restored(owners)
 				}
 				loseData()
-				if err := errors.Join(c.reconcile(1), c.reconcile(0), start(0, "new", "old"), start(1, "new")); err != nil {
+				err := errors.Join(c.reconcile(1), c.reconcile(0), start(0, "new", "old"), start(1, "new"))
+				if err != nil {
 					t.Fatalf("during the rotation: %v", err)
 				}
 				if loseData(); c.reconcile(1) != nil {
@@ -570,7 +605,7 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 
 func TestNodeWithAWrongKeyDoesNotLoadFromAMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		_ = c.reconcile(0)
 		c.redis.owners = []string{"of a rotation that both nodes have missed"}
 		c.restart(1)
@@ -583,7 +618,7 @@ func TestNodeWithAWrongKeyDoesNotLoadFromAMember(t *testing.T) {
 
 func TestOnlyTheOwnerDecidesWhetherAKeyIsWrong(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		_ = c.reconcile(0)
 		c.keys = []secret.String{"wrong"}
 		store := c.restart(1).group.options.Store
@@ -608,7 +643,7 @@ func TestOnlyTheOwnerDecidesWhetherAKeyIsWrong(t *testing.T) {
 
 func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		c.set(0, "a", "1")
 		_ = c.reconcile(0)
 		c.nodes[0].stored.nextScan = time.Now().Add(time.Hour) // as with a large map
@@ -627,7 +662,7 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 func TestAnInterruptedPullIsResumed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const keys = 2000
-		c := newTestCluster(t, 3, true, MapOptions{Capacity: keys})
+		c := newTestCluster(t, 3, withRedis, MapOptions{Capacity: keys})
 		for i := range keys {
 			c.set(0, fmt.Sprint(i), strings.Repeat("v", 200))
 		}
@@ -664,7 +699,7 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 
 func TestRedisCanNeitherReadNorForgeEntries(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
 		c.commit(0, c.set(0, "alice", "allowed"))
 		hash := slices.Collect(maps.Values(c.redis.hashes))[0]
 		old := slices.Collect(maps.Values(hash))[0]
@@ -684,7 +719,7 @@ func TestRedisCanNeitherReadNorForgeEntries(t *testing.T) {
 func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const keys, size = 20_000, 200
-		c := newTestCluster(t, 4, true, MapOptions{Capacity: 2 * keys})
+		c := newTestCluster(t, 4, withRedis, MapOptions{Capacity: 2 * keys})
 		for i := range keys {
 			c.set(0, fmt.Sprint(i), strings.Repeat("v", size))
 		}
@@ -692,9 +727,13 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 		expectTraffic := func(what string, most int, do func()) {
 			t.Helper()
 			c.bytes.Store(0)
-			c.redis.bytes, c.redis.scans = 0, 0
-			if do(); int(c.bytes.Load())+c.redis.bytes > most || c.redis.scans > 0 {
-				t.Errorf("%s: %d bytes of gossip, %d bytes and %d scans in Redis, want at most %d bytes", what, c.bytes.Load(), c.redis.bytes, c.redis.scans, most)
+			c.redis.bytes = 0
+			c.redis.scans = 0
+
+			do()
+			if int(c.bytes.Load())+c.redis.bytes > most || c.redis.scans > 0 {
+				t.Errorf("%s: %d bytes of gossip, %d bytes and %d scans in Redis, want at most %d bytes",
+					what, c.bytes.Load(), c.redis.bytes, c.redis.scans, most)
 			}
 		}
 		c.exchange(0, 1)
