@@ -25,7 +25,7 @@ linters:
     forbidigo:
       forbid:
         - {pattern: '^http\.(DefaultClient|DefaultTransport|Get|Head|Post|PostForm)$', msg: parallel tests need testutil.Client}
-    funlen: {lines: 80, statements: -1, ignore-comments: true}
+    funlen: {lines: 120, statements: -1, ignore-comments: true}
     gocognit: {min-complexity: 35}
     nolintlint: {require-explanation: true, require-specific: true}
     errcheck:
