@@ -49,7 +49,7 @@ func (req *request) writeAccessLog(took time.Duration) {
 		Bytes("client_ip", req.Client.IP.AppendTo(clientIP[:0])).
 		Str("user", telemetry.Sanitize(req.principal.User)).
 		Str("host", telemetry.Sanitize(req.Host)).
-		Bytes("user_agent", telemetry.Sanitize(req.ctx.Request.Header.UserAgent())).
+		Bytes("user_agent", telemetry.Sanitize(req.http.Request.Header.UserAgent())).
 		Int64("bytes_in", in).
 		Int64("bytes_out", out).
 		RawJSON("upstream_ms", appendMillis(duration[:0], req.outcome.upstream.Took)).
@@ -115,7 +115,7 @@ func (req *request) loggedError() error {
 		return errShutdown
 	}
 	err := cmp.Or(req.outcome.denial, req.outcome.err, req.exchange.BodyErr)
-	if err == nil && req.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
+	if err == nil && req.conn.IsResponseIncomplete(&req.http.Response.Header) {
 		return proxy.ErrIncomplete
 	}
 	return err
@@ -127,12 +127,12 @@ func (req *request) bodySizes() (in, out int64) {
 		return tunnel.BytesTransferred()
 	}
 	in = req.body.read
-	if !req.ctx.Request.IsBodyStream() && in == 0 {
-		in = int64(len(req.ctx.Request.Body()))
+	if !req.http.Request.IsBodyStream() && in == 0 {
+		in = int64(len(req.http.Request.Body()))
 	}
 	out = req.exchange.BytesSent
-	if !req.ctx.Response.IsBodyStream() && out == 0 {
-		out = int64(len(req.ctx.Response.Body()))
+	if !req.http.Response.IsBodyStream() && out == 0 {
+		out = int64(len(req.http.Response.Body()))
 	}
 	return in, out
 }

@@ -28,7 +28,7 @@ func (req *request) checkAdmission() error {
 	if err := req.route.CheckAddress(req.Client.IP); err != nil {
 		return err
 	}
-	if bodySize(&req.ctx.Request) > req.route.MaxBodySize(req.grpc()) {
+	if bodySize(&req.http.Request) > req.route.MaxBodySize(req.grpc()) {
 		return req.route.ErrBodyTooLarge
 	}
 	return req.acquireInflight()

@@ -13,7 +13,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 	t.Parallel()
 	p, _ := newTestPipeline(t, `{server: {max_in_flight: 12}, routes: [{path: /a, respond: {}}]}`)
 	newRequest := func() *request {
-		req := &request{pipeline: p, snapshot: p.Snapshot(), ctx: &fasthttp.RequestCtx{}}
+		req := &request{pipeline: p, snapshot: p.Snapshot(), http: &fasthttp.RequestCtx{}}
 		req.Method = "GET"
 		req.Path = "/docs"
 		return req
@@ -38,7 +38,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 		}
 	}
 
-	unread[0].ctx.ResetUserValues() // as the server does when the response is sent
+	unread[0].http.ResetUserValues() // as the server does when the response is sent
 	req := newRequest()
 	if err := req.respondBuiltin(); err != nil {
 		t.Errorf("after a response was sent: %v", err)

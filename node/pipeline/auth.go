@@ -64,7 +64,7 @@ func (req *request) authenticate() error {
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other
 // one.
 func (req *request) readCredentials() (c auth.Credentials, err error) {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	cfg := req.snapshot.Config
 	if c.Authorization, err = onlyValue(h.PeekAll(fasthttp.HeaderAuthorization)); err != nil {
 		return auth.Credentials{}, err
@@ -153,7 +153,7 @@ func (req *request) joinKeys(queryKey string) (keys []byte) {
 	}
 	add("?", queryKey)
 	for _, name := range req.snapshot.Config.APIKeyAuth.Headers {
-		for _, key := range req.ctx.Request.Header.PeekAll(name) {
+		for _, key := range req.http.Request.Header.PeekAll(name) {
 			add(name, string(key))
 		}
 	}
@@ -182,7 +182,7 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 func (req *request) mayHaveOwnKey(name string) bool {
 	cfg := req.snapshot.Config
 	verifier := req.snapshot.Verifier
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 
 	// The store remembers deleted keys, so the answer is exact, and POST /keys cannot break a route.
 	if len(cfg.APIKeys) == 0 {
@@ -205,7 +205,7 @@ func (req *request) mayHaveOwnKey(name string) bool {
 // hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
 func (req *request) hasKeyInAuthorization() bool {
 	v := req.snapshot.Verifier
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	return v.HasAPIKeys() && slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool {
 		if req.snapshot.Config.APIKeyAuth.Basic || req.principal.Issuer == auth.APIKeyIssuer {
 			return v.HasAPIKey(value)

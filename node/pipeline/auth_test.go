@@ -14,8 +14,8 @@ func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
 jwt: {secret: a-secret-that-only-the-tests-use-0123456}
 jwt_cookie: session
 routes: [{path: /, auth_required: true, respond: {}}]`)
-	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], ctx: &fasthttp.RequestCtx{}}
-	h := &req.ctx.Request.Header
+	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], http: &fasthttp.RequestCtx{}}
+	h := &req.http.Request.Header
 	raw := "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer x.y.z\r\nX-API-Key: the-key\r\nCookie: a=b; session=token\r\nAccept: */*\r\n\r\n"
 	if err := h.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)

@@ -30,7 +30,7 @@ func benchmarkRequest(b *testing.B) *request {
 	}
 	return &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
-		snapshot: &routes.Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
+		snapshot: &routes.Snapshot{Config: &cfg}, http: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
 		id: newRequestID(), start: time.Now(), label: "/api/users/*",
 		Request: server.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
 		conn:    &server.Conn{}, principal: auth.Principal{User: "alice"},
@@ -56,14 +56,14 @@ func BenchmarkAccessLine(b *testing.B) {
 func BenchmarkResponseHeaders(b *testing.B) {
 	req := benchmarkRequest(b)
 	cors := routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
-	h := &req.ctx.Response.Header
+	h := &req.http.Response.Header
 	b.ReportAllocs()
 	for b.Loop() {
 		h.Reset()
 		h.Set("Content-Type", "application/json")
 		h.Set("Cache-Control", "no-store")
 		deleteOwnHeaders(h, true, true)
-		cors.Apply(originOf(&req.ctx.Request.Header), h, false)
+		cors.Apply(originOf(&req.http.Request.Header), h, false)
 		req.limits.SetHeaders(h)
 	}
 }

@@ -47,7 +47,7 @@ func (req *request) isBodyUnread() bool {
 	if body := &req.body; body.source != nil { // the request may have lost its stream when it was forwarded
 		return !body.ended.Load() && (body.size < 0 || body.read < int64(body.size))
 	}
-	return req.ctx.Request.IsBodyStream() || server.IsBodyWithheld(&req.ctx.Request)
+	return req.http.Request.IsBodyStream() || server.IsBodyWithheld(&req.http.Request)
 }
 
 // prepareBody reads small bodies completely, so that the request can be retried. Larger ones are streamed.
@@ -56,7 +56,7 @@ func (req *request) prepareBody() error {
 		return nil
 	}
 	req.body.isPrepared = true
-	r := &req.ctx.Request
+	r := &req.http.Request
 	if server.IsBodyWithheld(r) {
 		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
 	}
@@ -111,7 +111,7 @@ func (req *request) prepareBody() error {
 // keepBodyForRetries reads a larger body completely if the route may retry the request. If the body is too large, or
 // there is no memory for it, it stays a stream and is sent once.
 func (req *request) keepBodyForRetries() error {
-	r := &req.ctx.Request
+	r := &req.http.Request
 	body := &req.body
 	retry := &req.route.Config.Retry
 	if !r.IsBodyStream() || retry.Attempts == 0 || !slices.Contains(retry.Methods, req.Method) {
@@ -213,7 +213,7 @@ func (req *request) ReserveMemory(bytes int) error {
 // reserveOwnBody takes the memory for a large response that the gateway has built, until it is sent. If there is none,
 // the client gets a short error instead.
 func (req *request) reserveOwnBody() {
-	resp := &req.ctx.Response
+	resp := &req.http.Response
 	memory := req.pipeline.bodyMemory
 	client := req.limitAddr
 	isOwn := req.outcome.err != nil || req.outcome.denial != nil || req.label == "/openapi.json" ||

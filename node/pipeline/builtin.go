@@ -51,16 +51,16 @@ func newBuiltinApp(handlers map[string]fiber.Handler) builtinApp {
 
 // get runs the endpoint at a path. Fiber gets a new request, so it never parses the client's target or cookies.
 func (a builtinApp) get(path string, sent *fasthttp.RequestHeader, call *builtinCall) (*fasthttp.Response, error) {
-	ctx := new(fasthttp.RequestCtx)
-	ctx.Request.SetRequestURI(path)
+	httpCtx := new(fasthttp.RequestCtx)
+	httpCtx.Request.SetRequestURI(path)
 	for _, name := range []string{fiber.HeaderAccept, fiber.HeaderAcceptEncoding} {
-		ctx.Request.Header.SetBytesV(name, sent.Peek(name))
+		httpCtx.Request.Header.SetBytesV(name, sent.Peek(name))
 	}
-	ctx.SetUserValue(builtinCallKey{}, call)
+	httpCtx.SetUserValue(builtinCallKey{}, call)
 
-	a.handler(ctx)
+	a.handler(httpCtx)
 
-	return &ctx.Response, call.err
+	return &httpCtx.Response, call.err
 }
 
 // isForBuiltin reports whether a built-in endpoint has the path, and no route of an application replaces it.
@@ -100,7 +100,7 @@ func (req *request) respondBuiltin() error {
 		}
 	}
 
-	resp, err := req.pipeline.builtins.get(req.Path, &req.ctx.Request.Header, call)
+	resp, err := req.pipeline.builtins.get(req.Path, &req.http.Request.Header, call)
 	if err != nil {
 		return err
 	}
@@ -112,10 +112,10 @@ func (req *request) respondBuiltin() error {
 	req.outcome.isProbe = resp.StatusCode() == http.StatusOK && (isProbe || req.Path == "/metrics")
 
 	for name, value := range resp.Header.All() {
-		req.ctx.Response.Header.SetBytesKV(name, value)
+		req.http.Response.Header.SetBytesKV(name, value)
 	}
-	req.ctx.Response.SetStatusCode(resp.StatusCode())
-	req.ctx.Response.SetBodyRaw(resp.Body())
+	req.http.Response.SetStatusCode(resp.StatusCode())
+	req.http.Response.SetBodyRaw(resp.Body())
 
 	return nil
 }
@@ -156,7 +156,7 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 
 // respondToServerOptions lists the methods that the gateway supports. Routes may allow fewer.
 func (req *request) respondToServerOptions() error {
-	req.ctx.Response.Header.Set("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
-	req.ctx.Response.SetStatusCode(http.StatusNoContent)
+	req.http.Response.Header.Set("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+	req.http.Response.SetStatusCode(http.StatusNoContent)
 	return nil
 }

@@ -34,11 +34,11 @@ type DryRun struct {
 // forwarded, charged, counted or logged.
 func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, credentials auth.DryRun) *DryRun {
 	server := &s.Config.Server
-	ctx, r, err := simulated.Read(server.Port, server.MaxHeaderBytes, s.Proxies)
-	run := &DryRun{Request: r, HTTP: ctx, auth: credentials}
+	httpCtx, r, err := simulated.Read(server.Port, server.MaxHeaderBytes, s.Proxies)
+	run := &DryRun{Request: r, HTTP: httpCtx, auth: credentials}
 	req := &request{dryRun: run}
-	req.begin(p, s, ctx, r)
-	req.context, req.cancel = context.WithCancel(context.Background())
+	req.begin(p, s, httpCtx, r)
+	req.ctx, req.cancel = context.WithCancel(context.Background())
 	defer req.cancel()
 	if err != nil {
 		req.respondWithError(explainReadError(err, server))
@@ -81,7 +81,7 @@ func (req *request) preview() {
 	}
 	req.assumes("the upstream is available, and responds with 200")
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.ctx.Request, req.response)
+	req.fillExchange(exchange, &req.http.Request, req.response)
 	if req.limits.HasCostInBody() {
 		askForPlainBody(exchange)
 	}

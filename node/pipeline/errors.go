@@ -63,7 +63,7 @@ func problemOf(err error) *problem.Problem {
 // respondWithError replaces the response with a problem.
 func (req *request) respondWithError(err error) {
 	p := problemOf(err)
-	resp := &req.ctx.Response
+	resp := &req.http.Response
 	if p == problem.TooManyConnections {
 		err = problem.WithProxyHint(err)
 	}
@@ -72,7 +72,7 @@ func (req *request) respondWithError(err error) {
 	resp.SetStatusCode(p.Status)
 	resp.Header.Set("Cache-Control", "no-store")
 	if req.grpc() != "" {
-		req.grpc().SetError(&req.ctx.Response.Header, p.Status, p.Title)
+		req.grpc().SetError(&req.http.Response.Header, p.Status, p.Title)
 		return
 	}
 	resp.Header.SetContentType(problem.ContentType)
@@ -86,7 +86,7 @@ func (req *request) respondWithError(err error) {
 	case p.Status == fasthttp.StatusMethodNotAllowed:
 		resp.Header.Set("Allow", allowedMethods(err))
 	}
-	switch custom, isPage := req.snapshot.ErrorPages, problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept"))); {
+	switch custom, isPage := req.snapshot.ErrorPages, problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept"))); {
 	case isPage && custom.HTML != "":
 		resp.Header.SetContentType(problem.PageType)
 		resp.SetBodyRaw(p.FillHTML(custom.HTML, req.id))

@@ -21,7 +21,7 @@ func (req *request) forward() (err error) {
 		defer req.conn.WatchClosely()() // the tuner must learn that responses come too late for their clients
 	}
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.ctx.Request, req.response)
+	req.fillExchange(exchange, &req.http.Request, req.response)
 	if req.acceptsInterim() && !req.isGuardedPreflight {
 		exchange.Interim = req
 	}
@@ -30,7 +30,7 @@ func (req *request) forward() (err error) {
 		exchange.OnBody = req.limits.MeterBody
 	}
 	if !req.limits.HasCostInBody() {
-		req.outcome.upstream, err = req.permit.Forward(req.context, req.route.Upstream, exchange)
+		req.outcome.upstream, err = req.permit.Forward(req.ctx, req.route.Upstream, exchange)
 		req.limits.ReadCosts(req.response)
 		return err
 	}
@@ -39,8 +39,8 @@ func (req *request) forward() (err error) {
 	// call continues without the client. Errors contain no cost.
 	askForPlainBody(exchange)
 	ctx, cancel := req.detachedContext()
-	detach := context.AfterFunc(req.context, cancel)
-	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.context), req.route.Upstream, exchange)
+	detach := context.AfterFunc(req.ctx, cancel)
+	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.ctx), req.route.Upstream, exchange)
 	if req.limits.ReadCosts(req.response) && req.response.IsBodyStream() && req.response.StatusCode() < fasthttp.StatusBadRequest {
 		exchange.ReadToEnd()
 		detach()
@@ -57,7 +57,7 @@ func askForPlainBody(exchange *proxy.Exchange) {
 // response, and nginx before 1.29 hangs. So only browsers and other clients that follow the Fetch standard get them
 // there, and not through a proxy.
 func (req *request) acceptsInterim() bool {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
 	return req.conn.IsHTTP2() || (understands && !req.sent.isHTTP10 && !req.IsProxied)
 }
@@ -110,7 +110,7 @@ func (req *request) proxyClient() proxy.Client {
 
 // compressResponse comes last, so the cache, the middleware and the header rules see the uncompressed response.
 func (req *request) compressResponse() {
-	resp := &req.ctx.Response
+	resp := &req.http.Response
 	if !resp.IsBodyStream() {
 		_, req.exchange.BytesSent = req.bodySizes() // the log and cost_from count uncompressed bytes, as for a stream
 	}
@@ -120,14 +120,14 @@ func (req *request) compressResponse() {
 // startWebSocket connects the client to the upstream after the 101 response. A middleware can still prevent that.
 func (req *request) startWebSocket() {
 	tunnel := req.exchange.Tunnel
-	if req.ctx.Response.StatusCode() != fasthttp.StatusSwitchingProtocols {
+	if req.http.Response.StatusCode() != fasthttp.StatusSwitchingProtocols {
 		tunnel.Close()
 		req.exchange.Tunnel = nil
 		return
 	}
 
 	req.conn.DelayShutdown()
-	server.Hijack(req.ctx, tunnel.Run, func() {
+	server.Hijack(req.http, tunnel.Run, func() {
 		tunnel.Close()
 		req.finish()
 	})
@@ -136,13 +136,13 @@ func (req *request) startWebSocket() {
 // streamToHTTP10 sends a body of unknown length to a client that does not support chunked encoding. The end of the
 // connection is the end of the body.
 func (req *request) streamToHTTP10() {
-	resp := &req.ctx.Response
+	resp := &req.http.Response
 	conn := req.conn
 	resp.Header.Del("Transfer-Encoding")
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
-	req.ctx.HijackSetNoResponse(true)
+	req.http.HijackSetNoResponse(true)
 	conn.DelayShutdown()
-	server.Hijack(req.ctx, func(client net.Conn) {
+	server.Hijack(req.http, func(client net.Conn) {
 		defer resp.CloseBodyStream() //nolint:errcheck // the client sees an incomplete body
 		conn.SendUntilClose(func() error {
 			if _, err := resp.Header.WriteTo(client); err != nil {
@@ -158,6 +158,6 @@ func (req *request) streamToHTTP10() {
 
 // needsHTTP10Stream reports whether the response needs streamToHTTP10.
 func (req *request) needsHTTP10Stream() bool {
-	resp := &req.ctx.Response
+	resp := &req.http.Response
 	return req.sent.isHTTP10 && resp.IsBodyStream() && resp.Header.ContentLength() < 0
 }

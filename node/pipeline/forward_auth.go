@@ -33,7 +33,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 		remove = req.headersToRemove(nil, true)
 	}
 	question := forwardauth.Question{
-		Header:   &req.ctx.Request.Header,
+		Header:   &req.http.Request.Header,
 		Method:   req.Method,
 		URI:      req.Path + req.Query,
 		Client:   req.proxyClient(),
@@ -50,7 +50,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 		return isCached
 	}
 	if err = req.limits.CheckLockout(limits.External, recall); err == nil && !isCached {
-		req.service, err = service.Ask(req.context, question)
+		req.service, err = service.Ask(req.ctx, question)
 	}
 	if errors.Is(err, forwardauth.ErrUnavailable) {
 		section, url, timeoutMS := req.authServiceSettings()
@@ -80,8 +80,8 @@ func (req *request) deny(answer *fasthttp.Response) error {
 	req.outcome.denial = setting.Errorf("denied by the authorization service: %s is %s", section+".url", url)
 	switch {
 	case req.grpc() == "":
-		answer.CopyTo(&req.ctx.Response)
-		req.ctx.Response.Header.Set("Cache-Control", "no-store") // it is for this client only
+		answer.CopyTo(&req.http.Response)
+		req.http.Response.Header.Set("Cache-Control", "no-store") // it is for this client only
 		return nil
 	case status == fasthttp.StatusForbidden:
 		return problem.Forbidden

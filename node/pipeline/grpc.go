@@ -23,16 +23,16 @@ func (req *request) completeGRPCError() {
 		return
 	}
 	p := problemOf(req.outcome.err)
-	grpc.SetRetryInfo(&req.ctx.Response.Header, p.Status, p.Title)
+	grpc.SetRetryInfo(&req.http.Response.Header, p.Status, p.Title)
 	if format != grpc.Native {
-		format.SetStatusBody(&req.ctx.Response)
+		format.SetStatusBody(&req.http.Response)
 	}
 }
 
 // status returns the status of the response for logs, metrics and traces. gRPC always sends 200, so its own
 // status is translated.
 func (req *request) status() int {
-	h := &req.ctx.Response.Header
+	h := &req.http.Response.Header
 	status := grpc.HTTPStatus(h)
 	switch {
 	case status == 0:
@@ -46,10 +46,10 @@ func (req *request) status() int {
 // applyGRPCTimeout gives the context the deadline of a gRPC client, or removes the header. An upstream that obeyed a
 // deadline unknown to the gateway would get the blame for it, from the circuit breaker and from login lockouts.
 func (req *request) applyGRPCTimeout() {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	switch values := h.PeekAll("Grpc-Timeout"); {
 	case len(values) == 1 && req.grpc() != "" && grpc.ParseTimeout(values[0]) > 0:
-		req.context, req.cancel = context.WithDeadline(req.context, req.start.Add(grpc.ParseTimeout(values[0])))
+		req.ctx, req.cancel = context.WithDeadline(req.ctx, req.start.Add(grpc.ParseTimeout(values[0])))
 	case len(values) > 0:
 		header.Del(h, "Grpc-Timeout")
 	}

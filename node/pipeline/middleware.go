@@ -44,7 +44,7 @@ func (req *request) runMiddleware() (err error) {
 	if err := req.limits.CheckLockout(limits.External, isLoggedIn); err != nil {
 		return err
 	}
-	if err := req.limits.ReserveByAddress(req.context); err != nil {
+	if err := req.limits.ReserveByAddress(req.ctx); err != nil {
 		return err
 	}
 	if err := req.prepareBody(); err != nil {
@@ -54,8 +54,8 @@ func (req *request) runMiddleware() (err error) {
 	req.limits.RemoveRepeatedKeys()
 	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
 		Request:         req.Request,
-		HTTP:            req.ctx,
-		Context:         req.context,
+		HTTP:            req.http,
+		Context:         req.ctx,
 		Cancel:          req.cancel,
 		Timeout:         req.route.Timeout(),
 		ID:              req.id,
@@ -67,13 +67,13 @@ func (req *request) runMiddleware() (err error) {
 		Params:          req.route.Params.For(req.Path),
 		Gateway:         req,
 	})
-	req.exchange.Response = &req.ctx.Response // gets the trailers of a streamed body from now on
+	req.exchange.Response = &req.http.Response // gets the trailers of a streamed body from now on
 	if status := req.middleware.AuthFailure; status != 0 {
 		err = cmp.Or(req.limits.ChargeFailedAuth(nil, status), err)
 	}
 	if err != nil {
 		req.respondWithError(err)
-		req.middleware.SetErrorHeaders(&req.ctx.Response.Header)
+		req.middleware.SetErrorHeaders(&req.http.Response.Header)
 	}
 	return nil
 }
@@ -85,14 +85,14 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
 	}
-	own := req.context
-	req.context = deadline.Inherit(own, ctx)
+	own := req.ctx
+	req.ctx = deadline.Inherit(own, ctx)
 	req.response = h.Response
 	req.deadline = h.Deadline
 	req.cacheVariant = h.Changes
 	defer func() {
-		req.context = own
-		req.response = &req.ctx.Response
+		req.ctx = own
+		req.response = &req.http.Response
 		req.exchange.Response = h.Copy
 		h.Deadline = req.deadline
 	}()

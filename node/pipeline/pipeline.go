@@ -20,8 +20,8 @@ import (
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
 // counted and traced. invalid is why package server rejects the request, or nil.
-func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r server.Request, invalid error) {
-	req := p.newRequest(ctx, r)
+func (p *Pipeline) Handle(httpCtx *fasthttp.RequestCtx, r server.Request, invalid error) {
+	req := p.newRequest(httpCtx, r)
 	if invalid != nil {
 		req.respondWithError(explainReadError(invalid, &req.snapshot.Config.Server)) // 400, 408, 429, 431, 505
 	} else if err := req.catchPanic(req.process); err != nil { // 500
@@ -42,7 +42,7 @@ func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r server.Request, invalid er
 		req.finishAfterLastByte()
 		return
 	}
-	if len(ctx.Response.Body()) > server.MaxBufferedBody {
+	if len(httpCtx.Response.Body()) > server.MaxBufferedBody {
 		req.holdInflightUntilSent()
 	}
 	req.finish()
@@ -109,7 +109,7 @@ func (req *request) limitAndForward() (err error) {
 	if err := req.checkIdentityInRewrite(); err != nil {
 		return err // 403
 	}
-	if err := req.limits.Reserve(req.context); err != nil {
+	if err := req.limits.Reserve(req.ctx); err != nil {
 		return err // 429; 499 or 503 in a queue
 	}
 	if err := req.checkConnectedAfterQueue(); err != nil {

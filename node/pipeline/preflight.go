@@ -13,7 +13,7 @@ import (
 
 // preflightMethod returns the method that a CORS preflight asks for. It returns "" for other requests.
 func (req *request) preflightMethod() string {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	if req.Method != fasthttp.MethodOptions || len(h.Peek("Origin")) == 0 {
 		return ""
 	}
@@ -27,7 +27,7 @@ func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
 	if !ok || req.preflightMethod() == "" {
 		return nil
 	}
-	if bodySize(&req.ctx.Request) != 0 || req.MethodOverride != "" {
+	if bodySize(&req.http.Request) != 0 || req.MethodOverride != "" {
 		return nil // no browser sends these
 	}
 
@@ -38,7 +38,7 @@ func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
 	}
 
 	// The request that the preflight announces must have a route, or there is nothing to ask the upstream.
-	_, err := req.snapshot.Find(req.preflightMethod(), req.Host, req.Path, req.Query, &req.ctx.Request.Header)
+	_, err := req.snapshot.Find(req.preflightMethod(), req.Host, req.Path, req.Query, &req.http.Request.Header)
 	if err != nil {
 		return nil
 	}
@@ -52,7 +52,7 @@ func (req *request) stripGuardedPreflight() {
 	req.Query = ""
 	req.sent.queryKey = ""
 
-	header.Delete(&req.ctx.Request.Header, func(name, _ []byte, class header.Class) bool {
+	header.Delete(&req.http.Request.Header, func(name, _ []byte, class header.Class) bool {
 		isCORS := string(name) == fasthttp.HeaderOrigin || bytes.HasPrefix(name, []byte("Access-Control-Request-"))
 		return !isCORS && !class.Has(header.Framing|header.HopByHop|header.Forwarding|header.Correlation)
 	})

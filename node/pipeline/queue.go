@@ -24,7 +24,7 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	defer req.conn.WatchWhileQueued()()
 
 	start := p.options.Now()
-	err := waiter.Wait(req.context)
+	err := waiter.Wait(req.ctx)
 	waited := p.options.Now().Sub(start)
 	req.outcome.waited += waited
 	req.postponeDeadline(waited)
@@ -88,7 +88,7 @@ func (req *request) checkConnectedAfterQueue() error {
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
-	if req.ctx.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
+	if req.http.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
 		before := req.body.waited
 		if _, err := req.body.readAhead(maxReadAhead, req.ReserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
 			return err

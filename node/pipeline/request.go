@@ -32,16 +32,16 @@ type request struct {
 	pipeline  *Pipeline
 	snapshot  *routes.Snapshot
 	conn      *server.Conn
-	ctx       *fasthttp.RequestCtx
+	http      *fasthttp.RequestCtx
 	id        string
 	start     time.Time
 	sent      sent
 	limitAddr netip.Addr // key for per-client limits; see [clientip.Resolver.LimitAddr]
 	span      telemetry.Span
-	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
-	context context.Context
-	cancel  context.CancelFunc
-	dryRun  *DryRun // nil: a client has sent the request
+	// ctx ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
+	ctx    context.Context
+	cancel context.CancelFunc
+	dryRun *DryRun // nil: a client has sent the request
 
 	// Set by the steps, in order.
 	route       *routes.Route // nil: no route matches, or a built-in endpoint responds
@@ -63,7 +63,7 @@ type request struct {
 	isGuardedPreflight bool // see [request.forwardGuardedPreflight]
 
 	// What a middleware can change for the steps after it.
-	response     *fasthttp.Response // to fill in; without middleware, the response of ctx
+	response     *fasthttp.Response // to fill in; without middleware, the response of http
 	deadline     time.Time          // for the upstream's response; zero: timeout_ms starts at forwarding
 	cacheVariant string             // is added to the cache key
 }
@@ -110,25 +110,25 @@ const (
 var requestPool = sync.Pool{New: func() any { return new(request) }}
 
 // newRequest starts the context, the trace and the metrics of a request.
-func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r server.Request) *request {
+func (p *Pipeline) newRequest(httpCtx *fasthttp.RequestCtx, r server.Request) *request {
 	req := requestPool.Get().(*request)
-	h := &ctx.Request.Header
-	req.begin(p, p.Snapshot(), ctx, r)
+	h := &httpCtx.Request.Header
+	req.begin(p, p.Snapshot(), httpCtx, r)
 	trusted := (r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)) || p.trustedCallers.Contains(r.Client.IP)
 	req.span = p.options.Tracing.Start(h, trusted)
-	req.context, req.cancel = context.WithCancel(req.span.Context())
+	req.ctx, req.cancel = context.WithCancel(req.span.Context())
 	req.conn.CancelOnDisconnect(req.cancel, req.start)
 	p.options.Requests.InFlight().Inc()
 	return req
 }
 
 // begin initializes the request. It has no other side effects.
-func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.RequestCtx, r server.Request) {
-	h := &ctx.Request.Header
+func (req *request) begin(p *Pipeline, s *routes.Snapshot, httpCtx *fasthttp.RequestCtx, r server.Request) {
+	h := &httpCtx.Request.Header
 	req.Request = r
 	req.pipeline = p
 	req.snapshot = s
-	req.ctx, req.response, req.conn = ctx, &ctx.Response, server.ConnOf(ctx)
+	req.http, req.response, req.conn = httpCtx, &httpCtx.Response, server.ConnOf(httpCtx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
 	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
 	req.takeQueryKey()
@@ -140,35 +140,35 @@ func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.Request
 // detachedContext returns a context for an upstream call that outlives its client: others wait for the response, or its
 // cost is still to be read. It has the trace of the request, and only ends with cancel.
 func (req *request) detachedContext() (ctx context.Context, cancel context.CancelFunc) {
-	return context.WithCancel(context.WithoutCancel(req.context))
+	return context.WithCancel(context.WithoutCancel(req.ctx))
 }
 
 // isStreaming reports whether the response continues after the handler has returned: its body is a stream, or the
 // connection was taken over.
 func (req *request) isStreaming() bool {
-	return req.ctx.Response.IsBodyStream() || req.ctx.Hijacked()
+	return req.http.Response.IsBodyStream() || req.http.Hijacked()
 }
 
 type requestKey struct{}
 
 // finishAfterLastByte lets fasthttp call Close when the response has been sent.
 func (req *request) finishAfterLastByte() {
-	if req.exchange.Tunnel != nil || bytes.HasPrefix(req.ctx.Response.Header.ContentType(), []byte("text/event-stream")) {
+	if req.exchange.Tunnel != nil || bytes.HasPrefix(req.http.Response.Header.ContentType(), []byte("text/event-stream")) {
 		req.outcome.latency = req.pipeline.options.Now().Sub(req.start) // they stay open as long as the client likes
 		req.conn.StayOpen()
 	}
 	if req.grpc() == "" { // the gRPC status can arrive in the trailers
 		req.limits.SettleLogin(limits.Result{
 			Status: req.status(),
-			Header: &req.ctx.Response.Header,
+			Header: &req.http.Response.Header,
 			Err:    req.errorForLimits(),
 		})
 	}
-	req.ctx.SetUserValue(requestKey{}, req)
+	req.http.SetUserValue(requestKey{}, req)
 }
 
 // afterSend makes fasthttp call f when the response has been sent or has failed. By then, req is reused.
-func (req *request) afterSend(f closeFunc) { req.ctx.SetUserValue(&f, f) }
+func (req *request) afterSend(f closeFunc) { req.http.SetUserValue(&f, f) }
 
 type closeFunc func()
 
@@ -189,7 +189,7 @@ func (req *request) finish() {
 	received, sent := req.bodySizes()
 	req.limits.Settle(limits.Result{
 		Status:       status,
-		Header:       &req.ctx.Response.Header,
+		Header:       &req.http.Response.Header,
 		Err:          req.errorForLimits(),
 		WasSent:      req.outcome.upstream.WasSent,
 		BytesSent:    sent,
@@ -206,7 +206,7 @@ func (req *request) finish() {
 	p.options.Requests.InFlight().Dec()
 	req.writeAccessLog(took)
 	req.recordRefusal(took)
-	server.DropTrailers(req.ctx)
+	server.DropTrailers(req.http)
 	req.release()
 }
 
@@ -219,8 +219,8 @@ func (req *request) isAbandoned(status int) bool {
 		return true
 	}
 	// A gRPC client sets a deadline, which the upstream may notice first. And its status comes after the response header.
-	deadline, hasDeadline := req.context.Deadline()
-	hasEnded := req.context.Err() != nil || (hasDeadline && !time.Now().Before(deadline))
+	deadline, hasDeadline := req.ctx.Deadline()
+	hasEnded := req.ctx.Err() != nil || (hasDeadline && !time.Now().Before(deadline))
 	hasNoStatus := err != nil || (req.exchange.IsCutShort && req.exchange.BytesSent == 0)
 	return req.grpc() != "" && ((hasEnded && hasNoStatus) || (hasDeadline && err == nil && status == fasthttp.StatusGatewayTimeout))
 }
@@ -265,7 +265,7 @@ func (req *request) endSpan() {
 		Scheme:    req.Client.Scheme,
 		Host:      req.Host,
 		Client:    req.Client.IP.String(),
-		UserAgent: string(req.ctx.Request.Header.UserAgent()),
+		UserAgent: string(req.http.Request.Header.UserAgent()),
 		Status:    req.status(),
 	}
 	if req.label != LabelUnmatched && req.label != labelPreflight && req.label != labelHTTPPort {

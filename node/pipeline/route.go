@@ -21,7 +21,7 @@ import (
 
 // findRoute selects the route by method, host, path, query and headers.
 func (req *request) findRoute() error {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
 	if fallback := req.routeForGuardedPreflight(err); fallback != nil {
 		route = fallback
@@ -46,7 +46,7 @@ func (req *request) findRoute() error {
 
 // useRoute prepares the later steps for a route.
 func (req *request) useRoute(route *routes.Route) {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	req.route, req.cors = route, route.CORS
 	req.applyGRPCTimeout()
 	if req.snapshot.HasCompression { // an entity tag can come back on another route, such as one for PUT
@@ -66,7 +66,7 @@ func (req *request) useRoute(route *routes.Route) {
 
 // leadsTo reports whether the request would also take this route with another method or path.
 func (req *request) leadsTo(route *routes.Route, method, path string) bool {
-	other, _ := req.snapshot.Find(method, req.Host, path, req.queryWithKey(true), &req.ctx.Request.Header)
+	other, _ := req.snapshot.Find(method, req.Host, path, req.queryWithKey(true), &req.http.Request.Header)
 	return other == route
 }
 
@@ -78,7 +78,7 @@ func (req *request) readDestination(route *routes.Route) error {
 	if !isCopy(req.Method) && !isCopy(req.MethodOverride) {
 		return nil
 	}
-	values := req.ctx.Request.Header.PeekAll("Destination")
+	values := req.http.Request.Header.PeekAll("Destination")
 	if len(values) == 0 {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (req *request) redirect() bool {
 	var path string
 	switch prefix := strings.TrimSuffix(route.Config.StripPrefix, "/"); {
 	case req.Path == prefix: // at /rabbit, a browser would resolve the relative URL app.js to /app.js
-		isPage := req.Method == fasthttp.MethodGet && problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept")))
+		isPage := req.Method == fasthttp.MethodGet && problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept")))
 		path = prefix + "/"
 		if !isPage || !req.leadsTo(route, req.Method, path) {
 			return false
@@ -152,7 +152,7 @@ func (req *request) isPreflight() bool {
 
 func (req *request) respondToPreflight() error {
 	req.label = labelPreflight
-	req.ctx.Response.SetStatusCode(fasthttp.StatusNoContent)
+	req.http.Response.SetStatusCode(fasthttp.StatusNoContent)
 	return nil
 }
 
@@ -165,11 +165,11 @@ func originOf(h *fasthttp.RequestHeader) string {
 // respondOnHTTPPort answers ACME challenges on server.http_port, and redirects other requests there to https.
 func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	server := &req.snapshot.Config.Server
-	if server.HTTPPort == 0 || req.ctx.IsTLS() {
+	if server.HTTPPort == 0 || req.http.IsTLS() {
 		return false, nil
 	}
 	// Without TLS, server.port is plain too. It only redirects if a trusted proxy has named the scheme.
-	if req.conn.IsOnMainPort() && len(req.ctx.Request.Header.Peek("X-Forwarded-Proto")) == 0 {
+	if req.conn.IsOnMainPort() && len(req.http.Request.Header.Peek("X-Forwarded-Proto")) == 0 {
 		return false, nil
 	}
 	host, _ := header.SplitHost(strings.ToLower(req.Client.Host))
@@ -178,14 +178,14 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 		if req.assumes("the ACME challenge is in progress") {
 			return true, nil
 		}
-		answer, err := req.pipeline.options.HTTPChallenge(req.context, host, req.Path)
+		answer, err := req.pipeline.options.HTTPChallenge(req.ctx, host, req.Path)
 		if err != nil {
 			return true, problem.NoRoute.Because("%v", err)
 		}
 		req.response.SetBodyString(answer)
 		return true, nil
 	}
-	isProbe := (req.Path == "/health" || req.Path == "/ready") && (req.ctx.IsGet() || req.ctx.IsHead())
+	isProbe := (req.Path == "/health" || req.Path == "/ready") && (req.http.IsGet() || req.http.IsHead())
 	// The scheme is https behind a trusted proxy that terminates TLS. A redirect would come back here forever.
 	if !server.HTTPRedirect || req.Client.Scheme == "https" || isProbe {
 		return false, nil

@@ -69,7 +69,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 			return req.Client.Prefix + req.Path + req.Query
 		}
 	case reqvalue.Header:
-		return string(req.ctx.Request.Header.Peek(name.Field))
+		return string(req.http.Request.Header.Peek(name.Field))
 	case reqvalue.Claim:
 		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
 	case reqvalue.Query:
@@ -78,7 +78,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 		}
 		return reqvalue.Parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
-		value, _ := firstCookie(&req.ctx.Request.Header, name.Field)
+		value, _ := firstCookie(&req.http.Request.Header, name.Field)
 		return string(value)
 	}
 	return ""
@@ -86,7 +86,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 
 // LimitKey implements [limits.Values].
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
-	h := &req.ctx.Request.Header
+	h := &req.http.Request.Header
 	keyAuth := &req.snapshot.Config.APIKeyAuth
 	value = req.readValue(name)
 	switch name.Kind {
