@@ -16,24 +16,30 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
+// errShutdown is logged for a request whose connection was closed because the node stopped.
 var errShutdown = errors.New("response is incomplete: the node has stopped, see server.drain_timeout_ms")
 
 // writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
 func (req *request) writeAccessLog(took time.Duration) {
-	status := req.status()
+	status := req.response.status()
 	settings := &req.snapshot.Config.Log
-	if !settings.LogsAccess(status, rand.Float64) || (req.outcome.isProbe && settings.SkipProbes) {
+	isSkippedProbe := req.outcome.isProbe && settings.SkipProbes
+	if !settings.LogsAccess(status, rand.Float64) || isSkippedProbe {
 		return
 	}
-	rateLimit := &req.limits.Decision
+
+	decision := &req.limits.Decision
 	limitName, limitKey := req.limits.RejectedBy()
+	wasChecked := decision.Source != limiter.SourceNone
 	limit := "allowed"
-	if (rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed) || limitName != "" {
+	if (wasChecked && !decision.Allowed) || limitName != "" {
 		limit = "denied"
 	}
-	in, out := req.bodySizes()
+
+	// Every line has these fields. The line copies each value, so one buffer serves all durations.
+	bytesIn, bytesOut := req.bodySizes()
 	var traceID [32]byte
-	var clientIP, duration [64]byte // the line copies them, so one buffer serves all durations
+	var clientIP, duration [64]byte
 	line := req.pipeline.options.AccessLog.Line(req.start.Add(took)).
 		Str("request_id", req.id).
 		Bytes("trace_id", req.span.AppendTraceID(traceID[:0])).
@@ -45,20 +51,22 @@ func (req *request) writeAccessLog(took time.Duration) {
 		Str("upstream", req.outcome.upstream.Upstream).
 		Int("tries", req.outcome.upstream.Tries).
 		Str("limit", limit).
-		Str("limit_source", rateLimit.Source.String()).
+		Str("limit_source", decision.Source.String()).
 		Bytes("client_ip", req.Client.IP.AppendTo(clientIP[:0])).
 		Str("user", telemetry.Sanitize(req.principal.User)).
 		Str("host", telemetry.Sanitize(req.Host)).
 		Bytes("user_agent", telemetry.Sanitize(req.http.Request.Header.UserAgent())).
-		Int64("bytes_in", in).
-		Int64("bytes_out", out).
+		Int64("bytes_in", bytesIn).
+		Int64("bytes_out", bytesOut).
 		RawJSON("upstream_ms", appendMillis(duration[:0], req.outcome.upstream.Took)).
 		RawJSON("queue_ms", appendMillis(duration[:0], req.outcome.waited+req.outcome.upstream.Waited))
+
+	// These fields appear only where they apply.
 	if req.outcome.cache != "" {
 		line = line.Str("cache", string(req.outcome.cache))
 	}
-	if rateLimit.Shadow != nil {
-		line = line.Str("limit_shadow", rateLimit.Shadow.ID)
+	if decision.Shadow != nil {
+		line = line.Str("limit_shadow", decision.Shadow.ID)
 	}
 	if limitName != "" {
 		line = line.Str("limit_name", limitName).Str("limit_key", telemetry.Sanitize(limitKey))
@@ -69,28 +77,32 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))
 	}
+
 	line.Send()
 }
 
-// recordRefusal offers a refused request to the sample of recent refusals, regardless of log.access.
+// recordRefusal offers a rejected request to the sample that GET /refusals shows, regardless of log.access.
 func (req *request) recordRefusal(took time.Duration) {
-	err := cmp.Or(req.outcome.denial, req.outcome.err)
-	if err == nil || req.status() == problem.ClientClosedRequest.Status {
+	err := req.response.failure()
+	if err == nil || req.response.status() == problem.ClientClosedRequest.Status {
 		return
 	}
-	kind := refusal.Kind{Route: req.label, Code: "denied"}
+
 	p := problemOf(err)
-	if req.outcome.denial == nil {
-		kind.Code = p.Code
+	kind := refusal.Kind{Route: req.label, Code: p.Code}
+	if req.response.serviceError != nil {
+		kind.Code = "denied"
 	}
-	req.pipeline.Refusals.Add(req.start.Add(took), kind, func() refusal.Refusal {
+
+	describe := func() refusal.Refusal {
 		routeKey := ""
 		if req.route != nil {
 			routeKey = req.route.Key
 		}
 		_, limitKey := req.limits.RejectedBy()
+
 		return refusal.Refusal{
-			Status:   req.status(),
+			Status:   req.response.status(),
 			Cause:    err.Error(),
 			Limit:    req.limits.RejectedByID(),
 			LimitKey: limitKey,
@@ -104,18 +116,20 @@ func (req *request) recordRefusal(took time.Duration) {
 				User:     req.principal.User,
 			},
 		}
-	})
+	}
+	req.pipeline.Refusals.Add(req.start.Add(took), kind, describe)
 }
 
-// loggedError returns why the request has failed or its response has ended early, or nil.
+// loggedError returns why the request has failed or its response is incomplete, or nil.
 func (req *request) loggedError() error {
-	// Elsewhere, a shutdown looks like a client disconnect. WebSockets are closed without waiting, which is
-	// their normal end.
+	// To the other code, a shutdown looks like a client disconnect. For a WebSocket, it is not an error, because a
+	// shutdown always closes them without waiting.
 	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
-	err := cmp.Or(req.outcome.denial, req.outcome.err, req.exchange.BodyErr)
-	if err == nil && req.conn.IsResponseIncomplete(&req.http.Response.Header) {
+
+	err := cmp.Or(req.response.failure(), req.exchange.BodyErr)
+	if err == nil && req.conn.IsResponseIncomplete(req.response.header()) {
 		return proxy.ErrIncomplete
 	}
 	return err
@@ -126,13 +140,11 @@ func (req *request) bodySizes() (in, out int64) {
 	if tunnel := req.exchange.Tunnel; tunnel != nil {
 		return tunnel.BytesTransferred()
 	}
-	in = req.body.read
-	if !req.http.Request.IsBodyStream() && in == 0 {
-		in = int64(len(req.http.Request.Body()))
-	}
+
+	in = req.body.bytesReceived()
 	out = req.exchange.BytesSent
-	if !req.http.Response.IsBodyStream() && out == 0 {
-		out = int64(len(req.http.Response.Body()))
+	if out == 0 {
+		out = int64(req.response.bufferedSize())
 	}
 	return in, out
 }
@@ -142,10 +154,11 @@ func (req *request) bodySizes() (in, out int64) {
 func appendMillis(b []byte, d time.Duration) []byte {
 	micros := d.Microseconds()
 	b = strconv.AppendInt(b, micros/1000, 10)
-	micros %= 1000
-	if micros <= 0 {
+
+	fraction := micros % 1000
+	if fraction <= 0 {
 		return b
 	}
-	b = append(b, '.', '0'+byte(micros/100), '0'+byte(micros/10%10), '0'+byte(micros%10))
+	b = append(b, '.', '0'+byte(fraction/100), '0'+byte(fraction/10%10), '0'+byte(fraction%10))
 	return bytes.TrimRight(b, "0")
 }

@@ -14,6 +14,8 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 	p, _ := newTestPipeline(t, `{server: {max_in_flight: 12}, routes: [{path: /a, respond: {}}]}`)
 	newRequest := func() *request {
 		req := &request{pipeline: p, snapshot: p.Snapshot(), http: &fasthttp.RequestCtx{}}
+		req.admission.begin(p.budgets, p.Snapshot().Config, req.limitAddr)
+		req.response = response{http: req.http, target: &req.http.Response}
 		req.Method = "GET"
 		req.Path = "/docs"
 		return req
@@ -33,7 +35,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 		t.Errorf("%d responses are open, want 4", len(unread))
 	}
 	for range 8 {
-		if err := newRequest().acquireInflight(); err != nil {
+		if err := newRequest().admission.admit(); err != nil {
 			t.Fatalf("a request for a route: %v", err)
 		}
 	}

@@ -13,7 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -85,7 +87,7 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 	addKey([]byte(req.sent.queryKey))
 	// A password or token sent along with an API key may be meant for the upstream. Supabase clients send both.
 	verifier := req.snapshot.Verifier
-	if req.acceptsBasic() {
+	if acceptsBasic(cfg, req.route) {
 		if name, key := auth.CutBasic(c.Authorization); len(key) > 0 && (c.APIKey == nil || verifier.IsAPIKey(key)) {
 			c.KeyName = name
 			addKey(key)
@@ -106,11 +108,12 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 	return c, nil
 }
 
-// acceptsBasic reports whether the route accepts API keys by Basic authentication.
-func (req *request) acceptsBasic() (accepts bool) {
-	if req.snapshot.Config.APIKeyAuth.Basic && req.route != nil {
-		accepts, _ = req.route.AcceptsKeys()
+// acceptsBasic reports whether a route accepts API keys by Basic authentication. route can be nil.
+func acceptsBasic(cfg *config.Config, route *routes.Route) bool {
+	if !cfg.APIKeyAuth.Basic || route == nil {
+		return false
 	}
+	accepts, _ := route.AcceptsKeys()
 	return accepts
 }
 

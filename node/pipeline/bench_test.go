@@ -28,7 +28,7 @@ func benchmarkRequest(b *testing.B) *request {
 	if err != nil {
 		b.Fatal(err)
 	}
-	return &request{
+	req := &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
 		snapshot: &routes.Snapshot{Config: &cfg}, http: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
 		id: newRequestID(), start: time.Now(), label: "/api/users/*",
@@ -41,6 +41,9 @@ func benchmarkRequest(b *testing.B) *request {
 			ID: "/api/users/*", Scope: limiter.ScopeUser, Rate: 10, Capacity: 10, Period: time.Second,
 		}}},
 	}
+	req.body.begin(&req.http.Request)
+	req.response.http = req.http
+	return req
 }
 
 // BenchmarkAccessLine formats one line of the access log.

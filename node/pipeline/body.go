@@ -1,11 +1,12 @@
 package pipeline
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"runtime"
 	"slices"
@@ -24,161 +25,235 @@ import (
 )
 
 const (
-	// maxReplayableBody is the size up to which a body is read completely on every route.
+	// maxReplayableBody is the size in bytes up to which a body is read completely on every route.
 	maxReplayableBody = server.MaxBufferedBody
 
 	// firstBuffer is the initial buffer size for a larger body, in bytes.
 	firstBuffer = 64 << 10
 
+	// maxBytesInTransit is more than the socket buffers of both sides hold. So it is all that a client can have sent
+	// before it disconnected.
+	maxBytesInTransit = 16 << 20
+
 	// minBodyRate is the rate, in bytes per second, below which a client is too slow.
 	minBodyRate = 1 << 10
 )
+
+// errStopped is the result of a read after [requestBody.Stop].
+var errStopped = errors.New("the response is complete")
 
 // bodySize returns the length of the request body, 0 for no body, and -1 if the length is not known.
 func bodySize(r *fasthttp.Request) int {
 	if size := r.Header.ContentLength(); size >= -1 {
 		return size
 	}
-	return 0 // fasthttp: until the connection closes, which no request body does
+	return 0 // in fasthttp, -2 means "until the connection closes", which is impossible for a request body
 }
 
-// isBodyUnread reports whether the client may still be sending the body.
-func (req *request) isBodyUnread() bool {
-	if body := &req.body; body.source != nil { // the request may have lost its stream when it was forwarded
-		return !body.ended.Load() && (body.size < 0 || body.read < int64(body.size))
-	}
-	return req.http.Request.IsBodyStream() || server.IsBodyWithheld(&req.http.Request)
-}
-
-// prepareBody reads small bodies completely, so that the request can be retried. Larger ones are streamed.
-func (req *request) prepareBody() error {
-	if req.body.isPrepared {
-		return nil
-	}
-	req.body.isPrepared = true
-	r := &req.http.Request
-	if server.IsBodyWithheld(r) {
-		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
-	}
-	size := bodySize(r)
-	format := req.grpc()
-	messages := grpc.MessageLimit{}
-	isGRPCStream := format == grpc.Native
-	if isGRPCStream {
-		messages.MaxBytes = req.route.Config.MaxBodyBytes
-	}
-	if !r.IsBodyStream() {
-		if !messages.Accept(r.Body()) {
-			return req.route.ErrBodyTooLarge
-		}
-		return nil
-	}
-	body := &req.body
-	*body = requestBody{
-		isPrepared:  true,
-		source:      r.BodyStream(),
-		header:      &r.Header,
-		conn:        req.conn,
-		route:       req.route,
-		server:      &req.snapshot.Config.Server,
-		size:        size,
-		maxBytes:    int64(req.route.MaxBodySize(format)),
-		messages:    messages,
-		buffered:    body.buffered[:0],
-		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
-	}
-	streams := req.route.Config.StreamRequests || isGRPCStream
-	if streams {
-		body.idleTimeout = time.Duration(req.route.Config.IdleTimeoutMS) * time.Millisecond
-		body.noMinRate = true
-	}
-	if (size < 0 && !streams) || (0 <= size && size <= maxReplayableBody) {
-		body.buffered = slices.Grow(body.buffered, maxReplayableBody)
-		complete, err := body.readAhead(maxReplayableBody, nil)
-		if err != nil {
-			return err
-		}
-		if complete {
-			r.SetBody(body.buffered)
-			r.Header.SetContentLength(len(body.buffered)) // otherwise, a GET would announce chunks that never follow
-			return nil
-		}
-	}
-	r.SetBodyStream(body, size)
-	return nil
-}
-
-// keepBodyForRetries reads a larger body completely if the route may retry the request. If the body is too large, or
-// there is no memory for it, it stays a stream and is sent once.
-func (req *request) keepBodyForRetries() error {
-	r := &req.http.Request
-	body := &req.body
-	retry := &req.route.Config.Retry
-	if !r.IsBodyStream() || retry.Attempts == 0 || !slices.Contains(retry.Methods, req.Method) {
-		return nil
-	}
-	if body.noMinRate {
-		body.whyNotKept = "the route streams request bodies: it has stream_requests: true, or the request is gRPC"
-		return nil
-	}
-	var complete bool
-	var err error
-	if before := body.waited; body.size <= retry.MaxBodyBytes {
-		// One extra byte, to detect the end of a chunked body.
-		complete, err = body.readAhead(retry.MaxBodyBytes+1, req.ReserveMemory)
-		req.postponeDeadline(body.waited - before)
-	}
-	switch {
-	case errors.Is(err, problem.Overloaded):
-		body.whyNotKept = fmt.Sprintf(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
-	case err != nil:
-		return err
-	case !complete:
-		body.whyNotKept = fmt.Sprintf("the body is too large; %s.retry.max_body_bytes is %d", req.route.Key, retry.MaxBodyBytes)
-	default:
-		r.SetBodyRaw(body.buffered)
-		r.Header.SetContentLength(len(body.buffered))
-	}
-	return nil
-}
-
-// requestBody is a streamed request body. It bounds the size, and the time that the client may take.
+// requestBody is the body of one request.
+//
+// If fasthttp provides the body as a stream, [requestBody.prepare] puts the requestBody in its place, as a reader that
+// bounds the size and the time that the client may take. It can read ahead into a buffer, which Read returns first.
+// Once the whole body is in the buffer, the request can be retried.
+//
+// Any goroutine can call Stop and Waited during a Read.
 type requestBody struct {
-	isPrepared bool // see [request.prepareBody]; the other fields are only set if the body is a stream
+	request    *fasthttp.Request
+	isPrepared bool
 
-	source io.Reader
-	header *fasthttp.RequestHeader
+	// The other fields are only used if the body is a stream.
+	source io.Reader // fasthttp's stream
 	conn   *server.Conn
 	route  *routes.Route
 	server *config.Server
 
-	size     int // -1: unknown
-	maxBytes int64
+	size     int   // as announced, in bytes, or -1 if it is unknown
+	maxBytes int64 // the largest size that the route allows
 	messages grpc.MessageLimit
-	read     int64
-	ended    atomic.Bool // read concurrently with the upload
+	read     int64       // bytes received so far
+	sawEOF   atomic.Bool // the whole body has arrived
+	stopped  atomic.Bool // Stop was called
 
 	waited      time.Duration // total time spent waiting for the client
 	idleTimeout time.Duration // between two reads
-	noMinRate   bool          // minBodyRate does not apply
+	noMinRate   bool          // minBodyRate does not apply, because the request is gRPC or the route has stream_requests
 
-	buffered  []byte // the prefix that was read before forwarding
-	reserved  int    // bytes reserved for buffered
-	bufferPos int
-	isShared  bool // a middleware may keep buffered, so the next request must not reuse it
-	stopped   atomic.Bool
+	buffered  []byte // the prefix that was read ahead
+	bufferPos int    // how much of buffered Read has returned
+	reserved  int    // bytes of memory reserved for buffered
+	isShared  bool   // a middleware may keep buffered, so the next request must not reuse it
 
-	whyNotKept string // for the access log, see [request.keepBodyForRetries]
+	whyNotKept string // why the request cannot be retried, for the access log; see [requestBody.keepForRetries]
 }
 
-// readAhead reads until limit bytes are buffered, and reports whether that is the whole body. The buffer
-// grows with what arrives, so that an announced size alone uses no memory. Before it does, reserve is
-// called with the additional bytes.
-func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (complete bool, err error) {
+// begin initializes the body of a request. It reads nothing yet.
+func (b *requestBody) begin(r *fasthttp.Request) { b.request = r }
+
+// prepare reads a small body completely, so that the request can be retried. A larger one stays a stream, under the
+// limits of the route. format is the gRPC format of the request, or "". A second call does nothing.
+func (b *requestBody) prepare(conn *server.Conn, route *routes.Route, cfg *config.Server, format grpc.Format) error {
+	if b.isPrepared {
+		return nil
+	}
+	b.isPrepared = true
+
+	r := b.request
+	if server.IsBodyWithheld(r) {
+		return route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
+	}
+	size := bodySize(r)
+
+	// Native gRPC can send any number of messages, so max_body_bytes applies to each of them.
+	var messages grpc.MessageLimit
+	isGRPCStream := format == grpc.Native
+	if isGRPCStream {
+		messages.MaxBytes = route.Config.MaxBodyBytes
+	}
+
+	if !r.IsBodyStream() {
+		if !messages.Accept(r.Body()) {
+			return route.ErrBodyTooLarge
+		}
+		return nil
+	}
+
+	b.source = r.BodyStream()
+	b.conn = conn
+	b.route = route
+	b.server = cfg
+	b.size = size
+	b.maxBytes = int64(route.MaxBodySize(format))
+	b.messages = messages
+	b.idleTimeout = time.Duration(cfg.ReadTimeoutMS) * time.Millisecond
+
+	mustStream := route.Config.StreamRequests || isGRPCStream
+	if mustStream {
+		b.idleTimeout = time.Duration(route.Config.IdleTimeoutMS) * time.Millisecond
+		b.noMinRate = true
+	}
+
+	isSmall := 0 <= size && size <= maxReplayableBody
+	mayBeSmall := size < 0 && !mustStream
+	if isSmall || mayBeSmall {
+		b.buffered = slices.Grow(b.buffered, maxReplayableBody)
+		isComplete, err := b.readAhead(maxReplayableBody, nil)
+		if err != nil {
+			return err
+		}
+		if isComplete {
+			r.SetBody(b.buffered)
+			r.Header.SetContentLength(len(b.buffered)) // otherwise, a GET would announce chunks that never follow
+			return nil
+		}
+	}
+
+	r.SetBodyStream(b, size)
+	return nil
+}
+
+// keepForRetries reads a prepared stream completely if the route may retry a request with this method. If the body is
+// too large, or there is no memory for it, it stays a stream and is sent only once. waited is the time spent waiting
+// for the client.
+func (b *requestBody) keepForRetries(method string, a *admission) (waited time.Duration, err error) {
+	if !b.request.IsBodyStream() {
+		return 0, nil
+	}
+	retry := &b.route.Config.Retry
+	if retry.Attempts == 0 || !slices.Contains(retry.Methods, method) {
+		return 0, nil
+	}
+	if b.noMinRate {
+		b.whyNotKept = "the route streams request bodies: it has stream_requests: true, or the request is gRPC"
+		return 0, nil
+	}
+
+	before := b.waited
+	isComplete := false
+	if b.size <= retry.MaxBodyBytes {
+		// Ask for one extra byte, to detect the end of a chunked body.
+		isComplete, err = b.readAhead(retry.MaxBodyBytes+1, a.reserveMemory)
+	}
+	waited = b.waited - before
+
+	switch {
+	case errors.Is(err, problem.Overloaded):
+		b.whyNotKept = fmt.Sprintf(noMemory, maxBuffered, b.server.MaxBufferedBytes)
+	case err != nil:
+		return waited, err
+	case !isComplete:
+		b.whyNotKept = fmt.Sprintf("the body is too large; %s.retry.max_body_bytes is %d",
+			b.route.Key, retry.MaxBodyBytes)
+	default:
+		b.request.SetBodyRaw(b.buffered)
+		b.request.Header.SetContentLength(len(b.buffered))
+	}
+	return waited, nil
+}
+
+// readToRevealDisconnect reads all of a prepared stream that a client can have sent before it disconnected, as far as
+// memory allows. Over HTTP/1.1, a disconnect only becomes visible after that data. It returns the time spent waiting
+// for the client.
+func (b *requestBody) readToRevealDisconnect(a *admission) (waited time.Duration, err error) {
+	if !b.request.IsBodyStream() || b.noMinRate || b.conn.IsHTTP2() {
+		return 0, nil
+	}
+
+	before := b.waited
+	_, err = b.readAhead(maxBytesInTransit, a.reserveMemory)
+	if err != nil && !errors.Is(err, problem.Overloaded) {
+		return 0, err
+	}
+	return b.waited - before, nil
+}
+
+// readForMiddleware returns all of a prepared stream, and reserves the memory that Fiber needs for it. A body that can
+// never fit is a 413, and one that does not fit now is a 503.
+func (b *requestBody) readForMiddleware(isForm bool, a *admission) ([]byte, error) {
+	const (
+		copies = 2 // fasthttp makes a copy
+
+		// fasthttp parses all fields of a form when one is read, and a client can send a field in two bytes.
+		bytesPerField = 150
+	)
+
+	checkFits := func(size int) error {
+		if !a.canEverReserve(size) {
+			return problem.BodyTooLarge.Because(noMemory, maxBuffered, b.server.MaxBufferedBytes)
+		}
+		return nil
+	}
+	reserve := func(size int) error {
+		if err := checkFits(size); err != nil {
+			return err
+		}
+		return a.reserveMemory(size)
+	}
+
+	if err := checkFits(copies * b.size); err != nil {
+		return nil, err
+	}
+	if _, err := b.readAhead(math.MaxInt, func(size int) error { return reserve(copies * size) }); err != nil {
+		return nil, err
+	}
+	b.isShared = true
+
+	if isForm {
+		fields := bytes.Count(b.buffered, []byte("&"))
+		return b.buffered, reserve(bytesPerField * fields)
+	}
+	return b.buffered, nil
+}
+
+// readAhead reads until limit bytes are buffered, and reports whether that is the whole body.
+//
+// The buffer grows with the data that arrives, so that an announced size alone uses no memory. Each time before it
+// grows, reserve is called with the additional bytes. reserve can be nil if the buffer has room for limit bytes.
+func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (isComplete bool, err error) {
 	if b.size >= 0 {
 		limit = min(limit, b.size)
 	}
-	for len(b.buffered) < limit && !b.ended.Load() {
+
+	for len(b.buffered) < limit && !b.sawEOF.Load() {
 		if len(b.buffered) == cap(b.buffered) {
 			grown := min(max(2*len(b.buffered), firstBuffer), limit)
 			if err := reserve(grown - b.reserved); err != nil {
@@ -187,59 +262,19 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 			b.buffered = append(make([]byte, 0, grown), b.buffered...)
 			b.reserved = grown
 		}
-		n, err := b.readClient(b.buffered[len(b.buffered):min(cap(b.buffered), limit)])
+
+		free := b.buffered[len(b.buffered):min(cap(b.buffered), limit)]
+		n, err := b.readClient(free)
 		b.buffered = b.buffered[:len(b.buffered)+n]
 		if err != nil && !errors.Is(err, io.EOF) {
 			return false, err
 		}
 	}
-	return b.ended.Load() || len(b.buffered) == b.size, nil
+
+	return b.sawEOF.Load() || len(b.buffered) == b.size, nil
 }
 
-const (
-	maxBuffered = setting.Path("server.max_buffered_bytes")
-	noMemory    = "buffered bodies need too much memory; %s is %d, and one client can use a quarter of it"
-)
-
-// ReserveMemory takes bytes from server.max_buffered_bytes until the request ends.
-func (req *request) ReserveMemory(bytes int) error {
-	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
-		return problem.Overloaded.Because(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
-	}
-	req.held.memory += bytes
-	return nil
-}
-
-// reserveOwnBody takes the memory for a large response that the gateway has built, until it is sent. If there is none,
-// the client gets a short error instead.
-func (req *request) reserveOwnBody() {
-	resp := &req.http.Response
-	memory := req.pipeline.bodyMemory
-	client := req.limitAddr
-	isOwn := req.outcome.err != nil || req.outcome.denial != nil || req.label == "/openapi.json" ||
-		(req.route != nil && req.route.Response != nil)
-	if !isOwn || resp.IsBodyStream() || len(resp.Body()) <= server.MaxBufferedBody {
-		return
-	}
-	if size := len(resp.Body()); memory.Acquire(client, size) == nil {
-		req.afterSend(func() { memory.Release(client, size) })
-		return
-	}
-	if req.outcome.err == nil {
-		req.outcome.hasFailed = true
-	}
-	req.respondWithError(cmp.Or(req.outcome.err, problem.Overloaded.Because(noMemory, maxBuffered, memory.Limit().Total)))
-	resp.Header.SetContentType(problem.ContentType) // instead of error_pages
-	resp.SetBodyRaw(problemOf(req.outcome.err).Body(req.id))
-}
-
-func (req *request) releaseMemory() {
-	if req.held.memory > 0 {
-		req.pipeline.bodyMemory.Release(req.limitAddr, req.held.memory)
-	}
-}
-
-// Read implements [io.Reader].
+// Read implements [io.Reader]. It returns the buffered prefix first, and then reads from the client.
 func (b *requestBody) Read(p []byte) (int, error) {
 	if b.bufferPos < len(b.buffered) {
 		n := copy(p, b.buffered[b.bufferPos:])
@@ -249,38 +284,24 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return b.readClient(p)
 }
 
-// Waited implements [gate.Upload].
-func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
-	if !b.ended.Load() {
-		return 0, false
-	}
-	return b.waited, true // it no longer changes
-}
-
-var errStopped = errors.New("the response is complete")
-
-// Stop ends a Read in progress, and all later ones. Any goroutine can call it.
-func (b *requestBody) Stop() {
-	b.stopped.Store(true)
-	if b.conn != nil {
-		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
-	}
-}
-
+// readClient reads once from the connection, and enforces the limits on size and time.
 func (b *requestBody) readClient(p []byte) (int, error) {
-	if b.ended.Load() {
+	if b.sawEOF.Load() {
 		return 0, io.EOF
 	}
+
 	start := time.Now()
 	deadline := start.Add(b.timeout())
 	_ = b.conn.SetReadDeadline(deadline)
-	if b.stopped.Load() {
+	if b.stopped.Load() { // checked only now, because the line above may have replaced the deadline of Stop
 		return 0, errStopped
 	}
-	n, err := b.conn.ReadBody(b.source, b.header, p)
+
+	n, err := b.conn.ReadBody(b.source, &b.request.Header, p)
 	b.waited += time.Since(start)
 	runtime.Gosched() // otherwise a client that sends many small chunks delays the requests of others by seconds
 	b.read += int64(n)
+
 	switch {
 	case b.stopped.Load():
 		return 0, errStopped
@@ -289,39 +310,101 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case err == nil:
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
-		b.ended.Store(true)
-		if server.HasTrailers(b.header) {
+		b.sawEOF.Store(true)
+		if server.HasTrailers(&b.request.Header) {
 			return 0, &proxy.BodyError{Err: problem.Trailers}
 		}
 		return n, io.EOF
 	case time.Now().Before(deadline):
 		return 0, &proxy.BodyError{Err: explainReadError(classifyBodyError(err), b.server)}
-	case b.noMinRate:
-		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s is %d", b.route.Setting("idle_timeout_ms"), b.route.Config.IdleTimeoutMS)}
+	default:
+		return 0, &proxy.BodyError{Err: b.explainTimeout()}
 	}
-	const tooSlow = "%s is %d, and after it a body needs %d bytes per second"
-	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, setting.Path("server.read_timeout_ms"), b.server.ReadTimeoutMS, minBodyRate)}
 }
 
-// timeout returns how long the next read may take. The time in which the request waits for something else does not
-// count against the client.
+// timeout returns how long the next read may take.
+//
+// A client that is behind minBodyRate gets that much less than idleTimeout. For example, if 2 KiB have arrived in 5 s,
+// it is 3 s behind. Only the time in reads counts against the client, not the time in which the request waits for
+// something else.
 func (b *requestBody) timeout() time.Duration {
 	if b.noMinRate {
 		return b.idleTimeout
 	}
-	return b.idleTimeout + min(time.Duration(b.read)*(time.Second/minBodyRate)-b.waited, 0)
+
+	earned := time.Duration(b.read) * (time.Second / minBodyRate)
+	return b.idleTimeout + min(earned-b.waited, 0)
 }
 
+// explainTimeout returns the error for a read that has missed its deadline.
+func (b *requestBody) explainTimeout() error {
+	if b.noMinRate {
+		return problem.RequestTimeout.Because("%s is %d",
+			b.route.Setting("idle_timeout_ms"), b.route.Config.IdleTimeoutMS)
+	}
+	return problem.RequestTimeout.Because("%s is %d, and after it a body needs %d bytes per second",
+		setting.Path("server.read_timeout_ms"), b.server.ReadTimeoutMS, minBodyRate)
+}
+
+// classifyBodyError translates the error of a read that has failed before its deadline.
 func classifyBodyError(err error) error {
 	var netErr net.Error
 	var small *fasthttp.ErrSmallBuffer
+
 	switch {
 	case errors.Is(err, problem.Trailers):
 		return err
 	case errors.As(err, &small):
-		return problem.HeadersTooLarge // trailers
+		return problem.HeadersTooLarge // the trailers do not fit into fasthttp's buffer
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &netErr):
 		return fmt.Errorf("client disconnected: %w", context.Canceled)
 	}
 	return problem.BadRequest
+}
+
+// Waited implements [gate.Upload].
+func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
+	if !b.sawEOF.Load() {
+		return 0, false
+	}
+	return b.waited, true // it no longer changes, so this is no data race
+}
+
+// Stop interrupts a Read in progress, and makes all later reads from the client fail.
+func (b *requestBody) Stop() {
+	b.stopped.Store(true)
+	if b.conn != nil {
+		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
+	}
+}
+
+// isUnread reports whether the client may still be sending the body.
+func (b *requestBody) isUnread() bool {
+	if b.source != nil { // do not ask b.request, which may have lost its stream when it was forwarded
+		return !b.sawEOF.Load() && (b.size < 0 || b.read < int64(b.size))
+	}
+	return b.request.IsBodyStream() || server.IsBodyWithheld(b.request)
+}
+
+// preventsKeepAlive reports whether an HTTP/1.1 connection must be closed because of the unread rest of the body. To
+// keep the connection, fasthttp would read the rest of a chunked body, with any number of trailers.
+func (b *requestBody) preventsKeepAlive() bool {
+	isChunked := b.size < 0 || bodySize(b.request) < 0
+	return (b.stopped.Load() || isChunked) && b.isUnread()
+}
+
+// bytesReceived returns how much of the body has been read.
+func (b *requestBody) bytesReceived() int64 {
+	if !b.request.IsBodyStream() && b.read == 0 {
+		return int64(len(b.request.Body()))
+	}
+	return b.read
+}
+
+// reusableBuffer returns the emptied buffer if the next request can use it, and nil otherwise.
+func (b *requestBody) reusableBuffer() []byte {
+	if b.isShared || cap(b.buffered) > maxReplayableBody {
+		return nil
+	}
+	return b.buffered[:0]
 }

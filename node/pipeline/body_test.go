@@ -22,7 +22,7 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer conn.Close()
 	const chunks = 1000
 	body := requestBody{
-		source: iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))), header: &fasthttp.RequestHeader{},
+		source: iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))), request: &fasthttp.Request{},
 		conn: &server.Conn{Conn: conn}, size: -1, maxBytes: chunks, noMinRate: true,
 	}
 	turns := 0

@@ -95,7 +95,7 @@ func (req *request) respondBuiltin() error {
 
 	isProbe := req.Path == "/health" || req.Path == "/ready"
 	if !isProbe {
-		if err := req.admitBuiltin(); err != nil {
+		if err := req.admission.admitBuiltin(&req.response); err != nil {
 			return err
 		}
 	}
@@ -107,15 +107,15 @@ func (req *request) respondBuiltin() error {
 
 	if call.evicted != nil {
 		stop := context.AfterFunc(call.evicted, req.conn.Abort)
-		req.afterSend(func() { stop() })
+		req.response.afterSend(func() { stop() })
 	}
 	req.outcome.isProbe = resp.StatusCode() == http.StatusOK && (isProbe || req.Path == "/metrics")
 
 	for name, value := range resp.Header.All() {
-		req.http.Response.Header.SetBytesKV(name, value)
+		req.response.target.Header.SetBytesKV(name, value)
 	}
-	req.http.Response.SetStatusCode(resp.StatusCode())
-	req.http.Response.SetBodyRaw(resp.Body())
+	req.response.target.SetStatusCode(resp.StatusCode())
+	req.response.target.SetBodyRaw(resp.Body())
 
 	return nil
 }
@@ -128,9 +128,7 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 		return false, nil
 	}
 	req.useRoute(d.Route)
-	// A document is served on every host and without a rate limit. So response_headers must not make it cacheable or
-	// turn it into HTML, and compress must not cost CPU time and a copy for each reader.
-	req.isDocument = true
+	req.response.markAsDocument()
 	// An authorization service has rules by host and path. The client must not choose which ones apply.
 	defer func(sent server.Request) { req.Request = sent }(req.Request)
 	host := openapi.ExampleHost(d.Route.Config)
@@ -156,7 +154,7 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 
 // respondToServerOptions lists the methods that the gateway supports. Routes may allow fewer.
 func (req *request) respondToServerOptions() error {
-	req.http.Response.Header.Set("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
-	req.http.Response.SetStatusCode(http.StatusNoContent)
+	req.response.target.Header.Set("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+	req.response.target.SetStatusCode(http.StatusNoContent)
 	return nil
 }

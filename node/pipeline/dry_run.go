@@ -47,9 +47,9 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	}
 	req.setResponseHeaders()
 
-	run.Route, run.Label, run.Status, run.User = req.route, req.label, req.status(), req.principal.User
+	run.Route, run.Label, run.Status, run.User = req.route, req.label, req.response.status(), req.principal.User
 	run.Limits = req.limits.Checks()
-	run.Err = req.outcome.err
+	run.Err = req.response.err
 	if run.Err != nil {
 		run.Code = problemOf(run.Err).Code
 	}
@@ -81,7 +81,7 @@ func (req *request) preview() {
 	}
 	req.assumes("the upstream is available, and responds with 200")
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.http.Request, req.response)
+	req.fillExchange(exchange, &req.http.Request, req.response.target)
 	if req.limits.HasCostInBody() {
 		askForPlainBody(exchange)
 	}

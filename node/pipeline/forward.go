@@ -2,26 +2,24 @@ package pipeline
 
 import (
 	"context"
-	"net"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
-	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 // forward sends the request to the upstream. The response may be complete, a stream, or a WebSocket.
 func (req *request) forward() (err error) {
-	if err := req.passGate(); err != nil {
+	if err := req.acquireOverloadPermit(); err != nil {
 		return err
 	}
 	if req.permit.IsUnderLimit() {
 		defer req.conn.WatchClosely()() // the tuner must learn that responses come too late for their clients
 	}
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.http.Request, req.response)
+	req.fillExchange(exchange, &req.http.Request, req.response.target)
 	if req.acceptsInterim() && !req.isGuardedPreflight {
 		exchange.Interim = req
 	}
@@ -31,7 +29,7 @@ func (req *request) forward() (err error) {
 	}
 	if !req.limits.HasCostInBody() {
 		req.outcome.upstream, err = req.permit.Forward(req.ctx, req.route.Upstream, exchange)
-		req.limits.ReadCosts(req.response)
+		req.limits.ReadCosts(req.response.target)
 		return err
 	}
 
@@ -41,7 +39,7 @@ func (req *request) forward() (err error) {
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.ctx, cancel)
 	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.ctx), req.route.Upstream, exchange)
-	if req.limits.ReadCosts(req.response) && req.response.IsBodyStream() && req.response.StatusCode() < fasthttp.StatusBadRequest {
+	if req.limits.ReadCosts(req.response.target) && req.response.target.IsBodyStream() && req.response.target.StatusCode() < fasthttp.StatusBadRequest {
 		exchange.ReadToEnd()
 		detach()
 	}
@@ -59,14 +57,12 @@ func askForPlainBody(exchange *proxy.Exchange) {
 func (req *request) acceptsInterim() bool {
 	h := &req.http.Request.Header
 	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
-	return req.conn.IsHTTP2() || (understands && !req.sent.isHTTP10 && !req.IsProxied)
+	return req.conn.IsHTTP2() || (understands && !req.response.isHTTP10 && !req.IsProxied)
 }
 
 // SendInterim implements [transport.InterimSender]. Middleware does not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
-	deleteOwnHeaders(h, req.cors.IsEnabled(), req.limits.HasHeaders())
-	req.route.ResponseHeaders.Interim(h)
-	req.conn.SendInterim(h)
+	req.response.sendInterim(h, req.limits.HasHeaders())
 }
 
 // fillExchange lists what the upstream is to receive. For the cache, request and response are copies.
@@ -82,7 +78,7 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 		PublicPath: req.Path,
 		Client:     req.proxyClient(),
 		Upgrade:    proxy.IsWebSocketUpgrade(request),
-		GRPC:       req.grpc(),
+		GRPC:       req.grpc,
 		RequestID:  req.id,
 		Trace:      req.pipeline.options.Tracing.Propagated(req.span),
 		Injector:   req.pipeline.options.Tracing.Injector(),
@@ -106,58 +102,4 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 // proxyClient describes the client to package proxy.
 func (req *request) proxyClient() proxy.Client {
 	return proxy.Client{Forwarded: req.Client, LimitAddr: req.limitAddr}
-}
-
-// compressResponse comes last, so the cache, the middleware and the header rules see the uncompressed response.
-func (req *request) compressResponse() {
-	resp := &req.http.Response
-	if !resp.IsBodyStream() {
-		_, req.exchange.BytesSent = req.bodySizes() // the log and cost_from count uncompressed bytes, as for a stream
-	}
-	req.pipeline.compressor.Compress(req.compression, resp)
-}
-
-// startWebSocket connects the client to the upstream after the 101 response. A middleware can still prevent that.
-func (req *request) startWebSocket() {
-	tunnel := req.exchange.Tunnel
-	if req.http.Response.StatusCode() != fasthttp.StatusSwitchingProtocols {
-		tunnel.Close()
-		req.exchange.Tunnel = nil
-		return
-	}
-
-	req.conn.DelayShutdown()
-	server.Hijack(req.http, tunnel.Run, func() {
-		tunnel.Close()
-		req.finish()
-	})
-}
-
-// streamToHTTP10 sends a body of unknown length to a client that does not support chunked encoding. The end of the
-// connection is the end of the body.
-func (req *request) streamToHTTP10() {
-	resp := &req.http.Response
-	conn := req.conn
-	resp.Header.Del("Transfer-Encoding")
-	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
-	req.http.HijackSetNoResponse(true)
-	conn.DelayShutdown()
-	server.Hijack(req.http, func(client net.Conn) {
-		defer resp.CloseBodyStream() //nolint:errcheck // the client sees an incomplete body
-		conn.SendUntilClose(func() error {
-			if _, err := resp.Header.WriteTo(client); err != nil {
-				return err
-			}
-			return resp.BodyWriteTo(client) // without a buffer, which would delay events
-		})
-	}, func() {
-		_ = resp.CloseBodyStream()
-		req.finish()
-	})
-}
-
-// needsHTTP10Stream reports whether the response needs streamToHTTP10.
-func (req *request) needsHTTP10Stream() bool {
-	resp := &req.http.Response
-	return req.sent.isHTTP10 && resp.IsBodyStream() && resp.Header.ContentLength() < 0
 }

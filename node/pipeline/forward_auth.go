@@ -10,7 +10,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -77,16 +76,8 @@ func (req *request) deny(answer *fasthttp.Response) error {
 		}
 	}
 	section, url, _ := req.authServiceSettings()
-	req.outcome.denial = setting.Errorf("denied by the authorization service: %s is %s", section+".url", url)
-	switch {
-	case req.grpc() == "":
-		answer.CopyTo(&req.http.Response)
-		req.http.Response.Header.Set("Cache-Control", "no-store") // it is for this client only
-		return nil
-	case status == fasthttp.StatusForbidden:
-		return problem.Forbidden
-	}
-	return problem.TokenMissing
+	cause := setting.Errorf("denied by the authorization service: %s is %s", section+".url", url)
+	return req.response.setServiceRejection(answer, cause)
 }
 
 // authServiceSettings returns the settings of the route's authorization service, for the access log.

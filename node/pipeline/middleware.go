@@ -1,11 +1,9 @@
 package pipeline
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
@@ -15,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// checkMethodForMiddleware rejects a method that middleware cannot see. The status is not 501, because any scanner could
-// then make a route look broken.
+// checkMethodForMiddleware rejects a method that Fiber does not know, because middleware cannot see such a request.
+// The status is 405 and not 501, because any scanner could otherwise make a route look broken.
 func (req *request) checkMethodForMiddleware() error {
 	for method := range middleware.Methods() {
 		if method == req.Method {
@@ -47,11 +45,13 @@ func (req *request) runMiddleware() (err error) {
 	if err := req.limits.ReserveByAddress(req.ctx); err != nil {
 		return err
 	}
+
 	if err := req.prepareBody(); err != nil {
 		req.outcome.hasFailed = true
 		return err
 	}
 	req.limits.RemoveRepeatedKeys()
+
 	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
 		Request:         req.Request,
 		HTTP:            req.http,
@@ -68,76 +68,57 @@ func (req *request) runMiddleware() (err error) {
 		Gateway:         req,
 	})
 	req.exchange.Response = &req.http.Response // gets the trailers of a streamed body from now on
+
 	if status := req.middleware.AuthFailure; status != 0 {
 		err = cmp.Or(req.limits.ChargeFailedAuth(nil, status), err)
 	}
+
+	// The error is written here and not by the caller, because the middleware can add headers to it.
 	if err != nil {
 		req.respondWithError(err)
-		req.middleware.SetErrorHeaders(&req.http.Response.Header)
+		req.middleware.SetErrorHeaders(req.response.header())
 	}
 	return nil
 }
 
-// Next implements [middleware.Gateway].
+// Next implements [middleware.Gateway]. It runs the remaining steps with what the middleware has changed.
 func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error) {
 	if h.Identity != nil {
-		if req.principal, err = req.snapshot.Verifier.Identify(h.Identity.User, h.Identity.Claims); err != nil {
+		req.principal, err = req.snapshot.Verifier.Identify(h.Identity.User, h.Identity.Claims)
+		if err != nil {
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
 	}
-	own := req.ctx
-	req.ctx = deadline.Inherit(own, ctx)
-	req.response = h.Response
+
+	requestCtx := req.ctx
+	req.ctx = deadline.Inherit(requestCtx, ctx)
+	req.response.divertTo(h.Response)
 	req.deadline = h.Deadline
 	req.cacheVariant = h.Changes
+
 	defer func() {
-		req.ctx = own
-		req.response = &req.http.Response
+		req.ctx = requestCtx
+		req.response.stopDiverting()
 		req.exchange.Response = h.Copy
 		h.Deadline = req.deadline
 	}()
+
 	return req.limitAndForward()
 }
 
-// ReadBody implements [middleware.Gateway]. A body that can never fit is a 413, and one that does not fit now a 503.
+// ReadBody implements [middleware.Gateway].
 func (req *request) ReadBody(isForm bool) ([]byte, error) {
-	const (
-		copies        = 2   // fasthttp makes a copy
-		bytesPerField = 150 // fasthttp parses all fields of a form when one is read; a client can send one in two bytes
-	)
-	checkFits := func(size int) error {
-		if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
-			return problem.BodyTooLarge.Because(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
-		}
-		return nil
-	}
-	reserve := func(size int) error {
-		if err := checkFits(size); err != nil {
-			return err
-		}
-		return req.ReserveMemory(size)
-	}
-	if err := checkFits(copies * req.body.size); err != nil {
-		return nil, err
-	}
-	if _, err := req.body.readAhead(math.MaxInt, func(size int) error { return reserve(copies * size) }); err != nil {
-		return nil, err
-	}
-	req.body.isShared = true
-	if isForm {
-		return req.body.buffered, reserve(bytesPerField * bytes.Count(req.body.buffered, []byte("&")))
-	}
-	return req.body.buffered, nil
+	return req.body.readForMiddleware(isForm, &req.admission)
 }
 
-// ReserveResponse implements [middleware.Gateway]. A response that can never fit is a 500, because a retry
-// would not help.
+// ReserveResponse implements [middleware.Gateway]. A response that can never fit is a 500, because a retry would not
+// help.
 func (req *request) ReserveResponse(size int) error {
-	if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
+	if !req.admission.canEverReserve(size) {
 		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+
 			"and one client can use a quarter of it", maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
-	return req.ReserveMemory(size)
+	return req.admission.reserveMemory(size)
 }
 
 // StopBody implements [middleware.Gateway].

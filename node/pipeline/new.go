@@ -9,7 +9,6 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
-	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -46,8 +45,7 @@ type Pipeline struct {
 	started    time.Time
 	compiler   *routes.Compiler
 	builtins   builtinApp
-	bodyMemory *budget.Budget // for bodies that are read before they are forwarded
-	inflight   *inflightLimits
+	budgets    *budgets
 	compressor *compress.Compressor
 
 	trustedCallers clientip.Networks // callers whose sampling decision is honored
@@ -68,11 +66,10 @@ func New(o Options, cfg *config.Config) *Pipeline {
 		ProblemOf:  problemOf,
 	})
 	p := &Pipeline{
-		options:    o,
-		started:    o.Now(),
-		compiler:   routes.NewCompiler(o.Options, handlers),
-		inflight:   newInflightLimits(o.Registry),
-		bodyMemory: budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry),
+		options:  o,
+		started:  o.Now(),
+		compiler: routes.NewCompiler(o.Options, handlers),
+		budgets:  newBudgets(&cfg.Server, o.Registry),
 	}
 	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
 	p.compressor = compress.New(o.Registry, cfg.Server.MaxBufferedBytes/2)
@@ -96,7 +93,7 @@ func (p *Pipeline) Requests() *telemetry.Requests { return p.options.Requests }
 // need, such as the upstream connections and metrics of removed routes.
 func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.snapshot.Store(s)
-	p.inflight.node.SetLimit(inflightLimit(&s.Config.Server))
+	p.budgets.configure(&s.Config.Server)
 	p.compiler.Retain(s, append([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, p.builtins.paths...))
 	p.options.Limits.Retain(s.Limits)
 	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the

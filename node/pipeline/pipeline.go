@@ -1,7 +1,13 @@
 // Package pipeline takes a request through all steps, from routing to the access log. Start reading at
 // [request.process].
 //
-// Each request works with one [routes.Snapshot] of the configuration from start to end. Reloading the configuration
+// The steps are methods of [request]. Three of its parts have types of their own, which know nothing about the steps:
+//
+//   - [admission] is what the request holds of the node's capacity.
+//   - [requestBody] reads the body, and bounds its size and the time that the client may take.
+//   - [response] writes errors and the gateway's own headers, and knows the status that is logged.
+//
+// Each request works with one [routes.Snapshot] of the configuration from start to finish. Reloading the configuration
 // compiles a new snapshot and replaces the pointer; requests in progress are not affected.
 //
 // To add a step, write a method of request that returns an error of package problem to reject the request, and call
@@ -15,40 +21,46 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
-// counted and traced. invalid is why package server rejects the request, or nil.
+// counted and traced. If package server has found the request invalid, invalid is the reason, and no step runs.
 func (p *Pipeline) Handle(httpCtx *fasthttp.RequestCtx, r server.Request, invalid error) {
 	req := p.newRequest(httpCtx, r)
+
 	if invalid != nil {
 		req.respondWithError(explainReadError(invalid, &req.snapshot.Config.Server)) // 400, 408, 429, 431, 505
 	} else if err := req.catchPanic(req.process); err != nil { // 500
 		req.respondWithError(err)
 	}
+
+	// Prepare the response for sending.
 	req.reserveOwnBody()
 	if req.exchange.Tunnel != nil {
 		req.startWebSocket()
 	}
 	req.setResponseHeaders()
-	if req.route != nil && req.route.Config.Compress && !req.isDocument {
+	if req.response.mayCompress() {
 		req.compressResponse()
 	}
-	if req.needsHTTP10Stream() {
+	if req.response.needsHTTP10Stream() {
 		req.streamToHTTP10()
 	}
-	if req.isStreaming() {
+
+	// Finish the request, unless it is still needed while the response is sent.
+	if req.response.isStreaming() {
 		req.finishAfterLastByte()
 		return
 	}
-	if len(httpCtx.Response.Body()) > server.MaxBufferedBody {
-		req.holdInflightUntilSent()
+	if req.response.hasLargeBody() {
+		req.admission.holdUntilSent(&req.response)
 	}
 	req.finish()
 }
 
-// process takes a request through all steps, from top to bottom. A step that returns an error ends the request; the
+// process takes a request through all steps, from top to bottom. If a step returns an error, no further step runs. The
 // comments name the statuses that the client gets.
 func (req *request) process() error {
 	if req.isPreflight() {
@@ -63,21 +75,24 @@ func (req *request) process() error {
 	if req.isForBuiltin() {
 		return req.respondBuiltin() // 200, 405, 429, 503
 	}
+
 	if err := req.findRoute(); err != nil {
 		return err // 400, 404, 405
 	}
 	if err := req.checkAdmission(); err != nil {
 		return err // 403, 413, 429, 503
 	}
+
 	if err := req.limits.ReserveLogin(); err != nil {
 		return err // 429
 	}
 	if err := req.authenticate(); err != nil {
 		return err // 400, 401, 403, 503; 429 if the limit for failed logins is exceeded
 	}
-	if denied, err := req.askAuthService(); denied || err != nil {
+	if rejected, err := req.askAuthService(); rejected || err != nil {
 		return err // the status of the service; 503 if it does not respond
 	}
+
 	if req.route.Access.Middleware != nil {
 		if err := req.checkMethodForMiddleware(); err != nil {
 			return err // 405
@@ -89,19 +104,7 @@ func (req *request) process() error {
 	return req.limitAndForward()
 }
 
-// respondItself responds with the redirect or the fixed response of the route. It returns false if there is none.
-func (req *request) respondItself() bool {
-	if !req.redirect() {
-		if req.route.Response == nil {
-			return false
-		}
-		req.route.Response.Write(req.response, req)
-	}
-	req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // whatever the status is
-	return true
-}
-
-// limitAndForward has the steps after authentication, and after the middleware if the route has any.
+// limitAndForward runs the steps that come after authentication, and after the middleware if the route has any.
 func (req *request) limitAndForward() (err error) {
 	// A middleware can replace the error, so note it for the quotas here.
 	defer func() { req.outcome.hasFailed = err != nil }()
@@ -116,15 +119,18 @@ func (req *request) limitAndForward() (err error) {
 		return err // 499; 400, 408, 413 because of the body
 	}
 	req.limits.Admit()
+
 	if req.respondItself() {
 		return nil // 308, or the status in the configuration
 	}
+
 	if err := req.prepareBody(); err != nil {
 		return err // 400, 408, 413
 	}
 	if err := req.keepBodyForRetries(); err != nil {
 		return err // 400, 408, 413
 	}
+
 	if req.dryRun != nil {
 		req.preview()
 		return nil
@@ -133,7 +139,7 @@ func (req *request) limitAndForward() (err error) {
 		return req.refundIfOverloaded(req.forwardGuardedPreflight())
 	}
 	if req.usesCache() {
-		// As forward; 504 if the client wants only a stored response, and there is none.
+		// The statuses of forward; 504 if the client wants only a stored response, and there is none.
 		return req.refundIfOverloaded(req.respondThroughCache())
 	}
 	// The response of the upstream, or 502 if it failed, 503 if it is overloaded or no address is available, 504 if it
@@ -141,7 +147,52 @@ func (req *request) limitAndForward() (err error) {
 	return req.refundIfOverloaded(req.forward())
 }
 
-// catchPanic turns a panic into an error, which is a 500.
+// checkAdmission rejects a request if the client has cancelled too many requests, if its address is not allowed, if
+// the body is too large, or if too many requests are in progress. It runs before anything is charged to the client.
+func (req *request) checkAdmission() error {
+	if req.conn.IsBlocked() {
+		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
+	}
+	if err := req.route.CheckAddress(req.Client.IP); err != nil {
+		return err
+	}
+	if bodySize(&req.http.Request) > req.route.MaxBodySize(req.grpc) {
+		return req.route.ErrBodyTooLarge
+	}
+
+	if req.dryRun != nil {
+		return nil
+	}
+	return req.admission.admit()
+}
+
+// respondItself responds with the redirect or the fixed response of the route. It returns false if there is none.
+func (req *request) respondItself() bool {
+	if !req.redirect() {
+		if req.route.Response == nil {
+			return false
+		}
+		req.route.Response.Write(req.response.target, req)
+	}
+
+	// No upstream has checked a password, so the status must count neither as a failed nor as a successful login.
+	req.limits.SettleLogin(limits.Result{Err: errNotALogin})
+	return true
+}
+
+// prepareBody reads a small body completely, and sets up the limits for a larger one. See [requestBody.prepare].
+func (req *request) prepareBody() error {
+	return req.body.prepare(req.conn, req.route, &req.snapshot.Config.Server, req.grpc)
+}
+
+// keepBodyForRetries reads a larger body completely if the route may retry the request.
+func (req *request) keepBodyForRetries() error {
+	waited, err := req.body.keepForRetries(req.Method, &req.admission)
+	req.postponeDeadline(waited)
+	return err
+}
+
+// catchPanic calls f, and turns a panic into an error, which is a 500.
 func (req *request) catchPanic(f func() error) error {
 	return panics.Catch(&req.pipeline.options.Log, req.id, f)
 }

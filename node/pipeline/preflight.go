@@ -66,7 +66,7 @@ func (req *request) forwardGuardedPreflight() error {
 		return err
 	}
 
-	resp := req.response
+	resp := req.response.target
 	var received fasthttp.ResponseHeader
 	resp.Header.CopyTo(&received)
 	resp.Reset()

@@ -11,54 +11,67 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Wait implements [limits.Queue]. It waits until an admitted request can start.
+// Wait implements [limits.Queue]. It waits until an admitted request can start, and accounts for the time.
 func (req *request) Wait(waiter limiter.Waiter) error {
-	p := req.pipeline
-	c := req.snapshot.Config
-	if most := maxQueued(&c.Server); p.inflight.queued.Add(1) > int64(most) {
-		p.inflight.queued.Add(-1)
+	if err := req.admission.enterQueue(); err != nil {
 		waiter.Leave()
-		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, explainCapacity(c))
+		return err
 	}
-	defer p.inflight.queued.Add(-1)
-	defer req.conn.WatchWhileQueued()()
+	defer req.admission.leaveQueue()
 
-	start := p.options.Now()
+	stopWatching := req.conn.WatchWhileQueued()
+	defer stopWatching()
+
+	now := req.pipeline.options.Now
+	start := now()
 	err := waiter.Wait(req.ctx)
-	waited := p.options.Now().Sub(start)
+	waited := now().Sub(start)
+
 	req.outcome.waited += waited
 	req.postponeDeadline(waited)
+
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
 		return err
 	case errors.Is(err, limiter.ErrStops):
 		return problem.Overloaded.Because("the node began to shut down while the request was queued; %s is %d",
-			setting.Path("server.drain_timeout_ms"), c.Server.DrainTimeoutMS)
+			setting.Path("server.drain_timeout_ms"), req.snapshot.Config.Server.DrainTimeoutMS)
 	case err != nil:
-		return fmt.Errorf("%w while the request was queued", context.Canceled)
+		return canceledInQueue()
 	}
 	return nil
 }
 
-// passGate queues the request while the upstream is overloaded, until it gets a permit.
-func (req *request) passGate() error {
+// canceledInQueue returns the error for a request whose client has given up while it was queued.
+func canceledInQueue() error {
+	return fmt.Errorf("%w while the request was queued", context.Canceled)
+}
+
+// acquireOverloadPermit queues the request while its upstream is overloaded, until it gets a permit. It does nothing if
+// the route has no overload protection.
+func (req *request) acquireOverloadPermit() error {
 	if req.route.Protection == nil {
 		return nil
 	}
+
 	before := req.outcome.waited
 	req.permit.Begin(req.route.Protection, req, req.Client.IP)
 	err := req.permit.Acquire(req)
-	// Unlike checkConnectedAfterQueue, this reads no body: a slow client would hold the permit meanwhile.
-	if err == nil && req.outcome.waited > before && req.conn.HasDisconnected() {
-		err = fmt.Errorf("%w while the request was queued", context.Canceled)
+
+	// Unlike checkConnectedAfterQueue, this check reads no body: a slow client would hold the permit meanwhile.
+	wasQueued := req.outcome.waited > before
+	if err == nil && wasQueued && req.conn.HasDisconnected() {
+		err = canceledInQueue()
 	}
+
 	if err != nil {
 		req.permit.Release()
 	}
 	return err
 }
 
-// refundIfOverloaded returns err. A request that was rejected at the gate of its upstream costs its caller nothing.
+// refundIfOverloaded returns err unchanged. If err means that overload protection has rejected the request, the limits
+// will refund it, so that it costs its caller nothing.
 func (req *request) refundIfOverloaded(err error) error {
 	if errors.Is(err, problem.Overloaded) {
 		req.limits.RevokeAdmission()
@@ -73,30 +86,24 @@ func (req *request) postponeDeadline(by time.Duration) {
 	}
 }
 
-// maxReadAhead is more than the socket buffers of both sides hold, so it is all that a client can have sent
-// before it left.
-const maxReadAhead = 16 << 20
-
-// checkConnectedAfterQueue returns an error if the client has given up while its request waited. It will probably try
-// again, which must not have the same effect twice.
-//
-// Over HTTP/1.1, the end of the connection arrives after the body. So the body is read first, as far as memory allows.
+// checkConnectedAfterQueue returns an error if the client has given up while its request was queued. The client will
+// probably try again, so forwarding this request could have the same effect twice.
 func (req *request) checkConnectedAfterQueue() error {
 	if req.outcome.waited == 0 {
 		return nil
 	}
+
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
-	if req.http.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
-		before := req.body.waited
-		if _, err := req.body.readAhead(maxReadAhead, req.ReserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
-			return err
-		}
-		req.postponeDeadline(req.body.waited - before)
+	waited, err := req.body.readToRevealDisconnect(&req.admission)
+	if err != nil {
+		return err
 	}
+	req.postponeDeadline(waited)
+
 	if req.conn.HasDisconnected() {
-		return fmt.Errorf("%w while the request was queued", context.Canceled)
+		return canceledInQueue()
 	}
 	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/proxy/compress"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -47,10 +46,14 @@ func (req *request) findRoute() error {
 // useRoute prepares the later steps for a route.
 func (req *request) useRoute(route *routes.Route) {
 	h := &req.http.Request.Header
-	req.route, req.cors = route, route.CORS
+	req.route = route
+	if req.grpc != "" && !route.ServesGRPC() {
+		req.grpc = ""
+	}
+	req.response.useRoute(route, req.grpc)
 	req.applyGRPCTimeout()
 	if req.snapshot.HasCompression { // an entity tag can come back on another route, such as one for PUT
-		req.compression = compress.ReadRequest(h, req.limitAddr)
+		req.response.negotiateCompression(req.limitAddr)
 	}
 	req.limits.Begin(req.pipeline.options.Limits, route.Limits, limits.Caller{
 		IP:                req.Client.IP,
@@ -105,7 +108,7 @@ func (req *request) readDestination(route *routes.Route) error {
 // redirect responds with a redirect if the route has one, or if a trailing slash must be added or removed. It reports
 // whether it has responded.
 func (req *request) redirect() bool {
-	resp := req.response
+	resp := req.response.target
 	route := req.route
 	if to := route.Redirect.For(req.Path); to != nil {
 		query := req.queryWithKey(!to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward)
@@ -145,14 +148,14 @@ func (req *request) isPreflight() bool {
 		return false
 	}
 	if route, err := req.snapshot.Match(method, req.Host, req.Path); err == nil {
-		req.cors = route.CORS
+		req.response.useCORS(route.CORS)
 	}
-	return req.cors.IsEnabled()
+	return req.response.cors.IsEnabled()
 }
 
 func (req *request) respondToPreflight() error {
 	req.label = labelPreflight
-	req.http.Response.SetStatusCode(fasthttp.StatusNoContent)
+	req.response.target.SetStatusCode(fasthttp.StatusNoContent)
 	return nil
 }
 
@@ -182,7 +185,7 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 		if err != nil {
 			return true, problem.NoRoute.Because("%v", err)
 		}
-		req.response.SetBodyString(answer)
+		req.response.target.SetBodyString(answer)
 		return true, nil
 	}
 	isProbe := (req.Path == "/health" || req.Path == "/ready") && (req.http.IsGet() || req.http.IsHead())
@@ -199,8 +202,8 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	if port := req.conn.MainPort(); server.TLS.IsEnabled() && port != 443 && req.Client.Port == strconv.Itoa(server.HTTPPort) {
 		host += ":" + strconv.Itoa(port)
 	}
-	req.response.SetStatusCode(fasthttp.StatusPermanentRedirect)
-	req.response.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey(true))
-	req.response.Header.Set("Cache-Control", "private") // the client has chosen the host
+	req.response.target.SetStatusCode(fasthttp.StatusPermanentRedirect)
+	req.response.target.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey(true))
+	req.response.target.Header.Set("Cache-Control", "private") // the client has chosen the host
 	return true, nil
 }

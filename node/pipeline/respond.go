@@ -1,0 +1,90 @@
+package pipeline
+
+import (
+	"cmp"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/node/server"
+)
+
+// This file has the steps that Handle takes after process, to prepare the response for sending.
+
+// respondWithError replaces the response with the problem for err.
+func (req *request) respondWithError(err error) {
+	req.response.setError(err, req.limits.Decision.RetryAfter)
+}
+
+// reserveOwnBody reserves the memory for a large response that the gateway has built itself, until it is sent. If there
+// is no memory, the client gets a short error instead.
+func (req *request) reserveOwnBody() {
+	resp := &req.response
+	isFixed := req.route != nil && req.route.Response != nil
+	isOwn := resp.failure() != nil || req.label == "/openapi.json" || isFixed
+	if !isOwn || !resp.hasLargeBody() {
+		return
+	}
+
+	err := req.admission.reserveMemoryUntilSent(resp.bufferedSize(), resp)
+	if err == nil {
+		return
+	}
+
+	// If the response is an error already, it keeps its status and its cause.
+	if resp.err == nil {
+		req.outcome.hasFailed = true
+	}
+	req.respondWithError(cmp.Or(resp.err, err))
+	resp.shortenError()
+}
+
+// startWebSocket connects the client to the upstream after the 101 response. If a middleware has changed that status,
+// it closes the connection to the upstream instead.
+func (req *request) startWebSocket() {
+	tunnel := req.exchange.Tunnel
+	if req.response.header().StatusCode() != fasthttp.StatusSwitchingProtocols {
+		tunnel.Close()
+		req.exchange.Tunnel = nil
+		return
+	}
+
+	abandon := func() {
+		tunnel.Close()
+		req.finish()
+	}
+	req.conn.DelayShutdown()
+	server.Hijack(req.http, tunnel.Run, abandon)
+}
+
+// setResponseHeaders sets the headers of the gateway. The rules of the configuration come second, and may change them.
+func (req *request) setResponseHeaders() {
+	req.response.setOwnHeaders(&req.limits, req.service.Cookies, req.label == labelPreflight)
+	req.response.applyHeaderRules(req.service.Denial != nil, req)
+
+	hasUnreadUpload := req.body.preventsKeepAlive()
+	mustReconnect := req.pipeline.IsDraining() && req.exchange.Tunnel == nil // a 101 needs Connection: Upgrade
+	if mustReconnect || (hasUnreadUpload && !req.conn.IsHTTP2()) {
+		req.response.closeConnection()
+	}
+}
+
+// compressResponse compresses the body. It runs late, so that the cache, the middleware and the header rules see the
+// uncompressed response.
+func (req *request) compressResponse() {
+	// The log and cost_from count uncompressed bytes, as they do for a stream.
+	if !req.response.hasBodyStream() {
+		_, req.exchange.BytesSent = req.bodySizes()
+	}
+
+	req.response.compress(req.pipeline.compressor)
+}
+
+// streamToHTTP10 sends a body of unknown length to a client that does not support chunked encoding.
+func (req *request) streamToHTTP10() {
+	resp := &req.http.Response
+	abandon := func() {
+		_ = resp.CloseBodyStream()
+		req.finish()
+	}
+	req.response.streamUntilClose(abandon)
+}
