@@ -21,9 +21,11 @@ import (
 
 // authenticate identifies the client if the route uses authentication.
 func (req *request) authenticate() error {
-	if req.route.Access.Auth.Verifier == nil {
+	policy := &req.route.Access.Auth
+	if policy.Verifier == nil {
 		return nil
 	}
+
 	credentials, err := req.readCredentials()
 	if err != nil {
 		return err
@@ -32,14 +34,16 @@ func (req *request) authenticate() error {
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
 		credentials.Certificate = req.conn.ClientCertificate(req.snapshot.ClientCAs)
 	}
-	if !req.route.Access.Auth.Optional {
+	if !policy.Optional {
 		credentials.Parameter = []byte(req.sent.keyParameter)
 	}
 	req.sent.hasUnverifiedCookie = credentials.HasUnverifiedCookie()
 
-	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.Access.Auth.IsKnown(credentials) }); err != nil {
+	isKnown := func() bool { return policy.IsKnown(credentials) }
+	if err := req.limits.CheckLockout(limits.Internal, isKnown); err != nil {
 		return err
 	}
+
 	start := req.pipeline.options.Now()
 	req.principal, err = req.authPolicy().Authenticate(credentials)
 	if req.span.Recorded() {
@@ -49,8 +53,9 @@ func (req *request) authenticate() error {
 		}
 		req.span.Step("auth", start, req.pipeline.options.Now(), errorType)
 	}
-	// Clients log in again after a 401, but not after a 429. Credentials that this node cannot verify yet do not count
-	// as a failure.
+
+	// Outdated credentials do not count as a failure, because clients log in again after a 401, but not after a 429.
+	// Neither do credentials that this node cannot verify yet.
 	if err == nil || errors.Is(err, auth.ErrOutdated) || errors.Is(err, auth.ErrNotLoaded) {
 		return err
 	}
@@ -63,19 +68,28 @@ func (req *request) authenticate() error {
 	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), explained)
 }
 
-// readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other
-// one.
+// readCredentials collects the credentials in the header and the query. It rejects a request with two credentials of
+// the same kind, because the upstream might read the one that the gateway has not checked.
 func (req *request) readCredentials() (c auth.Credentials, err error) {
 	h := &req.http.Request.Header
 	cfg := req.snapshot.Config
-	if c.Authorization, err = onlyValue(h.PeekAll(fasthttp.HeaderAuthorization)); err != nil {
+	verifier := req.snapshot.Verifier
+
+	c.Authorization, err = onlyValue(h.PeekAll(fasthttp.HeaderAuthorization))
+	if err != nil {
 		return auth.Credentials{}, err
 	}
-	isAmbiguous := false
+
+	// An API key can be in several places, as long as it is the same key.
+	hasDifferentKeys := false
 	addKey := func(key []byte) {
-		if len(key) > 0 {
-			c.APIKey, isAmbiguous = key, isAmbiguous || (c.APIKey != nil && !bytes.Equal(key, c.APIKey))
+		if len(key) == 0 {
+			return
 		}
+		if c.APIKey != nil && !bytes.Equal(key, c.APIKey) {
+			hasDifferentKeys = true
+		}
+		c.APIKey = key
 	}
 	for _, name := range cfg.APIKeyAuth.Headers {
 		key, err := onlyValue(h.PeekAll(name))
@@ -85,24 +99,28 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 		addKey(key)
 	}
 	addKey([]byte(req.sent.queryKey))
+
 	// A password or token sent along with an API key may be meant for the upstream. Supabase clients send both.
-	verifier := req.snapshot.Verifier
 	if acceptsBasic(cfg, req.route) {
-		if name, key := auth.CutBasic(c.Authorization); len(key) > 0 && (c.APIKey == nil || verifier.IsAPIKey(key)) {
+		name, password := auth.CutBasic(c.Authorization)
+		if len(password) > 0 && (c.APIKey == nil || verifier.IsAPIKey(password)) {
 			c.KeyName = name
-			addKey(key)
+			addKey(password)
 		}
 	}
 	if c.APIKey != nil {
-		if _, onlyKeys := req.route.AcceptsKeys(); onlyKeys && !verifier.IsBearerAPIKey(c.Authorization) {
+		_, acceptsOnlyKeys := req.route.AcceptsKeys()
+		if acceptsOnlyKeys && !verifier.IsBearerAPIKey(c.Authorization) {
 			c.Authorization = nil
 		}
 	}
+
 	cookies := 0
 	if name := cfg.JWTCookie; name != "" {
 		c.Cookie, cookies = firstCookie(h, name)
 	}
-	if isAmbiguous || cookies > 1 || c.AreAmbiguous() {
+
+	if hasDifferentKeys || cookies > 1 || c.AreAmbiguous() {
 		return auth.Credentials{}, problem.AmbiguousCredentials
 	}
 	return c, nil
@@ -117,14 +135,17 @@ func acceptsBasic(cfg *config.Config, route *routes.Route) bool {
 	return accepts
 }
 
-// takeQueryKey moves the API key out of the query. So it reaches no cache key, middleware, authorization service or
-// {uri}, and only [request.queryWithKey] brings it back. Other values stay, because applications use names such as
-// "key" too, for example in links that reset a password.
+// takeQueryKey moves the API key out of the query, so that it reaches no cache key, middleware, authorization service
+// or {uri}. Only [request.queryWithKey] brings it back.
+//
+// A value that is not a key of the gateway stays in the query, because applications use names such as "key" too, for
+// example in links that reset a password.
 func (req *request) takeQueryKey() {
 	name := req.snapshot.Config.APIKeyAuth.Query
 	if name == "" || req.Query == "" {
 		return
 	}
+
 	req.sent.keyParameter = reqvalue.Parameter(req.Query, name)
 	for value := range reqvalue.Readings(req.Query, name) {
 		if req.snapshot.Verifier.IsAPIKey([]byte(value)) {
@@ -147,13 +168,15 @@ func (req *request) queryWithKey(mayKnowKey bool) string {
 // APIKeys implements [limits.Values].
 func (req *request) APIKeys() []byte { return req.joinKeys(req.sent.keyParameter) }
 
-// joinKeys joins a key from the query and the values of the headers for API keys.
+// joinKeys returns a text that has queryKey and the values of all headers for API keys, each with the place where it
+// was found. The text is empty if there are no such values.
 func (req *request) joinKeys(queryKey string) (keys []byte) {
 	add := func(place, key string) {
 		if key != "" {
 			keys = strconv.AppendQuote(append(keys, place...), key)
 		}
 	}
+
 	add("?", queryKey)
 	for _, name := range req.snapshot.Config.APIKeyAuth.Headers {
 		for _, key := range req.http.Request.Header.PeekAll(name) {
@@ -168,12 +191,14 @@ func (req *request) joinKeys(queryKey string) (keys []byte) {
 func (req *request) headersToRemove(names []string, removesToken bool) []string {
 	s := req.snapshot
 	names = append(names, s.IdentityHeaders...)
+
 	removesKeys := !s.Config.APIKeyAuth.Forward && s.Verifier.HasAPIKeys()
 	for _, name := range s.Config.APIKeyAuth.Headers {
 		if removesKeys && req.mayHaveOwnKey(name) {
 			names = append(names, name)
 		}
 	}
+
 	if removesToken || (removesKeys && req.hasKeyInAuthorization()) {
 		names = append(names, fasthttp.HeaderAuthorization)
 	}
@@ -187,7 +212,8 @@ func (req *request) mayHaveOwnKey(name string) bool {
 	verifier := req.snapshot.Verifier
 	h := &req.http.Request.Header
 
-	// The store remembers deleted keys, so the answer is exact, and POST /keys cannot break a route.
+	// If the configuration has no keys, all keys come from the store. It remembers deleted keys, so the answer is exact,
+	// and POST /keys cannot break a route.
 	if len(cfg.APIKeys) == 0 {
 		return slices.ContainsFunc(h.PeekAll(name), verifier.IsAPIKey)
 	}
@@ -207,17 +233,22 @@ func (req *request) mayHaveOwnKey(name string) bool {
 
 // hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
 func (req *request) hasKeyInAuthorization() bool {
-	v := req.snapshot.Verifier
-	h := &req.http.Request.Header
-	return v.HasAPIKeys() && slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool {
+	verifier := req.snapshot.Verifier
+	if !verifier.HasAPIKeys() {
+		return false
+	}
+
+	hasKey := func(value []byte) bool {
 		if req.snapshot.Config.APIKeyAuth.Basic || req.principal.Issuer == auth.APIKeyIssuer {
-			return v.HasAPIKey(value)
+			return verifier.HasAPIKey(value)
 		}
-		return v.IsBearerAPIKey(value) // does not hash each JWT
-	})
+		return verifier.IsBearerAPIKey(value) // this is cheaper, because it does not hash each JWT
+	}
+	return slices.ContainsFunc(req.http.Request.Header.PeekAll(fasthttp.HeaderAuthorization), hasKey)
 }
 
-// onlyValue returns the value of a header that may be sent once, and nil if it is absent.
+// onlyValue returns the value of a header that may be sent only once, or nil if the header is absent. If it is
+// repeated, the error is [problem.AmbiguousCredentials].
 func onlyValue(values [][]byte) ([]byte, error) {
 	switch len(values) {
 	case 0:
@@ -228,7 +259,7 @@ func onlyValue(values [][]byte) ([]byte, error) {
 	return nil, problem.AmbiguousCredentials
 }
 
-// firstCookie returns the value of the first cookie with a name, and how many there are.
+// firstCookie returns the value of the first cookie with a name, and how many cookies have that name.
 func firstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count int) {
 	for pair := range bytes.SplitSeq(header.Cookies(h), []byte(";")) {
 		if value, ok := header.CookieValue(pair, name); ok {

@@ -17,7 +17,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // builtinApp is the Fiber app with the built-in endpoints of the data port.
@@ -26,6 +25,7 @@ type builtinApp struct {
 	handler fasthttp.RequestHandler
 }
 
+// newBuiltinApp returns an app that serves these handlers, by path.
 func newBuiltinApp(handlers map[string]fiber.Handler) builtinApp {
 	app := fiber.New(fiber.Config{
 		CaseSensitive: true,
@@ -49,7 +49,8 @@ func newBuiltinApp(handlers map[string]fiber.Handler) builtinApp {
 	return builtinApp{paths: slices.Collect(maps.Keys(handlers)), handler: app.Handler()}
 }
 
-// get runs the endpoint at a path. Fiber gets a new request, so it never parses the client's target or cookies.
+// get runs the endpoint at a path. Fiber gets a new request with only two headers of the client, so it never parses the
+// client's target or cookies.
 func (a builtinApp) get(path string, sent *fasthttp.RequestHeader, call *builtinCall) (*fasthttp.Response, error) {
 	httpCtx := new(fasthttp.RequestCtx)
 	httpCtx.Request.SetRequestURI(path)
@@ -74,7 +75,10 @@ func (req *request) isForBuiltin() bool {
 	return err != nil || !route.Config.ReplacesBuiltin(req.Path)
 }
 
-// respondBuiltin responds on the data port.
+// isProbePath reports whether load balancers and orchestrators use a path for health checks.
+func isProbePath(path string) bool { return path == "/health" || path == "/ready" }
+
+// respondBuiltin responds with a built-in endpoint on the data port.
 func (req *request) respondBuiltin() error {
 	req.label = req.Path
 	req.span = req.span.WithoutRecording() // health checks and scrapes would hide the requests of clients
@@ -85,7 +89,7 @@ func (req *request) respondBuiltin() error {
 	call := &builtinCall{snapshot: req.snapshot, client: req.Client.IP}
 	call.query, _ = url.ParseQuery(strings.TrimPrefix(req.Query, "?")) // omits malformed parameters
 	if req.Path == "/openapi.json" {
-		if denied, err := req.authorizeReader(call.document()); denied || err != nil {
+		if rejected, err := req.authorizeReader(call.document()); rejected || err != nil {
 			return err
 		}
 	}
@@ -93,7 +97,8 @@ func (req *request) respondBuiltin() error {
 		return nil
 	}
 
-	isProbe := req.Path == "/health" || req.Path == "/ready"
+	// Health checks must succeed even if the node is full.
+	isProbe := isProbePath(req.Path)
 	if !isProbe {
 		if err := req.admission.admitBuiltin(&req.response); err != nil {
 			return err
@@ -105,54 +110,72 @@ func (req *request) respondBuiltin() error {
 		return err
 	}
 
+	// A client that does not read the response must not keep an evicted scrape in memory.
 	if call.evicted != nil {
 		stop := context.AfterFunc(call.evicted, req.conn.Abort)
 		req.response.afterSend(func() { stop() })
 	}
 	req.outcome.isProbe = resp.StatusCode() == http.StatusOK && (isProbe || req.Path == "/metrics")
 
+	target := req.response.target
 	for name, value := range resp.Header.All() {
-		req.response.target.Header.SetBytesKV(name, value)
+		target.Header.SetBytesKV(name, value)
 	}
-	req.response.target.SetStatusCode(resp.StatusCode())
-	req.response.target.SetBodyRaw(resp.Body())
+	target.SetStatusCode(resp.StatusCode())
+	target.SetBodyRaw(resp.Body())
 
 	return nil
 }
 
+// errNotALogin tells [limits.Reservations.SettleLogin] that the status says nothing about a password.
 var errNotALogin = errors.New("the upstream has not seen the credentials")
 
-// authorizeReader applies the access rules of a route to a request for the document of its upstream. d can be nil.
-func (req *request) authorizeReader(d *routes.Document) (denied bool, err error) {
-	if d == nil || d.Route == nil {
+// authorizeReader applies the access rules of a route to a request for the OpenAPI document of its upstream. doc can be
+// nil. If rejected is true, the authorization service has provided the response.
+func (req *request) authorizeReader(doc *routes.Document) (rejected bool, err error) {
+	if doc == nil || doc.Route == nil {
 		return false, nil
 	}
-	req.useRoute(d.Route)
+	req.useRoute(doc.Route)
 	req.response.markAsDocument()
-	// An authorization service has rules by host and path. The client must not choose which ones apply.
-	defer func(sent server.Request) { req.Request = sent }(req.Request)
-	host := openapi.ExampleHost(d.Route.Config)
-	req.Path, req.Query, req.Host, req.Client.Host = d.Path, "", cmp.Or(host, req.Host), cmp.Or(host, req.Client.Host)
+
+	// An authorization service has rules by host and path, and the client must not choose which ones apply. So during
+	// the checks, the request has the host and path of the document.
+	original := req.Request
+	defer func() { req.Request = original }()
+
+	host := openapi.ExampleHost(doc.Route.Config)
+	req.Path = doc.Path
+	req.Query = ""
+	req.Host = cmp.Or(host, req.Host)
+	req.Client.Host = cmp.Or(host, req.Client.Host)
+
 	if err := req.checkAdmission(); err != nil {
 		return false, err
 	}
-	if d.Route.Access.Middleware != nil { // it may enforce access, or cache the document as a response of the route
-		return false, problem.Forbidden.Because("%s keeps its document on the admin port", d.Route.Setting("middleware"))
+
+	// Middleware cannot be skipped, because it may enforce access. It cannot run either, because it may cache the
+	// document as a response of the route.
+	if doc.Route.Access.Middleware != nil {
+		return false, problem.Forbidden.Because("%s keeps its document on the admin port",
+			doc.Route.Setting("middleware"))
 	}
+
 	if err := req.limits.ReserveLogin(); err != nil {
 		return false, err
 	}
 	if err := req.authenticate(); err != nil {
 		return false, err
 	}
-	if denied, err := req.askAuthService(); denied || err != nil {
-		return denied, err
+	if rejected, err := req.askAuthService(); rejected || err != nil {
+		return rejected, err
 	}
+
 	req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // otherwise the 200 would count as a successful login
 	return false, nil
 }
 
-// respondToServerOptions lists the methods that the gateway supports. Routes may allow fewer.
+// respondToServerOptions answers OPTIONS * with the methods that the gateway supports. Routes may allow fewer.
 func (req *request) respondToServerOptions() error {
 	req.response.target.Header.Set("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 	req.response.target.SetStatusCode(http.StatusNoContent)

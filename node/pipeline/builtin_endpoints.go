@@ -19,8 +19,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// builtinHandlers returns the endpoints of the gateway itself that are at or below one of the roots, by path. Both
-// ports serve them as Fiber routes.
+// builtinHandlers returns the built-in endpoints whose paths are at or below one of the roots, by path. Both the data
+// port and the admin port serve them as Fiber routes.
 func (p *Pipeline) builtinHandlers(roots []string) map[string]fiber.Handler {
 	all := map[string]fiber.Handler{
 		"/health":       health,
@@ -44,7 +44,7 @@ func (p *Pipeline) builtinHandlers(roots []string) map[string]fiber.Handler {
 	return selected
 }
 
-// builtinCall is what a built-in endpoint knows about a request, in the locals of its [fiber.Ctx].
+// builtinCall is what a built-in endpoint knows about a request. It is stored in the locals of the [fiber.Ctx].
 type builtinCall struct {
 	query    url.Values // parsed only once, so that access rules and the endpoint agree on the document
 	snapshot *routes.Snapshot
@@ -107,8 +107,8 @@ func sendShared(c fiber.Ctx, contentType, encoding string, body []byte) error {
 func serveAsset(asset openapi.Asset) fiber.Handler {
 	return func(c fiber.Ctx) error {
 		var hosts []string
-		if d := builtinCallOf(c).document(); d != nil {
-			hosts = d.Hosts
+		if doc := builtinCallOf(c).document(); doc != nil {
+			hosts = doc.Hosts
 		}
 		c.Set(fiber.HeaderContentSecurityPolicy, openapi.Policy(hosts))
 
@@ -119,12 +119,12 @@ func serveAsset(asset openapi.Asset) fiber.Handler {
 // health responds with 200 as long as the process is running.
 func health(c fiber.Ctx) error { return c.JSON(fiber.Map{"status": "ok"}, fiber.MIMEApplicationJSON) }
 
-// maxLoadingTime is how long a node that cannot load the API keys and revocations is not ready. Then it
-// serves what it can, unless its cluster.secret_key is wrong: a rollout must stop at the first such node.
+// maxLoadingTime is how long a new node waits for the API keys and revocations before it reports ready without them.
+// If its cluster.secret_key is wrong, it keeps waiting, because a rollout must stop at the first such node.
 const maxLoadingTime = 30 * time.Second
 
-// ready is 503 while the node waits for the keys of its issuers or for shared state, and while it is draining. A node
-// without Redis is degraded, but ready: a cluster that loses Redis must not lose all its nodes at once.
+// ready responds with 503 while the node waits for the keys of its issuers or for shared state, and while it is
+// draining. A node without Redis is degraded, but ready: a cluster that loses Redis must not lose all its nodes at once.
 func (p *Pipeline) ready(c fiber.Ctx) error {
 	notReady := func(status string) error {
 		return c.Status(fiber.StatusServiceUnavailable).JSON(fiber.Map{"status": status}, fiber.MIMEApplicationJSON)
@@ -156,8 +156,9 @@ func (p *Pipeline) ready(c fiber.Ctx) error {
 	return c.JSON(fiber.Map{"status": status, "limits": mode}, fiber.MIMEApplicationJSON)
 }
 
-// Anybody can request /metrics on the data port, and leave the response unread. So readers share a scrape for scrapeTTL,
-// and only maxScrapes are alive. These are more than the formats, so no client can evict a scrape before it has expired.
+// Anybody can request /metrics on the data port, and leave the response unread. To bound the memory, readers share a
+// scrape for scrapeTTL, and the node keeps at most maxScrapes. That is more than the number of formats, so no client
+// can evict a scrape before it has expired.
 const (
 	scrapeTTL  = time.Second
 	maxScrapes = 8
@@ -170,17 +171,19 @@ type scrape struct {
 	body   []byte
 
 	expiry  time.Time
-	evicted context.Context // nil on the admin port
+	evicted context.Context // is canceled by evict; both are nil on the admin port
 	evict   context.CancelFunc
 }
 
+// send responds with the scrape.
 func (s *scrape) send(c fiber.Ctx) error {
 	builtinCallOf(c).evicted = s.evicted
 
 	return sendShared(c, s.header.Get(fiber.HeaderContentType), s.header.Get(fiber.HeaderContentEncoding), s.body)
 }
 
-// metrics renders one response at a time, so that scrapes cannot keep all CPUs busy. The admin port gets a fresh one.
+// metrics responds to /metrics. It renders one response at a time, so that scrapes cannot keep all CPUs busy. On the
+// data port, it reuses a recent scrape. The admin port always gets a fresh one.
 func (p *Pipeline) metrics(c fiber.Ctx) error {
 	contentType, encoding := negotiateMetrics(c)
 	format := contentType + encoding
@@ -200,7 +203,12 @@ func (p *Pipeline) metrics(c fiber.Ctx) error {
 		return err
 	}
 
-	s := scrape{format: format, header: header, body: body, expiry: p.options.Now().Add(scrapeTTL)}
+	s := scrape{
+		format: format,
+		header: header,
+		body:   body,
+		expiry: p.options.Now().Add(scrapeTTL),
+	}
 	if isShared {
 		s.evicted, s.evict = context.WithCancel(context.Background())
 		p.scrapes = append(p.scrapes, s)
@@ -233,9 +241,9 @@ func describeAPIs(c fiber.Ctx) error {
 	call := builtinCallOf(c)
 
 	load := call.snapshot.OpenAPI
-	switch d := call.document(); {
-	case d != nil:
-		load = d.Load
+	switch doc := call.document(); {
+	case doc != nil:
+		load = doc.Load
 	case call.query.Has("api"):
 		return problem.NoRoute.Because("api must be a name that /openapi.json?index lists")
 	case call.query.Has("index"):
@@ -255,9 +263,9 @@ func listAPIs(c fiber.Ctx) error {
 	call := builtinCallOf(c)
 
 	names := []string{}
-	for _, d := range call.snapshot.Documents() {
-		if call.isAdmin || d.Route == nil || d.Route.CheckAddress(call.client) == nil {
-			names = append(names, d.Name)
+	for _, doc := range call.snapshot.Documents() {
+		if call.isAdmin || doc.Route == nil || doc.Route.CheckAddress(call.client) == nil {
+			names = append(names, doc.Name)
 		}
 	}
 

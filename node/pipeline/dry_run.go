@@ -16,15 +16,15 @@ import (
 type DryRun struct {
 	Request server.Request
 	HTTP    *fasthttp.RequestCtx // has the request, and the response of the gateway
-	Route   *routes.Route        // nil: none
+	Route   *routes.Route        // is nil if no route matches
 	Label   string               // the route in the access log
 	Status  int                  // as in the access log; 200 if the request is forwarded
 	Err     error                // why the request is rejected, as in the access log
-	Code    string               // problem code that the client gets for Err
+	Code    string               // the problem code that the client gets for Err
 	User    string
 
 	Limits    []limits.Check
-	Upstreams []proxy.Preview // empty: the gateway responds itself
+	Upstreams []proxy.Preview // is empty if the gateway responds itself
 	Assumed   []string        // one sentence for each step that was skipped
 
 	auth auth.DryRun
@@ -33,21 +33,26 @@ type DryRun struct {
 // DryRun takes a simulated request through [request.process] with a snapshot, which need not be in use. Nothing is
 // forwarded, charged, counted or logged.
 func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, credentials auth.DryRun) *DryRun {
-	server := &s.Config.Server
-	httpCtx, r, err := simulated.Read(server.Port, server.MaxHeaderBytes, s.Proxies)
+	cfg := &s.Config.Server
+	httpCtx, r, invalid := simulated.Read(cfg.Port, cfg.MaxHeaderBytes, s.Proxies)
+
 	run := &DryRun{Request: r, HTTP: httpCtx, auth: credentials}
 	req := &request{dryRun: run}
 	req.begin(p, s, httpCtx, r)
 	req.ctx, req.cancel = context.WithCancel(context.Background())
 	defer req.cancel()
-	if err != nil {
-		req.respondWithError(explainReadError(err, server))
+
+	if invalid != nil {
+		req.respondWithError(explainReadError(invalid, cfg))
 	} else if err := req.process(); err != nil {
 		req.respondWithError(err)
 	}
 	req.setResponseHeaders()
 
-	run.Route, run.Label, run.Status, run.User = req.route, req.label, req.response.status(), req.principal.User
+	run.Route = req.route
+	run.Label = req.label
+	run.Status = req.response.status()
+	run.User = req.principal.User
 	run.Limits = req.limits.Checks()
 	run.Err = req.response.err
 	if run.Err != nil {
@@ -59,7 +64,8 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	return run
 }
 
-// assumes reports whether this is a dry run. Then it notes the result of a step, which the caller must skip.
+// assumes reports whether this is a dry run. If so, the caller must skip a step, and assumes notes the result that the
+// step is taken to have.
 func (req *request) assumes(result string) bool {
 	if req.dryRun != nil {
 		req.dryRun.Assumed = append(req.dryRun.Assumed, result)
@@ -67,6 +73,7 @@ func (req *request) assumes(result string) bool {
 	return req.dryRun != nil
 }
 
+// authPolicy returns the route's policy for authentication, as changed by the simulated credentials of a dry run.
 func (req *request) authPolicy() auth.Policy {
 	if req.dryRun != nil {
 		return req.dryRun.auth.Policy(req.route.Access.Auth)
@@ -80,6 +87,7 @@ func (req *request) preview() {
 		req.assumes("the cache passes the request on unchanged")
 	}
 	req.assumes("the upstream is available, and responds with 200")
+
 	exchange := &req.exchange
 	req.fillExchange(exchange, &req.http.Request, req.response.target)
 	if req.limits.HasCostInBody() {
@@ -88,5 +96,6 @@ func (req *request) preview() {
 	if req.dryRun.auth.IsForAPIKey() && !req.snapshot.Config.APIKeyAuth.Forward {
 		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // as for a real key
 	}
+
 	req.dryRun.Upstreams = req.route.Upstream.Preview(exchange)
 }

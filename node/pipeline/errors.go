@@ -16,8 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// problemOf returns what clients learn about an error. The steps return problems themselves; this adds the errors of
-// other packages.
+// problemOf returns what clients learn about an error. The steps return problems themselves, so this function mainly
+// translates the errors of other packages. An unknown error is [problem.Internal].
 func problemOf(err error) *problem.Problem {
 	if p, ok := errors.AsType[*problem.Problem](err); ok {
 		return p
@@ -28,7 +28,8 @@ func problemOf(err error) *problem.Problem {
 	if _, ok := errors.AsType[*router.MethodError](err); ok {
 		return problem.MethodNotAllowed
 	}
-	for _, known := range []struct {
+
+	translations := []struct {
 		err     error
 		problem *problem.Problem
 	}{
@@ -49,14 +50,17 @@ func problemOf(err error) *problem.Problem {
 		{proxy.ErrTimeout, problem.UpstreamTimeout},
 		{context.DeadlineExceeded, problem.UpstreamTimeout},
 		{cache.ErrNotStored, problem.NotCached},
-	} {
+	}
+	for _, known := range translations {
 		if errors.Is(err, known.err) {
 			return known.problem
 		}
 	}
+
 	return problem.Internal
 }
 
+// allowedMethods returns the Allow header for a 405. The default is the methods of the built-in endpoints.
 func allowedMethods(err error) string {
 	if method, ok := errors.AsType[*router.MethodError](err); ok {
 		return strings.Join(method.Allow, ", ")
@@ -68,8 +72,9 @@ func allowedMethods(err error) string {
 func explainReadError(err error, c *config.Server) error {
 	switch {
 	case errors.Is(err, problem.TooManyConnections):
-		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
-	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped one already names its bound
+		return problem.TooManyConnections.Because("%s is %d",
+			setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
+	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped error already names its setting
 		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.max_header_bytes"), c.MaxHeaderBytes)
 	case errors.Is(err, problem.RequestTimeout):
 		return problem.RequestTimeout.Because("%s is %d", setting.Path("server.read_timeout_ms"), c.ReadTimeoutMS)

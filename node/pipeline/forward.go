@@ -16,10 +16,15 @@ func (req *request) forward() (err error) {
 		return err
 	}
 	if req.permit.IsUnderLimit() {
-		defer req.conn.WatchClosely()() // the tuner must learn that responses come too late for their clients
+		// Overload protection must learn which responses come too late for their clients.
+		stopWatching := req.conn.WatchClosely()
+		defer stopWatching()
 	}
+
+	resp := req.response.target
+	upstream := req.route.Upstream
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.http.Request, req.response.target)
+	req.fillExchange(exchange, &req.http.Request, resp)
 	if req.acceptsInterim() && !req.isGuardedPreflight {
 		exchange.Interim = req
 	}
@@ -27,19 +32,22 @@ func (req *request) forward() (err error) {
 	if req.limits.HasCost() {
 		exchange.OnBody = req.limits.MeterBody
 	}
+
 	if !req.limits.HasCostInBody() {
-		req.outcome.upstream, err = req.permit.Forward(req.ctx, req.route.Upstream, exchange)
-		req.limits.ReadCosts(req.response.target)
+		req.outcome.upstream, err = req.permit.Forward(req.ctx, upstream, exchange)
+		req.limits.ReadCosts(resp)
 		return err
 	}
 
-	// The cost comes last in the body, and a client could disconnect just before. So once such a body has begun, the
-	// call continues without the client. Errors contain no cost.
+	// The cost comes last in the body, and a client could disconnect just before it. So the call gets a context of its
+	// own, which is canceled with the request only until such a body has begun. Error responses contain no cost.
 	askForPlainBody(exchange)
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.ctx, cancel)
-	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.ctx), req.route.Upstream, exchange)
-	if req.limits.ReadCosts(req.response.target) && req.response.target.IsBodyStream() && req.response.target.StatusCode() < fasthttp.StatusBadRequest {
+	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.ctx), upstream, exchange)
+
+	mayHaveCostInBody := req.limits.ReadCosts(resp)
+	if mayHaveCostInBody && resp.IsBodyStream() && resp.StatusCode() < fasthttp.StatusBadRequest {
 		exchange.ReadToEnd()
 		detach()
 	}
@@ -51,13 +59,15 @@ func askForPlainBody(exchange *proxy.Exchange) {
 	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Sec-WebSocket-Extensions", "Range")
 }
 
-// acceptsInterim reports whether the client gets 1xx responses. Over HTTP/1.1, many programs take one for the final
-// response, and nginx before 1.29 hangs. So only browsers and other clients that follow the Fetch standard get them
-// there, and not through a proxy.
+// acceptsInterim reports whether the client gets 1xx responses.
+//
+// Over HTTP/1.1, many programs take a 1xx for the final response, and nginx before 1.29 hangs. So with that protocol,
+// only browsers and other clients that follow the Fetch standard get them, and only if no proxy is in between.
 func (req *request) acceptsInterim() bool {
-	h := &req.http.Request.Header
-	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
-	return req.conn.IsHTTP2() || (understands && !req.response.isHTTP10 && !req.IsProxied)
+	followsFetch := len(req.http.Request.Header.Peek("Sec-Fetch-Mode")) > 0
+	isDirect := !req.HasProxyHeader && !req.IsProxied
+
+	return req.conn.IsHTTP2() || (followsFetch && isDirect && !req.response.isHTTP10)
 }
 
 // SendInterim implements [transport.InterimSender]. Middleware does not see 1xx responses.
@@ -65,19 +75,22 @@ func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	req.response.sendInterim(h, req.limits.HasHeaders())
 }
 
-// fillExchange lists what the upstream is to receive. For the cache, request and response are copies.
-func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
-	removesToken := req.route.Access.Auth.Verifier != nil && !req.snapshot.Config.ForwardJWT
+// fillExchange describes in ex what the upstream is to receive. out is the request to send, and in gets the response.
+// For a fetch of the cache, both are copies.
+func (req *request) fillExchange(ex *proxy.Exchange, out *fasthttp.Request, in *fasthttp.Response) {
+	cfg := req.snapshot.Config
+	removesToken := req.route.Access.Auth.Verifier != nil && !cfg.ForwardJWT
 	target := req.route.Rewrite.For(req.Path)
+
 	*ex = proxy.Exchange{
-		Request:    request,
-		Response:   response,
+		Request:    out,
+		Response:   in,
 		Host:       req.Host,
 		Path:       target.Path(req.Path),
-		Query:      target.Query(req.Path, req.queryWithKey(req.snapshot.Config.APIKeyAuth.Forward), req),
+		Query:      target.Query(req.Path, req.queryWithKey(cfg.APIKeyAuth.Forward), req),
 		PublicPath: req.Path,
 		Client:     req.proxyClient(),
-		Upgrade:    proxy.IsWebSocketUpgrade(request),
+		Upgrade:    proxy.IsWebSocketUpgrade(out),
 		GRPC:       req.grpc,
 		RequestID:  req.id,
 		Trace:      req.pipeline.options.Tracing.Propagated(req.span),
@@ -88,11 +101,13 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 		HashKey:    req.Value(req.route.Upstream.HashBy),
 	}
 	if removesToken || req.sent.hasUnverifiedCookie {
-		ex.RemoveCookie = req.snapshot.Config.JWTCookie
+		ex.RemoveCookie = cfg.JWTCookie
 	}
 	if req.destination != "" {
 		ex.Destination = req.route.Rewrite.For(req.destination).Path(req.destination)
 	}
+
+	// Tell the upstream who the user is.
 	for _, h := range req.principal.Headers {
 		ex.Headers = append(ex.Headers, proxy.Header(h))
 	}

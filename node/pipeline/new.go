@@ -29,7 +29,8 @@ type Options struct {
 	Tracing    *telemetry.Tracing
 	Limits     *limits.Enforcer
 	Middleware middleware.Set
-	// Started is closed when the node has caught up with the cluster. Until then it is not ready.
+
+	// Started is closed when the node has caught up with the cluster. Until then, the node is not ready.
 	Started <-chan struct{}
 	// Store has the shared state in Redis. It is nil without Redis or cluster.secret_key.
 	Store *replicated.Store
@@ -39,6 +40,7 @@ type Options struct {
 
 // Pipeline handles the requests of one node. It is safe for concurrent use.
 type Pipeline struct {
+	// Refusals is a sample of the latest rejected requests, for GET /refusals.
 	Refusals refusal.Log
 
 	options    Options
@@ -52,6 +54,7 @@ type Pipeline struct {
 
 	scraping sync.Mutex // guards scrapes, and is held while metrics are rendered
 	scrapes  []scrape   // the oldest first
+
 	snapshot atomic.Pointer[routes.Snapshot]
 	draining atomic.Bool
 }
@@ -65,6 +68,7 @@ func New(o Options, cfg *config.Config) *Pipeline {
 		Registerer: o.Registry,
 		ProblemOf:  problemOf,
 	})
+
 	p := &Pipeline{
 		options:  o,
 		started:  o.Now(),
@@ -74,7 +78,9 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
 	p.compressor = compress.New(o.Registry, cfg.Server.MaxBufferedBytes/2)
 	p.builtins = newBuiltinApp(p.builtinHandlers(cfg.Server.Builtin.DataPaths()))
-	metric.BoolFunc(o.Registry, "gateway_draining", "1 while the node is draining: it only finishes requests in progress.", p.IsDraining)
+
+	metric.BoolFunc(o.Registry, "gateway_draining",
+		"1 while the node is draining: it only finishes requests in progress.", p.IsDraining)
 	return p
 }
 
@@ -89,16 +95,21 @@ func (p *Pipeline) Snapshot() *routes.Snapshot { return p.snapshot.Load() }
 // Requests returns the metrics of the requests.
 func (p *Pipeline) Requests() *telemetry.Requests { return p.options.Requests }
 
-// Use replaces the configuration. Requests in progress keep the old one. It releases what the new configuration does not
-// need, such as the upstream connections and metrics of removed routes.
+// Use replaces the configuration. Requests in progress keep the old one. It releases what the new configuration does
+// not need, such as the upstream connections and metrics of removed routes.
 func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.snapshot.Store(s)
 	p.budgets.configure(&s.Config.Server)
-	p.compiler.Retain(s, append([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, p.builtins.paths...))
+
+	otherLabels := append([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, p.builtins.paths...)
+	p.compiler.Retain(s, otherLabels)
 	p.options.Limits.Retain(s.Limits)
-	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the
-	// gate fills first, also before max_in_flight_per_client, and leaves room for other queues.
-	p.options.Protection.Retain(s.Protection, maxQueued(&s.Config.Server)/4)
+
+	// When the queue for an overloaded upstream is full, it evicts a request of its heaviest caller. A full node rejects
+	// any new request instead. So the queue is small enough to fill up before the node and max_in_flight_per_client do,
+	// and it leaves room for other queues.
+	maxQueuedPerUpstream := maxQueued(&s.Config.Server) / 4
+	p.options.Protection.Retain(s.Protection, maxQueuedPerUpstream)
 }
 
 // StartDraining makes /ready fail, and asks clients to use another connection for their next request.

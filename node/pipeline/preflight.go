@@ -20,10 +20,41 @@ func (req *request) preflightMethod() string {
 	return string(h.Peek("Access-Control-Request-Method"))
 }
 
-// routeForGuardedPreflight returns the route for a preflight that was refused only because a guard does not list
-// OPTIONS. For other requests and errors, it returns nil.
-func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
-	guarded, ok := errors.AsType[*routes.GuardedMethodError](refusal)
+// isPreflight reports whether the request is a CORS preflight that the gateway answers. For any preflight, it selects
+// the CORS rules of the route that the announced request would take.
+func (req *request) isPreflight() bool {
+	method := req.preflightMethod()
+	if method == "" {
+		return false
+	}
+
+	if route, err := req.snapshot.Match(method, req.Host, req.Path); err == nil {
+		req.response.useCORS(route.CORS)
+	}
+	return req.response.cors.IsEnabled()
+}
+
+// respondToPreflight responds with 204. [response.setOwnHeaders] adds the CORS headers later.
+func (req *request) respondToPreflight() error {
+	req.label = labelPreflight
+	req.response.target.SetStatusCode(fasthttp.StatusNoContent)
+	return nil
+}
+
+// originOf returns the origin of a request, and "" if it has none or several.
+func originOf(h *fasthttp.RequestHeader) string {
+	origin, _ := onlyValue(h.PeekAll("Origin"))
+	return string(origin)
+}
+
+// routeForGuardedPreflight returns the route for a guarded preflight, and nil for any other request. findErr is the
+// error of [routes.Snapshot.Find].
+//
+// A preflight is guarded if it was rejected only because a guard does not list OPTIONS. For example, a route that
+// requires a token for GET /api/orders guards that path against the open route /api/*. If the upstream handles CORS
+// itself, it must still get the browser's OPTIONS /api/orders, which then takes the open route.
+func (req *request) routeForGuardedPreflight(findErr error) *routes.Route {
+	guarded, ok := errors.AsType[*routes.GuardedMethodError](findErr)
 	if !ok || req.preflightMethod() == "" {
 		return nil
 	}
@@ -45,8 +76,8 @@ func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
 	return guarded.Fallback
 }
 
-// stripGuardedPreflight removes all that an upstream does not need to answer a preflight. Otherwise, a client could pass
-// parameters to the guarded handler, or try passwords despite a lockout.
+// stripGuardedPreflight removes everything that an upstream does not need to answer a preflight. Otherwise, a client
+// could pass parameters to the guarded handler, or try passwords despite a lockout.
 func (req *request) stripGuardedPreflight() {
 	req.isGuardedPreflight = true
 	req.Query = ""

@@ -21,6 +21,7 @@ import (
 // findRoute selects the route by method, host, path, query and headers.
 func (req *request) findRoute() error {
 	h := &req.http.Request.Header
+
 	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
 	if fallback := req.routeForGuardedPreflight(err); fallback != nil {
 		route = fallback
@@ -28,16 +29,22 @@ func (req *request) findRoute() error {
 	} else if err != nil {
 		return err
 	}
+
+	// A header such as X-HTTP-Method-Override must not name a method that belongs to another route.
 	if req.MethodOverride != "" && !req.leadsTo(route, req.MethodOverride, req.Path) {
 		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
+
 		// The deleted header may have selected the route.
-		if route, err = req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h); err != nil {
+		route, err = req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
+		if err != nil {
 			return err
 		}
 	}
+
 	if err := req.readDestination(route); err != nil {
 		return err
 	}
+
 	req.label = route.Label
 	req.useRoute(route)
 	return nil
@@ -45,19 +52,22 @@ func (req *request) findRoute() error {
 
 // useRoute prepares the later steps for a route.
 func (req *request) useRoute(route *routes.Route) {
-	h := &req.http.Request.Header
 	req.route = route
 	if req.grpc != "" && !route.ServesGRPC() {
 		req.grpc = ""
 	}
 	req.response.useRoute(route, req.grpc)
 	req.applyGRPCTimeout()
-	if req.snapshot.HasCompression { // an entity tag can come back on another route, such as one for PUT
+
+	// This applies to all routes, because the entity tag of a compressed response can come back on another route, such
+	// as one for PUT.
+	if req.snapshot.HasCompression {
 		req.response.negotiateCompression(req.limitAddr)
 	}
+
 	req.limits.Begin(req.pipeline.options.Limits, route.Limits, limits.Caller{
 		IP:                req.Client.IP,
-		Header:            h,
+		Header:            &req.http.Request.Header,
 		Principal:         &req.principal,
 		HasMethodOverride: req.MethodOverride != "",
 		Span:              &req.span,
@@ -73,34 +83,41 @@ func (req *request) leadsTo(route *routes.Route, method, path string) bool {
 	return other == route
 }
 
-// readDestination reads the second path of a COPY or MOVE request, to which WebDAV servers write (RFC 4918
-// section 10.3). It must be on the same host and route. Otherwise, a client could change files on a
-// protected route through an open one.
+// readDestination reads the Destination header of a COPY or MOVE request: the path to which a WebDAV server writes
+// (RFC 4918 section 10.3). It must be on the same host and route as the request. Otherwise, a client could change files
+// on a protected route through an open one.
 func (req *request) readDestination(route *routes.Route) error {
-	isCopy := func(method string) bool { return method == "COPY" || method == "MOVE" }
-	if !isCopy(req.Method) && !isCopy(req.MethodOverride) {
+	isCopyOrMove := func(method string) bool { return method == "COPY" || method == "MOVE" }
+	if !isCopyOrMove(req.Method) && !isCopyOrMove(req.MethodOverride) {
 		return nil
 	}
 	values := req.http.Request.Header.PeekAll("Destination")
 	if len(values) == 0 {
 		return nil
 	}
+
 	target, err := url.Parse(string(values[0]))
 	if err != nil || len(values) > 1 || target.Opaque != "" {
 		return fmt.Errorf("the Destination header must be one URL: %w", router.ErrBadPath)
 	}
+
 	path, err := router.CanonicalPath([]byte(cmp.Or(target.EscapedPath(), "/")))
 	if err != nil {
 		return err
 	}
 	if rest, hasPrefix := strings.CutPrefix(path, req.Client.Prefix+"/"); hasPrefix {
-		path = "/" + rest // as the proxy in front has done with the path of the request
+		path = "/" + rest // the proxy in front has removed this prefix from the request's own path
 	}
-	host, _ := header.SplitHost(target.Host) // many proxies leave the port out of Host
+
+	// Ports are ignored, because many proxies leave the port out of Host.
+	host, _ := header.SplitHost(target.Host)
 	publicHost, _ := header.SplitHost(req.Client.Host)
-	if (host != "" && !strings.EqualFold(host, publicHost)) || !req.leadsTo(route, req.Method, path) {
-		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s", setting.Path(route.Key))
+	isOtherHost := host != "" && !strings.EqualFold(host, publicHost)
+	if isOtherHost || !req.leadsTo(route, req.Method, path) {
+		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s",
+			setting.Path(route.Key))
 	}
+
 	req.destination = path
 	return nil
 }
@@ -110,100 +127,105 @@ func (req *request) readDestination(route *routes.Route) error {
 func (req *request) redirect() bool {
 	resp := req.response.target
 	route := req.route
+
 	if to := route.Redirect.For(req.Path); to != nil {
-		query := req.queryWithKey(!to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward)
+		mayKnowKey := !to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward
+		query := req.queryWithKey(mayKnowKey)
+
 		resp.SetStatusCode(route.Config.Redirect.Status)
 		resp.Header.Set(fasthttp.HeaderLocation, to.Location(req.Client.Prefix, req.Path, query, req))
 		routes.KeepPrivate(&resp.Header, to.Values)
 		return true
 	}
+
 	var path string
-	switch prefix := strings.TrimSuffix(route.Config.StripPrefix, "/"); {
-	case req.Path == prefix: // at /rabbit, a browser would resolve the relative URL app.js to /app.js
-		isPage := req.Method == fasthttp.MethodGet && problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept")))
+	prefix := strings.TrimSuffix(route.Config.StripPrefix, "/")
+	switch {
+	case req.Path == prefix:
+		// Add a slash for browsers. At /rabbit, they would resolve the relative URL app.js to /app.js.
 		path = prefix + "/"
-		if !isPage || !req.leadsTo(route, req.Method, path) {
+		wantsPage := req.Method == fasthttp.MethodGet &&
+			problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept")))
+		if !wantsPage || !req.leadsTo(route, req.Method, path) {
 			return false
 		}
 		resp.Header.Set(fasthttp.HeaderVary, "Accept")
+
 	case route.Config.TrailingSlash == "remove" && strings.HasSuffix(req.Path, "/"):
+		// Remove the slash, unless the case above or the redirect of another route could add it again.
 		path = strings.TrimRight(req.Path, "/")
-		// The case above, or the redirect of another route, could add the slash again.
 		other, err := req.snapshot.Match(req.Method, req.Host, cmp.Or(path, "/"))
 		if path == "" || path == prefix || err != nil || other.Redirect != nil {
 			return false
 		}
+
 	default:
 		return false
 	}
+
 	resp.SetStatusCode(fasthttp.StatusPermanentRedirect)
 	resp.Header.Set(fasthttp.HeaderLocation, reqvalue.WithoutHost(req.Client.Prefix+path)+req.queryWithKey(true))
 	return true
 }
 
-// isPreflight reports whether the request is a CORS preflight that the gateway answers.
-func (req *request) isPreflight() bool {
-	method := req.preflightMethod()
-	if method == "" {
-		return false
-	}
-	if route, err := req.snapshot.Match(method, req.Host, req.Path); err == nil {
-		req.response.useCORS(route.CORS)
-	}
-	return req.response.cors.IsEnabled()
-}
-
-func (req *request) respondToPreflight() error {
-	req.label = labelPreflight
-	req.response.target.SetStatusCode(fasthttp.StatusNoContent)
-	return nil
-}
-
-// originOf returns the origin of a request, and "" if it has none or several.
-func originOf(h *fasthttp.RequestHeader) string {
-	origin, _ := onlyValue(h.PeekAll("Origin"))
-	return string(origin)
-}
-
 // respondOnHTTPPort answers ACME challenges on server.http_port, and redirects other requests there to https.
 func (req *request) respondOnHTTPPort() (responded bool, err error) {
+	const defaultHTTPSPort = 443
+
 	server := &req.snapshot.Config.Server
 	if server.HTTPPort == 0 || req.http.IsTLS() {
 		return false, nil
 	}
-	// Without TLS, server.port is plain too. It only redirects if a trusted proxy has named the scheme.
+	// If the node has no TLS, server.port speaks plain HTTP too. That port only redirects if a trusted proxy has named
+	// the scheme.
 	if req.conn.IsOnMainPort() && len(req.http.Request.Header.Peek("X-Forwarded-Proto")) == 0 {
 		return false, nil
 	}
+
 	host, _ := header.SplitHost(strings.ToLower(req.Client.Host))
 	if server.TLS.ACME.IsHTTPChallenge(host, req.Path) {
 		req.label = labelHTTPPort
-		if req.assumes("the ACME challenge is in progress") {
-			return true, nil
-		}
-		answer, err := req.pipeline.options.HTTPChallenge(req.ctx, host, req.Path)
-		if err != nil {
-			return true, problem.NoRoute.Because("%v", err)
-		}
-		req.response.target.SetBodyString(answer)
-		return true, nil
+		return true, req.respondToACMEChallenge(host)
 	}
-	isProbe := (req.Path == "/health" || req.Path == "/ready") && (req.http.IsGet() || req.http.IsHead())
+
 	// The scheme is https behind a trusted proxy that terminates TLS. A redirect would come back here forever.
-	if !server.HTTPRedirect || req.Client.Scheme == "https" || isProbe {
+	isSecure := req.Client.Scheme == "https"
+	isProbe := isProbePath(req.Path) && (req.http.IsGet() || req.http.IsHead())
+	if !server.HTTPRedirect || isSecure || isProbe {
 		return false, nil
 	}
+
 	req.label = labelHTTPPort
 	if host == "" {
-		return true, problem.BadRequest.Because("the redirect of %s needs a Host header", setting.Path("server.http_port"))
+		return true, problem.BadRequest.Because("the redirect of %s needs a Host header",
+			setting.Path("server.http_port"))
 	}
+
 	// If the client has used a port other than http_port, something maps the ports, as Docker does with 80:8080. Then
-	// server.port is not public either.
-	if port := req.conn.MainPort(); server.TLS.IsEnabled() && port != 443 && req.Client.Port == strconv.Itoa(server.HTTPPort) {
+	// server.port is not public either, so the URL does not name it.
+	port := req.conn.MainPort()
+	if server.TLS.IsEnabled() && port != defaultHTTPSPort && req.Client.Port == strconv.Itoa(server.HTTPPort) {
 		host += ":" + strconv.Itoa(port)
 	}
-	req.response.target.SetStatusCode(fasthttp.StatusPermanentRedirect)
-	req.response.target.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey(true))
-	req.response.target.Header.Set("Cache-Control", "private") // the client has chosen the host
+
+	resp := req.response.target
+	resp.SetStatusCode(fasthttp.StatusPermanentRedirect)
+	resp.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey(true))
+	resp.Header.Set("Cache-Control", "private") // the client has chosen the host
 	return true, nil
+}
+
+// respondToACMEChallenge proves to a certificate authority that the gateway serves a host.
+func (req *request) respondToACMEChallenge(host string) error {
+	if req.assumes("the ACME challenge is in progress") {
+		return nil
+	}
+
+	answer, err := req.pipeline.options.HTTPChallenge(req.ctx, host, req.Path)
+	if err != nil {
+		return problem.NoRoute.Because("%v", err)
+	}
+
+	req.response.target.SetBodyString(answer)
+	return nil
 }

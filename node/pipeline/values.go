@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Value implements [reqvalue.Source]. For a header that the gateway sets, it returns the value of the gateway: a rule
-// that copies X-User-ID must not copy a forged one.
+// Value implements [reqvalue.Source]. For a header that the gateway sets, it returns the gateway's value and not the
+// client's: a rule that copies X-User-ID must not copy a forged one.
 func (req *request) Value(name reqvalue.Name) string {
 	if name.Kind != reqvalue.Header {
 		return req.readValue(name)
@@ -26,6 +26,8 @@ func (req *request) Value(name reqvalue.Name) string {
 	if !header.IsOneOf([]byte(name.Field), req.snapshot.IdentityHeaders) {
 		return req.readValue(name)
 	}
+
+	// An identity header comes from the authorization service, or else from the credentials.
 	for _, h := range req.service.Headers {
 		if header.Same(h.Name, name.Field) {
 			return h.Value
@@ -39,19 +41,26 @@ func (req *request) Value(name reqvalue.Name) string {
 	return ""
 }
 
-// checkIdentityInRewrite rejects a request that lacks the value of a parameter such as ?tenant={claim:tenant}. The
-// upstream could take the missing filter for all tenants.
+// checkIdentityInRewrite rejects a request that lacks the user or a claim that the route's rewrite needs, as in
+// ?tenant={claim:tenant}. With an empty filter, the upstream could return the data of all tenants.
 func (req *request) checkIdentityInRewrite() error {
-	mayComeLater := req.route.Access.AuthService != nil || req.route.Access.Middleware != nil // than a dry run can see
+	// A dry run skips the authorization service and the middleware, which could provide the value.
+	hasOtherSource := req.route.Access.AuthService != nil || req.route.Access.Middleware != nil
+
 	for _, name := range req.route.RequiredValues {
-		if req.Value(name) == "" && (!mayComeLater || !req.assumes("the request gets {"+name.String()+"} for rewrite")) {
-			return problem.Forbidden.Because("%s needs {%s}", req.route.Setting("rewrite"), name)
+		if req.Value(name) != "" {
+			continue
 		}
+		if hasOtherSource && req.assumes("the request gets {"+name.String()+"} for rewrite") {
+			continue
+		}
+		return problem.Forbidden.Because("%s needs {%s}", req.route.Setting("rewrite"), name)
 	}
 	return nil
 }
 
-// readValue returns a value of the request. Of several headers, parameters or cookies with one name, the first counts.
+// readValue returns a value of the request, or "". If several headers, parameters or cookies have the name, it returns
+// the first.
 func (req *request) readValue(name reqvalue.Name) string {
 	switch name.Kind {
 	case reqvalue.IP:
@@ -65,7 +74,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 			return strings.ToLower(req.Client.Authority())
 		}
 	case reqvalue.URI:
-		if strings.HasPrefix(req.Path, "/") { // and not "*"
+		if strings.HasPrefix(req.Path, "/") { // OPTIONS * has no URI
 			return req.Client.Prefix + req.Path + req.Query
 		}
 	case reqvalue.Header:
@@ -74,7 +83,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
 	case reqvalue.Query:
 		if name.Field == req.snapshot.Config.APIKeyAuth.Query {
-			return req.sent.keyParameter
+			return req.sent.keyParameter // takeQueryKey may have removed it from the query
 		}
 		return reqvalue.Parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
@@ -84,29 +93,36 @@ func (req *request) readValue(name reqvalue.Name) string {
 	return ""
 }
 
-// LimitKey implements [limits.Values].
+// LimitKey implements [limits.Values]. If a header, parameter or cookie is repeated, it keeps only the first value in
+// the request.
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	h := &req.http.Request.Header
 	keyAuth := &req.snapshot.Config.APIKeyAuth
 	value = req.readValue(name)
+
 	switch name.Kind {
-	case reqvalue.Host: // as the router reads it
+	case reqvalue.Host:
+		// Like the router, ignore the port and a trailing dot.
 		host, _ := header.SplitHost(value)
 		return strings.TrimSuffix(host, "."), false
+
 	case reqvalue.Header:
 		if len(h.PeekAll(name.Field)) > 1 && !header.Same(name.Field, fasthttp.HeaderCookie) {
 			header.Del(h, name.Field)
 			header.Add(h, []byte(name.Field), []byte(value))
 		}
 		return value, header.IsOneOf([]byte(name.Field), keyAuth.Headers)
+
 	case reqvalue.Query:
-		if others, n := reqvalue.WithoutParameter(req.Query, name.Field); n > 1 || value == "" {
+		if others, count := reqvalue.WithoutParameter(req.Query, name.Field); count > 1 || value == "" {
 			req.Query = reqvalue.WithParameter(others, name.Field, value)
 		}
 		return value, name.Field == keyAuth.Query
+
 	case reqvalue.Cookie:
-		if _, n := firstCookie(h, name.Field); n > 1 {
-			line := []byte(name.Field + "=" + value + "; " + string(header.WithoutCookie(header.Cookies(h), name.Field)))
+		if _, count := firstCookie(h, name.Field); count > 1 {
+			others := header.WithoutCookie(header.Cookies(h), name.Field)
+			line := []byte(name.Field + "=" + value + "; " + string(others))
 			header.Del(h, fasthttp.HeaderCookie)
 			header.Add(h, []byte(fasthttp.HeaderCookie), bytes.TrimSuffix(line, []byte("; ")))
 		}
@@ -114,17 +130,19 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	return value, false
 }
 
-// valuesVariant returns the part of the cache key that stands for the request values that the upstream receives. It is
-// a hash, because they can be credentials.
+// valuesVariant returns the part of the cache key that depends on the request values which the upstream receives. It
+// is a hash, because the values can be credentials.
 func (req *request) valuesVariant() string {
 	names := req.route.Cache.Values
 	if len(names) == 0 {
 		return ""
 	}
+
 	var text []byte
 	for _, name := range names {
 		text = strconv.AppendQuote(text, req.Value(name))
 	}
+
 	sum := sha256.Sum256(text)
 	return string(sum[:])
 }
