@@ -1,8 +1,9 @@
-// Package gate connects package overload to a node: to its routes, its requests, the clock and the other members.
+// Package gate runs overload protection on a node. The algorithm is in proxy/overload, which knows no HTTP, no network
+// and no clock. This package connects it to the routes, the requests, the clock and the other members of the cluster.
 //
-// A [Set] has one controller for each upstream that a route protects with the key overload. Controllers survive
-// reloads. A request passes the gate of its upstream with a [Permit], which also decides what the request says about
-// the upstream, and how long a slow client can keep others waiting.
+// A [Set] has one controller for each upstream that a route protects with an overload section. Controllers survive
+// reloads. A request gets to its upstream with a [Permit]. The Permit also decides what the request says about the
+// latency of the upstream, and how long a slow client can keep others waiting.
 package gate
 
 import (
@@ -21,7 +22,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
+// topic names the messages of this package among all that the members of a cluster exchange.
 const topic = "overload"
+
+// waitLogInterval is the least time between two log lines that say that requests wait for an upstream.
+const waitLogInterval = time.Minute
 
 // Peer is the membership of this node in the cluster. [cluster.Peer] implements it.
 type Peer interface {
@@ -31,18 +36,20 @@ type Peer interface {
 	Send(members []string, topic string, message []byte)
 }
 
-// Set protects the upstreams of one node. It is safe for concurrent use.
+// Set runs overload protection for the upstreams of one node. It is safe for concurrent use.
 type Set struct {
 	peer    Peer
 	log     zerolog.Logger
 	started time.Time
 	ticker  *time.Ticker // only runs while there are upstreams
 
-	stopping context.Context // ends when waits must end, because the node stops
+	stopping context.Context // is canceled when queued requests must give up, because the node stops
 	stop     context.CancelFunc
 
-	limit, waiting   *prometheus.GaugeVec
-	queued, rejected *prometheus.CounterVec
+	limit    *prometheus.GaugeVec
+	waiting  *prometheus.GaugeVec
+	queued   *prometheus.CounterVec
+	rejected *prometheus.CounterVec
 
 	mu        sync.Mutex // guards upstreams, and keeps the ticks and messages of a controller from overlapping
 	upstreams map[string]*upstream
@@ -52,11 +59,15 @@ type Set struct {
 type upstream struct {
 	*overload.Controller
 
-	name         string
-	meanDuration atomic.Int64    // per request, in nanoseconds; a copy that requests read without a lock
-	counted      overload.Totals // what the metrics have
-	isAnnounced  bool            // the log says that protection has begun
-	quietUntil   time.Duration   // until then, the log does not repeat that requests wait
+	name string
+
+	// meanDuration is how long a request holds its permit on average, in nanoseconds. It is a copy that requests can
+	// read without a lock.
+	meanDuration atomic.Int64
+
+	counted     overload.Totals // what has been added to the metrics so far
+	isAnnounced bool            // the log says that overload protection has started
+	quietUntil  time.Duration   // until then, the log does not repeat that requests wait
 }
 
 // message is an [overload.Message] on its way to another member.
@@ -81,8 +92,9 @@ func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
 		rejected: metric.CounterVec(registry, "gateway_overload_rejected_total",
 			"Requests that were rejected because their upstream is overloaded.", "upstream"),
 	}
-	s.ticker.Stop()
+	s.ticker.Stop() // Retain starts it
 	s.stopping, s.stop = context.WithCancel(context.Background())
+
 	peer.Handle(topic, s.receive)
 	return s
 }
@@ -90,11 +102,12 @@ func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
 // now is the monotonic clock of all controllers.
 func (s *Set) now() time.Duration { return time.Since(s.started) }
 
-// Retain protects the upstreams of these routes from now on, and no others. Routes can be nil. maxQueued is how many
-// requests can wait for one upstream.
+// Retain protects the upstreams of these routes from now on, and no others. routes is a result of [Set.Compile], so
+// its elements can be nil. maxQueued is how many requests can wait for one upstream.
 func (s *Set) Retain(routes []*Route, maxQueued int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	old := s.upstreams
 	s.upstreams = map[string]*upstream{}
 	for _, r := range routes {
@@ -103,17 +116,22 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 			r.upstream.Gate.Configure(s.now(), overload.Settings{MaxQueued: maxQueued, Shadow: r.isShadow})
 		}
 	}
+
+	// Clean up after the upstreams that are no longer protected.
 	for name, u := range old {
 		if s.upstreams[name] == u {
 			continue
 		}
+
 		u.Gate.Configure(s.now(), overload.Settings{Shadow: true}) // starts the requests that still wait
 		s.publish(u)
+
 		s.limit.DeleteLabelValues(name)
 		s.waiting.DeleteLabelValues(name)
 		s.queued.DeleteLabelValues(name)
 		s.rejected.DeleteLabelValues(name)
 	}
+
 	if len(s.upstreams) == 0 {
 		s.ticker.Stop()
 	} else if len(old) == 0 {
@@ -121,9 +139,10 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 	}
 }
 
-// Run drives the controllers until ctx ends.
+// Run drives the controllers until ctx is canceled. Then it rejects the requests that are still queued.
 func (s *Set) Run(ctx context.Context) {
 	defer s.stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -134,40 +153,50 @@ func (s *Set) Run(ctx context.Context) {
 	}
 }
 
-// EndWaits rejects the requests that still wait after this time, because the node stops.
+// EndWaits rejects the requests that are still queued after the given time. The node calls it when it shuts down.
 func (s *Set) EndWaits(after time.Duration) { time.AfterFunc(after, s.stop) }
 
+// tick advances each controller, sends its messages, and updates its metrics.
 func (s *Set) tick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, u := range s.upstreams {
 		for _, m := range u.Tick(s.now(), s.peer.Names()) {
-			if data, err := json.Marshal(message{u.name, m}); err == nil { // otherwise, it counts as lost
-				s.peer.Send([]string{m.To}, topic, data)
+			data, err := json.Marshal(message{Upstream: u.name, Message: m})
+			if err != nil {
+				continue // the controllers cope with lost messages
 			}
+			s.peer.Send([]string{m.To}, topic, data)
 		}
+
 		u.meanDuration.Store(int64(u.Gate.MeanDuration()))
 		s.publish(u)
 	}
 }
 
+// receive passes a message from another member to the controller of its upstream.
 func (s *Set) receive(data []byte) error {
 	var m message
 	if err := json.Unmarshal(data, &m); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if u := s.upstreams[m.Upstream]; u != nil { // members can run different configurations for a while
-		return u.Receive(s.now(), m.Message)
+
+	u := s.upstreams[m.Upstream]
+	if u == nil {
+		return nil // members can run different configurations for a while
 	}
-	return nil
+	return u.Receive(s.now(), m.Message)
 }
 
-// publish updates the metrics of an upstream, and logs when its protection begins and ends. An alarm can be false,
-// so it is only logged if requests wait.
+// publish updates the metrics of an upstream, and logs when overload protection starts and stops. An alarm alone can be
+// false, so it is only logged if requests wait.
 func (s *Set) publish(u *upstream) {
 	status := u.Gate.Status()
+
 	s.limit.WithLabelValues(u.name).Set(float64(status.Limit))
 	s.waiting.WithLabelValues(u.name).Set(float64(status.Waiting))
 	s.queued.WithLabelValues(u.name).Add(float64(status.Queued - u.counted.Queued))
@@ -175,11 +204,13 @@ func (s *Set) publish(u *upstream) {
 	u.counted = status.Totals
 
 	if status.Waiting > 0 && s.now() >= u.quietUntil {
-		u.quietUntil = s.now() + time.Minute
+		u.quietUntil = s.now() + waitLogInterval
 		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Int("waiting", status.Waiting).
 			Msg("requests wait for overload protection")
 	}
-	switch isShadow := status.Mode == overload.Shadowing; {
+
+	isShadow := status.Mode == overload.Shadowing
+	switch {
 	case !u.isAnnounced && (isShadow || status.Mode == overload.Protecting):
 		u.isAnnounced = true
 		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Bool("shadow", isShadow).
@@ -195,19 +226,23 @@ type Status struct {
 	Upstream string `json:"upstream"`
 	overload.Status
 
-	Callers []overload.CallerStatus `json:"callers"` // with the most requests
+	Callers []overload.CallerStatus `json:"callers"` // the callers with the most requests
 }
 
-// Limited returns the upstreams that have a limit at the moment, by name.
+// Limited returns the status of the upstreams that have a limit at the moment, sorted by name.
 func (s *Set) Limited() (all []Status) {
 	const shownCallers = 3
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, u := range s.upstreams {
-		if status := u.Gate.Status(); status.Mode != overload.Watching {
-			all = append(all, Status{u.name, status, u.Gate.HeaviestCallers(shownCallers)})
+		status := u.Gate.Status()
+		if status.Mode != overload.Watching {
+			all = append(all, Status{Upstream: u.name, Status: status, Callers: u.Gate.HeaviestCallers(shownCallers)})
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Status) int { return cmp.Compare(a.Upstream, b.Upstream) })
 	return all
 }

@@ -20,94 +20,119 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
-// maxNameLength is the length of the longest value that names a caller without being hashed, in bytes.
+// maxNameLength is the length in bytes of the longest value that names a caller. Longer values are hashed.
 const maxNameLength = 64
 
-// Route says how the requests of one route pass the gate of their upstream. It never changes.
+// Route is the compiled overload section of one route. It never changes.
 type Route struct {
 	set       *Set
 	upstream  *upstream
 	forwarder *proxy.Forwarder
 	isShadow  bool
 
-	fairBy    reqvalue.Name // the zero Name for the address
+	fairBy    reqvalue.Name // the value that identifies a caller; the zero Name stands for the address
 	isSecret  bool          // the value of fairBy can be a credential
 	addresses *clientip.Resolver
 
-	hash        uint64           // route hash, for request classes
-	template    overload.Request // with the fields that all requests of the route have in common
+	hash        uint64           // of the route's label, for [Route.classOf]
+	template    overload.Request // has the fields that all requests of the route have in common
 	errRejected error            // built once, because there can be many rejections
 }
 
-// Compile returns one element for each route of a valid configuration, which is nil if its upstream is not protected.
-// forwarders has one element for each route too. Nothing changes before [Set.Retain].
+// Compile returns one element for each route of a valid configuration. An element is nil if the route has no overload
+// protection. forwarders also has one element for each route, which is nil if the route has no upstream. Nothing
+// changes before [Set.Retain].
 func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, addresses *clientip.Resolver) []*Route {
-	protected := map[string]Route{} // what the routes of an upstream share
+	// An upstream is protected if any of its routes has an overload section. The values are what its routes share.
+	protected := map[string]Route{}
 	for i, f := range forwarders {
-		if c := cfg.Routes[i].Overload; c != nil && f != nil {
-			protected[f.Name()] = Route{set: s, upstream: s.findOrCreate(f.Name()), isShadow: c.Shadow}
+		if section := cfg.Routes[i].Overload; section != nil && f != nil {
+			protected[f.Name()] = Route{set: s, upstream: s.findOrCreate(f.Name()), isShadow: section.Shadow}
 		}
 	}
+
+	// The other routes of such an upstream get the defaults, unless they say "overload: off".
 	var defaults config.Overload
 	defaults.SetDefaults()
 	priorities := map[string]overload.Priority{"high": overload.High, "normal": overload.Normal, "low": overload.Low}
 
 	routes := make([]*Route, len(forwarders))
 	for i, f := range forwarders {
-		if f == nil || protected[f.Name()].upstream == nil || cfg.Source().IsOff(fmt.Sprintf("routes[%d].overload", i)) {
+		if f == nil {
 			continue
 		}
-		r := protected[f.Name()]
-		route := &cfg.Routes[i]
-		c := cmp.Or(route.Overload, &defaults)
-		keys := &cfg.APIKeyAuth
-		if c.FairBy != reqvalue.IP {
-			r.fairBy, _ = reqvalue.ParseName(c.FairBy)
+		r, isProtected := protected[f.Name()]
+		key := fmt.Sprintf("routes[%d].overload", i)
+		if !isProtected || cfg.Source().IsOff(key) {
+			continue
 		}
-		field := r.fairBy.Field
-		r.isSecret = limits.IsSecret(r.fairBy) || (r.fairBy.Kind == reqvalue.Query && field == keys.Query) ||
-			(r.fairBy.Kind == reqvalue.Header && header.IsOneOf([]byte(field), keys.Headers))
-		r.forwarder, r.addresses, r.hash = f, addresses, xxhash.Sum64String(route.Label())
+
+		route := &cfg.Routes[i]
+		section := cmp.Or(route.Overload, &defaults)
+
+		if section.FairBy != reqvalue.IP {
+			r.fairBy, _ = reqvalue.ParseName(section.FairBy)
+		}
+		r.isSecret = canBeCredential(r.fairBy, cfg)
+		r.addresses = addresses
+
+		r.forwarder = f
+		r.hash = xxhash.Sum64String(route.Label())
 		r.template = overload.Request{
-			Priority: priorities[c.Priority],
-			MaxWait:  time.Duration(c.WaitMS) * time.Millisecond,
+			Priority: priorities[section.Priority],
+			MaxWait:  time.Duration(section.WaitMS) * time.Millisecond,
 			Timeout:  time.Duration(route.TimeoutMS) * time.Millisecond,
 		}
-		cause := setting.Path(fmt.Sprintf("routes[%d].overload", i))
-		if c.WaitMS > 0 {
+
+		cause := setting.Path(key)
+		if section.WaitMS > 0 {
 			cause += ".wait_ms"
 		}
 		r.errRejected = problem.Overloaded.Because("the upstream %s is overloaded; see %s", f.Name(), cause)
+
 		routes[i] = &r
 	}
 	return routes
 }
 
+// canBeCredential reports whether a request value can contain a credential, including an API key.
+func canBeCredential(name reqvalue.Name, cfg *config.Config) bool {
+	keys := &cfg.APIKeyAuth
+	isKeyParameter := name.Kind == reqvalue.Query && name.Field == keys.Query
+	isKeyHeader := name.Kind == reqvalue.Header && header.IsOneOf([]byte(name.Field), keys.Headers)
+
+	return limits.IsSecret(name) || isKeyParameter || isKeyHeader
+}
+
+// findOrCreate returns the state of the upstream with this name. A new one is not in use before [Set.Retain].
 func (s *Set) findOrCreate(name string) *upstream {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if u := s.upstreams[name]; u != nil {
 		return u
 	}
 	return &upstream{Controller: overload.NewController(s.peer.Name(), name), name: name}
 }
 
-// caller is who has sent a request.
+// caller identifies who has sent a request.
 type caller struct {
-	value string // the fair_by value; empty: the address is used
+	value string // the request value that fair_by names; if it is empty, ip identifies the caller
 	ip    netip.Addr
 }
 
-// classOf returns [overload.Request.Class]. Unlike nameOf, it allocates nothing.
+// classOf returns the value for [overload.Request.Class]. Unlike nameOf, it allocates nothing.
 func (r *Route) classOf(c caller) uint8 {
 	if c.value != "" {
 		return uint8(r.hash ^ xxhash.Sum64String(c.value))
 	}
+
 	address := c.ip.As16()
 	return uint8(r.hash ^ xxhash.Sum64(address[:]))
 }
 
-// nameOf returns [overload.Request.Caller], which operators see. Its prefix keeps a value from posing as an address.
+// nameOf returns the value for [overload.Request.Caller], which operators see, such as "ip:192.0.2.1" or "user:alice".
+// The prefix keeps a client from choosing a value that looks like the address of another.
 func (r *Route) nameOf(c caller) string {
 	switch {
 	case c.value == "":
