@@ -16,8 +16,9 @@ const TickInterval = 100 * time.Millisecond
 type Controller struct {
 	Gate Gate
 
-	self, upstream string
-	tuner          tuner // only in use on the coordinator
+	self     string // the name of this member
+	upstream string
+	tuner    tuner // only in use on the coordinator
 }
 
 // NewController returns a controller for the member named self. All members must use the same name for the upstream.
@@ -25,8 +26,8 @@ func NewController(self, upstream string) *Controller {
 	return &Controller{self: self, upstream: upstream}
 }
 
-// Tick returns the messages to send to other members. Without an alarm there are none. members has the names of the
-// live members, including this one.
+// Tick must be called every [TickInterval]. It returns the messages to send to other members. Without an alarm there
+// are none. members has the names of the live members, including this one.
 func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	var messages []Message
 	send := func(m Message) {
@@ -37,14 +38,17 @@ func (c *Controller) Tick(now time.Duration, members []string) []Message {
 			messages = append(messages, m)
 		}
 	}
+
 	coordinator := Coordinator(c.upstream, members)
 	if report := c.Gate.tick(now); report != nil {
 		send(Message{To: coordinator, Report: report})
 	}
+
 	if coordinator != c.self {
 		c.tuner = tuner{} // if this node becomes the coordinator, the reports tell it where to continue
 		return messages
 	}
+
 	orders := c.tuner.tick(now, members)
 	for _, name := range members {
 		if order, ok := orders[name]; ok {
@@ -54,15 +58,17 @@ func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	return messages
 }
 
-// Receive handles a message of another member. It returns an error if the message is invalid.
+// Receive handles a message from another member. It returns an error if the message is invalid.
 func (c *Controller) Receive(now time.Duration, m Message) error {
 	if err := m.validate(); err != nil {
 		return err
 	}
+
 	c.deliver(now, m)
 	return nil
 }
 
+// deliver passes a report to the tuner, and an order to the gate.
 func (c *Controller) deliver(now time.Duration, m Message) {
 	if m.Report != nil {
 		c.tuner.receive(now, m.From, *m.Report)

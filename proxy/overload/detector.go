@@ -9,6 +9,9 @@ const (
 	// minLatency is the latency in seconds below which an upstream does not count as overloaded, however fast it was.
 	minLatency = 0.025
 
+	// latencyNoise is added to each latency, in seconds, because differences below a millisecond are noise.
+	latencyNoise = 0.001
+
 	shortWindow = 8   // samples in the means that must follow a change at once
 	longWindow  = 200 // samples in the other means
 
@@ -20,70 +23,88 @@ const (
 
 	// minRunning is the fewest running requests of a flood or a stall. Fewer occur by chance on a quiet upstream.
 	minRunning = 8
+
 	// stallFactor is how many times older than expected the running requests are when the upstream has stalled.
 	stallFactor = 1.5
 )
 
-// average is the mean of the first samples, and then an exponentially weighted moving average.
-type average struct{ n, mean float64 }
+// average is the plain mean of the first samples. Once there are as many as its window, it becomes an exponentially
+// weighted moving average.
+type average struct {
+	n    float64 // the number of samples, up to the window
+	mean float64
+}
 
 func (a *average) add(sample, window float64) {
 	a.n = min(a.n+1, window)
 	a.mean += (sample - a.mean) / a.n
 }
 
-// detector decides when a gate raises the alarm. It works with logarithms, so that only ratios matter, and splits the
-// logarithm of each latency into the offset of its class and a level that all classes have in common. So a caller who
-// begins to send slow requests raises no alarm, but a queue does, because it delays everybody.
+// detector decides when a gate raises the alarm.
+//
+// It works with the logarithms of latencies, so that only ratios matter. It splits each logarithm into two parts: the
+// offset of the request's class, and a level that all classes have in common. A caller who begins to send slow requests
+// changes the offset of one class, which raises no alarm. A queue delays everybody, so it raises the level.
+//
+// The baseline is the usual level, and the excess of a request is how far it lies above the baseline. For example, an
+// excess of ln 2 means that the request took twice as long as is usual for its class.
 type detector struct {
-	classes    [256]average // the offset of each
+	classes    [256]average // the offset of each class
 	meanOffset average      // of all classes, weighted by their samples
 
-	samples  float64
+	samples  float64 // how many latencies it has observed
 	level    average
 	variance average // of the samples around the level
 	latency  average // in seconds
 
-	baseline  float64 // the usual level
-	learnedAt time.Duration
-	recent    average // excess since the last tick
-	running   average // requests, at the ticks without a limit
+	baseline  float64
+	learnedAt time.Duration // when learn last moved the baseline
+	recent    average       // the excess of the samples since the last tick
+	running   average       // the number of running requests, at the ticks without a limit
 
-	duration, durationSquared average // permit hold time, in seconds
-	recentDuration            average // falls as soon as the queue inside the upstream is gone
+	// These are about the time for which a request holds its permit, in seconds.
+	duration        average
+	durationSquared average
+	recentDuration  average // has a short window, so it falls as soon as the queue inside the upstream is gone
 }
 
-// observe adds a time to the first byte, in seconds. It returns its excess: the logarithm of how many times slower the
-// request was than is usual for its class.
+// observe adds the latency of a request: the time to its first byte, in seconds. It returns the excess, which is the
+// logarithm of how many times slower the request was than is usual for its class.
 func (d *detector) observe(class uint8, latency float64) (excess float64) {
-	x := math.Log(latency + 0.001) // differences below a millisecond are noise
+	sample := math.Log(latency + latencyNoise)
 	d.samples++
 	if d.level.n == 0 {
-		d.level.mean = x
+		d.level.mean = sample
 	}
-	offset := &d.classes[class]
-	x -= offset.mean - d.meanOffset.mean
-	deviation := x - d.level.mean
 
+	// Remove what is due to the class, so that the sample can be compared with the level.
+	offset := &d.classes[class]
+	sample -= offset.mean - d.meanOffset.mean
+	deviation := sample - d.level.mean
+
+	// Move the offset of the class towards the sample. If all classes move together, meanOffset moves with them and
+	// cancels that out, so it remains a change of the level.
 	if offset.n < longWindow {
 		offset.n++
 		d.meanOffset.n++
 	}
-	// What all classes learn together cancels out in meanOffset, and so remains a change of the level.
 	change := deviation / (offset.n + 1)
 	offset.mean += change
 	d.meanOffset.mean += change * offset.n / d.meanOffset.n
 
 	d.variance.add(deviation*deviation, longWindow)
-	d.level.add(x, shortWindow)
+	d.level.add(sample, shortWindow)
 	d.latency.add(latency, shortWindow)
-	if d.samples <= shortWindow {
+	if d.samples <= shortWindow { // the first samples set the baseline
 		d.baseline = d.level.mean
 	}
-	d.recent.add(x-d.baseline, math.Inf(1))
-	return x - d.baseline
+
+	excess = sample - d.baseline
+	d.recent.add(excess, math.Inf(1))
+	return excess
 }
 
+// observeDuration adds the time for which a request has held its permit.
 func (d *detector) observeDuration(seconds float64) {
 	d.duration.add(seconds, longWindow)
 	d.recentDuration.add(seconds, 2*shortWindow)
@@ -92,7 +113,7 @@ func (d *detector) observeDuration(seconds float64) {
 
 // spread returns the variance of the durations divided by their mean, in seconds.
 func (d *detector) spread() float64 {
-	return max(d.durationSquared.mean/max(d.duration.mean, 1e-9)-d.duration.mean, 0)
+	return max(d.durationSquared.mean/max(d.duration.mean, minDivisor)-d.duration.mean, 0)
 }
 
 // noise returns how far the level strays by chance.
@@ -101,41 +122,65 @@ func (d *detector) noise() float64 { return math.Sqrt(d.variance.mean) / 2 }
 // hasNormalResponses reports whether there were responses since the last tick, and their latency has not doubled.
 func (d *detector) hasNormalResponses() bool { return d.recent.n > 0 && d.recent.mean < math.Ln2 }
 
-// isAlarming reports whether the upstream may be overloaded. meanAge is the mean age of the running
-// requests, in seconds.
+// isAlarming reports whether the upstream may be overloaded. meanAge is the mean age of the running requests, in
+// seconds.
 func (d *detector) isAlarming(running int, meanAge float64) bool {
-	hasDoubled := d.recent.n > 0 && d.latency.mean > minLatency && d.level.mean > d.baseline+math.Ln2+d.noise()
+	isSlowEnough := d.latency.mean > minLatency
+
+	// The usual sign is that the latency has doubled.
+	hasDoubled := d.recent.n > 0 && isSlowEnough && d.level.mean > d.baseline+math.Ln2+d.noise()
 
 	// An upstream that shares its CPU between all requests finishes none of them, so there are no samples.
-	isStalled := !d.hasNormalResponses() && d.duration.n >= shortWindow && meanAge > minLatency+stallFactor*(d.duration.mean+d.spread())
+	stalledAge := minLatency + stallFactor*(d.duration.mean+d.spread())
+	isStalled := !d.hasNormalResponses() && d.duration.n >= shortWindow && meanAge > stalledAge
 
-	// Responses show the queue as it was when they began. In a sudden flood, it is far longer by the time they double.
-	isFlooded := float64(running) >= minRunning+floodFactor*d.running.mean && d.latency.mean > minLatency &&
-		d.recent.n >= floodSamples && d.recent.mean > floodExcess+d.noise()
+	// Responses show the queue as it was when their requests started. In a sudden flood, it is far longer by the time
+	// their latency has doubled.
+	isCrowded := float64(running) >= minRunning+floodFactor*d.running.mean
+	isRising := d.recent.n >= floodSamples && d.recent.mean > floodExcess+d.noise()
+	isFlooded := isCrowded && isSlowEnough && isRising
 
 	return (hasDoubled && running > 1) || isFlooded || (isStalled && running >= minRunning)
 }
 
-// learn moves the baseline towards the recent samples. It is the mean of a minute, or of 100 samples if they take
-// longer. It falls faster, and rises slower: otherwise it would follow the growing queue of a large upstream.
+// learn moves the baseline towards the samples since the last tick.
+//
+// The baseline is the mean of a minute, or of 100 samples if they take longer. If the level is far from it, it falls
+// faster and rises more slowly. Otherwise it would follow the growing queue of a large upstream.
 func (d *detector) learn(now time.Duration) {
+	const (
+		windowSamples = 100
+		farFromUsual  = 0.3 // the logarithm of a ratio of 1.35
+		maxWeight     = 0.5
+	)
+
 	n := d.recent.n
 	if n == 0 {
 		return
 	}
-	weight := max(n/d.samples, min(n/100, (now-d.learnedAt).Minutes()))
-	switch margin := 0.3 + d.noise(); {
+
+	// The weight is the share of the window that the new samples fill. At first, the window is all samples so far.
+	shareOfSamples := n / windowSamples
+	shareOfMinute := (now - d.learnedAt).Minutes()
+	weight := max(n/d.samples, min(shareOfSamples, shareOfMinute))
+
+	margin := farFromUsual + d.noise()
+	switch {
 	case d.level.mean > d.baseline+margin:
 		weight = min(weight, TickInterval.Minutes())
 	case d.level.mean < d.baseline-margin:
-		weight = max(weight, n/100)
+		weight = max(weight, shareOfSamples)
 	}
-	d.baseline += min(weight, 0.5) * d.recent.mean
+
+	d.baseline += min(weight, maxWeight) * d.recent.mean
 	d.learnedAt = now
 }
 
-// rebase makes the present level the baseline.
+// rebase raises the baseline to the present level.
 func (d *detector) rebase() { d.baseline = max(d.baseline, d.level.mean) }
 
 // assumeBaseline makes minLatency the baseline. If the upstream is always slower, the first experiment corrects that.
-func (d *detector) assumeBaseline() { d.samples, d.baseline = shortWindow, math.Log(minLatency) }
+func (d *detector) assumeBaseline() {
+	d.samples = shortWindow // so that the first samples do not replace the baseline
+	d.baseline = math.Log(minLatency)
+}

@@ -21,18 +21,19 @@
 // them. The table in rules.go says what follows from each result. Requests are only rejected after two experiments have
 // shown a queue. The baseline merely raises the alarm and chooses the size of steps.
 //
-// One false alarm needs no experiment. If the traffic is as usual, and requests are slow although few were running when
-// they started, the upstream itself has become slower. Then the limit of the alarm grows with their latency.
+// One kind of false alarm needs no experiment. If the traffic is as usual, and requests are slow although few were
+// running when they started, the upstream itself has become slower. Then the alarm's limit grows with their latency.
 //
-// The queue serves the highest priority first, and then the caller with the fewest running requests. So expensive
-// requests need no setting. When waits get long, it changes to newest first (adaptive LIFO; Maurer, "Fail at Scale").
+// The queue serves the highest priority first, and then the caller with the fewest running requests. So a caller
+// with expensive requests starts fewer of them, without any setting for their cost. When waits get long, the queue
+// serves the newest request first (adaptive LIFO; Maurer, "Fail at Scale").
 //
 // # Trade-offs
 //
-// Experiments take time: seconds for requests of 40 ms, and minutes for requests of 10 s. A false alarm ends as soon as
-// new requests are answered at their usual speed, so an endpoint that is overloaded alone gets no protection. If the
-// capacity is known and never changes, a fixed concurrency limit is better. TestSimulation prints the results of all
-// scenarios with -v, including the weak ones.
+// Experiments take time: seconds for requests of 40 ms, and minutes for requests of 10 s. An alarm counts as false as
+// soon as new requests are answered at their usual speed, so an endpoint that is overloaded alone is not protected. If
+// the capacity is known and never changes, a fixed concurrency limit is better. TestSimulation prints the results of
+// all scenarios with -v, including the weak ones.
 //
 // The package knows no HTTP, no network and no clock, so that the simulation runs the same code as the gateway. Each
 // argument named now is the time since any fixed moment.

@@ -24,12 +24,17 @@ const (
 
 	// sparePermits are added to the limit of an alarm, because small numbers of requests vary most.
 	sparePermits = 4
+
+	// An upstream has collapsed if collapseLost requests were lost since its last answer, and at least collapseRunning
+	// are still running.
+	collapseLost    = 4 * shortWindow
+	collapseRunning = shortWindow
 )
 
 // Priority orders the queue. A request only starts while no request with a higher priority waits on its node.
 type Priority int8
 
-// The priorities.
+// The priorities. The zero value is Normal.
 const (
 	Low Priority = iota - 1
 	Normal
@@ -41,30 +46,35 @@ type Outcome uint8
 
 // The outcomes.
 const (
-	Answered     Outcome = iota
-	Lost                 // the request has timed out, or its client has left
-	Inconclusive         // such as an error, which is often fast and would look like good latency
+	Answered     Outcome = iota // the latency is a valid sample
+	Lost                        // the request has timed out, or its client has disconnected
+	Inconclusive                // the latency says nothing; errors, for example, are often fast and would look good
 )
 
 // Request is one request at a gate. Its owner sets the exported fields.
 type Request struct {
-	Caller   string
-	Class    uint8 // a hash of caller and route; the requests of one class take similar times
+	// Caller names who has sent the request. The queue treats all callers of one priority equally.
+	Caller string
+	// Class is a hash of the caller and the route. The requests of one class are expected to take similar times.
+	Class    uint8
 	Priority Priority
-	// MaxWait is how long the request can wait once the overload is proven. 0: as long as Timeout.
+	// MaxWait is how long the request can wait once the overload is proven. If it is 0, Timeout applies.
 	MaxWait time.Duration
 	// Timeout is how long the request can wait in any case.
 	Timeout time.Duration
 
-	arrived, started  time.Duration
-	isEarly           bool    // see [earlyRequests]
-	experiment        int     // to whose cohort the request belongs; 0: none
-	caller            *caller // nil: the request has started without a limit
-	decide            func(admitted bool)
-	inQueue, inCaller *list.Element // nil: it does not wait
+	arrived    time.Duration // when it was enqueued
+	started    time.Duration // when it got its permit
+	isEarly    bool          // see [earlyRequests]
+	experiment int           // the number of the experiment to whose cohort it belongs, or 0
+	caller     *caller       // is nil if the request has started without a limit
+	decide     func(admitted bool)
+
+	// These are its elements in the lists of the queue and of its caller. Both are nil unless it is waiting.
+	inQueue, inCaller *list.Element
 }
 
-// Settings can change while a gate is in use.
+// Settings are the settings of a gate. They can change while it is in use.
 type Settings struct {
 	// MaxQueued is how many requests can wait.
 	MaxQueued int
@@ -73,45 +83,50 @@ type Settings struct {
 	Shadow bool
 }
 
-// Gate admits the requests of one node to one upstream. It is safe for concurrent use, and requests take no lock while
-// there is no limit.
+// Gate is the part of a [Controller] that admits the requests of one node to one upstream. It is safe for concurrent
+// use, and requests take no lock while there is no limit.
 //
 // A request gets a permit from [Gate.Pass], or else from [Gate.Enqueue]. Then its owner calls [Gate.Release] once.
 type Gate struct {
-	isLimited            atomic.Bool
-	running              inFlight
-	early                earlyRequests // mu guards what is not atomic
-	latencies, durations sampleRing
-	lost                 atomic.Int64 // requests without a limit, since the last sample
+	// Requests use these fields without the lock.
+	isLimited atomic.Bool
+	running   inFlight
+	early     earlyRequests // mu guards the fields that are not atomic
+	latencies sampleRing    // of answered requests without a limit
+	durations sampleRing    // how long each request has held its permit, whatever its outcome was
+	lost      atomic.Int64  // requests that were lost without a limit since the last sample
 
-	mu        sync.Mutex // guards the fields below
-	settings  Settings
-	detector  detector
-	queue     fairQueue
-	order     Order // its Limit is 0 exactly while there is no limit
-	orderEnds time.Duration
-	cohort    Cohort
-	usage     usage
-	leftUntil time.Duration // until then, it counts that a waiting client has left
-	totals    Totals
+	mu               sync.Mutex // guards the fields below
+	settings         Settings
+	detector         detector
+	queue            fairQueue
+	order            Order // its Limit is 0 exactly while there is no limit
+	orderExpiry      time.Duration
+	cohort           Cohort // of the experiment in order
+	usage            usage
+	newestFirstUntil time.Duration // is set when a client leaves the queue
+	totals           Totals
 }
 
-// Configure changes the settings.
+// Configure changes the settings. If Shadow changes, it lifts the limit.
 func (g *Gate) Configure(now time.Duration, s Settings) {
 	g.lock(now)
 	defer g.mu.Unlock()
+
 	if s.Shadow != g.settings.Shadow {
 		g.apply(now, Order{})
 	}
 	g.settings = s
 }
 
-// Pass gives the request a permit and returns true, unless there is a limit.
+// Pass gives the request a permit and returns true, unless there is a limit. If it returns false, call [Gate.Enqueue].
 func (g *Gate) Pass(now time.Duration, r *Request) bool {
 	if g.isLimited.Load() {
 		return false
 	}
-	r.started, r.isEarly = now, int64(g.running.count()) <= g.early.maxAhead.Load()
+
+	r.started = now
+	r.isEarly = int64(g.running.count()) <= g.early.maxAhead.Load()
 	if r.isEarly {
 		g.early.running.add(now)
 	}
@@ -119,31 +134,37 @@ func (g *Gate) Pass(now time.Duration, r *Request) bool {
 	return true
 }
 
-// Enqueue calls decide once, now or later, unless the request leaves first. decide must not block or call the gate.
+// Enqueue adds a request to the queue. It calls decide once, now or later, to say whether the request has got a permit
+// or is rejected, unless the request leaves first. decide must not block or call the gate.
 func (g *Gate) Enqueue(now time.Duration, r *Request, decide func(admitted bool)) {
 	g.lock(now)
 	defer g.mu.Unlock()
+
 	if !g.hasRoom() {
 		g.totals.Queued++
 	}
+
 	r.arrived = now
 	r.decide = decide
 	g.queue.push(r)
 	g.dispatch(now)
+
 	if g.queue.len() > g.settings.MaxQueued {
 		g.reject(g.queue.victim())
 	}
 }
 
-// Leave removes a request whose client has given up. It returns false if the request was decided before.
+// Leave removes a request whose client has given up. It returns false if the request was already admitted or rejected.
 func (g *Gate) Leave(now time.Duration, r *Request) bool {
 	g.lock(now)
 	defer g.mu.Unlock()
+
 	if r.inQueue == nil {
 		return false
 	}
+
 	g.queue.remove(r)
-	g.leftUntil = now + max(minNewestFirst, seconds(g.detector.duration.mean)/2)
+	g.newestFirstUntil = now + max(minNewestFirst, seconds(g.detector.duration.mean)/2)
 	return true
 }
 
@@ -153,20 +174,24 @@ func (g *Gate) KeepsAbandoned() bool {
 	if !g.isLimited.Load() {
 		return false
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return !g.settings.Shadow
 }
 
-// Release takes the permit back at the first byte of the response, or when it is clear that there will be none.
+// Release takes the permit back. Call it at the first byte of the response, or when it is clear that there will be none.
 func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	latency := now - r.started
 	g.durations.put(r.Class, latency)
 	if r.isEarly {
 		g.early.running.remove(r.started)
 	}
+
+	// Without a limit, leave the result for the next tick, and take no lock.
 	if r.caller == nil && !g.isLimited.Load() {
-		// Nobody knows how long a lost request would have taken. If there are many, the running ones are old.
+		// A lost request gives no sample, because nobody knows how long it would have taken. If many are lost, the
+		// detector notices that the running requests are old.
 		if outcome == Answered {
 			g.latencies.put(r.Class, latency)
 		}
@@ -176,21 +201,15 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 		g.running.remove(r.started) // if a limit begins at this moment, the next tick hands the permit on
 		return
 	}
+
 	g.lock(now)
 	defer g.mu.Unlock()
-	result := Cohort{Ended: 1}
-	// A client that hangs up early says nothing about the upstream.
-	if seconds := latency.Seconds(); outcome == Answered || (outcome == Lost && seconds >= g.detector.latency.mean/2) {
-		excess := g.detector.observe(r.Class, seconds)
-		result = Cohort{Ended: 1, Samples: 1, Latency: seconds, Excess: excess, ExcessSquared: excess * excess}
-		// If the client has spent most of its patience at the gate, a lower limit would only lose more requests.
-		if outcome == Lost && latency > r.started-r.arrived {
-			result.Lost = 1
-		}
-	}
+
+	result := g.observe(r, latency, outcome)
 	if r.experiment != 0 && r.experiment == g.order.Experiment {
 		g.cohort.add(result)
 	}
+
 	g.running.remove(r.started)
 	if r.caller != nil {
 		g.queue.release(r)
@@ -198,10 +217,40 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	g.dispatch(now)
 }
 
-// tick raises the alarm and ends waits. It returns the report for the tuner, or nil if that needs none.
+// observe passes the latency of a finished request to the detector, if it says anything about the upstream. It returns
+// what the request adds to its cohort.
+func (g *Gate) observe(r *Request, latency time.Duration, outcome Outcome) Cohort {
+	// A client that disconnects early says nothing about the upstream.
+	sample := latency.Seconds()
+	wasLostLate := outcome == Lost && sample >= g.detector.latency.mean/2
+	if outcome != Answered && !wasLostLate {
+		return Cohort{Ended: 1}
+	}
+
+	excess := g.detector.observe(r.Class, sample)
+	result := Cohort{
+		Ended:         1,
+		Samples:       1,
+		Latency:       sample,
+		Excess:        excess,
+		ExcessSquared: excess * excess,
+	}
+
+	// If the client has spent most of its patience in the queue, a lower limit would only lose more requests.
+	queued := r.started - r.arrived
+	if outcome == Lost && latency > queued {
+		result.Lost = 1
+	}
+	return result
+}
+
+// tick raises the alarm, expires the limit and the queued requests, and learns what is usual. It returns the report for
+// the tuner, or nil if the tuner needs none.
 func (g *Gate) tick(now time.Duration) *Report {
 	g.lock(now)
 	defer g.mu.Unlock()
+
+	// Collect the samples that requests have left since the last tick.
 	d := &g.detector
 	for class, latency := range g.latencies.drain() {
 		d.observe(class, latency)
@@ -210,35 +259,45 @@ func (g *Gate) tick(now time.Duration) *Report {
 		d.observeDuration(duration)
 	}
 
+	// The detector misses a collapse: there are no samples, and no request gets old, because its client gives up.
 	isAlarming := d.isAlarming(g.running.count(), g.running.meanAge(now))
-	// After a collapse there are no samples, and no request gets old, because its client leaves.
 	if d.recent.n > 0 || g.order.Limit > 0 {
 		g.lost.Store(0)
-	} else if g.lost.Load() >= 4*shortWindow && g.running.count() >= shortWindow {
+	} else if g.lost.Load() >= collapseLost && g.running.count() >= collapseRunning {
 		isAlarming = true
-		if d.samples == 0 { // protection is often turned on during an outage
+		if d.samples == 0 { // overload protection is often turned on during an outage
 			d.assumeBaseline()
 		}
 	}
-	switch hasLimit := g.order.Limit > 0; {
+
+	// Set, lift or raise the limit if there is no order to follow.
+	hasLimit := g.order.Limit > 0
+	isFromTuner := g.order.ClusterLimit > 0 && !g.order.Suspected
+	orderedAt := g.orderExpiry - orderLease
+	switch {
 	case isAlarming && (!hasLimit || g.settings.Shadow):
 		g.apply(now, Order{Limit: g.presentLimit(), Suspected: true})
-	case hasLimit && now > g.orderEnds:
+	case hasLimit && now > g.orderExpiry:
 		g.apply(now, Order{})
-	case g.order.ClusterLimit > 0 && !g.order.Suspected && now > g.orderEnds-orderLease+orderOverdue:
-		// The coordinator may have failed. One step up replaces its share, and one ends an experiment below
-		// the capacity. The limit of an alarm is above the capacity already.
+	case isFromTuner && now > orderedAt+orderOverdue:
+		// The coordinator may have failed, so take two steps up. One takes over the coordinator's share of the limit. The
+		// other undoes an experiment that may have gone below the capacity. The limit of an alarm needs neither, because
+		// it is above the capacity already.
 		g.order.Limit = int(float64(g.order.Limit) / (stepFactor * stepFactor))
 		g.order.ClusterLimit = 0
 	}
+
+	// While the alarm is unconfirmed, leave room for the usual traffic to an upstream that has merely become slower.
 	g.early.measure(now, d.hasNormalResponses())
 	explained := g.early.explainedDemand()
 	if g.order.Suspected && !g.settings.Shadow {
 		g.order.Limit = max(g.order.Limit, int(explained)+sparePermits)
 	}
+
 	g.expire(now)
 	g.dispatch(now)
 
+	// Only traffic that no limit has changed shows what is usual.
 	running, demand := g.usage.meansAndReset()
 	isTuned := g.order.Limit > 0 && !g.settings.Shadow
 	if !isTuned {
@@ -246,7 +305,8 @@ func (g *Gate) tick(now time.Duration) *Report {
 		g.early.learn(g.running.count(), d.duration.mean)
 		d.running.add(float64(g.running.count()), 2*shortWindow)
 	}
-	d.recent = (average{})
+	d.recent = average{}
+
 	if !isTuned {
 		return nil
 	}
@@ -263,20 +323,28 @@ func (g *Gate) tick(now time.Duration) *Report {
 	}
 }
 
-// expire rejects the requests that have waited too long, and chooses the order of the others. Once waits get long, or
-// clients give up, the oldest requests are the least likely to be of use. So the gate need not know their timeouts.
+// expire rejects the requests that have waited too long, and chooses in which order the others are served.
+//
+// Once waits get long, or clients give up, the oldest requests are the least likely to be of use, so the newest go
+// first. That way, the gate need not know the timeouts of its clients.
 func (g *Gate) expire(now time.Duration) {
-	newestFirst := now < g.leftUntil
+	newestFirst := now < g.newestFirstUntil
+	isProven := g.order.Reject
+
 	for e := g.queue.requests.Front(); e != nil; {
 		r := e.Value.(*Request)
-		e = e.Next()
+		e = e.Next() // before reject removes the element
+
 		waited := now - r.arrived
 		maxWait := cmp.Or(r.MaxWait, r.Timeout)
-		newestFirst = newestFirst || (g.order.Reject && waited > maxWait/2)
-		if (g.order.Reject && waited > maxWait) || waited > r.Timeout {
+		if isProven && waited > maxWait/2 {
+			newestFirst = true
+		}
+		if (isProven && waited > maxWait) || waited > r.Timeout {
 			g.reject(r)
 		}
 	}
+
 	g.queue.setNewestFirst(newestFirst)
 }
 
@@ -284,9 +352,11 @@ func (g *Gate) expire(now time.Duration) {
 func (g *Gate) obey(now time.Duration, o Order) {
 	g.lock(now)
 	defer g.mu.Unlock()
+
 	if g.settings.Shadow {
 		return
 	}
+
 	if o.Rebase && g.order.Limit > 0 {
 		g.detector.rebase()
 	}
@@ -296,34 +366,40 @@ func (g *Gate) obey(now time.Duration, o Order) {
 	g.apply(now, o)
 }
 
-// presentLimit returns the limit, or else one that keeps the concurrency about where it is.
+// presentLimit returns the limit. If there is none, it returns a limit that keeps the concurrency about where it is.
 func (g *Gate) presentLimit() int { return cmp.Or(g.order.Limit, withHeadroom(g.running.count())) }
 
-// withHeadroom returns how far a number of requests can rise by chance.
+// withHeadroom returns the number to which a number of requests can rise by chance.
 func withHeadroom(requests int) int { return requests*5/4 + sparePermits }
 
+// apply puts an order into effect for orderLease.
 func (g *Gate) apply(now time.Duration, o Order) {
 	if o.Experiment != g.order.Experiment {
 		g.cohort = Cohort{}
 	}
+
 	g.order = o
-	g.orderEnds = now + orderLease
+	g.orderExpiry = now + orderLease
 	g.isLimited.Store(o.Limit > 0)
 	g.dispatch(now)
 }
 
+// hasRoom reports whether the limit allows another request.
 func (g *Gate) hasRoom() bool { return g.order.Limit == 0 || g.running.count() < g.order.Limit }
 
 // dispatch starts as many waiting requests as the limit allows.
 func (g *Gate) dispatch(now time.Duration) {
 	for g.queue.len() > 0 {
-		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. The exemption
-		// is small and ends with the first result, because a flood from many callers passes in the same way.
-		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0 &&
+		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. So a caller
+		// without a running request may exceed the limit. The exemption is small, and only lasts until the first
+		// experiment has a result, because a flood from many callers would pass in the same way.
+		isExempt := g.order.Suspected &&
+			g.queue.nextCaller().running == 0 &&
 			g.running.count() < g.order.Limit+maxExempt
 		if !g.hasRoom() && !isExempt && !g.settings.Shadow {
 			return
 		}
+
 		r := g.queue.pop(now)
 		r.started = now
 		g.running.add(now)
@@ -335,13 +411,14 @@ func (g *Gate) dispatch(now time.Duration) {
 	}
 }
 
+// reject removes a request from the queue, and tells its owner.
 func (g *Gate) reject(r *Request) {
 	g.queue.remove(r)
 	g.totals.Rejected++
 	r.decide(false)
 }
 
-// lock takes the mutex, and accounts for the time since it was last held.
+// lock takes the mutex, and adds the time since the last call to the usage.
 func (g *Gate) lock(now time.Duration) {
 	g.mu.Lock()
 	g.usage.advance(now, g.running.count(), g.queue.len())
@@ -349,24 +426,34 @@ func (g *Gate) lock(now time.Duration) {
 
 // usage integrates the numbers of requests over time. A count at each tick would miss the bursts in between.
 type usage struct {
-	at                    time.Duration
-	span, running, demand float64
+	at      time.Duration // when advance was last called
+	span    float64       // the seconds that the two integrals cover
+	running float64       // running requests times seconds
+	demand  float64       // running and waiting requests times seconds
 }
 
+// advance adds the time since the last call, during which these numbers of requests were running and waiting.
 func (u *usage) advance(now time.Duration, running, waiting int) {
 	elapsed := max(now-u.at, 0) // goroutines read the clock before they get the lock
+
 	u.at += elapsed
 	u.span += elapsed.Seconds()
 	u.running += elapsed.Seconds() * float64(running)
 	u.demand += elapsed.Seconds() * float64(running+waiting)
 }
 
+// meansAndReset returns the mean numbers of requests since its last call.
 func (u *usage) meansAndReset() (running, demand float64) {
-	span := max(u.span, 1e-9)
+	span := max(u.span, minDivisor)
 	running = u.running / span
 	demand = u.demand / span
+
 	*u = usage{at: u.at}
 	return running, demand
 }
 
+// minDivisor replaces a time of 0 seconds in a division.
+const minDivisor = 1e-9
+
+// seconds converts a number of seconds to a duration.
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

@@ -6,38 +6,61 @@ import (
 	"time"
 )
 
-// This file has all that a request touches while there is no limit.
+// This file is the lock-free fast path, which requests use while no limit is in effect.
 
-// inFlight counts the running requests, and adds up their start times in milliseconds. Both share one word, so that a
-// reader never sees one change without the other. The sum may overflow, because only a difference is used.
+// inFlight counts the running requests, and adds up their start times in milliseconds.
+//
+// The count is in the low countBits of one word and the sum is in the other bits, so that a reader never sees one
+// change without the other. The sum may overflow, because only a difference is used.
 type inFlight struct{ word atomic.Int64 }
 
-const countBits = 24
+const (
+	countBits = 24
+	countMask = 1<<countBits - 1
+)
 
-func (f *inFlight) add(started time.Duration) { f.word.Add(started.Milliseconds()<<countBits + 1) }
-func (f *inFlight) remove(started time.Duration) {
-	f.word.Add(-(started.Milliseconds()<<countBits + 1))
-}
-func (f *inFlight) count() int { return int(f.word.Load() & (1<<countBits - 1)) }
+// wordOf returns what one request adds to the word of an inFlight.
+func wordOf(started time.Duration) int64 { return started.Milliseconds()<<countBits + 1 }
+
+func (f *inFlight) add(started time.Duration)    { f.word.Add(wordOf(started)) }
+func (f *inFlight) remove(started time.Duration) { f.word.Add(-wordOf(started)) }
+func (f *inFlight) count() int                   { return int(f.word.Load() & countMask) }
 
 // meanAge returns for how many seconds the running requests have run on average.
 func (f *inFlight) meanAge(now time.Duration) float64 {
 	word := f.word.Load()
-	count := word & (1<<countBits - 1)
-	ages := ((count*now.Milliseconds() - word>>countBits) << countBits) >> countBits // drops what has overflowed
-	return float64(ages) / 1000 / float64(max(count, 1))
+	count := word & countMask
+	startTimes := word >> countBits
+
+	// startTimes has lost its high bits. Shifting left and right drops the same bits from the difference.
+	agesMS := count*now.Milliseconds() - startTimes
+	agesMS = (agesMS << countBits) >> countBits
+
+	return float64(agesMS) / 1000 / float64(max(count, 1))
 }
 
 // sampleRing carries samples from any number of requests to the next tick. If there are too many, it keeps the latest.
 type sampleRing struct {
-	slots   [256]atomic.Uint64 // microseconds, class and a 1 bit; 0: empty
-	written atomic.Uint64
-	read    uint64
+	slots   [256]atomic.Uint64
+	written atomic.Uint64 // how many samples have been put
+	read    uint64        // how many samples drain has yielded or skipped
 }
 
+// A slot holds one sample. From the high bits to the low ones, it has the duration in microseconds, 8 bits for the
+// class, and a bit that is always 1. So only an empty slot is 0.
+const (
+	slotIsFull    = 1
+	classShift    = 1
+	durationShift = classShift + 8
+)
+
+// put adds a sample. Any goroutine can call it.
 func (r *sampleRing) put(class uint8, d time.Duration) {
+	micros := uint64(max(d.Microseconds(), 0))
+	sample := micros<<durationShift | uint64(class)<<classShift | slotIsFull
+
 	i := r.written.Add(1) - 1
-	r.slots[i%uint64(len(r.slots))].Store(uint64(max(d.Microseconds(), 0))<<9 | uint64(class)<<1 | 1)
+	r.slots[i%uint64(len(r.slots))].Store(sample)
 }
 
 // drain yields the class and the seconds of each new sample, oldest first. Only one goroutine may call it at a time.
@@ -45,8 +68,17 @@ func (r *sampleRing) drain() iter.Seq2[uint8, float64] {
 	return func(yield func(uint8, float64) bool) {
 		size := uint64(len(r.slots))
 		end := r.written.Load()
-		for r.read = end - min(end-r.read, size); r.read < end; r.read++ {
-			if s := r.slots[r.read%size].Swap(0); s != 0 && !yield(uint8(s>>1), float64(s>>9)/1e6) {
+		available := min(end-r.read, size) // older samples have been overwritten
+
+		for r.read = end - available; r.read < end; r.read++ {
+			sample := r.slots[r.read%size].Swap(0)
+			if sample == 0 {
+				continue
+			}
+
+			class := uint8(sample >> classShift)
+			micros := float64(sample >> durationShift)
+			if !yield(class, micros/1e6) {
 				return
 			}
 		}

@@ -1,13 +1,13 @@
 package overload
 
 import (
-	"cmp"
 	"container/heap"
 	"container/list"
 	"time"
 )
 
-// fairQueue has the waiting requests of a gate, and the callers of the requests that have arrived under a limit.
+// fairQueue has the waiting requests of a gate, grouped by caller. It also counts the running requests of each caller,
+// if they have arrived under a limit.
 type fairQueue struct {
 	callers  map[callerKey]*caller
 	turns    callerHeap // the callers with waiting requests
@@ -19,19 +19,21 @@ type callerKey struct {
 	priority Priority
 }
 
-// caller exists as long as it has running or waiting requests.
+// caller has the requests of one caller with one priority. It exists as long as it has running or waiting requests.
 type caller struct {
 	callerKey
 	running  int
-	servedAt time.Duration
-	requests list.List // of *Request, oldest first
-	index    int       // in turns, while it has waiting requests
+	servedAt time.Duration // when its latest request started
+	requests list.List     // of the waiting *Request, oldest first
+	index    int           // its position in turns, while it has waiting requests
 }
 
+// len returns the number of waiting requests.
 func (q *fairQueue) len() int { return q.requests.Len() }
 
+// push adds a waiting request.
 func (q *fairQueue) push(r *Request) {
-	key := callerKey{r.Caller, r.Priority}
+	key := callerKey{name: r.Caller, priority: r.Priority}
 	if q.callers[key] == nil {
 		if q.callers == nil {
 			q.callers = map[callerKey]*caller{}
@@ -39,41 +41,53 @@ func (q *fairQueue) push(r *Request) {
 		q.callers[key] = &caller{callerKey: key}
 	}
 	c := q.callers[key]
-	r.caller, r.inQueue, r.inCaller = c, q.requests.PushBack(r), c.requests.PushBack(r)
+
+	r.caller = c
+	r.inQueue = q.requests.PushBack(r)
+	r.inCaller = c.requests.PushBack(r)
+
 	if c.requests.Len() == 1 {
 		heap.Push(&q.turns, c)
 	}
 	q.update(c)
 }
 
+// nextCaller returns the caller that pop serves next. The queue must not be empty.
+func (q *fairQueue) nextCaller() *caller { return q.turns.callers[0] }
+
 // pop removes the next request to serve. It counts as running until release is called.
 func (q *fairQueue) pop(now time.Duration) *Request {
-	c := q.turns.callers[0]
+	c := q.nextCaller()
 	r := q.turns.nextOf(c)
+
 	c.running++
 	c.servedAt = now
 	q.remove(r)
 	return r
 }
 
+// release stops counting a request that pop has returned.
 func (q *fairQueue) release(r *Request) {
 	r.caller.running--
 	q.update(r.caller)
 }
 
+// remove takes a waiting request out of the queue.
 func (q *fairQueue) remove(r *Request) {
 	c := r.caller
 	if c.requests.Len() == 1 {
 		heap.Remove(&q.turns, c.index)
 	}
+
 	q.requests.Remove(r.inQueue)
 	c.requests.Remove(r.inCaller)
 	r.inQueue = nil
 	r.inCaller = nil
+
 	q.update(c)
 }
 
-// update must follow each change of a caller.
+// update restores the order of the heap, or deletes a caller without requests. It must follow each change of a caller.
 func (q *fairQueue) update(c *caller) {
 	if c.requests.Len() > 0 {
 		heap.Fix(&q.turns, c.index)
@@ -82,6 +96,7 @@ func (q *fairQueue) update(c *caller) {
 	}
 }
 
+// setNewestFirst chooses whether the newest or the oldest request of a caller is served first.
 func (q *fairQueue) setNewestFirst(newestFirst bool) {
 	if q.turns.newestFirst != newestFirst {
 		q.turns.newestFirst = newestFirst
@@ -89,15 +104,20 @@ func (q *fairQueue) setNewestFirst(newestFirst bool) {
 	}
 }
 
-// victim returns the request to evict from a full queue: one with the lowest priority, of the caller with the longest
-// queue. It only compares the newest request and the oldest ones, because that is where such a caller shows.
+// victim returns the request to evict from a full queue: one with the lowest priority, from the caller with the most
+// waiting requests. It only compares the newest request and the oldest ones, because that is where such a caller shows.
 func (q *fairQueue) victim() *Request {
 	const candidates = 32
+
 	victim := q.requests.Back().Value.(*Request)
-	for e, n := q.requests.Front(), 0; e != nil && n < candidates; e, n = e.Next(), n+1 {
+	e := q.requests.Front()
+	for n := 0; e != nil && n < candidates; n++ {
 		r := e.Value.(*Request)
-		longer := cmp.Compare(r.caller.requests.Len(), victim.caller.requests.Len())
-		if cmp.Or(cmp.Compare(victim.Priority, r.Priority), longer) > 0 {
+		e = e.Next()
+
+		isLessImportant := r.Priority < victim.Priority
+		hasLongerQueue := r.Priority == victim.Priority && r.caller.requests.Len() > victim.caller.requests.Len()
+		if isLessImportant || hasLongerQueue {
 			victim = r
 		}
 	}
@@ -110,6 +130,7 @@ type callerHeap struct {
 	newestFirst bool
 }
 
+// nextOf returns the request of a caller that is served next.
 func (h *callerHeap) nextOf(c *caller) *Request {
 	if h.newestFirst {
 		return c.requests.Back().Value.(*Request)
@@ -117,8 +138,13 @@ func (h *callerHeap) nextOf(c *caller) *Request {
 	return c.requests.Front().Value.(*Request)
 }
 
+// Less prefers the higher priority, then the caller with fewer running requests, and then the caller that was served
+// longer ago. The arrival of their next requests breaks a tie.
 func (h *callerHeap) Less(i, j int) bool {
-	switch a, b := h.callers[i], h.callers[j]; {
+	a := h.callers[i]
+	b := h.callers[j]
+
+	switch {
 	case a.priority != b.priority:
 		return a.priority > b.priority
 	case a.running != b.running:
@@ -136,17 +162,21 @@ func (h *callerHeap) Len() int { return len(h.callers) }
 
 func (h *callerHeap) Swap(i, j int) {
 	h.callers[i], h.callers[j] = h.callers[j], h.callers[i]
-	h.callers[i].index, h.callers[j].index = i, j
+	h.callers[i].index = i
+	h.callers[j].index = j
 }
 
-func (h *callerHeap) Push(c any) {
-	c.(*caller).index = len(h.callers)
-	h.callers = append(h.callers, c.(*caller))
+func (h *callerHeap) Push(x any) {
+	c := x.(*caller)
+	c.index = len(h.callers)
+	h.callers = append(h.callers, c)
 }
 
 func (h *callerHeap) Pop() any {
 	last := len(h.callers) - 1
 	c := h.callers[last]
-	h.callers[last], h.callers = nil, h.callers[:last]
+
+	h.callers[last] = nil
+	h.callers = h.callers[:last]
 	return c
 }

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// state is what the tuner has done to the limit of the present experiment. The values are bits, so that a rule can
+// state is what the tuner has done to the limit for the current experiment. The values are bits, so that a rule can
 // name several.
 type state uint8
 
 const (
-	alarmed    state = 1 << iota // a gate has raised the alarm, and all keep their concurrency
+	alarmed    state = 1 << iota // a gate has raised the alarm, and all gates keep their concurrency
 	takingOver                   // the gates keep the limit of an earlier coordinator
 	probing                      // the first step down after the alarm
-	lowering
-	raising
-	resting
+	lowering                     // a later step down
+	raising                      // a step up
+	resting                      // the limit is unchanged
 
 	idle     state = 0 // there is no limit
 	anyState       = ^idle
@@ -32,14 +32,14 @@ const (
 	explained                    // the usual traffic accounts for the demand, at the latency of the early requests
 	noFlood                      // the limit before this one had room for at least half of the demand
 	slow                         // the latency is well above the baseline
-	verySlow                     // it is almost three times the baseline
-	fast                         // it is below minLatency
+	verySlow                     // the latency is almost three times the baseline
+	fast                         // the latency is below minLatency
 	canLower                     // the upstream is not fast, and each node can keep one permit
 	elastic                      // the latency has followed the limit, so requests wait inside the upstream
-	inelastic                    // it has not moved with the limit at all
-	drained                      // it is at the baseline, and not because of the limit
+	inelastic                    // the latency has not moved with the limit at all
+	drained                      // the latency is at the baseline, and not because of the limit
 	restIsOver                   // the rest has lasted long enough, or the latency has changed by half
-	calm                         // no request has waited for a long time
+	calm                         // it is long since requests last had to wait
 
 	always facts = 0
 )
@@ -48,20 +48,21 @@ const (
 type action uint8
 
 const (
-	lift     action = iota // no limit
-	rebase                 // no limit, and the present latency is the baseline
-	cut                    // to a quarter
-	stepDown               // by stepFactor
-	leapDown               // by more, the further the latency is above the baseline
-	stepUp                 // by stepFactor
-	stepBack               // up, but not beyond the limit before the last step down
+	lift     action = iota // remove the limit
+	rebase                 // remove the limit, and make the present latency the baseline
+	cut                    // lower the limit to a quarter
+	stepDown               // lower the limit by stepFactor
+	leapDown               // lower the limit more, the further the latency is above the baseline
+	stepUp                 // raise the limit by stepFactor
+	stepBack               // step up, but not beyond the limit before the last step down
 	adopt                  // keep the limit of the earlier coordinator, and trust its proof
 	rest                   // keep the limit for some experiments
-	stay                   // keep it for one more
+	stay                   // keep the limit for one more experiment
 )
 
+// rule says what the tuner does after an experiment.
 type rule struct {
-	in   state
+	in   state // one of them must be the current state
 	when facts // all of them must hold
 	then action
 }
@@ -106,6 +107,7 @@ var rules = []rule{
 	{resting, always, stay},
 }
 
+// decide returns the action of the first rule that matches.
 func decide(s state, f facts) action {
 	for _, r := range rules {
 		if r.in&s != 0 && f.has(r.when) {
@@ -115,41 +117,63 @@ func decide(s state, f facts) action {
 	return lift
 }
 
+// has reports whether f includes all of the given facts.
 func (f facts) has(all facts) bool { return f&all == all }
+
+// These are the thresholds of the facts. An excess is the logarithm of a ratio of latencies, see [detector].
+const (
+	minSamples = 4 // with fewer, an experiment has onlyErrors
+
+	drainedExcess  = 0.3 // 1.35 times the baseline
+	verySlowExcess = 1   // 2.7 times the baseline
+	extremeExcess  = 1.2 // 3.3 times the baseline
+	changedExcess  = 0.4 // 1.5 times the latency of the previous experiment, or the inverse
+
+	inelasticBelow   = 0.25
+	weakElasticity   = 0.5
+	strongElasticity = 0.8
+	drainElasticity  = 1.5 // the latency has changed by more than the limit can explain
+
+	// The upstream is calm if no experiment was saturated for calmTime plus calmLatencies times the latency.
+	calmTime      = 10 * time.Second
+	calmLatencies = 10
+)
 
 // facts describes the experiment that has just finished.
 func (t *tuner) facts(now time.Duration) facts {
-	x := &t.current
-	if x.Samples < 4 {
+	current := &t.current
+	previous := &t.previous
+	if current.Samples < minSamples {
 		return onlyErrors
 	}
-	e := x.elasticity(&t.previous)
-	excess := x.meanExcess()
-	latency := x.meanLatency()
+
+	elasticity := current.elasticity(previous)
+	excess := current.meanExcess()
+	latency := current.meanLatency()
 
 	// A step down needs stronger evidence, because a wrong one costs throughput.
-	elasticFrom := 0.8
-	if t.state == raising || excess > 1.2 {
-		elasticFrom = 0.5
+	elasticFrom := strongElasticity
+	if t.state == raising || excess > extremeExcess {
+		elasticFrom = weakElasticity
 	}
 	isStep := t.state&(probing|lowering|raising) != 0
 
 	var f facts
 	for fact, holds := range map[facts]bool{
-		mostlyLost: x.Lost > x.Samples/2 && excess >= slowExcess,
-		partlyLost: x.Lost > x.Samples/10,
-		saturated:  x.isSaturated(),
+		mostlyLost: current.Lost > current.Samples/2 && excess >= slowExcess,
+		partlyLost: current.Lost > current.Samples/10,
+		saturated:  current.isSaturated(),
 		slow:       excess >= slowExcess,
-		explained:  x.isExplained,
-		noFlood:    !t.previous.isFlooded,
-		verySlow:   excess > 1,
+		explained:  current.isExplained,
+		noFlood:    !previous.isFlooded,
+		verySlow:   excess > verySlowExcess,
 		fast:       latency <= minLatency,
-		canLower:   latency > minLatency && x.concurrency()*stepFactor >= float64(len(t.members)),
-		elastic:    isStep && e >= elasticFrom,
-		inelastic:  e < 0.25,
-		drained:    (e > 1.5 || !t.previous.isSaturated()) && excess < 0.3,
-		restIsOver: t.rest.left <= 1 || math.Abs(excess-t.previous.meanExcess()) >= 0.4,
-		calm:       !x.isSaturated() && now-t.saturatedAt > 10*time.Second+10*seconds(latency),
+		canLower:   latency > minLatency && current.concurrency()*stepFactor >= float64(len(t.members)),
+		elastic:    isStep && elasticity >= elasticFrom,
+		inelastic:  elasticity < inelasticBelow,
+		drained:    (elasticity > drainElasticity || !previous.isSaturated()) && excess < drainedExcess,
+		restIsOver: t.rest.left <= 1 || math.Abs(excess-previous.meanExcess()) >= changedExcess,
+		calm:       !current.isSaturated() && now-t.saturatedAt > calmTime+calmLatencies*seconds(latency),
 	} {
 		if holds {
 			f |= fact

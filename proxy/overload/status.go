@@ -20,8 +20,8 @@ const (
 // Status is the state of a gate, for operators.
 type Status struct {
 	Mode         Mode `json:"mode"`
-	Limit        int  `json:"limit"`         // of this node; 0: none
-	ClusterLimit int  `json:"cluster_limit"` // 0: none, or not known yet
+	Limit        int  `json:"limit"`         // the concurrent requests of this node, or 0 if there is no limit
+	ClusterLimit int  `json:"cluster_limit"` // is 0 if there is no limit, or if it is not known yet
 	Running      int  `json:"running"`
 	Waiting      int  `json:"waiting"`
 	Totals
@@ -29,11 +29,11 @@ type Status struct {
 
 // Totals count requests since the gate was created.
 type Totals struct {
-	Queued   uint64 `json:"queued"` // had to wait, or would have without [Settings.Shadow]
+	Queued   uint64 `json:"queued"` // requests that had to wait, or would have without [Settings.Shadow]
 	Rejected uint64 `json:"rejected"`
 }
 
-// CallerStatus has the requests of one caller on this node.
+// CallerStatus counts the requests of one caller on this node.
 type CallerStatus struct {
 	Name    string `json:"name"`
 	Running int    `json:"running"`
@@ -44,6 +44,7 @@ type CallerStatus struct {
 func (g *Gate) Status() Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	s := Status{
 		Mode:         Measuring,
 		Limit:        g.order.Limit,
@@ -52,6 +53,7 @@ func (g *Gate) Status() Status {
 		Waiting:      g.queue.len(),
 		Totals:       g.totals,
 	}
+
 	switch {
 	case g.order.Limit == 0:
 		s.Mode = Watching
@@ -78,6 +80,7 @@ func (g *Gate) HeaviestCallers(n int) []CallerStatus {
 		all = append(all, CallerStatus{Name: c.name, Running: c.running, Waiting: c.requests.Len()})
 	}
 	g.mu.Unlock()
+
 	slices.SortFunc(all, func(a, b CallerStatus) int {
 		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.Name, b.Name))
 	})

@@ -11,11 +11,17 @@ const (
 	// stepFactor is the ratio of two limits in a row. A smaller step would be lost in the noise.
 	stepFactor = 0.6
 
+	// cutFactor is the ratio of the largest step down.
+	cutFactor = 0.25
+
 	// slowExcess is the logarithm of a latency that is well above the baseline: by 65 %.
 	slowExcess = 0.5
 
-	neededProofs = 2  // experiments that must show a queue before requests are rejected
-	longestRest  = 27 // experiments
+	// neededProofs is how many experiments must show a queue before requests are rejected.
+	neededProofs = 2
+
+	// longestRest is the most experiments for which the tuner keeps a limit before it tries another.
+	longestRest = 27
 
 	// memberTimeout is how long a member keeps its share without a report.
 	memberTimeout = time.Second
@@ -23,67 +29,86 @@ const (
 
 // tuner finds the limit of the whole cluster, one experiment after the other. The zero value is idle.
 type tuner struct {
-	members []*member // members that reported recently
+	members []*member // the members that have reported recently
 
-	state             state
-	number            int // of the current experiment
-	current, previous experiment
+	state    state
+	number   int // of the current experiment
+	current  experiment
+	previous experiment
 
-	limit       float64
-	higherLimit float64 // before the last step down
+	limit       float64 // of the whole cluster
+	higherLimit float64 // the limit before the last step down
 	rest        restPeriod
-	proofs      int
-	saturatedAt time.Duration
-	mustRebase  bool // while idle: what to tell the gates that still report
+	proofs      int           // see [tuner.weighEvidence]
+	saturatedAt time.Duration // when the last experiment finished in which requests had to wait
+	mustRebase  bool          // the value of [Order.Rebase] for gates that still report while the tuner is idle
 }
 
-// restPeriod is counted in experiments.
+// restPeriod is a series of experiments in which the tuner keeps the limit.
 type restPeriod struct {
-	length, left int
-	limit        float64
+	length int // in experiments
+	left   int // in experiments
+	limit  float64
 }
 
-// member is the latest report of a gate. demand and callers are smoothed, so that the shares do not jump.
+// member is what the tuner knows about the gate of one node.
 type member struct {
-	Report
-	name            string
-	heardAt         time.Duration
-	demand, callers float64
+	Report  // the latest
+	name    string
+	heardAt time.Duration
+
+	// These are moving averages of Demand and Callers, so that the shares do not jump.
+	demand  float64
+	callers float64
 }
 
+// receive notes the report of a member. If the tuner is idle, the report can start an experiment.
 func (t *tuner) receive(now time.Duration, name string, r Report) {
+	const (
+		demandWindow  = 3 // reports
+		callersWindow = 10
+	)
+
 	i := slices.IndexFunc(t.members, func(m *member) bool { return m.name == name })
 	if i < 0 {
-		i, t.members = len(t.members), append(t.members, &member{name: name, demand: r.Demand, callers: r.Callers})
+		i = len(t.members)
+		t.members = append(t.members, &member{name: name, demand: r.Demand, callers: r.Callers})
 	}
+
 	m := t.members[i]
 	m.Report = r
 	m.heardAt = now
-	m.demand += (r.Demand - m.demand) / 3
-	m.callers += (r.Callers - m.callers) / 10
+	m.demand += (r.Demand - m.demand) / demandWindow
+	m.callers += (r.Callers - m.callers) / callersWindow
 
-	// A report for the last experiment only means that the gate has not heard of the end yet.
-	if t.state == idle && (r.Experiment == 0 || r.Experiment != t.number) {
-		*t = tuner{members: t.members, number: max(t.number, r.Experiment)}
-		if r.Experiment == 0 {
-			t.begin(now, alarmed, 0)
-		} else {
-			t.begin(now, takingOver, 0)
-		}
+	// A report for the last experiment only means that the gate has not yet heard that the limit is lifted.
+	isNewAlarm := r.Experiment == 0
+	isOutdated := !isNewAlarm && r.Experiment == t.number
+	if t.state != idle || isOutdated {
+		return
+	}
+
+	*t = tuner{members: t.members, number: max(t.number, r.Experiment)}
+	if isNewAlarm {
+		t.begin(now, alarmed, 0)
+	} else {
+		t.begin(now, takingOver, 0) // the gate follows the order of an earlier coordinator
 	}
 }
 
-// tick returns the orders to send, by the name of the member.
+// tick advances the current experiment. It returns the orders to send, by the name of the member.
 func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 	t.members = slices.DeleteFunc(t.members, func(m *member) bool { return now-m.heardAt > memberTimeout })
 	if len(t.members) == 0 {
 		t.state = idle
 		return nil
 	}
+
 	if t.state != idle {
 		t.measure(now)
 	}
 
+	// Without an experiment, lift the limit of the gates that still report.
 	orders := map[string]Order{}
 	if t.state == idle {
 		for _, m := range t.members {
@@ -93,18 +118,20 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 		}
 		return orders
 	}
+
+	// Members without an alarm get an order too. Otherwise they would take the capacity that the others give up.
 	var shares map[string]int
 	if !t.keepsLimits() {
 		shares = t.shares()
 	}
-	for _, name := range live { // including members without an alarm, or they would take what the others give up
+	for _, name := range live {
 		orders[name] = Order{
 			Experiment:   t.number,
 			Limit:        shares[name],
 			ClusterLimit: int(math.Round(t.limit)),
 			Collect:      t.current.phase == collecting,
 			Suspected:    t.state == alarmed,
-			Reject:       t.proofs >= neededProofs,
+			Reject:       t.isProven(),
 		}
 	}
 	return orders
@@ -113,67 +140,87 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 // keepsLimits reports whether the gates have limits that this tuner has not chosen.
 func (t *tuner) keepsLimits() bool { return t.state == alarmed || t.state == takingOver }
 
+// isProven reports whether enough experiments have shown a queue inside the upstream.
+func (t *tuner) isProven() bool { return t.proofs >= neededProofs }
+
 // measure adds the latest reports to the current experiment, and acts on its result.
 func (t *tuner) measure(now time.Duration) {
-	var sum Report
+	sum := t.sumReports()
+	if t.keepsLimits() {
+		t.limit = float64(sum.Limit)
+	}
+	t.current.advance(now, sum, t.previous.nextSize())
+
+	// If most new requests are answered as fast as usual, they have not waited inside the upstream.
+	cohort := &t.current.Cohort
+	isMostlyAnswered := cohort.Samples >= shortWindow && cohort.Ended >= cohort.Started/2
+	isFalseAlarm := t.state == alarmed && isMostlyAnswered && cohort.meanExcess() < slowExcess
+
+	switch phase := t.current.phase; {
+	case phase == overdue && t.isProven():
+		t.act(now, stepUp) // the upstream may only pause, and must not get the whole queue
+	case phase == overdue, phase == abandoned, isFalseAlarm:
+		t.state = idle
+	case phase == finished:
+		found := t.facts(now)
+		completed := t.current // act replaces it
+
+		t.weighEvidence(now, found)
+		t.act(now, decide(t.state, found))
+		t.previous = completed
+	}
+}
+
+// sumReports combines the latest reports into one for the whole cluster. Its Duration and Spread are means.
+func (t *tuner) sumReports() (sum Report) {
+	members := float64(len(t.members))
+
 	for _, m := range t.members {
 		sum.Limit += m.Limit
 		sum.Running += m.Running
 		sum.Demand += m.Demand
 		sum.Explained += m.Explained
-		sum.Duration += m.Duration / float64(len(t.members))
-		sum.Spread += m.Spread / float64(len(t.members))
+		sum.Duration += m.Duration / members
+		sum.Spread += m.Spread / members
 		if m.Experiment == t.number {
 			sum.Cohort.add(m.Cohort)
 		}
 	}
-	if t.keepsLimits() {
-		t.limit = float64(sum.Limit)
-	}
-	t.current.advance(now, sum, t.previous.nextSize())
-	// If most new requests are answered as fast as usual, they have not waited inside the upstream.
-	c := &t.current.Cohort
-	isFalseAlarm := t.state == alarmed && c.Samples >= shortWindow && c.Ended >= c.Started/2 && c.meanExcess() < slowExcess
-	switch phase := t.current.phase; {
-	case phase == overdue && t.proofs >= neededProofs: // the upstream may only pause, and must not get the whole queue
-		t.act(now, stepUp)
-	case phase == overdue, phase == abandoned, isFalseAlarm:
-		t.state = idle
-	case phase == finished:
-		f := t.facts(now)
-		x := t.current
-		t.weighEvidence(now, f)
-		t.act(now, decide(t.state, f))
-		t.previous = x
-	}
+	return sum
 }
 
-// weighEvidence counts the experiments that have shown a queue inside the upstream while requests waited at both
-// limits. Experiments that show the opposite take a proof away.
+// weighEvidence counts the proofs of an overload.
+//
+// An experiment is a proof if its latency has followed the limit while requests waited at both the old and the new
+// limit, or if requests waited and most of them were lost. An experiment that shows the opposite takes a proof away.
 func (t *tuner) weighEvidence(now time.Duration, f facts) {
+	const maxProofs = 2 * neededProofs
+
 	if f.has(saturated) {
 		t.saturatedAt = now
 	}
-	if (f.has(saturated|elastic) && t.previous.isSaturated()) || f.has(saturated|mostlyLost) {
-		t.proofs = min(t.proofs+1, 2*neededProofs)
-	} else if t.state == raising || !f.has(saturated) {
+
+	showsQueue := f.has(saturated|elastic) && t.previous.isSaturated()
+	switch {
+	case showsQueue || f.has(saturated|mostlyLost):
+		t.proofs = min(t.proofs+1, maxProofs)
+	case t.state == raising || !f.has(saturated):
 		t.proofs = max(t.proofs-1, 0)
 	}
 }
 
+// act carries out an action: it begins the next experiment, or makes the tuner idle.
 func (t *tuner) act(now time.Duration, a action) {
 	switch a {
 	case lift, rebase:
 		t.state = idle
 		t.mustRebase = a == rebase
 	case cut:
-		t.lower(now, 0.25)
+		t.lower(now, cutFactor)
 	case stepDown:
 		t.lower(now, stepFactor)
-	case leapDown: // aims at three times the baseline
-		x := &t.current
-		factor := math.Pow(3/math.Exp(x.meanExcess()), 1/max(x.elasticity(&t.previous), 1))
-		t.lower(now, min(max(factor, 0.25), stepFactor))
+	case leapDown:
+		t.lower(now, t.leapFactor())
 	case stepUp:
 		t.begin(now, raising, t.limit/stepFactor)
 	case stepBack:
@@ -181,11 +228,8 @@ func (t *tuner) act(now time.Duration, a action) {
 	case adopt:
 		t.proofs = neededProofs
 		t.begin(now, resting, t.limit)
-	case rest: // three times as long as the last one, if the experiments have led to the same limit again
-		length := 1
-		if t.rest.length > 0 && math.Abs(math.Log(t.limit/t.rest.limit)) <= 0.3 {
-			length = min(3*t.rest.length, longestRest)
-		}
+	case rest:
+		length := t.nextRestLength()
 		t.rest = restPeriod{length: length, left: length, limit: t.limit}
 		t.begin(now, resting, t.limit)
 	case stay:
@@ -196,41 +240,81 @@ func (t *tuner) act(now time.Duration, a action) {
 	}
 }
 
+// leapFactor returns the factor for the limit that should bring the latency down to three times the baseline. It lies
+// between cutFactor and stepFactor.
+func (t *tuner) leapFactor() float64 {
+	const targetSlowdown = 3
+
+	slowdown := math.Exp(t.current.meanExcess())
+	elasticity := max(t.current.elasticity(&t.previous), 1)
+	factor := math.Pow(targetSlowdown/slowdown, 1/elasticity)
+
+	return min(max(factor, cutFactor), stepFactor)
+}
+
+// nextRestLength returns for how many experiments the tuner keeps the limit. If the experiments have led to about the
+// same limit as before the last rest, this rest is three times as long.
+func (t *tuner) nextRestLength() int {
+	const (
+		growth       = 3
+		aboutTheSame = 0.3 // the logarithm of a ratio of 1.35
+	)
+
+	if t.rest.length > 0 && math.Abs(math.Log(t.limit/t.rest.limit)) <= aboutTheSame {
+		return min(growth*t.rest.length, longestRest)
+	}
+	return 1
+}
+
+// lower begins an experiment at a fraction of the limit, or of the measured concurrency if that was lower.
 func (t *tuner) lower(now time.Duration, factor float64) {
 	next := lowering
 	if t.keepsLimits() {
 		next = probing
 	}
+
 	t.higherLimit = t.limit
 	t.begin(now, next, factor*min(t.limit, t.current.concurrency()))
 }
 
-// begin starts the next experiment.
+// begin starts the next experiment. Its limit is at least one permit for each member.
 func (t *tuner) begin(now time.Duration, s state, limit float64) {
 	t.number++
-	t.state, t.limit = s, min(max(limit, float64(len(t.members))), maxNumber)
+	t.state = s
+	t.limit = min(max(limit, float64(len(t.members))), maxNumber)
+
+	// If the limit stays as it is, there is nothing to settle.
 	t.current = experiment{phase: settling, since: now}
 	if t.keepsLimits() || s == resting {
 		t.current.phase = collecting
 	}
 }
 
-// shares divides the limit in proportion to the callers of each member. What a member does not need goes to the others
-// (weighted max-min fairness), and each has at least one permit.
+// shares divides the limit between the members, in proportion to their callers. What a member does not need goes to the
+// others (weighted max-min fairness), and each member gets at least one permit.
 func (t *tuner) shares() map[string]int {
-	need := func(m *member) float64 { return 1.5*m.demand + 1 }
+	const headroom = 1.5 // times the demand
+	need := func(m *member) float64 { return headroom*m.demand + 1 }
 	weight := func(m *member) float64 { return max(m.callers, 1) }
-	slices.SortStableFunc(t.members, func(a, b *member) int { return cmp.Compare(need(a)/weight(a), need(b)/weight(b)) })
+
+	// Begin with the members that need least for each caller, so that the later ones get what is left over.
+	slices.SortStableFunc(t.members, func(a, b *member) int {
+		return cmp.Compare(need(a)/weight(a), need(b)/weight(b))
+	})
+
 	var needs, weights float64
 	for _, m := range t.members {
 		needs += need(m)
 		weights += weight(m)
 	}
+	surplus := max(t.limit/needs, 1) // if the limit exceeds all needs, they grow in proportion
+
 	left := t.limit
-	surplus := max(t.limit/needs, 1)
 	shares := map[string]int{}
 	for _, m := range t.members {
-		share := max(math.Round(min(need(m)*surplus, left*weight(m)/weights)), 1)
+		fairShare := left * weight(m) / weights
+		share := max(math.Round(min(need(m)*surplus, fairShare)), 1)
+
 		shares[m.name] = int(share)
 		left -= share
 		weights -= weight(m)
