@@ -17,13 +17,25 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
+const (
+	// maxHeaderCost bounds the cost in a header, so that the conversion to int cannot overflow.
+	maxHeaderCost = 1 << 40
+
+	// bytesPerToken is the rule of thumb that OpenAI and Google give for English text.
+	bytesPerToken = 4
+
+	// maxPromptCosts bounds the estimate of a prompt, as a multiple of the limit's cost. Images have many bytes and few
+	// tokens.
+	maxPromptCosts = 100
+)
+
 // costMeter finds the real cost of a request in a header or in the body of its response.
 type costMeter struct {
 	from     string       // as in cost_from, such as "json:usage.total_tokens"
-	json     *meter.Meter // nil: the cost is in a header, or the body is not JSON
+	json     *meter.Meter // is nil if the cost is in a header, or if the body is not JSON
 	value    int          // in tokens
-	known    bool
-	isStream bool // of events: server-sent events, NDJSON, a WebSocket or Bedrock's binary format
+	known    bool         // the response has reported value
+	isStream bool         // the body is server-sent events, NDJSON, a WebSocket or Bedrock's binary event stream
 }
 
 // HasCost reports whether a limit learns the cost of the request from the response.
@@ -39,43 +51,65 @@ func (r *Reservations) HasCostInBody() bool {
 	})
 }
 
-// ReadCosts reads the costs in the headers and in a complete body. If the body is a stream, pass its parts to
-// [Reservations.MeterBody]. It reports whether a cost can be in the body.
+// ReadCosts reads the costs in the headers and in a complete body, and reports whether a cost can be in the body. If
+// the body is a stream, pass its parts to [Reservations.MeterBody].
 func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 	for i := range r.list {
+		// Limits with the same cost_from share a meter.
 		c := costMeter{from: r.list[i].Limit.CostFrom}
-		if c.from == "" || slices.ContainsFunc(r.costs, func(other costMeter) bool { return other.from == c.from }) {
+		if c.from == "" || r.indexOfMeter(c.from) >= 0 {
 			continue
 		}
-		switch source, name, _ := strings.Cut(c.from, ":"); source {
+
+		source, name, _ := strings.Cut(c.from, ":")
+		switch source {
 		case "header":
-			n, err := strconv.ParseFloat(string(resp.Header.Peek(name)), 64)
-			c.value = int(min(math.Ceil(n), 1<<40))
-			c.known = err == nil && n >= 0
+			c.readHeader(resp, name)
 		case config.LLMTokens:
-			name = meter.LLMTokens
-			fallthrough
+			c.watchBody(resp, meter.LLMTokens)
 		case "json":
-			// Other types could contain what a client or a model has written.
-			t := mediaType(resp)
-			isEventStream := t == "text/event-stream"
-			isJSON := strings.HasSuffix(t, "json")
-			if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
-				c.json = meter.New(name, isEventStream)
-				isInBody = true
-			}
-			isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
-			isBedrockStream := t == "application/vnd.amazon.eventstream"
-			c.isStream = isEventStream || strings.HasSuffix(t, "ndjson") || isWebSocket || isBedrockStream
+			c.watchBody(resp, name)
 		}
+
+		isInBody = isInBody || c.json != nil
 		r.costs = append(r.costs, c)
 	}
+
 	if isInBody && !resp.IsBodyStream() {
 		r.MeterBody(resp.Body())
 	}
 	return isInBody
 }
 
+// indexOfMeter returns the index in r.costs of the meter for a value of cost_from, or -1.
+func (r *Reservations) indexOfMeter(from string) int {
+	return slices.IndexFunc(r.costs, func(c costMeter) bool { return c.from == from })
+}
+
+// readHeader takes the cost from a response header, and rounds it up.
+func (c *costMeter) readHeader(resp *fasthttp.Response, name string) {
+	n, err := strconv.ParseFloat(string(resp.Header.Peek(name)), 64)
+	c.value = int(min(math.Ceil(n), maxHeaderCost))
+	c.known = err == nil && n >= 0
+}
+
+// watchBody prepares to find the cost in the body, with an expression for [meter.New]. The body must be uncompressed
+// JSON or server-sent events. Other types could contain text that a client or a model has written.
+func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
+	contentType := mediaType(resp)
+	isEventStream := contentType == "text/event-stream"
+	isJSON := strings.HasSuffix(contentType, "json")
+	if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
+		c.json = meter.New(expression, isEventStream)
+	}
+
+	isNDJSON := strings.HasSuffix(contentType, "ndjson")
+	isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
+	isBedrockStream := contentType == "application/vnd.amazon.eventstream"
+	c.isStream = isEventStream || isNDJSON || isWebSocket || isBedrockStream
+}
+
+// mediaType returns the Content-Type of a response in lower case, without parameters.
 func mediaType(resp *fasthttp.Response) string {
 	contentType, _, _ := bytes.Cut(resp.Header.ContentType(), []byte(";"))
 	return strings.ToLower(string(bytes.TrimSpace(contentType)))
@@ -90,17 +124,12 @@ func (r *Reservations) MeterBody(part []byte) {
 	}
 }
 
-const (
-	bytesPerToken = 4 // the rule of thumb that OpenAI and Google give for English text
-	// maxPromptCosts bounds the estimate of a prompt, as a multiple of cost. Images have many bytes and few tokens.
-	maxPromptCosts = 100
-)
-
-// commitRealCost charges what a forwarded request has cost. It is unknown if the response should contain the cost, but
-// does not.
+// commitRealCost charges what a forwarded request has cost. If the response should report the cost but does not, the
+// cost is unknown, and the reserved tokens stay charged. For a language model, it is estimated instead.
 func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result) {
-	limit := taken.Limit
-	switch limit.CostFrom {
+	// The gateway measures these two costs itself.
+	from := taken.Limit.CostFrom
+	switch from {
 	case "bytes":
 		taken.CommitCost(int(result.BytesSent), true)
 		return
@@ -110,15 +139,16 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 	}
 
 	var c costMeter
-	if i := slices.IndexFunc(r.costs, func(c costMeter) bool { return c.from == limit.CostFrom }); i >= 0 {
+	if i := r.indexOfMeter(from); i >= 0 {
 		c = r.costs[i]
 	}
 	if c.json != nil {
 		c.value, c.known = c.json.Value()
 	}
 
-	hasGivenUp := errors.Is(result.Err, context.Canceled) || (result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout)
-	if limit.CostFrom == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
+	hasTimedOut := result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout
+	hasGivenUp := errors.Is(result.Err, context.Canceled) || hasTimedOut
+	if from == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
 		tokens, isEstimate := c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp)
 		if isEstimate {
 			taken.CommitEstimate(tokens)
@@ -128,7 +158,8 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 		return
 	}
 
-	// Upstreams report no cost with an error. If the gateway or the client has given up, the cost is unknown.
+	// Upstreams report no cost with an error, so such a request is free. If the gateway or the client has given up, the
+	// cost is unknown.
 	isUpstreamError := result.Err == nil && result.Status >= fasthttp.StatusBadRequest
 	taken.CommitCost(c.value, c.known || isUpstreamError)
 }
@@ -143,7 +174,7 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 		return false
 	}
 
-	// The request that starts a background job can end before its usage is known, so reading the result pays for it.
+	// The request that starts a background job can finish before its usage is known, so reading the result pays for it.
 	// Otherwise, any client could get its tokens for free. No node knows whether a job was paid for already.
 	for _, c := range r.costs {
 		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
@@ -154,6 +185,7 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 		}
 	}
 
+	// Any parameter other than these options could be a prompt.
 	parameters, err := url.ParseQuery(strings.TrimPrefix(result.Query, "?"))
 	options := []string{"api-version", "include", "include[]", "include_obfuscation", "starting_after", "stream"}
 	for _, name := range options {
@@ -162,19 +194,22 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 	return err == nil && len(parameters) == 0
 }
 
-// llmTokens returns the usage that a language model has reported, or an estimate: clients can ask for a stream without
-// usage, or leave before it. Some servers send zeros instead of no usage.
+// llmTokens returns the usage that a language model has reported, or an estimate. cost is the cost in the configuration.
+//
+// An estimate is needed because clients can ask for a stream without usage, or disconnect before it arrives. Some
+// servers also send zeros instead of no usage.
 func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) (tokens int, isEstimate bool) {
-	events := 0
-	hasError := false
-	hasContent := false
+	var events int
+	var hasError, hasContent bool
 	if c.isStream && c.json != nil {
 		events, hasError, hasContent = c.json.Events()
 	}
+
 	switch {
 	case hasError && !hasContent:
 		return 0, false
-	case hasError || isCutShort || (c.isStream && c.value == 0): // a broken stream may have reported only its input
+	case hasError || isCutShort || (c.isStream && c.value == 0):
+		// A broken stream may have reported only its input. So estimate the prompt, and count a token for each event.
 		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
 		return max(c.value, max(cost, prompt)+events), true
 	case c.value == 0:

@@ -1,5 +1,5 @@
 // Package limits applies the limits of the configuration to a request: rates, quotas, concurrency and
-// failed logins. Package limiter and its subpackages count. This one decides which buckets a request is
+// failed logins. Package limiter and its subpackages do the counting. This package decides which buckets a request is
 // charged to, and what stays charged.
 //
 // A [Set] is the compiled configuration, with one [Route] for each route. A request has one [Reservations], which goes
@@ -12,7 +12,7 @@
 //  5. [Reservations.Settle] commits or refunds each reservation exactly once.
 //
 // A request that one limit rejects is charged to none. Otherwise, a client that is always rejected could use up a
-// limit that it shares with others. Only the rates that ReserveByAddress has charged to the address stay charged.
+// limit that it shares with others. The exception is the rates that ReserveByAddress has charged to the address.
 //
 // A quota is also refunded if the gateway fails an admitted request without having sent it.
 package limits

@@ -10,10 +10,10 @@ type Check struct {
 	About     string `json:"about"`   // what it allows, in words
 	IsShadow  bool   `json:"shadow,omitempty"`
 	IsReached bool   `json:"reached"`       // no earlier step rejects the request
-	Key       string `json:"key,omitempty"` // of the bucket, if the limit is reached
+	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
 }
 
-// pretend lists buckets without charging them.
+// pretend notes that a dry run has reached these buckets, without charging them.
 func (r *Reservations) pretend(buckets ...limiter.Bucket) {
 	for _, b := range buckets {
 		r.list = append(r.list, limiter.Reservation{Limit: b.Limit, Key: b.Key})
@@ -25,17 +25,21 @@ func (r *Reservations) Checks() (checks []Check) {
 	if r.route == nil {
 		return nil
 	}
-	for _, l := range r.appendApplicable(nil, r.route.All, r.route.set.plan(r.caller.Principal)) {
+
+	plan := r.route.set.plan(r.caller.Principal)
+	for _, l := range r.appendApplicable(nil, r.route.All, plan) {
 		check := Check{Setting: string(l.setting), About: l.Config.String(), IsShadow: l.Shadow}
 		if l.Config.NumberFrom != "" {
 			check.About += ", or the number in " + l.Config.NumberFrom
 		}
+
 		for _, taken := range r.list {
 			if l.owns(taken.Limit) {
 				check.IsReached = true
 				check.Key = taken.Key
 			}
 		}
+
 		checks = append(checks, check)
 	}
 	return checks

@@ -15,12 +15,14 @@ import (
 // Enforcer has the state of all kinds of limits. It survives every reload, and is safe for concurrent use.
 type Enforcer struct {
 	limiter    *limiter.Limiter // rates and quotas
-	semaphores *semaphore.Set
-	logins     *lockout.Lockout
+	semaphores *semaphore.Set   // concurrency limits
+	logins     *lockout.Lockout // the configured limits for failed logins
 
-	// The built-in limits have tables of their own, so that a flood from many addresses evicts nobody from logins.
-	failedAuth, floods *lockout.Lockout
-	floodLimit         *limiter.Limit
+	// The two built-in limits of failed_auth.go have tables of their own, so that a flood from many addresses evicts
+	// nobody from logins.
+	failedAuth *lockout.Lockout
+	floods     *lockout.Lockout
+	floodLimit *limiter.Limit
 
 	now  func() time.Time
 	seed maphash.Seed // for the fingerprints in [Reservations.RejectedBy]
@@ -29,8 +31,15 @@ type Enforcer struct {
 // NewEnforcer returns an Enforcer that uses l and its Redis. The caller must call [Enforcer.Close] before it closes l.
 func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *Enforcer {
 	redis, health := l.Redis()
-	shared := lockout.Options{Redis: redis, Health: health, Metrics: l, Cluster: l.Cluster, Now: now}
+	shared := lockout.Options{
+		Redis:   redis,
+		Health:  health,
+		Metrics: l,
+		Cluster: l.Cluster,
+		Now:     now,
+	}
 	local := lockout.Options{Now: now}
+
 	return &Enforcer{
 		limiter:    l,
 		semaphores: semaphore.New(l, log),
@@ -43,7 +52,7 @@ func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *
 	}
 }
 
-// Mode returns [limiter.Limiter.Mode].
+// Mode says whether Redis or this node decides; see [limiter.Limiter.Mode].
 func (e *Enforcer) Mode() string { return e.limiter.Mode() }
 
 // Retain evicts the state of the limits that are not in s.
@@ -54,8 +63,8 @@ func (e *Enforcer) Retain(s *Set) {
 var errNotShared = errors.New("the usage is unknown and was not changed, because this cluster has no Redis, " +
 	"so each node counts on its own")
 
-// Refund handles GET and POST /limits/NAME for a bucket of [Set.LookUp], see [limiter.Limiter.Refund]. Permits cannot
-// be refunded.
+// Refund puts tokens back into a bucket that [Set.LookUp] has returned, and returns its state afterwards. It serves GET
+// and POST /limits/NAME; see [limiter.Limiter.Refund]. Permits cannot be refunded, so for them it only reads the state.
 func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketState, error) {
 	redis, _ := e.limiter.Redis()
 	if redis == nil && e.limiter.Cluster().Members > 1 {
@@ -63,7 +72,7 @@ func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketS
 	}
 
 	for _, l := range s.All {
-		if l.failures != nil && (b.Limit.ID == l.ID || b.Limit.ID == l.byIP.ID) {
+		if l.countsFailures() && l.owns(b.Limit) {
 			return e.logins.Refund(l.failureBucket(b), tokens)
 		}
 	}
@@ -73,7 +82,7 @@ func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketS
 	return e.limiter.Refund(b, tokens)
 }
 
-// EndWaits ends the wait of all requests that cannot start within this time, because the node stops.
+// EndWaits rejects all queued requests that cannot start within the given time. The node calls it when it shuts down.
 func (e *Enforcer) EndWaits(after time.Duration) {
 	e.limiter.EndWaits(after)
 	e.semaphores.EndWaits(after)

@@ -21,14 +21,16 @@ type Limit struct {
 	limiter.Limit
 
 	Config *config.RateLimit
-	// byIP counts the requests without the user, header or claim of the limit. It has an ID of its own, so that no user
-	// name can look like an address.
-	byIP     limiter.Limit
+
+	// byIP counts the requests that lack the user, header or claim of the limit, by their address. It has an ID of its
+	// own, so that no user name can look like an address.
+	byIP limiter.Limit
+
 	keys     []key
-	cost     int // in tokens
-	number   int // index of the claim that replaces the number of the limit; -1: none
-	except   clientip.Networks
-	failures []int // the statuses that count; nil: the limit counts all requests
+	cost     int               // of one request, in tokens
+	number   int               // the index in [Set.Claims] of the claim in number_from, or -1
+	except   clientip.Networks // the clients that are exempt
+	failures []int             // the statuses that count as failed logins, or nil if the limit counts all requests
 
 	variesByCaller bool         // see [Set.Find]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
@@ -39,21 +41,24 @@ type Limit struct {
 type key struct {
 	reqvalue.Name
 
-	scope    string
-	isSecret bool // the value can contain credentials
+	scope    string // such as [limiter.ScopeUser]
+	isSecret bool   // the value can contain credentials
 }
 
 // Values reads the request of a [Caller].
 type Values interface {
-	// LimitKey returns a request value, or "", and whether it is in the place of an API key. It removes other values of
-	// the same name from the request. Otherwise, a client could be counted as one tenant and served as another.
+	// LimitKey returns a request value, or "", and whether it comes from a header or parameter for API keys. It removes
+	// other values with the same name from the request. Otherwise, a client could be counted as one tenant and served as
+	// another.
 	LimitKey(reqvalue.Name) (value string, isAPIKey bool)
-	// APIKeys returns a text that identifies all that the request has in the headers and the query parameter for API
-	// keys. It is empty if there is nothing.
+
+	// APIKeys returns a text that identifies everything in the request's headers and query parameter for API keys. It
+	// is empty if there is nothing.
 	APIKeys() []byte
 }
 
-// newLimit compiles a limit. owner is the ID of its route or plan. claims lists the claims that a principal keeps.
+// newLimit compiles a limit. owner is the ID of its route or plan, and path is where it is in the configuration. claims
+// lists the claims that a principal keeps.
 func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{
 		Limit:    c.Limit(owner),
@@ -67,16 +72,20 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 		l.number = slices.Index(claims, claim)
 	}
 	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
+
 	l.byIP = l.Limit
 	l.byIP.ID = "ip:" + l.ID
+
 	for _, text := range c.KeyBy {
-		name, _ := reqvalue.ParseName(text) // the zero Name for global
+		name, _ := reqvalue.ParseName(text) // "global" gives the zero Name
 		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: IsSecret(name)})
 	}
+
 	l.errExceeded = l.problem().Because("%w", l.describe())
 	return l
 }
 
+// problem returns what a client is told when it exceeds the limit.
 func (l *Limit) problem() *problem.Problem {
 	switch l.Kind {
 	case limiter.Quota:
@@ -90,24 +99,42 @@ func (l *Limit) problem() *problem.Problem {
 // describe returns the setting of the limit and its value, as the cause of a rejection.
 func (l *Limit) describe() error { return setting.Errorf("%s is %s", l.setting, l.Config.Settings()) }
 
+// countsFailures reports whether the limit counts failed logins instead of all requests.
+func (l *Limit) countsFailures() bool { return l.failures != nil }
+
+// hasNumberFromClaim reports whether a claim of the caller can replace the configured rate, quota or concurrency.
+func (l *Limit) hasNumberFromClaim() bool { return l.number >= 0 }
+
 // isByAddress reports whether the limit counts all requests together, or by address only.
 func (l *Limit) isByAddress() bool {
-	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, func(k key) bool { return k.scope != limiter.ScopeIP })
+	isOtherKey := func(k key) bool { return k.scope != limiter.ScopeIP }
+	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey)
+}
+
+// isPlainRatePerAddress reports whether the limit is an enforced rate with a fixed cost, whose only key is the address.
+func (l *Limit) isPlainRatePerAddress() bool {
+	isPerAddress := l.Scope == limiter.ScopeIP && len(l.keys) == 1
+	return isPerAddress && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow
 }
 
 // needsUser reports whether the limit can only find its bucket after authentication.
 func (l *Limit) needsUser() bool {
-	return l.number >= 0 || slices.ContainsFunc(l.keys, func(k key) bool { return k.scope == limiter.ScopeUser || k.scope == limiter.ScopeClaim })
+	isIdentity := func(k key) bool { return k.scope == limiter.ScopeUser || k.scope == limiter.ScopeClaim }
+	return l.hasNumberFromClaim() || slices.ContainsFunc(l.keys, isIdentity)
 }
 
 // owns reports whether a bucket with this limit belongs to l, whatever the caller's key and number are.
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
 
-// withNumber returns the limit of one caller. Its burst has the same proportion to the rate as in the configuration.
+// withNumber returns a copy of a limit in which n replaces the rate, quota or concurrency. The burst of a rate keeps its
+// proportion. For example, a rate of 10 with a burst of 20 becomes 50 with a burst of 100.
 func withNumber(l *limiter.Limit, n int) *limiter.Limit {
 	own := *l
+
 	if own.Kind == limiter.TokenBucket {
-		own.Rate, own.Capacity = n, max(int(math.Round(float64(l.Capacity)*float64(n)/float64(l.Rate))), 1)
+		burst := math.Round(float64(l.Capacity) * float64(n) / float64(l.Rate))
+		own.Rate = n
+		own.Capacity = max(int(burst), 1)
 	} else {
 		own.Capacity = n
 	}
@@ -160,9 +187,12 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 			part = r.ipKey()
 			isIncomplete = true
 		}
+
+		// Escape the separator, so that different values never give the same key.
 		if len(l.keys) > 1 && strings.ContainsAny(part, ",%") {
 			part = strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
 		}
+
 		if i > 0 {
 			part = joined + "," + part
 		}
@@ -176,25 +206,30 @@ func (r *Reservations) keyValue(k *key) string {
 	if k.Kind == reqvalue.IP {
 		return r.ipKey()
 	}
+
+	// Secrets are hashed, because bucket keys appear on the admin port, in the audit log and in Redis.
 	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
-	if (k.isSecret || isAPIKey) && value != "" { // keys appear on the admin port, in the audit log and in Redis
+	if (k.isSecret || isAPIKey) && value != "" {
 		return secret.Hash(value)
 	}
 	return value
 }
 
-// RemoveRepeatedKeys removes now what [Values.LimitKey] may remove later. Call it before others authorize the request:
-// they may read the last of two values, while the upstream gets only the first.
+// RemoveRepeatedKeys removes the repeated values that [Values.LimitKey] would otherwise remove later. Call it before a
+// middleware or a service authorizes the request. They may read the last of two values, while the upstream gets only the
+// first.
 func (r *Reservations) RemoveRepeatedKeys() {
 	for _, name := range r.route.clientKeys {
 		r.caller.Values.LimitKey(name)
 	}
 }
 
-// IsSecret reports whether a request value can contain credentials. It does not know where API keys are.
+// IsSecret reports whether a request value can contain credentials. It does not know which headers and parameters
+// are configured for API keys.
 func IsSecret(name reqvalue.Name) bool {
 	return name.Kind == reqvalue.Cookie || name.Kind == reqvalue.URI ||
 		(name.Kind != reqvalue.Claim && header.IsCredential(name.Field))
 }
 
+// ipKey returns the bucket key for the caller's address.
 func (r *Reservations) ipKey() string { return r.route.set.addresses.LimitKey(r.caller.IP) }

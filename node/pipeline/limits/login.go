@@ -16,16 +16,19 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// A limit with cost_from: "status:401,403" counts failed logins: requests whose credentials the gateway, a
-// middleware or the upstream has rejected. Package lockout counts them. This file decides what a login is
-// in HTTP, and how it has ended.
+// A limit with cost_from: "status:401,403" counts failed logins: requests whose credentials the gateway, a middleware
+// or the upstream has rejected. Package lockout counts them. This file decides what a login is in HTTP, and whether it
+// has failed.
 
 // login is a request as the limits for failed logins see it.
 type login struct {
 	lockout.Request
 
-	awaitsChallenge bool // it has no credentials in a header, and is not a form
-	attempts        []attempt
+	// awaitsChallenge means that the request has no credentials in a header, and is not a form. A 401 may then merely ask
+	// the client for its password.
+	awaitsChallenge bool
+
+	attempts []attempt
 }
 
 // attempt is a login under one limit.
@@ -36,28 +39,46 @@ type attempt struct {
 	decision limiter.Decision
 }
 
-// readLogin finds out whether a request can have a password, in a header or in a form.
+// readLogin finds out whether a request can have a password, in a header or in a form. If the only credentials are in
+// headers, it also takes their fingerprint.
 func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
+	const chunked = -1 // fasthttp's content length for a chunked body
+
 	h := c.Header
-	keys := c.Values.APIKeys()
-	inHeader := len(keys) > 0 || // a key in the query counts as one in a header
-		slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool { return len(value) > 0 })
-	hasBody := h.ContentLength() > 0 || h.ContentLength() == -1 // chunked
-	isForm := h.IsPost() || c.HasMethodOverride || (hasBody && (h.IsGet() || h.IsHead()))
-	l.CanFail = inHeader || isForm || hasBody || (!h.IsGet() && !h.IsHead() && !h.IsOptions())
+	keys := c.Values.APIKeys() // a key in the query counts as one in a header
+	isSet := func(value []byte) bool { return len(value) > 0 }
+	inHeader := len(keys) > 0 || slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), isSet)
+
+	hasBody := h.ContentLength() > 0 || h.ContentLength() == chunked
+	isGetOrHead := h.IsGet() || h.IsHead()
+	isForm := h.IsPost() || c.HasMethodOverride || (hasBody && isGetOrHead)
+	isSafeMethod := isGetOrHead || h.IsOptions()
+
+	l.CanFail = inHeader || isForm || hasBody || !isSafeMethod
 	l.awaitsChallenge = !inHeader && !isForm
+
+	// A request with a body gets no fingerprint. Otherwise, known credentials in the header would let a client try
+	// passwords in the body.
 	if !inHeader || isForm || hasBody {
-		return l // no fingerprint, because a password in the body would ride on the credentials in the header
+		return l
 	}
-	credentials := append(binary.AppendUvarint(make([]byte, 0, 512), uint64(len(keys))), keys...)
+
+	// For the same reason, the fingerprint covers all headers with credentials, including cookies.
+	credentials := appendWithLength(make([]byte, 0, 512), keys)
 	for name, value := range header.Fields(h) {
-		if header.IsCredential(name) { // all of them, for the same reason; also cookies
-			credentials = append(binary.AppendUvarint(credentials, uint64(len(name))), name...)
-			credentials = append(binary.AppendUvarint(credentials, uint64(len(value))), value...)
+		if header.IsCredential(name) {
+			credentials = appendWithLength(credentials, name)
+			credentials = appendWithLength(credentials, value)
 		}
 	}
 	l.Credentials = logins.Fingerprint(credentials)
 	return l
+}
+
+// appendWithLength appends the length of part and then part, so that different lists of parts never look alike.
+func appendWithLength(to, part []byte) []byte {
+	to = binary.AppendUvarint(to, uint64(len(part)))
+	return append(to, part...)
 }
 
 // ReserveLogin rejects a caller who is locked out, before anybody checks the credentials. Otherwise, the caller could
@@ -72,10 +93,11 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 	if !r.route.countsFailures {
 		return nil
 	}
+
 	for _, list := range lists {
 		for _, l := range list {
 			isBegun := slices.ContainsFunc(r.login.attempts, func(a attempt) bool { return a.limit.ID == l.ID })
-			if l.failures == nil || isBegun || l.except.Contains(r.caller.IP) {
+			if !l.countsFailures() || isBegun || l.except.Contains(r.caller.IP) {
 				continue
 			}
 			if err := r.beginAttempt(l); err != nil {
@@ -86,6 +108,7 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 	return nil
 }
 
+// beginAttempt checks one limit for failed logins. It may first wait for other logins of the caller to finish.
 func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
 	bucket := r.bucket(l)
@@ -93,30 +116,41 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 		r.pretend(bucket)
 		return nil
 	}
+
 	a, isQueued := e.logins.Begin(l.failureBucket(bucket), r.login.Request)
 	r.login.attempts = append(r.login.attempts, attempt{Attempt: a, limit: l})
+
 	if isQueued {
-		if err := r.caller.Queue.Wait(a); errors.Is(err, limiter.ErrTooLong) {
-			r.recordLockoutDecision(limiter.Decision{Limit: bucket.Limit, Source: limiter.SourceLocal, RetryAfter: time.Second})
+		err := r.caller.Queue.Wait(a)
+		if errors.Is(err, limiter.ErrTooLong) {
+			r.recordLockoutDecision(limiter.Decision{
+				Limit:      bucket.Limit,
+				Source:     limiter.SourceLocal,
+				RetryAfter: time.Second,
+			})
 			r.rejection = rejection{name: l.Name, key: bucket.Key, keys: l.keys}
-			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %w", l.describe())
-		} else if err != nil {
+			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %w",
+				l.describe())
+		}
+		if err != nil {
 			return err
 		}
 	}
+
 	start := e.now()
-	d := a.Check()
-	d.Took = e.now().Sub(start)
-	r.traceCheck(&d)
-	r.login.attempts[len(r.login.attempts)-1].decision = d
-	r.recordLockoutDecision(d)
+	decision := a.Check()
+	decision.Took = e.now().Sub(start)
+	r.traceCheck(&decision)
+
+	r.login.attempts[len(r.login.attempts)-1].decision = decision
+	r.recordLockoutDecision(decision)
 	if !r.Decision.Allowed {
 		return r.reject(bucket)
 	}
 	return nil
 }
 
-// failureBucket returns a bucket of the limit as package lockout needs it.
+// failureBucket converts a bucket of the limit to the type of package lockout.
 func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
 	return lockout.Bucket{
 		Limit:      b.Limit,
@@ -130,18 +164,21 @@ func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
 // limit leaves the request allowed.
 func (r *Reservations) recordLockoutDecision(d limiter.Decision) {
 	r.enforcer.limiter.Count(d.Limit, d.Allowed, d.Source)
+
 	switch {
 	case d.Limit.Shadow && !d.Allowed:
 		d = limiter.Decision{Allowed: true, Shadow: d.Limit, Source: d.Source, Took: d.Took}
-	case d.Allowed && (d.Limit.Shadow || d.Limit.Scope == limiter.ScopeGlobal): // clients must not learn about these
+	case d.Allowed && (d.Limit.Shadow || d.Limit.Scope == limiter.ScopeGlobal):
+		// Clients must not learn about these limits from the headers.
 		d = limiter.Decision{Allowed: true, Source: d.Source, Took: d.Took}
 	}
+
 	d.Join(&r.Decision)
 	r.Decision = d
 }
 
-// SettleLogin ends the attempts of the request; only Status, Err, Header and IsAbandoned of the result are read. Call
-// it as soon as the status is known, because the body can be a stream that never ends.
+// SettleLogin tells the limits for failed logins whether the login has failed. It reads only Status, Err, Header and
+// IsAbandoned of the result. Call it as soon as the status is known, because the body can be an endless stream.
 func (r *Reservations) SettleLogin(result Result) {
 	for _, a := range r.login.attempts {
 		switch {
@@ -161,8 +198,8 @@ func (r *Reservations) SettleLogin(result Result) {
 	}
 }
 
-// mayHaveFailed reports whether a request that has ended with err may have had a wrong password or key. A request
-// without credentials has not, nor one with an expired token, nor one whose user lacks a permission.
+// mayHaveFailed reports whether a request with the error err may have had a wrong password or key. That is not the case
+// if it had no credentials or an expired token, or if its user lacks a permission.
 func (r *Reservations) mayHaveFailed(err error) bool {
 	if err == nil || errors.Is(err, ErrMiddleware) {
 		return r.login.CanFail
@@ -175,6 +212,7 @@ func isChallenge(result *Result) bool {
 	if result.Status != fasthttp.StatusUnauthorized {
 		return false
 	}
+
 	for _, line := range result.Header.PeekAll(fasthttp.HeaderWWWAuthenticate) {
 		for challenge := range bytes.SplitSeq(line, []byte(",")) {
 			scheme, _, _ := bytes.Cut(bytes.TrimSpace(challenge), []byte(" "))

@@ -12,14 +12,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// ErrUnknownLimit is wrapped by an error of [Set.LookUp].
+// ErrUnknownLimit is wrapped by the error of [Set.LookUp] if no limit has the name.
 var ErrUnknownLimit = errors.New("no limit")
 
 // Lookup is the bucket that an operator has named.
 type Lookup struct {
 	Bucket         limiter.Bucket
 	VariesByCaller bool   // see [Set.Find]
-	User           string // the user in the key; empty: there is none
+	User           string // the user in the key, or "" if there is none
 	// AnonymousID is set if the key has an address in place of a user or value. It is the ID of the limit that counts
 	// the requests without that user or value.
 	AnonymousID string
@@ -29,7 +29,7 @@ type Lookup struct {
 }
 
 // LookUp returns the bucket for the name or ID of a limit and a key. A key that no request can have would always show
-// an unused bucket, so it is refused with a [check.FieldError]. Any other error wraps [ErrUnknownLimit].
+// an unused bucket, so it is rejected with a [check.FieldError]. Any other error wraps [ErrUnknownLimit].
 func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	limit, variesByCaller := s.Find(name)
 	if limit == nil {
@@ -50,8 +50,6 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		return Lookup{}, check.Errorf("key", "must be the user, address or value that is limited, got nothing")
 	}
 
-	isAnonymous := limit.ID == owner.byIP.ID
-
 	parts := []string{bucketKey}
 	if len(owner.keys) > 1 {
 		parts = strings.Split(bucketKey, ",")
@@ -61,6 +59,8 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 			len(owner.keys), strings.Join(owner.Config.KeyBy, ","), len(parts))
 	}
 
+	// Check each part of the key, and write addresses as the buckets have them.
+	isAnonymous := limit.ID == owner.byIP.ID
 	for i, k := range owner.keys {
 		address, isAddress := s.parseAddress(parts[i])
 		switch {
@@ -94,7 +94,8 @@ func (s *Set) ownerOf(limit *limiter.Limit) *Limit {
 	return s.byID[limit.ID]
 }
 
-// parseAddress returns the bucket key of an address. An IPv6 address is counted with its network, which it accepts too.
+// parseAddress returns the bucket key of an address. An IPv6 address is counted with its network, so text can also be
+// that network, such as 2001:db8::/64.
 func (s *Set) parseAddress(text string) (bucketKey string, ok bool) {
 	host, bits, isNetwork := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(host)

@@ -13,28 +13,32 @@ import (
 
 // rejection is the bucket that has rejected a request. The zero value means that none has.
 type rejection struct {
-	id   string // limit ID, for [Set.Find]
-	name string // limit name, as in the RateLimit-Policy header
-	key  string // can contain secrets
+	id   string // the ID of the limit, for [Set.Find]
+	name string // the name of the limit, as in the RateLimit-Policy header
+	key  string // the key of the bucket, which can contain secrets
 	keys []key  // what the parts of key are
 }
 
 // reject notes the bucket for the access log, and returns the error of its limit.
 func (r *Reservations) reject(b limiter.Bucket) error {
+	// Find the configured limit. The bucket may have a copy of it, for an address or with the caller's own number.
 	var stack [8]*Limit
 	candidates := r.appendApplicable(stack[:0], r.route.All, r.route.set.plan(r.caller.Principal))
 	l := candidates[slices.IndexFunc(candidates, func(l *Limit) bool { return l.owns(b.Limit) })]
 
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
-	refusal := l.problem()
+
+	visible := l.problem()
 	if r.Decision.Unconfirmed {
-		refusal = problem.QuotaUnavailable
+		visible = problem.QuotaUnavailable
 	}
+
 	switch {
 	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
-		return refusal.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
+		return visible.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
-		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w", l.describe())
+		return visible.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w",
+			l.describe())
 	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [withNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
@@ -61,6 +65,7 @@ func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {
 		return r.rejection.name, r.rejection.key
 	}
+
 	parts := strings.SplitN(r.rejection.key, ",", len(keys))
 	address := r.ipKey()
 	for i, part := range parts {

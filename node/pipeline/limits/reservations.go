@@ -23,9 +23,9 @@ import (
 type Caller struct {
 	IP                netip.Addr
 	Header            *fasthttp.RequestHeader
-	Principal         *auth.Principal // without a user until the request is authenticated
+	Principal         *auth.Principal // has no user until the request is authenticated
 	Values            Values
-	HasMethodOverride bool
+	HasMethodOverride bool // a header such as X-HTTP-Method-Override names another method
 	Span              *telemetry.Span
 	Queue             Queue
 	IsDryRun          bool // every limit admits the request, and none is charged; see [Reservations.Checks]
@@ -33,7 +33,7 @@ type Caller struct {
 
 // Queue lets the owner of a request account for it while it waits.
 type Queue interface {
-	// Wait calls Wait or Leave of the waiter. An error rejects the request.
+	// Wait must call either Wait or Leave of the waiter. If it returns an error, the request is rejected.
 	Wait(limiter.Waiter) error
 }
 
@@ -49,9 +49,9 @@ type Reservations struct {
 	login    login
 
 	phase     phase
-	list      []limiter.Reservation
-	permits   []*semaphore.Permit
-	early     int // how many of list were made up to ReserveByAddress
+	list      []limiter.Reservation // of rates and quotas
+	permits   []*semaphore.Permit   // of concurrency limits
+	early     int                   // how many elements list had when ReserveByAddress returned
 	costs     []costMeter
 	rejection rejection
 }
@@ -60,16 +60,18 @@ type Reservations struct {
 type phase uint8
 
 const (
-	begun phase = iota
-	passedByAddress
-	admitted // it has passed all limits and queues
+	begun           phase = iota
+	passedByAddress       // it has passed [Reservations.ReserveByAddress]
+	admitted              // it has passed all limits and queues
 )
 
-// Begin must be called before anything is reserved, while the header is as the client has sent it.
+// Begin names the route and the caller. It must be called before anything is reserved, while the header is as the
+// client has sent it.
 func (r *Reservations) Begin(e *Enforcer, route *Route, caller Caller) {
 	r.enforcer = e
 	r.route = route
 	r.caller = caller
+
 	if route.countsFailures && !caller.IsDryRun {
 		r.login = readLogin(&caller, e.logins)
 	}
@@ -82,18 +84,20 @@ func (r *Reservations) Reset() {
 	*r = Reservations{list: r.list[:0], permits: r.permits[:0]}
 }
 
-// ReserveByAddress checks the global limit and the limits by address. It protects work that comes before the user is
-// known for certain, such as middleware. If that work ends the request, the address stays charged.
+// ReserveByAddress checks the global limits and the limits by address. It protects work that comes before the user is
+// known for certain, such as middleware. If that work answers or rejects the request, the address stays charged.
 func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 	if err := r.reserve(ctx, r.route.byAddress); err != nil {
 		return err
 	}
-	r.phase, r.early = passedByAddress, len(r.list)
+
+	r.phase = passedByAddress
+	r.early = len(r.list)
 	return nil
 }
 
 // Reserve checks the remaining limits of the route, and the limits of the user's plan. It returns when the request may
-// start, or with an error of package problem or of the [Queue]. The deadline of ctx bounds the time in queues.
+// start, or with an error from package problem or from the [Queue]. The deadline of ctx bounds the time in queues.
 func (r *Reservations) Reserve(ctx context.Context) error {
 	plan := r.route.set.plan(r.caller.Principal)
 	if err := r.beginAttempts(r.route.All, plan); err != nil {
@@ -108,14 +112,16 @@ func (r *Reservations) Admit() { r.phase = admitted }
 // RevokeAdmission undoes Admit for a request that the gateway rejects after all, so that Settle refunds it.
 func (r *Reservations) RevokeAdmission() { r.phase = begun }
 
-// reserve takes tokens and permits. After an error, [Reservations.Settle] refunds what the request has got so far.
+// reserve takes the tokens and permits that these limits ask for, less what the request has already paid. After an
+// error, [Reservations.Settle] refunds what the request has got so far.
 func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 	var limitStack [8]*Limit
 	var bucketStack [8]limiter.Bucket
+
 	buckets := bucketStack[:0]
 	for _, l := range r.appendApplicable(limitStack[:0], lists...) {
 		paid := r.costPaidByAddress(l)
-		if l.failures != nil || l.cost <= paid { // beginAttempts checks the limits for failed logins
+		if l.countsFailures() || l.cost <= paid { // beginAttempts checks the limits for failed logins
 			continue
 		}
 
@@ -128,11 +134,12 @@ func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 			buckets = append(buckets, bucket)
 		}
 	}
+
 	return r.charge(ctx, buckets)
 }
 
-// appendApplicable appends the limits that do not exempt the caller. Limits with the same name share a bucket, which a
-// request is charged to only once, so only the limit with the highest cost is kept.
+// appendApplicable appends the limits that do not exempt the caller. Limits with the same name share a bucket, and a
+// request is charged to it only once. So of such limits, it keeps only the one with the highest cost.
 func (r *Reservations) appendApplicable(to []*Limit, lists ...[]*Limit) []*Limit {
 	for _, list := range lists {
 		for _, l := range list {
@@ -151,8 +158,8 @@ func (r *Reservations) appendApplicable(to []*Limit, lists ...[]*Limit) []*Limit
 	return to
 }
 
-// costPaidByAddress returns what ReserveByAddress has already charged to the bucket of a limit. The plan was unknown
-// then, and can name the same limit with a higher cost.
+// costPaidByAddress returns what ReserveByAddress has already charged to the bucket of a limit. That may be too little:
+// the user's plan was unknown then, and can name the same limit with a higher cost.
 func (r *Reservations) costPaidByAddress(l *Limit) (paid int) {
 	if r.phase != passedByAddress {
 		return 0
@@ -166,7 +173,8 @@ func (r *Reservations) costPaidByAddress(l *Limit) (paid int) {
 	return paid
 }
 
-// raiseBaseCost makes the estimate of an earlier reservation use the cost of b.
+// raiseBaseCost replaces the base cost of the earlier reservation for a bucket. If the response does not report the
+// real cost, the estimate starts from the base cost.
 func (r *Reservations) raiseBaseCost(b limiter.Bucket) {
 	if i := indexOfLimit(r.list, b.Limit); i >= 0 {
 		r.list[i].BaseCost = b.Cost
@@ -182,15 +190,23 @@ func indexOfLimit(list []limiter.Reservation, limit *limiter.Limit) int {
 type stage int
 
 const (
-	rates   stage = iota // first, because a request that waits for tokens is not in progress yet
-	permits              // these also bound how many requests a client has in the queues below
+	// Rates and quotas come first, because a request that waits for tokens is not in progress yet.
+	rates stage = iota
+
+	// Concurrency limits without a queue come before those with one, so they also bound how many requests a client has
+	// in the queues.
+	permits
 	permitQueues
-	globalPermits // late, so that a client whose requests wait for each other takes none that others need
+
+	// Global permits come last, so that a client whose requests wait for each other takes none that others need.
+	globalPermits
 	globalPermitQueues
 )
 
 func stageOf(b limiter.Bucket) stage {
-	switch isGlobal := b.Limit.Scope == limiter.ScopeGlobal; {
+	isGlobal := b.Limit.Scope == limiter.ScopeGlobal
+
+	switch {
 	case !needsPermit(b):
 		return rates
 	case isGlobal && canWait(b):
@@ -203,39 +219,50 @@ func stageOf(b limiter.Bucket) stage {
 	return permits
 }
 
+// compareStages orders buckets by their stage. Global queues are also ordered by ID, so that all routes take their
+// permits in the same order. Otherwise, requests on different routes could deadlock.
+func compareStages(a, b limiter.Bucket) int {
+	if stageOf(a) == globalPermitQueues && stageOf(b) == globalPermitQueues {
+		return cmp.Compare(a.Limit.ID, b.Limit.ID)
+	}
+	return cmp.Compare(stageOf(a), stageOf(b))
+}
+
 // canWait reports whether a request can wait in the queue of a bucket.
 func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 }
 
+// needsPermit reports whether a bucket belongs to a concurrency limit.
 func needsPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency }
 
-// charge takes the tokens of all rates and quotas at once, and then one permit after the other. It waits in
-// their queues.
+// charge takes the tokens of all rates and quotas at once, and then one permit after the other. It waits in their
+// queues.
 func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) error {
 	if r.caller.IsDryRun {
 		r.pretend(buckets...)
 		return nil
 	}
-	checkCtx := r.caller.Span.Context() // not ctx: by disconnecting, a client could make this node decide without Redis
+
+	// The checks are not canceled with ctx. Otherwise a client could disconnect to make this node decide without Redis.
+	// They only get its deadline, so that the request does not queue for tokens that would come too late.
+	checkCtx := r.caller.Span.Context()
 	if slices.ContainsFunc(buckets, canWait) {
-		checkCtx = deadline.Inherit(checkCtx, ctx) // the request does not queue for tokens that come too late
+		checkCtx = deadline.Inherit(checkCtx, ctx)
 	}
-	tokens := buckets
+
+	tokenBuckets := buckets
 	if slices.ContainsFunc(buckets, needsPermit) {
-		slices.SortStableFunc(buckets, func(a, b limiter.Bucket) int {
-			// All routes take global permits in the same order. Otherwise, their requests could deadlock.
-			if stageOf(a) == globalPermitQueues && stageOf(b) == globalPermitQueues {
-				return cmp.Compare(a.Limit.ID, b.Limit.ID)
-			}
-			return cmp.Compare(stageOf(a), stageOf(b))
-		})
-		tokens = buckets[:slices.IndexFunc(buckets, needsPermit)]
+		slices.SortStableFunc(buckets, compareStages)
+		tokenBuckets = buckets[:slices.IndexFunc(buckets, needsPermit)]
 	}
-	if len(tokens) > 0 {
-		if err := r.enforce(r.enforcer.limiter.Check(checkCtx, tokens, &r.list), tokens); err != nil {
+
+	if len(tokenBuckets) > 0 {
+		decision := r.enforcer.limiter.Check(checkCtx, tokenBuckets, &r.list)
+		if err := r.enforce(decision, tokenBuckets); err != nil {
 			return err
 		}
 	}
-	for i := len(tokens); i < len(buckets); i++ {
+
+	for i := len(tokenBuckets); i < len(buckets); i++ {
 		permit, decision := r.enforcer.semaphores.Acquire(checkCtx, buckets[i])
 		if permit != nil {
 			r.permits = append(r.permits, permit)
@@ -252,90 +279,107 @@ func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Buck
 	r.traceCheck(&decision)
 	decision.Join(&r.Decision)
 	r.Decision = decision
-	switch {
-	case !decision.Allowed:
-		return r.reject(buckets[slices.IndexFunc(buckets, func(b limiter.Bucket) bool { return b.Limit == decision.Limit })])
-	case decision.Waiter == nil:
+
+	if !decision.Allowed {
+		i := slices.IndexFunc(buckets, func(b limiter.Bucket) bool { return b.Limit == decision.Limit })
+		return r.reject(buckets[i])
+	}
+	if decision.Waiter == nil {
 		return nil
 	}
+
+	// Only the wait for a permit can turn out too long, because the wait for tokens is known in advance. In that case,
+	// there is only one bucket.
 	err := r.caller.Queue.Wait(decision.Waiter)
-	if errors.Is(err, limiter.ErrTooLong) { // for a permit; the wait for tokens is known in advance
-		d := &r.Decision
-		d.Allowed = false
-		d.Limit = buckets[0].Limit
-		d.Remaining = 0
-		d.ResetAfter = 0
-		d.RetryAfter = limiter.DefaultRetry
+	if errors.Is(err, limiter.ErrTooLong) {
+		r.Decision.Allowed = false
+		r.Decision.Limit = buckets[0].Limit
+		r.Decision.Remaining = 0
+		r.Decision.ResetAfter = 0
+		r.Decision.RetryAfter = limiter.DefaultRetry
 		return r.reject(buckets[0])
 	}
 	return err
 }
 
-// traceCheck adds a check that has just ended to the trace.
+// traceCheck adds a check that has just finished to the trace.
 func (r *Reservations) traceCheck(d *limiter.Decision) {
-	if span := r.caller.Span; span.Recorded() {
-		end := r.enforcer.now()
-		errorType := ""
-		if r.route.set.hasRedis && d.Source.Fallback() {
-			errorType = "redis_down"
-		}
-		span.Step("limiter", end.Add(-d.Took), end, errorType)
+	span := r.caller.Span
+	if !span.Recorded() {
+		return
 	}
+
+	end := r.enforcer.now()
+	errorType := ""
+	if r.route.set.hasRedis && d.Source.Fallback() {
+		errorType = "redis_down"
+	}
+	span.Step("limiter", end.Add(-d.Took), end, errorType)
 }
 
 // ErrMiddleware stands for any error of a middleware in a [Result]. It can mean a wrong password.
 var ErrMiddleware = errors.New("a middleware rejected the request")
 
-// Result is how a request has ended.
+// Result is what has become of a request.
 type Result struct {
-	Status    int
-	Header    *fasthttp.ResponseHeader
-	Err       error // why the gateway rejected the request or gave up, or [ErrMiddleware]; nil: it was answered
-	WasSent   bool  // to the upstream
-	BytesSent int64 // response body size
-	Took      time.Duration
-	// IsAbandoned means that the client has ended the request before it got a status.
+	Status int
+	Header *fasthttp.ResponseHeader
+	// Err is why the gateway rejected the request or gave up, or [ErrMiddleware]. It is nil if the request was answered.
+	Err       error
+	WasSent   bool          // the request was sent to the upstream
+	BytesSent int64         // the size of the response body
+	Took      time.Duration // from the arrival of the request
+	// IsAbandoned means that the client has given up before it got a status.
 	IsAbandoned bool
 	// HasFailed means that the gateway has rejected the request or could not get a response. A rejection by a middleware
 	// does not count, because that is the result of work, such as checking a password.
 	HasFailed bool
 
 	Method       string
-	Query        string // empty, or begins with "?"
-	RequestBytes int64  // request body size, as received
-	IsCutShort   bool   // the end of a streamed response was not read
+	Query        string // is empty, or begins with "?"
+	RequestBytes int64  // the size of the request body, as received
+	IsCutShort   bool   // a streamed response was not read to its end
 }
 
-// isUnserved reports whether no upstream has received the request, and its client has only got an error. A middleware
-// can serve a fallback instead of the error.
+// isUnserved reports whether no upstream has received the request, and its client has only got an error. It checks the
+// status because a middleware can serve a fallback instead of the error.
 func (r *Result) isUnserved() bool {
 	return r.HasFailed && !r.WasSent && r.Status >= fasthttp.StatusBadRequest
 }
 
-// Settle commits or refunds each reservation, and releases all permits.
+// Settle commits or refunds each reservation, and releases all permits. Call it once, when the request is finished.
 func (r *Reservations) Settle(result Result) {
 	r.SettleLogin(result)
+
 	for _, permit := range r.permits {
 		permit.Release()
 	}
+
 	for i := range r.list {
 		reservation := &r.list[i]
-		switch limit := reservation.Limit; {
+		limit := reservation.Limit
+
+		switch {
+		// With cost_from, a request only costs what the upstream has done for it.
 		case limit.CostFrom == config.LLMTokens && r.isRetrieval(&result):
 			reservation.Refund()
 		case limit.CostFrom != "" && result.WasSent:
 			r.commitRealCost(reservation, &result)
 		case limit.CostFrom != "":
 			reservation.Refund()
-		// Customers pay for quotas. Rates stay charged, because they must still slow down clients that retry.
+
+		// Customers pay for quotas, so a failure of the gateway does not use them up. Rates stay charged, because they
+		// must still slow down clients that retry.
 		case limit.Kind == limiter.Quota && result.isUnserved():
 			reservation.Refund()
 		case r.phase == admitted:
 			reservation.Commit()
-		// A middleware has served or rejected the request. A rejection does not use up the limits that all
-		// clients share.
+
+		// The request has passed ReserveByAddress, and then a middleware has served or rejected it. A rejection does not
+		// use up the limits that all clients share.
 		case i < r.early && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
 			reservation.Commit()
+
 		default:
 			reservation.Refund()
 		}

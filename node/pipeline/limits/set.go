@@ -16,11 +16,11 @@ import (
 // Set has the compiled limits of one configuration. It does not change once the routes are added.
 type Set struct {
 	All    []*Limit            // every limit once
-	Global []*Limit            // they hold for all routes together
-	Plans  map[string][]*Limit // by the name of the plan; they hold for all routes together
-	Claims []string            // claims that a principal must keep, for bucket keys and plan selection
+	Global []*Limit            // the limits in global_rate_limit, which hold for all routes together
+	Plans  map[string][]*Limit // by the name of the plan; they also hold for all routes together
+	Claims []string            // the claims that a principal must keep, for bucket keys and plan selection
 
-	planClaim          int               // index in Claims
+	planClaim          int               // the index in Claims of the claim that names the plan
 	byID               map[string]*Limit // the limits in All
 	addresses          *clientip.Resolver
 	hasRedis           bool
@@ -33,34 +33,46 @@ type Route struct {
 
 	set   *Set
 	label string
-	// clientKeys are the keys that clients choose, of these limits and of all plans.
+
+	// clientKeys are the request values that clients can choose, and that a limit of the route or of any plan uses as a
+	// key.
 	clientKeys []reqvalue.Name
-	// The limits of All that [Reservations.ReserveLogin] and [Reservations.ReserveByAddress] can check early.
-	login, byAddress []*Limit
-	failedAuth       *limiter.Limit // has the rate for the failed authentications of an address
-	errFailedAuth    error
-	countsFailures   bool // a limit of the route or of a plan counts failed logins
+
+	login     []*Limit // the limits of All that [Reservations.ReserveLogin] checks
+	byAddress []*Limit // the limits of All that [Reservations.ReserveByAddress] checks
+
+	failedAuth     *limiter.Limit // the rate at which an address may fail to authenticate
+	errFailedAuth  error          // the error for exceeding failedAuth
+	countsFailures bool           // a limit of the route or of a plan counts failed logins
 }
 
 // NewSet compiles the global limits and the plans. addresses decides which addresses count as one client.
 func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
-	s := &Set{Claims: cfg.LimitClaims(), byID: map[string]*Limit{}, addresses: addresses, hasRedis: cfg.Redis.Enabled()}
+	s := &Set{
+		Claims:    cfg.LimitClaims(),
+		byID:      map[string]*Limit{},
+		addresses: addresses,
+		hasRedis:  cfg.Redis.Enabled(),
+	}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
+
 	for i := range cfg.GlobalRateLimit {
 		path := check.Element("global_rate_limit", i, len(cfg.GlobalRateLimit))
 		s.Global = append(s.Global, newLimit("global", path, &cfg.GlobalRateLimit[i], s.Claims))
 	}
 	s.compilePlans(cfg.Plans)
+
 	return s
 }
 
-// AddRoute compiles the limits of a route. Its buckets outlive a reload under its name, or under id if it has none.
-// setting is where the route is in the configuration, such as routes[2]. A variant also gets the limits and buckets of
-// base, which is nil for other routes.
+// AddRoute compiles the limits of a route. Its buckets survive a reload as long as the route keeps its name, or its id
+// if it has no name. setting is where the route is in the configuration, such as routes[2]. A variant also gets the
+// limits and buckets of base, which is nil for other routes.
 func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route {
 	if c.Name != "" {
 		id = "route:" + c.Name
 	}
+
 	r := &Route{
 		set:            s,
 		label:          c.Label(),
@@ -75,73 +87,102 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	} else {
 		r.All = slices.Clone(s.Global)
 	}
+
+	// Add the route's own limits. A plain rate per address replaces the built-in rate for failed authentications.
 	for i := range c.RateLimits {
-		l := newLimit(id, check.Element(setting+".rate_limit", i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
+		path := check.Element(setting+".rate_limit", i, len(c.RateLimits))
+		l := newLimit(id, path, &c.RateLimits[i], s.Claims)
 		r.All = append(r.All, l)
-		if base == nil && l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
-			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %w", l.describe())
+
+		if base == nil && l.isPlainRatePerAddress() {
+			r.failedAuth = &l.Limit
+			r.errFailedAuth = problem.RateLimited.Because("too many failed logins; %w", l.describe())
 		}
 	}
+
+	// Find the limits that can be checked before the user is known.
 	for _, l := range r.All {
 		s.add(l)
-		r.countsFailures = r.countsFailures || l.failures != nil
+		r.countsFailures = r.countsFailures || l.countsFailures()
+
 		// Queued concurrency limits come late, so that requests which a middleware rejects never occupy the queue.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
-		case l.failures != nil && !l.needsUser():
+		case l.countsFailures() && !l.needsUser():
 			r.login = append(r.login, l)
 		case l.isByAddress() && !hasPermitQueue:
 			r.byAddress = append(r.byAddress, l)
 		}
 	}
-	limits := slices.Clone(r.All)
-	for _, name := range slices.Sorted(maps.Keys(s.Plans)) {
-		limits = append(limits, s.Plans[name]...)
-	}
-	for _, l := range limits {
-		for _, k := range l.keys {
-			if k.scope == limiter.ScopeHeader && !slices.Contains(r.clientKeys, k.Name) {
-				r.clientKeys = append(r.clientKeys, k.Name)
-			}
-		}
-	}
+
+	r.clientKeys = s.clientKeys(r.All)
 	return r
 }
 
-// compilePlans compiles the limits of all plans. Quotas and concurrency of a user, or of a claim such as a team, are
-// counted once for all plans, so that what is used stays used after an upgrade.
+// clientKeys returns the value for [Route.clientKeys] of a route with these limits.
+func (s *Set) clientKeys(routeLimits []*Limit) (names []reqvalue.Name) {
+	limits := slices.Clone(routeLimits)
+	for _, plan := range slices.Sorted(maps.Keys(s.Plans)) {
+		limits = append(limits, s.Plans[plan]...)
+	}
+
+	for _, l := range limits {
+		for _, k := range l.keys {
+			if k.scope == limiter.ScopeHeader && !slices.Contains(names, k.Name) {
+				names = append(names, k.Name)
+			}
+		}
+	}
+	return names
+}
+
+// compilePlans compiles the limits of all plans.
 func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 	s.Plans = map[string][]*Limit{}
+
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		s.Plans[name] = []*Limit{}
+
 		for i := range plans[name] {
 			c := &plans[name][i]
+
+			// The quotas and the concurrency of a user, or of a claim such as a team, are counted once for all plans. So
+			// what is used stays used after an upgrade.
+			scope := c.KeyBy.Scope()
+			isByIdentity := scope == limiter.ScopeUser || scope == limiter.ScopeClaim
+			isRate := c.Quota == 0 && c.Concurrency == 0
 			owner := "plan"
-			if scope := c.KeyBy.Scope(); (c.Quota == 0 && c.Concurrency == 0) || (scope != limiter.ScopeUser && scope != limiter.ScopeClaim) {
+			if isRate || !isByIdentity {
 				owner += ":" + name
 			}
+
 			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
 			s.Plans[name] = append(s.Plans[name], l)
 			s.add(l)
-			s.planCountsFailures = s.planCountsFailures || l.failures != nil
+			s.planCountsFailures = s.planCountsFailures || l.countsFailures()
 		}
 	}
 }
 
+// add lists a limit in s.All, unless one with the same ID is there. That first limit stands for all with its ID.
 func (s *Set) add(l *Limit) {
 	if s.byID[l.ID] == nil {
 		s.byID[l.ID] = l
 		s.All = append(s.All, l)
 	}
+
 	first := s.byID[l.ID]
-	first.variesByCaller = first.variesByCaller || l.number >= 0 || l.Capacity != first.Capacity
+	if l.hasNumberFromClaim() || l.Capacity != first.Capacity {
+		first.variesByCaller = true
+	}
 }
 
-// plan returns the limits of the user's plan. Requests without a user have none.
+// plan returns the limits of the user's plan, or of the default plan. Requests without a user have none.
 func (s *Set) plan(user *auth.Principal) []*Limit {
 	if len(s.Plans) == 0 || user.User == "" {
 		return nil
 	}
+
 	if limits, known := s.Plans[user.Claim(s.planClaim)]; known {
 		return limits
 	}
@@ -165,7 +206,8 @@ func (s *Set) Find(name string) (limit *limiter.Limit, variesByCaller bool) {
 func (s *Set) IDs() map[string]bool {
 	ids := map[string]bool{failedAuthID: true}
 	for _, l := range s.All {
-		ids[l.ID], ids[l.byIP.ID] = true, true
+		ids[l.ID] = true
+		ids[l.byIP.ID] = true
 	}
 	return ids
 }
