@@ -20,24 +20,26 @@ import (
 
 // Access decides who may use a route. The zero value admits everybody.
 //
-// [Snapshot.Find] compares these rules with ==, so that the comparison includes each new field, or does not compile.
-// Therefore, routes with equal settings must share what the pointers refer to.
+// [Snapshot.Find] compares two of these structs with ==, so that a new field either takes part in the comparison or
+// does not compile. Therefore, routes with equal settings must have identical pointers.
 type Access struct {
 	Auth        auth.Policy
-	AuthService *forwardauth.Service // nil: none
-	Middleware  *middleware.Chain    // nil: none
-	addresses   *addressRules        // nil: all clients
+	AuthService *forwardauth.Service // is nil if the route has no forward_auth
+	Middleware  *middleware.Chain    // is nil if the route has no middleware
+	addresses   *addressRules        // is nil if all addresses are allowed
 }
 
 // addressRules decide which client addresses may use a route.
 type addressRules struct{ allow, deny clientip.Networks }
 
-// CheckAddress returns an error if a client is denied, or if the route has a list of allowed clients without it.
+// CheckAddress returns [problem.AddressDenied] if ip is on the route's deny list, or if the route has an allow list
+// without it.
 func (r *Route) CheckAddress(ip netip.Addr) error {
 	rules := r.Access.addresses
 	if rules == nil {
 		return nil
 	}
+
 	for _, network := range rules.deny {
 		if network.Contains(ip) {
 			return problem.AddressDenied.Because("%s has %s", r.Setting("deny"), network)
@@ -53,14 +55,17 @@ func (r *Route) CheckAddress(ip netip.Addr) error {
 func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	cfg := s.Config
 	o := &c.options
+
+	// The verifier needs the distinct requirements of all routes.
 	var requirements []auth.Requirement
 	for _, r := range s.Routes {
 		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
 			required := *cmp.Or(r.Config.Require, &auth.Requirement{})
-			required.Issuers = append(required.Issuers, r.Config.Issuers...) // nil if there are none
+			required.Issuers = append(required.Issuers, r.Config.Issuers...) // stays nil if there are none
 			requirements, r.Access.Auth.Require = auth.InternRequirement(requirements, required)
 		}
 	}
+
 	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
 		Now:            o.Now,
 		Keys:           o.Keys,
@@ -76,11 +81,13 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)
 	}
+
 	settings, err := cfg.DecodeMiddlewareSettings(c.middleware.Handlers)
 	if err != nil {
 		return err
 	}
 
+	// Routes with equal settings share their rules, see [Access].
 	services := shared[*forwardauth.Service]{}
 	addresses := shared[*addressRules]{}
 	var chains []*middleware.Chain
@@ -89,43 +96,50 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 			r.Access.Auth.Verifier = s.Verifier
 			r.Access.Auth.Optional = r.Config.AuthOptional
 		}
+
 		if service := r.Config.ForwardAuth; service != nil {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
 				created, err = forwardauth.New(*service, o.Backends, s.Verifier.Identify, o.Now)
 				return created
 			})
 		}
+
 		if names := r.Config.Middleware; len(names) > 0 {
 			r.Access.Middleware = c.internChain(&chains, names, settings[i])
 		}
+
 		allow, errAllow := clientip.ParseNetworks("allow", r.Config.Allow)
 		deny, errDeny := clientip.ParseNetworks("deny", r.Config.Deny)
-		if err := cmp.Or(err, errAllow, errDeny); err != nil {
+		if err := cmp.Or(err, errAllow, errDeny); err != nil { // the first comes from forwardauth.New
 			return err
 		}
 		if len(allow)+len(deny) > 0 {
-			r.Access.addresses = addresses.get(fmt.Sprint(allow, deny), func() *addressRules { return &addressRules{allow, deny} })
+			r.Access.addresses = addresses.get(fmt.Sprint(allow, deny), func() *addressRules {
+				return &addressRules{allow: allow, deny: deny}
+			})
 		}
 	}
 	return nil
 }
 
-// internChain adds a chain to the list unless an equal one is there. It cannot use [shared], because settings can have
-// pointers, and secrets that all print alike.
+// internChain returns the chain in the list with these names and settings, and adds one if there is none. It cannot use
+// [shared], because settings can have pointers, and secrets that all print alike.
 func (c *Compiler) internChain(chains *[]*middleware.Chain, names []string, settings []any) *middleware.Chain {
 	for _, chain := range *chains {
 		if slices.Equal(chain.Names, names) && reflect.DeepEqual(chain.Settings, settings) {
 			return chain
 		}
 	}
+
 	chain := c.middleware.Chain(names, settings)
 	*chains = append(*chains, chain)
 	return chain
 }
 
-// shared has one value for each distinct setting.
+// shared has one value for each distinct setting. Settings are equal if they print alike.
 type shared[T any] map[string]T
 
+// get returns the value for a setting. It calls create if there is none yet.
 func (s shared[T]) get(setting any, create func() T) T {
 	key := fmt.Sprintf("%#v", setting)
 	if _, exists := s[key]; !exists {
@@ -141,10 +155,11 @@ func (r *Route) AcceptsKeys() (accepts, only bool) {
 	return accepts, accepts && len(issuers) == 1
 }
 
-// Setting returns the full path of a key of the route.
+// Setting returns the full path of one of the route's keys, such as routes[2].timeout_ms.
 func (r *Route) Setting(key string) setting.Path { return setting.Path(r.Key + "." + key) }
 
-// ExplainAuth adds the setting to an error of [auth.Policy.Authenticate]. Invalid credentials name theirs already.
+// ExplainAuth adds the responsible setting to an error from [auth.Policy.Authenticate]. The errors for invalid
+// credentials already name a setting, so it returns them unchanged.
 func (r *Route) ExplainAuth(err error) error {
 	if errors.Is(err, auth.ErrMissing) {
 		return setting.Errorf("%w: %s is true", auth.ErrMissing, r.Setting("auth_required"))
@@ -152,7 +167,9 @@ func (r *Route) ExplainAuth(err error) error {
 	if !errors.Is(err, auth.ErrForbidden) {
 		return err
 	}
-	var settings []any // a path and its value, in turns
+
+	// List all requirements of the route, as pairs of a setting and its value.
+	var settings []any
 	if required := r.Config.Require; required != nil {
 		if required.Scope != "" {
 			settings = append(settings, r.Setting("require.scope"), required.Scope)
@@ -164,6 +181,7 @@ func (r *Route) ExplainAuth(err error) error {
 	if len(r.Config.Issuers) > 0 {
 		settings = append(settings, r.Setting("issuers"), abbreviate(r.Config.Issuers))
 	}
+
 	format := strings.TrimPrefix(strings.Repeat(", %s is %s", len(settings)/2), ", ")
 	return fmt.Errorf("%w: %w", auth.ErrForbidden, setting.Errorf(format, settings...))
 }
@@ -171,6 +189,7 @@ func (r *Route) ExplainAuth(err error) error {
 // abbreviate returns the beginning of a list, as in "[a, b, c, d] and 2 more".
 func abbreviate(list []string) string {
 	const shown = 4
+
 	text := "[" + strings.Join(list[:min(len(list), shown)], ", ") + "]"
 	if len(list) > shown {
 		text += fmt.Sprintf(" and %d more", len(list)-shown)

@@ -36,11 +36,11 @@ type Options struct {
 	Registry    *prometheus.Registry
 	Requests    *telemetry.Requests
 	Backends    *proxy.Proxy
-	Protection  *gate.Set // nil: none
+	Protection  *gate.Set // can be nil
 	Keys        *keys.Keyring
 	Revocations *revocation.List
 	APIKeys     *apikeys.Store
-	Cache       *cache.Cache // nil: none
+	Cache       *cache.Cache // can be nil
 }
 
 // Compiler compiles the configurations of one node. It is safe for concurrent use.
@@ -49,7 +49,10 @@ type Compiler struct {
 	middleware   *middleware.Registry
 	decisions    *auth.Decisions
 	cacheMetrics cacheMetrics
-	translating  sync.Mutex // so that the OpenAPI documents of many routes do not take CPU and memory at once
+
+	// translating is held while the OpenAPI document of an upstream is translated, so that the documents of many routes
+	// do not take CPU and memory at once.
+	translating sync.Mutex
 }
 
 // NewCompiler returns a Compiler and registers its metrics.
@@ -72,22 +75,30 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 		OpenAPI:         sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, c.options.Version) }),
 	}
 	s.Documents = sync.OnceValue(func() []*Document { return c.listDocuments(s) })
-	if s.router, err = router.New(cfg.Matches()); err != nil {
+
+	// Compile what all routes share.
+	s.router, err = router.New(cfg.Matches())
+	if err != nil {
 		return nil, err
 	}
-	if s.Proxies, err = clientip.NewResolver(cfg.Server.TrustedProxies, cfg.Server.IPv6Prefix); err != nil {
+	s.Proxies, err = clientip.NewResolver(cfg.Server.TrustedProxies, cfg.Server.IPv6Prefix)
+	if err != nil {
 		return nil, err
 	}
-	if s.ErrorPages, err = cfg.ErrorPages.Load(); err != nil {
+	s.ErrorPages, err = cfg.ErrorPages.Load()
+	if err != nil {
 		return nil, err
 	}
-	if s.ClientCAs, err = cfg.Server.TLS.ClientCAs(); err != nil {
+	s.ClientCAs, err = cfg.Server.TLS.ClientCAs()
+	if err != nil {
 		return nil, err
 	}
 	if cfg.Defaults != nil {
 		s.ErrorHeaders = rewrite.Compile(cfg.Defaults.ResponseHeaders.Rules)
 	}
 	s.Limits = limits.NewSet(cfg, s.Proxies)
+
+	// Compile each route on its own.
 	var forwarders []*proxy.Forwarder
 	for i := range cfg.Routes {
 		route, err := c.compileRoute(s, &cfg.Routes[i], fmt.Sprintf("routes[%d]", i))
@@ -95,11 +106,15 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 			return nil, err
 		}
 		route.hasTwin = s.lenient.HasTwin(i)
-		s.Routes, forwarders = append(s.Routes, route), append(forwarders, route.Upstream)
+
+		s.Routes = append(s.Routes, route)
+		forwarders = append(forwarders, route.Upstream)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.MaxBodySize(grpc.WebText))
 		s.HasCache = s.HasCache || route.Cache != nil
 		s.HasCompression = s.HasCompression || route.Config.Compress
 	}
+
+	// Compile what depends on several routes.
 	if c.options.Protection != nil {
 		s.Protection = c.options.Protection.Compile(cfg, forwarders, s.Proxies)
 	}
@@ -110,9 +125,12 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 	if err := c.compileAccess(s); err != nil {
 		return nil, err
 	}
+
 	return s, nil
 }
 
+// compileRoute compiles the parts of a route that do not depend on other routes. key is where the route is in the
+// configuration, such as routes[2].
 func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *Route, err error) {
 	id := routeID(cfg)
 	r = &Route{
@@ -126,26 +144,32 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		readsQuery:      len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
 		RequiredValues:  cfg.IdentityInRewrite(),
 	}
-	if !cfg.IsVariant() {
+	if !cfg.IsVariant() { // linkVariants compiles the limits of variants
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
 	}
 	r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", r.Setting("max_body_bytes"), cfg.MaxBodyBytes)
+
 	if cfg.Rewrite != "" {
-		if r.Rewrite, err = router.NewPerPath(cfg.Path, cfg.Rewrite, router.NewTarget); err != nil {
+		r.Rewrite, err = router.NewPerPath(cfg.Path, cfg.Rewrite, router.NewTarget)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if len(cfg.Middleware) > 0 {
-		if r.Params, err = router.NewPerPath(cfg.Path, "", router.NewParams); err != nil {
+		r.Params, err = router.NewPerPath(cfg.Path, "", router.NewParams)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if cfg.CORS != nil {
 		r.CORS = NewCORS(*cfg.CORS)
 	}
+
+	// A route redirects, responds itself, or forwards.
 	switch {
 	case cfg.Redirect != nil:
-		if r.Redirect, err = router.NewPerPath(cfg.Path, cfg.Redirect.To, router.NewRedirect); err != nil {
+		r.Redirect, err = router.NewPerPath(cfg.Path, cfg.Redirect.To, router.NewRedirect)
+		if err != nil {
 			return nil, err
 		}
 	case cfg.Respond != nil:
@@ -153,15 +177,18 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	default:
 		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig, cfg.Hosts...)
 	}
+
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
 		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.MaxCacheBytes) // purges use the label
 		r.Cache.Values = r.sentValues(s.Config.APIKeyAuth)
 	}
+
 	return r, nil
 }
 
-// routeID returns the key for the state of a route, and for its limits if it has no name: its methods, hosts, paths and
-// a hash of its conditions. Changes of other routes do not affect it.
+// routeID returns the key under which the state of a route survives a reload. A route without a name also uses it for
+// its limits. It consists of the route's methods, hosts and paths, and a hash of its conditions, so changes to other
+// routes do not affect it.
 func routeID(r *config.Route) string {
 	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
 	if id != "" {
@@ -169,7 +196,9 @@ func routeID(r *config.Route) string {
 	}
 	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ","))
 	id += strings.Join(slices.Sorted(slices.Values(r.Path)), " ")
-	if r.IsVariant() { // the values can be secrets, and IDs appear in Redis and on the cluster page
+
+	// The conditions are hashed because their values can be secrets, and IDs appear in Redis and on the cluster page.
+	if r.IsVariant() {
 		id += " " + secret.Hash(fmt.Sprintf("%q %q", r.Headers, r.Query))
 	}
 	return id
@@ -192,8 +221,10 @@ func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
 			upstreams = append(upstreams, service.Upstream())
 		}
 	}
+
 	c.options.Keys.Retain(s.Verifier.KeySources())
 	c.options.Backends.Retain(upstreams)
+
 	for _, removed := range c.options.Requests.Retain(labels) {
 		c.cacheMetrics.requests.DeletePartialMatch(prometheus.Labels{"route": removed})
 		c.cacheMetrics.staleIfError.DeleteLabelValues(removed)

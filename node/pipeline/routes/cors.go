@@ -39,19 +39,24 @@ func NewCORS(c config.CORS) *CORS {
 // IsEnabled reports whether the gateway handles CORS instead of the upstream.
 func (c *CORS) IsEnabled() bool { return len(c.origins) > 0 }
 
-// Apply sets the CORS headers of a response. The upstream's must have been removed, see [IsCORSHeader].
+// Apply sets the CORS headers of a response. The upstream's CORS headers must have been removed before, see
+// [IsCORSHeader]. origin is the request's Origin header, or "".
 func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) {
 	if !c.IsEnabled() {
 		return
 	}
+
 	if preflight {
 		h.Add("Vary", "Origin, Access-Control-Request-Method, Access-Control-Request-Headers")
 	} else if !c.anyOrigin {
 		h.Add("Vary", "Origin")
 	}
-	if !c.anyOrigin && !slices.ContainsFunc(c.origins, func(allowed string) bool { return matchOrigin(allowed, origin) }) {
+
+	matches := func(allowed string) bool { return matchOrigin(allowed, origin) }
+	if !c.anyOrigin && !slices.ContainsFunc(c.origins, matches) {
 		return
 	}
+
 	if c.anyOrigin {
 		origin = "*"
 	}
@@ -59,6 +64,7 @@ func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) 
 	if c.credentials {
 		h.Set("Access-Control-Allow-Credentials", "true")
 	}
+
 	if preflight {
 		h.Set("Access-Control-Allow-Methods", c.methods)
 		h.Set("Access-Control-Allow-Headers", c.headers)
@@ -70,15 +76,18 @@ func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) 
 	}
 }
 
-// matchOrigin compares an origin with an allowed one, in which * stands for one or more labels of the host.
+// matchOrigin compares an origin with an allowed one, in which * stands for one or more labels of the host. For
+// example, https://*.example.com matches https://app.eu.example.com.
 func matchOrigin(allowed, origin string) bool {
 	scheme, domain, hasWildcard := strings.Cut(allowed, "*")
 	if !hasWildcard {
 		return origin == allowed
 	}
+
 	host, hasScheme := strings.CutPrefix(origin, scheme)
 	labels, hasDomain := strings.CutSuffix(host, domain)
-	return hasScheme && hasDomain && labels != "" && strings.Trim(labels, "abcdefghijklmnopqrstuvwxyz0123456789-_.") == ""
+	areValidLabels := labels != "" && strings.Trim(labels, "abcdefghijklmnopqrstuvwxyz0123456789-_.") == ""
+	return hasScheme && hasDomain && areValidLabels
 }
 
 // IsCORSHeader reports whether a response header belongs to CORS.
@@ -87,8 +96,10 @@ func IsCORSHeader(name []byte) bool {
 	if !ok {
 		return false
 	}
+
 	switch string(suffix) {
-	case "Allow-Origin", "Allow-Credentials", "Allow-Methods", "Allow-Headers", "Expose-Headers", "Max-Age", "Allow-Private-Network":
+	case "Allow-Origin", "Allow-Credentials", "Allow-Methods", "Allow-Headers",
+		"Expose-Headers", "Max-Age", "Allow-Private-Network":
 		return true
 	}
 	return false

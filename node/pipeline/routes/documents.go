@@ -20,6 +20,7 @@ import (
 const (
 	// documentTimeout is the time that an upstream has to send its whole OpenAPI document.
 	documentTimeout = 5 * time.Second
+
 	// documentTTL is how long the document, or the failure to get it, is cached. Readers have no rate limit, so this
 	// is what protects the upstream.
 	documentTTL = 10 * time.Second
@@ -27,9 +28,9 @@ const (
 
 // Document is one entry of /docs: the OpenAPI document of an upstream, or an overview of the other routes of a host.
 type Document struct {
-	Name  string // unique
+	Name  string // is unique in a snapshot
 	Hosts []string
-	Route *Route // whose access rules apply; nil for an overview
+	Route *Route // the route whose access rules apply, or nil for an overview
 	Path  string // the path sent to the route's authorization service
 	// Load returns the document in JSON. It can take documentTimeout, and is safe for concurrent use.
 	Load func() ([]byte, error)
@@ -58,13 +59,17 @@ func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
 			byHosts[hosts] = append(byHosts[hosts], r.Config)
 			continue
 		}
-		d := c.upstreamDocument(s, r)
+
+		// Routes can have the same label, so later ones get a number.
+		doc := c.upstreamDocument(s, r)
 		labels[r.Label]++
 		if labels[r.Label] > 1 {
-			d.Name += fmt.Sprintf(" (%d)", labels[r.Label])
+			doc.Name += fmt.Sprintf(" (%d)", labels[r.Label])
 		}
-		list = append(list, d)
+		list = append(list, doc)
 	}
+
+	// The routes without a document of their own get one overview for each set of hosts.
 	for _, hosts := range slices.Sorted(maps.Keys(byHosts)) {
 		name := "Routes on " + cmp.Or(hosts, "all hosts")
 		routes := byHosts[hosts]
@@ -74,22 +79,28 @@ func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
 	return list
 }
 
+// upstreamDocument returns the entry for a route with the openapi setting. Its Load fetches the upstream's document,
+// and translates it to the paths that clients use.
 func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 	host := openapi.ExampleHost(r.Config)
 	base := r.Upstream.BasePath()
 	target, _ := url.Parse(r.Config.OpenAPI) // checked with the configuration
+
 	upstream := &openapi.Upstream{Config: s.Config, Route: r.Config, BasePath: base}
 	upstream.Forward = func(method, path string) string {
 		isBuiltin := slices.Contains(s.Config.Server.Builtin.DataPaths(), path) && !r.Config.ReplacesBuiltin(path)
-		if winner, _ := s.Match(method, host, path); winner != r || isBuiltin {
-			return ""
+		winner, _ := s.Match(method, host, path)
+		if winner != r || isBuiltin {
+			return "" // this route does not get the request
 		}
 		return base + rewrite.StripPrefix(r.Rewrite.For(path).Path(path), r.Config.StripPrefix)
 	}
+
 	load := func() ([]byte, error) {
-		// Not the context of a reader, because the result is for all of them.
+		// This does not use the context of a reader, because the result is for all readers.
 		ctx, cancel := context.WithTimeout(context.Background(), documentTimeout)
 		defer cancel()
+
 		body, err := r.Upstream.Fetch(ctx, host, target, openapi.MaxBytes)
 		if err == nil {
 			c.translating.Lock()
@@ -101,6 +112,7 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 		}
 		return body, nil
 	}
+
 	return &Document{
 		Name:  r.Label,
 		Hosts: r.Config.Hosts,
@@ -118,9 +130,11 @@ func cached(load func() ([]byte, error), now func() time.Time) func() ([]byte, e
 		body   []byte
 		err    error
 	)
+
 	return func() ([]byte, error) {
 		mu.Lock()
 		defer mu.Unlock()
+
 		if !now().Before(expiry) {
 			body, err = load()
 			expiry = now().Add(documentTTL)

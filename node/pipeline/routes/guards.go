@@ -16,6 +16,9 @@ import (
 )
 
 // GuardedMethodError means that a request misses a guard only by its method. It wraps a *[router.MethodError].
+//
+// A guard is a route whose rules a request must not avoid by taking a broader route. For example, if GET /admin requires
+// a token and /* is open, then POST /admin would take the open route, and the upstream may serve it like a GET.
 type GuardedMethodError struct {
 	// Fallback is the broader route that would have forwarded the request.
 	Fallback *Route
@@ -31,13 +34,16 @@ func (e *GuardedMethodError) Unwrap() error {
 		&router.MethodError{Allow: e.Guard.Config.Methods}, e.Guard.Setting("methods"))
 }
 
-// checkNearMisses returns an error if the upstream may take a request for another route's, so that it would avoid the
-// rules of that route. base is the route that matches the request, and variantOf selects the request's variant of a route.
+// checkNearMisses returns an error if the upstream may treat a request as if it belonged to another route, whose rules
+// the request has avoided. For example, /ADMIN does not match the route /admin, but some servers ignore the case.
+//
+// base is the route that matches the request, and variantOf selects the request's variant of a route.
 func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, variantOf func(*Route) *Route) error {
 	route := variantOf(base)
 	isLenient := base.Config.AllowAmbiguousPath
 
-	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would bypass.
+	// Middleware and an authorization service can have rules for paths that the router does not know. For example,
+	// //admin would bypass their rule for /admin.
 	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
 	if hasOwnRules && !isLenient && router.HasSecondReading(path) {
 		return base.errAmbiguousPath()
@@ -52,19 +58,23 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 
 		switch {
 		case miss.By == router.ByMethod:
-			// A guard with hosts comes even before a route without hosts that is written for this path and method.
+			// A guard with hosts is a near miss even if a route without hosts is written for this very path and
+			// method. Such a route is meant to get the request.
 			isIntended := slices.Contains(base.Config.Methods, method) && miss.Covers(pattern)
 			if !isIntended && route.avoidsGuard(other) {
 				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
 		case isLenient:
+			// With allow_ambiguous_path, only the method is checked.
 		case miss.By == router.ByPathInfo:
 			if route.avoidsGuard(other) {
 				return router.ErrAmbiguous
 			}
 		default:
-			// /a often redirects to /a/, and the upstream of both /b/* and /B/* evidently distinguishes them.
-			isExpected := router.SameLocation(pattern, miss.Pattern) || (base.hasTwin && !router.HasSecondReading(path))
+			// Two near misses are to be expected: /a often redirects to /a/, and an upstream with routes for both
+			// /b/* and /B/* evidently distinguishes them.
+			isExpected := router.SameLocation(pattern, miss.Pattern) ||
+				(base.hasTwin && !router.HasSecondReading(path))
 			if !isExpected || !route.hasAllRules(other) {
 				return router.ErrAmbiguous
 			}
@@ -82,12 +92,14 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 	return err
 }
 
+// errAmbiguousPath returns the error for an ambiguous path, with the setting that would allow it.
 func (r *Route) errAmbiguousPath() error {
 	return problem.AmbiguousPath.Because("%s is false", r.Setting("allow_ambiguous_path"))
 }
 
-// avoidsGuard reports whether r forwards a request without the fixed refusal, the access rules or the lockouts of
-// another route. A refusal guards its path on every upstream, and the other rules only on their own.
+// avoidsGuard reports whether r forwards a request that guard would reject with a fixed response, or would check with
+// access rules or lockouts that r lacks. A fixed rejection guards its path on every upstream. The other rules only
+// guard the upstream of their own route.
 func (r *Route) avoidsGuard(guard *Route) bool {
 	if response := guard.Config.Respond; response != nil {
 		return response.Status >= fasthttp.StatusBadRequest && r.Upstream != nil
@@ -120,7 +132,8 @@ func (r *Route) hasAccessRules(other *Route) bool {
 	own := r.Access
 	needed := other.Access
 
-	// Where the other route has no rule, any rule will do. The rest must be equal, and so must a field that is added later.
+	// Where the other route has no rule, any rule will do, so copy it from r. All other fields must be equal, including
+	// any that are added later.
 	if needed.Auth.Verifier == nil || needed.Auth.Optional {
 		needed.Auth.Verifier = own.Auth.Verifier
 		needed.Auth.Optional = own.Auth.Optional

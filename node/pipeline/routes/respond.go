@@ -12,19 +12,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// Response is the compiled setting respond.
+// Response is the fixed response of a route: its compiled respond section.
 type Response struct {
 	status  int
 	headers rewrite.CompiledRules
 	body    reqvalue.Template
-	values  []reqvalue.Name // in the headers and the body
-	isTyped bool            // the body has values, so browsers must not guess its type
+	values  []reqvalue.Name // the request values in the headers and the body
+	isTyped bool            // the body contains request values, so browsers must not guess its type
 }
 
 const plainText = "text/plain; charset=utf-8"
 
+// newResponse compiles the respond section of a route.
 func newResponse(c *config.Route) *Response {
-	contentType := "" // the last one wins, as in the response
+	// The content type decides how request values are escaped in the body. The last one wins, as in the response.
+	contentType := ""
 	for _, headers := range []map[string]string{c.Respond.Headers, c.ResponseHeaders.Set, c.ResponseHeaders.Add} {
 		for name, value := range headers {
 			if strings.EqualFold(name, fasthttp.HeaderContentType) {
@@ -32,12 +34,14 @@ func newResponse(c *config.Route) *Response {
 			}
 		}
 	}
+
 	r := &Response{
 		status:  c.Respond.Status,
 		headers: rewrite.Compile(rewrite.Rules[string]{Set: c.Respond.Headers}),
 		body:    reqvalue.Compile(c.Respond.Body, reqvalue.InBody(cmp.Or(contentType, plainText))),
 	}
-	r.values, r.isTyped = append(r.headers.Values(), r.body.Names()...), len(r.body.Names()) > 0
+	r.values = append(r.headers.Values(), r.body.Names()...)
+	r.isTyped = len(r.body.Names()) > 0
 	return r
 }
 
@@ -46,6 +50,7 @@ func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
 	body, _ := r.body.Expand(values)
 	resp.SetStatusCode(r.status)
 	resp.SetBodyString(body)
+
 	if r.isTyped {
 		resp.Header.SetContentType(plainText)
 		resp.Header.Set("X-Content-Type-Options", "nosniff")
@@ -54,7 +59,8 @@ func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
 	r.headers.Response(&resp.Header, false, values)
 }
 
-// KeepPrivate tells caches in front not to store a response that contains values of one client.
+// KeepPrivate tells the caches in front of the gateway not to store a response if it contains request values that are
+// not part of the URL, because those belong to one client.
 func KeepPrivate(h *fasthttp.ResponseHeader, values []reqvalue.Name) {
 	if slices.ContainsFunc(values, func(name reqvalue.Name) bool { return !name.IsInURL() }) {
 		h.Set(fasthttp.HeaderCacheControl, "no-store")

@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Route is a route with everything that a request on it needs.
+// Route is a compiled route, with everything that a request on it needs.
 type Route struct {
 	Config  *config.Route
 	Key     string // where it is in the configuration, such as routes[2]
@@ -26,28 +26,28 @@ type Route struct {
 	Access          Access
 	Limits          *limits.Route
 	CORS            *CORS            // its own rules, or else the global ones
-	Cache           *Cache           // nil: none
-	Upstream        *proxy.Forwarder // nil: the gateway responds itself
-	Protection      *gate.Route      // nil: no route protects the upstream from overload
+	Cache           *Cache           // is nil if the route stores no responses
+	Upstream        *proxy.Forwarder // is nil if the gateway responds itself
+	Protection      *gate.Route      // is nil if the route has no overload protection
 	ResponseHeaders rewrite.CompiledRules
 
-	RequiredValues []reqvalue.Name // the user and the claims in Rewrite
+	RequiredValues []reqvalue.Name // the user and the claims that Rewrite needs
 
-	Rewrite  *router.PerPath[*router.Target]   // nil: path and query are forwarded as they are
-	Redirect *router.PerPath[*router.Redirect] // nil: none
-	Params   *router.PerPath[router.Params]    // nil without middleware
-	Response *Response                         // nil: none
+	Rewrite  *router.PerPath[*router.Target]   // is nil if path and query are forwarded as they are
+	Redirect *router.PerPath[*router.Redirect] // is nil unless the route redirects
+	Params   *router.PerPath[router.Params]    // is nil unless the route has middleware
+	Response *Response                         // is nil unless the route has a fixed response
 
 	ErrBodyTooLarge error // names max_body_bytes and its value
 
 	patterns   *router.PerPath[string]
 	variants   []*Route          // the most specific first
-	conditions router.Conditions // of a variant
+	conditions router.Conditions // the headers and query parameters that select a variant
 	hasTwin    bool              // see [router.LenientRouter.HasTwin]
-	readsQuery bool              // it or a variant matches or rewrites the query
+	readsQuery bool              // the route or one of its variants matches or rewrites the query
 }
 
-// Timeout is the time that the middleware and the upstream have together.
+// Timeout returns the time that the middleware and the upstream have together.
 func (r *Route) Timeout() time.Duration { return time.Duration(r.Config.TimeoutMS) * time.Millisecond }
 
 // ServesGRPC reports whether the route leads to a server that can speak gRPC.
@@ -55,13 +55,14 @@ func (r *Route) ServesGRPC() bool {
 	return r.Upstream != nil && r.Upstream.UsesHTTP2()
 }
 
-// MaxBodySize returns the size of the largest body that a request may have. format is its gRPC format, or "".
+// MaxBodySize returns the size in bytes of the largest body that a request may have. format is its gRPC format, or "".
 func (r *Route) MaxBodySize(format grpc.Format) int {
 	switch {
 	case format == "" || !r.ServesGRPC():
 		return r.Config.MaxBodyBytes
-	case format == grpc.Native: // can have any number of messages, whereas browsers send one
-		return math.MaxInt // grpc.MessageLimit limits each message
+	case format == grpc.Native:
+		// Unlike gRPC-Web, native gRPC can have any number of messages. [grpc.MessageLimit] limits each of them.
+		return math.MaxInt
 	case format == grpc.WebText:
 		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.Config.MaxBodyBytes)
 	}

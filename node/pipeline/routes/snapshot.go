@@ -1,6 +1,6 @@
 // Package routes compiles a configuration into a [Snapshot]: the routes with their access rules, limits and upstreams.
 //
-// A snapshot never changes, so a request can use one from start to end without a lock. Whatever must outlive a reload,
+// A snapshot never changes, so a request can use one from start to finish without a lock. Whatever must outlive a reload,
 // such as connections, buckets and counters, belongs to the parts in [Options], and the snapshot only refers to it.
 // The package keeps nothing about requests; package pipeline asks it which route applies.
 package routes
@@ -23,7 +23,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// maxParameters leaves room for the gateway's own parameters among the first thousand, which PHP and Express read.
+// maxParameters is how many query parameters a request may have if its route reads the query. PHP and Express read only
+// the first thousand, and the gateway's own parameters must be among them.
 const maxParameters = 900
 
 // Snapshot is a compiled configuration. It never changes.
@@ -31,20 +32,20 @@ type Snapshot struct {
 	Config     *config.Config
 	Routes     []*Route // in the order of the configuration
 	Limits     *limits.Set
-	Protection []*gate.Route // one per route
+	Protection []*gate.Route // has one element for each route
 	CORS       *CORS         // for requests without a route
 	Verifier   *auth.Verifier
 	Proxies    *clientip.Resolver // finds clients behind trusted proxies
-	ClientCAs  *x509.CertPool     // verify client certificates; nil: clients send none
+	ClientCAs  *x509.CertPool     // verify client certificates; is nil if clients send none
 
-	// ErrorHeaders are the response_headers of defaults, for errors that have no route.
+	// ErrorHeaders are the rules in defaults.response_headers, for errors that have no route.
 	ErrorHeaders rewrite.CompiledRules
 
-	IdentityHeaders []string               // the gateway sets these, so clients may not
+	IdentityHeaders []string               // the headers that only the gateway may set
 	MaxBodyBytes    int                    // the size of the largest body over HTTP/1.1 that a route accepts
 	HasCache        bool                   // at least one route has a cache
 	HasCompression  bool                   // at least one route compresses
-	OpenAPI         func() ([]byte, error) // generates the document at the first call
+	OpenAPI         func() ([]byte, error) // generates the document of all routes at the first call
 	Documents       func() []*Document     // lists the entries of /docs at the first call
 
 	ErrorPages problem.Templates
@@ -63,16 +64,20 @@ func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 	return s.Routes[i], nil
 }
 
-// Find returns the route for a request. Besides the errors of package router, it returns [problem.AmbiguousPath] if
-// another server may read the path so that the client bypasses an access rule, a *[GuardedMethodError] if the method
-// would bypass one, and [problem.BadRequest] if the server may ignore a parameter that matters.
+// Find returns the route for a request. Besides the errors of package router, it returns:
+//
+//   - [problem.AmbiguousPath] if the upstream may read the path differently, so that the client bypasses an access rule.
+//   - A *[GuardedMethodError] if the method would bypass an access rule.
+//   - [problem.BadRequest] if there are so many query parameters that the upstream may ignore one that matters.
 func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHeader) (*Route, error) {
 	base, err := s.Match(method, host, path)
 	if err != nil {
 		return nil, err
 	}
+
 	if base.readsQuery && strings.Count(query, "&")+strings.Count(query, ";") >= maxParameters {
-		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters", setting.Path(base.Key), maxParameters)
+		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters",
+			setting.Path(base.Key), maxParameters)
 	}
 
 	variantOf := func(r *Route) *Route { return r.selectVariant(query, h) }

@@ -8,20 +8,27 @@ import (
 )
 
 // linkVariants gives each route its variants, the most specific one first, and each variant the limits of its base.
+//
+// A variant is a route that differs from its base route by conditions on headers or query parameters. The router only
+// finds the base, which then selects the variant.
 func (s *Snapshot) linkVariants() {
 	for i, route := range s.Routes {
-		if route.Config.IsVariant() {
-			base := s.Routes[s.Config.BaseOf(i)]
-			route.conditions = route.Config.Conditions()
-			route.CORS = base.CORS
-			route.Limits = s.Limits.AddRoute(route.Config, routeID(route.Config), route.Key, base.Limits)
-			base.variants = append(base.variants, route)
-			base.readsQuery = base.readsQuery || route.readsQuery
+		if !route.Config.IsVariant() {
+			continue
 		}
+		base := s.Routes[s.Config.BaseOf(i)]
+
+		route.conditions = route.Config.Conditions()
+		route.CORS = base.CORS
+		route.Limits = s.Limits.AddRoute(route.Config, routeID(route.Config), route.Key, base.Limits)
+
+		base.variants = append(base.variants, route)
+		base.readsQuery = base.readsQuery || route.readsQuery
 	}
+
 	for _, base := range s.Routes {
 		slices.SortFunc(base.variants, func(a, b *Route) int {
-			// A request with a repeated header can match two that are equally specific.
+			// The ID breaks ties, because a request with a repeated header can match two equally specific variants.
 			return cmp.Or(a.conditions.Compare(b.conditions), cmp.Compare(routeID(a.Config), routeID(b.Config)))
 		})
 	}
@@ -40,7 +47,14 @@ func (r *Route) selectVariant(query string, h *fasthttp.RequestHeader) *Route {
 // MeetsConditions reports whether a request has the headers and query parameters that the route asks for.
 func (r *Route) MeetsConditions(query string, h *fasthttp.RequestHeader) bool {
 	for _, c := range r.conditions {
-		if (c.IsQuery && !c.MatchesQuery(query)) || (!c.IsQuery && !slices.ContainsFunc(h.PeekAll(c.Name), c.Matches)) {
+		var isMet bool
+		if c.IsQuery {
+			isMet = c.MatchesQuery(query)
+		} else {
+			isMet = slices.ContainsFunc(h.PeekAll(c.Name), c.Matches)
+		}
+
+		if !isMet {
 			return false
 		}
 	}
