@@ -186,7 +186,7 @@ linters:
           files:
             - "${config-path}/node/pipeline/*/**"
             - "!${config-path}/node/pipeline/routes/**"
-            - "!${config-path}/node/pipeline/gate/**"
+            - "!${config-path}/node/pipeline/overload/**"
             - "!$test"
           deny:
             - {pkg: github.com/go-api-gateway-pro/gateway/node/pipeline, desc: the parts are independent}
@@ -197,9 +197,9 @@ linters:
             - github.com/go-api-gateway-pro/gateway/node/pipeline/
           deny:
             - {pkg: github.com/go-api-gateway-pro/gateway/node/pipeline, desc: the pipeline imports its parts}
-        pipeline-gate:
+        pipeline-overload:
           list-mode: lax
-          files: ["${config-path}/node/pipeline/gate/**", "!$test"]
+          files: ["${config-path}/node/pipeline/overload/**", "!$test"]
           allow:
             - github.com/go-api-gateway-pro/gateway/node/pipeline/limits
           deny:

@@ -362,7 +362,7 @@ func classifyBodyError(err error) error {
 	return problem.BadRequest
 }
 
-// Waited implements [gate.Upload].
+// Waited implements [overload.Upload].
 func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
 	if !b.sawEOF.Load() {
 		return 0, false

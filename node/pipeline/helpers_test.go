@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -33,7 +33,7 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 	return newTestPipelineWith(tb, text, now, &coordinator{})
 }
 
-func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer gate.Peer) (*Pipeline, *testutil.Buffer) {
+func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer overload.Peer) (*Pipeline, *testutil.Buffer) {
 	tb.Helper()
 	logs, registry := &testutil.Buffer{}, prometheus.NewRegistry()
 	log := zerolog.New(logs)
@@ -54,7 +54,7 @@ func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer 
 	p := New(Options{
 		Options: routes.Options{
 			Now: now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
-			Cache: responses, Protection: gate.New(peer, log, registry),
+			Cache: responses, Overload: overload.New(peer, log, registry),
 		},
 		Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Tracing: tracing, Limits: limits.NewEnforcer(rates, log, now),
 	}, cfg)

@@ -109,7 +109,7 @@ func (p *Pipeline) Use(s *routes.Snapshot) {
 	// any new request instead. So the queue is small enough to fill up before the node and max_in_flight_per_client do,
 	// and it leaves room for other queues.
 	maxQueuedPerUpstream := maxQueued(&s.Config.Server) / 4
-	p.options.Protection.Retain(s.Protection, maxQueuedPerUpstream)
+	p.options.Overload.Retain(s.Overload, maxQueuedPerUpstream)
 }
 
 // StartDraining makes /ready fail, and asks clients to use another connection for their next request.

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
-	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
+	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -24,8 +24,8 @@ import (
 type coordinator struct {
 	handler  func([]byte) error
 	upstream string
-	order    atomic.Pointer[overload.Order]
-	report   atomic.Pointer[overload.Report] // the latest
+	order    atomic.Pointer[adaptive.Order]
+	report   atomic.Pointer[adaptive.Report] // the latest
 }
 
 func (*coordinator) Name() string    { return "node" }
@@ -37,7 +37,7 @@ func (c *coordinator) Handle(_ string, handler func([]byte) error) func([]byte) 
 }
 
 func (c *coordinator) Send(_ []string, _ string, data []byte) {
-	var m overload.Message
+	var m adaptive.Message
 	_ = json.Unmarshal(data, &m)
 	c.report.Store(m.Report)
 	go c.sendOrder()
@@ -77,7 +77,7 @@ func newGated(t *testing.T, routes string) *gated {
 	g.pipeline, g.logs = newTestPipelineWith(t, g.configFile(routes), time.Now, g.coordinator)
 	g.upstream, g.url = g.pipeline.Snapshot().Routes[0].Upstream.Name(), serve(t, g.pipeline)
 	t.Cleanup(func() { g.client.CloseIdleConnections() })
-	go g.pipeline.options.Protection.Run(t.Context())
+	go g.pipeline.options.Overload.Run(t.Context())
 	return g
 }
 
@@ -130,7 +130,7 @@ func (g *gated) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // limitToOne lets one request run at a time. reject says whether the overload is proven.
 func (g *gated) limitToOne(reject bool) {
-	g.order.Store(&overload.Order{Experiment: 1, Limit: 1, Collect: true, Reject: reject})
+	g.order.Store(&adaptive.Order{Experiment: 1, Limit: 1, Collect: true, Reject: reject})
 	g.sendOrder()
 }
 
@@ -143,8 +143,8 @@ func (g *gated) occupy(reject bool) {
 	}
 }
 
-func (g *gated) status() gate.Status {
-	return append(g.pipeline.options.Protection.Limited(), gate.Status{})[0]
+func (g *gated) status() overload.Status {
+	return append(g.pipeline.options.Overload.Limited(), overload.Status{})[0]
 }
 
 func (g *gated) waitFor(running, waiting int) {
@@ -189,7 +189,7 @@ func (g *gated) expect(response <-chan *http.Response, status int) http.Header {
 }
 
 // cohort returns what the gate reports once this many requests have ended.
-func (g *gated) cohort(ended float64) overload.Cohort {
+func (g *gated) cohort(ended float64) adaptive.Cohort {
 	g.t.Helper()
 	testutil.Eventually(g.t, "the requests are reported", func() bool {
 		return g.report.Load() != nil && g.report.Load().Cohort.Ended == ended
@@ -244,7 +244,7 @@ func TestGateRejectionIsRefunded(t *testing.T) {
 	g.proceed <- struct{}{}
 	g.waitFor(0, 0)
 	g.expect(g.get("/once"), 200)
-	g.order.Store(&overload.Order{})
+	g.order.Store(&adaptive.Order{})
 	testutil.Eventually(t, "the end is logged", func() bool { return g.logs.Count("overload protection ended") == 1 })
 	if n := g.logs.Count("overload protection started"); n != 1 {
 		t.Errorf("the beginning is logged %d times, want once", n)
@@ -425,7 +425,7 @@ func TestWaitAtTheGateEnds(t *testing.T) {
 	g.expect(g.get("/short"), 503)
 	waiting := g.get("/a")
 	g.waitFor(1, 1)
-	g.pipeline.options.Protection.EndWaits(0)
+	g.pipeline.options.Overload.EndWaits(0)
 	g.expect(waiting, 503)
 }
 
@@ -457,10 +457,10 @@ func (noValues) Value(reqvalue.Name) string { return "" }
 // It is not parallel, because allocations are counted for the whole process.
 func TestGateWithoutAlarmAllocatesNothing(t *testing.T) {
 	p, _ := newTestPipeline(t, `routes: [{path: "/*", upstream: "http://127.0.0.1:1", overload: {}}]`)
-	route, permit := p.Snapshot().Routes[0], new(gate.Permit)
+	route, permit := p.Snapshot().Routes[0], new(overload.Permit)
 	testutil.Eventually(t, "the address is known", func() bool { return !route.Upstream.ArePrimariesDown() })
 	allocations := testing.AllocsPerRun(100, func() {
-		permit.Begin(route.Protection, noValues{}, netip.IPv6Loopback())
+		permit.Begin(route.Overload, noValues{}, netip.IPv6Loopback())
 		_ = permit.Acquire(nil)
 		permit.Release()
 	})

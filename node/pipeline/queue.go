@@ -50,12 +50,12 @@ func canceledInQueue() error {
 // acquireOverloadPermit queues the request while its upstream is overloaded, until it gets a permit. It does nothing if
 // the route has no overload protection.
 func (req *request) acquireOverloadPermit() error {
-	if req.route.Protection == nil {
+	if req.route.Overload == nil {
 		return nil
 	}
 
 	before := req.outcome.waited
-	req.permit.Begin(req.route.Protection, req, req.Client.IP)
+	req.permit.Begin(req.route.Overload, req, req.Client.IP)
 	err := req.permit.Acquire(req)
 
 	// Unlike checkConnectedAfterQueue, this check reads no body: a slow client would hold the permit meanwhile.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -61,7 +61,7 @@ type request struct {
 	service            forwardauth.Answer // from the authorization service
 	middleware         *middleware.Call   // is nil if no middleware has run
 	limits             limits.Reservations
-	permit             gate.Permit
+	permit             overload.Permit
 	exchange           proxy.Exchange
 	outcome            outcome
 

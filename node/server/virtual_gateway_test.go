@@ -25,9 +25,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -142,7 +142,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	g.pipeline = pipeline.New(pipeline.Options{
 		Options: routes.Options{
 			Now: time.Now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
-			Cache: responses, Protection: gate.New(alone{}, log, registry),
+			Cache: responses, Overload: overload.New(alone{}, log, registry),
 		},
 		Log: log, AccessLog: telemetry.NewAccessLog(&g.log, cfg.Log), Tracing: tracing, Limits: g.limits, Middleware: middleware.NewSet(g.middleware),
 	}, cfg)

@@ -21,7 +21,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -37,7 +37,7 @@ type Options struct {
 	Cluster      *cluster.Peer
 	Limiter      *limiter.Limiter
 	Backends     *proxy.Proxy
-	Protection   *gate.Set
+	Overload     *overload.Set
 	Pipeline     *pipeline.Pipeline
 	Cache        *cache.Cache // nil: none
 	Config       func() ConfigStatus
@@ -111,7 +111,7 @@ func (c *Collector) update() {
 		Usage:    s.share(members),
 		Backends: highest(backends, room(maxSharedBackends, members), severityOf),
 		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
-		Overload: o.Protection.Limited(),
+		Overload: o.Overload.Limited(),
 	})
 	c.history.append(s, c.statuses.current())
 	state := c.clusterState()

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
@@ -29,7 +29,7 @@ type Status struct {
 
 	Config   ConfigStatus         `json:"config"`
 	Usage    usage                `json:"usage"`
-	Overload []gate.Status        `json:"overload,omitempty"`
+	Overload []overload.Status    `json:"overload,omitempty"`
 	Backends []pool.BackendStatus `json:"backends,omitempty"`
 	Refusals []refusal.Refusal    `json:"refusals,omitempty"`
 }

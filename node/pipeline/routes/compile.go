@@ -16,10 +16,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -36,7 +36,7 @@ type Options struct {
 	Registry    *prometheus.Registry
 	Requests    *telemetry.Requests
 	Backends    *proxy.Proxy
-	Protection  *gate.Set // can be nil
+	Overload    *overload.Set // can be nil
 	Keys        *keys.Keyring
 	Revocations *revocation.List
 	APIKeys     *apikeys.Store
@@ -115,11 +115,11 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 	}
 
 	// Compile what depends on several routes.
-	if c.options.Protection != nil {
-		s.Protection = c.options.Protection.Compile(cfg, forwarders, s.Proxies)
+	if c.options.Overload != nil {
+		s.Overload = c.options.Overload.Compile(cfg, forwarders, s.Proxies)
 	}
-	for i, protected := range s.Protection {
-		s.Routes[i].Protection = protected
+	for i, protected := range s.Overload {
+		s.Routes[i].Overload = protected
 	}
 	s.linkVariants()
 	if err := c.compileAccess(s); err != nil {

@@ -1,4 +1,4 @@
-package gate
+package overload
 
 import (
 	"cmp"
@@ -17,7 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
-	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
 // maxNameLength is the length in bytes of the longest value that names a caller. Longer values are hashed.
@@ -35,7 +35,7 @@ type Route struct {
 	addresses *clientip.Resolver
 
 	hash        uint64           // of the route's label, for [Route.classOf]
-	template    overload.Request // has the fields that all requests of the route have in common
+	template    adaptive.Request // has the fields that all requests of the route have in common
 	errRejected error            // built once, because there can be many rejections
 }
 
@@ -54,7 +54,7 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 	// The other routes of such an upstream get the defaults, unless they say "overload: off".
 	var defaults config.Overload
 	defaults.SetDefaults()
-	priorities := map[string]overload.Priority{"high": overload.High, "normal": overload.Normal, "low": overload.Low}
+	priorities := map[string]adaptive.Priority{"high": adaptive.High, "normal": adaptive.Normal, "low": adaptive.Low}
 
 	routes := make([]*Route, len(forwarders))
 	for i, f := range forwarders {
@@ -78,7 +78,7 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 
 		r.forwarder = f
 		r.hash = xxhash.Sum64String(route.Label())
-		r.template = overload.Request{
+		r.template = adaptive.Request{
 			Priority: priorities[section.Priority],
 			MaxWait:  time.Duration(section.WaitMS) * time.Millisecond,
 			Timeout:  time.Duration(route.TimeoutMS) * time.Millisecond,
@@ -112,7 +112,7 @@ func (s *Set) findOrCreate(name string) *upstream {
 	if u := s.upstreams[name]; u != nil {
 		return u
 	}
-	return &upstream{Controller: overload.NewController(s.peer.Name(), name), name: name}
+	return &upstream{Controller: adaptive.NewController(s.peer.Name(), name), name: name}
 }
 
 // caller identifies who has sent a request.
@@ -121,7 +121,7 @@ type caller struct {
 	ip    netip.Addr
 }
 
-// classOf returns the value for [overload.Request.Class]. Unlike nameOf, it allocates nothing.
+// classOf returns the value for [adaptive.Request.Class]. Unlike nameOf, it allocates nothing.
 func (r *Route) classOf(c caller) uint8 {
 	if c.value != "" {
 		return uint8(r.hash ^ xxhash.Sum64String(c.value))
@@ -131,7 +131,7 @@ func (r *Route) classOf(c caller) uint8 {
 	return uint8(r.hash ^ xxhash.Sum64(address[:]))
 }
 
-// nameOf returns the value for [overload.Request.Caller], which operators see, such as "ip:192.0.2.1" or "user:alice".
+// nameOf returns the value for [adaptive.Request.Caller], which operators see, such as "ip:192.0.2.1" or "user:alice".
 // The prefix keeps a client from choosing a value that looks like the address of another.
 func (r *Route) nameOf(c caller) string {
 	switch {

@@ -1,10 +1,11 @@
-// Package gate runs overload protection on a node. The algorithm is in proxy/overload, which knows no HTTP, no network
-// and no clock. This package connects it to the routes, the requests, the clock and the other members of the cluster.
+// Package overload runs overload protection on a node. The algorithm, an adaptive concurrency limit, is in
+// proxy/overload, which knows no HTTP, no network and no clock. This package connects it to the routes, the requests,
+// the clock and the other members of the cluster.
 //
 // A [Set] has one controller for each upstream that a route protects with an overload section. Controllers survive
 // reloads. A request gets to its upstream with a [Permit]. The Permit also decides what the request says about the
 // latency of the upstream, and how long a slow client can keep others waiting.
-package gate
+package overload
 
 import (
 	"cmp"
@@ -19,7 +20,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
-	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
 // topic names the messages of this package among all that the members of a cluster exchange.
@@ -57,7 +58,7 @@ type Set struct {
 
 // upstream is the state that all routes to one upstream share.
 type upstream struct {
-	*overload.Controller
+	*adaptive.Controller
 
 	name string
 
@@ -65,15 +66,15 @@ type upstream struct {
 	// read without a lock.
 	meanDuration atomic.Int64
 
-	counted     overload.Totals // what has been added to the metrics so far
+	counted     adaptive.Totals // what has been added to the metrics so far
 	isAnnounced bool            // the log says that overload protection has started
 	quietUntil  time.Duration   // until then, the log does not repeat that requests wait
 }
 
-// message is an [overload.Message] on its way to another member.
+// message is an [adaptive.Message] on its way to another member.
 type message struct {
 	Upstream string `json:"upstream"`
-	overload.Message
+	adaptive.Message
 }
 
 // New returns a Set without upstreams. It must be called before the node joins its cluster.
@@ -82,7 +83,7 @@ func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
 		peer:    peer,
 		log:     log,
 		started: time.Now(),
-		ticker:  time.NewTicker(overload.TickInterval),
+		ticker:  time.NewTicker(adaptive.TickInterval),
 		limit: metric.GaugeVec(registry, "gateway_overload_limit",
 			"Concurrent requests that this node allows for an overloaded upstream; 0: no limit.", "upstream"),
 		waiting: metric.GaugeVec(registry, "gateway_overload_waiting",
@@ -113,7 +114,7 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 	for _, r := range routes {
 		if r != nil {
 			s.upstreams[r.upstream.name] = r.upstream
-			r.upstream.Gate.Configure(s.now(), overload.Settings{MaxQueued: maxQueued, Shadow: r.isShadow})
+			r.upstream.Gate.Configure(s.now(), adaptive.Settings{MaxQueued: maxQueued, Shadow: r.isShadow})
 		}
 	}
 
@@ -123,7 +124,7 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 			continue
 		}
 
-		u.Gate.Configure(s.now(), overload.Settings{Shadow: true}) // starts the requests that still wait
+		u.Gate.Configure(s.now(), adaptive.Settings{Shadow: true}) // starts the requests that still wait
 		s.publish(u)
 
 		s.limit.DeleteLabelValues(name)
@@ -135,7 +136,7 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 	if len(s.upstreams) == 0 {
 		s.ticker.Stop()
 	} else if len(old) == 0 {
-		s.ticker.Reset(overload.TickInterval)
+		s.ticker.Reset(adaptive.TickInterval)
 	}
 }
 
@@ -209,13 +210,13 @@ func (s *Set) publish(u *upstream) {
 			Msg("requests wait for overload protection")
 	}
 
-	isShadow := status.Mode == overload.Shadowing
+	isShadow := status.Mode == adaptive.Shadowing
 	switch {
-	case !u.isAnnounced && (isShadow || status.Mode == overload.Protecting):
+	case !u.isAnnounced && (isShadow || status.Mode == adaptive.Protecting):
 		u.isAnnounced = true
 		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Bool("shadow", isShadow).
 			Msg("overload protection started")
-	case u.isAnnounced && status.Mode == overload.Watching:
+	case u.isAnnounced && status.Mode == adaptive.Watching:
 		u.isAnnounced = false
 		s.log.Info().Str("upstream", u.name).Msg("overload protection ended")
 	}
@@ -224,9 +225,9 @@ func (s *Set) publish(u *upstream) {
 // Status is the state of one upstream on one node.
 type Status struct {
 	Upstream string `json:"upstream"`
-	overload.Status
+	adaptive.Status
 
-	Callers []overload.CallerStatus `json:"callers"` // the callers with the most requests
+	Callers []adaptive.CallerStatus `json:"callers"` // the callers with the most requests
 }
 
 // Limited returns the status of the upstreams that have a limit at the moment, sorted by name.
@@ -238,7 +239,7 @@ func (s *Set) Limited() (all []Status) {
 
 	for _, u := range s.upstreams {
 		status := u.Gate.Status()
-		if status.Mode != overload.Watching {
+		if status.Mode != adaptive.Watching {
 			all = append(all, Status{Upstream: u.name, Status: status, Callers: u.Gate.HeaviestCallers(shownCallers)})
 		}
 	}

@@ -1,4 +1,4 @@
-package gate
+package overload
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/proxy"
-	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
 // minClientTime is the least time for which a request can hold its permit while it waits for its client, however fast
@@ -33,7 +33,7 @@ type Upload interface {
 type Permit struct {
 	route   *Route
 	caller  caller
-	request overload.Request
+	request adaptive.Request
 	isHeld  bool
 	started time.Duration // when the request got the permit
 
@@ -112,7 +112,7 @@ type waiter struct{ *Permit }
 func (w waiter) Wait(ctx context.Context) error {
 	var checkPrimaries <-chan time.Time
 	if w.route.forwarder.HasBackups() {
-		checkPrimaries = time.Tick(overload.TickInterval)
+		checkPrimaries = time.Tick(adaptive.TickInterval)
 	}
 
 	for {
@@ -173,14 +173,14 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 
 	now := set.now()
 	outcome := outcomeOf(result, err)
-	if outcome == overload.Answered && ex.Wanted != nil && ex.Wanted.Err() != nil {
-		outcome = overload.Lost // the response has come too late for its client
+	if outcome == adaptive.Answered && ex.Wanted != nil && ex.Wanted.Err() != nil {
+		outcome = adaptive.Lost // the response has come too late for its client
 	}
 	if upload != nil {
 		// If the client has taken more than a tenth of the time, the latency says little about the upstream.
 		waited, isComplete := upload.Waited()
 		if !isComplete || waited > (now-p.started)/10 {
-			outcome = overload.Inconclusive
+			outcome = adaptive.Inconclusive
 		}
 	}
 
@@ -203,16 +203,16 @@ func detach(client, stopping context.Context) (ctx context.Context, reattach fun
 }
 
 // outcomeOf returns what a call says about the latency of the upstream.
-func outcomeOf(result proxy.Result, err error) overload.Outcome {
+func outcomeOf(result proxy.Result, err error) adaptive.Outcome {
 	switch {
 	case result.IsBackup || !result.WasSent:
-		return overload.Inconclusive
+		return adaptive.Inconclusive
 	case errors.Is(err, proxy.ErrTimeout), errors.Is(err, context.Canceled):
-		return overload.Lost
+		return adaptive.Lost
 	case err != nil, result.Tries > 1, result.Status >= fasthttp.StatusBadRequest:
-		return overload.Inconclusive
+		return adaptive.Inconclusive
 	}
-	return overload.Answered
+	return adaptive.Answered
 }
 
 // clientTime returns how long a request can wait for its client before it loses its permit.
@@ -241,7 +241,7 @@ func (p *Permit) watchUpload(r *fasthttp.Request) Upload {
 
 	p.startTimer(p.clientTime(), func() {
 		if !isComplete() {
-			p.release(overload.Inconclusive)
+			p.release(adaptive.Inconclusive)
 		}
 	})
 	return upload
@@ -272,10 +272,10 @@ func (p *Permit) stopTimer() {
 // Release returns the permit if the request still holds it. It can be called more than once.
 func (p *Permit) Release() {
 	p.stopTimer()
-	p.release(overload.Inconclusive)
+	p.release(adaptive.Inconclusive)
 }
 
-func (p *Permit) release(outcome overload.Outcome) {
+func (p *Permit) release(outcome adaptive.Outcome) {
 	if !p.isHeld {
 		return
 	}
