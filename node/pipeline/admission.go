@@ -156,7 +156,7 @@ func (a *admission) holdUntilSent(resp *response) {
 	}
 	a.isInflight = false
 
-	// Another request may be using a by the time the function runs.
+	// Copy the fields, because another request may reuse this admission before the response is sent.
 	inflight := a.budgets.inflight
 	client := a.client
 	resp.afterSend(func() { inflight.Release(client, 1) })
@@ -198,7 +198,7 @@ func (a *admission) reserveMemory(bytes int) error {
 
 // reserveMemoryUntilSent is like reserveMemory, but the bytes are released when the response is sent.
 func (a *admission) reserveMemoryUntilSent(bytes int, resp *response) error {
-	// Another request may be using a by the time the response is sent.
+	// Copy the fields, because another request may reuse this admission before the response is sent.
 	memory := a.budgets.memory
 	client := a.client
 

@@ -61,7 +61,8 @@ type requestBody struct {
 	request    *fasthttp.Request
 	isPrepared bool
 
-	// The other fields are only used if the body is a stream.
+	// The other fields are only set if prepare has found a stream. Middleware cannot add a stream later, so a prepared
+	// request that has a stream also has these fields.
 	source io.Reader // fasthttp's stream
 	conn   *server.Conn
 	route  *routes.Route
