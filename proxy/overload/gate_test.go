@@ -30,7 +30,8 @@ func (g *fullGate) add(now time.Duration, caller string, p Priority) {
 	r := &Request{Caller: caller, Priority: p, Timeout: 10 * time.Second}
 	g.Enqueue(now, r, func(admitted bool) {
 		if admitted {
-			g.holder, g.admitted = r, append(g.admitted, caller)
+			g.holder = r
+			g.admitted = append(g.admitted, caller)
 		} else {
 			g.rejected = append(g.rejected, caller)
 		}
@@ -71,13 +72,24 @@ func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
 		isProven        bool
 		maxWait, waited time.Duration
 		wantRejected    int
-	}{{false, s, 2 * s, 0}, {false, s, 11 * s, 1}, {true, s, s / 2, 0}, {true, s, 2 * s, 1}, {true, 0, 9 * s, 0}, {true, 0, 11 * s, 1}} {
+	}{
+		{maxWait: s, waited: 2 * s, wantRejected: 0},
+		{maxWait: s, waited: 11 * s, wantRejected: 1},
+		{isProven: true, maxWait: s, waited: s / 2, wantRejected: 0},
+		{isProven: true, maxWait: s, waited: 2 * s, wantRejected: 1},
+		{isProven: true, waited: 9 * s, wantRejected: 0},
+		{isProven: true, waited: 11 * s, wantRejected: 1},
+	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			g := newFullGate(10)
 			g.obey(0, Order{Experiment: 1, Limit: 1, Reject: c.isProven})
+
 			rejected := 0
-			g.Enqueue(0, &Request{Caller: "a", MaxWait: c.maxWait, Timeout: 10 * s}, func(admitted bool) { rejected += choose(admitted, -1, 1) })
-			if g.tick(c.waited); rejected != c.wantRejected {
+			request := &Request{Caller: "a", MaxWait: c.maxWait, Timeout: 10 * s}
+			g.Enqueue(0, request, func(admitted bool) { rejected += choose(admitted, -1, 1) })
+
+			g.tick(c.waited)
+			if rejected != c.wantRejected {
 				t.Errorf("%d requests are rejected, want %d", rejected, c.wantRejected)
 			}
 		})
@@ -101,18 +113,24 @@ func TestIdleCallerStartsOnlyWhileTheAlarmIsUnconfirmed(t *testing.T) {
 // Long polls hold all permits, or the upstream pauses. It must not get the whole queue of a proven overload at once.
 func TestExperimentHasADeadline(t *testing.T) {
 	for proofs, wantLimit := range map[int]int{0: 0, neededProofs: 13} {
-		tuner, stuck := tuner{}, Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03}
+		tuner := tuner{}
+		stuck := Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03}
+
 		for now := time.Duration(0); now < 12*time.Second && stuck.Experiment <= 1; now += TickInterval {
 			tuner.receive(now, "node", stuck)
 			tuner.proofs = proofs
 			order := tuner.tick(now, []string{"node"})["node"]
-			if stuck.Experiment = order.Experiment; order.Experiment != 1 {
+			stuck.Experiment = order.Experiment
+
+			if order.Experiment != 1 {
 				if now < minDeadline || order.Limit != wantLimit {
-					t.Errorf("%d proofs: got the limit %d after %v, want %d after the deadline", proofs, order.Limit, now, wantLimit)
+					t.Errorf("%d proofs: got the limit %d after %v, want %d after the deadline",
+						proofs, order.Limit, now, wantLimit)
 				}
 				break
 			}
 		}
+
 		if stuck.Experiment == 1 {
 			t.Errorf("%d proofs: the experiment has not ended", proofs)
 		}
@@ -132,7 +150,9 @@ func TestLimitRisesOnceWhileTheCoordinatorIsSilent(t *testing.T) {
 func TestLimitEndsWithoutOrders(t *testing.T) {
 	g := newFullGate(10)
 	g.add(orderLease, "a", Normal)
-	if g.tick(orderLease + TickInterval); g.Status().Mode != Watching || len(g.admitted) != 1 {
+
+	g.tick(orderLease + TickInterval)
+	if g.Status().Mode != Watching || len(g.admitted) != 1 {
 		t.Errorf("got %+v, want no limit and no queue", g.Status())
 	}
 }
@@ -150,7 +170,9 @@ func TestRequestsTakeNoLockWithoutALimit(t *testing.T) {
 			g.Release(2*time.Hour, &r, Answered)
 		})
 	}
-	if requests.Wait(); g.running.count() != 0 {
+
+	requests.Wait()
+	if g.running.count() != 0 {
 		t.Errorf("%d requests still count", g.running.count())
 	}
 }
@@ -206,12 +228,15 @@ func TestMeanDurationFallsSoonAfterAnOverload(t *testing.T) {
 			g.Release(duration, &r, Answered)
 		}
 	}
-	if g.tick(time.Second); g.MeanDuration() > 80*time.Millisecond {
+
+	g.tick(time.Second)
+	if g.MeanDuration() > 80*time.Millisecond {
 		t.Errorf("got %v, want at most 80ms", g.MeanDuration())
 	}
 }
 
-// In a sudden flood, a node can be too busy to read its orders. A higher limit would then lengthen the upstream's queue.
+// In a sudden flood, a node can be too busy to read its orders. A higher limit would then lengthen the upstream's
+// queue.
 func TestOverdueOrderRaisesOnlyALimitThatTheTunerChose(t *testing.T) {
 	for isSuspected, want := range map[bool]int{false: 27, true: 10} {
 		var g Gate

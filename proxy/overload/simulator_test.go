@@ -78,7 +78,12 @@ func (e events) Len() int           { return len(e) }
 func (e events) Less(i, j int) bool { return e[i].at < e[j].at }
 func (e events) Swap(i, j int)      { e[i], e[j] = e[j], e[i] }
 func (e *events) Push(x any)        { *e = append(*e, x.(event)) }
-func (e *events) Pop() any          { x := (*e)[len(*e)-1]; *e = (*e)[:len(*e)-1]; return x }
+
+func (e *events) Pop() any {
+	x := (*e)[len(*e)-1]
+	*e = (*e)[:len(*e)-1]
+	return x
+}
 
 type job struct {
 	Request
@@ -113,11 +118,13 @@ func simulate(sc scenario, seed uint64) result {
 	s := &simulator{scenario: sc, rand: rand.New(rand.NewPCG(seed, 1)), byName: map[string]*Controller{}}
 	s.startNodes()
 	s.startClients()
+
 	for s.agenda[0].at < s.warm+s.length+s.timeout+1 {
 		e := heap.Pop(&s.agenda).(event)
 		s.now = e.at
 		e.do()
 	}
+
 	possible := s.sentWork
 	if !s.isHealthy {
 		const n = 20000
@@ -127,9 +134,13 @@ func simulate(sc scenario, seed uint64) result {
 		}
 		possible = min(possible, s.capacity*meanWork*s.length*cmp.Or(s.usableLoad, 1))
 	}
+
 	return result{
-		useful: min(100*s.usefulWork/possible, 100), light: 100 * s.lightSuccess / s.lightSent,
-		rejected: 100 * s.rejected / s.sent, messages: s.network.Sent(), timeouts: int(s.sent - s.succeeded - s.rejected),
+		useful:   min(100*s.usefulWork/possible, 100),
+		light:    100 * s.lightSuccess / s.lightSent,
+		rejected: 100 * s.rejected / s.sent,
+		messages: s.network.Sent(),
+		timeouts: int(s.sent - s.succeeded - s.rejected),
 	}
 }
 
@@ -144,13 +155,16 @@ func (s *simulator) startNodes() {
 		After: func(delay time.Duration, do func()) { s.after(delay.Seconds(), do) },
 	}
 	s.network.SetLoss(s.loss)
+
 	for i := range s.nodes {
 		name := strconv.Itoa(i)
-		s.members, s.byName[name] = append(s.members, name), NewController(name, "api")
+		s.members = append(s.members, name)
+		s.byName[name] = NewController(name, "api")
 		s.byName[name].Gate.Configure(0, Settings{MaxQueued: 2500, Shadow: s.shadow})
 		s.after(s.rand.Float64()*TickInterval.Seconds(), func() { s.tick(name) })
 	}
 	s.alive = s.members
+
 	if s.killAt > 0 {
 		s.after(s.warm+s.killAt, func() {
 			dead := Coordinator("api", s.members)
@@ -186,21 +200,25 @@ func (s *simulator) startClients() {
 			s.call(0, s.retries)
 		}
 	}
+
 	for range s.queued {
 		s.runUpstream(&job{work: s.work(s.rand, false)})
 	}
 	s.poisson(s.instant, 0, end, s.sendInstant)
 	s.poisson(s.bypass, s.warm, end, func() { s.runUpstream(&job{work: s.work(s.rand, false)}) })
+
 	if s.allEqual {
 		s.poisson(0.5, 0, s.warm, light)
 		s.poisson(s.load, s.warm, end, light)
 		return
 	}
+
 	s.poisson(s.lightLoad, 0, end, light)
 	s.poisson(s.heavyWarmLoad, 0, s.warm, heavy)
 	if s.connections == 0 {
 		s.poisson(s.load-s.lightLoad, s.warm, end, heavy)
 	}
+
 	var loop func(bool)
 	loop = func(bool) {
 		if s.now < end {
@@ -237,16 +255,25 @@ func (s *simulator) call(caller, retries int) {
 // send does for one request what package pipeline does. Caller 0 is the heavy one.
 func (s *simulator) send(caller int, then func(succeeded bool)) {
 	j := &job{isHeavy: caller == 0, sent: s.now, timeout: s.timeout, then: then}
-	j.work, j.Priority = s.work(s.rand, j.isHeavy), s.lightPriority
+	j.work = s.work(s.rand, j.isHeavy)
+	j.Priority = s.lightPriority
+
 	node := s.rand.IntN(len(s.alive))
 	if s.sticky {
 		node = caller % len(s.alive)
 	}
+
 	if j.isHeavy {
-		j.timeout, j.Priority = cmp.Or(s.heavyTimeout, s.timeout), Normal
+		j.timeout = cmp.Or(s.heavyTimeout, s.timeout)
+		j.Priority = Normal
 		caller = -s.rand.IntN(max(s.heavyNames, 1))
 	}
-	j.gate, j.Caller, j.Class, j.Timeout = &s.byName[s.alive[node]].Gate, strconv.Itoa(caller), uint8(caller), 2*time.Minute
+
+	j.gate = &s.byName[s.alive[node]].Gate
+	j.Caller = strconv.Itoa(caller)
+	j.Class = uint8(caller)
+	j.Timeout = 2 * time.Minute
+
 	fails := s.errors > 0 && s.rand.Float64() < s.errors
 	if s.now >= s.warm && !fails {
 		s.sent++
@@ -271,6 +298,7 @@ func (s *simulator) send(caller int, then func(succeeded bool)) {
 		}
 	}
 	s.enter(j, decide)
+
 	s.after(j.timeout+0.5*s.rand.Float64(), func() { // a node notices within half a second that a client has left
 		if j.isReleased {
 			return
@@ -308,6 +336,7 @@ func (s *simulator) finish(j *job, outcome Outcome) {
 	}
 	j.isReleased = true
 	j.gate.Release(s.clock(), &j.Request, choose(j.isAbandoned, Lost, outcome))
+
 	succeeded := outcome == Answered && s.now-j.sent <= j.timeout
 	if succeeded && j.sent >= s.warm {
 		if s.now < s.warm+s.length || s.isHealthy {
@@ -329,25 +358,32 @@ func (s *simulator) runUpstream(add *job) {
 		}
 		return s.speed(len(s.active), s.progressAt-s.warm)
 	}
-	s.progress, s.progressAt = s.progress+(s.now-s.progressAt)*speed(), s.now
+
+	s.progress += (s.now - s.progressAt) * speed()
+	s.progressAt = s.now
+
 	if add != nil {
 		s.backlog = append(s.backlog, add)
 	}
 	for len(s.active) > 0 && s.active[0].at <= s.progress+1e-9 {
 		s.after(0.0005, heap.Pop(&s.active).(event).do)
 	}
+
 	workers := s.workers
 	if s.workersAt != nil {
 		workers = s.workersAt(s.now - s.warm)
 	}
 	for len(s.backlog) > 0 && len(s.active) < workers {
 		j := s.backlog[0]
-		if s.backlog = s.backlog[1:]; s.streams {
+		s.backlog = s.backlog[1:]
+		if s.streams {
 			s.after(0.2*math.Exp(0.3*s.rand.NormFloat64()), func() { s.finish(j, Answered) })
 		}
 		heap.Push(&s.active, event{s.progress + j.work, func() { s.finish(j, Answered) }})
 	}
-	if s.plan++; len(s.active) > 0 {
+
+	s.plan++
+	if len(s.active) > 0 {
 		plan := s.plan
 		s.after(min(0.05, (s.active[0].at-s.progress)/speed()), func() {
 			if plan == s.plan {
