@@ -14,16 +14,28 @@ func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
 jwt: {secret: a-secret-that-only-the-tests-use-0123456}
 jwt_cookie: session
 routes: [{path: /, auth_required: true, respond: {}}]`)
+
 	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], http: &fasthttp.RequestCtx{}}
 	h := &req.http.Request.Header
-	raw := "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer x.y.z\r\nX-API-Key: the-key\r\nCookie: a=b; session=token\r\nAccept: */*\r\n\r\n"
+	raw := "GET / HTTP/1.1\r\n" +
+		"Host: a\r\n" +
+		"Authorization: Bearer x.y.z\r\n" +
+		"X-API-Key: the-key\r\n" +
+		"Cookie: a=b; session=token\r\n" +
+		"Accept: */*\r\n" +
+		"\r\n"
 	if err := h.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := req.readCredentials()
-	if err != nil || string(got.Authorization) != "Bearer x.y.z" || string(got.APIKey) != "the-key" || string(got.Cookie) != "token" {
+	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
+		string(got.APIKey) == "the-key" &&
+		string(got.Cookie) == "token"
+	if err != nil || !hasAll {
 		t.Fatalf("got %q, %q, %q, %v", got.Authorization, got.APIKey, got.Cookie, err)
 	}
+
 	if n := testing.AllocsPerRun(100, func() { _, _ = req.readCredentials() }); n > 0 {
 		t.Errorf("%g allocations", n)
 	}

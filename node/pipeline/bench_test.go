@@ -28,18 +28,37 @@ func benchmarkRequest(b *testing.B) *request {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	req := &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
-		snapshot: &routes.Snapshot{Config: &cfg}, http: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
-		id: newRequestID(), start: time.Now(), label: "/api/users/*",
-		Request: server.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
-		conn:    &server.Conn{}, principal: auth.Principal{User: "alice"},
+		snapshot: &routes.Snapshot{Config: &cfg},
+		http:     &fasthttp.RequestCtx{},
+		span:     tracing.Start(&fasthttp.RequestHeader{}, false),
+		id:       newRequestID(),
+		start:    time.Now(),
+		label:    "/api/users/*",
+		Request: server.Request{
+			Method: "GET",
+			Path:   "/api/users/1",
+			Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")},
+		},
+		conn:      &server.Conn{},
+		principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},
 		},
-		limits: limits.Reservations{Decision: limiter.Decision{Allowed: true, Remaining: 9, Source: limiter.SourceLease, Limit: &limiter.Limit{
-			ID: "/api/users/*", Scope: limiter.ScopeUser, Rate: 10, Capacity: 10, Period: time.Second,
-		}}},
+		limits: limits.Reservations{Decision: limiter.Decision{
+			Allowed:   true,
+			Remaining: 9,
+			Source:    limiter.SourceLease,
+			Limit: &limiter.Limit{
+				ID:       "/api/users/*",
+				Scope:    limiter.ScopeUser,
+				Rate:     10,
+				Capacity: 10,
+				Period:   time.Second,
+			},
+		}},
 	}
 	req.body.begin(&req.http.Request)
 	req.response.http = req.http

@@ -20,11 +20,17 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	client, conn := net.Pipe()
 	defer client.Close()
 	defer conn.Close()
+
 	const chunks = 1000
 	body := requestBody{
-		source: iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))), request: &fasthttp.Request{},
-		conn: &server.Conn{Conn: conn}, size: -1, maxBytes: chunks, noMinRate: true,
+		source:    iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))),
+		request:   &fasthttp.Request{},
+		conn:      &server.Conn{Conn: conn},
+		size:      -1,
+		maxBytes:  chunks,
+		noMinRate: true,
 	}
+
 	turns := 0
 	var end atomic.Bool
 	done := make(chan struct{})
@@ -34,11 +40,13 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 			runtime.Gosched()
 		}
 	}()
+
 	for err := error(nil); err == nil; {
 		_, err = body.Read(make([]byte, 100))
 	}
 	end.Store(true)
 	<-done
+
 	if turns < chunks/2 {
 		t.Errorf("another goroutine had %d turns during %d chunks", turns, chunks)
 	}

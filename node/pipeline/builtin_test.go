@@ -16,15 +16,18 @@ import (
 func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	t.Parallel()
 	p := &Pipeline{options: Options{Options: routes.Options{Registry: prometheus.NewRegistry(), Now: time.Now}}}
+
 	var running atomic.Int32
-	p.options.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
+	slow := prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
 		if running.Add(1) > 1 {
 			t.Error("metrics are collected for two requests at once")
 		}
 		time.Sleep(10 * time.Millisecond) // so that others would overlap
 		running.Add(-1)
 		return 0
-	}))
+	})
+	p.options.Registry.MustRegister(slow)
+
 	app := newBuiltinApp(p.builtinHandlers([]string{"/metrics"}))
 	var requests sync.WaitGroup
 	for range 4 {

@@ -18,6 +18,7 @@ func TestPanicInAStepReturns500(t *testing.T) {
 		"/panic":  func(fiber.Ctx) error { panic("inside knowledge") },
 	})
 	url := serve(t, p)
+
 	expect := func(path string, status int, want string) {
 		t.Helper()
 		resp, err := testutil.Client.Get(url + path)
@@ -25,11 +26,14 @@ func TestPanicInAStepReturns500(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer resp.Body.Close()
+
 		body, err := io.ReadAll(resp.Body)
-		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), want) || strings.Contains(string(body), "knowledge") {
+		revealsPanic := strings.Contains(string(body), "knowledge")
+		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), want) || revealsPanic {
 			t.Errorf("%s: got status %d and %s, %v, want %d with %s", path, resp.StatusCode, body, err, status, want)
 		}
 	}
+
 	expect("/panic", 500, `"code":"internal"`)
 	expect("/health", 200, `"ok"`)
 	if logs.Line("inside knowledge", "errors_test.go") == "" {

@@ -33,17 +33,22 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 	return newTestPipelineWith(tb, text, now, &coordinator{})
 }
 
-func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer overload.Peer) (*Pipeline, *testutil.Buffer) {
+func newTestPipelineWith(
+	tb testing.TB, text string, now func() time.Time, peer overload.Peer,
+) (*Pipeline, *testutil.Buffer) {
 	tb.Helper()
-	logs, registry := &testutil.Buffer{}, prometheus.NewRegistry()
+	logs := &testutil.Buffer{}
+	registry := prometheus.NewRegistry()
 	log := zerolog.New(logs)
 	cfg := parse(tb, text)
 	tracing, err := telemetry.NewTracing(cfg.Otel, telemetry.Service{}, log, registry)
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	rates := limiter.New(limiter.Options{Log: log, Registerer: registry})
-	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.New(pool.Options{Log: log, Registerer: registry}, nil)
+	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry}, nil)
 	responses := cache.New(cache.Options{MaxBytes: 1 << 20, IsClientError: IsClientError, Log: log})
 	tb.Cleanup(func() {
 		responses.Close()
@@ -51,13 +56,23 @@ func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer 
 		jwtKeys.Close()
 		rates.Close()
 	})
+
 	p := New(Options{
 		Options: routes.Options{
-			Now: now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
-			Cache: responses, Overload: overload.New(peer, log, registry),
+			Now:      now,
+			Requests: telemetry.NewRequests(registry),
+			Backends: backends,
+			Keys:     jwtKeys,
+			Registry: registry,
+			Cache:    responses,
+			Overload: overload.New(peer, log, registry),
 		},
-		Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Tracing: tracing, Limits: limits.NewEnforcer(rates, log, now),
+		Log:       log,
+		AccessLog: telemetry.NewAccessLog(logs, cfg.Log),
+		Tracing:   tracing,
+		Limits:    limits.NewEnforcer(rates, log, now),
 	}, cfg)
+
 	snapshot, err := p.Compile(cfg)
 	if err != nil {
 		tb.Fatal(err)
@@ -79,14 +94,24 @@ func parse(tb testing.TB, text string) *config.Config {
 func serve(t *testing.T, p *Pipeline) string {
 	t.Helper()
 	server, err := server.Listen(server.Options{
-		MaxConns: func() int { return 1 << 20 }, MaxWindowBytes: 64 << 20,
-		Addr: "127.0.0.1:0", ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		LimitAddr: p.Snapshot().Proxies.LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes },
-		Proxies: func() *clientip.Resolver { return p.Snapshot().Proxies }, Handler: p.Handle, Log: p.options.Log, Registerer: p.options.Registry,
+		MaxConns:       func() int { return 1 << 20 },
+		MaxWindowBytes: 64 << 20,
+		Addr:           "127.0.0.1:0",
+		ReadTimeout:    time.Minute,
+		WriteTimeout:   time.Minute,
+		IdleTimeout:    time.Minute,
+		MaxHeaderBytes: 16 << 10,
+		LimitAddr:      p.Snapshot().Proxies.LimitAddr,
+		MaxBodyBytes:   func() int { return p.Snapshot().MaxBodyBytes },
+		Proxies:        func() *clientip.Resolver { return p.Snapshot().Proxies },
+		Handler:        p.Handle,
+		Log:            p.options.Log,
+		Registerer:     p.options.Registry,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	go server.WatchDisconnects(t.Context())
 	served := make(chan error, 1)
 	go func() { served <- server.Serve() }()

@@ -37,6 +37,7 @@ func newLoginTest(t *testing.T) *loginTest {
 	t.Helper()
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(upstream.Close)
+
 	hash := sha256.Sum256([]byte(testAPIKey))
 	l := &loginTest{T: t, start: time.Now()}
 	l.clock = testutil.NewClock(l.start)
@@ -44,11 +45,18 @@ func newLoginTest(t *testing.T) *loginTest {
 jwt: {secret: a-secret-that-only-this-test-uses}
 api_keys: [{name: a, hash: "sha256:`+hex.EncodeToString(hash[:])+`"}]
 routes:
-  - {path: "/limited", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 1, per: hour, burst: 5, key_by: ip}}
-  - {path: "/blocks", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 5, per: hour, key_by: ip, cost_from: "status:401", block_s: 900}}
+  - path: "/limited"
+    upstream: "`+upstream.URL+`"
+    auth_required: true
+    rate_limit: {rate: 1, per: hour, burst: 5, key_by: ip}
+  - path: "/blocks"
+    upstream: "`+upstream.URL+`"
+    auth_required: true
+    rate_limit: {rate: 5, per: hour, key_by: ip, cost_from: "status:401", block_s: 900}
   - {path: "/other", upstream: "`+upstream.URL+`", auth_required: true}
 `, l.clock.Now)
-	l.config, l.url = p.Snapshot().Config.JWT, serve(t, p)
+	l.config = p.Snapshot().Config.JWT
+	l.url = serve(t, p)
 	return l
 }
 
@@ -62,6 +70,7 @@ func (l *loginTest) token(user string, age time.Duration) string {
 	return "Bearer " + token
 }
 
+// expect sends a GET request with one header, and checks its status. what describes the request in the failure message.
 func (l *loginTest) expect(want int, what, path, header, value string) {
 	l.Helper()
 	request, err := http.NewRequest(http.MethodGet, l.url+path, nil)
@@ -110,9 +119,11 @@ func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	for range 5 {
 		l.expect(401, "a wrong key", "/limited", "X-API-Key", "wrong")
 	}
+
+	largeToken := "Bearer x.y." + strings.Repeat("z", attemptBytes)
 	for range maxAttempts / 2 {
 		l.expect(200, "the right key", "/other", "Authorization", "Bearer "+testAPIKey)
-		l.expect(429, "a large wrong token", "/limited", "Authorization", "Bearer x.y."+strings.Repeat("z", attemptBytes))
+		l.expect(429, "a large wrong token", "/limited", "Authorization", largeToken)
 	}
 	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
 }

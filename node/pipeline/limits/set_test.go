@@ -9,8 +9,11 @@ import (
 // A route without a per-IP limit has one for failed authentications.
 func TestDefaultLimitOfFailedAuth(t *testing.T) {
 	t.Parallel()
-	limit := NewSet(&config.Config{}, nil).AddRoute(&config.Route{Path: []string{"/x"}}, "/x", "routes[0]", nil).failedAuth
-	if limit.Scope != "ip" || limit.Rate != failedAuthRPS || limit.Capacity != failedAuthRPS || limit.Period.Seconds() != 1 {
+	set := NewSet(&config.Config{}, nil)
+	limit := set.AddRoute(&config.Route{Path: []string{"/x"}}, "/x", "routes[0]", nil).failedAuth
+
+	hasDefaultRate := limit.Rate == failedAuthRPS && limit.Capacity == failedAuthRPS && limit.Period.Seconds() == 1
+	if limit.Scope != "ip" || !hasDefaultRate {
 		t.Errorf("the limit is %+v", limit)
 	}
 }

@@ -25,20 +25,25 @@ func TestAccessRulesAreCompared(t *testing.T) {
 		"middleware_settings": `middleware: [key], middleware_settings: {key: {key: a}}`,
 		"other_settings":      `middleware: [key], middleware_settings: {key: {key: b}}`,
 	}
+
 	keys := reflect.TypeFor[config.Access]()
 	for i := range keys.NumField() {
-		if key := keys.Field(i).Tag.Get("yaml"); examples[key] == "" && key != "resource_metadata" { // it grants no access
+		key := keys.Field(i).Tag.Get("yaml")
+		if examples[key] == "" && key != "resource_metadata" { // it grants no access
 			t.Errorf("there is no example for %s", key)
 		}
 	}
+
 	text := "jwt: {secret: a}\nroutes: [{path: /public, respond: {}}"
 	for key, example := range examples {
-		text += ", {path: /" + key + ", respond: {}, " + example + "}, {path: /same/" + key + ", respond: {}, " + example + "}"
+		text += ", {path: /" + key + ", respond: {}, " + example + "}"
+		text += ", {path: /same/" + key + ", respond: {}, " + example + "}"
 	}
 	snapshot, err := newTestCompiler(t).Compile(parse(t, text+"]"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	routes := snapshot.Routes
 	for i, r := range routes {
 		if isPublic := (r.Access == Access{}); isPublic != (i == 0) {

@@ -27,8 +27,10 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 		var text strings.Builder
 		text.WriteString("jwt: {secret: a-secret-of-32-bytes-or-even-more}\nroutes:\n")
 		for i := range routes {
-			fmt.Fprintf(&text, "  - {path: \"/r%d/*\", upstream: \"http://127.0.0.1:1\", rate_limit: [{key_by: \"claim:tenant\", rps: 1}, {key_by: ip, rps: 1}]}\n", i)
+			fmt.Fprintf(&text, `  - {path: "/r%d/*", upstream: "http://127.0.0.1:1", `, i)
+			text.WriteString(`rate_limit: [{key_by: "claim:tenant", rps: 1}, {key_by: ip, rps: 1}]}` + "\n")
 		}
+
 		cfg := parse(t, text.String())
 		return testing.AllocsPerRun(1, func() {
 			if _, err := compiler.Compile(cfg); err != nil {
@@ -36,7 +38,9 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 			}
 		})
 	}
-	few, many := allocations(200), allocations(2000)
+
+	few := allocations(200)
+	many := allocations(2000)
 	if many > 11*few {
 		t.Errorf("%.0f allocations for 200 routes, %.0f for 2,000", few, many)
 	}
@@ -58,25 +62,35 @@ func TestRouteID(t *testing.T) {
 	f("GET,POST /a/*", config.Route{Path: []string{"/a/*"}, Methods: []string{"POST", "GET"}})
 	f("a.example,b.example/a/*", config.Route{Path: []string{"/a/*"}, Hosts: []string{"b.example", "A.example"}})
 	f(`GET b.example/a/* hash:3e485406cbed6d12dc36bb6cdf4705a7`, config.Route{
-		Path: []string{"/a/*"}, Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
+		Path:    []string{"/a/*"},
+		Methods: []string{"GET"},
+		Hosts:   []string{"b.example"},
+		Headers: map[string]string{"X-Canary": "1"},
 	})
 }
 
 func newTestCompiler(t *testing.T) *Compiler {
 	t.Helper()
 	registry := prometheus.NewRegistry()
-	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.New(pool.Options{Registerer: registry}, nil)
+	jwtKeys := keys.New(keys.Options{Registerer: registry})
+	backends := proxy.New(pool.Options{Registerer: registry}, nil)
 	t.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()
 	})
+
 	handlers := middleware.NewSet(
 		middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }},
 		middleware.WithSettings("key", func(c fiber.Ctx, _ map[string]secret.String) error { return c.Next() }),
 	)
-	return NewCompiler(
-		Options{Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys},
-		middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))
+	options := Options{
+		Now:      time.Now,
+		Registry: registry,
+		Requests: telemetry.NewRequests(registry),
+		Backends: backends,
+		Keys:     jwtKeys,
+	}
+	return NewCompiler(options, middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))
 }
 
 func parse(tb testing.TB, text string) *config.Config {
