@@ -9,28 +9,30 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Backend has the worst health and the latest error that any member reports, and the load from all of them.
+// Backend is a backend as the whole cluster sees it. It has the worst health and the latest error that any member
+// reports, and the sum of the members' load.
 type Backend struct {
 	pool.BackendStatus
 
-	DownOn []string `json:"down_on,omitempty"` // the members for which it does not work
+	DownOn []string `json:"down_on,omitempty"` // the members that consider the backend down
 	Load
 }
 
-// severityOf orders the values of [pool.Health].
+// severityOf ranks the health of a backend. The worse the [pool.Health], the higher the rank.
 func severityOf(b pool.BackendStatus) uint64 {
 	order := []pool.Health{pool.Healthy, pool.Unreachable, pool.Unhealthy, pool.Unresolved}
 	return uint64(1 + slices.Index(order, b.Health))
 }
 
-// mergeBackends adds the reports of the other members to the backends of this node, and sorts them by name.
+// mergeBackends merges this node's backends with the backends that the other members report, and sorts them by name.
 func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]Status) []Backend {
 	reports := map[string][]pool.BackendStatus{}
-	byName := map[string]Backend{}
 	for member, status := range statuses {
 		reports[member] = status.Backends
 	}
 	reports[self] = own
+
+	byName := map[string]Backend{}
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
 		for _, report := range reports[member] {
 			b, isKnown := byName[report.Backend]
@@ -49,6 +51,7 @@ func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]St
 			byName[b.Backend] = b
 		}
 	}
+
 	all := slices.AppendSeq([]Backend{}, maps.Values(byName))
 	slices.SortFunc(all, func(a, b Backend) int { return cmp.Compare(a.Backend, b.Backend) })
 	return all

@@ -1,9 +1,9 @@
 // Package status collects everything that the cluster page shows: the members, their recent history, breakers,
 // routes, limits and events. Nothing here affects request handling.
 //
-// Every node shows the whole cluster. Node metadata, such as the limiter mode and the hash of the configuration, is
-// always known for each member, see [cluster.Meta]. All other statistics are in its [Status], which the members only
-// send while somebody looks at a page or asks for GET /cluster. So an idle node costs the same in every cluster.
+// Every node shows the whole cluster. It always knows each member's metadata, such as the limiter mode and the
+// configuration hash; see [cluster.Meta]. All other statistics are in the member's [Status], which is only sent while
+// somebody has a page open or requests GET /cluster. So an idle node costs the same in a cluster of any size.
 package status
 
 import (
@@ -31,20 +31,26 @@ import (
 
 // Options are the parts of the node that the collector reads.
 type Options struct {
-	Now          func() time.Time
-	Log          zerolog.Logger
-	Registry     prometheus.Registerer
-	Cluster      *cluster.Peer
-	Limiter      *limiter.Limiter
-	Backends     *proxy.Proxy
-	Overload     *overload.Set
-	Pipeline     *pipeline.Pipeline
-	Cache        *cache.Cache // nil: none
-	Config       func() ConfigStatus
-	Certificates func() []acme.Expiry // this node's certificates
-	Keys         func(n int) (recent []apikeys.Listed, total int)
-	Changes      func() []audit.Event // newest first
-	HasWrongKey  func() bool          // Redis has the shared state under a cluster key that this node lacks
+	Now      func() time.Time
+	Log      zerolog.Logger
+	Registry prometheus.Registerer
+	Cluster  *cluster.Peer
+	Limiter  *limiter.Limiter
+	Backends *proxy.Proxy
+	Overload *overload.Set
+	Pipeline *pipeline.Pipeline
+	Cache    *cache.Cache // may be nil
+
+	// Config returns the status of the configuration that this node runs.
+	Config func() ConfigStatus
+	// Certificates returns when this node's certificates expire.
+	Certificates func() []acme.Expiry
+	// Keys returns the n most recently used or added API keys, and the number of all keys.
+	Keys func(n int) (recent []apikeys.Listed, total int)
+	// Changes returns the audit log, newest first.
+	Changes func() []audit.Event
+	// HasWrongKey reports whether Redis holds the shared state under a cluster key that this node lacks.
+	HasWrongKey func() bool
 }
 
 // Collector collects what the cluster page shows. It is safe for concurrent use.
@@ -71,10 +77,11 @@ func New(o Options) *Collector {
 	}
 }
 
-// Run counts what happens in each second until ctx ends. It calls changed whenever the page has changed.
+// Run takes a sample every second until ctx is canceled. It calls changed whenever the page has new data to show.
 func (c *Collector) Run(ctx context.Context, changed func()) {
 	seconds := time.NewTicker(statusInterval)
 	defer seconds.Stop()
+
 	c.update()
 	for {
 		changed()
@@ -83,43 +90,48 @@ func (c *Collector) Run(ctx context.Context, changed func()) {
 			return
 		case <-seconds.C:
 			c.update()
-		case <-c.statuses.next(): // the page has just been opened, so it does not wait for the next second
+		case <-c.statuses.next():
+			// A page has just been opened. Show the statuses as they arrive, without waiting for the next second.
 		}
 	}
 }
 
-// update records the last second of this node, and what has changed in the cluster.
+// update samples this node's last second, publishes its status, and records what has changed in the cluster.
 func (c *Collector) update() {
-	o := &c.options
-	backends := c.options.Backends.Statuses()
-	s := c.usage.sample(o, backends)
-	loaded := o.Config()
-	members := len(o.Cluster.Names())
-	refusals := o.Pipeline.Refusals.Latest(o.Cluster.Name())
+	opts := &c.options
+	backends := opts.Backends.Statuses()
+	latest := c.usage.sample(opts, backends)
+
+	loaded := opts.Config()
+	members := len(opts.Cluster.Names())
+	refusals := opts.Pipeline.Refusals.Latest(opts.Cluster.Name())
 	c.statuses.publish(Status{
 		Stats: Stats{
-			UptimeS:      new(int64(o.Now().Sub(c.started).Seconds())),
-			HealthScore:  new(o.Cluster.HealthScore()),
-			RPS:          new(s.total.Requests),
-			P99MS:        new(float64(s.p99.Microseconds()) / 1000),
-			Errors:       new(s.total.Errors),
-			ClientErrors: new(s.total.ClientErrors),
+			UptimeS:      new(int64(opts.Now().Sub(c.started).Seconds())),
+			HealthScore:  new(opts.Cluster.HealthScore()),
+			RPS:          new(latest.total.Requests),
+			P99MS:        new(float64(latest.p99.Microseconds()) / 1000),
+			Errors:       new(latest.total.Errors),
+			ClientErrors: new(latest.total.ClientErrors),
 
-			RedisFailure: telemetry.Sanitize(o.Limiter.Failure()),
+			RedisFailure: telemetry.Sanitize(opts.Limiter.Failure()),
 		},
-		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt, Errors: loaded.Errors}, // the rest is in [cluster.Meta]
-		Usage:    s.share(members),
+		// The hash and the result of the last reload are in [cluster.Meta].
+		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt, Errors: loaded.Errors},
+		Usage:    latest.share(members),
 		Backends: highest(backends, room(maxSharedBackends, members), severityOf),
 		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
-		Overload: o.Overload.Limited(),
+		Overload: opts.Overload.Limited(),
 	})
-	c.history.append(s, c.statuses.current())
+	c.history.append(latest, c.statuses.current())
+
 	state := c.clusterState()
 	c.checkDrift(state.members)
-	c.history.recordEvents(state, o.Now())
+	c.history.recordEvents(state, opts.Now())
 }
 
-// checkDrift logs when members start or stop running different configurations.
+// checkDrift updates the gauge of configuration versions, and logs when members start or stop running different
+// configurations.
 func (c *Collector) checkDrift(members map[string]cluster.Member) {
 	byHash := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(members)) {
@@ -128,11 +140,13 @@ func (c *Collector) checkDrift(members map[string]cluster.Member) {
 		}
 	}
 	c.configVersions.Set(float64(len(byHash)))
+
 	drifted := len(byHash) > 1
 	if drifted == c.drifted {
 		return
 	}
 	c.drifted = drifted
+
 	if drifted {
 		c.options.Log.Warn().Int("versions", len(byHash)).Any("nodes", byHash).Msg("nodes run different configurations")
 		return

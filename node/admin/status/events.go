@@ -36,24 +36,26 @@ type clusterState struct {
 }
 
 func (c *Collector) clusterState() clusterState {
-	o := &c.options
-	s := clusterState{
+	opts := &c.options
+	state := clusterState{
 		members:  map[string]cluster.Member{},
 		breakers: map[string]Breaker{},
 		purges:   map[string]cache.KnownPurge{},
 	}
-	for _, m := range o.Cluster.Members() {
-		s.members[m.Name] = m
+
+	for _, m := range opts.Cluster.Members() {
+		state.members[m.Name] = m
 	}
-	for _, b := range o.Backends.Breakers() {
-		s.breakers[b.Backend] = newBreaker(b)
+	for _, b := range opts.Backends.Breakers() {
+		state.breakers[b.Backend] = newBreaker(b)
 	}
-	if o.Cache != nil {
-		for _, p := range o.Cache.Purges() {
-			s.purges[p.ID] = p
+	if opts.Cache != nil {
+		for _, p := range opts.Cache.Purges() {
+			state.purges[p.ID] = p
 		}
 	}
-	return s
+
+	return state
 }
 
 // emitFunc records an event.
@@ -63,8 +65,10 @@ type emitFunc func(kind, severity, subject, format string, args ...any)
 func diffStates(before, after clusterState) []Event {
 	var events []Event
 	emit := func(kind, severity, subject, format string, args ...any) {
-		events = append(events, Event{Kind: kind, Severity: severity, Subject: subject, Text: fmt.Sprintf(format, args...)})
+		text := fmt.Sprintf(format, args...)
+		events = append(events, Event{Kind: kind, Severity: severity, Subject: subject, Text: text})
 	}
+
 	diffMembers(before.members, after.members, emit)
 	diffConfigs(before.members, after.members, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
@@ -73,9 +77,12 @@ func diffStates(before, after clusterState) []Event {
 			emit("cache", severityInfo, "cache", "purged through %s: %s", after.purges[id].By, after.purges[id].Purge)
 		}
 	}
+
 	return events
 }
 
+// diffMembers emits events for the members that have left, failed, joined or begun to drain, and for those that have
+// lost or regained Redis.
 func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		if _, isMember := after[name]; isMember {
@@ -87,6 +94,7 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 			emit("node", severityError, name, "failed")
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		now := after[name]
 		was, known := before[name]
@@ -96,16 +104,18 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 		if now.Draining && !was.Draining {
 			emit("node", severityInfo, name, "is draining")
 		}
-		switch {
-		case !known || was.WithoutRedis == now.WithoutRedis:
-		case now.WithoutRedis:
-			emit("redis", severityError, name, "Redis unavailable, using local limits")
-		default:
-			emit("redis", severityOK, name, "Redis available again")
+
+		if known && was.WithoutRedis != now.WithoutRedis {
+			if now.WithoutRedis {
+				emit("redis", severityError, name, "Redis unavailable, using local limits")
+			} else {
+				emit("redis", severityOK, name, "Redis available again")
+			}
 		}
 	}
 }
 
+// diffConfigs emits an event for each reload, and when the members start or stop running different configurations.
 func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		was := before[name]
@@ -113,6 +123,7 @@ func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 		if was.ConfigHash == "" || now.ConfigHash == "" {
 			continue
 		}
+
 		if was.ConfigHash != now.ConfigHash {
 			emit("config", severityInfo, name, "loaded configuration %s", shortHash(now.ConfigHash))
 		}
@@ -120,14 +131,18 @@ func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 			emit("config", severityError, name, "rejected a changed file, keeping the current configuration")
 		}
 	}
-	switch was, now := countConfigs(before), countConfigs(after); {
-	case now > 1 && was < 2:
-		emit("config", severityError, "cluster", "nodes run %d different configurations", now)
-	case now == 1 && was > 1:
+
+	versionsBefore := countConfigs(before)
+	versionsAfter := countConfigs(after)
+	switch {
+	case versionsAfter > 1 && versionsBefore <= 1:
+		emit("config", severityError, "cluster", "nodes run %d different configurations", versionsAfter)
+	case versionsAfter == 1 && versionsBefore > 1:
 		emit("config", severityOK, "cluster", "all nodes run the same configuration")
 	}
 }
 
+// countConfigs returns how many different configurations the members run.
 func countConfigs(members map[string]cluster.Member) int {
 	hashes := map[string]bool{}
 	for _, m := range members {
@@ -138,24 +153,30 @@ func countConfigs(members map[string]cluster.Member) int {
 	return len(hashes)
 }
 
+// diffBreakers emits events for the breakers that have opened or closed, whose override has changed, or that were
+// removed while open.
 func diffBreakers(before, after map[string]Breaker, emit emitFunc) {
 	for _, backend := range slices.Sorted(maps.Keys(after)) {
 		was := before[backend]
 		now := after[backend]
+
 		switch {
 		case now.isOpen() && !was.isOpen():
 			emit("breaker", severityError, backend, "breaker opened%s", withPrefix(", by ", strings.Join(now.By, ", ")))
 		case !now.isOpen() && was.isOpen():
 			emit("breaker", severityOK, backend, "breaker closed")
 		}
+
 		switch {
 		case now.Override != nil && (was.Override == nil || *was.Override != *now.Override):
-			o := now.Override
-			emit("breaker", severityInfo, backend, "forced %s through %s until %s", o.State, o.By, o.Until.UTC().Format("15:04:05 UTC"))
+			until := now.Override.Until.UTC().Format("15:04:05 UTC")
+			emit("breaker", severityInfo, backend, "forced %s through %s until %s",
+				now.Override.State, now.Override.By, until)
 		case now.Override == nil && was.Override != nil:
 			emit("breaker", severityInfo, backend, "no longer forced %s", was.Override.State)
 		}
 	}
+
 	for _, backend := range slices.Sorted(maps.Keys(before)) {
 		if _, used := after[backend]; !used && before[backend].isOpen() {
 			emit("breaker", severityInfo, backend, "no longer in use, its breaker was open")
@@ -163,11 +184,12 @@ func diffBreakers(before, after map[string]Breaker, emit emitFunc) {
 	}
 }
 
+// isOpen reports whether the breaker is open or half-open.
 func (b Breaker) isOpen() bool {
 	return b.State == breaker.Open.String() || b.State == breaker.HalfOpen.String()
 }
 
-// withPrefix returns prefix and text, and "" if the text is empty.
+// withPrefix returns prefix followed by text, or "" if text is empty.
 func withPrefix(prefix, text string) string {
 	if text == "" {
 		return ""

@@ -21,8 +21,8 @@ type history struct {
 	events  []Event // newest last
 }
 
-// series are the last seconds of a member, at most 60, newest last. For another member, they begin when
-// somebody opens the page.
+// series holds a member's statistics for each of the last 60 seconds at most, newest last. The series of the other
+// members only begin when somebody opens the page.
 type series struct {
 	RPS   []uint64  `json:"rps"`
 	P99MS []float64 `json:"p99_ms"`
@@ -32,7 +32,9 @@ type series struct {
 func (h *history) append(latest *sample, statuses map[string]Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.latest = latest
+
 	members := make(map[string]series, len(statuses))
 	for name, status := range statuses {
 		old := h.members[name]
@@ -41,7 +43,8 @@ func (h *history) append(latest *sample, statuses map[string]Status) {
 	h.members = members
 }
 
-// appendValue returns a copy, because the old values may be in use. A member can send a status without the value.
+// appendValue appends a value to a series, and drops the values that are older than historySeconds. It works on a
+// copy, because a page may still be reading the old series. value is nil if a member's status did not include it.
 func appendValue[T any](values []T, value *T) []T {
 	if value == nil {
 		return values
@@ -54,6 +57,7 @@ func appendValue[T any](values []T, value *T) []T {
 func (h *history) recordEvents(state clusterState, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for _, e := range diffStates(h.state, state) {
 		e.At = now.UTC()
 		h.events = append(h.events, e)
@@ -62,10 +66,12 @@ func (h *history) recordEvents(state clusterState, now time.Time) {
 	h.state = state
 }
 
-// snapshot returns the latest sample or an empty one, the series, and the events with the newest first.
+// snapshot returns the latest sample, the series of each member, and the events, newest first. The sample is empty if
+// none has been taken yet.
 func (h *history) snapshot() (*sample, map[string]series, []Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	events := cloneNonNil(h.events)
 	slices.Reverse(events)
 	return cmp.Or(h.latest, &sample{}), h.members, events

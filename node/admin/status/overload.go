@@ -18,24 +18,29 @@ type Overload struct {
 	Limit    int                     `json:"limit"`
 	Running  int                     `json:"running"`
 	Waiting  int                     `json:"waiting"`
-	Callers  []overload.CallerStatus `json:"callers"` // with the most requests
+	Callers  []overload.CallerStatus `json:"callers"` // the callers with the most requests
 }
 
+// sumOverloads adds up what the members report about overload protection. It returns one row for each upstream, sorted
+// by name.
 func sumOverloads(statuses map[string]Status) []Overload {
 	rows := []Overload{}
 	for _, member := range slices.Sorted(maps.Keys(statuses)) {
-		for _, s := range statuses[member].Overload {
-			i := slices.IndexFunc(rows, func(row Overload) bool { return row.Upstream == s.Upstream })
+		for _, report := range statuses[member].Overload {
+			i := slices.IndexFunc(rows, func(row Overload) bool { return row.Upstream == report.Upstream })
 			if i < 0 {
-				i, rows = len(rows), append(rows, Overload{Upstream: s.Upstream, Mode: s.Mode})
+				i = len(rows)
+				rows = append(rows, Overload{Upstream: report.Upstream, Mode: report.Mode})
 			}
+
 			row := &rows[i]
-			row.Limit = row.Limit + s.Limit
-			row.Running = row.Running + s.Running
-			row.Waiting = row.Waiting + s.Waiting
-			row.Callers = append(row.Callers, s.Callers...)
+			row.Limit += report.Limit
+			row.Running += report.Running
+			row.Waiting += report.Waiting
+			row.Callers = append(row.Callers, report.Callers...)
 		}
 	}
+
 	for i := range rows {
 		rows[i].Callers = heaviest(rows[i].Callers)
 	}
@@ -47,10 +52,11 @@ func sumOverloads(statuses map[string]Status) []Overload {
 func heaviest(callers []overload.CallerStatus) []overload.CallerStatus {
 	sums := map[string]overload.CallerStatus{}
 	for _, c := range callers {
-		c.Running = c.Running + sums[c.Name].Running
-		c.Waiting = c.Waiting + sums[c.Name].Waiting
+		c.Running += sums[c.Name].Running
+		c.Waiting += sums[c.Name].Waiting
 		sums[c.Name] = c
 	}
+
 	all := slices.AppendSeq([]overload.CallerStatus{}, maps.Values(sums))
 	slices.SortFunc(all, func(a, b overload.CallerStatus) int {
 		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.Name, b.Name))

@@ -13,27 +13,38 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
-// Problem is something that is degraded now. The page and gateway status show the same list. One cause is one problem,
-// however many nodes and routes it affects.
+// Problem is something that is degraded now. The page and `gateway status` show the same list. Each cause is listed
+// once, however many nodes and routes it affects.
 type Problem struct {
-	Kind    string `json:"kind"`              // node, redis, config, backend, breaker, overload, route or certificate
-	Subject string `json:"subject,omitempty"` // the name of the node, backend, upstream, route or domain; empty for several nodes
-	Text    string `json:"text"`
-	Cause   string `json:"cause,omitempty"` // can have several lines
+	// Kind is node, redis, config, backend, breaker, overload, route or certificate.
+	Kind string `json:"kind"`
+	// Subject names the node, backend, upstream, route or domain. It is empty if the problem affects several nodes.
+	Subject string `json:"subject,omitempty"`
+	// Text says what is wrong.
+	Text string `json:"text"`
+	// Cause says why, if that is known. It can have several lines.
+	Cause string `json:"cause,omitempty"`
 }
 
 // minRouteErrors is the minimum number of recent errors for a route to count as failing. One error is not an incident.
 const minRouteErrors = 5
 
-// findProblems returns what is degraded now, causes before their effects. known is [cluster.Peer.Known].
+// findProblems returns what is degraded now, with causes before their effects. known is the number of members that
+// the cluster should have; see [cluster.Peer.Known].
 func findProblems(view *View, known int) []Problem {
-	ofUpstreams := upstreamProblems(view)
-	problems := slices.Concat(memberProblems(view, known), ofUpstreams, routeProblems(view, "5xx", ofUpstreams))
+	upstreams := upstreamProblems(view)
+	problems := slices.Concat(memberProblems(view, known), upstreams, routeProblems(view, "5xx", upstreams))
+
 	for _, c := range view.Certificates {
 		if c.Expires.Before(view.Now) {
-			problems = append(problems, Problem{"certificate", c.Domain, "there is no valid certificate for " + c.Domain, ""})
+			problems = append(problems, Problem{
+				Kind:    "certificate",
+				Subject: c.Domain,
+				Text:    "there is no valid certificate for " + c.Domain,
+			})
 		}
 	}
+
 	return cloneNonNil(problems)
 }
 
@@ -49,44 +60,64 @@ func withWrongKey(problems []Problem, self string) []Problem {
 	})
 }
 
+// memberProblems lists the nodes that are missing, have no Redis, or do not run the right configuration.
 func memberProblems(view *View, known int) (problems []Problem) {
 	for _, m := range view.Lost {
-		text := "node " + m.Name + " is lost"
-		problems = append(problems, Problem{"node", m.Name, text, m.Address + " does not answer"})
+		problems = append(problems, Problem{
+			Kind:    "node",
+			Subject: m.Name,
+			Text:    "node " + m.Name + " is lost",
+			Cause:   m.Address + " does not answer",
+		})
 	}
 	if len(view.Members)+len(view.Lost) < known {
-		text := fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), known)
-		problems = append(problems, Problem{"node", "", text, "cluster.join has addresses that are not in the cluster"})
+		problems = append(problems, Problem{
+			Kind:  "node",
+			Text:  fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), known),
+			Cause: "cluster.join has addresses that are not in the cluster",
+		})
 	}
-	var local, drifted []string
-	redisFailure, rejected := "", map[string][]string{} // by their errors
+
+	// Group the live members by what is wrong with them.
+	var withoutRedis, drifted []string
+	var redisFailure string
+	rejected := map[string][]string{} // member names by the errors of their reload
 	for _, m := range view.Members {
 		if view.Redis.Configured && m.Mode == limiter.ModeLocal {
-			local, redisFailure = append(local, m.Name), cmp.Or(redisFailure, m.RedisFailure)
+			withoutRedis = append(withoutRedis, m.Name)
+			redisFailure = cmp.Or(redisFailure, m.RedisFailure)
 		}
-		if m.Config.Result == ResultRejected { // which explains its drift
+
+		// A failed reload explains why a member has drifted, so the drift is not listed too.
+		if m.Config.Result == ResultRejected {
 			cause := strings.Join(m.Config.Errors, "\n")
 			rejected[cause] = append(rejected[cause], m.Name)
 		} else if m.Drifted {
 			drifted = append(drifted, m.Name)
 		}
 	}
+
+	// Each group is one problem. The %s in format becomes "node a" or "3 nodes".
 	add := func(kind, format, cause string, names []string) {
 		switch {
 		case len(names) == 1:
-			problems = append(problems, Problem{kind, names[0], fmt.Sprintf(format, "node "+names[0]), cause})
+			text := fmt.Sprintf(format, "node "+names[0])
+			problems = append(problems, Problem{Kind: kind, Subject: names[0], Text: text, Cause: cause})
 		case len(names) > 1:
-			problems = append(problems, Problem{kind, "", fmt.Sprintf(format, fmt.Sprint(len(names), " nodes")), cause})
+			text := fmt.Sprintf(format, fmt.Sprint(len(names), " nodes"))
+			problems = append(problems, Problem{Kind: kind, Text: text, Cause: cause})
 		}
 	}
-	add("redis", "no Redis on %s, so limits are local", redisFailure, local)
+	add("redis", "no Redis on %s, so limits are local", redisFailure, withoutRedis)
 	for _, cause := range slices.Sorted(maps.Keys(rejected)) {
 		add("config", "the reload has failed on %s", cause, rejected[cause])
 	}
 	add("config", "the configuration of %s differs from the majority", "", drifted)
+
 	return problems
 }
 
+// upstreamProblems lists the backends that are down, the breakers that are open, and the upstreams that are overloaded.
 func upstreamProblems(view *View) (problems []Problem) {
 	texts := map[pool.Health]string{
 		pool.Unhealthy:   "fails its health check",
@@ -98,24 +129,31 @@ func upstreamProblems(view *View) (problems []Problem) {
 		backends[b.Backend] = b
 		if b.Health.IsDown() {
 			text := "backend " + b.Backend + " " + texts[b.Health]
-			problems = append(problems, Problem{"backend", b.Backend, text, b.LastError})
+			problems = append(problems, Problem{Kind: "backend", Subject: b.Backend, Text: text, Cause: b.LastError})
 		}
 	}
+
 	for _, b := range view.Breakers {
 		backend := backends[b.Backend]
-		isOpenElsewhere := !b.isOpen() && len(b.By) > 0 && b.Override == nil
-		if (b.isOpen() || isOpenElsewhere) && !backend.Health.IsDown() { // one problem for each backend
-			text := "the breaker of " + b.Backend + " is open"
-			cause := backend.LastError
-			if isOpenElsewhere {
-				text += " on " + strings.Join(b.By, ", ")
-			}
-			if b.Override != nil {
-				cause = "forced " + b.Override.State + " through " + b.Override.By
-			}
-			problems = append(problems, Problem{"breaker", b.Backend, text, cause})
+		if backend.Health.IsDown() {
+			continue // each backend has at most one problem
 		}
+		isOpenElsewhere := !b.isOpen() && len(b.By) > 0 && b.Override == nil
+		if !b.isOpen() && !isOpenElsewhere {
+			continue
+		}
+
+		text := "the breaker of " + b.Backend + " is open"
+		if isOpenElsewhere {
+			text += " on " + strings.Join(b.By, ", ")
+		}
+		cause := backend.LastError
+		if b.Override != nil {
+			cause = "forced " + b.Override.State + " through " + b.Override.By
+		}
+		problems = append(problems, Problem{Kind: "breaker", Subject: b.Backend, Text: text, Cause: cause})
 	}
+
 	for _, o := range view.Overload {
 		text := "upstream " + o.Upstream + " is overloaded"
 		if o.Mode == overload.Measuring {
@@ -125,61 +163,87 @@ func upstreamProblems(view *View) (problems []Problem) {
 		if len(o.Callers) > 0 {
 			cause += "; the heaviest caller is " + o.Callers[0].Name
 		}
-		problems = append(problems, Problem{"overload", o.Upstream, text, cause})
+		problems = append(problems, Problem{Kind: "overload", Subject: o.Upstream, Text: text, Cause: cause})
 	}
+
 	return problems
 }
 
-// failingClass returns 5xx or 4xx if a route with these recent responses fails, and otherwise "". Clients cause some
-// 4xx all the time, so these are only worth a note if hardly any request succeeds.
+// failingClass returns "5xx" or "4xx" if a route with these recent responses counts as failing, and otherwise "".
+// Clients cause some 4xx responses all the time, so those are only worth a note if hardly any request succeeds.
 func failingClass(r Responses) string {
-	switch failed := r.Errors + r.ClientErrors; {
-	case r.Errors >= minRouteErrors && 2*r.Errors >= r.Requests:
+	halfAre5xx := 2*r.Errors >= r.Requests
+	nineTenthsFail := 10*(r.Errors+r.ClientErrors) >= 9*r.Requests
+
+	switch {
+	case r.Errors >= minRouteErrors && halfAre5xx:
 		return "5xx"
-	case r.ClientErrors >= minRouteErrors && 10*failed >= 9*r.Requests:
+	case r.ClientErrors >= minRouteErrors && nineTenthsFail:
 		return "4xx"
 	}
 	return ""
 }
 
-// routeProblems lists the routes that fail with a class of statuses, unless the problems of their upstreams say why.
-func routeProblems(view *View, class string, ofUpstreams []Problem) []Problem {
+// routeProblems lists the routes that fail with the given status class, "4xx" or "5xx". It leaves out a route if the
+// problems in listed already explain that all of its upstreams are down.
+func routeProblems(view *View, class string, listed []Problem) []Problem {
 	hasProblem := map[string]bool{}
-	isDown := map[string]bool{}
-	for _, p := range ofUpstreams {
+	for _, p := range listed {
 		hasProblem[p.Subject] = true
 	}
+
+	// An upstream is down if it has a problem itself, or if each of its backends has one.
+	isDown := map[string]bool{}
 	for _, b := range view.Backends {
 		othersAreDown, hasOthers := isDown[b.Upstream]
-		isDown[b.Upstream] = (othersAreDown || !hasOthers) && (hasProblem[b.Backend] || hasProblem[b.Upstream])
+		backendIsDown := hasProblem[b.Backend] || hasProblem[b.Upstream]
+		isDown[b.Upstream] = backendIsDown && (othersAreDown || !hasOthers)
 	}
 	works := func(upstream string) bool { return !isDown[upstream] }
+
 	problems := []Problem{} // an empty list in JSON, not null
-	for _, r := range view.Routes {
-		if r.Failing != class || (len(r.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(r.Upstreams, r.Backups), works)) {
+	for _, route := range view.Routes {
+		if route.Failing != class {
 			continue
 		}
-		failed := r.Recent.Errors
-		if class == "4xx" {
-			failed = r.Recent.ClientErrors
+		allDown := len(route.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(route.Upstreams, route.Backups), works)
+		if allDown {
+			continue
 		}
-		text := fmt.Sprintf("route %s answers %d of %d requests with %s", r.Route, failed, r.Recent.Requests, class)
-		problems = append(problems, Problem{"route", r.Route, text, likelyCause(view, &r)})
+
+		failed := route.Recent.Errors
+		if class == "4xx" {
+			failed = route.Recent.ClientErrors
+		}
+		text := fmt.Sprintf("route %s answers %d of %d requests with %s",
+			route.Route, failed, route.Recent.Requests, class)
+		problems = append(problems, Problem{
+			Kind:    "route",
+			Subject: route.Route,
+			Text:    text,
+			Cause:   likelyCause(view, &route),
+		})
 	}
+
+	// Routes with the same label share their counters, so they yield duplicate problems.
 	slices.SortStableFunc(problems, func(a, b Problem) int { return cmp.Compare(a.Subject, b.Subject) })
-	return slices.Compact(problems) // routes with the same label share their counters
+	return slices.Compact(problems)
 }
 
-// likelyCause returns the most frequent recent refusal that fits the errors of a route.
+// likelyCause describes the route's most frequent recent refusal in the status class that the route fails with. If
+// there is none, it points to the route's upstreams.
 func likelyCause(view *View, route *Route) string {
-	var count uint64
 	cause := withPrefix("no refusal is listed; look at the upstream ", strings.Join(route.Upstreams, ", "))
+
+	var highestCount uint64
 	for _, r := range view.Refusals {
 		isRecent := view.Now.Sub(r.At) <= maxRecentSeconds*time.Second
-		if r.Route == route.Route && isRecent && r.Count > count && fmt.Sprintf("%dxx", r.Status/100) == route.Failing {
+		fits := r.Route == route.Route && isRecent && fmt.Sprintf("%dxx", r.Status/100) == route.Failing
+		if fits && r.Count > highestCount {
 			cause = fmt.Sprint(r.Status, " ", r.Cause)
-			count = r.Count
+			highestCount = r.Count
 		}
 	}
+
 	return cause
 }

@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"maps"
+	"net/http"
 	"reflect"
 	"slices"
 
@@ -12,12 +13,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
-// Route is a route with its limits and what the cluster did on it in the last second.
+// Route is a route with its limits and its traffic in the whole cluster during the last second.
 type Route struct {
 	Route     string   `json:"route"`
-	Methods   []string `json:"methods"`   // empty: all except TRACE and CONNECT
+	Methods   []string `json:"methods"`   // if empty, all methods except TRACE and CONNECT match
 	Auth      string   `json:"auth"`      // required, optional or none
-	Upstreams []string `json:"upstreams"` // as [Backend] names them
+	Upstreams []string `json:"upstreams"` // named as in the Upstream field of [Backend]
 	Backups   []string `json:"backups,omitempty"`
 	Paths     []string `json:"paths"`
 	Hosts     []string `json:"hosts,omitempty"`
@@ -28,10 +29,11 @@ type Route struct {
 	Load
 	Failing string `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
 
-	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // 0 to 1; nil: no cache
+	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // from 0 to 1, or nil if the route has no cache
 }
 
-// Load is the traffic of a route or a backend in the whole cluster. The statuses of a backend are not counted.
+// Load is the traffic of a route or a backend in the whole cluster. For a backend, 4xx and 5xx responses are not
+// counted separately.
 type Load struct {
 	RPS    uint64    `json:"rps"`
 	Recent Responses `json:"recent,omitzero"`   // the last 5 seconds; up to a minute if there are few requests
@@ -41,19 +43,21 @@ type Load struct {
 // RouteDetail is the response of GET /routes/INDEX.
 type RouteDetail struct {
 	Route   string      `json:"route"`
-	Node    string      `json:"node"` // whose requests History counts
-	StepS   int         `json:"step_s"`
+	Node    string      `json:"node"`    // the node whose requests History counts
+	StepS   int         `json:"step_s"`  // seconds for each element of History
 	History []Responses `json:"history"` // one element for each step, newest last
-	// Settings are the keys of the route with all that it inherits, and without secrets.
+	// Settings is the route's configuration, including what it inherits and excluding secrets.
 	Settings any `json:"settings,omitempty"`
 }
 
-// RouteDetail describes a route by its position in the configuration. It returns false if there is no such route.
+// RouteDetail describes the route at the given position in the configuration, counted from 0. It returns false if
+// there is no such route.
 func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool) {
 	snapshot := c.options.Pipeline.Snapshot()
 	if index < 0 || index >= len(snapshot.Routes) {
 		return RouteDetail{}, false
 	}
+
 	latest, _, _ := c.history.snapshot()
 	r := snapshot.Routes[index]
 	detail := RouteDetail{
@@ -62,6 +66,7 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 		StepS:   chartStep,
 		History: latest.traffic[r.Label].chart(latest.second),
 	}
+
 	if withSettings {
 		route := *r.Config
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
@@ -69,6 +74,7 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 		}
 		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(route), r.Key)
 	}
+
 	return detail, true
 }
 
@@ -91,67 +97,82 @@ type Limit struct {
 	Strict bool   `json:"strict,omitempty"`
 }
 
-// addRoutes adds all routes, plans and limits, and the load of the backends. The routes of latest are ignored if it
-// belongs to an earlier configuration.
+// addRoutes fills in the view's routes, plans and limits, and the load of its backends.
 func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]Status) {
 	snapshot := c.options.Pipeline.Snapshot()
 	others := newReports(statuses, c.options.Cluster.Name())
+
+	// A sample lists routes by position, so its routes are useless if it was taken before a reload.
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
 	if latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
 	}
+
 	view.Unmatched = others.addTo(latest.unmatched, pipeline.LabelUnmatched).load()
 	for i, b := range view.Backends {
 		view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
 	}
-	view.Global, view.Plans, view.Routes = newLimits(snapshot.Limits.Global), []Plan{}, make([]Route, len(snapshot.Routes))
+
+	view.Global = newLimits(snapshot.Limits.Global)
+	view.Plans = []Plan{}
 	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
 		view.Plans = append(view.Plans, Plan{Plan: name, Limits: newLimits(snapshot.Limits.Plans[name])})
 	}
+
+	view.Routes = make([]Route, len(snapshot.Routes))
 	for i, r := range snapshot.Routes {
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], others.addTo(routeUsages[i], r.Label))
-		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
+		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):]) // All begins with the global limits
 	}
 }
 
-func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
+// newRoute describes a route, except for its limits.
+func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route {
 	route := Route{
-		Route:     r.Label,
-		Methods:   cloneNonNil(c.Methods),
+		Route:     compiled.Label,
+		Methods:   cloneNonNil(cfg.Methods),
 		Auth:      "none",
 		Upstreams: []string{},
 		Load:      usage.load(),
 		Errors:    usage.errors,
-		Paths:     c.Path,
-		Hosts:     c.Hosts,
+		Paths:     cfg.Path,
+		Hosts:     cfg.Hosts,
 	}
-	if r.Upstream != nil {
-		route.Upstreams, route.Backups = r.Upstream.Names()
+	if compiled.Upstream != nil {
+		route.Upstreams, route.Backups = compiled.Upstream.Names()
 	}
-	if c.Respond == nil || c.Respond.Status < 400 { // otherwise, errors are its purpose
+
+	failsOnPurpose := cfg.Respond != nil && cfg.Respond.Status >= http.StatusBadRequest
+	if !failsOnPurpose {
 		route.Failing = failingClass(usage.recent)
 	}
-	for key, isSet := range map[string]bool{
-		"allow":        len(c.Allow) > 0,
-		"deny":         len(c.Deny) > 0,
-		"require":      c.Require != nil,
-		"forward_auth": r.Access.AuthService != nil,
-		"middleware":   len(c.Middleware) > 0,
-	} {
+
+	accessRules := map[string]bool{
+		"allow":        len(cfg.Allow) > 0,
+		"deny":         len(cfg.Deny) > 0,
+		"require":      cfg.Require != nil,
+		"forward_auth": compiled.Access.AuthService != nil,
+		"middleware":   len(cfg.Middleware) > 0,
+	}
+	for key, isSet := range accessRules {
 		if isSet {
 			route.Access = append(route.Access, key)
 		}
 	}
 	slices.Sort(route.Access)
+
 	switch {
-	case c.AuthRequired:
+	case cfg.AuthRequired:
 		route.Auth = "required"
-	case c.AuthOptional:
+	case cfg.AuthOptional:
 		route.Auth = "optional"
 	}
-	if r.Cache != nil {
-		route.CacheHitRatio = new(min(float64(usage.fromCache)/float64(max(usage.requests, 1)), 1))
+
+	if compiled.Cache != nil {
+		ratio := float64(usage.fromCache) / float64(max(usage.requests, 1))
+		route.CacheHitRatio = new(min(ratio, 1))
 	}
+
 	return route
 }
 

@@ -14,16 +14,21 @@ import (
 )
 
 const (
-	statusTopic    = "node_status"
+	statusTopic = "node_status"
+	// statusInterval is how often a member publishes its status.
 	statusInterval = time.Second
-	staleAfter     = 1600 * time.Millisecond // then a member has missed a status
-	askInterval    = 5 * time.Second
-	answerTime     = 11 * time.Second // how long a member sends its status after a request; one may be lost
-	maxWait        = time.Second      // for the statuses of all members
+	// staleAfter is the age at which a status is discarded, because the next one is overdue.
+	staleAfter = 1600 * time.Millisecond
+	// askInterval is how often a node repeats its request for statuses.
+	askInterval = 5 * time.Second
+	// answerTime is how long a member keeps sending its status after a request. It allows for one lost request.
+	answerTime = 11 * time.Second
+	// maxWait is how long a node waits for the statuses of all members.
+	maxWait = time.Second
 )
 
-// Status is what a member tells the nodes on which somebody looks at the cluster. It is for display only: what members
-// act on is in [cluster.Meta].
+// Status is what a member sends to the nodes that are showing the cluster to somebody. It is for display only. The
+// data that members act on is in [cluster.Meta].
 type Status struct {
 	Stats
 
@@ -34,7 +39,8 @@ type Status struct {
 	Refusals []refusal.Refusal    `json:"refusals,omitempty"`
 }
 
-// Stats are the health of a member, and its requests in the last second. They are nil if its status has not arrived.
+// Stats describes a member's health and its requests in the last second. The pointers are nil if the member's status
+// has not arrived.
 type Stats struct {
 	UptimeS      *int64   `json:"uptime_s"`
 	HealthScore  *int     `json:"health_score"`
@@ -53,7 +59,7 @@ type ConfigStatus struct {
 	Hash     string     `json:"hash"`
 	LoadedAt *time.Time `json:"loaded_at"`
 	Result   string     `json:"result"`           // result of the last reload: ok or rejected
-	Errors   []string   `json:"errors,omitempty"` // of a rejected file: the first few, without secrets
+	Errors   []string   `json:"errors,omitempty"` // the first few errors of a rejected file, without secrets
 }
 
 // The results of a reload.
@@ -64,17 +70,17 @@ const (
 
 // statuses exchanges the statuses of the members while somebody looks at them.
 //
-// A node that shows them asks all members every 5 seconds. They answer at once, and then every second until they have
-// not been asked for 11 seconds. So the members send nothing while nobody looks.
+// A node that shows the statuses asks all members for them every 5 seconds. A member answers at once, and then every
+// second until it has not been asked for 11 seconds. So the members send nothing while nobody looks.
 type statuses struct {
 	peer peer
 	now  func() time.Time
 
 	mu       sync.Mutex           // guards the fields below
-	received map[string]received  // latest status of each member, also of this node
-	askedAt  map[string]time.Time // by member
-	watchers map[string]time.Time // members that get the status of this node, and until when
-	added    chan struct{}        // closed when a member's first status arrives
+	received map[string]received  // the latest status of each member, including this node
+	askedAt  map[string]time.Time // when this node last asked each member
+	watchers map[string]time.Time // the members that get this node's status, and until when
+	added    chan struct{}        // closed and replaced when a member without a current status sends one
 }
 
 // received is a status and when it arrived.
@@ -94,7 +100,7 @@ type peer interface {
 // message is a status request or its response.
 type message struct {
 	From   string  `json:"from"`
-	Status *Status `json:"status,omitempty"` // nil: a request
+	Status *Status `json:"status,omitempty"` // nil in a request
 }
 
 // newStatuses must be called before the peer joins its cluster.
@@ -119,12 +125,16 @@ func (s *statuses) receive(data []byte) error {
 	if m.From == s.peer.Name() {
 		return nil // forged
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if m.Status != nil {
 		s.addLocked(m.From, *m.Status)
 		return nil
 	}
+
+	// This is a request. A new watcher gets an answer at once, and the others with the next publish.
 	isNew := !s.now().Before(s.watchers[m.From])
 	s.watchers[m.From] = s.now().Add(answerTime)
 	if isNew {
@@ -133,6 +143,7 @@ func (s *statuses) receive(data []byte) error {
 	return nil
 }
 
+// addLocked stores a member's status. If the member had no current status, it wakes those who wait for one.
 func (s *statuses) addLocked(name string, status Status) {
 	isNew := !s.isCurrentLocked(name)
 	s.received[name] = received{status, s.now()}
@@ -142,6 +153,7 @@ func (s *statuses) addLocked(name string, status Status) {
 	}
 }
 
+// isCurrentLocked reports whether a member has a status that is not stale. This node's own status is never stale.
 func (s *statuses) isCurrentLocked(name string) bool {
 	r, found := s.received[name]
 	return found && (name == s.peer.Name() || s.now().Sub(r.at) < staleAfter)
@@ -151,9 +163,11 @@ func (s *statuses) isCurrentLocked(name string) bool {
 func (s *statuses) publish(status Status) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.addLocked(s.peer.Name(), status)
 	maps.DeleteFunc(s.received, func(name string, _ received) bool { return !s.isCurrentLocked(name) })
 	maps.DeleteFunc(s.watchers, func(_ string, until time.Time) bool { return !s.now().Before(until) })
+
 	if len(s.watchers) > 0 {
 		s.sendLocked(slices.Collect(maps.Keys(s.watchers)))
 	}
@@ -166,6 +180,7 @@ func (s *statuses) sendLocked(to []string) {
 	}
 }
 
+// encode returns a message that carries the status, or a request if status is nil.
 func (s *statuses) encode(status *Status) []byte {
 	text, err := json.Marshal(message{From: s.peer.Name(), Status: status})
 	if err != nil {
@@ -174,14 +189,17 @@ func (s *statuses) encode(status *Status) []byte {
 	return text
 }
 
-// ask asks the members for their statuses: every 5 seconds, and every second if none arrives. It reports whether all
-// have arrived.
+// ask requests the status of each member that is due: every 5 seconds, or every second while the member's status is
+// missing. It reports whether the statuses of all members have arrived.
 func (s *statuses) ask() (complete bool) {
 	members := s.peer.Members()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, complete := s.now(), true
-	askedAt := make(map[string]time.Time, len(members)) // without members that have left
+
+	now := s.now()
+	complete = true
+	askedAt := make(map[string]time.Time, len(members)) // rebuilt, to drop the members that have left
 	var asked []string
 	for _, m := range members {
 		interval := askInterval
@@ -189,6 +207,7 @@ func (s *statuses) ask() (complete bool) {
 			interval = statusInterval
 			complete = false
 		}
+
 		askedAt[m.Name] = s.askedAt[m.Name]
 		if !m.Self && now.Sub(askedAt[m.Name]) >= interval {
 			askedAt[m.Name] = now
@@ -196,6 +215,7 @@ func (s *statuses) ask() (complete bool) {
 		}
 	}
 	s.askedAt = askedAt
+
 	if len(asked) > 0 {
 		s.peer.Send(asked, statusTopic, s.encode(nil))
 	}
@@ -210,6 +230,7 @@ func (s *statuses) wait() {
 		if s.ask() {
 			return
 		}
+
 		select {
 		case <-added:
 		case <-timeout:
@@ -218,7 +239,7 @@ func (s *statuses) wait() {
 	}
 }
 
-// next returns a channel that is closed when a member's first status arrives.
+// next returns a channel that is closed when a status arrives from a member that has no current one.
 func (s *statuses) next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -229,6 +250,7 @@ func (s *statuses) next() <-chan struct{} {
 func (s *statuses) current() map[string]Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	current := make(map[string]Status, len(s.received))
 	for name, r := range s.received {
 		if s.isCurrentLocked(name) {

@@ -5,11 +5,12 @@ import "slices"
 const (
 	// chartSeconds is how long a node remembers the requests of a route.
 	chartSeconds = 300
-	// chartStep is how many seconds are one point of a chart.
+	// chartStep is how many seconds each point of a chart covers.
 	chartStep = 5
 
-	// The recent requests of a route cover the last 5 seconds. If these are fewer than 20, the period grows up to a
-	// minute. So a busy route fails and recovers quickly, and a quiet one is judged too.
+	// A route's recent requests are those of the last 5 seconds. If there are fewer than 20, the period grows up to a
+	// minute. So a busy route is shown as failing or recovered quickly, and a quiet route still has enough requests to
+	// be judged by.
 	minRecentSeconds  = 5
 	maxRecentSeconds  = 60
 	minRecentRequests = 20
@@ -30,37 +31,56 @@ func (r *Responses) add(other Responses) {
 	r.Micros += other.Micros
 }
 
-// meanMS returns the mean latency, or 0 without requests. Unlike a percentile, it is exact however wide the buckets of
-// the histogram are, and one number is enough to merge it over seconds and nodes.
+// meanMS returns the mean latency in milliseconds, or 0 if there were no requests. Unlike a percentile, a mean is
+// exact however wide the histogram's buckets are, and a single sum is enough to merge it across seconds and nodes.
 func (r Responses) meanMS() float64 { return float64(r.Micros/max(r.Requests, 1)) / 1000 }
 
-// traffic has the seconds in which a route or a backend had requests on this node, newest last. Its elements never change.
+// traffic lists the seconds in which a route or a backend had requests on this node, newest last. Its elements are
+// never modified.
 type traffic []busySecond
 
+// busySecond is a compact form of the [Responses] in one second.
 type busySecond struct {
-	second, requests, clientErrors, errors uint32 // second counts the samples of the node
-	micros                                 uint64
+	second       uint32 // the number of the sample; see [sample]
+	requests     uint32
+	clientErrors uint32
+	errors       uint32
+	micros       uint64
 }
 
 func (s busySecond) responses() Responses {
-	return Responses{uint64(s.requests), uint64(s.clientErrors), uint64(s.errors), s.micros}
+	return Responses{
+		Requests:     uint64(s.requests),
+		ClientErrors: uint64(s.clientErrors),
+		Errors:       uint64(s.errors),
+		Micros:       s.micros,
+	}
 }
 
-// next returns the traffic after one more second.
+// next returns the traffic with one more second added, and without the seconds that are too old for the chart.
 func (t traffic) next(second uint32, r Responses) traffic {
 	for len(t) > 0 && second-t[0].second >= chartSeconds {
 		t = t[1:]
 	}
+
 	if r.Requests == 0 {
 		return t
 	}
-	return append(t, busySecond{second, uint32(r.Requests), uint32(r.ClientErrors), uint32(r.Errors), r.Micros})
+	return append(t, busySecond{
+		second:       second,
+		requests:     uint32(r.Requests),
+		clientErrors: uint32(r.ClientErrors),
+		errors:       uint32(r.Errors),
+		micros:       r.Micros,
+	})
 }
 
+// recent adds up the recent requests as of the given second. See minRecentSeconds for the period that they cover.
 func (t traffic) recent(second uint32) (sum Responses) {
 	for _, s := range slices.Backward(t) {
 		age := second - s.second
-		if age >= maxRecentSeconds || (age >= minRecentSeconds && sum.Requests >= minRecentRequests) {
+		hasEnough := age >= minRecentSeconds && sum.Requests >= minRecentRequests
+		if hasEnough || age >= maxRecentSeconds {
 			break
 		}
 		sum.add(s.responses())
@@ -68,11 +88,12 @@ func (t traffic) recent(second uint32) (sum Responses) {
 	return sum
 }
 
-// chart returns one point for each step, newest last.
+// chart returns one point for every chartStep seconds up to the given second, newest last.
 func (t traffic) chart(second uint32) []Responses {
 	points := make([]Responses, chartSeconds/chartStep)
 	for _, s := range t {
-		points[len(points)-1-int(second-s.second)/chartStep].add(s.responses())
+		stepsAgo := int(second-s.second) / chartStep
+		points[len(points)-1-stepsAgo].add(s.responses())
 	}
 	return points
 }

@@ -20,55 +20,85 @@ const (
 	maxSharedBackends = 200
 )
 
-// room returns how many elements of a list fit into a status. Above five members, they share the room, so that a node
-// with an open page receives about the same amount in every cluster.
-func room(most, members int) int { return max(5*most/max(members, 5), 3) }
+// room returns how many elements of a list fit into a status. In a cluster of up to five members, that is most. In a
+// larger cluster, the members share the room of five, so that a node with an open page receives about the same amount
+// of data at any cluster size. For example, each of 50 members sends a tenth of most.
+func room(most, members int) int {
+	const (
+		smallCluster = 5
+		minElements  = 3
+	)
+	return max(smallCluster*most/max(members, smallCluster), minElements)
+}
 
-// usage is what a status says about the last second.
+// usage is the part of a status that describes the traffic of routes and backends.
 type usage struct {
 	Routes   []sharedRoute `json:"routes,omitempty"`
 	Backends []sharedRoute `json:"backends,omitempty"`
 }
 
-// sharedRoute is [name hash, requests, responses with 5xx, responses from the cache, recent requests, recent 4xx,
-// recent 5xx, sum of the recent durations in microseconds]. A backend has the same form, with only requests and durations.
+// sharedRoute is the traffic of one route, as it is sent to other members. A backend has the same form, but only
+// counts requests and durations.
 type sharedRoute [8]uint64
 
-func (r sharedRoute) recent() Responses { return Responses{r[4], r[5], r[6], r[7]} }
+// The positions in a [sharedRoute]. They are part of the wire format.
+const (
+	sharedNameHash           = iota // see [nameHash]
+	sharedRequests                  // requests in the last second
+	sharedErrors                    // 5xx responses in the last second
+	sharedFromCache                 // responses from the cache in the last second
+	sharedRecentRequests            // see [traffic.recent]
+	sharedRecentClientErrors        // recent 4xx responses
+	sharedRecentErrors              // recent 5xx responses
+	sharedRecentMicros              // sum of the recent durations in microseconds
+)
+
+func (r sharedRoute) recent() Responses {
+	return Responses{
+		Requests:     r[sharedRecentRequests],
+		ClientErrors: r[sharedRecentClientErrors],
+		Errors:       r[sharedRecentErrors],
+		Micros:       r[sharedRecentMicros],
+	}
+}
 
 // sample is what this node counted in one second.
 type sample struct {
-	total     Responses // of all routes and built-in paths
+	total     Responses // the sum over all routes and built-in paths
 	p99       time.Duration
 	snapshot  *routes.Snapshot
 	routes    []routeUsage         // parallel to snapshot.Routes
 	openSince map[string]time.Time // see [openSince]
 	unmatched routeUsage
 	backends  map[string]routeUsage // by name
-	second    uint32                // counts the samples
-	traffic   map[string]traffic    // by the label of a route, or by backendPrefix and a name
+	second    uint32                // the number of this sample, starting at 1
+	traffic   map[string]traffic    // by route label, or by backendPrefix and the backend's name
 }
 
 // backendPrefix keeps the labels of backends apart from the labels of routes.
 const backendPrefix = "backend\x00"
 
-// routeUsage counts the requests of a route, or of a backend.
+// routeUsage counts the requests of a route or a backend. All counts but recent cover the last second.
 type routeUsage struct {
-	label            string
-	recent           Responses
-	requests, errors uint64
-	fromCache        uint64 // requests that were answered from memory
+	label     string
+	recent    Responses
+	requests  uint64
+	errors    uint64 // 5xx responses
+	fromCache uint64 // requests that were answered from memory
 }
 
-// usageMeter turns monotonic counters into per-second rates. It has the values of the last two samples.
+// usageMeter turns monotonic counters into per-second rates.
 type usageMeter struct {
+	// before and now hold the value of each counter at the previous sample and at the current one.
 	before, now map[string]uint64
-	openSince   map[string]time.Time // until the last sample
-	second      uint32               // number of the last sample
-	traffic     map[string]traffic   // until the last sample
+
+	// These fields are carried over from one sample to the next.
+	openSince map[string]time.Time
+	second    uint32
+	traffic   map[string]traffic
 }
 
-// delta returns how much a counter has grown since the last sample. A new or restarted counter began at 0.
+// delta returns how much a counter has grown since the last sample. A new or restarted counter counts from 0.
 func (m *usageMeter) delta(name string, value uint64) uint64 {
 	m.now[name] = value
 	if before := m.before[name]; before <= value {
@@ -77,38 +107,55 @@ func (m *usageMeter) delta(name string, value uint64) uint64 {
 	return value
 }
 
-// sample reads all counters.
-func (m *usageMeter) sample(o *Options, backends []pool.BackendStatus) *sample {
-	m.before, m.now = m.now, make(map[string]uint64, len(m.now))
-	byRoute, p99 := o.Pipeline.Requests().Sample()
-	s := &sample{p99: p99, snapshot: o.Pipeline.Snapshot(), backends: make(map[string]routeUsage, len(backends))}
+// sample reads all counters, and returns what has happened since the last call. It must be called once a second.
+func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sample {
+	m.before = m.now
+	m.now = make(map[string]uint64, len(m.before))
+
+	byRoute, p99 := opts.Pipeline.Requests().Sample()
+	s := &sample{
+		p99:      p99,
+		snapshot: opts.Pipeline.Snapshot(),
+		backends: make(map[string]routeUsage, len(backends)),
+		second:   m.second + 1,
+		traffic:  make(map[string]traffic, len(m.traffic)),
+	}
 	for _, counts := range byRoute {
 		s.total.add(Responses(counts))
 	}
-	s.second, s.traffic = m.second+1, make(map[string]traffic, len(m.traffic))
-	count := func(label string, r Responses) routeUsage {
+
+	// record adds this second to the traffic of a route or a backend, and returns its usage.
+	record := func(label string, r Responses) routeUsage {
 		s.traffic[label] = m.traffic[label].next(s.second, r)
-		return routeUsage{label: label, requests: r.Requests, errors: r.Errors, recent: s.traffic[label].recent(s.second)}
+		recent := s.traffic[label].recent(s.second)
+		return routeUsage{label: label, requests: r.Requests, errors: r.Errors, recent: recent}
 	}
-	for _, r := range s.snapshot.Routes {
-		usage := count(r.Label, Responses(byRoute[r.Label]))
-		usage.fromCache = m.delta(r.Label, r.Cache.Served())
+
+	for _, route := range s.snapshot.Routes {
+		usage := record(route.Label, Responses(byRoute[route.Label]))
+		usage.fromCache = m.delta(route.Label, route.Cache.Served())
 		s.routes = append(s.routes, usage)
 	}
-	s.unmatched = count(pipeline.LabelUnmatched, Responses(byRoute[pipeline.LabelUnmatched]))
+	s.unmatched = record(pipeline.LabelUnmatched, Responses(byRoute[pipeline.LabelUnmatched]))
+
 	for _, b := range backends {
 		label := backendPrefix + b.Backend
-		s.backends[b.Backend] = count(label, Responses{Requests: m.delta(label, b.Requests), Micros: m.delta(label+" micros", b.Micros)})
+		s.backends[b.Backend] = record(label, Responses{
+			Requests: m.delta(label, b.Requests),
+			Micros:   m.delta(label+" micros", b.Micros),
+		})
 	}
+
 	m.second = s.second
 	m.traffic = s.traffic
-	m.openSince = openSince(m.openSince, o.Backends.Breakers())
+	m.openSince = openSince(m.openSince, opts.Backends.Breakers())
 	s.openSince = m.openSince
+
 	return s
 }
 
-// openSince returns when each open breaker has opened, by backend. A breaker only knows its last transition, and each
-// probe is one.
+// openSince returns the time at which each open breaker opened, by backend. before is the result of the previous call.
+// The breaker itself cannot tell: it only knows its last transition, and every probe causes a transition.
 func openSince(before map[string]time.Time, breakers []breaker.Status) map[string]time.Time {
 	since := map[string]time.Time{}
 	for _, b := range breakers {
@@ -127,7 +174,7 @@ func nameHash(name string) uint64 {
 	return uint64(h.Sum32())
 }
 
-// share returns what a status has room for.
+// share returns as many of the sample's routes and backends as fit into a status in a cluster of this size.
 func (s *sample) share(members int) usage {
 	return usage{
 		Routes:   notable(append([]routeUsage{s.unmatched}, s.routes...), room(maxSharedRoutes, members)),
@@ -135,7 +182,8 @@ func (s *sample) share(members int) usage {
 	}
 }
 
-// notable returns at most n elements. Two thirds are the failing and the busiest ones, and the rest are the slowest.
+// notable selects at most n routes or backends to send to other members. Two thirds of the room go to the failing ones
+// and then the busiest ones, and the last third to the slowest of the rest.
 func notable(usages []routeUsage, n int) []sharedRoute {
 	var all []sharedRoute
 	isListed := map[string]bool{} // routes with the same label share their counters
@@ -143,28 +191,38 @@ func notable(usages []routeUsage, n int) []sharedRoute {
 		if r.recent.Requests > 0 && !isListed[r.label] {
 			isListed[r.label] = true
 			all = append(all, sharedRoute{
-				nameHash(r.label), r.requests, r.errors, r.fromCache,
-				r.recent.Requests, r.recent.ClientErrors, r.recent.Errors, r.recent.Micros,
+				sharedNameHash:           nameHash(r.label),
+				sharedRequests:           r.requests,
+				sharedErrors:             r.errors,
+				sharedFromCache:          r.fromCache,
+				sharedRecentRequests:     r.recent.Requests,
+				sharedRecentClientErrors: r.recent.ClientErrors,
+				sharedRecentErrors:       r.recent.Errors,
+				sharedRecentMicros:       r.recent.Micros,
 			})
 		}
 	}
+
 	busiest := highest(all, n-n/3, func(r sharedRoute) uint64 {
 		if failingClass(r.recent()) != "" {
 			return math.MaxUint64
 		}
 		return r.recent().Requests
 	})
-	slowest := highest(all[len(busiest):], n/3, func(r sharedRoute) uint64 { return r.recent().Micros / r.recent().Requests })
+
+	rest := all[len(busiest):] // highest has moved the busiest to the front
+	slowest := highest(rest, n/3, func(r sharedRoute) uint64 { return r.recent().Micros / r.recent().Requests })
+
 	return slices.Concat(busiest, slowest)
 }
 
-// highest sorts the items by their score, and returns the n highest.
+// highest sorts the items in place by descending score, and returns at most the first n.
 func highest[T any](items []T, n int, score func(T) uint64) []T {
 	slices.SortStableFunc(items, func(a, b T) int { return cmp.Compare(score(b), score(a)) })
 	return items[:min(len(items), n)]
 }
 
-// reports is what the other members report, by the hash of a label.
+// reports holds the traffic that the other members report, by the [nameHash] of a route or backend label.
 type reports map[uint64][]sharedRoute
 
 func newReports(statuses map[string]Status, self string) reports {
@@ -174,7 +232,8 @@ func newReports(statuses map[string]Status, self string) reports {
 			continue
 		}
 		for _, r := range slices.Concat(status.Usage.Routes, status.Usage.Backends) {
-			all[r[0]] = append(all[r[0]], r)
+			hash := r[sharedNameHash]
+			all[hash] = append(all[hash], r)
 		}
 	}
 	return all
@@ -183,9 +242,9 @@ func newReports(statuses map[string]Status, self string) reports {
 // addTo returns the usage of this node plus what the other members report about the label.
 func (others reports) addTo(r routeUsage, label string) routeUsage {
 	for _, shared := range others[nameHash(label)] {
-		r.requests += shared[1]
-		r.errors += shared[2]
-		r.fromCache += shared[3]
+		r.requests += shared[sharedRequests]
+		r.errors += shared[sharedErrors]
+		r.fromCache += shared[sharedFromCache]
 		r.recent.add(shared.recent())
 	}
 	return r

@@ -18,7 +18,7 @@ import (
 // View is the response of GET /cluster, and what GET /events sends every second. Rates cover the last second.
 type View struct {
 	Self         string            `json:"self"`
-	Now          time.Time         `json:"now"`      // the clock of all times below
+	Now          time.Time         `json:"now"`      // this node's clock, which all times below refer to
 	Problems     []Problem         `json:"problems"` // what is degraded now
 	Notes        []Problem         `json:"notes"`    // what clients do wrong; it does not degrade the cluster
 	Warnings     []string          `json:"warnings"` // what must change before production
@@ -39,13 +39,13 @@ type View struct {
 	Keys         Keys              `json:"keys"`
 }
 
-// Keys are the API keys.
+// Keys summarizes the API keys for the page.
 type Keys struct {
 	Total  int              `json:"total"`
 	Recent []apikeys.Listed `json:"recent"` // most recently used or added
 }
 
-// maxShownKeys is how many keys the page shows. GET /keys has all.
+// maxShownKeys is how many keys the page shows. GET /keys lists all of them.
 const maxShownKeys = 50
 
 func newKeys(recent []apikeys.Listed, total int) Keys {
@@ -54,14 +54,15 @@ func newKeys(recent []apikeys.Listed, total int) Keys {
 	return Keys{Total: total, Recent: recent}
 }
 
-// Member is one node.
+// Member is a live node of the cluster.
 type Member struct {
 	Name     string `json:"name"`
 	Address  string `json:"address"`
 	Version  string `json:"version"`
 	Mode     string `json:"mode"` // rate limiter mode: redis or local
 	Draining bool   `json:"draining"`
-	// ClockOffsetS is how many seconds its clock is ahead of this node's clock. It is absent up to 5 seconds.
+	// ClockOffsetS is how many seconds the member's clock is ahead of this node's clock. It is omitted if the clocks
+	// differ by at most 5 seconds.
 	ClockOffsetS int64 `json:"clock_offset_s,omitempty"`
 	Stats
 	Drifted bool         `json:"drifted"` // runs a different configuration from the majority
@@ -69,7 +70,7 @@ type Member struct {
 	History series       `json:"history"`
 }
 
-// LostMember has failed in the last ten minutes, and no other node has taken its address.
+// LostMember is a member that has failed in the last ten minutes, and whose address no other node has taken.
 type LostMember struct {
 	Name    string    `json:"name"`
 	Address string    `json:"address"`
@@ -82,7 +83,7 @@ type Redis struct {
 	LocalMembers int  `json:"local_nodes"` // members that use local limits
 }
 
-// Breaker is the circuit breaker of one backend on this node, and who opened it in the cluster.
+// Breaker is the state of a backend's circuit breaker on this node. By lists the members that have opened it.
 type Breaker struct {
 	Backend   string    `json:"backend"`
 	State     string    `json:"state"`
@@ -92,7 +93,7 @@ type Breaker struct {
 	Override  *Override `json:"override,omitempty"`
 }
 
-// Override is a state that an operator has set.
+// Override is a breaker state that an operator has forced.
 type Override struct {
 	State string    `json:"state"`
 	By    string    `json:"by"` // the node that received it
@@ -111,6 +112,7 @@ func (c *Collector) Refusals() []refusal.Refusal {
 	return c.mergeRefusals(c.statuses.current())
 }
 
+// mergeRefusals merges this node's latest refusals with the refusals in the other members' statuses.
 func (c *Collector) mergeRefusals(statuses map[string]Status) []refusal.Refusal {
 	self := c.options.Cluster.Name()
 	all := c.options.Pipeline.Refusals.Latest(self)
@@ -125,31 +127,34 @@ func (c *Collector) mergeRefusals(statuses map[string]Status) []refusal.Refusal 
 // View returns the current state of the cluster, with the statuses that have arrived. It asks the members to keep
 // sending their statuses.
 func (c *Collector) View() View {
-	o := &c.options
+	opts := &c.options
 	c.statuses.ask()
-	cfg := o.Pipeline.Snapshot().Config
+
+	cfg := opts.Pipeline.Snapshot().Config
 	statuses := c.statuses.current()
-	members := o.Cluster.Members()
+	members := opts.Cluster.Members()
 	latest, histories, events := c.history.snapshot()
 	view := View{
-		Self:         o.Cluster.Name(),
-		Now:          o.Now().UTC(),
+		Self:         opts.Cluster.Name(),
+		Now:          opts.Now().UTC(),
 		Warnings:     cloneNonNil(cfg.Warnings()),
 		Members:      []Member{},
 		Breakers:     []Breaker{},
 		Overload:     sumOverloads(statuses),
 		Events:       events,
-		Certificates: o.Certificates(),
-		Changes:      o.Changes(),
-		Keys:         newKeys(o.Keys(maxShownKeys)),
+		Certificates: opts.Certificates(),
+		Changes:      opts.Changes(),
+		Keys:         newKeys(opts.Keys(maxShownKeys)),
 		Redis:        Redis{Configured: cfg.Redis.Enabled()},
 		Lost:         []LostMember{},
 		Refusals:     c.mergeRefusals(statuses),
-		Backends:     mergeBackends(o.Backends.Statuses(), o.Cluster.Name(), statuses),
+		Backends:     mergeBackends(opts.Backends.Statuses(), opts.Cluster.Name(), statuses),
 	}
-	for _, m := range o.Cluster.Failed() {
+
+	for _, m := range opts.Cluster.Failed() {
 		view.Lost = append(view.Lost, LostMember{Name: m.Name, Address: m.Address, Since: m.Since.UTC()})
 	}
+
 	majority := majorityHash(members, statuses)
 	for _, m := range members {
 		row := newMember(m, statuses[m.Name])
@@ -160,23 +165,28 @@ func (c *Collector) View() View {
 			view.Redis.LocalMembers++
 		}
 	}
-	for _, b := range o.Backends.Breakers() {
+
+	for _, b := range opts.Backends.Breakers() {
 		row := newBreaker(b)
 		if since, wasOpen := latest.openSince[b.Backend]; wasOpen && row.isOpen() {
 			row.Since = since
 		}
 		view.Breakers = append(view.Breakers, row)
 	}
+
 	c.addRoutes(&view, latest, statuses)
-	view.Problems, view.Notes = findProblems(&view, o.Cluster.Known()), routeProblems(&view, "4xx", nil)
-	if o.HasWrongKey() {
+
+	// The problems are derived from the rest of the view, so they come last.
+	view.Problems = findProblems(&view, opts.Cluster.Known())
+	view.Notes = routeProblems(&view, "4xx", nil)
+	if opts.HasWrongKey() {
 		view.Problems = withWrongKey(view.Problems, view.Self)
 	}
 
 	return view
 }
 
-// newMember returns a member whose status is empty if it has not arrived.
+// newMember combines a member's metadata with its status, which is the zero value if it has not arrived.
 func newMember(m cluster.Member, s Status) Member {
 	row := Member{
 		Name:     m.Name,
@@ -193,6 +203,7 @@ func newMember(m cluster.Member, s Status) Member {
 		},
 		ClockOffsetS: int64(m.ClockOffset / time.Second),
 	}
+
 	if m.WithoutRedis {
 		row.Mode = limiter.ModeLocal
 	}
@@ -200,6 +211,7 @@ func newMember(m cluster.Member, s Status) Member {
 		row.Config.Result = ResultRejected
 		row.Config.Errors = s.Config.Errors
 	}
+
 	return row
 }
 
@@ -207,21 +219,24 @@ func newMember(m cluster.Member, s Status) Member {
 // that was loaded first, as far as the statuses say.
 func majorityHash(members []cluster.Member, statuses map[string]Status) string {
 	count := map[string]int{}
-	loadedAt := map[string]time.Time{}
+	loadedAt := map[string]time.Time{} // when each configuration was first loaded
 	for _, m := range members {
 		hash := m.ConfigHash
-		at := statuses[m.Name].Config.LoadedAt
 		if hash == "" {
 			continue
 		}
 		count[hash]++
+
+		at := statuses[m.Name].Config.LoadedAt
 		if first, known := loadedAt[hash]; at != nil && (!known || at.Before(first)) {
 			loadedAt[hash] = *at
 		}
 	}
+
 	majority := ""
 	for _, hash := range slices.Sorted(maps.Keys(count)) {
-		if count[hash] > count[majority] || (count[hash] == count[majority] && loadedAt[hash].Before(loadedAt[majority])) {
+		winsTie := count[hash] == count[majority] && loadedAt[hash].Before(loadedAt[majority])
+		if count[hash] > count[majority] || winsTie {
 			majority = hash
 		}
 	}
@@ -236,5 +251,5 @@ func newBreaker(b breaker.Status) Breaker {
 	return out
 }
 
-// cloneNonNil returns a copy of a list that is [] in JSON if it is empty, and not null.
+// cloneNonNil returns a copy of a list. The copy is never nil, so an empty list is encoded in JSON as [], not null.
 func cloneNonNil[T any](list []T) []T { return append([]T{}, list...) }
