@@ -27,19 +27,20 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
-// DefaultIP is reserved for documentation (RFC 5737), so no rule is likely to name it.
+// DefaultIP is the source address of a [Request] that names none. It is reserved for documentation (RFC 5737), so no
+// access rule is likely to match it.
 const DefaultIP = "192.0.2.1"
 
 // Request is a request to explain.
 type Request struct {
 	Method  string
-	URL     string            // or only a path, for http://localhost
+	URL     string            // a full URL, or a path on http://localhost
 	Headers []string          // each as "Name: value"
-	IP      string            // source address; empty: DefaultIP
+	IP      string            // the source address; defaults to DefaultIP
 	Claims  map[string]string // see [auth.DryRun]
 }
 
-// HeaderLines converts headers for [Request.Headers].
+// HeaderLines converts a map of headers to the form of [Request.Headers], sorted by name.
 func HeaderLines(headers map[string]string) (lines []string) {
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		lines = append(lines, name+": "+headers[name])
@@ -47,10 +48,12 @@ func HeaderLines(headers map[string]string) (lines []string) {
 	return lines
 }
 
-// urlParts matches the scheme, the host and the target. Package url would repair or reject what the gateway must judge.
+// urlParts captures the scheme, the host and the request target of a URL. Package url is not used, because it would
+// repair or reject malformed URLs, and the point is to see what the gateway does with them.
 var urlParts = regexp.MustCompile(`^(?:(https?)://([^/?#@\s]+))?([/?][^#\s]*)?(?:#.*)?$`)
 
-// simulate returns the request as a client would send it. Errors quote neither URL nor headers, which can be secret.
+// simulate validates the request, and returns it as a client would send it. The errors quote neither the URL nor the
+// headers, which can contain secrets.
 func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	var errs []error
 	if !httptoken.IsValid(r.Method) {
@@ -64,13 +67,16 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	if err != nil {
 		errs = append(errs, check.Errorf("ip", "must be an IP address, got %q", r.IP))
 	}
+
 	hasHost := false
 	for _, line := range r.Headers {
-		switch name, _, found := strings.Cut(line, ":"); {
+		name, _, found := strings.Cut(line, ":")
+		switch {
 		case !found || !httptoken.IsValid(name) || strings.ContainsAny(line, "\r\n"):
 			errs = append(errs, check.Errorf("headers", `each must be one line such as "Accept: text/html"`))
 		case len(r.Claims) > 0 && strings.EqualFold(name, "Authorization"):
-			errs = append(errs, check.Errorf("claims", "must not be used together with an Authorization header, got both"))
+			errs = append(errs,
+				check.Errorf("claims", "must not be used together with an Authorization header, got both"))
 		case strings.EqualFold(name, "Host"):
 			hasHost = true
 		}
@@ -78,26 +84,32 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	if len(errs) > 0 {
 		return server.Simulated{}, errors.Join(errs...)
 	}
-	lines := append([]string{r.Method + " /" + strings.TrimPrefix(url[3], "/") + " HTTP/1.1"}, r.Headers...)
+
+	scheme := url[1]
+	host := url[2]
+	target := "/" + strings.TrimPrefix(url[3], "/")
+
+	lines := append([]string{r.Method + " " + target + " HTTP/1.1"}, r.Headers...)
 	if !hasHost {
-		lines = append(lines, "Host: "+cmp.Or(url[2], "localhost"))
+		lines = append(lines, "Host: "+cmp.Or(host, "localhost"))
 	}
 	if len(r.Claims) > 0 {
 		lines = append(lines, "Authorization: "+credentials.Authorization())
 	}
+
 	text := strings.Join(lines, "\r\n") + "\r\n\r\n"
-	return server.Simulated{Header: text, Peer: peer.Unmap(), IsTLS: url[1] == "https"}, nil
+	return server.Simulated{Header: text, Peer: peer.Unmap(), IsTLS: scheme == "https"}, nil
 }
 
 // Result is what the gateway does with a request. Its exported fields contain no secrets.
 type Result struct {
-	Route       string `json:"route"`             // as in the access log, so also "unmatched"
+	Route       string `json:"route"`             // as in the access log, so it can be "unmatched"
 	Setting     string `json:"setting,omitempty"` // such as routes[2]
 	Line        int    `json:"line,omitempty"`    // the route's line in the file
 	Status      int    `json:"status"`            // 200 if the request is forwarded
 	Code        string `json:"code,omitempty"`    // problem code, if the request is rejected
 	Reason      string `json:"reason,omitempty"`  // the error in the access log
-	UpstreamURL string `json:"upstream_url"`      // for the first upstream; empty: the request is not forwarded
+	UpstreamURL string `json:"upstream_url"`      // the URL for the first upstream; empty if not forwarded
 	ClientIP    string `json:"client_ip"`
 	User        string `json:"user,omitempty"`
 
@@ -125,21 +137,23 @@ type Explainer struct {
 	pipeline  *pipeline.Pipeline
 	snapshot  *routes.Snapshot
 	isOffline bool
-	assumed   []string // about the configuration
+	assumed   []string // assumptions about the configuration; see replaceMissing
 }
 
 // Running returns an Explainer for the configuration that a pipeline uses now.
 func Running(p *pipeline.Pipeline) *Explainer { return &Explainer{pipeline: p, snapshot: p.Snapshot()} }
 
-// Explain explains a request. If that is invalid, each of the joined errors is a [check.FieldError].
+// Explain returns what the gateway would do with a request. If the request is invalid, the error joins one
+// [check.FieldError] for each problem.
 func (e *Explainer) Explain(r Request) (*Result, error) {
 	credentials := auth.DryRun{Claims: r.Claims, IsOffline: e.isOffline}
 	simulated, err := r.simulate(&credentials)
 	if err != nil {
 		return nil, err
 	}
+
 	run := e.pipeline.DryRun(e.snapshot, simulated, credentials)
-	m := newMask(e.snapshot, run.Route, r)
+	masker := newMask(e.snapshot, run.Route, r)
 	result := &Result{
 		Route:           run.Label,
 		Status:          run.Status,
@@ -148,46 +162,62 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 		User:            run.User,
 		OtherRoutes:     e.otherRoutes(run),
 		ResponseHeaders: map[string][]string{},
-		mask:            m,
+		mask:            masker,
 	}
 	if run.Err != nil {
-		result.Reason = m.text(run.Err.Error())
+		result.Reason = masker.text(run.Err.Error())
 	}
 	if route := run.Route; route != nil {
-		result.Setting, result.Line, result.Access = route.Key, e.lineOf(route), e.accessRules(route)
+		result.Setting = route.Key
+		result.Line = e.lineOf(route)
+		result.Access = e.accessRules(route)
 	}
-	for _, check := range run.Limits {
-		check.Key = m.text(check.Key)
-		result.Limits = append(result.Limits, check)
+
+	for _, limit := range run.Limits {
+		limit.Key = masker.text(limit.Key)
+		result.Limits = append(result.Limits, limit)
 	}
+
 	if slices.ContainsFunc(run.Limits, func(c limits.Check) bool { return c.IsReached }) {
 		result.Assumed = []string{"no limit is used up"}
 	}
 	result.Assumed = slices.Concat(result.Assumed, run.Assumed, e.assumed)
+
 	for _, preview := range run.Upstreams {
-		u := Upstream{IsBackup: preview.IsBackup, Headers: map[string][]string{}}
-		u.URL, u.unmaskedURL = m.text(preview.URL), m.withVariables(preview.URL)
+		upstream := Upstream{
+			URL:         masker.text(preview.URL),
+			IsBackup:    preview.IsBackup,
+			Headers:     map[string][]string{},
+			unmaskedURL: masker.withVariables(preview.URL),
+		}
 		for name, value := range header.Fields(preview.Header) {
-			if name := string(name); name != fasthttp.HeaderContentLength { // the transport sets it
-				u.Headers[name] = append(u.Headers[name], m.header(name, string(value)))
+			key := string(name)
+			if key != fasthttp.HeaderContentLength { // the transport sets it
+				upstream.Headers[key] = append(upstream.Headers[key], masker.header(key, string(value)))
 			}
 		}
-		result.UpstreamURL, result.Upstreams = cmp.Or(result.UpstreamURL, u.URL), append(result.Upstreams, u)
+
+		result.UpstreamURL = cmp.Or(result.UpstreamURL, upstream.URL)
+		result.Upstreams = append(result.Upstreams, upstream)
 	}
+
 	for name, value := range run.HTTP.Response.Header.All() {
-		if key := string(name); explainsResponse(name) {
-			result.ResponseHeaders[key] = append(result.ResponseHeaders[key], m.text(string(value)))
+		if explainsResponse(name) {
+			key := string(name)
+			result.ResponseHeaders[key] = append(result.ResponseHeaders[key], masker.text(string(value)))
 		}
 	}
+
 	return result, nil
 }
 
-// explainsResponse reports whether a response header is shown. The others and the body can be what a route with respond
-// gives only to its real users.
+// explainsResponse reports whether a response header is included in a [Result]. All other headers and the body are
+// left out, because a route with the respond setting may serve content that is only meant for its real users.
 func explainsResponse(name []byte) bool {
 	return routes.IsCORSHeader(name) || header.IsOneOf(name, []string{"Location", "Allow", "WWW-Authenticate"})
 }
 
+// lineOf returns the route's line in the configuration file.
 func (e *Explainer) lineOf(r *routes.Route) int {
 	return e.snapshot.Config.Source().Position(r.Key).Line
 }

@@ -14,48 +14,60 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// minSecretLength keeps a cookie such as lang=en from masking every "en". Shorter values are only masked by name.
+// minSecretLength is the length from which a secret is masked wherever it appears. It keeps a cookie such as lang=en
+// from masking every "en". A shorter value is only masked where the name of its header or parameter marks it as secret.
 const minSecretLength = 8
 
 var (
+	// parameter captures the separator, the name and the value of a query parameter.
 	parameter = regexp.MustCompile(`([?&])([^?&=#\s]+)=([^&#\s]+)`)
-	// secretName matches the end of a name, because author and keyword are ordinary parameters.
+	// secretName matches the names of secret parameters. It is anchored at the end, because names such as author and
+	// keyword are harmless.
 	secretName = regexp.MustCompile(
 		`(?i)(auth|credential|jwt|key|pass(wd|word)?|secret|session(_?id)?|sig(nature)?|token)$`)
+	// origin matches the scheme and the host of a URL.
 	origin = regexp.MustCompile(`^[\w{}]+://[^/?]*`)
 )
 
 // mask hides the credentials of a request and the secrets of its route.
 //
-// It knows no other secret. Otherwise, a user could test a candidate admin token by putting it into the URL.
+// It deliberately knows no other secrets. Otherwise, a user could check a guessed admin token by putting it into the
+// URL and seeing whether it gets masked.
 type mask struct {
 	snapshot     *routes.Snapshot
 	secrets      []string          // from the route
 	credentials  []string          // from the request; hidden wherever they appear, because rules can copy them
 	headers      []string          // names of headers that get a value from request_headers
-	placeholders map[string]string // upstreams whose variables are not set, and how they are written
+	placeholders map[string]string // maps the placeholder for an upstream with unset variables to its text in the file
 }
 
+// newMask collects the secrets of a request and its route. route is nil if the request has none.
 func newMask(s *routes.Snapshot, route *routes.Route, r Request) *mask {
 	m := &mask{snapshot: s, placeholders: map[string]string{}}
+
 	for _, line := range r.Headers {
 		if name, value, _ := strings.Cut(line, ":"); m.isCredential(name) {
 			parts := split(value, " \t;=\"") // the token after a scheme, and each cookie
 			m.credentials = appendSpellings(m.credentials, parts...)
 		}
 	}
+
 	for _, match := range parameter.FindAllStringSubmatch(r.URL, -1) {
-		if m.isSecretParameter(match[2]) {
-			m.credentials = appendSpellings(m.credentials, match[3], reqvalue.DecodeEscapes(match[3]))
+		name := match[2]
+		value := match[3]
+		if m.isSecretParameter(name) {
+			m.credentials = appendSpellings(m.credentials, value, reqvalue.DecodeEscapes(value))
 		}
 	}
+
 	if route != nil {
 		m.addRoute(route)
 	}
 	return m
 }
 
-// appendSpellings appends the values that are long enough, as they are and escaped.
+// appendSpellings appends each value in its plain, query-escaped and path-escaped form. It skips values that are
+// shorter than minSecretLength.
 func appendSpellings(list []string, values ...string) []string {
 	for _, value := range values {
 		if len(value) >= minSecretLength {
@@ -65,21 +77,24 @@ func appendSpellings(list []string, values ...string) []string {
 	return list
 }
 
+// addRoute collects the secrets in a route's URLs and header rules.
 func (m *mask) addRoute(route *routes.Route) {
-	c := route.Config
-	m.addRules(c.RequestHeaders)
-	m.addURL(c.URL)
-	m.addURL(c.Rewrite)
-	for _, u := range c.Upstreams {
-		m.addRules(u.RequestHeaders)
-		m.addURL(u.URL)
+	cfg := route.Config
+	m.addRules(cfg.RequestHeaders)
+	m.addURL(cfg.URL)
+	m.addURL(cfg.Rewrite)
+	for _, upstream := range cfg.Upstreams {
+		m.addRules(upstream.RequestHeaders)
+		m.addURL(upstream.URL)
 	}
-	if c.Redirect != nil {
-		m.addURL(c.Redirect.To)
+	if cfg.Redirect != nil {
+		m.addURL(cfg.Redirect.To)
 	}
-	responseHeaders := []map[string]string{c.ResponseHeaders.Set, c.ResponseHeaders.Add}
-	if c.Respond != nil {
-		responseHeaders = append(responseHeaders, c.Respond.Headers)
+
+	// A result shows the Location header of the response, so a URL that is configured there needs masking too.
+	responseHeaders := []map[string]string{cfg.ResponseHeaders.Set, cfg.ResponseHeaders.Add}
+	if cfg.Respond != nil {
+		responseHeaders = append(responseHeaders, cfg.Respond.Headers)
 	}
 	for _, headers := range responseHeaders {
 		for name, value := range headers {
@@ -90,10 +105,12 @@ func (m *mask) addRoute(route *routes.Route) {
 	}
 }
 
-// addRules hides the values of request_headers, as GET /config does, unless they only join request values.
+// addRules hides the values that request_headers sets or adds, as GET /config does. A value stays visible if it
+// consists only of values from the request and separators between them.
 func (m *mask) addRules(rules rewrite.Rules[secret.String]) {
 	for _, fields := range []map[string]secret.String{rules.Set, rules.Add} {
 		for name, value := range fields {
+			// Expanding the template without any request values leaves its literal text.
 			literals, _ := reqvalue.Compile(string(value), reqvalue.InHeader(name)).Expand(reqvalue.Values{})
 			if strings.Trim(literals, ":/,;-_ ") != "" {
 				m.headers = append(m.headers, name)
@@ -106,9 +123,12 @@ func (m *mask) addRules(rules rewrite.Rules[secret.String]) {
 func (m *mask) addURL(text string) {
 	written := m.snapshot.Config.Source().AsWritten(text)
 	if text == strictyaml.Placeholder(written) {
-		m.placeholders[text], text = strings.TrimSuffix(written, "/"), written
+		m.placeholders[text] = strings.TrimSuffix(written, "/")
+		text = written
 	}
-	for _, part := range split(origin.ReplaceAllString(text, ""), "/?&=#{}") {
+
+	pathAndQuery := origin.ReplaceAllString(text, "")
+	for _, part := range split(pathAndQuery, "/?&=#{}") {
 		isFromEnvironment := !strings.Contains(written, part)
 		if isFromEnvironment || secret.LooksLikeToken(part) {
 			m.secrets = appendSpellings(m.secrets, part)
@@ -116,9 +136,13 @@ func (m *mask) addURL(text string) {
 	}
 }
 
+// isCredential reports whether a request header carries a credential. The identity headers, which the gateway sets
+// itself, do not count, unless they are also headers for API keys.
 func (m *mask) isCredential(name string) bool {
-	return (header.IsCredential(name) && !header.IsOneOf([]byte(name), m.snapshot.IdentityHeaders)) ||
-		header.IsOneOf([]byte(name), m.snapshot.Config.APIKeyAuth.Headers)
+	if header.IsCredential(name) && !header.IsOneOf([]byte(name), m.snapshot.IdentityHeaders) {
+		return true
+	}
+	return header.IsOneOf([]byte(name), m.snapshot.Config.APIKeyAuth.Headers)
 }
 
 func (m *mask) isSecretParameter(name string) bool {
@@ -137,29 +161,42 @@ func (m *mask) withVariables(text string) string {
 
 // text returns a URL or another text without secrets.
 //
-// Whoever asks chooses the credentials, so they must never be compared with a secret. Otherwise, a "credential" made of
-// the text before a secret and one more character would show whether that character is right.
+// The order matters. The user chooses the credentials, so they must only be searched for after the route's secrets
+// have been masked. Otherwise, a user could send a "credential" that consists of the text before a secret and one
+// guessed character, and see from the masking whether the guess is right.
 func (m *mask) text(text string) string {
-	return m.without(m.without(m.withVariables(text), m.secrets), m.credentials)
+	text = m.withVariables(text)
+	text = m.without(text, m.secrets)
+	return m.without(text, m.credentials)
 }
 
-// without masks these values and the secret parameters in a text.
+// without masks the given values and the values of secret query parameters in a text.
 func (m *mask) without(text string, values []string) string {
-	// All are found before one is replaced, because they can overlap.
+	// Secrets can overlap, so mark the bytes of all of them before replacing any.
 	isHidden := make([]bool, len(text))
 	hide := func(start, end int) { copy(isHidden[start:], slices.Repeat([]bool{true}, end-start)) }
+
 	for _, value := range values {
-		for rest, found := text, true; found; {
-			if _, rest, found = strings.Cut(rest, value); found {
-				hide(len(text)-len(rest)-len(value), len(text)-len(rest))
+		end := 0
+		for {
+			i := strings.Index(text[end:], value)
+			if i < 0 {
+				break
 			}
+			start := end + i
+			end = start + len(value)
+			hide(start, end)
 		}
 	}
+
 	for _, at := range parameter.FindAllStringSubmatchIndex(text, -1) {
-		if m.isSecretParameter(text[at[4]:at[5]]) {
-			hide(at[6], at[7])
+		name := text[at[4]:at[5]]
+		if m.isSecretParameter(name) {
+			hide(at[6], at[7]) // the value
 		}
 	}
+
+	// Replace each run of hidden bytes with a single mask.
 	var out []byte
 	for i := range len(text) {
 		if !isHidden[i] {
@@ -171,7 +208,7 @@ func (m *mask) without(text string, values []string) string {
 	return string(out)
 }
 
-// header returns the value of a header for the upstream without secrets.
+// header returns the value of a header that is sent to the upstream, with its secrets masked.
 func (m *mask) header(name, value string) string {
 	if m.isCredential(name) || header.IsOneOf([]byte(name), m.headers) {
 		return secret.Mask
@@ -179,6 +216,7 @@ func (m *mask) header(name, value string) string {
 	return m.text(value)
 }
 
+// split splits text at each of the characters in separators, and drops empty parts.
 func split(text, separators string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(separators, r) })
 }

@@ -27,8 +27,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. With a
-// nil lookup, no variable is set.
+// Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. If
+// lookup is nil, all environment variables count as unset.
 func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Explainer, error) {
 	contents, err := file.Read(path)
 	if err != nil {
@@ -38,10 +38,13 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 	if err != nil {
 		return nil, err
 	}
+
 	e := &Explainer{isOffline: true}
-	if e.assumed, err = replaceMissing(cfg); err != nil {
+	e.assumed, err = replaceMissing(cfg)
+	if err != nil {
 		return nil, err
 	}
+
 	log := zerolog.Nop()
 	registry := prometheus.NewRegistry()
 	noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.ErrUnsupported }
@@ -49,6 +52,7 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 	defer backends.Close()
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
 	defer jwtKeys.Close()
+
 	e.pipeline = pipeline.New(pipeline.Options{
 		Options: routes.Options{
 			Now:      time.Now,
@@ -61,8 +65,10 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 		Tracing:    &telemetry.Tracing{},
 		Middleware: handlers,
 	}, cfg)
+
 	// The snapshot is never put into use, which would start health checks and fetch keys.
-	if e.snapshot, err = e.pipeline.Compile(cfg); err != nil {
+	e.snapshot, err = e.pipeline.Compile(cfg)
+	if err != nil {
 		return nil, err
 	}
 	return e, nil
@@ -73,17 +79,22 @@ func isMissing(path string) bool {
 	return errors.Is(err, os.ErrNotExist)
 }
 
+// variable matches a reference such as ${NAME} or ${NAME:-default}, and captures the name.
 var variable = regexp.MustCompile(`\$\{(\w+)[^}]*\}`)
 
-// replaceMissing makes a configuration compile without its secrets and files, and returns what that assumes. It fails
-// if a setting that affects request handling is unknown, such as allow: a guess could let a test pass.
+// replaceMissing changes a configuration so that it compiles without its secrets and files, and returns the
+// assumptions that this makes. It fails if a setting that affects request handling, such as allow, depends on a
+// variable that is not set, because a guessed value could let a test pass.
 func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 	source := cfg.Source()
+
 	var unknown []string
 	var errs []error
 	for _, path := range source.Unknown() {
-		switch key := source.Positions[path].Key; {
+		key := source.Positions[path].Key
+		switch {
 		case key.IsIn("runtime"):
+			// The setting has no effect on a dry run.
 		case key.IsIn("placeholder"):
 			unknown = append(unknown, path)
 		default:
@@ -92,12 +103,17 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 		}
 	}
 	if len(errs) > 0 {
-		return nil, cfg.Source().Locate(errors.Join(errs...))
+		return nil, source.Locate(errors.Join(errs...))
 	}
+
+	// Do without the files and secrets that may not exist on this machine.
 	cfg.ErrorPages = config.ErrorPages{}
 	for i := range cfg.JWT {
-		if c := &cfg.JWT[i]; c.PublicKeyFile != "" && isMissing(c.PublicKeyFile) {
-			c.PublicKeyFile, c.JWKSURL = "", "https://keys.invalid" // treat the keys as remote, like a JWKS
+		issuer := &cfg.JWT[i]
+		if issuer.PublicKeyFile != "" && isMissing(issuer.PublicKeyFile) {
+			// Treat the keys as remote, like a JWKS.
+			issuer.PublicKeyFile = ""
+			issuer.JWKSURL = "https://keys.invalid"
 		}
 	}
 	for i := range cfg.APIKeys {
@@ -106,11 +122,15 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 			cfg.APIKeys[i].Hash = random.Hash
 		}
 	}
+
+	// A path cannot contain braces, so an unset ${NAME} in a rewrite becomes $NAME.
 	for i := range cfg.Routes {
-		if r := &cfg.Routes[i]; source.Position(fmt.Sprintf("routes[%d].rewrite", i)).IsUnknown {
-			r.Rewrite = variable.ReplaceAllString(source.AsWritten(r.Rewrite), "$$$1") // a path cannot have braces
+		if source.Position(fmt.Sprintf("routes[%d].rewrite", i)).IsUnknown {
+			route := &cfg.Routes[i]
+			route.Rewrite = variable.ReplaceAllString(source.AsWritten(route.Rewrite), "$$$1")
 		}
 	}
+
 	if len(unknown) > 0 {
 		assumed = []string{"placeholders for variables that are not set, in " + strings.Join(unknown, ", ")}
 	}

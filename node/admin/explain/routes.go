@@ -24,40 +24,49 @@ type OtherRoute struct {
 	Access   []string `json:"access,omitempty"` // access rules of a hidden route
 }
 
-// otherRoutes asks the router about each route on its own. Routes of other hosts only matter if no route was found.
+// otherRoutes lists the routes that match the request's path but do not get the request, each with the reason. It
+// finds the reason by asking the router about each route on its own.
 func (e *Explainer) otherRoutes(run *pipeline.DryRun) (others []OtherRoute) {
 	req := run.Request
-	if req.Path == "" || (run.Route == nil && run.Status == http.StatusBadRequest) {
+	isMalformed := run.Route == nil && run.Status == http.StatusBadRequest
+	if req.Path == "" || isMalformed {
 		return nil // the path cannot be trusted
 	}
+
 	matches := func(method string, m router.Match) bool { return firstWins(method, req.Host, req.Path, m) }
 	for _, route := range e.snapshot.Routes {
-		c := route.Config
-		if route == run.Route || !matches("GET", router.Match{Paths: c.Path}) {
+		cfg := route.Config
+		if route == run.Route || !matches("GET", router.Match{Paths: cfg.Path}) {
 			continue
 		}
+
 		other := OtherRoute{Route: route.Label, Setting: route.Key, Line: e.lineOf(route)}
 		switch {
-		case !matches("GET", router.Match{Paths: c.Path, Hosts: c.Hosts}):
+		case !matches("GET", router.Match{Paths: cfg.Path, Hosts: cfg.Hosts}):
+			// Routes for other hosts only matter if the request was rejected without finding a route.
 			if run.Route != nil || run.Err == nil {
 				continue
 			}
-			other.Reason = "hosts is " + list(c.Hosts)
-		case !matches(req.Method, router.Match{Paths: c.Path, Methods: c.Methods}):
+			other.Reason = "hosts is " + list(cfg.Hosts)
+		case !matches(req.Method, router.Match{Paths: cfg.Path, Methods: cfg.Methods}):
 			other.Reason = "methods does not include " + req.Method
 		case !route.MeetsConditions(req.Query, &run.HTTP.Request.Header):
-			names := slices.AppendSeq(slices.Collect(maps.Keys(c.Headers)), maps.Keys(c.Query))
+			// Only list the names, because the values can be secret.
+			names := slices.AppendSeq(slices.Collect(maps.Keys(cfg.Headers)), maps.Keys(cfg.Query))
 			slices.Sort(names)
-			other.Reason = "the request does not meet its conditions for " + list(names) // the values can be secret
+			other.Reason = "the request does not meet its conditions for " + list(names)
 		default:
-			other.IsHidden, other.Reason, other.Access = true, whyHidden(c, run), e.accessRules(route)
+			other.IsHidden = true
+			other.Reason = whyHidden(cfg, run)
+			other.Access = e.accessRules(route)
 		}
 		others = append(others, other)
 	}
+
 	return others
 }
 
-// firstWins reports whether a router with only these routes selects the first one. In a tie it does not.
+// firstWins reports whether a router with only the given routes selects the first one. It returns false for a tie.
 func firstWins(method, host, path string, matches ...router.Match) bool {
 	r, err := router.New(matches)
 	if err != nil {
@@ -72,18 +81,25 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	if run.Route == nil {
 		return "the gateway answers this request before it looks for a route"
 	}
+
 	winner := run.Route.Config
 	req := run.Request
-	// A route with several hosts or paths competes with its best one.
+
+	// A route with several hosts or paths competes with its best one. So beats reports whether one of the own patterns
+	// wins against all of the others.
 	beats := func(own, others []string, match func(string) router.Match) bool {
-		return slices.ContainsFunc(own, func(a string) bool {
-			return !slices.ContainsFunc(others, func(b string) bool {
-				return !firstWins("GET", req.Host, req.Path, match(a), match(b))
-			})
+		return slices.ContainsFunc(own, func(pattern string) bool {
+			for _, other := range others {
+				if !firstWins("GET", req.Host, req.Path, match(pattern), match(other)) {
+					return false
+				}
+			}
+			return true
 		})
 	}
 	byHost := func(host string) router.Match { return router.Match{Paths: []string{"/*"}, Hosts: []string{host}} }
 	byPath := func(path string) router.Match { return router.Match{Paths: []string{path}} }
+
 	switch {
 	case beats(winner.Hosts, hidden.Hosts, byHost):
 		return "the more specific host wins, whatever the path"
@@ -97,28 +113,31 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 
 // accessRules returns the settings that decide who may use a route.
 func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
-	c := route.Config
+	cfg := route.Config
 	add := func(isSet bool, key string, value any) {
 		if isSet {
 			rules = append(rules, fmt.Sprintf("%s: %v", key, value))
 		}
 	}
-	add(len(c.Deny) > 0, "deny", list(c.Deny))
-	add(len(c.Allow) > 0, "allow", list(c.Allow))
-	add(c.AuthRequired, "auth_required", true)
-	add(c.AuthOptional, "auth_optional", true)
-	add(len(c.Issuers) > 0, "issuers", list(c.Issuers))
-	if c.Require != nil {
-		add(c.Require.Scope != "", "require.scope", c.Require.Scope)
-		for _, name := range slices.Sorted(maps.Keys(c.Require.Claims)) {
-			add(true, "require.claims."+name, strings.Join(c.Require.Claims[name], " or "))
+
+	add(len(cfg.Deny) > 0, "deny", list(cfg.Deny))
+	add(len(cfg.Allow) > 0, "allow", list(cfg.Allow))
+	add(cfg.AuthRequired, "auth_required", true)
+	add(cfg.AuthOptional, "auth_optional", true)
+	add(len(cfg.Issuers) > 0, "issuers", list(cfg.Issuers))
+	if cfg.Require != nil {
+		add(cfg.Require.Scope != "", "require.scope", cfg.Require.Scope)
+		for _, name := range slices.Sorted(maps.Keys(cfg.Require.Claims)) {
+			add(true, "require.claims."+name, strings.Join(cfg.Require.Claims[name], " or "))
 		}
 	}
 	if route.Access.AuthService != nil {
-		service, _ := url.Parse(c.ForwardAuth.URL) // it has compiled
-		add(true, "forward_auth", service.Host)    // the rest can be secret
+		// The URL is valid, because the route has compiled. Only show its host; the rest can be secret.
+		service, _ := url.Parse(cfg.ForwardAuth.URL)
+		add(true, "forward_auth", service.Host)
 	}
-	add(len(c.Middleware) > 0, "middleware", list(c.Middleware))
+	add(len(cfg.Middleware) > 0, "middleware", list(cfg.Middleware))
+
 	return rules
 }
 

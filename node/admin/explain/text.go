@@ -9,19 +9,22 @@ import (
 	"strings"
 )
 
-// control matches the characters that could change a terminal.
+// control matches control characters, which a terminal could interpret as commands.
 var control = regexp.MustCompile(`\p{Cc}`)
 
 // Text returns the result in human-readable form.
 func (r *Result) Text() string {
 	var out strings.Builder
+	// section prints the title in front of the first line. It prints nothing if there are no lines.
 	section := func(title string, lines ...string) {
 		for _, line := range lines {
 			fmt.Fprintf(&out, "%-10s%s\n", title, control.ReplaceAllString(line, " "))
 			title = ""
 		}
 	}
-	switch status := fmt.Sprint(r.Status, " ", http.StatusText(r.Status)); {
+
+	status := fmt.Sprint(r.Status, " ", http.StatusText(r.Status))
+	switch {
 	case r.Reason != "":
 		section("result", "refused with "+status, r.Reason)
 	case r.UpstreamURL != "":
@@ -30,13 +33,15 @@ func (r *Result) Text() string {
 		section("result", "answered by the gateway with "+status)
 	}
 	section("route", describeRoute(r.Route, r.Setting, r.Line))
-	var hidden, skipped, limits []string
+
+	var hidden, skipped []string
 	for _, other := range r.OtherRoutes {
 		line := describeRoute(other.Route, other.Setting, other.Line) + ": " + other.Reason
 		if !other.IsHidden {
 			skipped = append(skipped, line)
 			continue
 		}
+
 		hidden = append(hidden, line)
 		for _, rule := range other.Access {
 			if !slices.Contains(r.Access, rule) {
@@ -46,6 +51,7 @@ func (r *Result) Text() string {
 	}
 	section("hides", hidden...)
 	section("skips", skipped...)
+
 	section("client", r.ClientIP)
 	if r.User != "" {
 		section("user", r.User)
@@ -54,17 +60,20 @@ func (r *Result) Text() string {
 		section("access", "open to everybody")
 	}
 	section("access", r.Access...)
-	for _, l := range r.Limits {
-		line := l.Setting + ": " + l.About
-		if l.IsShadow {
+
+	var limits []string
+	for _, limit := range r.Limits {
+		line := limit.Setting + ": " + limit.About
+		if limit.IsShadow {
 			line += ", shadow"
 		}
-		if l.Key != "" {
-			line += "; counted as " + l.Key
+		if limit.Key != "" {
+			line += "; counted as " + limit.Key
 		}
 		limits = append(limits, line)
 	}
 	section("limits", limits...)
+
 	for _, u := range r.Upstreams {
 		title := "upstream"
 		if u.IsBackup {
@@ -73,6 +82,7 @@ func (r *Result) Text() string {
 		section(title, u.URL)
 		section("", describeHeaders(u.Headers)...)
 	}
+
 	section("response", describeHeaders(r.ResponseHeaders)...)
 	section("assumes", r.Assumed...)
 	return out.String()
