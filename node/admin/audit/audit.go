@@ -22,7 +22,8 @@ import (
 const (
 	// maxEvents is how many events the nodes remember. The page shows them all.
 	maxEvents = 200
-	// maxFieldBytes is the longest field that the nodes remember. The node that receives a change logs all of it.
+	// maxFieldBytes is the length at which the nodes truncate each field of an event. Only the node that receives a
+	// change logs it in full.
 	maxFieldBytes = 8 << 10
 )
 
@@ -39,19 +40,21 @@ type Event struct {
 	New     string    `json:"new"`
 }
 
-// Log has the last changes of the whole cluster. It is an index of a replicated map, and safe for concurrent use.
+// Log holds the latest changes made in the whole cluster. It is an index over a replicated map, and is safe for
+// concurrent use.
 type Log struct {
 	self      string
 	now       func() time.Time
 	log       zerolog.Logger
-	startedAt time.Time // earlier changes are in the logs of the nodes that ran then
+	startedAt time.Time // earlier changes are not logged again; the nodes that ran then have logged them
 	shared    *replicated.Map
 
 	mu     sync.Mutex       // guards events
 	events map[string]Event // by ID
 }
 
-// New returns an empty log. self is the name of this node. It writes a line for each change regardless of log.level.
+// New returns an empty audit log for the node named self. It writes a line to log for each change, regardless of the
+// log.level setting.
 func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
 	l := &Log{
 		self:      self,
@@ -60,33 +63,48 @@ func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
 		startedAt: group.Now(),
 		events:    map[string]Event{},
 	}
-	l.shared = group.NewMap(replicated.MapOptions{Name: "audit", Capacity: maxEvents, KeepNewest: true, OnChange: l.index})
+	l.shared = group.NewMap(replicated.MapOptions{
+		Name:       "audit",
+		Capacity:   maxEvents,
+		KeepNewest: true,
+		OnChange:   l.index,
+	})
 	return l
 }
 
-// Record logs a change, and returns what to commit for the other nodes. It sets ID, At and Through.
+// Record fills in the event's ID, At and Through, and logs it. The caller must commit the returned change so that the
+// event reaches the other nodes.
 func (l *Log) Record(e Event) replicated.Change {
-	e.ID, e.At, e.Through = rand.Text(), l.now().UTC(), l.self
+	e.ID = rand.Text()
+	e.At = l.now().UTC()
+	e.Through = l.self
 	l.write(e)
+
+	// Set cannot fail: a shortened event fits into an entry, and a full map evicts its oldest one.
 	value, _ := json.Marshal(e.shortened())
-	change, _ := l.shared.Set(e.ID, value, time.Time{}) // it fits, and the map evicts
+	change, _ := l.shared.Set(e.ID, value, time.Time{})
 	return change
 }
 
+// index is called for each change of the replicated map. It updates l.events, and logs the events that other nodes
+// have recorded since this node started.
 func (l *Log) index(entry replicated.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var e Event
-	if json.Unmarshal(entry.Value, &e) != nil {
+	if err := json.Unmarshal(entry.Value, &e); err != nil {
 		delete(l.events, entry.Key) // it was evicted
 		return
 	}
+
 	l.events[entry.Key] = e.shortened()
 	if e.Through != l.self && !e.At.Before(l.startedAt) {
 		l.write(e)
 	}
 }
 
+// shortened returns the event with each field truncated to maxFieldBytes.
 func (e Event) shortened() Event {
 	for _, field := range []*string{&e.ID, &e.Who, &e.Address, &e.Through, &e.Action, &e.Subject, &e.Old, &e.New} {
 		if len(*field) > maxFieldBytes {
@@ -97,14 +115,23 @@ func (e Event) shortened() Event {
 }
 
 func (l *Log) write(e Event) {
-	l.log.Warn().Str("change", e.ID).Str("who", e.Who).Str("address", e.Address).Str("through", e.Through).
-		Str("action", e.Action).Str("subject", e.Subject).Str("old", e.Old).Str("new", e.New).Msg("changed by an administrator")
+	l.log.Warn().
+		Str("change", e.ID).
+		Str("who", e.Who).
+		Str("address", e.Address).
+		Str("through", e.Through).
+		Str("action", e.Action).
+		Str("subject", e.Subject).
+		Str("old", e.Old).
+		Str("new", e.New).
+		Msg("changed by an administrator")
 }
 
 // Recent returns the last changes, newest first.
 func (l *Log) Recent() []Event {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	recent := slices.AppendSeq([]Event{}, maps.Values(l.events))
 	slices.SortFunc(recent, func(a, b Event) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
 	return recent
