@@ -14,7 +14,7 @@ import (
 // user is the sender of a request. It is the response of GET /whoami.
 type user struct {
 	Name   string      `json:"name"`
-	Role   config.Role `json:"role"` // "": none, the user may do nothing
+	Role   config.Role `json:"role"` // a user with an empty role may do nothing
 	Method authMethod  `json:"method"`
 }
 
@@ -29,12 +29,12 @@ const (
 	authProxy   authMethod = "proxy"
 )
 
-// accounts is a compiled [config.AdminAccess]. It never changes.
+// accounts is a compiled [config.AdminAccess]. It is immutable.
 type accounts struct {
 	*config.AdminAccess
 
-	// byHash has the accounts with a token. The lookup is safe against timing attacks, because attackers cannot choose
-	// the hash of their input.
+	// byHash holds the accounts that have a token, by the token's hash. The lookup is safe against timing attacks,
+	// because attackers cannot choose the hash of their input.
 	byHash  map[[sha256.Size]byte]*tokenAccount
 	roles   map[string]config.Role // roles of the users that a proxy names
 	proxies *clientip.Resolver
@@ -47,7 +47,7 @@ type tokenAccount struct {
 	sessions sessionCipher
 }
 
-// user returns an unknown user if a is nil.
+// user returns the account's user. If a is nil, it returns an unknown user.
 func (a *tokenAccount) user(method authMethod) user {
 	if a == nil {
 		return user{}
@@ -55,16 +55,23 @@ func (a *tokenAccount) user(method authMethod) user {
 	return user{Name: a.name, Role: a.role, Method: method}
 }
 
-// compileAccounts compiles settings that are valid.
+// compileAccounts compiles the access settings, which must have been validated.
 func compileAccounts(access *config.AdminAccess) *accounts {
-	a := &accounts{AdminAccess: access, byHash: map[[sha256.Size]byte]*tokenAccount{}, roles: map[string]config.Role{}}
+	a := &accounts{
+		AdminAccess: access,
+		byHash:      map[[sha256.Size]byte]*tokenAccount{},
+		roles:       map[string]config.Role{},
+	}
 	a.proxies, _ = clientip.NewResolver(access.TrustedProxies, clientip.DefaultIPv6Prefix)
+
 	add := func(sum [sha256.Size]byte, name string, role config.Role) {
 		a.byHash[sum] = &tokenAccount{name: name, role: role, sessions: newSessionCipher(sum)}
 	}
 	if access.Token != "" {
 		add(sha256.Sum256([]byte(access.Token)), config.SharedTokenName, config.RoleAdmin)
 	}
+
+	// An account without a hash belongs to a user whom a proxy authenticates.
 	for _, account := range access.Tokens {
 		if account.Hash == "" {
 			a.roles[account.Name] = account.Role
@@ -72,6 +79,7 @@ func compileAccounts(access *config.AdminAccess) *accounts {
 			add(sum, account.Name, account.Role)
 		}
 	}
+
 	return a
 }
 
@@ -80,8 +88,11 @@ func (a *accounts) withToken(token string) *tokenAccount {
 	return a.byHash[sha256.Sum256([]byte(token))]
 }
 
-// namedByProxy returns the user that a trusted proxy names, if there is one. Accounts with a token do not count here.
-// Otherwise, somebody who can choose a user name at the identity provider could impersonate a script's account.
+// namedByProxy returns the user that a trusted proxy names in its header. found reports whether such a proxy has sent
+// the header; if its value is invalid, u is an unknown user.
+//
+// Accounts with a token do not count here. Otherwise, somebody who can choose a user name at the identity provider
+// could impersonate a script's account.
 func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
 	names := sent.header.PeekAll(a.UserHeader)
 	if len(names) == 0 || !a.proxies.IsTrustedProxy(sent.conn.peer.Addr()) {

@@ -22,7 +22,7 @@ const (
 	// maxHeaderBytes leaves room for the cookies of a single sign-on proxy.
 	maxHeaderBytes = 20 << 10
 	// maxReceivedBytes bounds a body, which fasthttp reads before anybody is authenticated. Handlers accept only
-	// [maxBodyBytes], but up to this size a stranger gets a 401 rather than a broken connection.
+	// [maxBodyBytes], but up to this size an unauthenticated client gets a 401 rather than a broken connection.
 	maxReceivedBytes = 64 << 10
 
 	// requestTimeout keeps slow headers and bodies from occupying all connections.
@@ -48,7 +48,8 @@ func (s *Server) newApp() *fiber.App {
 		WriteTimeout:                 responseTimeout,
 		IdleTimeout:                  idleTimeout,
 
-		// Idle connections keep no buffers, and each response is flushed before [conn.afterResponse] calls it sent.
+		// With this, idle connections keep no buffers, and fasthttp flushes each response before the functions passed
+		// to [conn.afterResponse] run.
 		ReduceMemoryUsage: true,
 
 		DisableDefaultContentType: true,
@@ -98,28 +99,29 @@ func (s *Server) newApp() *fiber.App {
 	return app
 }
 
-// serverOf returns the server of an app, changed so that every request passes the middleware, and every error the
-// error handler.
+// serverOf returns the app's fasthttp server, modified so that every request passes through the middleware, and every
+// error through the error handler.
 func serverOf(app *fiber.App) *fasthttp.Server {
 	handler := app.Handler()
 	engine := app.Server()
 
-	engine.Handler = func(ctx *fasthttp.RequestCtx) {
-		header := &ctx.Request.Header
+	engine.Handler = func(requestCtx *fasthttp.RequestCtx) {
+		header := &requestCtx.Request.Header
 
-		// Fiber answers an unknown method with a bare 501. No route has TRACE either.
+		// Fiber answers an unknown method with a bare 501. TRACE is a method that it knows and that no route accepts.
 		if !slices.Contains(fiber.DefaultMethods, string(header.Method())) {
 			header.SetMethod(fiber.MethodTrace)
 		}
 		// Fiber decodes this cookie before any middleware runs.
 		header.DelCookie(fiber.FlashCookieName)
 
-		handler(ctx)
+		handler(requestCtx)
 	}
 
-	// Fiber's own handler runs the middleware on the unreadable request, and quotes it, with its token, in the response.
-	engine.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
-		c := app.AcquireCtx(ctx)
+	// Fiber's own handler would run the middleware on an unreadable request, and quote the request in the response,
+	// including its token.
+	engine.ErrorHandler = func(requestCtx *fasthttp.RequestCtx, err error) {
+		c := app.AcquireCtx(requestCtx)
 		defer app.ReleaseCtx(c)
 
 		setSecurityHeaders(c)
@@ -150,7 +152,7 @@ func (s *Server) recoverPanic(c fiber.Ctx) error { return panics.Catch(&s.opts.L
 
 // rejectAmbiguous is the middleware that rejects requests that a proxy in front may have read differently.
 func rejectAmbiguous(c fiber.Ctx) error {
-	// This is the check of the data port. Here it also keeps a client from naming a user in a trailer, which fasthttp
+	// The data port does the same check. Here it also keeps a client from naming a user in a trailer, which fasthttp
 	// returns as if it were a header. See TestTrailerCannotNameAUser.
 	if err := server.Validate(&c.Request().Header); err != nil {
 		c.Response().SetConnectionClose() // the next bytes may be a body
@@ -166,7 +168,7 @@ func rejectAmbiguous(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// maxStartTime is longer than a node waits for Redis and for other members.
+// maxStartTime bounds the wait in afterStart. It is longer than a starting node waits for Redis and for other members.
 const maxStartTime = 15 * time.Second
 
 // afterStart delays a request that arrives while the node starts, because it would see no keys and no members.
@@ -188,11 +190,11 @@ func (s *Server) ifLoaded(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// maxResponses is how many lists one user receives at the same time. Each can keep megabytes in memory until it has
-// been read.
+// maxResponses is how many large responses, such as lists, one user may receive at the same time. Each can keep
+// megabytes in memory until the client has read it.
 const maxResponses = 4
 
-// limitResponses delays a request while its user receives too many other lists.
+// limitResponses is the middleware that blocks while the user has maxResponses responses in flight.
 func (s *Server) limitResponses(c fiber.Ctx) error {
 	stored, _ := s.responses.LoadOrStore(userOf(c), make(chan struct{}, maxResponses))
 	permits := stored.(chan struct{})

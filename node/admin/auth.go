@@ -54,6 +54,7 @@ func (a *authenticator) accounts() *accounts {
 		compiled = compileAccounts(access)
 		a.compiled.Store(compiled)
 	}
+
 	return compiled
 }
 
@@ -63,13 +64,15 @@ type credentials struct {
 	header *fasthttp.RequestHeader
 }
 
-// credentialsOf returns credentials that are valid until the response has been sent.
-func credentialsOf(c fiber.Ctx) credentials { return credentials{connOf(c), &c.Request().Header} }
+// credentialsOf returns the credentials of a request. They stay valid until the response has been sent.
+func credentialsOf(c fiber.Ctx) credentials {
+	return credentials{conn: connOf(c), header: &c.Request().Header}
+}
 
 // userKey is the key of the [user] in the locals of a request.
 type userKey struct{}
 
-// userOf returns a user without a role if nobody is authenticated.
+// userOf returns the user of a request. If nobody is authenticated, it returns a user without a role.
 func userOf(c fiber.Ctx) user { return fiber.Locals[user](c, userKey{}) }
 
 // secureHeaders is the middleware that sets the security headers of every response. It does so last, because handlers
@@ -94,7 +97,8 @@ func setSecurityHeaders(c fiber.Ctx) {
 	}
 }
 
-// checkHost is the middleware that rejects names that the DNS of an attacker could resolve to this port.
+// checkHost is the middleware that prevents DNS rebinding. It rejects unknown names in the Host header, because an
+// attacker's DNS server could resolve them to this port.
 func (a *authenticator) checkHost(c fiber.Ctx) error {
 	host := c.Get(fiber.HeaderHost)
 	if withoutPort, _, err := net.SplitHostPort(host); err == nil {
@@ -102,8 +106,9 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 	}
 
 	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	isIP := err == nil
 	isHost := func(name string) bool { return strings.EqualFold(host, name) }
-	if err == nil || isHost("localhost") || slices.ContainsFunc(a.names, isHost) {
+	if isIP || isHost("localhost") || slices.ContainsFunc(a.names, isHost) {
 		return c.Next()
 	}
 
@@ -111,9 +116,10 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 		"the Host must be an IP address, localhost, admin.host or one of admin.allowed_hosts")
 }
 
-// requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page, and
-// changes that a page of another site may have sent. fasthttp has read the body by now, so a user cannot begin a request
-// and finish it after losing the account.
+// requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page. It
+// also rejects changes that a page on another site may have sent.
+//
+// fasthttp has read the body by now, so a user cannot begin a request and finish it after losing the account.
 func (a *authenticator) requireUser(c fiber.Ctx) error {
 	u := a.authenticate(credentialsOf(c))
 
@@ -122,7 +128,7 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 		isRead = true // its POST changes nothing
 	}
 
-	// The files are not secret, and the login page needs them.
+	// Scripts and style sheets are not secret, and the login page needs them.
 	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
 
 	switch {
@@ -173,8 +179,9 @@ func (a *authenticator) requireRole(role config.Role) fiber.Handler {
 	}
 }
 
-// authenticate uses the first of these that a request has: the header of a trusted proxy, the Authorization header, the
-// cookie. If there is no account, everyone can read everything.
+// authenticate returns the user that the credentials identify, or an unknown user. It only looks at the first of these
+// that the request has: the header of a trusted proxy, the Authorization header, the session cookie. If no account is
+// configured, everyone may read everything.
 func (a *authenticator) authenticate(sent credentials) user {
 	accounts := a.accounts()
 	if !accounts.NeedsLogin() {
@@ -198,7 +205,7 @@ func (a *authenticator) authenticate(sent credentials) user {
 	return accounts.withSession(cookie, a.now()).user(authCookie)
 }
 
-// isSameOrigin reports whether the request comes from a page of this port. Without an Origin header, it does not.
+// isSameOrigin reports whether the request comes from a page of this port. It returns false without an Origin header.
 func isSameOrigin(c fiber.Ctx) bool {
 	origin, err := url.Parse(c.Get(fiber.HeaderOrigin))
 	if err != nil || origin.Host == "" {
@@ -208,13 +215,15 @@ func isSameOrigin(c fiber.Ctx) bool {
 	return (origin.Scheme == "http" || origin.Scheme == "https") && origin.Host == c.Get(fiber.HeaderHost)
 }
 
-// isFromOtherSite reports whether a browser sends the request for a page of another origin.
+// isFromOtherSite reports whether a browser has sent the request on behalf of a page from another origin.
 func isFromOtherSite(c fiber.Ctx) bool {
-	site := c.Get("Sec-Fetch-Site") // only browsers send it; none: the user has entered the address
+	// Only browsers send this header. "none" means that the user has entered the address.
+	site := c.Get("Sec-Fetch-Site")
 	return site != "" && site != "same-origin" && site != "none"
 }
 
-// login returns a session cookie for the token. It needs no authentication, so only the login page itself may send it.
+// login responds to POST /login by exchanging a token for a session cookie. The request is not authenticated, so it is
+// only accepted from this port's own origin.
 func (a *authenticator) login(c fiber.Ctx) error {
 	if !isSameOrigin(c) {
 		return errOtherOrigin
@@ -252,8 +261,8 @@ func redirect(c fiber.Ctx, to string) error {
 	return c.Redirect().Status(fiber.StatusSeeOther).To(strings.Repeat("../", depth) + to)
 }
 
-// setCookie sets the session cookie, or deletes it if age is negative. If the browser uses https, even through a load
-// balancer that terminates TLS, the cookie is for https only.
+// setCookie sets the session cookie for age seconds, or deletes it if age is negative. If the browser uses https, even
+// through a load balancer that terminates TLS, the cookie is for https only.
 //
 // Without a Path attribute, browsers send it only below the directory of the login page, so other services behind the
 // same proxy never receive it. Fiber's Cookie would add Path=/.

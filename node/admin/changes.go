@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
-// record records a change that the sender of a request has made, and commits it together with its entries in replicated
-// maps. The commit continues if the client disconnects.
+// record writes an event to the audit log in the name of the request's user. It commits the event together with the
+// given changes to replicated maps. The commit continues if the client disconnects.
 func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Change) replicated.Receipt {
 	event.Who = userOf(c).Name
 	event.Address = s.auth.accounts().clientIP(credentialsOf(c)).String()
@@ -28,11 +28,12 @@ func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Ch
 
 var errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
 
-// refresh fetches the changes of the other nodes. Call it before a change that depends on what this node knows: a name
-// may stand for another key by now, and only a write that has seen an earlier one replaces it whatever the clocks say.
+// refresh fetches the changes that other nodes have made. Call it before a change that depends on what this node
+// knows, for two reasons. A name may belong to another API key by now. And a write is only certain to replace an
+// earlier write, whatever the clocks say, if its node has seen that write.
 //
 // The error wraps errNotCurrent. Taking access away must stay possible in an outage, so most changes go ahead anyway,
-// and pass the error to [doubtReceipt] and [doubtRefusal].
+// and pass the error to [doubtReceipt] and [doubtRejection].
 func (s *Server) refresh(c fiber.Ctx) (stale error) {
 	if s.opts.IsAlone() {
 		return nil
@@ -46,7 +47,7 @@ func (s *Server) refresh(c fiber.Ctx) (stale error) {
 	return nil
 }
 
-// doubtReceipt does not call a change durable that was made to a stale replica.
+// doubtReceipt marks a change as not durable if it was made to a stale replica. stale is the result of [Server.refresh].
 func doubtReceipt(receipt replicated.Receipt, stale error) replicated.Receipt {
 	if stale != nil {
 		receipt.Durable = false
@@ -56,8 +57,9 @@ func doubtReceipt(receipt replicated.Receipt, stale error) replicated.Receipt {
 	return receipt
 }
 
-// doubtRefusal replaces a claim that something exists or is missing, if it comes from a stale replica.
-func doubtRefusal(err, stale error) error {
+// doubtRejection returns stale instead of err if err says that something exists or is missing, because a stale replica
+// cannot know that. stale is the result of [Server.refresh].
+func doubtRejection(err, stale error) error {
 	isMissing := errors.Is(err, apikeys.ErrNotFound) || errors.Is(err, revocation.ErrNotRevoked)
 	if stale != nil && (isMissing || errors.Is(err, apikeys.ErrExists)) {
 		return stale
@@ -66,7 +68,7 @@ func doubtRefusal(err, stale error) error {
 	return err
 }
 
-// statusOf returns the status of the response to a change: ifDurable, or else 202.
+// statusOf returns the HTTP status for the response to a change: ifDurable if the change is durable, and otherwise 202.
 func statusOf(receipt replicated.Receipt, ifDurable int) int {
 	if !receipt.Durable {
 		return fiber.StatusAccepted

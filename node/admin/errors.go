@@ -15,13 +15,13 @@ type statusError struct {
 	cause  error
 }
 
-// withStatus returns an error whose text clients may see.
-func withStatus(status int, cause error) error { return &statusError{status, cause} }
+// withStatus returns an error that is sent with the given HTTP status. Clients see the text of cause.
+func withStatus(status int, cause error) error { return &statusError{status: status, cause: cause} }
 
 // Error implements the error interface.
 func (e *statusError) Error() string { return e.cause.Error() }
 
-// errorResponse is the body of every error of the port.
+// errorResponse is the body of every error response on the admin port.
 type errorResponse struct {
 	Errors []*check.FieldError `json:"errors"`
 	Status int                 `json:"status"`
@@ -36,14 +36,18 @@ func (s *Server) handleError(c fiber.Ctx, err error) error {
 	var response errorResponse
 	switch {
 	case isOwn:
-		response = errorResponse{check.Fields(own.cause), own.status}
+		response.Status = own.status
+		response.Errors = check.Fields(own.cause)
 	case errors.Is(err, fiber.ErrNotFound):
-		response = errorResponse{check.Fields(errors.New("404 page not found")), fiber.StatusNotFound}
+		response.Status = fiber.StatusNotFound
+		response.Errors = check.Fields(errors.New("404 page not found"))
 	case isFromFiber:
-		response = errorResponse{check.Fields(fromFiber), fromFiber.Code}
+		response.Status = fromFiber.Code
+		response.Errors = check.Fields(fromFiber)
 	default:
 		s.opts.Log.Error().Err(err).Str("endpoint", endpointOf(c)).Msg("admin request failed")
-		response = errorResponse{check.Fields(errors.New("internal error")), fiber.StatusInternalServerError}
+		response.Status = fiber.StatusInternalServerError
+		response.Errors = check.Fields(errors.New("internal error"))
 	}
 
 	c.Status(response.Status)

@@ -26,8 +26,8 @@ type broadcaster struct {
 	render func() status.View
 
 	mu          sync.Mutex     // guards the fields below
-	subscribers map[string]int // by name
-	message     []byte         // nil: not rendered yet
+	subscribers map[string]int // the number of open pages, by user name
+	message     []byte         // nil until the current state has been rendered
 	changed     chan struct{}  // closed when message is outdated
 }
 
@@ -39,6 +39,7 @@ func newBroadcaster(render func() status.View) *broadcaster {
 func (b *broadcaster) publish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.message = nil
 	close(b.changed)
 	b.changed = make(chan struct{})
@@ -48,6 +49,7 @@ func (b *broadcaster) publish() {
 func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.message == nil {
 		state, err := json.Marshal(b.render())
 		if err != nil {
@@ -55,13 +57,15 @@ func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err er
 		}
 		b.message = slices.Concat([]byte("data: "), state, []byte("\n\n"))
 	}
+
 	return b.message, b.changed, nil
 }
 
-// subscribe returns false if a user has too many open pages.
+// subscribe counts one more open page for the named user. It returns false if the user already has too many.
 func (b *broadcaster) subscribe(name string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.subscribers[name] >= maxSubscribers {
 		return false
 	}
@@ -72,6 +76,7 @@ func (b *broadcaster) subscribe(name string) bool {
 func (b *broadcaster) unsubscribe(name string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.subscribers[name]--
 	if b.subscribers[name] == 0 {
 		delete(b.subscribers, name)
@@ -96,11 +101,11 @@ func (s *Server) events(c fiber.Ctx) error {
 	return c.SendStream(&eventStream{server: s, user: u, sent: credentialsOf(c)})
 }
 
-// eventStream is the body of GET /events: the whole state after each change. It ends when the client disconnects or is
-// too slow, when its session expires or its role changes, and when the port closes.
+// eventStream is the body of GET /events. It sends the whole state after each change. The stream is closed when the
+// client disconnects or is too slow, when its session expires or its role changes, and when the port closes.
 //
-// All streams read the same bytes. Fiber's sse middleware keeps several copies of the state for each client that does
-// not read, see TestUnreadStreamsShareTheState.
+// All streams read from the same bytes. Fiber's sse middleware would keep several copies of the state for each client
+// that does not read; see TestUnreadStreamsShareTheState.
 type eventStream struct {
 	server *Server
 	user   user
@@ -124,7 +129,7 @@ func (e *eventStream) Read(to []byte) (int, error) {
 	return n, nil
 }
 
-// nextEvent waits for a new state. It returns [io.EOF] at the end of the stream.
+// nextEvent waits for a new state, and puts it into e.unread. It returns [io.EOF] if the stream should be closed.
 func (e *eventStream) nextEvent() (err error) {
 	s := e.server
 

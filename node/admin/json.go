@@ -18,8 +18,8 @@ const maxBodyBytes = 4 << 10
 
 var errBodyTooLarge = fiber.NewError(fiber.StatusBadRequest, fmt.Sprintf("body must be at most %d bytes", maxBodyBytes))
 
-// readJSON decodes the body of a request, whatever its Content-Type is. The error is a 400 that shows the example.
-// Unlike Fiber's Bind, it refuses unknown fields, and never decompresses.
+// readJSON decodes the body of a request, whatever its Content-Type is. For a malformed body, it returns a 400 error
+// that shows the example. Unlike Fiber's Bind, it rejects unknown fields, and never decompresses.
 func readJSON(c fiber.Ctx, into any, example string) error {
 	body := c.BodyRaw()
 	if len(body) > maxBodyBytes {
@@ -29,7 +29,8 @@ func readJSON(c fiber.Ctx, into any, example string) error {
 	decoder := json.NewDecoder(bytes.NewReader(body))
 	decoder.DisallowUnknownFields()
 	err := decoder.Decode(into)
-	if err == nil && decoder.Decode(&struct{}{}) == io.EOF {
+	isOneValue := err == nil && decoder.Decode(&struct{}{}) == io.EOF
+	if isOneValue {
 		return nil
 	}
 
@@ -43,7 +44,7 @@ func readJSON(c fiber.Ctx, into any, example string) error {
 	return withStatus(fiber.StatusBadRequest, problem)
 }
 
-// serveJSON returns a handler that responds with the current value.
+// serveJSON returns a handler that calls current and responds with its result.
 func serveJSON[T any](current func() T) fiber.Handler {
 	return func(c fiber.Ctx) error { return sendJSON(c, fiber.StatusOK, current()) }
 }

@@ -49,7 +49,7 @@ type KeyPage struct {
 }
 
 const (
-	// maxKeysPerPage is also the default.
+	// maxKeysPerPage is both the largest and the default page size of GET /keys.
 	maxKeysPerPage = 1000
 	// maxOverlap is how long the old secret of a rotated key may stay valid.
 	maxOverlap = 366 * 24 * time.Hour
@@ -66,7 +66,7 @@ func (s *Server) listKeys(c fiber.Ctx) error {
 
 	keys, next := s.opts.Keys.List(c.Context(), c.Query("after"), limit)
 
-	return sendJSON(c, fiber.StatusOK, KeyPage{keys, next})
+	return sendJSON(c, fiber.StatusOK, KeyPage{Keys: keys, Next: next})
 }
 
 // addKey responds to POST /keys.
@@ -81,6 +81,7 @@ func (s *Server) addKey(c fiber.Ctx) error {
 	if err := s.opts.Running().CheckClaims(request.Claims); err != nil {
 		return rejectKey(request.Name, err)
 	}
+
 	info := apikeys.Info{
 		Name:      request.Name,
 		Scope:     request.Scope,
@@ -89,36 +90,42 @@ func (s *Server) addKey(c fiber.Ctx) error {
 		CreatedAt: s.opts.Now().UTC().Truncate(time.Second),
 		CreatedBy: userOf(c).Name,
 	}
-	isDurable := false
 	added, err := s.opts.Keys.Add(info)
-	if errors.Is(err, apikeys.ErrExists) { // another node may have deleted it
+	if errors.Is(err, apikeys.ErrExists) {
+		// Another node may have deleted the key, so catch up and try again.
 		stale := s.refresh(c)
 		added, err = s.opts.Keys.Add(info)
-		err = doubtRefusal(err, stale)
-	}
-	if err == nil {
-		isDurable, err = s.commitSecret(c, added)
+		err = doubtRejection(err, stale)
 	}
 	if err != nil {
 		return rejectKey(info.Name, err)
 	}
+
+	isDurable, err := s.commitSecret(c, added)
+	if err != nil {
+		return rejectKey(info.Name, err)
+	}
+
 	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
 	receipt := s.record(c, event, added.Changes...)
 	receipt.Durable = isDurable // durability of the key, regardless of the audit event
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusCreated), newKeyResponse{NewKey{added.Key, added.Info}, receipt})
+	response := newKeyResponse{NewKey: NewKey{Key: added.Key, Info: added.Info}, Receipt: receipt}
+	return sendJSON(c, statusOf(receipt, fiber.StatusCreated), response)
 }
 
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; " +
 	"the log of this node has the cause")
 
-// commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
-// node without Redis has no durable storage, so it keeps the secret.
+// commitSecret commits a new secret. If the commit is not durable, it discards the secret and returns errNotDurable, so
+// that nobody is given a secret that later stops working. A single node without Redis has no durable storage, so it
+// keeps the secret.
 func (s *Server) commitSecret(c fiber.Ctx, added apikeys.NewSecret) (isDurable bool, err error) {
 	isDurable = s.opts.Shared.Commit(context.WithoutCancel(c.Context()), added.Changes...).Durable
 	if isDurable || s.opts.IsAlone() {
 		return isDurable, nil
 	}
+
 	s.opts.Shared.Publish(added.Discard())
 	return false, errNotDurable
 }
@@ -145,7 +152,8 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 
 	patch := apikeys.Patch{Scope: request.Scope.value, ExpiresAt: request.ExpiresAt.value}
 	if claims := request.Claims.value; claims != nil {
-		patch.Claims, patch.RemovesClaims = *claims, *claims == nil
+		patch.Claims = *claims
+		patch.RemovesClaims = *claims == nil
 	}
 	if err := s.opts.Running().CheckClaims(patch.NewClaims()); err != nil {
 		return rejectKey(name, err)
@@ -154,19 +162,20 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 	patch.ReceivedAt = s.opts.Now()
 	stale := s.refresh(c)
 
-	was, is, changes, err := s.opts.Keys.Update(name, patch)
+	before, after, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
-		return rejectKey(name, doubtRefusal(err, stale))
+		return rejectKey(name, doubtRejection(err, stale))
 	}
 
-	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
+	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(before), New: describeKey(after)}
 	receipt := s.record(c, event, changes...)
 	receipt = s.warnIfConfigured(name, doubtReceipt(receipt, stale))
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{is, receipt})
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: after, Receipt: receipt})
 }
 
-// nullable is a field of JSON whose value is nil if it is absent, and zero if it is null.
+// nullable is a JSON field that tells absent from null. value is nil if the field is absent, and points to the zero
+// value if the field is null.
 type nullable[T any] struct{ value *T }
 
 // UnmarshalJSON implements [json.Unmarshaler].
@@ -188,9 +197,12 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	if err := readJSON(c, &request, `{"overlap_s": 3600}`); err != nil {
 		return err
 	}
-	if most := int64(maxOverlap.Seconds()); request.OverlapS == nil || *request.OverlapS < 0 || *request.OverlapS > most {
+
+	maxOverlapS := int64(maxOverlap.Seconds())
+	if request.OverlapS == nil || *request.OverlapS < 0 || *request.OverlapS > maxOverlapS {
 		got, _ := json.Marshal(request.OverlapS)
-		return withStatus(fiber.StatusBadRequest, check.Errorf("overlap_s", "must be from 0 to %d, got %s", most, got))
+		return withStatus(fiber.StatusBadRequest,
+			check.Errorf("overlap_s", "must be from 0 to %d, got %s", maxOverlapS, got))
 	}
 	oldUntil := s.opts.Now().UTC().Add(time.Duration(*request.OverlapS) * time.Second).Truncate(time.Second)
 
@@ -200,16 +212,18 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	}
 
 	added, err := s.opts.Keys.Rotate(name)
-	if err == nil {
-		_, err = s.commitSecret(c, added)
-	}
-	var changes []replicated.Change
-	if err == nil {
-		changes, err = added.EndOthers(oldUntil)
-	}
 	if err != nil {
 		return rejectKey(name, err)
 	}
+	if _, err := s.commitSecret(c, added); err != nil {
+		return rejectKey(name, err)
+	}
+
+	changes, err := added.EndOthers(oldUntil)
+	if err != nil {
+		return rejectKey(name, err)
+	}
+
 	event := audit.Event{
 		Action:  "rotate_key",
 		Subject: name,
@@ -218,7 +232,8 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	}
 	receipt := s.warnIfConfigured(name, s.record(c, event, changes...))
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), newKeyResponse{NewKey{added.Key, added.Info}, receipt})
+	response := newKeyResponse{NewKey: NewKey{Key: added.Key, Info: added.Info}, Receipt: receipt}
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), response)
 }
 
 // deleteKey responds to DELETE /keys/NAME.
@@ -231,32 +246,35 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 	stale := s.refresh(c)
 	wasLoaded := s.opts.Keys.IsLoaded()
 
-	was, changes, err := s.opts.Keys.Delete(name)
+	deleted, changes, err := s.opts.Keys.Delete(name)
 
-	// A deletion that was not durable can be repeated until it is.
+	// A deletion that was not durable can be repeated until it is, although this node no longer has the key.
 	earlier, isPending := s.pendingDeletions.LoadAndDelete(name)
 	if isPending && (err == nil || errors.Is(err, apikeys.ErrNotFound)) {
-		was.Name = name
+		deleted.Name = name
 		changes = append(changes, earlier.([]replicated.Change)...)
 		err = nil
 	}
 	if err != nil {
-		return rejectKey(name, doubtRefusal(err, stale))
+		return rejectKey(name, doubtRejection(err, stale))
 	}
 
-	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
+	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(deleted), New: "none"}
 	receipt := s.record(c, event, changes...)
 	receipt = doubtReceipt(receipt, stale)
-	receipt.Durable = receipt.Durable && wasLoaded // otherwise, nobody has checked that it hits the key
+
+	// If the keys were not loaded, the deletion was made blindly, and nobody has checked that it matches the key.
+	receipt.Durable = receipt.Durable && wasLoaded
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)
 	}
 	receipt = s.warnIfConfigured(name, receipt)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{was, receipt})
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: deleted, Receipt: receipt})
 }
 
-// warnIfConfigured warns if a reload has added a key with the name of the stored key that was changed.
+// warnIfConfigured adds a warning to the receipt if the configuration has an API key with the same name as the stored
+// key that was changed. A reload can add such a key.
 func (s *Server) warnIfConfigured(name string, receipt replicated.Receipt) replicated.Receipt {
 	if receipt.Warning == "" && s.opts.Keys.IsConfigured(name) {
 		receipt.Warning = fmt.Sprintf("the configuration also has an API key %q, which is unchanged", name)
@@ -265,7 +283,7 @@ func (s *Server) warnIfConfigured(name string, receipt replicated.Receipt) repli
 	return receipt
 }
 
-// rejectKey gives an error about a key its status.
+// rejectKey maps an error about the named API key to an error with the right HTTP status.
 func rejectKey(name string, err error) error {
 	switch {
 	case errors.Is(err, apikeys.ErrExists):
@@ -281,7 +299,9 @@ func rejectKey(name string, err error) error {
 	}
 }
 
+// describeKey returns a key's settings as JSON, for the audit log.
 func describeKey(k apikeys.Info) string {
-	text, _ := json.Marshal(KeyRequest{k.Name, k.Scope, k.Claims, k.ExpiresAt}) // it was decoded from JSON
+	settings := KeyRequest{Name: k.Name, Scope: k.Scope, Claims: k.Claims, ExpiresAt: k.ExpiresAt}
+	text, _ := json.Marshal(settings) // cannot fail, because the values were decoded from JSON
 	return string(text)
 }

@@ -29,7 +29,7 @@ type usageResponse struct {
 	Warning   string `json:"warning,omitempty"`
 }
 
-// limit responds to GET /limits/NAME?key=KEY. POST refunds tokens first.
+// limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
 func (s *Server) limit(c fiber.Ctx) error {
 	var request struct {
 		Return int `json:"return"`
@@ -60,6 +60,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
 	}
 
+	// A refund of no tokens only reads the bucket.
 	state, err := s.opts.Refund(found.Bucket, 0)
 	if err != nil {
 		return withStatus(fiber.StatusServiceUnavailable, err)
@@ -71,7 +72,8 @@ func (s *Server) limit(c fiber.Ctx) error {
 		usage.Warning = warning
 	}
 
-	// Another capacity than the configured one shows that this node knows the caller's rate.
+	// A caller can have its own rate. If the capacity differs from the configured one, this node knows that rate.
+	// Otherwise, it may not, and the numbers may be scaled to the configured capacity.
 	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 	if state.Used > 0 && mayBeScaled {
 		usage.Warning = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
@@ -104,7 +106,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 
 	usage.Used = state.Used
 	usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
-	if !found.VariesByCaller { // only the caller's token has the plan and the claims
+	if !found.VariesByCaller { // otherwise, they depend on the plan and the claims in the caller's token
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}
@@ -112,8 +114,8 @@ func (s *Server) limit(c fiber.Ctx) error {
 	return sendJSON(c, fiber.StatusOK, usage)
 }
 
-// explainUnused says why an unused bucket is probably not the one that was meant, or returns "". That is no error,
-// because an issuer or an authorization service can give a user almost any name.
+// explainUnused says why an unused bucket is probably not the one that the administrator meant, or returns "". This is
+// only a warning, because an issuer or an authorization service can give a user almost any name.
 func (s *Server) explainUnused(found limits.Lookup) string {
 	if found.AnonymousID != "" {
 		return fmt.Sprintf("anonymous requests from an address are counted in the limit %q", found.AnonymousID)

@@ -16,7 +16,7 @@ const failureDelay = 50 * time.Millisecond
 // the attacker.
 type loginThrottle struct {
 	seed  maphash.Seed
-	locks [256]chan struct{} // striped by address; each is full while other attempts must wait
+	locks [256]chan struct{} // mutexes, striped by address; sending locks one, and receiving unlocks it
 }
 
 func newLoginThrottle() *loginThrottle {
@@ -32,7 +32,7 @@ func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
 	return t.locks[maphash.Comparable(t.seed, client)%uint64(len(t.locks))]
 }
 
-// checkToken returns the account of a token, or nil.
+// checkToken returns the account that a token belongs to, or nil. It blocks while the client's address is throttled.
 func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	lock := a.throttle.lockFor(clientAddr(from.peer.Addr()))
 	select {
@@ -40,11 +40,14 @@ func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	case <-from.ctx.Done(): // the client has disconnected
 		return nil
 	}
+
 	if account := a.accounts().withToken(given); account != nil {
 		<-lock
 		return account
 	}
-	time.AfterFunc(failureDelay, func() { <-lock }) // even if the client does not wait for the response
+
+	// Keep the lock for the whole delay, even if the client does not wait for the response.
+	time.AfterFunc(failureDelay, func() { <-lock })
 	a.log.Warn().Stringer("peer", from.peer).Msg("wrong admin token")
 	return nil
 }

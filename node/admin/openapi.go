@@ -17,10 +17,10 @@ import (
 //go:embed openapi.json
 var document []byte
 
-// openAPI responds with the document, which gets the version of the gateway.
+// openAPI responds to GET /api/openapi.json with the document, after filling in the gateway's version.
 func (s *Server) openAPI(c fiber.Ctx) error {
 	var doc map[string]any
-	_ = json.Unmarshal(document, &doc) // it was generated
+	_ = json.Unmarshal(document, &doc) // cannot fail, because the document is generated
 	doc["info"].(map[string]any)["version"] = cmp.Or(s.opts.Version, "dev")
 
 	return sendJSON(c, fiber.StatusOK, doc)

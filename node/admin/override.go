@@ -17,9 +17,10 @@ import (
 type Override struct {
 	Backend string        // a name from GET /cluster
 	State   string        // open, closed or auto
-	Hold    time.Duration // 0 for auto
+	Hold    time.Duration // how long the state is forced; 0 for auto
 }
 
+// String describes the override for the audit log, such as "open for 60 s".
 func (o Override) String() string {
 	if o.State == breaker.Auto.String() {
 		return o.State
@@ -58,17 +59,21 @@ func (s *Server) override(c fiber.Ctx) error {
 
 	stale := s.refresh(c)
 
-	o := Override{request.Backend, request.State, time.Duration(request.ForS) * time.Second}
-	was, change, err := s.opts.Override(o)
+	override := Override{
+		Backend: request.Backend,
+		State:   request.State,
+		Hold:    time.Duration(request.ForS) * time.Second,
+	}
+	was, change, err := s.opts.Override(override)
 	if errors.Is(err, breaker.ErrUnknownBackend) {
-		return withStatus(fiber.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", o.Backend))
+		return withStatus(fiber.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", request.Backend))
 	}
 	if err != nil {
 		return withStatus(fiber.StatusConflict, err)
 	}
 
-	event := audit.Event{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
+	event := audit.Event{Action: "override_breaker", Subject: override.Backend, Old: was, New: override.String()}
 	receipt := doubtReceipt(s.record(c, event, change), stale)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{request, receipt})
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{overrideRequest: request, Receipt: receipt})
 }

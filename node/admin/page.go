@@ -41,7 +41,7 @@ func loginFailedPage() []byte {
 	return bytes.Replace(readPage("login.html"), []byte("<!-- error -->"), []byte(reason), 1)
 }
 
-// page responds with one of the pages.
+// page returns a handler that responds with the named HTML file.
 func page(name string) fiber.Handler {
 	body := readPage(name)
 	return func(c fiber.Ctx) error {
@@ -55,12 +55,12 @@ func page(name string) fiber.Handler {
 func pageFile(c fiber.Ctx) error {
 	name := c.Params("file")
 	body, err := pageFiles.ReadFile("page/" + name)
-	kind := contentTypes[path.Ext(name)]
-	if err != nil || kind == "" || path.Ext(name) == ".html" {
+	contentType := contentTypes[path.Ext(name)]
+	if err != nil || contentType == "" || path.Ext(name) == ".html" {
 		return fiber.ErrNotFound
 	}
 
-	c.Set(fiber.HeaderContentType, kind)
+	c.Set(fiber.HeaderContentType, contentType)
 
 	return c.Send(body)
 }

@@ -82,7 +82,7 @@ func (p *port) accept() {
 
 		c := newConn(socket)
 		client := clientAddr(c.peer.Addr())
-		if p.conns.Acquire(client, 1) != nil {
+		if err := p.conns.Acquire(client, 1); err != nil {
 			_ = c.Close()
 			continue
 		}
@@ -94,18 +94,20 @@ func (p *port) accept() {
 	}
 }
 
+// serve handles the requests on a connection, and then closes it.
 func (p *port) serve(c *conn) {
 	stop := context.AfterFunc(p.closing, c.closeWhenIdle)
 	defer stop()
 
-	// Only the client can cause an error, and it gets a response. A panic in the parser must not stop the node.
+	// The error is ignored, because only the client can cause one, and it gets a response. A panic in the parser must
+	// not stop the node.
 	_ = panics.Catch(&p.log, "", func() error { return p.server.ServeConn(c) })
 
 	_ = c.Close()
 	c.finishRequest()
 }
 
-// close closes all connections within shutdownGrace. It waits for that unless ctx is canceled.
+// close closes the listener, and all connections within shutdownGrace. It waits for them unless ctx is canceled.
 func (p *port) close(ctx context.Context) error {
 	p.startClosing()
 	err := p.listener.Close()
@@ -142,7 +144,7 @@ type conn struct {
 
 func newConn(socket net.Conn) *conn {
 	c := &conn{Conn: socket, reader: bufio.NewReader(socket), busy: make(chan struct{}, 1)}
-	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has written it
+	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has formatted the address
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 
 	return c
@@ -178,7 +180,7 @@ func (c *conn) beginRequest() {
 	c.busy <- struct{}{}
 	c.afterResponse(func() { <-c.busy })
 
-	// fasthttp would send 100 Continue and its own errors with the deadline of the previous response.
+	// Otherwise, fasthttp would send 100 Continue and its own errors under the previous response's deadline.
 	c.allowWriteFor(responseTimeout)
 }
 
@@ -208,6 +210,7 @@ func (c *conn) watchDisconnect() (stop func()) {
 // connection may call it.
 func (c *conn) afterResponse(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }
 
+// finishRequest runs the functions that were passed to afterResponse.
 func (c *conn) finishRequest() {
 	for _, cleanup := range c.cleanups {
 		cleanup()

@@ -51,6 +51,7 @@ func profile(c fiber.Ctx) error {
 	return nil
 }
 
+// profileHandler returns the handler for /debug/pprof/NAME.
 func profileHandler(name string) http.HandlerFunc {
 	switch name {
 	case "cmdline":
@@ -66,7 +67,8 @@ func profileHandler(name string) http.HandlerFunc {
 	return pprof.Index // also serves heap, goroutine and the other named profiles
 }
 
-// limitSeconds is not a Fiber middleware, so that it reads the query exactly as package pprof does.
+// limitSeconds rejects requests for more than maxProfileSeconds. It is not a Fiber middleware, so that it reads the
+// query exactly as package pprof does.
 func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
@@ -80,8 +82,8 @@ func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// streamingWriter flushes each write, because the adaptor buffers a response until then. It leaves an error in the
-// buffer, so that it can go to the error handler.
+// streamingWriter flushes each write, because the adaptor buffers a response until it is flushed. An error response is
+// not flushed, so that [profile] can pass it to the error handler.
 type streamingWriter struct {
 	http.ResponseWriter
 
@@ -97,7 +99,7 @@ func (w *streamingWriter) WriteHeader(status int) {
 
 // Write implements [http.ResponseWriter].
 func (w *streamingWriter) Write(data []byte) (int, error) {
-	w.conn.allowWriteFor(responseTimeout) // a trace can take longer than that in all
+	w.conn.allowWriteFor(responseTimeout) // renewed for each write, because a whole trace can take longer
 
 	n, err := w.ResponseWriter.Write(data)
 	if err != nil || w.hasFailed {

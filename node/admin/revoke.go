@@ -50,17 +50,18 @@ func (s *Server) revoke(c fiber.Ctx) error {
 	event.New = s.opts.Revoked.Describe(entry)
 	receipt := s.record(c, event, changes...)
 
-	// If this were an error, a customer could keep his JWTs from being revoked by naming a key after himself.
+	// This is only a warning. If it were an error, customers could keep their JWTs from being revoked by creating an
+	// API key with their user name.
 	if s.opts.Keys.Has(entry.User) {
 		receipt.Warning = fmt.Sprintf("only JWTs are revoked; the API key %q still works until you delete it",
 			entry.User)
 	}
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{entry, receipt})
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
 }
 
-// checkNotCredential refuses a leaked credential that was pasted instead of its name. It would stay valid, and every
-// viewer could read it in the list of revocations.
+// checkNotCredential rejects a leaked credential that was pasted instead of its name. The credential would stay valid,
+// and every viewer could read it in the list of revocations.
 func (s *Server) checkNotCredential(field, value string) error {
 	credential := strings.TrimPrefix(strings.TrimSpace(value), "Bearer ")
 
@@ -94,21 +95,21 @@ func (s *Server) deleteRevocation(c fiber.Ctx) error {
 	event := audit.Event{Action: "delete_revocation", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Delete(entry)
 	if err != nil {
-		return rejectRevocation(doubtRefusal(err, stale))
+		return rejectRevocation(doubtRejection(err, stale))
 	}
 
 	event.New = s.opts.Revoked.Describe(entry)
 	receipt := doubtReceipt(s.record(c, event, changes...), stale)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{entry, receipt})
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
 }
 
-// readRevocation decodes the body of a request.
+// readRevocation decodes the revocation in the body of a request.
 func readRevocation(c fiber.Ctx) (revocation.Revocation, error) {
 	var request struct {
 		TokenID string `json:"jti"`
 		User    string `json:"user"`
-		Expiry  int64  `json:"exp"` // as in the token; 0: unknown
+		Expiry  int64  `json:"exp"` // Unix time, as in the token, or 0 if it is unknown
 	}
 	if err := readJSON(c, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`); err != nil {
 		return revocation.Revocation{}, err
@@ -122,7 +123,7 @@ func readRevocation(c fiber.Ctx) (revocation.Revocation, error) {
 	return entry, nil
 }
 
-// rejectRevocation gives an error about a revocation its status.
+// rejectRevocation maps an error about a revocation to an error with the right HTTP status.
 func rejectRevocation(err error) error {
 	switch {
 	case errors.Is(err, revocation.ErrTooMany):

@@ -15,12 +15,20 @@ type RouteRequest struct {
 	Claims  map[string]string `json:"claims"`
 }
 
-// explainRoute responds to POST /route. It changes nothing. It is not a GET, because the request can have credentials.
+// routeResponse is the response of POST /route.
+type routeResponse struct {
+	*explain.Result
+	Text string `json:"text"` // the result as `gateway route` prints it
+}
+
+// explainRoute responds to POST /route. It changes nothing, but it is not a GET, because the request to explain can
+// contain credentials.
 func (s *Server) explainRoute(c fiber.Ctx) error {
 	in := RouteRequest{Method: fiber.MethodGet}
 	if err := readJSON(c, &in, `{"method": "GET", "url": "https://example.com/a"}`); err != nil {
 		return err
 	}
+
 	result, err := explain.Running(s.opts.Pipeline).Explain(explain.Request{
 		Method:  in.Method,
 		URL:     in.URL,
@@ -31,8 +39,6 @@ func (s *Server) explainRoute(c fiber.Ctx) error {
 	if err != nil {
 		return withStatus(fiber.StatusBadRequest, err)
 	}
-	return sendJSON(c, fiber.StatusOK, struct {
-		*explain.Result
-		Text string `json:"text"`
-	}{result, result.Text()})
+
+	return sendJSON(c, fiber.StatusOK, routeResponse{Result: result, Text: result.Text()})
 }

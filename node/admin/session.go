@@ -13,18 +13,21 @@ import (
 )
 
 // A session cookie holds the account name, followed by the encrypted expiry and token. So a session is valid on all
-// nodes that know the token, even after a restart, and it ends when the token is removed. Nothing is stored. The price
-// is that a single session cannot be ended.
+// nodes that know the token, even after a restart, and it becomes invalid when the token is removed. Nothing is stored.
+// The price is that a single session cannot be revoked.
 //
-// The key is derived from the hash of the token. A signature with it would not be enough: anyone who reads the hash in
-// the configuration could log in.
+// The encryption key is derived from the token's hash. Merely signing the cookie with that key would not be enough,
+// because anyone who reads the hash in the configuration could then log in. So the cookie must contain the token itself.
 const (
 	sessionCookie = "gateway_admin"
 	sessionTTL    = 8 * time.Hour
 )
 
+// expiryBytes is the size of the expiry, a big-endian Unix time, at the start of a cookie's encrypted content.
+const expiryBytes = 8
+
 // pbkdf2Iterations makes brute-forcing the token from a stolen cookie slow: each attempt takes this many hashes. A node
-// needs them once for each account, which takes some tens of milliseconds.
+// computes them once for each account, which takes some tens of milliseconds.
 const pbkdf2Iterations = 200_000
 
 // sessionCipher returns the cipher for the sessions of one token. It is derived when it is first needed.
@@ -32,8 +35,10 @@ type sessionCipher func() cipher.AEAD
 
 func newSessionCipher(hash [sha256.Size]byte) sessionCipher {
 	return sync.OnceValue(func() cipher.AEAD {
-		key := must(pbkdf2.Key(sha256.New, string(hash[:]), []byte("gateway admin session"), pbkdf2Iterations, sha256.Size))
-		return must(cipher.NewGCMWithRandomNonce(must(aes.NewCipher(key))))
+		salt := []byte("gateway admin session")
+		key := must(pbkdf2.Key(sha256.New, string(hash[:]), salt, pbkdf2Iterations, sha256.Size))
+		block := must(aes.NewCipher(key))
+		return must(cipher.NewGCMWithRandomNonce(block))
 	})
 }
 
@@ -44,36 +49,43 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// newSession returns the value of a cookie.
+// newSession returns the cookie value for a session that starts now.
 func (a *tokenAccount) newSession(token string, now time.Time) string {
-	content := append(binary.BigEndian.AppendUint64(nil, uint64(now.Add(sessionTTL).Unix())), token...)
-	return a.cookiePrefix() + base64.RawURLEncoding.EncodeToString(a.sessions().Seal(nil, nil, content, nil))
+	expiry := now.Add(sessionTTL).Unix()
+	content := binary.BigEndian.AppendUint64(nil, uint64(expiry))
+	content = append(content, token...)
+
+	encrypted := a.sessions().Seal(nil, nil, content, nil)
+	return a.cookiePrefix() + base64.RawURLEncoding.EncodeToString(encrypted)
 }
 
 func (a *tokenAccount) cookiePrefix() string {
 	return base64.RawURLEncoding.EncodeToString([]byte(a.name)) + "."
 }
 
-// withSession returns the account of a cookie whose session has not ended, or nil.
+// withSession returns the account that a session cookie belongs to, or nil if the cookie is invalid or has expired.
 func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
 	for _, account := range a.byHash {
 		text, hasName := strings.CutPrefix(cookie, account.cookiePrefix())
 		if !hasName {
 			continue
 		}
+
 		encrypted, err := base64.RawURLEncoding.DecodeString(text)
 		if err != nil {
 			return nil
 		}
 		content, err := account.sessions().Open(nil, nil, encrypted, nil)
-		if err != nil || len(content) < 8 {
-			continue // the name can have several tokens
+		if err != nil || len(content) < expiryBytes {
+			continue // another account can have the same name and a different token
 		}
-		endAt := time.Unix(int64(binary.BigEndian.Uint64(content)), 0)
-		token := string(content[8:])
-		if now.Before(endAt) && a.withToken(token) == account {
+
+		expiry := time.Unix(int64(binary.BigEndian.Uint64(content)), 0)
+		token := string(content[expiryBytes:])
+		if now.Before(expiry) && a.withToken(token) == account {
 			return account
 		}
 	}
+
 	return nil
 }
