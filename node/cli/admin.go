@@ -23,26 +23,29 @@ import (
 const (
 	// adminTimeout is longer than a profile can take.
 	adminTimeout = 70 * time.Second
-	// maxResponse is more than a page of API keys or a profile needs.
+	// maxResponse bounds a response, in bytes. It is more than a page of API keys or a profile needs.
 	maxResponse = 64 << 20
 )
 
-// errNoResponse means that the node may have executed the request. After all other errors, nothing has changed.
+// errNoResponse means that the node may or may not have executed the request. After any other error, nothing has
+// changed.
 var errNoResponse = errors.New("cannot read the response, so the result is unknown; see gateway status")
 
-// call sends a request to the admin API and returns the body of the response. It also decodes the body into result,
-// unless that is nil. The body is sent as JSON.
+// call sends a request to the admin API, and returns the body of the response. Unless they are nil, body is sent as
+// JSON, and the response is also decoded into result.
 func (a *app) call(method, path string, body, result any) (json.RawMessage, error) {
 	var content []byte
 	if body != nil {
-		content, _ = json.Marshal(body) // it has only strings, numbers and times
+		content, _ = json.Marshal(body) // cannot fail, because it has only strings, numbers and times
 	}
+
 	base := strings.TrimSuffix(a.admin, "/")
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
 	req, err := http.NewRequest(method, base+path, bytes.NewReader(content))
-	if err != nil || req.URL.Host == "" || (req.URL.Scheme != "http" && req.URL.Scheme != "https") {
+	isHTTPURL := err == nil && req.URL.Host != "" && (req.URL.Scheme == "http" || req.URL.Scheme == "https")
+	if !isHTTPURL {
 		return nil, usageError("--admin: must be HOST:PORT or an http or https URL, got %q", a.admin)
 	}
 
@@ -52,45 +55,65 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	}
 	req.Header.Set("Authorization", "Bearer "+token)
 
-	// After a redirect, such as a proxy sends for https, a POST would become a GET and seem to succeed.
-	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	resp, err := (&http.Client{Timeout: adminTimeout, CheckRedirect: noRedirect}).Do(req)
+	// Do not follow redirects, such as a proxy's redirect to https. A POST would become a GET and seem to succeed.
+	client := &http.Client{
+		Timeout:       adminTimeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	resp, err := client.Do(req)
 	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return nil, fmt.Errorf("cannot reach %s: %w", a.admin, certfile.WithAdvice(untrusted, certfile.SystemRoots))
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return nil, fmt.Errorf("cannot reach %s: %w", a.admin, op)
-	} else if err != nil {
-		return nil, fmt.Errorf("%w: %v", errNoResponse, err) //nolint:errorlint // two wrapped errors are printed as two
-	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
-	if err == nil && (resp.StatusCode/100 != 2 || (result != nil && resp.Header.Get("Content-Type") != "application/json")) {
-		return nil, a.explainRefusal(resp, text, token)
-	}
-	if err == nil && result != nil {
-		err = json.Unmarshal(text, result)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: %v", errNoResponse, err) //nolint:errorlint // as above
+		return nil, noResponse(err)
+	}
+	defer resp.Body.Close()
+
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+	if err != nil {
+		return nil, noResponse(err)
+	}
+
+	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
+	isSuccess := resp.StatusCode/100 == 2
+	isJSON := resp.Header.Get("Content-Type") == "application/json"
+	if !isSuccess || (result != nil && !isJSON) {
+		return nil, a.explainRejection(resp, text, token)
+	}
+
+	if result != nil {
+		if err := json.Unmarshal(text, result); err != nil {
+			return nil, noResponse(err)
+		}
 	}
 	return text, nil
 }
 
-// explainRefusal returns the errors in a response of the admin port, in the terms of the command line. Any other body
-// is from a proxy.
-func (a *app) explainRefusal(resp *http.Response, body []byte, token string) error {
+// noResponse returns an error that wraps errNoResponse and quotes its cause.
+func noResponse(cause error) error {
+	return fmt.Errorf("%w: %v", errNoResponse, cause) //nolint:errorlint // two wrapped errors are printed as two
+}
+
+// explainRejection returns the errors that the admin port has responded with, naming flags instead of JSON fields. A
+// body in any other format is from a proxy, and is quoted as it is.
+func (a *app) explainRejection(resp *http.Response, body []byte, token string) error {
 	var problem struct{ Errors []check.FieldError }
+	err := json.Unmarshal(body, &problem)
+	isFromNode := err == nil && len(problem.Errors) > 0 && problem.Errors[0].Text != ""
+
 	switch {
-	case json.Unmarshal(body, &problem) != nil || len(problem.Errors) == 0 || problem.Errors[0].Text == "":
+	case !isFromNode:
 		return fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, bytes.TrimSpace(body))
 	case resp.StatusCode == http.StatusUnauthorized && token == "":
 		return fmt.Errorf("%s needs an admin token; set ADMIN_TOKEN", a.admin)
 	case resp.StatusCode == http.StatusUnauthorized:
 		return fmt.Errorf("%s does not accept the token in ADMIN_TOKEN", a.admin)
 	}
-	flagsOfFields := map[string]string{
+
+	flagByField := map[string]string{
 		"expires_at": "--expires",
 		"for_s":      "--for (in seconds)",
 		"overlap_s":  "--overlap (in seconds)",
@@ -98,12 +121,13 @@ func (a *app) explainRefusal(resp *http.Response, body []byte, token string) err
 	}
 	var errs []error
 	for _, e := range problem.Errors {
-		errs = append(errs, check.Errorf(cmp.Or(flagsOfFields[e.Path], e.Path), "%s", e.Text))
+		errs = append(errs, check.Errorf(cmp.Or(flagByField[e.Path], e.Path), "%s", e.Text))
 	}
 	return errors.Join(errs...)
 }
 
-// show prints the response to a GET: as it is with --json, and otherwise the lines that format returns.
+// show sends a GET request and prints the response. With --json it prints the response as it is, and otherwise the
+// lines that format returns.
 func show[T any](a *app, path string, format func(T) []string) error {
 	var result T
 	response, err := a.call(http.MethodGet, path, nil, &result)
@@ -113,7 +137,7 @@ func show[T any](a *app, path string, format func(T) []string) error {
 	return a.print(response, format(result)...)
 }
 
-// change sends a request that changes the cluster, and prints the text done. If the response has a new API key, it
+// change sends a request that changes the cluster, and prints the message done. If the response has a new API key, it
 // prints only the key, so that scripts can use it.
 func (a *app) change(method, path string, body any, done string) error {
 	var result struct {
@@ -124,19 +148,27 @@ func (a *app) change(method, path string, body any, done string) error {
 	if err != nil {
 		return err
 	}
+
 	if len(result.Unconfirmed) > 0 {
-		fmt.Fprintln(a.stderr, "warning: these nodes have not confirmed the change, and will receive it once they are reachable:",
+		fmt.Fprintln(a.stderr,
+			"warning: these nodes have not confirmed the change, and will receive it once they are reachable:",
 			strings.Join(result.Unconfirmed, ", "))
 	}
 	if !result.Durable {
-		fmt.Fprintln(a.stderr, "warning: the change is in effect, but not durable: it is lost if the nodes that have it restart")
+		fmt.Fprintln(a.stderr,
+			"warning: the change is in effect, but not durable: it is lost if the nodes that have it restart")
 	}
 	a.warn(result.Warning)
 
-	if err := a.print(response, cmp.Or(result.Key, done)); err != nil || result.Durable || result.IsAlone {
+	if err := a.print(response, cmp.Or(result.Key, done)); err != nil {
 		return err
 	}
-	return exitError{code: exitPartial}
+
+	// A node that is alone can never make a change durable, so repeating the command would not help.
+	if !result.Durable && !result.IsAlone {
+		return exitError{code: exitPartial}
+	}
+	return nil
 }
 
 // warn prints the warning of a response, if there is one.

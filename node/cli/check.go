@@ -28,11 +28,12 @@ type checkError struct {
 
 func (a *app) checkCommand() *cobra.Command {
 	var isStrict, noEnv bool
-	cmd := a.command("check [FILE]", "Show all errors and warnings of a configuration", configFlag|jsonFlag, func([]string) error {
+	run := func([]string) error {
 		cfg, err := a.loadConfig(noEnv)
 		if err != nil {
 			return a.printInvalid(err)
 		}
+
 		result := checkResult{
 			Valid:    true,
 			Errors:   []checkError{},
@@ -46,11 +47,17 @@ func (a *app) checkCommand() *cobra.Command {
 		for _, note := range result.Notes {
 			lines = append(lines, "note: "+note)
 		}
-		if err := a.print(result, lines...); err != nil || !isStrict || len(result.Warnings) == 0 {
+		if err := a.print(result, lines...); err != nil {
 			return err
 		}
-		return fmt.Errorf("--strict allows no warnings, got %d", len(result.Warnings))
-	})
+
+		if isStrict && len(result.Warnings) > 0 {
+			return fmt.Errorf("--strict allows no warnings, got %d", len(result.Warnings))
+		}
+		return nil
+	}
+
+	cmd := a.command("check [FILE]", "Show all errors and warnings of a configuration", configFlag|jsonFlag, run)
 	cmd.Flags().BoolVar(&isStrict, "strict", false, "fail if there are warnings")
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "skip the values that need an environment variable")
 	return cmd
@@ -66,6 +73,7 @@ func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return cfg, cfg.CheckMiddleware(a.program.Middleware)
 }
 
@@ -74,34 +82,41 @@ func (a *app) printInvalid(err error) error {
 	if !a.isJSON {
 		return err
 	}
+
 	result := checkResult{Warnings: []string{}, Notes: []string{}}
 	for _, e := range sortedErrors(err) {
-		result.Errors = append(result.Errors, checkError{e.Line, e.Column, e.Path, e.Text})
+		result.Errors = append(result.Errors, checkError{Line: e.Line, Column: e.Column, Path: e.Path, Message: e.Text})
 	}
-	return exitError{exitFailure, a.print(result)}
+	return exitError{code: exitFailure, err: a.print(result)}
 }
 
 func (a *app) schemaCommand() *cobra.Command {
-	return a.command("schema", "Print the JSON Schema of the configuration, for editors", jsonFlag, func([]string) error {
+	const short = "Print the JSON Schema of the configuration, for editors"
+	return a.command("schema", short, jsonFlag, func([]string) error {
 		_, err := fmt.Fprint(a.stdout, config.Schema)
 		return err
 	})
 }
 
 func (a *app) diffCommand() *cobra.Command {
-	return a.command("diff OLD NEW", "Show what changes between two configurations", jsonFlag, func(paths []string) error {
+	const short = "Show what changes between two configurations"
+	return a.command("diff OLD NEW", short, jsonFlag, func(paths []string) error {
+		// NEW is meant to replace OLD, so both resolve relative file names in the directory of NEW, wherever OLD is now.
+		dir := filepath.Dir(paths[1])
+
 		var configs []*config.Config
-		for _, a.config = range paths { // errors name a.config
-			// NEW is to replace OLD, so equal file names mean the same files, wherever the two are now.
-			cfg, err := config.LoadIncomplete(a.config, filepath.Dir(paths[1]), os.LookupEnv)
+		for _, path := range paths {
+			a.config = path // errors are printed with this name
+			cfg, err := config.LoadIncomplete(path, dir, os.LookupEnv)
 			if err != nil {
 				return a.printInvalid(err)
 			}
 			if cfg.APIKeysFile != "" {
-				cfg.APIKeys = nil // a placeholder
+				cfg.APIKeys = nil // only a placeholder for the keys in that file
 			}
 			configs = append(configs, cfg)
 		}
+
 		difference := configs[0].Diff(configs[1])
 		return a.print(difference, describeDifference(difference)...)
 	})
@@ -110,14 +125,18 @@ func (a *app) diffCommand() *cobra.Command {
 // describeDifference returns a line for each change, then the warnings, and then the number of changes.
 func describeDifference(d config.Difference) (lines []string) {
 	for _, c := range d.Changes {
-		line := fmt.Sprintf("~ %s: %s -> %s", c.Key, c.Old, c.New)
-		if c.Old == "" {
+		var line string
+		switch {
+		case c.Old == "":
 			line = "+ " + c.Key + ": " + c.New
-		} else if c.New == "" {
+		case c.New == "":
 			line = "- " + c.Key + ": " + c.Old
+		default:
+			line = fmt.Sprintf("~ %s: %s -> %s", c.Key, c.Old, c.New)
 		}
 		lines = append(lines, sanitize(strings.TrimSuffix(line, ": {}")))
 	}
+
 	for _, warning := range d.OpensAccess {
 		lines = append(lines, "warning: may open access: "+sanitize(warning))
 	}
@@ -127,5 +146,6 @@ func describeDifference(d config.Difference) (lines []string) {
 	for _, key := range d.NotCompared {
 		lines = append(lines, "warning: a placeholder was compared, because a variable is not set: "+sanitize(key))
 	}
+
 	return append(lines, pluralize(len(d.Changes), "change"))
 }

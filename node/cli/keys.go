@@ -19,17 +19,12 @@ import (
 )
 
 func (a *app) keysCommand() *cobra.Command {
-	overlap := time.Hour
-	rotate := a.command("rotate NAME", "Replace the secret of a key and print the new one", apiFlags, func(args []string) error {
-		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", map[string]any{"overlap_s": overlap / time.Second}, "")
-	})
-	rotate.Flags().Var((*durationFlag)(&overlap), "overlap", "how long the old secret stays valid")
-	return group("keys", "Manage API keys", a.addKeyCommand(),
+	return group("keys", "Manage API keys",
+		a.addKeyCommand(),
 		a.command("list", "List all keys, without their secrets", apiFlags, a.listKeys),
-		a.updateKeyCommand(), rotate,
-		a.command("delete NAME", "Delete a key", apiFlags, func(args []string) error {
-			return a.change(http.MethodDelete, keyPath(args[0]), nil, "deleted "+args[0])
-		}),
+		a.updateKeyCommand(),
+		a.rotateKeyCommand(),
+		a.command("delete NAME", "Delete a key", apiFlags, a.deleteKey),
 		a.command("generate NAME", "Print a new key and its line for api_keys, without a node", jsonFlag, a.generateKey),
 	)
 }
@@ -40,9 +35,11 @@ func (a *app) addKeyCommand() *cobra.Command {
 	key := admin.KeyRequest{Claims: claimsFlag{}}
 	var scopes []string
 	cmd := a.command("add NAME", "Add a key to the cluster and print it", apiFlags, func(args []string) error {
-		key.Name, key.Scope = args[0], strings.Join(scopes, " ")
+		key.Name = args[0]
+		key.Scope = strings.Join(scopes, " ")
 		return a.change(http.MethodPost, "/keys", key, "")
 	})
+
 	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 30d"
 	addAccessFlags(cmd, &scopes, key.Claims)
 	addExpiresFlag(cmd, &key.ExpiresAt)
@@ -52,16 +49,19 @@ func (a *app) addKeyCommand() *cobra.Command {
 func (a *app) updateKeyCommand() *cobra.Command {
 	var scopes []string
 	var expires time.Time
-	var cmd *cobra.Command
 	claims := claimsFlag{}
+
+	var cmd *cobra.Command
 	cmd = a.command("update NAME", "Change the scopes, claims or expiry of a key", apiFlags, func(args []string) error {
-		claimsPatch := map[string]any{} // in a merge patch, null removes a value
+		claimsPatch := map[string]any{}
 		for name, value := range claims {
-			claimsPatch[name] = value
 			if value == "" {
-				claimsPatch[name] = nil
+				claimsPatch[name] = nil // in a merge patch, null removes a value
+			} else {
+				claimsPatch[name] = value
 			}
 		}
+
 		patch := map[string]any{"claims": claimsPatch}
 		if cmd.Flags().Changed("scope") {
 			patch["scope"] = strings.Join(scopes, " ")
@@ -69,26 +69,51 @@ func (a *app) updateKeyCommand() *cobra.Command {
 		if cmd.Flags().Changed("expires") {
 			patch["expires_at"] = expires // the zero time is the same as null
 		}
+
 		return a.change(http.MethodPatch, keyPath(args[0]), patch, "updated "+args[0])
 	})
-	cmd.Example = "  gateway keys update shop --claim plan=pro\n  gateway keys update shop --claim team=      # removes the claim"
+
+	cmd.Example = "  gateway keys update shop --claim plan=pro\n" +
+		"  gateway keys update shop --claim team=      # removes the claim"
 	addAccessFlags(cmd, &scopes, claims)
 	addExpiresFlag(cmd, &expires)
 	cmd.MarkFlagsOneRequired("scope", "claim", "expires")
 	return cmd
 }
 
+func (a *app) rotateKeyCommand() *cobra.Command {
+	overlap := time.Hour
+	const short = "Replace the secret of a key and print the new one"
+	cmd := a.command("rotate NAME", short, apiFlags, func(args []string) error {
+		body := map[string]any{"overlap_s": overlap / time.Second}
+		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", body, "")
+	})
+
+	cmd.Flags().Var((*durationFlag)(&overlap), "overlap", "how long the old secret stays valid")
+	return cmd
+}
+
+func (a *app) deleteKey(args []string) error {
+	return a.change(http.MethodDelete, keyPath(args[0]), nil, "deleted "+args[0])
+}
+
+// listKeys fetches all pages of GET /keys, and prints them as one list.
 func (a *app) listKeys([]string) error {
 	keys := []apikeys.Listed{}
-	for after, isLast := "", false; !isLast; {
+	after := ""
+	for {
 		var page admin.KeyPage
 		if _, err := a.call(http.MethodGet, "/keys?after="+url.QueryEscape(after), nil, &page); err != nil {
 			return err
 		}
 		keys = append(keys, page.Keys...)
+
+		if page.Next == "" {
+			break
+		}
 		after = page.Next
-		isLast = page.Next == ""
 	}
+
 	lines := []string{"NAME\tSOURCE\tLAST USED\tEXPIRES\tCLAIMS\tSCOPE"}
 	for _, k := range keys {
 		lines = append(lines, row(k.Name, k.Source, k.LastUsedAt, k.ExpiresAt, claimsFlag(k.Claims), k.Scope))
@@ -99,12 +124,17 @@ func (a *app) listKeys([]string) error {
 func (a *app) generateKey(args []string) error {
 	key, entry := auth.NewAPIKey(args[0])
 	if err := auth.ValidateAPIKeys([]auth.APIKey{entry}); err != nil {
-		return exitError{exitUsage, err}
+		return exitError{code: exitUsage, err: err}
 	}
+
 	name := entry.Name
 	hash := string(entry.Hash)
 	return a.print(map[string]string{"key": key, "name": name, "hash": hash},
-		"key, shown only once:", key, "line for api_keys or api_keys_file:", fmt.Sprintf("- {name: %q, hash: %q}", name, hash))
+		"key, shown only once:",
+		key,
+		"line for api_keys or api_keys_file:",
+		fmt.Sprintf("- {name: %q, hash: %q}", name, hash),
+	)
 }
 
 // addAccessFlags adds the flags that tokens and API keys share.
@@ -113,7 +143,7 @@ func addAccessFlags(cmd *cobra.Command, scopes *[]string, claims claimsFlag) {
 	cmd.Flags().Var(claims, "claim", "a claim; can be repeated")
 }
 
-// claimsFlag collects the values of --claim. The map flag of pflag would split a value at its commas.
+// claimsFlag collects the values of --claim. It replaces pflag's map flag, which would split a value at its commas.
 type claimsFlag map[string]string
 
 func (c claimsFlag) String() string {
@@ -147,9 +177,11 @@ func (*durationFlag) Type() string { return "DURATION" }
 
 // Set parses a duration.
 func (d *durationFlag) Set(text string) error {
-	if days, err := strconv.ParseInt(strings.TrimSuffix(text, "d"), 10, 32); err == nil && strings.HasSuffix(text, "d") {
+	number, isDays := strings.CutSuffix(text, "d")
+	if days, err := strconv.ParseInt(number, 10, 32); err == nil && isDays {
 		text = fmt.Sprintf("%dh", 24*days)
 	}
+
 	value, err := time.ParseDuration(text)
 	if err != nil {
 		return errors.New("must be a duration such as 90s, 1h30m or 30d")
@@ -165,18 +197,24 @@ func addExpiresFlag(cmd *cobra.Command, expires *time.Time) {
 	})
 }
 
-// parseExpiry parses the value of --expires. Never is the zero time.
+// parseExpiry parses the value of --expires: a duration from now, a date, a time, or "never", for which it returns the
+// zero time.
 func parseExpiry(text string) (time.Time, error) {
 	if text == "never" {
 		return time.Time{}, nil
 	}
-	if d := durationFlag(0); d.Set(text) == nil {
-		return time.Now().Add(time.Duration(d)).Truncate(time.Second), nil
+
+	var fromNow durationFlag
+	if err := fromNow.Set(text); err == nil {
+		return time.Now().Add(time.Duration(fromNow)).Truncate(time.Second), nil
 	}
+
 	for _, layout := range []string{time.DateOnly, time.RFC3339} {
 		if t, err := time.Parse(layout, text); err == nil {
 			return t, nil
 		}
 	}
-	return time.Time{}, errors.New("must be a duration such as 30d, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
+
+	return time.Time{}, errors.New(
+		"must be a duration such as 30d, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
 }

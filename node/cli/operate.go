@@ -19,7 +19,7 @@ import (
 type bucketState struct {
 	Limit, Key          string
 	Used                int
-	Capacity, Remaining json.Number   // empty: they depend on the plan or a claim
+	Capacity, Remaining json.Number   // empty if they depend on the plan or a claim
 	ResetS              time.Duration `json:"reset_s"`
 	Warning             string
 }
@@ -28,7 +28,10 @@ type bucketState struct {
 func (a *app) describeBucket(b bucketState) []string {
 	a.warn(b.Warning)
 
-	return []string{"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN", row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second)}
+	return []string{
+		"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN",
+		row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second),
+	}
 }
 
 // bucketPath returns the path for the arguments NAME [KEY].
@@ -36,45 +39,71 @@ func bucketPath(args []string) string {
 	return "/limits/" + url.PathEscape(args[0]) + "?" + url.Values{"key": args[1:]}.Encode()
 }
 
+// bucketArgumentsHelp continues the short description of a command with the arguments NAME [KEY].
+const bucketArgumentsHelp = `.
+
+NAME is the first column of gateway limits list; put it in quotes. KEY is the
+user, address or value that is limited. The API key shop is the user key:shop.`
+
 func (a *app) limitsCommand() *cobra.Command {
+	return group("limits", "Look up and reset rate limits and quotas",
+		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits),
+		a.showLimitCommand(),
+		a.resetLimitCommand(),
+	)
+}
+
+func (a *app) showLimitCommand() *cobra.Command {
+	const short = "Show what a caller has used of a limit"
+	cmd := a.command("show NAME [KEY]", short, apiFlags, func(args []string) error {
+		return show(a, bucketPath(args), a.describeBucket)
+	})
+
+	cmd.Long = short + bucketArgumentsHelp
+	return cmd
+}
+
+func (a *app) resetLimitCommand() *cobra.Command {
 	var tokens uint
-	var reset *cobra.Command
+	var cmd *cobra.Command
 	const short = "Refund what a caller has used of a limit"
-	reset = a.command("reset NAME [KEY]", short, apiFlags, func(args []string) error {
-		if tokens == 0 && reset.Flags().Changed("tokens") {
+	cmd = a.command("reset NAME [KEY]", short, apiFlags, func(args []string) error {
+		if tokens == 0 && cmd.Flags().Changed("tokens") {
 			return usageError("--tokens: must be positive, got 0; leave it out to refund everything")
 		}
 
 		var state bucketState
 		response, err := a.call(http.MethodGet, bucketPath(args), nil, &state)
-		if err == nil && state.Used > 0 {
-			response, err = a.call(http.MethodPost, bucketPath(args), map[string]uint{"return": cmp.Or(tokens, uint(state.Used))}, &state)
-		}
 		if err != nil {
 			return err
 		}
+
+		if state.Used > 0 {
+			body := map[string]uint{"return": cmp.Or(tokens, uint(state.Used))}
+			response, err = a.call(http.MethodPost, bucketPath(args), body, &state)
+			if err != nil {
+				return err
+			}
+		}
+
 		return a.print(response, a.describeBucket(state)...)
 	})
-	reset.Flags().UintVar(&tokens, "tokens", 0, "refund only `N` tokens")
-	lookUp := a.command("show NAME [KEY]", "Show what a caller has used of a limit", apiFlags, func(args []string) error {
-		return show(a, bucketPath(args), a.describeBucket)
-	})
-	const arguments = `.
 
-NAME is the first column of gateway limits list; put it in quotes. KEY is the
-user, address or value that is limited. The API key shop is the user key:shop.`
-	lookUp.Long, reset.Long = lookUp.Short+arguments, reset.Short+arguments
-	return group("limits", "Look up and reset rate limits and quotas",
-		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits), lookUp, reset)
+	cmd.Long = short + bucketArgumentsHelp
+	cmd.Flags().UintVar(&tokens, "tokens", 0, "refund only `N` tokens")
+	return cmd
 }
 
+// listLimits returns all limits and their rows, for [app.listCommand].
 func listLimits(view *status.View) (_ any, rows []string) {
 	all := []status.Limit{}
 	add := func(owner string, limits ...status.Limit) {
 		for _, l := range limits {
-			all, rows = append(all, l), append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
+			all = append(all, l)
+			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
 		}
 	}
+
 	add("all routes", view.Global...)
 	for _, plan := range view.Plans {
 		add("plan "+plan.Plan, plan.Limits...)
@@ -82,6 +111,7 @@ func listLimits(view *status.View) (_ any, rows []string) {
 	for _, route := range view.Routes {
 		add(route.Route, route.Limits...)
 	}
+
 	return all, rows
 }
 
@@ -97,14 +127,17 @@ func (a *app) breakersCommand() *cobra.Command {
 		}
 		return cmd
 	}
+
+	const header = "BACKEND\tSTATE\tSINCE\tOPENED BY\tOVERRIDDEN UNTIL"
 	return group("breakers", "List and override circuit breakers",
-		a.listCommand("list", "List the breakers of all backends", "BACKEND\tSTATE\tSINCE\tOPENED BY\tOVERRIDDEN UNTIL", listBreakers),
+		a.listCommand("list", "List the breakers of all backends", header, listBreakers),
 		override("open", "open", "Send no requests to a backend"),
 		override("close", "closed", "Send requests to a backend even if it is failing"),
 		override("auto", "auto", "End an override"),
 	)
 }
 
+// listBreakers returns all breakers and their rows, for [app.listCommand].
 func listBreakers(view *status.View) (_ any, rows []string) {
 	for _, b := range view.Breakers {
 		var until time.Time
@@ -121,10 +154,12 @@ func (a *app) cacheCommand() *cobra.Command {
 	purge := a.command("purge", "Remove stored responses on all nodes", apiFlags, func([]string) error {
 		return a.change(http.MethodPost, "/cache/purge", selection, "purged "+selection.String())
 	})
+
 	purge.Flags().StringVar(&selection.Path, "path", "", "responses for a `PATH` such as /items/*")
 	purge.Flags().StringVar(&selection.Route, "route", "", "responses of a `ROUTE`")
 	purge.Flags().StringArrayVar(&selection.Tags, "tag", nil, "responses with a `TAG`; can be repeated")
 	purge.Flags().BoolVar(&selection.All, "all", false, "all responses")
+
 	return group("cache", "Purge the cache", requireOneFlag(purge, "path", "route", "tag", "all"))
 }
 
@@ -142,17 +177,23 @@ func (a *app) revocationsCommand() *cobra.Command {
 			return lines
 		})
 	})
-	remove := a.revocationCommand("delete", "Accept revoked tokens again", http.MethodDelete, "deleted the revocation of ")
+
+	remove := a.revocationCommand("delete", "Accept revoked tokens again",
+		http.MethodDelete, "deleted the revocation of ")
+
 	return group("revocations", "List and delete revocations", list, remove)
 }
 
-// revocationCommand returns a command that adds or deletes a revocation.
+// revocationCommand returns a command that adds or deletes a revocation, depending on the HTTP method. On success, the
+// command prints done followed by what was revoked.
 func (a *app) revocationCommand(name, short, method, done string) *cobra.Command {
 	var r revocation.Revocation
 	var exp int64
 	cmd := a.command(name, short, apiFlags, func([]string) error {
-		return a.change(method, "/auth/revocations", map[string]any{"user": r.User, "jti": r.TokenID, "exp": exp}, done+r.Subject())
+		body := map[string]any{"user": r.User, "jti": r.TokenID, "exp": exp}
+		return a.change(method, "/auth/revocations", body, done+r.Subject())
 	})
+
 	cmd.Flags().StringVar(&r.User, "user", "", "all tokens issued to a `USER` so far")
 	cmd.Flags().StringVar(&r.TokenID, "jti", "", "the token with this `ID`")
 	if method == http.MethodPost {
@@ -161,6 +202,7 @@ func (a *app) revocationCommand(name, short, method, done string) *cobra.Command
 	return requireOneFlag(cmd, "user", "jti")
 }
 
+// requireOneFlag makes cmd require exactly one of the named flags, and returns cmd.
 func requireOneFlag(cmd *cobra.Command, names ...string) *cobra.Command {
 	cmd.MarkFlagsOneRequired(names...)
 	cmd.MarkFlagsMutuallyExclusive(names...)

@@ -10,13 +10,15 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 )
 
-// print prints the result of a command: value with --json, and otherwise the lines. Tabs in them separate columns.
+// print prints the result of a command. With --json it prints value, and otherwise the lines, in which tabs separate
+// columns.
 func (a *app) print(value any, lines ...string) error {
 	if a.isJSON {
 		encoder := json.NewEncoder(a.stdout)
@@ -24,6 +26,7 @@ func (a *app) print(value any, lines ...string) error {
 		encoder.SetEscapeHTML(false)
 		return encoder.Encode(value)
 	}
+
 	table := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
 	if _, err := fmt.Fprintln(table, strings.Join(lines, "\n")); err != nil {
 		return err
@@ -31,30 +34,36 @@ func (a *app) print(value any, lines ...string) error {
 	return table.Flush()
 }
 
-// row returns a line of a table. An empty text or time is a dash, so that every line has the same number of columns.
+// row returns a line of a table. An empty string or a zero time becomes a dash, so that every line has the same number
+// of columns.
 func row(cells ...any) string {
 	texts := make([]string, len(cells))
 	for i, cell := range cells {
-		if t, isTime := cell.(time.Time); !isTime {
-			texts[i] = sanitize(fmt.Sprint(cell))
-		} else if !t.IsZero() {
-			texts[i] = t.Format(time.RFC3339)
+		var text string
+		switch cell := cell.(type) {
+		case time.Time:
+			if !cell.IsZero() {
+				text = cell.Format(time.RFC3339)
+			}
+		default:
+			text = sanitize(fmt.Sprint(cell))
 		}
-		texts[i] = cmp.Or(texts[i], "-")
+		texts[i] = cmp.Or(text, "-")
 	}
 	return strings.Join(texts, "\t")
 }
 
-// reportTimeout bounds how long the process waits for a full pipe before it ends.
+// reportTimeout bounds how long the process waits to exit if its standard error is a full pipe.
 const reportTimeout = time.Second
 
-// report prints the error of a command.
+// report prints the error of a command. It gives up after reportTimeout.
 func (a *app) report(err error) {
 	printed := make(chan struct{})
 	go func() {
 		defer close(printed)
 		printErrors(a.stderr, a.config, err, term.NewStyle(a.stderr, os.LookupEnv))
 	}()
+
 	select {
 	case <-printed:
 	case <-time.After(reportTimeout):
@@ -73,37 +82,40 @@ func printErrors(w io.Writer, path string, err error, style term.Style) {
 	}
 }
 
-// sortedErrors returns the errors joined in err in the order of the file. Errors without a position are first.
+// sortedErrors returns the errors joined in err, sorted by their position in the file. Errors without one come first.
 func sortedErrors(err error) []*check.FieldError {
 	errs := check.Fields(err)
 	slices.SortStableFunc(errs, func(a, b *check.FieldError) int { return cmp.Or(a.Line-b.Line, a.Column-b.Column) })
 	return errs
 }
 
-func printError(w io.Writer, path string, p *check.FieldError, style term.Style) {
-	if p.Line == 0 {
-		fmt.Fprintln(w, style.Bad("error: ")+p.Error())
+func printError(w io.Writer, path string, e *check.FieldError, style term.Style) {
+	if e.Line == 0 {
+		fmt.Fprintln(w, style.Bad("error: ")+e.Error())
 		return
 	}
-	column := max(p.Column, 1)
-	fmt.Fprintln(w, style.Bold(fmt.Sprintf("%s:%d:%d: ", path, p.Line, column))+style.Bad("error: ")+p.Message())
-	if p.Source == "" {
+
+	column := max(e.Column, 1)
+	position := fmt.Sprintf("%s:%d:%d: ", path, e.Line, column)
+	fmt.Fprintln(w, style.Bold(position)+style.Bad("error: ")+e.Message())
+	if e.Source == "" {
 		return
 	}
-	source := sanitize(p.Source)
+
+	source := sanitize(e.Source)
 	indent := min(column-1, utf8.RuneCountInString(source))
-	fmt.Fprintln(w, style.Dim(fmt.Sprintf("%5d | ", p.Line))+source)
+	fmt.Fprintln(w, style.Dim(fmt.Sprintf("%5d | ", e.Line))+source)
 	fmt.Fprintln(w, style.Dim("      | ")+strings.Repeat(" ", indent)+style.Good("^"))
 }
 
-// sanitize replaces control characters, which could change the terminal. A tab becomes one space, so that the caret is
-// below the right character.
+// sanitize replaces control characters, which a terminal could interpret as commands. A tab becomes one space, so that
+// the caret is below the right character.
 func sanitize(line string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
 		case r == '\t':
 			return ' '
-		case r < ' ' || (0x7f <= r && r < 0xa0):
+		case unicode.IsControl(r):
 			return '�'
 		}
 		return r

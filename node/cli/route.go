@@ -16,6 +16,7 @@ import (
 func (a *app) routeCommand() *cobra.Command {
 	var noEnv bool
 	request := explain.Request{Claims: map[string]string{}}
+
 	const short = "Explain what the gateway would do with a request"
 	var cmd *cobra.Command
 	cmd = a.command("route METHOD URL", short, configFlag|apiFlags, func(args []string) error {
@@ -24,26 +25,31 @@ func (a *app) routeCommand() *cobra.Command {
 		if cmd.Flags().Changed("admin") {
 			return a.explainOnNode(request)
 		}
+
 		explainer, err := explain.Load(a.config, environment(noEnv), a.program.Middleware)
 		if err != nil {
 			return err
 		}
 		result, err := explainer.Explain(request)
 		if err != nil {
-			return exitError{exitUsage, err}
+			return exitError{code: exitUsage, err: err}
 		}
 		return a.print(result, strings.TrimSuffix(result.Text(), "\n"))
 	})
+
 	cmd.Example = "  gateway route GET https://shop.example.com/admin/x --claim sub=ann"
 	cmd.Flags().StringArrayVarP(&request.Headers, "header", "H", nil, "a header as `'NAME: VALUE'`; can be repeated")
 	cmd.Flags().StringVar(&request.IP, "ip", explain.DefaultIP, "the `ADDRESS` of the client")
 	cmd.Flags().Var(claimsFlag(request.Claims), "claim", "a claim of a valid token; can be repeated")
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "ignore all environment variables")
+
+	// Unlike other commands, this one only asks a node if --admin is given, so the help shows no default for it.
 	flag := cmd.Flags().Lookup("admin")
 	flag.Usage = "ask the node at `HOST:PORT` instead of a file"
 	flag.DefValue = ""
 	cmd.MarkFlagsMutuallyExclusive("admin", "config")
 	cmd.MarkFlagsMutuallyExclusive("admin", "no-env")
+
 	return cmd
 }
 
@@ -52,11 +58,13 @@ func (a *app) explainOnNode(r explain.Request) error {
 	body := admin.RouteRequest{Method: r.Method, URL: r.URL, Headers: map[string]string{}, IP: r.IP, Claims: r.Claims}
 	for _, line := range r.Headers {
 		name, value, found := strings.Cut(line, ":")
-		if _, isRepeated := body.Headers[name]; !found || isRepeated { // the line is not quoted: it can be secret
+		if _, isRepeated := body.Headers[name]; !found || isRepeated {
+			// The error does not quote the line, because it can be secret.
 			return usageError("--header: must be 'NAME: VALUE', and with --admin, a name must not be repeated")
 		}
 		body.Headers[name] = strings.TrimSpace(value)
 	}
+
 	var result struct{ Text string }
 	response, err := a.call(http.MethodPost, "/route", body, &result)
 	if err != nil {
@@ -80,17 +88,20 @@ func (a *app) testCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		a.config = args[0] // further errors are in this file
 		text, err := os.ReadFile(args[0])
 		if err != nil {
 			return fmt.Errorf("cannot read the tests: %w", err)
 		}
+
 		outcomes, err := explainer.Test(text, environment(noEnv))
 		if err != nil {
 			return err
 		}
 		return a.printOutcomes(args[0], outcomes)
 	})
+
 	cmd.Long = short + `. TESTS is a file:
 
   - {request: "GET https://shop.example.com/admin/x", status: 401}
@@ -111,6 +122,7 @@ func (a *app) printOutcomes(path string, outcomes []explain.Outcome) error {
 			report.Passed++
 			continue
 		}
+
 		report.Failed++
 		for _, failure := range o.Failures {
 			lines = append(lines, sanitize(fmt.Sprintf("%s:%d: %s: %s", path, o.Line, o.Request, failure)))
@@ -121,13 +133,15 @@ func (a *app) printOutcomes(path string, outcomes []explain.Outcome) error {
 		lines = append(lines, "")
 	}
 	lines = append(lines, fmt.Sprintf("%d passed, %d failed", report.Passed, report.Failed))
-	if err := a.print(report, lines...); err != nil || report.Failed > 0 {
-		return exitError{exitFailure, err}
+
+	err := a.print(report, lines...)
+	if err != nil || report.Failed > 0 {
+		return exitError{code: exitFailure, err: err}
 	}
 	return nil
 }
 
-// environment returns the variables of the process, or none.
+// environment returns the lookup for the process's environment variables, or nil if noEnv is set.
 func environment(noEnv bool) strictyaml.Lookup {
 	if noEnv {
 		return nil

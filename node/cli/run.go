@@ -30,8 +30,8 @@ func (a *app) runCommand() *cobra.Command {
 
 func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
 
-// proxyConfig leaves all paths to the upstream. It has no admin port and joins no cluster, whatever the environment
-// says, so that several proxies can run.
+// proxyConfig is the template for the configuration of `gateway proxy`. It leaves all paths to the upstream. It has no
+// admin port and joins no cluster, whatever the environment says, so that several proxies can run side by side.
 const proxyConfig = `server:
   host: %q
   port: %d
@@ -52,33 +52,44 @@ func (a *app) proxyCommand() *cobra.Command {
 			return err
 		}
 		text := fmt.Appendf(nil, proxyConfig, host, port, to, limit)
+
+		// The user has not written this configuration, so report its errors in terms of the flags.
 		_, err = config.LoadContents(file.Contents{Text: text}, nil)
-		if p, ok := errors.AsType[*check.FieldError](err); ok {
-			flags := strings.NewReplacer("server.host", "--host", "routes[0].upstream", "--to", "routes[0].rate_limit.", "--")
-			return usageError("%s", flags.Replace(p.Message()))
+		if invalid, ok := errors.AsType[*check.FieldError](err); ok {
+			keysToFlags := strings.NewReplacer(
+				"server.host", "--host",
+				"routes[0].upstream", "--to",
+				"routes[0].rate_limit.", "--",
+			)
+			return usageError("%s", keysToFlags.Replace(invalid.Message()))
 		}
+
 		return a.serve(node.Options{Text: text})
 	})
+
 	cmd.Example = "  gateway proxy --to http://127.0.0.1:3000 --rate 100/s"
 	cmd.Flags().StringVar(&to, "to", "", "the `URL` of the upstream")
 	cmd.Flags().StringVar(&host, "host", "0.0.0.0", "the `ADDRESS` to listen on")
 	cmd.Flags().Uint16Var(&port, "port", 8080, "the `PORT` to listen on")
 	cmd.Flags().StringVar(&rate, "rate", "", "limit each client address to `N/UNIT`: s, m, h or d")
-	_ = cmd.MarkFlagRequired("to") // it exists
+	_ = cmd.MarkFlagRequired("to") // only fails for an unknown flag
 	return cmd
 }
 
-// parseRate turns a rate such as 100/s into a key for the route of proxyConfig.
+// parseRate turns a rate such as 100/s into the rate_limit setting for the route in proxyConfig, with a leading comma.
+// It returns "" for an empty rate.
 func parseRate(rate string) (string, error) {
 	if rate == "" {
 		return "", nil
 	}
+
 	number, unit, _ := strings.Cut(rate, "/")
 	per := map[string]string{"s": "second", "m": "minute", "h": "hour", "d": "day"}[unit]
 	n, err := strconv.Atoi(number)
 	if err != nil || n < 1 || per == "" {
 		return "", usageError("--rate: must be a positive number per s, m, h or d, such as 100/s, got %q", rate)
 	}
+
 	return fmt.Sprintf(", rate_limit: {key_by: ip, rate: %d, per: %s}", n, per), nil
 }
 
@@ -86,41 +97,50 @@ func parseRate(rate string) (string, error) {
 func (a *app) serve(options node.Options) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	signal.Ignore(syscall.SIGPIPE) // the node continues when the program that reads its log ends
+	signal.Ignore(syscall.SIGPIPE) // keep running if the program that reads the log exits
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
-	// Unless GOMEMLIMIT is set, the garbage collector keeps to 90 % of the memory limit of the cgroup. Without a
-	// cgroup, there is no limit.
+
+	// Unless GOMEMLIMIT is set, the garbage collector keeps to 90% of the cgroup's memory limit. Without a cgroup,
+	// there is no limit.
 	limit, err := memlimit.Set()
 	options.MemoryLimitErr = err
 	if limit < math.MaxInt {
 		options.MemoryLimit = int(limit)
 	}
-	options.Version, options.Commit, options.Middleware = a.program.Version, a.program.commit(), a.program.Middleware
+
+	options.Version = a.program.Version
+	options.Commit = a.program.commit()
+	options.Middleware = a.program.Middleware
 	n, err := node.New(options)
 	if err != nil {
 		return err
 	}
+
 	go func() {
 		for range hangups {
 			_ = n.Reload() // logged by the node
 		}
 	}()
+
 	if socket := os.Getenv(reloadSocket); socket != "" {
 		listener, err := listenForReloads(socket)
 		if err != nil {
+			// With a canceled context, Run only releases the node's resources.
 			stop()
-			return errors.Join(err, n.Run(ctx)) // releases the node
+			return errors.Join(err, n.Run(ctx))
 		}
 		defer listener.Close()
 		go serveReloads(listener, options.Path, n.Reload)
 	}
+
 	notifyReady()
 	return n.Run(ctx)
 }
 
 func (a *app) healthcheckCommand() *cobra.Command {
-	return a.command("healthcheck [FILE]", "Check that the node on this machine responds", configFlag, func([]string) error {
+	const short = "Check that the node on this machine responds"
+	return a.command("healthcheck [FILE]", short, configFlag, func([]string) error {
 		return checkHealth(a.config)
 	})
 }
@@ -132,17 +152,20 @@ func checkHealth(path string) error {
 	if err != nil {
 		return err
 	}
+
 	host := server.Host
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 		host = "127.0.0.1"
 	}
+
 	client := http.Client{Timeout: 3 * time.Second}
 	scheme := "http://"
 	if server.TLS.IsEnabled() {
 		scheme = "https://"
-		// The request stays on this machine, and no certificate is for its address.
+		// The request stays on this machine, and no certificate is valid for its address.
 		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	}
+
 	resp, err := client.Get(scheme + net.JoinHostPort(host, strconv.Itoa(server.Port)) + "/health")
 	if err != nil {
 		return fmt.Errorf("cannot reach the node: %w", err)

@@ -21,13 +21,18 @@ func (a *app) statusCommand() *cobra.Command {
 			problems = view.Problems
 			return describeStatus(&view)
 		})
-		if err == nil && len(problems) > 0 {
+		if err != nil {
+			return err
+		}
+
+		if len(problems) > 0 {
 			return exitError{code: exitFailure}
 		}
-		return err
+		return nil
 	})
 }
 
+// describeStatus returns the output of `gateway status`: the problems, a table of the nodes, and the warnings.
 func describeStatus(view *status.View) []string {
 	lines := []string{"ok: " + pluralize(len(view.Members), "node") + ", " + pluralize(len(view.Routes), "route")}
 	if len(view.Problems) > 0 {
@@ -39,17 +44,20 @@ func describeStatus(view *status.View) []string {
 	for _, p := range view.Notes {
 		lines = append(lines, "note: "+describeProblem(p))
 	}
+
 	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tRELOAD\tREQUESTS/S\t5XX/S")
 	for _, m := range view.Members {
-		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, m.Config.Hash, m.Config.Result, orEmpty(m.RPS), orEmpty(m.Errors)))
+		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode,
+			m.Config.Hash, m.Config.Result, orEmpty(m.RPS), orEmpty(m.Errors)))
 	}
+
 	for _, warning := range view.Warnings {
 		lines = append(lines, "warning: "+warning)
 	}
 	return lines
 }
 
-// describeProblem indents the further lines of a cause.
+// describeProblem returns a problem followed by its cause. If the cause has several lines, the later ones are indented.
 func describeProblem(p status.Problem) string {
 	lines := strings.Split(strings.TrimSuffix(p.Text+": "+p.Cause, ": "), "\n")
 	for i, line := range lines {
@@ -58,7 +66,7 @@ func describeProblem(p status.Problem) string {
 	return strings.Join(lines, "\n    ")
 }
 
-// orEmpty returns the cell of a table for an optional value.
+// orEmpty returns the value for a table cell, or "" if value is nil.
 func orEmpty[T any](value *T) any {
 	if value == nil {
 		return ""
@@ -66,14 +74,15 @@ func orEmpty[T any](value *T) any {
 	return *value
 }
 
-// listCommand returns a command that prints one list of GET /cluster. list returns the elements for --json,
-// and their rows.
+// listCommand returns a command that prints one of the lists in GET /cluster. The function list extracts that list for
+// --json, and formats its table rows.
 func (a *app) listCommand(use, short, header string, list func(*status.View) (any, []string)) *cobra.Command {
 	return a.command(use, short, apiFlags, func([]string) error {
 		var view status.View
 		if _, err := a.call(http.MethodGet, "/cluster", nil, &view); err != nil {
 			return err
 		}
+
 		elements, rows := list(&view)
 		return a.print(elements, slices.Insert(rows, 0, header)...)
 	})
@@ -85,7 +94,8 @@ func (a *app) refusalsCommand() *cobra.Command {
 			rows := []string{"TIME\tSAMPLED\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
 			for _, r := range refusals {
 				request := r.Method + " " + r.Host + r.Path
-				rows = append(rows, row(r.At, r.Count, r.Status, request, cmp.Or(r.User, r.ClientIP), r.Setting, r.Cause))
+				caller := cmp.Or(r.User, r.ClientIP)
+				rows = append(rows, row(r.At, r.Count, r.Status, request, caller, r.Setting, r.Cause))
 			}
 			return rows
 		})
@@ -115,8 +125,10 @@ func (a *app) auditCommand() *cobra.Command {
 func (a *app) configCommand() *cobra.Command {
 	return a.command("config", "Print the running configuration, without its secrets", apiFlags, func([]string) error {
 		return show(a, "/config", func(text json.RawMessage) []string {
-			if config := new(any); yaml.Unmarshal(text, config) == nil { // encoding/json turns integers into floats
-				text, _ = yaml.Marshal(config) // it was decoded from YAML
+			// Convert the JSON to YAML. The YAML parser reads it, because encoding/json would turn integers into floats.
+			var config any
+			if err := yaml.Unmarshal(text, &config); err == nil {
+				text, _ = yaml.Marshal(&config) // cannot fail, because it was decoded from YAML
 			}
 			return []string{strings.TrimSpace(string(text))}
 		})
@@ -125,18 +137,23 @@ func (a *app) configCommand() *cobra.Command {
 
 func (a *app) whoamiCommand() *cobra.Command {
 	return a.command("whoami", "Print the name and the role of $ADMIN_TOKEN", apiFlags, func([]string) error {
-		return show(a, "/whoami", func(p struct{ Name, Role string }) []string { return []string{"NAME\tROLE", row(p.Name, p.Role)} })
+		return show(a, "/whoami", func(user struct{ Name, Role string }) []string {
+			return []string{"NAME\tROLE", row(user.Name, user.Role)}
+		})
 	})
 }
 
 func (a *app) getCommand() *cobra.Command {
-	cmd := a.command("get PATH", "Print any path of the admin port, such as a profile", adminFlag, func(args []string) error {
+	const short = "Print any path of the admin port, such as a profile"
+	cmd := a.command("get PATH", short, adminFlag, func(args []string) error {
 		response, err := a.call(http.MethodGet, "/"+strings.TrimPrefix(args[0], "/"), nil, nil)
-		if err == nil {
-			_, err = a.stdout.Write(response)
+		if err != nil {
+			return err
 		}
+		_, err = a.stdout.Write(response)
 		return err
 	})
+
 	cmd.Example = "  gateway get /debug/pprof/heap > heap.pprof"
 	return cmd
 }

@@ -14,11 +14,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 )
 
-// reloadSocket is the variable with the path of a Unix socket. The node reloads its file for each connection, and
-// answers with reloaded or with the errors. A signal has no answer, and with Type=notify-reload, systemd waits for the
-// end of a reload but cannot be told that it has failed.
+// reloadSocket is the environment variable that holds the path of a Unix socket. For each connection to that socket,
+// the node reloads its file, and answers with the text reloaded or with the errors.
+//
+// A signal would not do, because it has no answer. With Type=notify-reload, systemd waits for a reload to finish, but
+// cannot be told that it has failed.
 const reloadSocket = "RELOAD_SOCKET"
 
+// reloaded is the node's answer after a successful reload.
 const reloaded = "the node runs the configuration of its file\n"
 
 func (a *app) reloadCommand() *cobra.Command {
@@ -37,6 +40,7 @@ func serveReloads(listener net.Listener, file string, reload func() error) {
 			time.Sleep(time.Second)
 			continue
 		}
+
 		if err := reload(); err != nil {
 			printErrors(conn, file, err, term.Style{})
 		} else {
@@ -46,30 +50,34 @@ func serveReloads(listener net.Listener, file string, reload func() error) {
 	}
 }
 
-// requestReload returns an error unless the node runs its file afterwards.
+// requestReload asks the node to reload its file. It returns an error if the node did not load the configuration.
 func requestReload(stdout io.Writer) error {
 	path := os.Getenv(reloadSocket)
 	if path == "" {
 		return errors.New("gateway reload needs " + reloadSocket + ", with the same path as the node")
 	}
+
 	conn, err := net.Dial("unix", path)
 	if err != nil {
 		return fmt.Errorf("cannot reach the node: %w", err)
 	}
 	defer conn.Close()
+
 	answer, _ := io.ReadAll(conn) // an incomplete answer is a failure too
 	if string(answer) != reloaded {
 		return errors.New(strings.TrimSpace("the node has not loaded its file\n" + string(answer)))
 	}
+
 	fmt.Fprint(stdout, reloaded)
 	return nil
 }
 
-// listenForReloads opens the socket. It replaces the one that a killed node has left behind.
+// listenForReloads opens the reload socket. It replaces a socket that a killed node has left behind.
 func listenForReloads(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == os.ModeSocket {
 		_ = os.Remove(path) // otherwise Listen fails
 	}
+
 	listener, err := net.Listen("unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen on %s: %w", reloadSocket, err)
@@ -83,8 +91,11 @@ func notifyReady() {
 	if path == "" {
 		return
 	}
-	if conn, err := net.Dial("unixgram", path); err == nil { // systemd reports a message that does not arrive
-		fmt.Fprint(conn, "READY=1")
-		_ = conn.Close()
+
+	conn, err := net.Dial("unixgram", path)
+	if err != nil {
+		return // systemd itself reports that the message has not arrived
 	}
+	fmt.Fprint(conn, "READY=1")
+	_ = conn.Close()
 }
