@@ -11,21 +11,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node"
 )
 
-// runCommands executes the lines of in until ctx ends or one of them is quit. It continues after the end of in, so that
-// the demo also runs without a terminal.
+// runCommands executes the lines of in until ctx is canceled or the user types quit. It keeps waiting after in has
+// reached EOF, so that the demo also runs without a terminal.
 func (d *demo) runCommands(ctx context.Context, in io.Reader) {
 	defer d.printf("stopping")
+
 	lines := readLines(ctx, in)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case line, typed := <-lines:
+		case line, isOpen := <-lines:
 			words := strings.Fields(line)
 			switch {
-			case !typed:
-				lines = nil
+			case !isOpen:
+				lines = nil // from now on, only wait for ctx
 			case len(words) == 0:
+				// Ignore an empty line.
 			case words[0] == "quit", words[0] == "exit":
 				return
 			default:
@@ -45,9 +47,11 @@ func readLines(ctx context.Context, in io.Reader) <-chan string {
 	lines := make(chan string)
 	go func() {
 		defer close(lines)
-		for s := bufio.NewScanner(in); s.Scan(); {
+
+		scanner := bufio.NewScanner(in)
+		for scanner.Scan() {
 			select {
-			case lines <- s.Text():
+			case lines <- scanner.Text():
 			case <-ctx.Done():
 				return
 			}
@@ -90,6 +94,7 @@ func (d *demo) switchRedis(to string) (string, error) {
 	return "", fmt.Errorf("redis: must be stop or start, got %q", to)
 }
 
+// member returns the node whose number the user has typed.
 func (d *demo) member(text string) (*member, error) {
 	number, err := strconv.Atoi(text)
 	if err != nil || number < 1 || number > len(d.members) {
@@ -103,6 +108,7 @@ func (d *demo) kill(object string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	err = m.stop(node.ErrCrash)
 	return fmt.Sprintf("node-%d was killed: the load balancer skips it, %d left", m.number, len(d.running())), err
 }
@@ -112,26 +118,32 @@ func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if err := d.startNode(m); err != nil {
 		return "", err
 	}
 	err = d.waitForCluster(ctx)
-	return fmt.Sprintf("node-%d is running again on http://%s, the cluster has %d nodes", m.number, m.addrs.data, len(d.running())), err
+
+	return fmt.Sprintf("node-%d is running again on http://%s, the cluster has %d nodes",
+		m.number, m.addrs.data, len(d.running())), err
 }
 
-// setFailing makes an upstream respond with errors, or ends that. Both end its flood.
+// setFailing makes an upstream respond with errors, or heals it. Either way, a flood of that upstream stops.
 func (d *demo) setFailing(name string, failing bool) (string, error) {
 	if name == d.users.name {
-		d.endFlood()
+		d.stopFlood()
 	}
+
 	for _, u := range []*upstream{d.users, d.public} {
-		switch {
-		case u.name != name:
-		case failing:
-			return "upstream " + name + " responds with 503: after five seconds, a few requests open its breaker", u.fail()
-		default:
-			return "upstream " + name + " works again: after about five seconds, the next request closes its breaker", u.heal()
+		if u.name != name {
+			continue
 		}
+		if failing {
+			const effect = "after five seconds, a few requests open its breaker"
+			return "upstream " + name + " responds with 503: " + effect, u.fail()
+		}
+		const effect = "after about five seconds, the next request closes its breaker"
+		return "upstream " + name + " works again: " + effect, u.heal()
 	}
 	return "", fmt.Errorf("upstream: must be users or public, got %q", name)
 }

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	clusterTimeout = time.Minute            // for nodes to find each other
-	checkInterval  = 100 * time.Millisecond // while waiting for that
+	clusterTimeout = time.Minute            // how long the nodes may take to find each other
+	checkInterval  = 100 * time.Millisecond // how often the demo checks whether they have
 )
 
 // demo is the running cluster. Only printf and the load balancer may be used concurrently.
@@ -29,7 +29,7 @@ type demo struct {
 	opts    options
 	env     func(name string) (value string, found bool)
 	addrs   addresses
-	log     io.Writer // shared by the nodes; whole lines, from many goroutines
+	log     io.Writer // shared by the nodes, which write whole lines from many goroutines
 	logName string
 	style   term.Style
 	files   files
@@ -39,8 +39,8 @@ type demo struct {
 	users, public *upstream
 	members       []*member
 
-	endFlood func()   // can be called at any time
-	closers  []func() // run in reverse
+	stopFlood func()   // may be called even if no flood is running
+	closers   []func() // close runs them in reverse order
 
 	outMu sync.Mutex // guards out
 	out   io.Writer
@@ -56,7 +56,8 @@ func start(ctx context.Context, opts options, t terminal) (*demo, error) {
 		style: term.NewStyle(t.out, t.lookupEnv),
 		files: files{original: opts.config, dir: opts.dir},
 	}
-	d.endFlood = func() {}
+	d.stopFlood = func() {}
+
 	if err := d.startParts(ctx, t.err); err != nil {
 		d.close()
 		return nil, err
@@ -66,9 +67,12 @@ func start(ctx context.Context, opts options, t terminal) (*demo, error) {
 
 func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if _, err := os.Stat(d.opts.config); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("cannot find %s: run the demo in the repository's root or choose a file with -config", d.opts.config)
+		return fmt.Errorf("cannot find %s: run the demo in the repository's root or choose a file with -config",
+			d.opts.config)
 	}
-	if d.addrs, err = d.opts.planAddresses(); err != nil {
+
+	d.addrs, err = d.opts.planAddresses()
+	if err != nil {
 		return err
 	}
 	if err := d.files.create(len(d.addrs.nodes)); err != nil {
@@ -77,21 +81,28 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if err := d.openLog(stderr); err != nil {
 		return err
 	}
-	if d.redis, err = startRedis(d.addrs.redis); err != nil {
+
+	d.redis, err = startRedis(d.addrs.redis)
+	if err != nil {
 		return err
 	}
 	d.onClose(func() { _ = d.redis.stop() }) // it may be stopped already
-	if d.users, err = d.startUpstream("users", d.addrs.users); err != nil {
+
+	d.users, err = d.startUpstream("users", d.addrs.users)
+	if err != nil {
 		return err
 	}
-	if d.public, err = d.startUpstream("public", d.addrs.public); err != nil {
+	d.public, err = d.startUpstream("public", d.addrs.public)
+	if err != nil {
 		return err
 	}
+
 	login, err := serve(d.addrs.login, echoserver.NewLoginService(), d.log)
 	if err != nil {
 		return fmt.Errorf("cannot start the login service: %w", err)
 	}
 	d.onClose(login.close)
+
 	if err := d.startNodes(ctx); err != nil {
 		return err
 	}
@@ -104,16 +115,19 @@ func (d *demo) openLog(stderr io.Writer) error {
 		d.logName = "here, on standard error"
 		return nil
 	}
+
 	f, err := os.Create(filepath.Join(d.opts.dir, "demo.log"))
 	if err != nil {
 		return fmt.Errorf("cannot create the log file: %w", err)
 	}
 	d.onClose(func() { _ = f.Close() })
-	d.log, d.logName = logFile{f}, f.Name()
+
+	d.log = logFile{f}
+	d.logName = f.Name()
 	return nil
 }
 
-// logFile ignores lines that are written after it was closed. A gossip probe may end shortly after its node.
+// logFile ignores lines that are written after it was closed. A gossip probe may finish shortly after its node stops.
 type logFile struct{ *os.File }
 
 func (l logFile) Write(line []byte) (int, error) {
@@ -126,10 +140,11 @@ func (l logFile) Write(line []byte) (int, error) {
 
 func (d *demo) startUpstream(name, addr string) (*upstream, error) {
 	u, err := startUpstream(name, addr, d.log)
-	if err == nil {
-		d.onClose(u.close)
+	if err != nil {
+		return nil, err
 	}
-	return u, err
+	d.onClose(u.close)
+	return u, nil
 }
 
 // startNodes starts all nodes and waits until they are a cluster.
@@ -138,6 +153,7 @@ func (d *demo) startNodes(ctx context.Context) error {
 		d.members = append(d.members, &member{number: i + 1, addrs: addrs})
 	}
 	d.onClose(d.stopNodes)
+
 	for _, m := range d.members {
 		if err := d.startNode(m); err != nil {
 			return err
@@ -154,7 +170,9 @@ func (d *demo) startNode(m *member) error {
 		Version:    "demo",
 		Middleware: middleware.NewSet(middleware.Handlers{"greet": greet}),
 	}
-	return m.start(opts, func(err error) { d.printf("%s node-%d by itself: %v", d.style.Bad("stopped"), m.number, err) })
+	return m.start(opts, func(err error) {
+		d.printf("%s node-%d by itself: %v", d.style.Bad("stopped"), m.number, err)
+	})
 }
 
 // stopNodes stops all nodes at the same time.
@@ -172,10 +190,17 @@ func (d *demo) waitForCluster(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout,
 		fmt.Errorf("the nodes did not find each other within %s, see %s", clusterTimeout, d.logName))
 	defer cancel()
+
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
+
 	for _, m := range d.running() {
-		for err := d.checkView(ctx, m); err != nil; err = d.checkView(ctx, m) {
+		for {
+			err := d.checkView(ctx, m)
+			if err == nil {
+				break
+			}
+
 			select {
 			case <-ctx.Done():
 				return fmt.Errorf("%w: %w", context.Cause(ctx), err)
@@ -188,13 +213,17 @@ func (d *demo) waitForCluster(ctx context.Context) error {
 
 // checkView returns an error unless a node knows all running nodes and their configurations.
 func (d *demo) checkView(ctx context.Context, m *member) error {
-	v, err := d.fetchView(ctx, m)
-	if err == nil && (len(v.Members) != len(d.running()) || !hasAllConfigs(v)) {
-		return fmt.Errorf("node-%d knows %d nodes, or not all of their configurations", m.number, len(v.Members))
+	view, err := d.fetchView(ctx, m)
+	if err != nil {
+		return err
 	}
-	return err
+	if len(view.Members) != len(d.running()) || !hasAllConfigs(view) {
+		return fmt.Errorf("node-%d knows %d nodes, or not all of their configurations", m.number, len(view.Members))
+	}
+	return nil
 }
 
+// running returns the nodes that are running.
 func (d *demo) running() []*member {
 	return slices.DeleteFunc(slices.Clone(d.members), func(m *member) bool { return !m.running() })
 }
@@ -204,12 +233,16 @@ func (d *demo) startLoadBalancer() error {
 	for _, addrs := range d.addrs.nodes {
 		nodes = append(nodes, addrs.data)
 	}
+
 	balancer := newLoadBalancer(nodes)
 	server, err := serve(d.addrs.gateway, balancer.handler(d.log), d.log)
 	if err != nil {
 		return fmt.Errorf("cannot start the load balancer: %w", err)
 	}
-	d.onClose(func() { server.close(); balancer.transport.CloseIdleConnections() })
+	d.onClose(func() {
+		server.close()
+		balancer.transport.CloseIdleConnections()
+	})
 	return nil
 }
 
@@ -217,7 +250,7 @@ func (d *demo) onClose(f func()) { d.closers = append(d.closers, f) }
 
 // close stops all parts, the last started first, and waits until they have stopped.
 func (d *demo) close() {
-	d.endFlood()
+	d.stopFlood()
 	for _, f := range slices.Backward(d.closers) {
 		f()
 	}

@@ -15,12 +15,16 @@ import (
 
 const pollInterval = 200 * time.Millisecond
 
-// printEvents prints the events of the cluster page until ctx ends, one line each. It also copies changes of the
-// configuration file to the nodes.
+// printEvents starts a goroutine that prints the events of the cluster page, one line each, until ctx is canceled. The
+// goroutine also copies the configuration file to the nodes whenever it changes.
 func (d *demo) printEvents(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	d.onClose(func() { cancel(); <-done })
+	d.onClose(func() {
+		cancel()
+		<-done
+	})
+
 	printer := eventPrinter{demo: d, last: time.Now(), printed: map[string]printedEvent{}}
 	go func() {
 		defer close(done)
@@ -46,21 +50,24 @@ type printedEvent struct {
 	node int
 }
 
-// repeatAfter is how long a line is not printed again if another node reports it. When the node from which the demo
-// reads is stopped, the next one reports its latest events again.
+// repeatAfter is how long a printed line is suppressed if another node reports it too. This happens when the node that
+// the demo reads from is stopped: the next node reports the same recent events.
 const repeatAfter = 3 * time.Second
 
+// poll prints the events that are new since the last call, oldest first.
 func (p *eventPrinter) poll(ctx context.Context) {
 	running := p.demo.running()
 	if len(running) == 0 {
 		return
 	}
-	v, err := p.demo.fetchView(ctx, running[0])
+	view, err := p.demo.fetchView(ctx, running[0])
 	if err != nil {
-		return // the node starts or stops
+		return // the node is starting or stopping
 	}
-	last := p.last                                // several events can have the same time
-	for _, e := range slices.Backward(v.Events) { // the newest is first
+
+	// Compare with a copy of p.last, because several new events can have the same time.
+	last := p.last
+	for _, e := range slices.Backward(view.Events) {
 		if e.At.After(last) {
 			p.last = e.At
 			p.print(e, running[0].number)
@@ -75,6 +82,7 @@ func (p *eventPrinter) print(e status.Event, node int) {
 		return
 	}
 	p.printed[line] = printedEvent{at: e.At, node: node}
+
 	kind := fmt.Sprintf("%-8s", e.Kind)
 	switch e.Severity {
 	case "ok":
@@ -85,6 +93,7 @@ func (p *eventPrinter) print(e status.Event, node int) {
 		kind = p.demo.style.Warn(kind)
 	}
 	p.demo.printf("%s %s", kind, line)
+
 	if e.Kind == "config" && strings.Contains(e.Text, "rejected") {
 		p.demo.printConfigErrors()
 	}
@@ -98,7 +107,7 @@ func (d *demo) nameUpstreams(text string) string {
 	return text
 }
 
-// printConfigErrors prints the first error of each invalid configuration file.
+// printConfigErrors prints the first error of the first node whose configuration file is invalid.
 func (d *demo) printConfigErrors() {
 	for _, m := range d.members {
 		if _, err := config.Load(d.files.path(m.number), d.environment(m)); err != nil {

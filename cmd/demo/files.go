@@ -33,12 +33,14 @@ func (f *files) create(nodes int) error {
 // editors write one first.
 func (f *files) copyToNodes(nodes int) error {
 	contents, err := file.Read(f.original)
-	if err = cmp.Or(err, contents.APIKeysErr); err != nil {
+	err = cmp.Or(err, contents.APIKeysErr)
+	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.original, err)
 	}
 	if len(contents.Text) == 0 || contents.Equal(f.last) {
 		return nil
 	}
+
 	if keysPath := file.APIKeysPath(f.path(1), contents.Text); keysPath != "" {
 		if err := replace(keysPath, contents.APIKeys); err != nil {
 			return fmt.Errorf("cannot write %s: %w", keysPath, err)
@@ -49,6 +51,7 @@ func (f *files) copyToNodes(nodes int) error {
 			return fmt.Errorf("cannot copy %s: %w", f.original, err)
 		}
 	}
+
 	f.last = contents
 	return nil
 }

@@ -11,23 +11,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
 
-// During a flood, the upstream can do 66 requests a second. That is less than the rate limit of one user.
+// During a flood, the upstream can handle 66 requests a second. That is less than one user's rate limit.
 const (
 	floodWorkers = 4
-	floodWork    = 60 * time.Millisecond // for each request
+	floodWork    = 60 * time.Millisecond // how long each request takes
 	floodClients = 40                    // concurrent requests of the heavy caller
 
 	floodWarmUp  = 40              // requests that show the nodes the usual latency
-	floodReports = 2 * time.Second // time between two lines
+	floodReports = 2 * time.Second // time between two progress reports
 )
 
-// flood overloads the upstream users with the requests of mallory, while bob sends one at a time. It goes on until
-// d.endFlood is called.
+// flood overloads the upstream "users" with requests from the user mallory, while the user bob sends one request at a
+// time. It returns at once, and the flood continues until d.stopFlood is called.
 func (d *demo) flood(ctx context.Context, name string) (string, error) {
 	if name != d.users.name {
 		return "", fmt.Errorf("upstream: must be users, got %q", name)
 	}
-	d.endFlood()
+	d.stopFlood()
+
 	bob := &floodCaller{name: "bob"}
 	mallory := &floodCaller{name: "mallory"}
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: floodClients}}
@@ -44,12 +45,13 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	d.users.isSmall.Store(true)
-	d.endFlood = func() {
+	d.stopFlood = func() {
 		cancel()
 		running.Wait()
 		client.CloseIdleConnections()
 		d.users.isSmall.Store(false)
 	}
+
 	keepSending := func(c *floodCaller) {
 		for ctx.Err() == nil {
 			c.send(ctx)
@@ -60,11 +62,14 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 			bob.send(ctx)
 		}
 		d.printf("%s %s, alone", d.style.Warn("flood   "), bob.report())
+
 		running.Go(func() { keepSending(bob) })
 		for range floodClients {
 			running.Go(func() { keepSending(mallory) })
 		}
-		for reports := time.Tick(floodReports); ; {
+
+		reports := time.Tick(floodReports)
+		for {
 			select {
 			case <-ctx.Done():
 				return
@@ -73,6 +78,7 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 			}
 		}
 	})
+
 	return fmt.Sprintf("users has only %d workers, and mallory floods it; heal users ends that", floodWorkers), nil
 }
 
@@ -86,37 +92,54 @@ type floodCaller struct {
 	took           time.Duration // total for the served requests
 }
 
+// send sends one request, and counts its result.
 func (c *floodCaller) send(ctx context.Context) {
 	start := time.Now()
-	isServed := false
-	if r, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url, nil); err == nil {
-		r.Header.Set("Authorization", "Bearer "+c.token)
-		if resp, err := c.client.Do(r); err == nil {
-			_, _ = io.Copy(io.Discard, resp.Body) // so that the connection is used again
-			_ = resp.Body.Close()
-			isServed = resp.StatusCode == http.StatusOK
-		}
-	}
+	isServed := c.get(ctx)
+
 	c.mu.Lock()
 	if isServed {
-		c.served, c.took = c.served+1, c.took+time.Since(start)
+		c.served++
+		c.took += time.Since(start)
 	} else {
 		c.failed++
 	}
 	c.mu.Unlock()
+
 	if !isServed {
-		time.Sleep(floodWork) // errors come at once, so the flood would take all of the CPU
+		time.Sleep(floodWork) // errors come at once, so without a pause the flood would use all of the CPU
 	}
+}
+
+// get sends a request, and reports whether the response has the status 200.
+func (c *floodCaller) get(ctx context.Context) bool {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url, nil)
+	if err != nil {
+		return false
+	}
+	req.Header.Set("Authorization", "Bearer "+c.token)
+
+	resp, err := c.client.Do(req)
+	if err != nil {
+		return false
+	}
+	_, _ = io.Copy(io.Discard, resp.Body) // so that the connection can be reused
+	_ = resp.Body.Close()
+
+	return resp.StatusCode == http.StatusOK
 }
 
 // report describes the requests since its last call.
 func (c *floodCaller) report() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	text := fmt.Sprintf("%s: %d served in %d ms each", c.name, c.served, c.took.Milliseconds()/int64(max(c.served, 1)))
+
+	meanMS := c.took.Milliseconds() / int64(max(c.served, 1))
+	text := fmt.Sprintf("%s: %d served in %d ms each", c.name, c.served, meanMS)
 	if c.failed > 0 {
 		text += fmt.Sprintf(", %d rejected", c.failed)
 	}
+
 	c.served = 0
 	c.failed = 0
 	c.took = 0

@@ -30,13 +30,14 @@ func serve(addr string, handler http.Handler, errorLog io.Writer) (*httpServer, 
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen on %s: %w", addr, err)
 	}
+
 	h := &httpServer{server: &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: headerTimeout,
 		ErrorLog:          log.New(errorLog, "", log.LstdFlags),
 		Protocols:         echoserver.Protocols(),
 	}}
-	h.serving.Go(func() { _ = h.server.Serve(ln) }) // until close
+	h.serving.Go(func() { _ = h.server.Serve(ln) }) // returns when the server is closed
 	return h, nil
 }
 
@@ -44,7 +45,8 @@ func serve(addr string, handler http.Handler, errorLog io.Writer) (*httpServer, 
 func (h *httpServer) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	if h.server.Shutdown(ctx) != nil {
+
+	if err := h.server.Shutdown(ctx); err != nil {
 		_ = h.server.Close() // there is nothing more to do
 	}
 	h.serving.Wait()

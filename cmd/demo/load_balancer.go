@@ -20,7 +20,7 @@ const nodeHeader = "X-Demo-Node"
 // loadBalancer distributes requests by round robin. If a node does not respond, it tries the next one, if that is safe.
 type loadBalancer struct {
 	nodes     []string      // host:port
-	requests  atomic.Uint64 // so far; chooses the next node
+	requests  atomic.Uint64 // counts the requests, to choose the next node
 	transport *http.Transport
 }
 
@@ -35,7 +35,7 @@ func newLoadBalancer(nodes []string) *loadBalancer {
 	}
 }
 
-// handler forwards requests unchanged, except for the X-Forwarded headers. The client's values are removed.
+// handler forwards requests unchanged, except that it replaces the client's X-Forwarded headers with its own.
 func (l *loadBalancer) handler(errorLog io.Writer) http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
@@ -57,6 +57,7 @@ func (l *loadBalancer) handler(errorLog io.Writer) http.Handler {
 // RoundTrip sends the request to the next node, and to the following ones as long as a retry is safe.
 func (l *loadBalancer) RoundTrip(r *http.Request) (*http.Response, error) {
 	first := l.requests.Add(1) - 1
+
 	var errs []error
 	for i := range uint64(len(l.nodes)) {
 		index := int((first + i) % uint64(len(l.nodes)))
@@ -65,6 +66,7 @@ func (l *loadBalancer) RoundTrip(r *http.Request) (*http.Response, error) {
 			resp.Header.Set(nodeHeader, strconv.Itoa(index+1))
 			return resp, nil
 		}
+
 		errs = append(errs, err)
 		if r.Context().Err() != nil || !canRetry(r, err) {
 			break
@@ -73,7 +75,7 @@ func (l *loadBalancer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, errors.Join(errs...)
 }
 
-// send sends the request to one node. It keeps the body open for the next node. The reverse proxy closes it.
+// send sends the request to one node. It keeps the body open for a retry on the next node; the reverse proxy closes it.
 func (l *loadBalancer) send(r *http.Request, node string) (*http.Response, error) {
 	out := r.Clone(r.Context())
 	out.URL.Host = node
@@ -89,6 +91,7 @@ func canRetry(r *http.Request, err error) bool {
 	if errors.As(err, &op) && op.Op == "dial" {
 		return true // nothing was sent
 	}
+
 	idempotent := []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodPut, http.MethodDelete}
 	return slices.Contains(idempotent, r.Method) && (r.Body == nil || r.Body == http.NoBody)
 }

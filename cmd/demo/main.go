@@ -32,7 +32,9 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait
-	os.Exit(run(ctx, os.Args[1:], terminal{os.Stdin, os.Stdout, os.Stderr, os.LookupEnv}))
+
+	t := terminal{in: os.Stdin, out: os.Stdout, err: os.Stderr, lookupEnv: os.LookupEnv}
+	os.Exit(run(ctx, os.Args[1:], t))
 }
 
 // terminal is the standard input, output and environment of the demo.
@@ -42,7 +44,7 @@ type terminal struct {
 	lookupEnv func(name string) (value string, found bool)
 }
 
-// run runs the demo until ctx ends or the user types quit. It returns the exit code: 2 for invalid flags.
+// run runs the demo until ctx is canceled or the user types quit. It returns the exit code, which is 2 for invalid flags.
 func run(ctx context.Context, args []string, t terminal) int {
 	opts, err := parse(args, t.err)
 	switch {
@@ -51,6 +53,7 @@ func run(ctx context.Context, args []string, t terminal) int {
 	case err != nil:
 		return 2
 	}
+
 	d, err := start(ctx, opts, t)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -62,10 +65,12 @@ func run(ctx context.Context, args []string, t terminal) int {
 		return 1
 	}
 	defer d.close()
+
 	if err := d.printBanner(t.out); err != nil {
 		fmt.Fprintln(t.err, err)
 		return 1
 	}
+
 	d.printEvents(ctx)
 	d.runCommands(ctx, t.in)
 	return 0
@@ -86,7 +91,7 @@ const (
 	maxPort  = 65535
 )
 
-// parse prints invalid flags to out.
+// parse parses and validates the flags. It also prints any errors to out.
 func parse(args []string, out io.Writer) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("demo", flag.ContinueOnError)
@@ -99,11 +104,14 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.IntVar(&o.redisPort, "redis-port", 6390, "`port` of Redis")
 	flags.IntVar(&o.nodes, "nodes", 3, "`number` of nodes, 1 to 9")
 	flags.StringVar(&o.config, "config", "cmd/demo/config.yaml", "configuration `file` of all nodes")
-	flags.StringVar(&o.dir, "dir", "bin/demo", "`directory` for the nodes' own files, the log and a token; one for each demo that runs")
+	flags.StringVar(&o.dir, "dir", "bin/demo",
+		"`directory` for the nodes' own files, the log and a token; one for each demo that runs")
 	flags.BoolVar(&o.verbose, "v", false, "write the nodes' logs to standard error, not to a file")
+
 	if err := flags.Parse(args); err != nil {
 		return options{}, err
 	}
+
 	err := o.check()
 	if flags.NArg() > 0 {
 		err = errors.Join(err, fmt.Errorf("cannot use argument %q: only flags are allowed", flags.Arg(0)))
@@ -122,6 +130,7 @@ func (o options) check() error {
 			errs = append(errs, fmt.Errorf("-%s: must be from %d to %d, got %d", name, low, high, value))
 		}
 	}
+
 	checkRange("nodes", o.nodes, 1, maxNodes)
 	checkRange("port", o.port, 0, maxPort)
 	checkRange("node-port", o.nodePort, 0, maxPort-maxNodes)
@@ -129,5 +138,6 @@ func (o options) check() error {
 	checkRange("gossip-port", o.gossipPort, 0, maxPort-maxNodes)
 	checkRange("upstream-port", o.upstreamPort, 0, maxPort-maxNodes)
 	checkRange("redis-port", o.redisPort, 0, maxPort)
+
 	return errors.Join(errs...)
 }

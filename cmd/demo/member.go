@@ -22,9 +22,9 @@ type member struct {
 	addrs  nodeAddresses
 	starts int
 
-	mu     sync.Mutex
-	cancel context.CancelCauseFunc // nil: it never ran
-	ended  chan struct{}           // closed when Run has returned
+	mu      sync.Mutex
+	cancel  context.CancelCauseFunc // nil until the first start
+	stopped chan struct{}           // closed when Run has returned
 }
 
 // start starts the node. It calls failed if the node stops by itself.
@@ -32,39 +32,47 @@ func (m *member) start(opts node.Options, failed func(error)) error {
 	if m.running() {
 		return fmt.Errorf("node-%d is already running", m.number)
 	}
+
+	// A restarted node gets a new name, so that the cluster does not mistake it for the node that has failed.
 	opts.Name = fmt.Sprintf("node-%d", m.number)
 	m.starts++
-	if m.starts > 1 { // the cluster must not mistake it for the node that has failed
+	if m.starts > 1 {
 		opts.Name += fmt.Sprintf(".%d", m.starts)
 	}
+
 	n, err := node.New(opts)
 	if err != nil {
 		return fmt.Errorf("cannot start node-%d: %w", m.number, err)
 	}
+
 	ctx, cancel := context.WithCancelCause(context.Background())
-	ended := make(chan struct{})
+	stopped := make(chan struct{})
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.cancel = cancel
-	m.ended = ended
+	m.stopped = stopped
+
 	go func() {
-		defer close(ended)
-		if err := n.Run(ctx); ctx.Err() == nil {
+		defer close(stopped)
+		err := n.Run(ctx)
+		if ctx.Err() == nil {
 			failed(err)
 		}
 	}()
 	return nil
 }
 
-// running may be called concurrently.
+// running reports whether the node is running. It may be called concurrently.
 func (m *member) running() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.ended == nil {
+
+	if m.stopped == nil {
 		return false
 	}
 	select {
-	case <-m.ended:
+	case <-m.stopped:
 		return false
 	default:
 		return true
@@ -77,7 +85,7 @@ func (m *member) stop(cause error) error {
 		return fmt.Errorf("node-%d is not running", m.number)
 	}
 	m.cancel(cause)
-	<-m.ended
+	<-m.stopped
 	return nil
 }
 
@@ -102,6 +110,7 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 		"PUBLIC_UPSTREAM": d.public.url,
 		"LOGIN_UPSTREAM":  "http://" + d.addrs.login,
 	}
+
 	return func(name string) (string, bool) {
 		if value, found := set[name]; found {
 			return value, true
@@ -139,20 +148,23 @@ func (d *demo) fetchView(ctx context.Context, m *member) (status.View, error) {
 	// The node may wait a second for the others, and the machine may be busy.
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.addrs.admin+"/cluster", nil)
 	if err != nil {
 		return status.View{}, fmt.Errorf("cannot reach node-%d: %w", m.number, err)
 	}
 	token, _ := d.env("ADMIN_TOKEN") // without a token, everyone has read access
 	req.Header.Set("Authorization", "Bearer "+token)
+
 	resp, err := d.client.Do(req)
 	if err != nil {
 		return status.View{}, fmt.Errorf("cannot reach node-%d: %w", m.number, err)
 	}
 	defer resp.Body.Close()
-	var v status.View
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxView)).Decode(&v); err != nil {
+
+	var view status.View
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxView)).Decode(&view); err != nil {
 		return status.View{}, fmt.Errorf("cannot read the response of node-%d: %w", m.number, err)
 	}
-	return v, nil
+	return view, nil
 }

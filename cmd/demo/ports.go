@@ -20,11 +20,12 @@ type addresses struct {
 
 type nodeAddresses struct{ data, admin, gossip string }
 
-// planAddresses chooses all ports. It opens them for a moment to find free ones. The error joins all ports
-// that are in use.
+// planAddresses chooses all ports. It opens them for a moment to see that they are free. The error names every port
+// that is in use.
 func (o options) planAddresses() (addresses, error) {
 	var ports portReservations
 	defer ports.release()
+
 	a := addresses{
 		gateway: ports.tcp("port", o.port, 0),
 		redis:   ports.tcp("redis-port", o.redisPort, 0),
@@ -39,6 +40,7 @@ func (o options) planAddresses() (addresses, error) {
 			gossip: ports.tcp("gossip-port", o.gossipPort, i),
 		})
 	}
+
 	return a, errors.Join(ports.errs...)
 }
 
@@ -54,7 +56,8 @@ func (p *portReservations) release() {
 	}
 }
 
-// tcp reserves port first+i, or a free one if first is 0.
+// tcp reserves port first+i, or any free port if first is 0, and returns its address. If that fails, it records an
+// error that names the flag.
 func (p *portReservations) tcp(flag string, first, i int) string {
 	addr := address(first, i)
 	l, err := net.Listen("tcp", addr)
@@ -71,9 +74,11 @@ func (p *portReservations) fail(flag, addr string, err error) {
 		p.errs = append(p.errs, fmt.Errorf("%s is taken; choose another with go run ./cmd/demo -%s PORT", addr, flag))
 		return
 	}
-	p.errs = append(p.errs, fmt.Errorf("cannot listen on %s; choose another with go run ./cmd/demo -%s PORT: %w", addr, flag, err))
+	p.errs = append(p.errs,
+		fmt.Errorf("cannot listen on %s; choose another with go run ./cmd/demo -%s PORT: %w", addr, flag, err))
 }
 
+// address returns the loopback address with port first+i, or with port 0 if first is 0.
 func address(first, i int) string {
 	if first > 0 {
 		first += i

@@ -25,17 +25,18 @@ func (d *demo) describe(ctx context.Context, m *member) string {
 	if !m.running() {
 		return "down"
 	}
-	v, err := d.fetchView(ctx, m)
+	view, err := d.fetchView(ctx, m)
 	if err != nil {
 		return err.Error()
 	}
-	text := fmt.Sprintf("up, %d nodes", len(v.Members))
-	for _, row := range v.Members {
-		if row.Name == v.Self && row.RPS != nil {
+
+	text := fmt.Sprintf("up, %d nodes", len(view.Members))
+	for _, row := range view.Members {
+		if row.Name == view.Self && row.RPS != nil {
 			text += fmt.Sprintf(", limits: %s, %d requests/s", row.Mode, *row.RPS)
 		}
 	}
-	for _, b := range v.Breakers {
+	for _, b := range view.Breakers {
 		if b.State != "closed" {
 			text += fmt.Sprintf(", breaker of %s %s", b.Backend, b.State)
 		}

@@ -15,7 +15,7 @@ type upstream struct {
 	name    string
 	url     string
 	failing bool
-	isSmall atomic.Bool // it has only floodWorkers, and each request takes floodWork
+	isSmall atomic.Bool // set during a flood: only floodWorkers requests run at once, and each takes floodWork
 	server  *httpServer
 	client  http.Client
 }
@@ -23,8 +23,9 @@ type upstream struct {
 func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
 	echo := echoserver.New(name)
 	u := &upstream{name: name, url: "http://" + addr, client: http.Client{Timeout: 10 * time.Second}}
+
 	workers := make(chan struct{}, floodWorkers)
-	server, err := serve(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if u.isSmall.Load() {
 			workers <- struct{}{}
 			time.Sleep(floodWork)
@@ -34,7 +35,9 @@ func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
 			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600") // for docs/start/tutorial.md
 		}
 		echo.ServeHTTP(w, r)
-	}), errorLog)
+	})
+
+	server, err := serve(addr, handler, errorLog)
 	if err != nil {
 		return nil, fmt.Errorf("cannot start upstream %s: %w", name, err)
 	}
@@ -47,12 +50,14 @@ func (u *upstream) fail() error { return u.switchTo("/_fail?status=503", true) }
 
 func (u *upstream) heal() error { return u.switchTo("/_heal", false) }
 
+// switchTo calls one of the echo server's control paths, and records whether the upstream is now failing.
 func (u *upstream) switchTo(path string, failing bool) error {
 	resp, err := u.client.Post(u.url+path, "", nil)
 	if err != nil {
 		return fmt.Errorf("cannot reach upstream %s: %w", u.name, err)
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("cannot switch upstream %s: it responded with %s", u.name, resp.Status)
 	}
