@@ -22,7 +22,7 @@ type settings struct {
 	Secret string `yaml:"secret"`
 }
 
-// Validate runs when the configuration is loaded. Anybody could sign with an empty secret.
+// Validate runs when the configuration is loaded. It rejects an empty secret, with which anybody could sign requests.
 func (s *settings) Validate() error {
 	if s.Secret == "" {
 		return errors.New("secret: must not be empty")
@@ -31,11 +31,13 @@ func (s *settings) Validate() error {
 }
 
 // github implements https://docs.github.com/webhooks/using-webhooks/validating-webhook-deliveries. GitHub signs no
-// timestamp, so the upstream must tolerate replays. Bodies have up to 25 MB, so raise max_body_bytes on the route.
+// timestamp, so the upstream must tolerate replays. Bodies can be up to 25 MB, so raise max_body_bytes on the route.
 func github(c fiber.Ctx, s settings) error {
-	if !isSigned(c, s.Secret, "", valuesOf("sha256", c.Get("X-Hub-Signature-256"))) {
+	signatures := valuesOf("sha256", c.Get("X-Hub-Signature-256"))
+	if !isSigned(c, s.Secret, "", signatures) {
 		return fiber.ErrUnauthorized
 	}
+
 	gateway.SetUser(c, "github", nil) // for the access log, the upstream and limits with key_by: user
 	return c.Next()
 }
@@ -43,9 +45,15 @@ func github(c fiber.Ctx, s settings) error {
 // slack implements https://docs.slack.dev/authentication/verifying-requests-from-slack.
 func slack(c fiber.Ctx, s settings) error {
 	signedAt := c.Get("X-Slack-Request-Timestamp")
-	if !isRecent(signedAt) || !isSigned(c, s.Secret, "v0:"+signedAt+":", valuesOf("v0", c.Get("X-Slack-Signature"))) {
+	if !isRecent(signedAt) {
 		return fiber.ErrUnauthorized
 	}
+
+	signatures := valuesOf("v0", c.Get("X-Slack-Signature"))
+	if !isSigned(c, s.Secret, "v0:"+signedAt+":", signatures) {
+		return fiber.ErrUnauthorized
+	}
+
 	gateway.SetUser(c, "slack", nil)
 	return c.Next()
 }
@@ -54,9 +62,15 @@ func slack(c fiber.Ctx, s settings) error {
 func stripe(c fiber.Ctx, s settings) error {
 	header := c.Get("Stripe-Signature")
 	signedAt := valuesOf("t", header)
-	if len(signedAt) != 1 || !isRecent(signedAt[0]) || !isSigned(c, s.Secret, signedAt[0]+".", valuesOf("v1", header)) {
+	if len(signedAt) != 1 || !isRecent(signedAt[0]) {
 		return fiber.ErrUnauthorized
 	}
+
+	signatures := valuesOf("v1", header)
+	if !isSigned(c, s.Secret, signedAt[0]+".", signatures) {
+		return fiber.ErrUnauthorized
+	}
+
 	gateway.SetUser(c, "stripe", nil)
 	return c.Next()
 }
@@ -66,10 +80,12 @@ func isSigned(c fiber.Ctx, secret, prefix string, signatures []string) bool {
 	if len(signatures) == 0 {
 		return false // without reading the body
 	}
+
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte(prefix))
 	mac.Write(c.Body())
 	want := hex.AppendEncode(nil, mac.Sum(nil))
+
 	for _, signature := range signatures {
 		if hmac.Equal([]byte(signature), want) { // in constant time
 			return true
@@ -78,6 +94,7 @@ func isSigned(c fiber.Ctx, secret, prefix string, signatures []string) bool {
 	return false
 }
 
+// isRecent reports whether a Unix timestamp is within tolerance of the current time.
 func isRecent(unixSeconds string) bool {
 	seconds, err := strconv.ParseInt(unixSeconds, 10, 64)
 	return err == nil && time.Since(time.Unix(seconds, 0)).Abs() <= tolerance
