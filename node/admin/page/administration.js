@@ -1,48 +1,85 @@
 // The tables of API keys and of the changes that administrators have made.
-import { byId, cell, each, el, text } from "./dom.js";
+import { byId, cell, el, syncChildren, text } from "./dom.js";
 import { between, clock, count, duration } from "./format.js";
 import { visible } from "./lists.js";
 
-const day = (at) => new Date(at).toLocaleDateString("en-CA"); // 2030-01-31
+/** Formats the local date, such as 2030-01-31. */
+const day = (at) => new Date(at).toLocaleDateString("en-CA");
 
-/** Makes a row. Each cell is the name of its column, a text, and optionally a smaller text below it. */
-function row(cells) {
-  return el("tr", { role: "row" }, ...cells.map(([label, value, detail]) => {
-    const td = cell(label);
-    td.append(value || "–", detail ? el("small", {}, detail) : "");
-    return td;
-  }));
+/** Creates a cell for the named column with a value, and optionally a smaller text below it. */
+function valueCell(column, value, detail) {
+  const td = cell(column);
+  td.append(value || "–", detail ? el("small", {}, detail) : "");
+  return td;
 }
 
-/** A key from the configuration file can only be changed there. */
-function keyButtons(k) {
-  const button = (action, label) => el("button", { type: "button", "data-action": action, "data-key": k.name, "aria-label": `${label} ${k.name}` }, label);
-  return el("div", { class: "row-actions" }, ...(k.source === "admin" ? [button("rotateKey", "Rotate"), " ", button("deleteKey", "Delete")] : []));
-}
-
-export function keys(state) {
+export function showKeys(state) {
   const { total, recent } = state.keys;
   byId("keys-section").hidden = total === 0;
-  text(byId("all-keys"), total > recent.length ? `${recent.length} most recently used or added; all ${count(total)} as JSON` : "JSON");
-  const shown = visible("keys", recent, (k) => [k.name, k.scope, Object.values(k.claims ?? {})]);
-  each(byId("keys"), shown, (k) => JSON.stringify({ ...k, last_used_at: null }), (k) => row([
-    ["Name", k.name],
-    ["Scope and claims", k.scope, Object.entries(k.claims ?? {}).map(([name, value]) => `${name}=${value}`).join(", ")],
-    ["Added by", k.created_by ?? "the configuration", k.created_at && day(k.created_at)],
-    ["Expires"], ["Last used"], ["", keyButtons(k)],
-  ]), (tr, k) => {
-    const left = k.expires_at && between(state.now, k.expires_at);
-    text(tr.children[3], !k.expires_at ? "never" : left > 0 ? `in ${duration(left)}` : "▲ expired");
-    text(tr.children[4], k.last_used_at ? `${duration(between(k.last_used_at, state.now))} ago` : "never");
+
+  let linkText = "JSON";
+  if (total > recent.length) linkText = `${recent.length} most recently used or added; all ${count(total)} as JSON`;
+  text(byId("all-keys"), linkText);
+
+  const shown = visible("keys", recent, {
+    searchTexts: (apiKey) => [apiKey.name, apiKey.scope, Object.values(apiKey.claims ?? {})],
+  });
+  syncChildren(byId("keys"), shown, {
+    // A row is created anew if anything but the time of the last use changes.
+    key: (apiKey) => JSON.stringify({ ...apiKey, last_used_at: null }),
+    create: createKeyRow,
+    update: (row, apiKey) => {
+      text(row.expires, describeExpiry(apiKey, state.now));
+      text(row.lastUsed, apiKey.last_used_at ? `${duration(between(apiKey.last_used_at, state.now))} ago` : "never");
+    },
   });
 }
 
-export function changes(state) {
+function createKeyRow(apiKey) {
+  const claims = Object.entries(apiKey.claims ?? {}).map(([name, value]) => `${name}=${value}`);
+  const expires = valueCell("Expires");
+  const lastUsed = valueCell("Last used");
+
+  const element = el("tr", { role: "row" },
+    valueCell("Name", apiKey.name),
+    valueCell("Scope and claims", apiKey.scope, claims.join(", ")),
+    valueCell("Added by", apiKey.created_by ?? "the configuration", apiKey.created_at && day(apiKey.created_at)),
+    expires,
+    lastUsed,
+    valueCell("", createKeyButtons(apiKey)),
+  );
+  return { element, expires, lastUsed };
+}
+
+/** Creates the buttons for a key. A key from the configuration file gets none, because it can only be changed there. */
+function createKeyButtons({ name, source }) {
+  const button = (action, label) =>
+    el("button", { type: "button", "data-action": action, "data-key": name, "aria-label": `${label} ${name}` }, label);
+
+  const buttons = el("div", { class: "row-actions" });
+  if (source === "admin") buttons.append(button("rotateKey", "Rotate"), " ", button("deleteKey", "Delete"));
+  return buttons;
+}
+
+function describeExpiry(apiKey, now) {
+  if (!apiKey.expires_at) return "never";
+
+  const secondsLeft = between(now, apiKey.expires_at);
+  return secondsLeft > 0 ? `in ${duration(secondsLeft)}` : "▲ expired";
+}
+
+export function showChanges(state) {
   byId("changes-section").hidden = state.changes.length === 0;
-  each(byId("changes"), state.changes, (c) => c.id, (c) => row([
-    ["When", clock(c.at), day(c.at)],
-    ["Who", c.who, `from ${c.address}, through ${c.through}`],
-    ["What", c.action.replaceAll("_", " "), c.subject],
-    ["Old", c.old], ["New", c.new],
-  ]), () => {});
+  syncChildren(byId("changes"), state.changes, { key: (change) => change.id, create: createChangeRow });
+}
+
+function createChangeRow(change) {
+  const element = el("tr", { role: "row" },
+    valueCell("When", clock(change.at), day(change.at)),
+    valueCell("Who", change.who, `from ${change.address}, through ${change.through}`),
+    valueCell("What", change.action.replaceAll("_", " "), change.subject),
+    valueCell("Old", change.old),
+    valueCell("New", change.new),
+  );
+  return { element };
 }

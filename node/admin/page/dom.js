@@ -3,7 +3,7 @@
 
 export const byId = (id) => document.getElementById(id);
 
-/** Makes an element; children are nodes or text. */
+/** Creates an element. The children are nodes or strings. */
 export function el(name, attributes = {}, ...children) {
   const node = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
@@ -11,8 +11,11 @@ export function el(name, attributes = {}, ...children) {
   return node;
 }
 
-export function button(label, onclick = null, className = "") {
-  return Object.assign(el("button", { type: "button", class: className }, label), { onclick });
+/** Creates a button that does not submit a form. */
+export function button(label, { onclick = null, className = "" } = {}) {
+  const node = el("button", { type: "button", class: className }, label);
+  node.onclick = onclick;
+  return node;
 }
 
 /** Sets the text of an element if it has changed. */
@@ -21,73 +24,88 @@ export function text(node, value) {
   if (node.textContent !== next) node.textContent = next;
 }
 
-/** Sets an attribute if it has changed, and removes it for null. */
+/** Sets an attribute if it has changed. If value is null, it removes the attribute. */
 export function attribute(node, name, value) {
   if (value === null) node.removeAttribute(name);
   else if (node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
 }
 
+/** For each parent that syncChildren has filled, a Map of its rows by key. */
+const rowsByParent = new WeakMap();
+
 /**
- * Gives parent one child for each item, in this order. A child is reused as long as
- * its key exists.
+ * Gives parent one child for each item, in the order of the items. A child is reused as long as its key exists.
+ *
+ * - key(item) identifies an item across calls.
+ * - create(item) is called for a new key, and returns a row: an object with the child as `element`, and any parts of
+ *   the child that update needs.
+ * - update(row, item) is called for every item, new or not. It is optional.
  */
-export function each(parent, items, key, make, fill) {
-  const known = parent.made ?? new Map();
-  const next = new Map();
-  const kept = new Set(items.map(key));
-  for (const [name, node] of known) if (!kept.has(name)) node.remove(); // first, because a child that is moved loses the focus
-  let place = parent.firstElementChild;
-  for (const item of items) {
-    const name = key(item);
-    const node = next.get(name) ?? known.get(name) ?? make(item);
-    if (node === place) place = place.nextElementSibling;
-    else parent.insertBefore(node, place);
-    next.set(name, node);
-    fill(node, item);
+export function syncChildren(parent, items, { key, create, update }) {
+  const oldRows = rowsByParent.get(parent) ?? new Map();
+
+  // Remove the obsolete children first. Otherwise, the others would be moved past them, and lose the focus.
+  const keys = new Set(items.map(key));
+  for (const [rowKey, row] of oldRows) {
+    if (!keys.has(rowKey)) row.element.remove();
   }
-  parent.made = next;
+
+  const rows = new Map();
+  let cursor = parent.firstElementChild; // the first child that is not yet in its final position
+  for (const item of items) {
+    const rowKey = key(item);
+    const row = rows.get(rowKey) ?? oldRows.get(rowKey) ?? create(item);
+    rows.set(rowKey, row);
+
+    if (row.element === cursor) cursor = cursor.nextElementSibling;
+    else parent.insertBefore(row.element, cursor);
+
+    update?.(row, item);
+  }
+
+  rowsByParent.set(parent, rows);
 }
 
-/**
- * Makes a table cell with the name of its column. Narrow screens show rows as cards and
- * need the name.
- */
-export function cell(label, className = "") {
-  return el("td", { role: "cell", "data-label": label, class: className });
+/** Creates a table cell. label names its column, for narrow screens, which show each row as a card. */
+export function cell(label, className = "", ...children) {
+  return el("td", { role: "cell", "data-label": label, class: className }, ...children);
 }
 
-/** Makes a table cell with content. */
-export function cellOf(label, className, ...children) {
-  const td = cell(label, className);
-  td.append(...children);
-  return td;
+/** Creates the cell that names a table row. label names its column. */
+export function rowHeader(label, ...children) {
+  return el("th", { scope: "row", role: "rowheader", "data-label": label }, ...children);
 }
 
 /** Shows a state with a symbol, a word and a color, so that it can be read without colors. */
-export function badge(node, severity, symbol, label) {
+export function badge(node, { severity, symbol, label }) {
   attribute(node, "class", `badge ${severity}`);
   text(node, `${symbol} ${label}`);
 }
 
-const svg = "http://www.w3.org/2000/svg";
-const width = 64;
-const height = 16;
+const svgNamespace = "http://www.w3.org/2000/svg";
+const sparklineWidth = 64;
+const sparklineHeight = 16;
+const sparklinePoints = 60; // one for each second
 
-/** Makes an empty chart of the last minute. */
+/** Creates an empty chart of the last minute. */
 export function sparkline() {
-  const root = document.createElementNS(svg, "svg");
-  for (const [key, value] of Object.entries({ class: "spark", viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" })) root.setAttribute(key, value);
-  root.append(document.createElementNS(svg, "polyline"));
+  const root = document.createElementNS(svgNamespace, "svg");
+  root.setAttribute("class", "spark");
+  root.setAttribute("viewBox", `0 0 ${sparklineWidth} ${sparklineHeight}`);
+  root.setAttribute("aria-hidden", "true");
+  root.append(document.createElementNS(svgNamespace, "polyline"));
   return root;
 }
 
-/** Draws values as a line, the newest at the right end; it begins at zero. */
-export function draw(spark, values) {
-  const top = Math.max(...values, 1e-9);
-  const step = width / 59;
-  const points = values.map((v, i) => {
-    const x = width - (values.length - 1 - i) * step;
-    return `${x.toFixed(1)},${(height - 1 - (v / top) * (height - 2)).toFixed(1)}`;
+/** Draws values as a line, with the newest at the right edge. The vertical axis begins at zero. */
+export function drawSparkline(root, values) {
+  const top = Math.max(...values, 1e-9); // never 0, because it is a divisor
+  const step = sparklineWidth / (sparklinePoints - 1);
+
+  const points = values.map((value, i) => {
+    const x = sparklineWidth - (values.length - 1 - i) * step;
+    const y = sparklineHeight - 1 - (value / top) * (sparklineHeight - 2); // with a margin of 1 above and below
+    return `${x.toFixed(1)},${y.toFixed(1)}`;
   });
-  attribute(spark.firstElementChild, "points", points.join(" "));
+  attribute(root.firstElementChild, "points", points.join(" "));
 }

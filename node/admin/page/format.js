@@ -1,41 +1,58 @@
-// Formats numbers and times. A null value has not arrived yet.
+// Formats numbers and times. A value that is null has not arrived yet, and is shown as a dash.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-const fine = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const threeDigits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
-/** A count. */
+/** Formats a count. */
 export const count = (n) => (n === null ? "–" : whole.format(n));
 
-/** A measured value with three digits. */
-export const measure = (n) => (n === null ? "–" : n >= 100 ? whole.format(n) : fine.format(n));
-
-/** A latency in milliseconds, with its unit. */
-export const latency = (ms) => (ms >= 1000 ? `${(ms / 1000).toFixed(ms < 10000 ? 2 : 0)} s` : ms < 0.1 ? "< 0.1 ms" : `${ms.toFixed(ms < 10 ? 1 : 0)} ms`);
-
-/** A ratio from 0 to 1. */
-export const percent = (ratio) => `${whole.format(ratio * 100)} %`;
-
-/** A duration in its two largest units. */
-export function duration(seconds) {
-  if (seconds === null) return "–";
-  const s = Math.max(0, Math.round(seconds));
-  if (s < 60) return `${s} s`;
-  if (s < 3600) return `${Math.floor(s / 60)} min ${s % 60} s`;
-  if (s < 86400) return `${Math.floor(s / 3600)} h ${Math.floor((s % 3600) / 60)} min`;
-  return `${Math.floor(s / 86400)} d ${Math.floor((s % 86400) / 3600)} h`;
+/** Formats a measured value: as a whole number from 100, and with up to three significant digits below that. */
+export function measure(n) {
+  if (n === null) return "–";
+  return n >= 100 ? whole.format(n) : threeDigits.format(n);
 }
 
-/** The seconds between two times as written in JSON. */
+/** Formats a latency that is given in milliseconds, with a fitting unit. */
+export function latency(ms) {
+  if (ms >= 10000) return `${(ms / 1000).toFixed(0)} s`;
+  if (ms >= 1000) return `${(ms / 1000).toFixed(2)} s`;
+  if (ms >= 10) return `${ms.toFixed(0)} ms`;
+  if (ms < 0.1) return "< 0.1 ms";
+  return `${ms.toFixed(1)} ms`;
+}
+
+/** Formats a ratio from 0 to 1 as a percentage. */
+export const percent = (ratio) => `${whole.format(ratio * 100)} %`;
+
+const minute = 60;
+const hour = 60 * minute;
+const day = 24 * hour;
+
+/** Formats a duration in its two largest units, such as "3 h 20 min". */
+export function duration(seconds) {
+  if (seconds === null) return "–";
+
+  const s = Math.max(0, Math.round(seconds));
+  if (s < minute) return `${s} s`;
+  if (s < hour) return `${Math.floor(s / minute)} min ${s % minute} s`;
+  if (s < day) return `${Math.floor(s / hour)} h ${Math.floor((s % hour) / minute)} min`;
+  return `${Math.floor(s / day)} d ${Math.floor((s % day) / hour)} h`;
+}
+
+/** Returns the seconds between two timestamps from a JSON response. */
 export const between = (from, to) => (Date.parse(to) - Date.parse(from)) / 1000;
 
-/** The local time of day. */
+/** Formats the local time of day. */
 export const clock = (at) => new Date(at).toLocaleTimeString("en-GB");
 
-/** How long ago something has happened. */
-export const ago = (at, now) => (between(at, now) < 2 ? "just now" : `${duration(between(at, now))} ago`);
+/** Says how long ago something happened. */
+export function ago(at, now) {
+  const seconds = between(at, now);
+  return seconds < 2 ? "just now" : `${duration(seconds)} ago`;
+}
 
-/** A count with its noun. */
+/** Formats a count with its noun, such as "2 nodes". */
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
-/** What a limit allows, with separators in large numbers. */
+/** Says what a limit allows, with thousands separators in large numbers. */
 export const allowance = (limit) => limit.about.replace(/(?<=^| )\d{4,}\b/g, (digits) => count(Number(digits)));

@@ -5,8 +5,8 @@ import { count } from "./format.js";
 
 const collapsedRows = 5;
 const maxProblemRows = 10;
-const step = 100;
-const extraRows = new Map(); // by the ID of a list
+const rowsPerClick = 100;
+const extraRows = new Map(); // how many more rows the user has asked for, by the ID of a list
 
 /** Draws the page again with the latest state. */
 export const redraw = () => document.dispatchEvent(new Event("redraw"));
@@ -17,32 +17,63 @@ export function setFilter(value) {
 }
 
 /**
- * Returns the items to show, and updates the line below the list. texts(item) is what the filter searches.
- * rank(item) sorts the items, and is negative for those with a problem. Items for which isNotable is true are always shown.
+ * Returns the items to show in the list with the given ID, and updates the footer below that list.
+ *
+ * - searchTexts(item) returns the texts that the filter searches.
+ * - rank(item) orders the items, lowest first. It is negative for an item that has a problem.
+ * - isNotable(item) reports whether an item that matches the filter is shown even if the list is collapsed.
  */
-export function visible(id, items, texts, rank = () => 0, isNotable = () => false) {
+export function visible(id, items, { searchTexts, rank = () => 0, isNotable = () => false }) {
   const words = byId("filter").value.toLowerCase().split(/\s+/).filter(Boolean);
-  const matches = (item) => words.every((word) => texts(item).join(" ").toLowerCase().includes(word));
+  const matches = (item) => words.every((word) => searchTexts(item).join(" ").toLowerCase().includes(word));
   const found = items.filter(matches).sort((a, b) => rank(a) - rank(b));
-  const problems = found.filter((item) => rank(item) < 0).length;
-  const first = new Set(found.filter((item, i) => isNotable(item) || i < Math.min(problems, maxProblemRows)));
-  const size = Math.max(collapsedRows, first.size) + (extraRows.get(id) ?? 0);
-  const chosen = new Set([...first, ...found.filter((item) => !first.has(item))].slice(0, size));
-  const shown = found.filter((item) => chosen.has(item));
-  const hiddenProblems = found.filter((item) => rank(item) < 0 && !chosen.has(item)).length;
-  const rest = found.length - shown.length;
 
-  const footer = byId(`${id}-more`);
-  const [label, more, fewer] = footer.children;
-  footer.hidden = shown.length === items.length && items.length > 0 && !extraRows.has(id);
-  text(label, items.length === 0 ? "None." : [
-    words.length > 0 && `${count(found.length)} of ${count(items.length)} match the filter.`,
-    rest > 0 && `${count(rest)} more${hiddenProblems > 0 ? `, ${count(hiddenProblems)} with problems` : footer.dataset.rest ?? ""}.`,
-  ].filter(Boolean).join(" "));
-  text(more, rest > step ? `Show ${step} more` : "Show all");
-  more.hidden = rest === 0;
-  more.onclick = () => { extraRows.set(id, (extraRows.get(id) ?? 0) + step); redraw(); };
-  fewer.hidden = !extraRows.has(id);
-  fewer.onclick = () => { extraRows.delete(id); redraw(); footer.scrollIntoView({ block: "nearest" }); };
+  // The first problems and all notable items are always shown. Other items fill the rows that remain.
+  const hasProblem = (item) => rank(item) < 0;
+  const problemRows = Math.min(found.filter(hasProblem).length, maxProblemRows);
+  const required = new Set(found.filter((item, i) => isNotable(item) || i < problemRows));
+  const optional = found.filter((item) => !required.has(item));
+  const size = Math.max(collapsedRows, required.size) + (extraRows.get(id) ?? 0);
+  const chosen = new Set([...required, ...optional].slice(0, size));
+
+  const shown = found.filter((item) => chosen.has(item));
+  const hidden = found.filter((item) => !chosen.has(item));
+  updateFooter(id, {
+    isFiltered: words.length > 0,
+    total: items.length,
+    shown: shown.length,
+    hidden: hidden.length,
+    hiddenProblems: hidden.filter(hasProblem).length,
+  });
+
   return shown;
+}
+
+/** Updates the line below a list, with its buttons. `hidden` counts the items that match the filter but do not fit. */
+function updateFooter(id, { isFiltered, total, shown, hidden, hiddenProblems }) {
+  const footer = byId(`${id}-more`);
+  const label = footer.querySelector("span");
+  const moreButton = footer.querySelector("button:first-of-type");
+  const collapseButton = footer.querySelector("button:last-of-type");
+  footer.hidden = shown === total && total > 0 && !extraRows.has(id);
+
+  const sentences = [];
+  if (isFiltered) sentences.push(`${count(shown + hidden)} of ${count(total)} match the filter.`);
+  if (hiddenProblems > 0) sentences.push(`${count(hidden)} more, ${count(hiddenProblems)} with problems.`);
+  else if (hidden > 0) sentences.push(`${count(hidden)} more${footer.dataset.rest ?? ""}.`);
+  text(label, total === 0 ? "None." : sentences.join(" "));
+
+  text(moreButton, hidden > rowsPerClick ? `Show ${rowsPerClick} more` : "Show all");
+  moreButton.hidden = hidden === 0;
+  moreButton.onclick = () => {
+    extraRows.set(id, (extraRows.get(id) ?? 0) + rowsPerClick);
+    redraw();
+  };
+
+  collapseButton.hidden = !extraRows.has(id);
+  collapseButton.onclick = () => {
+    extraRows.delete(id);
+    redraw();
+    footer.scrollIntoView({ block: "nearest" });
+  };
 }

@@ -5,34 +5,68 @@ import { visible } from "./lists.js";
 
 const slowestRows = 3;
 const busiestRows = 4;
-const scores = new Map(); // by the ID of a list, and then by the name of an item
-
-/** A score only follows large changes. Otherwise, rows and their buttons would swap every second. */
-const settle = (old, now) => (now > old / 1.5 && now < old * 1.5 ? old : now);
+const minFullBar = 100; // ms; the latency that fills a bar, unless a row is slower
+const scoresByList = new Map(); // by the ID of a list, and then by the name of an item
 
 /**
- * Is like visible, but always includes the slowest and the busiest items. Those with a problem come first, and then the
- * slowest. Each item gets a slowness from 0 to 1, for its bar.
+ * Keeps the old score unless the new one differs by a factor of 1.5 or more. Otherwise, rows and their buttons would
+ * swap every second.
  */
-export function visibleByLoad(id, items, name, texts, rank) {
-  const score = new Map(items.map((item) => {
-    const old = scores.get(id)?.get(name(item));
-    // Quiet items count their recent requests over a longer time, so these alone do not tell them apart.
-    return [name(item), { slow: settle(old?.slow, item.mean_ms ?? 0), busy: settle(old?.busy, (item.recent?.requests ?? 0) + 5 * item.rps) }];
-  }));
-  scores.set(id, score);
-  const by = (key) => items.toSorted((a, b) => score.get(name(b))[key] - score.get(name(a))[key]);
-  const slowest = by("slow");
-  const notable = new Set([...slowest.slice(0, slowestRows), ...by("busy").slice(0, busiestRows)].filter((item) => item.recent));
-  const shown = visible(id, slowest, texts, rank, (item) => notable.has(item));
-  const fullBar = Math.max(100, ...shown.map((item) => item.mean_ms ?? 0)); // ms
-  return shown.map((item) => ({ ...item, slowness: (item.mean_ms ?? 0) / fullBar }));
+function settle(oldScore, newScore) {
+  const isClose = newScore > oldScore / 1.5 && newScore < oldScore * 1.5;
+  return isClose ? oldScore : newScore;
 }
 
-/** Fills in the cells for the rate and the latency. */
-export function fillLoad({ rps, mean }, item) {
-  text(rps, item.rps === null ? "" : item.rps === 0 && item.recent ? "< 1" : count(item.rps ?? 0));
-  text(mean, item.rps === null ? "" : item.recent ? latency(item.mean_ms ?? 0) : "–");
-  attribute(mean, "class", `number mean ${!item.recent ? "none" : item.slowness > 0.5 ? "slowest" : ""}`);
-  mean.style.setProperty("--bar", `${100 * (item.slowness ?? 0)}%`);
+const meanLatency = (item) => item.mean_ms ?? 0;
+
+// Quiet items count their recent requests over a longer time, so that count alone does not tell them from busy ones.
+const busyness = (item) => (item.recent?.requests ?? 0) + 5 * item.rps;
+
+/**
+ * Is like visible, but always includes the slowest and the busiest items. Items with a problem come first, and then the
+ * slowest. name(item) identifies an item across calls.
+ *
+ * It returns copies of the items with a `slowness` from 0 to 1, which is the length of their bar.
+ */
+export function visibleByLoad(id, items, { name, searchTexts, rank }) {
+  const scores = new Map();
+  for (const item of items) {
+    const old = scoresByList.get(id)?.get(name(item));
+    scores.set(name(item), { slow: settle(old?.slow, meanLatency(item)), busy: settle(old?.busy, busyness(item)) });
+  }
+  scoresByList.set(id, scores);
+
+  const scoreOf = (item) => scores.get(name(item));
+  const slowestFirst = items.toSorted((a, b) => scoreOf(b).slow - scoreOf(a).slow);
+  const busiestFirst = items.toSorted((a, b) => scoreOf(b).busy - scoreOf(a).busy);
+  const leaders = [...slowestFirst.slice(0, slowestRows), ...busiestFirst.slice(0, busiestRows)];
+  const notable = new Set(leaders.filter((item) => item.recent));
+
+  const shown = visible(id, slowestFirst, { searchTexts, rank, isNotable: (item) => notable.has(item) });
+  const fullBar = Math.max(minFullBar, ...shown.map(meanLatency));
+  return shown.map((item) => ({ ...item, slowness: meanLatency(item) / fullBar }));
+}
+
+/** Updates the cells `rps` and `mean` of a row. They stay empty if item.rps is null, for a row without traffic. */
+export function updateLoad(row, item) {
+  text(row.rps, describeRate(item));
+  text(row.mean, describeLatency(item));
+  attribute(row.mean, "class", `number mean ${latencyClass(item)}`);
+  row.mean.style.setProperty("--bar", `${100 * (item.slowness ?? 0)}%`);
+}
+
+function describeRate(item) {
+  if (item.rps === null) return "";
+  if (item.rps === 0 && item.recent) return "< 1";
+  return count(item.rps ?? 0);
+}
+
+function describeLatency(item) {
+  if (item.rps === null) return "";
+  return item.recent ? latency(meanLatency(item)) : "–";
+}
+
+function latencyClass(item) {
+  if (!item.recent) return "none";
+  return item.slowness > 0.5 ? "slowest" : "";
 }

@@ -1,68 +1,99 @@
 // The table of nodes.
-import { attribute, badge, byId, cell, cellOf, draw, each, el, sparkline, text } from "./dom.js";
+import { attribute, badge, byId, cell, drawSparkline, el, rowHeader, sparkline, syncChildren, text } from "./dom.js";
 import { ago, count, duration, latency } from "./format.js";
 
-export function nodes(state) {
-  each(byId("nodes"), [...state.lost_nodes, ...state.members], (m) => `${m.name} ${m.since}`, (m) => (m.since ? lostRow(m) : row(m)),
-    (tr, m) => (m.since ? text(tr.lastElementChild, `stopped answering ${ago(m.since, state.now)}`) : fill(tr.parts, m, state)));
+/** Only a lost node has the field `since`. */
+const isLost = (node) => Boolean(node.since);
+
+export function showNodes(state) {
+  syncChildren(byId("nodes"), [...state.lost_nodes, ...state.members], {
+    key: (node) => `${node.name} ${node.since}`,
+    create: (node) => (isLost(node) ? createLostRow(node) : createRow(node)),
+    update: (row, node) => {
+      if (isLost(node)) text(row.since, `stopped answering ${ago(node.since, state.now)}`);
+      else updateRow(row, node, state);
+    },
+  });
 }
 
-function lostRow(m) {
-  return el("tr", { role: "row", class: "down", "data-name": m.name },
-    el("th", { scope: "row", role: "rowheader" }, el("b", {}, m.name), el("small", {}, m.address)),
-    cellOf("State", "", el("span", { class: "badge error" }, "✕ lost")), el("td", { role: "cell", colspan: 6 }));
+function createLostRow(node) {
+  const since = el("td", { role: "cell", colspan: 6 });
+  const element = el("tr", { role: "row", class: "down", "data-name": node.name },
+    el("th", { scope: "row", role: "rowheader" }, el("b", {}, node.name), el("small", {}, node.address)),
+    cell("State", "", el("span", { class: "badge error" }, "✕ lost")),
+    since,
+  );
+  return { element, since };
 }
 
-function row(m) {
+function createRow(member) {
   const parts = {
-    name: el("b", {}), self: el("span", { class: "self" }), address: el("small"),
-    state: el("span"), health: el("small"),
-    config: el("code"), drift: el("span"),
-    rps: el("span"), rpsLine: sparkline(), p99: el("span"), p99Line: sparkline(),
-    refused: cell("4xx/s", "number"), failed: cell("5xx/s", "number"), up: cell("Up", "number"),
+    name: el("b"),
+    self: el("span", { class: "self" }),
+    address: el("small"),
+    state: el("span"),
+    health: el("small"),
+    config: el("code"),
+    drift: el("span"),
+    rps: el("span"),
+    rpsLine: sparkline(),
+    p99: el("span"),
+    p99Line: sparkline(),
+    clientErrors: cell("4xx/s", "number"),
+    serverErrors: cell("5xx/s", "number"),
+    uptime: cell("Up", "number"),
   };
-  const name = el("th", { scope: "row", role: "rowheader", "data-label": "Node" });
-  name.append(parts.name, " ", parts.self, parts.address);
-  const tr = el("tr", { role: "row", "data-name": m.name }, name,
-    cellOf("State", "", parts.state, parts.health),
-    cellOf("Configuration", "config", parts.config, parts.drift),
-    cellOf("Requests/s", "number lined", parts.rpsLine, parts.rps),
-    cellOf("p99", "number lined", parts.p99Line, parts.p99),
-    parts.refused, parts.failed, parts.up);
-  tr.parts = parts;
-  return tr;
+
+  const element = el("tr", { role: "row", "data-name": member.name },
+    rowHeader("Node", parts.name, " ", parts.self, parts.address),
+    cell("State", "", parts.state, parts.health),
+    cell("Configuration", "config", parts.config, parts.drift),
+    cell("Requests/s", "number lined", parts.rpsLine, parts.rps),
+    cell("p99", "number lined", parts.p99Line, parts.p99),
+    parts.clientErrors,
+    parts.serverErrors,
+    parts.uptime,
+  );
+  return { element, ...parts };
 }
 
-function fill(parts, m, state) {
-  text(parts.name, m.name);
-  text(parts.self, m.name === state.self ? "this node" : "");
-  text(parts.address, [m.address, m.version].filter(Boolean).join(" · "));
-  mode(parts.state, m, state);
-  text(parts.health, m.health_score > 0 ? "slow gossip" : "");
-  text(parts.config, m.config.hash.slice(0, 8));
-  drift(parts.drift, m);
-  text(parts.rps, count(m.rps));
-  draw(parts.rpsLine, m.history.rps ?? []);
-  text(parts.p99, m.p99_ms ? latency(m.p99_ms) : "–");
-  draw(parts.p99Line, m.history.p99_ms ?? []);
-  text(parts.refused, count(m.responses_4xx));
-  text(parts.failed, count(m.errors_5xx));
-  attribute(parts.failed, "class", m.errors_5xx > 0 ? "number error" : "number");
-  text(parts.up, duration(m.uptime_s));
+function updateRow(row, member, state) {
+  text(row.name, member.name);
+  text(row.self, member.name === state.self ? "this node" : "");
+  text(row.address, [member.address, member.version].filter(Boolean).join(" · "));
+
+  badge(row.state, stateBadge(member, state.redis));
+  text(row.health, member.health_score > 0 ? "slow gossip" : "");
+
+  text(row.config, member.config.hash.slice(0, 8));
+  updateDrift(row.drift, member);
+
+  text(row.rps, count(member.rps));
+  drawSparkline(row.rpsLine, member.history.rps ?? []);
+  text(row.p99, member.p99_ms ? latency(member.p99_ms) : "–");
+  drawSparkline(row.p99Line, member.history.p99_ms ?? []);
+
+  text(row.clientErrors, count(member.responses_4xx));
+  text(row.serverErrors, count(member.errors_5xx));
+  attribute(row.serverErrors, "class", member.errors_5xx > 0 ? "number error" : "number");
+  text(row.uptime, duration(member.uptime_s));
 }
 
-function mode(node, m, state) {
-  if (m.uptime_s === null) badge(node, "error", "✕", "no status");
-  else if (m.draining) badge(node, "warn", "◐", "draining");
-  else if (m.mode === "local" && state.redis.configured) badge(node, "warn", "▲", "without Redis");
-  else badge(node, "ok", "●", m.mode === "local" ? "local limits" : "with Redis");
+function stateBadge(member, redis) {
+  if (member.uptime_s === null) return { severity: "error", symbol: "✕", label: "no status" };
+  if (member.draining) return { severity: "warn", symbol: "◐", label: "draining" };
+  if (member.mode !== "local") return { severity: "ok", symbol: "●", label: "with Redis" };
+  if (redis.configured) return { severity: "warn", symbol: "▲", label: "without Redis" };
+  return { severity: "ok", symbol: "●", label: "local limits" };
 }
 
-function drift(node, m) {
-  if (m.config.result === "rejected") badge(node, "error", "▲", "reload failed");
-  else if (m.drifted) badge(node, "error", "≠", "drift");
-  else {
-    attribute(node, "class", null);
-    text(node, "");
+function updateDrift(element, member) {
+  if (member.config.result === "rejected") {
+    badge(element, { severity: "error", symbol: "▲", label: "reload failed" });
+  } else if (member.drifted) {
+    badge(element, { severity: "error", symbol: "≠", label: "drift" });
+  } else {
+    attribute(element, "class", null);
+    text(element, "");
   }
 }

@@ -1,28 +1,48 @@
 // The table of upstreams that have a concurrency limit because they are overloaded.
-import { badge, cell, each, el, text } from "./dom.js";
+import { badge, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
 import { count } from "./format.js";
 
-const modes = {
-  measuring: ["warn", "◐", "measuring"], protecting: ["error", "▲", "protecting"], shadow: ["info", "·", "shadow"],
+const modeBadges = {
+  measuring: { severity: "warn", symbol: "◐", label: "measuring" },
+  protecting: { severity: "error", symbol: "▲", label: "protecting" },
+  shadow: { severity: "info", symbol: "·", label: "shadow" },
 };
 
-export function overload(state) {
-  document.getElementById("overload-section").hidden = state.overload.length === 0;
-  each(document.getElementById("overload"), state.overload, (o) => o.upstream, row, fill);
+export function showOverload(state) {
+  byId("overload-section").hidden = state.overload.length === 0;
+  syncChildren(byId("overload"), state.overload, {
+    key: (overload) => overload.upstream,
+    create: createRow,
+    update: updateRow,
+  });
 }
 
-function row(o) {
-  const mode = cell("State");
-  mode.append(el("span"));
-  return el("tr", { role: "row" }, el("th", { scope: "row", role: "rowheader", "data-label": "Upstream" }, o.upstream),
-    mode, cell("Limit", "number"), cell("Running", "number"), cell("Waiting", "number"), cell("Heaviest callers"));
+function createRow(overload) {
+  const parts = {
+    mode: el("span"),
+    limit: cell("Limit", "number"),
+    running: cell("Running", "number"),
+    waiting: cell("Waiting", "number"),
+    callers: cell("Heaviest callers"),
+  };
+
+  const element = el("tr", { role: "row" },
+    rowHeader("Upstream", overload.upstream),
+    cell("State", "", parts.mode),
+    parts.limit,
+    parts.running,
+    parts.waiting,
+    parts.callers,
+  );
+  return { element, ...parts };
 }
 
-function fill(tr, o) {
-  const [, mode, limit, running, waiting, callers] = tr.children;
-  badge(mode.firstElementChild, ...(modes[o.mode] ?? ["info", "?", o.mode]));
-  text(limit, count(o.limit));
-  text(running, count(o.running));
-  text(waiting, count(o.waiting));
-  text(callers, o.callers.map((c) => `${c.name} (${count(c.running)} running, ${count(c.waiting)} waiting)`).join(", ") || "–");
+function updateRow(row, overload) {
+  badge(row.mode, modeBadges[overload.mode] ?? { severity: "info", symbol: "?", label: overload.mode });
+  text(row.limit, count(overload.limit));
+  text(row.running, count(overload.running));
+  text(row.waiting, count(overload.waiting));
+  text(row.callers, overload.callers.map(describeCaller).join(", ") || "–");
 }
+
+const describeCaller = ({ name, running, waiting }) => `${name} (${count(running)} running, ${count(waiting)} waiting)`;

@@ -1,48 +1,65 @@
-// The cluster page. Each state that arrives updates the whole page.
-import { attribute, byId, each, el, text } from "./dom.js";
+// The cluster page. Each state that arrives updates the whole page. A state is the JSON of status.View, and `me` is the
+// response of GET /whoami.
+import { attribute, byId, el, syncChildren, text } from "./dom.js";
 import { between, clock, count, duration, latency, plural } from "./format.js";
-import { actionButtons } from "./actions.js";
-import { changes, keys } from "./administration.js";
+import { showActionButtons } from "./actions.js";
+import { showChanges, showKeys } from "./administration.js";
 import { redraw } from "./lists.js";
-import { nodes } from "./nodes.js";
-import { overload } from "./overload.js";
-import { problems } from "./problems.js";
-import { refusals } from "./refusals.js";
-import { route } from "./route.js";
-import { routes } from "./routes.js";
+import { showNodes } from "./nodes.js";
+import { showOverload } from "./overload.js";
+import { showProblems } from "./problems.js";
+import { showRefusals } from "./refusals.js";
+import { showOpenRoute } from "./route.js";
+import { showRoutes } from "./routes.js";
 import { listen } from "./stream.js";
-import { linkBackends, upstreams } from "./upstreams.js";
+import { isOpen, linkBackends, showBackends } from "./upstreams.js";
 
-const sum = (list, of) => list.reduce((total, x) => total + of(x), 0);
+const certificateWarningTime = 14 * 24 * 60 * 60; // seconds
 
-/** The numbers at the top: name, value, and whether it is a problem. */
-function figures(state) {
-  const configs = new Set(state.members.map((m) => m.config.hash).filter(Boolean)).size;
-  const open = state.breakers.filter((b) => b.state === "open" || b.state === "half_open" || (b.by?.length && !b.override)).length;
-  const local = state.redis.configured && state.redis.local_nodes > 0;
-  const failed = sum(state.members, (m) => m.errors_5xx);
-  const silent = state.members.filter((m) => m.uptime_s === null).length;
-  const p99 = Math.max(...state.members.map((m) => m.p99_ms));
-  const live = state.members.length;
-  const known = live + state.lost_nodes.length;
-  return [
-    ["Nodes", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
-    ["Requests/s", count(sum(state.members, (m) => m.rps)), false],
-    ["Worst p99", p99 > 0 ? latency(p99) : "–", false],
-    ["4xx/s", count(sum(state.members, (m) => m.responses_4xx)), false],
-    ["5xx/s", count(failed), failed > 0],
-    ["Open breakers", count(open), open > 0],
-    ["Configurations", configs > 1 ? `${configs}, drift` : count(configs), configs > 1],
-    ["Limits by", limitsBy(state.redis), local],
-    ...certificates(state),
+/** Returns the statistics at the top of the page. Each has a name and a value, and can be marked as a problem. */
+function summaryItems(state) {
+  const { members, redis } = state;
+  const total = (field) => members.reduce((sum, member) => sum + member[field], 0);
+
+  const worstP99 = Math.max(...members.map((member) => member.p99_ms));
+  const serverErrors = total("errors_5xx");
+  const isOpenAnywhere = (breaker) => isOpen(breaker) || (breaker.by?.length > 0 && !breaker.override);
+  const openBreakers = state.breakers.filter(isOpenAnywhere).length;
+  const configs = new Set(members.map((member) => member.config.hash).filter(Boolean)).size;
+
+  const items = [
+    nodesItem(state),
+    { name: "Requests/s", value: count(total("rps")) },
+    { name: "Worst p99", value: worstP99 > 0 ? latency(worstP99) : "–" },
+    { name: "4xx/s", value: count(total("responses_4xx")) },
+    { name: "5xx/s", value: count(serverErrors), isProblem: serverErrors > 0 },
+    { name: "Open breakers", value: count(openBreakers), isProblem: openBreakers > 0 },
+    { name: "Configurations", value: configs > 1 ? `${configs}, drift` : count(configs), isProblem: configs > 1 },
+    { name: "Limits by", value: limitsBy(redis), isProblem: redis.configured && redis.local_nodes > 0 },
   ];
+  if (state.certificates.length > 0) items.push(certificatesItem(state));
+  return items;
 }
 
-/** The certificate that expires first, if there is one. */
-function certificates(state) {
-  if (state.certificates.length === 0) return [];
-  const left = Math.min(...state.certificates.map((c) => between(state.now, c.expires)));
-  return [["Certificates", left > 0 ? `${duration(left)} left` : "missing or expired", left < 14 * 86400]];
+function nodesItem(state) {
+  const live = state.members.length;
+  const lost = state.lost_nodes.length;
+  const silent = state.members.filter((member) => member.uptime_s === null).length;
+
+  let value = String(live);
+  if (lost > 0) value += ` of ${live + lost}`;
+  if (silent > 0) value += `, ${silent} without status`;
+  return { name: "Nodes", value, isProblem: lost > 0 || silent > 0 };
+}
+
+/** Describes the certificate that expires first. */
+function certificatesItem(state) {
+  const secondsLeft = Math.min(...state.certificates.map(({ expires }) => between(state.now, expires)));
+  return {
+    name: "Certificates",
+    value: secondsLeft > 0 ? `${duration(secondsLeft)} left` : "missing or expired",
+    isProblem: secondsLeft < certificateWarningTime,
+  };
 }
 
 function limitsBy(redis) {
@@ -50,87 +67,104 @@ function limitsBy(redis) {
   return redis.local_nodes > 0 ? `local limits on ${redis.local_nodes}` : "Redis";
 }
 
-function summary(state) {
-  each(byId("summary"), figures(state), ([name]) => name,
-    ([name]) => el("div", {}, el("dt", {}, name), el("dd")),
-    (box, [, value, problem]) => {
-      attribute(box, "class", problem ? "problem" : null);
-      text(box.lastElementChild, problem ? `▲ ${value}` : value);
-    });
-}
-
-function warnings(state) {
-  each(byId("warnings"), state.warnings, (w) => w, (w) => el("li", { class: "warning" }, `▲ ${w}`), () => {});
-}
-
-const signs = { ok: "●", error: "▲", info: "·" };
-
-function events(state) {
-  const seen = new Map();
-  const keyed = state.events.map((e) => {
-    const base = [e.at, e.kind, e.subject, e.text].join("|");
-    seen.set(base, (seen.get(base) ?? 0) + 1);
-    return { ...e, key: `${base}|${seen.get(base)}` };
+function showSummary(state) {
+  syncChildren(byId("summary"), summaryItems(state), {
+    key: (item) => item.name,
+    create: (item) => {
+      const value = el("dd");
+      return { element: el("div", {}, el("dt", {}, item.name), value), value };
+    },
+    update: (row, item) => {
+      attribute(row.element, "class", item.isProblem ? "problem" : null);
+      text(row.value, item.isProblem ? `▲ ${item.value}` : item.value);
+    },
   });
-  each(byId("events"), keyed, (e) => e.key, (e) => {
-    const time = el("time", { datetime: e.at }, clock(e.at));
-    const sign = el("span", { class: `sign ${e.severity}` }, signs[e.severity] ?? "·");
-    return el("li", {}, time, sign, el("p", {}, el("b", {}, e.subject), ` ${e.text}`));
-  }, () => {});
 }
 
-function title(state) {
-  const n = state.problems.length;
-  document.title = `${n > 0 ? `▲ ${plural(n, "problem")} · ` : ""}Gateway cluster, ${plural(state.members.length, "node")}`;
+function showWarnings(state) {
+  syncChildren(byId("warnings"), state.warnings, {
+    key: (warning) => warning,
+    create: (warning) => ({ element: el("li", { class: "warning" }, `▲ ${warning}`) }),
+  });
 }
 
-let latest = null; // the arguments of draw
+const severitySigns = { ok: "●", error: "▲", info: "·" };
 
-function show(state, me) {
+function showEvents(state) {
+  // Events have no ID, so the key is their content, plus a number that tells identical events apart.
+  const occurrences = new Map();
+  const events = state.events.map((event) => {
+    const content = [event.at, event.kind, event.subject, event.text].join("|");
+    occurrences.set(content, (occurrences.get(content) ?? 0) + 1);
+    return { ...event, key: `${content}|${occurrences.get(content)}` };
+  });
+
+  syncChildren(byId("events"), events, { key: (event) => event.key, create: createEventRow });
+}
+
+function createEventRow(event) {
+  const element = el("li", {},
+    el("time", { datetime: event.at }, clock(event.at)),
+    el("span", { class: `sign ${event.severity}` }, severitySigns[event.severity] ?? "·"),
+    el("p", {}, el("b", {}, event.subject), ` ${event.text}`),
+  );
+  return { element };
+}
+
+function showTitle(state) {
+  const problems = state.problems.length;
+  const prefix = problems > 0 ? `▲ ${plural(problems, "problem")} · ` : "";
+  document.title = `${prefix}Gateway cluster, ${plural(state.members.length, "node")}`;
+}
+
+let latest = null; // the last state and user that have arrived
+
+function onState(state, me) {
   linkBackends(state);
-  latest = [state, me];
-  link("live", "● live");
-  title(state);
+  latest = { state, me };
+
+  showConnection("live", "● live");
+  showTitle(state);
   draw(state, me);
 }
 
 function draw(state, me) {
-  text(byId("self"), `seen from ${state.self}${me.name ? ` by ${me.name} (${me.role})` : ""}`);
+  const byUser = me.name ? ` by ${me.name} (${me.role})` : "";
+  text(byId("self"), `seen from ${state.self}${byUser}`);
   byId("logout").hidden = me.method !== "cookie";
-  problems(state);
-  warnings(state);
-  summary(state);
-  nodes(state);
-  overload(state);
-  routes(state);
-  upstreams(state, me);
-  route(state);
-  refusals(state);
-  keys(state);
-  changes(state);
-  events(state);
-  actionButtons(state, me);
+
+  showProblems(state);
+  showWarnings(state);
+  showSummary(state);
+  showNodes(state);
+  showOverload(state);
+  showRoutes(state);
+  showBackends(state, me);
+  showOpenRoute(state);
+  showRefusals(state);
+  showKeys(state);
+  showChanges(state);
+  showEvents(state);
+  showActionButtons(state, me);
 }
 
-/** Shows the state of the connection. Screen readers read it only when it changes. */
-function link(state, label) {
-  attribute(byId("link"), "class", `link ${state}`);
+/** Shows whether the connection is "live" or "lost". Screen readers read the label only when it changes. */
+function showConnection(status, label) {
+  attribute(byId("link"), "class", `link ${status}`);
   text(byId("link"), label);
-  attribute(document.body, "class", state);
+  attribute(document.body, "class", status);
 }
 
-const reasons = {
-  login: () => el("a", { href: "login" }, "the session has ended, log in again"),
-  full: () => "too many pages are open on this node",
-};
-
-function lost(since, why) {
-  link("lost", `✕ disconnected since ${clock(since)}`);
-  if (why) byId("link").append(", ", reasons[why]());
+function onLost(since, reason) {
+  showConnection("lost", `✕ disconnected since ${clock(since)}`);
+  if (reason === "login") byId("link").append(", ", el("a", { href: "login" }, "the session has ended, log in again"));
+  if (reason === "full") byId("link").append(", ", "too many pages are open on this node");
   document.title = "✕ Gateway cluster, disconnected";
 }
 
-document.addEventListener("redraw", () => latest && draw(...latest));
+document.addEventListener("redraw", () => {
+  if (latest) draw(latest.state, latest.me);
+});
 byId("filter").addEventListener("input", redraw);
 addEventListener("resize", redraw);
-listen(show, lost);
+listen(onState, onLost);

@@ -1,48 +1,100 @@
-// What is wrong now. The node makes the list, so that gateway status says the same. Notes follow it; they are not red.
-import { attribute, button, byId, each, el, text } from "./dom.js";
+// The list of what is wrong now. The node compiles it, so that `gateway status` shows the same problems. Notes follow
+// the problems, and are not shown in red.
+import { attribute, button, byId, el, syncChildren, text } from "./dom.js";
 import { count, plural } from "./format.js";
 import { redraw, setFilter } from "./lists.js";
 import { openRoute } from "./route.js";
 
-const sections = { node: "nodes", redis: "nodes", config: "nodes", backend: "breakers", breaker: "breakers", overload: "overload" };
-const expanded = new Set(); // kinds
+/** The section of the page that has the details for each kind of problem. */
+const sections = {
+  node: "nodes",
+  redis: "nodes",
+  config: "nodes",
+  backend: "breakers",
+  breaker: "breakers",
+  overload: "overload",
+};
 
-export function problems(state) {
-  const all = state.problems;
-  attribute(byId("health"), "class", all.length > 0 ? "health error" : "health ok");
-  text(byId("health-title"), all.length > 0 ? `▲ ${plural(all.length, "problem")}`
-    : `● No problems: ${plural(state.members.length, "node")}, ${plural(state.routes.length, "route")}`);
-  each(byId("problems"), rows([...all, ...state.notes.map((p) => ({ ...p, kind: "note" }))]), (p) => `${p.kind} ${p.subject} ${p.position}`, row, (li, p) => {
-    const [, subject, cause, more] = li.children;
-    text(subject, p.text[0].toUpperCase() + p.text.slice(1));
-    subject.onclick = () => goTo(p, state);
-    text(cause, p.cause ?? "");
-    attribute(cause, "title", p.cause ?? null);
-    more.hidden = p.more === 0;
-    text(more, expanded.has(p.kind) ? "Collapse" : `+${count(p.more)} more`);
+const maxRowsNarrow = 5;
+const maxRowsWide = 9;
+const expandedKinds = new Set();
+
+export function showProblems(state) {
+  const { problems, members, routes } = state;
+  if (problems.length > 0) {
+    attribute(byId("health"), "class", "health error");
+    text(byId("health-title"), `▲ ${plural(problems.length, "problem")}`);
+  } else {
+    attribute(byId("health"), "class", "health ok");
+    text(byId("health-title"), `● No problems: ${plural(members.length, "node")}, ${plural(routes.length, "route")}`);
+  }
+
+  const notes = state.notes.map((note) => ({ ...note, kind: "note" }));
+  syncChildren(byId("problems"), shorten([...problems, ...notes]), {
+    key: (problem) => `${problem.kind} ${problem.subject} ${problem.position}`,
+    create: createRow,
+    update: (row, problem) => updateRow(row, problem, state),
   });
 }
 
-/** Shortens the list so that the first screen has every kind of problem, however many backends are down. */
-function rows(all) {
-  const groups = [...Map.groupBy(all, (p) => p.kind).values()];
-  const room = matchMedia("(max-width: 920px)").matches ? 5 : 9;
-  let perKind = room;
-  while (perKind > 1 && groups.flatMap((group) => group.slice(0, perKind)).length > room) perKind--;
-  return groups.flatMap((group) => group.slice(0, expanded.has(group[0].kind) ? undefined : perKind)
-    .map((p, position) => ({ ...p, position, more: position === perKind - 1 ? group.length - perKind : 0 })));
+/**
+ * Shortens the list so that the first screen has every kind of problem, however many backends are down.
+ *
+ * Each problem that it returns has two more fields. `position` is its index among the problems of its kind. `more` is 0,
+ * except on the last row of a collapsed kind, where it counts the problems that collapsing hides.
+ */
+function shorten(problems) {
+  const byKind = Map.groupBy(problems, (problem) => problem.kind);
+  const maxRows = matchMedia("(max-width: 920px)").matches ? maxRowsNarrow : maxRowsWide;
+
+  // Find the largest number of rows for each kind with which all kinds fit.
+  const rowsNeeded = (limit) => [...byKind.values()].reduce((sum, group) => sum + Math.min(group.length, limit), 0);
+  let perKind = maxRows;
+  while (perKind > 1 && rowsNeeded(perKind) > maxRows) perKind--;
+
+  const rows = [];
+  for (const [kind, group] of byKind) {
+    const shown = expandedKinds.has(kind) ? group : group.slice(0, perKind);
+    shown.forEach((problem, position) => {
+      const more = position === perKind - 1 ? group.length - perKind : 0;
+      rows.push({ ...problem, position, more });
+    });
+  }
+  return rows;
 }
 
-function row({ kind }) {
-  const toggle = () => {
-    if (!expanded.delete(kind)) expanded.add(kind);
+function createRow({ kind }) {
+  const toggleKind = () => {
+    if (expandedKinds.has(kind)) expandedKinds.delete(kind);
+    else expandedKinds.add(kind);
     redraw();
   };
-  return el("li", { "data-kind": kind }, el("span", { class: "kind" }, kind), button("", null, "plain"), el("span", { class: "cause" }), button("", toggle, "toggle"));
+
+  const subject = button("", { className: "plain" });
+  const cause = el("span", { class: "cause" });
+  const toggle = button("", { onclick: toggleKind, className: "toggle" });
+  const element = el("li", { "data-kind": kind }, el("span", { class: "kind" }, kind), subject, cause, toggle);
+  return { element, subject, cause, toggle };
 }
 
-function goTo(p, state) {
-  if (p.kind === "route" || p.kind === "note") return openRoute(state.routes.findIndex((r) => r.route === p.subject));
-  if (sections[p.kind] === "breakers") setFilter(p.subject);
-  byId(sections[p.kind] ? `${sections[p.kind]}-title` : "summary").scrollIntoView();
+function updateRow(row, problem, state) {
+  text(row.subject, problem.text[0].toUpperCase() + problem.text.slice(1));
+  row.subject.onclick = () => goToDetails(problem, state);
+
+  text(row.cause, problem.cause ?? "");
+  attribute(row.cause, "title", problem.cause ?? null);
+
+  row.toggle.hidden = problem.more === 0;
+  text(row.toggle, expandedKinds.has(problem.kind) ? "Collapse" : `+${count(problem.more)} more`);
+}
+
+function goToDetails(problem, state) {
+  if (problem.kind === "route" || problem.kind === "note") {
+    openRoute(state.routes.findIndex((route) => route.route === problem.subject));
+    return;
+  }
+
+  const section = sections[problem.kind];
+  if (section === "breakers") setFilter(problem.subject);
+  byId(section ? `${section}-title` : "summary").scrollIntoView();
 }

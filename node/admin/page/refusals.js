@@ -1,35 +1,57 @@
-// The latest requests that the nodes have refused.
+// The latest requests that the nodes have rejected.
 import { openAction } from "./actions.js";
-import { button, byId, each, el, text } from "./dom.js";
+import { button, byId, el, syncChildren, text } from "./dom.js";
 import { ago, count } from "./format.js";
 import { visible } from "./lists.js";
 
-const texts = (r) => [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.client_ip, r.cause, r.setting, r.request_id, r.node];
-const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user, r.limit_key]);
+const ongoingAge = 5000; // ms; a refusal up to this age counts as ongoing
 
-/** Ongoing refusals share one rank. Sorted by time, their rows would swap every second. */
-export function refusals(state) {
-  const age = (r) => Math.max(Date.parse(state.now) - Date.parse(r.at), 5000);
-  const sorted = [...state.refusals].sort((a, b) => key(a).localeCompare(key(b)));
-  each(byId("refusals"), visible("refusals", sorted, texts, age), key, row, (li, r) => {
-    const { parts } = li;
-    const times = r.count > 1 && `at least ${count(r.count)} times`;
-    text(parts.at, [times, ago(r.at, state.now), r.user, r.client_ip].filter(Boolean).join(" · "));
-    text(parts.request, `${r.method} ${r.path}`);
-    parts.request.title = `${r.host}, request ${r.request_id} on ${r.node}`;
-    parts.explain.onclick = () => openAction("explain", {
-      method: r.method, url: `https://${r.host}${r.path}`, ip: r.client_ip, claims: r.user ? `sub=${r.user}` : "",
-    });
+const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user, r.limit_key]);
+const searchTexts = (r) =>
+  [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.client_ip, r.cause, r.setting, r.request_id, r.node];
+
+export function showRefusals(state) {
+  // The newest come first, but all ongoing refusals share one rank, and are ordered by their key. If they were sorted
+  // by time, their rows would swap every second.
+  const rank = (refusal) => Math.max(Date.parse(state.now) - Date.parse(refusal.at), ongoingAge);
+  const byKey = state.refusals.toSorted((a, b) => key(a).localeCompare(key(b)));
+
+  syncChildren(byId("refusals"), visible("refusals", byKey, { searchTexts, rank }), {
+    key,
+    create: createRow,
+    update: (row, refusal) => updateRow(row, refusal, state.now),
   });
 }
 
-function row(r) {
-  const parts = { at: el("small"), request: el("span"), explain: button("Explain") };
-  const canLookUp = r.limit && !/hidden:|…$/.test(r.limit_key ?? ""); // a shortened key would find an empty bucket
-  const li = el("li", {},
-    el("p", {}, el("b", { class: r.status >= 500 ? "status error" : "status warn" }, String(r.status)), " ", parts.request, parts.at),
-    canLookUp ? button("Look up", () => openAction("caller", { limit: r.limit, key: r.limit_key }, true)) : parts.explain,
-    el("p", {}, r.cause, el("small", {}, el("code", {}, r.setting ?? ""))));
-  li.parts = parts;
-  return li;
+function createRow(refusal) {
+  const status = el("b", { class: refusal.status >= 500 ? "status error" : "status warn" }, String(refusal.status));
+  const request = el("span");
+  const details = el("small");
+  const explain = button("Explain");
+
+  // A hidden or shortened key cannot be looked up, because it would find an empty bucket.
+  const canLookUp = refusal.limit && !/hidden:|…$/.test(refusal.limit_key ?? "");
+  const lookUp = () => openAction("caller", { limit: refusal.limit, key: refusal.limit_key }, { submit: true });
+
+  const element = el("li", {},
+    el("p", {}, status, " ", request, details),
+    canLookUp ? button("Look up", { onclick: lookUp }) : explain,
+    el("p", {}, refusal.cause, el("small", {}, el("code", {}, refusal.setting ?? ""))),
+  );
+  return { element, request, details, explain };
+}
+
+function updateRow(row, refusal, now) {
+  const times = refusal.count > 1 ? `at least ${count(refusal.count)} times` : "";
+  text(row.details, [times, ago(refusal.at, now), refusal.user, refusal.client_ip].filter(Boolean).join(" · "));
+
+  text(row.request, `${refusal.method} ${refusal.path}`);
+  row.request.title = `${refusal.host}, request ${refusal.request_id} on ${refusal.node}`;
+
+  row.explain.onclick = () => openAction("explain", {
+    method: refusal.method,
+    url: `https://${refusal.host}${refusal.path}`,
+    ip: refusal.client_ip,
+    claims: refusal.user ? `sub=${refusal.user}` : "",
+  });
 }

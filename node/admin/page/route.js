@@ -1,90 +1,169 @@
 // The detail view of a route: its traffic, and everything that applies to it.
 import { openAction } from "./actions.js";
 import { call } from "./api.js";
-import { attribute, byId, each, el, text } from "./dom.js";
+import { attribute, byId, el, syncChildren, text } from "./dom.js";
 import { ago, allowance, count, latency, measure, plural } from "./format.js";
 import { redraw } from "./lists.js";
 import { healthOf, upstreamNames } from "./upstreams.js";
 
 const refreshInterval = 5000; // ms; one point of the chart
-let shown = null; // the index and the label of the route, and when its details were requested
+const maxRefusals = 5;
+const authLabels = { required: "with token", optional: "token optional" };
 
-/** The rules that decide who may use a route, in short. */
-export const access = (r) => [{ required: "with token", optional: "token optional" }[r.auth], ...(r.access ?? [])].filter(Boolean);
+let opened = null; // the index and the label of the open route, and when its details were last requested
 
+/** Returns short names for the rules that decide who may use a route. */
+export const accessRules = (route) => [authLabels[route.auth], ...(route.access ?? [])].filter(Boolean);
+
+/** Opens the dialog for the route at the given position in the configuration. */
 export function openRoute(index) {
-  shown = { index, label: null, requestedAt: 0 };
+  opened = { index, label: null, requestedAt: 0 };
+
   text(byId("route-settings"), "");
   text(byId("route-scale"), "");
-  for (const area of byId("route-chart").children) attribute(area, "d", null);
+  for (const path of byId("route-chart").children) attribute(path, "d", null);
+
   byId("route").showModal();
   redraw();
 }
 
-export function route(state) {
-  if (!byId("route").open) return;
-  const r = state.routes[shown.index];
-  shown.label ??= r?.route;
-  if (!r || r.route !== shown.label) return byId("route").close(); // a reload has moved it
-  text(byId("route-title"), r.route);
-  text(byId("route-key"), `routes[${shown.index}]`);
-  each(byId("route-facts"), facts(r, state).filter(([, lines]) => lines.length > 0), ([name]) => name,
-    ([name]) => el("div", { "data-fact": name }, el("dt", {}, name), el("dd")), (div, [, lines]) => text(div.lastElementChild, lines.join("\n")));
-  byId("route-explain").onclick = () => openAction("explain", {
-    method: r.methods[0], url: `https://${r.hosts?.[0].replace("*", "www") ?? "localhost"}${r.paths[0].replace("*", "")}`,
+/** Updates the dialog if it is open. */
+export function showOpenRoute(state) {
+  const dialog = byId("route");
+  if (!dialog.open) return;
+
+  const route = state.routes[opened.index];
+  opened.label ??= route?.route;
+  if (!route || route.route !== opened.label) {
+    dialog.close(); // a reload has moved or removed the route
+    return;
+  }
+
+  text(byId("route-title"), route.route);
+  text(byId("route-key"), `routes[${opened.index}]`);
+  byId("route-explain").onclick = () => openAction("explain", { method: route.methods[0], url: exampleURL(route) });
+
+  const sections = describeRoute(route, state).filter((section) => section.lines.length > 0);
+  syncChildren(byId("route-facts"), sections, {
+    key: (section) => section.name,
+    create: ({ name }) => {
+      const lines = el("dd");
+      return { element: el("div", { "data-fact": name }, el("dt", {}, name), lines), lines };
+    },
+    update: (row, section) => text(row.lines, section.lines.join("\n")),
   });
-  if (Date.now() - shown.requestedAt >= refreshInterval) load(shown);
+
+  if (Date.now() - opened.requestedAt >= refreshInterval) loadDetails(opened);
 }
 
-function facts(r, state) {
-  const limit = (owner) => (l) => `${owner}${allowance(l)}${l.shadow ? " (shadow)" : ""}`;
-  const hasUser = r.auth !== "none" || r.access?.some((key) => key === "forward_auth" || key === "middleware");
+/** Makes up a URL from the route's first host and path. */
+function exampleURL(route) {
+  const host = route.hosts?.[0].replace("*", "www") ?? "localhost";
+  const path = route.paths[0].replace("*", "");
+  return `https://${host}${path}`;
+}
+
+/** Returns the sections of the dialog. Each has a name and lines of text. */
+function describeRoute(route, state) {
+  const problems = state.problems.filter((problem) => problem.kind === "route" && problem.subject === route.route);
+  const notes = state.notes.filter((note) => note.subject === route.route);
+  const refusals = state.refusals.filter((refusal) => refusal.route === route.route).slice(0, maxRefusals);
+
+  const describeProblem = (problem) => [problem.text, problem.cause];
+  const describeRefusal = (r) => `${count(r.count)} × ${r.status} ${r.cause} (${ago(r.at, state.now)})`;
+
   return [
-    ["Problem", state.problems.filter((p) => p.kind === "route" && p.subject === r.route).flatMap((p) => [p.text, p.cause])],
-    ["Note", state.notes.filter((p) => p.subject === r.route).flatMap((p) => [p.text, p.cause])],
-    ["Latency", r.mean_ms ? [`${latency(r.mean_ms)}, the mean of the last ${plural(r.recent.requests, "request")}`] : []],
-    ["Matches", [`${r.methods.join(", ") || "any method"} · ${r.hosts?.join(", ") ?? "any host"} · ${r.paths.join(", ")}`]],
-    ["Access", [access(r).join(", ") || "public"]],
-    ["Limits", [
-      ...r.limits.map(limit("")), ...state.global_rate_limit.map(limit("all routes, ")),
-      ...(hasUser ? state.plans : []).flatMap((p) => p.limits.map(limit(`plan ${p.plan}, `))),
-    ]],
-    ["Upstreams", upstreamNames(r)],
-    ["Backends", r.backends.map((b) => `${b.backend}: ${healthOf(b)}${b.mean_ms ? `, ${latency(b.mean_ms)}` : ""}`)],
-    ["Refusals", state.refusals.filter((x) => x.route === r.route).slice(0, 5).map((x) => `${count(x.count)} × ${x.status} ${x.cause} (${ago(x.at, state.now)})`)],
+    { name: "Problem", lines: problems.flatMap(describeProblem) },
+    { name: "Note", lines: notes.flatMap(describeProblem) },
+    { name: "Latency", lines: describeLatency(route) },
+    { name: "Matches", lines: [describeMatch(route)] },
+    { name: "Access", lines: [accessRules(route).join(", ") || "public"] },
+    { name: "Limits", lines: describeLimits(route, state) },
+    { name: "Upstreams", lines: upstreamNames(route) },
+    { name: "Backends", lines: route.backends.map(describeBackend) },
+    { name: "Refusals", lines: refusals.map(describeRefusal) },
   ];
 }
 
-async function load(wanted) {
+function describeLatency(route) {
+  if (!route.mean_ms) return [];
+  return [`${latency(route.mean_ms)}, the mean of the last ${plural(route.recent.requests, "request")}`];
+}
+
+function describeMatch(route) {
+  const methods = route.methods.join(", ") || "any method";
+  const hosts = route.hosts?.join(", ") ?? "any host";
+  return `${methods} · ${hosts} · ${route.paths.join(", ")}`;
+}
+
+/** Returns a line for each limit that can apply to a request on the route. */
+function describeLimits(route, state) {
+  const describe = (prefix, limits) =>
+    limits.map((limit) => `${prefix}${allowance(limit)}${limit.shadow ? " (shadow)" : ""}`);
+
+  const lines = [...describe("", route.limits), ...describe("all routes, ", state.global_rate_limit)];
+
+  // Plans only apply where requests can have a user.
+  const hasUser = route.auth !== "none" || route.access?.some((key) => key === "forward_auth" || key === "middleware");
+  if (hasUser) {
+    for (const { plan, limits } of state.plans) lines.push(...describe(`plan ${plan}, `, limits));
+  }
+  return lines;
+}
+
+function describeBackend(backend) {
+  const description = `${backend.backend}: ${healthOf(backend)}`;
+  return backend.mean_ms ? `${description}, ${latency(backend.mean_ms)}` : description;
+}
+
+/** Fetches and shows the chart and the settings of a route. wanted is the value of `opened` at the time of the call. */
+async function loadDetails(wanted) {
   wanted.requestedAt = Date.now();
   try {
     const detail = await call("GET", `routes/${wanted.index}`);
-    if (wanted !== shown) return;
+    if (wanted !== opened) return; // the dialog was opened again in the meantime
     if (detail.route !== wanted.label) throw new Error(`${detail.node} runs a different configuration`);
-    chart(detail);
-    text(byId("route-settings"), detail.settings ? settings(detail.settings) : "The settings need the role operator.");
+
+    drawChart(detail);
+    const settings = detail.settings ? formatKeys(detail.settings).join("\n") : "The settings need the role operator.";
+    text(byId("route-settings"), settings);
   } catch (error) {
     text(byId("route-scale"), `▲ ${error.message}`);
   }
 }
 
 /** Draws stacked bars: 5xx at the bottom, then 4xx, then all other responses. */
-function chart({ history, node, step_s: step }) {
-  const top = Math.max(...history.map((p) => p.requests));
-  const layers = [(p) => p.requests, (p) => p.errors_5xx + p.responses_4xx, (p) => p.errors_5xx];
-  layers.forEach((value, layer) => attribute(byId("route-chart").children[layer], "d",
-    history.map((p, i) => `M${i},100v${(-100 * value(p)) / Math.max(top, 1)}h.8V100z`).join("")));
-  text(byId("route-scale"), `Last ${(history.length * step) / 60} minutes on ${node}, at most ${measure(top / step)} requests/s`);
+function drawChart({ history, node, step_s: stepSeconds }) {
+  const top = Math.max(...history.map((point) => point.requests));
+
+  // The chart is 100 units high, and each bar is 0.8 wide.
+  const bar = (x, value) => `M${x},100v${(-100 * value) / Math.max(top, 1)}h.8V100z`;
+  const drawBars = (path, valueOf) => attribute(path, "d", history.map((point, x) => bar(x, valueOf(point))).join(""));
+
+  // All bars start at the bottom, and each path is painted over the one before it.
+  const allResponses = byId("route-chart").firstElementChild;
+  const allErrors = allResponses.nextElementSibling;
+  const serverErrors = allErrors.nextElementSibling;
+  drawBars(allResponses, (point) => point.requests);
+  drawBars(allErrors, (point) => point.errors_5xx + point.responses_4xx);
+  drawBars(serverErrors, (point) => point.errors_5xx);
+
+  const minutes = (history.length * stepSeconds) / 60;
+  text(byId("route-scale"), `Last ${minutes} minutes on ${node}, at most ${measure(top / stepSeconds)} requests/s`);
 }
 
 const isEmpty = (value) => !value || (typeof value === "object" && Object.values(value).every(isEmpty));
 
-/** Formats the keys that are in use as YAML, one per line. */
-function settings(keys) {
-  const flow = (value) => {
-    if (Array.isArray(value)) return `[${value.map(flow).join(", ")}]`;
-    return value && typeof value === "object" ? `{${pairs(value).join(", ")}}` : JSON.stringify(value);
-  };
-  const pairs = (object) => Object.entries(object).filter(([, value]) => !isEmpty(value)).map(([key, value]) => `${key}: ${flow(value)}`);
-  return pairs(keys).join("\n");
+/** Returns "key: value" in YAML for each key of an object that is in use. */
+function formatKeys(object) {
+  return Object.entries(object)
+    .filter(([, value]) => !isEmpty(value))
+    .map(([key, value]) => `${key}: ${formatValue(value)}`);
+}
+
+/** Formats a value on one line, in YAML's flow style. */
+function formatValue(value) {
+  if (Array.isArray(value)) return `[${value.map(formatValue).join(", ")}]`;
+  if (value && typeof value === "object") return `{${formatKeys(value).join(", ")}}`;
+  return JSON.stringify(value);
 }

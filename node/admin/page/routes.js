@@ -1,54 +1,136 @@
 // The table of routes with their limits.
-import { attribute, button, byId, cell, each, el, text } from "./dom.js";
+import { attribute, button, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
 import { allowance, percent } from "./format.js";
-import { fillLoad, visibleByLoad } from "./load.js";
-import { access, openRoute } from "./route.js";
+import { updateLoad, visibleByLoad } from "./load.js";
+import { accessRules, openRoute } from "./route.js";
 import { isDown, upstreamNames } from "./upstreams.js";
 
-/** The idle routes of a backend that is down are not listed: its row names them. */
-const rank = (r) => ({ "5xx": -3, "4xx": -1 })[r.failing] ?? (r.recent && r.backends.some(isDown) ? -2 : 0);
-const texts = (r) => [r.route, `routes[${r.index}]`, r.paths, r.hosts, r.methods, upstreamNames(r), r.backends.map((b) => b.backend), access(r), r.failing];
+export function showRoutes(state) {
+  const routes = state.routes.map((route, index) => ({ ...route, index }));
+  const shown = visibleByLoad("routes", routes, { name: (route) => route.route, searchTexts, rank });
 
-/** Below the routes are the requests without a route, and the limits that hold for all routes together. */
-export function routes(state) {
-  const others = [
-    { route: "unmatched", note: "requests without a route", ...state.unmatched },
-    state.global_rate_limit.length > 0 && { route: "all routes", limits: state.global_rate_limit },
-    ...state.plans.filter((p) => p.limits.length > 0).map((p) => ({ route: `plan ${p.plan}`, limits: p.limits })),
-  ].filter(Boolean).map((r) => ({ upstreams: [], backends: [], methods: [], limits: [], rps: null, ...r }));
-  const shown = visibleByLoad("routes", state.routes.map((r, index) => ({ ...r, index })), (r) => r.route, texts, rank);
-  each(byId("routes"), [...shown, ...others], (r) => `${r.index} ${r.route}`, row, fill);
+  syncChildren(byId("routes"), [...shown, ...pseudoRoutes(state)], {
+    key: (route) => `${route.index} ${route.route}`,
+    create: createRow,
+    update: updateRow,
+  });
 }
 
-function row(r) {
-  const parts = {
-    note: el("span", { class: "badge warn" }), about: el("small"),
-    rps: cell("Requests/s", "number"), mean: cell("Mean"), refused: cell("4xx", "number"), failed: cell("5xx", "number"), limits: cell("Limits", "limits"),
-  };
-  const name = r.index === undefined ? r.route : button(r.route, () => openRoute(r.index), "plain");
-  const tr = el("tr", { role: "row", "data-route": r.route },
-    el("th", { scope: "row", role: "rowheader", "data-label": "Route" }, name, " ", parts.note, parts.about),
-    parts.rps, parts.mean, parts.refused, parts.failed, parts.limits);
-  tr.parts = parts;
-  return tr;
+/**
+ * Ranks the routes with the worst problems first. An idle route does not count as a problem if its backend is down,
+ * because the backend's row names its routes.
+ */
+function rank(route) {
+  if (route.failing === "5xx") return -3;
+  if (route.failing === "4xx") return -1;
+  if (route.recent && route.backends.some(isDown)) return -2;
+  return 0;
 }
 
-function fill(tr, r) {
-  const { parts } = tr;
-  attribute(tr, "class", r.failing === "5xx" ? "down" : r.index === undefined ? "shared" : null);
-  text(parts.about, [r.note, r.upstreams.length > 0 && `to ${upstreamNames(r).join(", ")}`, r.methods.join(" "), ...access(r),
-    r.rps > 0 && r.cache_hit_ratio !== undefined && `${percent(r.cache_hit_ratio)} from the cache`].filter(Boolean).join(" · "));
-  text(parts.note, r.backends.some(isDown) ? "▲ backend down" : "");
-  fillLoad(parts, r);
-  for (const [td, n, severity] of [[parts.refused, r.recent?.responses_4xx, "warn"], [parts.failed, r.recent?.errors_5xx, "error"]]) {
-    const share = n / r.recent?.requests;
-    text(td, r.rps === null ? "" : !n ? "–" : share < 0.01 ? "< 1 %" : percent(share));
-    attribute(td, "class", n > 0 ? `number ${severity}` : "number none");
+function searchTexts(route) {
+  return [
+    route.route,
+    `routes[${route.index}]`,
+    route.paths,
+    route.hosts,
+    route.methods,
+    upstreamNames(route),
+    route.backends.map((backend) => backend.backend),
+    accessRules(route),
+    route.failing,
+  ];
+}
+
+/**
+ * Returns the rows below the routes: the requests without a route, and the limits that apply across all routes. They
+ * have the form of a route, but no index.
+ */
+function pseudoRoutes(state) {
+  const defaults = { upstreams: [], backends: [], methods: [], limits: [], rps: null };
+
+  const rows = [{ ...defaults, route: "unmatched", note: "requests without a route", ...state.unmatched }];
+  if (state.global_rate_limit.length > 0) {
+    rows.push({ ...defaults, route: "all routes", limits: state.global_rate_limit });
   }
-  text(parts.limits, r.limits.map(describeLimit).join("\n"));
+  for (const { plan, limits } of state.plans) {
+    if (limits.length > 0) rows.push({ ...defaults, route: `plan ${plan}`, limits });
+  }
+  return rows;
 }
 
-function describeLimit(l) {
-  const kind = [l.strict && "strict", l.shadow && "shadow, denies nothing", l.name].filter(Boolean).join(", ");
-  return `${allowance(l)}${kind ? ` (${kind})` : ""}`;
+const isPseudoRoute = (route) => route.index === undefined;
+
+function createRow(route) {
+  const parts = {
+    warning: el("span", { class: "badge warn" }),
+    about: el("small"),
+    rps: cell("Requests/s", "number"),
+    mean: cell("Mean"),
+    clientErrors: cell("4xx", "number"),
+    serverErrors: cell("5xx", "number"),
+    limits: cell("Limits", "limits"),
+  };
+  const name = isPseudoRoute(route)
+    ? route.route
+    : button(route.route, { onclick: () => openRoute(route.index), className: "plain" });
+
+  const element = el("tr", { role: "row", "data-route": route.route },
+    rowHeader("Route", name, " ", parts.warning, parts.about),
+    parts.rps,
+    parts.mean,
+    parts.clientErrors,
+    parts.serverErrors,
+    parts.limits,
+  );
+  return { element, ...parts };
+}
+
+function updateRow(row, route) {
+  attribute(row.element, "class", rowClass(route));
+  text(row.about, describeRoute(route));
+  text(row.warning, route.backends.some(isDown) ? "▲ backend down" : "");
+
+  updateLoad(row, route);
+  updateErrorShare(row.clientErrors, route, { errors: route.recent?.responses_4xx, severity: "warn" });
+  updateErrorShare(row.serverErrors, route, { errors: route.recent?.errors_5xx, severity: "error" });
+
+  text(row.limits, route.limits.map(describeLimit).join("\n"));
+}
+
+function rowClass(route) {
+  if (route.failing === "5xx") return "down";
+  return isPseudoRoute(route) ? "shared" : null;
+}
+
+function describeRoute(route) {
+  const phrases = [route.note];
+  if (route.upstreams.length > 0) phrases.push(`to ${upstreamNames(route).join(", ")}`);
+  phrases.push(route.methods.join(" "), ...accessRules(route));
+  if (route.rps > 0 && route.cache_hit_ratio !== undefined) {
+    phrases.push(`${percent(route.cache_hit_ratio)} from the cache`);
+  }
+  return phrases.filter(Boolean).join(" · ");
+}
+
+/** Shows a number of errors as a share of the route's recent requests. */
+function updateErrorShare(td, route, { errors, severity }) {
+  text(td, describeErrorShare(route, errors));
+  attribute(td, "class", errors > 0 ? `number ${severity}` : "number none");
+}
+
+function describeErrorShare(route, errors) {
+  if (route.rps === null) return "";
+  if (!errors) return "–";
+
+  const share = errors / route.recent.requests;
+  return share < 0.01 ? "< 1 %" : percent(share);
+}
+
+function describeLimit(limit) {
+  const remarks = [];
+  if (limit.strict) remarks.push("strict");
+  if (limit.shadow) remarks.push("shadow, denies nothing");
+  if (limit.name) remarks.push(limit.name);
+
+  return remarks.length > 0 ? `${allowance(limit)} (${remarks.join(", ")})` : allowance(limit);
 }

@@ -5,58 +5,80 @@ const retryInterval = 1000; // ms
 const timeout = 4000; // ms; a state is sent every second
 
 /**
- * Calls onState(state, me) for each state, and onLost(since, why) when the connection is lost. me is who has logged in.
+ * Connects to the node, and calls onState(state, me) for each state. me is the user who has logged in.
+ *
+ * When the connection is lost, it calls onLost(since, reason) at once with an empty reason, and again when it knows the
+ * result of findReason.
  */
 export function listen(onState, onLost) {
   let source = null;
   let watchdog = 0;
-  let lost = null;
+  let lostSince = null; // null while states arrive
 
-  const fail = async () => {
+  async function reconnect() {
     clearTimeout(watchdog);
     source?.close();
     source = null;
-    lost ??= new Date();
-    onLost(lost, "");
-    setTimeout(open, retryInterval);
-    const why = await reason();
-    if (lost !== null) onLost(lost, why);
-  };
-  const wait = () => {
+
+    lostSince ??= new Date();
+    onLost(lostSince, "");
+    setTimeout(connect, retryInterval);
+
+    const reason = await findReason();
+    if (lostSince !== null) onLost(lostSince, reason);
+  }
+
+  function resetWatchdog() {
     clearTimeout(watchdog);
-    watchdog = setTimeout(fail, timeout);
-  };
-  const open = () => {
-    source = new EventSource("events");
-    source.onerror = fail;
-    const opened = source;
-    let me = null; // the node ends the stream if that changes
-    source.onmessage = async (message) => {
-      wait();
-      const person = await (me ??= whoami());
-      if (source !== opened) return;
-      if (person === null) return fail();
-      lost = null;
-      onState(JSON.parse(message.data), person);
+    watchdog = setTimeout(reconnect, timeout);
+  }
+
+  function connect() {
+    const stream = new EventSource("events");
+    source = stream;
+
+    // The user is fetched once for each stream, because the node closes the stream if the user or the role changes.
+    let userPromise = null;
+
+    stream.onerror = reconnect;
+    stream.onmessage = async (message) => {
+      resetWatchdog();
+
+      userPromise ??= whoami();
+      const me = await userPromise;
+      if (source !== stream) return; // the stream was closed in the meantime
+      if (me === null) return reconnect();
+
+      lostSince = null;
+      onState(JSON.parse(message.data), me);
     };
-    wait();
-  };
-  open();
+    resetWatchdog();
+  }
+
+  connect();
 }
 
 /** Returns the name and role of the user, or null after an error. */
 async function whoami() {
   try {
-    return await (await fetch("whoami", { cache: "no-store" })).json();
+    const response = await fetch("whoami", { cache: "no-store" });
+    return await response.json();
   } catch {
     return null;
   }
 }
 
-/** Finds out why there are no events. After an expired session, the user has to log in again. */
-async function reason() {
+/**
+ * Finds out why there are no events. It returns "login" if the user has to log in again, "full" if too many pages are
+ * open, and otherwise "".
+ */
+async function findReason() {
   try {
-    const response = await fetch("events", { method: "HEAD", cache: "no-store", headers: { Accept: "text/event-stream" } });
+    const response = await fetch("events", {
+      method: "HEAD",
+      cache: "no-store",
+      headers: { Accept: "text/event-stream" },
+    });
     if (response.status === 401 || response.status === 403) return "login";
     if (response.status === 503) return "full";
   } catch {

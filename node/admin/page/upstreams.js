@@ -1,105 +1,218 @@
-// The table of backends with their health, their circuit breakers and the buttons that override these.
+// The table of backends with their health, their circuit breakers, and the buttons that override the breakers.
 import { call, may } from "./api.js";
-import { attribute, badge, byId, cell, cellOf, each, el, text } from "./dom.js";
+import { attribute, badge, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
 import { ago, between, count, duration } from "./format.js";
-import { fillLoad, visibleByLoad } from "./load.js";
+import { updateLoad, visibleByLoad } from "./load.js";
 
-const healths = {
-  healthy: ["ok", "●", "healthy"], unknown: ["info", "○", "not checked"],
-  unhealthy: ["error", "✕", "unhealthy"], unreachable: ["error", "✕", "unreachable"], unresolved: ["error", "✕", "no address"],
+const healthBadges = {
+  healthy: { severity: "ok", symbol: "●", label: "healthy" },
+  unknown: { severity: "info", symbol: "○", label: "not checked" },
+  unhealthy: { severity: "error", symbol: "✕", label: "unhealthy" },
+  unreachable: { severity: "error", symbol: "✕", label: "unreachable" },
+  unresolved: { severity: "error", symbol: "✕", label: "no address" },
 };
-const states = {
-  closed: ["info", "●", "closed"], suspect: ["warn", "▲", "suspect"],
-  half_open: ["warn", "◐", "half open"], open: ["error", "✕", "open"],
+
+const breakerBadges = {
+  closed: { severity: "info", symbol: "●", label: "closed" },
+  suspect: { severity: "warn", symbol: "▲", label: "suspect" },
+  half_open: { severity: "warn", symbol: "◐", label: "half open" },
+  open: { severity: "error", symbol: "✕", label: "open" },
 };
-// The label of the button, what it does, and its result. "Open" and "Close" would read as the opposite of what they do.
+const noBreakerBadge = { severity: "info", symbol: "–", label: "" };
+
+// The override buttons, by the mode that they set. The labels "Open" and "Close" would read as the opposite of what
+// the buttons do.
 const overrides = {
-  open: ["Block", "Open the breaker: send no requests", "is blocked"],
-  closed: ["Force", "Close the breaker: send requests even if they fail", "is forced to take requests"],
-  auto: ["Auto", "Let the breaker decide", "is no longer overridden"],
+  open: {
+    label: "Block",
+    title: "Open the breaker: send no requests",
+    result: "is blocked",
+  },
+  closed: {
+    label: "Force",
+    title: "Close the breaker: send requests even if they fail",
+    result: "is forced to take requests",
+  },
+  auto: {
+    label: "Auto",
+    title: "Let the breaker decide",
+    result: "is no longer overridden",
+  },
 };
-const isOpen = (b) => b.state === "open" || b.state === "half_open";
-export const isDown = (b) => Boolean(b.down_on) || isOpen(b);
-const rank = (b) => (isDown(b) ? -2 : b.override || b.state === "suspect" ? -1 : 0);
 
-export const healthOf = (b) => (isOpen(b) ? "breaker open" : (healths[b.health] ?? healths.unknown)[2]);
+/** Reports whether a breaker, or the breaker of a backend, is open or half open. */
+export const isOpen = (breaker) => breaker.state === "open" || breaker.state === "half_open";
 
-export const upstreamNames = (r) => [...r.upstreams, ...(r.backups ?? []).map((name) => `${name} (backup)`)];
+export const isDown = (backend) => Boolean(backend.down_on) || isOpen(backend);
 
-/** Adds its breaker and its routes to each backend of a state, and its backends to each route. */
+const healthBadge = (backend) => healthBadges[backend.health] ?? healthBadges.unknown;
+
+export const healthOf = (backend) => (isOpen(backend) ? "breaker open" : healthBadge(backend).label);
+
+export function upstreamNames(route) {
+  const backups = (route.backups ?? []).map((name) => `${name} (backup)`);
+  return [...route.upstreams, ...backups];
+}
+
+/**
+ * Joins the lists of a state in place. Each backend gets the fields of its breaker and the labels of its `routes`, and
+ * each route gets its `backends`.
+ */
 export function linkBackends(state) {
-  const all = new Map(state.backends.map((b) => [b.backend, b]));
-  for (const b of state.breakers) all.set(b.backend, { ...all.get(b.backend), ...b });
-  state.backends = [...all.values()].map((b) => ({ ...b, routes: [] }));
-  const byUpstream = Map.groupBy(state.backends, (b) => b.upstream);
-  for (const r of state.routes) {
-    r.backends = [...r.upstreams, ...(r.backups ?? [])].flatMap((upstream) => byUpstream.get(upstream) ?? []);
-    for (const b of r.backends) b.routes.push(r.route);
+  const byName = new Map();
+  for (const backend of state.backends) byName.set(backend.backend, backend);
+  for (const breaker of state.breakers) byName.set(breaker.backend, { ...byName.get(breaker.backend), ...breaker });
+  state.backends = [...byName.values()].map((backend) => ({ ...backend, routes: [] }));
+
+  const byUpstream = Map.groupBy(state.backends, (backend) => backend.upstream);
+  for (const route of state.routes) {
+    const upstreams = [...route.upstreams, ...(route.backups ?? [])];
+    route.backends = upstreams.flatMap((upstream) => byUpstream.get(upstream) ?? []);
+    for (const backend of route.backends) backend.routes.push(route.route);
   }
 }
 
-export function upstreams(state, me) {
-  const writable = may(me, "operator");
-  byId("hold").hidden = !writable;
-  byId("read-only").hidden = writable;
-  text(byId("read-only"), me.method === "open" ? "Read-only: set admin.token to override breakers from here." : "Overrides need the role operator.");
-  const shown = visibleByLoad("breakers", state.backends, (b) => b.backend, (b) => [b.backend, b.routes, b.health, b.state], rank);
-  each(byId("breakers"), shown, (b) => b.backend, row, (tr, b) => {
-    attribute(tr, "class", isDown(b) ? "down" : null);
-    fill(tr.parts, b, state, writable && Boolean(b.state));
+export function showBackends(state, me) {
+  const mayOverride = may(me, "operator");
+  const readOnlyReason = me.method === "open"
+    ? "Read-only: set admin.token to override breakers from here."
+    : "Overrides need the role operator.";
+  byId("hold").hidden = !mayOverride;
+  byId("read-only").hidden = mayOverride;
+  text(byId("read-only"), readOnlyReason);
+
+  const name = (backend) => backend.backend;
+  const searchTexts = (backend) => [backend.backend, backend.routes, backend.health, backend.state];
+  const shown = visibleByLoad("breakers", state.backends, { name, searchTexts, rank });
+
+  syncChildren(byId("breakers"), shown, {
+    key: name,
+    create: createRow,
+    update: (row, backend) => {
+      updateRow(row, backend, state);
+      updateOverride(row, backend, { now: state.now, mayOverride });
+    },
   });
 }
 
-function row(b) {
+/** Ranks the backends with the worst problems first. */
+function rank(backend) {
+  if (isDown(backend)) return -2;
+  if (backend.override || backend.state === "suspect") return -1;
+  return 0;
+}
+
+function createRow({ backend: name }) {
+  const buttons = new Map(); // by mode
+  for (const [mode, { label, title }] of Object.entries(overrides)) {
+    const button = el("button", { type: "button", "data-mode": mode, title, "aria-label": `${label} ${name}` }, label);
+    button.addEventListener("click", () => overrideBreaker(name, mode));
+    buttons.set(mode, button);
+  }
+  const buttonGroup = el("div", { class: "buttons", role: "group", "aria-label": `Override the breaker of ${name}` });
+  buttonGroup.append(...buttons.values());
+
   const parts = {
-    health: el("span"), downOn: el("small", { class: "inline" }), error: el("small"), state: el("span"), since: el("small"), probe: el("small"),
-    rps: cell("Requests/s", "number"), mean: cell("Mean"), routes: el("small"), forced: el("small"), buttons: {},
+    routes: el("small"),
+    rps: cell("Requests/s", "number"),
+    mean: cell("Mean"),
+    health: el("span"),
+    downOn: el("small", { class: "inline" }),
+    error: el("small"),
+    breaker: el("span"),
+    since: el("small"),
+    probe: el("small"),
+    override: el("small"),
   };
-  const group = el("div", { class: "buttons", role: "group", "aria-label": `Override the breaker of ${b.backend}` });
-  for (const [mode, [label, title]] of Object.entries(overrides)) {
-    const button = el("button", { type: "button", "data-mode": mode, title, "aria-label": `${label} ${b.backend}` }, label);
-    button.addEventListener("click", () => override(b.backend, mode));
-    parts.buttons[mode] = button;
-    group.append(button);
-  }
-  const tr = el("tr", { role: "row", "data-backend": b.backend }, el("th", { scope: "row", role: "rowheader", "data-label": "Backend" }, b.backend, parts.routes),
-    parts.rps, parts.mean, cellOf("", "health-cell", parts.health, " ", parts.downOn, parts.error),
-    cellOf("Breaker", "breaker", parts.state, parts.since, parts.probe), cellOf("Override", "override", group, parts.forced));
-  tr.parts = parts;
-  return tr;
+
+  const element = el("tr", { role: "row", "data-backend": name },
+    rowHeader("Backend", name, parts.routes),
+    parts.rps,
+    parts.mean,
+    cell("", "health-cell", parts.health, " ", parts.downOn, parts.error),
+    cell("Breaker", "breaker", parts.breaker, parts.since, parts.probe),
+    cell("Override", "override", buttonGroup, parts.override),
+  );
+  return { element, buttons, ...parts };
 }
 
-function fill(parts, b, state, writable) {
-  badge(parts.state, ...(states[b.state] ?? ["info", "–", ""]));
-  badge(parts.health, ...(healths[b.health] ?? healths.unknown));
-  const names = (list) => (list.length >= state.members.length ? "all nodes" : list.length > 2 ? `${list.length} nodes` : list.join(", "));
-  text(parts.routes, b.routes.length > 1 ? `${b.routes[0]} and ${count(b.routes.length - 1)} more` : b.routes[0] ?? "");
-  text(parts.downOn, b.down_on ? `on ${names(b.down_on)}` : "");
-  text(parts.error, b.last_error ? `${b.last_error} (${ago(b.last_error_at, state.now)})` : "");
-  fillLoad(parts, b);
-  text(parts.since, b.since && b.state !== "closed" ? `for ${duration(between(b.since, state.now))}${b.by.length > 0 ? `, by ${names(b.by)}` : ""}` : "");
-  text(parts.probe, b.next_probe ? `next probe ${inTime(between(state.now, b.next_probe))}` : "");
-  const forced = b.override?.state ?? "auto";
-  for (const [mode, button] of Object.entries(parts.buttons)) {
-    attribute(button, "aria-pressed", mode === forced ? "true" : "false");
-    button.disabled = !writable;
-  }
-  text(parts.forced, b.override ? `${forced === "open" ? "blocked" : "forced"} for ${duration(between(state.now, b.override.until))} more, by ${b.override.by}` : "");
+function updateRow(row, backend, state) {
+  attribute(row.element, "class", isDown(backend) ? "down" : null);
+  text(row.routes, describeRoutes(backend.routes));
+  updateLoad(row, backend);
+
+  badge(row.health, healthBadge(backend));
+  text(row.downOn, backend.down_on ? `on ${describeNodes(backend.down_on, state)}` : "");
+  text(row.error, backend.last_error ? `${backend.last_error} (${ago(backend.last_error_at, state.now)})` : "");
+
+  badge(row.breaker, breakerBadges[backend.state] ?? noBreakerBadge);
+  text(row.since, describeSince(backend, state));
+  text(row.probe, describeNextProbe(backend, state.now));
 }
 
-const inTime = (seconds) => (seconds <= 0 ? "due" : `in ${duration(seconds)}`);
+function updateOverride(row, backend, { now, mayOverride }) {
+  const currentMode = backend.override?.state ?? "auto";
+  const hasBreaker = Boolean(backend.state);
+  for (const [mode, button] of row.buttons) {
+    attribute(button, "aria-pressed", mode === currentMode ? "true" : "false");
+    button.disabled = !mayOverride || !hasBreaker;
+  }
 
-/** Overrides a breaker and shows the result. */
-async function override(backend, mode) {
-  const seconds = Number(byId("hold-for").value);
-  const body = mode === "auto" ? { backend, state: mode } : { backend, state: mode, for_s: seconds };
+  text(row.override, describeOverride(backend.override, now));
+}
+
+function describeRoutes(labels) {
+  if (labels.length > 1) return `${labels[0]} and ${count(labels.length - 1)} more`;
+  return labels[0] ?? "";
+}
+
+function describeNodes(names, state) {
+  if (names.length >= state.members.length) return "all nodes";
+  if (names.length > 2) return `${names.length} nodes`;
+  return names.join(", ");
+}
+
+/** Says how long a breaker that is not closed has been in its state, and which nodes have opened it. */
+function describeSince(backend, state) {
+  if (!backend.since || backend.state === "closed") return "";
+
+  const howLong = `for ${duration(between(backend.since, state.now))}`;
+  return backend.by.length > 0 ? `${howLong}, by ${describeNodes(backend.by, state)}` : howLong;
+}
+
+function describeNextProbe(backend, now) {
+  if (!backend.next_probe) return "";
+
+  const seconds = between(now, backend.next_probe);
+  return seconds <= 0 ? "next probe due" : `next probe in ${duration(seconds)}`;
+}
+
+function describeOverride(override, now) {
+  if (!override) return "";
+
+  const effect = override.state === "open" ? "blocked" : "forced";
+  return `${effect} for ${duration(between(now, override.until))} more, by ${override.by}`;
+}
+
+/** Overrides the breaker of the named backend, and shows the result. */
+async function overrideBreaker(backend, mode) {
+  const body = { backend, state: mode };
+  let result = overrides[mode].result;
+  if (mode !== "auto") {
+    body.for_s = Number(byId("hold-for").value);
+    result += ` for ${duration(body.for_s)}`;
+  }
+
   showMessage("", `changing ${backend}`);
   try {
-    const result = overrides[mode][2] + (mode === "auto" ? "" : ` for ${duration(seconds)}`);
     const { unconfirmed, durable, alone } = await call("POST", "cluster/breakers", body);
-    if (unconfirmed) showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
-    else if (!durable && !alone) showMessage("error", `▲ ${backend} ${result}, but that is not durable; repeat it`);
-    else showMessage("ok", `● ${backend} ${result} on all nodes`);
+    if (unconfirmed) {
+      showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
+    } else if (!durable && !alone) {
+      showMessage("error", `▲ ${backend} ${result}, but that is not durable; repeat it`);
+    } else {
+      showMessage("ok", `● ${backend} ${result} on all nodes`);
+    }
   } catch (error) {
     showMessage("error", `▲ ${backend} was not changed: ${error.message}`);
   }
