@@ -22,13 +22,20 @@ import (
 )
 
 const (
-	// parkAfter is how long a connection is idle before it releases its buffers. Busy clients pause less.
+	// parkAfter is how long a connection must be idle before it releases its buffers. Busy clients send their next
+	// request sooner.
 	parkAfter = time.Second
 
 	// lingerTime is how long a client may keep sending after its response, and lingerPause is how long it may pause.
 	// The values are nginx's lingering_time and lingering_timeout.
 	lingerTime  = 30 * time.Second
 	lingerPause = 5 * time.Second
+
+	// lingerTimeWhileStopping replaces lingerTime during a shutdown.
+	lingerTimeWhileStopping = time.Second
+
+	// lingerCheckInterval is how often a lingering close checks whether it should give up.
+	lingerCheckInterval = time.Second
 )
 
 // Conn is a client connection, or one stream of an HTTP/2 connection.
@@ -40,23 +47,28 @@ const (
 // (RFC 9112 section 9.6).
 //
 // An idle connection is parked: Read returns io.EOF, so that fasthttp releases its buffers and its goroutine, which are
-// most of the memory that a connection costs. With the first byte of the next request, fasthttp gets the connection
-// again.
+// most of the memory that a connection costs. fasthttp then calls Close, which leaves the socket open. When the first
+// byte of the next request arrives, the listener passes the connection to fasthttp again.
 type Conn struct {
-	net.Conn // the socket, TLS on it, or the stream
+	net.Conn // the socket, the TLS connection on top of it, or the HTTP/2 stream
 
 	listener *listener
-	stream   *h2.Stream // nil: it is a connection. A stream has no socket
-	socket   *net.TCPConn
+	stream   *h2.Stream     // set only if this is an HTTP/2 stream
+	socket   *net.TCPConn   // nil for an HTTP/2 stream
 	timed    timedSocket    // the socket with the write timeout
-	records  *recordBatcher // below TLS; nil: no TLS
+	records  *recordBatcher // the layer below TLS, or nil without TLS
 
 	ip netip.Addr // client address
+
 	// hasUnknownClient means that a TCP load balancer has not sent the address of its client. Then ip is the load
 	// balancer's, but the request headers are the client's and must not be trusted.
 	hasUnknownClient bool
-	limitKey         netip.Addr // key for max_connections_per_client; zero: not counted
-	uncounted        netip.Addr // limitKey before StayOpen
+
+	// limitKey is the address under which the connection counts toward max_connections_per_client. It is the zero
+	// Addr while the connection is not counted.
+	limitKey netip.Addr
+	// uncounted saves limitKey from StayOpen until EndRequest.
+	uncounted netip.Addr
 
 	verifiedClient atomic.Pointer[verifiedClient] // see [Conn.ClientCertificate]
 
@@ -64,43 +76,55 @@ type Conn struct {
 	disconnect disconnectCheck
 
 	abandonHijack  atomic.Pointer[func()] // see [Hijack]
-	delaysShutdown atomic.Bool
+	delaysShutdown atomic.Bool            // see [Conn.DelayShutdown]
 }
 
-// readState is where a connection is in the sequence of its requests.
+// readState tracks where a connection is in its sequence of requests.
 type readState struct {
 	received bool // the client has sent at least one byte
-	// peeked has bytes that the next Read returns again: the first one after parking, or the HTTP/2 preface.
-	peeked       []byte
-	firstByte    [1]byte                 // the memory for peeked after parking
-	idle         bool                    // between two requests
-	idleDeadline time.Time               // by which the next request must begin
-	isPipelined  bool                    // the request has arrived together with the previous one
-	readingBody  *fasthttp.RequestHeader // during ReadBody
-	bodyUnread   atomic.Bool             // the client may still be sending the body of its request
-	next         atomic.Int32            // what Close does: closeConn, parkConn or serveHTTP2
+
+	// peeked holds bytes that were already read from the socket, and that the next Read returns first: one byte
+	// after parking, or the start of an HTTP/2 connection.
+	peeked    []byte
+	firstByte [1]byte // backs peeked after parking
+
+	idle         bool      // the connection is between two requests
+	idleDeadline time.Time // when the idle timeout expires
+	isPipelined  bool      // the request arrived together with the previous one
+
+	readingBody *fasthttp.RequestHeader // the header of the request, set only while ReadBody runs
+	bodyUnread  atomic.Bool             // the client may still be sending the request body
+
+	closeAction atomic.Int32 // what the next Close does: closeConn, parkConn or serveHTTP2
 }
 
-// What happens to a connection that fasthttp closes.
+// The values of readState.closeAction.
 const (
-	closeConn  int32 = iota
-	parkConn         // it waits for the next request without buffers
-	serveHTTP2       // it continues with HTTP/2
+	closeConn  int32 = iota // really close the connection
+	parkConn                // wait for the next request without buffers
+	serveHTTP2              // continue with HTTP/2
 )
 
-// tlsConn is a Conn on TLS. fasthttp recognises TLS by these methods.
+// tlsConn is a Conn that uses TLS. fasthttp recognises TLS by the methods Handshake and ConnectionState.
 type tlsConn struct{ *Conn }
 
 // Handshake runs the TLS handshake if that has not happened yet. A client that speaks plain HTTP is told what is wrong.
 func (c tlsConn) Handshake() error {
 	err := c.Conn.Conn.(*tls.Conn).Handshake()
+
 	notTLS, ok := errors.AsType[tls.RecordHeaderError](err)
-	isNoMethod := func(b byte) bool { return b < 'A' || b > 'Z' }
-	if ok && notTLS.Conn != nil && !slices.ContainsFunc(notTLS.RecordHeader[:3], isNoMethod) {
-		_, _ = io.WriteString(notTLS.Conn,
-			"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nCache-Control: no-store\r\n\r\nThis port needs https.\n")
+	if ok && notTLS.Conn != nil && looksLikeHTTP(notTLS.RecordHeader) {
+		_, _ = io.WriteString(notTLS.Conn, "HTTP/1.0 400 Bad Request\r\n"+
+			"Content-Type: text/plain\r\n"+
+			"Cache-Control: no-store\r\n\r\n"+
+			"This port needs https.\n")
 	}
 	return err
+}
+
+// looksLikeHTTP reports whether the first bytes of a connection begin with three capital letters, as HTTP methods do.
+func looksLikeHTTP(start [5]byte) bool {
+	return !slices.ContainsFunc(start[:3], func(b byte) bool { return b < 'A' || b > 'Z' })
 }
 
 // ConnectionState returns the result of the handshake.
@@ -111,7 +135,7 @@ func (c tlsConn) ConnectionState() tls.ConnectionState {
 // verifiedClient is the result of verifying the client certificate of a connection.
 type verifiedClient struct {
 	roots       *x509.CertPool
-	certificate []byte // in DER; nil: roots do not trust it
+	certificate []byte // in DER, or nil if roots do not trust the certificate
 }
 
 // ClientCertificate returns the certificate of the client in DER, or nil if it has none that roots trust.
@@ -124,6 +148,7 @@ func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	if !isTLS || roots == nil {
 		return nil
 	}
+
 	if last := carrier.verifiedClient.Load(); last != nil && last.roots == roots {
 		return last.certificate
 	}
@@ -132,6 +157,7 @@ func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	if len(chain) == 0 {
 		return nil
 	}
+
 	options := x509.VerifyOptions{
 		Roots:         roots,
 		Intermediates: x509.NewCertPool(),
@@ -149,7 +175,7 @@ func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	return result.certificate
 }
 
-// ConnOf returns the connection of a request.
+// ConnOf returns the connection of a request. It panics if the request does not come from this package.
 func ConnOf(ctx *fasthttp.RequestCtx) *Conn { return unwrap(ctx.Conn()) }
 
 func unwrap(conn net.Conn) *Conn {
@@ -176,19 +202,22 @@ func (c *Conn) carrier() *Conn {
 // IsBlocked reports whether the client has cancelled too many requests, see [h2.Stream.IsBlocked].
 func (c *Conn) IsBlocked() bool { return c.stream != nil && c.stream.IsBlocked() }
 
-// onState follows the state in which fasthttp sees the connection.
+// onState is fasthttp's ConnState hook. It tracks whether the connection is between two requests.
 func (c *Conn) onState(state fasthttp.ConnState) {
 	switch state {
 	case fasthttp.StateIdle:
-		c.idle, c.isPipelined = true, true // until Read is called
-		c.bodyUnread.Store(false)          // fasthttp has skipped the rest
+		c.idle = true
+		c.bodyUnread.Store(false) // fasthttp has skipped the rest of the body
+
+		// If fasthttp has to call Read to get the next request, that request was not pipelined, and Read resets this.
+		c.isPipelined = true
 	case fasthttp.StateActive:
 		c.idle = false
 	}
 }
 
-// SetReadDeadline sets the deadline of reads. While the connection is idle, the read returns early so that the
-// connection can be parked.
+// SetReadDeadline implements [net.Conn]. While the connection is idle, t is when the idle timeout expires. The socket
+// then gets a deadline of at most parkAfter, so that Read wakes up to park the connection.
 func (c *Conn) SetReadDeadline(t time.Time) error {
 	if c.idle {
 		c.idleDeadline = t
@@ -199,8 +228,11 @@ func (c *Conn) SetReadDeadline(t time.Time) error {
 	return c.Conn.SetReadDeadline(t)
 }
 
-// Read reads from the client. If the next request does not come soon, Read returns io.EOF and the connection is
-// parked.
+// Read reads from the client.
+//
+// In three cases it returns io.EOF although the client is still connected, so that fasthttp lets go of the connection
+// without sending a response: the connection should be parked, it speaks HTTP/2, or it has timed out before its first
+// byte.
 func (c *Conn) Read(b []byte) (int, error) {
 	if len(c.peeked) > 0 {
 		return c.readPeeked(b), nil
@@ -208,26 +240,36 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if c.readingBody != nil && hasParsedTrailers(c.readingBody) {
 		return 0, problem.Trailers
 	}
+
 	if c.idle {
 		c.isPipelined = false
-		runtime.Gosched() // under load, the next request arrives while others run, and one system call finds it
+
+		// Under load, the next request arrives while other goroutines run. Then a single system call finds it.
+		runtime.Gosched()
 	}
+
 	n, err := c.Conn.Read(b)
-	switch {
-	case n > 0 && c.received:
-	case n > 0:
-		c.received = true
-		if b[0] == http2Start[0] {
-			return c.readStart(b, n)
+	if n > 0 {
+		if !c.received {
+			c.received = true
+			if b[0] == http2Start[0] {
+				return c.detectHTTP2(b, n)
+			}
 		}
-	case !isTimeout(err):
-	case c.idle && time.Now().Before(c.idleDeadline):
-		c.next.Store(parkConn)
-		return 0, io.EOF
-	case !c.received:
-		// Browsers open connections speculatively. A 408 would look like the response to the request that they are just
-		// about to send.
-		return 0, io.EOF
+		return n, err
+	}
+
+	if isTimeout(err) {
+		if c.idle && time.Now().Before(c.idleDeadline) {
+			// Only the early deadline from SetReadDeadline has expired, not the idle timeout.
+			c.closeAction.Store(parkConn)
+			return 0, io.EOF
+		}
+		if !c.received {
+			// Browsers open connections speculatively. A 408 would look like the response to the request that they
+			// are just about to send.
+			return 0, io.EOF
+		}
 	}
 	return n, err
 }
@@ -238,40 +280,46 @@ func (c *Conn) readPeeked(b []byte) int {
 	return n
 }
 
-// ReadBody reads from the body stream of the request with the header h. It returns [problem.Trailers] after the first
-// trailer line, without waiting for the others: fasthttp needs 100 bytes for each, and a client can send one in four
-// bytes. Call [DropTrailers] after the request.
+// ReadBody reads from body, which is the body stream of the request with the header h. The caller must call
+// [DropTrailers] after the request.
+//
+// It returns [problem.Trailers] after the first trailer line, without waiting for the others: fasthttp needs 100 bytes
+// of memory for each line, and a client can send one in four bytes.
 func (c *Conn) ReadBody(body io.Reader, h *fasthttp.RequestHeader, p []byte) (int, error) {
 	if c.IsHTTP2() {
 		return body.Read(p)
 	}
+
+	// body calls c.Read whenever it needs more bytes. That call fails once h has a trailer.
 	c.readingBody = h
 	n, err := body.Read(p)
 	c.readingBody = nil
+
 	if err != nil && hasParsedTrailers(h) {
 		return 0, problem.Trailers
 	}
 	return n, err
 }
 
-// hasParsedTrailers is also true while the trailer section is incomplete. fasthttp then drops the lines, but keeps
-// their memory.
+// hasParsedTrailers reports whether fasthttp has parsed a trailer line. It looks at the capacity of the slice, because
+// fasthttp truncates the slice again as long as the trailer section is incomplete.
 func hasParsedTrailers(h *fasthttp.RequestHeader) bool { return cap(h.PeekTrailerKeys()) > 0 }
 
-// DropTrailers frees the memory of trailers, which fasthttp would keep for the next requests. It empties the header if
-// there are any.
+// DropTrailers frees the memory of trailers, which fasthttp would keep for later requests. If the request has
+// trailers, this clears its whole header.
 func DropTrailers(ctx *fasthttp.RequestCtx) {
 	if hasParsedTrailers(&ctx.Request.Header) {
-		ctx.Response.SkipBody = ctx.IsHead()
+		ctx.Response.SkipBody = ctx.IsHead() // fasthttp will no longer see the method
 		ctx.Request.Header = fasthttp.RequestHeader{}
 	}
 }
 
-// Write writes with the write timeout.
+// Write writes to the client. It fails if the client reads too slowly, see [timedSocket].
 func (c *Conn) Write(b []byte) (int, error) {
 	if c.IsHTTP2() {
 		return c.Conn.Write(b)
 	}
+
 	if err := c.timed.renewTimeout(); err != nil {
 		return 0, err
 	}
@@ -281,21 +329,27 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// ReadFrom sends a body of known length, and passes each part on at once.
+// ReadFrom implements [io.ReaderFrom]. fasthttp uses it for a streamed body of known length, so each part reaches the
+// client at once instead of waiting in the write buffer.
 func (c *Conn) ReadFrom(r io.Reader) (int64, error) { return buffers.Copy(c, r) }
 
-// SendUntilClose calls send for a response whose body ends with the connection. If send fails, or if a shutdown closes
-// the connection first, the client gets a reset. After an ordinary close, the body would look complete.
+// SendUntilClose calls send for a response whose body is delimited by closing the connection. If send fails, or if a
+// shutdown closes the connection first, the client gets a TCP reset. After an ordinary close, the truncated body would
+// look complete.
 func (c *Conn) SendUntilClose(send func() error) {
-	_ = c.socket.SetLinger(0) // if the connection is closed, send fails too
+	// From now on, closing the socket resets it. If it is already closed, send fails too.
+	_ = c.socket.SetLinger(0)
+
 	if send() != nil {
-		_ = c.socket.Close() // without the close_notify of TLS, which also means that the body is complete
+		// Bypass TLS, because its close_notify would also say that the body is complete.
+		_ = c.socket.Close()
 		return
 	}
-	_ = c.socket.SetLinger(-1)
+
+	_ = c.socket.SetLinger(-1) // back to an ordinary close
 }
 
-// CloseWrite ends this side of the connection. The client can still send.
+// CloseWrite shuts down the writing side of the connection. The client can still send.
 func (c *Conn) CloseWrite() error {
 	if secure, ok := c.Conn.(*tls.Conn); ok {
 		return secure.CloseWrite()
@@ -305,53 +359,69 @@ func (c *Conn) CloseWrite() error {
 
 // Close closes the connection, unless Read has returned io.EOF to park it or to hand it over to HTTP/2.
 func (c *Conn) Close() error {
-	switch c.next.Swap(closeConn) {
+	switch c.closeAction.Swap(closeConn) {
 	case serveHTTP2:
-		go c.listener.serveHTTP2(c) // ends with the connection, at the latest in closeAll
+		go c.listener.serveHTTP2(c) // returns when the connection is closed, at the latest by closeAll
 		return nil
 	case parkConn:
 		if c.listener.park(c) {
 			return nil
 		}
 	}
+
 	defer c.listener.untrack(c)
 	if abandon := c.abandonHijack.Swap(nil); abandon != nil {
 		(*abandon)()
 	}
+
+	// Give the client a chance to receive the whole response.
 	if c.bodyUnread.Load() && c.CloseWrite() == nil {
 		c.linger()
 	}
 	c.waitUntilSent()
+
 	setAckTimeout(c.socket, c.listener.writeTimeout)
 	return c.Conn.Close()
 }
 
-// waitUntilSent waits, under the write timeout, until the kernel has sent the end of the response. The timeout of
-// setAckTimeout would also drop a client that keeps reading with a small window, see TestCloseWaitsForASlowClient. It
-// does not wait while the node stops, because fasthttp then closes idle connections one after the other.
+// waitUntilSent waits, under the write timeout, until the kernel has sent the rest of the response. Leaving this to
+// setAckTimeout would also drop a client that keeps reading with a small window, see TestCloseWaitsForASlowClient.
 func (c *Conn) waitUntilSent() {
-	if c.timed.isInterrupted.Load() || !hasUnsent(c.socket) || c.listener.stopping.Load() || c.listener.isFull() {
+	if c.timed.isInterrupted.Load() || !hasUnsent(c.socket) {
 		return
 	}
+	// During a shutdown, fasthttp closes idle connections one after the other, so one slow client would delay the
+	// rest. If the listener is full, other clients are waiting for a connection.
+	if c.listener.stopping.Load() || c.listener.isFull() {
+		return
+	}
+
 	_ = c.CloseWrite()        // with TLS, this only sends close_notify
-	_ = c.socket.CloseWrite() // the kernel wakes the write when the client acknowledges this
+	_ = c.socket.CloseWrite() // the kernel wakes up writeRaw when the client acknowledges this
 	_ = c.timed.writeRaw(func(uintptr) bool { return !hasUnsent(c.socket) })
 }
 
-// linger discards what the client still sends (lingering close). It ends early if other clients wait for a connection,
-// or if the node stops.
+// linger discards what the client still sends (lingering close). It returns early if other clients are waiting for a
+// connection, or if the node is stopping.
 func (c *Conn) linger() {
 	start := time.Now()
-	last := start // when data arrived
-	for now := start; now.Sub(start) < lingerTime && now.Sub(last) < lingerPause; now = time.Now() {
-		if c.listener.isFull() || (c.listener.stopping.Load() && now.Sub(start) >= time.Second) {
+	lastData := start
+
+	for now := start; now.Sub(start) < lingerTime && now.Sub(lastData) < lingerPause; now = time.Now() {
+		if c.listener.isFull() {
 			return
 		}
-		_ = c.socket.SetReadDeadline(now.Add(time.Second))
-		if n, err := io.Copy(io.Discard, c.socket); !errors.Is(err, os.ErrDeadlineExceeded) {
+		if c.listener.stopping.Load() && now.Sub(start) >= lingerTimeWhileStopping {
 			return
-		} else if n > 0 {
-			last = time.Now()
+		}
+
+		_ = c.socket.SetReadDeadline(now.Add(lingerCheckInterval))
+		n, err := io.Copy(io.Discard, c.socket)
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return // the connection is closed or broken
+		}
+		if n > 0 {
+			lastData = time.Now()
 		}
 	}
 }
@@ -370,28 +440,35 @@ func (c *Conn) Abort() {
 // for max_connections_per_client, because an office behind one address can have thousands of such streams.
 func (c *Conn) StayOpen() { c.uncounted = c.listener.uncount(c) }
 
-// EndRequest must be called after each request. bodyUnread means that the client may still be sending the body;
-// Close needs to know. It ends CancelOnDisconnect.
+// EndRequest must be called after each request. It undoes StayOpen and CancelOnDisconnect. bodyUnread tells Close that
+// the client may still be sending the body.
 func (c *Conn) EndRequest(bodyUnread bool) {
 	c.bodyUnread.Store(bodyUnread)
+
 	if key := c.uncounted; key.IsValid() && !c.IsHTTP2() {
 		c.uncounted = netip.Addr{}
 		c.listener.countAgain(c, key)
 	}
+
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
 	c.disconnect.cancel = nil
 }
 
-// Hijack lets use take over the connection after the response headers. If it never gets that far, because the
-// client has disconnected or the server stops, abandon is called instead.
+// Hijack passes the connection to use once the response header is sent. If that never happens, because the client has
+// disconnected or the server is stopping, abandon is called instead.
 func Hijack(ctx *fasthttp.RequestCtx, use func(client net.Conn), abandon func()) {
-	conn := ConnOf(ctx) // ctx may be reused by then
+	conn := ConnOf(ctx) // ctx may have been reused by the time the callback runs
 	conn.abandonHijack.Store(&abandon)
+
 	ctx.Hijack(func(client net.Conn) {
-		if conn.abandonHijack.Swap(nil) != nil { // otherwise Close has called it
-			_ = panics.Catch(&conn.listener.log, "", func() error { use(client); return nil })
+		if conn.abandonHijack.Swap(nil) == nil {
+			return // Close has already called abandon
 		}
+		_ = panics.Catch(&conn.listener.log, "", func() error {
+			use(client)
+			return nil
+		})
 	})
 }
 

@@ -19,34 +19,42 @@ const (
 type disconnectCheck struct {
 	byShutdown atomic.Bool // see [Conn.IsClosedByShutdown]
 
-	mu       sync.Mutex
-	cancel   context.CancelFunc // nil: no request is in progress
-	aborted  bool               // the client has disconnected
-	next     time.Time          // time of the next check
-	interval time.Duration      // between two checks
-	longest  time.Duration      // upper bound of interval
+	mu          sync.Mutex         // guards the fields below
+	cancel      context.CancelFunc // cancels the request in progress, or is nil between requests
+	aborted     bool               // the client has disconnected, or the connection was aborted
+	nextCheck   time.Time
+	interval    time.Duration // time between two checks
+	maxInterval time.Duration
 }
 
-// CancelOnDisconnect calls cancel when the client disconnects or the drain ends, until EndRequest.
+// CancelOnDisconnect arranges for cancel to be called if the client disconnects, or if the drain timeout expires,
+// before EndRequest is called.
 func (c *Conn) CancelOnDisconnect(cancel context.CancelFunc, now time.Time) {
 	d := &c.disconnect
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.cancel, d.next, d.interval, d.longest = cancel, now.Add(disconnectCheckMin), disconnectCheckMin, disconnectCheckMax
+
+	d.cancel = cancel
+	d.nextCheck = now.Add(disconnectCheckMin)
+	d.interval = disconnectCheckMin
+	d.maxInterval = disconnectCheckMax
+
 	if d.aborted {
 		cancel()
 	}
 }
 
-// WatchClosely notices a disconnect sooner, until stop is called. The request can read its body meanwhile.
+// WatchClosely checks for a disconnect at the shortest interval, until stop is called. The request can read its body
+// meanwhile.
 func (c *Conn) WatchClosely() (stop func()) {
-	setLongest := func(interval time.Duration) {
+	setMaxInterval := func(interval time.Duration) {
 		c.disconnect.mu.Lock()
 		defer c.disconnect.mu.Unlock()
-		c.disconnect.longest = interval
+		c.disconnect.maxInterval = interval
 	}
-	setLongest(disconnectCheckMin)
-	return func() { setLongest(disconnectCheckMax) }
+
+	setMaxInterval(disconnectCheckMin)
+	return func() { setMaxInterval(disconnectCheckMax) }
 }
 
 // WatchWhileQueued notices a disconnect at once, until stop is called. Nothing may read from the connection meanwhile.
@@ -56,26 +64,36 @@ func (c *Conn) WatchClosely() (stop func()) {
 func (c *Conn) WatchWhileQueued() (stop func()) {
 	socket, ok := c.timed.Conn.(syscall.Conn)
 	if !ok {
-		return func() {} // a stream of HTTP/2, which its connection aborts
+		return func() {} // an HTTP/2 stream is aborted by its connection
 	}
+
 	_ = c.socket.SetReadDeadline(time.Time{})
+
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		// Read calls the function whenever something arrives, and consumes nothing.
 		raw, err := socket.SyscallConn()
-		if err == nil && raw.Read(func(uintptr) bool { return peerClosed(c.socket) }) == nil {
+		if err != nil {
+			return
+		}
+
+		// Read calls the function whenever something arrives, until it returns true. It consumes nothing.
+		err = raw.Read(func(uintptr) bool { return peerClosed(c.socket) })
+		if err == nil {
 			c.disconnect.abort()
 		}
 	})
+
 	return func() {
-		endRead(c)
+		interruptRead(c)
 		watching.Wait()
-		_ = c.socket.SetReadDeadline(time.Now().Add(c.listener.readTimeout)) // fasthttp may skip an unread body
+
+		// Restore a read timeout, because fasthttp may still have to skip an unread body.
+		_ = c.socket.SetReadDeadline(time.Now().Add(c.listener.readTimeout))
 	}
 }
 
-// HasDisconnected reports whether the client has disconnected. It is exact, while the context is cancelled up to half a
-// second later.
+// HasDisconnected reports whether the client has disconnected. It checks right now, whereas the request context is
+// cancelled up to half a second later.
 func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
@@ -91,19 +109,24 @@ func (c *Conn) checkDisconnect(now time.Time) {
 	d := &c.disconnect
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.cancel == nil || now.Before(d.next) {
+
+	if d.cancel == nil || now.Before(d.nextCheck) {
 		return
 	}
-	d.interval = min(2*d.interval, d.longest)
-	d.next = now.Add(d.interval)
+
+	d.interval = min(2*d.interval, d.maxInterval)
+	d.nextCheck = now.Add(d.interval)
+
 	if peerClosed(c.socket) {
 		d.cancel()
 	}
 }
 
+// abort cancels the request in progress, and every later request on the connection.
 func (d *disconnectCheck) abort() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	d.aborted = true
 	if d.cancel != nil {
 		d.cancel()

@@ -2,5 +2,5 @@
 
 package server
 
-// MaxClientConns returns 0: there is no limit of file descriptors.
+// MaxClientConns returns 0, which means no limit, because this system does not limit file descriptors.
 func MaxClientConns() int { return 0 }

@@ -22,76 +22,89 @@ import (
 )
 
 const (
-	// handshakeTime is how long clients that are just connecting can complete their TCP handshake before the port
-	// closes. Later ones get a reset, although they may already have sent a request.
+	// handshakeTime is how long a port stays open during a shutdown, so that clients that are just connecting can
+	// complete their TCP handshake. Slower clients get a reset, although they may already have sent a request.
 	handshakeTime = 100 * time.Millisecond
+
+	// acceptPause is how long Accept sleeps while there is no file descriptor or no room for another connection.
+	acceptPause = 50 * time.Millisecond
+
+	// evictionPause is how long Accept sleeps after an eviction, to let the evicted connection close.
+	evictionPause = time.Millisecond
 
 	// evictionSample is how many idle connections are compared to find one that has been idle for a long time.
 	evictionSample = 64
 
 	// maxRejecting is how many clients can receive a 429 for too many connections at the same time.
 	maxRejecting = 64
-	rejectTime   = 500 * time.Millisecond
-	rejectBytes  = 256 << 10 // read from such a client, so that closing does not reset the connection
+
+	// After such a 429, the listener discards what the client sends, so that closing does not reset the connection.
+	// rejectTime and rejectBytes limit how long and how much it reads.
+	rejectTime  = 500 * time.Millisecond
+	rejectBytes = 256 << 10
 )
 
 // listener tracks the connections of all ports and bounds their number.
 type listener struct {
-	ports    []*port // the port for [Options.Addr] first
+	ports    []*port // the first one listens on [Options.Addr]
 	mainPort int     // the number of the first port
 
 	log                zerolog.Logger
 	readTimeout        time.Duration
 	writeTimeout       time.Duration
 	limits             connLimits
-	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; nil: never
+	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; may be nil
 	rejects            rejects
-	serveConn          func(net.Conn) // serves a connection that was parked
-	serveHTTP2         func(*Conn)
+	serveConn          func(net.Conn)                // passes a parked connection back to fasthttp
+	serveHTTP2         func(*Conn)                   // passes a connection to the HTTP/2 server
 	closeIdleHTTP2     func(deadline time.Time) bool // see [h2.Server.CloseIdle]
-	stopping           atomic.Bool                   // no new clients
+	stopping           atomic.Bool                   // set by [Server.StopAccepting]
 
 	mu          sync.Mutex // guards the fields below
 	open        map[*Conn]struct{}
 	parked      map[*Conn]struct{}
-	closingIdle bool // no connection is parked any more
+	closingIdle bool // idle connections are closed instead of parked
 }
 
-// port accepts connections. Unlike fasthttp it keeps accepting when the process runs out of file descriptors.
+// port is the [net.Listener] that fasthttp accepts connections from. Unlike fasthttp, it keeps accepting when the
+// process runs out of file descriptors.
 type port struct {
 	*net.TCPListener
 
 	listener *listener
-	tls      *tls.Config // nil: no TLS
-	draining bool        // Accept only returns what the kernel has already accepted
+	tls      *tls.Config // nil for plain HTTP
+	draining bool        // Accept only returns connections that the kernel has already accepted
 }
 
 // listen opens one more port.
 func (l *listener) listen(addr string, tlsConfig *tls.Config) error {
 	var config net.ListenConfig
-	config.SetMultipathTCP(false) // it does not support what ignoreNewClients needs
+	config.SetMultipathTCP(false) // Multipath TCP does not support the socket filter of ignoreNewClients
+
 	socket, err := config.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return err
 	}
-	limitSendBuffers(socket.(*net.TCPListener))
-	l.ports = append(l.ports, &port{TCPListener: socket.(*net.TCPListener), listener: l, tls: tlsConfig})
+
+	tcp := socket.(*net.TCPListener)
+	limitSendBuffers(tcp)
+	l.ports = append(l.ports, &port{TCPListener: tcp, listener: l, tls: tlsConfig})
 	return nil
 }
 
 // connLimits bounds the number of connections.
 type connLimits struct {
-	total     func() int // for all clients; Accept waits beyond it
+	// total returns the limit for all clients together. Accept blocks while it is exceeded.
+	total     func() int
 	perClient *budget.Budget
-	// addr returns the address under which the connections of a client are counted; invalid: not counted.
-	addr func(client netip.Addr) netip.Addr
+	addr      func(client netip.Addr) netip.Addr // see [Options.LimitAddr]
 }
 
 // rejects is the state for rejecting clients that have too many connections.
 type rejects struct {
-	log     zerolog.Logger // writes few lines, because one client can open thousands of connections per second
-	sem     chan struct{}  // a semaphore of maxRejecting
-	running sync.WaitGroup
+	log     zerolog.Logger // sampled, because one client can open thousands of connections per second
+	sem     chan struct{}  // a semaphore with maxRejecting permits
+	running sync.WaitGroup // the goroutines started by listener.reject
 }
 
 // Accept returns the next connection. After [Server.StopAccepting] it returns the connections that the kernel has
@@ -102,30 +115,37 @@ func (p *port) Accept() (net.Conn, error) {
 			_ = p.Close()
 			return nil, io.EOF
 		}
+
 		socket, err := p.AcceptTCP()
 		switch {
 		case err == nil:
-			if conn := p.listener.newConn(socket, p.tls); conn != nil {
+			conn := p.listener.newConn(socket, p.tls)
+			if conn != nil {
 				p.listener.waitForRoom()
 				return conn, nil
 			}
-		case errors.Is(err, os.ErrDeadlineExceeded):
+		case errors.Is(err, os.ErrDeadlineExceeded): // StopAccepting has set the deadline
 			p.draining = true
 			_ = p.SetDeadline(time.Time{})
 		case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
-			time.Sleep(50 * time.Millisecond)
+			time.Sleep(acceptPause)
 		default:
 			return nil, err
 		}
 	}
 }
 
-// newConn wraps a socket. It returns nil if its client has too many connections.
+// newConn wraps an accepted socket and starts tracking it. If the client has too many connections, it rejects the
+// socket and returns nil.
+//
+// From the socket up, the layers are timedSocket, proxiedConn (behind a load balancer), recordBatcher and tls.Conn
+// (with TLS), and Conn.
 func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn {
 	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
 	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
 		conn.ip = addr.AddrPort().Addr().Unmap()
 	}
+
 	conn.timed = timedSocket{
 		Conn:     rawsock.Wrap(socket),
 		tcp:      socket,
@@ -134,16 +154,20 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 		progress: receivedBytes,
 	}
 	conn.Conn = &conn.timed
+
 	if !l.count(conn) {
 		l.reject(socket, tlsConfig != nil)
 		return nil
 	}
+
 	l.mu.Lock()
 	l.open[conn] = struct{}{}
 	l.mu.Unlock()
+
 	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
 		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
 	}
+
 	if tlsConfig == nil {
 		return conn
 	}
@@ -152,20 +176,25 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 	return tlsConn{conn}
 }
 
-// count charges a connection, or a stream of an HTTP/2 connection, to its client. It returns false if the client may
-// not have more.
+// count charges a connection or an HTTP/2 stream to its client. It returns false if the client is at its limit.
 func (l *listener) count(conn *Conn) bool {
 	key := l.limits.addr(conn.ip)
 	if !key.IsValid() {
 		return true // a trusted proxy, whose client may be counted after the PROXY header
 	}
+
 	if l.limits.perClient.Acquire(key, 1) != nil {
-		if line := l.rejects.log.Warn(); line.Enabled() { // without a request, the access log has no line for it
-			err := problem.TooManyConnections.Because("server.max_connections_per_client is %d", l.limits.perClient.Limit().PerClient)
-			line.Stringer("client_ip", conn.ip).Err(problem.WithProxyHint(err)).Msg("connection rejected (rate-limited log)")
+		// Log it here, because the access log has no line for a connection without a request.
+		if line := l.rejects.log.Warn(); line.Enabled() {
+			limit := l.limits.perClient.Limit().PerClient
+			err := problem.TooManyConnections.Because("server.max_connections_per_client is %d", limit)
+			line.Stringer("client_ip", conn.ip).
+				Err(problem.WithProxyHint(err)).
+				Msg("connection rejected (rate-limited log)")
 		}
 		return false
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	conn.limitKey = key
@@ -173,11 +202,12 @@ func (l *listener) count(conn *Conn) bool {
 }
 
 // uncount reverses count, and returns the key under which the connection was counted. Calling it again does nothing.
-func (l *listener) uncount(conn *Conn) (key netip.Addr) {
+func (l *listener) uncount(conn *Conn) netip.Addr {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	key = conn.limitKey
-	conn.limitKey = (netip.Addr{})
+
+	key := conn.limitKey
+	conn.limitKey = netip.Addr{}
 	if key.IsValid() {
 		l.limits.perClient.Release(key, 1)
 	}
@@ -188,18 +218,21 @@ func (l *listener) uncount(conn *Conn) (key netip.Addr) {
 func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if _, isOpen := l.open[conn]; isOpen {
 		conn.limitKey = key
 		l.limits.perClient.Force(key, 1)
 	}
 }
 
-// untrack removes a closed connection. A stream stays counted until its response was sent.
+// untrack forgets a closed connection. It does nothing for an HTTP/2 stream, which stays counted until its response is
+// sent.
 func (l *listener) untrack(conn *Conn) {
 	l.mu.Lock()
 	_, wasOpen := l.open[conn]
 	delete(l.open, conn)
 	l.mu.Unlock()
+
 	if wasOpen {
 		l.uncount(conn)
 	}
@@ -214,18 +247,33 @@ func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 		_ = socket.Close()
 		return
 	}
+
 	l.rejects.running.Go(func() {
 		defer func() { <-l.rejects.sem }()
 		defer socket.Close()
+
 		if isTLS {
 			return
 		}
-		body := problem.TooManyConnections.Body("") // so small that the write to a new socket never blocks
-		_, _ = fmt.Fprintf(socket, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: %s\r\n"+
-			"Cache-Control: no-store\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", problem.ContentType, len(body), body)
-		if socket.CloseWrite() == nil && socket.SetReadDeadline(time.Now().Add(rejectTime)) == nil {
-			_, _ = io.CopyN(io.Discard, socket, rejectBytes)
+
+		// The response is so small that writing it to a new socket never blocks.
+		const response = "HTTP/1.1 429 Too Many Requests\r\n" +
+			"Content-Type: %s\r\n" +
+			"Cache-Control: no-store\r\n" +
+			"Retry-After: 1\r\n" +
+			"Connection: close\r\n" +
+			"Content-Length: %d\r\n\r\n%s"
+		body := problem.TooManyConnections.Body("")
+		_, _ = fmt.Fprintf(socket, response, problem.ContentType, len(body), body)
+
+		// Discard the request, because closing a socket with unread data would reset it.
+		if socket.CloseWrite() != nil {
+			return
 		}
+		if socket.SetReadDeadline(time.Now().Add(rejectTime)) != nil {
+			return
+		}
+		_, _ = io.CopyN(io.Discard, socket, rejectBytes)
 	})
 }
 
@@ -233,11 +281,11 @@ func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 // run out of memory, or requests would fail because their upstream connection gets no file descriptor.
 func (l *listener) waitForRoom() {
 	for l.isFull() && !l.stopping.Load() {
-		pause := 50 * time.Millisecond
 		if l.evictIdleConn() {
-			pause = time.Millisecond // until it has closed
+			time.Sleep(evictionPause)
+		} else {
+			time.Sleep(acceptPause)
 		}
-		time.Sleep(pause)
 	}
 }
 
@@ -248,6 +296,8 @@ func (l *listener) isFull() bool { return l.openConns() > l.limits.total() }
 func (l *listener) evictIdleConn() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// Find the oldest in a sample of the parked connections.
 	var oldest *Conn
 	compared := 0
 	for conn := range l.parked {
@@ -259,6 +309,8 @@ func (l *listener) evictIdleConn() bool {
 			break
 		}
 	}
+
+	// Prefer an HTTP/2 connection that has been idle for even longer.
 	var deadline time.Time
 	if oldest != nil {
 		deadline = oldest.idleDeadline
@@ -266,16 +318,17 @@ func (l *listener) evictIdleConn() bool {
 	if l.closeIdleHTTP2(deadline) {
 		return true
 	}
+
 	if oldest == nil {
 		return false
 	}
 	delete(l.parked, oldest)
-	endRead(oldest)
+	interruptRead(oldest) // unpark then closes the connection
 	return true
 }
 
-// endRead makes a pending read return at once.
-func endRead(conn *Conn) { _ = conn.Conn.SetReadDeadline(time.Unix(1, 0)) }
+// interruptRead makes a pending read return at once, by setting a deadline in the past.
+func interruptRead(conn *Conn) { _ = conn.Conn.SetReadDeadline(time.Unix(1, 0)) }
 
 func (l *listener) openConns() int {
 	l.mu.Lock()
@@ -283,27 +336,35 @@ func (l *listener) openConns() int {
 	return len(l.open)
 }
 
-// park waits for the next request of an idle connection without holding its buffers. It returns false when idle
-// connections are being closed.
+// park starts a goroutine that waits for the next request on an idle connection, without holding any buffers. It
+// returns false if the caller should close the connection instead, as during a shutdown.
 func (l *listener) park(conn *Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closingIdle || conn.Conn.SetReadDeadline(conn.idleDeadline) != nil {
+
+	if l.closingIdle {
 		return false
 	}
+	if conn.Conn.SetReadDeadline(conn.idleDeadline) != nil {
+		return false
+	}
+
 	l.parked[conn] = struct{}{}
-	go l.unpark(conn) // ends with the connection, at the latest in closeAll
+	go l.unpark(conn) // returns at the latest when closeAll closes the connection
 	return true
 }
 
-// unpark waits for the first byte of the next request, and gives the connection back to fasthttp.
+// unpark waits for the first byte of the next request, and gives the connection back to fasthttp. It closes the
+// connection if the read fails or times out.
 func (l *listener) unpark(conn *Conn) {
 	n, err := conn.Conn.Read(conn.firstByte[:])
 	conn.peeked = conn.firstByte[:n]
 	conn.idle = false
+
 	l.mu.Lock()
 	delete(l.parked, conn)
 	l.mu.Unlock()
+
 	switch {
 	case n == 0 || err != nil:
 		_ = conn.Close()
@@ -318,16 +379,18 @@ func (l *listener) unpark(conn *Conn) {
 func (l *listener) closeIdle() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.closingIdle = true
 	for conn := range l.parked {
-		endRead(conn)
+		interruptRead(conn)
 	}
 }
 
-// isShutdownDelayed reports whether a connection of [Conn.DelayShutdown] is open.
+// isShutdownDelayed reports whether [Conn.DelayShutdown] was called on a connection that is still open.
 func (l *listener) isShutdownDelayed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for conn := range l.open {
 		if conn.delaysShutdown.Load() {
 			return true
@@ -339,10 +402,13 @@ func (l *listener) isShutdownDelayed() bool {
 // closeAll closes all connections and aborts their requests.
 func (l *listener) closeAll() {
 	l.rejects.running.Wait()
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for conn := range l.open {
-		conn.disconnect.byShutdown.Store(true) // first, because the request can end as soon as the socket is closed
+		// Set the flag first, because the request can finish as soon as the socket is closed.
+		conn.disconnect.byShutdown.Store(true)
 		conn.Abort()
 	}
 }

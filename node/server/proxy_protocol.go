@@ -17,12 +17,12 @@ const proxyHeaderSize = 256
 type proxiedConn struct {
 	net.Conn
 
-	conn       *Conn
+	conn       *Conn // gets the client address from the header
 	headerRead bool
-	rest       *bufio.Reader // what was read after the header; nil: nothing
+	rest       *bufio.Reader // holds the bytes that were read past the header, and is dropped once it is empty
 }
 
-// Read reads the header first.
+// Read implements [net.Conn]. The first call consumes the PROXY protocol header, if there is one.
 func (c *proxiedConn) Read(b []byte) (int, error) {
 	if !c.headerRead {
 		if err := c.readHeader(); err != nil {
@@ -30,6 +30,7 @@ func (c *proxiedConn) Read(b []byte) (int, error) {
 		}
 		c.headerRead = true
 	}
+
 	if c.rest != nil && c.rest.Buffered() > 0 {
 		return c.rest.Read(b)
 	}
@@ -37,11 +38,16 @@ func (c *proxiedConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
+// readHeader takes the client address from the PROXY protocol header, and charges the connection to that client. It
+// returns io.EOF if the client has too many connections.
 func (c *proxiedConn) readHeader() error {
 	c.rest = bufio.NewReaderSize(c.Conn, proxyHeaderSize)
-	if _, err := c.rest.Peek(1); err != nil { // otherwise, a closed connection would look like one without a header
+
+	// Without this check, a closed connection would look like one that has no header.
+	if _, err := c.rest.Peek(1); err != nil {
 		return err
 	}
+
 	header, err := proxyproto.Read(c.rest)
 	if errors.Is(err, proxyproto.ErrNoProxyProtocol) {
 		return nil
@@ -49,11 +55,13 @@ func (c *proxiedConn) readHeader() error {
 	if err != nil {
 		return err
 	}
+
 	source, _, isTCP := header.TCPAddrs()
-	if !isTCP || header.Command.IsLocal() { // such as a health check of the load balancer
+	if !isTCP || header.Command.IsLocal() { // for example, the load balancer's own health check
 		c.conn.hasUnknownClient = true
 		return nil
 	}
+
 	c.conn.ip = source.AddrPort().Addr().Unmap()
 	if !c.conn.listener.count(c.conn) {
 		return io.EOF

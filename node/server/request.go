@@ -42,15 +42,16 @@ type Request struct {
 	Method string
 	Host   string // from the Host header, with the port; it selects the route
 	Path   string // canonical, see [router.CanonicalPath]; "*" for OPTIONS *
-	Query  string // empty, or it begins with "?"
+	Query  string // includes the leading "?", or is empty
 
-	// Client has the address of the client, and the URL that it has used.
+	// Client holds the client's address, and the URL that the client used.
 	Client header.Forwarded
 	// IsProxied means that the connection comes from a trusted proxy.
 	IsProxied bool
 	// HasProxyHeader means that the request had an X-Forwarded-For, so there is probably a proxy, trusted or not.
 	HasProxyHeader bool
-	// MethodOverride is the method that a header such as X-HTTP-Method-Override names, in upper case. Empty: none.
+	// MethodOverride is the method that a header such as X-HTTP-Method-Override names, in upper case. It is empty
+	// if there is no such header.
 	MethodOverride string
 }
 
@@ -59,17 +60,18 @@ func unreadRequest(conn *Conn) Request {
 	return Request{Method: "OTHER", Client: header.Forwarded{IP: conn.ip, Peer: conn.ip}}
 }
 
-// readRequest validates a request and reads it. It removes the headers that the sender may not set.
+// readRequest validates and parses a request. It removes the headers that the sender may not set.
 //
-// After [router.ErrBadPath], the result is complete and has the path as it was sent. After other errors, the connection
-// cannot be used again.
+// If the error is [router.ErrBadPath], the result is complete and has the path as it was sent. After any other error,
+// the connection cannot be used again.
 func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
 	conn := ConnOf(ctx)
 	h := &ctx.Request.Header
 	if err := Validate(h); err != nil {
 		return unreadRequest(conn), err
 	}
-	r := Request{
+
+	req := Request{
 		Method:         methodName(h.Method()),
 		Host:           string(h.Host()),
 		HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0,
@@ -78,32 +80,40 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	if !isValid {
 		return unreadRequest(conn), errRequestLine
 	}
-	r.Client = header.Forwarded{Peer: conn.ip, Scheme: "http", Host: r.Host}
+
+	// Find out who the client is, and which URL it used.
+	req.Client = header.Forwarded{Peer: conn.ip, Scheme: "http", Host: req.Host}
 	if ctx.IsTLS() {
-		r.Client.Scheme = "https"
+		req.Client.Scheme = "https"
 	}
-	r.Client.IP, r.IsProxied = findClient(conn, h, proxies)
-	if r.IsProxied {
-		readForwarded(h, &r.Client)
+	req.Client.IP, req.IsProxied = findClient(conn, h, proxies)
+	if req.IsProxied {
+		readForwarded(h, &req.Client)
 	}
-	if r.Client.Port == "" {
-		r.Client.Port = portOf(r.Client.Scheme, r.Client.Host)
+	if req.Client.Port == "" {
+		req.Client.Port = portOf(req.Client.Scheme, req.Client.Host)
 	}
-	if err := r.cleanHeader(h); err != nil {
+
+	if err := req.cleanHeader(h); err != nil {
 		return unreadRequest(conn), err
 	}
-	r.Query = string(query)
-	var err error
+
+	req.Query = string(query)
 	if string(path) == "*" {
-		r.Path = "*"
-	} else if r.Path, err = router.CanonicalPath(path); err != nil {
-		r.Path = string(path)
+		req.Path = "*"
+		return req, nil
 	}
-	return r, err
+
+	var err error
+	req.Path, err = router.CanonicalPath(path)
+	if err != nil {
+		req.Path = string(path)
+	}
+	return req, err
 }
 
 // Validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
-// many parts.
+// many parts. The error is or wraps a [problem.Problem].
 func Validate(h *fasthttp.RequestHeader) error {
 	switch protocol := string(h.Protocol()); {
 	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":
@@ -122,7 +132,8 @@ func Validate(h *fasthttp.RequestHeader) error {
 	return validateHeaderLines(h.RawHeaders())
 }
 
-// hasTooManyLines checks an HTTP/1.1 header, which ends with an empty line. cleanHeader counts the fields of HTTP/2.
+// hasTooManyLines reports whether an HTTP/1.1 header has more than maxHeaderLines, not counting the empty line after
+// it. The fields of an HTTP/2 request are counted by cleanHeader.
 func hasTooManyLines(h *fasthttp.RequestHeader) bool {
 	return bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1
 }
@@ -141,21 +152,32 @@ func countParts(lines [][]byte, separator byte) (n int) {
 // servers use the Host header.
 func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
+
+	// The asterisk form is only for OPTIONS.
 	if string(path) == "*" {
 		return path, nil, h.IsOptions()
 	}
+
 	if i := bytes.IndexByte(path, '?'); i >= 0 {
-		path, query = path[:i], path[i:]
+		query = path[i:]
+		path = path[:i]
 	}
+
+	// The origin form is /path. Without a Host header, other servers would take the a in //a/path for the host.
 	if bytes.HasPrefix(path, []byte("/")) {
-		return path, query, len(h.Host()) > 0 || !bytes.HasPrefix(path, []byte("//")) // others would read a host there
+		isAmbiguous := len(h.Host()) == 0 && bytes.HasPrefix(path, []byte("//"))
+		return path, query, !isAmbiguous
 	}
+
+	// The absolute form is scheme://authority/path.
 	scheme, authority, isURL := bytes.Cut(path, []byte("://"))
 	path = []byte("/")
 	if i := bytes.IndexByte(authority, '/'); i >= 0 {
-		authority, path = authority[:i], authority[i:]
+		path = authority[i:]
+		authority = authority[:i]
 	}
-	return path, query, isURL && httptoken.IsValid(scheme) && bytes.EqualFold(authority, h.Host())
+	isValid = isURL && httptoken.IsValid(scheme) && bytes.EqualFold(authority, h.Host())
+	return path, query, isValid
 }
 
 // findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
@@ -169,25 +191,31 @@ func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolve
 // readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many
 // proxies pass on what the client has sent.
 func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
-	first := func(name string) []byte { // in a chain of proxies, the first one saw the client
+	// In a chain of proxies, the first value comes from the proxy that saw the client.
+	first := func(name string) []byte {
 		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
 		return bytes.TrimSpace(value)
 	}
+
 	client.Chain = string(bytes.Join(h.PeekAll("X-Forwarded-For"), []byte(", ")))
+
 	switch scheme := first("X-Forwarded-Proto"); {
-	case header.Same(scheme, "https"), header.Same(scheme, "wss"): // Traefik names the schemes of WebSocket
+	case header.Same(scheme, "https"), header.Same(scheme, "wss"): // Traefik sends ws or wss for a WebSocket
 		client.Scheme = "https"
 	case header.Same(scheme, "http"), header.Same(scheme, "ws"):
 		client.Scheme = "http"
 	}
+
 	if host := first("X-Forwarded-Host"); len(host) > 0 && isValidHost(host) {
 		client.Host = string(host)
 	}
+
 	if port := string(first("X-Forwarded-Port")); port != "" {
 		if _, err := strconv.ParseUint(port, 10, 16); err == nil {
 			client.Port = port
 		}
 	}
+
 	for _, prefix := range h.PeekAll("X-Forwarded-Prefix") {
 		if router.IsPlainPath(string(prefix)) {
 			client.Prefix += strings.TrimSuffix(string(prefix), "/")
@@ -207,15 +235,20 @@ func portOf(scheme, host string) string {
 // cleanHeader removes what no later step may see: the headers that Connection lists, headers that only a trusted proxy
 // may send, and aliases (X_Real_IP for X-Real-IP) of names that the gateway checks. It also reads the method override.
 func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
-	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride | header.Representation
-	var options []string
+	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride |
+		header.MethodOverride | header.Representation
+
+	var connectionOptions []string
 	for _, line := range h.PeekAll(fasthttp.HeaderConnection) {
-		options = header.AppendConnectionOptions(options, line)
+		connectionOptions = header.AppendConnectionOptions(connectionOptions, line)
 	}
+
 	lines := 0
-	header.Delete(h, func(name, value []byte, class header.Class) bool {
-		switch lines++; {
-		case header.IsOneOf(name, options):
+	header.Delete(h, func(name, value []byte, class header.Class) (remove bool) {
+		lines++
+
+		switch {
+		case header.IsOneOf(name, connectionOptions):
 			return true
 		case class.Has(checked) && !class.Has(header.CGIVariable) && header.MayBeAlias(name):
 			return true
@@ -226,11 +259,13 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 			if r.MethodOverride == "" && httptoken.IsMethod(method) {
 				r.MethodOverride = string(method)
 			}
-			// Frameworks disagree on which of two counts.
+
+			// Frameworks disagree on which of two overrides counts, so only the first valid method stays.
 			return r.MethodOverride == "" || r.MethodOverride != string(method)
 		}
 		return false
 	})
+
 	if lines > maxHeaderLines {
 		return errTooManyLines
 	}
@@ -269,6 +304,7 @@ func isValidHost(host []byte) bool {
 func validateHeaderLines(raw []byte) error {
 	hasLength := false
 	hasEncoding := false
+
 	for len(raw) > 0 {
 		end := bytes.IndexByte(raw, '\n')
 		if end < 1 || raw[end-1] != '\r' {
@@ -279,10 +315,13 @@ func validateHeaderLines(raw []byte) error {
 		if len(line) == 0 {
 			break
 		}
+
+		// A continuation line begins with white space, so its name is not a token.
 		name := line[:max(0, bytes.IndexByte(line, ':'))]
 		if !httptoken.IsValid(name) {
 			return errHeaderLine
 		}
+
 		switch len(name) {
 		case len("Content-Length"):
 			hasLength = hasLength || bytes.EqualFold(name, []byte("Content-Length"))
@@ -299,6 +338,7 @@ func validateHeaderLines(raw []byte) error {
 			}
 		}
 	}
+
 	if hasLength && hasEncoding {
 		return errTwoLengths
 	}

@@ -27,12 +27,16 @@ import (
 )
 
 const (
-	// MaxBufferedBody is the size up to which a request body is read before the handler runs. Larger bodies are
-	// streams.
+	// MaxBufferedBody is the size in bytes up to which a request body is read before the handler runs. Larger bodies
+	// are streamed.
 	MaxBufferedBody = 8 << 10
 
 	// maxPooledBody bounds the body buffers that are kept for reuse. A large body must not stay in memory.
 	maxPooledBody = 64 << 10
+
+	// writeBufferSize is large enough to send a response with a body of 16 KiB in one system call. Two calls would
+	// need 13 % more CPU.
+	writeBufferSize = 20 << 10
 
 	// shutdownCheckPause is the time between two checks of the open connections while the server stops.
 	shutdownCheckPause = 100 * time.Millisecond
@@ -40,24 +44,33 @@ const (
 
 // Options configure a [Server].
 type Options struct {
-	Addr         string      // host:port
-	TLS          *tls.Config // nil: no TLS
-	PlainAddr    string      // host:port of a second port, which never uses TLS; empty: none
-	ReadTimeout  time.Duration
-	WriteTimeout time.Duration // see timedSocket
+	// Addr is the host:port of the main port.
+	Addr string
+	// TLS configures TLS on the main port. If it is nil, the port serves plain HTTP.
+	TLS *tls.Config
+	// PlainAddr is the host:port of an optional second port, which never uses TLS.
+	PlainAddr string
+
+	ReadTimeout  time.Duration // for reading a request
+	WriteTimeout time.Duration // for a client that does not read its response, see [timedSocket]
 	IdleTimeout  time.Duration // between two requests
 
-	MaxHeaderBytes    int
-	MaxWindowBytes    int // see [h2.NewWindows]
-	MaxConnsPerClient int // 0: no limit
-	// MaxConns returns how many connections the memory allows, and how many HTTP/2 streams. [MaxClientConns] also
-	// bounds the connections.
+	MaxHeaderBytes int
+	MaxWindowBytes int // how much all HTTP/2 flow-control windows can grow together, see [h2.NewWindows]
+
+	// MaxConnsPerClient limits the connections of each client. Zero means no limit.
+	MaxConnsPerClient int
+
+	// MaxConns returns how many connections the memory allows. The same number limits the HTTP/2 streams.
+	// [MaxClientConns] also bounds the connections.
 	MaxConns func() int
-	// LimitAddr returns the address under which the connections of a client are counted; invalid: not counted.
+
+	// LimitAddr returns the address under which the connections of a client are counted, or an invalid address if
+	// they are not counted.
 	LimitAddr func(client netip.Addr) netip.Addr
 
 	// AcceptsProxyHeader reports whether a connection from this address may begin with a PROXY protocol header, which
-	// contains the address of the client.
+	// contains the address of the client. If it is nil, no connection may.
 	AcceptsProxyHeader func(netip.Addr) bool
 
 	// Proxies returns the trusted proxies.
@@ -85,125 +98,167 @@ type Server struct {
 	log      zerolog.Logger
 }
 
-// Listen opens the ports.
-func Listen(o Options) (*Server, error) {
-	noLog := zerolog.Nop() // its messages quote requests, which may contain secrets
-	server := &fasthttp.Server{
-		Logger:                       &noLog,
-		NoDefaultServerHeader:        true,
-		NoDefaultContentType:         true,
-		DisablePreParseMultipartForm: true,
-	}
-	s := &Server{http: server, handler: o.Handler, stopped: make(chan struct{}), log: o.Log}
-	s.http2 = &h2.Server{
-		Handler:    s.serveStream,
-		MaxStreams: o.MaxConns,
-		Log:        o.Log,
-		Limits: h2.Limits{
-			MaxHeaderBytes: o.MaxHeaderBytes,
-			ReadTimeout:    o.ReadTimeout,
-			WriteTimeout:   o.WriteTimeout,
-			IdleTimeout:    o.IdleTimeout,
-			Windows:        h2.NewWindows(o.MaxWindowBytes),
-		},
-	}
-	s.http2.ClientOf = func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
-		ip, isProxied := findClient(conn.(http2Conn).Conn, h, o.Proxies())
-		if !isProxied {
-			return netip.Addr{}
-		}
-		return cmp.Or(o.LimitAddr(ip), ip) // LimitAddr is invalid for a trusted proxy
-	}
-	allowedByFDs := cmp.Or(MaxClientConns(), math.MaxInt)
-	s.listener = &listener{
-		log:          o.Log,
-		readTimeout:  o.ReadTimeout,
-		writeTimeout: o.WriteTimeout,
-		limits: connLimits{
-			total:     func() int { return min(o.MaxConns(), allowedByFDs) },
-			addr:      o.LimitAddr,
-			perClient: budget.New("max_connections_per_client", budget.Limit{PerClient: o.MaxConnsPerClient}, o.Registerer),
-		},
-		acceptsProxyHeader: o.AcceptsProxyHeader,
-		rejects:            rejects{sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second})},
-		serveConn:          func(conn net.Conn) { _ = server.ServeConn(conn) }, // errors go to ErrorHandler
-		serveHTTP2:         s.serveHTTP2,
-		closeIdleHTTP2:     s.http2.CloseIdle,
-		open:               map[*Conn]struct{}{},
-		parked:             map[*Conn]struct{}{},
-	}
-	err := s.listener.listen(o.Addr, o.TLS)
-	if err == nil && o.PlainAddr != "" {
-		err = s.listener.listen(o.PlainAddr, nil)
+// Listen opens the ports. Their connections wait until [Server.Serve] is called.
+func Listen(opts Options) (*Server, error) {
+	s := &Server{handler: opts.Handler, stopped: make(chan struct{}), log: opts.Log}
+	s.http = s.newHTTP1Server(opts)
+	s.http2 = s.newHTTP2Server(opts)
+	s.listener = s.newListener(opts)
+
+	err := s.listener.listen(opts.Addr, opts.TLS)
+	if err == nil && opts.PlainAddr != "" {
+		err = s.listener.listen(opts.PlainAddr, nil)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	s.listener.mainPort = s.listener.ports[0].Addr().(*net.TCPAddr).Port
-	metric.GaugeFunc(o.Registerer, "gateway_connections_open", "Open client connections.",
+
+	metric.GaugeFunc(opts.Registerer, "gateway_connections_open", "Open client connections.",
 		func() float64 { return float64(s.listener.openConns()) })
-	s.configure(o)
+	fasthttp.SetBodySizePoolLimit(maxPooledBody, maxPooledBody)
 	return s, nil
 }
 
-// configure sets up fasthttp.
-func (s *Server) configure(o Options) {
-	fasthttp.SetBodySizePoolLimit(maxPooledBody, maxPooledBody)
-	h := s.http
-	h.ReadTimeout = o.ReadTimeout
-	h.IdleTimeout = o.IdleTimeout
-	// A response with a body of 16 KiB is sent with one system call. With two, it needs 13 % more CPU.
-	h.ReadBufferSize = o.MaxHeaderBytes
-	h.WriteBufferSize = 20 << 10
-	h.StreamRequestBody = true
-	h.MaxRequestBodySize = MaxBufferedBody
-	h.HeaderReceived = func(header *fasthttp.RequestHeader) fasthttp.RequestConfig {
-		return limitReadAhead(header, o.MaxBodyBytes())
+// newHTTP1Server configures fasthttp. HTTP/2 requests use its Handler too.
+func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
+	noLog := zerolog.Nop() // fasthttp's messages quote requests, which may contain secrets
+	server := &fasthttp.Server{
+		Logger:                       &noLog,
+		NoDefaultServerHeader:        true,
+		NoDefaultContentType:         true,
+		DisablePreParseMultipartForm: true,
+
+		ReadTimeout:        opts.ReadTimeout,
+		IdleTimeout:        opts.IdleTimeout,
+		ReadBufferSize:     opts.MaxHeaderBytes,
+		WriteBufferSize:    writeBufferSize,
+		StreamRequestBody:  true,
+		MaxRequestBodySize: MaxBufferedBody,
+
+		Concurrency:     math.MaxInt32, // the listener limits the connections
+		CloseOnShutdown: true,
+		LazyRequestTime: true, // the handler reads the clock itself
 	}
-	h.Concurrency = math.MaxInt32 // the listener limits the connections
-	h.CloseOnShutdown = true
-	h.LazyRequestTime = true // the handler reads the clock itself
-	h.ConnState = func(conn net.Conn, state fasthttp.ConnState) { unwrap(conn).onState(state) }
-	h.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
+
+	server.ConnState = func(conn net.Conn, state fasthttp.ConnState) {
+		unwrap(conn).onState(state)
+	}
+
+	server.HeaderReceived = func(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
+		return limitReadAhead(h, opts.MaxBodyBytes())
+	}
+
+	server.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
 		if _, isNetErr := errors.AsType[*net.OpError](err); isNetErr && !ConnOf(ctx).received {
 			return // browsers and load balancers open connections speculatively, and close them without a request
 		}
 		s.respondInvalid(ctx, classifyReadError(err))
 	}
-	h.Handler = func(ctx *fasthttp.RequestCtx) {
-		r, err := readRequest(ctx, o.Proxies())
+
+	server.Handler = func(ctx *fasthttp.RequestCtx) {
+		req, err := readRequest(ctx, opts.Proxies())
 		if err != nil && !errors.Is(err, router.ErrBadPath) {
 			s.respondInvalid(ctx, err)
 			return
 		}
-		s.handle(ctx, r, err)
+		s.handle(ctx, req, err)
 	}
+
 	// A client that sends "Expect: 100-continue" waits before it sends the body (RFC 9110 section 10.1.1).
-	h.ExpectHandler = func(ctx *fasthttp.RequestCtx) int {
-		if Validate(&ctx.Request.Header) == nil && ctx.Request.Header.ContentLength() <= o.MaxBodyBytes() {
+	// limitReadAhead also sends requests here, by adding that header.
+	server.ExpectHandler = func(ctx *fasthttp.RequestCtx) int {
+		h := &ctx.Request.Header
+		if Validate(h) == nil && h.ContentLength() <= opts.MaxBodyBytes() {
 			return fasthttp.StatusContinue
 		}
-		h.Handler(ctx)
+
+		// After any other status, fasthttp skips the handler. Call it here, so that it writes the rejection.
+		server.Handler(ctx)
 		return ctx.Response.StatusCode()
+	}
+
+	return server
+}
+
+func (s *Server) newHTTP2Server(opts Options) *h2.Server {
+	clientBehindProxy := func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
+		ip, isProxied := findClient(conn.(http2Conn).Conn, h, opts.Proxies())
+		if !isProxied {
+			return netip.Addr{}
+		}
+		return cmp.Or(opts.LimitAddr(ip), ip) // LimitAddr returns an invalid address for a trusted proxy
+	}
+
+	return &h2.Server{
+		Handler:    s.serveStream,
+		MaxStreams: opts.MaxConns,
+		ClientOf:   clientBehindProxy,
+		Log:        opts.Log,
+		Limits: h2.Limits{
+			MaxHeaderBytes: opts.MaxHeaderBytes,
+			ReadTimeout:    opts.ReadTimeout,
+			WriteTimeout:   opts.WriteTimeout,
+			IdleTimeout:    opts.IdleTimeout,
+			Windows:        h2.NewWindows(opts.MaxWindowBytes),
+		},
+	}
+}
+
+// newListener returns a listener without ports, which passes its connections to s.http and s.http2.
+func (s *Server) newListener(opts Options) *listener {
+	allowedByFDs := cmp.Or(MaxClientConns(), math.MaxInt)
+	perClient := budget.Limit{PerClient: opts.MaxConnsPerClient}
+
+	return &listener{
+		log:          opts.Log,
+		readTimeout:  opts.ReadTimeout,
+		writeTimeout: opts.WriteTimeout,
+		limits: connLimits{
+			total:     func() int { return min(opts.MaxConns(), allowedByFDs) },
+			addr:      opts.LimitAddr,
+			perClient: budget.New("max_connections_per_client", perClient, opts.Registerer),
+		},
+		acceptsProxyHeader: opts.AcceptsProxyHeader,
+		rejects: rejects{
+			sem: make(chan struct{}, maxRejecting),
+			log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second}),
+		},
+		serveConn:      func(conn net.Conn) { _ = s.http.ServeConn(conn) }, // errors go to ErrorHandler
+		serveHTTP2:     s.serveHTTP2,
+		closeIdleHTTP2: s.http2.CloseIdle,
+		open:           map[*Conn]struct{}{},
+		parked:         map[*Conn]struct{}{},
 	}
 }
 
 // respondInvalid responds to a request that could not be read.
 func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
-	conn, isHead := ConnOf(ctx), ctx.IsHead() // the handler may empty the header, see DropTrailers
+	conn := ConnOf(ctx)
+	isHead := ctx.IsHead() // the handler may clear the header, see DropTrailers
+
 	s.handle(ctx, unreadRequest(conn), err)
+
+	// Clear the header, or fasthttp would keep the memory of thousands of lines for later requests. It then no longer
+	// sees the method, so it must be told about HEAD.
 	ctx.Response.SkipBody = isHead
-	// fasthttp would keep the memory of thousands of lines for the next requests.
 	ctx.Request.Header = fasthttp.RequestHeader{}
-	if !conn.IsHTTP2() { // other streams of the connection are not affected
+
+	// With HTTP/2, an invalid request does not affect the other streams of its connection.
+	if !conn.IsHTTP2() {
 		ctx.SetConnectionClose()
 		conn.bodyUnread.Store(true)
 	}
 }
 
-// handle calls the handler. The pipeline handles the panics of its own steps; this catches the rest.
-func (s *Server) handle(ctx *fasthttp.RequestCtx, r Request, err error) {
-	if panics.Catch(&s.log, "", func() error { s.handler(ctx, r, err); return nil }) != nil {
+// handle calls the handler, and responds with 500 if it panics. The pipeline recovers from panics in its own steps;
+// this catches the rest.
+func (s *Server) handle(ctx *fasthttp.RequestCtx, req Request, err error) {
+	panicErr := panics.Catch(&s.log, "", func() error {
+		s.handler(ctx, req, err)
+		return nil
+	})
+	if panicErr != nil {
 		ctx.Response.Reset()
 		ctx.Response.SetStatusCode(fasthttp.StatusInternalServerError)
 		ctx.Response.Header.Set("Cache-Control", "no-store")
@@ -214,26 +269,33 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx, r Request, err error) {
 // limitReadAhead keeps fasthttp from reading more than the first byte of a large body before the handler runs.
 //
 // The body is withheld completely if it is larger than maxBytes, or if the header has too many lines, which would stay
-// in memory while a slow body arrives. For that, the request is handled as if it had "Expect: 100-continue".
+// in memory while a slow body arrives. To achieve that, limitReadAhead adds "Expect: 100-continue" to the request.
+// fasthttp then calls the ExpectHandler before it reads the body, and the ExpectHandler rejects the request.
 func limitReadAhead(h *fasthttp.RequestHeader, maxBytes int) fasthttp.RequestConfig {
 	size := h.ContentLength()
 	if hasTooManyLines(h) || size > max(MaxBufferedBody, maxBytes) {
 		h.Set(fasthttp.HeaderExpect, "100-continue")
 	}
+
 	if size <= MaxBufferedBody {
 		return fasthttp.RequestConfig{}
 	}
+
+	// fasthttp reads up to this size, and streams the rest. Zero would select the server's default.
 	return fasthttp.RequestConfig{MaxRequestBodySize: 1}
 }
 
 // IsBodyWithheld reports whether the server has not read the body, because it is too large for every route.
 func IsBodyWithheld(r *fasthttp.Request) bool {
+	const chunked = -1 // fasthttp's content length for a body of unknown length
+
 	size := r.Header.ContentLength()
-	return !r.IsBodyStream() && r.MayContinue() && (size > 0 || size == -1) // -1: the length is not known
+	hasBody := size > 0 || size == chunked
+	return !r.IsBodyStream() && r.MayContinue() && hasBody
 }
 
-// classifyReadError returns the problem for an error of fasthttp. The text of the error is not logged, because it
-// quotes the request, which may contain secrets. Only the error of a failed TLS handshake is logged.
+// classifyReadError returns the problem for an error that fasthttp had while reading a request. It drops the text of
+// the error, which quotes the request and so may contain secrets. Only TLS handshake errors keep their text for the log.
 func classifyReadError(err error) error {
 	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
@@ -241,9 +303,10 @@ func classifyReadError(err error) error {
 	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, untrusted)
 	}
-	var small *fasthttp.ErrSmallBuffer
+
+	var smallBuffer *fasthttp.ErrSmallBuffer
 	switch {
-	case errors.As(err, &small):
+	case errors.As(err, &smallBuffer):
 		return problem.HeadersTooLarge
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		return problem.BodyTooLarge
@@ -256,34 +319,37 @@ func classifyReadError(err error) error {
 // Addr returns the address of the first port.
 func (s *Server) Addr() string { return s.listener.ports[0].Addr().String() }
 
-// MainPort returns the number of the server's first port, on whichever port the connection has arrived.
+// MainPort returns the number of the server's first port, even if the connection arrived on the second.
 func (c *Conn) MainPort() int { return c.listener.mainPort }
 
-// IsOnMainPort reports whether the connection has arrived on the first port. A [Simulated] one has not.
+// IsOnMainPort reports whether the connection arrived on the first port. It returns false for a [Simulated] request.
 func (c *Conn) IsOnMainPort() bool {
 	socket := c.carrier().socket
 	return socket != nil && socket.LocalAddr().(*net.TCPAddr).Port == c.MainPort()
 }
 
-// Serve accepts connections until StopAccepting, or until a port fails.
+// Serve accepts connections. It returns nil after [Server.StopAccepting], and an error as soon as a port fails.
 func (s *Server) Serve() error {
 	defer close(s.stopped)
-	ended := make(chan error, len(s.listener.ports))
+
+	results := make(chan error, len(s.listener.ports))
 	for _, p := range s.listener.ports {
-		go func() { ended <- s.http.Serve(p) }() // ends when the port is closed
+		go func() { results <- s.http.Serve(p) }() // returns when the port is closed
 	}
+
 	for range s.listener.ports {
-		if err := <-ended; err != nil {
+		if err := <-results; err != nil {
 			return fmt.Errorf("cannot accept connections: %w", err)
 		}
 	}
 	return nil
 }
 
-// WatchDisconnects aborts requests whose clients have disconnected, until ctx ends.
+// WatchDisconnects cancels requests whose clients have disconnected. It blocks until ctx is done.
 func (s *Server) WatchDisconnects(ctx context.Context) {
 	for deadline.Sleep(ctx, disconnectCheckMin) {
 		now := time.Now()
+
 		s.listener.mu.Lock()
 		for conn := range s.listener.open {
 			conn.checkDisconnect(now)
@@ -292,27 +358,35 @@ func (s *Server) WatchDisconnects(ctx context.Context) {
 	}
 }
 
-// StopAccepting closes the ports. Clients that have just connected can still send a request, which
-// [Server.Shutdown] waits for.
+// StopAccepting closes the ports, and waits until Serve returns or ctx is done. Clients that have just connected can
+// still send a request, which [Server.Shutdown] waits for.
 func (s *Server) StopAccepting(ctx context.Context) {
 	s.listener.stopping.Store(true)
+
 	for _, p := range s.listener.ports {
 		ignoreNewClients(p.TCPListener)
-		_ = p.SetDeadline(time.Now().Add(handshakeTime)) // then Accept drains the backlog and closes the port
+
+		// When this deadline expires, Accept drains the backlog and closes the port.
+		_ = p.SetDeadline(time.Now().Add(handshakeTime))
 	}
+
 	select {
 	case <-s.stopped:
 	case <-ctx.Done():
 	}
 }
 
-// Shutdown closes idle connections and waits for requests in progress. When ctx ends, it aborts them.
+// Shutdown closes idle connections and waits for requests in progress. If ctx is done first, it aborts them.
 func (s *Server) Shutdown(ctx context.Context) {
 	s.listener.closeIdle()
 	s.http2.Drain()
-	if err := cmp.Or(s.http.ShutdownWithContext(ctx), s.waitForDelayed(ctx)); err != nil {
+
+	shutdownErr := s.http.ShutdownWithContext(ctx)
+	delayedErr := s.waitForDelayed(ctx)
+	if err := cmp.Or(shutdownErr, delayedErr); err != nil {
 		s.log.Warn().Err(err).Msg("drain timeout exceeded, aborting requests in progress")
 	}
+
 	s.listener.closeAll()
 }
 
@@ -320,7 +394,7 @@ func (s *Server) Shutdown(ctx context.Context) {
 // is sent with [Hijack]. fasthttp waits for neither.
 func (c *Conn) DelayShutdown() { c.delaysShutdown.Store(true) }
 
-// waitForDelayed waits for the connections of [Conn.DelayShutdown].
+// waitForDelayed waits until all connections on which [Conn.DelayShutdown] was called are closed, or until ctx is done.
 func (s *Server) waitForDelayed(ctx context.Context) error {
 	for s.listener.isShutdownDelayed() {
 		if !deadline.Sleep(ctx, shutdownCheckPause) {

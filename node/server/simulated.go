@@ -17,7 +17,7 @@ type Simulated struct {
 	IsTLS  bool
 }
 
-// Read reads the request as a server on this port does. It returns the arguments of [Options.Handler].
+// Read parses the request as a server on this port would. It returns the arguments for [Options.Handler].
 func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*fasthttp.RequestCtx, Request, error) {
 	ctx := &fasthttp.RequestCtx{}
 	conn := &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
@@ -26,16 +26,19 @@ func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*
 	} else {
 		ctx.Init2(conn, nil, true)
 	}
+
+	// Parse the header and the URI, as fasthttp's server does before it calls the handler.
 	h := &ctx.Request.Header
 	h.SetNoDefaultContentType(true)
 	err := h.Read(bufio.NewReaderSize(strings.NewReader(s.Header), maxHeaderBytes))
 	if err == nil {
-		err = new(fasthttp.URI).Parse(h.Host(), h.RequestURI()) // as the server of fasthttp does
+		err = new(fasthttp.URI).Parse(h.Host(), h.RequestURI())
 	}
 	if err != nil {
 		return ctx, unreadRequest(conn), classifyReadError(err)
 	}
+
 	h.Del(fasthttp.HeaderExpect) // otherwise the missing body would look withheld
-	r, err := readRequest(ctx, proxies)
-	return ctx, r, err
+	req, err := readRequest(ctx, proxies)
+	return ctx, req, err
 }

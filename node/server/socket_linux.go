@@ -19,11 +19,12 @@ func limitSendBuffers(port *net.TCPListener) {
 	control(port, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
 }
 
-// setAckTimeout makes the kernel drop the connection if the client receives nothing for this time. Without it, the
-// kernel stores the end of a response for minutes after the connection was closed.
+// setAckTimeout makes the kernel drop the connection if the client receives nothing for this long. Without it, the
+// kernel keeps the unsent rest of a response for minutes after the connection is closed.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
+	milliseconds := int(min(timeout.Milliseconds(), math.MaxInt32))
 	control(conn, func(fd int) {
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(min(timeout.Milliseconds(), math.MaxInt32)))
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, milliseconds)
 	})
 }
 
@@ -37,11 +38,15 @@ func receivedBytes(conn *net.TCPConn) (received uint64) {
 	return received
 }
 
-// progressOf also counts the packets behind a lost one (SACK). On a slow link with a long queue, the retransmission
-// needs seconds, and Bytes_acked does not advance meanwhile. See TestProgressOnLinkWithLongQueue.
+// progressOf estimates how many bytes the client has received.
+//
+// It also counts packets that arrived after a lost one, and were selectively acknowledged (SACK). On a slow link with a
+// long queue, the retransmission takes seconds, and Bytes_acked does not advance meanwhile. See
+// TestProgressOnLinkWithLongQueue.
 func progressOf(info *unix.TCPInfo) uint64 {
 	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
-	// Tiny packets must not count as full ones.
+
+	// Tiny packets must not count as full ones, so the estimate cannot exceed the bytes that are in flight.
 	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked
 	return info.Bytes_acked + min(behindLoss, unacked)
 }
@@ -50,7 +55,7 @@ func progressOf(info *unix.TCPInfo) uint64 {
 func hasUnsent(conn *net.TCPConn) (has bool) {
 	control(conn, func(fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-		// After a reset, the number stays.
+		// Notsent_bytes keeps its value after a reset, so check the state too.
 		has = err == nil && info.Notsent_bytes > 0 && info.State != unix.BPF_TCP_CLOSE
 	})
 	return has
@@ -61,9 +66,10 @@ func hasUnsent(conn *net.TCPConn) (has bool) {
 func peerClosed(conn *net.TCPConn) bool {
 	isClosed := true // control does not call the function for a closed socket
 	control(conn, func(fd int) {
-		// The first of the four bytes is tcpi_state.
+		// This reads only the first four bytes of struct tcp_info. The first byte is tcpi_state.
 		info, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-		isClosed = err == nil && info&0xff != unix.BPF_TCP_ESTABLISHED
+		state := info & 0xff
+		isClosed = err == nil && state != unix.BPF_TCP_ESTABLISHED
 	})
 	return isClosed
 }
@@ -72,16 +78,20 @@ func peerClosed(conn *net.TCPConn) bool {
 // find the port closed. Connections that the kernel has already accepted can still be taken, so that closing the port
 // resets none of them.
 func ignoreNewClients(port *net.TCPListener) {
-	const tcpFlags, flagSYN = 13, 2 // position in the TCP header, and the flag of packets that open a connection
+	const (
+		tcpFlags = 13 // offset of the flags in the TCP header
+		flagSYN  = 2  // marks packets that open a connection
+	)
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: tcpFlags},
 		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: flagSYN, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: 0},          // SYN: drop
-		{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)}, // others: keep
+		{Code: unix.BPF_RET | unix.BPF_K, K: 0},          // drop a SYN
+		{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)}, // keep other packets
 	}
+
 	control(port, func(fd int) {
-		_ = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-			&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
+		filter := &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+		_ = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter)
 	})
 }
 
@@ -97,6 +107,7 @@ func hasPendingConn(port *net.TCPListener) bool {
 	return pending > 0
 }
 
+// control calls use with the file descriptor of the socket. It does nothing if the socket is closed.
 func control(socket syscall.Conn, use func(fd int)) {
 	if raw, err := socket.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { use(int(fd)) })

@@ -139,7 +139,7 @@ func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
 		t.Fatalf("got %v and %v, want the body of a request that continues", err, ctx.Err())
 	}
 
-	endRead(conn)
+	interruptRead(conn)
 	defer conn.WatchWhileQueued()()
 	fmt.Fprint(client, "unread")
 	_ = client.Close()

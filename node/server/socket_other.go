@@ -16,7 +16,7 @@ func receivedBytes(*net.TCPConn) uint64 { return 0 }
 
 func hasUnsent(*net.TCPConn) bool { return false }
 
-// peerClosed returns false: on this system it is only noticed when the response is written.
+// peerClosed returns false. On this system, a disconnect is only noticed when the response is written.
 func peerClosed(*net.TCPConn) bool { return false }
 
 // On this system, a client that connects at the very moment when the port closes can lose its request.

@@ -11,25 +11,30 @@ const (
 	// maxRecordBatch is the maximum size of one batched write, in bytes. It is enough for all that an HTTP/2 connection
 	// sends at once.
 	maxRecordBatch = 96 << 10
+
 	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication
-	// tag. With a higher number, the last record of a write would not be sent.
+	// tag. With a higher number, the last record of a write would not be recognised, and would stay in the batch.
 	recordOverhead = 21
+
 	// maxAlert is an upper bound on the size of a TLS alert. An alert never begins a batch: after a failed write, no
-	// record follows it, and the buffer would be lost.
+	// record follows it, and the buffer would never return to the pool.
 	maxAlert = 512
 )
 
 // recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system
 // call for each record, which has at most 16 KiB.
 //
-// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. The third one sends all
-// three. So they are sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
+// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. Writing the third one
+// sends all three. So they are sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
 type recordBatcher struct {
 	net.Conn
 
-	expected atomic.Int64 // bytes of content that are still to come; 0 or less: records are sent at once
-	size     int          // bytes in batch
-	batch    *[]byte      // from recordBatches; nil: no record waits. crypto/tls never calls Write concurrently
+	// expected is how many bytes of content are still to come. While it is zero or less, records are sent at once.
+	expected atomic.Int64
+
+	// The fields below need no lock, because crypto/tls never calls Write concurrently.
+	size  int     // bytes in batch
+	batch *[]byte // a buffer from recordBatches, or nil if no record is waiting
 }
 
 //nolint:gochecknoglobals // a pool is shared by nature
@@ -38,20 +43,26 @@ var recordBatches = buffers.Pool{Size: maxRecordBatch, Max: 128} // 12 MiB
 // expect announces a write of n bytes to TLS.
 func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }
 
-// Write takes one record.
+// Write sends one TLS record, or adds it to the batch if more records are expected.
 func (r *recordBatcher) Write(record []byte) (int, error) {
-	isLast := r.expected.Add(-int64(max(len(record)-recordOverhead, 0))) <= 0
+	content := max(len(record)-recordOverhead, 0)
+	remaining := r.expected.Add(-int64(content))
+	isLast := remaining <= 0
+
 	if r.batch != nil && r.size+len(record) > maxRecordBatch {
 		if err := r.flush(); err != nil {
 			return 0, err
 		}
 	}
-	if r.batch == nil && !isLast && len(record) > maxAlert && len(record) <= maxRecordBatch {
-		r.batch = recordBatches.Get()
+
+	canStartBatch := !isLast && len(record) > maxAlert && len(record) <= maxRecordBatch
+	if r.batch == nil && canStartBatch {
+		r.batch = recordBatches.Get() // nil if all buffers are in use
 	}
 	if r.batch == nil {
 		return r.Conn.Write(record)
 	}
+
 	r.size += copy((*r.batch)[r.size:], record)
 	if isLast {
 		return len(record), r.flush()
@@ -59,8 +70,10 @@ func (r *recordBatcher) Write(record []byte) (int, error) {
 	return len(record), nil
 }
 
+// flush sends the batch, and returns its buffer to the pool.
 func (r *recordBatcher) flush() error {
 	_, err := r.Conn.Write((*r.batch)[:r.size])
+
 	recordBatches.Put(r.batch)
 	r.batch = nil
 	r.size = 0

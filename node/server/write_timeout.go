@@ -21,11 +21,15 @@ type timedSocket struct {
 	tcp      *net.TCPConn
 	openedAt time.Time
 	timeout  time.Duration
-	progress func(*net.TCPConn) uint64 // see receivedBytes
+	progress func(*net.TCPConn) uint64 // receivedBytes, except in tests
 
-	deadline      atomic.Int64 // write deadline, in nanoseconds after openedAt; 0: it was not set by setTimeout
-	isInterrupted atomic.Bool  // by SetDeadline or by the timeout
-	waitLength    atomic.Int64 // nanoseconds from the last call of setTimeout to its deadline
+	// deadline is the write deadline that setTimeout has set, in nanoseconds after openedAt. It is zero if the current
+	// deadline comes from elsewhere, and so must not be extended.
+	deadline atomic.Int64
+	// isInterrupted makes further writes fail. It is set by a SetDeadline in the past, or when the credit runs out.
+	isInterrupted atomic.Bool
+	// waitLength is the argument of the last setTimeout, in nanoseconds.
+	waitLength atomic.Int64
 
 	// Only the goroutine that writes uses these fields.
 	credit   minrate.Credit
@@ -47,14 +51,17 @@ func (s *timedSocket) SetWriteDeadline(t time.Time) error {
 }
 
 // renewTimeout is called before each write. Moving a deadline costs CPU time, so it only does that if less than the
-// timeout is left.
+// timeout is left, and then adds a margin of one sixteenth.
 //
 // Example: the timeout is 5 s. The deadline moves to 5.3 s from now, and the writes of the next 0.3 s leave it there.
 func (s *timedSocket) renewTimeout() error {
-	if time.Duration(s.deadline.Load())-time.Since(s.openedAt) >= s.timeout && !s.isInterrupted.Load() {
+	timeLeft := time.Duration(s.deadline.Load()) - time.Since(s.openedAt)
+	if timeLeft >= s.timeout && !s.isInterrupted.Load() {
 		return nil
 	}
-	return s.setTimeout(s.timeout + s.timeout/16)
+
+	margin := s.timeout / 16
+	return s.setTimeout(s.timeout + margin)
 }
 
 // setTimeout sets the write deadline to timeout from now.
@@ -63,13 +70,15 @@ func (s *timedSocket) setTimeout(timeout time.Duration) error {
 	s.deadline.Store(int64(deadline.Sub(s.openedAt)))
 	s.waitLength.Store(int64(timeout))
 	err := s.Conn.SetWriteDeadline(deadline)
-	if s.isInterrupted.Load() { // checked after the deadline was set, because SetDeadline can run at the same time
+
+	// Check this last, because the line above may have overwritten the deadline of a concurrent SetDeadline.
+	if s.isInterrupted.Load() {
 		return os.ErrDeadlineExceeded
 	}
 	return err
 }
 
-// Write waits as long as the client makes progress.
+// Write implements [net.Conn]. It blocks as long as the client makes progress.
 func (s *timedSocket) Write(b []byte) (written int, err error) {
 	for {
 		n, err := s.Conn.Write(b[written:])
@@ -87,18 +96,20 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 	if err != nil {
 		return err
 	}
+
 	_ = s.renewTimeout() // if the connection is closed, the write fails too
 	for {
-		if err := raw.Write(try); err == nil || !s.extendTimeout(err) {
+		err := raw.Write(try)
+		if err == nil || !s.extendTimeout(err) {
 			return err
 		}
 	}
 }
 
-// extendTimeout reports whether a write that has failed can continue.
+// extendTimeout reports whether a write that failed with err can continue. If so, it has moved the deadline.
 //
-// Example: the timeout is 5 s, and passes for the first time. The client has received 40 KiB, so the write can wait for
-// 12.5 s more.
+// Example: the timeout is 5 s, and expires for the first time. The client has received 40 KiB, so the write can wait
+// for 12.5 s more.
 func (s *timedSocket) extendTimeout(err error) bool {
 	if !isTimeout(err) || s.deadline.Load() == 0 {
 		return false
