@@ -9,4 +9,56 @@
 //   - It parses each request once, see [Request], and rejects ambiguous ones (request smuggling).
 //   - A graceful shutdown also serves clients that are just connecting, if they complete their TCP handshake within
 //     handshakeTime.
+//
+// # Assumptions about fasthttp
+//
+// fasthttp has no API for several of these features, so the package steers it through side effects. That relies on the
+// behavior below, most of which fasthttp does not document. Check this list when you upgrade fasthttp. The named tests
+// fail if an assumption no longer holds. Some of them start a whole node, and are in other packages.
+//
+// Connections:
+//
+//   - If Read returns io.EOF before a request begins, fasthttp sends nothing, frees its buffers and calls Close. The
+//     same connection can then be passed to ServeConn again. This is how an idle connection gives up its memory, and
+//     how an HTTP/2 connection gets to package h2: [Conn.Read] returns a false io.EOF, and [Conn.Close] leaves the
+//     socket open. Tests: TestIdleConnectionsAreParked, TestShutdownAnswersLateHTTP2Connection.
+//   - fasthttp reports StateIdle before it sets the read deadline for the idle timeout. That is how
+//     [Conn.SetReadDeadline] recognizes this deadline, and can shorten it to park the connection.
+//     Test: TestIdleConnectionsAreParked.
+//   - Between StateIdle and StateActive, fasthttp calls Read only if it has not buffered the next request. So a missing
+//     Read reveals a pipelined request, whose previous response may be unsent, and [Conn.SendInterim] must not write.
+//     Test: TestInterimResponsesAreNotSentInsideOthers.
+//   - Before StateIdle, fasthttp skips the body that the handler has not read. So Close need not linger on an idle
+//     connection. Test: TestUnreadBodyIsSkipped.
+//   - fasthttp takes any connection with the methods Handshake and ConnectionState for TLS. That lets Conn wrap the
+//     tls.Conn, see tlsConn. Test: TestFasthttpRecognizesTLS.
+//   - If fasthttp cannot send the response header, it calls Close and never the hijack handler. So [Conn.Close] tells
+//     the caller of [Hijack] to release its resources. Test: TestHijackIsAbandonedIfTheHeaderCannotBeSent.
+//   - Serve returns nil if Accept returns io.EOF. That is how a port stops once its backlog is drained.
+//     Test: TestStopClosesParkedConnections.
+//
+// Requests:
+//
+//   - fasthttp looks for "Expect: 100-continue" after the HeaderReceived hook. If the ExpectHandler then returns a
+//     status other than 100, fasthttp sends the response as it is, and does not read the body. The hook has no way to
+//     reject a request, so limitReadAhead forges that header. Tests: TestBodyTooLarge and TestExpectContinue.
+//   - With StreamRequestBody, a request's MaxRequestBodySize is not a limit, but how much fasthttp reads before it
+//     calls the handler. limitReadAhead sets it to 1, so that the handler need not wait for a large body.
+//     Test: TestHandlerRunsAfterTheFirstByteOfALargeBody.
+//   - RawHeaders returns the header exactly as it was received. [Validate] needs that to find the ambiguities that
+//     fasthttp's parser hides. Test: TestAmbiguousRequestsAreRejected.
+//   - While a trailer section is incomplete, fasthttp truncates the slice of trailer keys before each Read, but keeps
+//     its capacity. hasParsedTrailers checks the capacity, to reject a request at its first trailer line. fasthttp
+//     reuses the slice for later requests, so [DropTrailers] must drop it. Tests: TestTrailersAreRejectedAtTheFirstLine
+//     and TestTrailersOfOneRequestDoNotRejectAnother.
+//   - If a read times out in the middle of a request, the error is a net.Error or has "timeout" in its text. That is
+//     all that classifyReadError has for telling a 408 from a 400. Test: TestSlowRequestsTimeOut.
+//
+// Responses:
+//
+//   - After the handler, fasthttp sets SkipBody for a HEAD request, but never clears it. So the request header can be
+//     dropped to free its memory, method included, if SkipBody is set first.
+//     Test: TestResponseToInvalidHeadRequestHasNoBody.
+//   - Once the header is flushed, fasthttp passes a body stream of known length to [Conn.ReadFrom]. Otherwise, the
+//     parts of a slow body would wait in the write buffer. Test: TestBodyOfKnownLengthIsNotHeldBack.
 package server
