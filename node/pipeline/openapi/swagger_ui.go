@@ -7,9 +7,11 @@ import (
 	"github.com/swaggest/swgui/v5/static"
 )
 
-// Policy returns the Content-Security-Policy of a page that may also send requests to the hosts of a route. Swagger UI
-// needs inline styles. Scripts must come from the gateway, but images must not: with one in a description, an upstream
-// could send any GET request with the cookies of the reader.
+// Policy returns the Content-Security-Policy for the Swagger UI page. It also lets the page send requests to hosts,
+// which are the hosts of a route.
+//
+// Swagger UI needs inline styles. Scripts must come from the gateway, but images must not: with an image in a
+// description, an upstream could send any GET request with the reader's cookies.
 func Policy(hosts []string) string {
 	connect := "connect-src 'self'"
 	for _, host := range hosts {
@@ -17,6 +19,7 @@ func Policy(hosts []string) string {
 			connect += " " + host + ":*"
 		}
 	}
+
 	return "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data: blob:; media-src 'none'; " +
 		"object-src 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " + connect
 }
@@ -27,10 +30,12 @@ var index []byte
 //go:embed init.js
 var initScript []byte
 
-// Asset is one file of the page.
+// Asset is one file of the Swagger UI page.
 type Asset struct {
-	Path, ContentType, Encoding string
-	Body                        []byte
+	Path        string // the path under which the gateway serves the file
+	ContentType string
+	Encoding    string // the Content-Encoding of Body, or empty if it is not compressed
+	Body        []byte
 }
 
 // Assets returns all files of the Swagger UI page, which needs no others and no inline scripts. The library contains
@@ -41,11 +46,14 @@ func Assets() []Asset {
 		js   = "text/javascript; charset=utf-8"
 		css  = "text/css; charset=utf-8"
 	)
+	bundle := readAsset("swagger-ui-bundle.js.gz")
+	styles := readAsset("swagger-ui.css.gz")
+
 	return []Asset{
 		{Path: "/docs", ContentType: html, Body: index},
 		{Path: "/docs/init.js", ContentType: js, Body: initScript},
-		{Path: "/docs/swagger-ui-bundle.js", ContentType: js, Encoding: "gzip", Body: readAsset("swagger-ui-bundle.js.gz")},
-		{Path: "/docs/swagger-ui.css", ContentType: css, Encoding: "gzip", Body: readAsset("swagger-ui.css.gz")},
+		{Path: "/docs/swagger-ui-bundle.js", ContentType: js, Encoding: "gzip", Body: bundle},
+		{Path: "/docs/swagger-ui.css", ContentType: css, Encoding: "gzip", Body: styles},
 	}
 }
 

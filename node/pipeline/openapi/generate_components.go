@@ -15,18 +15,22 @@ type errorResponse struct {
 	codes  []string
 }
 
-// errorResponses returns the statuses with which the gateway itself rejects requests.
+// errorResponses returns one entry for each status with which the gateway itself rejects requests.
 func errorResponses() []errorResponse {
 	var all []errorResponse
 	for _, p := range problem.All() {
 		if p == problem.ClientClosedRequest {
 			continue // only in logs and metrics
 		}
+
+		// Problems with the same status are next to each other.
 		if len(all) == 0 || all[len(all)-1].status != p.Status {
 			all = append(all, errorResponse{status: p.Status})
 		}
+
 		last := &all[len(all)-1]
-		last.titles, last.codes = append(last.titles, p.Title), append(last.codes, p.Code)
+		last.titles = append(last.titles, p.Title)
+		last.codes = append(last.codes, p.Code)
 	}
 	return all
 }
@@ -49,7 +53,8 @@ func ref(kind, name string) map[string]string {
 	return map[string]string{"$ref": "#/components/" + kind + "/" + name}
 }
 
-// responseName names the component of a status. Routes with rate limits have their own, with more headers.
+// responseName returns the name of the response component for a status. Routes with rate limits have separate
+// components, because their responses have more headers.
 func responseName(status int, limited bool) string {
 	if limited {
 		return "Limited" + strconv.Itoa(status)
@@ -57,28 +62,32 @@ func responseName(status int, limited bool) string {
 	return "Problem" + strconv.Itoa(status)
 }
 
+// response returns the component for the status. Its body is a Problem with only this status and these codes.
 func (e errorResponse) response(limited bool) response {
+	allowedValues := map[string]any{
+		"properties": map[string]any{
+			"status": map[string]any{"enum": []int{e.status}},
+			"code":   map[string]any{"enum": e.codes},
+		},
+	}
+	schema := map[string]any{"allOf": []any{ref("schemas", "Problem"), allowedValues}}
+
 	return response{
 		Description: strings.Join(e.titles, " "),
 		Headers:     headerRefs(limited, e.headers()...),
-		Content: map[string]content{
-			problem.ContentType: {Schema: map[string]any{"allOf": []any{
-				ref("schemas", "Problem"),
-				map[string]any{"properties": map[string]any{
-					"status": map[string]any{"enum": []int{e.status}},
-					"code":   map[string]any{"enum": e.codes},
-				}},
-			}}},
-		},
+		Content:     map[string]content{problem.ContentType: {Schema: schema}},
 	}
 }
 
-// headerRefs refers to the headers of a response: X-Request-ID, the given extra headers, and the rate limit headers.
-func headerRefs(limited bool, more ...string) map[string]any {
-	names := append(more, "X-Request-ID")
+// headerRefs returns references to the headers of a response: X-Request-ID, the extra headers and, if the route has
+// rate limits, the rate limit headers.
+func headerRefs(limited bool, extra ...string) map[string]any {
+	names := append(extra, "X-Request-ID")
 	if limited {
-		names = append(names, "RateLimit", "RateLimit-Policy", "X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset")
+		names = append(names, "RateLimit", "RateLimit-Policy",
+			"X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset")
 	}
+
 	refs := map[string]any{}
 	for _, name := range names {
 		refs[name] = ref("headers", name)
@@ -86,37 +95,25 @@ func headerRefs(limited bool, more ...string) map[string]any {
 	return refs
 }
 
-// keySchemes returns the security schemes for API keys. Of several headers, clients only need the first.
-func keySchemes(c auth.KeyAuth) map[string]map[string]string {
-	schemes := map[string]map[string]string{}
-	if len(c.Headers) > 0 {
-		schemes["apiKey"] = map[string]string{"type": "apiKey", "in": "header", "name": c.Headers[0]}
-	}
-	if c.Query != "" {
-		schemes["apiKeyInQuery"] = map[string]string{"type": "apiKey", "in": "query", "name": c.Query}
-	}
-	if c.Basic {
-		schemes["basic"] = map[string]string{"type": "http", "scheme": "basic"}
-	}
-	return schemes
-}
-
 // newComponents returns the parts that many operations refer to. Describing them once keeps the document small.
 func newComponents(keyAuth auth.KeyAuth) components {
-	c := components{
-		SecuritySchemes: keySchemes(keyAuth),
-		Schemas:         map[string]any{"Problem": problemSchema()},
-		Headers:         headerComponents(),
-		Responses:       map[string]response{},
-	}
-	c.SecuritySchemes["bearer"] = map[string]string{"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}
+	schemes := keySchemes(keyAuth)
+	schemes["bearer"] = map[string]string{"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}
+
+	responses := map[string]response{}
 	for _, limited := range []bool{false, true} {
 		for _, e := range errorResponses() {
-			c.Responses[responseName(e.status, limited)] = e.response(limited)
+			responses[responseName(e.status, limited)] = e.response(limited)
 		}
-		c.Responses[upstreamResponseName(limited)] = upstreamResponse(limited)
+		responses[upstreamResponseName(limited)] = upstreamResponse(limited)
 	}
-	return c
+
+	return components{
+		SecuritySchemes: schemes,
+		Schemas:         map[string]any{"Problem": problemSchema()},
+		Headers:         headerComponents(),
+		Responses:       responses,
+	}
 }
 
 func upstreamResponseName(limited bool) string {
@@ -149,19 +146,27 @@ func problemSchema() map[string]any {
 	}
 }
 
+// headerComponents describes the response headers that the gateway sets.
 func headerComponents() map[string]any {
 	header := func(kind, description string, required bool) map[string]any {
 		return map[string]any{"description": description, "required": required, "schema": map[string]any{"type": kind}}
 	}
+	required := func(kind, description string) map[string]any { return header(kind, description, true) }
+	optional := func(kind, description string) map[string]any { return header(kind, description, false) }
+
 	return map[string]any{
-		"X-Request-ID":          header("string", "The ID that the client sent if it is valid, otherwise a new one", true),
-		"WWW-Authenticate":      header("string", "How to authenticate (RFC 6750); missing if the client address is not allowed", false),
-		"Allow":                 header("string", "The allowed methods", true),
-		"Retry-After":           header("integer", "Seconds until the request may succeed", false),
-		"RateLimit":             header("string", `"NAME";r=REMAINING;t=SECONDS, of the bucket nearest to its limit`, false),
-		"RateLimit-Policy":      header("string", `"NAME";q=BURST;w=SECONDS`, false),
-		"X-RateLimit-Limit":     header("integer", "Requests that the bucket holds", false),
-		"X-RateLimit-Remaining": header("integer", "Requests left in the bucket", false),
-		"X-RateLimit-Reset":     header("integer", "Seconds until the bucket is full, or until it allows the next request if it is empty", false),
+		"X-Request-ID": required("string", "The ID that the client sent if it is valid, otherwise a new one"),
+		"Allow":        required("string", "The allowed methods"),
+		"Retry-After":  optional("integer", "Seconds until the request may succeed"),
+		"WWW-Authenticate": optional("string",
+			"How to authenticate (RFC 6750); missing if the client address is not allowed"),
+
+		"RateLimit":        optional("string", `"NAME";r=REMAINING;t=SECONDS, of the bucket nearest to its limit`),
+		"RateLimit-Policy": optional("string", `"NAME";q=BURST;w=SECONDS`),
+
+		"X-RateLimit-Limit":     optional("integer", "Requests that the bucket holds"),
+		"X-RateLimit-Remaining": optional("integer", "Requests left in the bucket"),
+		"X-RateLimit-Reset": optional("integer",
+			"Seconds until the bucket is full, or until it allows the next request if it is empty"),
 	}
 }
