@@ -15,14 +15,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-var errEncodedBody = problem.EncodedBody.Because("a middleware reads the body, and the request has a Content-Encoding")
+var errEncodedBody = problem.EncodedBody.Because(
+	"a middleware reads the body, and the request has a Content-Encoding")
 
 // clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and
 // then completely, so that it can be forwarded unchanged.
 type clientBody struct {
 	call   *Call
 	data   []byte
-	pos    int // in data
+	pos    int // where the next Read continues in data
 	isRead bool
 	err    error
 }
@@ -35,13 +36,14 @@ func (b *clientBody) Read(p []byte) (int, error) {
 	if b.pos == len(b.data) {
 		return 0, io.EOF
 	}
+
 	n := copy(p, b.data[b.pos:])
 	b.pos += n
 	return n, nil
 }
 
-// WriteTo implements [io.WriterTo], which c.Body uses. It begins at the start, even if a middleware has read a part
-// before. Otherwise, a signature could cover only the rest.
+// WriteTo implements [io.WriterTo], which c.Body uses. It always writes the whole body, even if a middleware has read a
+// part before. Otherwise, a signature check could cover only the rest.
 func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	if err := b.readOnce(); err != nil {
 		return 0, err
@@ -50,65 +52,81 @@ func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
+// readOnce reads the whole body on its first call. Later calls return the same result.
 func (b *clientBody) readOnce() error {
 	if !b.isRead {
-		b.isRead, b.err = true, b.call.whileRunning(b.readAll)
+		b.err = b.call.whileRunning(b.readAll)
+		b.isRead = true
 	}
 	return b.err
 }
 
-// readAll refuses an encoded body: Fiber would decompress it, and a small one could fill the memory.
+// readAll reads the body into b.data. It rejects an encoded body: Fiber would decompress it, and a small one could fill
+// the memory.
 func (b *clientBody) readAll() (err error) {
-	h := &b.call.ctx.Request.Header
+	h := &b.call.view.Request.Header
 	if isEncoded(h) {
 		return errEncodedBody
 	}
-	if b.call.req.HTTP.Request.IsBodyStream() {
-		defer b.call.timeLimit.pause()()
-		b.data, err = b.call.req.Gateway.ReadBody(strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded"))
+	if !b.call.req.HTTP.Request.IsBodyStream() {
+		return nil // copyRequest has already filled b.data
 	}
+
+	// The time of an upload does not count toward the timeout.
+	resume := b.call.timeLimit.pause()
+	defer resume()
+
+	isForm := strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded")
+	b.data, err = b.call.req.Gateway.ReadBody(isForm)
 	return err
 }
 
-// readError returns why the middleware has seen something other than the body, or nil.
+// readError returns an error if a middleware has asked for the body, but did not get it.
 func (b *clientBody) readError() error {
-	// For an encoding that it does not know, c.Body reads nothing. It sets one of these statuses, and returns the text
-	// of an error.
-	status := b.call.ctx.Response.StatusCode()
-	if (status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented) && isEncoded(&b.call.ctx.Request.Header) {
+	// For an encoding that Fiber does not know, c.Body reads nothing. It sets one of these statuses, and returns the
+	// text of an error as the body.
+	status := b.call.view.Response.StatusCode()
+	hasFiberFailed := status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented
+	if hasFiberFailed && isEncoded(&b.call.view.Request.Header) {
 		return errEncodedBody
 	}
 	return b.err
 }
 
+// isEncoded reports whether the request has a Content-Encoding other than identity, or several.
 func isEncoded(h *fasthttp.RequestHeader) bool {
 	lines := h.PeekAll(fasthttp.HeaderContentEncoding)
-	return len(lines) > 1 || (len(lines) == 1 && len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity")))
+	if len(lines) != 1 {
+		return len(lines) > 1
+	}
+	return len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
 }
 
 // errIncompleteResponse hides the cause from handlers, because some store the text and send it to later clients.
 var errIncompleteResponse = errors.New("the gateway could not read the whole response")
 
-// upstreamBody is a streamed response as middleware sees it. What it reads stays in memory, so that is limited. The
-// rest flows to the client.
+// upstreamBody is a streamed response body as middleware sees it. Whatever a middleware reads stays in memory, so it
+// counts toward the memory limit. The rest is streamed to the client.
 type upstreamBody struct {
-	mu      sync.Mutex // held while the upstream sends
-	source  io.ReadCloser
-	reserve func(bytes int) error // nil: the middleware has returned
-	err     error
+	mu      sync.Mutex            // also held while Read waits for the upstream
+	source  io.ReadCloser         // nil after Close
+	reserve func(bytes int) error // reserves memory for a Read; nil once the middleware has returned
+	err     error                 // why the middleware could not read the whole body
 }
 
 // Read implements [io.Reader].
 func (b *upstreamBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.source == nil {
 		return 0, errRequestEnded
 	}
 	n, err := b.source.Read(p)
+
+	// If a read fails, fasthttp makes the text of the error the body. Remember the failure, so that the client does not
+	// get that text with the upstream's status.
 	if b.reserve != nil && b.err == nil {
-		// After an error, fasthttp makes its text the body. The client must not get that with the status of
-		// the upstream.
 		switch {
 		case err == nil, errors.Is(err, io.EOF):
 			b.err = b.reserve(n)
@@ -118,10 +136,20 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 			b.err = fmt.Errorf("%w: %w", problem.UpstreamFailed, err)
 		}
 	}
+
 	if b.err != nil {
 		return 0, errIncompleteResponse
 	}
 	return n, err
+}
+
+// unwrap stops memory accounting and returns the underlying stream. It is called once the middleware has returned.
+func (b *upstreamBody) unwrap() io.ReadCloser {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.reserve = nil
+	return b.source
 }
 
 // Close implements [io.Closer].
@@ -131,21 +159,14 @@ func (b *upstreamBody) Close() error {
 	if b.source == nil {
 		return nil
 	}
+
 	source := b.source
 	b.source = nil
 	return source.Close()
 }
 
-// flow ends the limit after the middleware. It returns the body itself.
-func (b *upstreamBody) flow() io.ReadCloser {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.reserve = nil
-	return b.source
-}
-
-// handlerStream is a response body that a middleware has set. It is read and closed after the handler has returned,
-// where a panic would end the process.
+// handlerStream is a response body that a middleware has set. It catches panics, because it is read and closed after
+// the handler has returned, where a panic would crash the process.
 type handlerStream struct {
 	call   *Call
 	source io.Reader
@@ -157,6 +178,8 @@ func (s handlerStream) Read(p []byte) (n int, err error) {
 		n, err = s.source.Read(p)
 		return err
 	})
+
+	// If the stream writer has panicked, io.EOF would make the truncated body look complete.
 	if err != nil && s.call.hasWriterPanicked.Load() {
 		return n, panics.ErrPanic
 	}
@@ -165,5 +188,5 @@ func (s handlerStream) Read(p []byte) (n int, err error) {
 
 // Close implements [io.Closer].
 func (s handlerStream) Close() error {
-	return s.call.catchPanic(s.call.ctx.Response.CloseBodyStream)
+	return s.call.catchPanic(s.call.view.Response.CloseBodyStream)
 }

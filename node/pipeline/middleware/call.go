@@ -27,16 +27,16 @@ import (
 type Request struct {
 	server.Request
 
-	HTTP            *fasthttp.RequestCtx // a small body is complete, a large one is a stream
+	HTTP            *fasthttp.RequestCtx // the real request; a small body is complete, a large one is a stream
 	Context         context.Context
-	Cancel          context.CancelFunc // ends Context; it can be called after the request has ended
+	Cancel          context.CancelFunc // cancels Context; it may be called after the request has finished
 	Timeout         time.Duration      // for the middleware and the upstream together
 	ID              string
 	RouteName       string
 	Params          router.Params
 	Span            telemetry.Span
 	Principal       auth.Principal
-	IdentityHeaders []string // the gateway sets these, so the client's are hidden
+	IdentityHeaders []string // the gateway sets these headers, so middleware does not see the client's values
 	HasCache        bool     // the route has a cache, which shares response bodies and needs [Handoff.Changes]
 	Gateway         Gateway
 }
@@ -45,63 +45,66 @@ type Request struct {
 type Gateway interface {
 	// ReadBody reads a streamed request body completely, and reserves the memory that Fiber needs for it.
 	ReadBody(isForm bool) ([]byte, error)
-	// StopBody interrupts a read of the request body. It is called while other methods run.
+	// StopBody interrupts a read of the request body. It may be called concurrently with the other methods.
 	StopBody()
-	// ReserveResponse accounts for bytes of the response that a handler reads.
+	// ReserveResponse reserves memory for bytes of the response that a handler has read.
 	ReserveResponse(bytes int) error
-	// Next runs the steps after the middleware. Only the deadline of ctx counts: a handler cancels its context when
-	// it returns, but the response may be a stream.
+	// Next runs the steps after the middleware. It uses the deadline of ctx but ignores its cancellation, because a
+	// handler cancels its context when it returns, and the response may still be streaming then.
 	Next(ctx context.Context, h *Handoff) error
 }
 
 // Handoff is a request that has passed the middleware. Its header and body in [Request.HTTP] have been updated.
 type Handoff struct {
-	Identity *Identity // nil: no middleware has named a user
+	// Identity is the user that a middleware has set, or nil.
+	Identity *Identity
 	// Changes describes the request headers that middleware has added, changed or removed. It belongs in the cache key.
 	Changes string
-	// Deadline is the end of [Request.Timeout]. Next postpones it by the time in queues.
+	// Deadline is when [Request.Timeout] expires. Next postpones it by the time that the request waits in queues.
 	Deadline time.Time
-	// Response is the response that Next fills in. Handlers see a copy, which must get the trailers of a streamed body.
-	Response, Copy *fasthttp.Response
+	// Response is the response that Next fills in.
+	Response *fasthttp.Response
+	// Copy is the copy of Response that handlers see. It must get the trailers of a streamed body.
+	Copy *fasthttp.Response
 }
 
 // Call is a request on its way through a [Chain].
 //
-// Middleware ends with its request. But a handler can keep its fiber.Ctx, as Fiber's sse and timeout do. So it gets a
-// RequestCtx that is never used again, and reaches the gateway only through [Call.whileRunning].
+// A handler should not outlive its request, but it can keep its fiber.Ctx, as Fiber's sse and timeout middleware do. So
+// it gets a RequestCtx that is never reused, and it reaches the gateway only through [Call.whileRunning].
 type Call struct {
-	// AuthFailure is 401 or 403 if a middleware has rejected the request with this status before it was
-	// forwarded, else 0.
+	// AuthFailure is 401 or 403 if a middleware has rejected the request with this status before it was forwarded.
+	// Otherwise it is zero.
 	AuthFailure int
 
 	registry  *Registry
 	req       Request
-	ctx       *fasthttp.RequestCtx // request and response as the middleware sees them
-	uri       fasthttp.URI         // before the middleware
+	view      *fasthttp.RequestCtx // the request and the response as the middleware sees them
+	uri       fasthttp.URI         // the URI before any middleware ran
 	timeLimit *timeLimit
 
 	requestBody  clientBody
 	response     fasthttp.Response // see [Handoff.Response]
 	responseBody upstreamBody
-	headers      []field // response headers set before c.Next
+	headers      []field // response headers that middleware has set before c.Next
 
-	mu       sync.Mutex
-	progress progress
-	hasEnded bool // the chain has returned
+	mu          sync.Mutex // held by whileRunning
+	progress    progress
+	hasReturned bool // the chain has returned
 
 	err               error                 // the result of the chain
-	failure           atomic.Pointer[Error] // the last new error, with the middleware that has returned it
-	inner             atomic.Int64          // the duration of the last c.Next
-	hasWriterPanicked atomic.Bool
+	failure           atomic.Pointer[Error] // the latest new error, with the middleware that returned it
+	nextDuration      atomic.Int64          // how long the latest c.Next took, in nanoseconds
+	hasWriterPanicked atomic.Bool           // the function passed to SendStreamWriter has panicked
 }
 
-// progress is how far a request has come behind the last middleware.
+// progress says what has happened to a request after the last middleware.
 type progress uint8
 
 const (
-	notForwarded progress = iota
-	forwardFailed
-	forwarded // response has the result
+	notForwarded  progress = iota // the last middleware has not called c.Next
+	forwardFailed                 // c.Next has failed, or is still running
+	forwarded                     // Call.response holds the result
 )
 
 type callKey struct{}
@@ -111,43 +114,55 @@ func callOf(c fiber.Ctx) *Call {
 	return c.RequestCtx().UserValue(callKey{}).(*Call)
 }
 
-// Run takes a request through the chain, and writes the response to [Request.HTTP] unless it returns an error. That is
-// an [*Error], an error of the [Gateway], or a timeout. Call [Call.Release] when the response has been sent.
+// Run takes a request through the chain, and writes the response to [Request.HTTP] unless it returns an error. The
+// error is an [*Error], an error from the [Gateway], or a timeout.
+//
+// The Call is never nil. The caller must call [Call.Release] after the response is sent.
 func (chain *Chain) Run(req Request) (*Call, error) {
 	call := &Call{
 		registry:  chain.registry,
 		req:       req,
-		ctx:       new(fasthttp.RequestCtx),
+		view:      new(fasthttp.RequestCtx),
 		timeLimit: newTimeLimit(req.Timeout, req.Cancel),
 	}
 	call.copyRequest()
-	err := call.catchPanic(func() error { chain.handler(call.ctx); return nil })
-	if call.isAbandoned() { // the handler may be waiting for the client or the upstream, and holds the lock
+
+	err := call.catchPanic(func() error {
+		chain.handler(call.view)
+		return nil
+	})
+
+	// An abandoned handler may hold the lock while it waits for the client or the upstream. Interrupt it.
+	if call.isAbandoned() {
 		req.Cancel()
 		req.Gateway.StopBody()
 	}
+
 	call.mu.Lock()
-	call.hasEnded = true
+	call.hasReturned = true
 	call.timeLimit.timer.Stop()
 	call.mu.Unlock()
+
 	if err == nil {
-		err = call.catchPanic(call.respond) // it calls methods of the errors and streams of the middleware
+		// respond can panic too, because it calls methods of the middleware's errors and streams.
+		err = call.catchPanic(call.respond)
 	}
 	if err != nil {
-		_ = call.responseBody.Close() // before the request is settled, because its cost can be in that body
+		// Close the body before the request is settled, because the request's cost can be in that body.
+		_ = call.responseBody.Close()
 	}
 	return call, err
 }
 
-// copyRequest writes the request as the middleware sees it.
+// copyRequest fills call.view from the real request.
 func (call *Call) copyRequest() {
 	req := &call.req
-	call.ctx.Init2(newClientConn(req.HTTP.Conn(), req.Client.Scheme), nil, false)
-	call.ctx.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.Client.IP, 0)))
-	call.ctx.SetUserValue(callKey{}, call)
+	call.view.Init2(newClientConn(req.HTTP.Conn(), req.Client.Scheme), nil, false)
+	call.view.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.Client.IP, 0)))
+	call.view.SetUserValue(callKey{}, call)
 
 	from := &req.HTTP.Request
-	to := &call.ctx.Request
+	to := &call.view.Request
 	req.writeHeader(&to.Header)
 	req.writeURI(&call.uri)
 	to.SetURI(&call.uri)
@@ -156,7 +171,10 @@ func (call *Call) copyRequest() {
 	if !from.IsBodyStream() {
 		call.requestBody.data = bytes.Clone(from.Body()) // the next request on the connection uses the same memory
 	}
-	if size := len(call.requestBody.data); from.IsBodyStream() || (size > 0 && isEncoded(&to.Header)) {
+
+	// An encoded body is presented as a stream even if it is small, so that clientBody can reject a read.
+	size := len(call.requestBody.data)
+	if from.IsBodyStream() || (size > 0 && isEncoded(&to.Header)) {
 		to.SetBodyStream(&call.requestBody, from.Header.ContentLength())
 	} else if size > 0 {
 		to.SetBodyRaw(call.requestBody.data)
@@ -166,31 +184,36 @@ func (call *Call) copyRequest() {
 
 var errRequestEnded = errors.New("the request has ended")
 
-// whileRunning calls f unless the chain has returned. The request does not end while f runs.
+// whileRunning calls f, and keeps [Chain.Run] from returning meanwhile. If the chain has already returned, it returns
+// errRequestEnded instead.
 func (call *Call) whileRunning(f func() error) error {
 	call.mu.Lock()
 	defer call.mu.Unlock()
-	if call.hasEnded {
+
+	if call.hasReturned {
 		return errRequestEnded
 	}
 	return f()
 }
 
 // isAbandoned reports whether Fiber's timeout middleware has given up on a handler that still runs.
-func (call *Call) isAbandoned() bool { return call.ctx.LastTimeoutErrorResponse() != nil }
+func (call *Call) isAbandoned() bool { return call.view.LastTimeoutErrorResponse() != nil }
 
-// Release frees what the middleware has used. The context of the request must have ended. call can be nil.
+// Release frees what the middleware has used. The request context must already be cancelled. Release does nothing if
+// call is nil.
 func (call *Call) Release() {
 	if call == nil {
 		return
 	}
+
 	_ = call.responseBody.Close()
 	if call.isAbandoned() {
-		return
+		return // the handler may still use call.view
 	}
+
 	_ = call.catchPanic(func() error {
-		call.ctx.Request.RemoveMultipartFormFiles()
-		call.ctx.ResetUserValues() // closes what the middleware has stored with c.Locals
+		call.view.Request.RemoveMultipartFormFiles()
+		call.view.ResetUserValues() // closes what the middleware has stored with c.Locals
 		return nil
 	})
 }
@@ -199,18 +222,21 @@ func (call *Call) catchPanic(f func() error) error {
 	return panics.Catch(&call.registry.Log, call.req.ID, f)
 }
 
-// next is what c.Next of the last middleware calls.
+// next runs when the last middleware calls c.Next.
 func (call *Call) next(c fiber.Ctx) error {
 	return call.whileRunning(func() error {
 		if call.progress != notForwarded {
 			return errors.New("c.Next was called a second time")
 		}
 		call.progress = forwardFailed
+
 		start := call.registry.Now()
-		defer func() { call.inner.Store(int64(call.registry.Now().Sub(start))) }()
+		defer func() { call.nextDuration.Store(int64(call.registry.Now().Sub(start))) }()
+
 		if err := call.forward(c); err != nil {
 			return &gatewayError{err, call.registry.ProblemOf(err)}
 		}
+
 		call.progress = forwarded
 		call.showResponse()
 		return nil
@@ -223,30 +249,39 @@ func (call *Call) forward(c fiber.Ctx) error {
 		return err
 	}
 	if call.timeLimit.isUp.Load() {
-		return problem.UpstreamTimeout.Because("timed out before the request was forwarded, %s is %d and counts the time of the middleware",
+		return problem.UpstreamTimeout.Because(
+			"timed out before the request was forwarded, %s is %d and counts the time of the middleware",
 			setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds())
 	}
 	if err := call.requestBody.readError(); err != nil {
 		return err
 	}
-	handoff := &Handoff{Deadline: call.timeLimit.deadline, Response: &call.response, Copy: &call.ctx.Response}
-	handoff.Identity, _ = call.ctx.UserValue(identityKey{}).(*Identity)
+
+	handoff := &Handoff{
+		Deadline: call.timeLimit.deadline,
+		Response: &call.response,
+		Copy:     &call.view.Response,
+	}
+	handoff.Identity, _ = call.view.UserValue(identityKey{}).(*Identity)
 	if call.req.HasCache {
 		var before fasthttp.RequestHeader
 		call.req.writeHeader(&before)
-		handoff.Changes = changedFields(&before, &call.ctx.Request.Header)
+		handoff.Changes = changedFields(&before, &call.view.Request.Header)
 	}
-	call.headers = keptHeaders(&call.ctx.Response.Header)
+
+	call.headers = keptHeaders(&call.view.Response.Header)
 	if err := call.applyChanges(); err != nil {
 		return err
 	}
 
-	// The gateway enforces the deadline itself. The time of an upload does not count.
+	// Stop the timer, because the gateway enforces the deadline itself. If the body is still being uploaded, this time
+	// does not count. Otherwise it does, so the timer restarts without moving the deadline.
 	resume := call.timeLimit.pause()
 	if !call.req.HTTP.Request.IsBodyStream() {
 		resume = call.timeLimit.start
 	}
 	defer resume()
+
 	call.response.Header.SetNoDefaultContentType(true)
 	err := call.req.Gateway.Next(c.Context(), handoff)
 	call.timeLimit.deadline = handoff.Deadline
@@ -256,17 +291,20 @@ func (call *Call) forward(c fiber.Ctx) error {
 // applyChanges copies the header and the body back to the real request.
 func (call *Call) applyChanges() error {
 	req := &call.req
-	from := &call.ctx.Request
+	from := &call.view.Request
 	to := &req.HTTP.Request
+
+	// Save what is still needed from the real header, before it is reset.
 	cookies := cookiesToForward(&to.Header, &from.Header)
 	size := to.Header.ContentLength()
 	protocol := string(to.Header.Protocol())
+
 	to.Header.Reset()
 	to.Header.SetMethod(req.Method)
 	to.Header.SetHost(req.Host)
 	to.Header.SetProtocol(protocol)
-	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) bool {
-		// A client must not add X_Tenant to the X-Tenant of a middleware.
+	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) (skip bool) {
+		// If a middleware sets X-Tenant, a client must not be able to add X_Tenant.
 		isAlias := header.MayBeAlias(name) && len(from.Header.PeekBytes(header.AppendNormalized(nil, name))) > 0
 		return isAlias || string(name) == fasthttp.HeaderCookie
 	})
@@ -274,13 +312,15 @@ func (call *Call) applyChanges() error {
 		header.Add(&to.Header, []byte(fasthttp.HeaderCookie), cookies)
 	}
 
+	// If no case applies, no middleware has touched the body, and the real request keeps it.
 	switch stream := from.BodyStream(); {
 	case stream == nil: // the body is small, was read, or was replaced
 		to.SetBodyRaw(from.Body())
 		size = len(from.Body())
 	case stream != &call.requestBody:
 		return errors.New("a middleware replaced the request body with a stream; it must use SetBody")
-	case call.requestBody.isRead: // as a form, which Fiber would write differently
+	case call.requestBody.isRead:
+		// The body was read as a form. Forward the original bytes, because Fiber would write the form differently.
 		to.SetBodyRaw(call.requestBody.data)
 		size = len(call.requestBody.data)
 	}

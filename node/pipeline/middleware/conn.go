@@ -8,8 +8,8 @@ import (
 
 var errNoConn = errors.New("middleware cannot use the connection of the client")
 
-// clientConn is the connection of the client as middleware sees it: its addresses. Whatever it wrote to the connection,
-// for example with c.SendEarlyHints, could end up in another response.
+// clientConn is the client's connection as middleware sees it. It has the addresses, but cannot be read, written or
+// closed. Whatever a middleware wrote to it, for example with c.SendEarlyHints, could end up in another response.
 type clientConn struct{ net.Conn }
 
 func (clientConn) Read([]byte) (int, error)  { return 0, errNoConn }
@@ -21,7 +21,7 @@ type clientTLSConn struct{ clientConn }
 
 func (clientTLSConn) Handshake() error { return nil }
 
-// ConnectionState is empty if a load balancer has terminated TLS.
+// ConnectionState returns the state of the real connection. It is empty if a load balancer has terminated TLS.
 func (c clientTLSConn) ConnectionState() (state tls.ConnectionState) {
 	if conn, ok := c.Conn.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		state = conn.ConnectionState()

@@ -16,24 +16,31 @@ type Error struct {
 	err  error
 }
 
-// Error uses package fmt, which does not panic if the middleware has returned a nil pointer as its error.
+// Error implements error. It uses package fmt, which does not panic if the middleware has returned a nil pointer as its
+// error.
 func (e *Error) Error() string { return fmt.Sprintf("middleware %s: %v", e.name, e.err) }
 
-// Problem returns what the client learns.
+// Problem returns what the client learns: the status and the message of a [*fiber.Error] with a 4xx or 5xx status, and
+// otherwise [problem.Internal].
 func (e *Error) Problem() *problem.Problem {
-	if own, ok := errors.AsType[*fiber.Error](e.err); ok && own != nil && own.Code >= 400 && own.Code <= 599 {
-		return &problem.Problem{Status: own.Code, Code: "rejected", Title: own.Message}
+	fiberErr, ok := errors.AsType[*fiber.Error](e.err)
+	if !ok || fiberErr == nil {
+		return problem.Internal
 	}
-	return problem.Internal
+	if fiberErr.Code < 400 || fiberErr.Code > 599 {
+		return problem.Internal
+	}
+	return &problem.Problem{Status: fiberErr.Code, Code: "rejected", Title: fiberErr.Message}
 }
 
-// gatewayError lets middleware see the status of an error of the gateway: it is also a [*fiber.Error].
+// gatewayError is what c.Next returns if the gateway fails or rejects the request. [errors.As] converts it to a
+// [*fiber.Error], so that middleware can see the status.
 type gatewayError struct {
 	error
 	problem *problem.Problem
 }
 
-// Unwrap returns the error of the gateway.
+// Unwrap returns the gateway's own error.
 func (e *gatewayError) Unwrap() error { return e.error }
 
 // As implements the interface of [errors.As].

@@ -7,8 +7,10 @@ import (
 	"github.com/gofiber/fiber/v3"
 )
 
-// fiberCtx is Fiber's context with the parameters of the gateway's route, and a recover for the one goroutine that
-// Fiber starts. The methods that return a context must return this one, as in c.Status(200).SendStreamWriter(f).
+// fiberCtx changes two things in Fiber's context. Params returns the parameters of the gateway's route, and
+// SendStreamWriter recovers from a panic in the one goroutine that Fiber starts.
+//
+// The other methods only make sure that a chain of calls, such as c.Status(200).SendStreamWriter(f), reaches these two.
 type fiberCtx struct{ *fiber.DefaultCtx }
 
 // Status implements [fiber.Ctx].
@@ -38,8 +40,13 @@ func (c *fiberCtx) Res() fiber.Res { return fiberRes{c.DefaultCtx.Res(), c} }
 // SendStreamWriter implements [fiber.Ctx]. After a panic, the client sees an incomplete body.
 func (c *fiberCtx) SendStreamWriter(write func(*bufio.Writer)) error {
 	call := callOf(c)
+
 	return c.DefaultCtx.SendStreamWriter(func(w *bufio.Writer) {
-		call.hasWriterPanicked.Store(call.catchPanic(func() error { write(w); return nil }) != nil)
+		err := call.catchPanic(func() error {
+			write(w)
+			return nil
+		})
+		call.hasWriterPanicked.Store(err != nil)
 	})
 }
 

@@ -13,9 +13,12 @@ type Handlers = map[string]fiber.Handler
 
 // Definition is a named middleware, from which each route gets its handler.
 type Definition struct {
-	name        string
-	newSettings func() any                       // returns a pointer to empty settings, or nil if the middleware takes none
-	bind        func(settings any) fiber.Handler // nil if the handler is nil
+	name string
+	// newSettings returns a pointer to empty settings, or nil if the middleware takes none.
+	newSettings func() any
+	// bind returns the handler for a route with these settings. It is nil if the middleware was defined with a nil
+	// handler.
+	bind func(settings any) fiber.Handler
 }
 
 // WithSettings defines a middleware that gets the settings of the route.
@@ -47,8 +50,8 @@ type Set struct {
 	byName map[string]Definition
 }
 
-// NewSet skips nil handlers, so that the check of a configuration reports them as missing. It panics if a name is used
-// twice, because a route could not say which middleware guards it.
+// NewSet returns the set of the given middleware. It skips nil handlers, so that checking a configuration reports them
+// as missing. It panics if a name is used twice, because a route could not say which middleware guards it.
 func NewSet(handlers Handlers, withSettings ...Definition) Set {
 	byName := map[string]Definition{}
 	for name, handler := range handlers {

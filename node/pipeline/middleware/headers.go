@@ -11,17 +11,22 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// writeHeader writes the request header as the middleware sees it: with the credentials and the public URL, and with
-// what the gateway knows about the client instead of what the client claims.
+// writeHeader writes the request header as the middleware sees it. It has the credentials and the public URL, and what
+// the gateway knows about the client replaces what the client claims.
 func (req *Request) writeHeader(h *fasthttp.RequestHeader) {
 	h.SetMethod(req.Method)
 	h.SetRequestURI(req.Path + req.Query)
 	h.SetProtocolBytes(req.HTTP.Request.Header.Protocol())
 	h.SetHost(req.Client.Authority())
-	header.Copy(h, &req.HTTP.Request.Header, func(name []byte, class header.Class) bool {
-		return class.Has(header.Forwarding) || header.Same(name, "X-Request-Id") || header.IsOneOf(name, req.IdentityHeaders)
+
+	// Copy the client's fields, except for the ones that the gateway sets below.
+	header.Copy(h, &req.HTTP.Request.Header, func(name []byte, class header.Class) (skip bool) {
+		return class.Has(header.Forwarding) ||
+			header.Same(name, "X-Request-Id") ||
+			header.IsOneOf(name, req.IdentityHeaders)
 	})
 	parseAllCookies(h)
+
 	req.Client.Set(h)
 	h.Set("X-Request-Id", req.ID)
 	for _, field := range req.Principal.Headers {
@@ -29,12 +34,15 @@ func (req *Request) writeHeader(h *fasthttp.RequestHeader) {
 	}
 }
 
-// parseAllCookies adds the cookies that fasthttp's parser drops, such as JSON. Otherwise, a middleware could neither
-// see nor delete them.
+// parseAllCookies adds the cookies that fasthttp's parser drops, such as ones with a JSON value. Otherwise, a
+// middleware could neither see nor delete them.
 func parseAllCookies(h *fasthttp.RequestHeader) {
-	for pair := range bytes.SplitSeq(bytes.Clone(header.Cookies(h)), []byte(";")) {
+	cookies := bytes.Clone(header.Cookies(h))
+
+	for pair := range bytes.SplitSeq(cookies, []byte(";")) {
 		name, value, _ := bytes.Cut(pair, []byte("="))
-		if name = bytes.TrimSpace(name); len(value) > 0 && h.CookieBytes(name) == nil {
+		name = bytes.TrimSpace(name)
+		if len(value) > 0 && h.CookieBytes(name) == nil {
 			h.SetCookieBytesKV(name, value)
 		}
 	}
@@ -44,25 +52,29 @@ func parseAllCookies(h *fasthttp.RequestHeader) {
 // would write them differently, for example without quotes.
 func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
 	sent := bytes.Clone(header.Cookies(original))
-	now := header.Cookies(afterMiddleware)
-	if len(sent) == 0 || bytes.Equal(sent, now) {
-		return now
+	current := header.Cookies(afterMiddleware)
+	if len(sent) == 0 || bytes.Equal(sent, current) {
+		return current
 	}
+
+	// The difference may come from parsing alone. To find out, parse the client's cookies in the same way.
 	var parsed fasthttp.RequestHeader
 	header.Add(&parsed, []byte(fasthttp.HeaderCookie), sent)
 	parseAllCookies(&parsed)
-	if bytes.Equal(header.Cookies(&parsed), now) {
+
+	if bytes.Equal(header.Cookies(&parsed), current) {
 		return sent
 	}
-	return now
+	return current
 }
 
-// changedFields returns the request headers that were added, changed or removed, each with all its values. Comparing
-// single lines would let a client pass off one of its own as the change of a middleware, see
+// changedFields describes the request headers that middleware has added, changed or removed, each with all its values.
+// Comparing single lines would let a client pass off one of its own lines as a middleware's change, see
 // TestCacheKeyHasChangesOfMiddleware.
 func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 	before := linesByName(original)
 	after := linesByName(afterMiddleware)
+
 	var changed []string
 	for name, lines := range after {
 		if !bytes.Equal(lines, before[name]) {
@@ -70,18 +82,22 @@ func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 		}
 	}
 	for name := range before {
-		if after[name] == nil {
+		if after[name] == nil { // removed
 			changed = append(changed, "\n"+name)
 		}
 	}
+
 	slices.Sort(changed)
 	return strings.Join(changed, "")
 }
 
-// linesByName parses the cookies of a copy, so that they compare equal whether or not a middleware has read one.
+// linesByName returns the lines of a header, grouped by field name.
 func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
+	// All parses the cookies, so they compare equal whether or not a middleware has read one. The copy keeps that from
+	// changing h.
 	var copied fasthttp.RequestHeader
 	h.CopyTo(&copied)
+
 	lines := map[string][]byte{}
 	for name, value := range copied.All() {
 		lines[string(name)] = fmt.Appendf(lines[string(name)], "\n%s=%s", name, value)
@@ -92,40 +108,48 @@ func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
 // field is a line of a header.
 type field struct{ name, value string }
 
-// keptHeaders returns the headers that middleware has set. They are also in errors, and in the response of the
-// upstream. Headers that describe the body are left out.
+// keptHeaders returns the response headers that middleware has set, so that they can be added to the upstream's
+// response or to an error response. Headers that describe the body or the message itself are left out.
 func keptHeaders(h *fasthttp.ResponseHeader) []field {
 	var kept []field
 	for name, value := range h.All() {
 		switch string(name) {
-		case "Content-Type", "Content-Length", "Content-Encoding", "Transfer-Encoding", "Trailer", "Connection", "Date", "Server":
-		default:
-			kept = append(kept, field{string(name), string(value)})
+		case "Content-Type", "Content-Length", "Content-Encoding", "Transfer-Encoding", "Trailer",
+			"Connection", "Date", "Server":
+			continue
 		}
+		kept = append(kept, field{string(name), string(value)})
 	}
 	return kept
 }
 
-// setHeaders adds the headers of middleware to a response. They replace the upstream's.
-func setHeaders(h *fasthttp.ResponseHeader, own []field) {
-	for _, f := range own {
+// setHeaders adds the middleware's headers to a response. They replace fields with the same name, except for list
+// headers.
+func setHeaders(h *fasthttp.ResponseHeader, fields []field) {
+	for _, f := range fields {
 		if !isListHeader(f.name) {
 			h.Del(f.name)
 		}
 	}
-	for _, f := range own {
+
+	for _, f := range fields {
 		h.Add(f.name, f.value)
 	}
 }
 
-// SetErrorHeaders adds the headers of middleware to an error. They do not replace headers of the gateway such as
-// Cache-Control.
+// SetErrorHeaders adds the middleware's headers to an error response. They do not replace the gateway's own headers,
+// such as Cache-Control, except for WWW-Authenticate.
 func (call *Call) SetErrorHeaders(h *fasthttp.ResponseHeader) {
-	setHeaders(h, slices.DeleteFunc(call.headers, func(own field) bool {
-		canReplace := isListHeader(own.name) || own.name == "Www-Authenticate"
-		return header.ClassOf(own.name).Has(header.Freshness) || (!canReplace && len(h.Peek(own.name)) > 0)
-	}))
+	isDropped := func(f field) bool {
+		if header.ClassOf(f.name).Has(header.Freshness) {
+			return true
+		}
+		isAlwaysSet := isListHeader(f.name) || f.name == "Www-Authenticate"
+		return !isAlwaysSet && len(h.Peek(f.name)) > 0
+	}
+
+	setHeaders(h, slices.DeleteFunc(call.headers, isDropped))
 }
 
-// isListHeader reports whether a response can have values of the upstream and of middleware.
+// isListHeader reports whether a response can carry values from both the upstream and middleware under this name.
 func isListHeader(name string) bool { return name == "Vary" || name == "Set-Cookie" }

@@ -11,48 +11,57 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// showResponse lets the middleware see the response of the upstream, with the headers that it has set before.
+// showResponse lets the middleware see the upstream's response, together with the headers that it set before c.Next.
 func (call *Call) showResponse() {
 	from := &call.response
-	to := &call.ctx.Response
+	to := &call.view.Response
 	copyHead(from, to)
-	if from.IsBodyStream() {
+
+	switch {
+	case from.IsBodyStream():
 		body := &call.responseBody
-		body.reserve, body.source = call.req.Gateway.ReserveResponse, from.BodyStream().(io.ReadCloser)
-		to.SetBodyStream(body, max(from.Header.ContentLength(), -1))
-	} else if call.req.HasCache {
-		to.SetBody(from.Body()) // a copy, because others get the stored response too
-	} else {
+		body.reserve = call.req.Gateway.ReserveResponse
+		body.source = from.BodyStream().(io.ReadCloser)
+		to.SetBodyStream(body, streamSize(from))
+	case call.req.HasCache:
+		to.SetBody(from.Body()) // makes a copy, because other requests share the stored response
+	default:
 		to.SetBodyRaw(from.Body())
 	}
+
 	setHeaders(&to.Header, call.headers)
 }
 
-var errAbandoned = problem.UpstreamTimeout.Because("a middleware abandoned a handler that is still running; use timeout_ms instead of Fiber's timeout")
+var errAbandoned = problem.UpstreamTimeout.Because(
+	"a middleware abandoned a handler that is still running; use timeout_ms instead of Fiber's timeout")
 
-// respond makes the result of the middleware the response.
+// respond copies the response that the middleware has left in call.view to the real response. If the chain has failed,
+// it returns the error instead.
 func (call *Call) respond() error {
 	if call.isAbandoned() {
 		return errAbandoned
 	}
-	from := &call.ctx.Response
+
+	from := &call.view.Response
 	to := &call.req.HTTP.Response
 	if call.progress != forwarded {
-		call.headers = keptHeaders(&from.Header)
+		call.headers = keptHeaders(&from.Header) // for SetErrorHeaders
 	}
-	upstream := call.responseBody.flow()
+
+	upstream := call.responseBody.unwrap()
 	if err := call.result(); err != nil {
 		_ = from.CloseBodyStream()
 		return err
 	}
+
 	copyHead(from, to)
-	size := max(from.Header.ContentLength(), -1)
+	size := streamSize(from)
 	switch stream := from.BodyStream(); stream {
 	case nil:
 		to.SetBodyRaw(from.Body())
 		return nil
 	case &call.responseBody:
-		to.SetBodyStream(upstream, size) // which fasthttp can copy faster
+		to.SetBodyStream(upstream, size) // fasthttp copies the unwrapped stream faster
 	default:
 		to.SetBodyStream(handlerStream{call, stream}, size)
 	}
@@ -60,30 +69,49 @@ func (call *Call) respond() error {
 	return nil
 }
 
-// result returns the error with which the chain has ended. It also sets AuthFailure.
+// result returns the error that the client should get, or nil if the middleware's response can be sent. It also sets
+// AuthFailure.
 func (call *Call) result() error {
 	ctx := call.req.Context
 	failure := cmp.Or(call.failure.Load(), &Error{err: call.err})
-	// The middleware may have seen an incomplete body.
-	err := cmp.Or(call.requestBody.err, call.responseBody.err, call.err)
-	_, isOfGateway := errors.AsType[*gatewayError](err)
+
+	// An error from reading a body comes first, because the middleware has then seen an incomplete body.
+	bodyErr := cmp.Or(call.requestBody.err, call.responseBody.err)
+	err := cmp.Or(bodyErr, call.err)
+	_, isFromGateway := errors.AsType[*gatewayError](err)
 	isCancelled := ctx.Err() != nil && errors.Is(err, ctx.Err())
-	switch {
-	case call.timeLimit.isUp.Load() && (isCancelled || (err == nil && call.ctx.Response.IsBodyStream())):
-		return problem.UpstreamTimeout.Because("%s is %d and counts the time of middleware %s", setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds(), failure.name)
-	case isOfGateway, isCancelled, call.requestBody.err != nil, call.responseBody.err != nil:
+
+	// The time limit cancels the context. That may have caused the error, and it would cut off a streamed response.
+	if call.timeLimit.isUp.Load() {
+		hasStream := err == nil && call.view.Response.IsBodyStream()
+		if isCancelled || hasStream {
+			return problem.UpstreamTimeout.Because("%s is %d and counts the time of middleware %s",
+				setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds(), failure.name)
+		}
+	}
+
+	// These errors are not the middleware's own.
+	if isFromGateway || isCancelled || bodyErr != nil {
 		return err
 	}
-	status := call.ctx.Response.StatusCode()
+
+	// The middleware has decided, either by returning an error or by setting a status.
+	status := call.view.Response.StatusCode()
 	if err != nil {
 		rejection := &Error{name: failure.name, err: err}
-		err, status = rejection, rejection.Problem().Status
+		status = rejection.Problem().Status
+		err = rejection
 	}
-	if call.progress == notForwarded && (status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden) {
+
+	isAuthStatus := status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden
+	if call.progress == notForwarded && isAuthStatus {
 		call.AuthFailure = status
 	}
 	return err
 }
+
+// streamSize returns the size to pass to SetBodyStream: the Content-Length, or -1 if the size is unknown.
+func streamSize(response *fasthttp.Response) int { return max(response.Header.ContentLength(), -1) }
 
 // copyHead copies a response without its body.
 func copyHead(from, to *fasthttp.Response) {

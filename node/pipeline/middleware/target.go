@@ -12,13 +12,17 @@ import (
 // The route, with its access rules, was selected before the middleware. So the middleware cannot change
 // what selects it.
 var (
-	errMethodChanged = errors.New("a middleware has changed the method, which is not supported; let the client use the other method")
-	errHostChanged   = errors.New("a middleware has changed the host; use upstream_host or preserve_host of the route instead")
-	errPathChanged   = errors.New("a middleware has changed the path; use rewrite or strip_prefix of the route instead")
-	errQueryChanged  = errors.New("a middleware has changed the query; use rewrite of the route instead, which can read a header that the middleware sets")
+	errMethodChanged = errors.New("a middleware has changed the method, which is not supported; " +
+		"let the client use the other method")
+	errHostChanged = errors.New("a middleware has changed the host; " +
+		"use upstream_host or preserve_host of the route instead")
+	errPathChanged = errors.New("a middleware has changed the path; " +
+		"use rewrite or strip_prefix of the route instead")
+	errQueryChanged = errors.New("a middleware has changed the query; " +
+		"use rewrite of the route instead, which can read a header that the middleware sets")
 )
 
-// writeURI sets the URI in parts, because fasthttp would find another host in //a//b?://.
+// writeURI sets the URI part by part, because fasthttp's parser would find another host in a target like //a//b?://.
 func (req *Request) writeURI(uri *fasthttp.URI) {
 	uri.SetScheme(req.Client.Scheme)
 	uri.SetHost(req.Client.Authority())
@@ -31,30 +35,38 @@ func (req *Request) writeURI(uri *fasthttp.URI) {
 func (call *Call) checkTarget(c fiber.Ctx) error {
 	req := &call.req
 	h := &c.Request().Header
+
 	if c.Method() != req.Method || string(h.Method()) != req.Method {
 		return errMethodChanged
 	}
+
+	// Check the host and the target in the header.
 	if !strings.EqualFold(string(h.Host()), req.Client.Authority()) {
 		return errHostChanged
 	}
 	if string(h.RequestURI()) != req.Path+req.Query {
 		var uri fasthttp.URI
-		_ = uri.Parse(h.Host(), h.RequestURI()) // after an error, it differs
+		_ = uri.Parse(h.Host(), h.RequestURI()) // if this fails, the comparison fails too
 		if err := compareURIs(&call.uri, &uri); err != nil {
 			return err
 		}
 	}
+
+	// Check their second copy, in the parsed URI.
 	return compareURIs(&call.uri, c.Request().URI())
 }
 
-// compareURIs ignores differences in escaping, because fasthttp encodes a URI again when a handler only reads it.
+// compareURIs returns an error if the host, the path or the query differs. It ignores differences in escaping, because
+// fasthttp encodes a URI again when a handler only reads it.
 func compareURIs(before, after *fasthttp.URI) error {
 	switch {
 	case !bytes.Equal(before.Host(), after.Host()):
 		return errHostChanged
 	case !bytes.Equal(before.Path(), after.Path()):
 		return errPathChanged
-	case !bytes.Equal(before.RequestURI(), after.RequestURI()) && before.QueryArgs().String() != after.QueryArgs().String():
+	case bytes.Equal(before.RequestURI(), after.RequestURI()):
+		return nil // no need to parse the queries
+	case before.QueryArgs().String() != after.QueryArgs().String():
 		return errQueryChanged
 	}
 	return nil

@@ -13,7 +13,7 @@ type timeLimit struct {
 	isUp     atomic.Bool
 }
 
-// newTimeLimit calls cancel when the time is up.
+// newTimeLimit starts a time limit that calls cancel when the time is up.
 func newTimeLimit(timeout time.Duration, cancel func()) *timeLimit {
 	t := &timeLimit{deadline: time.Now().Add(timeout)}
 	t.timer = time.AfterFunc(timeout, func() {
@@ -23,14 +23,17 @@ func newTimeLimit(timeout time.Duration, cancel func()) *timeLimit {
 	return t
 }
 
-// pause stops the clock until the result is called, for example while the client sends the body.
+// pause stops the clock until resume is called, for example while the client sends the body. resume moves the deadline
+// by the length of the pause.
 func (t *timeLimit) pause() (resume func()) {
-	start := time.Now()
+	pausedAt := time.Now()
 	t.timer.Stop()
+
 	return func() {
-		t.deadline = t.deadline.Add(time.Since(start))
+		t.deadline = t.deadline.Add(time.Since(pausedAt))
 		t.start()
 	}
 }
 
+// start sets the timer to fire at the deadline.
 func (t *timeLimit) start() { t.timer.Reset(time.Until(t.deadline)) }
