@@ -10,25 +10,36 @@ import (
 )
 
 const (
-	maxAnswers    = 4096    // in each of the two maps
-	maxRemembered = 4 << 10 // bytes of the headers of an answer
+	// maxAnswers is how many answers each of the cache's two maps holds.
+	maxAnswers = 4096
+	// maxAnswerBytes is the largest answer that is cached, counting its headers and its user name.
+	maxAnswerBytes = 4 << 10
 )
 
 // key is a hash of everything that the service receives.
 type key [sha256.Size]byte
 
 func (s *Service) keyOf(q *Question) key {
+	// Each value is prefixed with its length, so that different lists of values never give the same bytes.
 	hash := sha256.New()
 	add := func(value []byte) { fmt.Fprintf(hash, "%d:%s", len(value), value) }
-	c := &q.Client
-	for _, text := range []string{q.Method, q.URI, c.Scheme, c.Host, c.Port, c.Prefix, c.Chain, c.IP.String(), c.Peer.String()} {
+
+	client := &q.Client
+	for _, text := range []string{
+		q.Method, q.URI,
+		client.Scheme, client.Host, client.Port, client.Prefix,
+		client.Chain, client.IP.String(), client.Peer.String(),
+	} {
 		add([]byte(text))
 	}
-	fmt.Fprintf(hash, "%d;", len(q.Identity)) // so that no header of a client looks like a part of the identity
+
+	// The count keeps a client's header from looking like part of the identity.
+	fmt.Fprintf(hash, "%d;", len(q.Identity))
 	for _, h := range q.Identity {
 		add([]byte(h.Name))
 		add([]byte(h.Value))
 	}
+
 	for _, name := range s.config.RequestHeaders {
 		add([]byte(name))
 		for _, value := range q.Header.PeekAll(name) {
@@ -38,22 +49,24 @@ func (s *Service) keyOf(q *Question) key {
 	return key(hash.Sum(nil))
 }
 
-// cache stores the answers of the authorization service. When the current map is full, it becomes the previous one,
-// whose answers are evicted.
+// cache stores the answers of the authorization service in two generations. When the current map is full, it replaces
+// the previous one, whose answers are thereby evicted.
 type cache struct {
 	fresh time.Duration // how long an answer is used without calling the service
 	stale time.Duration // how much longer it is valid while the service does not respond
 	grace time.Duration // how much longer it is valid while another request revalidates it
 
-	mu                sync.Mutex
-	current, previous map[key]*remembered
+	mu       sync.Mutex // guards the maps and their entries
+	current  map[key]*entry
+	previous map[key]*entry
 }
 
-type remembered struct {
+// entry is a cached answer.
+type entry struct {
 	answer         Answer
-	since          time.Time
-	isRevalidating bool // a request is asking the service
-	failed         bool // the service did not respond
+	storedAt       time.Time
+	isRevalidating bool // a request is asking the service again
+	failed         bool // the service gave no usable answer when it was last asked
 }
 
 func newCache(c config.ForwardAuth) *cache {
@@ -61,11 +74,11 @@ func newCache(c config.ForwardAuth) *cache {
 		fresh:   time.Duration(c.TTLS) * time.Second,
 		stale:   time.Duration(c.StaleIfErrorS) * time.Second,
 		grace:   time.Duration(c.TimeoutMS) * time.Millisecond,
-		current: map[key]*remembered{},
+		current: map[key]*entry{},
 	}
 }
 
-// use says what to do with the answer of get.
+// use tells the caller of get what to do with the answer.
 type use int
 
 const (
@@ -74,60 +87,77 @@ const (
 	revalidateAnswer            // this request must revalidate the answer; others use it meanwhile
 )
 
+// get looks up an answer. After revalidateAnswer, the caller must call put or giveUp.
 func (c *cache) get(k key, now time.Time) (Answer, use) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := c.find(k)
-	if r == nil {
+
+	cached := c.find(k)
+	if cached == nil {
 		return Answer{}, askService
 	}
-	age := now.Sub(r.since)
-	switch {
-	case age < c.fresh:
-		return r.answer, useAnswer
-	case age >= c.fresh+max(c.stale, c.grace):
-		return Answer{}, askService
-	case r.isRevalidating && (age < c.fresh+c.grace || r.failed):
-		return r.answer, useAnswer
+
+	age := now.Sub(cached.storedAt)
+	if age < c.fresh {
+		return cached.answer, useAnswer
 	}
-	r.isRevalidating = true
-	return r.answer, revalidateAnswer
+	if age >= c.fresh+max(c.stale, c.grace) {
+		return Answer{}, askService
+	}
+
+	// The answer is stale. It may be used while another request revalidates it, but beyond the grace period only if
+	// the service is known to fail.
+	mayUseStale := age < c.fresh+c.grace || cached.failed
+	if cached.isRevalidating && mayUseStale {
+		return cached.answer, useAnswer
+	}
+
+	cached.isRevalidating = true
+	return cached.answer, revalidateAnswer
 }
 
-func (c *cache) find(k key) *remembered {
-	if r := c.current[k]; r != nil {
-		return r
+// find returns the entry for a key, or nil. The caller must hold c.mu.
+func (c *cache) find(k key) *entry {
+	if cached := c.current[k]; cached != nil {
+		return cached
 	}
 	return c.previous[k]
 }
 
-// put caches an answer if the request may pass, and deletes the old one otherwise. An answer with cookies is for one
-// request only.
-func (c *cache) put(k key, a Answer, now time.Time) {
+// put replaces the cached answer. If the new answer cannot be cached, it only deletes the old one.
+func (c *cache) put(k key, answer Answer, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	delete(c.current, k)
 	delete(c.previous, k)
-	if a.Denial != nil || len(a.Cookies) > 0 || a.size() > maxRemembered {
+
+	// Rejections are never cached, and an answer with cookies is for one request only.
+	if answer.Denial != nil || len(answer.Cookies) > 0 || answer.size() > maxAnswerBytes {
 		return
 	}
+
 	if len(c.current) >= maxAnswers {
-		c.previous, c.current = c.current, map[key]*remembered{}
+		c.previous = c.current
+		c.current = map[key]*entry{}
 	}
-	c.current[k] = &remembered{answer: a, since: now}
+	c.current[k] = &entry{answer: answer, storedAt: now}
 }
 
-// giveUp ends a revalidation without an answer. It reports whether the old answer is still valid.
+// giveUp records that a revalidation has finished without an answer. failed says whether the service is to blame. It
+// reports whether the old answer is still within stale_if_error_s.
 func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := c.find(k)
-	if r == nil {
+
+	cached := c.find(k)
+	if cached == nil {
 		return false
 	}
-	r.isRevalidating = false
-	r.failed = failed
-	return now.Sub(r.since) < c.fresh+c.stale
+
+	cached.isRevalidating = false
+	cached.failed = failed
+	return now.Sub(cached.storedAt) < c.fresh+c.stale
 }
 
 func (a *Answer) size() int {

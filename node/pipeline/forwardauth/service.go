@@ -1,10 +1,10 @@
-// Package forwardauth asks an authorization service whether a request may pass, as Traefik's ForwardAuth,
-// Envoy's ext_authz and nginx's auth_request do. So a login page, bot protection or an IP blocklist needs
-// no code in the gateway.
+// Package forwardauth asks an authorization service whether a request may pass, as Traefik's ForwardAuth, Envoy's
+// ext_authz and nginx's auth_request do. So a login page, bot protection or an IP blocklist needs no code in the
+// gateway.
 //
-// The service receives a GET request with the method, the address and chosen headers of the client's request. If it
-// answers with a 2xx status, the request passes, and the answer can name the user. The client gets any other answer,
-// except for 5xx: they mean that the service does not work, and the request is denied. The gateway always fails closed,
+// The service receives a GET request with the method, the address and selected headers of the client's request. If it
+// answers with a 2xx status, the request passes, and the answer can name the user. A 5xx status means that the service
+// does not work, and the request is rejected. Any other answer is sent to the client. The gateway always fails closed,
 // unless it has a usable cached answer.
 package forwardauth
 
@@ -39,32 +39,36 @@ type Service struct {
 	query    string // from the URL, including the "?"
 	identify Identify
 	now      func() time.Time
-	answers  *cache // nil: no caching
+	answers  *cache // nil if caching is off
 }
 
 // Identify returns the user with a name and claims, see [auth.Verifier.Identify].
 type Identify func(user string, claims map[string]string) (auth.Principal, error)
 
-// New returns a service. Its connections and its circuit breaker belong to backends.
+// New returns a service, or an error if its URL is invalid. Its connections and its circuit breaker belong to backends.
 func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
-	u, err := url.Parse(c.URL)
+	address, err := url.Parse(c.URL)
 	if err != nil {
 		return nil, err
 	}
-	to := proxy.DefaultUpstreamConfig()
-	to.URL, to.TimeoutMS, to.IdleTimeoutMS = u.Scheme+"://"+u.Host, c.TimeoutMS, c.TimeoutMS
+
+	upstream := proxy.DefaultUpstreamConfig()
+	upstream.URL = address.Scheme + "://" + address.Host
+	upstream.TimeoutMS = c.TimeoutMS
+	upstream.IdleTimeoutMS = c.TimeoutMS
+
 	s := &Service{
 		config:   c,
-		upstream: backends.Forwarder("forward_auth", to),
-		path:     u.EscapedPath(),
+		upstream: backends.Forwarder("forward_auth", upstream),
+		path:     address.EscapedPath(),
 		identify: identify,
 		now:      now,
 	}
 	if s.path == "" {
 		s.path = "/"
 	}
-	if u.RawQuery != "" {
-		s.query = "?" + u.RawQuery
+	if address.RawQuery != "" {
+		s.query = "?" + address.RawQuery
 	}
 	if c.TTLS > 0 {
 		s.answers = newCache(c)
@@ -72,15 +76,17 @@ func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now fun
 	return s, nil
 }
 
-// Upstream returns the connections to the service.
+// Upstream returns the forwarder that holds the connections to the service.
 func (s *Service) Upstream() *proxy.Forwarder { return s.upstream }
 
 // Question describes the client request to authorize.
 type Question struct {
-	Header      *fasthttp.RequestHeader
-	Method, URI string // URI is the canonical path and the query, as the upstream receives them
-	Client      proxy.Client
-	// Identity has the verified claims of the user. The service receives them as an upstream does.
+	Header *fasthttp.RequestHeader
+	Method string
+	// URI is the canonical path and the query, as the upstream receives them.
+	URI    string
+	Client proxy.Client
+	// Identity holds the user's verified claims. The service receives them as an upstream does.
 	Identity []auth.Header
 	// Remove lists the headers that the service must not receive from the client.
 	Remove []string
@@ -90,49 +96,63 @@ type Question struct {
 
 // Answer is what the service has decided.
 type Answer struct {
-	Denial  *fasthttp.Response // for the client; nil: the request may pass
-	Headers []proxy.Header     // for the upstream; an empty value removes the header of the client
-	Cookies []string           // Set-Cookie headers for the client
-	User    auth.Principal     // empty: the service does not name the user
+	// Denial is the response for the client if the request is rejected. It is nil if the request may pass.
+	Denial *fasthttp.Response
+	// Headers are sent to the upstream. An empty value removes the client's header of that name.
+	Headers []proxy.Header
+	// Cookies are Set-Cookie values for the client.
+	Cookies []string
+	// User is the zero value if the service does not name the user.
+	User auth.Principal
 }
 
-// Ask calls the service, unless the answer is cached.
+// Ask calls the service, unless the answer is cached. If the service fails and no stale answer can be used, the error
+// wraps [ErrUnavailable]. Any other error means that ctx was cancelled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer fasthttp.ReleaseRequest(request)
+
 	for _, name := range s.config.RequestHeaders {
 		for _, value := range q.Header.PeekAll(name) {
 			header.Add(&request.Header, []byte(name), value)
 		}
 	}
+
 	if s.answers == nil {
 		return s.send(ctx, request, &q)
 	}
+
 	key := s.keyOf(&q)
-	old, use := s.answers.get(key, s.now())
+	cached, use := s.answers.get(key, s.now())
 	if use == useAnswer {
-		return old, nil
+		return cached, nil
 	}
+
 	answer, err := s.send(ctx, request, &q)
 	if err == nil {
 		s.answers.put(key, answer, s.now())
 		return answer, nil
 	}
-	if holds := s.answers.giveUp(key, s.now(), errors.Is(err, ErrUnavailable)); holds && errors.Is(err, ErrUnavailable) && use == revalidateAnswer {
-		return old, nil
+
+	// Fall back to the stale answer, if stale_if_error_s allows it.
+	hasServiceFailed := errors.Is(err, ErrUnavailable)
+	isStillValid := s.answers.giveUp(key, s.now(), hasServiceFailed)
+	if use == revalidateAnswer && hasServiceFailed && isStillValid {
+		return cached, nil
 	}
 	return Answer{}, err
 }
 
-// Recall returns the cached answer to a question, if there is one.
+// Recall returns the cached answer to a question, if it can be used as it is. It never calls the service.
 func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 	if s.answers == nil {
 		return Answer{}, false
 	}
+
 	key := s.keyOf(&q)
 	answer, use := s.answers.get(key, s.now())
 	if use == revalidateAnswer {
-		s.answers.giveUp(key, s.now(), false)
+		s.answers.giveUp(key, s.now(), false) // leave the revalidation to the next Ask
 	}
 	return answer, use == useAnswer
 }
@@ -147,83 +167,103 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		Query:    s.query,
 		Client:   q.Client,
 		Remove:   q.Remove,
-		Headers:  []proxy.Header{{Name: "X-Forwarded-Method", Value: q.Method}, {Name: "X-Forwarded-Uri", Value: q.URI}},
+		Headers: []proxy.Header{
+			{Name: "X-Forwarded-Method", Value: q.Method},
+			{Name: "X-Forwarded-Uri", Value: q.URI},
+		},
 	}
 	for _, h := range q.Identity {
 		exchange.Headers = append(exchange.Headers, proxy.Header(h))
 	}
 	q.OnStart(exchange)
+
 	deadline := time.Now().Add(time.Duration(s.config.TimeoutMS) * time.Millisecond)
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	_, err := s.upstream.Forward(callCtx, exchange)
 	if err == nil {
-		defer time.AfterFunc(time.Until(deadline), cancel).Stop() // a slow body has no other time limit
+		bodyTimer := time.AfterFunc(time.Until(deadline), cancel) // a slow body has no other time limit
+		defer bodyTimer.Stop()
 		err = readAnswer(response)
 	}
 	if err == nil && response.StatusCode() >= fasthttp.StatusInternalServerError {
 		err = fmt.Errorf("status %d", response.StatusCode())
 	}
-	switch end, hasEnd := ctx.Deadline(); {
-	case err == nil:
-		return s.answer(response)
-	case ctx.Err() != nil, hasEnd && time.Until(end) <= 0:
-		// The client has given up, which says nothing about the service.
+	if err == nil {
+		return s.parseAnswer(response)
+	}
+
+	// If the client has given up, that says nothing about the service.
+	clientDeadline, hasDeadline := ctx.Deadline()
+	if ctx.Err() != nil || (hasDeadline && time.Until(clientDeadline) <= 0) {
 		return Answer{}, err
 	}
-	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err) //nolint:errorlint // the cause may be a cancellation, but not by the client
+
+	//nolint:errorlint // the cause may be a cancellation, but not by the client
+	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err)
 }
 
-// readAnswer reads the body of a denial. Other answers need none.
+// readAnswer reads the body of a rejection into memory. The body of a 2xx response is not needed, and is only closed.
 func readAnswer(response *fasthttp.Response) error {
 	if !response.IsBodyStream() {
 		return nil
 	}
 	defer response.CloseBodyStream() //nolint:errcheck // everything needed was read
+
 	if isPass(response) {
 		return nil
 	}
+
 	body, err := io.ReadAll(io.LimitReader(response.BodyStream(), maxBody+1))
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case len(body) > maxBody:
+	}
+	if len(body) > maxBody {
 		return fmt.Errorf("the body has more than %d bytes", maxBody)
 	}
+
 	_ = response.CloseBodyStream()
 	response.SetBodyRaw(body)
 	return nil
 }
 
+// isPass reports whether the service lets the request pass, which it does with any 2xx status.
 func isPass(response *fasthttp.Response) bool {
 	return response.StatusCode() >= fasthttp.StatusOK && response.StatusCode() < fasthttp.StatusMultipleChoices
 }
 
-func (s *Service) answer(response *fasthttp.Response) (Answer, error) {
+// parseAnswer turns the service's response into an Answer. It fails if the response names an invalid user.
+func (s *Service) parseAnswer(response *fasthttp.Response) (Answer, error) {
 	if !isPass(response) {
 		return Answer{Denial: response}, nil
 	}
-	var a Answer
+
+	var answer Answer
 	h := &response.Header
 	for _, name := range s.config.UpstreamHeaders {
-		a.Headers = append(a.Headers, proxy.Header{Name: name, Value: joinValues(h.PeekAll(name))})
+		answer.Headers = append(answer.Headers, proxy.Header{Name: name, Value: joinValues(h.PeekAll(name))})
 	}
 	for _, cookie := range h.Cookies() { // PeekAll would join them
-		a.Cookies = append(a.Cookies, string(cookie))
+		answer.Cookies = append(answer.Cookies, string(cookie))
 	}
+
 	user := joinValues(h.PeekAll(s.config.UserHeader))
 	if s.config.UserHeader == "" || user == "" {
-		return a, nil
+		return answer, nil
 	}
+
 	claims := map[string]string{}
 	for claim, name := range s.config.Claims {
 		claims[claim] = joinValues(h.PeekAll(name))
 	}
-	var err error
-	if a.User, err = s.identify(user, claims); err != nil {
+
+	principal, err := s.identify(user, claims)
+	if err != nil {
 		return Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	return a, nil
+	answer.User = principal
+	return answer, nil
 }
 
 func joinValues(values [][]byte) string {
