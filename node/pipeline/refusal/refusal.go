@@ -1,8 +1,8 @@
 // Package refusal keeps the latest requests that the gateway has answered with an error of its own, for GET /refusals
 // and the cluster page.
 //
-// It is a sample, stratified by route and error code: each such kind keeps its last few entries, so a flood of one kind
-// does not evict the others. Only the first refusals of each second are described. The rest cost a lock and a map
+// It keeps a sample, stratified by route and error code. Each such kind keeps its last few entries, so a flood of one
+// kind does not evict the others. Only the first refusals of each second are sampled. The rest cost a lock and a map
 // lookup. Use the access log to find a particular request, and the metrics for exact numbers.
 package refusal
 
@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	// MaxListed is the length of a full list.
+	// MaxListed is the most entries that [Log.Latest] and [Merge] return. It also bounds the kinds in a [Log].
 	MaxListed = 100
-	// maxPerKind is how many entries a kind keeps, and how many of its refusals are described in a second.
+	// maxPerKind is how many entries a kind keeps, and how many of its refusals are sampled per second.
 	maxPerKind = 5
-	// maxPerSecond is how many refusals of all kinds are described in a second.
+	// maxPerSecond is how many refusals of all kinds are sampled per second.
 	maxPerSecond = 200
 )
 
@@ -32,7 +32,7 @@ type Kind struct {
 	Code  string `json:"code"` // a problem code, or "denied" for the response of an authorization service
 }
 
-// Refusal is a refused request.
+// Refusal is the record of a rejected request.
 type Refusal struct {
 	Kind
 	Request
@@ -40,7 +40,7 @@ type Refusal struct {
 	At      time.Time `json:"at"`
 	Node    string    `json:"node"`
 	Status  int       `json:"status"`
-	Cause   string    `json:"cause"`             // the field error of the access log
+	Cause   string    `json:"cause"`             // as in the "error" field of the access log
 	Setting string    `json:"setting,omitempty"` // such as routes[2].rate_limit
 
 	// Limit and LimitKey name the bucket that has rejected the request, for GET /limits/LIMIT?key=KEY.
@@ -51,7 +51,8 @@ type Refusal struct {
 	Count uint64 `json:"count"`
 }
 
-// Request has neither the query nor the headers, because they can contain credentials.
+// Request identifies a rejected request. It has neither the query nor the headers, because they can contain
+// credentials.
 type Request struct {
 	ID       string `json:"request_id"`
 	Method   string `json:"method"`
@@ -61,22 +62,23 @@ type Request struct {
 	User     string `json:"user,omitempty"`
 }
 
-// repeats reports whether the same caller was refused for the same reason.
+// repeats reports whether both records have the same caller and the same cause.
 func (r *Refusal) repeats(other *Refusal) bool {
-	return r.Cause == other.Cause && r.ClientIP == other.ClientIP && r.User == other.User && r.LimitKey == other.LimitKey
+	isSameCaller := r.ClientIP == other.ClientIP && r.User == other.User && r.LimitKey == other.LimitKey
+	return isSameCaller && r.Cause == other.Cause
 }
 
-// Log has the latest refusals of one node. The zero value is ready to use. It is safe for concurrent use.
+// Log holds the latest refusals of one node. The zero value is ready to use. It is safe for concurrent use.
 type Log struct {
-	mu        sync.Mutex // guards the fields below
-	kinds     map[Kind]*sample
-	described window
+	mu      sync.Mutex // guards the fields below
+	kinds   map[Kind]*sample
+	sampled window // enforces maxPerSecond
 }
 
-// sample has the latest refusals of one kind.
+// sample holds the latest refusals of one kind.
 type sample struct {
-	entries   []Refusal // at least one, newest first
-	described window
+	entries []Refusal // at least one, newest first
+	sampled window    // enforces maxPerKind
 }
 
 // window counts events in the current second.
@@ -85,76 +87,107 @@ type window struct {
 	count  int
 }
 
+// allow counts an event, and reports whether it is among the first limit events of its second.
 func (w *window) allow(now time.Time, limit int) bool {
 	if now.Unix() != w.second {
 		*w = window{second: now.Unix()}
 	}
+
 	w.count++
 	return w.count <= limit
 }
 
-// Add records a refusal. It only calls describe if the refusal is part of the sample, and copies the texts of the
-// result.
+// Add records a refusal. It only calls describe if the refusal is sampled. It copies the strings in the result, so they
+// may point into the buffers of the request.
 func (l *Log) Add(now time.Time, kind Kind, describe func() Refusal) {
 	if !l.admit(now, kind) {
 		return
 	}
-	r := describe()
-	kind.Route = strings.Clone(kind.Route) // the label of a built-in endpoint is the path of the request
-	r.Kind, r.At, r.Count = kind, now.UTC(), 1
-	r.mask()
+
+	record := describe()
+	kind.Route = strings.Clone(kind.Route) // for a built-in endpoint, it points into the path of the request
+	record.Kind = kind
+	record.At = now.UTC()
+	record.Count = 1
+	record.mask()
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.kinds == nil {
 		l.kinds = map[Kind]*sample{}
 	}
-	if l.kinds[kind] == nil {
+
+	s := l.kinds[kind]
+	if s == nil {
 		if len(l.kinds) == MaxListed {
-			byAge := func(a, b *sample) int { return a.entries[0].At.Compare(b.entries[0].At) }
-			delete(l.kinds, slices.MinFunc(slices.Collect(maps.Values(l.kinds)), byAge).entries[0].Kind)
+			l.evictOldestLocked()
 		}
-		l.kinds[kind] = &sample{described: window{second: now.Unix(), count: 1}}
+		s = &sample{sampled: window{second: now.Unix(), count: 1}}
+		l.kinds[kind] = s
 	}
-	l.kinds[kind].entries = Merge([]Refusal{r}, l.kinds[kind].entries)
+	s.entries = Merge([]Refusal{record}, s.entries)
 }
 
-// admit reports whether a refusal is part of the sample. The others are not counted: their callers are unknown.
+// evictOldestLocked deletes the kind that has gone longest without a new entry.
+func (l *Log) evictOldestLocked() {
+	byLatestEntry := func(a, b *sample) int { return a.entries[0].At.Compare(b.entries[0].At) }
+	oldest := slices.MinFunc(slices.Collect(maps.Values(l.kinds)), byLatestEntry)
+	delete(l.kinds, oldest.entries[0].Kind)
+}
+
+// admit reports whether a refusal is sampled. The others do not add to any [Refusal.Count], because their callers are
+// unknown.
 func (l *Log) admit(now time.Time, kind Kind) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := l.kinds[kind]
 
-	return (s == nil || s.described.allow(now, maxPerKind)) && l.described.allow(now, maxPerSecond)
+	// Check the kind first, so that a flood of one kind does not use up maxPerSecond.
+	if s := l.kinds[kind]; s != nil {
+		isKindAllowed := s.sampled.allow(now, maxPerKind)
+		if !isKindAllowed {
+			return false
+		}
+	}
+	return l.sampled.allow(now, maxPerSecond)
 }
 
-// Latest returns the entries, newest first, with the name of this node.
+// Latest returns the entries, newest first, with their Node set to node.
 func (l *Log) Latest(node string) []Refusal {
 	var all []Refusal
+
 	l.mu.Lock()
 	for _, s := range l.kinds {
 		all = append(all, s.entries...)
 	}
 	l.mu.Unlock()
+
 	for i := range all {
 		all[i].Node = node
 	}
 	return Merge(all)
 }
 
-// Merge returns the latest entries of several lists, newest first. Repetitions become one entry.
+// Merge returns the latest entries of several lists, newest first. Entries of one kind with the same caller and cause
+// become one entry, with the sum of their counts. The result is never nil.
 func Merge(lists ...[]Refusal) []Refusal {
 	all := slices.Concat(lists...)
 	slices.SortStableFunc(all, func(a, b Refusal) int { return b.At.Compare(a.At) })
+
 	merged := []Refusal{}
-	indexes := map[Kind][]int{}
-	for _, r := range all {
-		ofKind := indexes[r.Kind]
-		if i := slices.IndexFunc(ofKind, func(i int) bool { return r.repeats(&merged[i]) }); i >= 0 {
-			merged[ofKind[i]].Count += r.Count
-		} else if len(ofKind) < maxPerKind && len(merged) < MaxListed {
-			indexes[r.Kind] = append(ofKind, len(merged))
-			merged = append(merged, r)
+	indexes := map[Kind][]int{} // where the entries of each kind are in merged
+	for _, record := range all {
+		sameKind := indexes[record.Kind]
+
+		repeated := slices.IndexFunc(sameKind, func(i int) bool { return record.repeats(&merged[i]) })
+		if repeated >= 0 {
+			merged[sameKind[repeated]].Count += record.Count
+			continue
+		}
+
+		if len(sameKind) < maxPerKind && len(merged) < MaxListed {
+			indexes[record.Kind] = append(sameKind, len(merged))
+			merged = append(merged, record)
 		}
 	}
 	return merged
@@ -165,17 +198,18 @@ const (
 	maxFieldBytes = 128
 )
 
-// mask hides what may be a credential, and replaces each text with a short, printable copy.
+// mask hides what may be a credential, and replaces each string with a short, printable copy.
 func (r *Refusal) mask() {
-	// The margin allows recognizing a token that begins just before the cutoff.
+	// Keep more of the path at first, so that a token that begins just before the final cutoff is still recognized.
 	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
 	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
+
 	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.User, &r.LimitKey} {
 		*text = shorten(*text, maxFieldBytes)
 	}
 }
 
-// shorten always copies, because the text can point into the buffer of a connection.
+// shorten truncates text and makes it printable. It always copies, because text can point into a connection's buffer.
 func shorten(text string, maxBytes int) string {
 	if len(text) > maxBytes {
 		text = text[:maxBytes] + "…"
