@@ -31,7 +31,7 @@ small { opacity: .7; overflow-wrap: anywhere }
 `, p.Status, p.advice(wait), html.EscapeString(p.Title), html.EscapeString(requestID))
 }
 
-// advice says what a visitor can do. The title is for operators.
+// advice tells a visitor what to do. The problem's title, in contrast, is written for operators.
 func (p *Problem) advice(wait time.Duration) string {
 	switch {
 	case p.Status == 401:
@@ -52,36 +52,43 @@ func (p *Problem) advice(wait time.Duration) string {
 	return "Something went wrong. Please try again, or contact the operator of this site."
 }
 
-// roundUp returns a time of more than a minute as text, such as "15 minutes".
+// roundUp returns a duration of more than a minute as text, such as "15 minutes". It rounds up to whole units.
 func roundUp(wait time.Duration) string {
-	const hour, day = time.Hour, 24 * time.Hour
+	const day = 24 * time.Hour
+	count := func(unit time.Duration) int64 { return int64((wait + unit - 1) / unit) }
+
 	switch {
-	case wait <= 2*hour:
-		return fmt.Sprintf("%d minutes", (wait+time.Minute-1)/time.Minute)
+	case wait <= 2*time.Hour:
+		return fmt.Sprintf("%d minutes", count(time.Minute))
 	case wait <= 2*day:
-		return fmt.Sprintf("%d hours", (wait+hour-1)/hour)
+		return fmt.Sprintf("%d hours", count(time.Hour))
 	}
-	return fmt.Sprintf("%d days", (wait+day-1)/day)
+	return fmt.Sprintf("%d days", count(day))
 }
 
 // PrefersHTML reports whether an Accept header asks for HTML rather than JSON. Browsers do so when they open a page.
 // Programs accept anything, or JSON.
 func PrefersHTML(accept string) bool {
-	quality := func(types ...string) float64 { // q-value of the first type that the header lists
-		for _, wanted := range types {
-			for part := range strings.SplitSeq(accept, ",") {
-				name, parameters, _ := strings.Cut(part, ";")
-				if !strings.EqualFold(strings.TrimSpace(name), wanted) {
-					continue
-				}
-				_, text, _ := strings.Cut(parameters, "q=")
-				if q, err := strconv.ParseFloat(strings.TrimSpace(text), 64); err == nil {
-					return q
-				}
-				return 1
+	htmlQuality := quality(accept, "text/html", "text/*")
+	jsonQuality := quality(accept, "application/json", "application/problem+json", "application/*", "*/*")
+	return htmlQuality > jsonQuality
+}
+
+// quality returns the q-value of the first of the media types that the Accept header lists, or 0 if it lists none.
+func quality(accept string, mediaTypes ...string) float64 {
+	for _, wanted := range mediaTypes {
+		for part := range strings.SplitSeq(accept, ",") {
+			name, parameters, _ := strings.Cut(part, ";")
+			if !strings.EqualFold(strings.TrimSpace(name), wanted) {
+				continue
 			}
+
+			_, text, _ := strings.Cut(parameters, "q=")
+			if q, err := strconv.ParseFloat(strings.TrimSpace(text), 64); err == nil {
+				return q
+			}
+			return 1 // the default
 		}
-		return 0
 	}
-	return quality("text/html", "text/*") > quality("application/json", "application/problem+json", "application/*", "*/*")
+	return 0
 }

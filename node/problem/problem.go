@@ -16,15 +16,16 @@ type Problem struct {
 	Code   string // machine-readable; never changes
 	Title  string // human-readable; may change
 
-	// Setting is the usual cause, for errors that carry no setting of their own.
+	// Setting is the setting that usually causes this problem. It applies if the error names no setting itself.
 	Setting setting.Name
 }
 
 // Error returns the code.
 func (p *Problem) Error() string { return p.Code }
 
-// Because adds the reason for a rejection, which clients do not see: the setting that causes it, and its value. The
-// error carries the setting if that is an argument, see [setting.Errorf].
+// Because returns an error that wraps p and adds the reason, which clients do not see. The reason should name the
+// setting that causes the rejection, and its value. If a setting is among the arguments, the error carries it, see
+// [setting.Errorf].
 func (p *Problem) Because(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", p, setting.Errorf(format, args...))
 }
@@ -35,6 +36,8 @@ func WithProxyHint(err error) error {
 	return fmt.Errorf("%w; if the client is a load balancer, add it to server.trusted_proxies", err)
 }
 
+// The problems, ordered by status.
+//
 //nolint:gochecknoglobals // constants
 var (
 	all []*Problem // in the order of their definition
@@ -73,7 +76,7 @@ var (
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
 )
 
-// All returns every problem, in the order of their statuses.
+// All returns every problem, in the order of their statuses. The caller must not modify the slice.
 func All() []*Problem { return all }
 
 func define(status int, code, title string) *Problem {
@@ -90,15 +93,23 @@ func (p *Problem) causedBy(name setting.Name) *Problem {
 // ContentType is the media type of [Problem.Body].
 const ContentType = "application/problem+json"
 
-// Body returns the response body. It reveals nothing about the cause.
+// Body returns the response body in JSON. It reveals nothing about the cause.
 func (p *Problem) Body(requestID string) []byte {
-	body, err := json.Marshal(struct {
+	type details struct {
 		Type      string `json:"type"`
 		Title     string `json:"title"`
 		Status    int    `json:"status"`
 		Code      string `json:"code"`
 		RequestID string `json:"request_id"`
-	}{"about:blank", p.Title, p.Status, p.Code, requestID})
+	}
+
+	body, err := json.Marshal(details{
+		Type:      "about:blank",
+		Title:     p.Title,
+		Status:    p.Status,
+		Code:      p.Code,
+		RequestID: requestID,
+	})
 	if err != nil {
 		panic("BUG: a problem cannot be encoded: " + err.Error())
 	}

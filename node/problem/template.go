@@ -8,15 +8,15 @@ import (
 )
 
 // Templates replace [Problem.Page] and [Problem.Body]. They can contain {status}, {code}, {title} and {request_id}.
-// Other braces are literal. An empty template replaces nothing.
+// Other braces are literal. If a template is empty, the built-in body is used.
 type Templates struct{ HTML, JSON string }
 
-// FillHTML returns a template with the values of the problem, escaped for HTML.
+// FillHTML fills in the placeholders of a template, with values that are escaped for HTML.
 func (p *Problem) FillHTML(template, requestID string) []byte {
 	return p.fill(template, requestID, html.EscapeString)
 }
 
-// FillJSON returns a template with the values of the problem, escaped for the inside of a JSON string.
+// FillJSON fills in the placeholders of a template, with values that are escaped for use inside a JSON string.
 func (p *Problem) FillJSON(template, requestID string) []byte {
 	return p.fill(template, requestID, func(value string) string {
 		quoted, _ := json.Marshal(value) // never fails for a string
@@ -24,10 +24,14 @@ func (p *Problem) FillJSON(template, requestID string) []byte {
 	})
 }
 
-// fill makes one pass, so a request ID that a client has chosen is never expanded.
+// fill replaces all placeholders in one pass, so a placeholder in a request ID that a client has chosen is never
+// expanded.
 func (p *Problem) fill(template, requestID string, escape func(string) string) []byte {
-	return []byte(strings.NewReplacer(
-		"{status}", strconv.Itoa(p.Status), "{code}", escape(p.Code),
-		"{title}", escape(p.Title), "{request_id}", escape(requestID),
-	).Replace(template))
+	replacer := strings.NewReplacer(
+		"{status}", strconv.Itoa(p.Status),
+		"{code}", escape(p.Code),
+		"{title}", escape(p.Title),
+		"{request_id}", escape(requestID),
+	)
+	return []byte(replacer.Replace(template))
 }
