@@ -20,9 +20,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// authority is an ACME server (RFC 8555) such as Let's Encrypt. Before it issues a certificate, it sends a challenge to
-// the domain. Any node can answer: the answer depends only on the token of the challenge, which is in the store, and on
-// the key of the account.
+// authority is the client for an ACME server (RFC 8555) such as Let's Encrypt. Before the server issues a certificate,
+// it sends a challenge to the domain. Any node can answer, because the answer depends only on the challenge's token,
+// which is in the store, and on the account key.
 type authority struct {
 	email         string
 	store         *store
@@ -30,40 +30,53 @@ type authority struct {
 	challengeType string
 }
 
-// newAuthority needs the cluster key: all nodes must have the same account, so its key is derived from it.
-func newAuthority(o Options, s *store, key secret.String) (*authority, error) {
-	seed, err := hkdf.Key(sha256.New, []byte(key), nil, "account", 32)
+// newAuthority derives the account key from the cluster key, so that all nodes use the same account.
+func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority, error) {
+	const p256KeyBytes = 32
+
+	seed, err := hkdf.Key(sha256.New, []byte(clusterKey), nil, "account", p256KeyBytes)
 	if err != nil {
 		return nil, err
 	}
-	account, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
+	accountKey, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
 	if err != nil {
 		return nil, err // happens for one key in 4 billion
 	}
-	client := &acme.Client{Key: account, DirectoryURL: o.DirectoryURL, UserAgent: "api-gateway"}
-	if o.CAFile != "" {
-		roots, err := certfile.ReadRoots(o.CAFile)
+
+	client := &acme.Client{Key: accountKey, DirectoryURL: opts.DirectoryURL, UserAgent: "api-gateway"}
+	if opts.CAFile != "" {
+		roots, err := certfile.ReadRoots(opts.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
-		client.HTTPClient = &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: roots}}}
+		client.HTTPClient = &http.Client{
+			Transport: &http.Transport{
+				Proxy:           http.ProxyFromEnvironment,
+				TLSClientConfig: &tls.Config{RootCAs: roots},
+			},
+		}
 	}
-	a := &authority{email: o.Email, store: s, client: client, challengeType: overTLS}
-	if o.HasHTTPPort {
-		a.challengeType = overHTTP
+
+	challengeType := overTLS
+	if opts.HasHTTPPort {
+		challengeType = overHTTP
 	}
-	return a, nil
+	return &authority{email: opts.Email, store: s, client: client, challengeType: challengeType}, nil
 }
 
 // order returns a new certificate. This takes seconds, sometimes minutes.
 func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate, error) {
+	// Register the account, unless it already exists.
 	account := &acme.Account{}
 	if a.email != "" {
 		account.Contact = []string{"mailto:" + a.email}
 	}
-	if _, err := a.client.Register(ctx, account, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
+	_, err := a.client.Register(ctx, account, acme.AcceptTOS)
+	if err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, fmt.Errorf("cannot register an account: %w", err)
 	}
+
+	// Place the order, and prove control of the domain.
 	order, err := a.client.AuthorizeOrder(ctx, acme.DomainIDs(domain))
 	if err != nil {
 		return nil, err
@@ -73,14 +86,18 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 			return nil, err
 		}
 	}
-	if order, err = a.client.WaitOrder(ctx, order.URI); err != nil {
+	order, err = a.client.WaitOrder(ctx, order.URI)
+	if err != nil {
 		return nil, err
 	}
+
+	// Have a new key certified.
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{domain}}, key)
+	template := &x509.CertificateRequest{DNSNames: []string{domain}}
+	request, err := x509.CreateCertificateRequest(rand.Reader, template, key)
 	if err != nil {
 		return nil, err
 	}
@@ -88,27 +105,35 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 	if err != nil {
 		return nil, err
 	}
+
 	leaf, err := x509.ParseCertificate(chain[0])
 	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, err
 }
 
-// passChallenge proves that the nodes receive what is sent to the domain.
+// passChallenge completes the authorization at url, by proving that the nodes receive what is sent to the domain.
 func (a *authority) passChallenge(ctx context.Context, domain, url string) error {
 	authorization, err := a.client.GetAuthorization(ctx, url)
-	if err != nil || authorization.Status == acme.StatusValid {
+	if err != nil {
 		return err
 	}
+	if authorization.Status == acme.StatusValid {
+		return nil
+	}
+
 	i := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == a.challengeType })
 	if i < 0 {
 		return fmt.Errorf("the certificate authority does not offer the challenge %s", a.challengeType)
 	}
 	challenge := authorization.Challenges[i]
+
+	// Store the token first, because the challenge can arrive at any node.
 	if err := a.store.put(ctx, tokenName(domain), []byte(challenge.Token)); err != nil {
 		return err
 	}
 	if _, err := a.client.Accept(ctx, challenge); err != nil {
 		return err
 	}
+
 	_, err = a.client.WaitAuthorization(ctx, authorization.URI)
 	return err
 }

@@ -11,24 +11,30 @@ import (
 	"time"
 )
 
-// maxRemaining is the longest time before the expiry of a certificate when the next one is ordered.
+// maxRemaining is how long before its expiry a certificate is renewed at the earliest.
 const maxRemaining = 30 * 24 * time.Hour
 
-// isDue reports whether it is time for the next certificate: when a third of its lifetime remains.
+// selfSignedLifetime is how long the placeholder from newSelfSigned is valid.
+const selfSignedLifetime = 10 * 365 * 24 * time.Hour
+
+// isDue reports whether it is time to order a certificate: there is none, or less than a third of its lifetime and less
+// than maxRemaining is left.
 func isDue(certificate *tls.Certificate) bool {
 	if certificate == nil {
 		return true
 	}
+
 	leaf := certificate.Leaf
-	return time.Until(leaf.NotAfter) < min(leaf.NotAfter.Sub(leaf.NotBefore)/3, maxRemaining)
+	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
+	return time.Until(leaf.NotAfter) < min(lifetime/3, maxRemaining)
 }
 
-// isNewer reports whether a was issued after b. Each can be nil.
+// isNewer reports whether a was issued after b. A nil certificate is older than any other.
 func isNewer(a, b *tls.Certificate) bool {
 	return a != nil && (b == nil || a.Leaf.NotBefore.After(b.Leaf.NotBefore))
 }
 
-// expiry returns the zero time for nil.
+// expiry returns when a certificate expires, or the zero time if it is nil.
 func expiry(certificate *tls.Certificate) time.Time {
 	if certificate == nil {
 		return time.Time{}
@@ -42,6 +48,7 @@ func encode(certificate *tls.Certificate) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
 	for _, der := range certificate.Certificate {
 		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
@@ -64,10 +71,11 @@ func newSelfSigned(domain string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		DNSNames:     []string{domain},
-		NotAfter:     time.Now().Add(10 * 365 * 24 * time.Hour),
+		NotAfter:     time.Now().Add(selfSignedLifetime),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {

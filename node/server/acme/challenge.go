@@ -14,7 +14,7 @@ const (
 	overHTTP = "http-01"
 )
 
-// ChallengeProtocol must be among the protocols of the TLS server.
+// ChallengeProtocol is the ALPN protocol of a challenge over TLS. It must be in the server's [tls.Config.NextProtos].
 const ChallengeProtocol = acme.ALPNProto
 
 // IsChallenge reports whether the client is a certificate authority that sends a challenge.
@@ -22,7 +22,7 @@ func IsChallenge(hello *tls.ClientHelloInfo) bool {
 	return len(hello.SupportedProtos) == 1 && hello.SupportedProtos[0] == ChallengeProtocol
 }
 
-// tokenName is the name of a token in the store.
+// tokenName returns the name under which the store keeps the challenge token for a domain.
 func tokenName(domain string) string { return "token " + domain }
 
 // token returns the token of the last challenge for a domain.
@@ -44,13 +44,15 @@ func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return &certificate, err
 }
 
-// HTTPChallenge returns the body of the response to a request below /.well-known/acme-challenge/.
+// HTTPChallenge returns the response body for a request below /.well-known/acme-challenge/. It returns an error if the
+// path does not have the token of the domain's latest challenge, or if the store cannot be read.
 func (m *Manager) HTTPChallenge(ctx context.Context, domain, path string) (string, error) {
 	a := m.authority.Load()
 	token, err := a.token(ctx, domain)
 	if err != nil {
 		return "", err
 	}
+
 	if path != a.client.HTTP01ChallengePath(token) {
 		return "", fmt.Errorf("the challenge for %q has a different token", domain)
 	}

@@ -15,10 +15,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Directory has the values and the locks of a single node. Each value is a file that only its owner can read.
+// Directory replaces Redis as the store for a single node. Each value is a file that only its owner can read. The locks
+// are in memory.
 type Directory struct {
 	path  string
-	locks sync.Map // by name, the time.Time at which a lock expires
+	locks sync.Map // maps the name of a lock to the time.Time at which it expires
 }
 
 // OpenDirectory returns a directory and the key for [Options.Key] that it contains. It creates both if necessary.
@@ -27,6 +28,7 @@ func OpenDirectory(path string) (*Directory, secret.String, error) {
 		return nil, "", err
 	}
 	d := &Directory{path: path}
+
 	key, err := d.Get(context.Background(), "account")
 	if err == nil && len(key) == 0 {
 		key = []byte(rand.Text())
@@ -39,7 +41,7 @@ func (d *Directory) file(name string) string {
 	return filepath.Join(d.path, url.QueryEscape(strings.TrimSpace(name)))
 }
 
-// Get returns nil if there is no such value.
+// Get returns the value with this name, or nil if there is none.
 func (d *Directory) Get(_ context.Context, name string) ([]byte, error) {
 	value, err := os.ReadFile(d.file(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -48,25 +50,38 @@ func (d *Directory) Get(_ context.Context, name string) ([]byte, error) {
 	return value, err
 }
 
-// Put replaces a file atomically, so that a crash leaves the old or the new value.
+// Put stores a value. It replaces the file atomically, so that a crash leaves either the old or the new value.
 func (d *Directory) Put(_ context.Context, name string, value []byte) error {
-	f, err := os.CreateTemp(d.path, ".new-*")
+	temp, err := os.CreateTemp(d.path, ".new-*")
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(value)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+	defer os.Remove(temp.Name())
+
+	_, writeErr := temp.Write(value)
+	syncErr := temp.Sync()
+	closeErr := temp.Close()
+	if err := errors.Join(writeErr, syncErr, closeErr); err != nil {
 		return err
 	}
-	return os.Rename(f.Name(), d.file(name))
+
+	return os.Rename(temp.Name(), d.file(name))
 }
 
 // Lock implements [Locks]. On a single node, it only enforces the backoff after failed orders.
 func (d *Directory) Lock(_ context.Context, name string, duration time.Duration) (bool, error) {
 	expiry := time.Now().Add(duration)
-	old, isHeld := d.locks.LoadOrStore(name, expiry)
-	return !isHeld || (!time.Now().Before(old.(time.Time)) && d.locks.CompareAndSwap(name, old, expiry)), nil
+
+	oldExpiry, exists := d.locks.LoadOrStore(name, expiry)
+	if !exists {
+		return true, nil
+	}
+	if time.Now().Before(oldExpiry.(time.Time)) {
+		return false, nil
+	}
+
+	// The lock has expired. Take it over, unless another caller is faster.
+	return d.locks.CompareAndSwap(name, oldExpiry, expiry), nil
 }
 
 // Unlock implements [Locks].

@@ -10,7 +10,7 @@ import (
 // Expiry says when the certificate of a domain expires.
 type Expiry struct {
 	Domain  string    `json:"domain"`
-	Expires time.Time `json:"expires"` // zero: there is none yet
+	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
 }
 
 // ExpiryOf returns the expiry of a certificate that was loaded from a file.
@@ -49,6 +49,7 @@ func (c Collector) Collect(metrics chan<- prometheus.Metric) {
 			continue // two files for one domain
 		}
 		seen[e.Domain] = true
+
 		seconds := 0.0
 		if !e.Expires.IsZero() {
 			seconds = float64(e.Expires.Unix())

@@ -29,27 +29,29 @@ import (
 const (
 	// loadTimeout is how long a node waits for its certificates before the first request.
 	loadTimeout = time.Second
-	// checkTime is how often a node compares its certificates with the store.
-	checkTime = 10 * time.Second
-	// firstCheckTime replaces checkTime while there is no certificate.
-	firstCheckTime = time.Second
+	// checkInterval is how often a node compares its certificates with the store.
+	checkInterval = 10 * time.Second
+	// firstCheckInterval replaces checkInterval while there is no certificate.
+	firstCheckInterval = time.Second
 
-	// orderTimeout is how long a node tries to get a certificate.
+	// orderTimeout is how long a node tries to get a certificate, for both attempts together.
 	orderTimeout = 10 * time.Minute
-	// secondOrderTime is how long it waits after the first failure. A load balancer may need that long until it
-	// forwards requests to the node.
+	// secondOrderTime is how long a node waits after the first failed attempt. A load balancer may need that long
+	// before it forwards requests to the node.
 	secondOrderTime = time.Minute
-	// retryTime is the cluster-wide backoff after two failures. Let's Encrypt allows five per hour. It must be longer
-	// than orderTimeout.
+	// retryTime is the cluster-wide backoff after two failures. Let's Encrypt allows five failures per hour. It is the
+	// duration of the lock, so it must be longer than orderTimeout.
 	retryTime = 30 * time.Minute
 )
 
-// Manager has the certificates of one node. It is safe for concurrent use.
+// Manager holds and renews the certificates of one node. It is safe for concurrent use.
 type Manager struct {
 	options   Options
 	store     *store
-	authority atomic.Pointer[authority]                                          // changes with the key
-	order     func(ctx context.Context, domain string) (*tls.Certificate, error) // tests replace it
+	authority atomic.Pointer[authority] // replaced by UseKey
+
+	// order gets a new certificate from the authority. Tests replace it.
+	order func(ctx context.Context, domain string) (*tls.Certificate, error)
 
 	selfSigned *tls.Certificate // served until a real certificate is available
 
@@ -59,45 +61,55 @@ type Manager struct {
 
 // Options configure a [Manager].
 type Options struct {
-	Domains []string // each gets a certificate of its own
-	// The keys of the same names in server.tls.acme.
-	Email, DirectoryURL, CAFile string
+	// Domains must not be empty. Each domain gets a certificate of its own.
+	Domains []string
+
+	// These are the settings email, directory_url and ca_file of server.tls.acme.
+	Email        string
+	DirectoryURL string
+	CAFile       string
 
 	Values sealed.Values // shared by all nodes; includes private keys
 	Locks  Locks
 	Key    secret.String // the cluster key, or the key from [OpenDirectory]
 	Log    zerolog.Logger
+
 	// HasHTTPPort asks for challenges over HTTP, see [Manager.HTTPChallenge]. Otherwise they arrive over TLS.
 	HasHTTPPort bool
 }
 
 // New returns a manager. It orders nothing before [Manager.Run].
-func New(o Options) (*Manager, error) {
+func New(opts Options) (*Manager, error) {
 	m := &Manager{
-		options:      o,
-		store:        &store{values: o.Values, locks: o.Locks, authority: o.DirectoryURL},
+		options:      opts,
+		store:        &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
 		certificates: map[string]*tls.Certificate{},
 	}
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
 		return m.authority.Load().order(ctx, domain)
 	}
-	err := m.UseKey(o.Key)
+
+	if err := m.UseKey(opts.Key); err != nil {
+		return nil, err
+	}
+
+	selfSigned, err := newSelfSigned(opts.Domains[0])
 	if err != nil {
 		return nil, err
 	}
-	if m.selfSigned, err = newSelfSigned(o.Domains[0]); err != nil {
-		return nil, err
-	}
+	m.selfSigned = selfSigned
 	return m, nil
 }
 
-// UseKey replaces the cluster key.
+// UseKey replaces the cluster key, and with it the ACME account. After an error, the old account stays in use.
 func (m *Manager) UseKey(key secret.String) error {
 	a, err := newAuthority(m.options, m.store, key)
-	if err == nil {
-		m.authority.Store(a)
+	if err != nil {
+		return err
 	}
-	return err
+
+	m.authority.Store(a)
+	return nil
 }
 
 // Certificate returns the certificate of a domain, and nil if there is none yet. It never waits for an order.
@@ -126,12 +138,13 @@ func (m *Manager) Challenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 func (m *Manager) Load() {
 	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
 	defer cancel()
+
 	for _, domain := range m.options.Domains {
-		m.compareWithStore(ctx, domain)
+		m.syncWithStore(ctx, domain)
 	}
 }
 
-// Run gets a certificate for each domain and renews it in time. It ends with ctx.
+// Run gets a certificate for each domain and renews it in time. It blocks until ctx is cancelled.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	for _, domain := range m.options.Domains {
@@ -140,77 +153,108 @@ func (m *Manager) Run(ctx context.Context) {
 	running.Wait()
 }
 
+// keepCertificate keeps the certificate of one domain up to date, until ctx is cancelled.
 func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 	if m.Certificate(domain) == nil {
 		m.options.Log.Warn().Str("domain", domain).Msg("no certificate yet, clients receive a self-signed one")
 	}
+
 	for ctx.Err() == nil {
-		if m.compareWithStore(ctx, domain) && isDue(m.Certificate(domain)) && m.store.lock(ctx, domain, retryTime) {
-			m.renew(ctx, domain)
+		isSynced := m.syncWithStore(ctx, domain)
+		if isSynced && isDue(m.Certificate(domain)) {
+			hasLock := m.store.lock(ctx, domain, retryTime)
+			if hasLock {
+				m.renew(ctx, domain)
+			}
 		}
+
+		interval := checkInterval
 		if m.Certificate(domain) == nil {
-			deadline.Sleep(ctx, firstCheckTime)
-		} else {
-			deadline.Sleep(ctx, checkTime)
+			interval = firstCheckInterval
 		}
+		deadline.Sleep(ctx, interval)
 	}
 }
 
-// compareWithStore makes sure that this node and the store have the same certificate, the newer one. Redis may have
-// lost it. It returns false if the store cannot be reached.
-func (m *Manager) compareWithStore(ctx context.Context, domain string) bool {
+// syncWithStore makes sure that this node and the store both have the newer of their two certificates. So it also puts
+// a certificate back that Redis has lost. It returns false if the store cannot be reached.
+func (m *Manager) syncWithStore(ctx context.Context, domain string) bool {
 	text, err := m.store.get(ctx, domain)
 	if err != nil {
 		return false
 	}
 	stored := decode(text)
 	own := m.Certificate(domain)
+
 	switch {
 	case isNewer(stored, own):
-		m.use(domain, stored)
+		m.install(domain, stored)
 	case isNewer(own, stored):
 		text, err := encode(own)
-		return err == nil && m.store.put(ctx, domain, text) == nil
+		if err != nil {
+			return false
+		}
+		if err := m.store.put(ctx, domain, text); err != nil {
+			return false
+		}
 	}
 	return true
 }
 
-func (m *Manager) use(domain string, certificate *tls.Certificate) {
+// install makes this node serve the certificate for the domain.
+func (m *Manager) install(domain string, certificate *tls.Certificate) {
 	m.mu.Lock()
 	m.certificates[domain] = certificate
 	m.mu.Unlock()
+
 	m.options.Log.Info().Str("domain", domain).Time("expires", expiry(certificate)).Msg("certificate loaded")
 }
 
-// renew orders a certificate. This node has the lock, which stays until retryTime has passed if the certificate is due
-// even then: after two failures, or if the clock is wrong.
+// renew makes up to two attempts to order a certificate. The caller must hold the lock for the domain.
 func (m *Manager) renew(ctx context.Context, domain string) {
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
-	if !m.replace(orderCtx, domain, secondOrderTime) && deadline.Sleep(orderCtx, secondOrderTime) {
-		m.replace(orderCtx, domain, retryTime)
+
+	succeeded := m.tryOrder(orderCtx, domain, secondOrderTime)
+	if !succeeded {
+		hasTimeLeft := deadline.Sleep(orderCtx, secondOrderTime)
+		if hasTimeLeft {
+			m.tryOrder(orderCtx, domain, retryTime)
+		}
 	}
+
+	// If the certificate is still due, after two failures or because the clock is wrong, keep the lock. Then no node
+	// orders again until it expires after retryTime. A node that is stopping always releases it.
 	if ctx.Err() != nil || !isDue(m.Certificate(domain)) {
 		m.store.unlock(domain)
 	}
 }
 
-// replace returns false after a failure. The log says why, and when the next order follows.
-func (m *Manager) replace(ctx context.Context, domain string, next time.Duration) bool {
+// tryOrder makes one attempt to get a new certificate, and reports whether it succeeded. After a failure, it logs the
+// cause, and that the next attempt follows in retryIn.
+func (m *Manager) tryOrder(ctx context.Context, domain string, retryIn time.Duration) bool {
 	// Another node may have ordered a certificate before this one had the lock.
-	if m.compareWithStore(ctx, domain) && !isDue(m.Certificate(domain)) {
+	isSynced := m.syncWithStore(ctx, domain)
+	if isSynced && !isDue(m.Certificate(domain)) {
 		return true
 	}
+
 	certificate, err := m.order(ctx, domain)
+	if errors.Is(err, context.Canceled) {
+		return false // this node is stopping
+	}
 	if err != nil {
-		if !errors.Is(err, context.Canceled) { // this node stops
-			err = certfile.WithAdvice(err, "server.tls.acme.ca_file")
-			m.options.Log.Error().Err(err).Str("domain", domain).Stringer("retry_in", next).Msg("cannot get a certificate")
-		}
+		err = certfile.WithAdvice(err, "server.tls.acme.ca_file")
+		m.options.Log.Error().
+			Err(err).
+			Str("domain", domain).
+			Stringer("retry_in", retryIn).
+			Msg("cannot get a certificate")
 		return false
 	}
+
 	m.options.Log.Info().Str("domain", domain).Msg("certificate ordered")
-	m.use(domain, certificate)
-	m.compareWithStore(ctx, domain)
+	m.install(domain, certificate)
+	m.syncWithStore(ctx, domain)
 	return true
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
-// Locks let one node at a time do something.
+// Locks are named locks that all nodes share.
 type Locks interface {
-	// Lock returns true for one caller until Unlock, or until the time has passed.
+	// Lock tries to take a lock, and reports whether it did. It does not wait. The lock expires after d.
 	Lock(ctx context.Context, name string, d time.Duration) (bool, error)
 	Unlock(ctx context.Context, name string) error
 }
@@ -19,19 +19,20 @@ type Locks interface {
 // storeTimeout bounds each call to the store.
 const storeTimeout = 5 * time.Second
 
-// store has what all nodes share about the domains of one certificate authority.
+// store holds the certificates, challenge tokens and locks that all nodes share for one certificate authority.
 type store struct {
 	values    sealed.Values
 	locks     Locks
-	authority string // URL
+	authority string // the directory URL, which is part of every name
 }
 
 func (s *store) fullName(name string) string { return name + " " + s.authority }
 
-// get returns nil if there is no such value, or none that the cluster keys can decrypt.
+// get returns a value, or nil if there is none that the cluster keys can decrypt.
 func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+
 	value, err := s.values.Get(ctx, s.fullName(name))
 	if errors.Is(err, sealed.ErrUnreadable) {
 		return nil, nil
@@ -45,20 +46,24 @@ func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 func (s *store) put(ctx context.Context, name string, value []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+
 	return s.values.Put(ctx, s.fullName(name), value)
 }
 
-// lock returns true for one node until unlock, or until the time has passed.
+// lock tries to take the lock for a domain, which expires after d. It returns false if the lock is taken, or if the
+// store cannot be reached.
 func (s *store) lock(ctx context.Context, domain string, d time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+
 	locked, err := s.locks.Lock(ctx, s.fullName(domain), d)
 	return err == nil && locked
 }
 
-// unlock is also called when the node stops.
+// unlock releases the lock for a domain. It takes no context, because it must also work while the node is stopping.
 func (s *store) unlock(domain string) {
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	_ = s.locks.Unlock(ctx, s.fullName(domain)) // otherwise the lock expires
+
+	_ = s.locks.Unlock(ctx, s.fullName(domain)) // if this fails, the lock expires by itself
 }
