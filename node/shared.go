@@ -13,22 +13,22 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
-// mapsTopic is the topic of the messages about replicated maps.
+// mapsTopic is the gossip topic for messages about replicated maps.
 const mapsTopic = "maps"
 
-// sharedState has what administrators decide while the cluster runs, in replicated maps.
+// sharedState holds what administrators decide while the cluster runs. It is kept in replicated maps.
 type sharedState struct {
 	group       *replicated.Group
-	store       *replicated.Store // in Redis; nil without Redis or cluster.secret_key
-	keyring     sealed.Keyring    // of everything that is encrypted in Redis
-	keys        cluster.Keys      // in the keyring
+	store       *replicated.Store // keeps the maps in Redis; nil without Redis or without cluster.secret_key
+	keyring     sealed.Keyring    // encrypts the maps and the certificates in Redis
+	keys        cluster.Keys      // the keys that keyring uses
 	revocations *revocation.List
 	apiKeys     *apikeys.Store
 	audit       *audit.Log
 }
 
-// buildSharedState creates the maps. Without a key, they are not kept in Redis, because anyone who can write there
-// could forge them.
+// buildSharedState creates the replicated maps. Without a key, they are not kept in Redis, because anyone who can write
+// there could forge them.
 func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s := &n.shared
 	var uses apikeys.UseStore
@@ -40,6 +40,7 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 		s.keys = keys
 		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
+
 	s.group = replicated.NewGroup(replicated.Options{
 		Self:      n.cluster.Name(),
 		Members:   n.cluster.Names,
@@ -51,30 +52,37 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 		Expected:  func() int { return max(n.cluster.Known(), n.cluster.Expected()) },
 		Lost:      n.lostNodes,
 	})
-	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), apikeys.New(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
+	s.revocations = revocation.New(s.group)
+	s.apiKeys = apikeys.New(s.group, uses)
+	s.audit = audit.New(s.group, n.cluster.Name(), n.log)
 
 	// This runs after the admin port has closed, so no change can follow.
 	n.teardown.push("shared state", func(ctx context.Context) error {
 		if err := s.group.Reconcile(ctx); err != nil {
-			n.log.Warn().Err(err).Msg("cannot store shared state in Redis; changes that were not durable are lost unless another node has them")
+			n.log.Warn().Err(err).Msg("cannot store shared state in Redis; " +
+				"changes that were not durable are lost unless another node has them")
 		}
 		return nil
 	})
 	return nil
 }
 
-// useStoreKeys changes the keys for Redis, and stores the maps under the first one before it returns.
+// useStoreKeys replaces the keys that encrypt the data in Redis. Before it returns, it stores the maps again with the
+// first key. If that fails, it only logs the error.
 func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	s := &n.shared
 	if s.store == nil || slices.Equal(keys, s.keys) {
 		return nil
 	}
+
 	if err := s.keyring.Use(keys); err != nil {
 		return err
 	}
 	s.keys = keys
+
 	if err := s.group.Reconcile(context.Background()); err != nil { // each Redis call has a timeout
-		n.log.Error().Err(err).Msg("shared state is not stored with the first cluster.secret_key yet; keep the old key until Redis works again")
+		n.log.Error().Err(err).Msg("shared state is not stored with the first cluster.secret_key yet; " +
+			"keep the old key until Redis works again")
 	}
 	return nil
 }

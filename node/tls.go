@@ -22,34 +22,42 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	}
 	n.certificateFiles = files
 	n.registry.MustRegister(acme.Collector(n.expiries))
-	if n.certificates, err = n.newCertificateManager(); err != nil {
+
+	n.certificates, err = n.newCertificateManager()
+	if err != nil {
 		return nil, fmt.Errorf("cannot use server.tls.acme: %w", err)
 	}
 	if len(files) == 0 && n.certificates == nil {
 		return nil, nil //nolint:nilnil // no TLS
 	}
-	out := &tls.Config{
+
+	tlsConfig := &tls.Config{
 		MinVersion:     tls.VersionTLS12,
 		NextProtos:     []string{"h2", "http/1.1"},
 		GetCertificate: n.selectCertificate,
 	}
 	if n.certificates != nil {
-		out.NextProtos = append(out.NextProtos, acme.ChallengeProtocol)
+		tlsConfig.NextProtos = append(tlsConfig.NextProtos, acme.ChallengeProtocol)
 	}
+
 	if cfg.ClientCAFile != "" {
-		out.ClientAuth = tls.VerifyClientCertIfGiven // routes decide whether they need one
-		out.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			current := out.Clone()
+		tlsConfig.ClientAuth = tls.VerifyClientCertIfGiven // routes decide whether they need a client certificate
+
+		// Look up the certificate authorities for each handshake, because a reload can change them.
+		tlsConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			current := tlsConfig.Clone()
 			current.ClientCAs = n.pipeline.Snapshot().ClientCAs
 			return current, nil
 		}
 	}
-	return out, nil
+	return tlsConfig, nil
 }
 
-// selectCertificate returns the certificate for the host name that the client asks for.
+// selectCertificate returns the certificate for the host name that the client asks for. A certificate from ACME wins
+// over the files. If nothing matches, the first file is the default.
 func (n *Node) selectCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	files := n.certificateFiles
+
 	if n.certificates != nil {
 		if acme.IsChallenge(hello) {
 			return n.certificates.Challenge(hello)
@@ -61,28 +69,36 @@ func (n *Node) selectCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, 
 			return n.certificates.AnyCertificate(), nil
 		}
 	}
-	for _, c := range files {
-		if certificate := c.Certificate(); len(files) > 1 && hello.SupportsCertificate(certificate) == nil {
+
+	for _, file := range files {
+		certificate := file.Certificate()
+		if len(files) > 1 && hello.SupportsCertificate(certificate) == nil {
 			return certificate, nil
 		}
 	}
 	return files[0].Certificate(), nil
 }
 
-// loadCertificates loads the certificates that the configuration names.
+// loadCertificates loads the certificate files that the configuration names.
 func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, error) {
 	var loaded []*certfile.Reloader
 	for _, files := range append([]config.Certificate{cfg.Certificate}, cfg.Certificates...) {
 		if files.CertFile == "" {
 			continue
 		}
-		certificate, err := certfile.NewReloader(files.CertFile, files.KeyFile, func(err error) {
+
+		logReload := func(err error) {
 			if err != nil {
-				n.log.Error().Err(err).Str("file", files.CertFile).Msg("certificate reload failed, keeping current certificate")
+				n.log.Error().
+					Err(err).
+					Str("file", files.CertFile).
+					Msg("certificate reload failed, keeping current certificate")
 				return
 			}
 			n.log.Info().Str("file", files.CertFile).Msg("certificate reloaded")
-		})
+		}
+
+		certificate, err := certfile.NewReloader(files.CertFile, files.KeyFile, logReload)
 		if err != nil {
 			return nil, fmt.Errorf("cannot use server.tls: %w", err)
 		}
@@ -91,39 +107,44 @@ func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, err
 	return loaded, nil
 }
 
-// newCertificateManager returns nil if no certificates are ordered automatically.
+// newCertificateManager returns the manager that orders certificates with ACME, or nil if no domains are configured.
 func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	cfg := n.pipeline.Snapshot().Config
-	if len(cfg.Server.TLS.ACME.Domains) == 0 {
+	acmeConfig := cfg.Server.TLS.ACME
+	if len(acmeConfig.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
-	c := cfg.Server.TLS.ACME
-	o := acme.Options{
-		Domains:      c.Domains,
-		Email:        c.Email,
-		DirectoryURL: c.DirectoryURL,
-		CAFile:       c.CAFile,
+
+	opts := acme.Options{
+		Domains:      acmeConfig.Domains,
+		Email:        acmeConfig.Email,
+		DirectoryURL: acmeConfig.DirectoryURL,
+		CAFile:       acmeConfig.CAFile,
 		HasHTTPPort:  cfg.Server.HTTPPort != 0,
 		Log:          n.log,
 	}
-	if c.StorageDir != "" {
-		directory, key, err := acme.OpenDirectory(c.StorageDir)
+
+	// A single node can keep its certificates in a directory.
+	if acmeConfig.StorageDir != "" {
+		directory, key, err := acme.OpenDirectory(acmeConfig.StorageDir)
 		if err != nil {
 			return nil, check.Section("storage_dir", err)
 		}
-		o.Values = directory
-		o.Locks = directory
-		o.Key = key
-		return acme.New(o)
+		opts.Values = directory
+		opts.Locks = directory
+		opts.Key = key
+		return acme.New(opts)
 	}
+
+	// Otherwise, the nodes share them in Redis, encrypted with the cluster key.
 	if n.shared.store == nil {
 		return nil, errors.New("both Redis and cluster.secret_key are required")
 	}
 	values := redisclient.Values{Client: n.redis}
-	o.Values = sealed.Store{Values: values, Keyring: &n.shared.keyring}
-	o.Locks = values
-	o.Key = cfg.Cluster.SecretKey[0]
-	return acme.New(o)
+	opts.Values = sealed.Store{Values: values, Keyring: &n.shared.keyring}
+	opts.Locks = values
+	opts.Key = cfg.Cluster.SecretKey[0]
+	return acme.New(opts)
 }
 
 // expiries returns when the certificates of the data port expire.
