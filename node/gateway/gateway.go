@@ -55,17 +55,21 @@ func Main(m Middleware, configurable ...Configurable) {
 	os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, program))
 }
 
-// versionOf returns the version of this module, as `go install` has built it or as a library in somebody's program. A
-// copy on their machine has none: only a module that Go has downloaded has a checksum.
+// versionOf returns the version of this module, whether `go install` has built it or it is a library in somebody's
+// program. It returns "dev" for a local copy. The arguments are the results of [debug.ReadBuildInfo].
 func versionOf(program *debug.BuildInfo, ok bool) string {
-	if ok {
-		if program.Main.Path == module && program.Main.Sum != "" {
-			return strings.TrimPrefix(program.Main.Version, "v")
-		}
-		for _, library := range program.Deps {
-			if library.Path == module && library.Replace == nil {
-				return strings.TrimPrefix(library.Version, "v")
-			}
+	if !ok {
+		return "dev"
+	}
+
+	// Only a module that Go has downloaded has a checksum.
+	if program.Main.Path == module && program.Main.Sum != "" {
+		return strings.TrimPrefix(program.Main.Version, "v")
+	}
+
+	for _, library := range program.Deps {
+		if library.Path == module && library.Replace == nil {
+			return strings.TrimPrefix(library.Version, "v")
 		}
 	}
 	return "dev"
@@ -74,16 +78,16 @@ func versionOf(program *debug.BuildInfo, ok bool) string {
 // User returns the name of the verified user who sends the request, or "".
 func User(c fiber.Ctx) string { return middleware.User(c) }
 
-// Claims returns a copy of the verified claims of the user, or nil. Numbers have the type json.Number.
+// Claims returns a copy of the user's verified claims, or nil. Numbers have the type json.Number.
 func Claims(c fiber.Ctx) map[string]any { return middleware.Claims(c) }
 
-// Scopes returns the scopes of the user, as require.scope of a route reads them.
+// Scopes returns the user's scopes, as a route's require.scope reads them.
 func Scopes(c fiber.Ctx) []string { return auth.Scopes(Claims(c)) }
 
 // RouteName returns the name of the route, as in logs and metrics. For a route without a name, that is its
 // first host and path.
 func RouteName(c fiber.Ctx) string { return middleware.RouteName(c) }
 
-// SetUser names the user who sends the request, for example after a check of a signature. Rate limits, plans and the
+// SetUser names the user who sends the request, for example after checking a signature. Rate limits, plans and the
 // headers for the upstream use the name and the claims as if they came from a JWT. claims can be nil.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) { middleware.SetUser(c, name, claims) }
