@@ -53,8 +53,8 @@ func (c LogConfig) Validate() error {
 	)
 }
 
-// level returns info if Level is invalid. It accepts the spellings of other programs, because they often share the
-// variable LOG_LEVEL.
+// level parses Level. If that is invalid, it returns the level info and an error. It accepts the spellings of other
+// programs, because they often share the variable LOG_LEVEL.
 func (c LogConfig) level() (zerolog.Level, error) {
 	switch strings.ToLower(c.Level) {
 	case "debug":
@@ -75,11 +75,14 @@ func (c LogConfig) LogsAccess(status int, rand func() float64) bool {
 	if status >= 400 {
 		return c.Access != AccessOff
 	}
-	return c.Access == AccessAll && (c.AccessSampleRatio >= 1 || rand() < c.AccessSampleRatio)
+	if c.Access != AccessAll {
+		return false
+	}
+	return c.AccessSampleRatio >= 1 || rand() < c.AccessSampleRatio
 }
 
-// TraceConfig configures tracing. What it leaves empty comes from the standard variables OTEL_* of the process. The
-// zero value is valid.
+// TraceConfig configures tracing. Empty fields fall back to the standard OTEL_* environment variables. The zero value
+// is valid.
 type TraceConfig struct {
 	// Endpoint is the OTLP/HTTP address of the collector: host:port or an http or https URL. /v1/traces is added unless
 	// the path ends with it. Without an endpoint, tracing is off.
@@ -103,41 +106,51 @@ func (c TraceConfig) Validate() error {
 	if _, err := c.url(); err != nil {
 		problems = append(problems, check.Errorf("endpoint", "%w", err))
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.Headers)) {
-		if !httpguts.ValidHeaderFieldName(name) {
+		switch {
+		case !httpguts.ValidHeaderFieldName(name):
 			problems = append(problems, check.Errorf("headers", "must have header names as keys, got %q", name))
-		} else if !httpguts.ValidHeaderFieldValue(string(c.Headers[name])) {
-			problems = append(problems, check.Errorf("headers."+name, "must not contain line breaks or control characters"))
+		case !httpguts.ValidHeaderFieldValue(string(c.Headers[name])):
+			problems = append(problems,
+				check.Errorf("headers."+name, "must not contain line breaks or control characters"))
 		}
 	}
+
 	if c.SampleRatio != nil {
 		problems = append(problems, check.Between("sample_ratio", *c.SampleRatio, 0, 1))
 	}
 	return errors.Join(problems...)
 }
 
-// url returns the URL for exporting spans, or "" if the file has none.
+// url returns the URL for exporting spans, or "" if Endpoint is empty.
 func (c TraceConfig) url() (string, error) {
-	if c.Endpoint == "" {
+	text := c.Endpoint
+	if text == "" {
 		return "", nil
 	}
-	text := c.Endpoint
 	if strings.Contains(text, "@") {
 		return "", errors.New("must not contain a user or password; use headers")
 	}
+
+	// host:port is short for http://host:port.
 	if !strings.Contains(text, "://") {
 		if _, _, err := net.SplitHostPort(text); err != nil {
 			return "", fmt.Errorf("must be host:port or an http(s) URL, got %q", secret.InURL(c.Endpoint))
 		}
 		text = "http://" + text
 	}
+
 	u, err := url.Parse(text)
 	if err != nil {
 		return "", errors.New("must be host:port or an http(s) URL, got one that cannot be parsed")
 	}
-	if (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "" {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	hasQueryOrFragment := u.RawQuery != "" || u.Fragment != ""
+	if !isHTTP || u.Hostname() == "" || hasQueryOrFragment {
 		return "", fmt.Errorf("must be host:port or an http(s) URL without a query, got %q", secret.InURL(c.Endpoint))
 	}
+
 	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), tracesPath) + tracesPath
 	return u.String(), nil
 }

@@ -13,94 +13,110 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
-// Counts are the requests of a route in some period.
+// Counts sums up the requests of a route in some period.
 type Counts struct {
 	Requests     uint64
 	ClientErrors uint64 // responses with 4xx
 	Errors       uint64 // responses with 5xx
-	Micros       uint64 // the sum of their durations
+	Micros       uint64 // the total duration of the requests, in microseconds
 }
 
-// reading is the state of the metrics of a route at the last [Requests.Sample].
+// reading holds the values that a route's metrics had at the last [Requests.Sample].
 type reading struct {
 	counts  Counts
-	buckets [len(durationBuckets)]uint64 // cumulative
-	total   uint64                       // also has the requests above the highest bucket
+	buckets [len(durationBuckets)]uint64 // the cumulative counts of the histogram
+	total   uint64                       // all requests in the histogram, including those above the highest bucket
 }
 
-// Sample returns the requests since its last call by the label of their route, and the 99th percentile of their
-// durations. It reads the metrics, so that requests need no additional counters. Only one goroutine may call it.
+// Sample returns the requests since its last call, by route label, and the 99th percentile of their durations. Routes
+// without new requests are left out. It reads the metrics, so that requests need no additional counters. Only one
+// goroutine may call it.
 func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	r.mu.Lock()
 	routes := slices.Collect(maps.Values(r.routes))
 	r.mu.Unlock()
 
 	byRoute = map[string]Counts{}
+
+	// The histogram of the new requests, for all routes together.
 	var buckets [len(durationBuckets)]uint64
 	var total uint64
+
 	for _, route := range routes {
-		now, duration := route.counts()
-		before := route.sampled.counts
-		if now.Requests == before.Requests {
+		last := &route.sampled
+		current, duration := route.counts()
+		if current.Requests == last.counts.Requests {
 			continue // reading a histogram allocates, and most of thousands of routes are idle
 		}
-		var m dto.Metric
-		_ = duration.Write(&m) // fails only if a label is invalid
-		histogram := m.GetHistogram()
-		now.Micros = uint64(math.Round(histogram.GetSampleSum() * 1e6))
+
+		var snapshot dto.Metric
+		_ = duration.Write(&snapshot) // fails only if a label is invalid
+		histogram := snapshot.GetHistogram()
+		current.Micros = uint64(math.Round(histogram.GetSampleSum() * 1e6))
+
 		byRoute[route.label] = Counts{
-			now.Requests - before.Requests, now.ClientErrors - before.ClientErrors, now.Errors - before.Errors,
-			now.Micros - before.Micros,
+			Requests:     current.Requests - last.counts.Requests,
+			ClientErrors: current.ClientErrors - last.counts.ClientErrors,
+			Errors:       current.Errors - last.counts.Errors,
+			Micros:       current.Micros - last.counts.Micros,
 		}
+		last.counts = current
+
 		for i := range buckets {
 			count := histogram.GetBucket()[i].GetCumulativeCount()
-			buckets[i] += count - route.sampled.buckets[i]
-			route.sampled.buckets[i] = count
+			buckets[i] += count - last.buckets[i]
+			last.buckets[i] = count
 		}
-		total += histogram.GetSampleCount() - route.sampled.total
-		route.sampled.counts, route.sampled.total = now, histogram.GetSampleCount()
+		total += histogram.GetSampleCount() - last.total
+		last.total = histogram.GetSampleCount()
 	}
-	return byRoute, time.Duration(quantile(0.99, buckets[:], total) * float64(time.Second))
+
+	seconds := quantile(0.99, buckets[:], total)
+	return byRoute, time.Duration(seconds * float64(time.Second))
 }
 
-// counts returns all requests of the route so far, and its histogram, which is nil before the first request.
-func (route *Route) counts() (c Counts, duration prometheus.Histogram) {
+// counts returns all requests of the route so far, without Micros. It also returns the route's histogram, which is nil
+// before the first request.
+func (route *Route) counts() (counts Counts, duration prometheus.Histogram) {
 	for method := range route.series {
 		for class := range route.series[method] {
-			s := route.series[method][class].Load()
-			if s == nil {
+			series := route.series[method][class].Load()
+			if series == nil {
 				continue
 			}
-			n := metric.Value(s.total)
-			c.Requests = c.Requests + n
-			duration = s.duration
+			duration = series.duration // all series of a route share it
+
+			n := metric.Value(series.total)
+			counts.Requests += n
 			switch class {
 			case classIndex(http.StatusBadRequest):
-				c.ClientErrors += n
+				counts.ClientErrors += n
 			case classIndex(http.StatusInternalServerError):
-				c.Errors += n
+				counts.Errors += n
 			}
 		}
 	}
-	return c, duration
+	return counts, duration
 }
 
-// quantile returns seconds as histogram_quantile of Prometheus does: it interpolates linearly within a bucket, and
-// returns the highest bound for a quantile above all buckets. Without requests, it returns 0.
+// quantile returns the q-quantile in seconds, from the cumulative counts for durationBuckets. Like Prometheus's
+// histogram_quantile, it interpolates linearly within a bucket, and returns the highest bound for a quantile above all
+// buckets. Without requests, it returns 0.
 func quantile(q float64, cumulative []uint64, total uint64) float64 {
 	if total == 0 {
 		return 0
 	}
+
 	rank := q * float64(total)
-	lower := 0.0
-	below := 0.0
+	lower := 0.0      // the lower bound of the bucket
+	countBelow := 0.0 // the requests in all earlier buckets
 	for i, upper := range durationBuckets {
 		count := float64(cumulative[i])
 		if count >= rank {
-			return lower + (upper-lower)*(rank-below)/(count-below)
+			return lower + (upper-lower)*(rank-countBelow)/(count-countBelow)
 		}
 		lower = upper
-		below = count
+		countBelow = count
 	}
 	return lower
 }

@@ -7,8 +7,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// These are the IDs of requests without a span. IDs must be unique but need not be secret, so the fast generator is
-// sufficient. Zero is invalid.
+// These functions create the IDs for requests whose span is not recorded. IDs must be unique but need not be secret, so
+// the fast generator is sufficient. An ID of all zeros is invalid, and is drawn again.
 
 func randomTraceID() (id trace.TraceID) {
 	for !id.IsValid() {

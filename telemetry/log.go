@@ -15,7 +15,8 @@ func NewLogger(w io.Writer, c LogConfig) zerolog.Logger {
 
 func newLogger(w io.Writer, c LogConfig, now func() time.Time) zerolog.Logger {
 	level, _ := c.level()
-	return zerolog.New(w).Level(level).Hook(zerolog.HookFunc(func(e *zerolog.Event, _ zerolog.Level, _ string) { addTime(e, now()) }))
+	timestamp := zerolog.HookFunc(func(e *zerolog.Event, _ zerolog.Level, _ string) { addTime(e, now()) })
+	return zerolog.New(w).Level(level).Hook(timestamp)
 }
 
 // AccessLog writes access log lines with the time, the level and the fields added by the caller.

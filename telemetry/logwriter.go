@@ -33,10 +33,10 @@ type LogWriter struct {
 	maxLines int
 	dropped  prometheus.Counter
 
-	wake     chan struct{} // there are lines to write
-	flushNow chan struct{} // the buffer is half full
-	closing  chan struct{}
-	done     chan struct{}
+	wake     chan struct{} // signaled when the first line of a batch is queued
+	flushNow chan struct{} // signaled when the buffer is half full, or has a priority line
+	closing  chan struct{} // closed by Close
+	done     chan struct{} // closed when run has returned
 
 	mu     sync.Mutex // guards the fields below
 	queue  batch
@@ -62,6 +62,7 @@ func NewLogWriter(w io.Writer, lines int, reg prometheus.Registerer) *LogWriter 
 		closing:  make(chan struct{}),
 		done:     make(chan struct{}),
 	}
+
 	go l.run()
 	return l
 }
@@ -81,33 +82,39 @@ type priorityWriter struct{ *LogWriter }
 
 // Write adds a line like [LogWriter.Write].
 func (p priorityWriter) Write(line []byte) (int, error) {
-	if p.queueLine(line, p.maxLines+priorityReserve) {
+	isQueued := p.queueLine(line, p.maxLines+priorityReserve)
+	if isQueued {
 		signal(p.flushNow)
 	}
 	return len(line), nil
 }
 
-// queueLine returns false if the buffer already holds maxLines.
+// queueLine adds a line to the buffer. If the writer is closed, or if the buffer is full by the limit maxLines, it
+// counts the line as dropped and returns false.
 func (l *LogWriter) queueLine(line []byte, maxLines int) bool {
 	l.mu.Lock()
-	if l.closed || l.queue.lines >= maxLines || len(l.queue.text)+len(line) > maxLines*avgLineBytes {
+	isFull := l.queue.lines >= maxLines || len(l.queue.text)+len(line) > maxLines*avgLineBytes
+	if l.closed || isFull {
 		l.mu.Unlock()
 		l.dropped.Inc()
 		return false
 	}
+
 	l.queue.text = append(l.queue.text, line...)
 	l.queue.lines++
 	lines := l.queue.lines
 	l.mu.Unlock()
+
 	if lines == 1 {
 		signal(l.wake)
 	}
-	if lines == (l.maxLines+1)/2 {
+	if half := (l.maxLines + 1) / 2; lines == half {
 		signal(l.flushNow)
 	}
 	return true
 }
 
+// signal sends on a channel of capacity 1, unless a signal is already pending.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -115,10 +122,10 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// lastBatchTimeout is how long Close waits for a running write after ctx has ended.
+// lastBatchTimeout is how long Close still waits for a write in progress after its context is done.
 const lastBatchTimeout = 100 * time.Millisecond
 
-// Close writes the remaining lines and stops the writer. If ctx ends first, they are dropped and
+// Close writes the remaining lines and stops the writer. If ctx is done first, they are dropped and
 // the error contains their number. Close can be called repeatedly.
 func (l *LogWriter) Close(ctx context.Context) error {
 	l.mu.Lock()
@@ -127,19 +134,23 @@ func (l *LogWriter) Close(ctx context.Context) error {
 		close(l.closing)
 	}
 	l.mu.Unlock()
+
 	select {
 	case <-l.done:
 		return nil
 	case <-ctx.Done():
 	}
+
+	// Drop what is still queued. If that is nothing, the last batch is being written, and may be about to finish.
 	remaining := l.take(batch{}).lines
 	if remaining == 0 {
 		select {
 		case <-l.done:
-			return nil // the write finished in the meantime
+			return nil
 		case <-time.After(lastBatchTimeout):
 		}
 	}
+
 	l.dropped.Add(float64(remaining))
 	return fmt.Errorf("cannot flush log: %d lines left: %w", remaining, ctx.Err())
 }
@@ -147,24 +158,32 @@ func (l *LogWriter) Close(ctx context.Context) error {
 // run writes batches until Close, then the remaining lines.
 func (l *LogWriter) run() {
 	defer close(l.done)
+
+	// Two buffers take turns: one collects lines while the other is written.
 	var spare batch
-	for open := true; open; {
-		open = l.waitForLines()
+	for {
+		isOpen := l.waitForLines()
 		full := l.take(spare)
 		l.flush(full)
+		if !isOpen {
+			return
+		}
 		spare = full.reset()
 	}
 }
 
-// waitForLines waits until a batch is due. It returns false for the last one.
+// waitForLines waits until a batch is due. It returns false if the writer is closing, so that this batch is the last.
 func (l *LogWriter) waitForLines() bool {
 	select {
 	case <-l.wake:
 	case <-l.closing:
 		return false
 	}
+
+	// Give more lines a chance to join the batch.
 	delay := time.NewTimer(flushDelay)
 	defer delay.Stop()
+
 	select {
 	case <-delay.C:
 	case <-l.flushNow:
@@ -178,6 +197,7 @@ func (l *LogWriter) waitForLines() bool {
 func (l *LogWriter) take(empty batch) batch {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	full := l.queue
 	l.queue = empty
 	return full
@@ -192,6 +212,7 @@ func (l *LogWriter) flush(b batch) {
 	}
 }
 
+// reset returns an empty batch, which reuses the buffer unless that has grown too large.
 func (b batch) reset() batch {
 	if cap(b.text) > maxReusedBuffer {
 		return batch{}

@@ -13,16 +13,20 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
-// Scrape returns the response of promhttp to a request with these Accept and Accept-Encoding headers. If metrics cannot
-// be collected, it returns the cause as an error, which is not meant for the client.
+// Scrape returns promhttp's response to a request with these Accept and Accept-Encoding headers. If metrics cannot be
+// collected, it returns the cause as an error, which is not meant for the client.
 func Scrape(g prometheus.Gatherer, accept, acceptEncoding string) (header http.Header, body []byte, err error) {
-	w := &scrapeWriter{header: http.Header{}}
-	request := &http.Request{Header: http.Header{"Accept": {accept}, "Accept-Encoding": {acceptEncoding}}, URL: &url.URL{}}
-	promhttp.HandlerFor(g, promhttp.HandlerOpts{EnableOpenMetrics: true}).ServeHTTP(w, request)
-	if w.status > http.StatusOK {
-		return nil, nil, errors.New(strings.TrimSpace(w.String()))
+	request := &http.Request{
+		Header: http.Header{"Accept": {accept}, "Accept-Encoding": {acceptEncoding}},
+		URL:    &url.URL{},
 	}
-	return w.header, w.Bytes(), nil
+	response := &scrapeWriter{header: http.Header{}}
+	promhttp.HandlerFor(g, promhttp.HandlerOpts{EnableOpenMetrics: true}).ServeHTTP(response, request)
+
+	if response.status > http.StatusOK {
+		return nil, nil, errors.New(strings.TrimSpace(response.String()))
+	}
+	return response.header, response.Bytes(), nil
 }
 
 // scrapeWriter keeps a response in memory, because the data port does not use net/http.
@@ -43,6 +47,8 @@ func (w *scrapeWriter) WriteHeader(status int) { w.status = status }
 // It panics if the metric is already registered.
 func RegisterBuildInfo(reg prometheus.Registerer, version, commit, goVersion string) {
 	labels := prometheus.Labels{"version": version, "commit": commit, "goversion": goVersion}
-	info := metric.Gauge(prometheus.WrapRegistererWith(labels, reg), "gateway_build_info", "Always 1. The labels contain the version.")
+	withLabels := prometheus.WrapRegistererWith(labels, reg)
+
+	info := metric.Gauge(withLabels, "gateway_build_info", "Always 1. The labels contain the version.")
 	info.Set(1)
 }

@@ -10,20 +10,22 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// RequestHeader is the header of a client's request, as fasthttp has it.
+// RequestHeader is the header of a client's request. *fasthttp.RequestHeader implements it.
 type RequestHeader interface {
 	Peek(name string) []byte
 }
 
-// newPropagator returns the propagators of OTEL_PROPAGATORS, or nil for the default: W3C Trace Context alone, which
-// has faster code. Baggage needs no propagator, because the gateway forwards that header like any other.
+// newPropagator returns the propagators that OTEL_PROPAGATORS lists. It returns nil for the default, W3C Trace Context
+// alone, which has faster code. Baggage needs no propagator, because the gateway forwards that header like any other.
 func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 	var list []propagation.TextMapPropagator
 	hasW3C := false
 	hasB3 := false
-	isSet := false
+	hasOther := false // a valid name that needs no propagator
+
 	for name := range strings.SplitSeq(variable("OTEL_PROPAGATORS"), ",") {
-		switch name = strings.TrimSpace(name); name {
+		name = strings.TrimSpace(name)
+		switch name {
 		case "tracecontext":
 			list = append(list, propagation.TraceContext{})
 			hasW3C = true
@@ -34,21 +36,25 @@ func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 			list = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3MultipleHeader))})
 			hasB3 = true
 		case "baggage", "none":
-			isSet = true
+			hasOther = true
 		case "":
 		default:
 			log.Warn().Str("name", name).
 				Msg("ignoring a name in OTEL_PROPAGATORS; allowed are tracecontext, baggage, b3, b3multi and none")
 		}
 	}
-	if !hasB3 && (hasW3C || !isSet) {
+
+	// W3C Trace Context is used if it is listed, or if nothing valid is listed.
+	usesW3C := hasW3C || !hasOther
+	if !hasB3 && usesW3C {
 		return nil
 	}
 	return propagation.NewCompositeTextMapPropagator(list...)
 }
 
-// b3Propagator replaces both forms of B3, because it reads both. Otherwise an upstream would find the client's parent
-// or debug flag beside the IDs of the gateway.
+// b3Propagator lists the headers of both B3 formats, single and multiple, so that the client's are all removed or
+// replaced. It reads both formats. Otherwise an upstream would find the client's parent or debug flag beside the
+// gateway's IDs.
 type b3Propagator struct{ propagation.TextMapPropagator }
 
 // Fields implements [propagation.TextMapPropagator].
@@ -56,7 +62,7 @@ func (b3Propagator) Fields() []string {
 	return []string{"b3", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags"}
 }
 
-// extract returns the span of the caller. It is invalid if the request has none.
+// extract returns the caller's span context from the request header. It is invalid if the request has none.
 func (t *Tracing) extract(h RequestHeader) trace.SpanContext {
 	propagator := t.propagator
 	if propagator == nil {
@@ -65,10 +71,13 @@ func (t *Tracing) extract(h RequestHeader) trace.SpanContext {
 		}
 		propagator = propagation.TraceContext{}
 	}
-	return trace.SpanContextFromContext(propagator.Extract(context.Background(), requestCarrier{header: h}))
+
+	ctx := propagator.Extract(context.Background(), requestCarrier{header: h})
+	return trace.SpanContextFromContext(ctx)
 }
 
-// requestCarrier lets a propagator read a request. Propagators call only Get for that.
+// requestCarrier lets a propagator read a request. Propagators only call Get for that, so the embedded MapCarrier stays
+// nil, and just supplies the other methods.
 type requestCarrier struct {
 	propagation.MapCarrier
 
@@ -85,11 +94,13 @@ func (t *Tracing) Injector() func(trace.SpanContext) map[string]string {
 	if propagator == nil {
 		return nil
 	}
+
 	return func(ids trace.SpanContext) map[string]string {
 		headers := propagation.MapCarrier{}
 		for _, name := range propagator.Fields() {
 			headers[name] = ""
 		}
+
 		propagator.Inject(trace.ContextWithSpanContext(context.Background(), ids), headers)
 		return headers
 	}

@@ -14,7 +14,9 @@ import (
 
 const routeLabel = "route"
 
-//nolint:gochecknoglobals // the values of two labels; the last one stands for all others
+// The values of the labels method and status. The last value in each list stands for all others.
+//
+//nolint:gochecknoglobals // constants
 var (
 	methods = [...]string{
 		http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch,
@@ -48,10 +50,10 @@ type Route struct {
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
 }
 
-// routeSeries are the metrics of requests with the same method and class of statuses.
+// routeSeries holds the metrics for a route's requests with one method and one status class.
 type routeSeries struct {
 	total    prometheus.Counter
-	duration prometheus.Histogram // of the whole route
+	duration prometheus.Histogram // shared by all series of the route
 }
 
 // NewRequests registers the request metrics. It panics if they are already registered.
@@ -60,7 +62,8 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 		total: metric.CounterVec(reg, "http_requests_total",
 			"Finished requests, by route template, method and status class.", routeLabel, "method", "status"),
 		duration: metric.HistogramVec(reg, "http_request_duration_seconds",
-			"Time from the start of the request to the end of the response, or to the beginning of a stream, by route template.",
+			"Time from the start of the request to the end of the response, "+
+				"or to the beginning of a stream, by route template.",
 			durationBuckets[:], routeLabel),
 		inFlight: metric.Gauge(reg, "http_requests_in_flight", "Requests currently in progress."),
 		routes:   map[string]*Route{},
@@ -85,6 +88,7 @@ func (r *Requests) InFlight() prometheus.Gauge { return r.inFlight }
 func (r *Requests) Route(label string) *Route {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	route, ok := r.routes[label]
 	if !ok {
 		route = &Route{requests: r, label: label}
@@ -99,13 +103,16 @@ func (r *Requests) Route(label string) *Route {
 func (r *Requests) Retain(labels map[string]bool) (deleted []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for label, route := range r.routes {
 		if labels[label] {
 			continue
 		}
+
 		route.deleted = true
-		deleted = append(deleted, label)
 		delete(r.routes, label)
+		deleted = append(deleted, label)
+
 		r.total.DeletePartialMatch(prometheus.Labels{routeLabel: label})
 		r.duration.DeletePartialMatch(prometheus.Labels{routeLabel: label})
 	}
@@ -115,43 +122,50 @@ func (r *Requests) Retain(labels map[string]bool) (deleted []string) {
 // Observe counts a finished request. If traceID is not empty, it is attached to the duration as an
 // exemplar. Without it, Observe does not allocate after the first request.
 func (route *Route) Observe(method string, status int, d time.Duration, traceID string) {
-	m := methodIndex(method)
-	c := classIndex(status)
-	s := route.series[m][c].Load()
-	if s == nil {
-		s = route.createSeries(m, c)
+	methodID := methodIndex(method)
+	classID := classIndex(status)
+
+	series := route.series[methodID][classID].Load()
+	if series == nil {
+		series = route.createSeries(methodID, classID)
 	}
-	if s == nil {
+	if series == nil {
 		return // the route was deleted
 	}
+
 	if traceID == "" {
-		s.duration.Observe(d.Seconds())
+		series.duration.Observe(d.Seconds())
 	} else {
 		//nolint:forcetypeassert // a histogram takes exemplars
-		s.duration.(prometheus.ExemplarObserver).ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
+		observer := series.duration.(prometheus.ExemplarObserver)
+		observer.ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
 	}
-	s.total.Inc() // last, because [Requests.Sample] reads the histogram only when a counter has changed
+
+	// Count the request last, because [Requests.Sample] reads the histogram only when a counter has changed.
+	series.total.Inc()
 }
 
-// createSeries returns nil if the route was deleted, because the series would otherwise never be
-// removed.
+// createSeries creates the series for a method and a status class, given by their indexes. It returns
+// nil if the route was deleted, because the series would otherwise never be removed.
 func (route *Route) createSeries(method, class int) *routeSeries {
 	route.requests.mu.Lock()
 	defer route.requests.mu.Unlock()
+
 	if route.deleted {
 		return nil
 	}
+
 	//nolint:forcetypeassert // a vector of histograms has histograms
-	s := &routeSeries{
+	series := &routeSeries{
 		total:    route.requests.total.WithLabelValues(route.label, methods[method], classes[class]),
 		duration: route.requests.duration.WithLabelValues(route.label).(prometheus.Histogram),
 	}
-	route.series[method][class].Store(s)
-	return s
+	route.series[method][class].Store(series)
+	return series
 }
 
-// methodIndex returns the same index for all unknown methods. Otherwise clients could create any
-// number of series.
+// methodIndex returns the index of a method in methods. All unknown methods share one index, or clients
+// could create any number of series.
 func methodIndex(method string) int {
 	if i := slices.Index(methods[:], method); i >= 0 {
 		return i
@@ -159,6 +173,7 @@ func methodIndex(method string) int {
 	return len(methods) - 1
 }
 
+// classIndex returns the index of a status's class in classes.
 func classIndex(status int) int {
 	if status < 100 || status > 599 {
 		return len(classes) - 1

@@ -14,17 +14,20 @@ func Sanitize[T string | []byte](text T) T {
 	if len(text) <= maxSanitizedBytes && isPrintableASCII(text) {
 		return text
 	}
-	end := ""
+
+	ellipsis := ""
 	if len(text) > maxSanitizedBytes {
 		text = text[:maxSanitizedBytes]
-		end = "…"
+		ellipsis = "…"
 	}
-	return T(strings.Map(func(r rune) rune {
+
+	toPrintable := func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r
 		}
 		return unicode.ReplacementChar
-	}, string(text)) + end)
+	}
+	return T(strings.Map(toPrintable, string(text)) + ellipsis)
 }
 
 func isPrintableASCII[T string | []byte](text T) bool {

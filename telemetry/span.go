@@ -18,9 +18,10 @@ import (
 // one.
 const MinStepDuration = 5 * time.Millisecond
 
-// Span is the span of one request, created by [Tracing.Start]. It must be ended once.
+// Span is the span of one request, created by [Tracing.Start]. [Span.End] must be called exactly once.
 type Span struct {
 	ids trace.SpanContext
+
 	// The fields below are nil if the span is not recorded.
 	ctx    context.Context
 	span   trace.Span
@@ -38,7 +39,7 @@ type SpanEnd struct {
 	Client    string // IP address
 	UserAgent string
 	Status    int
-	ErrorType string // short, stable identifier; "" without error
+	ErrorType string // a short, stable identifier, or "" if there was no error
 }
 
 // Context returns a context with the span. It has no deadline and is never cancelled.
@@ -81,34 +82,41 @@ func (s Span) Exemplar() string {
 }
 
 // Step adds a child span for a finished part of the request if it took at least [MinStepDuration]
-// or failed. errorType is a short, stable identifier.
+// or failed. errorType is a short, stable identifier, or "" if the step succeeded.
 func (s Span) Step(name string, start, end time.Time, errorType string) {
-	if !s.Recorded() || (errorType == "" && end.Sub(start) < MinStepDuration) {
+	if !s.Recorded() {
 		return
 	}
+	failed := errorType != ""
+	if !failed && end.Sub(start) < MinStepDuration {
+		return
+	}
+
 	_, step := s.tracer.Start(s.ctx, name, trace.WithTimestamp(start))
-	if errorType != "" {
+	if failed {
 		step.SetAttributes(attribute.String("error.type", errorType))
 		step.SetStatus(codes.Error, "")
 	}
 	step.End(trace.WithTimestamp(end))
 }
 
-// End sets the attributes of the span and ends it.
+// End sets the name and the attributes of the span, and finishes it.
 func (s Span) End(e SpanEnd) {
 	if !s.Recorded() {
 		return
 	}
+
 	method := spanMethod(e.Method)
 	s.span.SetName(spanName(method, e.Route))
 	s.span.SetAttributes(e.attributes(method)...)
 	if e.Status >= http.StatusInternalServerError {
 		s.span.SetStatus(codes.Error, "")
 	}
+
 	s.span.End()
 }
 
-// attributes follows the OpenTelemetry semantic conventions for HTTP.
+// attributes returns the span's attributes, following the OpenTelemetry semantic conventions for HTTP.
 func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	list := make([]attribute.KeyValue, 0, 12)
 	add := func(key attribute.Key, value string) {
@@ -117,6 +125,8 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 			list = append(list, key.String(strings.Clone(strings.ToValidUTF8(value, "\uFFFD"))))
 		}
 	}
+	host, port := e.hostPort()
+
 	add("http.request.method", method)
 	if method != e.Method {
 		add("http.request.method_original", e.Method)
@@ -124,11 +134,11 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	add("http.route", e.Route)
 	add("url.path", e.Path)
 	add("url.scheme", e.Scheme)
-	host, port := e.hostPort()
 	add("server.address", host)
 	add("client.address", e.Client)
 	add("user_agent.original", e.UserAgent)
 	add("error.type", e.errorType())
+
 	if n, err := strconv.Atoi(port); err == nil {
 		list = append(list, attribute.Int("server.port", n))
 	}
@@ -142,7 +152,8 @@ func (e SpanEnd) hostPort() (host, port string) {
 	return strings.Trim(e.Host, "[]"), ""
 }
 
-// errorType returns "" for statuses below 500, which are errors of the client.
+// errorType returns the attribute error.type. It is empty for statuses below 500, because a 4xx is the client's error
+// and not the server's.
 func (e SpanEnd) errorType() string {
 	switch {
 	case e.Status < http.StatusInternalServerError:

@@ -18,8 +18,8 @@ const (
 	batchDelay     = 2 * time.Second
 )
 
-// spanQueue limits the number of spans in the batch processor of the SDK. The SDK drops spans
-// without reporting it. With this limit, every dropped span is counted.
+// spanQueue limits the number of spans in the SDK's batch processor. The SDK drops spans without
+// reporting it. With this limit, every dropped span is counted.
 type spanQueue struct {
 	batchProcessor sdktrace.SpanProcessor
 	exporter       sdktrace.SpanExporter
@@ -30,9 +30,14 @@ type spanQueue struct {
 	stopped        chan struct{} // closed when the batch processor has stopped
 }
 
-func newSpanQueue(e sdktrace.SpanExporter, log zerolog.Logger, dropped prometheus.Counter) *spanQueue {
-	q := &spanQueue{exporter: e, dropped: dropped, stopped: make(chan struct{})}
-	q.log = log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})
+func newSpanQueue(exporter sdktrace.SpanExporter, log zerolog.Logger, dropped prometheus.Counter) *spanQueue {
+	q := &spanQueue{
+		exporter: exporter,
+		log:      log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute}),
+		dropped:  dropped,
+		stopped:  make(chan struct{}),
+	}
+
 	q.batchProcessor = sdktrace.NewBatchSpanProcessor(spanExporter{q},
 		sdktrace.WithMaxQueueSize(maxQueuedSpans),
 		sdktrace.WithMaxExportBatchSize(maxBatchSpans),
@@ -50,30 +55,36 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 		q.dropped.Inc()
 		return
 	}
-	if q.queued.Add(1) > maxQueuedSpans {
+
+	queued := q.queued.Add(1)
+	if queued > maxQueuedSpans {
 		q.queued.Add(-1)
 		q.dropped.Inc()
 		return
 	}
+
 	q.batchProcessor.OnEnd(s)
 }
 
 // ForceFlush implements [sdktrace.SpanProcessor].
 func (q *spanQueue) ForceFlush(ctx context.Context) error { return q.batchProcessor.ForceFlush(ctx) }
 
-// Shutdown implements [sdktrace.SpanProcessor]. It exports the queued spans until ctx ends. The
+// Shutdown implements [sdktrace.SpanProcessor]. It exports the queued spans until ctx is done. The
 // remaining ones are dropped and counted.
 func (q *spanQueue) Shutdown(ctx context.Context) error {
 	q.closed.Store(true)
+
 	err := q.batchProcessor.Shutdown(ctx)
 	_ = q.exporter.Shutdown(context.WithoutCancel(ctx)) // cancels the running export, and cannot fail
 	<-q.stopped
-	// The batch processor may have dropped spans that ended during the shutdown.
-	q.dropped.Add(float64(max(q.queued.Swap(0), 0)))
+
+	// The batch processor may have dropped spans that finished during the shutdown.
+	unsent := max(q.queued.Swap(0), 0)
+	q.dropped.Add(float64(unsent))
 	return err
 }
 
-// spanExporter receives the batches of the SDK.
+// spanExporter receives the batches from the SDK, passes them to the real exporter, and counts the spans that fail.
 type spanExporter struct {
 	queue *spanQueue
 }
@@ -82,8 +93,10 @@ type spanExporter struct {
 // it to a global logger.
 func (s spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	s.queue.queued.Add(-int64(len(spans)))
+
 	if err := s.queue.exporter.ExportSpans(ctx, spans); err != nil {
 		s.queue.dropped.Add(float64(len(spans)))
+
 		err = certfile.WithAdvice(err, "the environment variable OTEL_EXPORTER_OTLP_CERTIFICATE")
 		s.queue.log.Warn().Str("error", Sanitize(err.Error())).Int("spans", len(spans)).Msg("trace spans dropped")
 	}

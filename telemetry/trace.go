@@ -30,10 +30,10 @@ const (
 // Tracing creates request spans and exports the sampled ones. It is safe for concurrent use.
 type Tracing struct {
 	tracer      trace.Tracer
-	propagator  propagation.TextMapPropagator // nil: W3C Trace Context
-	sdkSamples  bool                          // the sampler of OTEL_TRACES_SAMPLER decides instead of sampleRatio
+	propagator  propagation.TextMapPropagator // nil for the default, W3C Trace Context
+	sdkSamples  bool                          // OTEL_TRACES_SAMPLER decides instead of sampleRatio
 	sampleRatio float64
-	rand        func() float64 // in [0, 1)
+	rand        func() float64 // returns a random number in [0, 1)
 	spans       *spanQueue     // nil if tracing is off
 }
 
@@ -50,15 +50,18 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 	if err := c.Validate(); err != nil {
 		return nil, fmt.Errorf("invalid tracing configuration: %w", err)
 	}
+
 	dropped := metric.Counter(reg, "gateway_trace_spans_dropped_total", "Recorded spans that could not be exported.")
 	if !c.isEnabled() {
 		return &Tracing{tracer: noop.NewTracerProvider().Tracer(tracerName)}, nil
 	}
+
 	logSDKProblems(log)
 	exporter, err := newExporter(c, log)
 	if err != nil {
 		return nil, err
 	}
+
 	t := &Tracing{
 		propagator:  newPropagator(log),
 		sampleRatio: defaultSampleRatio,
@@ -70,44 +73,57 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 	} else {
 		t.sdkSamples = hasSamplerVariable(log)
 	}
+
 	limits := sdktrace.NewSpanLimits()
 	limits.AttributeCountLimit = maxAttributes
 	limits.AttributeValueLengthLimit = maxAttributeLen
+
 	options := []sdktrace.TracerProviderOption{
-		sdktrace.WithSpanProcessor(t.spans), sdktrace.WithRawSpanLimits(limits),
+		sdktrace.WithSpanProcessor(t.spans),
+		sdktrace.WithRawSpanLimits(limits),
 		sdktrace.WithResource(newResource(c.ServiceName, service)),
 	}
 	if !t.sdkSamples {
-		options = append(options, sdktrace.WithSampler(sdktrace.AlwaysSample())) // Start has already decided
+		// Start makes the sampling decision, so the SDK must record every span that reaches it.
+		options = append(options, sdktrace.WithSampler(sdktrace.AlwaysSample()))
 	}
+
 	t.tracer = sdktrace.NewTracerProvider(options...).Tracer(tracerName)
 	return t, nil
 }
 
-// hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler of the SDK. With another name, the SDK would
-// record every request.
+// hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler that the SDK knows. It warns about any other
+// name, with which the SDK would record every request.
 func hasSamplerVariable(log zerolog.Logger) bool {
 	name := variable("OTEL_TRACES_SAMPLER")
-	if slices.Contains([]string{"always_on", "always_off", "traceidratio"}, strings.TrimPrefix(name, "parentbased_")) {
+	known := []string{"always_on", "always_off", "traceidratio"}
+	if slices.Contains(known, strings.TrimPrefix(name, "parentbased_")) {
 		return true
 	}
+
 	if name != "" {
-		log.Warn().Str("name", name).
-			Msg("ignoring OTEL_TRACES_SAMPLER; allowed are always_on, always_off and traceidratio, also after parentbased_")
+		log.Warn().Str("name", name).Msg("ignoring OTEL_TRACES_SAMPLER; " +
+			"allowed are always_on, always_off and traceidratio, also after parentbased_")
 	}
 	return false
 }
 
-// newResource describes the process. The variables replace the defaults, and the name from the file replaces both.
+// newResource describes the process. Environment variables override the defaults, and name, which is
+// otel.service_name, overrides both.
 func newResource(name string, service Service) *resource.Resource {
-	options := []resource.Option{resource.WithTelemetrySDK(), resource.WithAttributes(
-		attribute.String("service.name", "api-gateway"),
-		attribute.String("service.version", service.Version),
-		attribute.String("service.instance.id", service.Instance),
-	), resource.WithFromEnv()}
+	options := []resource.Option{
+		resource.WithTelemetrySDK(),
+		resource.WithAttributes(
+			attribute.String("service.name", "api-gateway"),
+			attribute.String("service.version", service.Version),
+			attribute.String("service.instance.id", service.Instance),
+		),
+		resource.WithFromEnv(),
+	}
 	if name != "" {
 		options = append(options, resource.WithAttributes(attribute.String("service.name", name)))
 	}
+
 	described, _ := resource.New(context.Background(), options...) // the provider reports invalid variables
 	return described
 }
@@ -116,8 +132,8 @@ func newResource(name string, service Service) *resource.Resource {
 func (t *Tracing) Enabled() bool { return t.spans != nil }
 
 // Propagated returns the IDs that upstreams receive in traceparent. Without tracing they are invalid, and
-// the client's header passes unchanged. One that the gateway made up would say "not sampled", and switch
-// off tracing in all services behind it.
+// the client's header passes unchanged. A header that the gateway made up would say "not sampled", and
+// switch off tracing in all services behind it.
 func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	if !t.Enabled() {
 		return trace.SpanContext{}
@@ -125,11 +141,11 @@ func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	return s.SpanContext()
 }
 
-// Tracer creates child spans of a [Span] in the context. It is never nil.
+// Tracer returns the tracer for children of the [Span] in a context. It is never nil.
 func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 
-// Start creates the span of a request from its trace headers. The span must be ended. Without valid headers, it
-// starts a new trace.
+// Start creates the span of a request from its trace headers. Without valid headers, it starts a
+// new trace. [Span.End] must be called when the request has finished.
 //
 // If the caller does not record the trace, it is not recorded here either. If a trusted caller
 // records it, it is always recorded. For other callers, SampleRatio applies to each request, so
@@ -138,21 +154,29 @@ func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 // A span that is not recorded still has a trace ID for the log.
 func (t *Tracing) Start(h RequestHeader, trusted bool) Span {
 	remote := t.extract(h)
-	switch {
-	case t.sdkSamples:
+	if t.sdkSamples {
 		return t.startSpan(trace.ContextWithRemoteSpanContext(context.Background(), remote))
-	case !remote.IsValid() && t.Enabled() && t.sampled():
-		return t.startSpan(context.Background())
-	case !remote.IsValid():
+	}
+
+	// The request starts a new trace.
+	if !remote.IsValid() {
+		if t.Enabled() && t.sampled() {
+			return t.startSpan(context.Background())
+		}
 		return nonRecordingSpan(newSpanContext())
-	case !t.Enabled():
+	}
+
+	// The request continues the caller's trace.
+	if !t.Enabled() {
 		return nonRecordingSpan(remote)
-	case remote.IsSampled() && (trusted || t.sampled()):
+	}
+	if remote.IsSampled() && (trusted || t.sampled()) {
 		return t.startSpan(trace.ContextWithRemoteSpanContext(context.Background(), remote))
 	}
 	return nonRecordingSpan(remote.WithTraceFlags(remote.TraceFlags().WithSampled(false)))
 }
 
+// sampled makes a random decision, which is true with the probability sampleRatio.
 func (t *Tracing) sampled() bool { return t.rand() < t.sampleRatio }
 
 func (t *Tracing) startSpan(ctx context.Context) Span {
@@ -170,12 +194,13 @@ func newSpanContext() trace.SpanContext {
 	return trace.NewSpanContext(trace.SpanContextConfig{TraceID: randomTraceID(), SpanID: randomSpanID()})
 }
 
-// Close exports the remaining spans and stops. If ctx ends first, they are dropped and counted.
+// Close exports the remaining spans and stops. If ctx is done first, they are dropped and counted.
 func (t *Tracing) Close(ctx context.Context) error {
 	if !t.Enabled() {
 		return nil
 	}
-	// The shutdown of the provider would do nothing if ctx has already ended.
+
+	// Shut down the queue directly, because the provider's Shutdown does nothing if ctx is already done.
 	if err := t.spans.Shutdown(ctx); err != nil {
 		return fmt.Errorf("cannot flush traces: %w", err)
 	}
