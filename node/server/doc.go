@@ -25,11 +25,11 @@
 //   - fasthttp reports StateIdle before it sets the read deadline for the idle timeout. That is how
 //     [Conn.SetReadDeadline] recognizes this deadline, and can shorten it to park the connection.
 //     Test: TestIdleConnectionsAreParked.
-//   - Between StateIdle and StateActive, fasthttp calls Read only if it has not buffered the next request. So a missing
-//     Read reveals a pipelined request, whose previous response may be unsent, and [Conn.SendInterim] must not write.
-//     Test: TestInterimResponsesAreNotSentInsideOthers.
-//   - Before StateIdle, fasthttp skips the body that the handler has not read. So Close need not linger on an idle
-//     connection. Test: TestUnreadBodyIsSkipped.
+//   - Between StateIdle and StateActive, fasthttp calls Read only if it has buffered no byte of the next request. So a
+//     missing Read reveals a pipelined request. The previous response may then be unsent, and [Conn.SendInterim] must
+//     not write. Test: TestInterimResponsesAreNotSentInsideOthers.
+//   - Before StateIdle, fasthttp skips the body that the handler has not read. If too much of it is left, fasthttp
+//     closes the connection instead. So Close need not linger on an idle connection. Test: TestUnreadBodyIsSkipped.
 //   - fasthttp takes any connection with the methods Handshake and ConnectionState for TLS. That lets Conn wrap the
 //     tls.Conn, see tlsConn. Test: TestFasthttpRecognizesTLS.
 //   - If fasthttp cannot send the response header, it calls Close and never the hijack handler. So [Conn.Close] tells
@@ -40,8 +40,9 @@
 // Requests:
 //
 //   - fasthttp looks for "Expect: 100-continue" after the HeaderReceived hook. If the ExpectHandler then returns a
-//     status other than 100, fasthttp sends the response as it is, and does not read the body. The hook has no way to
-//     reject a request, so limitReadAhead forges that header. Tests: TestBodyTooLarge and TestExpectContinue.
+//     status other than 100, fasthttp does not read the body. It sends the response that the ExpectHandler has
+//     written, and closes the connection. The hook has no way to reject a request, so limitReadAhead forges that
+//     header. Tests: TestBodyTooLarge and TestExpectContinue.
 //   - With StreamRequestBody, a request's MaxRequestBodySize is not a limit, but how much fasthttp reads before it
 //     calls the handler. limitReadAhead sets it to 1, so that the handler need not wait for a large body.
 //     Test: TestHandlerRunsAfterTheFirstByteOfALargeBody.
@@ -56,8 +57,8 @@
 //
 // Responses:
 //
-//   - After the handler, fasthttp sets SkipBody for a HEAD request, but never clears it. So the request header can be
-//     dropped to free its memory, method included, if SkipBody is set first.
+//   - After the handler, fasthttp sets SkipBody for a HEAD request, but does not clear it for other methods. So the
+//     request header can be dropped to free its memory, method included, if SkipBody is set first.
 //     Test: TestResponseToInvalidHeadRequestHasNoBody.
 //   - Once the header is flushed, fasthttp passes a body stream of known length to [Conn.ReadFrom]. Otherwise, the
 //     parts of a slow body would wait in the write buffer. Test: TestBodyOfKnownLengthIsNotHeldBack.

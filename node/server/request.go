@@ -33,7 +33,8 @@ var (
 	errNotChunked     = fmt.Errorf("%w: Transfer-Encoding is not chunked", problem.BadRequest)
 	errTooManyLines   = fmt.Errorf("%w: more than %d header lines", problem.HeadersTooLarge, maxHeaderLines)
 	errTooManyCookies = fmt.Errorf("%w: more than %d cookies", problem.HeadersTooLarge, maxCookies)
-	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
+	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection",
+		problem.HeadersTooLarge, maxConnectionOptions)
 )
 
 // Request is a request as parsed once, on arrival. All later steps use it, and none parses the target or the
@@ -260,7 +261,8 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 				r.MethodOverride = string(method)
 			}
 
-			// Frameworks disagree on which of two overrides counts, so only the first valid method stays.
+			// Frameworks disagree on which of two overrides counts. Remove each header that does not name the first
+			// valid method.
 			return r.MethodOverride == "" || r.MethodOverride != string(method)
 		}
 		return false

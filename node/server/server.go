@@ -295,7 +295,7 @@ func IsBodyWithheld(r *fasthttp.Request) bool {
 }
 
 // classifyReadError returns the problem for an error that fasthttp had while reading a request. It drops the text of
-// the error, which quotes the request and so may contain secrets. Only TLS handshake errors keep their text for the log.
+// the error, which quotes the request and so may contain secrets. Only TLS handshake errors keep their text.
 func classifyReadError(err error) error {
 	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
