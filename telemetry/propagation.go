@@ -44,17 +44,17 @@ func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 		}
 	}
 
-	// W3C Trace Context is used if it is listed, or if nothing valid is listed.
-	usesW3C := hasW3C || !hasOther
-	if !hasB3 && usesW3C {
+	// Without B3, W3C Trace Context is used if it is listed, or if nothing valid is listed.
+	usesOnlyW3C := !hasB3 && (hasW3C || !hasOther)
+	if usesOnlyW3C {
 		return nil
 	}
 	return propagation.NewCompositeTextMapPropagator(list...)
 }
 
-// b3Propagator lists the headers of both B3 formats, single and multiple, so that the client's are all removed or
-// replaced. It reads both formats. Otherwise an upstream would find the client's parent or debug flag beside the
-// gateway's IDs.
+// b3Propagator makes a B3 propagator replace the headers of both formats, single and multiple. The wrapped propagator
+// reads both formats, but writes only one. If the client's other headers stayed, an upstream would find the client's
+// parent or debug flag beside the gateway's IDs.
 type b3Propagator struct{ propagation.TextMapPropagator }
 
 // Fields implements [propagation.TextMapPropagator].
