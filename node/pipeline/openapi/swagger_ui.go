@@ -7,11 +7,11 @@ import (
 	"github.com/swaggest/swgui/v5/static"
 )
 
-// Policy returns the Content-Security-Policy for the Swagger UI page. It also lets the page send requests to hosts,
-// which are the hosts of a route.
+// Policy returns the Content-Security-Policy for the Swagger UI page. The page may send requests to its own origin,
+// and to the given hosts of a route.
 //
-// Swagger UI needs inline styles. Scripts must come from the gateway, but images must not: with an image in a
-// description, an upstream could send any GET request with the reader's cookies.
+// Swagger UI needs inline styles. Scripts may only come from the gateway. Images may not even be loaded from there:
+// with an image in a description, an upstream could send any GET request with the reader's cookies.
 func Policy(hosts []string) string {
 	connect := "connect-src 'self'"
 	for _, host := range hosts {
