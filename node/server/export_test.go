@@ -11,10 +11,18 @@ import (
 func (s *Server) ServePipe(pipe net.Conn, socket *net.TCPConn) {
 	l := s.listener
 	conn := &Conn{socket: socket, listener: l, ip: netip.MustParseAddr("127.0.0.1")}
-	conn.timed = timedSocket{Conn: pipe, tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: receivedBytes}
+	conn.timed = timedSocket{
+		Conn:     pipe,
+		tcp:      socket,
+		openedAt: time.Now(),
+		timeout:  l.writeTimeout,
+		progress: receivedBytes,
+	}
 	conn.Conn = &conn.timed
+
 	l.mu.Lock()
 	l.open[conn] = struct{}{}
 	l.mu.Unlock()
+
 	l.serveConn(conn)
 }

@@ -16,20 +16,27 @@ func TestDescriptorsAreReserved(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &before) }()
-	f := func(limit, want int) {
+
+	type testCase struct {
+		descriptors int
+		wantConns   int
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(limit), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.descriptors), func(t *testing.T) {
 			t.Helper()
 			lower := before
-			lower.Cur = uint64(limit)
+			lower.Cur = uint64(c.descriptors)
 			if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &lower); err != nil {
 				t.Fatal(err)
 			}
-			if got := MaxClientConns(); got != want {
-				t.Errorf("%d client connections with %d descriptors, want %d", got, limit, want)
+
+			if got := MaxClientConns(); got != c.wantConns {
+				t.Errorf("%d client connections with %d descriptors, want %d", got, c.descriptors, c.wantConns)
 			}
 		})
 	}
-	f(1000, 250)
-	f(3000, 988)
+
+	f(testCase{descriptors: 1000, wantConns: 250})
+	f(testCase{descriptors: 3000, wantConns: 988})
 }

@@ -35,7 +35,11 @@ func newServer(tb testing.TB, change func(*Options)) *testServer {
 	tb.Helper()
 	s := &testServer{}
 	o := Options{
-		Addr: "127.0.0.1:0", ReadTimeout: timeout, WriteTimeout: timeout, IdleTimeout: timeout, MaxHeaderBytes: 4096,
+		Addr:           "127.0.0.1:0",
+		ReadTimeout:    timeout,
+		WriteTimeout:   timeout,
+		IdleTimeout:    timeout,
+		MaxHeaderBytes: 4096,
 		MaxWindowBytes: 64 << 20,
 		LimitAddr:      func(client netip.Addr) netip.Addr { return client },
 		MaxConns:       func() int { return 1 << 20 },
@@ -54,6 +58,7 @@ func newServer(tb testing.TB, change func(*Options)) *testServer {
 	if change != nil {
 		change(&o)
 	}
+
 	server, err := Listen(o)
 	if err != nil {
 		tb.Fatal(err)

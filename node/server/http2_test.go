@@ -18,23 +18,32 @@ import (
 // Otherwise, a client could keep 100 responses in memory with each of its connections, and use all of max_in_flight.
 func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 	t.Parallel()
-	const allowed, requests = 4, 100
+	const (
+		allowed  = 4
+		requests = 100
+	)
 	s := startServer(t, func(o *Options) { o.MaxConnsPerClient = allowed + 1 }) // and the connection itself
 	conn := dial(t, s.Addr())
 	framer := http2.NewFramer(conn, conn)
 	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-	_, err := io.WriteString(conn, http2.ClientPreface)
-	if err := errors.Join(err, framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})); err != nil {
+
+	_, prefaceErr := io.WriteString(conn, http2.ClientPreface)
+	settingsErr := framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
+	if err := errors.Join(prefaceErr, settingsErr); err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[string]int{}
 	for i := range uint32(requests) {
 		got[getOverHTTP2(t, framer, 2*i+1)]++
 	}
+
 	// The test server responds to all invalid requests with 400.
-	if want := map[string]int{"200": allowed, "400": maxRejecting, "REFUSED_STREAM": requests - allowed - maxRejecting}; !maps.Equal(got, want) {
+	want := map[string]int{"200": allowed, "400": maxRejecting, "REFUSED_STREAM": requests - allowed - maxRejecting}
+	if !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+
 	_ = conn.Close()
 	testutil.Eventually(t, "nothing is counted any more", func() bool {
 		return s.listener.limits.perClient.Used() == 0 && len(s.listener.rejects.sem) == 0
@@ -49,7 +58,13 @@ func getOverHTTP2(t *testing.T, framer *http2.Framer, id uint32) string {
 	for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", "/"}} {
 		_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]}) // writes to memory
 	}
-	err := framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+
+	err := framer.WriteHeaders(http2.HeadersFrameParam{
+		StreamID:      id,
+		BlockFragment: block.Bytes(),
+		EndStream:     true,
+		EndHeaders:    true,
+	})
 	for err == nil {
 		var frame http2.Frame
 		frame, err = framer.ReadFrame()

@@ -47,11 +47,13 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	t.Parallel()
 	l := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 }).listener.ports[0]
 	l.listener.limits.total = func() int { return 1 }
+
 	dial(t, l.Addr().String())
 	first, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	second := dial(t, l.Addr().String())
 	accepting := make(chan struct{})
 	go func() {
@@ -63,8 +65,11 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 		_ = l.Close()
 		<-accepting
 	}()
+
 	response, err := io.ReadAll(second)
-	if err != nil || !strings.HasPrefix(string(response), "HTTP/1.1 429 ") || !strings.Contains(string(response), "Cache-Control: no-store\r\n") {
+	isRejected := strings.HasPrefix(string(response), "HTTP/1.1 429 ")
+	hasNoStore := strings.Contains(string(response), "Cache-Control: no-store\r\n")
+	if err != nil || !isRejected || !hasNoStore {
 		t.Errorf("the second connection got %q and %v, want a 429 that is not stored", response, err)
 	}
 }

@@ -43,24 +43,30 @@ func TestHTTP2ClientBehindLoadBalancer(t *testing.T) {
 		o.AcceptsProxyHeader = func(netip.Addr) bool { return true }
 		o.LimitAddr = func(client netip.Addr) netip.Addr { return netip.PrefixFrom(client, 24).Masked().Addr() }
 	})
-	clients, respond := make(chan netip.Addr, 1), s.http2.Handler
+
+	clients := make(chan netip.Addr, 1)
+	respond := s.http2.Handler
 	s.http2.Handler = func(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 		clients <- stream.Client
 		respond(stream, ctx)
 	}
 	s.run(t)
-	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) {
+
+	dialAsLoadBalancer := func(context.Context, string, string) (net.Conn, error) {
 		conn := dial(t, s.Addr())
 		_, err := io.WriteString(conn, "PROXY TCP4 203.0.113.5 192.0.2.1 4711 80\r\n")
 		return conn, err
-	}}
+	}
+	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: dialAsLoadBalancer}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	defer transport.CloseIdleConnections()
+
 	resp, err := (&http.Client{Transport: transport}).Get("http://" + s.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = resp.Body.Close()
+
 	if got := (<-clients).String(); got != "203.0.113.0" {
 		t.Errorf("the stream uses the memory of %s, want that of the client and its network", got)
 	}
@@ -77,15 +83,21 @@ func TestDrainTimeoutIsLoggedWithOneCause(t *testing.T) {
 		<-t.Context().Done()
 	}
 	go s.Serve()
-	const settings, get = "\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x86\x84\x01\x01a"
+
+	const (
+		settings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+		get      = "\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x86\x84\x01\x01a"
+	)
 	for _, request := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", h2.Preface + settings + get} {
 		_, _ = io.WriteString(dial(t, s.Addr()), request)
 		<-arrived
 	}
+
 	s.StopAccepting(t.Context())
 	ctx, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
 	s.Shutdown(ctx)
+
 	if line := logs.Line("drain timeout exceeded"); strings.Count(line, "context deadline exceeded") != 1 {
 		t.Errorf("the log line is %q, want the cause once", line)
 	}

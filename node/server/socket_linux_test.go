@@ -77,8 +77,10 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 			}
 		})
 	}
+
 	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000)
-	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17}, 40_000+17*1448)
+	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17},
+		40_000+17*1448)
 	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036)
 	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000)
 	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000)

@@ -30,6 +30,7 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := func(version, cipher uint16) {
 		t.Helper()
 		t.Run(testutil.CaseName(version, cipher), func(t *testing.T) {
@@ -37,40 +38,68 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				near, far := net.Pipe()
 				defer near.Close()
-				config := &tls.Config{Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, MaxVersion: version, CipherSuites: []uint16{cipher}}
+
+				config := &tls.Config{
+					Certificates:       []tls.Certificate{cert},
+					InsecureSkipVerify: true,
+					MaxVersion:         version,
+					CipherSuites:       []uint16{cipher},
+				}
 				socket := &writeCounter{Conn: near}
 				records := &recordBatcher{Conn: socket}
-				server, client := tls.Server(records, config), tls.Client(far, config)
+				server := tls.Server(records, config)
+				client := tls.Client(far, config)
+
 				go client.Handshake()
 				if err := server.Handshake(); err != nil {
 					t.Fatal(err)
 				}
-				conn := &Conn{Conn: server, records: records, timed: timedSocket{Conn: records, openedAt: time.Now(), timeout: time.Second}}
-				for _, c := range []struct{ size, mostWrites int }{{1, 1}, {5000, 1}, {1 << 20, 15}, {16<<10 + 1, 2}, {64 << 10, 1}, {1, 1}} {
-					sent, got := make([]byte, c.size), make([]byte, c.size)
+
+				conn := &Conn{
+					Conn:    server,
+					records: records,
+					timed:   timedSocket{Conn: records, openedAt: time.Now(), timeout: time.Second},
+				}
+				for _, c := range []struct{ size, mostWrites int }{
+					{size: 1, mostWrites: 1},
+					{size: 5000, mostWrites: 1},
+					{size: 1 << 20, mostWrites: 15},
+					{size: 16<<10 + 1, mostWrites: 2},
+					{size: 64 << 10, mostWrites: 1},
+					{size: 1, mostWrites: 1},
+				} {
+					sent := make([]byte, c.size)
+					got := make([]byte, c.size)
 					rand.Read(sent)
 					socket.writes = 0
+
 					go io.ReadFull(client, got)
 					_, err := conn.Write(sent)
 					synctest.Wait()
 					if err != nil || !bytes.Equal(got, sent) || socket.writes > c.mostWrites {
-						t.Errorf("%s, %d bytes: %d writes, complete: %t, error: %v", tls.CipherSuiteName(cipher), c.size, socket.writes, bytes.Equal(got, sent), err)
+						t.Errorf("%s, %d bytes: %d writes, complete: %t, error: %v",
+							tls.CipherSuiteName(cipher), c.size, socket.writes, bytes.Equal(got, sent), err)
 					}
 				}
+
 				if _, err := conn.Write(make([]byte, 64<<10)); !isTimeout(err) {
 					t.Errorf("a client that does not read: got %v, want a timeout", err)
 				}
+
 				go io.Copy(io.Discard, far)
 				if _, err := conn.Write([]byte("x")); err == nil {
 					t.Error("the connection continues although records are missing")
 				}
+
 				conn.Write(make([]byte, 64<<10))
-				if server.Close(); records.batch != nil {
+				server.Close()
+				if records.batch != nil {
 					t.Error("the closed connection keeps a buffer")
 				}
 			})
 		})
 	}
+
 	f(tls.VersionTLS13, tls.TLS_AES_128_GCM_SHA256)
 	f(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256)
 	f(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA)

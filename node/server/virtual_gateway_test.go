@@ -68,7 +68,8 @@ func inBubble(t *testing.T, upstream http.HandlerFunc, test func(*bubble)) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &bubble{T: t, upstream: pipes.Listen(), socketTo: port.Listener.Addr().String()}
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if b.received.Add(1); upstream != nil {
+			b.received.Add(1)
+			if upstream != nil {
 				upstream(w, r)
 			}
 		})}
@@ -97,21 +98,33 @@ type gateway struct {
 // start runs a gateway until the test ends.
 func (b *bubble) start(text string) *gateway {
 	b.Helper()
-	cfg, err := config.Parse([]byte(text), func(name string) (string, bool) { return "http://192.0.2.1", name == "UPSTREAM" })
+	lookup := func(name string) (string, bool) { return "http://192.0.2.1", name == "UPSTREAM" }
+	cfg, err := config.Parse([]byte(text), lookup)
 	b.must(err)
-	g, registry := &gateway{bubble: b}, prometheus.NewRegistry()
+
+	g := &gateway{bubble: b}
+	registry := prometheus.NewRegistry()
 	g.buildPipeline(cfg, registry)
+
 	milliseconds := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
 	s := g.pipeline.Snapshot()
 	g.server, err = server.Listen(server.Options{
-		MaxConns: func() int { return 1 << 20 }, MaxWindowBytes: 64 << 20,
-		Addr: "127.0.0.1:0", ReadTimeout: milliseconds(cfg.Server.ReadTimeoutMS), WriteTimeout: milliseconds(cfg.Server.WriteTimeoutMS),
-		IdleTimeout: milliseconds(cfg.Server.IdleTimeoutMS), MaxHeaderBytes: cfg.Server.MaxHeaderBytes,
-		LimitAddr:    func(client netip.Addr) netip.Addr { return s.Proxies.LimitAddr(client) },
-		MaxBodyBytes: func() int { return s.MaxBodyBytes }, Proxies: func() *clientip.Resolver { return s.Proxies },
-		Handler: g.pipeline.Handle, Log: zerolog.New(&g.log), Registerer: registry,
+		MaxConns:       func() int { return 1 << 20 },
+		MaxWindowBytes: 64 << 20,
+		Addr:           "127.0.0.1:0",
+		ReadTimeout:    milliseconds(cfg.Server.ReadTimeoutMS),
+		WriteTimeout:   milliseconds(cfg.Server.WriteTimeoutMS),
+		IdleTimeout:    milliseconds(cfg.Server.IdleTimeoutMS),
+		MaxHeaderBytes: cfg.Server.MaxHeaderBytes,
+		LimitAddr:      func(client netip.Addr) netip.Addr { return s.Proxies.LimitAddr(client) },
+		MaxBodyBytes:   func() int { return s.MaxBodyBytes },
+		Proxies:        func() *clientip.Resolver { return s.Proxies },
+		Handler:        g.pipeline.Handle,
+		Log:            zerolog.New(&g.log),
+		Registerer:     registry,
 	})
 	b.must(err)
+
 	go g.server.WatchDisconnects(b.Context())
 	b.Cleanup(func() {
 		g.abortRequests()
@@ -120,6 +133,7 @@ func (b *bubble) start(text string) *gateway {
 			b.Logf("log of the gateway:\n%s", g.log.Tail())
 		}
 	})
+
 	synctest.Wait()
 	return g
 }
@@ -128,24 +142,41 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	log := zerolog.New(&g.log)
 	tracing, err := telemetry.NewTracing(cfg.Otel, telemetry.Service{}, log, registry)
 	g.must(err)
+
 	options := limiter.Options{Log: log, Registerer: registry, Size: func() int { return max(g.members, 1) }}
 	if g.redis != nil {
 		options.Redis = g.redis()
 	}
-	rates, jwtKeys := limiter.New(options), keys.New(keys.Options{Log: log, Registerer: registry})
+	rates := limiter.New(options)
+	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
 	g.limits = limits.NewEnforcer(rates, log, time.Now)
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial}, nil)
-	responses := cache.New(cache.Options{MaxBytes: cfg.Server.MaxCacheBytes, IsClientError: pipeline.IsClientError, Log: log})
+	responses := cache.New(cache.Options{
+		MaxBytes:      cfg.Server.MaxCacheBytes,
+		IsClientError: pipeline.IsClientError,
+		Log:           log,
+	})
 	for _, stop := range []func(){rates.Close, g.limits.Close, jwtKeys.Close, backends.Close, responses.Close} {
 		g.Cleanup(stop)
 	}
+
 	g.pipeline = pipeline.New(pipeline.Options{
 		Options: routes.Options{
-			Now: time.Now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
-			Cache: responses, Overload: overload.New(alone{}, log, registry),
+			Now:      time.Now,
+			Requests: telemetry.NewRequests(registry),
+			Backends: backends,
+			Keys:     jwtKeys,
+			Registry: registry,
+			Cache:    responses,
+			Overload: overload.New(alone{}, log, registry),
 		},
-		Log: log, AccessLog: telemetry.NewAccessLog(&g.log, cfg.Log), Tracing: tracing, Limits: g.limits, Middleware: middleware.NewSet(g.middleware),
+		Log:        log,
+		AccessLog:  telemetry.NewAccessLog(&g.log, cfg.Log),
+		Tracing:    tracing,
+		Limits:     g.limits,
+		Middleware: middleware.NewSet(g.middleware),
 	}, cfg)
+
 	snapshot, err := g.pipeline.Compile(cfg)
 	g.must(err)
 	g.pipeline.Use(snapshot)
@@ -249,7 +280,8 @@ func (g *gateway) get(path string, headers ...string) int {
 func (g *gateway) readResponse(r *bufio.Reader, status int) *http.Response {
 	g.Helper()
 	resp, err := http.ReadResponse(r, nil)
-	if g.must(err); resp.StatusCode != status {
+	g.must(err)
+	if resp.StatusCode != status {
 		g.Fatalf("got status %d, want %d", resp.StatusCode, status)
 	}
 	return resp
@@ -258,7 +290,8 @@ func (g *gateway) readResponse(r *bufio.Reader, status int) *http.Response {
 // expectLog expects a line that contains all parts.
 func (g *gateway) expectLog(parts ...string) {
 	g.Helper()
-	if synctest.Wait(); g.log.Line(parts...) == "" {
+	synctest.Wait()
+	if g.log.Line(parts...) == "" {
 		g.Errorf("the log has no line with %q", parts)
 	}
 }

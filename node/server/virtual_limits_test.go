@@ -15,7 +15,9 @@ import (
 func TestRequestsWaitInAQueue(t *testing.T) {
 	t.Parallel()
 	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 20, burst: 1, wait_ms: 60000}}]`)
+		g := b.start(`routes:
+  - {path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 20, burst: 1, wait_ms: 60000}}`)
+
 		var all sync.WaitGroup
 		for range 5 {
 			all.Go(func() {
@@ -25,6 +27,7 @@ func TestRequestsWaitInAQueue(t *testing.T) {
 			})
 		}
 		all.Wait()
+
 		for _, ms := range []string{"50", "100", "150", "200"} {
 			g.expectLog(`"queue_ms":` + ms)
 		}
@@ -41,7 +44,11 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 		}
 	}, func(b *bubble) {
 		g := b.start(`routes:
-  - {path: "/*", upstream: "${UPSTREAM}", connections: {max: 1, max_per_client: 2, wait_ms: 1000}, retry: {attempts: 1, backoff_ms: 100}}`)
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    connections: {max: 1, max_per_client: 2, wait_ms: 1000}
+    retry: {attempts: 1, backoff_ms: 100}`)
+
 		var all sync.WaitGroup
 		for range 2 {
 			all.Go(func() { g.get("/x") })
@@ -49,6 +56,7 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 		all.Wait()
 		g.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0}`)
 		g.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300}`)
+
 		g.get("/fails")
 		g.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0}`)
 	})
@@ -60,12 +68,15 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
 	harness.RequireDisconnectDetection(t)
 	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}]`)
+		g := b.start(`routes:
+  - {path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}`)
 		g.get("/x")
+
 		client, _ := g.dial(get + "\r\n")
 		time.Sleep(199 * time.Millisecond)
 		b.must(client.Close())
 		time.Sleep(time.Second)
+
 		g.expectLog(`"status":499`, `"queue_ms":200`)
 		if got := b.received.Load(); got != 1 {
 			b.Errorf("the upstream got %d requests, want only the first one", got)
@@ -92,10 +103,14 @@ func checkPassword(w http.ResponseWriter, r *http.Request) {
 type loginCluster []*gateway
 
 func (b *bubble) startLoginCluster() (c loginCluster, redis *fakeredis.Server) {
-	redis, b.members = b.withRedis(), 3
+	redis = b.withRedis()
+	b.members = 3
+
 	for range b.members {
 		c = append(c, b.start(`routes:
-  - {path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}}`))
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}`))
 	}
 	return c, redis
 }
@@ -104,12 +119,19 @@ func (c loginCluster) login(node int, password string) (status int) {
 	return c[node%len(c)].get("/login", "Authorization", "Basic "+password)
 }
 
+// logins is a series of attempts with one password.
+type logins struct {
+	count      int
+	password   string
+	wantStatus int
+}
+
 // expect sends a password to one node after the other.
-func (c loginCluster) expect(times int, password string, want int) {
+func (c loginCluster) expect(l logins) {
 	c[0].Helper()
-	for i := range times {
-		if got := c.login(i, password); got != want {
-			c[0].Errorf("attempt %d with the %s password: got status %d, want %d", i, password, got, want)
+	for i := range l.count {
+		if got := c.login(i, l.password); got != l.wantStatus {
+			c[0].Errorf("attempt %d with the %s password: got status %d, want %d", i, l.password, got, l.wantStatus)
 		}
 	}
 }
@@ -120,17 +142,18 @@ func TestLockoutAppliesOnAllNodes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
 		c, _ := b.startLoginCluster()
-		c.expect(20, "right", 200)
-		c.expect(5, "wrong", 401)
-		c.expect(3, "wrong", 429)
-		c.expect(3, "right", 429)
+		c.expect(logins{count: 20, password: "right", wantStatus: 200})
+		c.expect(logins{count: 5, password: "wrong", wantStatus: 401})
+		c.expect(logins{count: 3, password: "wrong", wantStatus: 429})
+		c.expect(logins{count: 3, password: "right", wantStatus: 429})
 		if got := b.received.Load(); got != 25 {
 			b.Errorf("the application has checked %d passwords, want 25", got)
 		}
+
 		c[0].refund("login", "127.0.0.1", 1000)
 		time.Sleep(time.Second) // until the other nodes read the lockout again
-		c.expect(3, "right", 200)
-		c.expect(1, "wrong", 401)
+		c.expect(logins{count: 3, password: "right", wantStatus: 200})
+		c.expect(logins{count: 1, password: "wrong", wantStatus: 401})
 	})
 }
 
@@ -146,7 +169,7 @@ func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 		if got := b.received.Load(); got < 5 || got > 10 {
 			b.Errorf("%d passwords were checked, want 5 to 10: at most twice the limit", got)
 		}
-		c.expect(3, "right", 429)
+		c.expect(logins{count: 3, password: "right", wantStatus: 429})
 	})
 }
 
@@ -171,16 +194,18 @@ func TestRedisCallsPerLogin(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
 		c, redis := b.startLoginCluster()
-		c.expect(1, "right", 200) // loads the script
+		c.expect(logins{count: 1, password: "right", wantStatus: 200}) // loads the script
+
 		before := redis.Scripts()
-		c.expect(50, "right", 200)
+		c.expect(logins{count: 50, password: "right", wantStatus: 200})
 		if got := redis.Scripts() - before; got != 50 {
 			b.Errorf("50 logins have cost %d scripts, want one each", got)
 		}
-		c.expect(5, "wrong", 401)
-		c.expect(3, "wrong", 429)
+
+		c.expect(logins{count: 5, password: "wrong", wantStatus: 401})
+		c.expect(logins{count: 3, password: "wrong", wantStatus: 429})
 		before = redis.Scripts()
-		c.expect(200, "wrong", 429)
+		c.expect(logins{count: 200, password: "wrong", wantStatus: 429})
 		if got := redis.Scripts() - before; got != 0 {
 			b.Errorf("200 attempts during a lockout have cost %d scripts, want none", got)
 		}

@@ -32,6 +32,9 @@ const (
 	shortRead    = `{server: {read_timeout_ms: 200}, routes: [{path: /x, upstream: "${UPSTREAM}"}]}`
 )
 
+// discardBody is an upstream that reads the whole request, and responds with 200.
+func discardBody(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }
+
 // A client must send its whole request within read_timeout_ms, or at a reasonable rate.
 func TestSlowRequestsTimeOut(t *testing.T) {
 	t.Parallel()
@@ -41,22 +44,32 @@ func TestSlowRequestsTimeOut(t *testing.T) {
 		large       = "most of a large body" // is forwarded while it arrives
 		chunked     = post + "Transfer-Encoding: chunked\r\n\r\n"
 	)
+
 	for _, c := range []struct {
-		name, request string
-		more          string // is sent again and again
-		cause         string
+		name      string
+		request   string
+		more      string // is sent again and again
+		wantCause string
 	}{
-		{"an unfinished header", get + "X-Never: ends", "", setting},
-		{"a header that never ends", get + "X-Never: ends", "x", setting},
-		{"a header whose lines end in LF", "GET /x HTTP/1.1\nHost: a\n\n", "", setting},
-		{"half a body", post + "Content-Length: 10\r\n\r\nhalf", "", setting},
-		{"an unfinished chunked body", chunked + "5\r\nxxxxx\r\n", "", minimumRate},
-		{"a chunked body that never ends", chunked, "1\r\nx\r\n", minimumRate},
-		{"an unfinished chunk extension", chunked + "5;" + strings.Repeat("x", 10_000), "", minimumRate},
-		{large, post + "Content-Length: 10000\r\n\r\n" + strings.Repeat("x", 9000), "", minimumRate},
+		{name: "an unfinished header", request: get + "X-Never: ends", wantCause: setting},
+		{name: "a header that never ends", request: get + "X-Never: ends", more: "x", wantCause: setting},
+		{name: "a header whose lines end in LF", request: "GET /x HTTP/1.1\nHost: a\n\n", wantCause: setting},
+		{name: "half a body", request: post + "Content-Length: 10\r\n\r\nhalf", wantCause: setting},
+		{name: "an unfinished chunked body", request: chunked + "5\r\nxxxxx\r\n", wantCause: minimumRate},
+		{name: "a chunked body that never ends", request: chunked, more: "1\r\nx\r\n", wantCause: minimumRate},
+		{
+			name:      "an unfinished chunk extension",
+			request:   chunked + "5;" + strings.Repeat("x", 10_000),
+			wantCause: minimumRate,
+		},
+		{
+			name:      large,
+			request:   post + "Content-Length: 10000\r\n\r\n" + strings.Repeat("x", 9000),
+			wantCause: minimumRate,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			inBubble(t, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }, func(b *bubble) {
+			inBubble(t, discardBody, func(b *bubble) {
 				g := b.start(shortRead)
 				conn, r := g.dial(c.request)
 				go func() {
@@ -64,10 +77,12 @@ func TestSlowRequestsTimeOut(t *testing.T) {
 						_, err = io.WriteString(conn, c.more)
 					}
 				}()
-				if body, _ := io.ReadAll(g.readResponse(r, 408).Body); !bytes.Contains(body, []byte(`"request-timeout"`)) {
+
+				body, _ := io.ReadAll(g.readResponse(r, 408).Body)
+				if !bytes.Contains(body, []byte(`"request-timeout"`)) {
 					b.Errorf("got %s, want the code request-timeout", body)
 				}
-				g.expectLog(`"status":408`, c.cause)
+				g.expectLog(`"status":408`, c.wantCause)
 				if got := b.received.Load(); got > 0 && c.name != large {
 					b.Errorf("%d requests reached the upstream", got)
 				}
@@ -158,21 +173,29 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		sendEvent(w, "data: once\n\n")
 		<-r.Context().Done()
 	}
+
 	inBubble(t, upstream, func(b *bubble) {
 		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", idle_timeout_ms: 200}]`)
 		readToEnd := func(r io.Reader, want string, wantErr error) {
 			b.Helper()
 			began := time.Now()
 			got, err := io.ReadAll(r)
-			if took := time.Since(began); string(got) != want || !errors.Is(err, wantErr) || took < shortTimeout || took > 2*shortTimeout {
+			took := time.Since(began)
+
+			isOnTime := took >= shortTimeout && took <= 2*shortTimeout
+			if string(got) != want || !errors.Is(err, wantErr) || !isOnTime {
 				b.Errorf("got %q and %v after %s, want %q and %v after %s", got, err, took, want, wantErr, shortTimeout)
 			}
 		}
+
 		_, r := g.dial(get + "\r\n")
 		readToEnd(g.readResponse(r, 200).Body, "data: once\n\n", io.ErrUnexpectedEOF)
 		g.expectLog("incomplete message from the upstream", `"bytes_out":12`)
+
 		readToEnd(g.useWebSocket(), "", nil)
-		if synctest.Wait(); ended.Load() != 2 {
+
+		synctest.Wait()
+		if ended.Load() != 2 {
 			b.Errorf("%d connections to the upstream were closed, want both", ended.Load())
 		}
 	})
@@ -182,14 +205,20 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 // count.
 func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }, func(b *bubble) {
+	inBubble(t, discardBody, func(b *bubble) {
 		b.middleware = middleware.Handlers{"next": passOn}
 		g := b.start(`routes:
-  - {path: /x, upstream: "${UPSTREAM}", timeout_ms: 2000, middleware: [next], rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}}`)
+  - path: /x
+    upstream: "${UPSTREAM}"
+    timeout_ms: 2000
+    middleware: [next]
+    rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}`)
 		g.get("/x")
+
 		conn, r := g.dial(post + "Content-Length: 100001\r\n\r\n" + strings.Repeat("x", 100_000))
 		time.Sleep(3 * time.Second)
 		go func() { _, _ = io.WriteString(conn, "x") }()
+
 		g.readResponse(r, 200)
 		g.expectLog(`"method":"POST"`, `"queue_ms":500}`)
 	})
@@ -242,23 +271,40 @@ func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 	inBubble(t, nil, func(b *bubble) {
 		g := b.start(`{server: {trusted_proxies: [127.0.0.1]}, routes: [{path: /x, upstream: "${UPSTREAM}"}]}`)
 		conn, received := g.dial(http2.ClientPreface)
+
 		var block, frames bytes.Buffer
-		encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(&frames, received)
+		encoder := hpack.NewEncoder(&block)
+		framer := http2.NewFramer(&frames, received)
 		framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 		_ = framer.WriteSettings()
+
 		stream := uint32(1)
 		request := func(client string) {
 			block.Reset()
-			for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", "/x"}, {"x-forwarded-for", client}} {
+			for _, field := range [][2]string{
+				{":method", "GET"},
+				{":scheme", "http"},
+				{":authority", "a"},
+				{":path", "/x"},
+				{"x-forwarded-for", client},
+			} {
 				_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 			}
+
 			stream += 2
-			_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+			_ = framer.WriteHeaders(http2.HeadersFrameParam{
+				StreamID:      stream,
+				BlockFragment: block.Bytes(),
+				EndStream:     true,
+				EndHeaders:    true,
+			})
 		}
+
 		expect := func(client, status string) {
 			b.Helper()
 			request(client)
 			go io.Copy(conn, bytes.NewReader(bytes.Clone(frames.Next(frames.Len()))))
+
 			for {
 				frame, err := framer.ReadFrame()
 				b.must(err)
@@ -270,6 +316,7 @@ func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 				}
 			}
 		}
+
 		for range 10_000 {
 			request("203.0.113.5")
 			_ = framer.WriteRSTStream(stream, http2.ErrCodeCancel)
@@ -292,11 +339,20 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
 	}, func(b *bubble) {
-		g := b.start(`routes: [{path: "/open/*", upstream: "${UPSTREAM}"}, {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}]`)
+		g := b.start(`routes:
+  - {path: "/open/*", upstream: "${UPSTREAM}"}
+  - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}`)
+		queries := []string{
+			"Content-Type=text/event-stream&Send",
+			"Send",
+			"Content-Length=100000&Send",
+			"Content-Length=100000",
+		}
+
 		var paths []string
 		for protocol, client := range map[string]*http.Client{"http1": g.client(false), "http2": g.client(true)} {
 			for _, route := range []string{"open", "cached"} {
-				for _, query := range []string{"Content-Type=text/event-stream&Send", "Send", "Content-Length=100000&Send", "Content-Length=100000"} {
+				for _, query := range queries {
 					path := fmt.Sprintf("/%s/%s/%d", route, protocol, len(paths))
 					resp, err := client.Get("http://a" + path + "?" + query)
 					b.must(err)
@@ -306,6 +362,7 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 				}
 			}
 		}
+
 		synctest.Wait()
 		g.abortRequests()
 		for _, path := range paths {

@@ -37,22 +37,29 @@ const (
 
 func TestTokenEstimate(t *testing.T) {
 	t.Parallel()
-	f := func(name string, promptBytes int, provider http.HandlerFunc, want int, headers ...string) {
+	type testCase struct {
+		promptBytes int
+		headers     []string // of the request
+		provider    http.HandlerFunc
+		wantCost    int
+	}
+	f := func(name string, c testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			inBubble(t, func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body)
-				provider(w, r)
+				c.provider(w, r)
 			}, func(b *bubble) {
 				g := b.start(tokenBudget)
-				g.send(http.MethodPost, "/a", strings.Repeat("a", promptBytes), headers...)
-				if got := g.used("tokens", ""); got != want {
-					b.Errorf("the request costs %d, want %d", got, want)
+				g.send(http.MethodPost, "/a", strings.Repeat("a", c.promptBytes), c.headers...)
+				if got := g.used("tokens", ""); got != c.wantCost {
+					b.Errorf("the request costs %d, want %d", got, c.wantCost)
 				}
 			})
 		})
 	}
+
 	respond := func(contentType string, parts ...string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", contentType)
@@ -69,40 +76,126 @@ func TestTokenEstimate(t *testing.T) {
 		}
 	}
 
-	f("stream without usage", 40, stream(strings.Repeat(openAIChunk, 1000), openAIDone), 1100)
-	f("long prompt", 2000, stream(openAIChunk), 501)
-	f("photo", 2<<20, stream(openAIChunk), 10_001)
-	f("compressed prompt", 2000, stream(openAIChunk), 501, "Content-Encoding", "gzip")
-	f("comments and text", 40, stream(": keep-alive\n\n", "data: text\n\n", "data:\n\n", openAIChunk), 101)
-	f("NDJSON", 2000, respond("application/x-ndjson", strings.Repeat(`{"a":{"b":[{}]}}`+"\n", 7)), 507)
-	f("usage", 2000, stream(openAIChunk, `data: {"usage":{"total_tokens":7}}`+"\n\n", openAIDone), 7)
+	f("stream without usage", testCase{
+		promptBytes: 40,
+		provider:    stream(strings.Repeat(openAIChunk, 1000), openAIDone),
+		wantCost:    1100,
+	})
+	f("long prompt", testCase{promptBytes: 2000, provider: stream(openAIChunk), wantCost: 501})
+	f("photo", testCase{promptBytes: 2 << 20, provider: stream(openAIChunk), wantCost: 10_001})
+	f("compressed prompt", testCase{
+		promptBytes: 2000,
+		provider:    stream(openAIChunk),
+		headers:     []string{"Content-Encoding", "gzip"},
+		wantCost:    501,
+	})
+	f("comments and text", testCase{
+		promptBytes: 40,
+		provider:    stream(": keep-alive\n\n", "data: text\n\n", "data:\n\n", openAIChunk),
+		wantCost:    101,
+	})
+	f("NDJSON", testCase{
+		promptBytes: 2000,
+		provider:    respond("application/x-ndjson", strings.Repeat(`{"a":{"b":[{}]}}`+"\n", 7)),
+		wantCost:    507,
+	})
+	f("usage", testCase{
+		promptBytes: 2000,
+		provider:    stream(openAIChunk, `data: {"usage":{"total_tokens":7}}`+"\n\n", openAIDone),
+		wantCost:    7,
+	})
 
-	f("upload", 3<<20, respond("application/json", `{"id":"file-1"}`), 100)
-	f("audio", 2000, respond("audio/mpeg", strings.Repeat("a", 600_000)), 100)
+	f("upload", testCase{promptBytes: 3 << 20, provider: respond("application/json", `{"id":"file-1"}`), wantCost: 100})
+	f("audio", testCase{
+		promptBytes: 2000,
+		provider:    respond("audio/mpeg", strings.Repeat("a", 600_000)),
+		wantCost:    100,
+	})
 
-	f("timeout", 2000, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 500)
-	f("broken document", 2000, broken(respond("application/json", `{"choices":[`)), 500)
-	f("broken stream with less usage", 4000, broken(stream(messageStart, messageDelta)), 1003)
-	f("broken stream with more usage", 2000, broken(stream(messageStart, messageDelta)), 700)
+	f("timeout", testCase{
+		promptBytes: 2000,
+		provider:    func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+		wantCost:    500,
+	})
+	f("broken document", testCase{
+		promptBytes: 2000,
+		provider:    broken(respond("application/json", `{"choices":[`)),
+		wantCost:    500,
+	})
+	f("broken stream with less usage", testCase{
+		promptBytes: 4000,
+		provider:    broken(stream(messageStart, messageDelta)),
+		wantCost:    1003,
+	})
+	f("broken stream with more usage", testCase{
+		promptBytes: 2000,
+		provider:    broken(stream(messageStart, messageDelta)),
+		wantCost:    700,
+	})
 
-	f("only an error", 400_000, stream(overloaded), 0, "Content-Encoding", "gzip")
-	f("error of Chat Completions", 2000, stream(openAIError, openAIDone), 0)
-	f("error of Responses", 2000, stream(responseCreated, responseFailed), 0)
-	f("error of Messages", 2000, stream(messageStart, overloaded), 0)
-	f("error of Ollama", 2000, respond("application/x-ndjson", `{"error":"out of memory"}`+"\n"), 0)
-	f("error in an empty block", 2000, stream(`data: {"type":"content_block_start","index":0}`+"\n\n", overloaded), 0)
-	f("error in an empty item", 2000, stream(`data: {"type":"response.output_item.added"}`+"\n\n",
-		`data: {"type":"response.content_part.added"}`+"\n\n", responseFailed), 0)
+	f("only an error", testCase{
+		promptBytes: 400_000,
+		provider:    stream(overloaded),
+		headers:     []string{"Content-Encoding", "gzip"},
+		wantCost:    0,
+	})
+	f("error of Chat Completions", testCase{promptBytes: 2000, provider: stream(openAIError, openAIDone), wantCost: 0})
+	f("error of Responses", testCase{promptBytes: 2000, provider: stream(responseCreated, responseFailed), wantCost: 0})
+	f("error of Messages", testCase{promptBytes: 2000, provider: stream(messageStart, overloaded), wantCost: 0})
+	f("error of Ollama", testCase{
+		promptBytes: 2000,
+		provider:    respond("application/x-ndjson", `{"error":"out of memory"}`+"\n"),
+		wantCost:    0,
+	})
+	f("error in an empty block", testCase{
+		promptBytes: 2000,
+		provider:    stream(`data: {"type":"content_block_start","index":0}`+"\n\n", overloaded),
+		wantCost:    0,
+	})
+	f("error in an empty item", testCase{
+		promptBytes: 2000,
+		provider: stream(`data: {"type":"response.output_item.added"}`+"\n\n",
+			`data: {"type":"response.content_part.added"}`+"\n\n", responseFailed),
+		wantCost: 0,
+	})
 	withRole := strings.Replace(openAIChunk, `"content"`, `"role":"assistant","content"`, 1)
-	f("error after the role", 2000, stream(strings.Replace(withRole, "Hi", "", 1), openAIError), 0)
-	f("error after the role with content", 2000, stream(withRole, openAIError), 502)
-	f("error after content", 2000, stream(openAIChunk, openAIError), 502)
-	f("error after content and usage", 4000, stream(messageStart, messageDelta, overloaded), 1004)
-	f("content after an error", 2000, stream(openAIError, openAIChunk), 502)
-	f("error after unknown JSON", 2000, stream(`data: {"token":"Hi"}`+"\n\n", openAIError), 502)
-	f("error after unknown text", 2000, stream("data: Hi\n\n", openAIError), 501)
-	f("error that a model has written", 2000, stream(`data: {"text":"{\"error\":{}}"}`+"\n\n"), 501)
-	f("error that is null", 2000, stream(`data: {"error":null,"text":"Hi"}`+"\n\n"), 501)
+	f("error after the role", testCase{
+		promptBytes: 2000,
+		provider:    stream(strings.Replace(withRole, "Hi", "", 1), openAIError),
+		wantCost:    0,
+	})
+	f("error after the role with content", testCase{
+		promptBytes: 2000,
+		provider:    stream(withRole, openAIError),
+		wantCost:    502,
+	})
+	f("error after content", testCase{promptBytes: 2000, provider: stream(openAIChunk, openAIError), wantCost: 502})
+	f("error after content and usage", testCase{
+		promptBytes: 4000,
+		provider:    stream(messageStart, messageDelta, overloaded),
+		wantCost:    1004,
+	})
+	f("content after an error", testCase{promptBytes: 2000, provider: stream(openAIError, openAIChunk), wantCost: 502})
+	f("error after unknown JSON", testCase{
+		promptBytes: 2000,
+		provider:    stream(`data: {"token":"Hi"}`+"\n\n", openAIError),
+		wantCost:    502,
+	})
+	f("error after unknown text", testCase{
+		promptBytes: 2000,
+		provider:    stream("data: Hi\n\n", openAIError),
+		wantCost:    501,
+	})
+	f("error that a model has written", testCase{
+		promptBytes: 2000,
+		provider:    stream(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
+		wantCost:    501,
+	})
+	f("error that is null", testCase{
+		promptBytes: 2000,
+		provider:    stream(`data: {"error":null,"text":"Hi"}` + "\n\n"),
+		wantCost:    501,
+	})
 }
 
 // The response of the first attempt is discarded unread. That must not make the complete one look cut short.
@@ -122,7 +215,9 @@ func TestTokensAfterRetry(t *testing.T) {
 	}, func(b *bubble) {
 		g := b.start(tokenBudget + "\n    retry: {attempts: 1, methods: [POST], statuses: [503]}")
 		g.send(http.MethodPost, "/a", strings.Repeat("a", 2000))
-		if g.expectLog(`"tries":2`); g.used("tokens", "") != 7 {
+
+		g.expectLog(`"tries":2`)
+		if g.used("tokens", "") != 7 {
 			b.Errorf("the request costs %d, want 7", g.used("tokens", ""))
 		}
 	})
@@ -140,7 +235,9 @@ func TestTokensOfCancelledPrompt(t *testing.T) {
 		conn, _ := g.dial(head + strings.Repeat("a", 800))
 		b.must(conn.Close())
 		time.Sleep(time.Minute)
-		if g.expectLog(`"status":499`); g.used("tokens", "") != 200 {
+
+		g.expectLog(`"status":499`)
+		if g.used("tokens", "") != 200 {
 			b.Errorf("the request costs %d, want 200", g.used("tokens", ""))
 		}
 	})

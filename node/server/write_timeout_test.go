@@ -32,25 +32,50 @@ func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *time
 func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
 	t.Parallel()
 	const size = 100_000
-	f := func(name string, bytesPerSecond int, stopAfter time.Duration, wantBytes int, wantTime time.Duration) {
+	type testCase struct {
+		bytesPerSecond int
+		stopAfter      time.Duration
+		wantBytes      int
+		wantTime       time.Duration
+	}
+	f := func(name string, c testCase) {
 		t.Helper()
 		t.Run(testutil.CaseName(name), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				s, start := slowClient(t, bytesPerSecond, stopAfter), time.Now()
+				s := slowClient(t, c.bytesPerSecond, c.stopAfter)
+				start := time.Now()
 				s.setTimeout(s.timeout)
+
 				n, err := s.Write(make([]byte, size))
-				if took := time.Since(start).Round(100 * time.Millisecond); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
-					t.Errorf("wrote %d bytes in %s (error %v), want %d in %s", n, took, err, wantBytes, wantTime)
+				took := time.Since(start).Round(100 * time.Millisecond)
+				if n != c.wantBytes || isTimeout(err) != (n < size) || took != c.wantTime {
+					t.Errorf("wrote %d bytes in %s (error %v), want %d in %s", n, took, err, c.wantBytes, c.wantTime)
 				}
-				time.Sleep(stopAfter) // until the client ends
+				time.Sleep(c.stopAfter) // until the client ends
 			})
 		})
 	}
-	f("40 kbit/s", 5000, 20*time.Second, size, 19500*time.Millisecond)
-	f("nothing", 5000, 0, 0, 5*time.Second)
-	f("it stops after 9 seconds", 5000, 9*time.Second, 45_000, 18700*time.Millisecond) // 5 s, and 5 s per 16 KiB
-	f("a few bytes to keep the connection", 100, 5*time.Second, 500, 5200*time.Millisecond)
+
+	f("40 kbit/s", testCase{
+		bytesPerSecond: 5000,
+		stopAfter:      20 * time.Second,
+		wantBytes:      size,
+		wantTime:       19500 * time.Millisecond,
+	})
+	f("nothing", testCase{bytesPerSecond: 5000, stopAfter: 0, wantBytes: 0, wantTime: 5 * time.Second})
+	f("it stops after 9 seconds", testCase{
+		bytesPerSecond: 5000,
+		stopAfter:      9 * time.Second,
+		wantBytes:      45_000,
+		wantTime:       18700 * time.Millisecond, // 5 s, and 5 s per 16 KiB
+	})
+	f("a few bytes to keep the connection", testCase{
+		bytesPerSecond: 100,
+		stopAfter:      5 * time.Second,
+		wantBytes:      500,
+		wantTime:       5200 * time.Millisecond,
+	})
 }
 
 // curl --limit-rate reads megabytes at once, and then pauses.
@@ -72,8 +97,10 @@ func TestReceivedBytesEarnABoundedPause(t *testing.T) {
 func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s, start := slowClient(t, 20_000, 2*time.Second), time.Now()
+		s := slowClient(t, 20_000, 2*time.Second)
+		start := time.Now()
 		s.setTimeout(s.timeout)
+
 		time.AfterFunc(2*time.Second, func() { s.SetDeadline(time.Unix(1, 0)) })
 		if _, err := s.Write(make([]byte, 100_000)); !isTimeout(err) || time.Since(start) != 2*time.Second {
 			t.Errorf("got %v after %s, want a timeout after 2s", err, time.Since(start))
@@ -87,13 +114,16 @@ func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 func TestWriteAfterInterruptionFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s, start := slowClient(t, 5000, 20*time.Second), time.Now()
+		s := slowClient(t, 5000, 20*time.Second)
+		start := time.Now()
 		conn := &Conn{timed: timedSocket{Conn: s.Conn, openedAt: s.openedAt, timeout: s.timeout, progress: s.progress}}
 		conn.Conn = &conn.timed
+
 		conn.SetDeadline(time.Unix(1, 0))
 		if _, err := conn.Write(make([]byte, 100_000)); !isTimeout(err) || time.Since(start) != 0 {
 			t.Errorf("got %v after %s, want a timeout at once", err, time.Since(start))
 		}
+
 		s.Close()
 		time.Sleep(time.Second) // until the client ends
 	})
