@@ -17,7 +17,11 @@ import (
 const routes = `
 jwt: {secret: some-secret}
 routes:
-  - {path: "/users/*", upstream: "http://a", methods: [GET, POST], auth_required: true, rate_limit: {rps: 5, burst: 9, key_by: user}}
+  - path: "/users/*"
+    upstream: "http://a"
+    methods: [GET, POST]
+    auth_required: true
+    rate_limit: {rps: 5, burst: 9, key_by: user}
   - {path: "/users/*", upstream: "http://a", methods: [DELETE]}
   - {path: "/exact", upstream: "http://a"}
   - {path: "/*", upstream: "http://a", methods: [GET]}
@@ -38,6 +42,7 @@ func TestDocument(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var doc struct {
 		OpenAPI string
 		Paths   map[string]map[string]struct {
@@ -54,6 +59,7 @@ func TestDocument(t *testing.T) {
 	if doc.OpenAPI != "3.0.3" {
 		t.Errorf("openapi is %q", doc.OpenAPI)
 	}
+
 	f := func(path string, methods ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
@@ -68,6 +74,7 @@ func TestDocument(t *testing.T) {
 			}
 		})
 	}
+
 	f("/users", "delete", "get", "post")
 	f("/users/{id}", "delete", "get", "post", "put")
 	f("/users/{name}/{path}", "get")
@@ -80,16 +87,21 @@ func TestDocument(t *testing.T) {
 	f("/health", "get")
 
 	get := doc.Paths["/users"]["get"]
-	if len(get.Security) != 1 || get.Responses["401"] == nil || get.Responses["429"] == nil || len(get.Parameters) != 0 {
+	hasErrorResponses := get.Responses["401"] != nil && get.Responses["429"] != nil
+	if len(get.Security) != 1 || !hasErrorResponses || len(get.Parameters) != 0 {
 		t.Errorf("GET /users is %+v", get)
 	}
 	if want := "At most 5 requests per second for each user, burst 9."; get.Description != want {
 		t.Errorf("description %q, want %q", get.Description, want)
 	}
-	if open := doc.Paths["/users/{id}"]["delete"]; len(open.Security) != 0 || open.Responses["401"] != nil || open.Responses["429"] == nil {
+
+	open := doc.Paths["/users/{id}"]["delete"]
+	if len(open.Security) != 0 || open.Responses["401"] != nil || open.Responses["429"] == nil {
 		t.Errorf("DELETE /users/{id} is %+v", open)
 	}
-	ids, shapes := map[string]bool{}, map[string]bool{}
+
+	ids := map[string]bool{}
+	shapes := map[string]bool{}
 	for path, operations := range doc.Paths {
 		shape := parameterName.ReplaceAllString(path, "{}")
 		if shapes[shape] {
@@ -139,6 +151,7 @@ func TestDocumentIsValid(t *testing.T) {
 	validDocument(t, routes)
 	validDocument(t, "routes: []")
 	validDocument(t, "server: {builtin: {docs: off, metrics: admin}}")
+
 	shipped, err := os.ReadFile("../../../config.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -148,14 +161,18 @@ api_keys: [{name: shop, hash: "sha256:`+strings.Repeat("0", 64)+`"}]
 routes:
   - {path: "/api/orders/*", upstream: "http://orders", auth_required: true, require: {scope: "orders:read"}}
 `, 1))
+
 	op := doc.Paths.Find("/api/users/{path}").Post
 	for _, status := range []int{401, 404, 405, 413, 429, 502, 503, 504} {
 		r := op.Responses.Status(status)
-		if r == nil || r.Value.Content["application/problem+json"] == nil || r.Value.Headers["X-RateLimit-Remaining"] == nil {
+		if r == nil || r.Value.Content["application/problem+json"] == nil ||
+			r.Value.Headers["X-RateLimit-Remaining"] == nil {
 			t.Errorf("POST /api/users/{path} has no complete response %d", status)
 		}
 	}
-	if want := "Forwarded unchanged; at most 4194304 bytes"; op.RequestBody == nil || op.RequestBody.Value.Description != want {
+
+	want := "Forwarded unchanged; at most 4194304 bytes"
+	if op.RequestBody == nil || op.RequestBody.Value.Description != want {
 		t.Errorf("its body is %+v, want %q", op.RequestBody, want)
 	}
 	if ways := *op.Security; len(ways) != 2 || ways[0]["bearer"] == nil || ways[1]["apiKey"] == nil {
@@ -168,8 +185,11 @@ routes:
 
 func TestHostsAreListedAsServers(t *testing.T) {
 	t.Parallel()
-	doc := validDocument(t, `routes: [{path: /a, upstream: "http://a", methods: [GET], hosts: ["a.example", "*.b.example"]},
-		{path: /a, upstream: "http://b", methods: [GET], hosts: ["c.example"]}, {path: /b, upstream: "http://b"}]`)
+	doc := validDocument(t, `routes:
+  - {path: /a, upstream: "http://a", methods: [GET], hosts: ["a.example", "*.b.example"]}
+  - {path: /a, upstream: "http://b", methods: [GET], hosts: ["c.example"]}
+  - {path: /b, upstream: "http://b"}`)
+
 	var got []string
 	for _, s := range *doc.Paths.Find("/a").Get.Servers {
 		got = append(got, s.URL)
@@ -188,8 +208,10 @@ func TestDocumentOfManyRoutesIsSmall(t *testing.T) {
 	var text strings.Builder
 	text.WriteString("routes:\n")
 	for i := range 1000 {
-		fmt.Fprintf(&text, "  - {path: \"/service-%d/*\", upstream: \"http://a\", methods: [GET, POST], rate_limit: {rps: 5}}\n", i)
+		const route = `  - {path: "/service-%d/*", upstream: "http://a", methods: [GET, POST], rate_limit: {rps: 5}}`
+		fmt.Fprintf(&text, route+"\n", i)
 	}
+
 	cfg, err := config.Parse([]byte(text.String()), func(string) (string, bool) { return "", false })
 	if err != nil {
 		t.Fatal(err)
@@ -217,7 +239,11 @@ func TestSecuritySchemes(t *testing.T) {
 			}
 		})
 	}
-	const secret, keys = "jwt: {secret: x}, ", `api_keys: [{name: a, hash: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}], `
+
+	const (
+		secret = "jwt: {secret: x}, "
+		keys   = `api_keys: [{name: a, hash: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}], `
+	)
 	f(`routes: [{path: /a, upstream: "http://a"}]`, "null")
 	f(secret+`routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"bearer":[]}]`)
 	f(keys+`routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"apiKey":[]}]`)

@@ -76,31 +76,46 @@ func operations(t *testing.T, n *harness.Node, api string) string {
 
 func TestPublicPaths(t *testing.T) {
 	t.Parallel()
-	f := func(server, route, want string, others ...string) {
+	type testCase struct {
+		server      string // in the upstream's document
+		route       string
+		otherRoutes []string
+		want        string
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(server, route, others), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.server, c.route, c.otherRoutes), func(t *testing.T) {
 			t.Helper()
-			spec := serve(shop + "servers: [" + server + "]")
-			n := harness.Start(t, configure(t, spec, append(others, "name: shop, "+route)...).YAML())
-			if got := operations(t, n, "shop"); got != want {
-				t.Errorf("%s with the server %s: got %s, want %s", route, server, got, want)
+			spec := serve(shop + "servers: [" + c.server + "]")
+			n := harness.Start(t, configure(t, spec, append(c.otherRoutes, "name: shop, "+c.route)...).YAML())
+			if got := operations(t, n, "shop"); got != c.want {
+				t.Errorf("%s with the server %s: got %s, want %s", c.route, c.server, got, c.want)
 			}
 		})
 	}
+
 	all := func(path string) string { return fmt.Sprintf("GET %s, GET %[1]s/{item-id}, POST %[1]s", path) }
 	const stripped = "path: /shop/*, strip_prefix: /shop"
-	f("", "path: /items/*", all("/items"))
-	f("", "path: /*, hosts: [a.example]", all("//a.example/items"))
-	f("", stripped, all("/shop/items"))
-	f("{url: /shop}", stripped, all("/shop/items"))
-	f("{url: v1/}", stripped, all("/shop/v1/items"))
-	f(`{url: "http://internal:8000/{v}", variables: {v: {default: v1}}}`, stripped, all("/shop/v1/items"))
-	f("{url: /v1}", stripped+`, upstream: "UPSTREAM/v1"`, all("/shop/items"))
-	f("", "path: /goods/*, rewrite: /items/*", all("/goods"))
-	f("", `path: "/t/:tenant/*", rewrite: /*`, all("/t/{tenant}/items"))
-	f("", `path: "/goods/:id(digits)/show", rewrite: "/items/:id"`, "GET /goods/{item-id}/show")
-	f("", stripped+", methods: [POST]", "POST /shop/items")
-	f("", stripped, "GET /shop/items/{item-id}", "path: /shop/items, strip_prefix: /shop, auth_required: true")
+	f(testCase{route: "path: /items/*", want: all("/items")})
+	f(testCase{route: "path: /*, hosts: [a.example]", want: all("//a.example/items")})
+	f(testCase{route: stripped, want: all("/shop/items")})
+	f(testCase{server: "{url: /shop}", route: stripped, want: all("/shop/items")})
+	f(testCase{server: "{url: v1/}", route: stripped, want: all("/shop/v1/items")})
+	f(testCase{
+		server: `{url: "http://internal:8000/{v}", variables: {v: {default: v1}}}`,
+		route:  stripped,
+		want:   all("/shop/v1/items"),
+	})
+	f(testCase{server: "{url: /v1}", route: stripped + `, upstream: "UPSTREAM/v1"`, want: all("/shop/items")})
+	f(testCase{route: "path: /goods/*, rewrite: /items/*", want: all("/goods")})
+	f(testCase{route: `path: "/t/:tenant/*", rewrite: /*`, want: all("/t/{tenant}/items")})
+	f(testCase{route: `path: "/goods/:id(digits)/show", rewrite: "/items/:id"`, want: "GET /goods/{item-id}/show"})
+	f(testCase{route: stripped + ", methods: [POST]", want: "POST /shop/items"})
+	f(testCase{
+		route:       stripped,
+		otherRoutes: []string{"path: /shop/items, strip_prefix: /shop, auth_required: true"},
+		want:        "GET /shop/items/{item-id}",
+	})
 }
 
 func TestRoutesWithoutADocumentAreListedByHost(t *testing.T) {
