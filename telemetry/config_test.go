@@ -30,37 +30,50 @@ func TestLogConfigValidate(t *testing.T) {
 			}
 		})
 	}
+
 	f(LogConfig{Level: "info", Access: "some"}, `access: must be one of all, errors, off, got "some"`)
 	f(LogConfig{Level: "LOUD", Access: "off"}, `level: must be one of debug, info, warn, error, got "LOUD"`)
-	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: 1.5}, "access_sample_ratio: must be between 0 and 1, got 1.5")
-	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: -1}, "access_sample_ratio: must be between 0 and 1, got -1")
-	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: math.NaN()}, "access_sample_ratio: must be between 0 and 1, got NaN")
-	f(LogConfig{}, `level: must be one of debug, info, warn, error, got ""`+"\n"+`access: must be one of all, errors, off, got ""`)
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: 1.5},
+		"access_sample_ratio: must be between 0 and 1, got 1.5")
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: -1},
+		"access_sample_ratio: must be between 0 and 1, got -1")
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: math.NaN()},
+		"access_sample_ratio: must be between 0 and 1, got NaN")
+	f(LogConfig{},
+		`level: must be one of debug, info, warn, error, got ""`+"\n"+`access: must be one of all, errors, off, got ""`)
 }
 
 func TestLogsAccess(t *testing.T) {
 	t.Parallel()
-	f := func(access string, share float64, status int, chance float64, want bool) {
+	type testCase struct {
+		access     string
+		ratio      float64
+		status     int
+		random     float64 // the number that the sampling draws
+		wantLogged bool
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(access, share, chance, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.access, c.ratio, c.random, c.status), func(t *testing.T) {
 			t.Helper()
-			c := LogConfig{Access: access, AccessSampleRatio: share}
-			if got := c.LogsAccess(status, func() float64 { return chance }); got != want {
-				t.Errorf("%s of %g, %d: got %v", access, share, status, got)
+			config := LogConfig{Access: c.access, AccessSampleRatio: c.ratio}
+			if got := config.LogsAccess(c.status, func() float64 { return c.random }); got != c.wantLogged {
+				t.Errorf("%s of %g, %d: got %v", c.access, c.ratio, c.status, got)
 			}
 		})
 	}
-	f(AccessAll, 1, 200, 0.99, true)
-	f(AccessAll, 0.1, 200, 0.09, true)
-	f(AccessAll, 0.1, 399, 0.1, false)
-	f(AccessAll, 0.1, 400, 0.99, true) // errors always
-	f(AccessAll, 0, 200, 0, false)
-	f(AccessAll, 0, 502, 0.99, true)
-	f(AccessErrors, 1, 399, 0, false)
-	f(AccessErrors, 1, 400, 0.99, true)
-	f(AccessErrors, 0, 502, 0.99, true)
-	f(AccessOff, 1, 500, 0, false)
-	f(AccessOff, 1, 200, 0, false)
+
+	f(testCase{access: AccessAll, ratio: 1, status: 200, random: 0.99, wantLogged: true})
+	f(testCase{access: AccessAll, ratio: 0.1, status: 200, random: 0.09, wantLogged: true})
+	f(testCase{access: AccessAll, ratio: 0.1, status: 399, random: 0.1, wantLogged: false})
+	f(testCase{access: AccessAll, ratio: 0.1, status: 400, random: 0.99, wantLogged: true}) // errors always
+	f(testCase{access: AccessAll, ratio: 0, status: 200, random: 0, wantLogged: false})
+	f(testCase{access: AccessAll, ratio: 0, status: 502, random: 0.99, wantLogged: true})
+	f(testCase{access: AccessErrors, ratio: 1, status: 399, random: 0, wantLogged: false})
+	f(testCase{access: AccessErrors, ratio: 1, status: 400, random: 0.99, wantLogged: true})
+	f(testCase{access: AccessErrors, ratio: 0, status: 502, random: 0.99, wantLogged: true})
+	f(testCase{access: AccessOff, ratio: 1, status: 500, random: 0, wantLogged: false})
+	f(testCase{access: AccessOff, ratio: 1, status: 200, random: 0, wantLogged: false})
 }
 
 func TestTraceConfigValidate(t *testing.T) {
@@ -76,17 +89,22 @@ func TestTraceConfigValidate(t *testing.T) {
 			}
 		})
 	}
+
 	endpoint := func(e string) func(*TraceConfig) { return func(c *TraceConfig) { c.Endpoint = e } }
 	f(endpoint("jaeger"), `endpoint: must be host:port or an http(s) URL, got "jaeger"`)
-	f(endpoint("grpc://jaeger:4317"), `endpoint: must be host:port or an http(s) URL without a query, got "grpc://jaeger:4317"`)
+	f(endpoint("grpc://jaeger:4317"),
+		`endpoint: must be host:port or an http(s) URL without a query, got "grpc://jaeger:4317"`)
 	f(endpoint(":4318"), `endpoint: must be host:port or an http(s) URL without a query, got ":4318"`)
-	f(endpoint("http://jaeger?a=b"), `endpoint: must be host:port or an http(s) URL without a query, got "http://jaeger?a=b"`)
+	f(endpoint("http://jaeger?a=b"),
+		`endpoint: must be host:port or an http(s) URL without a query, got "http://jaeger?a=b"`)
 	f(endpoint("http://ja\x7f"), `endpoint: must be host:port or an http(s) URL, got one that cannot be parsed`)
+
 	header := func(name string, value secret.String) func(*TraceConfig) {
 		return func(c *TraceConfig) { c.Headers = map[string]secret.String{name: value} }
 	}
 	f(header("a b", "x"), `headers: must have header names as keys, got "a b"`)
 	f(header("Key", "hidden\n"), "headers.Key: must not contain line breaks or control characters")
+
 	f(func(c *TraceConfig) { c.SampleRatio = new(1.1) }, "sample_ratio: must be between 0 and 1, got 1.1")
 	f(func(c *TraceConfig) { c.SampleRatio = new(-1.0) }, "sample_ratio: must be between 0 and 1, got -1")
 	f(func(c *TraceConfig) { c.SampleRatio = new(math.NaN()) }, "sample_ratio: must be between 0 and 1, got NaN")

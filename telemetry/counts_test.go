@@ -20,18 +20,19 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 		}
 	}
 	expect(nil)
+
 	route.Observe("GET", 200, time.Millisecond, "")
 	route.Observe("POST", 503, time.Millisecond, "")
 	route.Observe("POST", 429, time.Millisecond, "")
 	route.Observe("BREW", 599, time.Millisecond, "")
-	expect(map[string]Counts{"/a": {4, 1, 2, 4000}})
+	expect(map[string]Counts{"/a": {Requests: 4, ClientErrors: 1, Errors: 2, Micros: 4000}})
 	expect(nil)
 	route.Observe("POST", 429, time.Millisecond, "")
-	expect(map[string]Counts{"/a": {1, 1, 0, 1000}})
+	expect(map[string]Counts{"/a": {Requests: 1, ClientErrors: 1, Micros: 1000}})
 
 	r.Retain(nil)
 	r.Route("/a").Observe("GET", 200, time.Millisecond, "") // a route that is added again starts at zero
-	expect(map[string]Counts{"/a": {1, 0, 0, 1000}})
+	expect(map[string]Counts{"/a": {Requests: 1, Micros: 1000}})
 }
 
 // The expected values are the results of histogram_quantile.

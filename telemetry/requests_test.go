@@ -158,7 +158,9 @@ func TestBuildInfo(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	RegisterBuildInfo(reg, "v1.2.3", "a26e2f0b2f54", "go1.26")
-	if got := series(t, reg, `gateway_build_info{commit="a26e2f0b2f54",goversion="go1.26",version="v1.2.3"} 1`); len(got) != 1 {
+
+	const want = `gateway_build_info{commit="a26e2f0b2f54",goversion="go1.26",version="v1.2.3"} 1`
+	if got := series(t, reg, want); len(got) != 1 {
 		t.Errorf("got %q", series(t, reg, "gateway"))
 	}
 }
@@ -171,7 +173,9 @@ func TestMetricsErrors(t *testing.T) {
 		families, _ := reg.Gather()
 		return families, errors.New("half of it is missing")
 	})
-	if _, page, err := Scrape(broken, "", ""); err == nil || !strings.Contains(err.Error(), "half of it") || page != nil {
+
+	_, page, err := Scrape(broken, "", "")
+	if err == nil || !strings.Contains(err.Error(), "half of it") || page != nil {
 		t.Errorf("got %v and %q", err, page)
 	}
 }
@@ -197,25 +201,53 @@ func TestExemplar(t *testing.T) {
 	rt := NewRequests(reg).Route("/a")
 	rt.Observe("GET", 200, 3*time.Millisecond, testTrace)
 	rt.Observe("GET", 200, 30*time.Millisecond, "")
-	f := func(accept, wantType string, wantExemplars int, wantEnd bool) {
+
+	type testCase struct {
+		accept        string
+		wantType      string
+		wantExemplars int
+		wantEOF       bool // the last line is "# EOF"
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(accept), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.accept), func(t *testing.T) {
 			t.Helper()
-			header, page, err := Scrape(reg, accept, "")
+			header, page, err := Scrape(reg, c.accept, "")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got := strings.Count(string(page), `# {trace_id="`+testTrace+`"} 0.003`)
-			if !strings.HasPrefix(header.Get("Content-Type"), wantType) || got != wantExemplars || strings.HasSuffix(string(page), "# EOF\n") != wantEnd {
-				t.Errorf("%q: %s, %d exemplars in\n%s", accept, header.Get("Content-Type"), got, string(page))
+			hasType := strings.HasPrefix(header.Get("Content-Type"), c.wantType)
+			hasEOF := strings.HasSuffix(string(page), "# EOF\n")
+			if !hasType || got != c.wantExemplars || hasEOF != c.wantEOF {
+				t.Errorf("%q: %s, %d exemplars in\n%s", c.accept, header.Get("Content-Type"), got, string(page))
 			}
 		})
 	}
-	const text, open = "text/plain; version=0.0.4", "application/openmetrics-text; version=1.0.0"
-	f("", text, 0, false)
-	f("*/*", text, 0, false)
-	f("text/html", text, 0, false)
-	f("application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited", "application/vnd.google.protobuf", 0, false)
-	f("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5", open, 1, true)
-	f("application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,text/plain;version=0.0.4;q=0.3,*/*;q=0.2", open, 1, true)
+
+	const (
+		text = "text/plain; version=0.0.4"
+		open = "application/openmetrics-text; version=1.0.0"
+	)
+	f(testCase{accept: "", wantType: text})
+	f(testCase{accept: "*/*", wantType: text})
+	f(testCase{accept: "text/html", wantType: text})
+	f(testCase{
+		accept:   "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited",
+		wantType: "application/vnd.google.protobuf",
+	})
+	f(testCase{
+		accept:        "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5",
+		wantType:      open,
+		wantExemplars: 1,
+		wantEOF:       true,
+	})
+	f(testCase{
+		accept: "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6," +
+			"text/plain;version=0.0.4;q=0.3,*/*;q=0.2",
+		wantType:      open,
+		wantExemplars: 1,
+		wantEOF:       true,
+	})
 }

@@ -78,12 +78,17 @@ func TestSlowCollector(t *testing.T) {
 // However a collector fails, only spans are lost, and each lost span is counted.
 func TestFaultyCollectors(t *testing.T) {
 	t.Parallel()
-	f := func(what string, wantDropped int, serve http.HandlerFunc) {
+	type testCase struct {
+		collector   http.HandlerFunc
+		wantDropped int
+	}
+	f := func(what string, c testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			server := httptest.NewServer(serve)
+			server := httptest.NewServer(c.collector)
 			defer server.Close()
+
 			tracing := newTestTracing(t, server.URL, 1)
 			for range 10 {
 				tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
@@ -91,11 +96,13 @@ func TestFaultyCollectors(t *testing.T) {
 			if err := tracing.Close(t.Context()); err != nil {
 				t.Errorf("%v", err)
 			}
-			if got := value(t, tracing.spans.dropped); got != wantDropped {
-				t.Errorf("%d dropped, want %d", got, wantDropped)
+
+			if got := value(t, tracing.spans.dropped); got != c.wantDropped {
+				t.Errorf("%d dropped, want %d", got, c.wantDropped)
 			}
 		})
 	}
+
 	raw := func(answer string) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
@@ -108,16 +115,26 @@ func TestFaultyCollectors(t *testing.T) {
 			_, _ = io.WriteString(conn, answer)
 		}
 	}
-	f("fine", 0, func(http.ResponseWriter, *http.Request) {})
-	f("an error", 10, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) })
-	f("busy for long", 10, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Retry-After", "3600")
-		w.WriteHeader(429)
+
+	f("fine", testCase{collector: func(http.ResponseWriter, *http.Request) {}, wantDropped: 0})
+	f("an error", testCase{
+		collector:   func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) },
+		wantDropped: 10,
 	})
-	f("no HTTP", 10, raw("SSH-2.0-OpenSSH_9.6\r\n"))
-	f("half an answer", 10, raw("HTTP/1.1 200"))
-	f("nothing", 10, raw(""))
-	f("200 and words", 0, raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"))
+	f("busy for long", testCase{
+		collector: func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Retry-After", "3600")
+			w.WriteHeader(429)
+		},
+		wantDropped: 10,
+	})
+	f("no HTTP", testCase{collector: raw("SSH-2.0-OpenSSH_9.6\r\n"), wantDropped: 10})
+	f("half an answer", testCase{collector: raw("HTTP/1.1 200"), wantDropped: 10})
+	f("nothing", testCase{collector: raw(""), wantDropped: 10})
+	f("200 and words", testCase{
+		collector:   raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"),
+		wantDropped: 0,
+	})
 }
 
 func TestInvalidTextDoesNotCostTheBatch(t *testing.T) {

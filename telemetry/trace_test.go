@@ -68,7 +68,8 @@ func (c *collector) receive(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	c.headers, c.path = r.Header, r.URL.Path
+	c.headers = r.Header
+	c.path = r.URL.Path
 	c.requests = append(c.requests, &request)
 }
 
@@ -124,17 +125,26 @@ func TestTracingExports(t *testing.T) {
 	t.Parallel()
 	c := newCollector(t)
 	tracing := newTestTracing(t, c.URL, 1)
+
 	span := tracing.Start(headers{"traceparent": testParent, "tracestate": "vendor=1"}, true)
 	_, child := tracing.Tracer().Start(span.Context(), "upstream", trace.WithSpanKind(trace.SpanKindClient))
 	child.AddEvent("retry", trace.WithAttributes(attribute.Bool("first", true)))
 	child.End()
 	span.End(SpanEnd{
-		Method: "GET", Route: "/users/{id}", Path: "/users/7", Scheme: "http",
-		Client: "1.2.3.4", UserAgent: "curl/8", Status: 502, Host: "api.example:8080", ErrorType: "upstream_connect",
+		Method:    "GET",
+		Route:     "/users/{id}",
+		Path:      "/users/7",
+		Scheme:    "http",
+		Client:    "1.2.3.4",
+		UserAgent: "curl/8",
+		Status:    502,
+		Host:      "api.example:8080",
+		ErrorType: "upstream_connect",
 	})
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	if c.path != "/v1/traces" || c.headers.Get("Content-Type") != "application/x-protobuf" {
 		t.Errorf("posted to %s as %s", c.path, c.headers.Get("Content-Type"))
 	}
@@ -142,14 +152,23 @@ func TestTracingExports(t *testing.T) {
 	if len(spans) != 2 {
 		t.Fatalf("%d spans", len(spans))
 	}
-	up, server := spans[0], spans[1]
+	up := spans[0]
+	server := spans[1]
+
 	if server.GetName() != "GET /users/{id}" || server.GetKind() != tracepb.Span_SPAN_KIND_SERVER {
 		t.Errorf("got %q, %s", server.GetName(), server.GetKind())
 	}
 	want := map[string]string{
-		"http.request.method": "GET", "http.route": "/users/{id}", "url.path": "/users/7", "url.scheme": "http",
-		"client.address": "1.2.3.4", "user_agent.original": "curl/8", "http.response.status_code": "502", "server.address": "api.example", "server.port": "8080",
-		"error.type": "upstream_connect",
+		"http.request.method":       "GET",
+		"http.route":                "/users/{id}",
+		"url.path":                  "/users/7",
+		"url.scheme":                "http",
+		"client.address":            "1.2.3.4",
+		"user_agent.original":       "curl/8",
+		"http.response.status_code": "502",
+		"server.address":            "api.example",
+		"server.port":               "8080",
+		"error.type":                "upstream_connect",
 	}
 	if diff := cmp.Diff(want, attributes(server.GetAttributes())); diff != "" {
 		t.Error(diff)
@@ -157,7 +176,9 @@ func TestTracingExports(t *testing.T) {
 	if server.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR {
 		t.Errorf("status %s", server.GetStatus())
 	}
-	if got := fmt.Sprintf("%x-%x %s", server.GetTraceId(), server.GetParentSpanId(), server.GetTraceState()); got != testTrace+"-b7ad6b7169203331 vendor=1" {
+
+	got := fmt.Sprintf("%x-%x %s", server.GetTraceId(), server.GetParentSpanId(), server.GetTraceState())
+	if got != testTrace+"-b7ad6b7169203331 vendor=1" {
 		t.Errorf("got %s", got)
 	}
 	if server.GetFlags() != 0x301 || up.GetFlags() != 0x101 {
@@ -169,42 +190,64 @@ func TestTracingExports(t *testing.T) {
 	if len(up.GetEvents()) != 1 || attributes(up.GetEvents()[0].GetAttributes())["first"] != "true" {
 		t.Errorf("events %s", up.GetEvents())
 	}
+
 	if server.GetStartTimeUnixNano() == 0 || server.GetEndTimeUnixNano() < server.GetStartTimeUnixNano() {
 		t.Errorf("from %d to %d", server.GetStartTimeUnixNano(), server.GetEndTimeUnixNano())
 	}
+
 	resource := attributes(c.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
-	if resource["service.name"] != "test-gateway" || resource["service.instance.id"] != "node-1" || resource["service.version"] != "v1" {
+	if resource["service.name"] != "test-gateway" ||
+		resource["service.instance.id"] != "node-1" ||
+		resource["service.version"] != "v1" {
 		t.Errorf("resource %v", resource)
 	}
 }
 
 func TestSpanEnd(t *testing.T) {
 	t.Parallel()
-	f := func(end SpanEnd, wantName, wantErrorType string, wantStatus codes.Code) {
+	type testCase struct {
+		end           SpanEnd
+		wantName      string
+		wantErrorType string
+		wantStatus    codes.Code
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(wantName), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.wantName), func(t *testing.T) {
 			t.Helper()
 			c := newCollector(t)
 			tracing := newTestTracing(t, c.URL, 1)
-			tracing.Start(headers{}, false).End(end)
+			tracing.Start(headers{}, false).End(tc.end)
 			if err := tracing.Close(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			s := c.spans()[0]
 			status := codes.Unset
 			if s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR {
 				status = codes.Error
 			}
-			if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != wantName || got != wantErrorType || status != wantStatus {
+			got := attributes(s.GetAttributes())["error.type"]
+			if s.GetName() != tc.wantName || got != tc.wantErrorType || status != tc.wantStatus {
 				t.Errorf("got %q, %q, %s", s.GetName(), got, status)
 			}
 		})
 	}
-	f(SpanEnd{Method: "GET", Route: "/a", Status: 200}, "GET /a", "", codes.Unset)
-	f(SpanEnd{Method: "GET", Status: 404}, "GET", "", codes.Unset)
-	f(SpanEnd{Method: "PUT", Route: "/a", Status: 429, ErrorType: "rate_limited"}, "PUT /a", "", codes.Unset)
-	f(SpanEnd{Method: "GET", Route: "/a", Status: 500}, "GET /a", "500", codes.Error)
-	f(SpanEnd{Method: "BREW", Route: "/a", Status: 200}, "HTTP /a", "", codes.Unset)
+
+	f(testCase{end: SpanEnd{Method: "GET", Route: "/a", Status: 200}, wantName: "GET /a", wantStatus: codes.Unset})
+	f(testCase{end: SpanEnd{Method: "GET", Status: 404}, wantName: "GET", wantStatus: codes.Unset})
+	f(testCase{
+		end:        SpanEnd{Method: "PUT", Route: "/a", Status: 429, ErrorType: "rate_limited"},
+		wantName:   "PUT /a",
+		wantStatus: codes.Unset,
+	})
+	f(testCase{
+		end:           SpanEnd{Method: "GET", Route: "/a", Status: 500},
+		wantName:      "GET /a",
+		wantErrorType: "500",
+		wantStatus:    codes.Error,
+	})
+	f(testCase{end: SpanEnd{Method: "BREW", Route: "/a", Status: 200}, wantName: "HTTP /a", wantStatus: codes.Unset})
 }
 
 func TestSpanCopiesItsInput(t *testing.T) {
@@ -225,72 +268,98 @@ func TestSpanCopiesItsInput(t *testing.T) {
 func TestTraceContext(t *testing.T) {
 	t.Parallel()
 	c := newCollector(t)
-	f := func(endpoint string, share float64, parent, wantTrace string, wantSampled bool) {
+
+	type testCase struct {
+		endpoint    string // empty if tracing is off
+		ratio       float64
+		parent      string
+		wantTrace   string // empty if a new trace must start
+		wantSampled bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(share, parent, wantSampled), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.ratio, tc.parent, tc.wantSampled), func(t *testing.T) {
 			t.Helper()
-			tracing := newTestTracing(t, endpoint, share)
-			if tracing.Enabled() != (endpoint != "") {
+			tracing := newTestTracing(t, tc.endpoint, tc.ratio)
+			if tracing.Enabled() != (tc.endpoint != "") {
 				t.Errorf("enabled: %v", tracing.Enabled())
 			}
-			span := tracing.Start(headers{"traceparent": parent, "tracestate": "vendor=1"}, false)
+
+			span := tracing.Start(headers{"traceparent": tc.parent, "tracestate": "vendor=1"}, false)
 			ids := span.SpanContext()
 			state := ids.TraceState().String()
 			if !ids.IsValid() || ids.TraceID().String() != span.TraceID() {
-				t.Errorf("%s: sent %v for %s", parent, ids, span.TraceID())
+				t.Errorf("%s: sent %v for %s", tc.parent, ids, span.TraceID())
 			}
-			if wantTrace != "" && (span.TraceID() != wantTrace || state != "vendor=1") {
-				t.Errorf("%s: trace %s, sent %v", parent, span.TraceID(), state)
+			if tc.wantTrace != "" && (span.TraceID() != tc.wantTrace || state != "vendor=1") {
+				t.Errorf("%s: trace %s, sent %v", tc.parent, span.TraceID(), state)
 			}
-			if wantTrace == "" && state != "" {
-				t.Errorf("%s: sent %v", parent, state)
+			if tc.wantTrace == "" && state != "" {
+				t.Errorf("%s: sent %v", tc.parent, state)
 			}
-			if span.Sampled() != wantSampled {
-				t.Errorf("%s: sampled %v", parent, span.Sampled())
+			if span.Sampled() != tc.wantSampled {
+				t.Errorf("%s: sampled %v", tc.parent, span.Sampled())
 			}
 			span.End(SpanEnd{Method: "GET", Status: 200})
 		})
 	}
-	f("", 1, "", "", false)
-	f("", 1, testParent, testTrace, true) // tracing is off, and the headers are forwarded unchanged
-	f("", 1, testParentDropped, testTrace, false)
-	f("", 1, "00-junk", "", false)
-	f("", 1, "00-00000000000000000000000000000000-b7ad6b7169203331-01", "", false)
-	f(c.URL, 1, "", "", true)
-	f(c.URL, 0, "", "", false)
-	f(c.URL, 1, testParent, testTrace, true)
-	f(c.URL, 0, testParent, testTrace, false)
-	f(c.URL, 1, testParentDropped, testTrace, false)
-	f(c.URL, 1, "ff-"+testTrace+"-b7ad6b7169203331-01", "", true)
+
+	// Tracing is off, and the headers are forwarded unchanged.
+	f(testCase{ratio: 1})
+	f(testCase{ratio: 1, parent: testParent, wantTrace: testTrace, wantSampled: true})
+	f(testCase{ratio: 1, parent: testParentDropped, wantTrace: testTrace})
+	f(testCase{ratio: 1, parent: "00-junk"})
+	f(testCase{ratio: 1, parent: "00-00000000000000000000000000000000-b7ad6b7169203331-01"})
+
+	f(testCase{endpoint: c.URL, ratio: 1, wantSampled: true})
+	f(testCase{endpoint: c.URL, ratio: 0})
+	f(testCase{endpoint: c.URL, ratio: 1, parent: testParent, wantTrace: testTrace, wantSampled: true})
+	f(testCase{endpoint: c.URL, ratio: 0, parent: testParent, wantTrace: testTrace})
+	f(testCase{endpoint: c.URL, ratio: 1, parent: testParentDropped, wantTrace: testTrace})
+	f(testCase{endpoint: c.URL, ratio: 1, parent: "ff-" + testTrace + "-b7ad6b7169203331-01", wantSampled: true})
 }
 
 func TestSampleRatio(t *testing.T) {
 	t.Parallel()
 	tracing := newTestTracing(t, newCollector(t).URL, 0.25)
-	f := func(want int, trusted bool, parent func() string) {
+
+	type testCase struct {
+		trusted      bool
+		parent       func() string
+		wantQuarters int // how many of every four requests are sampled
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(trusted, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.trusted, c.wantQuarters), func(t *testing.T) {
 			t.Helper()
 			const n = 4000
 			sampled := 0
 			for range n {
-				if tracing.Start(headers{"traceparent": parent()}, trusted).Sampled() {
+				if tracing.Start(headers{"traceparent": c.parent()}, c.trusted).Sampled() {
 					sampled++
 				}
 			}
-			if sampled < n*want/4-200 || sampled > n*want/4+200 { // 7 standard deviations
+
+			if sampled < n*c.wantQuarters/4-200 || sampled > n*c.wantQuarters/4+200 { // 7 standard deviations
 				t.Errorf("%d of %d sampled", sampled, n)
 			}
 		})
 	}
-	f(1, false, func() string { return "" })
-	f(1, true, func() string { return "" })
-	f(1, false, func() string { return "00-" + randomTraceID().String() + "-b7ad6b7169203331-01" })
+
+	f(testCase{parent: func() string { return "" }, wantQuarters: 1})
+	f(testCase{trusted: true, parent: func() string { return "" }, wantQuarters: 1})
+	f(testCase{
+		parent:       func() string { return "00-" + randomTraceID().String() + "-b7ad6b7169203331-01" },
+		wantQuarters: 1,
+	})
 	// Clients cannot force sampling with a trace ID that the sampler of the SDK would always select.
-	f(1, false, func() string { return "00-00000000000000000000000000000001-b7ad6b7169203331-01" })
-	f(4, true, func() string { return testParent })
-	f(0, true, func() string { return testParentDropped })
-	f(0, false, func() string { return testParentDropped })
+	f(testCase{
+		parent:       func() string { return "00-00000000000000000000000000000001-b7ad6b7169203331-01" },
+		wantQuarters: 1,
+	})
+	f(testCase{trusted: true, parent: func() string { return testParent }, wantQuarters: 4})
+	f(testCase{trusted: true, parent: func() string { return testParentDropped }, wantQuarters: 0})
+	f(testCase{parent: func() string { return testParentDropped }, wantQuarters: 0})
 }
 
 // If a trace is not sampled, its headers say so, even if the client asked for sampling. Otherwise upstreams
@@ -298,27 +367,35 @@ func TestSampleRatio(t *testing.T) {
 func TestForcedFlagIsNotPassedOn(t *testing.T) {
 	t.Parallel()
 	tracing := newTestTracing(t, newCollector(t).URL, 0.5)
-	f := func(chance float64, trusted bool, want string) {
+
+	type testCase struct {
+		random    float64 // the number that the sampling draws
+		trusted   bool
+		wantFlags string
+	}
+	f := func(c testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(chance, trusted), func(t *testing.T) {
+		t.Run(testutil.CaseName(c.random, c.trusted), func(t *testing.T) {
 			t.Helper()
-			tracing.rand = func() float64 { return chance }
-			span := tracing.Start(headers{"traceparent": testParent}, trusted)
-			if got := span.SpanContext().TraceFlags().String(); got != want {
-				t.Errorf("passes on flags %s, want %s", got, want)
+			tracing.rand = func() float64 { return c.random }
+			span := tracing.Start(headers{"traceparent": testParent}, c.trusted)
+			if got := span.SpanContext().TraceFlags().String(); got != c.wantFlags {
+				t.Errorf("passes on flags %s, want %s", got, c.wantFlags)
 			}
 			span.End(SpanEnd{Method: "GET", Status: 200})
 		})
 	}
-	f(0.49, false, "01")
-	f(0.5, false, "00")
-	f(0.5, true, "01")
+
+	f(testCase{random: 0.49, wantFlags: "01"})
+	f(testCase{random: 0.5, wantFlags: "00"})
+	f(testCase{random: 0.5, trusted: true, wantFlags: "01"})
 }
 
 func TestStep(t *testing.T) {
 	t.Parallel()
 	c := newCollector(t)
 	tracing := newTestTracing(t, c.URL, 1)
+
 	at := time.Unix(1_700_000_000, 0)
 	server := tracing.Start(headers{}, false)
 	server.Step("fast", at, at.Add(MinStepDuration-1), "")
@@ -326,6 +403,7 @@ func TestStep(t *testing.T) {
 	server.Step("failed", at, at.Add(1), "redis_down")
 	tracing.Start(headers{"traceparent": testParentDropped}, true).Step("unrecorded", at, at.Add(time.Hour), "failed")
 	server.End(SpanEnd{Method: "GET", Status: 200})
+
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -333,38 +411,58 @@ func TestStep(t *testing.T) {
 	if len(spans) != 3 {
 		t.Fatalf("%d spans", len(spans))
 	}
-	f := func(s *tracepb.Span, name, errorType string, took time.Duration) {
+
+	type step struct {
+		name      string
+		errorType string
+		took      time.Duration
+	}
+	f := func(s *tracepb.Span, want step) {
 		t.Helper()
-		t.Run(testutil.CaseName(name), func(t *testing.T) {
+		t.Run(testutil.CaseName(want.name), func(t *testing.T) {
 			t.Helper()
-			if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != name || got != errorType || !bytes.Equal(s.GetParentSpanId(), spans[2].GetSpanId()) {
+			errorType := attributes(s.GetAttributes())["error.type"]
+			isChildOfServer := bytes.Equal(s.GetParentSpanId(), spans[2].GetSpanId())
+			if s.GetName() != want.name || errorType != want.errorType || !isChildOfServer {
 				t.Errorf("got %s", s)
 			}
-			if failed := s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR; failed != (errorType != "") {
-				t.Errorf("%s has status %s", name, s.GetStatus())
+
+			failed := s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR
+			if failed != (want.errorType != "") {
+				t.Errorf("%s has status %s", want.name, s.GetStatus())
 			}
-			if got := s.GetEndTimeUnixNano() - s.GetStartTimeUnixNano(); got != uint64(took) || s.GetStartTimeUnixNano() != uint64(at.UnixNano()) {
-				t.Errorf("%s took %d ns", name, got)
+
+			took := s.GetEndTimeUnixNano() - s.GetStartTimeUnixNano()
+			if took != uint64(want.took) || s.GetStartTimeUnixNano() != uint64(at.UnixNano()) {
+				t.Errorf("%s took %d ns", want.name, took)
 			}
 		})
 	}
-	f(spans[0], "slow", "", MinStepDuration)
-	f(spans[1], "failed", "redis_down", 1)
+
+	f(spans[0], step{name: "slow", took: MinStepDuration})
+	f(spans[1], step{name: "failed", errorType: "redis_down", took: 1})
 }
 
 func TestTracingRejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
-	if _, err := NewTracing(TraceConfig{Endpoint: "x"}, Service{}, zerolog.Nop(), prometheus.NewRegistry()); err == nil {
+	_, err := NewTracing(TraceConfig{Endpoint: "x"}, Service{}, zerolog.Nop(), prometheus.NewRegistry())
+	if err == nil {
 		t.Error("accepted")
 	}
 }
 
 func BenchmarkStartEnd(b *testing.B) {
 	c := newCollector(b)
-	f := func(name, endpoint, parent string, share float64) {
+
+	type testCase struct {
+		endpoint string
+		parent   string
+		ratio    float64
+	}
+	f := func(name string, tc testCase) {
 		b.Run(name, func(b *testing.B) {
-			tracing := newTestTracing(b, endpoint, share)
-			h := headers{"traceparent": parent}
+			tracing := newTestTracing(b, tc.endpoint, tc.ratio)
+			h := headers{"traceparent": tc.parent}
 			b.ReportAllocs()
 			for b.Loop() {
 				span := tracing.Start(h, false)
@@ -372,9 +470,10 @@ func BenchmarkStartEnd(b *testing.B) {
 			}
 		})
 	}
-	f("off", "", "", 0)
-	f("off, parent", "", testParent, 0)
-	f("unsampled", c.URL, "", 0)
-	f("unsampled, parent", c.URL, testParentDropped, 0)
-	f("sampled", c.URL, "", 1)
+
+	f("off", testCase{})
+	f("off, parent", testCase{parent: testParent})
+	f("unsampled", testCase{endpoint: c.URL})
+	f("unsampled, parent", testCase{endpoint: c.URL, parent: testParentDropped})
+	f("sampled", testCase{endpoint: c.URL, ratio: 1})
 }
