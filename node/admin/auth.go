@@ -128,7 +128,7 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 		isRead = true // its POST changes nothing
 	}
 
-	// Scripts and style sheets are not secret, and the login page needs them.
+	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them.
 	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
 
 	switch {

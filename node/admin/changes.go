@@ -47,7 +47,8 @@ func (s *Server) refresh(c fiber.Ctx) (stale error) {
 	return nil
 }
 
-// doubtReceipt marks a change as not durable if it was made to a stale replica. stale is the result of [Server.refresh].
+// doubtReceipt marks a change as not durable if it was made to a stale replica. stale is the result of
+// [Server.refresh].
 func doubtReceipt(receipt replicated.Receipt, stale error) replicated.Receipt {
 	if stale != nil {
 		receipt.Durable = false

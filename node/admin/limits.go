@@ -106,7 +106,9 @@ func (s *Server) limit(c fiber.Ctx) error {
 
 	usage.Used = state.Used
 	usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
-	if !found.VariesByCaller { // otherwise, they depend on the plan and the claims in the caller's token
+
+	// A capacity that varies by caller is unknown here, because only the caller's token has the plan and the claims.
+	if !found.VariesByCaller {
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}

@@ -85,8 +85,8 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	winner := run.Route.Config
 	req := run.Request
 
-	// A route with several hosts or paths competes with its best one. So beats reports whether one of the own patterns
-	// wins against all of the others.
+	// A route with several hosts or paths competes with its best one. So beats reports whether some pattern in own
+	// wins against every pattern in others.
 	beats := func(own, others []string, match func(string) router.Match) bool {
 		return slices.ContainsFunc(own, func(pattern string) bool {
 			for _, other := range others {

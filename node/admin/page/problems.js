@@ -40,8 +40,9 @@ export function showProblems(state) {
 /**
  * Shortens the list so that the first screen has every kind of problem, however many backends are down.
  *
- * Each problem that it returns has two more fields. `position` is its index among the problems of its kind. `more` is 0,
- * except on the last row of a collapsed kind, where it counts the problems that collapsing hides.
+ * Each problem that it returns has two more fields. `position` is its index among the problems of its kind. `more` is
+ * 0, except on the last row that stays visible when the kind is collapsed. There it counts the problems that collapsing
+ * hides, even while the kind is expanded, so that this row keeps its button.
  */
 function shorten(problems) {
   const byKind = Map.groupBy(problems, (problem) => problem.kind);

@@ -115,7 +115,8 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 	}
 }
 
-// diffConfigs emits an event for each reload, and when the members start or stop running different configurations.
+// diffConfigs emits an event when a member has loaded a different configuration or begun to reject its file, and when
+// the members start or stop running different configurations.
 func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		was := before[name]

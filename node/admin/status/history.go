@@ -21,7 +21,7 @@ type history struct {
 	events  []Event // newest last
 }
 
-// series holds a member's statistics for each of the last 60 seconds at most, newest last. The series of the other
+// series holds a member's statistics for up to 60 seconds, one value per second, newest last. The series of the other
 // members only begin when somebody opens the page.
 type series struct {
 	RPS   []uint64  `json:"rps"`
