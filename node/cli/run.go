@@ -126,7 +126,7 @@ func (a *app) serve(options node.Options) error {
 	if socket := os.Getenv(reloadSocket); socket != "" {
 		listener, err := listenForReloads(socket)
 		if err != nil {
-			// With a canceled context, Run only releases the node's resources.
+			// With a canceled context, Run shuts the node down at once, which releases its resources.
 			stop()
 			return errors.Join(err, n.Run(ctx))
 		}

@@ -15,7 +15,7 @@ import (
 )
 
 // reloadSocket is the environment variable that holds the path of a Unix socket. For each connection to that socket,
-// the node reloads its file, and answers with the text reloaded or with the errors.
+// the node reloads its file, and answers with the constant [reloaded] or with the errors.
 //
 // A signal would not do, because it has no answer. With Type=notify-reload, systemd waits for a reload to finish, but
 // cannot be told that it has failed.
