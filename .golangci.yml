@@ -38,7 +38,7 @@ linters:
         - {name: context-as-argument}
         - {name: indent-error-flow}
         - {name: receiver-naming}
-        - {name: argument-limit, arguments: [5], exclude: ["**/*_test.go"]}
+        - {name: argument-limit, arguments: [5], exclude: ["**/*_test.go", "**/nodetest/*.go"]}
     # A rule applies to its files, where $test means all tests. Its packages are prefixes. An import is rejected if it
     # matches deny, and no longer prefix in allow.
     depguard:
