@@ -42,7 +42,7 @@ type SpanEnd struct {
 	ErrorType string // a short, stable identifier, or "" if there was no error
 }
 
-// Context returns a context with the span. It has no deadline and is never cancelled.
+// Context returns a context with the span. It has no deadline and is never canceled.
 func (s Span) Context() context.Context {
 	if s.ctx == nil {
 		return context.Background()

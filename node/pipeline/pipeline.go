@@ -147,7 +147,7 @@ func (req *request) limitAndForward() (err error) {
 	return req.refundIfOverloaded(req.forward())
 }
 
-// checkAdmission rejects a request if the client has cancelled too many requests, if its address is not allowed, if
+// checkAdmission rejects a request if the client has canceled too many requests, if its address is not allowed, if
 // the body is too large, or if too many requests are in progress. It runs before anything is charged to the client.
 func (req *request) checkAdmission() error {
 	if req.conn.IsBlocked() {

@@ -199,7 +199,7 @@ func (c *Conn) carrier() *Conn {
 	return c
 }
 
-// IsBlocked reports whether the client has cancelled too many requests, see [h2.Stream.IsBlocked].
+// IsBlocked reports whether the client has canceled too many requests, see [h2.Stream.IsBlocked].
 func (c *Conn) IsBlocked() bool { return c.stream != nil && c.stream.IsBlocked() }
 
 // onState is fasthttp's ConnState hook. It tracks whether the connection is between two requests.

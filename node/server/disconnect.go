@@ -93,7 +93,7 @@ func (c *Conn) WatchWhileQueued() (stop func()) {
 }
 
 // HasDisconnected reports whether the client has disconnected. It checks right now, whereas the request context is
-// only cancelled at the next periodic check: up to half a second later under [Conn.WatchClosely], otherwise seconds.
+// only canceled at the next periodic check: up to half a second later under [Conn.WatchClosely], otherwise seconds.
 func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()

@@ -32,7 +32,7 @@
 //     time. Overrides are entries of a replicated map, so the last one wins. Unlike reports,
 //     they expire by each node's clock, because they are also kept while no node runs.
 //
-// Requests cancelled by the client do not count. The caller knows which failures a client may have
+// Requests canceled by the client do not count. The caller knows which failures a client may have
 // provoked, see [PartialFailure] and [Breaker.AdmitTrial].
 //
 // # Reports

@@ -12,7 +12,7 @@ import (
 
 // The gRPC status codes that the gateway sends itself.
 const (
-	cancelled         = 1
+	canceled          = 1
 	invalidArgument   = 3
 	deadlineExceeded  = 4
 	permissionDenied  = 7
@@ -39,7 +39,7 @@ func codeOf(httpStatus int) int {
 	case 413, 429, 431:
 		return resourceExhausted
 	case 499:
-		return cancelled
+		return canceled
 	case 502, 503:
 		return unavailable
 	}

@@ -307,7 +307,7 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	switch {
 	case fields.size > fields.maxSize:
 		s.err = ErrHeaderTooLarge
-		return streamError{id, cancelled}
+		return streamError{id, canceled}
 	case fields.malformed,
 		isTrailer == hasStatus, // trailers must not have a status, and all other blocks must
 		isInterim && endStream,

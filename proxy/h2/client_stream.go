@@ -39,7 +39,7 @@ type ClientStream struct {
 // SendBody sends a streamed request body while it reads it. It returns early if the stream is closed. timeout limits
 // the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
-	if err := s.sendFrom(body, -1, timeout, cancelled); err != nil {
+	if err := s.sendFrom(body, -1, timeout, canceled); err != nil {
 		return err
 	}
 	return s.send(nil, true, timeout)
@@ -104,14 +104,14 @@ func (s *ClientStream) CopyTrailers(h *fasthttp.ResponseHeader) {
 func (s *ClientStream) IsReused() bool { return s.id > 1 }
 
 // Abort resets the stream. Any goroutine can call it.
-func (s *ClientStream) Abort() { s.reset(cancelled) }
+func (s *ClientStream) Abort() { s.reset(canceled) }
 
 // Close releases the stream. If the request or the response is incomplete, it resets the stream and returns false.
 func (s *ClientStream) Close() (isComplete bool) {
 	s.conn.mu.Lock()
 	isComplete = s.bodyEnded && s.sentAll
 	s.err = cmp.Or(s.err, net.ErrClosed)
-	s.removeAndUnlock(!isComplete, cancelled)
+	s.removeAndUnlock(!isComplete, canceled)
 	wake(s.writable) // makes SendBody return
 	return isComplete
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // proxyConn is a connection from a proxy, whose requests identify their clients. The handler for /wait returns when its
-// request is cancelled, and the handler for /slow when slow is closed.
+// request is canceled, and the handler for /slow when slow is closed.
 type proxyConn struct {
 	*rawConn
 	next uint32 // stream
@@ -33,9 +33,9 @@ func dialAsProxy(t *testing.T) *proxyConn {
 		case stream.IsBlocked():
 			ctx.SetStatusCode(429)
 		case string(ctx.Path()) == "/wait":
-			cancelled := make(chan struct{})
-			stream.OnAbort(func() { close(cancelled) })
-			<-cancelled
+			canceled := make(chan struct{})
+			stream.OnAbort(func() { close(canceled) })
+			<-canceled
 		case string(ctx.Path()) == "/slow":
 			<-slow
 		}
@@ -89,7 +89,7 @@ func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 		}
 		c.check(other, "200")
 		for range 2 * maxGlitches {
-			// The client has cancelled the request just when the response was sent.
+			// The client has canceled the request just when the response was sent.
 			c.must(c.WriteRSTStream(1, http2.ErrCodeCancel))
 		}
 		c.check(other, "200")
@@ -205,7 +205,7 @@ func TestClientsBehindProxyAreEvicted(t *testing.T) {
 	}
 }
 
-// Otherwise, a client behind a proxy could keep starting requests while its cancelled requests are still running.
+// Otherwise, a client behind a proxy could keep starting requests while its canceled requests are still running.
 func TestBusyClientsBehindProxyAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	var addr netip.Addr

@@ -41,7 +41,7 @@ func (s *Stream) Conn() net.Conn { return s.conn.net }
 // IsTooLarge reports whether the request header is larger than [Limits.MaxHeaderBytes]. If so, part of it is missing.
 func (s *Stream) IsTooLarge() bool { return s.isTooLarge }
 
-// IsBlocked reports whether the client behind a proxy has cancelled too many requests. The handler must reject this
+// IsBlocked reports whether the client behind a proxy has canceled too many requests. The handler must reject this
 // one. If the stream were reset instead, the proxy could try again, or mark the gateway as unhealthy.
 func (s *Stream) IsBlocked() bool { return s.isBlocked }
 
@@ -282,7 +282,7 @@ func (s *Stream) Write([]byte) (int, error) { return 0, errors.ErrUnsupported }
 
 // Close resets the stream.
 func (s *Stream) Close() error {
-	s.reset(cancelled)
+	s.reset(canceled)
 	return nil
 }
 

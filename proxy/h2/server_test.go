@@ -635,7 +635,7 @@ func TestResponseBreaksOff(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(ctx *fasthttp.RequestCtx) {
 		errs := map[string]error{
-			"/cancelled": resetError{cancelled},
+			"/cancelled": resetError{canceled},
 			"/reset":     resetError{protocolError},
 			"/":          io.ErrUnexpectedEOF,
 		}

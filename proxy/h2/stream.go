@@ -106,8 +106,8 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 			return nil
 		}
 		if err != nil {
-			if errors.Is(err, resetError{cancelled}) || errors.Is(err, context.DeadlineExceeded) {
-				code = cancelled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
+			if errors.Is(err, resetError{canceled}) || errors.Is(err, context.DeadlineExceeded) {
+				code = canceled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
 			}
 			s.reset(code)
 			return err
@@ -198,7 +198,7 @@ func (s *stream) timeOut() error {
 	}
 	c.mu.Unlock()
 
-	c.reset(s.id, cancelled, err)
+	c.reset(s.id, canceled, err)
 	return err
 }
 

@@ -107,7 +107,7 @@ type Answer struct {
 }
 
 // Ask calls the service, unless the answer is cached. If the service fails and no stale answer can be used, the error
-// wraps [ErrUnavailable]. Any other error means that ctx was cancelled or has expired.
+// wraps [ErrUnavailable]. Any other error means that ctx was canceled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer fasthttp.ReleaseRequest(request)

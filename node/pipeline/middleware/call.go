@@ -199,7 +199,7 @@ func (call *Call) whileRunning(f func() error) error {
 // isAbandoned reports whether Fiber's timeout middleware has given up on a handler that still runs.
 func (call *Call) isAbandoned() bool { return call.view.LastTimeoutErrorResponse() != nil }
 
-// Release frees what the middleware has used. The request context must already be cancelled. Release does nothing if
+// Release frees what the middleware has used. The request context must already be canceled. Release does nothing if
 // call is nil.
 func (call *Call) Release() {
 	if call == nil {

@@ -79,19 +79,19 @@ func (call *Call) result() error {
 	bodyErr := cmp.Or(call.requestBody.err, call.responseBody.err)
 	err := cmp.Or(bodyErr, call.err)
 	_, isFromGateway := errors.AsType[*gatewayError](err)
-	isCancelled := ctx.Err() != nil && errors.Is(err, ctx.Err())
+	isCanceled := ctx.Err() != nil && errors.Is(err, ctx.Err())
 
 	// The time limit cancels the context. That may have caused the error, and it would cut off a streamed response.
 	if call.timeLimit.isUp.Load() {
 		hasStream := err == nil && call.view.Response.IsBodyStream()
-		if isCancelled || hasStream {
+		if isCanceled || hasStream {
 			return problem.UpstreamTimeout.Because("%s is %d and counts the time of middleware %s",
 				setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds(), failure.name)
 		}
 	}
 
 	// These errors are not the middleware's own.
-	if isFromGateway || isCancelled || bodyErr != nil {
+	if isFromGateway || isCanceled || bodyErr != nil {
 		return err
 	}
 

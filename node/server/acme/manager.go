@@ -144,7 +144,7 @@ func (m *Manager) Load() {
 	}
 }
 
-// Run gets a certificate for each domain and renews it in time. It blocks until ctx is cancelled.
+// Run gets a certificate for each domain and renews it in time. It blocks until ctx is canceled.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	for _, domain := range m.options.Domains {
@@ -153,7 +153,7 @@ func (m *Manager) Run(ctx context.Context) {
 	running.Wait()
 }
 
-// keepCertificate keeps the certificate of one domain up to date, until ctx is cancelled.
+// keepCertificate keeps the certificate of one domain up to date, until ctx is canceled.
 func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 	if m.Certificate(domain) == nil {
 		m.options.Log.Warn().Str("domain", domain).Msg("no certificate yet, clients receive a self-signed one")
