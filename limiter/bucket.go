@@ -217,20 +217,28 @@ func (it *item) expectedCost(v view) tokens {
 	return max(it.cost, min(it.bucket.local.averageCost, left.toTokens(interval)))
 }
 
-// admission returns the result for an item that Redis or a lease has admitted. Leased tokens count as remaining.
-func (it *item) admission(now instant) result {
+// level returns a result in which only remaining and resetAfter are set. Both describe the bucket in Redis, except that
+// this node's unused lease counts as still available.
+func (it *item) level(now instant) result {
 	b := it.bucket
 	used := max(b.redisDebt(now)-b.lease.tokens.toDebt(it.interval), 0)
 	return result{
-		allowed:    true,
 		resetAfter: b.timeToRefill(used, now),
 		remaining:  (it.burstOffset - used).toTokens(it.interval),
 	}
 }
 
-// rejection returns the result for an item that is rejected because its bucket lacks the shortfall.
+// admission returns the result for an item that Redis or a lease has admitted.
+func (it *item) admission(now instant) result {
+	res := it.level(now)
+	res.allowed = true
+	return res
+}
+
+// rejection returns the result for an item whose bucket has too few tokens. shortfall is the debt that must be refilled
+// before the request can be admitted, and determines retryAfter.
 func (it *item) rejection(shortfall debt, now instant) result {
-	res := it.admission(now)
+	res := it.level(now)
 	res.allowed = false
 	res.retryAfter = it.bucket.timeToRefill(max(shortfall, 1), now)
 	return res

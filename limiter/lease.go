@@ -171,9 +171,8 @@ func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	return min(max(size, cost), maxSize)
 }
 
-// renewEarly checks whether the item's lease should be renewed before it runs out or expires. If so, it adds a call to
-// the background query renewal, which it creates if it is nil. It returns that query in either case.
-func (it *item) renewEarly(renewal *query, v view) *query {
+// shouldRenewEarly reports whether to renew the item's lease in the background, although it still has tokens.
+func (it *item) shouldRenewEarly(v view) bool {
 	b := it.bucket
 	lease := &b.lease
 	last := &b.redis.reply
@@ -193,27 +192,25 @@ func (it *item) renewEarly(renewal *query, v view) *query {
 	hasSettledSinceReply := last.at < settledAt && settledAt <= v.now
 	needsKeepAlive := hasFewNodes && (expiresSoon || hasSettledSinceReply)
 
-	if lease.isRenewing || (!needsTopUp && !needsKeepAlive) {
-		return renewal
-	}
+	return !lease.isRenewing && (needsTopUp || needsKeepAlive)
+}
 
-	if renewal == nil {
-		renewal = newQuery()
-		renewal.state.Store(inBackground)
-	}
+// startEarlyRenewal returns an item for a background query that renews this item's lease, and records in the bucket
+// that its call is in progress.
+func (it *item) startEarlyRenewal(v view) item {
+	const need = 0 // no request waits for the tokens
 
 	call := item{
 		limit:       it.limit,
-		bucket:      b,
+		bucket:      it.bucket,
 		cost:        it.cost,
 		decidedBy:   byRedis,
 		interval:    it.interval,
 		burstOffset: it.burstOffset,
 		leaseSize:   it.leaseSize,
 	}
-	call.startCall(0, it.leaseSize, v)
-	renewal.items = append(renewal.items, call)
-	return renewal
+	call.startCall(need, it.leaseSize, v)
+	return call
 }
 
 // shouldRenewWithOthers reports whether to renew the item's lease now, given that the request needs a call for another

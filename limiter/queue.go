@@ -82,17 +82,18 @@ func (w *waiter) Wait(ctx context.Context) (err error) {
 	defer finishWait(&err)
 
 	for {
-		canStart, err := l.store.tryStart(q, l.now())
+		canStart, startErr := l.store.startOrSetTimer(q, l.now())
 		if canStart {
 			return nil
 		}
-		if err != nil {
+		if startErr != nil {
 			w.Leave()
-			return err
+			return startErr
 		}
 
 		select {
 		case <-q.timer.C:
+			// The start time has come, or EndWaits has fired the timer. The next iteration finds out which.
 		case <-ctx.Done():
 			err = ctx.Err()
 			w.Leave()
@@ -155,9 +156,9 @@ func (s *store) enqueueLocked(q *query) {
 	}
 }
 
-// tryStart dequeues a request if it can start now. Otherwise it sets the request's timer to its start. It returns
+// startOrSetTimer dequeues a request if it can start now. Otherwise it sets the request's timer to its start. It returns
 // [ErrStops] if the node shuts down before the request can start.
-func (s *store) tryStart(q *query, now instant) (canStart bool, err error) {
+func (s *store) startOrSetTimer(q *query, now instant) (canStart bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

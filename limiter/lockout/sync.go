@@ -20,6 +20,9 @@ const (
 	maxRefreshes = 100
 )
 
+// noNewFailures is the argument with which [Lockout.sync] only sends the unsent failures and reads the debt.
+const noNewFailures = 0
+
 // view returns the current view of the cluster. If Redis is not configured, that view is always local.
 func (l *Lockout) view() limiter.ClusterView {
 	cluster := l.cluster()
@@ -131,7 +134,7 @@ func (l *Lockout) refresh(callers iter.Seq[*caller]) bool {
 	batchSize := 0
 	for c := range callers { // in random order
 		calls.Go(func() {
-			hasReply := l.sync(c, 0)
+			hasReply := l.sync(c, noNewFailures)
 			if hasReply {
 				replies.Add(1)
 			}

@@ -69,10 +69,12 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 	}
 
 	// A request that cannot be queued gets a second try if Redis rejects it, see retryPause.
-	p, outcome := s.try(ctx, b, maxWait, canQueue)
-	shouldRetry := outcome == released && p.source == limiter.SourceRedis && !canQueue
+	isLastTry := canQueue
+	p, outcome := s.try(ctx, b, maxWait, isLastTry)
+	shouldRetry := outcome == released && p.source == limiter.SourceRedis && !isLastTry
 	if shouldRetry && deadline.Sleep(ctx, retryPause) {
-		p, outcome = s.try(ctx, b, 0, true)
+		isLastTry = true
+		p, outcome = s.try(ctx, b, maxWait, isLastTry)
 	}
 	isRejected := outcome == released
 

@@ -44,6 +44,12 @@ const (
 	answerQueued  = 2
 )
 
+// These are the values for the parameter mayGrant of [Set.sync].
+const (
+	withGrants    = true
+	withoutGrants = false
+)
+
 //go:embed semaphore.lua
 var script string
 
@@ -180,34 +186,36 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 
 	p := c.acquired[0]
 	sem := c.semaphore
-	wasWaiting = p.state == asking
 	s.noteReplyLocked(c)
 
-	switch {
-	case p.state == released:
-		// Release the permit again, because the first release may have overtaken this call.
-		s.sendReleaseLocked(p)
-
-	case !wasWaiting:
-		if p.source != limiter.SourceRedis {
-			s.renewLocked(sem) // Redis may have decided differently than this node
+	// The request has stopped waiting for this reply, so Redis may disagree with what has become of it.
+	if p.state != asking {
+		if p.state == released {
+			// The release may have reached Redis before this call, which then acquired the permit. Release it again.
+			s.sendReleaseLocked(p)
+		} else if p.source != limiter.SourceRedis {
+			// This node has granted or queued the request locally. A renewal tells Redis.
+			s.renewLocked(sem)
 		}
+		return false
+	}
 
-	case c.err != nil:
-		// The request decides locally when it wakes up.
+	// After an error, the permit stays in the state asking, and [Set.try] decides the request locally.
+	if c.err != nil {
+		return true
+	}
 
-	case c.answers[0] == answerGranted:
-		p.source = limiter.SourceRedis
+	p.source = limiter.SourceRedis
+	switch c.answers[0] {
+	case answerGranted:
 		p.Remaining = max(c.permits-c.inUse, 0)
 		s.grantLocked(p)
 
-	case c.answers[0] == answerQueued:
-		p.source = limiter.SourceRedis
+	case answerQueued:
 		p.enqueue()
 
 	default:
-		// Redis has rejected the request, so it has nothing to release.
-		p.source = limiter.SourceRedis
+		// Redis has rejected the request and stored nothing, so no release must be sent.
 		p.inRedis = false
 		s.releaseLocked(p)
 		if c.remembersRejection {
@@ -215,7 +223,7 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 		}
 	}
 
-	return wasWaiting
+	return true
 }
 
 // noteReplyLocked updates the semaphore after a successful call. If Redis has lost permits, it schedules a renewal.
@@ -247,7 +255,7 @@ func (s *Set) listen() {
 func (s *Set) receiveGrant(name string) {
 	// An empty message begins each subscription. Grants may have been missed, so ask Redis about all queues.
 	if name == "" {
-		s.renewAll(func(sem *semaphore) bool { return len(sem.queue) > 0 })
+		s.renewWhere(func(sem *semaphore) bool { return len(sem.queue) > 0 })
 		return
 	}
 
@@ -291,9 +299,14 @@ func (s *Set) wakeSync() {
 	}
 }
 
-// renewAll renews the semaphores for which selects returns true, or all of them if selects is nil. During an outage, it
-// instead grants this node's free permits to the queues of all semaphores.
-func (s *Set) renewAll(selects func(*semaphore) bool) {
+// renewAll calls [Set.renewWhere] for all semaphores with requests on this node.
+func (s *Set) renewAll() {
+	s.renewWhere(func(*semaphore) bool { return true })
+}
+
+// renewWhere schedules a renewal of the active semaphores for which selects returns true. During a Redis outage, it
+// ignores selects, and instead grants the free permits in this node's share to the queued requests of all semaphores.
+func (s *Set) renewWhere(selects func(*semaphore) bool) {
 	v := s.limiter.Cluster()
 
 	s.mu.Lock()
@@ -302,7 +315,7 @@ func (s *Set) renewAll(selects func(*semaphore) bool) {
 	for _, sem := range s.active {
 		if v.Local {
 			s.grantLocallyLocked(sem, v)
-		} else if selects == nil || selects(sem) {
+		} else if selects(sem) {
 			s.renewLocked(sem)
 		}
 	}
@@ -323,17 +336,17 @@ func (s *Set) run() {
 			return
 
 		case <-queueTicker.C:
-			s.renewAll(func(sem *semaphore) bool { return hasQueue(sem.limit) || len(sem.queue) > 0 })
+			s.renewWhere(func(sem *semaphore) bool { return hasQueue(sem.limit) || len(sem.queue) > 0 })
 
 		case <-permitTicker.C:
-			s.renewAll(nil)
+			s.renewAll()
 
 		case <-s.wake:
 			if !s.health.IsAvailable() {
 				continue // the watcher sends the changes when Redis is back
 			}
 
-			err := s.sync(s.ctx, true)
+			err := s.sync(s.ctx, withGrants)
 			if err != nil && s.ctx.Err() == nil {
 				s.health.Report(err)
 				deadline.Sleep(s.ctx, syncBackoff)
@@ -442,7 +455,7 @@ func (s *Set) applySync(c *call) {
 type watcher struct{ *Set }
 
 // RedisDown lets this node decide which queued requests start next.
-func (w watcher) RedisDown(error) { w.renewAll(nil) }
+func (w watcher) RedisDown(error) { w.renewAll() }
 
 // Prepare restores this node's permits before it returns to Redis. Even after a short outage, Redis would otherwise
 // give them to other requests.
@@ -456,13 +469,13 @@ func (w watcher) Prepare(ctx context.Context) error {
 	}
 	w.mu.Unlock()
 
-	return w.sync(ctx, false)
+	return w.sync(ctx, withoutGrants)
 }
 
 // Sync restores the permits after an outage, or after Redis has lost data.
 func (w watcher) Sync(_ context.Context, event redisclient.Event) {
 	if event != redisclient.Tick {
-		w.renewAll(nil)
+		w.renewAll()
 		w.wakeSync() // sends the releases since Prepare
 	}
 }

@@ -193,10 +193,11 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 			part = strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
 		}
 
-		if i > 0 {
-			part = joined + "," + part
+		if i == 0 {
+			joined = part
+		} else {
+			joined = joined + "," + part
 		}
-		joined = part
 	}
 	return joined, isIncomplete
 }
