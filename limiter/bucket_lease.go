@@ -92,18 +92,18 @@ func (l *lease) isIdle(now instant, timeout time.Duration) bool {
 	return now >= l.expiresAt.add(timeout-leaseTime)
 }
 
-// settledAt returns the earliest time at which a reply that counts this many nodes can be trusted. If there are other
+// countTrustedAt returns the earliest time at which a reply that counts this many nodes can be trusted. If there are other
 // nodes, all of them must have had the time to learn of this node, or to become idle.
-func (l *lease) settledAt(nodes int) instant {
+func (l *lease) countTrustedAt(nodes int) instant {
 	if nodes > 1 {
 		return l.activeSince.add(leaseTime + l.idleTimeout)
 	}
-	return l.activeSince.add(settleTime)
+	return l.activeSince.add(stickyTime)
 }
 
 // awaitRecount distrusts the number of nodes for two idle timeouts. Redis needs that long to count them all again.
 func (l *lease) awaitRecount(now instant) {
-	l.activeSince = now.add(max(2*l.idleTimeout-settleTime, 0))
+	l.activeSince = now.add(max(2*l.idleTimeout-stickyTime, 0))
 }
 
 // demand estimates how many tokens this node needs from a bucket in one period of busyTime. It is an exponential moving

@@ -188,9 +188,9 @@ func (it *item) shouldRenewEarly(v view) bool {
 	// would not cause these calls in time.
 	hasFewNodes := last.nodes > 0 && last.nodes < v.Members
 	expiresSoon := lease.expiresAt.sub(v.now) <= keepAliveTime
-	settledAt := lease.settledAt(last.nodes)
-	hasSettledSinceReply := last.at < settledAt && settledAt <= v.now
-	needsKeepAlive := hasFewNodes && (expiresSoon || hasSettledSinceReply)
+	countTrustedAt := lease.countTrustedAt(last.nodes)
+	needsTrustedCount := last.at < countTrustedAt && countTrustedAt <= v.now
+	needsKeepAlive := hasFewNodes && (expiresSoon || needsTrustedCount)
 
 	return !lease.isRenewing && (needsTopUp || needsKeepAlive)
 }

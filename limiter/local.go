@@ -14,9 +14,9 @@ const (
 	// another request to finish, or if a limit fails closed until Redis is back.
 	DefaultRetry = time.Second
 
-	// settleTime is how long a caller must have used one node only, before that node admits the whole rate
+	// stickyTime is how long a caller must have used one node only, before that node admits the whole rate
 	// without Redis.
-	settleTime = 2 * leaseTime
+	stickyTime = 2 * leaseTime
 	// Such a caller can pause for pauseTime, or until pauseTokens are refilled if that takes longer.
 	pauseTime   = time.Minute
 	pauseTokens = 10
@@ -153,7 +153,7 @@ func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 //
 // A trusts its count for one idle timeout, and Redis counts A for at least as long. So B has counted A, and with it
 // several nodes. B trusts such a count only after it has been active for more than an idle timeout, see
-// [lease.settledAt]. So B was already active at the time of A's reply, and A has counted B too.
+// [lease.countTrustedAt]. So B was already active at the time of A's reply, and A has counted B too.
 func (b *bucket) nodes(v view) int {
 	last := &b.redis.reply
 
@@ -162,8 +162,8 @@ func (b *bucket) nodes(v view) int {
 		return v.Members
 	}
 
-	isSettled := last.at >= b.lease.settledAt(last.nodes)
-	if !isSettled {
+	isCountTrusted := last.at >= b.lease.countTrustedAt(last.nodes)
+	if !isCountTrusted {
 		return v.Members
 	}
 

@@ -45,8 +45,8 @@ type ticket struct {
 	refunded debt     // the bucket's refund counter when the request took its tokens
 }
 
-// ticketOf returns the ticket for an item whose tokens Redis has taken.
-func ticketOf(it *item, answer *itemReply, now instant) ticket {
+// newTicket returns the ticket for an item whose tokens Redis has taken.
+func newTicket(it *item, answer *itemReply, now instant) ticket {
 	t := ticket{
 		position: position(answer.at) + position((answer.offset+answer.refunded)/microsecond),
 		refunded: answer.refunded,

@@ -107,7 +107,7 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		switch {
 		case answer.err == nil:
 			if q.state.Load() == waiting && it.taken > 0 && it.limit.Wait > 0 {
-				it.ticket = ticketOf(it, answer, v.now)
+				it.ticket = newTicket(it, answer, v.now)
 			}
 			b.receipts.confirm(it.args.Receipt)
 			b.applyReply(it, r.sent, answer, v)

@@ -111,11 +111,11 @@ func newClusterSize(o Options) *clusterSize {
 	return c
 }
 
-// get returns the divisor. If hold is true, nodes that have disappeared count however long ago that was.
-func (c *clusterSize) get(now instant, hold bool) int {
+// get returns the divisor. If isOutage is true, nodes that have disappeared count however long ago that was.
+func (c *clusterSize) get(now instant, isOutage bool) int {
 	isDue := now >= instant(c.due.Load())
 	if isDue && c.mu.TryLock() {
-		c.refreshLocked(now, hold)
+		c.refreshLocked(now, isOutage)
 		c.mu.Unlock()
 	}
 
@@ -127,8 +127,8 @@ func (c *clusterSize) get(now instant, hold bool) int {
 	return size
 }
 
-// refreshLocked samples the cluster and recomputes its size. See [clusterSize.get] for hold.
-func (c *clusterSize) refreshLocked(now instant, hold bool) {
+// refreshLocked samples the cluster and recomputes its size. See [clusterSize.get] for isOutage.
+func (c *clusterSize) refreshLocked(now instant, isOutage bool) {
 	c.due.Store(int64(now.add(sizeRefresh)))
 
 	if c.membersWithoutRedis != nil {
@@ -156,7 +156,7 @@ func (c *clusterSize) refreshLocked(now instant, hold bool) {
 	c.seen = append(c.seen, sizeAt{at: now, size: size})
 
 	// Expire old sizes. The one that was just added always stays.
-	for !hold && now.sub(c.seen[0].at) > sizeMemory {
+	for !isOutage && now.sub(c.seen[0].at) > sizeMemory {
 		c.seen = c.seen[1:]
 	}
 

@@ -45,8 +45,8 @@ type group struct {
 
 func (g *group) isKnown() bool { return !g.knownUntil.IsZero() }
 
-// expire deletes the groups that are neither in progress nor known.
-func (c *caller) expire(now time.Time) {
+// expireGroups deletes the groups that are neither in progress nor known.
+func (c *caller) expireGroups(now time.Time) {
 	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
 		return g.attempts == 0 && !now.Before(g.knownUntil)
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// noBurst is a burst in milliseconds that no debt reaches: 30 years.
-const noBurst = 1e12
+// unlimitedBurst is a burst in milliseconds that no debt reaches: 30 years.
+const unlimitedBurst = 1e12
 
 // counter keeps debts in Redis with redis_rate.
 //
@@ -50,7 +50,7 @@ func (c *counter) add(name string, b Bucket, failures int) (time.Duration, error
 	if startsLockout && debt < b.lockoutDebt() {
 		// Raise the debt to lockoutDebt, by taking all that is left of a bucket of exactly that size.
 		size := int(b.lockoutDebt().Milliseconds())
-		return c.take(name, milliseconds(size), size)
+		return c.take(name, millisecondLimit(size), size)
 	}
 
 	return debt, err
@@ -58,7 +58,7 @@ func (c *counter) add(name string, b Bucket, failures int) (time.Duration, error
 
 // lower subtracts an amount from the debt, by taking a negative number of tokens.
 func (c *counter) lower(name string, amount time.Duration) error {
-	debt, err := c.take(name, milliseconds(noBurst), -int(amount.Milliseconds())-1)
+	debt, err := c.take(name, millisecondLimit(unlimitedBurst), -int(amount.Milliseconds())-1)
 	if err != nil || debt > 0 {
 		return err
 	}
@@ -67,8 +67,8 @@ func (c *counter) lower(name string, amount time.Duration) error {
 	return c.rate.Reset(context.Background(), name)
 }
 
-// milliseconds returns a limit whose tokens are milliseconds of debt.
-func milliseconds(burst int) redis_rate.Limit {
+// millisecondLimit returns a limit whose tokens are milliseconds of debt.
+func millisecondLimit(burst int) redis_rate.Limit {
 	return redis_rate.Limit{Rate: 1000, Period: time.Second, Burst: burst}
 }
 

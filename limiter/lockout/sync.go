@@ -120,7 +120,7 @@ func (l *Lockout) run(ctx context.Context) {
 			hasMore = l.refresh(maps.Keys(l.unsent))
 		}
 
-		l.refresh(maps.Keys(l.watched))
+		l.refresh(maps.Keys(l.lockedOut))
 	}
 }
 

@@ -13,8 +13,8 @@ type Check struct {
 	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
 }
 
-// pretend notes that a dry run has reached these buckets, without charging them.
-func (r *Reservations) pretend(buckets ...limiter.Bucket) {
+// recordDryRun notes that a dry run has reached these buckets, without charging them.
+func (r *Reservations) recordDryRun(buckets ...limiter.Bucket) {
 	for _, b := range buckets {
 		r.list = append(r.list, limiter.Reservation{Limit: b.Limit, Key: b.Key})
 	}

@@ -112,7 +112,7 @@ func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 	// so begin one.
 	isCounted := false
 	for i, l := range r.route.All {
-		if !slices.Contains(l.failures, status) || !r.mayHaveFailed(cause) || l.except.Contains(r.caller.IP) {
+		if !slices.Contains(l.failureStatuses, status) || !r.mayHaveFailed(cause) || l.except.Contains(r.caller.IP) {
 			continue
 		}
 

@@ -26,11 +26,11 @@ type Limit struct {
 	// own, so that no user name can look like an address.
 	byIP limiter.Limit
 
-	keys     []key
-	cost     int               // of one request, in tokens
-	number   int               // the index in [Set.Claims] of the claim in number_from, or -1
-	except   clientip.Networks // the clients that are exempt
-	failures []int             // the statuses that count as failed logins, or nil if the limit counts all requests
+	keys            []key
+	cost            int               // of one request, in tokens
+	numberClaim     int               // the index in [Set.Claims] of the claim in number_from, or -1
+	except          clientip.Networks // the clients that are exempt
+	failureStatuses []int             // the statuses that count as failed logins, or nil if the limit counts all requests
 
 	variesByCaller bool         // see [Set.Find]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
@@ -61,15 +61,15 @@ type Values interface {
 // lists the claims that a principal keeps.
 func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{
-		Limit:    c.Limit(owner),
-		Config:   c,
-		cost:     c.Tokens(),
-		number:   -1,
-		failures: c.FailureCodes(),
-		setting:  setting.Path(path),
+		Limit:           c.Limit(owner),
+		Config:          c,
+		cost:            c.Tokens(),
+		numberClaim:     -1,
+		failureStatuses: c.FailureCodes(),
+		setting:         setting.Path(path),
 	}
 	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
-		l.number = slices.Index(claims, claim)
+		l.numberClaim = slices.Index(claims, claim)
 	}
 	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
 
@@ -100,10 +100,10 @@ func (l *Limit) problem() *problem.Problem {
 func (l *Limit) describe() error { return setting.Errorf("%s is %s", l.setting, l.Config.Settings()) }
 
 // countsFailures reports whether the limit counts failed logins instead of all requests.
-func (l *Limit) countsFailures() bool { return l.failures != nil }
+func (l *Limit) countsFailures() bool { return l.failureStatuses != nil }
 
 // hasNumberFromClaim reports whether a claim of the caller can replace the configured rate, quota or concurrency.
-func (l *Limit) hasNumberFromClaim() bool { return l.number >= 0 }
+func (l *Limit) hasNumberFromClaim() bool { return l.numberClaim >= 0 }
 
 // isByAddress reports whether the limit counts all requests together, or by address only.
 func (l *Limit) isByAddress() bool {
@@ -157,7 +157,7 @@ func (r *Reservations) bucket(l *Limit) limiter.Bucket {
 
 // callerNumber returns the caller's own rate, quota or concurrency, or 0 if the configured number applies.
 func (r *Reservations) callerNumber(l *Limit) int {
-	claim := r.caller.Principal.Claim(l.number)
+	claim := r.caller.Principal.Claim(l.numberClaim)
 	if claim == "" { // an error of Atoi would cost an allocation
 		return 0
 	}

@@ -113,7 +113,7 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
 	bucket := r.bucket(l)
 	if r.caller.IsDryRun {
-		r.pretend(bucket)
+		r.recordDryRun(bucket)
 		return nil
 	}
 
@@ -188,7 +188,7 @@ func (r *Reservations) SettleLogin(result Result) {
 			a.End(lockout.Unjudged)
 		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients send their password only afterwards
 			a.End(lockout.Unjudged)
-		case slices.Contains(a.limit.failures, result.Status):
+		case slices.Contains(a.limit.failureStatuses, result.Status):
 			a.End(lockout.Failed)
 		case result.Err == nil && result.Status < fasthttp.StatusBadRequest:
 			a.End(lockout.Succeeded)

@@ -48,12 +48,12 @@ type Reservations struct {
 	caller   Caller
 	login    login
 
-	phase     phase
-	list      []limiter.Reservation // of rates and quotas
-	permits   []*semaphore.Permit   // of concurrency limits
-	early     int                   // how many elements list had when ReserveByAddress returned
-	costs     []costMeter
-	rejection rejection
+	phase             phase
+	list              []limiter.Reservation // of rates and quotas
+	permits           []*semaphore.Permit   // of concurrency limits
+	reservedByAddress int                   // how many elements list had when ReserveByAddress returned
+	costs             []costMeter
+	rejection         rejection
 }
 
 // phase is how far a request has come.
@@ -92,7 +92,7 @@ func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 	}
 
 	r.phase = passedByAddress
-	r.early = len(r.list)
+	r.reservedByAddress = len(r.list)
 	return nil
 }
 
@@ -238,7 +238,7 @@ func needsPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurr
 // queues.
 func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) error {
 	if r.caller.IsDryRun {
-		r.pretend(buckets...)
+		r.recordDryRun(buckets...)
 		return nil
 	}
 
@@ -377,7 +377,7 @@ func (r *Reservations) Settle(result Result) {
 
 		// The request has passed ReserveByAddress, and then a middleware has served or rejected it. A rejection does not
 		// use up the limits that all clients share.
-		case i < r.early && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
+		case i < r.reservedByAddress && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
 			reservation.Commit()
 
 		default:
