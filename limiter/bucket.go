@@ -9,8 +9,9 @@ const (
 
 	// emptyBackoff is how long a node waits before it asks Redis again about a busy, empty bucket.
 	//
-	// It is shorter than busyTime, which is how much demand a lease covers. So the first call asks for everything that
-	// was refilled in the meantime, and the requests that arrive before its reply cause no further calls.
+	// A lease on a busy bucket asks for up to busyTime worth of tokens, and the backoff is slightly shorter. So the
+	// first call after the backoff asks for all tokens that were refilled during it. The deny cache counts these tokens
+	// as taken, and rejects further requests without a call until the reply arrives.
 	emptyBackoff = debt(48 * time.Millisecond)
 )
 
@@ -28,30 +29,32 @@ type bucket struct {
 	entry
 
 	redis redisState // what Redis has charged
-	local localState // what this node has changed since
+	local localState // what this node has admitted or refunded, but not sent to Redis yet
 	lease lease      // what Redis has charged, but this node has not used yet
 
 	receipts receipts // used only for quotas
 }
 
-// totalDebt returns what is missing in the bucket, as far as this node can tell.
+// totalDebt returns the bucket's debt as far as this node can tell: the debt in Redis plus the local debt.
 func (b *bucket) totalDebt(now instant) debt { return max(b.local.tat.sub(b.limit.clock(now)), 0) }
 
-// redisDebt returns what is missing in Redis.
+// redisDebt returns the part of the debt that Redis has recorded.
 func (b *bucket) redisDebt(now instant) debt { return max(b.redis.tat.sub(b.limit.clock(now)), 0) }
 
-// localDebt returns what this node counts as missing in addition to [bucket.redisDebt].
+// localDebt returns the part of the debt that Redis has not recorded: this node's unsynced usage, and its estimate of
+// what the other nodes have taken.
 func (b *bucket) localDebt(now instant) debt { return max(b.totalDebt(now)-b.redisDebt(now), 0) }
 
-// leasedDebt returns what this node has leased, but not used yet.
+// leasedDebt returns the tokens that this node has leased but not used yet, as a debt.
 func (b *bucket) leasedDebt() debt { return b.limit.debtOf(b.lease.tokens) }
 
-// usedDebt returns what is missing in the bucket, not counting this node's unused lease.
+// usedDebt returns the total debt without this node's unused lease.
 func (b *bucket) usedDebt(now instant) debt { return max(b.totalDebt(now)-b.leasedDebt(), 0) }
 
-// knownRefunds returns the lowest refund counter that Redis can have, unless it has lost data.
+// knownRefunds returns a lower bound for the refund counter in Redis, which is the sum of all refunds to the bucket.
+// Each call sends this bound, so that the script can restore the counter if Redis has lost data.
 func (b *bucket) knownRefunds(now instant) debt {
-	// The keys of a rate expire when the bucket would be full without its refunds, and that resets the counter.
+	// Redis lets the keys of a rate expire at the TAT plus the refunds. After that, the counter starts again from 0.
 	keysExpireAt := b.redis.tat.add(b.redis.refunded - rounding)
 	if b.limit.Kind == TokenBucket && keysExpireAt <= b.limit.clock(now) {
 		return 0
@@ -76,8 +79,9 @@ func (b *bucket) timeToRefill(d debt, now instant) time.Duration {
 	return time.Duration(d)
 }
 
-// addUnsynced records a charge that Redis does not know yet. A negative amount is a refund. Every other node is assumed
-// to charge as much.
+// addUnsynced records a charge that Redis does not know yet. A negative amount is a refund. The local TAT moves by the
+// amount times the number of nodes, because this node cannot see what the others charge and assumes that they do the
+// same.
 func (b *bucket) addUnsynced(amount debt, v view) {
 	b.rescale(v)
 	b.local.addUnsynced(amount)
@@ -95,7 +99,8 @@ func (b *bucket) takeUnsynced(v view) debt {
 		return 0
 	}
 
-	// Redis refunds no more than is used, so a refund would be lost if it overtook its charge.
+	// Hold back a quota's refund while a call with a charge is in progress. Redis caps a refund at the current usage,
+	// so a refund that arrived before its charge would be lost.
 	isQuotaRefund := b.limit.Kind == Quota && b.local.unsynced < 0
 	if isQuotaRefund && b.redis.pendingCharge > 0 {
 		return 0
@@ -110,7 +115,8 @@ func (b *bucket) takeUnsynced(v view) debt {
 	}
 
 	if isQuotaRefund {
-		// Other nodes can get the refunded tokens even if this node gets no reply, so it stops counting on them.
+		// Once the refund is sent, other nodes can take these tokens, even if this node gets no reply. So stop counting
+		// them as available for local decisions.
 		b.local.raiseTo(b.redis.tat)
 	}
 	return amount
@@ -124,7 +130,7 @@ func (b *bucket) restoreUnsynced(amount debt, v view) {
 // rescale corrects the local TAT if the number of nodes has changed.
 func (b *bucket) rescale(v view) { b.local.rescale(b.nodes(v), b.localDebt(v.now)) }
 
-// applyReply updates the bucket with the reply to the item's call, which left this node at sent.
+// applyReply updates the bucket with Redis's reply to the item's call. sent is when the call was sent.
 func (b *bucket) applyReply(it *item, sent instant, answer *itemReply, v view) {
 	reported := lastReply{
 		at:          sent,
@@ -143,8 +149,9 @@ func (b *bucket) applyReply(it *item, sent instant, answer *itemReply, v view) {
 	b.local.rebase(b.redis.tat, nodes)
 
 	if nodes > 1 && it.wasEmptyAndBusy() {
-		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these
-		// tokens again.
+		// This node now waits for the backoff before its next call, and the other nodes will take the tokens that are
+		// refilled meanwhile. Count these tokens as used, so that this node does not admit them again if that call
+		// fails and it decides locally.
 		b.local.withhold(it.emptyBackoff())
 	}
 }
@@ -155,7 +162,8 @@ func (b *bucket) applyRefundMessage(refunded debt) {
 	b.local.applyRefund(newRefunds)
 }
 
-// noteDataLoss records that Redis has lost its data. The bucket becomes dirty if it differs from a new one.
+// noteDataLoss records that Redis has lost its data. If the bucket has any debt, lease or refunds, it becomes dirty, so
+// that the next sync restores it in Redis.
 func (b *bucket) noteDataLoss(now instant) {
 	if b.totalDebt(now) > 0 || b.lease.tokens > 0 || b.knownRefunds(now) > 0 {
 		b.redis.markStale()
@@ -171,9 +179,10 @@ func (it *item) availableAt(n tokens) bucketTime {
 // expectedTAT estimates the TAT of the item's bucket after the calls in progress.
 func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
 
-// knownShortfall implements the deny cache. It returns how much the bucket lacks to admit the item, judging by the last
-// reply. That is safe because other nodes can only have taken more since. It returns 0 if there is no recent reply, or
-// if the bucket may have enough tokens.
+// knownShortfall implements the deny cache. It returns the debt that must still be refilled before the bucket can admit
+// the item, judging by the last reply. A positive result rejects the request without a call, which is safe because
+// other nodes can only have taken more tokens since. It returns 0 if there is no recent reply, or if the bucket may
+// have enough tokens.
 func (it *item) knownShortfall(now instant) debt {
 	b := it.bucket
 	last := &b.redis.reply
@@ -196,7 +205,8 @@ func (it *item) knownShortfall(now instant) debt {
 	return shortfall
 }
 
-// wasEmptyAndBusy reports whether the item belongs to a busy rate that had too few tokens for it in the last reply.
+// wasEmptyAndBusy reports whether the item's bucket is a rate that had too few tokens for the item at the last reply,
+// and that is busy: it gets enough requests for a lease even when it is nearly empty, see [bucket.leaseSize].
 func (it *item) wasEmptyAndBusy() bool {
 	b := it.bucket
 	isBusyRate := it.leaseSize > 0 && b.limit.Kind == TokenBucket
@@ -210,7 +220,8 @@ func (it *item) emptyBackoff() debt { return min(emptyBackoff, it.burstOffset/2)
 // expectedCost returns how many tokens to reserve for a request whose real cost is known only when it finishes.
 //
 // That is the average cost of recent requests, but no more than the bucket has left. Otherwise a few expensive requests
-// could make the rest of a quota unusable. It is never less than the item's own cost.
+// would raise the average above what is left of a quota, and even cheap requests would be rejected. It is never less
+// than the item's own cost.
 func (it *item) expectedCost(v view) tokens {
 	interval, burstOffset := it.limit.share(v.shares(it.limit), v.Members, it.cost)
 	left := burstOffset + it.maxDelay - it.bucket.totalDebt(v.now)

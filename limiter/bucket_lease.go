@@ -5,22 +5,24 @@ import (
 	"time"
 )
 
-// lease is the part of a [bucket] that this node has taken from Redis before it needs it. Only its methods change it.
+// lease holds the tokens of a [bucket] that this node has taken from Redis in advance, so that it can admit requests
+// without a call. Only its methods change it.
 //
 // Every call for the bucket renews the lease, unless another renewal is in progress: Redis learns how many tokens are
 // left, and adds some.
 type lease struct {
 	tokens    tokens  // the tokens that are left
 	used      tokens  // the tokens that requests have used since the last renewal began
-	counted   debt    // how much Redis counts for this lease
+	counted   debt    // the size of the lease as Redis has recorded it
 	expiresAt instant // when the remaining tokens expire, which is leaseTime after the last renewal
 	demand    demand  // decides the size of the next lease
 
 	isRenewing bool       // a call is renewing the lease
 	renewedAt  unixMicros // when Redis executed the last renewal that has a reply; Redis finds the lease by it
 
-	// Renewals also tell Redis which nodes use the bucket, see [bucket.nodes].
-	activeSince instant       // since when the node has used the bucket without being idle
+	// Redis also uses renewals to count the nodes that use the bucket, see [bucket.nodes]. It stops counting a node
+	// that has not renewed for the idle timeout.
+	activeSince instant       // since when the node has renewed without a gap of an idle timeout
 	idleTimeout time.Duration // the limit's idle timeout at the last renewal, or 0 before the first one
 }
 
@@ -36,11 +38,11 @@ func (l *lease) restore(n tokens) {
 	l.used -= n
 }
 
-// add adds up to n unused tokens with the given emission interval. It returns how many did not fit, and the caller must
-// refund these.
+// add puts up to n unused tokens into the lease. interval is the debt of one token. It returns how many tokens did not
+// fit, and the caller must refund these.
 //
-// A lease never grows beyond what Redis counts for it. Otherwise a client could collect tokens on all nodes and use
-// them at the same moment.
+// A lease never grows beyond the size that Redis has recorded, because Redis keeps only that many tokens from being
+// refilled. Otherwise a client could collect tokens on all nodes, and use them on top of a full burst.
 func (l *lease) add(n tokens, interval debt) (excess tokens) {
 	room := max(tokens(l.counted/interval)-l.tokens, 0)
 	added := min(n, room)
@@ -64,12 +66,13 @@ func (l *lease) startRenewal() {
 
 // failRenewal records that the renewal has failed.
 //
-// If only the reply was lost, Redis may have leased tokens that nobody uses. For a rate, they stop counting within 40
-// seconds. For a quota, the next call rolls them back.
+// If only the reply was lost, Redis has charged tokens that this node never received. For a rate, Redis stops counting
+// them as leased within 40 seconds. For a quota, the next call rolls them back.
 func (l *lease) failRenewal() { l.isRenewing = false }
 
-// confirmRenewal records the reply to a renewal that this node sent at sent, and that Redis executed at executed. From
-// now on, Redis counts the given amount for the lease, and counts this node as active for idleTimeout.
+// confirmRenewal records a successful renewal. sent is when this node sent the call, and executed is when Redis ran it.
+// counted is the new size of the lease in Redis. Redis counts this node as a user of the bucket for another
+// idleTimeout.
 func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, idleTimeout time.Duration) {
 	previousTimeout := l.idleTimeout
 	l.idleTimeout = idleTimeout
@@ -78,7 +81,7 @@ func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, 
 	if isFirstRenewal || l.isIdle(sent, previousTimeout) {
 		l.activeSince = max(l.activeSince, sent)
 	} else if previousTimeout != idleTimeout {
-		l.awaitRecount(sent) // after a reload, Redis counts the nodes in periods of another length
+		l.awaitRecount(sent) // a reload has changed the timeout, which disrupts the node count in Redis
 	}
 
 	l.isRenewing = false
@@ -87,13 +90,15 @@ func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, 
 	l.renewedAt = executed
 }
 
-// isIdle reports whether the last renewal is older than the timeout.
+// isIdle reports whether the last renewal, which was leaseTime before expiresAt, is older than the timeout.
 func (l *lease) isIdle(now instant, timeout time.Duration) bool {
 	return now >= l.expiresAt.add(timeout-leaseTime)
 }
 
-// countTrustedAt returns the earliest time at which a reply that counts this many nodes can be trusted. If there are other
-// nodes, all of them must have had the time to learn of this node, or to become idle.
+// countTrustedAt returns the time from which the node count in a reply can be trusted, given that count. This node must
+// have used the bucket for a while first. If it is not the only one, it waits for more than an idle timeout. By then,
+// each other node has either received a count that includes this node, or has stopped trusting its own count. See
+// [bucket.nodes].
 func (l *lease) countTrustedAt(nodes int) instant {
 	if nodes > 1 {
 		return l.activeSince.add(leaseTime + l.idleTimeout)
@@ -101,7 +106,8 @@ func (l *lease) countTrustedAt(nodes int) instant {
 	return l.activeSince.add(stickyTime)
 }
 
-// awaitRecount distrusts the number of nodes for two idle timeouts. Redis needs that long to count them all again.
+// awaitRecount postpones [lease.countTrustedAt] until at least two idle timeouts from now. It is called when the node
+// count in Redis may be too low, because Redis needs that long to count all nodes again.
 func (l *lease) awaitRecount(now instant) {
 	l.activeSince = now.add(max(2*l.idleTimeout-stickyTime, 0))
 }
@@ -134,5 +140,6 @@ func (d *demand) add(n tokens, now instant) {
 	d.current += float32(n)
 }
 
-// estimate returns the tokens per period. A rising demand counts at once.
+// estimate returns the tokens per period. It uses the current period if that is already above the average, so that
+// leases grow as soon as the demand does.
 func (d *demand) estimate() float64 { return float64(max(d.average, d.current)) }

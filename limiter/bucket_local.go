@@ -2,8 +2,8 @@ package limiter
 
 import "cmp"
 
-// localState is the part of a [bucket] that this node has admitted, refunded and learned without Redis. Only its
-// methods change it.
+// localState is the part of a [bucket] that only this node knows, above all the usage and the refunds that it has not
+// sent to Redis yet. Only its methods change it.
 type localState struct {
 	// tat is when the bucket is full, assuming that every other node has admitted as much without Redis as this one.
 	// With 3 nodes, each token admitted here moves it 3 intervals beyond the TAT in Redis.
@@ -24,8 +24,8 @@ type localState struct {
 
 // The methods below change the TAT and leave the unsynced usage alone.
 
-// rebase recomputes the TAT after a reply from Redis, which also means that an outage is over. Only the unsynced usage
-// remains on top of the TAT in Redis, once for each of the nodes.
+// rebase recomputes the local TAT after a reply from Redis: it is the TAT in Redis, plus the unsynced usage times the
+// number of nodes. It also clears outageStart, because a reply means that the outage is over.
 func (l *localState) rebase(redisTAT bucketTime, nodes int) {
 	l.scaledFor = nodes
 	l.outageStart = 0
@@ -42,10 +42,10 @@ func (l *localState) rescale(nodes int, localDebt debt) {
 	l.scaledFor = nodes
 }
 
-// setDebt places the TAT so that amount is missing at the given time.
+// setDebt sets the TAT so that the bucket's total debt at the given time is amount.
 func (l *localState) setDebt(amount debt, at bucketTime) { l.tat = at.add(amount) }
 
-// withhold keeps local decisions from using an amount that other nodes are expected to take.
+// withhold counts an amount as used, so that local decisions do not admit tokens that other nodes are expected to take.
 func (l *localState) withhold(amount debt) { l.tat = l.tat.add(amount) }
 
 // raiseTo moves the TAT forward to tat, unless it is already later.
@@ -54,7 +54,7 @@ func (l *localState) raiseTo(tat bucketTime) { l.tat = max(l.tat, tat) }
 // lowerTo moves the TAT back to tat, unless it is already earlier.
 func (l *localState) lowerTo(tat bucketTime) { l.tat = min(l.tat, tat) }
 
-// applyRefund puts back an amount that Redis has refunded.
+// applyRefund lowers the local debt by an amount that Redis has already refunded.
 func (l *localState) applyRefund(amount debt) {
 	l.refundsSeen += amount
 	l.tat = l.tat.add(-amount)
@@ -85,14 +85,15 @@ func (l *localState) addUnsynced(amount debt) {
 	l.tat = l.tat.add(amount.times(l.scaledFor))
 }
 
-// restoreUnsynced puts back the usage that a call without effect has carried. The reply to another call may have
-// rebased the TAT in the meantime, so the TAT is raised to include that usage again.
+// restoreUnsynced puts back the unsynced usage that a failed call has not delivered to Redis. In the meantime, the
+// reply to another call may have recomputed the TAT without that usage, so the TAT is raised to include it again.
 func (l *localState) restoreUnsynced(amount debt, redisTAT bucketTime, nodes int) {
 	l.unsynced += amount
 	l.raiseTo(redisTAT.add(l.unsynced.times(nodes)))
 }
 
-// cancelUnsynced takes back a local admission to a quota, because a late reply shows that Redis has charged it.
+// cancelUnsynced removes a locally admitted request from a quota's unsynced usage. It is called when a late reply shows
+// that Redis has charged the request, which would otherwise be charged twice.
 func (l *localState) cancelUnsynced(amount debt, redisTAT bucketTime) {
 	l.unsynced -= amount
 	l.tat = redisTAT.add(max(l.unsynced, 0).times(l.scaledFor))

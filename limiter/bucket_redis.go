@@ -3,14 +3,14 @@ package limiter
 // redisState is the part of a [bucket] that Redis stores, as far as this node knows. Only its methods change it.
 type redisState struct {
 	tat      bucketTime // when the bucket is full
-	refunded debt       // the refund counter, which resets when its key expires
+	refunded debt       // the refund counter: the sum of all refunds until its Redis key expires
 
 	pending       tokens     // the tokens that the calls in progress ask for
 	pendingCharge debt       // the unsynced charges that the calls in progress carry
 	expected      bucketTime // an estimate of tat after the calls in progress, see [redisState.expectedTAT]
 
-	// uncertainSince is when a call failed that Redis may have executed, see [redisState.assume]. It is 0 if no such
-	// call is unresolved.
+	// uncertainSince is the time of the last call that failed although Redis may have executed it, see
+	// [redisState.assume]. It is reset to 0 by the reply to a later call.
 	uncertainSince instant
 	// isStale is true if Redis has lost data since the last reply.
 	isStale bool
@@ -32,14 +32,16 @@ type lastReply struct {
 
 // expectedTAT estimates the TAT after the calls in progress. The caller passes the emission interval.
 //
-// Replies can overtake each other, so the newest reply may already include some of these calls. Adding all pending
+// Replies can arrive out of order, so the newest reply may already include some of these calls. Adding all pending
 // tokens to its TAT would count those calls twice, so that sum is only an upper bound.
 func (r *redisState) expectedTAT(interval debt) bucketTime {
 	upperBound := r.tat.add(r.pending.toDebt(interval))
 	return min(max(r.expected, r.tat), upperBound)
 }
 
-// startCall records a call in progress that asks for want tokens and carries the given unsynced usage.
+// startCall records that a call to Redis has begun, so that the deny cache can count its tokens as taken before the
+// reply arrives. want is how many tokens the call asks for, and interval is the debt of one token. unsynced is the
+// locally admitted usage that the call reports to Redis, or a refund if it is negative.
 func (r *redisState) startCall(want tokens, interval, unsynced debt) {
 	r.expected = r.expectedTAT(interval).add(want.toDebt(interval))
 	r.pending += want
@@ -53,7 +55,8 @@ func (r *redisState) finishCall(want tokens, unsynced debt) {
 	r.pendingCharge -= max(unsynced, 0)
 }
 
-// expectAllPending raises the estimate of [redisState.expectedTAT] to its upper bound.
+// expectAllPending makes [redisState.expectedTAT] assume that the last reply includes none of the calls in progress,
+// and that each of them gets all tokens that it asks for.
 func (r *redisState) expectAllPending(interval debt) {
 	r.expected = r.tat.add(r.pending.toDebt(interval))
 }
@@ -63,8 +66,8 @@ func (r *redisState) expectAllPending(interval debt) {
 func (r *redisState) applyReply(reply lastReply, refunded debt, kind Kind) (newRefunds debt, isApplied bool) {
 	switch {
 	case kind == Quota:
-		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the
-		// newest.
+		// Redis may run calls in another order than they were sent, so the send time does not tell which reply is
+		// newer. But the totals of taken and of refunded tokens only grow, so keep the highest value of each.
 		taken := max(reply.tat.add(refunded), r.tat.add(r.refunded))
 		refunded = max(refunded, r.refunded)
 		reply.tat = taken.add(-refunded)
@@ -74,7 +77,8 @@ func (r *redisState) applyReply(reply lastReply, refunded debt, kind Kind) (newR
 	}
 
 	if reply.at < r.uncertainSince {
-		// Another call has failed since this one was sent, and the reply may not include it.
+		// A call has failed since this one was sent, and assume has added its charge or refund to r. This reply may not
+		// include that amount, so it must not lower the values.
 		reply.tat = max(reply.tat, r.tat)
 		refunded = max(refunded, r.refunded)
 	} else {
@@ -103,8 +107,9 @@ func (r *redisState) applyRefundMessage(refunded debt) (newRefunds debt) {
 	return newRefunds
 }
 
-// assume records a charge to a rate that Redis may or may not have received. A negative amount is a refund. The next
-// call sends the absolute level instead of the delta, so it is idempotent.
+// assume records a charge to a rate as if Redis had executed it, after a call whose outcome is unknown. A negative
+// amount is a refund. The charge is not sent again. Instead, the next call sends the resulting debt as a lower bound,
+// so the charge counts once whether or not the failed call has run.
 func (r *redisState) assume(amount debt, limit *Limit, now instant) {
 	r.tat = max(r.tat, limit.clock(now)).add(amount)
 	r.refunded += max(-amount, 0)

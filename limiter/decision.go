@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Bucket is what a request is charged to.
+// Bucket names the token bucket of one caller under one limit, and says how many tokens a request takes from it.
 type Bucket struct {
 	Limit *Limit // must be valid and not nil
 	Key   string // the user, address or value that owns the bucket; empty for a global limit
@@ -61,7 +61,7 @@ type Decision struct {
 	// tokens left.
 	Unconfirmed bool
 
-	// Remaining is the number of tokens left. Without Redis, it counts only this node's share.
+	// Remaining is the number of tokens left. During a Redis outage, it counts only this node's share.
 	Remaining int
 
 	// RetryAfter is the time until the request would be admitted. It is 0 for an admitted request.
@@ -75,8 +75,8 @@ type Decision struct {
 	Took time.Duration
 }
 
-// rejects reports whether the item's bucket had too few tokens. If the deny cache has rejected the query, only the
-// items that it knew to be empty count, because the others were never decided.
+// rejects reports whether the item's bucket had too few tokens. If the deny cache has rejected the query, Redis was not
+// asked about the remaining items. Their results are unset, so they do not count as rejections.
 func (q *query) rejects(it *item) bool {
 	wasDecided := q.source != SourceDeny || it.decidedBy == byDenyCache
 	return wasDecided && !it.result.allowed
@@ -112,7 +112,9 @@ func (q *query) decision() Decision {
 	return d
 }
 
-// Join merges an earlier decision into d. The earlier decision must have admitted the same request to other buckets.
+// Join merges the decision of an earlier check of the same request into d, for a request whose buckets are checked in
+// several steps. The earlier check must have admitted the request. If d admits it too, d then describes the limit that
+// is closer to empty.
 func (d *Decision) Join(earlier *Decision) {
 	d.Took += earlier.Took
 	d.Shadow = cmp.Or(d.Shadow, earlier.Shadow)

@@ -2,8 +2,9 @@
 -- receipts.lua come before this file. The comment of package limiter explains the terms.
 --
 -- A bucket is stored as in redis_rate: as its theoretical arrival time (TAT), in seconds since 2017. A missing key is a
--- full bucket. Refunds are a second number, which counts against the first. Both only grow, so after Redis has lost
--- data, the highest values that any node has seen are right. Time does not refill a quota, so its clock always shows 0.
+-- full bucket. Refunds do not lower the stored TAT. They are summed up in a second key, the refund counter, which is
+-- subtracted from it. So both numbers only grow, and after a data loss, the highest values that any node has seen can
+-- restore them. Time does not refill a quota, so its clock always shows 0.
 --
 -- Each bucket has three keys and one argument. The script returns the Unix time in microseconds, followed by four
 -- numbers for each bucket:
@@ -55,15 +56,17 @@ local function read_bucket(i)
   }
 end
 
--- Loads a bucket, and merges it with what the node knows and has not reported yet.
+-- Loads a bucket from Redis, restores it from the node's values if Redis has lost data, and applies the node's unsynced
+-- usage and rollbacks.
 local function load_bucket(bucket)
-  -- Unlike GET, MGET accepts keys of any type.
+  -- For a key of another type, such as a quota's sorted set of receipts, MGET returns nil where GET would fail.
   local stored = redis.call("MGET", bucket.key, bucket.refunded_key, bucket.lease_key)
   bucket.stored_tat = parse(stored[1], math.huge)
   bucket.stored_refunded = parse(stored[2], max_refunded) or 0
   local lease_record = stored[3]
 
-  -- Of what Redis has stored and what the node knows, the higher value wins.
+  -- Take the higher of the stored value and the node's value. The node's is higher if Redis has lost data or missed a
+  -- call.
   bucket.clock = bucket.quota_ttl > 0 and 0 or now
   bucket.refunded = max(bucket.stored_refunded, bucket.known_refunded)
   local known_tat = bucket.clock + bucket.known_offset + bucket.known_refunded
@@ -78,8 +81,8 @@ local function load_bucket(bucket)
     bucket.tat = max(bucket.tat, load_rate_leases(bucket, lease_record) + bucket.refunded)
   end
 
-  -- The unsynced usage minus the rollbacks is either a charge or a refund. The TAT is capped, because a limit can be
-  -- lowered and a clock can be set back. The refund is capped at what is used.
+  -- The unsynced usage minus the rollbacks is either a charge or a refund. The debt is capped at max_offset, because
+  -- lowering the limit or setting the clock back could leave a larger one. The refund is capped at what is used.
   local charge = max(bucket.unsynced - rolled_back, 0)
   bucket.tat = min(bucket.tat + charge, full_tat + bucket.max_offset)
   local refund = min(max(rolled_back - bucket.unsynced, 0), bucket.tat - full_tat)
@@ -100,7 +103,8 @@ end
 local function store_bucket(bucket)
   local charge = max(bucket.taken, 0) * bucket.interval
 
-  -- The receipt comes first. If an ACL forbids it, the script aborts here, and the node will send the charge again.
+  -- Store the receipt before the charge. If an ACL forbids storing it, the script aborts with nothing charged, so the
+  -- node can safely send the charge again.
   if bucket.receipt then
     store_receipt(bucket, bucket.synced + charge)
   end

@@ -8,7 +8,8 @@ import (
 const (
 	// leaseTime is how long a node can use leased tokens. Redis counts them for at least as long, see leases.lua.
 	leaseTime = 20 * time.Second
-	// keepAliveTime is how long before its expiry a lease is renewed, if few nodes use the bucket.
+	// keepAliveTime is how long before its expiry a lease is renewed, so that Redis keeps counting this node as a user
+	// of the bucket. See [item.shouldRenewEarly].
 	keepAliveTime = 5 * time.Second
 	// leaseRefundTime is how long a node spends refunding leases at shutdown. The remaining leases expire.
 	leaseRefundTime = time.Second
@@ -16,9 +17,11 @@ const (
 	// switch nodes leave their unused tokens behind.
 	firstLease = 4
 
-	// busyTime is how much demand a lease on a busy bucket covers, even if the bucket is nearly empty.
+	// busyTime sizes the leases on a busy bucket: a node leases as many tokens as its requests use in this time, even
+	// if the bucket is nearly empty.
 	busyTime = 50 * time.Millisecond
-	// busyDemand is the number of tokens per busyTime, 50 per second, at which a bucket counts as busy.
+	// busyDemand is the demand on one node at which a bucket counts as busy, in tokens per busyTime. It equals 50
+	// tokens per second.
 	busyDemand = 2.5
 
 	// earlyLease is the smallest lease, in tokens, that is worth renewing before it runs out.
@@ -39,8 +42,9 @@ func (l *Limit) canLease() bool { return !l.Strict && !l.Shadow && l.Wait == 0 &
 // isPerCallerRate reports whether the limit is a rate with a separate bucket for each caller.
 func (l *Limit) isPerCallerRate() bool { return l.Kind == TokenBucket && l.Scope != ScopeGlobal }
 
-// chargeLease makes the unused lease count as missing from the bucket until now, even if time has refilled the bucket
-// since the last call. Otherwise a client could use the whole burst and the lease on top of it.
+// chargeLease raises the bucket's debt to at least the size of the unused lease, as the script does on each call.
+// Without that, time would refill the bucket while this node still holds leased tokens, and a client could use the
+// whole burst and the lease on top of it.
 func (b *bucket) chargeLease(now instant) {
 	tat := b.limit.clock(now).add(b.leasedDebt())
 	if tat <= b.redis.tat {
@@ -59,7 +63,8 @@ func (it *item) useLease(now instant) {
 	it.result = it.admission(now)
 }
 
-// restoreLeases puts back the leased tokens that the query has used, because another bucket may reject the request.
+// restoreLeases puts the tokens that [query.prepareCall] has taken from leases back into them. It is called when Redis
+// rejects the request for another bucket, or when the request must be decided locally after all.
 func (q *query) restoreLeases() {
 	for i := range q.items {
 		if it := &q.items[i]; it.decidedBy == byLease {
@@ -117,8 +122,9 @@ func (b *bucket) refundLease(v view) {
 	}
 }
 
-// expireLease drops leased tokens that were not used in time, or that were leased before a reload changed the limit.
-// The tokens of a quota or a slow rate would be missing for a long time, so they are refunded.
+// expireLease drops leased tokens that were not used in time, or that were leased before a reload changed the limit. If
+// time refills the tokens soon, they are simply discarded. The tokens of a quota or a slow rate are refunded, because
+// the caller would lack them for a long time.
 func (b *bucket) expireLease(v view) {
 	if b.lease.tokens == 0 {
 		return
@@ -133,7 +139,8 @@ func (b *bucket) expireLease(v view) {
 	if b.limit.Kind == Quota || !b.limit.canLease() {
 		b.refundLease(v)
 	} else if isSameLimit {
-		// Redis begins to refill leased tokens only when they expire.
+		// Refund the tokens of a rate only if refilling them would take longer than leaseTime. Their refill has begun
+		// when the lease expired.
 		refilled := debt(max(v.now.sub(b.lease.expiresAt), 0))
 		missing := b.leasedDebt() - refilled
 		if missing > debt(leaseTime) {
@@ -144,8 +151,12 @@ func (b *bucket) expireLease(v view) {
 	b.lease.drop()
 }
 
-// leaseSize returns how many tokens to lease even if less than half of the bucket is left. For a rate per caller, that
-// is 0 unless the bucket is busy. All nodes together never hold more than a quarter of the burst.
+// leaseSize returns how many tokens a call asks for in order to lease them, however little is left in the bucket. A
+// rate per caller gets such a lease only if it is busy, see busyDemand. Otherwise its leases come from spare_tokens in
+// leases.lua, which grants them only while more than half of the bucket is left.
+//
+// The size is capped so that all nodes together hold at most a quarter of a rate's burst, or 1/64 of what is left of a
+// quota.
 func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	demand := b.lease.demand.estimate()
 	if !limit.canLease() || (limit.isPerCallerRate() && demand < busyDemand) {
@@ -154,7 +165,8 @@ func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 
 	var size, maxSize tokens
 	if limit.Kind == Quota {
-		// No node may lease the last tokens of a quota. And if Redis loses its data, leases may be lost too.
+		// Lease only a small part of what is left, so that the last tokens of a quota are not stuck on a node that the
+		// caller does not use. It also limits the error if Redis loses its data, and the leases with it.
 		left := tokens(max(limit.burstOffset()-b.redis.tat.sub(quotaClock), 0) / tokenTime)
 		size = b.lease.nextSize(cost)
 		maxSize = left / tokens(quotaLeaseDivisor*nodes)
@@ -177,15 +189,17 @@ func (it *item) shouldRenewEarly(v view) bool {
 	lease := &b.lease
 	last := &b.redis.reply
 
-	// The next requests for a busy bucket must not wait for Redis.
+	// The first reason to renew is that the lease is running out, and Redis probably has the tokens for another one.
+	// Renewing now saves the next requests from waiting for a call.
 	isRunningOut := it.leaseSize > 0 &&
 		lease.counted >= it.interval.times(earlyLease) &&
 		earlyRenewalDivisor*lease.tokens.toDebt(it.interval) <= lease.counted
 	needsTopUp := isRunningOut && it.availableAt(it.leaseSize) <= b.limit.clock(v.now)
 
-	// If few nodes use the bucket, each has a larger share without Redis, see [bucket.nodes]. To get that share, a node
-	// needs a reply after the number of nodes has settled, and must not become idle. With a large lease, requests alone
-	// would not cause these calls in time.
+	// The second reason is to prepare for a Redis outage. If only some of the nodes use the bucket, they divide the
+	// limit among themselves instead of among all members, see [bucket.nodes]. That requires a recent reply, whose node
+	// count is from after [lease.countTrustedAt]. Requests that a large lease admits cause no calls. So renew when the
+	// lease is about to expire, and once when the count becomes trustworthy.
 	hasFewNodes := last.nodes > 0 && last.nodes < v.Members
 	expiresSoon := lease.expiresAt.sub(v.now) <= keepAliveTime
 	countTrustedAt := lease.countTrustedAt(last.nodes)
@@ -219,8 +233,8 @@ func (it *item) shouldRenewWithOthers(now instant) bool {
 	b := it.bucket
 	isLeaseHalfUsed := 2*b.leasedDebt() <= b.lease.counted
 
-	// A renewal lets Redis decide the item. The request must not be rejected because other nodes have emptied the
-	// bucket.
+	// With a renewal, Redis decides the item instead of the lease, and rejects it if other nodes have emptied the
+	// bucket. So renew only while the bucket is at least half full.
 	isBucketHalfFull := 2*b.usedDebt(now) <= it.burstOffset
 
 	return !b.lease.isRenewing && isLeaseHalfUsed && isBucketHalfFull

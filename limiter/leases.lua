@@ -1,9 +1,10 @@
 -- This file accounts for leases: tokens that nodes take before they need them. It is the first part of the script, so
 -- it also defines what receipts.lua and gcra.lua have in common.
 --
--- The leased tokens of a rate are charged at once, but a node may use them later, when the bucket is full again. So
--- each call must find at least as many tokens missing as are leased. Redis does not track single leases. It divides
--- time into periods, and keeps the sum of the leases for this period and for the one before.
+-- The leased tokens of a rate are charged at once, but a node may use them later, when the bucket is full again. To
+-- keep a client from using a full burst plus the leases, each call raises the bucket's debt to at least the sum of all
+-- leases. Redis does not track single leases. It divides time into periods, and keeps the sum of the leases for this
+-- period and for the one before.
 --
 -- The leased tokens of a quota are simply charged, and the node refunds what it has not used.
 local max, min, floor, ceil = math.max, math.min, math.floor, math.ceil
@@ -20,8 +21,8 @@ local now = unix_micros / micros_per_second - epoch
 local period_seconds = 20
 local period = floor(now / period_seconds)
 
--- Returns a stored number, or nil if this script cannot have written it. Otherwise, a value that somebody else has
--- stored could make every call fail, or turn off a limit forever.
+-- Parses a stored number. Returns nil unless it is from 0 to highest, as all values that this script writes are.
+-- Without this check, a value that another program has stored could make every call fail, or turn off a limit forever.
 local function parse(value, highest)
   local number = tonumber(value or "")
   if number and number >= 0 and number <= highest then -- "nan" fails both comparisons
@@ -95,7 +96,7 @@ local function load_rate_leases(bucket, record)
     leases.nodes = nodes
     leases.recent_nodes = recent_nodes
 
-    -- The nodes never hold more than this. Anything beyond it comes from leases whose reply was lost.
+    -- The nodes never hold more than this. A larger sum includes leases whose reply was lost, which no node can use.
     local max_leased = 0.75 * bucket.burst_offset
     leased = min(leased / nanos_per_second, max_leased)
     old_leased = min(old_leased / nanos_per_second, max_leased - leased)
@@ -136,8 +137,8 @@ end
 
 -- Returns how many tokens of a rate the node can lease, given what is left in the bucket.
 --
--- Half of the bucket stays in Redis, or three quarters if several nodes use it. The node gets half of what is above
--- that, so that the other nodes get something too.
+-- Leases must leave half of the burst in the bucket, or three quarters if several nodes use it. The node gets half of
+-- what is above that, so that the other nodes get something too.
 local function spare_tokens(bucket, left)
   if not (bucket.leases and bucket.lease) then
     return 0

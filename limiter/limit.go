@@ -47,11 +47,13 @@ const (
 )
 
 const (
-	// maxRate is the highest rate of a bucket, in tokens per second. For higher rates, the stored time is too coarse.
+	// maxRate is the highest rate of a bucket, in tokens per second. At higher rates, the emission interval would be
+	// too short for the precision of the TAT in Redis.
 	maxRate = 100_000
 	// maxQuota is the largest quota, in tokens per window.
 	maxQuota = 100_000_000_000
-	// maxConcurrency is the highest concurrency limit. Redis keeps a list of each caller's requests.
+	// maxConcurrency is the highest concurrency limit. It is bounded because Redis stores an entry for each request in
+	// progress.
 	maxConcurrency = 10_000
 	// maxFillTime is the longest time that an empty bucket may take to refill.
 	maxFillTime = 366 * 24 * time.Hour
@@ -85,12 +87,13 @@ type Limit struct {
 
 	// Wait is how long a request may wait in a queue instead of being rejected. Quotas do not support it.
 	Wait time.Duration
-	// Strict takes every token from Redis when it is needed. Otherwise, nodes lease tokens.
+	// Strict turns off leases, so that each request takes its tokens from Redis. Otherwise, nodes take tokens in
+	// advance to save calls.
 	Strict bool
 	// Shadow makes the limit report the requests that it would reject, but admit them. See [Decision.Shadow].
 	Shadow bool
-	// OnRedisDown is what the limit does without Redis: [DownShare], [DownClosed] or [DownOpen]. The default is
-	// DownShare.
+	// OnRedisDown is what the limit does while Redis is unavailable: [DownShare], [DownClosed] or [DownOpen]. The
+	// default is DownShare.
 	OnRedisDown string
 }
 
@@ -188,7 +191,7 @@ func (l *Limit) WindowEnd(now time.Time) time.Time {
 	}
 
 	end := time.Date(year, month, day+1, 0, 0, 0, 0, l.location())
-	if end.Hour() == 23 { // daylight saving time skips midnight
+	if end.Hour() == 23 { // daylight saving time skipped midnight, and time.Date chose the hour before
 		end = end.Add(time.Hour)
 	}
 	return end
@@ -226,7 +229,8 @@ func (l *Limit) longestWindow() time.Duration {
 const (
 	// quotaClock is what a quota's clock always shows. It stands still because time does not refill a quota.
 	quotaClock = bucketTime(0)
-	// tokenTime is the emission interval of a quota. Any value would do.
+	// tokenTime is the emission interval of a quota: the debt that stands for one token. Any value would do, because
+	// time never refills a quota.
 	tokenTime = debt(time.Millisecond)
 )
 
@@ -255,7 +259,8 @@ func (l *Limit) burstOffset() debt { return l.interval() * debt(l.Capacity) }
 // maxOffset returns the highest debt that a bucket can have. That is more than the burst offset if requests can
 // overdraw the bucket, because they are queued or because their cost was underestimated.
 //
-// A quota is bounded only by the largest possible quota, because a user can have two plans at the same time.
+// A quota is capped at the largest possible quota instead of its own capacity. A user can have two plans at the same
+// time, which share the bucket, and the smaller plan must not cut off the usage of the larger one.
 func (l *Limit) maxOffset() debt {
 	switch {
 	case l.Kind == Quota:
@@ -267,7 +272,7 @@ func (l *Limit) maxOffset() debt {
 	}
 }
 
-// share returns the emission interval and the burst offset for a node that may use only some of a bucket's equal
+// share returns the emission interval and the burst offset for a fraction of the limit: usable out of total equal
 // shares. With 1 of 3 shares, for example, the interval is three times as long, which leaves a third of the rate and a
 // third of the burst.
 //

@@ -26,7 +26,8 @@ const (
 type Options struct {
 	// Redis stores the buckets for the whole cluster. If it is nil, each node has its own buckets.
 	Redis *redisclient.Client
-	// MinNodes is the smallest number by which limits are divided without Redis.
+	// MinNodes is the smallest cluster size to assume. During a Redis outage, each node enforces the limit divided by
+	// the cluster size.
 	MinNodes int
 
 	// The next three functions describe the cluster. They are called several times a second and must not block. If they
@@ -36,7 +37,7 @@ type Options struct {
 	Size func() int
 	// Departed returns how many other nodes have left gracefully since this one started.
 	Departed func() int
-	// MembersWithoutRedis returns how many other nodes have no Redis.
+	// MembersWithoutRedis returns how many other nodes cannot reach Redis.
 	MembersWithoutRedis func() int
 
 	// OnMode, if not nil, receives [Limiter.Mode] at the start and after each change. It must not block.
@@ -80,17 +81,18 @@ type nodeClock struct {
 // now returns the current instant. It is never 0, because 0 stands for an unknown time.
 func (c *nodeClock) now() instant { return max(instant(c.clock().Sub(c.created)), 0) + 1 }
 
-// wallTime returns the time that decides when a quota resets. It follows Redis, so that all nodes agree.
+// wallTime converts an instant to calendar time, which decides when a quota resets. It uses the Redis clock instead of
+// this node's, so that all nodes reset a quota at the same moment.
 func (c *nodeClock) wallTime(now instant) time.Time { return time.Unix(0, c.epoch.Load()+int64(now)) }
 
-// background is the state of the work that no request waits for.
+// background is the state of the limiter's background goroutines.
 type background struct {
 	ctx       context.Context
 	stop      context.CancelFunc
 	running   sync.WaitGroup
-	listening sync.Once // starts the subscription when the first request is queued
+	listening sync.Once // subscribes to refund messages when the first request is queued
 
-	reconciling atomic.Bool // Redis does not know all admitted requests yet
+	reconciling atomic.Bool // set from the start of an outage until the local usage is sent to Redis
 	onMode      func(mode string)
 	modeMu      sync.Mutex // held while onMode runs, so that its last call has the current mode
 }
@@ -108,7 +110,7 @@ func New(o Options) *Limiter {
 	return l
 }
 
-// newLimiter returns a limiter that does nothing in the background.
+// newLimiter returns a limiter whose background goroutines are not started.
 func newLimiter(o Options) *Limiter {
 	l := &Limiter{
 		log:     o.Log,
@@ -146,11 +148,12 @@ func newLimiter(o Options) *Limiter {
 	return l
 }
 
-// Redis returns the client, which is nil without Redis, and the circuit breaker that all kinds of limits share.
+// Redis returns the Redis client and the circuit breaker, so that packages semaphore and lockout can share them. The
+// client is nil if Redis is not configured.
 func (l *Limiter) Redis() (*redisclient.Client, *redisclient.Health) { return l.redis, l.health }
 
-// Mode returns [ModeRedis] if Redis decides, and [ModeLocal] otherwise. After an outage, the mode stays local until
-// Redis has learned what was admitted without it.
+// Mode returns [ModeRedis] if Redis decides, and [ModeLocal] otherwise. After an outage, the mode stays local until the
+// node has reported to Redis what it admitted during the outage.
 func (l *Limiter) Mode() string {
 	if l.health.IsAvailable() && !l.reconciling.Load() {
 		return ModeRedis
@@ -186,7 +189,8 @@ func (l *Limiter) Close() {
 	l.stop()
 	l.running.Wait()
 
-	// The calls that were not sent yet can carry refunds. Dropping them makes their buckets dirty again.
+	// Calls that are still in the batcher can carry refunds. Dropping a call puts its refund back into the bucket and
+	// marks the bucket as dirty, so the sync below sends it.
 	for _, q := range l.batcher.TakePending() {
 		l.drop(q)
 	}
@@ -209,8 +213,8 @@ func (l *Limiter) Close() {
 	}
 }
 
-// syncLastTime sends the dirty buckets at shutdown, and repeats failed calls for up to leaseRefundTime. If the refund
-// for a quota is lost now, its tokens stay on the customer's bill.
+// syncLastTime sends the dirty buckets at shutdown, and repeats failed calls for up to leaseRefundTime. There is no
+// later sync, so if the refund of a quota's lease were lost, its unused tokens would stay charged.
 func (l *Limiter) syncLastTime() {
 	const retryPause = 50 * time.Millisecond
 
@@ -253,7 +257,7 @@ func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	q := l.newQuery([]Bucket{b}, l.now())
 	bucket := l.store.find(q, l.now())
 
-	isCurrent := l.syncNow(bucket) // the node may not know yet how much there is to refund
+	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
 	if !isCurrent {
 		return BucketState{}, ErrUsageUnknown
 	}

@@ -5,8 +5,8 @@ import (
 )
 
 const (
-	// quotaPercentWithoutRedis is how much of a quota all nodes together admit at once without Redis. More would give
-	// every caller with an exhausted quota a fresh one during an outage.
+	// quotaPercentWithoutRedis is how much of a quota all nodes together admit at the start of a Redis outage. It is
+	// small, because a node cannot know whether the caller has used up the quota on other nodes.
 	quotaPercentWithoutRedis = 5
 	// unconfirmedRetry is the retry delay when a quota may have tokens left that only Redis can confirm.
 	unconfirmedRetry = 5 * time.Second
@@ -14,10 +14,11 @@ const (
 	// another request to finish, or if a limit fails closed until Redis is back.
 	DefaultRetry = time.Second
 
-	// stickyTime is how long a caller must have used one node only, before that node admits the whole rate
-	// without Redis.
+	// stickyTime is how long a caller must have used only one node to count as sticky. During a Redis outage, that node
+	// admits the caller's whole rate instead of a share.
 	stickyTime = 2 * leaseTime
-	// Such a caller can pause for pauseTime, or until pauseTokens are refilled if that takes longer.
+	// A caller stays sticky during a pause of up to pauseTime, or of the time to refill pauseTokens if that is longer.
+	// See [Limit.idleTimeout].
 	pauseTime   = time.Minute
 	pauseTokens = 10
 )
@@ -81,7 +82,8 @@ func (it *item) localResult(v view) result {
 	debtBefore := b.totalDebt(v.now)
 	debtAfter := debtBefore + cost
 
-	// Only Redis knows how much of a quota is really left, so the node may use just a part of it.
+	// Only Redis knows how much of a quota is really left, so during an outage, lower the burst offset to a small
+	// allowance.
 	isQuotaInOutage := limit.Kind == Quota && v.hasRedis
 	if isQuotaInOutage {
 		b.local.noteOutage(v.outageStart)
@@ -131,7 +133,8 @@ func (it *item) localResult(v view) result {
 // However recent the last reply is, the caller may have used up the quota on other nodes since. So the cluster gets
 // only a small allowance beyond that reply, plus what the quota allows on average for the duration of the outage.
 //
-// Several outages do not add up. Only a reply grants the allowance again, and it also reveals if the quota is used up.
+// Repeated outages do not add up to more than the quota. The allowance is counted from the last reply, so a node gets a
+// new one only with a new reply, which also shows whether the quota is used up.
 func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 	quota := b.limit.burstOffset()
 	usedAtLastReply := b.redis.reply.tat.sub(quotaClock)
@@ -141,18 +144,19 @@ func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 	return usedAtLastReply + allowance + quota.scale(partOfWindow)
 }
 
-// nodes returns the number by which the bucket is divided without Redis. That is the number of nodes that use the
-// bucket if the count in the last reply is still valid, and otherwise the number of members.
+// nodes returns the number of nodes among which the bucket is divided during a Redis outage. Redis counts the nodes
+// that use the bucket, and reports that count in each reply. nodes returns the count if it can still be trusted, and
+// otherwise the cluster size N.
 //
-// The nodes that take more than 1/N add up to the limit at most, because each of them has counted all others. Take any
-// two of them, and let A have the earlier reply:
+// Nodes that trust their counts take more than 1/N each. Together they still stay within the limit, because each of
+// them has counted all the others. To see why, take any two of them, and let A have the earlier reply:
 //
 //	A:                reply |------------- idle timeout -------------|
 //	B:  activeSince |------ more than an idle timeout ------| reply
 //	                                                            ^ the outage begins
 //
-// A trusts its count for one idle timeout, and Redis counts A for at least as long. So B has counted A, and with it
-// several nodes. B trusts such a count only after it has been active for more than an idle timeout, see
+// A trusts its count for one idle timeout, and Redis counts A for at least as long. So B's count includes A, and is
+// more than 1. B trusts a count of more than 1 only after it has been active for more than an idle timeout, see
 // [lease.countTrustedAt]. So B was already active at the time of A's reply, and A has counted B too.
 func (b *bucket) nodes(v view) int {
 	last := &b.redis.reply
@@ -175,9 +179,9 @@ func (b *bucket) nodes(v view) int {
 	return last.nodes
 }
 
-// idleTimeout returns how long after its last call a node still counts as using a bucket. The timeout covers the
-// longest pause of a caller, plus the time before the pause in which a lease made calls unnecessary. It is rounded up
-// to a multiple of leaseTime.
+// idleTimeout returns how long after its last call a node still counts as using a bucket. The timeout is the longest
+// pause that a caller may make, plus the time for which a lease may have admitted requests without a call before that
+// pause. It is rounded up to a multiple of leaseTime.
 //
 // The longest pause is the time that the bucket takes to refill, because a caller who pauses for longer does not need
 // the whole rate. Large buckets allow a shorter pause than that, for two reasons: Redis must remember every caller for

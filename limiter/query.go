@@ -25,8 +25,8 @@ const (
 	inBackground                // no request waits for the query
 )
 
-// query is the check of one request on its way through the limiter. A background query has no request; it syncs buckets
-// or renews their leases.
+// query holds the state of one [Limiter.Check], from the lookup of the buckets to the decision. A background query has
+// no request; it syncs buckets or renews their leases.
 type query struct {
 	items    []item // one for each bucket
 	keys     []byte // the keys of all buckets, concatenated
@@ -37,7 +37,7 @@ type query struct {
 	state   atomic.Int32
 	replied chan struct{} // receives a value when Redis has decided
 	timer   *time.Timer   // times the wait for Redis, and then the wait in a queue
-	args    []any         // the commands of the query's calls
+	args    []any         // the buffer for the query's Redis commands
 
 	hasFailed    bool // the query's last call has returned an error
 	isAtMostOnce bool // a failed call is not repeated, see [Limiter.refundOnce]
@@ -54,12 +54,12 @@ type item struct {
 	charge    charge
 
 	decidedBy   decider
-	interval    debt   // the emission interval of the share that nodes with Redis may use
-	burstOffset debt   // the burst offset of that share
-	leaseSize   tokens // what to lease however full the bucket is, see [bucket.leaseSize]
+	interval    debt   // the emission interval, scaled to the shares of the nodes that reach Redis
+	burstOffset debt   // the burst offset for that interval, see [Limit.share]
+	leaseSize   tokens // the lease to ask for even if the bucket is low, see [bucket.leaseSize]
 	args        scriptArgs
 
-	taken       tokens // see [itemReply]
+	taken       tokens // the tokens that Redis has taken, see [itemReply]
 	isUncertain bool   // the call has failed, but Redis may have executed it
 	result      result
 	ticket      ticket
@@ -91,7 +91,7 @@ func newQuery() *query {
 	return &query{replied: make(chan struct{}, 1), timer: timer}
 }
 
-// newQuery returns a query for these buckets. It reuses the memory of an earlier one.
+// newQuery returns a query for these buckets. It takes the query from a pool, to avoid allocations.
 func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	q := l.queries.Get().(*query)
 
@@ -139,7 +139,7 @@ func (q *query) key(i int) []byte {
 	return q.keys[start:q.items[i].keyEnd]
 }
 
-// called returns the items that Redis decides.
+// called iterates over the items that are part of the query's call to Redis.
 func (q *query) called() iter.Seq[*item] {
 	return func(yield func(*item) bool) {
 		for i := range q.items {
@@ -150,7 +150,7 @@ func (q *query) called() iter.Seq[*item] {
 	}
 }
 
-// calledItems returns the number of items that Redis decides.
+// calledItems returns the number of items that are part of the query's call to Redis.
 func (q *query) calledItems() (n int) {
 	for range q.called() {
 		n++
@@ -158,8 +158,9 @@ func (q *query) calledItems() (n int) {
 	return n
 }
 
-// AppendKey appends the common prefix of the Redis keys for one limit and key: PREFIX{LIMIT:CALLER. The caller must
-// close the brace. In a Redis Cluster, the braces put keys with different suffixes on the same server.
+// AppendKey appends the common prefix of the Redis keys for one limit and key: PREFIX{LIMIT:CALLER. The closing brace
+// is left for the caller to append. The braces are a Redis Cluster hash tag, which puts all keys of a bucket in the
+// same hash slot.
 func AppendKey(to []byte, prefix, limitID, key string) []byte {
 	to = append(to, prefix...)
 	to = append(to, '{')
@@ -177,7 +178,8 @@ func AppendKey(to []byte, prefix, limitID, key string) []byte {
 	}
 	to = append(to, ':')
 
-	// Short keys that look like a hash are hashed too, so that a client cannot use another client's bucket.
+	// Long keys are hashed. So are short keys that begin with hashPrefix, or a client could send the hash of another
+	// client's key and use that client's bucket.
 	if len(key) <= maxKeyLen && !strings.HasPrefix(key, hashPrefix) {
 		return append(to, key...)
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// maxQueue is the number of requests that can wait for a bucket on each node. It is bounded because all of them may
-// have to move up when one leaves.
+// maxQueue is the number of requests that can wait for a bucket on each node. It is bounded because, when one request
+// leaves, the start times of all others may have to be updated under the store's lock.
 const maxQueue = 1000
 
 // maxRefunded is the highest valid refund counter, in microseconds. It matches max_refunded in gcra.lua.
@@ -41,7 +41,7 @@ var (
 // and the others start after 100 and 200 ms.
 type ticket struct {
 	startsAt instant  // when the request can start, or 0 if it need not wait
-	position position // the position in the cluster's queue, or 0 if this node has decided locally
+	position position // the position in the cluster's queue, or 0 if the request was admitted locally
 	refunded debt     // the bucket's refund counter when the request took its tokens
 }
 
@@ -72,7 +72,9 @@ type waiter struct {
 	reserved []Reservation // the query's reservations
 }
 
-// Wait implements [Waiter].
+// Wait implements [Waiter]. The request already has its tokens, and sleeps on q.timer until they are refilled. Other
+// goroutines reset that timer: [store.moveUpLocked] when a request ahead of this one leaves, and [Limiter.EndWaits] at
+// shutdown.
 func (w *waiter) Wait(ctx context.Context) (err error) {
 	l := w.limiter
 	q := w.query
@@ -104,7 +106,8 @@ func (w *waiter) Wait(ctx context.Context) (err error) {
 
 // Leave implements [Waiter].
 func (w *waiter) Leave() {
-	// Refund before dequeuing, because the request's position must be current when later requests move up.
+	// Refund before dequeuing. The refund uses this request's ticket to find the requests behind it, and the ticket is
+	// kept up to date only while the request is in the queue.
 	for i := range w.reserved {
 		w.reserved[i].Refund()
 	}
@@ -156,8 +159,8 @@ func (s *store) enqueueLocked(q *query) {
 	}
 }
 
-// startOrSetTimer dequeues a request if it can start now. Otherwise it sets the request's timer to its start. It returns
-// [ErrStops] if the node shuts down before the request can start.
+// startOrSetTimer dequeues a request if it can start now. Otherwise it sets q.timer to fire at the request's start
+// time. It returns [ErrStops] if the node shuts down before the request can start.
 func (s *store) startOrSetTimer(q *query, now instant) (canStart bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -188,8 +191,8 @@ func (s *store) dequeueLocked(q *query) {
 	}
 }
 
-// moveUpLocked lets requests in this node's queue for a bucket start earlier, by the refunded amount. It moves the
-// requests for whose ticket isBehind returns true.
+// moveUpLocked moves requests forward in this node's queue for a bucket, after a request ahead of them was refunded.
+// Each request for whose ticket isBehind returns true starts earlier by amount, the time to refill the refunded tokens.
 func (s *store) moveUpLocked(key string, amount debt, now instant, isBehind func(ticket) bool) {
 	for _, entry := range s.queues[key] {
 		ticket := &entry.item.ticket
@@ -213,7 +216,8 @@ func (l *Limiter) listen() {
 			start := time.Now()
 			l.store.receiveRefund(message, l.now())
 
-			// Sleep nine times as long as the work took, so that client churn costs at most a tenth of a core.
+			// Sleep nine times as long as the work took. So however many queued clients disconnect, handling the
+			// messages takes at most a tenth of a core.
 			time.Sleep(9 * time.Since(start))
 		})
 	})
@@ -233,7 +237,7 @@ func (s *store) receiveRefund(message string, now instant) {
 	isComplete := numbers == 3 && len(fields) == 4
 	isPlausible := amount > 0 && amount <= refunded+1 && refunded <= maxRefunded
 	if !isComplete || !isPlausible {
-		return // the script has not published this message
+		return // the message is malformed, so it is not from the script
 	}
 
 	key := fields[3]

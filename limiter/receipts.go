@@ -8,21 +8,21 @@ import (
 // maxLostCalls is the number of unconfirmed rollbacks at which a bucket is backlogged, see [receipts.isBacklogged].
 const maxLostCalls = 1024
 
-// callID identifies a call for one quota of one node. It is about the time of the call, in microseconds on the node's
-// clock, so it keeps growing if the bucket is evicted and recreated.
+// callID identifies a call for one quota of one node. It is roughly the time of the call, in microseconds on the node's
+// clock. Unlike a counter, it therefore keeps growing if the bucket is evicted and recreated.
 type callID int64
 
 // receipts keep a quota exact when calls fail. They are a part of a [bucket], and only their methods change them.
 //
-// A node cannot know whether Redis has run a call that timed out. For a rate it guesses, see [redisState.assume],
-// because time soon refills the difference. In a quota, each wrong guess would stay on the customer's bill. So Redis
-// keeps a receipt with what each call has charged. The node treats a failed call as if it had not run, and its next
-// call makes that true by rolling it back:
+// A node cannot know whether Redis has run a call that timed out. For a rate, it assumes so, see [redisState.assume],
+// because time soon refills any error. A quota is not refilled, so each wrong assumption would stay on the customer's
+// bill. So Redis keeps a receipt with what each call has charged. The node treats a failed call as if it had not run,
+// and its next call makes that true by rolling it back:
 //
 //	call 1: take 4 tokens            Redis charges 4, but the reply is lost. The node admits 1 request locally.
 //	call 2: roll back 1, charge 1    Redis finds the receipt, and refunds 3. Without a receipt, it would charge 1.
 //
-// receipts.lua has the other half.
+// receipts.lua implements the Redis side.
 type receipts struct {
 	last   callID   // the most recent call
 	needed []callID // the calls that are running, or whose rollback is not confirmed, in ascending order
@@ -35,8 +35,8 @@ type receipts struct {
 // isBacklogged reports whether too many rollbacks are unconfirmed. Until Redis confirms them, calls must not charge or
 // refund anything, and the node decides locally.
 //
-// That bounds the lists without forgetting a call. The charge of a forgotten call would be sent again with every
-// further call. See TestQuotaStaysExactWhileRepliesAreLost.
+// This bounds the lists of call IDs without dropping any. A dropped call would never be rolled back, so its charge
+// would count again each time the node resends it. See TestQuotaStaysExactWhileRepliesAreLost.
 func (r *receipts) isBacklogged() bool { return r.unconfirmed >= maxLostCalls }
 
 // receiptArgs is the part of [scriptArgs] for receipts.lua.

@@ -1,8 +1,8 @@
 -- Receipts let a node roll back a call for a quota whose reply it has not received. receipts.go explains why.
 --
 -- Each node has a sorted set for each quota. A receipt is the member "ID AMOUNT", with the ID of its call as the score
--- and the amount in microseconds of debt. A call that was rolled back has the tombstone "ID" instead, because it may
--- still be on its way.
+-- and the amount in microseconds of debt. A call that was rolled back has the tombstone "ID" instead. That call may
+-- still be in transit, and the tombstone makes the script ignore it when it arrives.
 local receipt_seconds = 3600
 local tombstone_micros = 60000000 -- added to the score, so that a tombstone is kept for a minute after the rollback
 
@@ -20,13 +20,14 @@ local function is_rolled_back(bucket)
     return score
   end
 
-  -- Somebody may have stored something else in the key, so delete it. Any other error occurs again in the retry.
+  -- The error is probably WRONGTYPE, because another program has written the key, so delete the key. Any other error
+  -- occurs again in the next line, and aborts the script.
   redis.call("DEL", bucket.lease_key)
   return redis.call("ZSCORE", bucket.lease_key, id)
 end
 
--- Replaces the receipts of the calls that the node has given up with tombstones, and returns what these calls have
--- charged.
+-- Rolls back the failed calls that the node lists: replaces their receipts with tombstones, and returns the sum of
+-- their charges, which the caller refunds.
 local function roll_back(bucket)
   local charged = 0
 

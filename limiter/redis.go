@@ -50,7 +50,8 @@ type requestArgs struct {
 	MaxDelay debt   // how far Need may overdraw the bucket
 }
 
-// knownArgs is what the node knows, and Redis may not.
+// knownArgs is what the node knows about the bucket and Redis may not: unsynced usage, and the lower bounds from which
+// the script restores a bucket after a data loss.
 type knownArgs struct {
 	Offset   debt // the lowest debt that Redis can have, unless it has lost data
 	Refunded debt // the lowest refund counter that Redis can have, unless it has lost data
@@ -123,8 +124,9 @@ func (l *Limiter) drop(q *query) {
 
 // send sends a batch of queries to Redis in one write, and completes them with the replies.
 //
-// It waits longer than the requests do, for two reasons. A late reply still says what Redis has charged. And waiting
-// keeps the connection open; on a busy machine, opening new connections would make even more replies late.
+// It waits for the replies longer than the requests do, for two reasons. A late reply still says what Redis has
+// charged. And waiting keeps the connection open; on a busy machine, opening new connections would make even more
+// replies late.
 func (l *Limiter) send(batch []*query) {
 	batch = slices.DeleteFunc(batch, func(q *query) bool {
 		isAbandoned := q.state.Load() == decidedLocally
@@ -161,7 +163,8 @@ func (l *Limiter) send(batch []*query) {
 			values, err := call.Result()
 			l.CountCall(err)
 
-			// A truncated reply has values too, and a wrong time would reset all quotas.
+			// Take the time only from a successful call. A truncated reply can have values too, and a wrong time would
+			// move all quotas to another window, which resets them.
 			if err == nil {
 				l.learnTime(values, sent)
 			}
@@ -170,7 +173,8 @@ func (l *Limiter) send(batch []*query) {
 			answer.add(itemsPerCall, values, err)
 		}
 
-		// A request that has given up has already reported the call as late.
+		// Report the result to the circuit breaker, unless the request has timed out and has already reported the call
+		// as late.
 		wasNeeded := l.store.complete(q, answer, l.view())
 		if wasNeeded {
 			l.health.Report(answer.err)
@@ -178,7 +182,8 @@ func (l *Limiter) send(batch []*query) {
 	}
 }
 
-// learnTime adopts the Redis clock, which is the first value of a reply, and records that Redis has replied.
+// learnTime sets this node's estimate of the Redis clock from the first value of a reply, see [nodeClock.wallTime]. It
+// also tells the circuit breaker that Redis has replied.
 func (l *Limiter) learnTime(values []int64, sent instant) {
 	if len(values) > 0 {
 		l.epoch.Store(values[0]*int64(time.Microsecond) - int64(sent))
@@ -223,7 +228,8 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 	for i := range items {
 		if it := &items[i]; it.decidedBy == byRedis {
 			if it.limit.Kind == TokenBucket {
-				// The bucket refills while the call is on its way, which may take until the timeout.
+				// Known.Offset must be a lower bound for the debt when the script runs. The bucket refills while the
+				// call is in transit, so subtract the longest time that this may take.
 				it.args.Known.Offset -= debt(l.redis.Timeout)
 			}
 			q.args = append(q.args, &it.args)

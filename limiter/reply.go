@@ -24,7 +24,7 @@ type itemReply struct {
 	taken tokens
 
 	at       unixMicros // when Redis executed the call
-	offset   debt       // what is missing in the bucket after the call
+	offset   debt       // the bucket's debt after the call
 	refunded debt       // the bucket's refund counter
 	nodes    int        // how many nodes have recently renewed a lease
 	err      error
@@ -72,7 +72,8 @@ func (s *store) complete(q *query, r reply, v view) (wasNeeded bool) {
 			s.decideWithoutReplyLocked(q, v)
 		}
 
-		// The reply has not decided a request, but Redis may have taken tokens all the same.
+		// The reply was late, has failed, or belongs to a background query, so it has decided no request. Redis may
+		// still have taken tokens: account for the ones that a locally admitted request has used, and lease the rest.
 		for it := range q.called() {
 			it.reconcile(q, v.now)
 			s.leaseSurplusLocked(it)
@@ -96,7 +97,7 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		answers = answers[1:]
 
 		b := it.bucket
-		unsynced := it.args.Known.Unsynced // what the call has carried
+		unsynced := it.args.Known.Unsynced // the usage or refund that the call has reported to Redis
 
 		it.taken = answer.taken
 		it.isUncertain = answer.err != nil && !redisclient.WasNotExecuted(answer.err)
@@ -133,8 +134,9 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		}
 
 		if q.state.Load() == decidedLocally {
-			// The request has stopped waiting, so Redis may be overloaded. The highest estimate may count calls twice,
-			// which makes the deny cache send Redis fewer new ones.
+			// The request has timed out, so Redis may be overloaded. Assume that all calls in progress get their
+			// tokens. That may count some calls twice, but it makes the deny cache reject sooner, so Redis gets fewer
+			// new calls.
 			b.redis.expectAllPending(it.interval)
 		}
 	}
@@ -200,7 +202,7 @@ func (s *store) decideByReplyLocked(q *query, sent instant) {
 }
 
 // leaseSurplusLocked handles the tokens that Redis has taken but the request has not used. It adds them to the lease,
-// as far as Redis counts them as leased. The next call refunds the rest.
+// up to the lease size that Redis has recorded. The next call refunds the rest.
 func (s *store) leaseSurplusLocked(it *item) {
 	b := it.bucket
 

@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// Reservation is what an admitted request has taken from one bucket.
+// Reservation holds the tokens that an admitted request has taken from one bucket.
 //
-// The request settles it with [Reservation.Commit], [Reservation.CommitCost] or [Reservation.Refund]. Only the first of
-// these calls counts, so nothing is charged or refunded twice. A Reservation belongs to one goroutine.
+// The request settles it, which makes the charge final, with [Reservation.Commit], [Reservation.CommitCost] or
+// [Reservation.Refund]. Only the first of these calls counts, so nothing is charged or refunded twice. A Reservation
+// belongs to one goroutine.
 type Reservation struct {
 	// Limit and Key identify the bucket, as in [Bucket].
 	Limit *Limit
@@ -29,11 +30,12 @@ type Reservation struct {
 	queued  *item // holds the position in the queue, or is nil if the request did not have to wait
 }
 
-// charge is the state of a bucket when a request took its tokens. It bounds a later refund.
+// charge records the state of a bucket when a request took its tokens. [Reservation.refundable] uses it to work out how
+// many of these tokens have been refilled since.
 type charge struct {
 	at          instant
 	refundsSeen debt // see [localState]
-	nodes       int  // how often the request was charged: once, or once for each node while Redis is down
+	nodes       int  // the multiplier of the charge: 1, or the cluster size for a local decision
 }
 
 // appendReservations appends a reservation for each bucket from which an admitted query has taken tokens.
@@ -142,11 +144,12 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
 	amount := r.refundable(r.cost.toDebt(interval), v.now)
 
-	// Put the tokens into the lease if possible, so that the next requests can use them without a call. Otherwise a
-	// client that is always rejected would cause a call each time.
+	// Put the tokens into the lease if possible, so that the next requests can use them without a call. Otherwise, a
+	// client that another limit keeps rejecting would cause a call for each refund.
 	b.expireLease(v)
 	if !v.Local && r.Limit.canLease() && v.now < b.lease.expiresAt {
-		// A lease holds whole tokens. 99 % of a token counts as one, because a little of it is always refilled.
+		// A lease holds only whole tokens. Some time has always passed since the charge, so the refund is slightly less
+		// than the cost. Count 99 % of a token as a whole one, or the refund of one token would round down to none.
 		whole := tokens((amount + interval/100) / interval)
 		excess := b.lease.add(whole, b.limit.interval())
 		b.local.countRefund((whole - excess).toDebt(interval))
@@ -168,7 +171,7 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 		}
 
 	case v.Local:
-		// Without Redis, only the requests on this node can move up.
+		// During a Redis outage, no message reaches the other nodes, so only the requests on this node move up.
 		isBehind := func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt }
 		s.moveUpLocked(b.key(), amount.times(b.nodes(v)), v.now, isBehind)
 
@@ -178,8 +181,8 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 		}
 
 	default:
-		// Redis tells all nodes to move up the requests behind this one. If this one was admitted locally, it has no
-		// position, and Redis cannot know which requests are behind it. It then counts as the last, so none moves up.
+		// Redis tells all nodes to move up the requests behind this one. A request that was admitted locally has no
+		// position in the cluster's queue. It is then sent with the highest position, so that no request moves up.
 		call = syncQuery(v, b)
 		call.items[0].args.Known.Position = cmp.Or(r.queued.ticket.position, math.MaxInt64)
 	}
@@ -187,18 +190,19 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	return call
 }
 
-// refundable returns how much of a cost has not been refilled yet.
+// refundable returns how much of the request's cost can be refunded: the part that time has not refilled yet.
 //
-// A bucket that has been full since the charge would look the same without the charge. Refunding such tokens would let
-// clients save them for later, and exceed the burst. So the refund is at most the smallest number of tokens that can
-// have been missing at any time since the charge.
+// If the bucket has been full at some point since the charge, time has already put the tokens back. Refunding them as
+// well would let a client exceed the burst. So the refund is limited to the tokens that have certainly been missing
+// ever since the charge. There are two lower bounds for that amount, and the higher one applies.
 //
 // For example, a bucket gets one token per second, and 5 are missing after a charge of 4. Two seconds later, at least 3
 // are still missing, so 3 are refunded. If other requests were refunded 2 tokens in the meantime, that bound drops to
 // 1. But at most 2 of the request's own 4 tokens can have been refilled in two seconds, so 2 are refunded.
 //
-// The tokens of a queued request begin to refill only when it can start. So if its client turns out to be gone at that
-// moment, the next request gets them. See TestQueueKeepsRateWhenClientsTimeOut.
+// The tokens of a queued request begin to refill only when it can start. So a request that is canceled just when it
+// could start is still refunded in full, and the next one in the queue gets its tokens. See
+// TestQueueKeepsRateWhenClientsTimeOut.
 func (r *Reservation) refundable(cost debt, now instant) debt {
 	if r.Limit.Kind != TokenBucket {
 		return cost

@@ -26,7 +26,7 @@ type watcher struct {
 	warnedEviction  bool    // the warning about the eviction policy has been logged
 }
 
-// RedisDown reports the outage.
+// RedisDown logs and counts the start of an outage, and reports the change to [ModeLocal].
 func (w *watcher) RedisDown(cause error) {
 	w.reconciling.Store(true)
 	w.metrics.toLocal.Inc()
@@ -35,7 +35,8 @@ func (w *watcher) RedisDown(cause error) {
 	w.reportMode()
 }
 
-// Prepare opens the connections, and verifies that Redis can run the script. It uses a bucket of its own for that.
+// Prepare opens the connections, and verifies that Redis can run the script. It runs the script on a probe bucket, so
+// that no caller is charged.
 func (w *watcher) Prepare(ctx context.Context) error {
 	w.redis.Load(ctx, w.script, redisclient.MaxConns/2)
 
@@ -69,7 +70,7 @@ func (w *watcher) Prepare(ctx context.Context) error {
 
 // warnAboutEviction logs a warning, once, if Redis is configured to evict keys when its memory is full.
 func (w *watcher) warnAboutEviction(ctx context.Context) {
-	// Unlike CONFIG GET, INFO needs no permission that would also expose the password.
+	// Read the policy with INFO. CONFIG GET would need an ACL permission that also exposes the Redis password.
 	memory := w.redis.InfoMap(ctx, "memory")
 	policy := memory.Item("Memory", "maxmemory_policy")
 	mayEvict := policy != "" && policy != "noeviction" && memory.Item("Memory", "maxmemory") != "0"
@@ -81,8 +82,9 @@ func (w *watcher) warnAboutEviction(ctx context.Context) {
 	}
 }
 
-// Sync sends the dirty buckets to Redis. If Redis has lost data, every bucket that differs from a new one becomes
-// dirty. Sending it restores it, because each call contains what the node knows.
+// Sync sends the dirty buckets to Redis. If Redis has lost data, it first marks every bucket with a debt, a lease or
+// refunds as dirty. Each call contains the debt and the refund counter that this node knows, so the sync restores these
+// buckets in Redis.
 func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 	v := w.view()
 	switch {
@@ -154,7 +156,8 @@ func (s *store) refundQuery(b *bucket, n tokens, v view) *query {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// The unsynced usage must survive if this call fails, so set it aside for the next call.
+	// Keep the unsynced usage out of this call, and leave it for the next one. This call is not repeated if it fails,
+	// so the usage would be lost.
 	unsynced := b.local.takeUnsynced()
 	q := syncQuery(v, b)
 	b.local.deferCharge(unsynced)

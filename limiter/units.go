@@ -27,8 +27,8 @@ type (
 	// unixMicros is a point on the Redis clock, in microseconds since 1970.
 	unixMicros int64
 
-	// position orders the queued requests of all nodes. It is the number that Redis stores for the bucket after a
-	// request, in microseconds, and only grows.
+	// position orders the queued requests of all nodes. It is the bucket's TAT after the request's charge, without
+	// subtracting refunds, in Unix microseconds. So a later request always has a higher position.
 	position int64
 )
 
@@ -37,7 +37,7 @@ const (
 	maxTime = math.MaxInt64 / 8
 	// microsecond is the unit in which Redis returns debts.
 	microsecond = debt(time.Microsecond)
-	// rounding is how far a debt that Redis has returned can be off.
+	// rounding is the largest rounding error of a debt that Redis returns.
 	rounding = microsecond
 )
 

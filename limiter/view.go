@@ -10,11 +10,11 @@ import (
 
 // ClusterView is what a limit needs to know about the cluster.
 type ClusterView struct {
-	// Members is the number of nodes by which limits are divided without Redis. It is at least 1.
+	// Members is the cluster size. During a Redis outage, each node enforces 1/Members of a limit. It is at least 1.
 	Members int
 	// WithoutRedis is the number of other nodes that have lost Redis and enforce their share.
 	WithoutRedis int
-	// Local is true if this node must not call Redis.
+	// Local is true if this node must decide on its own, because Redis is unavailable or not configured.
 	Local bool
 }
 
@@ -53,14 +53,15 @@ func (l *Limiter) viewAt(now instant) view {
 	return v
 }
 
-// shares returns how many shares of a limit this node may draw on. A limit has one equal share for each member, and
-// each node without Redis keeps its own.
+// shares returns how many of a limit's shares this node may draw on. A limit has one equal share for each member. A
+// node that has lost Redis uses its own share, and the nodes with Redis pool the remaining ones.
 func (v view) shares(limit *Limit) int {
 	switch {
 	case v.Local:
 		return 1
 	case limit.Kind == Quota:
-		// Nodes without Redis would not use up their share of a quota, so setting it aside would waste it.
+		// A node that has lost Redis admits only a small part of its share of a quota, see [bucket.quotaWithoutRedis].
+		// Setting the whole share aside for it would waste the rest.
 		return v.Members
 	default:
 		return v.Members - v.WithoutRedis
@@ -74,9 +75,9 @@ const (
 	sizeRefresh = 100 * time.Millisecond
 )
 
-// clusterSize tracks the number by which limits are divided without Redis. That is the largest size of the last minute,
-// because a node that loses Redis often loses its peers too. While this node has no Redis, the number shrinks only by
-// the nodes that leave gracefully.
+// clusterSize tracks the number of nodes among which limits are divided during a Redis outage. That is the largest size
+// of the last minute, because a node that loses Redis often loses its peers too, and would then take their shares
+// although they still serve requests. During an outage, the number shrinks only by the nodes that leave gracefully.
 type clusterSize struct {
 	// Each of these functions can be nil, which means that this is the only node.
 	members             func() int // returns the number of live nodes, including this one
@@ -111,7 +112,7 @@ func newClusterSize(o Options) *clusterSize {
 	return c
 }
 
-// get returns the divisor. If isOutage is true, nodes that have disappeared count however long ago that was.
+// get returns the cluster size. If isOutage is true, nodes that have disappeared keep counting beyond sizeMemory.
 func (c *clusterSize) get(now instant, isOutage bool) int {
 	isDue := now >= instant(c.due.Load())
 	if isDue && c.mu.TryLock() {
@@ -121,7 +122,8 @@ func (c *clusterSize) get(now instant, isOutage bool) int {
 
 	size := int(c.current.Load())
 	if c.members != nil {
-		// Growth counts at once. Otherwise a new node would take a whole quota as its share.
+		// Use a larger size at once, without waiting for the next refresh. Otherwise a node that has just joined would
+		// still count only itself, and take a whole quota as its share.
 		size = max(size, min(c.members(), redisclient.MaxMembers))
 	}
 	return size

@@ -4,7 +4,7 @@
 // An ordinary rate limit cannot do this. It charges a request at the start, but only the response tells whether a
 // password was wrong. Charging at the start and refunding afterwards rejects users with the right password as soon as
 // they send requests in parallel. Charging only afterwards lets an attacker send a thousand attempts before the first
-// one counts. So this package charges afterwards, and bounds the number of attempts that are not judged yet.
+// one counts. So this package charges afterwards, and bounds the number of attempts whose outcome is not known yet.
 //
 // # Counting
 //
@@ -30,7 +30,8 @@
 //     at most as many credentials as it can have permits. It knows them for as long as the bucket takes to refill, and
 //     never evicts credentials that have an attempt in progress.
 //  5. Abandonment: an attempt whose client leaves is a failure. With known credentials, it counts only when other
-//     credentials evict them. So leaving a page costs a user nothing, while an attacker pays for moving on.
+//     credentials evict them. So a user who leaves a page is not charged, but an attacker who goes on to other
+//     passwords is.
 //
 // By rule 2, fewer attempts than twice the limit are checked, however many arrive at once. If a cluster has more nodes
 // than the limit allows failures, the bound is the limit plus one for each node. Failures beyond the limit add to the
@@ -38,19 +39,20 @@
 //
 // # Trade-offs
 //
-// Permits belong to a node, so they cost no call. The price is the factor of two, and that a caller who stays with one
-// node has only that node's permits.
+// Permits belong to a node, so they cost no call. The price is that up to twice as many attempts as the limit can be
+// checked, and that a caller who stays with one node has only that node's permits.
 //
 // A success does not prove that anybody has checked the credentials, because a public page accepts any. An attacker can
-// use such a page to make wrong passwords known. By rule 4, that gains the limit once more (or one attempt for each
-// node). The total is then twice the limit on a single node, and less than three times in a cluster. An attacker who
-// abandons these attempts and lets them expire gains that much again each time the bucket refills.
+// send wrong passwords to such a page, so that they become known credentials, and then try them without a permit. Rule
+// 4 bounds these extra attempts to the limit (or to one for each node). The total is then twice the limit on a single
+// node, and less than three times in a cluster. An attacker who abandons these attempts and lets them expire gains that
+// much again each time the bucket refills.
 //
-// # Without Redis
+// # During a Redis outage
 //
 // Each node allows its share of the failures, at least one, beginning with the debt that it has last read. When Redis
 // is back, the node reports how many failures it has seen meanwhile. A call that has timed out is not repeated, so its
-// failures can be lost. Apart from these reports, Redis is always right, and nodes never write back what they have
-// read. So a refund without Redis acts only on its node and only until Redis is back, and a Redis that loses its data
-// lifts all lockouts.
+// failures can be lost. Apart from these reports, Redis is the source of truth, and nodes never write back what they
+// have read. So a refund that Redis has not received acts only on its node and only until Redis is back, and a Redis
+// that loses its data lifts all lockouts.
 package lockout

@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// minKnownTime is the minimum time for which credentials stay known. It is longer than a long poll.
+	// minKnownTime is the minimum time for which credentials need no permit after a success. It is longer than a long
+	// poll, so that they are still known when the client sends its next request.
 	minKnownTime = 5 * time.Minute
-	// maxKnown bounds the memory for the known credentials of one caller.
+	// maxKnown is how many successful credentials a node remembers for one caller, at most. It bounds the memory.
 	maxKnown = 32
 )
 
@@ -29,8 +30,8 @@ func (l *Lockout) Fingerprint(credentials []byte) Fingerprint {
 	return Fingerprint(mac.Sum(nil))
 }
 
-// group stands for all attempts of a caller that have the same credentials. A group is either known, because its
-// credentials have succeeded, or it holds a permit.
+// group stands for all attempts of a caller that have the same credentials. A group whose credentials have recently
+// succeeded is called known, and needs no permit. Every other group holds one permit.
 type group struct {
 	credentials Fingerprint
 	attempts    int // the attempts in progress
@@ -66,8 +67,9 @@ func (c *caller) find(credentials Fingerprint) *group {
 	return nil
 }
 
-// hasFreePermit reports whether a new group can start. The node has its share of the failures that are left as permits,
-// but at least one, and each group that is not known holds one of them.
+// hasFreePermit reports whether a new group can start. The number of permits is the number of failures that the caller
+// has left, divided by the number of nodes, and at least one. Each group holds a permit, unless its credentials have
+// recently succeeded.
 func (c *caller) hasFreePermit(cluster limiter.ClusterView, now time.Time) bool {
 	failuresLeft := c.bucket.remaining(c.debt(now))
 	free := max(failuresLeft/cluster.Members, 1)
@@ -80,11 +82,11 @@ func (c *caller) hasFreePermit(cluster limiter.ClusterView, now time.Time) bool 
 	return free > 0
 }
 
-// remember makes a group known, or extends the time for which it is. If there is no room, it evicts the known group
-// that expires first, and returns it.
+// remember records that a group's credentials have succeeded, so that they are known and need no permit for a while. If
+// the caller already has the maximum number of known groups, it evicts the one that expires first, and returns it.
 //
-// It never evicts a group that is in progress, because then nothing would bound the attempts that are not judged yet.
-// If no group can be evicted, g stays unknown.
+// It never evicts a group with attempts in progress. These attempts hold no permit, so only the maximum number of known
+// groups bounds them. If no group can be evicted, g does not become known.
 func (c *caller) remember(g *group, cluster limiter.ClusterView, now time.Time) (evicted *group) {
 	b := c.bucket
 	room := min(max(b.Limit.Capacity/cluster.Members, 1), maxKnown)
@@ -109,7 +111,9 @@ func (c *caller) remember(g *group, cluster limiter.ClusterView, now time.Time) 
 		evicted.knownUntil = time.Time{}
 	}
 
-	// If abandoned attempts expired faster than failures, they would be the cheaper way to guess passwords.
+	// Keep the group for at least as long as the bucket takes to refill. An abandoned attempt is never charged if its
+	// group expires, so with a shorter time, an attacker could try more passwords by abandoning attempts than by
+	// failing them.
 	g.knownUntil = now.Add(max(b.fullDebt(), minKnownTime))
 	return evicted
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// unlimitedBurst is a burst in milliseconds that no debt reaches: 30 years.
+// unlimitedBurst is a burst for [millisecondLimit] that is so large, about 30 years, that no debt reaches it.
 const unlimitedBurst = 1e12
 
 // counter keeps debts in Redis with redis_rate.
@@ -38,7 +38,8 @@ func newCounter(o Options) (*counter, *redisclient.Batcher[*call]) {
 // add counts failures, starts a lockout if they fill the bucket, and returns the debt. If failures is 0, it only reads
 // the debt.
 func (c *counter) add(name string, b Bucket, failures int) (time.Duration, error) {
-	// The burst allows the highest debt, so that failures beyond the limit count too.
+	// redis_rate takes no tokens beyond the burst. So pass a burst that covers maxDebt instead of the limit's capacity,
+	// and failures beyond the limit add to the debt too.
 	limit := redis_rate.Limit{
 		Rate:   b.Limit.Rate,
 		Period: b.Limit.Period,
@@ -63,11 +64,13 @@ func (c *counter) lower(name string, amount time.Duration) error {
 		return err
 	}
 
-	// The script of redis_rate stores only debts above 0, so the key still has the old debt.
+	// The debt has dropped to 0 or below. The script of redis_rate does not store such a result, so the key still has
+	// the old debt and must be deleted.
 	return c.rate.Reset(context.Background(), name)
 }
 
-// millisecondLimit returns a limit whose tokens are milliseconds of debt.
+// millisecondLimit returns a limit in which one token is one millisecond of debt. With it, [counter.take] can change a
+// debt by any duration instead of by whole failures.
 func millisecondLimit(burst int) redis_rate.Limit {
 	return redis_rate.Limit{Rate: 1000, Period: time.Second, Burst: burst}
 }
@@ -76,7 +79,8 @@ func millisecondLimit(burst int) redis_rate.Limit {
 func (c *counter) take(name string, limit redis_rate.Limit, n int) (time.Duration, error) {
 	result, err := c.rate.AllowAtMost(context.Background(), name, limit, n)
 
-	// The result is reported here rather than in [client.send], which also sees an unknown script as an error.
+	// Report the result to the metrics and the circuit breaker here, and not in [client.send]. send also sees the
+	// NOSCRIPT error of an EVALSHA, which is not a failure, because redis_rate then retries with EVAL.
 	c.metrics.CountCall(err)
 	c.health.Report(err)
 	if err != nil {
@@ -88,9 +92,9 @@ func (c *counter) take(name string, limit redis_rate.Limit, n int) (time.Duratio
 	return max(result.ResetAfter-time.Microsecond, 0), nil
 }
 
-// client is the Redis that redis_rate sees. It puts key_prefix in front of the keys, never repeats a call,
-// and sends concurrent calls as one pipeline. With a connection for each call, a few logins would use up
-// the pool of a distant Redis.
+// client is the Redis client that is passed to redis_rate. It puts key_prefix in front of the keys, never retries a
+// call, and sends concurrent calls as one pipeline. If each call had its own connection, a few logins would exhaust the
+// connection pool when Redis has a high latency.
 type client struct {
 	redis.Scripter // for the methods that redis_rate requires, but never calls
 
@@ -112,7 +116,7 @@ func (*call) NoRetry() bool { return true }
 // HasReply reports whether Redis has returned a value.
 func (c *call) HasReply() bool { return c.Val() != nil }
 
-// EvalSha runs a script. If Redis does not know it, redis_rate calls Eval.
+// EvalSha runs a script by its digest. If Redis replies with NOSCRIPT, redis_rate calls Eval.
 func (c *client) EvalSha(ctx context.Context, digest string, keys []string, args ...any) *redis.Cmd {
 	return c.script(ctx, []any{"evalsha", digest}, keys[0], args)
 }
@@ -158,8 +162,8 @@ func (c *client) send(command *redis.Cmd) *redis.Cmd {
 
 // sendBatch sends calls as one pipeline, and wakes up their senders.
 func (c *client) sendBatch(calls []*call) {
-	// This timeout is longer than a check's, because a new connection needs several round trips, and a failed login
-	// must count even if its call is late.
+	// Use SetupTimeout, which is longer than a request waits for its call. A new connection needs several round trips,
+	// and a failed login must be counted even if its request has stopped waiting.
 	ctx, cancel := context.WithTimeout(context.Background(), c.redis.SetupTimeout)
 	defer cancel()
 

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// refreshInterval is how long a node trusts what it has read about a lockout.
+	// refreshInterval is how long a node rejects a locked-out caller from memory before it reads the debt from Redis
+	// again.
 	refreshInterval = time.Second
 	// maxRefreshes is how many callers a node refreshes at a time in the background.
 	maxRefreshes = 100
@@ -47,7 +48,7 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 	version := c.version
 	c.readAt = l.now()
 
-	// Send no more of the unsent failures than the debt still contains. The others have expired.
+	// Time has paid off some of the unsent failures. Send only as many as the local debt still contains.
 	failuresInDebt := int((c.debt(c.readAt) + b.interval() - 1) / b.interval()) // rounded up
 	failures += min(l.unsent[c], failuresInDebt)
 	delete(l.unsent, c)
@@ -58,7 +59,8 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 
 	now := l.now()
 	if err != nil {
-		// A stalled Redis runs the call later. Sending its failures again would count them again with each retry.
+		// Keep the failures for the next sync, unless the call has timed out after it was sent. A stalled Redis may
+		// still run that call, and would then count the failures once more for each retry.
 		mayStillRun := redisclient.IsTimeout(err) && !redisclient.WasNotExecuted(err)
 		if !mayStillRun {
 			l.addUnsentLocked(c, failures)
@@ -95,7 +97,8 @@ func (l *Lockout) countFailure(c *caller) {
 	members := l.view().Members
 	now := l.now()
 
-	// Without Redis, assume that each of the other nodes counts a failure too. This estimate is never sent to Redis.
+	// Redis has not replied, so the other nodes' failures are unknown. Assume that each of them counts a failure too.
+	// This estimate is never sent to Redis.
 	debt := c.debt(now)
 	if debt < b.maxDebt() {
 		debt += time.Duration(members) * b.interval()
@@ -113,8 +116,9 @@ func (l *Lockout) countFailure(c *caller) {
 // run reports all unsent failures and refreshes some lockouts, once per refreshInterval, until ctx is canceled.
 func (l *Lockout) run(ctx context.Context) {
 	for deadline.Sleep(ctx, refreshInterval) {
-		// Unsent failures must not wait for the caller's next request. Until then, other nodes would not know of the
-		// failures during an outage, and the next outage would bring back a lockout that an operator has lifted.
+		// Send the unsent failures now, instead of with the caller's next request. Otherwise other nodes would not
+		// learn of the failures from an outage. And this node would keep its outdated local debt, so in the next outage
+		// it would enforce a lockout that an operator has lifted.
 		hasMore := true
 		for hasMore {
 			hasMore = l.refresh(maps.Keys(l.unsent))
@@ -124,8 +128,9 @@ func (l *Lockout) run(ctx context.Context) {
 	}
 }
 
-// refresh syncs up to maxRefreshes of the callers with Redis, concurrently. It iterates over callers under the lock. It
-// returns true if Redis has replied for a full batch, which means that more callers may be waiting.
+// refresh syncs up to maxRefreshes of the callers with Redis, concurrently. It holds the lock while it iterates, so
+// callers can be an iterator over a map that the lock guards. It returns true if Redis has replied for a full batch,
+// which means that more callers may be waiting.
 func (l *Lockout) refresh(callers iter.Seq[*caller]) bool {
 	var calls sync.WaitGroup
 	var replies atomic.Int64

@@ -13,8 +13,8 @@
 //  4. One goroutine sends all releases and renewals. So a renewal never overtakes the release of its permit.
 //  5. A renewal contains all permits and queued requests of the node. It is also sent when a call or a probe finds that
 //     Redis has lost data, and before the node returns to Redis after an outage.
-//  6. Without Redis, each of N nodes has 1/N of the permits, but at least one, and a queue of its own. Nodes with Redis
-//     leave that share to each node that has lost Redis.
+//  6. During a Redis outage, each of N nodes has 1/N of the permits, but at least one, and a queue of its own. Nodes
+//     with Redis leave that share to each node that has lost Redis.
 //
 // # Trade-offs
 //

@@ -12,10 +12,11 @@ import (
 )
 
 const (
-	// retryPause is the time before a rejected request asks once more. A client that sends one request after the other
-	// can be faster than the release of its last permit.
+	// retryPause is how long a rejected request waits before it asks Redis a second time. Releases are sent in the
+	// background, so a client's next request can reach Redis before the release of its previous one. The retry keeps
+	// such a client from being rejected by its own finished request.
 	retryPause = 2 * time.Millisecond
-	// denyCacheTime is how long a node repeats a rejection without a call.
+	// denyCacheTime is how long after a rejection by Redis a node rejects further requests without a call.
 	denyCacheTime = 15 * time.Millisecond
 	// holdTimeSmoothing damps the moving average of hold times: each request moves it by an eighth of the difference.
 	holdTimeSmoothing = 8
@@ -45,7 +46,7 @@ type Permit struct {
 
 	state   state
 	since   time.Time // when the permit was granted or released
-	inRedis bool      // Redis may know the name
+	inRedis bool      // a call has named the permit, so its release must be sent to Redis
 }
 
 // Acquire takes a permit for a request. If the request is admitted, the caller must wait for [limiter.Decision.Waiter]
@@ -104,7 +105,8 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 }
 
 // try makes one attempt to get a permit. If isLast is true and Redis rejects the request, the node caches the
-// rejection. try also returns the permit's state, because that can change as soon as the lock is released.
+// rejection. try also returns the permit's state, which is released after a rejection. The caller must not read p.state
+// itself, because that needs the lock.
 func (s *Set) try(ctx context.Context, b limiter.Bucket, maxWait time.Duration, isLast bool) (*Permit, state) {
 	key := s.keyOf(b)
 	v := s.limiter.Cluster()
@@ -177,7 +179,7 @@ func (s *Set) askRedis(ctx context.Context, c *call) {
 func (s *Set) decideLocallyLocked(p *Permit, queueRoom int, v limiter.ClusterView) {
 	sem := p.semaphore
 	if v.Local {
-		s.grantLocallyLocked(sem, v) // the share may have grown
+		s.grantLocallyLocked(sem, v) // serve the queue first, because this node's share may have grown
 	}
 
 	v.Local = true // count only this node's share, even if just this one call has failed

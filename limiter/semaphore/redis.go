@@ -24,8 +24,8 @@ const (
 	// permitRenewal is how often a node renews its permits.
 	permitRenewal = 5 * time.Second
 
-	// queueTTL and queueRenewal replace these times for a limit with a queue. Otherwise the queue would stall for
-	// permitTTL after a node is killed.
+	// queueTTL and queueRenewal replace these times for a limit with a queue. They are shorter, because the permits of
+	// a killed node block the queue until they expire.
 	queueTTL     = 3 * time.Second
 	queueRenewal = time.Second
 
@@ -33,8 +33,8 @@ const (
 	// that the sync releases.
 	syncBackoff = 20 * time.Millisecond
 	// failuresToGrant is the number of consecutive failed syncs after which a node grants permits to its queue from its
-	// own share. The circuit breaker is not enough, because it can stay closed while one master of a Redis Cluster is
-	// down.
+	// own share. Waiting for the circuit breaker to open is not enough: while one master of a Redis Cluster is down,
+	// calls to the others succeed and can keep it closed.
 	failuresToGrant = redisclient.FailuresToOpen
 )
 
@@ -66,7 +66,7 @@ type remote struct {
 	ctx       context.Context
 	stop      context.CancelFunc
 	running   sync.WaitGroup
-	listening sync.Once     // starts the subscription with the first request that can be queued
+	listening sync.Once     // subscribes to grants when the first request that can be queued arrives
 	wake      chan struct{} // holds a value while a sync is due
 	syncing   chan struct{} // holds a value during a sync, so that only one runs at a time
 }
@@ -109,7 +109,7 @@ func (sem *semaphore) newCall(v limiter.ClusterView) *call {
 	return c
 }
 
-// exchange sends calls in one write, and sets their results.
+// exchange runs the script for each call, in one pipeline, and stores the results in the calls.
 func (s *Set) exchange(ctx context.Context, calls []*call) {
 	const (
 		numKeys     = 3
@@ -179,7 +179,11 @@ func (s *Set) sendAcquires(calls []*call) {
 	}
 }
 
-// applyAcquire decides a request by the reply from Redis. It returns false if the request was already decided.
+// applyAcquire handles the result of a call that acquires one permit. If the request is still waiting for the reply, it
+// is granted, queued or rejected as Redis says.
+//
+// wasWaiting is false if the request was decided before the call returned, because it timed out or because a published
+// grant arrived first. The caller then does not report the result to the circuit breaker.
 func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,7 +257,8 @@ func (s *Set) listen() {
 
 // receiveGrant starts the request whose permit Redis has granted, if it waits on this node.
 func (s *Set) receiveGrant(name string) {
-	// An empty message begins each subscription. Grants may have been missed, so ask Redis about all queues.
+	// Listen passes an empty message each time it subscribes, also after a reconnect. Grants that were published before
+	// then are lost, so renew all semaphores with a queue: the replies say which requests have got a permit.
 	if name == "" {
 		s.renewWhere(func(sem *semaphore) bool { return len(sem.queue) > 0 })
 		return
@@ -279,7 +284,8 @@ func (s *Set) sendReleaseLocked(p *Permit) {
 	s.syncSoonLocked(p.semaphore)
 }
 
-// renewLocked makes the next sync send all requests of a semaphore.
+// renewLocked schedules a renewal: the next sync sends all of this node's holders and queued requests for the
+// semaphore. That extends their expiry, and restores them if Redis does not know them.
 func (s *Set) renewLocked(sem *semaphore) {
 	sem.renew = true
 	s.syncSoonLocked(sem)
@@ -399,7 +405,7 @@ func (s *Set) takeChanges(semaphores []*semaphore, mayGrant bool) (calls []*call
 			sem.renew = false
 		}
 		if len(c.acquired) > 0 {
-			c.queueRoom = math.MaxInt32 // these requests were already admitted to the queue
+			c.queueRoom = math.MaxInt32 // these requests are already queued here, so Redis must not reject them
 		}
 		for _, p := range slices.Concat(c.renewed, c.acquired) {
 			p.inRedis = true
@@ -414,8 +420,9 @@ func (s *Set) takeChanges(semaphores []*semaphore, mayGrant bool) (calls []*call
 	return calls
 }
 
-// applySync starts the queued requests to which a sync has granted a permit. If the sync has failed, it schedules its
-// changes again.
+// applySync starts the queued requests to which a sync has granted a permit. If the sync has failed, it schedules the
+// releases and the renewal again. After failuresToGrant failures in a row, it also grants permits from this node's
+// share.
 func (s *Set) applySync(c *call) {
 	sem := c.semaphore
 	v := s.limiter.Cluster()
@@ -454,11 +461,11 @@ func (s *Set) applySync(c *call) {
 // watcher restores the permits in Redis after a fault. It implements [redisclient.Watcher].
 type watcher struct{ *Set }
 
-// RedisDown lets this node decide which queued requests start next.
+// RedisDown grants the free permits in this node's share to its queued requests, because Redis no longer grants any.
 func (w watcher) RedisDown(error) { w.renewAll() }
 
-// Prepare restores this node's permits before it returns to Redis. Even after a short outage, Redis would otherwise
-// give them to other requests.
+// Prepare writes this node's permits to Redis before the node resumes using Redis after an outage. Even a short outage
+// can leave Redis without some of them, and it would then grant them to other requests.
 func (w watcher) Prepare(ctx context.Context) error {
 	w.redis.Load(ctx, w.script, 1)
 

@@ -1,5 +1,5 @@
 -- A distributed counting semaphore with a FIFO queue. One call releases, renews and acquires permits of one node, in
--- this order. A call can be repeated, because each permit has a name: NODE:NUMBER.
+-- this order. Calls are idempotent, because each permit has a unique name: NODE:NUMBER.
 --
 -- The script returns three counts: how many of the node's permits Redis has lost, how many permits are in use, and how
 -- many requests are queued. Then follows one answer for each permit to acquire: rejected, granted or queued.
@@ -33,7 +33,8 @@ local time = redis.call("TIME")
 local micros = time[1] * 1000000 + time[2]
 local now = micros / 1000000
 
--- Deletes the members of a sorted set up to a score. If somebody has stored something else there, it deletes the key.
+-- Deletes the members of a sorted set up to a score. If that fails because the key has another type, it deletes the
+-- key.
 local function expire(key, score)
   local reply = redis.pcall("ZREMRANGEBYSCORE", key, "-inf", string.format("%.6f", score))
   local has_failed = type(reply) == "table"
@@ -51,7 +52,7 @@ expire(holders, now)
 expire(queue, micros - max_wait * 1000000)
 local has_queue = max_queue > 0 or redis.call("ZCARD", queue) > 0
 
--- Release and renew the node's permits. In both cases, their requests no longer wait.
+-- Release and renew the node's permits. In both cases, the request no longer waits, so also remove it from the queue.
 for i = first_released, first_acquired - 1 do
   if i < first_renewed then
     redis.call("ZREM", holders, ARGV[i])
@@ -64,14 +65,15 @@ for i = first_released, first_acquired - 1 do
   end
 end
 
--- Count the permits in use. A permit that expires too far in the future is left out: it is from before the clock was
--- set back, and would never expire. If the node holds more permits than Redis knows, Redis has lost the difference.
+-- Count the permits in use. A permit that expires too far in the future is left out: it was stored before the Redis
+-- clock was set back, and would otherwise count until the clock catches up. If the node holds more permits than Redis
+-- knows, Redis has lost the difference.
 local in_use = redis.call("ZCOUNT", holders, "-inf", string.format("%.6f", now + 2 * max_ttl))
 local lost = math.max(held - in_use, 0)
 in_use = in_use + lost
 
 -- Give the free permits to the head of the queue. The nodes of these requests get a message, and must renew the permits
--- soon. If an ACL forbids PUBLISH, the nodes find out within a second.
+-- soon. If an ACL forbids PUBLISH, the nodes find out with their next renewal, within a second.
 local waiting = 0
 if has_queue then
   expire(nodes, now)

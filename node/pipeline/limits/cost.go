@@ -21,11 +21,12 @@ const (
 	// maxHeaderCost bounds the cost in a header, so that the conversion to int cannot overflow.
 	maxHeaderCost = 1 << 40
 
-	// bytesPerToken is the rule of thumb that OpenAI and Google give for English text.
+	// bytesPerToken is the size of a language model's token, for estimates. It is the rule of thumb that OpenAI and
+	// Google give for English text.
 	bytesPerToken = 4
 
-	// maxPromptCosts bounds the estimate of a prompt, as a multiple of the limit's cost. Images have many bytes and few
-	// tokens.
+	// maxPromptCosts caps the estimated tokens of a prompt, as a multiple of the limit's configured cost. The estimate
+	// is based on the request's size, so it would be far too high for images, which have many bytes and few tokens.
 	maxPromptCosts = 100
 )
 
@@ -34,7 +35,7 @@ type costMeter struct {
 	from     string       // as in cost_from, such as "json:usage.total_tokens"
 	json     *meter.Meter // is nil if the cost is in a header, or if the body is not JSON
 	value    int          // in tokens
-	known    bool         // the response has reported value
+	known    bool         // the response has reported a cost, so value is valid
 	isStream bool         // the body is server-sent events, NDJSON, a WebSocket or Bedrock's binary event stream
 }
 
@@ -51,8 +52,9 @@ func (r *Reservations) HasCostInBody() bool {
 	})
 }
 
-// ReadCosts reads the costs in the headers and in a complete body, and reports whether a cost can be in the body. If
-// the body is a stream, pass its parts to [Reservations.MeterBody].
+// ReadCosts sets up a meter for each cost_from of the request's limits, and reads the costs from the response's headers
+// and, unless it is a stream, from its body. It reports whether a meter reads the body. If so, and the body is a
+// stream, pass its parts to [Reservations.MeterBody].
 func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 	for i := range r.list {
 		// Limits with the same cost_from share a meter.
@@ -94,7 +96,8 @@ func (c *costMeter) readHeader(resp *fasthttp.Response, name string) {
 }
 
 // watchBody prepares to find the cost in the body, with an expression for [meter.New]. The body must be uncompressed
-// JSON or server-sent events. Other types could contain text that a client or a model has written.
+// JSON or server-sent events. Other content types are ignored, because a client or a model could have written text in
+// them that looks like a cost.
 func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
 	contentType := mediaType(resp)
 	isEventStream := contentType == "text/event-stream"
@@ -174,8 +177,9 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 		return false
 	}
 
-	// The request that starts a background job can finish before its usage is known, so reading the result pays for it.
-	// Otherwise, any client could get its tokens for free. No node knows whether a job was paid for already.
+	// Reading the result of a background job is charged. The request that starts the job can finish before its usage is
+	// known, so the job would otherwise be free. Every read is charged, because no node knows whether the job has been
+	// paid for already.
 	for _, c := range r.costs {
 		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
 			continue

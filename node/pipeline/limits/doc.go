@@ -14,5 +14,6 @@
 // A request that one limit rejects is charged to none. Otherwise, a client that is always rejected could use up a
 // limit that it shares with others. The exception is the rates that ReserveByAddress has charged to the address.
 //
-// A quota is also refunded if the gateway fails an admitted request without having sent it.
+// A quota is also refunded if the gateway answers an admitted request with an error, and has not sent it to an
+// upstream.
 package limits

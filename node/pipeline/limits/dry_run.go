@@ -7,9 +7,9 @@ import (
 // Check is a limit that applies to the request of a dry run.
 type Check struct {
 	Setting   string `json:"setting"` // such as routes[2].rate_limit
-	About     string `json:"about"`   // what it allows, in words
+	About     string `json:"about"`   // a readable description of what the limit allows
 	IsShadow  bool   `json:"shadow,omitempty"`
-	IsReached bool   `json:"reached"`       // no earlier step rejects the request
+	IsReached bool   `json:"reached"`       // the request gets as far as this limit
 	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
 }
 

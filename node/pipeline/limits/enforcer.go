@@ -12,14 +12,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter/semaphore"
 )
 
-// Enforcer has the state of all kinds of limits. It survives every reload, and is safe for concurrent use.
+// Enforcer holds the buckets, permits and lockouts of all limits. It survives every reload, and is safe for concurrent
+// use.
 type Enforcer struct {
 	limiter    *limiter.Limiter // rates and quotas
 	semaphores *semaphore.Set   // concurrency limits
 	logins     *lockout.Lockout // the configured limits for failed logins
 
-	// The two built-in limits of failed_auth.go have tables of their own, so that a flood from many addresses evicts
-	// nobody from logins.
+	// The two built-in limits of failed_auth.go each have a separate Lockout. A Lockout stores a bounded number of
+	// callers, so in a shared one, a flood from many addresses could evict the callers that a configured limit has
+	// locked out.
 	failedAuth *lockout.Lockout
 	floods     *lockout.Lockout
 	floodLimit *limiter.Limit

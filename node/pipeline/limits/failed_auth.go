@@ -31,8 +31,9 @@ const (
 	// floodRPS is the rate per second of the flood limit.
 	floodRPS = 100
 
-	// attemptBytes is the size of credentials that counts as one attempt. Larger ones count as several, because
-	// verifying takes up to 1 ms for this size, mostly for claims that are made to be slow.
+	// attemptBytes is the size of credentials that counts as one attempt. Larger credentials count as several, because
+	// they cost more CPU time: verifying this many bytes takes up to 1 ms, mostly if an attacker has crafted the claims
+	// to be slow.
 	attemptBytes = 8 << 10
 )
 
@@ -98,8 +99,9 @@ func (r *Reservations) CheckLockout(v Verifier, isKnown func() bool) error {
 // if the caller has failed too often.
 //
 // If limits of the route count this failure, only they are charged. Otherwise the built-in limits are, so that
-// unauthenticated traffic cannot use up the limits of real users. It never charges both: the 429 of a built-in limit
-// would not count as a failed login, while the right password would be accepted.
+// unauthenticated traffic cannot use up the limits of real users. It never charges both. A built-in limit would turn
+// the 401 into a 429, which the route's limits do not count as a failed login. An attacker could then keep guessing
+// without a lockout, and would still recognize the right password by its success.
 func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 	if r.caller.IsDryRun {
 		return nil
@@ -108,8 +110,8 @@ func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 		return nil // ReserveByAddress has charged the address
 	}
 
-	// The route's limits for failed logins are charged in SettleLogin. A limit that needs the user has no attempt yet,
-	// so begin one.
+	// The route's limits for failed logins are charged in SettleLogin. That requires an attempt, and ReserveLogin has
+	// begun none for the limits that need the user, so begin these now.
 	isCounted := false
 	for i, l := range r.route.All {
 		if !slices.Contains(l.failureStatuses, status) || !r.mayHaveFailed(cause) || l.except.Contains(r.caller.IP) {

@@ -14,7 +14,8 @@ import (
 // maxAutomaticRetry is the longest Retry-After for which an SDK should wait instead of reporting the 429.
 const maxAutomaticRetry = time.Minute
 
-// IsHeader reports whether SetHeaders sets a header with this name, in fasthttp's spelling.
+// IsHeader reports whether name is one of the rate limit headers that [Reservations.SetHeaders] sets. name must be
+// normalized as fasthttp does it, such as X-Ratelimit-Limit.
 func IsHeader(name []byte) bool {
 	switch string(name) {
 	case "Ratelimit", "Ratelimit-Policy", "X-Ratelimit-Limit", "X-Ratelimit-Remaining", "X-Ratelimit-Reset":
@@ -41,7 +42,8 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	if !d.Allowed {
 		setNumber(h, "Retry-After", ceilSeconds(d.RetryAfter))
 
-		// Anthropic's SDK sleeps for any Retry-After, so a call would hang until the quota resets next month.
+		// Tell SDKs not to retry. Anthropic's SDK sleeps for any Retry-After, so without this header, a call could hang
+		// until the quota resets next month.
 		if d.RetryAfter > maxAutomaticRetry {
 			h.Set("X-Should-Retry", "false")
 		}
@@ -50,7 +52,7 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 		return
 	}
 
-	// Both lists get an item for each limit that has admitted the request.
+	// RateLimit-Policy and RateLimit are lists. Both get an item for each limit that has admitted the request.
 	var policyBuffer, stateBuffer [128]byte
 	policy := policyBuffer[:0]
 	state := stateBuffer[:0]
@@ -78,7 +80,7 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 		}
 	}
 
-	// Without such items, as after a rejection, they describe the limit of the decision.
+	// If the lists are still empty, as they are after a rejection, they get one item for the limit in the decision.
 	reset := resetSeconds(d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter)
 	if len(policy) == 0 {
 		policy = appendPolicy(policy, d.Limit)
@@ -144,7 +146,7 @@ func appendParam(b []byte, name string, value int64) []byte {
 	return strconv.AppendInt(append(b, name...), value, 10)
 }
 
-// setNumber sets a header to a number. name must be in fasthttp's spelling.
+// setNumber sets a header to a number. name must already be normalized as fasthttp does it.
 func setNumber(h *fasthttp.ResponseHeader, name string, n int64) {
 	var buffer [20]byte
 	h.SetCanonical([]byte(name), strconv.AppendInt(buffer[:0], n, 10))

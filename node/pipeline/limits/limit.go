@@ -16,21 +16,22 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Limit is a limit of the configuration, and how a request finds its bucket.
+// Limit is a compiled limit of the configuration: a [limiter.Limit], plus the rules that select a request's bucket.
 type Limit struct {
 	limiter.Limit
 
 	Config *config.RateLimit
 
-	// byIP counts the requests that lack the user, header or claim of the limit, by their address. It has an ID of its
-	// own, so that no user name can look like an address.
+	// byIP is the fallback for requests that lack the user, header or claim in key_by. It is a copy of the limit that
+	// counts them by their address. It has a separate ID, so that a user whose name looks like an address does not
+	// share that address's bucket.
 	byIP limiter.Limit
 
 	keys            []key
 	cost            int               // of one request, in tokens
 	numberClaim     int               // the index in [Set.Claims] of the claim in number_from, or -1
 	except          clientip.Networks // the clients that are exempt
-	failureStatuses []int             // the statuses that count as failed logins, or nil if the limit counts all requests
+	failureStatuses []int             // the statuses of failed logins, or nil if the limit counts all requests
 
 	variesByCaller bool         // see [Set.Find]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
@@ -45,20 +46,22 @@ type key struct {
 	isSecret bool   // the value can contain credentials
 }
 
-// Values reads the request of a [Caller].
+// Values gives limits access to the headers, query parameters and other values of a [Caller]'s request.
 type Values interface {
-	// LimitKey returns a request value, or "", and whether it comes from a header or parameter for API keys. It removes
-	// other values with the same name from the request. Otherwise, a client could be counted as one tenant and served as
-	// another.
+	// LimitKey returns the request value with this name, or "" if there is none. isAPIKey reports whether it comes from
+	// a header or query parameter that is configured for API keys.
+	//
+	// If the request has several values with the name, LimitKey removes all but the one that it returns. Otherwise, a
+	// client could be counted as one tenant, while the upstream reads the other value and serves it as another tenant.
 	LimitKey(reqvalue.Name) (value string, isAPIKey bool)
 
-	// APIKeys returns a text that identifies everything in the request's headers and query parameter for API keys. It
-	// is empty if there is nothing.
+	// APIKeys encodes all values of the headers and the query parameter for API keys, each with the place where it was
+	// found. The result is used to fingerprint the request's credentials. It is empty if there are no such values.
 	APIKeys() []byte
 }
 
 // newLimit compiles a limit. owner is the ID of its route or plan, and path is where it is in the configuration. claims
-// lists the claims that a principal keeps.
+// is [Set.Claims].
 func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{
 		Limit:           c.Limit(owner),
@@ -96,7 +99,8 @@ func (l *Limit) problem() *problem.Problem {
 	return problem.RateLimited
 }
 
-// describe returns the setting of the limit and its value, as the cause of a rejection.
+// describe returns an error that names the limit's place in the configuration and its values. Rejections wrap it as
+// their cause.
 func (l *Limit) describe() error { return setting.Errorf("%s is %s", l.setting, l.Config.Settings()) }
 
 // countsFailures reports whether the limit counts failed logins instead of all requests.
@@ -105,13 +109,14 @@ func (l *Limit) countsFailures() bool { return l.failureStatuses != nil }
 // hasNumberFromClaim reports whether a claim of the caller can replace the configured rate, quota or concurrency.
 func (l *Limit) hasNumberFromClaim() bool { return l.numberClaim >= 0 }
 
-// isByAddress reports whether the limit counts all requests together, or by address only.
+// isByAddress reports whether the limit's bucket key needs nothing but the client address: the limit is global, or ip
+// is its only key.
 func (l *Limit) isByAddress() bool {
 	isOtherKey := func(k key) bool { return k.scope != limiter.ScopeIP }
 	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey)
 }
 
-// isPlainRatePerAddress reports whether the limit is an enforced rate with a fixed cost, whose only key is the address.
+// isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from or shadow.
 func (l *Limit) isPlainRatePerAddress() bool {
 	isPerAddress := l.Scope == limiter.ScopeIP && len(l.keys) == 1
 	return isPerAddress && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow
@@ -123,7 +128,7 @@ func (l *Limit) needsUser() bool {
 	return l.hasNumberFromClaim() || slices.ContainsFunc(l.keys, isIdentity)
 }
 
-// owns reports whether a bucket with this limit belongs to l, whatever the caller's key and number are.
+// owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [withNumber].
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
 
 // withNumber returns a copy of a limit in which n replaces the rate, quota or concurrency. The burst of a rate keeps its
@@ -155,14 +160,15 @@ func (r *Reservations) bucket(l *Limit) limiter.Bucket {
 	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}
 }
 
-// callerNumber returns the caller's own rate, quota or concurrency, or 0 if the configured number applies.
+// callerNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
+// there is no such claim or it is not a positive integer, and the configured number then applies.
 func (r *Reservations) callerNumber(l *Limit) int {
 	claim := r.caller.Principal.Claim(l.numberClaim)
-	if claim == "" { // an error of Atoi would cost an allocation
+	if claim == "" { // return early, because Atoi would allocate an error
 		return 0
 	}
 
-	// Atoi returns 0 for text, and the largest int for a number that is too large.
+	// The error can be ignored: Atoi returns 0 if the claim is not a number, and the largest int if it is too large.
 	number, _ := strconv.Atoi(claim)
 	if number > 0 {
 		return min(number, l.MaxNumber())
@@ -216,9 +222,9 @@ func (r *Reservations) keyValue(k *key) string {
 	return value
 }
 
-// RemoveRepeatedKeys removes the repeated values that [Values.LimitKey] would otherwise remove later. Call it before a
-// middleware or a service authorizes the request. They may read the last of two values, while the upstream gets only the
-// first.
+// RemoveRepeatedKeys removes all but the first value of each header or other request value that a limit uses as a key.
+// Call it before a middleware or an authorization service sees the request. [Values.LimitKey] removes these values
+// anyway, but later, so the middleware could authorize the last of two values while the upstream gets only the first.
 func (r *Reservations) RemoveRepeatedKeys() {
 	for _, name := range r.route.clientKeys {
 		r.caller.Values.LimitKey(name)

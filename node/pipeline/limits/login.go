@@ -20,12 +20,12 @@ import (
 // or the upstream has rejected. Package lockout counts them. This file decides what a login is in HTTP, and whether it
 // has failed.
 
-// login is a request as the limits for failed logins see it.
+// login is the state of a request for the limits that count failed logins.
 type login struct {
 	lockout.Request
 
-	// awaitsChallenge means that the request has no credentials in a header, and is not a form. A 401 may then merely ask
-	// the client for its password.
+	// awaitsChallenge means that the request has no credentials in a header, and is not a form. A 401 may then be only
+	// a Basic or Digest challenge that asks for the password, which is not a failed login.
 	awaitsChallenge bool
 
 	attempts []attempt
@@ -39,8 +39,9 @@ type attempt struct {
 	decision limiter.Decision
 }
 
-// readLogin finds out whether a request can have a password, in a header or in a form. If the only credentials are in
-// headers, it also takes their fingerprint.
+// readLogin determines whether a request can contain credentials, in a header or in a form, and so can be a failed
+// login. If the only credentials are in headers, it also computes their fingerprint, by which package lockout
+// recognizes requests with the same credentials.
 func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
 	const chunked = -1 // fasthttp's content length for a chunked body
 
@@ -57,13 +58,15 @@ func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
 	l.CanFail = inHeader || isForm || hasBody || !isSafeMethod
 	l.awaitsChallenge = !inHeader && !isForm
 
-	// A request with a body gets no fingerprint. Otherwise, known credentials in the header would let a client try
-	// passwords in the body.
+	// A request with a body gets no fingerprint, because the fingerprint covers only headers. Credentials that have
+	// succeeded need no permit, so a client could otherwise send valid ones in a header, and try many passwords in the
+	// body at once.
 	if !inHeader || isForm || hasBody {
 		return l
 	}
 
-	// For the same reason, the fingerprint covers all headers with credentials, including cookies.
+	// The fingerprint covers all headers with credentials, including cookies, so that a client cannot keep one header
+	// constant and try passwords in another.
 	credentials := appendWithLength(make([]byte, 0, 512), keys)
 	for name, value := range header.Fields(h) {
 		if header.IsCredential(name) {
@@ -75,15 +78,16 @@ func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
 	return l
 }
 
-// appendWithLength appends the length of part and then part, so that different lists of parts never look alike.
+// appendWithLength appends the length of part and then part, so that different lists of parts, such as "ab", "c" and
+// "a", "bc", never have the same encoding.
 func appendWithLength(to, part []byte) []byte {
 	to = binary.AppendUvarint(to, uint64(len(part)))
 	return append(to, part...)
 }
 
 // ReserveLogin rejects a caller who is locked out, before anybody checks the credentials. Otherwise, the caller could
-// keep trying, and learn from the cookies of a login service that a password was right. Limits that need the user
-// follow in [Reservations.Reserve].
+// keep trying, and learn from the cookies of a login service that a password was right. Limits that need the user are
+// checked later, in [Reservations.Reserve].
 func (r *Reservations) ReserveLogin() error {
 	return r.beginAttempts(r.route.login)
 }
@@ -108,7 +112,8 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 	return nil
 }
 
-// beginAttempt checks one limit for failed logins. It may first wait for other logins of the caller to finish.
+// beginAttempt checks one limit for failed logins. If the caller has too many logins in progress, it first waits for
+// some of them to finish.
 func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
 	bucket := r.bucket(l)
@@ -186,7 +191,7 @@ func (r *Reservations) SettleLogin(result Result) {
 			a.End(lockout.Abandoned)
 		case !r.mayHaveFailed(result.Err):
 			a.End(lockout.Unjudged)
-		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients send their password only afterwards
+		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients wait for a challenge
 			a.End(lockout.Unjudged)
 		case slices.Contains(a.limit.failureStatuses, result.Status):
 			a.End(lockout.Failed)

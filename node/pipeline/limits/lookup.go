@@ -20,11 +20,11 @@ type Lookup struct {
 	Bucket         limiter.Bucket
 	VariesByCaller bool   // see [Set.Find]
 	User           string // the user in the key, or "" if there is none
-	// AnonymousID is set if the key has an address in place of a user or value. It is the ID of the limit that counts
-	// the requests without that user or value.
+	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
+	// value. Requests without that value are counted by address under a separate limit, and AnonymousID is its ID.
 	AnonymousID string
-	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the used share of a rate, so only a node
-	// that has served the caller can convert it to tokens.
+	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the usage as the time to refill it, and
+	// converting that to tokens needs the caller's rate. Only a node that has served the caller knows that rate.
 	HasOwnRates bool
 }
 
@@ -59,7 +59,7 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 			len(owner.keys), strings.Join(owner.Config.KeyBy, ","), len(parts))
 	}
 
-	// Check each part of the key, and write addresses as the buckets have them.
+	// Check each part of the key, and normalize addresses to the form that bucket keys use.
 	isAnonymous := limit.ID == owner.byIP.ID
 	for i, k := range owner.keys {
 		address, isAddress := s.parseAddress(parts[i])

@@ -16,12 +16,13 @@ type rejection struct {
 	id   string // the ID of the limit, for [Set.Find]
 	name string // the name of the limit, as in the RateLimit-Policy header
 	key  string // the key of the bucket, which can contain secrets
-	keys []key  // what the parts of key are
+	keys []key  // the elements of key_by, one for each comma-separated part of key
 }
 
-// reject notes the bucket for the access log, and returns the error of its limit.
+// reject records for the access log which bucket has rejected the request, and returns the error for the client.
 func (r *Reservations) reject(b limiter.Bucket) error {
-	// Find the configured limit. The bucket may have a copy of it, for an address or with the caller's own number.
+	// Find the configured limit. b.Limit can be a copy of it: the byIP fallback, or a copy with the number from the
+	// caller's claim.
 	var stack [8]*Limit
 	candidates := r.appendApplicable(stack[:0], r.route.All, r.route.set.plan(r.caller.Principal))
 	l := candidates[slices.IndexFunc(candidates, func(l *Limit) bool { return l.owns(b.Limit) })]

@@ -31,14 +31,14 @@ type Caller struct {
 	IsDryRun          bool // every limit admits the request, and none is charged; see [Reservations.Checks]
 }
 
-// Queue lets the owner of a request account for it while it waits.
+// Queue is called when a request must wait for a limit, so that the pipeline can account for the waiting request.
 type Queue interface {
 	// Wait must call either Wait or Leave of the waiter. If it returns an error, the request is rejected.
 	Wait(limiter.Waiter) error
 }
 
-// Reservations is everything that one request has taken from limits. The zero value has taken nothing. It is not safe
-// for concurrent use.
+// Reservations holds the tokens, permits and login attempts that one request has taken from its limits. The zero value
+// holds nothing. It is not safe for concurrent use.
 type Reservations struct {
 	// Decision is the result of all checks so far.
 	Decision limiter.Decision
@@ -51,12 +51,12 @@ type Reservations struct {
 	phase             phase
 	list              []limiter.Reservation // of rates and quotas
 	permits           []*semaphore.Permit   // of concurrency limits
-	reservedByAddress int                   // how many elements list had when ReserveByAddress returned
+	reservedByAddress int                   // len(list) when ReserveByAddress returned
 	costs             []costMeter
 	rejection         rejection
 }
 
-// phase is how far a request has come.
+// phase says which of its limits a request has passed.
 type phase uint8
 
 const (
@@ -65,8 +65,8 @@ const (
 	admitted              // it has passed all limits and queues
 )
 
-// Begin names the route and the caller. It must be called before anything is reserved, while the header is as the
-// client has sent it.
+// Begin sets the route and the caller. It must be called before anything is reserved, while the header is as the client
+// has sent it.
 func (r *Reservations) Begin(e *Enforcer, route *Route, caller Caller) {
 	r.enforcer = e
 	r.route = route
@@ -84,8 +84,9 @@ func (r *Reservations) Reset() {
 	*r = Reservations{list: r.list[:0], permits: r.permits[:0]}
 }
 
-// ReserveByAddress checks the global limits and the limits by address. It protects work that comes before the user is
-// known for certain, such as middleware. If that work answers or rejects the request, the address stays charged.
+// ReserveByAddress checks the global limits and the limits by address. Call it before expensive steps that run ahead of
+// [Reservations.Reserve], such as middleware, so that these steps are rate limited too. If such a step answers or
+// rejects the request, the address stays charged.
 func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 	if err := r.reserve(ctx, r.route.byAddress); err != nil {
 		return err
@@ -106,14 +107,15 @@ func (r *Reservations) Reserve(ctx context.Context) error {
 	return r.reserve(ctx, r.route.All, plan)
 }
 
-// Admit notes that the request starts. From now on, its rates stay charged whatever happens to it.
+// Admit records that the request has passed all limits and queues. From now on, its rates stay charged even if it
+// fails, unless [Reservations.RevokeAdmission] is called.
 func (r *Reservations) Admit() { r.phase = admitted }
 
 // RevokeAdmission undoes Admit for a request that the gateway rejects after all, so that Settle refunds it.
 func (r *Reservations) RevokeAdmission() { r.phase = begun }
 
-// reserve takes the tokens and permits that these limits ask for, less what the request has already paid. After an
-// error, [Reservations.Settle] refunds what the request has got so far.
+// reserve takes the request's tokens and permits from these limits, minus what ReserveByAddress has already taken.
+// After an error, [Reservations.Settle] refunds what the request has got so far.
 func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 	var limitStack [8]*Limit
 	var bucketStack [8]limiter.Bucket
@@ -128,7 +130,7 @@ func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 		bucket := r.bucket(l)
 		switch {
 		case paid > 0 && l.CostFrom != "":
-			r.raiseBaseCost(bucket) // a second reservation would be charged the real cost again
+			r.raiseBaseCost(bucket) // a second reservation would charge the real cost twice
 		case bucket.Cost > paid:
 			bucket.Cost -= paid
 			buckets = append(buckets, bucket)
@@ -158,8 +160,8 @@ func (r *Reservations) appendApplicable(to []*Limit, lists ...[]*Limit) []*Limit
 	return to
 }
 
-// costPaidByAddress returns what ReserveByAddress has already charged to the bucket of a limit. That may be too little:
-// the user's plan was unknown then, and can name the same limit with a higher cost.
+// costPaidByAddress returns what ReserveByAddress has already charged to the bucket of a limit. That can be less than
+// the full cost, because the user's plan, which was unknown then, can list the same limit with a higher cost.
 func (r *Reservations) costPaidByAddress(l *Limit) (paid int) {
 	if r.phase != passedByAddress {
 		return 0
@@ -173,8 +175,8 @@ func (r *Reservations) costPaidByAddress(l *Limit) (paid int) {
 	return paid
 }
 
-// raiseBaseCost replaces the base cost of the earlier reservation for a bucket. If the response does not report the
-// real cost, the estimate starts from the base cost.
+// raiseBaseCost sets the base cost of the reservation that ReserveByAddress has made for a bucket to b.Cost. The base
+// cost matters if the response does not report the real cost, because the estimate then starts from it.
 func (r *Reservations) raiseBaseCost(b limiter.Bucket) {
 	if i := indexOfLimit(r.list, b.Limit); i >= 0 {
 		r.list[i].BaseCost = b.Cost
@@ -190,15 +192,16 @@ func indexOfLimit(list []limiter.Reservation, limit *limiter.Limit) int {
 type stage int
 
 const (
-	// Rates and quotas come first, because a request that waits for tokens is not in progress yet.
+	// Rates and quotas come first, so that a request holds no permit while it waits for tokens.
 	rates stage = iota
 
-	// Concurrency limits without a queue come before those with one, so they also bound how many requests a client has
-	// in the queues.
+	// Concurrency limits without a queue come before those with one. A queued request then already holds their permits,
+	// so they also bound how many requests a client has in the queues.
 	permits
 	permitQueues
 
-	// Global permits come last, so that a client whose requests wait for each other takes none that others need.
+	// Global permits come last. Otherwise, requests that wait in the queue of one client's limit would hold global
+	// permits that other clients need.
 	globalPermits
 	globalPermitQueues
 )
@@ -242,8 +245,9 @@ func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) err
 		return nil
 	}
 
-	// The checks are not canceled with ctx. Otherwise a client could disconnect to make this node decide without Redis.
-	// They only get its deadline, so that the request does not queue for tokens that would come too late.
+	// The checks get a context that is not canceled with ctx. A canceled check is decided locally, so a client could
+	// otherwise bypass Redis by disconnecting. The checks only inherit the deadline of ctx, so that the request does
+	// not queue for tokens that would come too late.
 	checkCtx := r.caller.Span.Context()
 	if slices.ContainsFunc(buckets, canWait) {
 		checkCtx = deadline.Inherit(checkCtx, ctx)
@@ -288,8 +292,8 @@ func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Buck
 		return nil
 	}
 
-	// Only the wait for a permit can turn out too long, because the wait for tokens is known in advance. In that case,
-	// there is only one bucket.
+	// Only the wait for a permit can return ErrTooLong, because the wait for tokens is known in advance. Permits are
+	// acquired one at a time, so buckets[0] is then the bucket that has timed out.
 	err := r.caller.Queue.Wait(decision.Waiter)
 	if errors.Is(err, limiter.ErrTooLong) {
 		r.Decision.Allowed = false
@@ -317,10 +321,11 @@ func (r *Reservations) traceCheck(d *limiter.Decision) {
 	span.Step("limiter", end.Add(-d.Took), end, errorType)
 }
 
-// ErrMiddleware stands for any error of a middleware in a [Result]. It can mean a wrong password.
+// ErrMiddleware replaces any error of a middleware in [Result.Err]. A middleware may have checked a password, so the
+// limits for failed logins treat this error as a possible failure.
 var ErrMiddleware = errors.New("a middleware rejected the request")
 
-// Result is what has become of a request.
+// Result is the outcome of a request. It decides which reservations are committed and which are refunded.
 type Result struct {
 	Status int
 	Header *fasthttp.ResponseHeader
@@ -331,8 +336,9 @@ type Result struct {
 	Took      time.Duration // from the arrival of the request
 	// IsAbandoned means that the client has given up before it got a status.
 	IsAbandoned bool
-	// HasFailed means that the gateway has rejected the request or could not get a response. A rejection by a middleware
-	// does not count, because that is the result of work, such as checking a password.
+	// HasFailed means that the gateway has rejected the request or could not get a response. A rejection by a
+	// middleware does not count, because the middleware has then worked for the request, for example by checking a
+	// password.
 	HasFailed bool
 
 	Method       string
@@ -360,7 +366,8 @@ func (r *Reservations) Settle(result Result) {
 		limit := reservation.Limit
 
 		switch {
-		// With cost_from, a request only costs what the upstream has done for it.
+		// With cost_from, a request is charged for the upstream's work. It is refunded if it was never sent, or if it
+		// has only read a stored result.
 		case limit.CostFrom == config.LLMTokens && r.isRetrieval(&result):
 			reservation.Refund()
 		case limit.CostFrom != "" && result.WasSent:
@@ -375,8 +382,9 @@ func (r *Reservations) Settle(result Result) {
 		case r.phase == admitted:
 			reservation.Commit()
 
-		// The request has passed ReserveByAddress, and then a middleware has served or rejected it. A rejection does not
-		// use up the limits that all clients share.
+		// The request has passed ReserveByAddress, and then a middleware has served or rejected it. The limits by
+		// address stay charged. Global limits are refunded after an error status, so that rejected requests cannot use
+		// up what all clients share.
 		case i < r.reservedByAddress && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
 			reservation.Commit()
 

@@ -34,8 +34,8 @@ type Route struct {
 	set   *Set
 	label string
 
-	// clientKeys are the request values that clients can choose, and that a limit of the route or of any plan uses as a
-	// key.
+	// clientKeys are the headers and other client-controlled values that a limit of the route or of any plan uses as a
+	// key. See [Reservations.RemoveRepeatedKeys].
 	clientKeys []reqvalue.Name
 
 	login     []*Limit // the limits of All that [Reservations.ReserveLogin] checks
@@ -66,8 +66,8 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 }
 
 // AddRoute compiles the limits of a route. Its buckets survive a reload as long as the route keeps its name, or its id
-// if it has no name. setting is where the route is in the configuration, such as routes[2]. A variant also gets the
-// limits and buckets of base, which is nil for other routes.
+// if it has no name. setting is where the route is in the configuration, such as routes[2]. If the route is a variant
+// of another route, base is that route, and the variant shares its limits and buckets. Otherwise base is nil.
 func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route {
 	if c.Name != "" {
 		id = "route:" + c.Name
@@ -105,7 +105,8 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		s.add(l)
 		r.countsFailures = r.countsFailures || l.countsFailures()
 
-		// Queued concurrency limits come late, so that requests which a middleware rejects never occupy the queue.
+		// A concurrency limit with a queue is left for Reserve, which runs after the middleware. So requests that a
+		// middleware rejects never occupy the queue.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
 		case l.countsFailures() && !l.needsUser():
@@ -119,7 +120,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	return r
 }
 
-// clientKeys returns the value for [Route.clientKeys] of a route with these limits.
+// clientKeys returns the client-controlled request values that these limits, or the limits of any plan, use as keys.
 func (s *Set) clientKeys(routeLimits []*Limit) (names []reqvalue.Name) {
 	limits := slices.Clone(routeLimits)
 	for _, plan := range slices.Sorted(maps.Keys(s.Plans)) {
@@ -146,8 +147,9 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 		for i := range plans[name] {
 			c := &plans[name][i]
 
-			// The quotas and the concurrency of a user, or of a claim such as a team, are counted once for all plans. So
-			// what is used stays used after an upgrade.
+			// The owner is part of the limit's ID. For the quotas and the concurrency of a user, or of a claim such as
+			// a team, it omits the plan's name, so all plans share these buckets. A user who changes plans therefore
+			// keeps the usage so far.
 			scope := c.KeyBy.Scope()
 			isByIdentity := scope == limiter.ScopeUser || scope == limiter.ScopeClaim
 			isRate := c.Quota == 0 && c.Concurrency == 0
@@ -164,7 +166,8 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 	}
 }
 
-// add lists a limit in s.All, unless one with the same ID is there. That first limit stands for all with its ID.
+// add lists a limit in s.All, unless one with the same ID is there. Lookups by that ID find the first limit, so add
+// marks it as variesByCaller if l has another capacity, or takes its number from a claim.
 func (s *Set) add(l *Limit) {
 	if s.byID[l.ID] == nil {
 		s.byID[l.ID] = l
