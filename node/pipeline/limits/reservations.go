@@ -48,12 +48,12 @@ type Reservations struct {
 	caller   Caller
 	login    login
 
-	phase             phase
-	list              []limiter.Reservation // of rates and quotas
-	permits           []*semaphore.Permit   // of concurrency limits
-	reservedByAddress int                   // len(list) when ReserveByAddress returned
-	costs             []costMeter
-	rejection         rejection
+	phase          phase
+	list           []limiter.Reservation // of rates and quotas
+	permits        []*semaphore.Permit   // of concurrency limits
+	byAddressCount int                   // len(list) when ReserveByAddress returned
+	costs          []costMeter
+	rejection      rejection
 }
 
 // phase says which of its limits a request has passed.
@@ -93,7 +93,7 @@ func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 	}
 
 	r.phase = passedByAddress
-	r.reservedByAddress = len(r.list)
+	r.byAddressCount = len(r.list)
 	return nil
 }
 
@@ -385,7 +385,7 @@ func (r *Reservations) Settle(result Result) {
 		// The request has passed ReserveByAddress, and then a middleware has served or rejected it. The limits by
 		// address stay charged. Global limits are refunded after an error status, so that rejected requests cannot use
 		// up what all clients share.
-		case i < r.reservedByAddress && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
+		case i < r.byAddressCount && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
 			reservation.Commit()
 
 		default:
