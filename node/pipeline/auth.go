@@ -39,8 +39,8 @@ func (req *request) authenticate() error {
 	}
 	req.sent.hasUnverifiedCookie = credentials.HasUnverifiedCookie()
 
-	isKnown := func() bool { return policy.IsKnown(credentials) }
-	if err := req.limits.CheckLockout(limits.Internal, isKnown); err != nil {
+	isCheapToVerify := func() bool { return policy.IsKnown(credentials) }
+	if err := req.limits.CheckLockout(limits.Internal, isCheapToVerify); err != nil {
 		return err
 	}
 
@@ -60,12 +60,12 @@ func (req *request) authenticate() error {
 		return err
 	}
 
-	explained := req.route.ExplainAuth(err)
+	rejection := req.route.ExplainAuth(err)
 	if errors.Is(err, auth.ErrMissing) && req.preflightMethod() != "" {
-		explained = fmt.Errorf("%w, and CORS preflights have no credentials; "+
-			"write a cors section, or a public route with methods: [OPTIONS]", explained)
+		rejection = fmt.Errorf("%w, and CORS preflights have no credentials; "+
+			"write a cors section, or a public route with methods: [OPTIONS]", rejection)
 	}
-	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), explained)
+	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), rejection)
 }
 
 // readCredentials collects the credentials in the header and the query. It rejects a request with two credentials of
@@ -157,33 +157,38 @@ func (req *request) takeQueryKey() {
 	}
 }
 
-// queryWithKey returns the query, including the API key if the receiver may see it.
-func (req *request) queryWithKey(mayKnowKey bool) string {
-	if !mayKnowKey {
-		return req.Query
-	}
+// queryWithKey returns the query with the API key that [request.takeQueryKey] has removed from it, if any.
+func (req *request) queryWithKey() string {
 	return reqvalue.WithParameter(req.Query, req.snapshot.Config.APIKeyAuth.Query, req.sent.queryKey)
 }
 
+// queryWithKeyIf returns the query for an upstream or a redirect. It has the API key only if mayKnowKey is true.
+func (req *request) queryWithKeyIf(mayKnowKey bool) string {
+	if !mayKnowKey {
+		return req.Query
+	}
+	return req.queryWithKey()
+}
+
 // APIKeys implements [limits.Values].
-func (req *request) APIKeys() []byte { return req.joinKeys(req.sent.keyParameter) }
+func (req *request) APIKeys() []byte { return req.encodeAPIKeys(req.sent.keyParameter) }
 
-// joinKeys returns a text that has queryKey and the values of all headers for API keys, each with the place where it
+// encodeAPIKeys returns a text that has queryKey and the values of all headers for API keys, each with the place where it
 // was found. The text is empty if there are no such values.
-func (req *request) joinKeys(queryKey string) (keys []byte) {
-	add := func(place, key string) {
-		if key != "" {
-			keys = strconv.AppendQuote(append(keys, place...), key)
+func (req *request) encodeAPIKeys(queryValue string) (encoded []byte) {
+	add := func(source, value string) {
+		if value != "" {
+			encoded = strconv.AppendQuote(append(encoded, source...), value)
 		}
 	}
 
-	add("?", queryKey)
+	add("?", queryValue)
 	for _, name := range req.snapshot.Config.APIKeyAuth.Headers {
-		for _, key := range req.http.Request.Header.PeekAll(name) {
-			add(name, string(key))
+		for _, value := range req.http.Request.Header.PeekAll(name) {
+			add(name, string(value))
 		}
 	}
-	return keys
+	return encoded
 }
 
 // headersToRemove appends the names of headers that the upstream must not receive from the client. They include every
@@ -194,7 +199,7 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 
 	removesKeys := !s.Config.APIKeyAuth.Forward && s.Verifier.HasAPIKeys()
 	for _, name := range s.Config.APIKeyAuth.Headers {
-		if removesKeys && req.mayHaveOwnKey(name) {
+		if removesKeys && req.mayHaveGatewayKey(name) {
 			names = append(names, name)
 		}
 	}
@@ -205,9 +210,9 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 	return names
 }
 
-// mayHaveOwnKey reports whether a header for API keys may contain a key of the gateway. Other values are meant for the
+// mayHaveGatewayKey reports whether a header for API keys may contain a key of the gateway. Other values are meant for the
 // upstream.
-func (req *request) mayHaveOwnKey(name string) bool {
+func (req *request) mayHaveGatewayKey(name string) bool {
 	cfg := req.snapshot.Config
 	verifier := req.snapshot.Verifier
 	h := &req.http.Request.Header

@@ -87,7 +87,7 @@ func (req *request) fillExchange(ex *proxy.Exchange, out *fasthttp.Request, in *
 		Response:   in,
 		Host:       req.Host,
 		Path:       target.Path(req.Path),
-		Query:      target.Query(req.Path, req.queryWithKey(cfg.APIKeyAuth.Forward), req),
+		Query:      target.Query(req.Path, req.queryWithKeyIf(cfg.APIKeyAuth.Forward), req),
 		PublicPath: req.Path,
 		Client:     req.proxyClient(),
 		Upgrade:    proxy.IsWebSocketUpgrade(out),

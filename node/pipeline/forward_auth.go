@@ -23,16 +23,17 @@ func (req *request) askAuthService() (rejected bool, err error) {
 
 	// Many load balancers pass on a client's X-Forwarded-Host. With it, the service would authorize another host than
 	// the one that has selected the route, see TestForwardAuthDecidesOnTheHostOfTheRoute.
-	routed, _ := header.SplitHost(req.Host)
-	claimed, _ := header.SplitHost(req.Client.Host)
-	if claimed != routed {
+	routedHost, _ := header.SplitHost(req.Host)
+	forwardedHost, _ := header.SplitHost(req.Client.Host)
+	if forwardedHost != routedHost {
 		req.Client.Host = req.Host
 	}
 
 	req.limits.RemoveRepeatedKeys()
 	remove := req.snapshot.IdentityHeaders
 	if req.hasKeyInAuthorization() {
-		remove = req.headersToRemove(nil, true)
+		const removesToken = true
+		remove = req.headersToRemove(nil, removesToken)
 	}
 
 	question := forwardauth.Question{

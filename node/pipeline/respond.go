@@ -15,13 +15,13 @@ func (req *request) respondWithError(err error) {
 	req.response.setError(err, req.limits.Decision.RetryAfter)
 }
 
-// reserveOwnBody reserves the memory for a large response that the gateway has built itself, until it is sent. If there
+// reserveGeneratedBody reserves the memory for a large response that the gateway has built itself, until it is sent. If there
 // is no memory, the client gets a short error instead.
-func (req *request) reserveOwnBody() {
+func (req *request) reserveGeneratedBody() {
 	resp := &req.response
-	isFixed := req.route != nil && req.route.Response != nil
-	isOwn := resp.failure() != nil || req.label == "/openapi.json" || isFixed
-	if !isOwn || !resp.hasLargeBody() {
+	hasFixedResponse := req.route != nil && req.route.Response != nil
+	isGenerated := resp.failure() != nil || req.label == "/openapi.json" || hasFixedResponse
+	if !isGenerated || !resp.hasLargeBody() {
 		return
 	}
 

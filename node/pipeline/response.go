@@ -280,7 +280,8 @@ func (r *response) applyHeaderRules(isRejected bool, values reqvalue.Source) {
 		r.route.ResponseHeaders.Response(h, isError, values)
 		rewrite.SetCookieAttributes(h, r.route.Config.ResponseHeaders.Cookies)
 	} else if r.err != nil {
-		r.snapshot.ErrorHeaders.Response(h, true, values)
+		const isError = true
+		r.snapshot.ErrorHeaders.Response(h, isError, values)
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 func (req *request) findRoute() error {
 	h := &req.http.Request.Header
 
-	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
+	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(), h)
 	if fallback := req.routeForGuardedPreflight(err); fallback != nil {
 		route = fallback
 		req.stripGuardedPreflight()
@@ -31,11 +31,11 @@ func (req *request) findRoute() error {
 	}
 
 	// A header such as X-HTTP-Method-Override must not name a method that belongs to another route.
-	if req.MethodOverride != "" && !req.leadsTo(route, req.MethodOverride, req.Path) {
+	if req.MethodOverride != "" && !req.selectsRoute(route, req.MethodOverride, req.Path) {
 		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
 
 		// The deleted header may have selected the route.
-		route, err = req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
+		route, err = req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(), h)
 		if err != nil {
 			return err
 		}
@@ -77,9 +77,9 @@ func (req *request) useRoute(route *routes.Route) {
 	})
 }
 
-// leadsTo reports whether the request would also take this route with another method or path.
-func (req *request) leadsTo(route *routes.Route, method, path string) bool {
-	other, _ := req.snapshot.Find(method, req.Host, path, req.queryWithKey(true), &req.http.Request.Header)
+// selectsRoute reports whether the request would also take this route with another method or path.
+func (req *request) selectsRoute(route *routes.Route, method, path string) bool {
+	other, _ := req.snapshot.Find(method, req.Host, path, req.queryWithKey(), &req.http.Request.Header)
 	return other == route
 }
 
@@ -113,7 +113,7 @@ func (req *request) readDestination(route *routes.Route) error {
 	host, _ := header.SplitHost(target.Host)
 	publicHost, _ := header.SplitHost(req.Client.Host)
 	isOtherHost := host != "" && !strings.EqualFold(host, publicHost)
-	if isOtherHost || !req.leadsTo(route, req.Method, path) {
+	if isOtherHost || !req.selectsRoute(route, req.Method, path) {
 		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s",
 			setting.Path(route.Key))
 	}
@@ -130,7 +130,7 @@ func (req *request) redirect() bool {
 
 	if to := route.Redirect.For(req.Path); to != nil {
 		mayKnowKey := !to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward
-		query := req.queryWithKey(mayKnowKey)
+		query := req.queryWithKeyIf(mayKnowKey)
 
 		resp.SetStatusCode(route.Config.Redirect.Status)
 		resp.Header.Set(fasthttp.HeaderLocation, to.Location(req.Client.Prefix, req.Path, query, req))
@@ -146,7 +146,7 @@ func (req *request) redirect() bool {
 		path = prefix + "/"
 		wantsPage := req.Method == fasthttp.MethodGet &&
 			problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept")))
-		if !wantsPage || !req.leadsTo(route, req.Method, path) {
+		if !wantsPage || !req.selectsRoute(route, req.Method, path) {
 			return false
 		}
 		resp.Header.Set(fasthttp.HeaderVary, "Accept")
@@ -164,7 +164,7 @@ func (req *request) redirect() bool {
 	}
 
 	resp.SetStatusCode(fasthttp.StatusPermanentRedirect)
-	resp.Header.Set(fasthttp.HeaderLocation, reqvalue.WithoutHost(req.Client.Prefix+path)+req.queryWithKey(true))
+	resp.Header.Set(fasthttp.HeaderLocation, reqvalue.WithoutHost(req.Client.Prefix+path)+req.queryWithKey())
 	return true
 }
 
@@ -210,7 +210,7 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 
 	resp := req.response.target
 	resp.SetStatusCode(fasthttp.StatusPermanentRedirect)
-	resp.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey(true))
+	resp.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey())
 	resp.Header.Set("Cache-Control", "private") // the client has chosen the host
 	return true, nil
 }

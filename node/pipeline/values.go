@@ -130,9 +130,9 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	return value, false
 }
 
-// valuesVariant returns the part of the cache key that depends on the request values which the upstream receives. It
+// hashForwardedValues returns the part of the cache key that depends on the request values which the upstream receives. It
 // is a hash, because the values can be credentials.
-func (req *request) valuesVariant() string {
+func (req *request) hashForwardedValues() string {
 	names := req.route.Cache.Values
 	if len(names) == 0 {
 		return ""

@@ -152,7 +152,9 @@ func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 	key := s.keyOf(&q)
 	answer, use := s.answers.get(key, s.now())
 	if use == revalidateAnswer {
-		s.answers.giveUp(key, s.now(), false) // leave the revalidation to the next Ask
+		// get has assigned the revalidation to this request. Give it up, so that the next Ask does it.
+		const hasServiceFailed = false
+		s.answers.giveUp(key, s.now(), hasServiceFailed)
 	}
 	return answer, use == useAnswer
 }

@@ -157,7 +157,10 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 // copyRequest fills call.view from the real request.
 func (call *Call) copyRequest() {
 	req := &call.req
-	call.view.Init2(newClientConn(req.HTTP.Conn(), req.Client.Scheme), nil, false)
+
+	const reduceMemoryUsage = false
+	var noLogger fasthttp.Logger
+	call.view.Init2(newClientConn(req.HTTP.Conn(), req.Client.Scheme), noLogger, reduceMemoryUsage)
 	call.view.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.Client.IP, 0)))
 	call.view.SetUserValue(callKey{}, call)
 
@@ -238,7 +241,7 @@ func (call *Call) next(c fiber.Ctx) error {
 		}
 
 		call.progress = forwarded
-		call.showResponse()
+		call.exposeResponse()
 		return nil
 	})
 }
@@ -269,7 +272,7 @@ func (call *Call) forward(c fiber.Ctx) error {
 		handoff.Changes = changedFields(&before, &call.view.Request.Header)
 	}
 
-	call.headers = keptHeaders(&call.view.Response.Header)
+	call.headers = middlewareHeaders(&call.view.Response.Header)
 	if err := call.applyChanges(); err != nil {
 		return err
 	}

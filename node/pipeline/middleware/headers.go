@@ -108,9 +108,9 @@ func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
 // field is a line of a header.
 type field struct{ name, value string }
 
-// keptHeaders returns the response headers that middleware has set, so that they can be added to the upstream's
+// middlewareHeaders returns the response headers that middleware has set, so that they can be added to the upstream's
 // response or to an error response. Headers that describe the body or the message itself are left out.
-func keptHeaders(h *fasthttp.ResponseHeader) []field {
+func middlewareHeaders(h *fasthttp.ResponseHeader) []field {
 	var kept []field
 	for name, value := range h.All() {
 		switch string(name) {
@@ -144,8 +144,11 @@ func (call *Call) SetErrorHeaders(h *fasthttp.ResponseHeader) {
 		if header.ClassOf(f.name).Has(header.Freshness) {
 			return true
 		}
-		isAlwaysSet := isListHeader(f.name) || f.name == "Www-Authenticate"
-		return !isAlwaysSet && len(h.Peek(f.name)) > 0
+		if isListHeader(f.name) || f.name == "Www-Authenticate" {
+			return false
+		}
+		isSetByGateway := len(h.Peek(f.name)) > 0
+		return isSetByGateway
 	}
 
 	setHeaders(h, slices.DeleteFunc(call.headers, isDropped))

@@ -111,7 +111,9 @@ func (r *Registry) measure(name string, handler fiber.Handler) fiber.Handler {
 		total := end.Sub(start)
 		inNext := time.Duration(call.nextDuration.Swap(int64(total)))
 		duration.Observe((total - inNext).Seconds())
-		call.req.Span.Step("middleware "+name, start, end, "")
+
+		const noErrorType = ""
+		call.req.Span.Step("middleware "+name, start, end, noErrorType)
 
 		// A middleware that only passes on the error from c.Next is not to blame for it.
 		last := call.failure.Load()

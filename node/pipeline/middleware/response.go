@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// showResponse lets the middleware see the upstream's response, together with the headers that it set before c.Next.
-func (call *Call) showResponse() {
+// exposeResponse lets the middleware see the upstream's response, together with the headers that it set before c.Next.
+func (call *Call) exposeResponse() {
 	from := &call.response
 	to := &call.view.Response
 	copyHead(from, to)
@@ -45,7 +45,7 @@ func (call *Call) respond() error {
 	from := &call.view.Response
 	to := &call.req.HTTP.Response
 	if call.progress != forwarded {
-		call.headers = keptHeaders(&from.Header) // for SetErrorHeaders
+		call.headers = middlewareHeaders(&from.Header) // for SetErrorHeaders
 	}
 
 	upstream := call.responseBody.unwrap()

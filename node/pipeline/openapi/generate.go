@@ -94,10 +94,12 @@ func Overview(cfg *config.Config, routes []*config.Route, title, version string)
 
 // builtinOperation describes a built-in endpoint. Built-in endpoints have no rate limits and no authentication.
 func builtinOperation(path string) operation {
+	const limited = false
+
 	newResponse := func(description, mediaType string, schema map[string]any) response {
 		return response{
 			Description: description,
-			Headers:     headerRefs(false),
+			Headers:     headerRefs(limited),
 			Content:     map[string]content{mediaType: {Schema: schema}},
 		}
 	}
@@ -128,7 +130,7 @@ func builtinOperation(path string) operation {
 		responses["200"] = newResponse("This document", "application/json", map[string]any{"type": "object"})
 	}
 	for _, status := range []int{400, 405, 429, 431, 500} {
-		responses[strconv.Itoa(status)] = ref("responses", responseName(status, false))
+		responses[strconv.Itoa(status)] = ref("responses", responseName(status, limited))
 	}
 
 	return operation{Summary: "Built-in endpoint " + path, Tags: []string{"gateway"}, Responses: responses}

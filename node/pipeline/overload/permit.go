@@ -17,9 +17,9 @@ import (
 	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
-// minClientTime is the least time for which a request can hold its permit while it waits for its client, however fast
+// minUploadTime is the least time for which a request can hold its permit while it waits for its client, however fast
 // the upstream is.
-const minClientTime = 25 * time.Millisecond
+const minUploadTime = 25 * time.Millisecond
 
 // Upload is the body stream of a request.
 type Upload interface {
@@ -154,7 +154,7 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	}
 	set := p.route.set
 
-	// Most upstreams finish a request even if its client disconnects. Under a limit, that work must be counted, so the
+	// Most upstreams finish a request even if its client disconnects. Under a limit, that work must be published, so the
 	// call continues until the response header.
 	if p.IsUnderLimit() && p.route.upstream.Gate.KeepsAbandoned() {
 		ex.Wanted = ctx
@@ -215,9 +215,9 @@ func outcomeOf(result proxy.Result, err error) adaptive.Outcome {
 	return adaptive.Answered
 }
 
-// clientTime returns how long a request can wait for its client before it loses its permit.
-func (p *Permit) clientTime() time.Duration {
-	return max(time.Duration(p.route.upstream.meanDuration.Load()), minClientTime)
+// uploadTime returns how long a request can wait for its client before it loses its permit.
+func (p *Permit) uploadTime() time.Duration {
+	return max(time.Duration(p.route.upstream.meanDuration.Load()), minUploadTime)
 }
 
 // watchUpload returns the body of a request if it is still arriving, and nil otherwise.
@@ -239,7 +239,7 @@ func (p *Permit) watchUpload(r *fasthttp.Request) Upload {
 		return nil
 	}
 
-	p.startTimer(p.clientTime(), func() {
+	p.startTimer(p.uploadTime(), func() {
 		if !isComplete() {
 			p.release(adaptive.Inconclusive)
 		}

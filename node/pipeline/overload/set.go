@@ -66,9 +66,9 @@ type upstream struct {
 	// read without a lock.
 	meanDuration atomic.Int64
 
-	counted     adaptive.Totals // what has been added to the metrics so far
+	published   adaptive.Totals // what has been added to the metrics so far
 	isAnnounced bool            // the log says that overload protection has started
-	quietUntil  time.Duration   // until then, the log does not repeat that requests wait
+	nextWaitLog time.Duration   // until then, the log does not repeat that requests wait
 }
 
 // message is an [adaptive.Message] on its way to another member.
@@ -200,12 +200,12 @@ func (s *Set) publish(u *upstream) {
 
 	s.limit.WithLabelValues(u.name).Set(float64(status.Limit))
 	s.waiting.WithLabelValues(u.name).Set(float64(status.Waiting))
-	s.queued.WithLabelValues(u.name).Add(float64(status.Queued - u.counted.Queued))
-	s.rejected.WithLabelValues(u.name).Add(float64(status.Rejected - u.counted.Rejected))
-	u.counted = status.Totals
+	s.queued.WithLabelValues(u.name).Add(float64(status.Queued - u.published.Queued))
+	s.rejected.WithLabelValues(u.name).Add(float64(status.Rejected - u.published.Rejected))
+	u.published = status.Totals
 
-	if status.Waiting > 0 && s.now() >= u.quietUntil {
-		u.quietUntil = s.now() + waitLogInterval
+	if status.Waiting > 0 && s.now() >= u.nextWaitLog {
+		u.nextWaitLog = s.now() + waitLogInterval
 		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Int("waiting", status.Waiting).
 			Msg("requests wait for overload protection")
 	}

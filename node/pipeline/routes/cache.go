@@ -54,9 +54,9 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 	return c
 }
 
-// sentValues returns the request values that the upstream of a route receives. A forwarded API key in the query is one
+// forwardedValues returns the request values that the upstream of a route receives. A forwarded API key in the query is one
 // of them: the cache does not see it in the URL, and the upstream cannot list it in Vary.
-func (r *Route) sentValues(keyAuth auth.KeyAuth) []reqvalue.Name {
+func (r *Route) forwardedValues(keyAuth auth.KeyAuth) []reqvalue.Name {
 	names := slices.Concat(r.Upstream.Values, reqvalue.Compile(r.Config.Rewrite, reqvalue.InURLPart).Names())
 	if keyAuth.Forward && keyAuth.Query != "" {
 		names = append(names, reqvalue.Name{Kind: reqvalue.Query, Field: keyAuth.Query})

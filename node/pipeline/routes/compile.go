@@ -131,11 +131,11 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 
 // compileRoute compiles the parts of a route that do not depend on other routes. key is where the route is in the
 // configuration, such as routes[2].
-func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *Route, err error) {
-	id := routeID(cfg)
+func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, configPath string) (r *Route, err error) {
+	stableID := routeID(cfg)
 	r = &Route{
 		Config:          cfg,
-		Key:             key,
+		Key:             configPath,
 		Label:           cfg.Label(),
 		Metrics:         c.options.Requests.Route(cfg.Label()),
 		CORS:            s.CORS,
@@ -145,7 +145,8 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		RequiredValues:  cfg.IdentityInRewrite(),
 	}
 	if !cfg.IsVariant() { // linkVariants compiles the limits of variants
-		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
+		var noBaseLimits *limits.Route
+		r.Limits = s.Limits.AddRoute(cfg, stableID, configPath, noBaseLimits)
 	}
 	r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", r.Setting("max_body_bytes"), cfg.MaxBodyBytes)
 
@@ -156,7 +157,8 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		}
 	}
 	if len(cfg.Middleware) > 0 {
-		r.Params, err = router.NewPerPath(cfg.Path, "", router.NewParams)
+		const noTemplate = "" // router.NewParams needs only the path
+		r.Params, err = router.NewPerPath(cfg.Path, noTemplate, router.NewParams)
 		if err != nil {
 			return nil, err
 		}
@@ -175,12 +177,15 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	case cfg.Respond != nil:
 		r.Response = newResponse(cfg)
 	default:
-		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig, cfg.Hosts...)
+		r.Upstream = c.options.Backends.Forwarder(stableID, cfg.UpstreamConfig, cfg.Hosts...)
 	}
 
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
-		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.MaxCacheBytes) // purges use the label
-		r.Cache.Values = r.sentValues(s.Config.APIKeyAuth)
+		// Purges select stored responses by the route's label. So a renamed route must not keep using the responses that
+		// were stored under its old label.
+		idWithLabel := stableID + " " + r.Label
+		r.Cache = c.cacheMetrics.newCache(cfg, idWithLabel, s.Config.Server.MaxCacheBytes)
+		r.Cache.Values = r.forwardedValues(s.Config.APIKeyAuth)
 	}
 
 	return r, nil

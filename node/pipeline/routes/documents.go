@@ -48,7 +48,7 @@ func (s *Snapshot) FindDocument(name string) *Document {
 
 // listDocuments returns the documents of upstreams in the order of their routes, and then the overviews.
 func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
-	labels := map[string]int{}
+	routesPerLabel := map[string]int{}
 	byHosts := map[string][]*config.Route{}
 	for _, r := range s.Routes {
 		if r.Config.IsVariant() {
@@ -62,9 +62,9 @@ func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
 
 		// Routes can have the same label, so later ones get a number.
 		doc := c.upstreamDocument(s, r)
-		labels[r.Label]++
-		if labels[r.Label] > 1 {
-			doc.Name += fmt.Sprintf(" (%d)", labels[r.Label])
+		routesPerLabel[r.Label]++
+		if routesPerLabel[r.Label] > 1 {
+			doc.Name += fmt.Sprintf(" (%d)", routesPerLabel[r.Label])
 		}
 		list = append(list, doc)
 	}

@@ -40,12 +40,12 @@ func (e *GuardedMethodError) Unwrap() error {
 // base is the route that matches the request, and variantOf selects the request's variant of a route.
 func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, variantOf func(*Route) *Route) error {
 	route := variantOf(base)
-	isLenient := base.Config.AllowAmbiguousPath
+	allowsAmbiguousPath := base.Config.AllowAmbiguousPath
 
 	// Middleware and an authorization service can have rules for paths that the router does not know. For example,
 	// //admin would bypass their rule for /admin.
-	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
-	if hasOwnRules && !isLenient && router.HasSecondReading(path) {
+	hasExternalRules := route.Access.Middleware != nil || route.Access.AuthService != nil
+	if hasExternalRules && !allowsAmbiguousPath && router.HasSecondReading(path) {
 		return base.errAmbiguousPath()
 	}
 
@@ -64,8 +64,8 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 			if !isIntended && route.avoidsGuard(other) {
 				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
-		case isLenient:
-			// With allow_ambiguous_path, only the method is checked.
+		case allowsAmbiguousPath:
+			return nil // with allow_ambiguous_path, only the method is checked
 		case miss.By == router.ByPathInfo:
 			if route.avoidsGuard(other) {
 				return router.ErrAmbiguous
@@ -82,7 +82,7 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 		return nil
 	}
 
-	if isLenient {
+	if allowsAmbiguousPath {
 		return s.lenient.CheckAsWritten(method, host, path, check)
 	}
 	err := s.lenient.Check(method, host, path, check)

@@ -14,11 +14,11 @@ import (
 
 // Response is the fixed response of a route: its compiled respond section.
 type Response struct {
-	status  int
-	headers rewrite.CompiledRules
-	body    reqvalue.Template
-	values  []reqvalue.Name // the request values in the headers and the body
-	isTyped bool            // the body contains request values, so browsers must not guess its type
+	status          int
+	headers         rewrite.CompiledRules
+	body            reqvalue.Template
+	values          []reqvalue.Name // the request values in the headers and the body
+	hasValuesInBody bool            // the body contains request values, so browsers must not guess its type
 }
 
 const plainText = "text/plain; charset=utf-8"
@@ -41,7 +41,7 @@ func newResponse(c *config.Route) *Response {
 		body:    reqvalue.Compile(c.Respond.Body, reqvalue.InBody(cmp.Or(contentType, plainText))),
 	}
 	r.values = append(r.headers.Values(), r.body.Names()...)
-	r.isTyped = len(r.body.Names()) > 0
+	r.hasValuesInBody = len(r.body.Names()) > 0
 	return r
 }
 
@@ -51,12 +51,14 @@ func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
 	resp.SetStatusCode(r.status)
 	resp.SetBodyString(body)
 
-	if r.isTyped {
+	if r.hasValuesInBody {
 		resp.Header.SetContentType(plainText)
 		resp.Header.Set("X-Content-Type-Options", "nosniff")
 	}
 	KeepPrivate(&resp.Header, r.values)
-	r.headers.Response(&resp.Header, false, values)
+
+	const isError = false
+	r.headers.Response(&resp.Header, isError, values)
 }
 
 // KeepPrivate tells the caches in front of the gateway not to store a response if it contains request values that are
