@@ -36,7 +36,7 @@ func (req *request) writeAccessLog(took time.Duration) {
 		limit = "denied"
 	}
 
-	// Every line has these fields. The line copies each value, so one buffer serves all durations.
+	// Every line has these fields. Each call copies its value, so all durations can be formatted in the same buffer.
 	bytesIn, bytesOut := req.bodySizes()
 	var traceID [32]byte
 	var clientIP, duration [64]byte
@@ -81,7 +81,8 @@ func (req *request) writeAccessLog(took time.Duration) {
 	line.Send()
 }
 
-// recordRefusal offers a rejected request to the sample that GET /refusals shows, regardless of log.access.
+// recordRefusal passes a rejected request to the refusal log, which keeps a sample of them for GET /refusals. It does
+// so even if log.access is off.
 func (req *request) recordRefusal(took time.Duration) {
 	err := req.response.failure()
 	if err == nil || req.response.status() == problem.ClientClosedRequest.Status {
@@ -122,8 +123,8 @@ func (req *request) recordRefusal(took time.Duration) {
 
 // loggedError returns why the request has failed or its response is incomplete, or nil.
 func (req *request) loggedError() error {
-	// To the other code, a shutdown looks like a client disconnect. For a WebSocket, it is not an error, because a
-	// shutdown always closes them without waiting.
+	// Check for a shutdown first, because the errors below would report it as a client disconnect. A WebSocket is an
+	// exception: a shutdown always closes it without waiting, so that is no error.
 	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
@@ -135,7 +136,7 @@ func (req *request) loggedError() error {
 	return err
 }
 
-// bodySizes returns the number of bytes in both directions, without headers.
+// bodySizes returns how many body bytes were received from the client and sent to it.
 func (req *request) bodySizes() (in, out int64) {
 	if tunnel := req.exchange.Tunnel; tunnel != nil {
 		return tunnel.BytesTransferred()

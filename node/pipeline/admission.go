@@ -23,11 +23,13 @@ const (
 	// maxBuffered is the setting that bounds the memory for bodies.
 	maxBuffered = setting.Path("server.max_buffered_bytes")
 
-	// noMemory is the format of the reason why a body gets no memory. Its arguments are maxBuffered and its value.
+	// noMemory is the format string for the error when a body does not fit into the memory budget. Its arguments are
+	// maxBuffered and the value of that setting.
 	noMemory = "buffered bodies need too much memory; %s is %d, and one client can use a quarter of it"
 )
 
-// budgets bound what all requests of a node can hold at the same time. Requests use them through an [admission].
+// budgets are the node's limits on requests in progress and on memory for bodies. Each request takes its share through
+// an [admission].
 type budgets struct {
 	inflight *budget.Budget // requests in progress
 	queued   atomic.Int64   // how many requests in progress wait in a queue
@@ -37,7 +39,8 @@ type budgets struct {
 	memory *budget.Budget // bytes of the bodies that the gateway keeps in memory
 }
 
-// newBudgets registers the metrics of the budgets. Requests in progress have no limit before [budgets.configure].
+// newBudgets returns the budgets and registers their metrics. The number of requests in progress is unlimited until
+// [budgets.configure] is called.
 func newBudgets(c *config.Server, registry prometheus.Registerer) *budgets {
 	return &budgets{
 		inflight: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
@@ -54,13 +57,15 @@ func (b *budgets) configure(c *config.Server) {
 	b.inflight.SetLimit(limit)
 }
 
-// capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors
-// run out first. Further connections wait to be accepted, so only the streams of HTTP/2 can exceed the descriptors.
+// capacity returns how many requests the node can have in progress: server.max_in_flight, or the number of connections
+// that the file descriptor limit allows, if that is lower. Connections beyond that number are not accepted, so only
+// HTTP/2, with many requests on one connection, can exceed it and be rejected.
 func capacity(c *config.Server) int {
 	return min(c.MaxInFlight, cmp.Or(server.MaxClientConns(), math.MaxInt))
 }
 
-// explainCapacity returns an error that tells the operator where the number of [capacity] comes from.
+// explainCapacity returns the reason to log when the node is full. It names the setting or the file descriptor limit
+// that determines [capacity].
 func explainCapacity(c *config.Config) error {
 	if most := capacity(&c.Server); most != c.Server.MaxInFlight {
 		return fmt.Errorf("the limit of open files allows %d requests", most)
@@ -73,8 +78,8 @@ func explainCapacity(c *config.Config) error {
 	return setting.Errorf("%s is %d", key, c.Server.MaxInFlight)
 }
 
-// maxQueued returns how many requests can wait in queues. The other half of the capacity stays free for requests that
-// can start.
+// maxQueued returns how many requests can wait in all queues together: half the capacity. The other half stays free for
+// requests that do not have to wait.
 func maxQueued(c *config.Server) int { return capacity(c) / 2 }
 
 // WaitForRequests waits until the requests to routes are finished and logged, or until the timeout has passed.
@@ -85,8 +90,8 @@ func (p *Pipeline) WaitForRequests(timeout time.Duration) {
 	}
 }
 
-// admission is what one request holds of the node's [budgets]. Its errors come from package problem, and name the
-// setting that is exceeded.
+// admission tracks how much of the node's [budgets] one request uses, so that it can be released later. Its errors come
+// from package problem, and name the setting that is exceeded.
 type admission struct {
 	budgets *budgets
 	config  *config.Config
@@ -103,8 +108,8 @@ func (a *admission) begin(b *budgets, cfg *config.Config, client netip.Addr) {
 
 // admit counts the request as in progress until releaseInflight is called. A second call does nothing.
 //
-// This is the only limit on a client's requests in progress, wherever they wait afterwards: in a queue, for the cache,
-// or as a WebSocket.
+// The request stays counted while it waits in a queue or for the cache, and while it is a WebSocket. None of these has
+// a limit per client of its own.
 func (a *admission) admit() error {
 	if a.isInflight {
 		return nil
@@ -125,8 +130,9 @@ func (a *admission) admit() error {
 	return nil
 }
 
-// admitBuiltin counts a request for a built-in endpoint until its response is sent. These endpoints have neither
-// authentication nor rate limits, so together they get only a third of the node. That is more than one client's share.
+// admitBuiltin is like admit for a request to a built-in endpoint, but counts the request until its response is sent.
+// These endpoints have neither authentication nor rate limits, so together they may use only a third of the node's
+// capacity. One client gets a quarter by default, so it cannot use up that third alone.
 func (a *admission) admitBuiltin(resp *response) error {
 	b := a.budgets
 	share := max(capacity(&a.config.Server)/3, 1)
@@ -148,8 +154,8 @@ func (a *admission) admitBuiltin(resp *response) error {
 	return nil
 }
 
-// holdUntilSent keeps counting the request after it is finished, until its response is sent. A client that does not
-// read keeps the response in memory.
+// holdUntilSent keeps the request counted as in progress until its response is sent, even though the request is
+// finished earlier. Otherwise, a client that never reads could make the node keep any number of responses in memory.
 func (a *admission) holdUntilSent(resp *response) {
 	if !a.isInflight {
 		return
@@ -169,8 +175,8 @@ func (a *admission) releaseInflight() {
 	}
 }
 
-// enterQueue counts the request as queued, unless too many requests are. If it returns nil, the caller must call
-// leaveQueue.
+// enterQueue counts the request as queued, or returns an error if too many requests are queued already. If it returns
+// nil, the caller must call leaveQueue.
 func (a *admission) enterQueue() error {
 	most := maxQueued(&a.config.Server)
 

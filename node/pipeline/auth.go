@@ -30,7 +30,8 @@ func (req *request) authenticate() error {
 	if err != nil {
 		return err
 	}
-	// The certificate of a trusted proxy says nothing about the client behind it.
+	// Use the TLS client certificate only on a direct connection. Behind a trusted proxy, it would identify the proxy
+	// and not the client.
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
 		credentials.Certificate = req.conn.ClientCertificate(req.snapshot.ClientCAs)
 	}
@@ -39,6 +40,7 @@ func (req *request) authenticate() error {
 	}
 	req.sent.hasUnverifiedCookie = credentials.HasUnverifiedCookie()
 
+	// An address that is locked out may still use credentials that need no signature check: API keys and cached tokens.
 	isCheapToVerify := func() bool { return policy.IsKnown(credentials) }
 	if err := req.limits.CheckLockout(limits.Internal, isCheapToVerify); err != nil {
 		return err
@@ -54,8 +56,9 @@ func (req *request) authenticate() error {
 		req.span.Step("auth", start, req.pipeline.options.Now(), errorType)
 	}
 
-	// Outdated credentials do not count as a failure, because clients log in again after a 401, but not after a 429.
-	// Neither do credentials that this node cannot verify yet.
+	// Two errors do not count as failed attempts. Expired or revoked credentials must get a 401 and never a 429,
+	// because only a 401 makes the client log in again. And while this node has not loaded the API keys and
+	// revocations, it cannot tell whether credentials are wrong.
 	if err == nil || errors.Is(err, auth.ErrOutdated) || errors.Is(err, auth.ErrNotLoaded) {
 		return err
 	}
@@ -80,7 +83,7 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 		return auth.Credentials{}, err
 	}
 
-	// An API key can be in several places, as long as it is the same key.
+	// A client may send its API key in several headers and in the query, as long as it is the same key everywhere.
 	hasDifferentKeys := false
 	addKey := func(key []byte) {
 		if len(key) == 0 {
@@ -100,7 +103,9 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 	}
 	addKey([]byte(req.sent.queryKey))
 
-	// A password or token sent along with an API key may be meant for the upstream. Supabase clients send both.
+	// A request with an API key may also have a password or token in Authorization that is meant for the upstream, as
+	// Supabase clients send it. So next to a key, a Basic password only counts if it is an API key too. A bearer token
+	// that is no API key is ignored if the route accepts only keys.
 	if acceptsBasic(cfg, req.route) {
 		name, password := auth.CutBasic(c.Authorization)
 		if len(password) > 0 && (c.APIKey == nil || verifier.IsAPIKey(password)) {
@@ -135,8 +140,9 @@ func acceptsBasic(cfg *config.Config, route *routes.Route) bool {
 	return accepts
 }
 
-// takeQueryKey moves the API key out of the query, so that it reaches no cache key, middleware, authorization service
-// or {uri}. Only [request.queryWithKey] brings it back.
+// takeQueryKey moves an API key from req.Query to req.sent. That keeps the key out of cache keys and the {uri}
+// placeholder, and hides it from middleware and the authorization service. [request.queryWithKey] returns the query
+// with the key.
 //
 // A value that is not a key of the gateway stays in the query, because applications use names such as "key" too, for
 // example in links that reset a password.
@@ -173,8 +179,12 @@ func (req *request) queryWithKeyIf(mayKnowKey bool) string {
 // APIKeys implements [limits.Values].
 func (req *request) APIKeys() []byte { return req.encodeAPIKeys(req.sent.keyParameter) }
 
-// encodeAPIKeys returns a text that has queryKey and the values of all headers for API keys, each with the place where it
-// was found. The text is empty if there are no such values.
+// encodeAPIKeys encodes everything that the client has sent where API keys can be, whether or not the values are valid
+// keys. Callers use the result to tell one set of keys from another, or test it for being empty, which means that there
+// are no such values.
+//
+// queryValue is the value of the query parameter for API keys, or "". Each value is quoted and follows its source. For
+// example, ?key=a and the header X-Api-Key: b give ?"a"X-Api-Key"b".
 func (req *request) encodeAPIKeys(queryValue string) (encoded []byte) {
 	add := func(source, value string) {
 		if value != "" {
@@ -191,8 +201,12 @@ func (req *request) encodeAPIKeys(queryValue string) (encoded []byte) {
 	return encoded
 }
 
-// headersToRemove appends the names of headers that the upstream must not receive from the client. They include every
-// header with an API key of the gateway, even on routes without authentication, unless api_key_auth.forward is true.
+// headersToRemove appends to names the headers that must be removed from the client's request before it is forwarded:
+//
+//   - The identity headers, which only the gateway may set.
+//   - Every header with an API key of the gateway, even on routes without authentication, unless api_key_auth.forward
+//     is true.
+//   - Authorization, if removesToken is true.
 func (req *request) headersToRemove(names []string, removesToken bool) []string {
 	s := req.snapshot
 	names = append(names, s.IdentityHeaders...)
@@ -210,24 +224,29 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 	return names
 }
 
-// mayHaveGatewayKey reports whether a header for API keys may contain a key of the gateway. Other values are meant for the
-// upstream.
+// mayHaveGatewayKey reports whether the named header, one of api_key_auth.headers, may contain an API key of the
+// gateway, and so must not be forwarded. If it returns false, the value is meant for the upstream, which may use the
+// same header for its own keys.
 func (req *request) mayHaveGatewayKey(name string) bool {
 	cfg := req.snapshot.Config
 	verifier := req.snapshot.Verifier
 	h := &req.http.Request.Header
 
-	// If the configuration has no keys, all keys come from the store. It remembers deleted keys, so the answer is exact,
-	// and POST /keys cannot break a route.
+	// If the configuration has no keys, all keys come from the store, which also remembers deleted keys. So IsAPIKey
+	// recognizes every key of the gateway, and all other values can be forwarded. Otherwise, creating the first key
+	// with POST /keys would break upstreams that read this header.
 	if len(cfg.APIKeys) == 0 {
 		return slices.ContainsFunc(h.PeekAll(name), verifier.IsAPIKey)
 	}
 
+	// On a route with authentication, the header is for the gateway. It is also removed if the configuration has an
+	// invalid key that was skipped at loading, because the verifier would not recognize that key.
 	mayBeForUpstream := !req.route.Config.Authenticates() && len(h.Peek(name)) > 0
-	if !mayBeForUpstream || cfg.HasIgnoredAPIKeys() { // the verifier would not recognize an ignored key
+	if !mayBeForUpstream || cfg.HasIgnoredAPIKeys() {
 		return true
 	}
 
+	// Check all spellings of the name that a server may treat alike, such as X_Api_Key for X-Api-Key.
 	for spelling, value := range header.Fields(h) {
 		if header.Same(spelling, name) && verifier.MayContainAPIKey(value) {
 			return true
@@ -247,7 +266,7 @@ func (req *request) hasKeyInAuthorization() bool {
 		if req.snapshot.Config.APIKeyAuth.Basic || req.principal.Issuer == auth.APIKeyIssuer {
 			return verifier.HasAPIKey(value)
 		}
-		return verifier.IsBearerAPIKey(value) // this is cheaper, because it does not hash each JWT
+		return verifier.IsBearerAPIKey(value) // cheaper than HasAPIKey, which would hash every JWT
 	}
 	return slices.ContainsFunc(req.http.Request.Header.PeekAll(fasthttp.HeaderAuthorization), hasKey)
 }

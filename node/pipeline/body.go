@@ -25,14 +25,15 @@ import (
 )
 
 const (
-	// maxReplayableBody is the size in bytes up to which a body is read completely on every route.
+	// maxReplayableBody is the size in bytes up to which a body is buffered on every route, so that it can be sent
+	// again.
 	maxReplayableBody = server.MaxBufferedBody
 
 	// firstBuffer is the initial buffer size for a larger body, in bytes.
 	firstBuffer = 64 << 10
 
-	// maxBytesInTransit is more than the socket buffers of both sides hold. So it is all that a client can have sent
-	// before it disconnected.
+	// maxBytesInTransit is an upper bound for the data that can still be unread when a client disconnects. It is more
+	// than the socket buffers of the client and the gateway hold together.
 	maxBytesInTransit = 16 << 20
 
 	// minBodyRate is the rate, in bytes per second, below which a client is too slow.
@@ -52,23 +53,23 @@ func bodySize(r *fasthttp.Request) int {
 
 // requestBody is the body of one request.
 //
-// If fasthttp provides the body as a stream, [requestBody.prepare] puts the requestBody in its place, as a reader that
-// bounds the size and the time that the client may take. It can read ahead into a buffer, which Read returns first.
-// Once the whole body is in the buffer, the request can be retried.
+// If fasthttp provides the body as a stream, [requestBody.prepare] wraps that stream in the requestBody, which enforces
+// the limits on size and time. The requestBody can also read ahead into a buffer, and Read returns the buffered bytes
+// first. Once the whole body is in the buffer, the request can be retried.
 //
 // Any goroutine can call Stop and Waited during a Read.
 type requestBody struct {
 	request    *fasthttp.Request
 	isPrepared bool
 
-	// The other fields are only set if prepare has found a stream. Middleware cannot add a stream later, so a prepared
-	// request that has a stream also has these fields.
+	// The remaining fields are only set if prepare has found a stream. Middleware cannot add a stream later. So after
+	// prepare, they are valid whenever request.IsBodyStream is true.
 	source io.Reader // fasthttp's stream
 	conn   *server.Conn
 	route  *routes.Route
 	server *config.Server
 
-	size     int   // as announced, in bytes, or -1 if it is unknown
+	size     int   // the Content-Length, or -1 if there is none
 	maxBytes int64 // the largest size that the route allows
 	messages grpc.MessageLimit
 	read     int64       // bytes received so far
@@ -76,7 +77,7 @@ type requestBody struct {
 	stopped  atomic.Bool // Stop was called
 
 	waited      time.Duration // total time spent waiting for the client
-	idleTimeout time.Duration // between two reads
+	idleTimeout time.Duration // the longest time that one read may wait
 	noMinRate   bool          // minBodyRate does not apply, because the request is gRPC or the route has stream_requests
 
 	buffered  []byte // the prefix that was read ahead
@@ -100,7 +101,9 @@ func (b *requestBody) prepare(conn *server.Conn, route *routes.Route, cfg *confi
 
 	r := b.request
 	if server.IsBodyWithheld(r) {
-		return route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
+		// The server has not read the body, because it was too large for every route when the request arrived. Reject
+		// it even if a reload has raised the limit since.
+		return route.ErrBodyTooLarge
 	}
 	size := bodySize(r)
 
@@ -137,13 +140,15 @@ func (b *requestBody) prepare(conn *server.Conn, route *routes.Route, cfg *confi
 	mayBeSmall := size < 0 && !mustStream
 	if isSmall || mayBeSmall {
 		b.buffered = slices.Grow(b.buffered, maxReplayableBody)
-		isComplete, err := b.readAhead(maxReplayableBody, nil)
+		isComplete, err := b.readAhead(maxReplayableBody, nil) // the buffer has room, so reserve no memory
 		if err != nil {
 			return err
 		}
 		if isComplete {
 			r.SetBody(b.buffered)
-			r.Header.SetContentLength(len(b.buffered)) // otherwise, a GET would announce chunks that never follow
+			// Replace Transfer-Encoding: chunked with the length. Otherwise, a GET would be forwarded with that header,
+			// but without the chunks.
+			r.Header.SetContentLength(len(b.buffered))
 			return nil
 		}
 	}
@@ -152,9 +157,9 @@ func (b *requestBody) prepare(conn *server.Conn, route *routes.Route, cfg *confi
 	return nil
 }
 
-// keepForRetries reads a prepared stream completely if the route may retry a request with this method. If the body is
+// keepForRetries buffers a streamed body completely if the route may retry a request with this method. If the body is
 // too large, or there is no memory for it, it stays a stream and is sent only once. waited is the time spent waiting
-// for the client.
+// for the client. prepare must have been called.
 func (b *requestBody) keepForRetries(method string, a *admission) (waited time.Duration, err error) {
 	if !b.request.IsBodyStream() {
 		return 0, nil
@@ -191,9 +196,10 @@ func (b *requestBody) keepForRetries(method string, a *admission) (waited time.D
 	return waited, nil
 }
 
-// readToRevealDisconnect reads all of a prepared stream that a client can have sent before it disconnected, as far as
-// memory allows. Over HTTP/1.1, a disconnect only becomes visible after that data. It returns the time spent waiting
-// for the client.
+// readToRevealDisconnect buffers up to maxBytesInTransit of a streamed body, as far as memory allows, so that the
+// caller can check whether the client has disconnected. Over HTTP/1.1, the end of the connection only becomes visible
+// after all data before it has been read. It returns the time spent waiting for the client. prepare must have been
+// called.
 func (b *requestBody) readToRevealDisconnect(a *admission) (waited time.Duration, err error) {
 	if !b.request.IsBodyStream() || b.noMinRate || b.conn.IsHTTP2() {
 		return 0, nil
@@ -207,13 +213,15 @@ func (b *requestBody) readToRevealDisconnect(a *admission) (waited time.Duration
 	return b.waited - before, nil
 }
 
-// readForMiddleware returns all of a prepared stream, and reserves the memory that Fiber needs for it. A body that can
-// never fit is a 413, and one that does not fit now is a 503.
+// readForMiddleware reads a streamed body completely, and reserves the memory that Fiber needs for it. If the body
+// exceeds a client's whole share of server.max_buffered_bytes, the error is a 413. If the memory is only in use at the
+// moment, it is a 503. prepare must have been called.
 func (b *requestBody) readForMiddleware(isForm bool, a *admission) ([]byte, error) {
 	const (
-		copies = 2 // fasthttp makes a copy
+		copies = 2 // the buffer, and fasthttp's copy of it
 
-		// fasthttp parses all fields of a form when one is read, and a client can send a field in two bytes.
+		// bytesPerField is the memory to reserve for each parsed field of a form. fasthttp parses all fields as soon as
+		// one is read. A field can be as short as "a&", so the parsed form can be far larger than the body.
 		bytesPerField = 150
 	)
 
@@ -247,8 +255,8 @@ func (b *requestBody) readForMiddleware(isForm bool, a *admission) ([]byte, erro
 
 // readAhead reads until limit bytes are buffered, and reports whether that is the whole body.
 //
-// The buffer grows with the data that arrives, so that an announced size alone uses no memory. Each time before it
-// grows, reserve is called with the additional bytes. reserve can be nil if the buffer has room for limit bytes.
+// The buffer only grows as data arrives, so a large Content-Length alone uses no memory. Before each growth, reserve is
+// called with the number of additional bytes. reserve can be nil if the buffer already has room for limit bytes.
 func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (isComplete bool, err error) {
 	if b.size >= 0 {
 		limit = min(limit, b.size)
@@ -294,13 +302,16 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	start := time.Now()
 	deadline := start.Add(b.timeout())
 	_ = b.conn.SetReadDeadline(deadline)
-	if b.stopped.Load() { // checked only now, because the line above may have replaced the deadline of Stop
+	// Stop interrupts reads with a deadline in the past, which the line above may have overwritten. So check for Stop
+	// after setting the deadline, not before.
+	if b.stopped.Load() {
 		return 0, errStopped
 	}
 
 	n, err := b.conn.ReadBody(b.source, &b.request.Header, p)
 	b.waited += time.Since(start)
-	runtime.Gosched() // otherwise a client that sends many small chunks delays the requests of others by seconds
+	// Yield the CPU. Otherwise, a client that sends many small chunks delays other requests by seconds.
+	runtime.Gosched()
 	b.read += int64(n)
 
 	switch {
@@ -325,9 +336,9 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 
 // timeout returns how long the next read may take.
 //
-// A client that is behind minBodyRate gets that much less than idleTimeout. For example, if 2 KiB have arrived in 5 s,
-// it is 3 s behind. Only the time in reads counts against the client, not the time in which the request waits for
-// something else.
+// It is idleTimeout, minus the time by which the client lags behind minBodyRate. For example, 2 KiB should take 2 s. If
+// they have taken 5 s, the next read gets idleTimeout minus 3 s. Only the time spent in reads counts against the
+// client, not the time in which the request waits for something else.
 func (b *requestBody) timeout() time.Duration {
 	if b.noMinRate {
 		return b.idleTimeout
@@ -368,27 +379,28 @@ func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
 	if !b.sawEOF.Load() {
 		return 0, false
 	}
-	return b.waited, true // it no longer changes, so this is no data race
+	return b.waited, true // no data race, because waited does not change after EOF
 }
 
 // Stop interrupts a Read in progress, and makes all later reads from the client fail.
 func (b *requestBody) Stop() {
 	b.stopped.Store(true)
 	if b.conn != nil {
-		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
+		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past interrupts the read
 	}
 }
 
 // isUnread reports whether the client may still be sending the body.
 func (b *requestBody) isUnread() bool {
-	if b.source != nil { // do not ask b.request, which may have lost its stream when it was forwarded
+	if b.source != nil { // b.request may have lost its stream when it was forwarded
 		return !b.sawEOF.Load() && (b.size < 0 || b.read < int64(b.size))
 	}
 	return b.request.IsBodyStream() || server.IsBodyWithheld(b.request)
 }
 
-// preventsKeepAlive reports whether an HTTP/1.1 connection must be closed because of the unread rest of the body. To
-// keep the connection, fasthttp would read the rest of a chunked body, with any number of trailers.
+// preventsKeepAlive reports whether an HTTP/1.1 connection must be closed because part of the body is unread. To reuse
+// the connection, fasthttp would first read and discard the rest. That must not happen after Stop, nor for a chunked
+// body, which can have any number of trailers.
 func (b *requestBody) preventsKeepAlive() bool {
 	isChunked := b.size < 0 || bodySize(b.request) < 0
 	return (b.stopped.Load() || isChunked) && b.isUnread()

@@ -30,7 +30,7 @@ func newBuiltinApp(handlers map[string]fiber.Handler) builtinApp {
 	app := fiber.New(fiber.Config{
 		CaseSensitive: true,
 		StrictRouting: true,
-		// The pipeline writes the error, as for any other request.
+		// Only store the error. The pipeline writes the error response, as it does for any other request.
 		ErrorHandler: func(c fiber.Ctx, err error) error {
 			builtinCallOf(c).err = err
 			return nil
@@ -49,8 +49,8 @@ func newBuiltinApp(handlers map[string]fiber.Handler) builtinApp {
 	return builtinApp{paths: slices.Collect(maps.Keys(handlers)), handler: app.Handler()}
 }
 
-// get runs the endpoint at a path. Fiber gets a new request with only two headers of the client, so it never parses the
-// client's target or cookies.
+// get runs the endpoint at a path, and returns its response. sent is the client's request header. Fiber gets a new
+// request with only Accept and Accept-Encoding, so it never parses the client's request target or cookies.
 func (a builtinApp) get(path string, sent *fasthttp.RequestHeader, call *builtinCall) (*fasthttp.Response, error) {
 	httpCtx := new(fasthttp.RequestCtx)
 	httpCtx.Request.SetRequestURI(path)
@@ -64,7 +64,8 @@ func (a builtinApp) get(path string, sent *fasthttp.RequestHeader, call *builtin
 	return &httpCtx.Response, call.err
 }
 
-// isForBuiltin reports whether a built-in endpoint has the path, and no route of an application replaces it.
+// isForBuiltin reports whether a built-in endpoint serves the request. That is the case if one has the request's path,
+// and no configured route replaces it.
 func (req *request) isForBuiltin() bool {
 	if !slices.Contains(req.pipeline.builtins.paths, req.Path) {
 		return false
@@ -81,7 +82,8 @@ func isProbePath(path string) bool { return path == "/health" || path == "/ready
 // respondBuiltin responds with a built-in endpoint on the data port.
 func (req *request) respondBuiltin() error {
 	req.label = req.Path
-	req.span = req.span.WithoutRecording() // health checks and scrapes would hide the requests of clients
+	// Record no trace, because frequent health checks and scrapes would crowd out the traces of real requests.
+	req.span = req.span.WithoutRecording()
 	if req.Method != http.MethodGet && req.Method != http.MethodHead {
 		return problem.MethodNotAllowed.Because("built-in endpoints allow only GET and HEAD")
 	}
@@ -110,7 +112,8 @@ func (req *request) respondBuiltin() error {
 		return err
 	}
 
-	// A client that does not read the response must not keep an evicted scrape in memory.
+	// The body of /metrics is a scrape that many readers share. When the scrape is evicted, disconnect this client if
+	// it is still reading. Otherwise, it could keep the old scrape in memory for as long as it likes.
 	if call.evicted != nil {
 		stop := context.AfterFunc(call.evicted, req.conn.Abort)
 		req.response.afterSend(func() { stop() })
@@ -127,11 +130,13 @@ func (req *request) respondBuiltin() error {
 	return nil
 }
 
-// errNotALogin tells [limits.Reservations.SettleLogin] that the status says nothing about a password.
+// errNotALogin is passed to [limits.Reservations.SettleLogin] if the gateway responds without asking the upstream. The
+// response then counts neither as a failed nor as a successful login.
 var errNotALogin = errors.New("the upstream has not seen the credentials")
 
-// authorizeReader applies the access rules of a route to a request for the OpenAPI document of its upstream. doc can be
-// nil. If rejected is true, the authorization service has provided the response.
+// authorizeReader checks whether the client may read the OpenAPI document of an upstream, by applying the access rules
+// of that upstream's route. It allows the request if doc is nil or has no route. If rejected is true, the authorization
+// service has rejected the request, and its answer is already the response.
 func (req *request) authorizeReader(doc *routes.Document) (rejected bool, err error) {
 	if doc == nil || doc.Route == nil {
 		return false, nil
@@ -139,8 +144,9 @@ func (req *request) authorizeReader(doc *routes.Document) (rejected bool, err er
 	req.useRoute(doc.Route)
 	req.response.markAsDocument()
 
-	// An authorization service has rules by host and path, and the client must not choose which ones apply. So during
-	// the checks, the request has the host and path of the document.
+	// The authorization service decides by host and path, but this request is for /openapi.json on any host that the
+	// client likes. So replace both with the document's host and path during the checks, to make the route's rules
+	// apply.
 	original := req.Request
 	defer func() { req.Request = original }()
 
@@ -154,8 +160,9 @@ func (req *request) authorizeReader(doc *routes.Document) (rejected bool, err er
 		return false, err
 	}
 
-	// Middleware cannot be skipped, because it may enforce access. It cannot run either, because it may cache the
-	// document as a response of the route.
+	// If the route has middleware, its document is only served on the admin port. The middleware may check access, so
+	// the document must not be served without it. But running it is not safe either: a caching middleware could store
+	// the document, and later return it to ordinary requests on the route.
 	if doc.Route.Access.Middleware != nil {
 		return false, problem.Forbidden.Because("%s keeps its document on the admin port",
 			doc.Route.Setting("middleware"))

@@ -46,13 +46,13 @@ func (p *Pipeline) builtinHandlers(roots []string) map[string]fiber.Handler {
 
 // builtinCall is what a built-in endpoint knows about a request. It is stored in the locals of the [fiber.Ctx].
 type builtinCall struct {
-	query    url.Values // parsed only once, so that access rules and the endpoint agree on the document
+	query    url.Values // parsed once, so the access check and the endpoint select the same document
 	snapshot *routes.Snapshot
 	client   netip.Addr
 	isAdmin  bool // the request has arrived on the admin port
 
 	err     error           // what the endpoint has returned on the data port
-	evicted context.Context // if set, it is canceled when the readers of the response must be disconnected
+	evicted context.Context // is set by /metrics; see [scrape]
 }
 
 type builtinCallKey struct{}
@@ -119,12 +119,16 @@ func serveAsset(asset openapi.Asset) fiber.Handler {
 // health responds with 200 as long as the process is running.
 func health(c fiber.Ctx) error { return c.JSON(fiber.Map{"status": "ok"}, fiber.MIMEApplicationJSON) }
 
-// maxLoadingTime is how long a new node waits for the API keys and revocations before it reports ready without them.
-// If its cluster.secret_key is wrong, it keeps waiting, because a rollout must stop at the first such node.
+// maxLoadingTime is how long a new node waits for the API keys and revocations before it reports ready without them. A
+// node with the wrong cluster.secret_key never stops waiting. It thus never becomes ready, which stops a rolling update
+// before it replaces the working nodes.
 const maxLoadingTime = 30 * time.Second
 
-// ready responds with 503 while the node waits for the keys of its issuers or for shared state, and while it is
-// draining. A node without Redis is degraded, but ready: a cluster that loses Redis must not lose all its nodes at once.
+// ready responds with 503 while the node is starting or draining. Starting includes waiting for the public keys of its
+// JWT issuers, and for the API keys and revocations.
+//
+// During a Redis outage, the status is "degraded", but still 200. Otherwise, the load balancer would remove all nodes
+// at once.
 func (p *Pipeline) ready(c fiber.Ctx) error {
 	notReady := func(status string) error {
 		return c.Status(fiber.StatusServiceUnavailable).JSON(fiber.Map{"status": status}, fiber.MIMEApplicationJSON)
@@ -156,9 +160,10 @@ func (p *Pipeline) ready(c fiber.Ctx) error {
 	return c.JSON(fiber.Map{"status": status, "limits": mode}, fiber.MIMEApplicationJSON)
 }
 
-// Anybody can request /metrics on the data port, and leave the response unread. To bound the memory, readers share a
-// scrape for scrapeTTL, and the node keeps at most maxScrapes. That is more than the number of formats, so no client
-// can evict a scrape before it has expired.
+// Anybody can request /metrics on the data port and leave the response unread, which keeps it in memory. To bound that
+// memory, all readers share one rendered response (a scrape) per format for scrapeTTL, and the node keeps at most
+// maxScrapes of them. maxScrapes is more than the number of formats, so a client cannot force out an unexpired scrape
+// by asking for other formats.
 const (
 	scrapeTTL  = time.Second
 	maxScrapes = 8
@@ -170,8 +175,10 @@ type scrape struct {
 	header http.Header
 	body   []byte
 
-	expiry  time.Time
-	evicted context.Context // is canceled by evict; both are nil on the admin port
+	expiry time.Time
+	// evict cancels evicted when the scrape is dropped, which disconnects the clients that are still reading it. Both
+	// are nil on the admin port.
+	evicted context.Context
 	evict   context.CancelFunc
 }
 
@@ -221,7 +228,8 @@ func (p *Pipeline) metrics(c fiber.Ctx) error {
 	return s.send(c)
 }
 
-// negotiateMetrics returns one of three content types, and "gzip" or no encoding.
+// negotiateMetrics selects the format of /metrics from the client's Accept and Accept-Encoding headers. The content
+// type is OpenMetrics, protobuf or plain text, and the encoding is "gzip" or "".
 func negotiateMetrics(c fiber.Ctx) (contentType, encoding string) {
 	header := http.Header{fiber.HeaderAccept: {c.Get(fiber.HeaderAccept)}}
 	accepted := expfmt.NegotiateAccept(header, expfmt.DefaultOpenMetricsAcceptedFormats()...).FormatType()
@@ -236,7 +244,8 @@ func negotiateMetrics(c fiber.Ctx) (contentType, encoding string) {
 	return string(expfmt.NewFormat(accepted)), encoding
 }
 
-// describeAPIs responds with the document of all routes, with one entry of /docs, or with the names of the entries.
+// describeAPIs serves /openapi.json. By default, it responds with the generated document of all routes. With ?api=NAME,
+// it responds with one of the documents that /docs shows, and with ?index, it lists their names.
 func describeAPIs(c fiber.Ctx) error {
 	call := builtinCallOf(c)
 
@@ -269,6 +278,7 @@ func listAPIs(c fiber.Ctx) error {
 		}
 	}
 
-	// On the admin port, "Try it out" requests would reach the admin API, with the reader's session.
+	// Swagger UI's "Try it out" button is disabled on the admin port. Its requests would go to the admin API, with the
+	// reader's session.
 	return c.JSON(fiber.Map{"apis": names, "try_it_out": !call.isAdmin}, fiber.MIMEApplicationJSON)
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
-// DryRun is what the steps have done with a simulated request. It can contain secrets.
+// DryRun is the result of [Pipeline.DryRun]: what the gateway would do with a simulated request. It can contain
+// secrets.
 type DryRun struct {
 	Request server.Request
 	HTTP    *fasthttp.RequestCtx // has the request, and the response of the gateway
@@ -30,8 +31,8 @@ type DryRun struct {
 	auth auth.DryRun
 }
 
-// DryRun takes a simulated request through [request.process] with a snapshot, which need not be in use. Nothing is
-// forwarded, charged, counted or logged.
+// DryRun takes a simulated request through [request.process] with a snapshot, which need not be in use. It forwards
+// nothing, uses up no limit, and writes no metrics or logs.
 func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, credentials auth.DryRun) *DryRun {
 	cfg := &s.Config.Server
 	httpCtx, r, invalid := simulated.Read(cfg.Port, cfg.MaxHeaderBytes, s.Proxies)
@@ -64,8 +65,8 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	return run
 }
 
-// assumes reports whether this is a dry run. If so, the caller must skip a step, and assumes notes the result that the
-// step is taken to have.
+// assumes reports whether this is a dry run, in which case the caller must skip a step that has side effects. It then
+// adds result to [DryRun.Assumed]. result is a sentence that tells the user what the skipped step is assumed to do.
 func (req *request) assumes(result string) bool {
 	if req.dryRun != nil {
 		req.dryRun.Assumed = append(req.dryRun.Assumed, result)
@@ -81,7 +82,8 @@ func (req *request) authPolicy() auth.Policy {
 	return req.route.Access.Auth
 }
 
-// preview takes the place of the cache and of [request.forward] in a dry run.
+// preview records in [DryRun.Upstreams] the request that the upstream would receive. A dry run calls it instead of
+// using the cache or [request.forward].
 func (req *request) preview() {
 	if req.route.Config.Cache != nil {
 		req.assumes("the cache passes the request on unchanged")
@@ -94,7 +96,7 @@ func (req *request) preview() {
 		askForPlainBody(exchange)
 	}
 	if req.dryRun.auth.IsForAPIKey() && !req.snapshot.Config.APIKeyAuth.Forward {
-		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // as for a real key
+		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // a real API key would be removed too
 	}
 
 	req.dryRun.Upstreams = req.route.Upstream.Preview(exchange)

@@ -16,8 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// problemOf returns what clients learn about an error. The steps return problems themselves, so this function mainly
-// translates the errors of other packages. An unknown error is [problem.Internal].
+// problemOf returns the problem, with its status and code, that the client gets for an error. The steps return problems
+// themselves, so this function mainly translates the errors of other packages. An unknown error is [problem.Internal].
 func problemOf(err error) *problem.Problem {
 	if p, ok := errors.AsType[*problem.Problem](err); ok {
 		return p
@@ -68,7 +68,8 @@ func allowedMethods(err error) string {
 	return "GET, HEAD"
 }
 
-// explainReadError adds the setting to an error of package server, which does not know the configuration.
+// explainReadError adds the name and value of the exceeded setting to an error from reading a request. Package server,
+// which returns these errors, does not know the configuration.
 func explainReadError(err error, c *config.Server) error {
 	switch {
 	case errors.Is(err, problem.TooManyConnections):

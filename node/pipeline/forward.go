@@ -16,7 +16,8 @@ func (req *request) forward() (err error) {
 		return err
 	}
 	if req.permit.IsUnderLimit() {
-		// Overload protection must learn which responses come too late for their clients.
+		// The upstream has a concurrency limit. Check for a disconnect more often than usual, because overload
+		// protection counts the responses that arrive after their client has given up.
 		stopWatching := req.conn.WatchClosely()
 		defer stopWatching()
 	}
@@ -39,8 +40,10 @@ func (req *request) forward() (err error) {
 		return err
 	}
 
-	// The cost comes last in the body, and a client could disconnect just before it. So the call gets a context of its
-	// own, which is canceled with the request only until such a body has begun. Error responses contain no cost.
+	// A limit reads the request's cost from the end of the response body. A client could avoid that cost by
+	// disconnecting just before the end. So the upstream call gets its own context, which at first is canceled together
+	// with the request. Once a successful streamed response has begun, detach cuts that link, and the body is read to
+	// its end even without the client. Error responses contain no cost.
 	askForPlainBody(exchange)
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.ctx, cancel)
@@ -54,15 +57,17 @@ func (req *request) forward() (err error) {
 	return err
 }
 
-// askForPlainBody makes the upstream send the whole body without compression, so that its cost can be read.
+// askForPlainBody removes the request headers that allow a compressed or partial response, so that a limit can read the
+// request's cost from the body.
 func askForPlainBody(exchange *proxy.Exchange) {
 	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Sec-WebSocket-Extensions", "Range")
 }
 
 // acceptsInterim reports whether the client gets 1xx responses.
 //
-// Over HTTP/1.1, many programs take a 1xx for the final response, and nginx before 1.29 hangs. So with that protocol,
-// only browsers and other clients that follow the Fetch standard get them, and only if no proxy is in between.
+// HTTP/2 clients always do. Over HTTP/1.1, many programs mistake a 1xx for the final response, and nginx before 1.29
+// hangs. So there, only browsers and other clients that send Sec-Fetch-Mode get them, and only if no proxy is in
+// between.
 func (req *request) acceptsInterim() bool {
 	followsFetch := len(req.http.Request.Header.Peek("Sec-Fetch-Mode")) > 0
 	isDirect := !req.HasProxyHeader && !req.IsProxied
@@ -75,8 +80,8 @@ func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	req.response.sendInterim(h, req.limits.HasHeaders())
 }
 
-// fillExchange describes in ex what the upstream is to receive. out is the request to send, and in gets the response.
-// For a fetch of the cache, both are copies.
+// fillExchange fills in ex with everything that package proxy needs to forward the request. out is the request to send,
+// and in receives the response. When the cache makes the call, both are its own copies and not the client's.
 func (req *request) fillExchange(ex *proxy.Exchange, out *fasthttp.Request, in *fasthttp.Response) {
 	cfg := req.snapshot.Config
 	removesToken := req.route.Access.Auth.Verifier != nil && !cfg.ForwardJWT

@@ -21,8 +21,9 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		return false, nil
 	}
 
-	// Many load balancers pass on a client's X-Forwarded-Host. With it, the service would authorize another host than
-	// the one that has selected the route, see TestForwardAuthDecidesOnTheHostOfTheRoute.
+	// req.Client.Host can come from X-Forwarded-Host, which many load balancers pass on from the client unchecked. If
+	// it differs from the Host that has selected the route, replace it. Otherwise, a client could make the service
+	// apply the rules of another host, see TestForwardAuthDecidesOnTheHostOfTheRoute.
 	routedHost, _ := header.SplitHost(req.Host)
 	forwardedHost, _ := header.SplitHost(req.Client.Host)
 	if forwardedHost != routedHost {
@@ -51,7 +52,8 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		},
 	}
 
-	// An address that is locked out cannot make the gateway call the service, but it can use a cached answer.
+	// If the address is locked out, CheckLockout calls recall, and lets the request pass only if the service's answer
+	// is cached. So such an address cannot make the gateway call the service.
 	isCached := false
 	recall := func() bool {
 		req.service, isCached = service.Recall(question)
@@ -93,8 +95,8 @@ func (req *request) rejectWithAnswer(answer *fasthttp.Response) error {
 	return req.response.setServiceRejection(answer, cause)
 }
 
-// authServiceSettings returns the settings of the route's authorization service, for the access log. section is the
-// global forward_auth, or the route's own.
+// authServiceSettings returns the settings of the route's authorization service, for error messages in the access log.
+// section is the path of the forward_auth section that applies: the global one, or the route's own.
 func (req *request) authServiceSettings() (section setting.Path, url string, timeoutMS int) {
 	cfg := req.route.Config.ForwardAuth
 

@@ -8,9 +8,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
-// applyGRPCTimeout gives the context the deadline in the Grpc-Timeout header. If the request is not gRPC, or the header
-// is invalid or repeated, it removes the header. Otherwise the upstream could obey a deadline that the gateway does not
-// know, and the circuit breaker and the login lockouts would blame the upstream for the timeout.
+// applyGRPCTimeout sets the deadline of the request context from the Grpc-Timeout header.
+//
+// If the request is not gRPC, or the header is invalid or repeated, it removes the header instead. Otherwise, the
+// upstream could enforce a deadline that the gateway does not know. The circuit breaker and the login lockouts would
+// then take a timeout that the client has caused for a failure of the upstream.
 func (req *request) applyGRPCTimeout() {
 	h := &req.http.Request.Header
 	values := h.PeekAll("Grpc-Timeout")

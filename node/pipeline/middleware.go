@@ -13,8 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// checkMethodForMiddleware rejects a method that Fiber does not know, because middleware cannot see such a request.
-// The status is 405 and not 501, because any scanner could otherwise make a route look broken.
+// checkMethodForMiddleware rejects a method that Fiber does not know, because the middleware could not run for such a
+// request. The status is 405 and not 501. Otherwise, any scanner could raise a route's rate of 5xx errors by sending
+// made-up methods.
 func (req *request) checkMethodForMiddleware() error {
 	for method := range middleware.Methods() {
 		if method == req.Method {
@@ -35,9 +36,11 @@ func (req *request) checkMethodForMiddleware() error {
 
 // runMiddleware runs the middleware of the route. The last one continues with [request.Next].
 //
-// Global limits and limits by address come first, so that no client can make the node read and check bodies without a
-// limit. The other limits can depend on the user that a middleware names.
+// Global limits and limits by address are checked before the middleware, because it may do expensive work, such as
+// reading and verifying the body. The other limits are checked after it, because they can depend on the user that a
+// middleware sets.
 func (req *request) runMiddleware() (err error) {
+	// An address that is locked out can still reach the middleware if the gateway has authenticated its user.
 	isLoggedIn := func() bool { return req.principal.User != "" }
 	if err := req.limits.CheckLockout(limits.External, isLoggedIn); err != nil {
 		return err
@@ -67,13 +70,16 @@ func (req *request) runMiddleware() (err error) {
 		Params:          req.route.Params.For(req.Path),
 		Gateway:         req,
 	})
-	req.exchange.Response = &req.http.Response // gets the trailers of a streamed body from now on
+	// The trailers of a streamed body arrive later. They must now go to the client's response, and no longer to the
+	// middleware's copy.
+	req.exchange.Response = &req.http.Response
 
 	if status := req.middleware.AuthFailure; status != 0 {
 		err = cmp.Or(req.limits.ChargeFailedAuth(nil, status), err)
 	}
 
-	// The error is written here and not by the caller, because the middleware can add headers to it.
+	// Write the error response here instead of returning err, so that the headers that middleware has set can be added
+	// to it.
 	if err != nil {
 		req.respondWithError(err)
 		req.middleware.SetErrorHeaders(req.response.header())
@@ -111,8 +117,8 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 	return req.body.readForMiddleware(isForm, &req.admission)
 }
 
-// ReserveResponse implements [middleware.Gateway]. A response that can never fit is a 500, because a retry would not
-// help.
+// ReserveResponse implements [middleware.Gateway]. If the response exceeds a client's whole share of
+// server.max_buffered_bytes, the error is a 500 and not a 503, because a retry would not help.
 func (req *request) ReserveResponse(size int) error {
 	if !req.admission.canEverReserve(size) {
 		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+

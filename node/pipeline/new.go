@@ -32,9 +32,11 @@ type Options struct {
 
 	// Started is closed when the node has caught up with the cluster. Until then, the node is not ready.
 	Started <-chan struct{}
-	// Store has the shared state in Redis. It is nil without Redis or cluster.secret_key.
+	// Store holds the state that the nodes share through Redis. It is nil unless both Redis and cluster.secret_key are
+	// configured.
 	Store *replicated.Store
-	// HTTPChallenge answers a certificate authority. It is only called for the domains of server.tls.acme.
+	// HTTPChallenge returns the response to an ACME HTTP-01 challenge. It is only called for the domains in
+	// server.tls.acme.
 	HTTPChallenge func(ctx context.Context, domain, path string) (string, error)
 }
 
@@ -50,10 +52,10 @@ type Pipeline struct {
 	budgets    *budgets
 	compressor *compress.Compressor
 
-	trustedCallers clientip.Networks // callers whose sampling decision is honored
+	trustedCallers clientip.Networks // may decide whether their requests are traced
 
 	scraping sync.Mutex // guards scrapes, and is held while metrics are rendered
-	scrapes  []scrape   // the oldest first
+	scrapes  []scrape   // recent responses to /metrics, oldest first
 
 	snapshot atomic.Pointer[routes.Snapshot]
 	draining atomic.Bool
@@ -75,7 +77,8 @@ func New(o Options, cfg *config.Config) *Pipeline {
 		compiler: routes.NewCompiler(o.Options, handlers),
 		budgets:  newBudgets(&cfg.Server, o.Registry),
 	}
-	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
+	// The configuration is valid, so this cannot fail. The first argument would only name the setting in an error.
+	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers)
 	p.compressor = compress.New(o.Registry, cfg.Server.MaxBufferedBytes/2)
 	p.builtins = newBuiltinApp(p.builtinHandlers(cfg.Server.Builtin.DataPaths()))
 
@@ -105,9 +108,10 @@ func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.compiler.Retain(s, otherLabels)
 	p.options.Limits.Retain(s.Limits)
 
-	// When the queue for an overloaded upstream is full, it evicts a request of its heaviest caller. A full node rejects
-	// any new request instead. So the queue is small enough to fill up before the node and max_in_flight_per_client do,
-	// and it leaves room for other queues.
+	// Keep the queue of each overloaded upstream small, so that it fills up before the node reaches max_in_flight or a
+	// client reaches max_in_flight_per_client. A full queue is fair: it makes room by evicting a request of the caller
+	// with the most requests. Those two limits just reject the newest request. A small queue also leaves room for other
+	// queues.
 	maxQueuedPerUpstream := maxQueued(&s.Config.Server) / 4
 	p.options.Overload.Retain(s.Overload, maxQueuedPerUpstream)
 }

@@ -3,7 +3,7 @@
 //
 // The steps are methods of [request]. Three of its parts have types of their own, which know nothing about the steps:
 //
-//   - [admission] is what the request holds of the node's capacity.
+//   - [admission] counts the request and its buffered bodies towards the limits of the node.
 //   - [requestBody] reads the body, and bounds its size and the time that the client may take.
 //   - [response] writes errors and the gateway's own headers, and knows the status that is logged.
 //
@@ -49,7 +49,8 @@ func (p *Pipeline) Handle(httpCtx *fasthttp.RequestCtx, r server.Request, invali
 		req.streamToHTTP10()
 	}
 
-	// Finish the request, unless it is still needed while the response is sent.
+	// fasthttp sends the response after Handle returns. A streamed response still uses the request then, so it is
+	// finished later. Any other request is finished now.
 	if req.response.isStreaming() {
 		req.finishAfterLastByte()
 		return
@@ -104,9 +105,11 @@ func (req *request) process() error {
 	return req.limitAndForward()
 }
 
-// limitAndForward runs the steps that come after authentication, and after the middleware if the route has any.
+// limitAndForward applies the rate limits, and gets the response from the route's configuration, the cache or the
+// upstream. It runs after authentication, and after the middleware if the route has any.
 func (req *request) limitAndForward() (err error) {
-	// A middleware can replace the error, so note it for the quotas here.
+	// Quotas must know whether the gateway has failed to serve the request. Record that here, because err is returned
+	// through the middleware, which can replace it or turn it into a success.
 	defer func() { req.outcome.hasFailed = err != nil }()
 
 	if err := req.checkIdentityInRewrite(); err != nil {
@@ -139,7 +142,8 @@ func (req *request) limitAndForward() (err error) {
 		return req.refundIfOverloaded(req.forwardGuardedPreflight())
 	}
 	if req.usesCache() {
-		// The statuses of forward; 504 if the client wants only a stored response, and there is none.
+		// The statuses are the same as for req.forward below. In addition, a request with Cache-Control: only-if-cached
+		// gets a 504 if no response is stored.
 		return req.refundIfOverloaded(req.respondThroughCache())
 	}
 	// The response of the upstream, or 502 if it failed, 503 if it is overloaded or no address is available, 504 if it
@@ -147,8 +151,9 @@ func (req *request) limitAndForward() (err error) {
 	return req.refundIfOverloaded(req.forward())
 }
 
-// checkAdmission rejects a request if the client has canceled too many requests, if its address is not allowed, if
-// the body is too large, or if too many requests are in progress. It runs before anything is charged to the client.
+// checkAdmission rejects a request if the client has canceled too many HTTP/2 requests, if its address is not allowed,
+// if the body is too large, or if too many requests are in progress. It runs before the rate limits, so these
+// rejections use up none of the client's tokens.
 func (req *request) checkAdmission() error {
 	if req.conn.IsBlocked() {
 		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
@@ -175,7 +180,8 @@ func (req *request) respondItself() bool {
 		req.route.Response.Write(req.response.target, req)
 	}
 
-	// No upstream has checked a password, so the status must count neither as a failed nor as a successful login.
+	// The gateway has responded without checking any password. So tell the limits for failed logins to count this
+	// response neither as a failed nor as a successful login.
 	req.limits.SettleLogin(limits.Result{Err: errNotALogin})
 	return true
 }

@@ -20,8 +20,8 @@ func (req *request) preflightMethod() string {
 	return string(h.Peek("Access-Control-Request-Method"))
 }
 
-// isPreflight reports whether the request is a CORS preflight that the gateway answers. For any preflight, it selects
-// the CORS rules of the route that the announced request would take.
+// isPreflight reports whether the request is a CORS preflight that the gateway answers itself. As a side effect, it
+// gives the response to any preflight the CORS rules of the route that the actual request will take.
 func (req *request) isPreflight() bool {
 	method := req.preflightMethod()
 	if method == "" {
@@ -50,16 +50,17 @@ func originOf(h *fasthttp.RequestHeader) string {
 // routeForGuardedPreflight returns the route for a guarded preflight, and nil for any other request. findErr is the
 // error of [routes.Snapshot.Find].
 //
-// A preflight is guarded if it was rejected only because a guard does not list OPTIONS. For example, a route that
-// requires a token for GET /api/orders guards that path against the open route /api/*. If the upstream handles CORS
-// itself, it must still get the browser's OPTIONS /api/orders, which then takes the open route.
+// A guard is a route whose rules must not be bypassed through a broader route, see [routes.GuardedMethodError]. For
+// example, if GET /api/orders requires a token and /api/* is open, Find rejects all other methods for /api/orders,
+// including the browser's OPTIONS. We call that a guarded preflight. If the upstream handles CORS itself, it must still
+// get this preflight, so the request takes the open route.
 func (req *request) routeForGuardedPreflight(findErr error) *routes.Route {
 	guarded, ok := errors.AsType[*routes.GuardedMethodError](findErr)
 	if !ok || req.preflightMethod() == "" {
 		return nil
 	}
 	if bodySize(&req.http.Request) != 0 || req.MethodOverride != "" {
-		return nil // no browser sends these
+		return nil // a browser's preflight has neither a body nor a method override
 	}
 
 	guard := guarded.Guard
@@ -68,7 +69,7 @@ func (req *request) routeForGuardedPreflight(findErr error) *routes.Route {
 		return nil
 	}
 
-	// The request that the preflight announces must have a route, or there is nothing to ask the upstream.
+	// Forward the preflight only if the actual request, with the method in Access-Control-Request-Method, has a route.
 	_, err := req.snapshot.Find(req.preflightMethod(), req.Host, req.Path, req.Query, &req.http.Request.Header)
 	if err != nil {
 		return nil
@@ -76,8 +77,9 @@ func (req *request) routeForGuardedPreflight(findErr error) *routes.Route {
 	return guarded.Fallback
 }
 
-// stripGuardedPreflight removes everything that an upstream does not need to answer a preflight. Otherwise, a client
-// could pass parameters to the guarded handler, or try passwords despite a lockout.
+// stripGuardedPreflight marks the request as a guarded preflight, and removes the query and all headers that an
+// upstream does not need to answer it. The request skips the guard's authentication and lockouts. So otherwise a client
+// could use it to pass parameters to the protected handler, or to try passwords despite a lockout.
 func (req *request) stripGuardedPreflight() {
 	req.isGuardedPreflight = true
 	req.Query = ""
@@ -89,9 +91,9 @@ func (req *request) stripGuardedPreflight() {
 	})
 }
 
-// forwardGuardedPreflight lets an upstream that does its own CORS answer a preflight, which never has credentials.
-// Anybody can imitate a preflight, and some applications treat every method as GET. So the client gets only the status
-// and the CORS headers.
+// forwardGuardedPreflight forwards a guarded preflight (see [request.routeForGuardedPreflight]), and keeps only the
+// status, Vary and the CORS headers of the response. Anybody can send a preflight without credentials, and some
+// applications treat every method as GET. The full response could therefore reveal protected content.
 func (req *request) forwardGuardedPreflight() error {
 	if err := req.forward(); err != nil {
 		return err

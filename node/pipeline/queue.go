@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Wait implements [limits.Queue]. It waits until an admitted request can start, and accounts for the time.
+// Wait implements [limits.Queue]. It blocks until the queued request can start. The time in the queue is recorded for
+// the access log, and does not count towards timeout_ms.
 func (req *request) Wait(waiter limiter.Waiter) error {
 	if err := req.admission.enterQueue(); err != nil {
 		waiter.Leave()
@@ -58,7 +59,8 @@ func (req *request) acquireOverloadPermit() error {
 	req.permit.Begin(req.route.Overload, req, req.Client.IP)
 	err := req.permit.Acquire(req)
 
-	// Unlike checkConnectedAfterQueue, this check reads no body: a slow client would hold the permit meanwhile.
+	// Do not forward the request if its client has disconnected in the queue. Unlike checkConnectedAfterQueue, this
+	// check does not read the body first, because a slow upload would hold the permit all that time.
 	wasQueued := req.outcome.waited > before
 	if err == nil && wasQueued && req.conn.HasDisconnected() {
 		err = canceledInQueue()
@@ -70,8 +72,8 @@ func (req *request) acquireOverloadPermit() error {
 	return err
 }
 
-// refundIfOverloaded returns err unchanged. If err means that overload protection has rejected the request, the limits
-// will refund it, so that it costs its caller nothing.
+// refundIfOverloaded returns err unchanged. If err means that overload protection has rejected the request, it also
+// tells the rate limits to refund the request when it finishes, so that the caller loses no tokens.
 func (req *request) refundIfOverloaded(err error) error {
 	if errors.Is(err, problem.Overloaded) {
 		req.limits.RevokeAdmission()
@@ -79,15 +81,16 @@ func (req *request) refundIfOverloaded(err error) error {
 	return err
 }
 
-// postponeDeadline excludes time spent queued or uploading from timeout_ms.
+// postponeDeadline moves the deadline for the upstream's response, if one is set, so that time spent queued or
+// uploading does not count towards timeout_ms.
 func (req *request) postponeDeadline(by time.Duration) {
 	if !req.deadline.IsZero() {
 		req.deadline = req.deadline.Add(by)
 	}
 }
 
-// checkConnectedAfterQueue returns an error if the client has given up while its request was queued. The client will
-// probably try again, so forwarding this request could have the same effect twice.
+// checkConnectedAfterQueue returns an error if the client has disconnected while its request was queued. Such a client
+// will probably send the request again. If this one were forwarded too, the upstream would execute it twice.
 func (req *request) checkConnectedAfterQueue() error {
 	if req.outcome.waited == 0 {
 		return nil

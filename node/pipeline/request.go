@@ -43,9 +43,9 @@ type request struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 
-	// grpc is the gRPC format of the request, or "" if it is not gRPC. At first, it is what the client claims.
-	// [request.useRoute] clears it if the route does not serve gRPC. Clients choose their content type, so it must never
-	// decide alone: gRPC errors have HTTP status 200.
+	// grpc is the gRPC format of the request, or "" if it is not gRPC. It is first taken from the Content-Type, and
+	// [request.useRoute] clears it if the route does not serve gRPC. Otherwise, a client could send a gRPC content type
+	// to any route, and get its errors with HTTP status 200, as gRPC requires.
 	grpc grpc.Format
 
 	admission admission
@@ -54,7 +54,7 @@ type request struct {
 
 	// The steps set these fields, in this order.
 	route              *routes.Route // is nil if no route matches, or if a built-in endpoint responds
-	label              string        // the route in logs, metrics and traces: a pattern, never a path
+	label              string        // names the route in telemetry; never the client's own path
 	isGuardedPreflight bool          // see [request.forwardGuardedPreflight]
 	destination        string        // see [request.readDestination]
 	principal          auth.Principal
@@ -66,23 +66,23 @@ type request struct {
 	outcome            outcome
 
 	// Middleware sets these fields for the steps after it.
-	deadline     time.Time // for the upstream's response; if it is zero, timeout_ms starts with the forwarding
-	cacheVariant string    // is added to the cache key
+	deadline     time.Time // for the upstream's response; if zero, timeout_ms counts from the forwarding
+	cacheVariant string    // the request headers that middleware has changed; is part of the cache key
 }
 
-// sent is what later steps need to know about the credentials that the client has sent. It is noted early, because the
-// gateway and middleware can change the request.
+// sent records the credentials as the client has sent them. Later steps cannot read them from the request, because the
+// gateway and middleware may have changed it by then.
 type sent struct {
 	keyParameter string // the value of the query parameter that api_key_auth.query names
-	queryKey     string // keyParameter if it is an API key of the gateway; see [request.takeQueryKey]
+	queryKey     string // the same value, but only if it is a key of the gateway; see [request.takeQueryKey]
 
 	hasUnverifiedCookie bool // see [auth.Credentials.HasUnverifiedCookie]
 }
 
 // outcome is what the access log and the metrics say about the result of a request.
 type outcome struct {
-	waited   time.Duration // in queues, because a limit has wait_ms or the upstream is overloaded
-	latency  time.Duration // until a WebSocket or an event stream began; 0 for other responses
+	waited   time.Duration // time spent queued for a limit with wait_ms, or for an overloaded upstream
+	latency  time.Duration // time until a WebSocket or an event stream began; 0 for other responses
 	upstream proxy.Result
 	cache    cache.Outcome // is empty if the route has no cache
 	isProbe  bool          // the request was a successful health check or metrics scrape
@@ -117,7 +117,7 @@ func (p *Pipeline) newRequest(httpCtx *fasthttp.RequestCtx, r server.Request) *r
 	return req
 }
 
-// begin initializes the request. It has no other side effects, so dry runs use it too.
+// begin initializes the request. Unlike newRequest, it starts no trace and changes no metric, so dry runs can use it.
 func (req *request) begin(p *Pipeline, s *routes.Snapshot, httpCtx *fasthttp.RequestCtx, r server.Request) {
 	h := &httpCtx.Request.Header
 
@@ -138,8 +138,9 @@ func (req *request) begin(p *Pipeline, s *routes.Snapshot, httpCtx *fasthttp.Req
 	req.response.begin(httpCtx, req.conn, s, req.id, req.grpc)
 }
 
-// detachedContext returns a context for an upstream call that outlives its client, because other requests wait for the
-// response, or because its cost is still to be read. The context has the trace of the request. Only cancel cancels it.
+// detachedContext returns a context that has the trace of the request, but is not canceled with it. It is for an
+// upstream call that must continue after the client has disconnected: because collapsed requests wait for the response,
+// or because a limit still has to read the request's cost from the body.
 func (req *request) detachedContext() (ctx context.Context, cancel context.CancelFunc) {
 	return context.WithCancel(context.WithoutCancel(req.ctx))
 }
@@ -147,15 +148,18 @@ func (req *request) detachedContext() (ctx context.Context, cancel context.Cance
 // requestKey is the key of a request among the user values of its [fasthttp.RequestCtx].
 type requestKey struct{}
 
-// finishAfterLastByte makes fasthttp call [request.Close] when the streamed response has been sent.
+// finishAfterLastByte postpones [request.finish] until the streamed response has been sent. fasthttp then calls
+// [request.Close].
 func (req *request) finishAfterLastByte() {
-	// WebSockets and event streams stay open as long as the client likes, so their duration is not a latency.
+	// WebSockets and event streams stay open as long as the client likes. So their latency is the time until now, not
+	// their whole duration.
 	if req.exchange.Tunnel != nil || req.response.isEventStream() {
 		req.outcome.latency = req.pipeline.options.Now().Sub(req.start)
 		req.conn.StayOpen()
 	}
 
-	// The result of a login is known now, except in gRPC, whose status can arrive in the trailers.
+	// Tell the limits for failed logins about the status now, because the stream may never end. A gRPC status can
+	// arrive in the trailers, so for gRPC that is left to finish.
 	if req.grpc == "" {
 		req.limits.SettleLogin(limits.Result{
 			Status: req.response.status(),
@@ -175,7 +179,8 @@ func (req *request) Close() error {
 	})
 }
 
-// finish settles the limits of a request, writes its metrics, trace and access log, and releases it.
+// finish commits or refunds what the request has reserved from its limits, writes its metrics, trace and access log,
+// and returns it to the pool.
 func (req *request) finish() {
 	options := &req.pipeline.options
 	req.conn.EndRequest(req.body.isUnread())
@@ -198,7 +203,7 @@ func (req *request) finish() {
 		Query:        req.Query,
 	})
 
-	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // configured queueing does not count as latency
+	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // time in queues is intended, so exclude it
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
 	options.Requests.InFlight().Dec()
@@ -210,8 +215,11 @@ func (req *request) finish() {
 	req.release()
 }
 
-// isAbandoned reports whether the request got no status, although the upstream is not to blame. Clients have many ways
-// to cause that. It matters for logins, because an attacker can tell a wrong password from the delay alone.
+// isAbandoned reports whether the request was interrupted before the upstream sent a status, through no fault of the
+// upstream. A client can cause that in many ways, for example by disconnecting or with a short gRPC deadline.
+//
+// The limits for failed logins must know about such requests. If a wrong password takes longer than the right one, an
+// attacker could otherwise try passwords, and interrupt each slow attempt before it is counted.
 func (req *request) isAbandoned(status int) bool {
 	upstream := &req.outcome.upstream
 	err := req.response.err
@@ -221,8 +229,9 @@ func (req *request) isAbandoned(status int) bool {
 		return true
 	}
 
-	// In gRPC, the status comes after the response header. The client also sets a deadline, which the upstream may
-	// notice before the gateway does.
+	// gRPC has two more cases. Its status comes in the trailers, so the client can give up after the response header
+	// and before the status. And the upstream enforces the client's deadline too, so it may report the timeout before
+	// the gateway notices it.
 	deadline, hasDeadline := req.ctx.Deadline()
 	hasGivenUp := req.ctx.Err() != nil || (hasDeadline && !time.Now().Before(deadline))
 	hasNoStatus := err != nil || (req.exchange.IsCutShort && req.exchange.BytesSent == 0)
@@ -239,7 +248,7 @@ func (req *request) release() {
 	req.middleware.Release()
 	req.admission.releaseMemory()
 
-	// The next request reuses the memory of the slices.
+	// Reset all fields, but keep the capacity of the slices for the next request from the pool.
 	headers := req.exchange.Headers
 	remove := req.exchange.Remove
 	buffer := req.body.reusableBuffer()
@@ -253,7 +262,8 @@ func (req *request) release() {
 	requestPool.Put(req)
 }
 
-// metrics returns the series in which the request is counted.
+// metrics returns the metrics in which the request is counted. A request for a route's OpenAPI document counts under
+// /openapi.json, not under the route.
 func (req *request) metrics() *telemetry.Route {
 	if req.route != nil && !req.response.isDocument {
 		return req.route.Metrics

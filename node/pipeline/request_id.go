@@ -27,7 +27,7 @@ func isValidRequestID(id []byte) bool {
 	return len(id) > 0 && len(id) <= maxRequestID
 }
 
-// newRequestID returns 128 random bits in hexadecimal. Nothing depends on them being secret.
+// newRequestID returns 128 random bits in hexadecimal. Request IDs need not be secret, so math/rand is good enough.
 func newRequestID() string {
 	var raw [16]byte
 	binary.LittleEndian.PutUint64(raw[:8], rand.Uint64())

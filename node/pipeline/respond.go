@@ -15,8 +15,9 @@ func (req *request) respondWithError(err error) {
 	req.response.setError(err, req.limits.Decision.RetryAfter)
 }
 
-// reserveGeneratedBody reserves the memory for a large response that the gateway has built itself, until it is sent. If there
-// is no memory, the client gets a short error instead.
+// reserveGeneratedBody counts a large response body towards server.max_buffered_bytes until it is sent, if the gateway
+// has generated it: an error page, an OpenAPI document or a fixed response. If the memory is not available, the client
+// gets a short error instead.
 func (req *request) reserveGeneratedBody() {
 	resp := &req.response
 	hasFixedResponse := req.route != nil && req.route.Response != nil
@@ -30,7 +31,7 @@ func (req *request) reserveGeneratedBody() {
 		return
 	}
 
-	// If the response is an error already, it keeps its status and its cause.
+	// An error response keeps its status and its cause, and only gets a shorter body. Any other response becomes a 503.
 	if resp.err == nil {
 		req.outcome.hasFailed = true
 	}
@@ -56,7 +57,8 @@ func (req *request) startWebSocket() {
 	server.Hijack(req.http, tunnel.Run, abandon)
 }
 
-// setResponseHeaders sets the headers of the gateway. The rules of the configuration come second, and may change them.
+// setResponseHeaders sets the gateway's own headers, and then applies the response_headers rules, which may override
+// them. It also closes the connection if it cannot be reused.
 func (req *request) setResponseHeaders() {
 	req.response.setOwnHeaders(&req.limits, req.service.Cookies, req.label == labelPreflight)
 	req.response.applyHeaderRules(req.service.Denial != nil, req)
@@ -71,7 +73,8 @@ func (req *request) setResponseHeaders() {
 // compressResponse compresses the body. It runs late, so that the cache, the middleware and the header rules see the
 // uncompressed response.
 func (req *request) compressResponse() {
-	// The log and cost_from count uncompressed bytes, as they do for a stream.
+	// Record the size before compressing. The access log and cost_from count uncompressed bytes, for buffered bodies as
+	// well as for streams.
 	if !req.response.hasBodyStream() {
 		_, req.exchange.BytesSent = req.bodySizes()
 	}

@@ -26,15 +26,17 @@ import (
 
 // response is the response to one request.
 //
-// The step that answers the request fills in target. The methods add what does not depend on who has answered: the
-// format of errors, the gateway's own headers, the header rules of the configuration, and compression.
+// The step that produces the response, such as the cache or the upstream call, writes it to target. The methods of this
+// type add what all responses share: the format of errors, the gateway's own headers, the header rules of the
+// configuration, and compression.
 type response struct {
 	http      *fasthttp.RequestCtx // has the response that the client gets
 	conn      *server.Conn
 	snapshot  *routes.Snapshot
 	requestID string
 
-	// target is the response that a step fills in. It is the client's response, except behind middleware.
+	// target is the response that a step fills in. It is normally the client's response. During a middleware's c.Next,
+	// it is a separate one; see [response.divertTo].
 	target *fasthttp.Response
 
 	// These fields say what the client accepts. They are copied early, because middleware can change the request header.
@@ -78,13 +80,15 @@ func (r *response) useRoute(route *routes.Route, format grpc.Format) {
 	r.grpc = format
 }
 
-// useCORS replaces the CORS rules. A preflight has no route itself, but needs the rules of the route that it asks for.
+// useCORS replaces the CORS rules. It is for a preflight, which takes no route itself, but must be answered with the
+// rules of the route that the actual request will take.
 func (r *response) useCORS(cors *routes.CORS) { r.cors = cors }
 
 // markAsDocument notes that the request is for the OpenAPI document of the route's upstream.
 //
-// A document is served on every host and without a rate limit. So the route's response_headers must not make it
-// cacheable or turn it into HTML, and compress must not cost CPU time and a copy for each reader.
+// The route's response_headers and compress settings then do not apply. A document is served on every host, so headers
+// meant for the route's own hosts must not make it cacheable or turn it into HTML. It also has no rate limit, so
+// compression would let anybody use up CPU time and memory.
 func (r *response) markAsDocument() { r.isDocument = true }
 
 // divertTo makes the following steps fill in another response, which middleware sees before the client does.
@@ -113,7 +117,8 @@ func (r *response) status() int {
 // failure returns why the gateway or the authorization service has not served the request, or nil.
 func (r *response) failure() error { return cmp.Or(r.serviceError, r.err) }
 
-// errorForLimits returns the value for [limits.Result.Err].
+// errorForLimits returns the request's error for [limits.Result.Err]. It replaces any error of a middleware with
+// [limits.ErrMiddleware], which tells the limits that the middleware may have rejected a password.
 func (r *response) errorForLimits() error {
 	if _, isFromMiddleware := errors.AsType[*middleware.Error](r.err); isFromMiddleware {
 		return limits.ErrMiddleware
@@ -187,15 +192,16 @@ func (r *response) bearerChallenge(p *problem.Problem) string {
 	return text
 }
 
-// shortenError replaces the body that setError has written with the built-in JSON. The templates in error_pages can be
-// large.
+// shortenError replaces the body that setError has written with the short built-in JSON. It is used when there is no
+// memory for the body, which can be large if it comes from a template in error_pages.
 func (r *response) shortenError() {
 	r.header().SetContentType(problem.ContentType)
 	r.http.Response.SetBodyRaw(problemOf(r.err).Body(r.requestID))
 }
 
-// setServiceRejection passes on the answer with which the authorization service has rejected the request. cause is for
-// the access log. A gRPC client would not understand the answer, so for gRPC it returns an error to respond with.
+// setServiceRejection copies the answer with which the authorization service has rejected the request to the client's
+// response. cause is for the access log. A gRPC client would not understand that answer, so for gRPC it returns a 401
+// or 403 problem instead, with which the caller must respond.
 func (r *response) setServiceRejection(answer *fasthttp.Response, cause error) error {
 	r.serviceError = cause
 
@@ -211,8 +217,8 @@ func (r *response) setServiceRejection(answer *fasthttp.Response, cause error) e
 	return nil
 }
 
-// setOwnHeaders sets the headers of the gateway, whatever the upstream has sent under these names. cookies are the
-// Set-Cookie values of the authorization service.
+// setOwnHeaders sets the request ID, the CORS headers, the rate limit headers and Retry-After, and replaces the
+// upstream's values for them. It also adds cookies, which are the Set-Cookie values of the authorization service.
 func (r *response) setOwnHeaders(reservations *limits.Reservations, cookies []string, isPreflight bool) {
 	h := r.header()
 	deleteOwnHeaders(h, r.cors.IsEnabled(), reservations.HasHeaders())
@@ -225,7 +231,8 @@ func (r *response) setOwnHeaders(reservations *limits.Reservations, cookies []st
 	reservations.SetHeaders(h)
 	setRetryAfter(h, r.err)
 
-	// Some details of a gRPC error are derived from the headers above.
+	// The retry information in a gRPC error is derived from the headers above, so it is added last. gRPC-Web also needs
+	// the status in the body.
 	if r.err != nil && r.grpc != "" {
 		p := problemOf(r.err)
 		grpc.SetRetryInfo(h, p.Status, p.Title)
@@ -296,8 +303,8 @@ func (r *response) sendInterim(h *fasthttp.ResponseHeader, hasRateLimits bool) {
 	r.conn.SendInterim(h)
 }
 
-// negotiateCompression notes which coding the client accepts. It also changes the entity tags in the request header,
-// see [compress.ReadRequest].
+// negotiateCompression records which content coding the client accepts. It also replaces the entity tags of compressed
+// responses in the request header with the upstream's original tags, see [compress.ReadRequest].
 func (r *response) negotiateCompression(client netip.Addr) {
 	r.compression = compress.ReadRequest(&r.http.Request.Header, client)
 }
@@ -362,8 +369,8 @@ func (r *response) streamUntilClose(abandon func()) {
 	server.Hijack(r.http, send, abandon)
 }
 
-// afterSend makes fasthttp call f when the response has been sent or has failed. By then, the request may have been
-// reused, so f must not refer to it or to its parts.
+// afterSend makes fasthttp call f when the response has been sent or has failed. By then, the [request] may have been
+// returned to the pool and reused, so f must not refer to it or to its fields.
 func (r *response) afterSend(f closeFunc) {
 	r.http.SetUserValue(&f, f) // fasthttp closes the user values after the response; &f is a unique key
 }

@@ -30,11 +30,12 @@ func (req *request) findRoute() error {
 		return err
 	}
 
-	// A header such as X-HTTP-Method-Override must not name a method that belongs to another route.
+	// The upstream may obey a header such as X-HTTP-Method-Override. If the method in it belongs to another route, the
+	// client would bypass that route's rules, so delete the header.
 	if req.MethodOverride != "" && !req.selectsRoute(route, req.MethodOverride, req.Path) {
 		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
 
-		// The deleted header may have selected the route.
+		// Routes can have conditions on headers, including the deleted one. So look up the route again.
 		route, err = req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(), h)
 		if err != nil {
 			return err
@@ -59,8 +60,9 @@ func (req *request) useRoute(route *routes.Route) {
 	req.response.useRoute(route, req.grpc)
 	req.applyGRPCTimeout()
 
-	// This applies to all routes, because the entity tag of a compressed response can come back on another route, such
-	// as one for PUT.
+	// negotiateCompression also translates the entity tags of compressed responses back to the upstream's tags. Call it
+	// even if this route does not compress: a client can get a tag from a GET route that does, and send it in If-Match
+	// to a PUT route.
 	if req.snapshot.HasCompression {
 		req.response.negotiateCompression(req.limitAddr)
 	}
@@ -77,7 +79,7 @@ func (req *request) useRoute(route *routes.Route) {
 	})
 }
 
-// selectsRoute reports whether the request would also take this route with another method or path.
+// selectsRoute reports whether the request would take the given route if it had the given method and path.
 func (req *request) selectsRoute(route *routes.Route, method, path string) bool {
 	other, _ := req.snapshot.Find(method, req.Host, path, req.queryWithKey(), &req.http.Request.Header)
 	return other == route
@@ -122,8 +124,8 @@ func (req *request) readDestination(route *routes.Route) error {
 	return nil
 }
 
-// redirect responds with a redirect if the route has one, or if a trailing slash must be added or removed. It reports
-// whether it has responded.
+// redirect responds with a redirect if the route has a redirect section, or if a trailing slash must be added or
+// removed. It reports whether it has responded.
 func (req *request) redirect() bool {
 	resp := req.response.target
 	route := req.route
@@ -142,7 +144,8 @@ func (req *request) redirect() bool {
 	prefix := strings.TrimSuffix(route.Config.StripPrefix, "/")
 	switch {
 	case req.Path == prefix:
-		// Add a slash for browsers. At /rabbit, they would resolve the relative URL app.js to /app.js.
+		// The path is exactly strip_prefix, such as /rabbit. Redirect browsers to /rabbit/, or they would resolve a
+		// relative URL such as app.js to /app.js, which is outside the route.
 		path = prefix + "/"
 		wantsPage := req.Method == fasthttp.MethodGet &&
 			problem.PrefersHTML(string(req.http.Request.Header.Peek("Accept")))
@@ -152,7 +155,8 @@ func (req *request) redirect() bool {
 		resp.Header.Set(fasthttp.HeaderVary, "Accept")
 
 	case route.Config.TrailingSlash == "remove" && strings.HasSuffix(req.Path, "/"):
-		// Remove the slash, unless the case above or the redirect of another route could add it again.
+		// Redirect to the path without the slash, unless that could start a loop: the case above, or a route with a
+		// redirect, might add the slash again.
 		path = strings.TrimRight(req.Path, "/")
 		other, err := req.snapshot.Match(req.Method, req.Host, cmp.Or(path, "/"))
 		if path == "" || path == prefix || err != nil || other.Redirect != nil {
@@ -176,8 +180,8 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	if server.HTTPPort == 0 || req.http.IsTLS() {
 		return false, nil
 	}
-	// If the node has no TLS, server.port speaks plain HTTP too. That port only redirects if a trusted proxy has named
-	// the scheme.
+	// If the node has no TLS, plain HTTP also arrives on server.port. Requests on that port are only redirected if a
+	// trusted proxy has reported the client's scheme in X-Forwarded-Proto.
 	if req.conn.IsOnMainPort() && len(req.http.Request.Header.Peek("X-Forwarded-Proto")) == 0 {
 		return false, nil
 	}
@@ -188,7 +192,8 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 		return true, req.respondToACMEChallenge(host)
 	}
 
-	// The scheme is https behind a trusted proxy that terminates TLS. A redirect would come back here forever.
+	// A trusted proxy that terminates TLS forwards https requests as plain HTTP. Redirecting them would cause an
+	// endless loop. Health checks are not redirected either.
 	isSecure := req.Client.Scheme == "https"
 	isProbe := isProbePath(req.Path) && (req.http.IsGet() || req.http.IsHead())
 	if !server.HTTPRedirect || isSecure || isProbe {
@@ -201,8 +206,9 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 			setting.Path("server.http_port"))
 	}
 
-	// If the client has used a port other than http_port, something maps the ports, as Docker does with 80:8080. Then
-	// server.port is not public either, so the URL does not name it.
+	// Name server.port in the URL only if the client has addressed http_port itself. If it has used another port,
+	// something maps the ports, as Docker does with 80:8080. Then clients cannot reach server.port under its own number
+	// either.
 	port := req.conn.MainPort()
 	if server.TLS.IsEnabled() && port != defaultHTTPSPort && req.Client.Port == strconv.Itoa(server.HTTPPort) {
 		host += ":" + strconv.Itoa(port)
@@ -211,11 +217,12 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	resp := req.response.target
 	resp.SetStatusCode(fasthttp.StatusPermanentRedirect)
 	resp.Header.Set("Location", "https://"+host+req.Client.Prefix+req.Path+req.queryWithKey())
-	resp.Header.Set("Cache-Control", "private") // the client has chosen the host
+	resp.Header.Set("Cache-Control", "private") // Location has the client's Host, so it must not be shared
 	return true, nil
 }
 
-// respondToACMEChallenge proves to a certificate authority that the gateway serves a host.
+// respondToACMEChallenge answers an ACME HTTP-01 challenge, which proves to a certificate authority that the gateway
+// serves the host.
 func (req *request) respondToACMEChallenge(host string) error {
 	if req.assumes("the ACME challenge is in progress") {
 		return nil

@@ -14,8 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Value implements [reqvalue.Source]. For a header that the gateway sets, it returns the gateway's value and not the
-// client's: a rule that copies X-User-ID must not copy a forged one.
+// Value implements [reqvalue.Source]: it returns the value of a placeholder such as {user}. For a header that the
+// gateway sets, it returns the gateway's value and not the client's. Otherwise, a header rule that copies X-User-ID
+// could copy a forged one.
 func (req *request) Value(name reqvalue.Name) string {
 	if name.Kind != reqvalue.Header {
 		return req.readValue(name)
@@ -93,8 +94,8 @@ func (req *request) readValue(name reqvalue.Name) string {
 	return ""
 }
 
-// LimitKey implements [limits.Values]. If a header, parameter or cookie is repeated, it keeps only the first value in
-// the request.
+// LimitKey implements [limits.Values]. If the header, parameter or cookie is repeated, it returns the first value and
+// removes the others from the request. Otherwise, the limit could count one value while the upstream reads another.
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	h := &req.http.Request.Header
 	keyAuth := &req.snapshot.Config.APIKeyAuth
@@ -130,8 +131,9 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	return value, false
 }
 
-// hashForwardedValues returns the part of the cache key that depends on the request values which the upstream receives. It
-// is a hash, because the values can be credentials.
+// hashForwardedValues returns a hash of the request values, such as {user}, that the route's rewrite and header rules
+// send to the upstream. The response can depend on them, so the hash is part of the cache key. The values themselves
+// are not used, because they can be credentials.
 func (req *request) hashForwardedValues() string {
 	names := req.route.Cache.Values
 	if len(names) == 0 {

@@ -31,7 +31,8 @@ small { opacity: .7; overflow-wrap: anywhere }
 `, p.Status, p.advice(wait), html.EscapeString(p.Title), html.EscapeString(requestID))
 }
 
-// advice tells a visitor what to do. The problem's title, in contrast, is written for operators.
+// advice returns a sentence that tells a visitor of the site what to do next. The page needs it because the problem's
+// title is written for operators.
 func (p *Problem) advice(wait time.Duration) string {
 	switch {
 	case p.Status == 401:
@@ -74,7 +75,8 @@ func PrefersHTML(accept string) bool {
 	return htmlQuality > jsonQuality
 }
 
-// quality returns the q-value of the first of the media types that the Accept header lists, or 0 if it lists none.
+// quality returns the q-value that an Accept header gives to a media type. It tries mediaTypes in order, and uses the
+// first one that the header lists. If the header lists none, it returns 0.
 func quality(accept string, mediaTypes ...string) float64 {
 	for _, wanted := range mediaTypes {
 		for part := range strings.SplitSeq(accept, ",") {

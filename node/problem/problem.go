@@ -16,22 +16,23 @@ type Problem struct {
 	Code   string // machine-readable; never changes
 	Title  string // human-readable; may change
 
-	// Setting is the setting that usually causes this problem. It applies if the error names no setting itself.
+	// Setting is the setting that usually causes this problem. It is shown to operators if the error itself names no
+	// setting.
 	Setting setting.Name
 }
 
 // Error returns the code.
 func (p *Problem) Error() string { return p.Code }
 
-// Because returns an error that wraps p and adds the reason, which clients do not see. The reason should name the
-// setting that causes the rejection, and its value. If a setting is among the arguments, the error carries it, see
-// [setting.Errorf].
+// Because returns an error that wraps p and adds a reason for the log, which clients do not see. The reason should name
+// the setting that causes the rejection, and its value. Pass the name as a [setting.Path], so that [setting.Of] can
+// find it in the error later.
 func (p *Problem) Because(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", p, setting.Errorf(format, args...))
 }
 
-// WithProxyHint adds the usual remedy to the reason for [TooManyConnections]. Behind a load balancer that is not
-// trusted, all clients count as one.
+// WithProxyHint adds a hint about server.trusted_proxies to a [TooManyConnections] error. The usual cause of that error
+// is a load balancer that is not listed there, so that all clients behind it count as one address.
 func WithProxyHint(err error) error {
 	return fmt.Errorf("%w; if the client is a load balancer, add it to server.trusted_proxies", err)
 }

@@ -19,6 +19,7 @@ const (
 // key is a hash of everything that the service receives.
 type key [sha256.Size]byte
 
+// keyOf returns the cache key for a question.
 func (s *Service) keyOf(q *Question) key {
 	// Each value is prefixed with its length, so that different lists of values never give the same bytes.
 	hash := sha256.New()
@@ -33,7 +34,8 @@ func (s *Service) keyOf(q *Question) key {
 		add([]byte(text))
 	}
 
-	// The count keeps a client's header from looking like part of the identity.
+	// Write the number of identity headers first. Otherwise, a header from the client, which follows below, could give
+	// the same bytes as an identity header.
 	fmt.Fprintf(hash, "%d;", len(q.Identity))
 	for _, h := range q.Identity {
 		add([]byte(h.Name))
@@ -53,8 +55,8 @@ func (s *Service) keyOf(q *Question) key {
 // the previous one, whose answers are thereby evicted.
 type cache struct {
 	fresh time.Duration // how long an answer is used without calling the service
-	stale time.Duration // how much longer it is valid while the service does not respond
-	grace time.Duration // how much longer it is valid while another request revalidates it
+	stale time.Duration // how long after fresh it may be used if the service fails
+	grace time.Duration // how long after fresh it may be used while another request revalidates it
 
 	mu       sync.Mutex // guards the maps and their entries
 	current  map[key]*entry
@@ -105,8 +107,8 @@ func (c *cache) get(k key, now time.Time) (Answer, use) {
 		return Answer{}, askService
 	}
 
-	// The answer is stale. It may be used while another request revalidates it, but beyond the grace period only if
-	// the service is known to fail.
+	// The answer is stale. If another request is already revalidating it, use it during the grace period. After that
+	// period, use it only if the service failed when it was last asked.
 	mayUseStale := age < c.fresh+c.grace || cached.failed
 	if cached.isRevalidating && mayUseStale {
 		return cached.answer, useAnswer
@@ -144,8 +146,9 @@ func (c *cache) put(k key, answer Answer, now time.Time) {
 	c.current[k] = &entry{answer: answer, storedAt: now}
 }
 
-// giveUp records that a revalidation has finished without an answer. failed says whether the service is to blame. It
-// reports whether the old answer is still within stale_if_error_s.
+// giveUp ends a revalidation that has produced no answer, so that another request can try. failed is true if the
+// service has failed, and false if the request has stopped for another reason. It reports whether the old answer is
+// still within stale_if_error_s.
 func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -45,7 +45,8 @@ type Service struct {
 // Identify returns the user with a name and claims, see [auth.Verifier.Identify].
 type Identify func(user string, claims map[string]string) (auth.Principal, error)
 
-// New returns a service, or an error if its URL is invalid. Its connections and its circuit breaker belong to backends.
+// New returns a service, or an error if its URL is invalid. backends holds the connections to the service and its
+// circuit breaker.
 func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
 	address, err := url.Parse(c.URL)
 	if err != nil {
@@ -143,7 +144,7 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	return Answer{}, err
 }
 
-// Recall returns the cached answer to a question, if it can be used as it is. It never calls the service.
+// Recall returns the cached answer to a question, if it can be used without revalidation. It never calls the service.
 func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 	if s.answers == nil {
 		return Answer{}, false
@@ -185,7 +186,8 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 
 	_, err := s.upstream.Forward(callCtx, exchange)
 	if err == nil {
-		bodyTimer := time.AfterFunc(time.Until(deadline), cancel) // a slow body has no other time limit
+		// Forward only limits the time until the header and between reads. Apply timeout_ms to the whole body too.
+		bodyTimer := time.AfterFunc(time.Until(deadline), cancel)
 		defer bodyTimer.Stop()
 		err = readAnswer(response)
 	}
@@ -196,13 +198,15 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		return s.parseAnswer(response)
 	}
 
-	// If the client has given up, that says nothing about the service.
+	// If the client has disconnected or its deadline has passed, the service is not to blame, so do not report it as
+	// unavailable.
 	clientDeadline, hasDeadline := ctx.Deadline()
 	if ctx.Err() != nil || (hasDeadline && time.Until(clientDeadline) <= 0) {
 		return Answer{}, err
 	}
 
-	//nolint:errorlint // the cause may be a cancellation, but not by the client
+	// Do not wrap err. It can be context.Canceled from bodyTimer, which callers would mistake for a client disconnect.
+	//nolint:errorlint // see above
 	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err)
 }
 
@@ -246,7 +250,7 @@ func (s *Service) parseAnswer(response *fasthttp.Response) (Answer, error) {
 	for _, name := range s.config.UpstreamHeaders {
 		answer.Headers = append(answer.Headers, proxy.Header{Name: name, Value: joinValues(h.PeekAll(name))})
 	}
-	for _, cookie := range h.Cookies() { // PeekAll would join them
+	for _, cookie := range h.Cookies() { // PeekAll would join all Set-Cookie values into one
 		answer.Cookies = append(answer.Cookies, string(cookie))
 	}
 

@@ -43,7 +43,8 @@ func (b *clientBody) Read(p []byte) (int, error) {
 }
 
 // WriteTo implements [io.WriterTo], which c.Body uses. It always writes the whole body, even if a middleware has read a
-// part before. Otherwise, a signature check could cover only the rest.
+// part before. Otherwise, a later middleware that verifies a signature would see only the unread rest, while the
+// upstream gets the whole body.
 func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	if err := b.readOnce(); err != nil {
 		return 0, err
@@ -61,8 +62,8 @@ func (b *clientBody) readOnce() error {
 	return b.err
 }
 
-// readAll reads the body into b.data. It rejects an encoded body: Fiber would decompress it, and a small one could fill
-// the memory.
+// readAll reads the body into b.data. It rejects a body with a Content-Encoding, because Fiber would decompress it, and
+// a small compressed body can expand until it fills the memory.
 func (b *clientBody) readAll() (err error) {
 	h := &b.call.view.Request.Header
 	if isEncoded(h) {
@@ -83,8 +84,8 @@ func (b *clientBody) readAll() (err error) {
 
 // readError returns an error if a middleware has asked for the body, but did not get it.
 func (b *clientBody) readError() error {
-	// For an encoding that Fiber does not know, c.Body reads nothing. It sets one of these statuses, and returns the
-	// text of an error as the body.
+	// If Fiber does not know the Content-Encoding, c.Body never reads from b, so b.err is not set. Fiber sets the
+	// status 415 or 501 instead, and gives the middleware an error message in place of the body.
 	status := b.call.view.Response.StatusCode()
 	hasFiberFailed := status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented
 	if hasFiberFailed && isEncoded(&b.call.view.Request.Header) {
@@ -102,7 +103,8 @@ func isEncoded(h *fasthttp.RequestHeader) bool {
 	return len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
 }
 
-// errIncompleteResponse hides the cause from handlers, because some store the text and send it to later clients.
+// errIncompleteResponse is the error that a middleware gets if reading the upstream's body fails. It omits the cause,
+// because fasthttp puts the error's text in place of the body, and a caching middleware could send that to clients.
 var errIncompleteResponse = errors.New("the gateway could not read the whole response")
 
 // upstreamBody is a streamed response body as middleware sees it. Whatever a middleware reads stays in memory, so it
@@ -124,8 +126,8 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.source.Read(p)
 
-	// If a read fails, fasthttp makes the text of the error the body. Remember the failure, so that the client does not
-	// get that text with the upstream's status.
+	// If a read fails, fasthttp uses the error's text as the body. Record the failure in b.err, so that the client gets
+	// an error response, and not that text with the upstream's status.
 	if b.reserve != nil && b.err == nil {
 		switch {
 		case err == nil, errors.Is(err, io.EOF):

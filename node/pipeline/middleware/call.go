@@ -30,18 +30,18 @@ type Request struct {
 	HTTP            *fasthttp.RequestCtx // the real request; a small body is complete, a large one is a stream
 	Context         context.Context
 	Cancel          context.CancelFunc // cancels Context; it may be called after the request has finished
-	Timeout         time.Duration      // for the middleware and the upstream together
+	Timeout         time.Duration      // for the middleware and the upstream together; see [timeLimit]
 	ID              string
 	RouteName       string
 	Params          router.Params
 	Span            telemetry.Span
 	Principal       auth.Principal
 	IdentityHeaders []string // the gateway sets these headers, so middleware does not see the client's values
-	HasCache        bool     // the route has a cache, which shares response bodies and needs [Handoff.Changes]
+	HasCache        bool     // the route has a cache, so bodies are shared and [Handoff.Changes] is needed
 	Gateway         Gateway
 }
 
-// Gateway is what a chain needs from the steps around it. It is not used after [Chain.Run] has returned.
+// Gateway is how a chain calls back into the request pipeline. It is not used after [Chain.Run] has returned.
 type Gateway interface {
 	// ReadBody reads a streamed request body completely, and reserves the memory that Fiber needs for it.
 	ReadBody(isForm bool) ([]byte, error)
@@ -54,24 +54,28 @@ type Gateway interface {
 	Next(ctx context.Context, h *Handoff) error
 }
 
-// Handoff is a request that has passed the middleware. Its header and body in [Request.HTTP] have been updated.
+// Handoff is what the chain passes to [Gateway.Next] when the last middleware calls c.Next. The middleware's changes to
+// the header and the body are already in [Request.HTTP].
 type Handoff struct {
 	// Identity is the user that a middleware has set, or nil.
 	Identity *Identity
-	// Changes describes the request headers that middleware has added, changed or removed. It belongs in the cache key.
+	// Changes describes the request headers that middleware has added, changed or removed. The upstream's response can
+	// depend on them, so Changes must be part of the cache key.
 	Changes string
 	// Deadline is when [Request.Timeout] expires. Next postpones it by the time that the request waits in queues.
 	Deadline time.Time
 	// Response is the response that Next fills in.
 	Response *fasthttp.Response
-	// Copy is the copy of Response that handlers see. It must get the trailers of a streamed body.
+	// Copy is the copy of Response that handlers see. If the body is a stream, its trailers arrive later, and the
+	// gateway must add them to Copy.
 	Copy *fasthttp.Response
 }
 
 // Call is a request on its way through a [Chain].
 //
-// A handler should not outlive its request, but it can keep its fiber.Ctx, as Fiber's sse and timeout middleware do. So
-// it gets a RequestCtx that is never reused, and it reaches the gateway only through [Call.whileRunning].
+// A handler can keep using its fiber.Ctx after the request has finished; Fiber's sse and timeout middleware do so. To
+// make that harmless, handlers get their own RequestCtx, which is never reused. They reach the gateway only through
+// [Call.whileRunning], which fails once the chain has returned.
 type Call struct {
 	// AuthFailure is 401 or 403 if a middleware has rejected the request with this status before it was forwarded.
 	// Otherwise it is zero.
@@ -132,7 +136,8 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		return nil
 	})
 
-	// An abandoned handler may hold the lock while it waits for the client or the upstream. Interrupt it.
+	// If Fiber's timeout middleware has given up on a handler, that handler still runs. It may hold call.mu while it
+	// waits for the client or the upstream. Interrupt both waits, so that the Lock below does not block.
 	if call.isAbandoned() {
 		req.Cancel()
 		req.Gateway.StopBody()
@@ -148,7 +153,8 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		err = call.catchPanic(call.respond)
 	}
 	if err != nil {
-		// Close the body before the request is settled, because the request's cost can be in that body.
+		// Close the upstream's body now, before the caller finishes the request. If a limit reads the request's cost
+		// from that body, closing reads it to the end, and the limit needs the cost when the request finishes.
 		_ = call.responseBody.Close()
 	}
 	return call, err
@@ -175,7 +181,8 @@ func (call *Call) copyRequest() {
 		call.requestBody.data = bytes.Clone(from.Body()) // the next request on the connection uses the same memory
 	}
 
-	// An encoded body is presented as a stream even if it is small, so that clientBody can reject a read.
+	// A body with a Content-Encoding is presented as a stream even if it is small. Reads then go through clientBody,
+	// which rejects them, so Fiber never decompresses the body.
 	size := len(call.requestBody.data)
 	if from.IsBodyStream() || (size > 0 && isEncoded(&to.Header)) {
 		to.SetBodyStream(&call.requestBody, from.Header.ContentLength())
@@ -277,8 +284,9 @@ func (call *Call) forward(c fiber.Ctx) error {
 		return err
 	}
 
-	// Stop the timer, because the gateway enforces the deadline itself. If the body is still being uploaded, this time
-	// does not count. Otherwise it does, so the timer restarts without moving the deadline.
+	// Stop the timer during Next, because the gateway enforces the deadline itself. Afterwards, restart it. If the body
+	// is a stream, Next includes the client's upload, so the deadline moves by the time spent in Next. Otherwise, the
+	// deadline stays where Next has left it.
 	resume := call.timeLimit.pause()
 	if !call.req.HTTP.Request.IsBodyStream() {
 		resume = call.timeLimit.start
@@ -307,7 +315,8 @@ func (call *Call) applyChanges() error {
 	to.Header.SetHost(req.Host)
 	to.Header.SetProtocol(protocol)
 	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) (skip bool) {
-		// If a middleware sets X-Tenant, a client must not be able to add X_Tenant.
+		// Some servers treat X_Tenant and X-Tenant as one header. If both are present, drop the unusual spelling, so
+		// that a client cannot override a header that a middleware has set. Cookies are added below.
 		isAlias := header.MayBeAlias(name) && len(from.Header.PeekBytes(header.AppendNormalized(nil, name))) > 0
 		return isAlias || string(name) == fasthttp.HeaderCookie
 	})

@@ -9,14 +9,16 @@ import (
 var errNoConn = errors.New("middleware cannot use the connection of the client")
 
 // clientConn is the client's connection as middleware sees it. It has the addresses, but cannot be read, written or
-// closed. Whatever a middleware wrote to it, for example with c.SendEarlyHints, could end up in another response.
+// closed. A direct write, such as by c.SendEarlyHints, would bypass the server, and could end up in the middle of
+// another response on the connection.
 type clientConn struct{ net.Conn }
 
 func (clientConn) Read([]byte) (int, error)  { return 0, errNoConn }
 func (clientConn) Write([]byte) (int, error) { return 0, errNoConn }
 func (clientConn) Close() error              { return errNoConn }
 
-// clientTLSConn is the connection of a client that uses https. fasthttp recognizes it by these methods.
+// clientTLSConn is the clientConn of a client that uses https. fasthttp's IsTLS reports true for any connection with
+// the methods Handshake and ConnectionState.
 type clientTLSConn struct{ clientConn }
 
 func (clientTLSConn) Handshake() error { return nil }

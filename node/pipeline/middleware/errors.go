@@ -16,12 +16,12 @@ type Error struct {
 	err  error
 }
 
-// Error implements error. It uses package fmt, which does not panic if the middleware has returned a nil pointer as its
-// error.
+// Error implements error. It formats e.err with fmt instead of calling its Error method, which could panic if the
+// middleware has returned a typed nil pointer.
 func (e *Error) Error() string { return fmt.Sprintf("middleware %s: %v", e.name, e.err) }
 
-// Problem returns what the client learns: the status and the message of a [*fiber.Error] with a 4xx or 5xx status, and
-// otherwise [problem.Internal].
+// Problem returns the error as the client sees it. A [*fiber.Error] with a 4xx or 5xx status keeps its status and its
+// message. Any other error becomes [problem.Internal].
 func (e *Error) Problem() *problem.Problem {
 	fiberErr, ok := errors.AsType[*fiber.Error](e.err)
 	if !ok || fiberErr == nil {

@@ -7,10 +7,12 @@ import (
 	"github.com/gofiber/fiber/v3"
 )
 
-// fiberCtx changes two things in Fiber's context. Params returns the parameters of the gateway's route, and
-// SendStreamWriter recovers from a panic in the one goroutine that Fiber starts.
+// fiberCtx overrides two methods of Fiber's context. Params returns the parameters of the gateway's route.
+// SendStreamWriter recovers from panics, because Fiber runs the writer in its own goroutine, where a panic would crash
+// the process.
 //
-// The other methods only make sure that a chain of calls, such as c.Status(200).SendStreamWriter(f), reaches these two.
+// The other methods only return the wrapper instead of the embedded context, so that chained calls such as
+// c.Status(200).SendStreamWriter(f) still reach the two overrides.
 type fiberCtx struct{ *fiber.DefaultCtx }
 
 // Status implements [fiber.Ctx].

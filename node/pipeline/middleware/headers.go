@@ -11,8 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// writeHeader writes the request header as the middleware sees it. It has the credentials and the public URL, and what
-// the gateway knows about the client replaces what the client claims.
+// writeHeader fills h with the request header that the middleware sees. It has the client's credentials and the URL
+// that the client used. The forwarding headers, the request ID and the identity headers have the gateway's values, and
+// not the ones that the client has sent.
 func (req *Request) writeHeader(h *fasthttp.RequestHeader) {
 	h.SetMethod(req.Method)
 	h.SetRequestURI(req.Path + req.Query)
@@ -48,8 +49,8 @@ func parseAllCookies(h *fasthttp.RequestHeader) {
 	}
 }
 
-// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. fasthttp
-// would write them differently, for example without quotes.
+// cookiesToForward returns the Cookie header for the upstream. Unless a middleware has changed the cookies, that is the
+// client's header, byte for byte. fasthttp would serialize the parsed cookies differently, for example without quotes.
 func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
 	sent := bytes.Clone(header.Cookies(original))
 	current := header.Cookies(afterMiddleware)
@@ -57,7 +58,8 @@ func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte 
 		return current
 	}
 
-	// The difference may come from parsing alone. To find out, parse the client's cookies in the same way.
+	// The two can differ merely because fasthttp has parsed and serialized the cookies. To find out, do the same to the
+	// client's cookies, and compare again.
 	var parsed fasthttp.RequestHeader
 	header.Add(&parsed, []byte(fasthttp.HeaderCookie), sent)
 	parseAllCookies(&parsed)
@@ -68,9 +70,12 @@ func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte 
 	return current
 }
 
-// changedFields describes the request headers that middleware has added, changed or removed, each with all its values.
-// Comparing single lines would let a client pass off one of its own lines as a middleware's change, see
-// TestCacheKeyHasChangesOfMiddleware.
+// changedFields encodes the request headers that middleware has added, changed or removed, for use in the cache key.
+// For example, "\nCookie\nX-Tenant=a" means that Cookie was removed, and that X-Tenant is now a.
+//
+// A changed header is listed with all its values, not only with the lines that differ. Otherwise, a client could add
+// lines of its own so that its request gets another request's cache key, although the upstream receives different
+// values; see TestCacheKeyHasChangesOfMiddleware.
 func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 	before := linesByName(original)
 	after := linesByName(afterMiddleware)
@@ -93,8 +98,8 @@ func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 
 // linesByName returns the lines of a header, grouped by field name.
 func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
-	// All parses the cookies, so they compare equal whether or not a middleware has read one. The copy keeps that from
-	// changing h.
+	// Header.All parses the cookies as a side effect, so they look the same whether or not a middleware has read one.
+	// Call it on a copy, to leave h unchanged.
 	var copied fasthttp.RequestHeader
 	h.CopyTo(&copied)
 
@@ -123,8 +128,8 @@ func middlewareHeaders(h *fasthttp.ResponseHeader) []field {
 	return kept
 }
 
-// setHeaders adds the middleware's headers to a response. They replace fields with the same name, except for list
-// headers.
+// setHeaders adds the middleware's headers to a response. They replace fields with the same name, except that Vary and
+// Set-Cookie keep their existing values too.
 func setHeaders(h *fasthttp.ResponseHeader, fields []field) {
 	for _, f := range fields {
 		if !isListHeader(f.name) {
@@ -137,8 +142,12 @@ func setHeaders(h *fasthttp.ResponseHeader, fields []field) {
 	}
 }
 
-// SetErrorHeaders adds the middleware's headers to an error response. They do not replace the gateway's own headers,
-// such as Cache-Control, except for WWW-Authenticate.
+// SetErrorHeaders adds the response headers that middleware has set to h, the header of an error response that the
+// gateway has written.
+//
+// Caching headers, such as Cache-Control and Expires, are never added, because errors must not be cached. If the
+// gateway has already set a header, its value wins, with three exceptions: Vary and Set-Cookie get the values of both,
+// and the middleware's WWW-Authenticate replaces the gateway's.
 func (call *Call) SetErrorHeaders(h *fasthttp.ResponseHeader) {
 	isDropped := func(f field) bool {
 		if header.ClassOf(f.name).Has(header.Freshness) {

@@ -5,8 +5,8 @@
 // the body and the user are applied to the real request, and [Gateway.Next] takes it through the remaining steps. The
 // handlers then see the response and can change it, before it goes to the client.
 //
-// Bodies are read lazily: a body that no handler asks for is streamed as on any other route. The price of the copy is
-// an allocated RequestCtx for each request. In return, a handler that outlives its request cannot touch another one.
+// Bodies are read lazily: a body that no handler asks for is streamed as on any other route. Copying the request costs
+// one allocated RequestCtx. It is never reused, so a handler that outlives its request cannot touch another request.
 package middleware
 
 import (
@@ -30,7 +30,7 @@ type Options struct {
 	Now        func() time.Time
 	Log        zerolog.Logger // receives the panics of handlers
 	Registerer prometheus.Registerer
-	// ProblemOf returns what clients learn about an error from [Gateway.Next].
+	// ProblemOf returns the problem that the client gets for an error from [Gateway.Next].
 	ProblemOf func(error) *problem.Problem
 }
 
@@ -89,8 +89,8 @@ func (r *Registry) Chain(names []string, settings []any) *Chain {
 		app.Use(r.measure(name, r.Handlers.bind(name, settings[i])))
 	}
 
-	// next hands the request back to the gateway. It is registered twice, so that a middleware that calls c.Next twice
-	// reaches it again, and gets an error.
+	// next hands the request back to the gateway. It is registered twice, because each c.Next advances to the following
+	// handler. A middleware that wrongly calls c.Next twice thus reaches next again, which returns a clear error.
 	next := func(c fiber.Ctx) error { return callOf(c).next(c) }
 	app.Use(next, next)
 
@@ -107,7 +107,8 @@ func (r *Registry) measure(name string, handler fiber.Handler) fiber.Handler {
 		err := handler(c)
 		end := r.Now()
 
-		// Subtract the time that this middleware spent in c.Next, and leave its total for the middleware before it.
+		// Record only this middleware's own time. nextDuration holds the time that it has spent in c.Next. Replace that
+		// with its total time, which is what the preceding middleware has spent in c.Next.
 		total := end.Sub(start)
 		inNext := time.Duration(call.nextDuration.Swap(int64(total)))
 		duration.Observe((total - inNext).Seconds())
@@ -115,7 +116,8 @@ func (r *Registry) measure(name string, handler fiber.Handler) fiber.Handler {
 		const noErrorType = ""
 		call.req.Span.Step("middleware "+name, start, end, noErrorType)
 
-		// A middleware that only passes on the error from c.Next is not to blame for it.
+		// Record which middleware has caused the error. One that only returns or wraps the error from c.Next is not the
+		// cause.
 		last := call.failure.Load()
 		isNewError := err != nil && (last == nil || !errors.Is(err, last.err))
 		if isNewError {

@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// exposeResponse lets the middleware see the upstream's response, together with the headers that it set before c.Next.
+// exposeResponse copies the upstream's response to call.view, where the middleware sees it after c.Next. It adds the
+// response headers that the middleware has set before c.Next.
 func (call *Call) exposeResponse() {
 	from := &call.response
 	to := &call.view.Response
@@ -81,7 +82,8 @@ func (call *Call) result() error {
 	_, isFromGateway := errors.AsType[*gatewayError](err)
 	isCanceled := ctx.Err() != nil && errors.Is(err, ctx.Err())
 
-	// The time limit cancels the context. That may have caused the error, and it would cut off a streamed response.
+	// When timeout_ms expires, the timer cancels the request context. Report a timeout if that cancellation has caused
+	// the error. Also report one for a streamed response, which the canceled context would cut off.
 	if call.timeLimit.isUp.Load() {
 		hasStream := err == nil && call.view.Response.IsBodyStream()
 		if isCanceled || hasStream {
@@ -90,7 +92,7 @@ func (call *Call) result() error {
 		}
 	}
 
-	// These errors are not the middleware's own.
+	// These errors come from the gateway or the client, so do not attribute them to a middleware.
 	if isFromGateway || isCanceled || bodyErr != nil {
 		return err
 	}

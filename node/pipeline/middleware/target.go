@@ -9,8 +9,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// The route, with its access rules, was selected before the middleware. So the middleware cannot change
-// what selects it.
+// Middleware must not change the method, host, path or query. They have already selected the route, so a changed
+// request could reach something that the access rules of another route protect.
 var (
 	errMethodChanged = errors.New("a middleware has changed the method, which is not supported; " +
 		"let the client use the other method")
@@ -22,7 +22,8 @@ var (
 		"use rewrite of the route instead, which can read a header that the middleware sets")
 )
 
-// writeURI sets the URI part by part, because fasthttp's parser would find another host in a target like //a//b?://.
+// writeURI fills uri with the URL that the client used. It sets each part separately instead of parsing the URL,
+// because fasthttp's parser would take part of a request target like //a//b?:// for the host.
 func (req *Request) writeURI(uri *fasthttp.URI) {
 	uri.SetScheme(req.Client.Scheme)
 	uri.SetHost(req.Client.Authority())
@@ -40,7 +41,7 @@ func (call *Call) checkTarget(c fiber.Ctx) error {
 		return errMethodChanged
 	}
 
-	// Check the host and the target in the header.
+	// Check the first copy of the host, the path and the query, which is in the request header.
 	if !strings.EqualFold(string(h.Host()), req.Client.Authority()) {
 		return errHostChanged
 	}
@@ -52,7 +53,7 @@ func (call *Call) checkTarget(c fiber.Ctx) error {
 		}
 	}
 
-	// Check their second copy, in the parsed URI.
+	// Check the second copy, which is in the parsed URI.
 	return compareURIs(&call.uri, c.Request().URI())
 }
 

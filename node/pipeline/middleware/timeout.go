@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// timeLimit is the time that the middleware and the upstream have together. Unlike the deadline of a context, it is
-// paused during an upload, and does not apply to a streamed response.
+// timeLimit enforces timeout_ms, which limits the total time of the middleware and the upstream. A context deadline
+// would not do, because the limit must be paused during an upload, and must not cut off a streamed response.
 type timeLimit struct {
 	deadline time.Time
 	timer    *time.Timer

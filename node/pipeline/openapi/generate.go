@@ -54,8 +54,8 @@ func Document(cfg *config.Config, version string) ([]byte, error) {
 }
 
 // Overview generates a short JSON document for human readers. routes must not be empty, and must all have the same
-// hosts. Unlike [Document], it does not spell out all that a route matches: each path has the methods that the route
-// names, or else only GET.
+// hosts. Unlike [Document], it shows only GET for a route that accepts all methods, and only /files/{path} for a route
+// such as /files/*.
 func Overview(cfg *config.Config, routes []*config.Route, title, version string) ([]byte, error) {
 	routePaths, err := rankPaths(routes)
 	if err != nil {
@@ -165,7 +165,7 @@ func routeOperation(cfg *config.Config, route *config.Route) operation {
 		Responses:   map[string]any{"default": ref("responses", upstreamResponseName(limited))},
 	}
 	if len(route.Middleware) > 0 {
-		return op // middleware can respond with any status and any code
+		return op // list no errors, because middleware can respond with any status and code
 	}
 
 	for _, e := range errorResponses() {

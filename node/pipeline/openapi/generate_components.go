@@ -62,7 +62,8 @@ func responseName(status int, limited bool) string {
 	return "Problem" + strconv.Itoa(status)
 }
 
-// response returns the component for the status. Its body is a Problem with only this status and these codes.
+// response returns the response component for e's status. Its schema is the shared Problem schema, restricted to that
+// status and its codes. limited adds the rate limit headers.
 func (e errorResponse) response(limited bool) response {
 	allowedValues := map[string]any{
 		"properties": map[string]any{

@@ -12,7 +12,7 @@ import (
 )
 
 // routePath is one OpenAPI path that a route serves. OpenAPI has no wildcards, so the route path /files/* becomes two
-// of them: its root, and /files/{path}.
+// OpenAPI paths: one for the part before the wildcard, and /files/{path}.
 type routePath struct {
 	route    *config.Route
 	template string
@@ -28,13 +28,14 @@ const (
 	wildcardPath                 // a path with a parameter in place of its trailing wildcard
 )
 
-// rankPaths returns the paths of the routes, the most specific first, because these win over wildcards. Among paths of
-// one kind, routes for all hosts come before routes for certain hosts.
+// rankPaths returns the OpenAPI paths of the routes, in the order in which to add them to a document. If two routes
+// yield the same path and method, only the first is shown. So exact paths come before wildcards, as in routing. Among
+// paths of one kind, routes for all hosts come before routes for certain hosts.
 func rankPaths(routes []*config.Route) ([]routePath, error) {
 	var paths []routePath
 	for _, route := range routes {
 		if route.IsVariant() {
-			continue // OpenAPI cannot describe both a route and its variants
+			continue // a variant has the same path and method as its base, and OpenAPI allows only one
 		}
 
 		for _, path := range route.Path {
@@ -91,8 +92,8 @@ func newPathsBuilder() *pathsBuilder {
 // parameterName matches a parameter in a path template, and captures its name.
 var parameterName = regexp.MustCompile(`\{(\w+)\}`)
 
-// add adds an operation, unless the path already has one for this method. Routes for different hosts are not merged,
-// because their rules differ.
+// add adds an operation, unless the path already has one for this method. If routes for different hosts share a path,
+// only the first is described. They are not merged, because their rules differ.
 func (b *pathsBuilder) add(template, method string, op operation) {
 	// For OpenAPI, /users/{id} and /users/{name} are the same path. The first spelling wins.
 	shape := parameterName.ReplaceAllString(template, "{}")

@@ -1,7 +1,7 @@
 "use strict";
 
-// Each API gets a page load of its own. So its Content-Security-Policy names only its hosts, and no token or broken
-// document carries over to the next API.
+// This script starts Swagger UI on /docs. Selecting another API reloads the page. That way, the page's
+// Content-Security-Policy names only the hosts of that API, and no token or broken document carries over to the next.
 const element = (id) => document.getElementById(id);
 const say = (text) => { element("message").textContent = text; };
 const fail = (error) => say(`Cannot load the description of this API. ${error.message}`);
@@ -30,6 +30,8 @@ async function readJSON(response) {
   throw new Error((problem.title ?? `The status is ${response.status}.`) + id);
 }
 
+// show loads the OpenAPI document of an API and renders it. If the document needs credentials, it shows the login form
+// instead. token is what the reader has entered there, or "".
 async function show(api, index, token) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
   const response = await fetch("/openapi.json" + queryOf(api), { headers, redirect: "manual" });
@@ -41,7 +43,9 @@ async function show(api, index, token) {
   const spec = await readJSON(response);
   element("login").hidden = true;
   say(index.try_it_out ? "" : "This is the admin port, so the page cannot send requests to the API.");
-  if (index.try_it_out && location.port) { // only the browser knows the public port
+  // The document names hosts without a port, because the gateway does not know its public port. Add the port from
+  // which this page was loaded.
+  if (index.try_it_out && location.port) {
     if (spec.host) spec.host += ":" + location.port;
     for (const server of spec.servers ?? []) {
       if (server.url.startsWith("//")) server.url += ":" + location.port;
@@ -51,6 +55,7 @@ async function show(api, index, token) {
     spec, dom_id: "#swagger-ui", deepLinking: true, validatorUrl: null,
     ...(index.try_it_out ? {} : { supportedSubmitMethods: [] }),
   });
+  // Reuse the token for "Try it out" requests. Swagger 2.0 has no bearer scheme, so it needs the whole header value.
   if (token) {
     const accepts = (scheme) => spec.security?.some((requirement) => scheme in requirement);
     const scheme = ["bearer", "apiKey", "apiKeyInQuery"].find(accepts);

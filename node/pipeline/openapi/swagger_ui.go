@@ -10,8 +10,9 @@ import (
 // Policy returns the Content-Security-Policy for the Swagger UI page. The page may send requests to its own origin,
 // and to the given hosts of a route.
 //
-// Swagger UI needs inline styles. Scripts may only come from the gateway. Images may not even be loaded from there:
-// with an image in a description, an upstream could send any GET request with the reader's cookies.
+// Swagger UI needs inline styles. Scripts may only come from the gateway. Images may not be loaded from any URL, not
+// even from the gateway. Otherwise, an upstream could put an image into a description, and make the reader's browser
+// send any GET request with the reader's cookies.
 func Policy(hosts []string) string {
 	connect := "connect-src 'self'"
 	for _, host := range hosts {
@@ -38,8 +39,8 @@ type Asset struct {
 	Body        []byte
 }
 
-// Assets returns all files of the Swagger UI page, which needs no others and no inline scripts. The library contains
-// some of them only compressed. They are sent as they are, because all browsers support gzip.
+// Assets returns all files that the Swagger UI page needs. The page has no inline scripts. Package swgui embeds some of
+// the files only in gzip form. These are always sent compressed, because all browsers support gzip.
 func Assets() []Asset {
 	const (
 		html = "text/html; charset=utf-8"

@@ -41,8 +41,9 @@ type translation struct {
 // gateway's authentication. text is OpenAPI 3 or Swagger 2.0, in JSON or YAML. It returns an error if text is invalid
 // or too complex, or if the route serves none of its paths.
 //
-// The upstream is not trusted. From the top level down to the operations, only known fields are copied, so that no
-// server, reference or extension can send a reader's credentials to another address.
+// The upstream is not trusted. With a server URL, a reference or an extension in its document, it could make Swagger UI
+// send a reader's credentials to another address. So from the top level down to the operations, only an allowlist of
+// fields is copied.
 func (u *Upstream) Translate(text []byte) ([]byte, error) {
 	source, err := decode(text)
 	if err != nil {
@@ -65,7 +66,7 @@ func (u *Upstream) Translate(text []byte) ([]byte, error) {
 	}
 	t.copyTags()
 
-	// This also updates the result, because the references are in values that both documents share.
+	// moveRefs changes source in place. That also updates t.result, which shares its nested values with source.
 	if err := moveRefs(source, t.publicPaths); err != nil {
 		return nil, err
 	}
@@ -108,8 +109,8 @@ func (t *translation) copyTopLevel() error {
 	return nil
 }
 
-// securitySchemes returns the gateway's schemes if the route authenticates, and otherwise the upstream's, which are in
-// original.
+// securitySchemes returns the security schemes for the translated document. If the route authenticates, these are the
+// gateway's schemes. Otherwise, they are a sanitized copy of original, which holds the upstream's schemes.
 func (t *translation) securitySchemes(original any) object {
 	cfg := t.upstream.Config
 	route := t.upstream.Route
@@ -128,8 +129,8 @@ func (t *translation) securitySchemes(original any) object {
 			case "http", "apiKey", "basic":
 				schemes[name] = pick(scheme, "type", "description", "name", "in", "scheme", "bearerFormat")
 			default:
-				// OAuth and OpenID Connect become bearer tokens, because their flows send passwords to URLs in the
-				// document.
+				// Replace OAuth and OpenID Connect with a plain bearer token. For their login flows, Swagger UI would
+				// send the reader's password to a URL that the upstream has chosen.
 				schemes[name] = bearer
 			}
 		}
@@ -155,7 +156,8 @@ func (t *translation) securitySchemes(original any) object {
 func (t *translation) copyPaths() error {
 	base := t.upstream.serverPath(t.source)
 	items := as[object](t.source["paths"])
-	if len(base)*len(items) > MaxBytes { // base is prepended to every path
+	// base is prepended to every path, so a long base could multiply the size of the document.
+	if len(base)*len(items) > MaxBytes {
 		return errTooComplex
 	}
 

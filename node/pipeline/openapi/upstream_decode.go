@@ -14,7 +14,8 @@ import (
 const (
 	// MaxBytes is the maximum size of an upstream's document.
 	MaxBytes = 4 << 20
-	// maxTokens bounds the memory for decoding a document. A value of two bytes can take several hundred in memory.
+	// maxTokens is the most keys and values in a document. It bounds the memory for decoding, which MaxBytes alone does
+	// not: a value of two bytes can take several hundred bytes once it is decoded.
 	maxTokens = 250_000
 	// maxDepth stops the expansion of a YAML alias that contains itself.
 	maxDepth = 200
@@ -46,7 +47,8 @@ func pick(value any, keys ...string) object {
 
 // decode decodes an untrusted document in JSON or YAML.
 func decode(text []byte) (object, error) {
-	// The parsers cannot be interrupted, so estimate the number of tokens from the punctuation first.
+	// The parsers have no limit on tokens, and cannot be stopped halfway. So estimate the number of tokens beforehand,
+	// by counting the punctuation that can introduce one.
 	tokens := 0
 	for _, indicator := range []byte("{[,:-?") {
 		tokens += bytes.Count(text, []byte{indicator})
@@ -71,7 +73,8 @@ func decodeJSON(text []byte) (object, error) {
 }
 
 func decodeYAML(text []byte) (object, error) {
-	// With a TAG directive, the parser would copy a long tag into each node.
+	// A %TAG directive defines a prefix that the parser copies into every node that uses it, so a small document could
+	// take a lot of memory. The search for it only works in UTF-8, and the parser would also accept UTF-16.
 	if !utf8.Valid(text) || bytes.Contains(text, []byte("%TAG")) {
 		return nil, errors.New("the document must be JSON or YAML in UTF-8, without a TAG directive")
 	}
@@ -138,7 +141,8 @@ func (c *yamlConverter) expandMergeKey(fields object) error {
 	merged := fields["<<"]
 	delete(fields, "<<")
 
-	// merged is either a list of mappings or a single one. This covers both, because the other form reads as empty.
+	// merged is either a list of mappings or a single mapping, so visit its elements and then merged itself. A single
+	// mapping has no elements, and a list reads as an empty mapping.
 	for _, item := range append(as[[]any](merged), merged) {
 		defaults := as[object](item)
 		c.tokens += len(defaults)

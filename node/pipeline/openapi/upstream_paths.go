@@ -20,8 +20,8 @@ const maxPathBytes = 1024
 // variable matches a parameter in a path, or a variable in the URL of a server.
 var variable = regexp.MustCompile(`\{[^{}/]+\}`)
 
-// DocumentPath returns the public path of the upstream's document. If the route does not serve the document, it
-// returns the route's first path. Parameters are filled with example values.
+// DocumentPath returns the public path of the upstream's document, for which the authorization service is asked. If the
+// route does not serve the document, it returns the route's first path. Parameters are filled with example values.
 func (u *Upstream) DocumentPath() string {
 	path, _, _ := strings.Cut(u.Route.OpenAPI, "?")
 	first, _ := router.ParseTemplate(u.Route.Path[0]) // checked with the configuration
@@ -83,7 +83,8 @@ func (u *Upstream) publicPath(method, path string) string {
 			candidates = append(candidates, reverseRewrite(pattern, target, rest))
 		}
 	} else {
-		// The prefix was stripped from the public path, or did not apply to it, or was all of it.
+		// There are three ways in which strip_prefix can have produced rest: the public path was the prefix plus rest,
+		// it did not have the prefix, or it was just the prefix.
 		prefix := strings.TrimSuffix(u.Route.StripPrefix, "/")
 		candidates = []string{prefix + rest, rest, prefix}
 	}
@@ -112,7 +113,8 @@ func reverseRewrite(pattern, target, path string) string {
 		return ""
 	}
 
-	// Each parameter of the pattern gets the segment to which the target moves it.
+	// For each parameter of the pattern, find its position in the target, and use the segment that path has at that
+	// position. A parameter that the target does not use keeps its name.
 	public := variable.ReplaceAllStringFunc(from.Path, func(name string) string {
 		if i := slices.Index(targetSegments, name); i >= 0 {
 			return segments[i]
@@ -130,6 +132,7 @@ func reverseRewrite(pattern, target, path string) string {
 	return public
 }
 
-// examplePath fills the parameters of a template with digits, which every wildcard accepts. The value is long, because
-// with a plain 1, /{id} would be taken for a route with the path /1.
+// examplePath turns a path template into a concrete path that can be passed to the router. It fills the parameters with
+// digits, which every wildcard accepts. The number is long, so that it is unlikely to match a route with a fixed path
+// such as /1.
 func examplePath(template string) string { return variable.ReplaceAllString(template, "0123456789") }

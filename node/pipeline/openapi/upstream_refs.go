@@ -15,8 +15,9 @@ func removeExternalRefs(doc object) {
 	})
 }
 
-// moveRefs updates the references that point into a path item, such as #/paths/~1items/get, because the item is now
-// under its public path. Tools that bundle several files write such references.
+// moveRefs rewrites the references that point into a path item, because translating has renamed the item to its public
+// path. For example, if /items has become /shop/items, then #/paths/~1items/get becomes #/paths/~1shop~1items/get.
+// Tools that bundle several files write such references.
 func moveRefs(doc object, publicPaths map[string]string) error {
 	// A reference is a JSON Pointer (RFC 6901) in the fragment of a URL.
 	escape := strings.NewReplacer("~", "~0", "/", "~1")

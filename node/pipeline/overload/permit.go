@@ -17,8 +17,7 @@ import (
 	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
-// minUploadTime is the least time for which a request can hold its permit while it waits for its client, however fast
-// the upstream is.
+// minUploadTime is the lower bound of [Permit.uploadTime], for upstreams that respond very quickly.
 const minUploadTime = 25 * time.Millisecond
 
 // Upload is the body stream of a request.
@@ -29,7 +28,8 @@ type Upload interface {
 }
 
 // Permit takes one request through the overload protection of its upstream. Its owner calls Begin, Acquire, Forward and
-// Release in this order, and must call Release even after an error. Without Begin, a Permit only forwards.
+// Release in this order, and must call Release even after an error. On a route without overload protection, skip Begin:
+// Forward then just forwards, and the other methods do nothing.
 type Permit struct {
 	route   *Route
 	caller  caller
@@ -37,17 +37,18 @@ type Permit struct {
 	isHeld  bool
 	started time.Duration // when the request got the permit
 
-	// decision receives whether the queued request is admitted. It is nil if the upstream had no limit.
+	// decision receives true when the queued request is admitted, and false when it is rejected. It is nil if the
+	// upstream had no concurrency limit, so that the request was never queued.
 	decision chan bool
 
-	// The timer takes the permit away from a slow upload. Until stopTimer has returned, only the timer's function may use
-	// isHeld and request.
+	// timer releases the permit if an upload is too slow, see [Permit.watchUpload]. Its function runs in another
+	// goroutine and uses isHeld and request, so nothing else may touch these fields until stopTimer has returned.
 	timer     *time.Timer
 	timerDone sync.WaitGroup
 }
 
-// Begin notes the route and who has sent the request. The other methods do not use values, so the Permit can outlive
-// the request.
+// Begin records the route and the caller. It does not keep a reference to values, so the Permit can outlive the
+// request.
 func (p *Permit) Begin(r *Route, values reqvalue.Source, ip netip.Addr) {
 	p.route = r
 	p.caller = caller{value: values.Value(r.fairBy), ip: ip}
@@ -63,7 +64,7 @@ func (p *Permit) Acquire(queue limits.Queue) error {
 		return nil
 	}
 
-	// Usually, there is no limit.
+	// Fast path: unless the upstream is overloaded, it has no concurrency limit, and the request gets a permit at once.
 	now := r.set.now()
 	if r.upstream.Gate.Pass(now, &p.request) {
 		p.isHeld = true
@@ -90,7 +91,7 @@ func (p *Permit) Acquire(queue limits.Queue) error {
 	return err
 }
 
-// IsUnderLimit reports whether the upstream had a limit when Acquire was called.
+// IsUnderLimit reports whether a concurrency limit was in force for the upstream when Acquire was called.
 func (p *Permit) IsUnderLimit() bool { return p.decision != nil }
 
 // applyDecision takes the permit if the queued request is admitted, and returns [limiter.ErrTooLong] if it is rejected.
@@ -141,7 +142,8 @@ func (w waiter) Leave() {
 		return
 	}
 
-	// The request was admitted or rejected just before. If it got a permit, return it.
+	// The request is no longer queued, because it was admitted or rejected at the same moment. If it got a permit,
+	// release that.
 	_ = w.applyDecision(<-w.decision)
 	w.Release()
 }
@@ -154,8 +156,9 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	}
 	set := p.route.set
 
-	// Most upstreams finish a request even if its client disconnects. Under a limit, that work must be published, so the
-	// call continues until the response header.
+	// Most upstreams keep working on a request after its client has disconnected. If the call were canceled then, its
+	// permit would go to the next request, and the upstream would have more work than the limit allows. So let the call
+	// continue until the response header arrives. ex.Wanted still prevents retries for a client that has left.
 	if p.IsUnderLimit() && p.route.upstream.Gate.KeepsAbandoned() {
 		ex.Wanted = ctx
 
@@ -167,7 +170,7 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	upload := p.watchUpload(ex.Request)
 	result, err := f.Forward(ctx, ex)
 	p.stopTimer()
-	if !p.isHeld { // the upload was too slow
+	if !p.isHeld { // the timer of watchUpload has already released the permit
 		return result, err
 	}
 
@@ -177,7 +180,8 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 		outcome = adaptive.Lost // the response has come too late for its client
 	}
 	if upload != nil {
-		// If the client has taken more than a tenth of the time, the latency says little about the upstream.
+		// If the gateway has waited for the upload for more than a tenth of the time, the latency reflects the client's
+		// speed, so do not use it as a sample.
 		waited, isComplete := upload.Waited()
 		if !isComplete || waited > (now-p.started)/10 {
 			outcome = adaptive.Inconclusive
@@ -188,8 +192,8 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	return result, err
 }
 
-// detach returns a context with the values and the deadline of client. Canceling client has no effect on it until
-// reattach is called or stopping is canceled.
+// detach returns a context with the values and the deadline of client, which at first is not canceled with client. Once
+// reattach is called or stopping is canceled, it follows the cancellation of client again.
 func detach(client, stopping context.Context) (ctx context.Context, reattach func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(client))
 
@@ -202,7 +206,9 @@ func detach(client, stopping context.Context) (ctx context.Context, reattach fun
 	}
 }
 
-// outcomeOf returns what a call says about the latency of the upstream.
+// outcomeOf classifies a finished call for the controller: as a valid latency sample, as lost to a timeout or a
+// disconnect, or as inconclusive. Errors, retries and backups are inconclusive, because their latency does not reflect
+// the load on the upstream.
 func outcomeOf(result proxy.Result, err error) adaptive.Outcome {
 	switch {
 	case result.IsBackup || !result.WasSent:
@@ -215,16 +221,19 @@ func outcomeOf(result proxy.Result, err error) adaptive.Outcome {
 	return adaptive.Answered
 }
 
-// uploadTime returns how long a request can wait for its client before it loses its permit.
+// uploadTime returns how long a request may keep its permit while its body is still arriving: as long as an average
+// request holds a permit, but at least minUploadTime.
 func (p *Permit) uploadTime() time.Duration {
 	return max(time.Duration(p.route.upstream.meanDuration.Load()), minUploadTime)
 }
 
-// watchUpload returns the body of a request if it is still arriving, and nil otherwise.
+// watchUpload starts a timer that releases the permit if the request body is still incomplete after
+// [Permit.uploadTime]. It returns the body, and the caller must call stopTimer. If the body is already complete, it
+// starts no timer and returns nil.
 //
-// Such a request loses its permit if the body is not complete after the time of an average request. So a slow upload
-// blocks others no longer than any request does, and a caller cannot start more requests by making them look like
-// uploads.
+// The request itself continues without the permit. So a slow upload blocks other requests no longer than an average
+// request does. It does not free its permit sooner either, so a caller cannot get more requests through by disguising
+// them as uploads.
 func (p *Permit) watchUpload(r *fasthttp.Request) Upload {
 	upload, ok := r.BodyStream().(Upload)
 	if !ok {

@@ -34,16 +34,19 @@ type Route struct {
 	isSecret  bool          // the value of fairBy can be a credential
 	addresses *clientip.Resolver
 
-	hash        uint64           // of the route's label, for [Route.classOf]
+	hash        uint64           // the hash of the route's label, for [Route.classOf]
 	template    adaptive.Request // has the fields that all requests of the route have in common
 	errRejected error            // built once, because there can be many rejections
 }
 
-// Compile returns one element for each route of a valid configuration. An element is nil if the route has no overload
-// protection. forwarders also has one element for each route, which is nil if the route has no upstream. Nothing
-// changes before [Set.Retain].
+// Compile compiles the overload sections of a valid configuration. The result takes effect when it is passed to
+// [Set.Retain].
+//
+// Both forwarders and the result have one element for each route. A forwarder is nil if the route has no upstream, and
+// a result is nil if the route has no overload protection.
 func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, addresses *clientip.Resolver) []*Route {
-	// An upstream is protected if any of its routes has an overload section. The values are what its routes share.
+	// An upstream is protected if any of its routes has an overload section. For each such upstream, prepare a Route
+	// with the fields that all its routes share.
 	protected := map[string]Route{}
 	for i, f := range forwarders {
 		if section := cfg.Routes[i].Overload; section != nil && f != nil {
@@ -51,7 +54,8 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 		}
 	}
 
-	// The other routes of such an upstream get the defaults, unless they say "overload: off".
+	// Compile all routes to protected upstreams. A route without an overload section gets the defaults, unless it has
+	// "overload: off".
 	var defaults config.Overload
 	defaults.SetDefaults()
 	priorities := map[string]adaptive.Priority{"high": adaptive.High, "normal": adaptive.Normal, "low": adaptive.Low}
@@ -104,7 +108,8 @@ func canBeCredential(name reqvalue.Name, cfg *config.Config) bool {
 	return limits.IsSecret(name) || isKeyParameter || isKeyHeader
 }
 
-// findOrCreate returns the state of the upstream with this name. A new one is not in use before [Set.Retain].
+// findOrCreate returns the state of the upstream with this name, or creates it. New state is only added to the Set by
+// [Set.Retain].
 func (s *Set) findOrCreate(name string) *upstream {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +126,8 @@ type caller struct {
 	ip    netip.Addr
 }
 
-// classOf returns the value for [adaptive.Request.Class]. Unlike nameOf, it allocates nothing.
+// classOf returns the value for [adaptive.Request.Class]: a hash of the route and the caller, which groups requests
+// that probably take similar times. It runs for every request, so unlike nameOf, it allocates nothing.
 func (r *Route) classOf(c caller) uint8 {
 	if c.value != "" {
 		return uint8(r.hash ^ xxhash.Sum64String(c.value))
@@ -131,8 +137,9 @@ func (r *Route) classOf(c caller) uint8 {
 	return uint8(r.hash ^ xxhash.Sum64(address[:]))
 }
 
-// nameOf returns the value for [adaptive.Request.Caller], which operators see, such as "ip:192.0.2.1" or "user:alice".
-// The prefix keeps a client from choosing a value that looks like the address of another.
+// nameOf returns the value for [adaptive.Request.Caller], such as "ip:192.0.2.1" or "user:alice". Operators see this
+// name, so credentials are hashed. Without the prefix, a client could send another client's address as its value, and
+// use up that client's share of the queue.
 func (r *Route) nameOf(c caller) string {
 	switch {
 	case c.value == "":

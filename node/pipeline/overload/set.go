@@ -3,8 +3,8 @@
 // the clock and the other members of the cluster.
 //
 // A [Set] has one controller for each upstream that a route protects with an overload section. Controllers survive
-// reloads. A request gets to its upstream with a [Permit]. The Permit also decides what the request says about the
-// latency of the upstream, and how long a slow client can keep others waiting.
+// reloads. A request needs a [Permit] to reach such an upstream. The Permit also decides whether the request's latency
+// is a valid sample for the controller, and how long a slow upload may occupy the upstream's concurrency.
 package overload
 
 import (
@@ -23,7 +23,7 @@ import (
 	adaptive "github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
-// topic names the messages of this package among all that the members of a cluster exchange.
+// topic is the name under which this package sends and receives its cluster messages.
 const topic = "overload"
 
 // waitLogInterval is the least time between two log lines that say that requests wait for an upstream.
@@ -42,7 +42,7 @@ type Set struct {
 	peer    Peer
 	log     zerolog.Logger
 	started time.Time
-	ticker  *time.Ticker // only runs while there are upstreams
+	ticker  *time.Ticker // Retain starts it, and stops it if no upstream is protected
 
 	stopping context.Context // is canceled when queued requests must give up, because the node stops
 	stop     context.CancelFunc
@@ -66,9 +66,9 @@ type upstream struct {
 	// read without a lock.
 	meanDuration atomic.Int64
 
-	published   adaptive.Totals // what has been added to the metrics so far
-	isAnnounced bool            // the log says that overload protection has started
-	nextWaitLog time.Duration   // until then, the log does not repeat that requests wait
+	published   adaptive.Totals // the totals that publish has already added to the counters
+	isAnnounced bool            // the start of overload protection was logged, and its end was not
+	nextWaitLog time.Duration   // the earliest time to log again that requests wait
 }
 
 // message is an [adaptive.Message] on its way to another member.
@@ -103,8 +103,9 @@ func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
 // now is the monotonic clock of all controllers.
 func (s *Set) now() time.Duration { return time.Since(s.started) }
 
-// Retain protects the upstreams of these routes from now on, and no others. routes is a result of [Set.Compile], so
-// its elements can be nil. maxQueued is how many requests can wait for one upstream.
+// Retain activates a compiled configuration: it protects the upstreams of these routes, and stops protecting all
+// others. routes is a result of [Set.Compile], so its elements can be nil. maxQueued is how many requests can wait for
+// one upstream.
 func (s *Set) Retain(routes []*Route, maxQueued int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +125,8 @@ func (s *Set) Retain(routes []*Route, maxQueued int) {
 			continue
 		}
 
-		u.Gate.Configure(s.now(), adaptive.Settings{Shadow: true}) // starts the requests that still wait
+		// Switching to shadow mode lifts the limit, which admits the requests that are still queued.
+		u.Gate.Configure(s.now(), adaptive.Settings{Shadow: true})
 		s.publish(u)
 
 		s.limit.DeleteLabelValues(name)
@@ -193,8 +195,9 @@ func (s *Set) receive(data []byte) error {
 	return u.Receive(s.now(), m.Message)
 }
 
-// publish updates the metrics of an upstream, and logs when overload protection starts and stops. An alarm alone can be
-// false, so it is only logged if requests wait.
+// publish updates the metrics of an upstream, and logs when overload protection starts and stops. While the controller
+// only suspects an overload ([adaptive.Measuring]), the alarm may be false, so nothing is logged unless requests are
+// queued.
 func (s *Set) publish(u *upstream) {
 	status := u.Gate.Status()
 

@@ -1,9 +1,10 @@
 // Package refusal keeps the latest requests that the gateway has answered with an error of its own, for GET /refusals
 // and the cluster page.
 //
-// It keeps a sample, stratified by route and error code. Each such kind keeps its last few entries, so a flood of one
-// kind does not evict the others. Only the first refusals of each second are sampled. The rest cost a lock and a map
-// lookup. Use the access log to find a particular request, and the metrics for exact numbers.
+// It keeps only a sample. Refusals are grouped into kinds by route and error code, and each kind keeps its last few
+// entries, so a flood of one kind does not evict the others. Only the first refusals of each second are recorded; the
+// rest cost just a lock and a map lookup. Use the access log to find a particular request, and the metrics for exact
+// numbers.
 package refusal
 
 import (
@@ -18,7 +19,7 @@ import (
 )
 
 const (
-	// MaxListed is the most entries that [Log.Latest] and [Merge] return. It also bounds the kinds in a [Log].
+	// MaxListed is the most entries that [Log.Latest] and [Merge] return. It is also the most kinds that a [Log] keeps.
 	MaxListed = 100
 	// maxPerKind is how many entries a kind keeps, and how many of its refusals are sampled per second.
 	maxPerKind = 5
@@ -26,7 +27,7 @@ const (
 	maxPerSecond = 200
 )
 
-// Kind is what similar refusals have in common.
+// Kind groups the refusals with the same route and error code.
 type Kind struct {
 	Route string `json:"route"`
 	Code  string `json:"code"` // a problem code, or "denied" for the response of an authorization service
@@ -47,7 +48,7 @@ type Refusal struct {
 	Limit    string `json:"limit,omitempty"`
 	LimitKey string `json:"limit_key,omitempty"`
 
-	// Count is how many refusals with this caller and cause were sampled. In a flood, there were more.
+	// Count is how many refusals with this caller and cause were sampled. During a flood, the real number is higher.
 	Count uint64 `json:"count"`
 }
 
@@ -105,7 +106,8 @@ func (l *Log) Add(now time.Time, kind Kind, describe func() Refusal) {
 	}
 
 	record := describe()
-	kind.Route = strings.Clone(kind.Route) // for a built-in endpoint, it points into the path of the request
+	// For a built-in endpoint, the route is the request's path, which points into a buffer that is reused.
+	kind.Route = strings.Clone(kind.Route)
 	record.Kind = kind
 	record.At = now.UTC()
 	record.Count = 1
@@ -136,8 +138,8 @@ func (l *Log) evictOldestLocked() {
 	delete(l.kinds, oldest.entries[0].Kind)
 }
 
-// admit reports whether a refusal is sampled. The others do not add to any [Refusal.Count], because their callers are
-// unknown.
+// admit reports whether a refusal is within the sampling rates, and so is to be recorded. A refusal that is skipped
+// does not increase any [Refusal.Count], because Add never finds out who its caller is.
 func (l *Log) admit(now time.Time, kind Kind) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -200,7 +202,8 @@ const (
 
 // mask hides what may be a credential, and replaces each string with a short, printable copy.
 func (r *Refusal) mask() {
-	// Keep more of the path at first, so that a token that begins just before the final cutoff is still recognized.
+	// Look for tokens in a longer prefix of the path than is kept in the end. If the path were cut to its final length
+	// first, the cut could split a token, and its first part would not be recognized and masked.
 	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
 	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
 

@@ -20,8 +20,8 @@ import (
 
 // Access decides who may use a route. The zero value admits everybody.
 //
-// [Snapshot.Find] compares two of these structs with ==, so that a new field either takes part in the comparison or
-// does not compile. Therefore, routes with equal settings must have identical pointers.
+// [Route.hasAccessRules] compares these structs with ==, so a field that is added later is compared automatically, or
+// fails to compile. Because == compares the pointers, routes with equal settings must share the same pointers.
 type Access struct {
 	Auth        auth.Policy
 	AuthService *forwardauth.Service // is nil if the route has no forward_auth
@@ -61,7 +61,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	for _, r := range s.Routes {
 		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
 			required := *cmp.Or(r.Config.Require, &auth.Requirement{})
-			required.Issuers = append(required.Issuers, r.Config.Issuers...) // stays nil if there are none
+			required.Issuers = append(required.Issuers, r.Config.Issuers...) // append keeps nil as nil
 			requirements, r.Access.Auth.Require = auth.InternRequirement(requirements, required)
 		}
 	}
@@ -87,7 +87,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		return err
 	}
 
-	// Routes with equal settings share their rules, see [Access].
+	// Access values are compared with ==, so give routes with equal settings the same pointers.
 	services := shared[*forwardauth.Service]{}
 	addresses := shared[*addressRules]{}
 	var chains []*middleware.Chain
@@ -110,7 +110,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 
 		allow, errAllow := clientip.ParseNetworks("allow", r.Config.Allow)
 		deny, errDeny := clientip.ParseNetworks("deny", r.Config.Deny)
-		if err := cmp.Or(err, errAllow, errDeny); err != nil { // the first comes from forwardauth.New
+		if err := cmp.Or(err, errAllow, errDeny); err != nil { // err is set by forwardauth.New above
 			return err
 		}
 		if len(allow)+len(deny) > 0 {
@@ -122,8 +122,11 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	return nil
 }
 
-// internChain returns the chain in the list with these names and settings, and adds one if there is none. It cannot use
-// [shared], because settings can have pointers, and secrets that all print alike.
+// internChain returns the chain in *chains that has these middleware names and settings. If there is none, it creates
+// and appends one. So routes with equal middleware get the same pointer.
+//
+// It compares with reflect.DeepEqual instead of using [shared], which compares printed values. Equal settings behind
+// pointers would print as different addresses, and different secrets would look equal because they print masked.
 func (c *Compiler) internChain(chains *[]*middleware.Chain, names []string, settings []any) *middleware.Chain {
 	for _, chain := range *chains {
 		if slices.Equal(chain.Names, names) && reflect.DeepEqual(chain.Settings, settings) {
@@ -136,7 +139,7 @@ func (c *Compiler) internChain(chains *[]*middleware.Chain, names []string, sett
 	return chain
 }
 
-// shared has one value for each distinct setting. Settings are equal if they print alike.
+// shared interns compiled values, so that equal settings get the same value. Its key is the setting formatted with %#v.
 type shared[T any] map[string]T
 
 // get returns the value for a setting. It calls create if there is none yet.
@@ -158,8 +161,8 @@ func (r *Route) AcceptsKeys() (accepts, only bool) {
 // Setting returns the full path of one of the route's keys, such as routes[2].timeout_ms.
 func (r *Route) Setting(key string) setting.Path { return setting.Path(r.Key + "." + key) }
 
-// ExplainAuth adds the responsible setting to an error from [auth.Policy.Authenticate]. The errors for invalid
-// credentials already name a setting, so it returns them unchanged.
+// ExplainAuth adds to an error from [auth.Policy.Authenticate] the route's settings that have caused it, for the access
+// log. The errors for invalid credentials already name a setting, so it returns them unchanged.
 func (r *Route) ExplainAuth(err error) error {
 	if errors.Is(err, auth.ErrMissing) {
 		return setting.Errorf("%w: %s is true", auth.ErrMissing, r.Setting("auth_required"))

@@ -19,20 +19,23 @@ import (
 // Cache is how a route uses the cache of the node.
 type Cache struct {
 	Policy *cache.Policy
-	// ID is a part of the cache key. It changes with everything that decides what the upstream receives, and with
-	// cache.vary. Other changes to the configuration keep the stored responses.
+	// ID is part of the cache key. It is a hash of the settings that decide what the upstream receives, and of
+	// cache.vary. So changing one of them invalidates the stored responses, and other changes keep them.
 	ID string
-	// Values lists the request values that the upstream receives. They are a part of the cache key too.
+	// Values lists the request values, such as {user}, that the route sends to the upstream. They are part of the cache
+	// key too.
 	Values []reqvalue.Name
 
-	// These series exist before the first request, so that Prometheus notices the first stale response.
+	// These counters are created with the value 0 before the first request. Otherwise, Prometheus would not see the
+	// first stale response as an increase.
 	Requests     map[cache.Outcome]prometheus.Counter
 	StaleIfError prometheus.Counter
 }
 
 // newCache compiles the cache section of a route. cacheBytes is the size of the whole cache.
 func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
-	// The ID is a hash, because the settings for request headers can contain secrets.
+	// ValuesIn selects the settings that are tagged is:"sent". The ID is a hash of them, because the settings for
+	// request headers can contain secrets.
 	id := sha256.Sum256(fmt.Appendf(nil, "%q %q", routeID, strictyaml.ValuesIn(r, "sent")))
 
 	c := &Cache{
@@ -54,8 +57,9 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 	return c
 }
 
-// forwardedValues returns the request values that the upstream of a route receives. A forwarded API key in the query is one
-// of them: the cache does not see it in the URL, and the upstream cannot list it in Vary.
+// forwardedValues returns the request values that the route sends to its upstream, and that must therefore be part of
+// the cache key. With api_key_auth.forward, they include the API key in the query. It is removed from the URL before
+// the cache sees it, and Vary can only name headers, so nothing else would keep the responses for different keys apart.
 func (r *Route) forwardedValues(keyAuth auth.KeyAuth) []reqvalue.Name {
 	names := slices.Concat(r.Upstream.Values, reqvalue.Compile(r.Config.Rewrite, reqvalue.InURLPart).Names())
 	if keyAuth.Forward && keyAuth.Query != "" {
@@ -64,7 +68,7 @@ func (r *Route) forwardedValues(keyAuth auth.KeyAuth) []reqvalue.Name {
 	return names
 }
 
-// Served returns how many requests were answered from memory. c can be nil.
+// Served returns how many requests were answered with a stored response, fresh or stale. c can be nil.
 func (c *Cache) Served() uint64 {
 	if c == nil {
 		return 0

@@ -129,8 +129,11 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 	return s, nil
 }
 
-// compileRoute compiles the parts of a route that do not depend on other routes. key is where the route is in the
-// configuration, such as routes[2].
+// compileRoute compiles the parts of a route that do not depend on other routes. A route has three identifiers:
+//
+//   - configPath, such as routes[2], names its settings in error messages.
+//   - Its label names it in logs, metrics and traces.
+//   - stableID finds its state, such as rate limit buckets, again after a reload. See [routeID].
 func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, configPath string) (r *Route, err error) {
 	stableID := routeID(cfg)
 	r = &Route{
@@ -191,9 +194,10 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, configPath strin
 	return r, nil
 }
 
-// routeID returns the key under which the state of a route survives a reload. A route without a name also uses it for
-// its limits. It consists of the route's methods, hosts and paths, and a hash of its conditions, so changes to other
-// routes do not affect it.
+// routeID returns an ID by which the state of a route is found again after a reload. The route's rate limits use it
+// too, unless the route has a name. It consists of the route's methods, hosts and paths, as in "GET,POST
+// example.com/api/*", so adding or moving other routes does not change it. A variant also gets a hash of its
+// conditions.
 func routeID(r *config.Route) string {
 	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
 	if id != "" {
@@ -209,8 +213,9 @@ func routeID(r *config.Route) string {
 	return id
 }
 
-// Retain releases everything that a snapshot does not need, such as upstream connections and the metrics of removed
-// routes. The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
+// Retain releases everything that the new snapshot s does not need, such as the upstream connections and metrics of
+// removed routes. otherLabels are route labels that belong to no route, such as "unmatched"; their metrics are kept.
+// Requests in progress on older snapshots can still finish.
 func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
 	var upstreams []*proxy.Forwarder
 	labels := map[string]bool{}

@@ -21,8 +21,8 @@ const (
 	// documentTimeout is the time that an upstream has to send its whole OpenAPI document.
 	documentTimeout = 5 * time.Second
 
-	// documentTTL is how long the document, or the failure to get it, is cached. Readers have no rate limit, so this
-	// is what protects the upstream.
+	// documentTTL is how long the document, or the failure to get it, is cached. Requests for documents have no rate
+	// limit, so only this cache keeps them from flooding the upstream.
 	documentTTL = 10 * time.Second
 )
 
@@ -97,7 +97,8 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 	}
 
 	load := func() ([]byte, error) {
-		// This does not use the context of a reader, because the result is for all readers.
+		// Do not use a client's context. The result is cached for all clients, so one that disconnects must not cancel
+		// the fetch.
 		ctx, cancel := context.WithTimeout(context.Background(), documentTimeout)
 		defer cancel()
 
@@ -122,7 +123,8 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 	}
 }
 
-// cached collapses concurrent calls of load, and keeps the result for documentTTL.
+// cached returns a function that calls load at most once per documentTTL, and otherwise returns the previous result.
+// Concurrent callers wait for the same call.
 func cached(load func() ([]byte, error), now func() time.Time) func() ([]byte, error) {
 	var (
 		mu     sync.Mutex

@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// GuardedMethodError means that a request misses a guard only by its method. It wraps a *[router.MethodError].
+// GuardedMethodError means that a request has the path of a guard, but a method that the guard does not list. It wraps
+// a *[router.MethodError].
 //
 // A guard is a route whose rules a request must not avoid by taking a broader route. For example, if GET /admin requires
 // a token and /* is open, then POST /admin would take the open route, and the upstream may serve it like a GET.
@@ -37,13 +38,15 @@ func (e *GuardedMethodError) Unwrap() error {
 // checkNearMisses returns an error if the upstream may treat a request as if it belonged to another route, whose rules
 // the request has avoided. For example, /ADMIN does not match the route /admin, but some servers ignore the case.
 //
-// base is the route that matches the request, and variantOf selects the request's variant of a route.
+// Such another route is called a near miss. base is the route that the router has matched, and variantOf selects the
+// variant of a route that the request's headers and query ask for.
 func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, variantOf func(*Route) *Route) error {
 	route := variantOf(base)
 	allowsAmbiguousPath := base.Config.AllowAmbiguousPath
 
-	// Middleware and an authorization service can have rules for paths that the router does not know. For example,
-	// //admin would bypass their rule for /admin.
+	// Middleware and an authorization service can have their own rules for paths, which the gateway cannot see. So on
+	// their routes, reject every path that some servers read differently. For example, //admin would bypass their rule
+	// for /admin.
 	hasExternalRules := route.Access.Middleware != nil || route.Access.AuthService != nil
 	if hasExternalRules && !allowsAmbiguousPath && router.HasSecondReading(path) {
 		return base.errAmbiguousPath()
@@ -58,21 +61,23 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 
 		switch {
 		case miss.By == router.ByMethod:
-			// A guard with hosts is a near miss even if a route without hosts is written for this very path and
-			// method. Such a route is meant to get the request.
+			// Allow the request if the matched route names this method, and its pattern is at least as specific as the
+			// guard's. The operator has then written it for such requests. This happens if the guard has hosts and the
+			// matched route has none.
 			isIntended := slices.Contains(base.Config.Methods, method) && miss.Covers(pattern)
 			if !isIntended && route.avoidsGuard(other) {
 				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
 		case allowsAmbiguousPath:
 			return nil // with allow_ambiguous_path, only the method is checked
-		case miss.By == router.ByPathInfo:
+		case miss.By == router.ByPathInfo: // the path continues after a file name, as in /admin.php/x
 			if route.avoidsGuard(other) {
 				return router.ErrAmbiguous
 			}
 		default:
-			// Two near misses are to be expected: /a often redirects to /a/, and an upstream with routes for both
-			// /b/* and /B/* evidently distinguishes them.
+			// The path differs only in spelling. That is legitimate in two cases: /a often redirects to /a/, and if
+			// there are routes for both /b/* and /B/*, the upstream evidently distinguishes them. Even then, the
+			// matched route must be at least as strict as the other one.
 			isExpected := router.SameLocation(pattern, miss.Pattern) ||
 				(base.hasTwin && !router.HasSecondReading(path))
 			if !isExpected || !route.hasAllRules(other) {
@@ -97,9 +102,10 @@ func (r *Route) errAmbiguousPath() error {
 	return problem.AmbiguousPath.Because("%s is false", r.Setting("allow_ambiguous_path"))
 }
 
-// avoidsGuard reports whether r forwards a request that guard would reject with a fixed response, or would check with
-// access rules or lockouts that r lacks. A fixed rejection guards its path on every upstream. The other rules only
-// guard the upstream of their own route.
+// avoidsGuard reports whether a request would bypass the protection of guard by taking r. There are two cases:
+//
+//   - guard has a fixed error response, and r forwards the request to any upstream.
+//   - guard has access rules or login lockouts that r lacks, and both routes share an upstream.
 func (r *Route) avoidsGuard(guard *Route) bool {
 	if response := guard.Config.Respond; response != nil {
 		return response.Status >= fasthttp.StatusBadRequest && r.Upstream != nil
@@ -132,8 +138,8 @@ func (r *Route) hasAccessRules(other *Route) bool {
 	own := r.Access
 	needed := other.Access
 
-	// Where the other route has no rule, any rule will do, so copy it from r. All other fields must be equal, including
-	// any that are added later.
+	// The final comparison demands equal rules. But where the other route has no rule, r may have any, so copy r's rule
+	// into needed. Fields that are not handled here, including ones added later, must be equal.
 	if needed.Auth.Verifier == nil || needed.Auth.Optional {
 		needed.Auth.Verifier = own.Auth.Verifier
 		needed.Auth.Optional = own.Auth.Optional

@@ -25,7 +25,8 @@ const plainText = "text/plain; charset=utf-8"
 
 // newResponse compiles the respond section of a route.
 func newResponse(c *config.Route) *Response {
-	// The content type decides how request values are escaped in the body. The last one wins, as in the response.
+	// The content type decides how request values are escaped in the body. Three settings can set it. The last one
+	// wins, because they are applied to the response in this order.
 	contentType := ""
 	for _, headers := range []map[string]string{c.Respond.Headers, c.ResponseHeaders.Set, c.ResponseHeaders.Add} {
 		for name, value := range headers {
@@ -61,8 +62,9 @@ func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
 	r.headers.Response(&resp.Header, isError, values)
 }
 
-// KeepPrivate tells the caches in front of the gateway not to store a response if it contains request values that are
-// not part of the URL, because those belong to one client.
+// KeepPrivate sets Cache-Control: no-store if a response contains request values that are not part of the URL, such as
+// the user or a header. A cache in front of the gateway stores responses by URL, so it would serve one client's values
+// to others.
 func KeepPrivate(h *fasthttp.ResponseHeader, values []reqvalue.Name) {
 	if slices.ContainsFunc(values, func(name reqvalue.Name) bool { return !name.IsInURL() }) {
 		h.Set(fasthttp.HeaderCacheControl, "no-store")

@@ -25,7 +25,7 @@ type Route struct {
 
 	Access          Access
 	Limits          *limits.Route
-	CORS            *CORS            // its own rules, or else the global ones
+	CORS            *CORS            // the route's own rules, or else the global ones
 	Cache           *Cache           // is nil if the route stores no responses
 	Upstream        *proxy.Forwarder // is nil if the gateway responds itself
 	Overload        *overload.Route  // is nil if the route has no overload protection
@@ -47,7 +47,7 @@ type Route struct {
 	readsQuery bool              // the route or one of its variants matches or rewrites the query
 }
 
-// Timeout returns the time that the middleware and the upstream have together.
+// Timeout returns timeout_ms, which limits the total time of the middleware and the upstream.
 func (r *Route) Timeout() time.Duration { return time.Duration(r.Config.TimeoutMS) * time.Millisecond }
 
 // ServesGRPC reports whether the route leads to a server that can speak gRPC.

@@ -23,8 +23,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// maxParameters is how many query parameters a request may have if its route reads the query. PHP and Express read only
-// the first thousand, and the gateway's own parameters must be among them.
+// maxParameters is how many query parameters a request may have if its route matches or rewrites the query. PHP and
+// Express ignore all parameters after the first 1000. With more, a client could make the upstream ignore a parameter
+// that the gateway has matched or added.
 const maxParameters = 900
 
 // Snapshot is a compiled configuration. It never changes.
@@ -42,7 +43,7 @@ type Snapshot struct {
 	ErrorHeaders rewrite.CompiledRules
 
 	IdentityHeaders []string               // the headers that only the gateway may set
-	MaxBodyBytes    int                    // the size of the largest body over HTTP/1.1 that a route accepts
+	MaxBodyBytes    int                    // the largest body that any route accepts over HTTP/1.1
 	HasCache        bool                   // at least one route has a cache
 	HasCompression  bool                   // at least one route compresses
 	OpenAPI         func() ([]byte, error) // generates the document of all routes at the first call
@@ -54,8 +55,9 @@ type Snapshot struct {
 	lenient *router.LenientRouter
 }
 
-// Match returns the route for a method, host and canonical path, or an error of package router. It ignores
-// variants, and it does not protect access rules: use [Snapshot.Find] for a request that is to be served.
+// Match returns the route for a method, host and canonical path, or an error of package router. It ignores variants,
+// and does not check whether the request bypasses another route's access rules. Use [Snapshot.Find] for a request that
+// is to be served.
 func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 	i, err := s.router.Match(method, host, path)
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// linkVariants gives each route its variants, the most specific one first, and each variant the limits of its base.
+// linkVariants attaches each variant to its base route, sorted with the most specific variant first. A variant inherits
+// the CORS rules and the limits of its base.
 //
 // A variant is a route that differs from its base route by conditions on headers or query parameters. The router only
 // finds the base, which then selects the variant.
@@ -28,7 +29,8 @@ func (s *Snapshot) linkVariants() {
 
 	for _, base := range s.Routes {
 		slices.SortFunc(base.variants, func(a, b *Route) int {
-			// The ID breaks ties, because a request with a repeated header can match two equally specific variants.
+			// A request with a repeated header can match two equally specific variants. Break the tie by ID, so that
+			// the winner does not depend on the order in the configuration.
 			return cmp.Or(a.conditions.Compare(b.conditions), cmp.Compare(routeID(a.Config), routeID(b.Config)))
 		})
 	}
