@@ -11,12 +11,12 @@ import (
 // TickInterval is the time between two calls of [Controller.Tick].
 const TickInterval = 100 * time.Millisecond
 
-// Controller protects one upstream on one node. Its gate is safe for concurrent use, but calls of Tick and Receive must
-// not overlap.
+// Controller runs overload protection for one upstream on one node. Gate is safe for concurrent use, but calls of Tick
+// and Receive must not overlap.
 type Controller struct {
 	Gate Gate
 
-	self     string // the name of this member
+	self     string // this node's name in the cluster
 	upstream string
 	tuner    tuner // only in use on the coordinator
 }
@@ -26,8 +26,10 @@ func NewController(self, upstream string) *Controller {
 	return &Controller{self: self, upstream: upstream}
 }
 
-// Tick must be called every [TickInterval]. It returns the messages to send to other members. Without an alarm there
-// are none. members has the names of the live members, including this one.
+// Tick updates the gate and, on the coordinator, the tuner. It must be called every [TickInterval]. members has the
+// names of the live cluster members, including this node.
+//
+// It returns the messages to send to other members. There are none unless some gate suspects an overload.
 func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	var messages []Message
 	send := func(m Message) {
@@ -45,7 +47,9 @@ func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	}
 
 	if coordinator != c.self {
-		c.tuner = tuner{} // if this node becomes the coordinator, the reports tell it where to continue
+		// Discard the tuner's state. If this node becomes the coordinator later, the gates' reports tell it which
+		// limits are in effect.
+		c.tuner = tuner{}
 		return messages
 	}
 

@@ -12,19 +12,21 @@ const (
 	// latencyNoise is added to each latency, in seconds, because differences below a millisecond are noise.
 	latencyNoise = 0.001
 
-	shortWindow = 8   // samples in the means that must follow a change at once
-	longWindow  = 200 // samples in the other means
+	shortWindow = 8   // averaging window, in samples, for means that must react quickly
+	longWindow  = 200 // averaging window, in samples, for long-term means
 
-	// A sudden flood raises the alarm before the latency has doubled, if far more requests are running than usual, and
-	// the latency has begun to rise. Either sign alone is normal: a burst that the upstream can serve, or jitter.
+	// These thresholds detect a sudden flood before the latency has doubled: far more requests are running than usual,
+	// and the latency has begun to rise. Both signs are needed, because the first alone can be a burst that the
+	// upstream can serve, and the second alone can be jitter.
 	floodFactor  = 4   // times the usual number of running requests
 	floodExcess  = 0.2 // the logarithm of a latency that is 22 % higher than usual
 	floodSamples = 3   // responses since the last tick, so that one slow response is not enough
 
-	// minRunning is the fewest running requests of a flood or a stall. Fewer occur by chance on a quiet upstream.
+	// minRunning is how many requests must be running before the detector reports a flood or a stall. With fewer, a
+	// lightly used upstream shows the same signs by chance.
 	minRunning = 8
 
-	// stallFactor is how many times older than expected the running requests are when the upstream has stalled.
+	// stallFactor detects a stall: the mean age of the running requests exceeds the expected duration by this factor.
 	stallFactor = 1.5
 )
 
@@ -40,29 +42,32 @@ func (a *average) add(sample, window float64) {
 	a.mean += (sample - a.mean) / a.n
 }
 
-// detector decides when a gate raises the alarm.
+// detector watches the latency of an upstream, and decides when a gate suspects an overload ("raises the alarm").
 //
 // It works with the logarithms of latencies, so that only ratios matter. It splits each logarithm into two parts: the
-// offset of the request's class, and a level that all classes have in common. A caller who begins to send slow requests
-// changes the offset of one class, which raises no alarm. A queue delays everybody, so it raises the level.
+// offset of the request's class (see [Request.Class]), and a level that all classes have in common. A caller who begins
+// to send slow requests changes the offset of one class, which raises no alarm. A queue delays everybody, so it raises
+// the level.
 //
 // The baseline is the usual level, and the excess of a request is how far it lies above the baseline. For example, an
 // excess of ln 2 means that the request took twice as long as is usual for its class.
 type detector struct {
-	classes    [256]average // the offset of each class
-	meanOffset average      // of all classes, weighted by their samples
+	classes    [256]average // how much slower each class is than the others, as a logarithm
+	meanOffset average      // the mean of the class offsets, weighted by their samples
 
-	samples  float64 // how many latencies it has observed
+	samples float64 // how many latencies it has observed
+	// level is the recent log(latency), with the class offsets removed.
 	level    average
 	variance average // of the samples around the level
 	latency  average // in seconds
 
+	// baseline is the usual value of level.
 	baseline  float64
 	learnedAt time.Duration // when learn last moved the baseline
 	recent    average       // the excess of the samples since the last tick
 	running   average       // the number of running requests, at the ticks without a limit
 
-	// These are about the time for which a request holds its permit, in seconds.
+	// These are averages of how long a request holds its permit, in seconds.
 	duration        average
 	durationSquared average
 	recentDuration  average // has a short window, so it falls as soon as the queue inside the upstream is gone
@@ -77,13 +82,14 @@ func (d *detector) observe(class uint8, latency float64) (excess float64) {
 		d.level.mean = sample
 	}
 
-	// Remove what is due to the class, so that the sample can be compared with the level.
+	// Subtract the offset of the class, so that samples of cheap and expensive classes are comparable.
 	offset := &d.classes[class]
 	sample -= offset.mean - d.meanOffset.mean
 	deviation := sample - d.level.mean
 
-	// Move the offset of the class towards the sample. If all classes move together, meanOffset moves with them and
-	// cancels that out, so it remains a change of the level.
+	// Learn the offset of the class: move it towards the sample. meanOffset is the weighted mean of all offsets, so it
+	// moves by this class's share of the change. If every class gets slower, all offsets and meanOffset rise equally.
+	// The subtraction above then cancels out, and the slowdown shows in the level, as it should.
 	if offset.n < longWindow {
 		offset.n++
 		d.meanOffset.n++
@@ -111,12 +117,13 @@ func (d *detector) observeDuration(seconds float64) {
 	d.durationSquared.add(seconds*seconds, longWindow)
 }
 
-// spread returns the variance of the durations divided by their mean, in seconds.
+// spread returns the variance of the request durations divided by their mean, in seconds. The mean plus the spread
+// estimates how long the long requests take.
 func (d *detector) spread() float64 {
 	return max(d.durationSquared.mean/max(d.duration.mean, minDivisor)-d.duration.mean, 0)
 }
 
-// noise returns how far the level strays by chance.
+// noise estimates the random fluctuation of the level. Thresholds add it as a margin, so that jitter raises no alarm.
 func (d *detector) noise() float64 { return math.Sqrt(d.variance.mean) / 2 }
 
 // hasNormalResponses reports whether there were responses since the last tick, and their latency has not doubled.
@@ -130,12 +137,13 @@ func (d *detector) isAlarming(running int, meanAge float64) bool {
 	// The usual sign is that the latency has doubled.
 	hasDoubled := d.recent.n > 0 && isSlowEnough && d.level.mean > d.baseline+math.Ln2+d.noise()
 
-	// An upstream that shares its CPU between all requests finishes none of them, so there are no samples.
+	// An overloaded upstream that shares its CPU between all requests may finish none of them, so there are no latency
+	// samples. Detect such a stall from the age of the running requests instead.
 	stalledAge := minLatency + stallFactor*(d.duration.mean+d.spread())
 	isStalled := !d.hasNormalResponses() && d.duration.n >= shortWindow && meanAge > stalledAge
 
-	// Responses show the queue as it was when their requests started. In a sudden flood, it is far longer by the time
-	// their latency has doubled.
+	// The latency lags behind: a response shows the upstream's queue as it was when the request started. In a sudden
+	// flood, the queue is far longer by the time the latency has doubled, so also watch the number of running requests.
 	isCrowded := float64(running) >= minRunning+floodFactor*d.running.mean
 	isRising := d.recent.n >= floodSamples && d.recent.mean > floodExcess+d.noise()
 	isFlooded := isCrowded && isSlowEnough && isRising
@@ -145,8 +153,9 @@ func (d *detector) isAlarming(running int, meanAge float64) bool {
 
 // learn moves the baseline towards the samples since the last tick.
 //
-// The baseline is the mean of a minute, or of 100 samples if they take longer. If the level is far from it, it falls
-// faster and rises more slowly. Otherwise it would follow the growing queue of a large upstream.
+// The baseline is a moving average over a minute, or over 100 samples if they take longer. While the level is far below
+// the baseline, the baseline falls faster. While the level is far above, the baseline rises more slowly. Otherwise it
+// would keep pace with the slowly growing queue of a large upstream, and there would be no alarm.
 func (d *detector) learn(now time.Duration) {
 	const (
 		windowSamples = 100
@@ -159,7 +168,8 @@ func (d *detector) learn(now time.Duration) {
 		return
 	}
 
-	// The weight is the share of the window that the new samples fill. At first, the window is all samples so far.
+	// The weight is the fraction of the averaging window that the new samples fill. Until a whole window has passed,
+	// n/d.samples is larger, which gives the plain mean of all samples so far.
 	shareOfSamples := n / windowSamples
 	shareOfMinute := (now - d.learnedAt).Minutes()
 	weight := max(n/d.samples, min(shareOfSamples, shareOfMinute))
@@ -176,10 +186,11 @@ func (d *detector) learn(now time.Duration) {
 	d.learnedAt = now
 }
 
-// rebase raises the baseline to the present level.
+// rebase accepts the current latency as normal, by raising the baseline to the current level. It never lowers it.
 func (d *detector) rebase() { d.baseline = max(d.baseline, d.level.mean) }
 
-// assumeBaseline makes minLatency the baseline. If the upstream is always slower, the first experiment corrects that.
+// assumeBaseline sets the baseline to minLatency, for an upstream that has collapsed before it gave any sample. If its
+// normal latency is higher, the first experiment corrects the baseline.
 func (d *detector) assumeBaseline() {
 	d.samples = shortWindow // so that the first samples do not replace the baseline
 	d.baseline = math.Log(minLatency)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// minDeadline is the least time that one phase of an experiment can take before it is overdue.
+// minDeadline is the shortest timeout for one phase of an experiment. Slow requests add to it, see advance.
 const minDeadline = 10 * time.Second
 
-// experiment is the measurement of the latency at one limit.
+// experiment measures the latency at one concurrency limit. The requests that it measures are its [Cohort].
 type experiment struct {
 	Cohort // summed over the cluster
 
@@ -16,12 +16,12 @@ type experiment struct {
 	since time.Duration // when the phase began
 
 	// These describe the latest tick.
-	isExplained bool // a slower upstream explains the demand; see [Report.Explained]
-	isFlooded   bool // the demand was more than twice the limit
+	isUsualTraffic bool // the demand is just the usual traffic to a slower upstream; see [Report.Explained]
+	isFlooded      bool // the demand was more than twice the limit
 
-	// These are sums over the ticks in the phase collecting.
+	// These are sums over the ticks of the collecting phase.
 	ticks          float64
-	running        float64 // requests
+	running        float64 // the running requests of each tick
 	saturatedTicks float64 // the ticks in which requests waited
 }
 
@@ -29,16 +29,16 @@ type experiment struct {
 type phase uint8
 
 const (
-	settling   phase = iota // the requests above a lower limit have yet to finish
+	settling   phase = iota // after the limit was lowered, waiting for the surplus requests to finish
 	collecting              // requests that start belong to the cohort
-	awaiting                // all requests of the cohort have started, but too few have finished
+	awaiting                // the cohort is complete, and most of its requests have yet to finish
 	finished                // the experiment has a result
-	abandoned               // there is hardly any traffic
-	overdue                 // a phase has passed its deadline
+	abandoned               // given up, because there is hardly any traffic
+	overdue                 // given up, because a phase has timed out
 )
 
-// advance takes the experiment through its phases. sum is the report of the whole cluster, and size is how many
-// requests the cohort needs.
+// advance records one tick, and moves the experiment to its next phase if the current one is complete. sum is the
+// combined report of the whole cluster, and size is how many requests the cohort needs.
 func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 	const (
 		floodedDemand   = 2    // times the limit
@@ -50,7 +50,7 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 
 	limit := float64(sum.Limit)
 	x.Cohort = sum.Cohort
-	x.isExplained = int(sum.Demand) <= withHeadroom(int(sum.Explained))
+	x.isUsualTraffic = int(sum.Demand) <= withHeadroom(int(sum.Explained))
 	x.isFlooded = sum.Demand > floodedDemand*limit
 
 	elapsed := now - x.since
@@ -73,7 +73,8 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 			x.saturatedTicks++
 		}
 
-		// If durations vary, a short cohort would see the upstream before its long requests have piled up.
+		// If durations vary, long requests take a while to pile up in the upstream. Collect for at least that long, or
+		// the cohort would measure the upstream before the load has its full effect.
 		isLongEnough := hasReports && elapsed >= seconds(sum.Spread)
 		isComplete := (x.Started >= size && isLongEnough) || x.Started >= maxCohort*size
 		lacksTraffic := sum.Demand < limit/4 && elapsed > 5*time.Second+seconds(sum.Duration)
@@ -88,11 +89,13 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 			next = finished
 		}
 
+	// Nothing follows these phases.
 	case finished, abandoned, overdue:
 	}
 
-	// Without a deadline, long polls could keep any limit in place. It allows for four long requests in a row, and for
-	// the time in which the permits would serve the cohort twice.
+	// Each phase has a timeout, or long polls that never finish could keep the experiment, and so its limit, in place
+	// forever. The timeout allows for four long requests in a row, plus twice the time that the cohort needs at this
+	// limit.
 	rounds := 4 + 2*size/max(limit, 1)
 	if next == x.phase && elapsed > minDeadline+seconds(rounds*longRequest) {
 		next = overdue
@@ -110,7 +113,8 @@ func (x *experiment) concurrency() float64 { return x.running / x.ticks }
 // isSaturated reports whether requests had to wait most of the time while the cohort was collected.
 func (x *experiment) isSaturated() bool { return x.saturatedTicks > x.ticks/2 }
 
-// nextSize returns how many requests the next cohort needs, so that the standard error of its latency is 8 %.
+// nextSize returns how many requests the cohort of the next experiment needs, so that its mean latency has a standard
+// error of 8 %. The more the latency has varied in this experiment, the more are needed.
 func (x *experiment) nextSize() float64 {
 	const (
 		least         = 16

@@ -13,20 +13,23 @@ const (
 	// coordinator has failed.
 	orderLease = 15 * time.Second
 
-	// orderOverdue is the time without an order after which a gate raises its limit, once.
+	// orderOverdue is how long a gate waits for the next order before it assumes that the coordinator has failed. It
+	// then raises its limit once, see [Gate.tick].
 	orderOverdue = 5 * TickInterval
 
-	// minNewestFirst is the least time for which the queue serves the newest request first after a client has left.
+	// minNewestFirst is the minimum time for which the queue switches to LIFO order after a waiting client has given
+	// up.
 	minNewestFirst = 500 * time.Millisecond
 
-	// maxExempt is how many requests can run beyond the limit of an unconfirmed alarm.
+	// maxExempt is how many requests may exceed the limit while the overload is only suspected, see [Gate.dispatch].
 	maxExempt = 12
 
-	// sparePermits are added to the limit of an alarm, because small numbers of requests vary most.
+	// sparePermits is a fixed margin in the initial limit after an alarm. A percentage alone would be too little at low
+	// concurrency, where the number of requests fluctuates most.
 	sparePermits = 4
 
-	// An upstream has collapsed if collapseLost requests were lost since its last answer, and at least collapseRunning
-	// are still running.
+	// An upstream counts as collapsed if collapseLost requests were [Lost] since its last response, and at least
+	// collapseRunning are still running.
 	collapseLost    = 4 * shortWindow
 	collapseRunning = shortWindow
 )
@@ -41,14 +44,14 @@ const (
 	High
 )
 
-// Outcome is what the first byte of a response, or its absence, says about the upstream.
+// Outcome is how a request has finished. It decides whether the request's latency is used as a sample.
 type Outcome uint8
 
 // The outcomes.
 const (
 	Answered     Outcome = iota // the latency is a valid sample
 	Lost                        // the request has timed out, or its client has disconnected
-	Inconclusive                // the latency says nothing; errors, for example, are often fast and would look good
+	Inconclusive                // the latency is ignored; errors, for example, are often fast and would look healthy
 )
 
 // Request is one request at a gate. Its owner sets the exported fields.
@@ -58,19 +61,20 @@ type Request struct {
 	// Class is a hash of the caller and the route. The requests of one class are expected to take similar times.
 	Class    uint8
 	Priority Priority
-	// MaxWait is how long the request can wait once the overload is proven. If it is 0, Timeout applies.
+	// MaxWait is how long the request can wait in the queue once experiments have confirmed the overload. If it is 0,
+	// Timeout applies.
 	MaxWait time.Duration
-	// Timeout is how long the request can wait in any case.
+	// Timeout is how long the request can wait in the queue, whether or not the overload is confirmed.
 	Timeout time.Duration
 
 	arrived    time.Duration // when it was enqueued
 	started    time.Duration // when it got its permit
 	isEarly    bool          // see [earlyRequests]
-	experiment int           // the number of the experiment to whose cohort it belongs, or 0
+	experiment int           // the experiment that measures this request, or 0 for none
 	caller     *caller       // is nil if the request has started without a limit
 	decide     func(admitted bool)
 
-	// These are its elements in the lists of the queue and of its caller. Both are nil unless it is waiting.
+	// These are the request's elements in fairQueue.requests and caller.requests. Both are nil unless it is waiting.
 	inQueue, inCaller *list.Element
 }
 
@@ -78,8 +82,8 @@ type Request struct {
 type Settings struct {
 	// MaxQueued is how many requests can wait.
 	MaxQueued int
-	// Shadow raises alarms and counts the requests above the limit, but lets them start. The tuner is not involved,
-	// because its experiments would delay requests.
+	// Shadow is a dry run: the gate raises alarms and counts the requests above the limit, but lets them start. The
+	// tuner is not involved, because its experiments would delay requests.
 	Shadow bool
 }
 
@@ -94,17 +98,17 @@ type Gate struct {
 	early     earlyRequests // mu guards the fields that are not atomic
 	latencies sampleRing    // of answered requests without a limit
 	durations sampleRing    // how long each request has held its permit, whatever its outcome was
-	lost      atomic.Int64  // requests that were lost without a limit since the last sample
+	lost      atomic.Int64  // [Lost] requests since the last latency sample, counted while there is no limit
 
 	mu               sync.Mutex // guards the fields below
 	settings         Settings
 	detector         detector
 	queue            fairQueue
-	order            Order // its Limit is 0 exactly while there is no limit
+	order            Order // the order in effect; its Limit is 0 if and only if there is no limit
 	orderExpiry      time.Duration
-	cohort           Cohort // of the experiment in order
+	cohort           Cohort // this node's measurements for the current experiment
 	usage            usage
-	newestFirstUntil time.Duration // is set when a client leaves the queue
+	newestFirstUntil time.Duration // the queue is LIFO until then, because a waiting client has given up
 	totals           Totals
 }
 
@@ -135,7 +139,8 @@ func (g *Gate) Pass(now time.Duration, r *Request) bool {
 }
 
 // Enqueue adds a request to the queue. It calls decide once, now or later, to say whether the request has got a permit
-// or is rejected, unless the request leaves first. decide must not block or call the gate.
+// or is rejected. If [Gate.Leave] removes the request first, decide is never called. decide must not block or call the
+// gate.
 func (g *Gate) Enqueue(now time.Duration, r *Request, decide func(admitted bool)) {
 	g.lock(now)
 	defer g.mu.Unlock()
@@ -168,8 +173,9 @@ func (g *Gate) Leave(now time.Duration, r *Request) bool {
 	return true
 }
 
-// KeepsAbandoned reports whether a request should continue and keep its permit although its client has left. Most
-// upstreams finish such requests, and under a limit that work must be counted.
+// KeepsAbandoned reports whether a request should continue and keep its permit although its client has disconnected.
+// That is the case while a limit is enforced: most upstreams keep working on such a request, so freeing its permit
+// would put more load on the upstream than the limit allows.
 func (g *Gate) KeepsAbandoned() bool {
 	if !g.isLimited.Load() {
 		return false
@@ -188,7 +194,7 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 		g.early.running.remove(r.started)
 	}
 
-	// Without a limit, leave the result for the next tick, and take no lock.
+	// Fast path without a limit: store the result in lock-free buffers, which the next tick reads.
 	if r.caller == nil && !g.isLimited.Load() {
 		// A lost request gives no sample, because nobody knows how long it would have taken. If many are lost, the
 		// detector notices that the running requests are old.
@@ -198,7 +204,8 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 		if outcome == Lost {
 			g.lost.Add(1)
 		}
-		g.running.remove(r.started) // if a limit begins at this moment, the next tick hands the permit on
+		// If a limit has begun just now and requests are waiting, the next tick gives the freed permit to one of them.
+		g.running.remove(r.started)
 		return
 	}
 
@@ -217,10 +224,11 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	g.dispatch(now)
 }
 
-// observe passes the latency of a finished request to the detector, if it says anything about the upstream. It returns
-// what the request adds to its cohort.
+// observe passes the latency of a finished request to the detector, unless it is no valid sample. It returns the
+// request's contribution to the totals of its [Cohort].
 func (g *Gate) observe(r *Request, latency time.Duration, outcome Outcome) Cohort {
-	// A client that disconnects early says nothing about the upstream.
+	// A lost request counts as a sample only if it has run for at least half the recent mean latency. A client that
+	// disconnects sooner says nothing about the upstream.
 	sample := latency.Seconds()
 	wasLostLate := outcome == Lost && sample >= g.detector.latency.mean/2
 	if outcome != Answered && !wasLostLate {
@@ -236,7 +244,8 @@ func (g *Gate) observe(r *Request, latency time.Duration, outcome Outcome) Cohor
 		ExcessSquared: excess * excess,
 	}
 
-	// If the client has spent most of its patience in the queue, a lower limit would only lose more requests.
+	// Lost requests make the tuner lower the limit, so only count those that spent more time in the upstream than in
+	// the queue. If the client's timeout was mostly used up in the queue, a lower limit would only lose more requests.
 	queued := r.started - r.arrived
 	if outcome == Lost && latency > queued {
 		result.Lost = 1
@@ -244,8 +253,9 @@ func (g *Gate) observe(r *Request, latency time.Duration, outcome Outcome) Cohor
 	return result
 }
 
-// tick raises the alarm, expires the limit and the queued requests, and learns what is usual. It returns the report for
-// the tuner, or nil if the tuner needs none.
+// tick does the periodic work of the gate. It checks for an overload, lifts an expired limit, rejects requests that
+// have waited too long, and updates the averages of normal traffic. It returns the report for the tuner, or nil if no
+// limit is enforced.
 func (g *Gate) tick(now time.Duration) *Report {
 	g.lock(now)
 	defer g.mu.Unlock()
@@ -259,7 +269,8 @@ func (g *Gate) tick(now time.Duration) *Report {
 		d.observeDuration(duration)
 	}
 
-	// The detector misses a collapse: there are no samples, and no request gets old, because its client gives up.
+	// Detect a collapse, in which every client times out. The detector misses that case: lost requests give no latency
+	// samples, and they are canceled before they are old enough to look like a stall.
 	isAlarming := d.isAlarming(g.running.count(), g.running.meanAge(now))
 	if d.recent.n > 0 || g.order.Limit > 0 {
 		g.lost.Store(0)
@@ -270,24 +281,26 @@ func (g *Gate) tick(now time.Duration) *Report {
 		}
 	}
 
-	// Set, lift or raise the limit if there is no order to follow.
+	// Change the limit without the tuner: set it after an alarm, lift it when the order has expired, or raise it when
+	// the next order is overdue.
 	hasLimit := g.order.Limit > 0
 	isFromTuner := g.order.ClusterLimit > 0 && !g.order.Suspected
 	orderedAt := g.orderExpiry - orderLease
 	switch {
 	case isAlarming && (!hasLimit || g.settings.Shadow):
-		g.apply(now, Order{Limit: g.presentLimit(), Suspected: true})
+		g.apply(now, Order{Limit: g.currentLimit(), Suspected: true})
 	case hasLimit && now > g.orderExpiry:
 		g.apply(now, Order{})
 	case isFromTuner && now > orderedAt+orderOverdue:
-		// The coordinator may have failed, so take two steps up. One takes over the coordinator's share of the limit. The
-		// other undoes an experiment that may have gone below the capacity. The limit of an alarm needs neither, because
-		// it is above the capacity already.
+		// The coordinator may have failed, so raise the limit by two steps. One makes up for the failed node's share of
+		// the cluster limit. The other undoes an experiment that may have gone below the upstream's capacity. The
+		// initial limit after an alarm needs neither step, because it is above the capacity already.
 		g.order.Limit = int(float64(g.order.Limit) / (stepFactor * stepFactor))
 		g.order.ClusterLimit = 0
 	}
 
-	// While the alarm is unconfirmed, leave room for the usual traffic to an upstream that has merely become slower.
+	// While the overload is only suspected, the upstream may merely have become slower. Raise the limit to what the
+	// usual traffic then needs.
 	g.early.measure(now, d.hasNormalResponses())
 	explained := g.early.explainedDemand()
 	if g.order.Suspected && !g.settings.Shadow {
@@ -297,7 +310,7 @@ func (g *Gate) tick(now time.Duration) *Report {
 	g.expire(now)
 	g.dispatch(now)
 
-	// Only traffic that no limit has changed shows what is usual.
+	// Learn what is usual only while no limit is enforced, because a limit changes both latency and concurrency.
 	running, demand := g.usage.meansAndReset()
 	isTuned := g.order.Limit > 0 && !g.settings.Shadow
 	if !isTuned {
@@ -323,10 +336,10 @@ func (g *Gate) tick(now time.Duration) *Report {
 	}
 }
 
-// expire rejects the requests that have waited too long, and chooses in which order the others are served.
+// expire rejects the requests that have waited too long, and switches the queue between FIFO and LIFO order.
 //
-// Once waits get long, or clients give up, the oldest requests are the least likely to be of use, so the newest go
-// first. That way, the gate need not know the timeouts of its clients.
+// Once waits get long, or clients give up, the clients of the oldest requests are the most likely to time out before
+// they get a response. So the newest requests go first. That way, the gate need not know its clients' timeouts.
 func (g *Gate) expire(now time.Duration) {
 	newestFirst := now < g.newestFirstUntil
 	isProven := g.order.Reject
@@ -348,7 +361,7 @@ func (g *Gate) expire(now time.Duration) {
 	g.queue.setNewestFirst(newestFirst)
 }
 
-// obey follows an order of the tuner.
+// obey applies an order from the tuner. In shadow mode, it ignores the order.
 func (g *Gate) obey(now time.Duration, o Order) {
 	g.lock(now)
 	defer g.mu.Unlock()
@@ -361,15 +374,15 @@ func (g *Gate) obey(now time.Duration, o Order) {
 		g.detector.rebase()
 	}
 	if o.Experiment > 0 && o.Limit == 0 {
-		o.Limit = g.presentLimit()
+		o.Limit = g.currentLimit()
 	}
 	g.apply(now, o)
 }
 
-// presentLimit returns the limit. If there is none, it returns a limit that keeps the concurrency about where it is.
-func (g *Gate) presentLimit() int { return cmp.Or(g.order.Limit, withHeadroom(g.running.count())) }
+// currentLimit returns the limit. If there is none, it returns a limit that keeps the concurrency about where it is.
+func (g *Gate) currentLimit() int { return cmp.Or(g.order.Limit, withHeadroom(g.running.count())) }
 
-// withHeadroom returns the number to which a number of requests can rise by chance.
+// withHeadroom adds a margin for random fluctuation to a number of concurrent requests: 25 % plus sparePermits.
 func withHeadroom(requests int) int { return requests*5/4 + sparePermits }
 
 // apply puts an order into effect for orderLease.
@@ -390,9 +403,10 @@ func (g *Gate) hasRoom() bool { return g.order.Limit == 0 || g.running.count() <
 // dispatch starts as many waiting requests as the limit allows.
 func (g *Gate) dispatch(now time.Duration) {
 	for g.queue.len() > 0 {
-		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. So a caller
-		// without a running request may exceed the limit. The exemption is small, and only lasts until the first
-		// experiment has a result, because a flood from many callers would pass in the same way.
+		// While the overload is only suspected, long polls could hold all permits and keep everybody else from a
+		// healthy upstream. So a caller without a running request may exceed the limit. A flood from many different
+		// callers would get through in the same way, so the exemption covers only maxExempt requests, and stops when
+		// the first experiment has a result.
 		isExempt := g.order.Suspected &&
 			g.queue.nextCaller().running == 0 &&
 			g.running.count() < g.order.Limit+maxExempt
@@ -418,13 +432,15 @@ func (g *Gate) reject(r *Request) {
 	r.decide(false)
 }
 
-// lock takes the mutex, and adds the time since the last call to the usage.
+// lock takes g.mu. It also brings g.usage up to date, before the caller changes the number of running or waiting
+// requests.
 func (g *Gate) lock(now time.Duration) {
 	g.mu.Lock()
 	g.usage.advance(now, g.running.count(), g.queue.len())
 }
 
-// usage integrates the numbers of requests over time. A count at each tick would miss the bursts in between.
+// usage computes the time-weighted means of the running and waiting requests, for the report to the tuner. Counting
+// them only at each tick would miss the bursts in between.
 type usage struct {
 	at      time.Duration // when advance was last called
 	span    float64       // the seconds that the two integrals cover
@@ -452,7 +468,7 @@ func (u *usage) meansAndReset() (running, demand float64) {
 	return running, demand
 }
 
-// minDivisor replaces a time of 0 seconds in a division.
+// minDivisor prevents a division by zero: it replaces a divisor of 0 seconds.
 const minDivisor = 1e-9
 
 // seconds converts a number of seconds to a duration.

@@ -8,10 +8,11 @@ import (
 
 // This file is the lock-free fast path, which requests use while no limit is in effect.
 
-// inFlight counts the running requests, and adds up their start times in milliseconds.
+// inFlight tracks the number and the mean age of running requests, without a lock.
 //
-// The count is in the low countBits of one word and the sum is in the other bits, so that a reader never sees one
-// change without the other. The sum may overflow, because only a difference is used.
+// One atomic word holds both: the count in the low countBits, and the sum of the start times, in milliseconds, in the
+// other bits. So a reader never sees one change without the other. The sum may overflow, because meanAge only uses its
+// difference from count*now.
 type inFlight struct{ word atomic.Int64 }
 
 const (
@@ -19,7 +20,7 @@ const (
 	countMask = 1<<countBits - 1
 )
 
-// wordOf returns what one request adds to the word of an inFlight.
+// wordOf returns what one request adds to inFlight.word: its start time in the high bits, and a count of 1.
 func wordOf(started time.Duration) int64 { return started.Milliseconds()<<countBits + 1 }
 
 func (f *inFlight) add(started time.Duration)    { f.word.Add(wordOf(started)) }
@@ -32,14 +33,16 @@ func (f *inFlight) meanAge(now time.Duration) float64 {
 	count := word & countMask
 	startTimes := word >> countBits
 
-	// startTimes has lost its high bits. Shifting left and right drops the same bits from the difference.
+	// The sum of the ages is count*now - startTimes. startTimes may have overflowed its 40 bits, so truncate the
+	// difference to 40 bits too, by shifting left and right. That cancels the overflow.
 	agesMS := count*now.Milliseconds() - startTimes
 	agesMS = (agesMS << countBits) >> countBits
 
 	return float64(agesMS) / 1000 / float64(max(count, 1))
 }
 
-// sampleRing carries samples from any number of requests to the next tick. If there are too many, it keeps the latest.
+// sampleRing is a lock-free ring buffer in which requests leave their durations for the next tick to read. When it is
+// full, new samples overwrite the oldest.
 type sampleRing struct {
 	slots   [256]atomic.Uint64
 	written atomic.Uint64 // how many samples have been put

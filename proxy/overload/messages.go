@@ -5,8 +5,8 @@ import (
 	"math"
 )
 
-// Message goes from one [Controller] to another of the same upstream. It has a report or an order, and never the name
-// of a caller.
+// Message is sent between the [Controller]s of one upstream on different nodes. It has either a report or an order.
+// Names of callers are never sent.
 type Message struct {
 	From   string  `json:"from"`
 	To     string  `json:"-"`
@@ -14,24 +14,26 @@ type Message struct {
 	Order  *Order  `json:"order,omitempty"`
 }
 
-// Report is what a gate tells the tuner.
+// Report is the state of one gate. The gate sends it to the tuner at each tick while it enforces a limit.
 type Report struct {
 	Experiment int    `json:"experiment"` // from the latest order, or 0 if the gate has raised the alarm itself
 	Limit      int    `json:"limit"`
 	Cohort     Cohort `json:"cohort"`
 
-	Running   float64 `json:"running"`   // the mean number of requests since the last report
-	Demand    float64 `json:"demand"`    // like Running, but including the waiting requests
-	Explained float64 `json:"explained"` // the Demand that a slower upstream explains; see [earlyRequests]
-	Callers   float64 `json:"callers"`   // how many callers have running or waiting requests
+	Running float64 `json:"running"` // the mean number of running requests since the last report
+	Demand  float64 `json:"demand"`  // like Running, but including the waiting requests
+	// Explained is the Demand that the usual traffic would cause if the upstream had merely become slower, see
+	// [earlyRequests].
+	Explained float64 `json:"explained"`
+	Callers   float64 `json:"callers"` // how many callers have running or waiting requests
 
 	Duration float64 `json:"duration"` // the mean time for which a request holds its permit, in seconds
 	Spread   float64 `json:"spread"`   // the variance of that time divided by its mean, in seconds
 }
 
-// Cohort describes the requests that have started during one experiment. Requests that started earlier and
-// merely finish during it say nothing about its limit. The numbers are cumulative, so one report makes up for any
-// number of lost reports.
+// Cohort has the totals of the requests that one experiment measures: those that started during its collecting phase.
+// Requests that started earlier ran under another limit, so they are left out. The numbers are cumulative, so one
+// report makes up for any number of lost reports.
 type Cohort struct {
 	Started float64 `json:"started"`
 	Ended   float64 `json:"ended"`   // requests that were released, with any [Outcome]
@@ -64,19 +66,23 @@ func (c *Cohort) variance() float64 {
 
 // Order is what the tuner tells a gate. The zero Order lifts the limit.
 type Order struct {
-	Experiment   int  `json:"experiment"` // its number, or 0 if there is no limit
-	Limit        int  `json:"limit"`      // for this node; 0 in an experiment keeps the current concurrency
+	Experiment int `json:"experiment"` // the experiment's number, or 0 if there is no limit
+	// Limit is this node's share of ClusterLimit. During an experiment, 0 tells the gate to keep its current limit or
+	// concurrency.
+	Limit        int  `json:"limit"`
 	ClusterLimit int  `json:"cluster_limit"`
 	Collect      bool `json:"collect"`   // requests that start now belong to the cohort
 	Suspected    bool `json:"suspected"` // no experiment has confirmed the alarm yet
 	Reject       bool `json:"reject"`    // the overload is proven, so requests that wait too long are rejected
-	Rebase       bool `json:"rebase"`    // the present latency does not come from the load, so it is the baseline now
+	Rebase       bool `json:"rebase"`    // the latency is not caused by load, so accept it as the new baseline
 }
 
-// maxNumber bounds the numbers in a message. Real ones are far smaller, and it is safe to add up and convert to int.
+// maxNumber bounds the numbers in a message. Real values are far smaller, and values up to this bound can be added up
+// and converted to int without overflow.
 const maxNumber = 1e12
 
-// validate keeps a defective member from giving the others a limit that is negative or not a number.
+// validate checks that all numbers in the message are in range. Otherwise, a faulty member could give the others a
+// limit that is negative or NaN.
 func (m *Message) validate() error {
 	var numbers []float64
 	if r := m.Report; r != nil {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// fairQueue has the waiting requests of a gate, grouped by caller. It also counts the running requests of each caller,
-// if they have arrived under a limit.
+// fairQueue has the waiting requests of a gate, grouped by caller. It also counts each caller's running requests, but
+// only those that went through the queue, which means that they arrived while there was a limit.
 type fairQueue struct {
 	callers  map[callerKey]*caller
 	turns    callerHeap // the callers with waiting requests
@@ -55,7 +55,7 @@ func (q *fairQueue) push(r *Request) {
 // nextCaller returns the caller that pop serves next. The queue must not be empty.
 func (q *fairQueue) nextCaller() *caller { return q.turns.callers[0] }
 
-// pop removes the next request to serve. It counts as running until release is called.
+// pop removes and returns the next request to serve. The request counts as running until release is called.
 func (q *fairQueue) pop(now time.Duration) *Request {
 	c := q.nextCaller()
 	r := q.turns.nextOf(c)
@@ -66,7 +66,7 @@ func (q *fairQueue) pop(now time.Duration) *Request {
 	return r
 }
 
-// release stops counting a request that pop has returned.
+// release records that a request from pop has finished, so that its caller has one running request fewer.
 func (q *fairQueue) release(r *Request) {
 	r.caller.running--
 	q.update(r.caller)
@@ -87,7 +87,8 @@ func (q *fairQueue) remove(r *Request) {
 	q.update(c)
 }
 
-// update restores the order of the heap, or deletes a caller without requests. It must follow each change of a caller.
+// update moves a caller to its new position in the heap, or deletes it if it has no requests left. It must be called
+// after each change to the caller.
 func (q *fairQueue) update(c *caller) {
 	if c.requests.Len() > 0 {
 		heap.Fix(&q.turns, c.index)
@@ -105,7 +106,8 @@ func (q *fairQueue) setNewestFirst(newestFirst bool) {
 }
 
 // victim returns the request to evict from a full queue: one with the lowest priority, from the caller with the most
-// waiting requests. It only compares the newest request and the oldest ones, because that is where such a caller shows.
+// waiting requests. To save time, it only compares the newest request and the 32 oldest. A caller that fills the queue
+// is likely to own some of them.
 func (q *fairQueue) victim() *Request {
 	const candidates = 32
 

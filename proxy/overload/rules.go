@@ -11,7 +11,7 @@ type state uint8
 
 const (
 	alarmed    state = 1 << iota // a gate has raised the alarm, and all gates keep their concurrency
-	takingOver                   // the gates keep the limit of an earlier coordinator
+	takingOver                   // a new coordinator has started, and the gates keep their limits
 	probing                      // the first step down after the alarm
 	lowering                     // a later step down
 	raising                      // a step up
@@ -21,25 +21,26 @@ const (
 	anyState       = ^idle
 )
 
-// facts are the results of an experiment, as a set.
+// facts is a bit set of findings about a finished experiment, which the rules match against. "Demand" is the number of
+// running and waiting requests.
 type facts uint16
 
 const (
-	onlyErrors facts = 1 << iota // there are hardly any samples
-	mostlyLost                   // more than half of the requests were lost, and the upstream is slow
-	partlyLost                   // more than a tenth were lost
-	saturated                    // requests waited at the gates most of the time
-	explained                    // the usual traffic accounts for the demand, at the latency of the early requests
-	noFlood                      // the limit before this one had room for at least half of the demand
-	slow                         // the latency is well above the baseline
-	verySlow                     // the latency is almost three times the baseline
-	fast                         // the latency is below minLatency
-	canLower                     // the upstream is not fast, and each node can keep one permit
-	elastic                      // the latency has followed the limit, so requests wait inside the upstream
-	inelastic                    // the latency has not moved with the limit at all
-	drained                      // the latency is at the baseline, and not because of the limit
-	restIsOver                   // the rest has lasted long enough, or the latency has changed by half
-	calm                         // it is long since requests last had to wait
+	onlyErrors      facts = 1 << iota // too few latency samples, so nearly all requests have failed
+	mostlyLost                        // more than half of the requests were [Lost], and the upstream is slow
+	partlyLost                        // more than a tenth were lost
+	saturated                         // requests waited at the gates most of the time
+	usualTraffic                      // the demand is just the usual traffic to a slower upstream
+	modestDemand                      // in the previous experiment, the demand was at most twice the limit
+	slow                              // the latency is well above the baseline
+	verySlow                          // the latency is almost three times the baseline
+	fast                              // the latency is below minLatency
+	canLower                          // not fast, and a step down leaves each node at least one permit
+	elastic                           // the latency has followed the limit, so requests wait inside the upstream
+	inelastic                         // the latency has hardly followed the limit
+	backToNormal                      // the latency is near the baseline, and the step down is not why
+	restIsOver                        // the limit was kept long enough, or the latency has changed by half
+	longUnsaturated                   // no requests have had to wait for a long time
 
 	always facts = 0
 )
@@ -55,15 +56,15 @@ const (
 	leapDown               // lower the limit more, the further the latency is above the baseline
 	stepUp                 // raise the limit by stepFactor
 	stepBack               // step up, but not beyond the limit before the last step down
-	adopt                  // keep the limit of the earlier coordinator, and trust its proof
+	adopt                  // keep the previous coordinator's limit, and treat the overload as confirmed
 	rest                   // keep the limit for some experiments
 	stay                   // keep the limit for one more experiment
 )
 
 // rule says what the tuner does after an experiment.
 type rule struct {
-	in   state // one of them must be the current state
-	when facts // all of them must hold
+	in   state // the rule applies in any of these states
+	when facts // all of these facts must hold
 	then action
 }
 
@@ -71,38 +72,41 @@ type rule struct {
 //
 //nolint:gochecknoglobals // a constant table
 var rules = []rule{
-	{anyState, onlyErrors, lift}, // that is a case for the circuit breaker
+	{anyState, onlyErrors, lift}, // a failing upstream is left to the circuit breaker
 	{anyState, mostlyLost | canLower, cut},
 
-	// A normal latency proves nothing here: it comes from the limit, and lifting that would flood the upstream.
+	// A new coordinator finds requests waiting. Even if the latency is normal, that may only be thanks to the limit, so
+	// keep the limit. Lifting it would flood the upstream.
 	{takingOver, saturated, adopt},
 
-	{alarmed, slow | explained, rebase}, // a false alarm: the upstream is slower, but keeps up
+	{alarmed, slow | usualTraffic, rebase}, // a false alarm: the upstream is slower, but keeps up
 	{alarmed | takingOver, slow | canLower | saturated, leapDown},
 	{alarmed | takingOver, slow | canLower, stepDown},
 	{alarmed | takingOver, slow | saturated, rest},
 	{alarmed | takingOver, slow, rebase},
 	{alarmed | takingOver, always, lift}, // a false alarm
 
-	// The upstream may still work on requests that were abandoned before the alarm, which hides the effect of the step.
-	// A latency at which clients give up must not become the baseline: there would never be an alarm again.
+	// Clients still time out after the first step down. The upstream may be busy with requests that were abandoned
+	// before the alarm, which hides the effect of the step, so go lower. Do not rebase: with a baseline at which
+	// clients time out, the latency could never double and raise an alarm again.
 	{probing, slow | partlyLost | canLower, leapDown},
-	// A short pause of the upstream hides the effect too, so one step is not enough to let a flood in.
-	{probing, slow | inelastic | noFlood, rebase}, // the upstream is slower, but not because of the load
-	{probing | lowering, drained, stepBack},
+	// The step down has not lowered the latency. A short pause of the upstream looks like that too, so only lift the
+	// limit if the demand is modest. Otherwise, one misleading experiment would let a flood in.
+	{probing, slow | inelastic | modestDemand, rebase}, // the upstream is slower, but not because of the load
+	{probing | lowering, backToNormal, stepBack},
 	{probing | lowering, elastic | canLower, leapDown},
 	{probing | lowering, fast, stepBack},
 	{probing | lowering, elastic, rest},
-	{probing | lowering, always, stepBack}, // the last step has only made workers idle
+	{probing | lowering, always, stepBack}, // the step has only left workers of the upstream unused
 
-	{raising, elastic, rest}, // the last step has only made a queue, so all workers are busy
+	{raising, elastic, rest}, // the step has only added queueing, so the upstream is at capacity
 	{raising, saturated, stepUp},
 	{raising, always, rebase}, // the upstream takes all requests without getting slower
 
-	{resting, calm, lift},
+	{resting, longUnsaturated, lift},
 	{resting, restIsOver | saturated | canLower, stepDown},
 	{resting, restIsOver | saturated | fast, stepUp},
-	{resting, verySlow, stay}, // even one request from each node is too much
+	{resting, verySlow, stay}, // the limit cannot go lower, but is still too high
 	{resting, restIsOver | saturated, stepUp},
 	{resting, always, stay},
 }
@@ -124,22 +128,24 @@ func (f facts) has(all facts) bool { return f&all == all }
 const (
 	minSamples = 4 // with fewer, an experiment has onlyErrors
 
-	drainedExcess  = 0.3 // 1.35 times the baseline
+	normalExcess   = 0.3 // 1.35 times the baseline
 	verySlowExcess = 1   // 2.7 times the baseline
 	extremeExcess  = 1.2 // 3.3 times the baseline
 	changedExcess  = 0.4 // 1.5 times the latency of the previous experiment, or the inverse
 
-	inelasticBelow   = 0.25
-	weakElasticity   = 0.5
-	strongElasticity = 0.8
-	drainElasticity  = 1.5 // the latency has changed by more than the limit can explain
+	// An elasticity of 0 means that the latency does not depend on the limit, and 1 that it changes in proportion.
+	inelasticBelow        = 0.25
+	weakElasticity        = 0.5
+	strongElasticity      = 0.8
+	implausibleElasticity = 1.5 // the latency has changed by more than the limit can explain
 
-	// The upstream is calm if no experiment was saturated for calmTime plus calmLatencies times the latency.
-	calmTime      = 10 * time.Second
-	calmLatencies = 10
+	// longUnsaturated holds once no experiment has been saturated for unsaturatedTime plus unsaturatedLatencies times
+	// the latency.
+	unsaturatedTime      = 10 * time.Second
+	unsaturatedLatencies = 10
 )
 
-// facts describes the experiment that has just finished.
+// facts evaluates the experiment that has just finished. The result selects a rule, see [decide].
 func (t *tuner) facts(now time.Duration) facts {
 	current := &t.current
 	previous := &t.previous
@@ -151,29 +157,31 @@ func (t *tuner) facts(now time.Duration) facts {
 	excess := current.meanExcess()
 	latency := current.meanLatency()
 
-	// A step down needs stronger evidence, because a wrong one costs throughput.
-	elasticFrom := strongElasticity
+	// minElasticity is the threshold for the fact elastic. After a step down, elastic leads to a further step down,
+	// which costs throughput if it is wrong, so the threshold is high. It is lower after a step up, and at an extreme
+	// latency.
+	minElasticity := strongElasticity
 	if t.state == raising || excess > extremeExcess {
-		elasticFrom = weakElasticity
+		minElasticity = weakElasticity
 	}
 	isStep := t.state&(probing|lowering|raising) != 0
 
 	var f facts
 	for fact, holds := range map[facts]bool{
-		mostlyLost: current.Lost > current.Samples/2 && excess >= slowExcess,
-		partlyLost: current.Lost > current.Samples/10,
-		saturated:  current.isSaturated(),
-		slow:       excess >= slowExcess,
-		explained:  current.isExplained,
-		noFlood:    !previous.isFlooded,
-		verySlow:   excess > verySlowExcess,
-		fast:       latency <= minLatency,
-		canLower:   latency > minLatency && current.concurrency()*stepFactor >= float64(len(t.members)),
-		elastic:    isStep && elasticity >= elasticFrom,
-		inelastic:  elasticity < inelasticBelow,
-		drained:    (elasticity > drainElasticity || !previous.isSaturated()) && excess < drainedExcess,
-		restIsOver: t.rest.left <= 1 || math.Abs(excess-previous.meanExcess()) >= changedExcess,
-		calm:       !current.isSaturated() && now-t.saturatedAt > calmTime+calmLatencies*seconds(latency),
+		mostlyLost:      current.Lost > current.Samples/2 && excess >= slowExcess,
+		partlyLost:      current.Lost > current.Samples/10,
+		saturated:       current.isSaturated(),
+		slow:            excess >= slowExcess,
+		usualTraffic:    current.isUsualTraffic,
+		modestDemand:    !previous.isFlooded,
+		verySlow:        excess > verySlowExcess,
+		fast:            latency <= minLatency,
+		canLower:        latency > minLatency && current.concurrency()*stepFactor >= float64(len(t.members)),
+		elastic:         isStep && elasticity >= minElasticity,
+		inelastic:       elasticity < inelasticBelow,
+		backToNormal:    (elasticity > implausibleElasticity || !previous.isSaturated()) && excess < normalExcess,
+		restIsOver:      t.rest.left <= 1 || math.Abs(excess-previous.meanExcess()) >= changedExcess,
+		longUnsaturated: !current.isSaturated() && now-t.saturatedAt > unsaturatedTime+unsaturatedLatencies*seconds(latency),
 	} {
 		if holds {
 			f |= fact

@@ -12,7 +12,7 @@ type Mode string
 // The modes.
 const (
 	Watching   Mode = "watching"   // there is no limit
-	Measuring  Mode = "measuring"  // there is a limit, but the overload is not proven, so requests only wait
+	Measuring  Mode = "measuring"  // there is a limit, but the overload is unconfirmed, so MaxWait does not apply
 	Protecting Mode = "protecting" // requests that wait too long are rejected
 	Shadowing  Mode = "shadow"     // there would be a limit; see [Settings.Shadow]
 )

@@ -8,13 +8,14 @@ import (
 )
 
 const (
-	// stepFactor is the ratio of two limits in a row. A smaller step would be lost in the noise.
+	// stepFactor multiplies the limit for a step down, and divides it for a step up. The effect of a smaller change on
+	// the latency would be lost in the noise.
 	stepFactor = 0.6
 
-	// cutFactor is the ratio of the largest step down.
+	// cutFactor multiplies the limit for the largest step down.
 	cutFactor = 0.25
 
-	// slowExcess is the logarithm of a latency that is well above the baseline: by 65 %.
+	// slowExcess is the excess (see [detector]) from which an upstream counts as slow: 1.65 times the baseline latency.
 	slowExcess = 0.5
 
 	// neededProofs is how many experiments must show a queue before requests are rejected.
@@ -23,11 +24,12 @@ const (
 	// longestRest is the most experiments for which the tuner keeps a limit before it tries another.
 	longestRest = 27
 
-	// memberTimeout is how long a member keeps its share without a report.
+	// memberTimeout is how long a member keeps its share of the limit after its last report.
 	memberTimeout = time.Second
 )
 
-// tuner finds the limit of the whole cluster, one experiment after the other. The zero value is idle.
+// tuner finds the concurrency limit of the whole cluster, by running one experiment after another. The zero value is
+// ready to use, and imposes no limit.
 type tuner struct {
 	members []*member // the members that have reported recently
 
@@ -39,16 +41,17 @@ type tuner struct {
 	limit       float64 // of the whole cluster
 	higherLimit float64 // the limit before the last step down
 	rest        restPeriod
-	proofs      int           // see [tuner.weighEvidence]
+	proofs      int           // experiments that have shown an overload; see [tuner.weighEvidence]
 	saturatedAt time.Duration // when the last experiment finished in which requests had to wait
-	mustRebase  bool          // the value of [Order.Rebase] for gates that still report while the tuner is idle
+	mustRebase  bool          // sent as [Order.Rebase] in the orders that lift the limit
 }
 
 // restPeriod is a series of experiments in which the tuner keeps the limit.
 type restPeriod struct {
 	length int // in experiments
 	left   int // in experiments
-	limit  float64
+	// limit is the cluster limit during the period.
+	limit float64
 }
 
 // member is what the tuner knows about the gate of one node.
@@ -57,12 +60,12 @@ type member struct {
 	name    string
 	heardAt time.Duration
 
-	// These are moving averages of Demand and Callers, so that the shares do not jump.
+	// These are moving averages of Demand and Callers, so that the member's share of the limit changes smoothly.
 	demand  float64
 	callers float64
 }
 
-// receive notes the report of a member. If the tuner is idle, the report can start an experiment.
+// receive stores the report of a member. If no experiment is running, the report can start one.
 func (t *tuner) receive(now time.Duration, name string, r Report) {
 	const (
 		demandWindow  = 3 // reports
@@ -81,13 +84,15 @@ func (t *tuner) receive(now time.Duration, name string, r Report) {
 	m.demand += (r.Demand - m.demand) / demandWindow
 	m.callers += (r.Callers - m.callers) / callersWindow
 
-	// A report for the last experiment only means that the gate has not yet heard that the limit is lifted.
+	// Decide whether to start an experiment. A report that names the last experiment is no reason to: its gate has just
+	// not yet received the order that lifts the limit.
 	isNewAlarm := r.Experiment == 0
 	isOutdated := !isNewAlarm && r.Experiment == t.number
 	if t.state != idle || isOutdated {
 		return
 	}
 
+	// The first experiment keeps the gates' limits. The 0 is a placeholder, which measure replaces by their sum.
 	*t = tuner{members: t.members, number: max(t.number, r.Experiment)}
 	if isNewAlarm {
 		t.begin(now, alarmed, 0)
@@ -119,7 +124,8 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 		return orders
 	}
 
-	// Members without an alarm get an order too. Otherwise they would take the capacity that the others give up.
+	// Send the order to all live members, even those that have raised no alarm. Without a limit, they would use up the
+	// upstream capacity that the others give up.
 	var shares map[string]int
 	if !t.keepsLimits() {
 		shares = t.shares()
@@ -137,7 +143,8 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 	return orders
 }
 
-// keepsLimits reports whether the gates have limits that this tuner has not chosen.
+// keepsLimits reports whether the gates keep the limits that they already had, from their own alarm or from a previous
+// coordinator. That is the case during the tuner's first experiment.
 func (t *tuner) keepsLimits() bool { return t.state == alarmed || t.state == takingOver }
 
 // isProven reports whether enough experiments have shown a queue inside the upstream.
@@ -151,19 +158,22 @@ func (t *tuner) measure(now time.Duration) {
 	}
 	t.current.advance(now, sum, t.previous.nextSize())
 
-	// If most new requests are answered as fast as usual, they have not waited inside the upstream.
+	// Recognize a false alarm early: if the requests that started after the alarm are answered about as fast as usual,
+	// there is no queue inside the upstream.
 	cohort := &t.current.Cohort
 	isMostlyAnswered := cohort.Samples >= shortWindow && cohort.Ended >= cohort.Started/2
 	isFalseAlarm := t.state == alarmed && isMostlyAnswered && cohort.meanExcess() < slowExcess
 
 	switch phase := t.current.phase; {
 	case phase == overdue && t.isProven():
-		t.act(now, stepUp) // the upstream may only pause, and must not get the whole queue
+		// Raise the limit by one step instead of lifting it. The upstream may only have paused, and must not get all
+		// waiting requests at once.
+		t.act(now, stepUp)
 	case phase == overdue, phase == abandoned, isFalseAlarm:
 		t.state = idle
 	case phase == finished:
 		found := t.facts(now)
-		completed := t.current // act replaces it
+		completed := t.current // copy it, because act starts the next experiment
 
 		t.weighEvidence(now, found)
 		t.act(now, decide(t.state, found))
@@ -189,10 +199,12 @@ func (t *tuner) sumReports() (sum Report) {
 	return sum
 }
 
-// weighEvidence counts the proofs of an overload.
+// weighEvidence updates t.proofs, the number of experiments that have confirmed the overload. From neededProofs on, the
+// gates reject requests that wait too long.
 //
-// An experiment is a proof if its latency has followed the limit while requests waited at both the old and the new
-// limit, or if requests waited and most of them were lost. An experiment that shows the opposite takes a proof away.
+// An experiment counts if its latency has followed the limit while requests waited at both the old and the new limit,
+// or if requests waited and most of them were lost. Otherwise, it lowers the count if it was a step up, or if requests
+// did not have to wait.
 func (t *tuner) weighEvidence(now time.Duration, f facts) {
 	const maxProofs = 2 * neededProofs
 
@@ -252,8 +264,9 @@ func (t *tuner) leapFactor() float64 {
 	return min(max(factor, cutFactor), stepFactor)
 }
 
-// nextRestLength returns for how many experiments the tuner keeps the limit. If the experiments have led to about the
-// same limit as before the last rest, this rest is three times as long.
+// nextRestLength returns for how many experiments the tuner keeps the limit before it tries another. If the search has
+// arrived at about the same limit as last time, the capacity is stable, so the period is three times as long as the
+// last one.
 func (t *tuner) nextRestLength() int {
 	const (
 		growth       = 3
@@ -283,7 +296,7 @@ func (t *tuner) begin(now time.Duration, s state, limit float64) {
 	t.state = s
 	t.limit = min(max(limit, float64(len(t.members))), maxNumber)
 
-	// If the limit stays as it is, there is nothing to settle.
+	// The settling phase waits for the concurrency to reach a new limit. Skip it if the limit is unchanged.
 	t.current = experiment{phase: settling, since: now}
 	if t.keepsLimits() || s == resting {
 		t.current.phase = collecting
@@ -297,7 +310,7 @@ func (t *tuner) shares() map[string]int {
 	need := func(m *member) float64 { return headroom*m.demand + 1 }
 	weight := func(m *member) float64 { return max(m.callers, 1) }
 
-	// Begin with the members that need least for each caller, so that the later ones get what is left over.
+	// Serve the members with the lowest need per caller first, so that what they leave unused goes to the later ones.
 	slices.SortStableFunc(t.members, func(a, b *member) int {
 		return cmp.Compare(need(a)/weight(a), need(b)/weight(b))
 	})
@@ -307,7 +320,7 @@ func (t *tuner) shares() map[string]int {
 		needs += need(m)
 		weights += weight(m)
 	}
-	surplus := max(t.limit/needs, 1) // if the limit exceeds all needs, they grow in proportion
+	surplus := max(t.limit/needs, 1) // if the limit exceeds the total need, scale all needs up to use it
 
 	left := t.limit
 	shares := map[string]int{}
