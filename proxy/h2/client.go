@@ -31,10 +31,10 @@ var (
 type Client struct {
 	*conn
 	fields         responseFields // only the reader goroutine uses them
-	settingsResult chan error     // receives the result of the first frame
+	settingsResult chan error     // receives the error, or nil, from reading the server's SETTINGS
 	resetsReceived atomic.Int64
 
-	// These fields detect a server that has stopped sending, see closeIfSilent. mu guards both.
+	// These fields detect a server that has stopped sending, see closeIfSilent. conn.mu guards both.
 	silentSince  time.Time // when the first request after the last received frame was sent
 	framesBefore uint32    // how many frames had been received at silentSince
 }
@@ -94,7 +94,7 @@ func (c *Client) WaitForSettings(timeout time.Duration) error {
 // Close stops accepting requests. The connection is closed after its last stream.
 func (c *Client) Close() { c.sendFinalGoAway() }
 
-// HasEnded reports whether the connection has stopped accepting requests for good.
+// HasEnded reports whether the connection is closing or broken, and so will never accept another request.
 func (c *Client) HasEnded() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,12 +108,12 @@ func (c *Client) HadRequests() bool {
 	return c.lastLocalStream > 0
 }
 
-// AcceptsHeader reports whether a request header is within the server's limit. A larger one could make the server close
-// the connection.
+// AcceptsHeader reports whether a request header fits the server's SETTINGS_MAX_HEADER_LIST_SIZE. A larger one could
+// make the server close the connection, which would fail the other requests on it too.
 func (c *Client) AcceptsHeader(h *fasthttp.RequestHeader) bool {
 	const (
 		fieldOverhead    = 32      // RFC 9113 section 6.5.2
-		pseudoHeaderSize = 256     // without the path
+		pseudoHeaderSize = 256     // an allowance for the pseudo-header fields other than :path
 		ampleLimit       = 1 << 20 // more than a client can send to the gateway
 	)
 
@@ -143,15 +143,17 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 
 	c.mu.Lock()
 
-	// Retire a connection after many resets. Some servers close it after 100. Others finish the requests that were
-	// reset before they begin new ones.
+	// Stop using a connection after many streams were reset. Some servers close it after 100 resets. Others keep
+	// working on the requests that were reset, and make new ones wait for them.
 	resets := c.resetsSent + int(c.resetsReceived.Load())
 	if resets > min(c.peer.maxStreams, maxStreams)/2 {
 		c.closing = true
 	}
 
 	isFull := len(c.streams) >= c.peer.maxStreams || c.lastLocalStream >= maxStreamID-1
-	wouldBlock := len(c.streams) > 0 && c.sendWindow < int64(bodySize) // until the server has read other bodies
+	// Other requests may have used up the connection's flow-control window. This body would then have to wait until the
+	// server has read theirs.
+	wouldBlock := len(c.streams) > 0 && c.sendWindow < int64(bodySize)
 	if c.closing || c.err != nil || isFull || wouldBlock {
 		c.mu.Unlock()
 		return nil
@@ -166,7 +168,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 		_ = c.net.SetReadDeadline(time.Time{}) // cancel the idle timeout
 	}
 
-	// Start measuring the server's silence, unless an earlier request is already doing that.
+	// Note when the wait for the server's next frame began, for closeIfSilent. If an earlier request has got no frame
+	// since it was sent, keep its time.
 	if frames := c.in.frames.Load(); frames != c.framesBefore || c.silentSince.IsZero() {
 		c.framesBefore = frames
 		c.silentSince = time.Now()
@@ -209,8 +212,8 @@ func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) {
 	}
 }
 
-// closeIfSilent is called after a request has timed out. If the server has sent nothing at all for a second, it may be
-// gone, so no further requests use the connection.
+// closeIfSilent is called after a request has timed out. If the server has sent no frame at all for maxSilence, the
+// connection may be dead, so it is closed to new requests.
 func (c *Client) closeIfSilent() {
 	c.mu.Lock()
 	isSilent := c.framesBefore == c.in.frames.Load() && time.Since(c.silentSince) >= maxSilence
@@ -221,13 +224,15 @@ func (c *Client) closeIfSilent() {
 	}
 }
 
-// maxSilence is how long a server may send nothing before a request timeout also retires its connection.
+// maxSilence is how long the server must have sent nothing before a request timeout also closes the connection.
 const maxSilence = time.Second
 
 // receiveFrame reads and handles the next frame. If it returns an error, the connection must be closed.
 func (c *Client) receiveFrame() error {
 	_, err := c.peekFrameHeader()
-	for errors.Is(err, os.ErrDeadlineExceeded) && !c.closeIfIdle() { // Open raced with the idle timeout
+	// If Open has added a stream just as the idle timeout expired, the connection is not idle after all, so keep
+	// reading.
+	for errors.Is(err, os.ErrDeadlineExceeded) && !c.closeIfIdle() {
 		_, err = c.peekFrameHeader()
 	}
 	if err != nil {
@@ -259,7 +264,8 @@ func (c *Client) closeIfIdle() bool {
 	return c.closing
 }
 
-// handle handles a frame from the server. Frames for a closed stream are ignored, because nobody wants that response.
+// handle processes one frame from the server. Frames for a closed stream are ignored, because nobody waits for that
+// response any more.
 func (c *Client) handle(f *frame) (err error) {
 	switch f.kind {
 	case frameHeaders, frameContinuation:

@@ -99,8 +99,8 @@ func (s *ClientStream) CopyTrailers(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// IsReused reports whether the connection had earlier requests. If so, the server may have closed it just as this
-// request was sent.
+// IsReused reports whether the connection had earlier requests. If so, a failure may only mean that the server closed
+// the idle connection just as this request was sent.
 func (s *ClientStream) IsReused() bool { return s.id > 1 }
 
 // Abort resets the stream. Any goroutine can call it.
@@ -122,7 +122,8 @@ type responseHeader struct {
 	list   []hpack.HeaderField
 }
 
-// copyTo replaces the content of h. It keeps the server's Date, which fasthttp only accepts from its parser.
+// copyTo replaces the content of h with the status and the fields of r. fasthttp ignores a Date that is set through its
+// API, so copyTo keeps the server's Date by letting h parse a minimal HTTP/1.1 response that contains it.
 func (r *responseHeader) copyTo(h *fasthttp.ResponseHeader) {
 	if i := slices.IndexFunc(r.list, func(f hpack.HeaderField) bool { return f.Name == "date" }); i >= 0 {
 		text := "HTTP/1.1 200 OK\r\nDate: " + r.list[i].Value + "\r\n\r\n"
@@ -147,7 +148,7 @@ type responseFields struct {
 	malformed bool
 }
 
-// add receives each field from the HPACK decoder.
+// add is the HPACK decoder's callback. It validates one field and stores it.
 func (r *responseFields) add(f hpack.HeaderField) {
 	r.size += int(f.Size())
 	if r.malformed || r.size > r.maxSize {

@@ -23,8 +23,9 @@ type Limits struct {
 	ReadTimeout    time.Duration // time for the rest of a frame or header block, once it has begun
 	WriteTimeout   time.Duration // how long to wait while the peer accepts no more of a body
 	IdleTimeout    time.Duration // how long a connection without streams stays open
-	// Windows is the memory by which the flow-control windows of all connections may grow, see [NewWindows]. If it is
-	// nil, the windows stay at 64 KiB, which slows down distant peers.
+	// Windows is a memory budget, shared by all connections, for growing the flow-control windows of streams. See
+	// [NewWindows]. If it is nil, the windows stay at 64 KiB, which limits the throughput of peers with a long
+	// round-trip time.
 	Windows *budget.Budget
 }
 
@@ -33,7 +34,7 @@ type conn struct {
 	limits    Limits
 	net       net.Conn
 	in        frameReader
-	sentBytes atomic.Int64 // total of all bodies
+	sentBytes atomic.Int64 // body bytes that all streams together have sent
 
 	mu sync.Mutex // guards the fields below and the state of all streams
 	frameWriter
@@ -42,8 +43,8 @@ type conn struct {
 	lastPeerStream  uint32    // the highest ID that the peer has opened
 	idleUntil       time.Time // when the idle timeout expires; zero while there are streams
 	peer            settings
-	sendWindow      int64 // bytes of all bodies that the peer still accepts
-	received        int   // bytes of all bodies since the last WINDOW_UPDATE for the connection
+	sendWindow      int64 // the connection's flow-control window for sending, in bytes
+	received        int   // DATA bytes received since the last WINDOW_UPDATE for the connection
 	closing         bool  // no new streams are opened
 	err             error // why nothing can be written any more
 }
@@ -82,7 +83,8 @@ func newConn(nc net.Conn, limits Limits, onField func(hpack.HeaderField)) *conn 
 	}
 	c.encoder = hpack.NewEncoder(&c.encoded)
 
-	// This is more than a block can contain, so the decoder never rejects a string. onField limits the size instead.
+	// Set the decoder's string limit so high that no header block can reach it, because exceeding it would fail the
+	// whole connection. onField enforces the size limit instead, which only fails one stream.
 	c.in.decoder.SetMaxStringLength(2 * c.maxBlock())
 	return c
 }
@@ -101,8 +103,8 @@ func (r *frameReader) hasFrame() bool {
 // peekFrameHeader waits for the header of the next frame, and returns it without consuming it.
 func (c *conn) peekFrameHeader() ([]byte, error) {
 	switch {
-	case c.in.Buffered() >= frameHeaderSize: // the read does not block
-	case c.in.block.stream != 0:
+	case c.in.Buffered() >= frameHeaderSize: // Peek does not block, so it needs no deadline
+	case c.in.block.stream != 0: // in the middle of a header block
 		c.setReadTimeout()
 	default:
 		c.setIdleDeadline()
@@ -157,7 +159,8 @@ func (c *conn) readFrame() (frame, error) {
 // setReadTimeout limits the time for the rest of a frame or header block.
 func (c *conn) setReadTimeout() { _ = c.net.SetReadDeadline(time.Now().Add(c.limits.ReadTimeout)) }
 
-// setIdleDeadline sets the time by which the next frame must begin.
+// setIdleDeadline sets the read deadline for the wait between two frames. There is none while streams are open, and
+// otherwise it is the idle timeout. If the connection should close now, the deadline is in the past.
 func (c *conn) setIdleDeadline() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +170,7 @@ func (c *conn) setIdleDeadline() {
 	case c.err != nil, c.closing && len(c.streams) == 0:
 		deadline = time.Unix(1, 0) // in the past, so that the read fails at once
 	case len(c.streams) == 0:
-		if c.idleUntil.IsZero() { // frames such as PING do not extend it
+		if c.idleUntil.IsZero() { // set it only once, so that a PING does not extend it
 			c.idleUntil = time.Now().Add(c.limits.IdleTimeout)
 		}
 		deadline = c.idleUntil
@@ -202,7 +205,8 @@ func (c *conn) decodeHeaders(f *frame) error {
 	return nil
 }
 
-// wasOpened reports whether a stream is open or closed, and not idle (RFC 9113 section 5.1). conn.mu must be held.
+// wasOpened reports whether the stream ID has been used, even if the stream is closed by now. RFC 9113 section 5.1
+// calls the unused IDs "idle". conn.mu must be held.
 func (c *conn) wasOpened(id uint32) bool {
 	return id != 0 && id <= max(c.lastLocalStream, c.lastPeerStream)
 }
@@ -227,7 +231,8 @@ func (c *conn) onData(f *frame) (*stream, error) {
 		return nil, connError{protocolError, "DATA before HEADERS"}
 	}
 
-	// The connection window is refilled before the data is read. Otherwise, one slow stream would block the others.
+	// Replenish the connection's flow-control window when data arrives, not when it is read. Otherwise, the unread data
+	// of one slow stream could use up the window and block the other streams.
 	c.received += size
 	if c.received >= connWindow/4 {
 		c.appendWindowUpdate(0, c.received)
@@ -280,7 +285,8 @@ func (c *conn) reset(id uint32, code errorCode, cause error) *stream {
 	return s
 }
 
-// sendFinalGoAway stops accepting streams (RFC 9113 section 6.8). The connection closes after its last stream.
+// sendFinalGoAway sends a GOAWAY with the last accepted stream ID, and stops accepting new streams (RFC 9113 section
+// 6.8). The connection closes after its last stream.
 func (c *conn) sendFinalGoAway() {
 	c.mu.Lock()
 	if !c.closing {

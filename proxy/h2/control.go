@@ -116,7 +116,8 @@ func (c *conn) onSettings(f *frame) error {
 	return nil
 }
 
-// onWindowUpdate lets the connection or a stream send more (RFC 9113 section 6.9). conn.mu must be held.
+// onWindowUpdate enlarges the send window of the connection or of a stream, and wakes the streams that can now send
+// (RFC 9113 section 6.9). conn.mu must be held.
 func (c *conn) onWindowUpdate(f *frame) error {
 	if len(f.payload) != windowUpdateSize {
 		return connError{frameSizeError, "WINDOW_UPDATE must have 4 bytes"}

@@ -9,12 +9,12 @@ import (
 )
 
 // Flood protection (RFC 9113 section 10.5). As in HAProxy, a frame that may have no other purpose than to cause work
-// counts as a glitch, or as a fraction of one. Glitches drain from a leaky bucket. If the bucket overflows, the
-// connection is closed with ENHANCE_YOUR_CALM. Ordinary clients stay far below the limit.
+// counts as a "glitch", or as a fraction of one. Glitches fill a leaky bucket. If the bucket overflows, the connection
+// is closed with ENHANCE_YOUR_CALM. Ordinary clients stay far below the limit.
 //
-// A proxy sends the requests of many clients over one connection, and one of them must not get it closed for all. On
-// such a connection, a stream's glitches are charged to the client that sent the request, and only that client's
-// requests are rejected.
+// A proxy sends the requests of many clients over one connection, and one abusive client must not get it closed for
+// all. So on such a connection, each client has its own bucket for the glitches of its streams, and an overflow only
+// rejects that client's requests.
 const (
 	maxGlitches       = 2000 // capacity of the bucket
 	glitchesPerSecond = 200  // rate at which the bucket drains
@@ -26,21 +26,25 @@ const (
 	pingGlitches     = 0.01 // PING, or a WINDOW_UPDATE below minWindowUpdate
 	fragmentGlitches = 100  // a part of a header block below minFragment (CONTINUATION flood)
 
-	// minWindowUpdate is what clients written in Go grant at a time, in bytes. Larger updates need no limit, because a
-	// window that grows faster than it is used soon overflows.
+	// minWindowUpdate is the size in bytes below which a WINDOW_UPDATE counts as a glitch. Clients written in Go grant
+	// this much at a time. A flood of larger updates stops itself, because the window soon exceeds the protocol's
+	// maximum, which is an error.
 	minWindowUpdate = 4 << 10
-	minFragment     = 1 << 10
+	// minFragment is the size in bytes below which a part of a header block counts as a glitch, unless it is the last.
+	minFragment = 1 << 10
 
 	// maxHeaderBlock limits a compressed header block in bytes, unless [Limits.MaxHeaderBytes] needs more.
 	maxHeaderBlock = 64 << 10
-	// maxOutput is how many bytes a client may leave unread, for example the acknowledgements of a PING flood.
+	// maxOutput is how many bytes of output may queue up before the connection is closed. It stops a client that
+	// provokes responses without reading them, as in a PING flood.
 	maxOutput = 1 << 20
 	// maxProxiedClients is how many clients behind a proxy one connection tracks. Glitches of further clients are not
 	// counted.
 	maxProxiedClients = 1000
 )
 
-// floodGuard is the flood protection for one client of a connection.
+// floodGuard is the leaky bucket of glitches for one client on one connection. It also counts the client's running
+// handlers.
 type floodGuard struct {
 	addr      netip.Addr
 	glitches  float64 // only the reader goroutine uses glitches and updatedAt
@@ -48,8 +52,8 @@ type floodGuard struct {
 	running   int // running handlers, even if their streams were reset; guarded by conn.mu
 }
 
-// add counts n glitches, and returns an error if there are too many. The count is capped, so one second without
-// glitches always clears the error. add(0) only drains the bucket.
+// add drains the bucket for the time that has passed, and then adds n glitches, which can be 0. It returns an error if
+// the bucket overflows. The level is capped, so one second without glitches always clears the error.
 func (g *floodGuard) add(n float64) error {
 	now := time.Now()
 	left := max(g.glitches-now.Sub(g.updatedAt).Seconds()*glitchesPerSecond, 0)
@@ -62,7 +66,8 @@ func (g *floodGuard) add(n float64) error {
 	return nil
 }
 
-// isBlocked reports whether the client's next request must be rejected.
+// isBlocked reports whether the client's next request must be rejected, because it has too many running handlers or too
+// many glitches.
 func (g *floodGuard) isBlocked() bool {
 	if g.running >= maxStreams {
 		return true
@@ -72,7 +77,8 @@ func (g *floodGuard) isBlocked() bool {
 	return g.glitches > maxGlitches && g.add(0) != nil
 }
 
-// addControlGlitches counts a frame that [conn.onControl] has accepted.
+// addControlGlitches counts the glitches for a control frame that [conn.onControl] has accepted. It returns a
+// connection error if the peer has caused too many.
 func (c *serverConn) addControlGlitches(f *frame) error {
 	switch {
 	case f.kind == frameSettings && !f.has(flagAck):
@@ -86,7 +92,8 @@ func (c *serverConn) addControlGlitches(f *frame) error {
 	return nil
 }
 
-// addStreamGlitches counts n glitches for a stream. s is nil if the stream is closed.
+// addStreamGlitches counts n glitches against the client of a stream. s is nil if the stream is closed. It only returns
+// a connection error if the peer is not a proxy.
 func (c *serverConn) addStreamGlitches(s *stream, n float64) error {
 	if c.proxied == nil {
 		return c.direct.add(n)
@@ -98,7 +105,8 @@ func (c *serverConn) addStreamGlitches(s *stream, n float64) error {
 	return nil
 }
 
-// guardOf returns the flood protection for the client that has sent a request.
+// guardOf returns the floodGuard for the client that has sent a request: the connection's own, or, if the peer is a
+// trusted proxy, the one for the forwarded client address.
 func (c *serverConn) guardOf(h *fasthttp.RequestHeader) *floodGuard {
 	var addr netip.Addr
 	if c.server.ClientOf != nil {
@@ -111,7 +119,9 @@ func (c *serverConn) guardOf(h *fasthttp.RequestHeader) *floodGuard {
 	if c.proxied == nil {
 		c.proxied = map[netip.Addr]*floodGuard{}
 	}
-	if c.fields.isTooLarge() { // a part of the header is missing, so the address may be forged
+	// An oversized header was truncated, so the X-Forwarded-For that the proxy added may be missing, and addr may be
+	// forged. Use a throwaway guard, so that no other client gets the blame.
+	if c.fields.isTooLarge() {
 		return new(floodGuard)
 	}
 

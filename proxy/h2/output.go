@@ -18,13 +18,14 @@ const (
 	// maxQueued is how many bytes of output may be queued before streams have to wait.
 	maxQueued = 4 * maxFrame
 	// maxOwnOutput is the size of the output buffer that a connection keeps, in bytes. For more output, it borrows a
-	// buffer and returns it after the write, so that idle connections need little memory.
+	// buffer from a pool and returns it after the write, so that idle connections need little memory.
 	maxOwnOutput = 4 << 10
 )
 
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
-	// largeOutputs have room for maxQueued, one more frame, and headers. A slow client keeps two of them.
+	// largeOutputs have room for maxQueued, one more frame, and headers. A slow client holds two of them: one that is
+	// being written, and one that is being filled.
 	largeOutputs = buffers.Pool{Size: maxQueued + 2*maxFrame, Max: 64} // 6 MiB
 	// smallOutputs have room for one TLS record. A connection borrows at most one, and only if no large buffer is free.
 	smallOutputs = buffers.Pool{Size: 16 << 10, Max: math.MaxInt32}
@@ -41,11 +42,12 @@ type frameWriter struct {
 	encoder *hpack.Encoder
 	encoded bytes.Buffer // the header block that encoder writes
 
-	recentResets [64]uint32 // a ring of the streams for which RST_STREAM was sent
+	recentResets [64]uint32 // a ring buffer of the latest stream IDs for which RST_STREAM was sent
 	resetsSent   int
 }
 
-// outputBuffers is the memory for the output of a connection.
+// outputBuffers tracks the buffers behind frameWriter.output. Output is double-buffered: streams fill one buffer while
+// the other is being written. Each is either the connection's own small buffer or borrowed from a pool.
 type outputBuffers struct {
 	spare       []byte  // the connection's own buffer that is not in use
 	queued      *[]byte // borrowed for the queued output; nil if the output is in the connection's own buffer
@@ -53,8 +55,9 @@ type outputBuffers struct {
 	isExhausted bool    // streams must wait for a write to finish, because no buffer has room for them
 }
 
-// appendSettings appends the first frames of a connection: SETTINGS and the WINDOW_UPDATE that opens the connection
-// window. SETTINGS has the header limit, and the given setting, which depends on the role.
+// appendSettings appends the first frames of a connection: SETTINGS, and a WINDOW_UPDATE that enlarges the connection
+// window to connWindow. SETTINGS has two entries: the header size limit, and id with value, in which client and server
+// differ.
 func (c *conn) appendSettings(id uint16, value uint32) {
 	c.output = appendFrameHeader(c.output, 2*settingSize, frameSettings, 0, 0)
 	c.output = binary.BigEndian.AppendUint16(c.output, id)
@@ -86,7 +89,8 @@ func (c *conn) appendGoAway(last uint32, code errorCode, text string) {
 	c.output = append(c.output, text...)
 }
 
-// encodeField adds a field to c.encoded. Secrets, and values that are new each time, stay out of the dynamic table.
+// encodeField adds a field to the header block in c.encoded. It keeps two kinds of fields out of HPACK's dynamic table:
+// credentials, which compression could leak, and values that differ each time, which would only evict useful entries.
 func (c *conn) encodeField(name, value string) {
 	neverIndexed := header.ClassOf(name).Has(header.Credential|header.Correlation) ||
 		name == "ratelimit" || name == "x-ratelimit-remaining"
@@ -206,7 +210,8 @@ func (c *conn) writeOutput() {
 	_, err := c.net.Write(frames)
 	c.mu.Lock()
 
-	// Recycle the buffer. The connection's own buffer can have been doubled by append.
+	// Keep the connection's own buffer for reuse, unless it has grown too large. Allow twice maxOwnOutput, because
+	// append may have doubled its capacity.
 	if b.writing == nil && cap(frames) <= 2*maxOwnOutput {
 		b.spare = frames
 	}
@@ -223,8 +228,8 @@ func (c *conn) writeOutput() {
 	}
 }
 
-// flushSoon lets another goroutine write the output. Goroutines that are runnable add their frames first, so that one
-// system call writes the frames of many streams. conn.mu must be held.
+// flushSoon starts a goroutine that writes the output, unless one is already about to. That goroutine yields first, so
+// that other streams can add their frames, and one system call writes them all. conn.mu must be held.
 func (c *conn) flushSoon() {
 	if len(c.output) > 0 && !c.willFlush {
 		c.willFlush = true
@@ -235,8 +240,8 @@ func (c *conn) flushSoon() {
 	}
 }
 
-// unlockAndFlush unlocks the connection and writes the output. If there are other streams, it lets them add their
-// frames first.
+// unlockAndFlush releases conn.mu and gets the output written. If the connection has several streams, it uses flushSoon
+// to batch their frames. Otherwise, it writes on the calling goroutine.
 func (c *conn) unlockAndFlush() {
 	if len(c.streams) > 1 {
 		c.flushSoon()
@@ -245,22 +250,23 @@ func (c *conn) unlockAndFlush() {
 	}
 	c.mu.Unlock()
 
-	// Write only once. flush would keep this stream busy with a download that begins now (see
-	// TestStreamDoesNotWriteForLaterOnes).
+	// Use writeOutput, not flush. flush loops until the output is empty, so if another stream began a large download
+	// now, this goroutine would be stuck writing it (see TestStreamDoesNotWriteForLaterOnes).
 	c.writeOutput()
 }
 
-// offerRoom wakes the first stream that waits for room in the output. Waking all streams would waste CPU time, because
-// one large body fills the output. While the buffers are exhausted, it does nothing, and writeOutput calls it again
-// after the write. conn.mu must be held.
+// offerRoom wakes the first stream that waits for room in the output buffer, if there is room. Waking all of them would
+// waste CPU time, because one large body is enough to fill the buffer again. While outputBuffers.isExhausted is set, it
+// does nothing, and writeOutput calls it again after the write. conn.mu must be held.
 func (c *conn) offerRoom() {
 	if len(c.waiting) > 0 && len(c.output) < maxQueued && !c.buffers.isExhausted {
 		wake(c.waiting[0].writable)
 	}
 }
 
-// startWaiting queues the stream for room in the output. A stream that is already queued keeps its position: another
-// stream may have taken the room that it was offered, see TestStreamsTakeTurns. conn.mu must be held.
+// startWaiting adds the stream to the queue of streams that wait for room in the output buffer. A stream that is
+// already queued keeps its position, because it may have been woken only to find that another stream took the room (see
+// TestStreamsTakeTurns). conn.mu must be held.
 func (s *stream) startWaiting() {
 	if !s.waitsForRoom {
 		s.waitsForRoom = true
@@ -268,7 +274,8 @@ func (s *stream) startWaiting() {
 	}
 }
 
-// stopWaiting removes the stream from the queue, if it is queued, and wakes the next stream. conn.mu must be held.
+// stopWaiting removes the stream from the queue for room in the output buffer, if it is queued, and wakes the next
+// stream. conn.mu must be held.
 func (s *stream) stopWaiting() {
 	if !s.waitsForRoom {
 		return

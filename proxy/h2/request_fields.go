@@ -12,8 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// requestFields copies the decoded fields of a header block to a request. Malformed requests must not reach HTTP/1.1
-// upstreams, which would read them differently (RFC 9113 section 8.2 and 10.3).
+// requestFields validates the decoded fields of a header block, and copies them to a request. The validation prevents
+// request smuggling: an HTTP/1.1 upstream could read a malformed field differently (RFC 9113 sections 8.2 and 10.3).
 type requestFields struct {
 	maxSize int
 	header  *fasthttp.RequestHeader // nil if the block has trailers, which are only validated
@@ -43,7 +43,7 @@ func (r *requestFields) reset(header *fasthttp.RequestHeader) {
 // isTooLarge reports whether the request must be rejected with a 431.
 func (r *requestFields) isTooLarge() bool { return r.size > r.maxSize }
 
-// add receives each field from the HPACK decoder.
+// add is the HPACK decoder's callback. It validates one field and stores it.
 func (r *requestFields) add(f hpack.HeaderField) {
 	r.size += int(f.Size())
 	if r.malformed || r.isTooLarge() {
@@ -130,7 +130,7 @@ func (r *requestFields) finish() bool {
 	case r.host != "" && !strings.EqualFold(r.host, authority):
 		return false
 	case r.method == fasthttp.MethodConnect:
-		r.path = authority // the gateway rejects it
+		r.path = authority // CONNECT has no :path; the handler rejects this method later
 	case !isTarget(r.path), r.scheme != "http" && r.scheme != "https":
 		return false
 	}
@@ -160,7 +160,8 @@ func isFieldName(name string) bool {
 	return httptoken.IsValid(name)
 }
 
-// isFieldValue reports whether HTTP/1.1 can transport value unchanged.
+// isFieldValue reports whether value can be forwarded unchanged over HTTP/1.1: it has no control characters other than
+// tabs, and no white space at either end.
 func isFieldValue(value string) bool {
 	for i := range len(value) {
 		if b := value[i]; (b < ' ' && b != '\t') || b == 0x7f {

@@ -20,9 +20,10 @@ const Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 const (
 	// maxStreams is how many requests a connection can have at the same time.
 	maxStreams = 100
-	// goAwayPause is the time between the graceful and the final GOAWAY.
+	// goAwayPause is the time between the two GOAWAY frames of a graceful shutdown: the first announces it, and the
+	// second stops new streams.
 	goAwayPause = 100 * time.Millisecond
-	// workerIdleTime is how long a goroutine waits for the next request.
+	// workerIdleTime is the longest that a worker goroutine waits for another request before it exits.
 	workerIdleTime = time.Second
 )
 
@@ -48,9 +49,11 @@ type Server struct {
 	draining bool
 }
 
-// ServeConn serves a connection for as long as it is usable, and then closes it. It returns nil if the client has
-// closed the connection or has timed out. The requests are charged to client in [Limits.Windows], unless a proxy sends
-// them.
+// ServeConn serves HTTP/2 on nc until the connection fails, times out or is closed, and then closes nc. It returns nil
+// if the peer has closed the connection or has timed out.
+//
+// client is the peer's address. When the flow-control window of a request body grows, the memory counts toward that
+// address's share of [Limits.Windows]. If the peer is a trusted proxy, the address from ClientOf is used instead.
 func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	c := &serverConn{
 		server: s,
@@ -84,7 +87,8 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	return err
 }
 
-// work runs the handler for a stream, and then for further streams until it has been idle for a while.
+// work is a worker goroutine. It serves the stream, and then further streams from s.next. It exits if it has no stream
+// to serve, and workerIdleTime has passed since it began the last one.
 func (s *Server) work(stream *Stream) {
 	idle := time.NewTimer(workerIdleTime)
 	for {
@@ -99,12 +103,16 @@ func (s *Server) work(stream *Stream) {
 	}
 }
 
-// idleSample is how many idle connections CloseIdle compares.
+// idleSample is how many idle connections CloseIdle looks at, so that it need not compare all of them.
 const idleSample = 64
 
-// CloseIdle closes the connection that has been idle for the longest time, out of a sample. Unless deadline is zero, it
-// only considers connections whose idle timeout expires before deadline. It returns false if there is none.
-func (s *Server) CloseIdle(deadline time.Time) bool {
+// CloseIdle closes one connection without streams, to make room for a new client, and reports whether it found one. It
+// looks at up to idleSample idle connections, and picks the one that has been idle longest.
+//
+// Unless expiresBefore is zero, it only picks a connection whose idle timeout expires before that time. A caller that
+// could also close an idle HTTP/1.1 connection passes that connection's idle deadline, so that the older of the two is
+// closed.
+func (s *Server) CloseIdle(expiresBefore time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -119,9 +127,9 @@ func (s *Server) CloseIdle(deadline time.Time) bool {
 			continue
 		}
 
-		if deadline.IsZero() || idleUntil.Before(deadline) {
+		if expiresBefore.IsZero() || idleUntil.Before(expiresBefore) {
 			oldest = c
-			deadline = idleUntil
+			expiresBefore = idleUntil
 		}
 		compared++
 		if compared == idleSample {

@@ -16,7 +16,7 @@ type serverConn struct {
 
 	// Only the reader goroutine uses these.
 	fields    requestFields
-	request   *fasthttp.RequestCtx       // the request whose header is being decoded; nil for trailers
+	request   *fasthttp.RequestCtx       // the request being decoded; nil for trailers
 	unstarted []*Stream                  // streams whose handlers are not running yet
 	direct    floodGuard                 // flood protection for the peer itself
 	proxied   map[netip.Addr]*floodGuard // flood protection for the clients behind it; nil unless the peer is a proxy
@@ -76,7 +76,7 @@ func (c *serverConn) readPreface() error {
 	return nil
 }
 
-// handle handles a frame from the client, and counts its glitches.
+// handle processes one frame from the client, and counts it for flood protection, see [floodGuard].
 func (c *serverConn) handle(f *frame) error {
 	switch f.kind {
 	case frameHeaders, frameContinuation:
@@ -136,7 +136,8 @@ func (c *serverConn) onHeaders(f *frame) error {
 	return nil
 }
 
-// beginBlock finds out whether a HEADERS frame begins a request or trailers.
+// beginBlock prepares c.fields for the header block that a HEADERS frame starts. A new stream ID starts a request, and
+// an ID that was used before starts trailers.
 func (c *serverConn) beginBlock(f *frame) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -217,8 +218,9 @@ func (c *serverConn) startHandlers() {
 	c.unstarted = c.unstarted[:0]
 }
 
-// sendGracefulGoAway asks the client to send further requests on another connection. Requests are still accepted until
-// the final GOAWAY, because some may be in flight (RFC 9113 section 6.8).
+// sendGracefulGoAway sends a GOAWAY with the highest possible stream ID, which asks the client to send further requests
+// on another connection. Requests are still accepted until sendFinalGoAway, because some may be in flight (RFC 9113
+// section 6.8).
 func (c *serverConn) sendGracefulGoAway() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

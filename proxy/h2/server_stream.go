@@ -15,8 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
-// lingerTime is how long the rest of a request body is discarded after the response. If the stream were reset at once,
-// some clients would lose the response.
+// lingerTime is how long the server keeps reading and discarding an unfinished request body after the response, before
+// it resets the stream. Some clients lose the response if the stream is reset at once.
 const lingerTime = 500 * time.Millisecond
 
 // Stream is a client's request and the response to it. As a [net.Conn], it reads the request body.
@@ -31,7 +31,7 @@ type Stream struct {
 	sendErr    error  // why the response was not sent completely
 	afterSend  func() // see [Stream.AfterResponse]; can be nil
 
-	// expectsContinue is true if the client waits for a response with status 100 before it sends the body.
+	// expectsContinue is true while a client that sent "Expect: 100-continue" has not yet been told to send the body.
 	expectsContinue bool
 }
 
@@ -41,12 +41,14 @@ func (s *Stream) Conn() net.Conn { return s.conn.net }
 // IsTooLarge reports whether the request header is larger than [Limits.MaxHeaderBytes]. If so, part of it is missing.
 func (s *Stream) IsTooLarge() bool { return s.isTooLarge }
 
-// IsBlocked reports whether the client behind a proxy has canceled too many requests. The handler must reject this
-// one. If the stream were reset instead, the proxy could try again, or mark the gateway as unhealthy.
+// IsBlocked reports whether flood protection has blocked this request's client, which is behind a proxy and has
+// canceled too many requests. The handler must respond with an error. The server does not reset the stream instead,
+// because the proxy could then retry the request, or mark the gateway as unhealthy.
 func (s *Stream) IsBlocked() bool { return s.isBlocked }
 
-// Sent returns how many bytes of the response body were sent, and the error if the response was cut short. It is meant
-// for the Close methods of the request's user values, which run after the response.
+// Sent returns how many bytes of the response body were sent, and the error if the response was cut short. The result
+// is only final after the response. So call it from the Close method of a fasthttp user value, which runs at that
+// point.
 func (s *Stream) Sent() (size int64, err error) { return s.sentSize, s.sendErr }
 
 // OnAbort calls f when the client resets the stream or disconnects. If that has already happened, it calls f at once.
@@ -65,7 +67,7 @@ func (s *Stream) OnAbort(f func()) {
 // Only the handler may call it.
 func (s *Stream) AfterResponse(f func()) { s.afterSend = f }
 
-// Refuse resets the stream, and tells the client that it can send the request again.
+// Refuse resets the stream with REFUSED_STREAM, which tells the client that it can safely retry the request.
 func (s *Stream) Refuse() { s.reset(refusedStream) }
 
 //nolint:gochecknoglobals // a pool holds no state
@@ -101,7 +103,8 @@ func (s *Stream) run() {
 	s.finish()
 
 	_ = panics.Catch(&c.server.Log, "", func() error {
-		_ = requestCtx.Response.CloseBodyStream() // before the handler releases what belongs to the request
+		// Close the body stream first, because ResetUserValues lets the handler release the request's resources.
+		_ = requestCtx.Response.CloseBodyStream()
 		requestCtx.ResetUserValues()
 		requestCtx.Request.Reset()
 		requestCtx.Response.Reset()
@@ -110,8 +113,9 @@ func (s *Stream) run() {
 	})
 }
 
-// begin attaches the body to the request. A body that has arrived completely is not attached as a stream, so that the
-// request can be retried. begin returns false if the stream was already aborted.
+// begin attaches the body to the request before the handler runs. A body that has arrived completely is attached as
+// bytes, so that the request can be retried. Any other body is attached as a stream. begin returns false if the HTTP/2
+// stream was already aborted.
 func (s *Stream) begin(req *fasthttp.Request) bool {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -182,7 +186,7 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 	}
 
 	if resp.IsBodyStream() {
-		c.flushSoon() // the first part of the body may take long
+		c.flushSoon() // send the header now, because the body may be slow to start
 		c.mu.Unlock()
 		body := resp.BodyStream()
 		if err := s.sendFrom(body, resp.Header.ContentLength(), c.limits.WriteTimeout, internalError); err != nil {
@@ -199,9 +203,11 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 	return s.sendTrailers(&resp.Header)
 }
 
-// sendTrailers completes the response, with its trailers if there are any. A block that was encoded must also be sent,
-// because encoding changes HPACK's dynamic table. Otherwise, later responses would get the fields of other responses
-// (see TestResetBeforeTrailers).
+// sendTrailers completes the response, with its trailers if there are any.
+//
+// It checks that the stream is still open before it encodes them. Encoding changes HPACK's dynamic table, so a block
+// that was encoded but not sent would leave the client's table out of sync, and later responses would be decoded with
+// the wrong fields (see TestResetBeforeTrailers).
 func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	c := s.serverConn
 	if len(h.PeekTrailerKeys()) == 0 {
@@ -241,8 +247,8 @@ func (s *Stream) linger() {
 	_, _ = io.Copy(io.Discard, &s.stream)
 }
 
-// finish closes the stream. It is called before the cleanup, which may take long and must not occupy one of the
-// connection's streams.
+// finish closes the stream, so that it no longer counts toward the limits on concurrent streams. run calls it before it
+// cleans up the request, because the cleanup may take long.
 func (s *Stream) finish() {
 	s.serverConn.server.streams.Add(-1)
 

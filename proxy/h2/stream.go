@@ -29,7 +29,7 @@ type stream struct {
 	conn   *conn
 	id     uint32
 	owner  any        // the *Stream or *ClientStream that embeds it
-	Client netip.Addr // the client that is charged in [Limits.Windows] when the window grows
+	Client netip.Addr // whose share of [Limits.Windows] is used when the receive window grows
 
 	// Wake-up channels of capacity 1. After a receive, check the state again under conn.mu.
 	readable chan struct{}
@@ -37,13 +37,13 @@ type stream struct {
 
 	// Only the goroutine that sends uses these fields.
 	isResponse   bool           // the stream sends to a client, not to an upstream
-	credit       minrate.Credit // how long that client may still keep the stream waiting
+	credit       minrate.Credit // how much longer the stream may wait for a slow client
 	sentByOthers int64          // body bytes that the connection's other streams had sent after the last wait
 	waitsForRoom bool           // the stream is in conn.waiting
 
 	// conn.mu guards the fields below.
 	receivedBody
-	sendWindow int64 // bytes that the peer still accepts
+	sendWindow int64 // the stream's flow-control window for sending, in bytes
 	sentSize   int64 // body bytes that were sent
 	sentAll    bool  // END_STREAM was sent
 	err        error // why the stream was aborted
@@ -56,9 +56,9 @@ type receivedBody struct {
 	length       int64        // the Content-Length, or -1 if it is unknown
 	remaining    int64        // bytes of length that are still to come, or -1 if there is no length
 	bodyEnded    bool         // END_STREAM was received
-	window       int          // bytes that may arrive before they are read
-	consumed     int          // bytes that the next WINDOW_UPDATE grants
-	wasEmptied   bool         // the reader has caught up since the last WINDOW_UPDATE
+	window       int          // the receive window: how many unread bytes the peer may send
+	consumed     int          // bytes that were read, and that the next WINDOW_UPDATE grants again
+	wasEmptied   bool         // body was read empty since the last WINDOW_UPDATE; see growWindow
 	readDeadline time.Time
 }
 
@@ -82,7 +82,8 @@ var (
 // sendFrom sends a body while it reads it, but does not send END_STREAM. length is negative if it is unknown. If
 // reading fails, sendFrom resets the stream with code.
 func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, code errorCode) error {
-	// A body of unknown length gets a small buffer, because thousands of event streams may be waiting.
+	// Only a body that is known to be large gets a large buffer. One of unknown length may be an event stream, and
+	// thousands of those can be idle at once, each holding its buffer.
 	var buffer *[]byte
 	if length > maxQueued {
 		buffer = largeReadBuffers.Get()
@@ -107,7 +108,8 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 		}
 		if err != nil {
 			if errors.Is(err, resetError{canceled}) || errors.Is(err, context.DeadlineExceeded) {
-				code = canceled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
+				// reset with CANCEL, which a gRPC client reports as DEADLINE_EXCEEDED once its deadline has passed
+				code = canceled
 			}
 			s.reset(code)
 			return err
@@ -124,7 +126,8 @@ func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	return s.sendToUpstream(data, isLast, timeout)
 }
 
-// sendToClient implements send for a response. It waits as long as the client has credit, see package minrate.
+// sendToClient implements send for a response. It resets the stream if the client opens the flow-control window too
+// slowly for the minimum data rate, see package minrate.
 func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) error {
 	for {
 		rest, err := s.appendData(data, isLast)
@@ -138,7 +141,9 @@ func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) e
 		case len(data) == 0:
 			return nil
 		case s.waitsForRoom:
-			<-s.writable // the socket enforces the minimum rate
+			// No timeout is needed here: the output waits for the socket, whose write timeout enforces the minimum
+			// rate.
+			<-s.writable
 		case s.credit.NextWait(timeout) > 0:
 			s.waitForWindow(timeout)
 		default:
@@ -147,7 +152,8 @@ func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) e
 	}
 }
 
-// waitForWindow waits for a WINDOW_UPDATE, at the expense of the client's credit.
+// waitForWindow waits until the client opens the flow-control window, or until the stream's credit runs out. It
+// subtracts the time that it has waited from the credit, see package minrate.
 func (s *stream) waitForWindow(timeout time.Duration) {
 	c := s.conn
 	c.mu.Lock()
@@ -158,8 +164,9 @@ func (s *stream) waitForWindow(timeout time.Duration) {
 	waitUntil(s.writable, start.Add(s.credit.NextWait(timeout)))
 	s.credit.Spend(time.Since(start), timeout)
 
-	// On a slow link, the last of 100 downloads waits for many seconds although the client reads all the time. So a
-	// stream that is only blocked by the connection window also earns credit for the bytes that other streams send.
+	// All streams share the connection window. On a slow link, the last of 100 downloads can wait for it for many
+	// seconds, although the client reads all the time. So if only the connection window blocks this stream, the bytes
+	// that other streams have sent count as its progress too.
 	sentByOthers := c.sentBytes.Load() - s.sentSize
 	if hasOwnWindow {
 		s.credit.Earn(sentByOthers - s.sentByOthers)
@@ -202,8 +209,8 @@ func (s *stream) timeOut() error {
 	return err
 }
 
-// ErrWindowInUse means that a body could not be sent in time, because the peer has not read the bodies of other
-// streams.
+// ErrWindowInUse means that a body could not be sent in time, because the connection's flow-control window is used up
+// by other streams' bodies that the peer has not read.
 var ErrWindowInUse = errors.New("the bodies of other requests use up the window of the connection")
 
 // appendData appends as much data to the output as the peer accepts, and returns the rest. s.writable signals when more
@@ -219,7 +226,8 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	}
 
 	rest, isFull := s.appendFrames(data, isLast)
-	// Leave the queue if no room is needed now. A stream that has sent something also leaves, and goes to the back.
+	// Update the stream's position in the queue for room in the output buffer. It leaves the queue if it needs no room
+	// now. If it has sent something and needs more room, it moves to the back, so that streams take turns.
 	if !isFull || len(rest) < len(data) {
 		s.stopWaiting()
 	}
@@ -231,13 +239,13 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 		c.unlockAndFlush()
 		return nil, nil
 	}
-	c.flushSoon() // the rest may take long
+	c.flushSoon() // send what is queued now, because more data may be slow to come
 	c.mu.Unlock()
 	return rest, nil
 }
 
-// appendFrames appends DATA frames until a window is used up or the output is full, and returns the rest of data.
-// isFull reports whether the output was the limit. conn.mu must be held.
+// appendFrames appends DATA frames until all data is queued, a flow-control window is used up, or the output buffer is
+// full. It returns the rest of data, and whether it stopped because of the output buffer. conn.mu must be held.
 func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull bool) {
 	c := s.conn
 	for {
@@ -272,9 +280,9 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 	}
 }
 
-// lockForHeader waits until the output has room for a header, and returns with conn.mu held. Without the wait, large
-// headers from many streams would make it look as if the peer did not read. If it returns an error, conn.mu is not
-// held.
+// lockForHeader waits until the output buffer has room for a header block, and returns with conn.mu held. If it returns
+// an error, conn.mu is not held. Without the wait, large headers from many streams could push the output over
+// maxOutput, and flood protection would close the connection of a client that does read.
 func (s *stream) lockForHeader() error {
 	c := s.conn
 	for {
@@ -351,9 +359,10 @@ func (s *stream) receive(f *frame, size int) error {
 		}
 	}
 
-	// Write only after the length check, or a reader would get the surplus (see TestBodyEndsAtItsDeclaredLength).
+	// Store the data only after the check above, or a reader could get bytes beyond the Content-Length (see
+	// TestBodyEndsAtItsDeclaredLength).
 	s.body.Write(f.payload)
-	s.consumed += size - len(f.payload) // padding
+	s.consumed += size - len(f.payload) // padding uses up the window too, so grant it again
 
 	if f.has(flagEndStream) {
 		return s.endBody()
@@ -373,7 +382,8 @@ func (s *stream) endBody() error {
 	return nil
 }
 
-// Read reads the body. Once half of the window was read, it lets the peer send more.
+// Read reads the received body. Once half of the flow-control window was read, it sends a WINDOW_UPDATE, so that the
+// peer can send more.
 func (s *stream) Read(p []byte) (int, error) {
 	c := s.conn
 	c.mu.Lock()
@@ -388,8 +398,8 @@ func (s *stream) Read(p []byte) (int, error) {
 			n, _ := s.body.Read(p)
 			s.wasEmptied = s.wasEmptied || s.body.Len() == 0
 
-			// Free an empty buffer, because the stream can stay open for minutes. Only a grown window has a budget for
-			// keeping it, and only while more data is expected.
+			// Free the buffer when it is empty, because the stream can stay open for minutes. Keep it only if more data
+			// is expected and the window has grown, because then Limits.Windows accounts for its memory.
 			if s.body.Len() == 0 && (s.window == streamWindow || s.bodyEnded || s.remaining == 0) {
 				s.body = bytes.Buffer{}
 			}

@@ -11,14 +11,15 @@ const (
 	connWindow      = 16 << 20   // large enough that streams do not block each other
 )
 
-// NewWindows returns a value for [Limits.Windows] that lets all windows together grow by maxBytes. It has no metric,
-// because no request is rejected when a window cannot grow.
+// NewWindows returns a budget for [Limits.Windows]. It lets all flow-control windows together grow by maxBytes, of
+// which one client can use a quarter. It has no metric, because no request is rejected when a window cannot grow.
 func NewWindows(maxBytes int) *budget.Budget {
 	return budget.New("http2_windows", budget.Quarter(maxBytes), nil)
 }
 
-// growWindow makes the window larger if the body is read as fast as it arrives. Otherwise, a distant client could only
-// send one small window in each round trip. conn.mu must be held.
+// growWindow enlarges the stream's receive window if the reader keeps up with the incoming data, and if
+// [Limits.Windows] has memory left. A peer can send only one window per round trip, so a small window would slow down a
+// distant peer. conn.mu must be held.
 func (s *stream) growWindow() {
 	const growthFactor = 16
 	extra := min(growthFactor*s.window, maxStreamWindow) - s.window
