@@ -20,9 +20,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// authority is the client for an ACME server (RFC 8555) such as Let's Encrypt. Before the server issues a certificate,
-// it sends a challenge to the domain. Any node can answer, because the answer depends only on the challenge's token,
-// which is in the store, and on the account key.
+// authority is the client for a certificate authority that speaks ACME (RFC 8555), such as Let's Encrypt. Before it
+// issues a certificate, the certificate authority sends a challenge to the domain, which can reach any node. Each node
+// can answer, because the answer depends only on the challenge's token and the account key, and all nodes share both.
 type authority struct {
 	email         string
 	store         *store
@@ -30,7 +30,8 @@ type authority struct {
 	challengeType string
 }
 
-// newAuthority derives the account key from the cluster key, so that all nodes use the same account.
+// newAuthority returns an ACME client. It derives the account key from the cluster key, so that all nodes use the same
+// account.
 func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority, error) {
 	const p256KeyBytes = 32
 
@@ -40,7 +41,7 @@ func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority,
 	}
 	accountKey, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
 	if err != nil {
-		return nil, err // happens for one key in 4 billion
+		return nil, err // the seed is not a valid P-256 key, which happens once in 4 billion
 	}
 
 	client := &acme.Client{Key: accountKey, DirectoryURL: opts.DirectoryURL, UserAgent: "api-gateway"}
@@ -64,7 +65,7 @@ func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority,
 	return &authority{email: opts.Email, store: s, client: client, challengeType: challengeType}, nil
 }
 
-// order returns a new certificate. This takes seconds, sometimes minutes.
+// order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.
 func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate, error) {
 	// Register the account, unless it already exists.
 	account := &acme.Account{}
@@ -91,7 +92,7 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 		return nil, err
 	}
 
-	// Have a new key certified.
+	// Generate a key, and finalize the order with a certificate signing request for it.
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -110,7 +111,8 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, err
 }
 
-// passChallenge completes the authorization at url, by proving that the nodes receive what is sent to the domain.
+// passChallenge completes the ACME authorization at url. It proves control of the domain by having the certificate
+// authority send a challenge, which any node can answer.
 func (a *authority) passChallenge(ctx context.Context, domain, url string) error {
 	authorization, err := a.client.GetAuthorization(ctx, url)
 	if err != nil {

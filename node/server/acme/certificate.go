@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// maxRemaining is how long before its expiry a certificate is renewed at the earliest.
+// maxRemaining limits how early a certificate is renewed: never while it is valid for longer than this.
 const maxRemaining = 30 * 24 * time.Hour
 
 // selfSignedLifetime is how long the placeholder from newSelfSigned is valid.
 const selfSignedLifetime = 10 * 365 * 24 * time.Hour
 
-// isDue reports whether it is time to order a certificate: there is none, or less than a third of its lifetime and less
-// than maxRemaining is left.
+// isDue reports whether it is time to order a certificate. That is the case if there is none, or if it expires within a
+// third of its lifetime or within maxRemaining, whichever is shorter.
 func isDue(certificate *tls.Certificate) bool {
 	if certificate == nil {
 		return true
@@ -65,7 +65,7 @@ func decode(text []byte) *tls.Certificate {
 	return &certificate
 }
 
-// newSelfSigned returns a certificate that clients do not trust.
+// newSelfSigned returns a self-signed placeholder, which is served until a real certificate is available.
 func newSelfSigned(domain string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -34,7 +34,7 @@ func (a *authority) token(ctx context.Context, domain string) (string, error) {
 	return string(text), err
 }
 
-// answerTLS returns the certificate that answers a challenge.
+// answerTLS returns the special certificate that answers a tls-alpn-01 challenge (RFC 8737).
 func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	token, err := a.token(hello.Context(), hello.ServerName)
 	if err != nil {

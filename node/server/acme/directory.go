@@ -22,7 +22,8 @@ type Directory struct {
 	locks sync.Map // maps the name of a lock to the time.Time at which it expires
 }
 
-// OpenDirectory returns a directory and the key for [Options.Key] that it contains. It creates both if necessary.
+// OpenDirectory opens the store at path. It also returns the secret for [Options.Key], which is kept in a file there.
+// It creates the directory and the secret if they do not exist.
 func OpenDirectory(path string) (*Directory, secret.String, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, "", err
@@ -68,7 +69,8 @@ func (d *Directory) Put(_ context.Context, name string, value []byte) error {
 	return os.Rename(temp.Name(), d.file(name))
 }
 
-// Lock implements [Locks]. On a single node, it only enforces the backoff after failed orders.
+// Lock implements [Locks]. There are no other nodes to exclude, but the lock is still needed as a backoff: after failed
+// orders, the manager leaves it locked until it expires.
 func (d *Directory) Lock(_ context.Context, name string, duration time.Duration) (bool, error) {
 	expiry := time.Now().Add(duration)
 

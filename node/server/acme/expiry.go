@@ -31,7 +31,8 @@ func (m *Manager) Expiries() []Expiry {
 	return all
 }
 
-// Collector is a [prometheus.Collector] for the expiries that the function returns.
+// Collector is a function that lists certificate expiries. It implements [prometheus.Collector] to export them as a
+// gauge.
 type Collector func() []Expiry
 
 //nolint:gochecknoglobals // a constant
@@ -46,7 +47,7 @@ func (c Collector) Collect(metrics chan<- prometheus.Metric) {
 	seen := map[string]bool{}
 	for _, e := range c() {
 		if seen[e.Domain] {
-			continue // two files for one domain
+			continue // two certificates for one domain would give a duplicate series
 		}
 		seen[e.Domain] = true
 

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// loadTimeout is how long a node waits for its certificates before the first request.
+	// loadTimeout is how long a starting node waits for the store to return the certificates.
 	loadTimeout = time.Second
 	// checkInterval is how often a node compares its certificates with the store.
 	checkInterval = 10 * time.Second
@@ -36,11 +36,12 @@ const (
 
 	// orderTimeout is how long a node tries to get a certificate, for both attempts together.
 	orderTimeout = 10 * time.Minute
-	// secondOrderTime is how long a node waits after the first failed attempt. A load balancer may need that long
-	// before it forwards requests to the node.
+	// secondOrderTime is the pause between a failed order and the second attempt. A load balancer may need that long
+	// before it forwards requests, and so challenges, to a new node.
 	secondOrderTime = time.Minute
-	// retryTime is the cluster-wide backoff after two failures. Let's Encrypt allows five failures per hour. It is the
-	// duration of the lock, so it must be longer than orderTimeout.
+	// retryTime is how long all nodes wait after two failed orders, because Let's Encrypt allows only five failures per
+	// hour. It is enforced as the expiry time of the domain's lock. So it must be longer than orderTimeout, or the lock
+	// could expire during an order.
 	retryTime = 30 * time.Minute
 )
 
@@ -74,7 +75,7 @@ type Options struct {
 	Key    secret.String // the cluster key, or the key from [OpenDirectory]
 	Log    zerolog.Logger
 
-	// HasHTTPPort asks for challenges over HTTP, see [Manager.HTTPChallenge]. Otherwise they arrive over TLS.
+	// HasHTTPPort selects the http-01 challenge, see [Manager.HTTPChallenge]. Otherwise, tls-alpn-01 is used.
 	HasHTTPPort bool
 }
 
@@ -101,7 +102,8 @@ func New(opts Options) (*Manager, error) {
 	return m, nil
 }
 
-// UseKey replaces the cluster key, and with it the ACME account. After an error, the old account stays in use.
+// UseKey switches to the ACME account that is derived from a new cluster key. After an error, the old account stays in
+// use.
 func (m *Manager) UseKey(key secret.String) error {
 	a, err := newAuthority(m.options, m.store, key)
 	if err != nil {
@@ -129,7 +131,8 @@ func (m *Manager) AnyCertificate() *tls.Certificate {
 	return m.selfSigned
 }
 
-// Challenge returns the answer to a handshake for which [IsChallenge] is true.
+// Challenge returns the certificate that answers a tls-alpn-01 challenge. Call it for a handshake for which
+// [IsChallenge] is true.
 func (m *Manager) Challenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	return m.authority.Load().answerTLS(hello)
 }
@@ -176,8 +179,9 @@ func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 	}
 }
 
-// syncWithStore makes sure that this node and the store both have the newer of their two certificates. So it also puts
-// a certificate back that Redis has lost. It returns false if the store cannot be reached.
+// syncWithStore compares this node's certificate for the domain with the stored one, and replaces the older by the
+// newer. So it both picks up another node's renewal, and restores a certificate that Redis has lost. It returns false
+// if the store cannot be reached.
 func (m *Manager) syncWithStore(ctx context.Context, domain string) bool {
 	text, err := m.store.get(ctx, domain)
 	if err != nil {
@@ -223,8 +227,9 @@ func (m *Manager) renew(ctx context.Context, domain string) {
 		}
 	}
 
-	// If the certificate is still due, after two failures or because the clock is wrong, keep the lock. Then no node
-	// orders again until it expires after retryTime. A node that is stopping always releases it.
+	// Release the lock after a success, or if the node is stopping. If the certificate is still due, after two failures
+	// or because the clock is wrong, keep the lock as a backoff: no node orders again until the lock expires after
+	// retryTime.
 	if ctx.Err() != nil || !isDue(m.Certificate(domain)) {
 		m.store.unlock(domain)
 	}

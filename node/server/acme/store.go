@@ -26,9 +26,11 @@ type store struct {
 	authority string // the directory URL, which is part of every name
 }
 
+// fullName returns the key for a name in the store. It includes the directory URL, so that the data of different
+// certificate authorities stays apart.
 func (s *store) fullName(name string) string { return name + " " + s.authority }
 
-// get returns a value, or nil if there is none that the cluster keys can decrypt.
+// get returns the value with this name. It returns nil if there is none, or if none of the cluster keys can decrypt it.
 func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
