@@ -22,19 +22,20 @@ import (
 )
 
 const (
-	// parkAfter is how long a connection must be idle before it releases its buffers. Busy clients send their next
-	// request sooner.
+	// parkAfter is how long a keep-alive connection must be idle before it is parked, which releases its buffers (see
+	// [Conn]). Busy clients send their next request sooner, so they are never parked.
 	parkAfter = time.Second
 
-	// lingerTime is how long a client may keep sending after its response, and lingerPause is how long it may pause.
-	// The values are nginx's lingering_time and lingering_timeout.
+	// lingerTime is how long a lingering close discards what the client still sends, and lingerPause is how long it
+	// waits for more data. The values are nginx's lingering_time and lingering_timeout.
 	lingerTime  = 30 * time.Second
 	lingerPause = 5 * time.Second
 
 	// lingerTimeWhileStopping replaces lingerTime during a shutdown.
 	lingerTimeWhileStopping = time.Second
 
-	// lingerCheckInterval is how often a lingering close checks whether it should give up.
+	// lingerCheckInterval is how often a lingering close checks its time limits, and whether the server is full or
+	// stopping.
 	lingerCheckInterval = time.Second
 )
 
@@ -60,14 +61,16 @@ type Conn struct {
 
 	ip netip.Addr // client address
 
-	// hasUnknownClient means that a TCP load balancer has not sent the address of its client. Then ip is the load
-	// balancer's, but the request headers are the client's and must not be trusted.
+	// hasUnknownClient means that a load balancer has sent a PROXY protocol header without a client address. Then ip is
+	// the load balancer's, which may be a trusted proxy. But X-Forwarded-For comes from the client, and must not be
+	// trusted.
 	hasUnknownClient bool
 
 	// limitKey is the address under which the connection counts toward max_connections_per_client. It is the zero
 	// Addr while the connection is not counted.
 	limitKey netip.Addr
-	// uncounted saves limitKey from StayOpen until EndRequest.
+	// uncounted remembers limitKey while StayOpen exempts the connection from the limit, so that EndRequest can count
+	// it again.
 	uncounted netip.Addr
 
 	verifiedClient atomic.Pointer[verifiedClient] // see [Conn.ClientCertificate]
@@ -75,7 +78,7 @@ type Conn struct {
 	readState
 	disconnect disconnectCheck
 
-	abandonHijack  atomic.Pointer[func()] // see [Hijack]
+	abandonHijack  atomic.Pointer[func()] // the abandon function of a [Hijack] that has not begun yet
 	delaysShutdown atomic.Bool            // see [Conn.DelayShutdown]
 }
 
@@ -90,7 +93,7 @@ type readState struct {
 
 	idle         bool      // the connection is between two requests
 	idleDeadline time.Time // when the idle timeout expires
-	isPipelined  bool      // the request arrived together with the previous one
+	isPipelined  bool      // the current request was already buffered when the last one finished
 
 	readingBody *fasthttp.RequestHeader // the header of the request, set only while ReadBody runs
 	bodyUnread  atomic.Bool             // the client may still be sending the request body
@@ -108,7 +111,8 @@ const (
 // tlsConn is a Conn that uses TLS. fasthttp recognises TLS by the methods Handshake and ConnectionState.
 type tlsConn struct{ *Conn }
 
-// Handshake runs the TLS handshake if that has not happened yet. A client that speaks plain HTTP is told what is wrong.
+// Handshake runs the TLS handshake if that has not happened yet. If the client sends plain HTTP instead, it gets a 400
+// that tells it to use https.
 func (c tlsConn) Handshake() error {
 	err := c.Conn.Conn.(*tls.Conn).Handshake()
 
@@ -132,16 +136,17 @@ func (c tlsConn) ConnectionState() tls.ConnectionState {
 	return c.carrier().Conn.(*tls.Conn).ConnectionState()
 }
 
-// verifiedClient is the result of verifying the client certificate of a connection.
+// verifiedClient caches the result of verifying a connection's client certificate against one pool of roots.
 type verifiedClient struct {
 	roots       *x509.CertPool
 	certificate []byte // in DER, or nil if roots do not trust the certificate
 }
 
-// ClientCertificate returns the certificate of the client in DER, or nil if it has none that roots trust.
+// ClientCertificate returns the client's certificate in DER, or nil if it has sent none, or if it does not chain to one
+// of roots.
 //
-// The result of the handshake is not enough, because a reload can remove a certificate authority while the connection
-// is open. The chain is verified once for each connection and pool of roots.
+// The handshake has already verified the chain, but a reload can remove a certificate authority while the connection is
+// open. So the chain is verified again, and the result is cached until roots changes.
 func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	carrier := c.carrier()
 	conn, isTLS := carrier.Conn.(*tls.Conn)
@@ -191,7 +196,7 @@ func unwrap(conn net.Conn) *Conn {
 // IsHTTP2 reports whether the request came over HTTP/2.
 func (c *Conn) IsHTTP2() bool { return c.stream != nil }
 
-// carrier returns the connection that carries a stream. For a connection, it returns c.
+// carrier returns the underlying TCP connection if c is an HTTP/2 stream, and otherwise c itself.
 func (c *Conn) carrier() *Conn {
 	if c.stream != nil {
 		return c.stream.Conn().(http2Conn).Conn
@@ -199,7 +204,8 @@ func (c *Conn) carrier() *Conn {
 	return c
 }
 
-// IsBlocked reports whether the client has canceled too many requests, see [h2.Stream.IsBlocked].
+// IsBlocked reports whether HTTP/2 flood protection requires this request to be rejected, because its client has reset
+// too many streams. See [h2.Stream.IsBlocked].
 func (c *Conn) IsBlocked() bool { return c.stream != nil && c.stream.IsBlocked() }
 
 // onState is fasthttp's ConnState hook. It tracks whether the connection is between two requests.
@@ -209,7 +215,8 @@ func (c *Conn) onState(state fasthttp.ConnState) {
 		c.idle = true
 		c.bodyUnread.Store(false) // fasthttp has skipped the rest of the body
 
-		// If fasthttp has to call Read to get the next request, that request was not pipelined, and Read resets this.
+		// Assume that the next request is pipelined, and so already in fasthttp's buffer. If it is not, fasthttp calls
+		// Read, which clears the flag.
 		c.isPipelined = true
 	case fasthttp.StateActive:
 		c.idle = false
@@ -244,7 +251,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if c.idle {
 		c.isPipelined = false
 
-		// Under load, the next request arrives while other goroutines run. Then a single system call finds it.
+		// Yield before reading. Under load, the next request arrives while other goroutines run, so the first read
+		// finds it. Otherwise, that read would often fail with EAGAIN, and a second system call would be needed.
 		runtime.Gosched()
 	}
 
@@ -266,8 +274,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 			return 0, io.EOF
 		}
 		if !c.received {
-			// Browsers open connections speculatively. A 408 would look like the response to the request that they
-			// are just about to send.
+			// The connection has timed out before its first byte, so close it without a 408. Browsers open connections
+			// in advance, and would take the 408 for the response to the request that they are about to send.
 			return 0, io.EOF
 		}
 	}
@@ -290,7 +298,8 @@ func (c *Conn) ReadBody(body io.Reader, h *fasthttp.RequestHeader, p []byte) (in
 		return body.Read(p)
 	}
 
-	// body calls c.Read whenever it needs more bytes. That call fails once h has a trailer.
+	// body calls c.Read whenever it needs more bytes. While readingBody is set, c.Read fails as soon as h has a
+	// trailer.
 	c.readingBody = h
 	n, err := body.Read(p)
 	c.readingBody = nil
@@ -329,19 +338,21 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// ReadFrom implements [io.ReaderFrom]. fasthttp uses it for a streamed body of known length, so each part reaches the
-// client at once instead of waiting in the write buffer.
+// ReadFrom implements [io.ReaderFrom]. fasthttp calls it to send a streamed response body of known length. Each part
+// then goes to the client at once, instead of waiting in fasthttp's write buffer.
 func (c *Conn) ReadFrom(r io.Reader) (int64, error) { return buffers.Copy(c, r) }
 
 // SendUntilClose calls send for a response whose body is delimited by closing the connection. If send fails, or if a
 // shutdown closes the connection first, the client gets a TCP reset. After an ordinary close, the truncated body would
 // look complete.
 func (c *Conn) SendUntilClose(send func() error) {
-	// From now on, closing the socket resets it. If it is already closed, send fails too.
+	// With SO_LINGER 0, closing the socket sends a TCP reset. The error can be ignored: if the socket is already
+	// closed, send fails too.
 	_ = c.socket.SetLinger(0)
 
 	if send() != nil {
-		// Bypass TLS, because its close_notify would also say that the body is complete.
+		// Close the socket below TLS. Closing the TLS connection would send close_notify, which tells the client that
+		// the body is complete.
 		_ = c.socket.Close()
 		return
 	}
@@ -361,7 +372,8 @@ func (c *Conn) CloseWrite() error {
 func (c *Conn) Close() error {
 	switch c.closeAction.Swap(closeConn) {
 	case serveHTTP2:
-		go c.listener.serveHTTP2(c) // returns when the connection is closed, at the latest by closeAll
+		// The goroutine returns when the connection is closed, at the latest by closeAll.
+		go c.listener.serveHTTP2(c)
 		return nil
 	case parkConn:
 		if c.listener.park(c) {
@@ -384,25 +396,28 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// waitUntilSent waits, under the write timeout, until the kernel has sent the rest of the response. Leaving this to
-// setAckTimeout would also drop a client that keeps reading with a small window, see TestCloseWaitsForASlowClient.
+// waitUntilSent waits, under the write timeout, until the kernel has sent the rest of the response. After the close,
+// only TCP_USER_TIMEOUT (setAckTimeout) would apply, and that also drops a client that keeps reading with a small
+// receive window. See TestCloseWaitsForASlowClient.
 func (c *Conn) waitUntilSent() {
 	if c.timed.isInterrupted.Load() || !hasUnsent(c.socket) {
 		return
 	}
-	// During a shutdown, fasthttp closes idle connections one after the other, so one slow client would delay the
-	// rest. If the listener is full, other clients are waiting for a connection.
+	// Do not wait during a shutdown: fasthttp closes idle connections one after the other, so one slow client would
+	// delay the rest. Do not wait at the connection limit either, because new clients cannot be accepted until this
+	// connection is closed.
 	if c.listener.stopping.Load() || c.listener.isFull() {
 		return
 	}
 
 	_ = c.CloseWrite()        // with TLS, this only sends close_notify
-	_ = c.socket.CloseWrite() // the kernel wakes up writeRaw when the client acknowledges this
+	_ = c.socket.CloseWrite() // sends FIN; the client's ACK of it wakes up writeRaw
 	_ = c.timed.writeRaw(func(uintptr) bool { return !hasUnsent(c.socket) })
 }
 
-// linger discards what the client still sends (lingering close). It returns early if other clients are waiting for a
-// connection, or if the node is stopping.
+// linger discards what the client still sends, so that closing the socket does not reset the connection before the
+// client has read the response (lingering close). It returns early if the server is at its connection limit, or is
+// stopping.
 func (c *Conn) linger() {
 	start := time.Now()
 	lastData := start
@@ -436,8 +451,8 @@ func (c *Conn) Abort() {
 	c.disconnect.abort()
 }
 
-// StayOpen must be called when a WebSocket or an event stream begins. Until EndRequest, the connection does not count
-// for max_connections_per_client, because an office behind one address can have thousands of such streams.
+// StayOpen exempts the connection from max_connections_per_client until EndRequest. Call it when a WebSocket or an
+// event stream begins, because an office behind one IP address can have thousands of them.
 func (c *Conn) StayOpen() { c.uncounted = c.listener.uncount(c) }
 
 // EndRequest must be called after each request. It undoes StayOpen and CancelOnDisconnect. bodyUnread tells Close that
@@ -455,8 +470,9 @@ func (c *Conn) EndRequest(bodyUnread bool) {
 	c.disconnect.cancel = nil
 }
 
-// Hijack passes the connection to use once the response header is sent. If that never happens, because the client has
-// disconnected or the server is stopping, abandon is called instead.
+// Hijack takes over the connection of a request, for example for a WebSocket. Once the response header is sent, it
+// calls use with the connection. If that never happens, because the client has disconnected or the server is stopping,
+// it calls abandon instead.
 func Hijack(ctx *fasthttp.RequestCtx, use func(client net.Conn), abandon func()) {
 	conn := ConnOf(ctx) // ctx may have been reused by the time the callback runs
 	conn.abandonHijack.Store(&abandon)

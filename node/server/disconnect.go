@@ -44,8 +44,8 @@ func (c *Conn) CancelOnDisconnect(cancel context.CancelFunc, now time.Time) {
 	}
 }
 
-// WatchClosely checks for a disconnect at the shortest interval, until stop is called. The request can read its body
-// meanwhile.
+// WatchClosely makes the periodic disconnect check run every disconnectCheckMin instead of backing off, until stop is
+// called. Unlike with [Conn.WatchWhileQueued], the request body may be read meanwhile.
 func (c *Conn) WatchClosely() (stop func()) {
 	setMaxInterval := func(interval time.Duration) {
 		c.disconnect.mu.Lock()
@@ -57,14 +57,16 @@ func (c *Conn) WatchClosely() (stop func()) {
 	return func() { setMaxInterval(disconnectCheckMax) }
 }
 
-// WatchWhileQueued notices a disconnect at once, until stop is called. Nothing may read from the connection meanwhile.
+// WatchWhileQueued cancels the request as soon as its client disconnects, instead of at the next periodic check. It
+// does so until stop is called. Nothing may read from the connection meanwhile.
 //
-// In an overloaded queue, most clients give up just before their request can start. With periodic checks, each of them
-// would delay the requests behind it by a round trip to Redis.
+// It is for requests that wait in a queue. Under overload, most clients give up just before their request can start.
+// Periodic checks would miss that, so each abandoned request would still make its round trip to Redis, and delay the
+// requests behind it.
 func (c *Conn) WatchWhileQueued() (stop func()) {
 	socket, ok := c.timed.Conn.(syscall.Conn)
 	if !ok {
-		return func() {} // an HTTP/2 stream is aborted by its connection
+		return func() {} // an HTTP/2 stream; its connection reports a disconnect at once
 	}
 
 	_ = c.socket.SetReadDeadline(time.Time{})
@@ -76,7 +78,8 @@ func (c *Conn) WatchWhileQueued() (stop func()) {
 			return
 		}
 
-		// Read calls the function whenever something arrives, until it returns true. It consumes nothing.
+		// raw.Read calls the function each time the socket becomes readable, until it returns true. No data is
+		// consumed.
 		err = raw.Read(func(uintptr) bool { return peerClosed(c.socket) })
 		if err == nil {
 			c.disconnect.abort()
@@ -103,8 +106,8 @@ func (c *Conn) HasDisconnected() bool {
 // IsClosedByShutdown reports whether [Server.Shutdown] has closed the connection while it was in use.
 func (c *Conn) IsClosedByShutdown() bool { return c.carrier().disconnect.byShutdown.Load() }
 
-// checkDisconnect cancels the request if a check is due and the client is gone. It costs nothing for quick responses,
-// and a system call now and then for slow ones.
+// checkDisconnect cancels the request in progress if a check is due and the client has disconnected. A request that
+// finishes within disconnectCheckMin is never checked, so only slow requests cost a system call.
 func (c *Conn) checkDisconnect(now time.Time) {
 	d := &c.disconnect
 	d.mu.Lock()

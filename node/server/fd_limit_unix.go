@@ -4,12 +4,13 @@ package server
 
 import "syscall"
 
-// maxReservedFDs is how many file descriptors are reserved for Redis, peers, files and idle upstream connections.
+// maxReservedFDs is how many file descriptors are kept from clients, for Redis, other nodes, files and idle upstream
+// connections.
 const maxReservedFDs = 1024
 
-// MaxClientConns returns how many client connections the file descriptor limit allows, or 0 if the limit is unknown.
-// Each connection needs a second descriptor for the upstream connection of its request. If there are few descriptors,
-// half of them are reserved.
+// MaxClientConns returns how many client connections fit into the file descriptor limit, or 0 if the limit is unknown.
+// It sets maxReservedFDs aside, but at most half of the limit. Each connection then counts twice, because its request
+// needs another descriptor for the upstream connection.
 func MaxClientConns() int {
 	var limit syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {

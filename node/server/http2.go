@@ -38,7 +38,8 @@ func (c *Conn) detectHTTP2(b []byte, n int) (int, error) {
 
 // serveHTTP2 serves a connection that detectHTTP2 has taken from fasthttp.
 func (s *Server) serveHTTP2(c *Conn) {
-	c.bodyUnread.Store(true) // makes Close linger until the client has read the last frame
+	// Make Close linger, so that unread input does not cause a TCP reset before the client has read our last frames.
+	c.bodyUnread.Store(true)
 
 	if err := s.http2.ServeConn(http2Conn{c}, s.listener.limits.addr(c.ip)); err != nil {
 		s.log.Debug().Err(err).Str("client_ip", c.ip.String()).Msg("http/2 connection ended with an error")
@@ -59,8 +60,8 @@ func (c http2Conn) Read(b []byte) (int, error) {
 // SetReadDeadline implements [net.Conn].
 func (c http2Conn) SetReadDeadline(t time.Time) error { return c.Conn.Conn.SetReadDeadline(t) }
 
-// serveStream responds to one HTTP/2 request. Until the response is sent, the stream counts toward the client's
-// connection limit, because a client that does not read keeps the response in memory.
+// serveStream handles one HTTP/2 request. Until its response is sent, the stream counts as one connection toward
+// max_connections_per_client. Otherwise, a client that does not read could keep any number of responses in memory.
 func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	conn := &Conn{
 		Conn:     stream,
@@ -82,7 +83,8 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 			stream.AfterResponse(func() { <-s.listener.rejects.sem })
 			s.respondInvalid(ctx, problem.TooManyConnections)
 		default:
-			// A client can leave the 429 unread too, so streams beyond maxRejecting are reset.
+			// A 429 also stays in memory if the client does not read it. So once maxRejecting of them are in progress,
+			// reset the stream instead.
 			stream.Refuse()
 		}
 		return
@@ -96,9 +98,9 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	s.http.Handler(ctx)
 }
 
-// IsResponseIncomplete reports whether a streamed HTTP/2 response with the header h was cut short. It is normal for a
-// client to cancel a body of unknown length after the first byte, and an event stream at any time, so these cases do
-// not count.
+// IsResponseIncomplete reports whether a streamed HTTP/2 response with the header h was cut short. Two cases are normal
+// client behavior, and do not count: canceling a body of unknown length after its first byte, and canceling an event
+// stream at any time.
 func (c *Conn) IsResponseIncomplete(h *fasthttp.ResponseHeader) bool {
 	if c.stream == nil {
 		return false

@@ -26,20 +26,24 @@ const (
 	// complete their TCP handshake. Slower clients get a reset, although they may already have sent a request.
 	handshakeTime = 100 * time.Millisecond
 
-	// acceptPause is how long Accept sleeps while there is no file descriptor or no room for another connection.
+	// acceptPause is how long Accept sleeps before it tries again, when the process is out of file descriptors or the
+	// server is at its connection limit.
 	acceptPause = 50 * time.Millisecond
 
-	// evictionPause is how long Accept sleeps after an eviction, to let the evicted connection close.
+	// evictionPause is how long Accept sleeps after it has evicted an idle connection, to give that connection time to
+	// close.
 	evictionPause = time.Millisecond
 
-	// evictionSample is how many idle connections are compared to find one that has been idle for a long time.
+	// evictionSample is how many idle connections evictIdleConn looks at. It closes the one among them that has been
+	// idle longest.
 	evictionSample = 64
 
 	// maxRejecting is how many clients can receive a 429 for too many connections at the same time.
 	maxRejecting = 64
 
-	// After such a 429, the listener discards what the client sends, so that closing does not reset the connection.
-	// rejectTime and rejectBytes limit how long and how much it reads.
+	// After it has sent a 429 for too many connections, the listener discards the client's request, because closing a
+	// socket with unread data would reset the connection. rejectTime and rejectBytes limit how long and how much it
+	// reads.
 	rejectTime  = 500 * time.Millisecond
 	rejectBytes = 256 << 10
 )
@@ -60,20 +64,21 @@ type listener struct {
 	closeIdleHTTP2     func(deadline time.Time) bool // see [h2.Server.CloseIdle]
 	stopping           atomic.Bool                   // set by [Server.StopAccepting]
 
-	mu          sync.Mutex // guards the fields below
-	open        map[*Conn]struct{}
+	mu   sync.Mutex // guards the fields below
+	open map[*Conn]struct{}
+	// idle connections without buffers, see [Conn]
 	parked      map[*Conn]struct{}
-	closingIdle bool // idle connections are closed instead of parked
+	closingIdle bool // set at shutdown: idle connections are closed instead of parked
 }
 
-// port is the [net.Listener] that fasthttp accepts connections from. Unlike fasthttp, it keeps accepting when the
-// process runs out of file descriptors.
+// port is the [net.Listener] that fasthttp accepts connections from. When the process runs out of file descriptors, it
+// waits and tries again, because fasthttp would stop serving if Accept returned that error.
 type port struct {
 	*net.TCPListener
 
 	listener *listener
 	tls      *tls.Config // nil for plain HTTP
-	draining bool        // Accept only returns connections that the kernel has already accepted
+	draining bool        // set at shutdown: Accept only empties the kernel's backlog
 }
 
 // listen opens one more port.
@@ -176,11 +181,13 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 	return tlsConn{conn}
 }
 
-// count charges a connection or an HTTP/2 stream to its client. It returns false if the client is at its limit.
+// count counts a connection or an HTTP/2 stream toward its client's max_connections_per_client. It returns false if the
+// client is already at that limit.
 func (l *listener) count(conn *Conn) bool {
 	key := l.limits.addr(conn.ip)
 	if !key.IsValid() {
-		return true // a trusted proxy, whose client may be counted after the PROXY header
+		// A trusted proxy has no limit. If it sends a PROXY protocol header, count is called again for the real client.
+		return true
 	}
 
 	if l.limits.perClient.Acquire(key, 1) != nil {
@@ -201,7 +208,8 @@ func (l *listener) count(conn *Conn) bool {
 	return true
 }
 
-// uncount reverses count, and returns the key under which the connection was counted. Calling it again does nothing.
+// uncount stops counting a connection toward its client's limit. It returns the address under which it was counted, for
+// countAgain. If the connection is not counted, it does nothing and returns the zero Addr.
 func (l *listener) uncount(conn *Conn) netip.Addr {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -214,7 +222,8 @@ func (l *listener) uncount(conn *Conn) netip.Addr {
 	return key
 }
 
-// countAgain reverses uncount, even if that exceeds the limit.
+// countAgain counts a connection toward the limit of the client key again, after uncount. It does so even if that
+// exceeds the limit, because the connection is already open.
 func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -225,8 +234,8 @@ func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	}
 }
 
-// untrack forgets a closed connection. It does nothing for an HTTP/2 stream, which stays counted until its response is
-// sent.
+// untrack removes a closed connection from the listener, and from its client's connection count. It does nothing for an
+// HTTP/2 stream, which stays counted until its response is sent.
 func (l *listener) untrack(conn *Conn) {
 	l.mu.Lock()
 	_, wasOpen := l.open[conn]
@@ -238,8 +247,8 @@ func (l *listener) untrack(conn *Conn) {
 	}
 }
 
-// reject responds with 429 and closes the connection. Clients on TLS, and clients beyond maxRejecting, only see the
-// connection close.
+// reject responds with 429 to a client that has too many connections, and closes the socket. On a TLS port, or while
+// maxRejecting such responses are in progress, it closes the socket without a response.
 func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 	select {
 	case l.rejects.sem <- struct{}{}:
@@ -277,8 +286,9 @@ func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 	})
 }
 
-// waitForRoom waits while there are too many connections, and closes idle ones to make room. Without it, the node would
-// run out of memory, or requests would fail because their upstream connection gets no file descriptor.
+// waitForRoom blocks while the server is over its connection limit, and closes idle connections to get below it.
+// Without the limit, the node would run out of memory, or requests would fail because no file descriptor is left for
+// their upstream connection.
 func (l *listener) waitForRoom() {
 	for l.isFull() && !l.stopping.Load() {
 		if l.evictIdleConn() {
@@ -289,7 +299,7 @@ func (l *listener) waitForRoom() {
 	}
 }
 
-// isFull reports whether there are more connections than memory or file descriptors for them.
+// isFull reports whether more connections are open than the memory limit or the file descriptor limit allows.
 func (l *listener) isFull() bool { return l.openConns() > l.limits.total() }
 
 // evictIdleConn closes a connection that has been idle for a long time. It returns false if none is idle.
@@ -310,7 +320,8 @@ func (l *listener) evictIdleConn() bool {
 		}
 	}
 
-	// Prefer an HTTP/2 connection that has been idle for even longer.
+	// Prefer an HTTP/2 connection that has been idle for even longer, which means that its idle timeout expires sooner.
+	// If no connection is parked, the deadline stays zero, and any idle HTTP/2 connection will do.
 	var deadline time.Time
 	if oldest != nil {
 		deadline = oldest.idleDeadline
@@ -375,7 +386,8 @@ func (l *listener) unpark(conn *Conn) {
 	}
 }
 
-// closeIdle closes the parked connections. fasthttp closes the other idle connections.
+// closeIdle closes the parked connections at shutdown, and prevents further parking. fasthttp closes the idle
+// connections that are not parked.
 func (l *listener) closeIdle() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -407,7 +419,8 @@ func (l *listener) closeAll() {
 	defer l.mu.Unlock()
 
 	for conn := range l.open {
-		// Set the flag first, because the request can finish as soon as the socket is closed.
+		// Set the flag before Abort. The request can finish as soon as the socket is closed, and must already see that
+		// the shutdown was the cause.
 		conn.disconnect.byShutdown.Store(true)
 		conn.Abort()
 	}

@@ -38,12 +38,12 @@ func (c *proxiedConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// readHeader takes the client address from the PROXY protocol header, and charges the connection to that client. It
-// returns io.EOF if the client has too many connections.
+// readHeader takes the client address from the PROXY protocol header, and counts the connection toward that client's
+// max_connections_per_client. It returns io.EOF if the client has too many connections.
 func (c *proxiedConn) readHeader() error {
 	c.rest = bufio.NewReaderSize(c.Conn, proxyHeaderSize)
 
-	// Without this check, a closed connection would look like one that has no header.
+	// Check for a read error first. proxyproto.Read would report a closed connection as one that has no header.
 	if _, err := c.rest.Peek(1); err != nil {
 		return err
 	}

@@ -17,15 +17,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send
-// one in two bytes.
+// These limit how many lines and list elements a request header can have. A size limit alone is not enough: a client
+// can send an element in two bytes, but it takes about 80 bytes once fasthttp has parsed it.
 const (
 	maxHeaderLines       = 200 // Apache, Envoy and HAProxy allow 100
 	maxCookies           = 400 // browsers keep 180 for a domain
 	maxConnectionOptions = 32  // real clients send up to 4
 )
 
-// Causes for the access log. They do not quote the request, which may contain secrets.
+// These errors say in the access log why a request is invalid. They do not quote the request, which may contain
+// secrets.
 var (
 	errRequestLine    = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
 	errHeaderLine     = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
@@ -37,8 +38,9 @@ var (
 		problem.HeadersTooLarge, maxConnectionOptions)
 )
 
-// Request is a request as parsed once, on arrival. All later steps use it, and none parses the target or the
-// X-Forwarded-* headers again. So the router, the middleware, the cache and the upstream cannot disagree.
+// Request is the result of parsing a request, which happens once, on arrival. All later steps use it instead of parsing
+// the target or the X-Forwarded-* headers again. So the router, the middleware, the cache and the upstream cannot
+// interpret the request differently.
 type Request struct {
 	Method string
 	Host   string // from the Host header, with the port; it selects the route
@@ -56,15 +58,15 @@ type Request struct {
 	MethodOverride string
 }
 
-// unreadRequest returns what is known about a request that could not be read.
+// unreadRequest returns a placeholder for a request that could not be parsed. Only the peer's address is known.
 func unreadRequest(conn *Conn) Request {
 	return Request{Method: "OTHER", Client: header.Forwarded{IP: conn.ip, Peer: conn.ip}}
 }
 
 // readRequest validates and parses a request. It removes the headers that the sender may not set.
 //
-// If the error is [router.ErrBadPath], the result is complete and has the path as it was sent. After any other error,
-// the connection cannot be used again.
+// If the error is [router.ErrBadPath], all fields of the result are still set, and Path is the path as it was sent.
+// After any other error, an HTTP/1.1 connection must be closed.
 func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
 	conn := ConnOf(ctx)
 	h := &ctx.Request.Header
@@ -139,6 +141,7 @@ func hasTooManyLines(h *fasthttp.RequestHeader) bool {
 	return bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1
 }
 
+// countParts returns how many list elements the header values have in total, such as the cookies in all Cookie lines.
 func countParts(lines [][]byte, separator byte) (n int) {
 	for _, line := range lines {
 		n += 1 + bytes.Count(line, []byte{separator})
@@ -149,8 +152,8 @@ func countParts(lines [][]byte, separator byte) (n int) {
 // splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is
 // not used, because it reads //a/admin?:// as the path /admin.
 //
-// An absolute URL is only valid if its host equals the Host header. The RFC prefers the host of the URL, but other
-// servers use the Host header.
+// An absolute URL is only valid if its host equals the Host header. The RFC says to prefer the host in the URL, but some
+// servers use the Host header, so a request in which they differ is ambiguous.
 func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
 
@@ -181,7 +184,8 @@ func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 	return path, query, isValid
 }
 
-// findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
+// findClient returns the client's address, and whether the connection comes from a trusted proxy. Only then does it use
+// X-Forwarded-For.
 func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver) (ip netip.Addr, isProxied bool) {
 	if conn.carrier().hasUnknownClient || !proxies.IsTrustedProxy(conn.ip) {
 		return proxies.ClientIP(conn.ip, nil), false
@@ -189,8 +193,9 @@ func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolve
 	return proxies.ClientIP(conn.ip, h.PeekAll("X-Forwarded-For")), true
 }
 
-// readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many
-// proxies pass on what the client has sent.
+// readForwarded fills in client from the X-Forwarded-* headers of a trusted proxy: the chain of addresses, and the
+// scheme, host, port and path prefix that the client used. It ignores invalid values, because many proxies pass on what
+// the client has sent.
 func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
 	// In a chain of proxies, the first value comes from the proxy that saw the client.
 	first := func(name string) []byte {
@@ -233,8 +238,11 @@ func portOf(scheme, host string) string {
 	return cmp.Or(port, "80")
 }
 
-// cleanHeader removes what no later step may see: the headers that Connection lists, headers that only a trusted proxy
-// may send, and aliases (X_Real_IP for X-Real-IP) of names that the gateway checks. It also reads the method override.
+// cleanHeader sets r.MethodOverride, and removes the headers that neither later steps nor the upstream may see:
+//
+//   - the headers that Connection lists,
+//   - forwarding and URL override headers, unless they come from a trusted proxy,
+//   - aliases of the headers that the gateway checks, such as X_Real_IP, which some upstreams read as X-Real-IP.
 func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride |
 		header.MethodOverride | header.Representation
@@ -261,8 +269,8 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 				r.MethodOverride = string(method)
 			}
 
-			// Frameworks disagree on which of two overrides counts. Remove each header that does not name the first
-			// valid method.
+			// If there are several override headers, frameworks disagree on which one counts. So keep only the headers
+			// that name the first valid method.
 			return r.MethodOverride == "" || r.MethodOverride != string(method)
 		}
 		return false
@@ -274,8 +282,9 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 	return nil
 }
 
-// HasTrailers reports whether a request has trailers or declares them. The gateway rejects these requests, because
-// fasthttp accepts trailers that other servers read differently, and hides how they were written.
+// HasTrailers reports whether a request has trailers or declares them. The gateway rejects these requests to prevent
+// request smuggling: fasthttp accepts trailers that other servers parse differently, and does not keep their raw text
+// for validation.
 func HasTrailers(h *fasthttp.RequestHeader) bool { return len(h.PeekTrailerKeys()) > 0 }
 
 // methodName returns a method as a string. Common ones need no allocation.
@@ -333,7 +342,8 @@ func validateHeaderLines(raw []byte) error {
 			}
 			hasEncoding = true
 
-			// fasthttp takes "identity" for a request without a body, and would read the body as the next request.
+			// fasthttp treats a request with "Transfer-Encoding: identity" as having no body, and would parse the body
+			// as the next request.
 			coding := bytes.Trim(line[len(name)+1:], " \t")
 			if !header.Same(coding, "chunked") {
 				return errNotChunked

@@ -31,7 +31,8 @@ const (
 	// are streamed.
 	MaxBufferedBody = 8 << 10
 
-	// maxPooledBody bounds the body buffers that are kept for reuse. A large body must not stay in memory.
+	// maxPooledBody is the size of the largest body buffer that fasthttp keeps for reuse. Larger buffers are freed, so
+	// that one large body does not occupy memory for good.
 	maxPooledBody = 64 << 10
 
 	// writeBufferSize is large enough to send a response with a body of 16 KiB in one system call. Two calls would
@@ -61,12 +62,12 @@ type Options struct {
 	// MaxConnsPerClient limits the connections of each client. Zero means no limit.
 	MaxConnsPerClient int
 
-	// MaxConns returns how many connections the memory allows. The same number limits the HTTP/2 streams.
-	// [MaxClientConns] also bounds the connections.
+	// MaxConns returns how many client connections fit into the memory limit. The same number limits the HTTP/2 streams
+	// of all connections together. If [MaxClientConns] is lower, it limits the connections instead.
 	MaxConns func() int
 
-	// LimitAddr returns the address under which the connections of a client are counted, or an invalid address if
-	// they are not counted.
+	// LimitAddr returns the address under which a client's connections count toward MaxConnsPerClient. It returns the
+	// zero Addr for a client that has no limit, such as a trusted proxy.
 	LimitAddr func(client netip.Addr) netip.Addr
 
 	// AcceptsProxyHeader reports whether a connection from this address may begin with a PROXY protocol header, which
@@ -173,7 +174,8 @@ func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
 			return fasthttp.StatusContinue
 		}
 
-		// After any other status, fasthttp skips the handler. Call it here, so that it writes the rejection.
+		// If the ExpectHandler returns a status other than 100, fasthttp does not call the handler. So call it here, to
+		// write the error response.
 		server.Handler(ctx)
 		return ctx.Response.StatusCode()
 	}
@@ -239,8 +241,8 @@ func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
 
 	s.handle(ctx, unreadRequest(conn), err)
 
-	// Clear the header, or fasthttp would keep the memory of thousands of lines for later requests. It then no longer
-	// sees the method, so it must be told about HEAD.
+	// Drop the header, which may have thousands of lines, because fasthttp would keep its memory for later requests.
+	// That also drops the method, so set SkipBody to keep a response to HEAD from getting a body.
 	ctx.Response.SkipBody = isHead
 	ctx.Request.Header = fasthttp.RequestHeader{}
 
@@ -266,11 +268,13 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx, req Request, err error) {
 	}
 }
 
-// limitReadAhead keeps fasthttp from reading more than the first byte of a large body before the handler runs.
+// limitReadAhead is fasthttp's HeaderReceived hook. It keeps fasthttp from reading more than the first byte of a large
+// body before the handler runs.
 //
-// The body is withheld completely if it is larger than maxBytes, or if the header has too many lines, which would stay
-// in memory while a slow body arrives. To achieve that, limitReadAhead adds "Expect: 100-continue" to the request.
-// fasthttp then calls the ExpectHandler before it reads the body, and the ExpectHandler rejects the request.
+// Two kinds of requests must be rejected without reading the body at all: those whose body is larger than maxBytes, and
+// those with too many header lines, which would stay in memory while a slow body arrives. The hook cannot reject a
+// request, so it adds "Expect: 100-continue". fasthttp then calls the ExpectHandler before it reads the body, and the
+// ExpectHandler rejects the request.
 func limitReadAhead(h *fasthttp.RequestHeader, maxBytes int) fasthttp.RequestConfig {
 	size := h.ContentLength()
 	if hasTooManyLines(h) || size > max(MaxBufferedBody, maxBytes) {
@@ -281,11 +285,13 @@ func limitReadAhead(h *fasthttp.RequestHeader, maxBytes int) fasthttp.RequestCon
 		return fasthttp.RequestConfig{}
 	}
 
-	// fasthttp reads up to this size, and streams the rest. Zero would select the server's default.
+	// With StreamRequestBody, MaxRequestBodySize is how much fasthttp reads before it calls the handler. Use 1, because
+	// 0 would select the server's default.
 	return fasthttp.RequestConfig{MaxRequestBodySize: 1}
 }
 
-// IsBodyWithheld reports whether the server has not read the body, because it is too large for every route.
+// IsBodyWithheld reports whether the request declares a body that the server has not read, because it is too large for
+// every route. Such a request has "Expect: 100-continue" but no body stream, see limitReadAhead.
 func IsBodyWithheld(r *fasthttp.Request) bool {
 	const chunked = -1 // fasthttp's content length for a body of unknown length
 
@@ -294,8 +300,9 @@ func IsBodyWithheld(r *fasthttp.Request) bool {
 	return !r.IsBodyStream() && r.MayContinue() && hasBody
 }
 
-// classifyReadError returns the problem for an error that fasthttp had while reading a request. It drops the text of
-// the error, which quotes the request and so may contain secrets. Only TLS handshake errors keep their text.
+// classifyReadError maps an error that fasthttp had while reading a request to the [problem.Problem] for the response.
+// It drops the text of the error, which quotes the request and so may contain secrets. Only TLS handshake errors keep
+// their text.
 func classifyReadError(err error) error {
 	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
@@ -390,8 +397,8 @@ func (s *Server) Shutdown(ctx context.Context) {
 	s.listener.closeAll()
 }
 
-// DelayShutdown makes [Server.Shutdown] wait until the connection is closed. It is for HTTP/2, and for a response that
-// is sent with [Hijack]. fasthttp waits for neither.
+// DelayShutdown makes [Server.Shutdown] wait until the connection is closed. HTTP/2 connections and responses that are
+// sent with [Hijack] need it, because fasthttp's own shutdown does not wait for them.
 func (c *Conn) DelayShutdown() { c.delaysShutdown.Store(true) }
 
 // waitForDelayed waits until all connections on which [Conn.DelayShutdown] was called are closed, or until ctx is done.

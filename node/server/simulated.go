@@ -10,9 +10,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 )
 
-// Simulated is an HTTP/1.1 request that no client has sent. It has no body, and its connection has no socket.
+// Simulated is an HTTP/1.1 request for a dry run, which shows how the gateway would handle it. It has no body, and its
+// connection has no socket.
 type Simulated struct {
-	Header string // from the request line to the empty line
+	Header string // the raw text, from the request line to the empty line
 	Peer   netip.Addr
 	IsTLS  bool
 }
@@ -38,7 +39,9 @@ func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*
 		return ctx, unreadRequest(conn), classifyReadError(err)
 	}
 
-	h.Del(fasthttp.HeaderExpect) // otherwise the missing body would look withheld
+	// A simulated request has no body. With "Expect: 100-continue" and a Content-Length, IsBodyWithheld would conclude
+	// that the body was skipped for being too large, so remove that header.
+	h.Del(fasthttp.HeaderExpect)
 	req, err := readRequest(ctx, proxies)
 	return ctx, req, err
 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsent is how much of a response the kernel stores for a client that does not read. The default is up to 4 MB for
-// each connection. One client with many connections could then use up the memory that the kernel has for all of them.
+// maxUnsent limits the unsent bytes that the kernel buffers for one connection (TCP_NOTSENT_LOWAT). The default is up
+// to 4 MB, so one client with many connections that it does not read could use up the kernel's TCP memory.
 const maxUnsent = 256 << 10
 
 // limitSendBuffers applies maxUnsent to all connections of the port.
@@ -19,8 +19,8 @@ func limitSendBuffers(port *net.TCPListener) {
 	control(port, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
 }
 
-// setAckTimeout makes the kernel drop the connection if the client receives nothing for this long. Without it, the
-// kernel keeps the unsent rest of a response for minutes after the connection is closed.
+// setAckTimeout sets TCP_USER_TIMEOUT, so that the kernel drops the connection if the client acknowledges nothing for
+// this long. Without it, the kernel keeps the unsent rest of a response for minutes after the connection is closed.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	milliseconds := int(min(timeout.Milliseconds(), math.MaxInt32))
 	control(conn, func(fd int) {
@@ -28,7 +28,7 @@ func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	})
 }
 
-// receivedBytes returns how many bytes the client has received in all.
+// receivedBytes estimates how many bytes the client has received on this connection, from the kernel's TCP_INFO.
 func receivedBytes(conn *net.TCPConn) (received uint64) {
 	control(conn, func(fd int) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
@@ -46,7 +46,8 @@ func receivedBytes(conn *net.TCPConn) (received uint64) {
 func progressOf(info *unix.TCPInfo) uint64 {
 	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
 
-	// Tiny packets must not count as full ones, so the estimate cannot exceed the bytes that are in flight.
+	// behindLoss assumes full-sized packets, so it is too high if they were small. Cap it at the bytes that were sent
+	// but not yet acknowledged.
 	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked
 	return info.Bytes_acked + min(behindLoss, unacked)
 }
@@ -61,8 +62,8 @@ func hasUnsent(conn *net.TCPConn) (has bool) {
 	return has
 }
 
-// peerClosed reports whether the client, or this side, has closed the connection. Unlike a read, it also works while
-// received bytes are waiting.
+// peerClosed reports whether the client, or this side, has closed the connection. It asks for the TCP state, because a
+// read would only report the close after all received data had been consumed.
 func peerClosed(conn *net.TCPConn) bool {
 	isClosed := true // control does not call the function for a closed socket
 	control(conn, func(fd int) {
@@ -74,9 +75,9 @@ func peerClosed(conn *net.TCPConn) bool {
 	return isClosed
 }
 
-// ignoreNewClients makes the kernel ignore clients that connect from now on. They try again after a second and then
-// find the port closed. Connections that the kernel has already accepted can still be taken, so that closing the port
-// resets none of them.
+// ignoreNewClients attaches a socket filter that drops SYN packets, so that no new connection enters the port's
+// backlog. Accept can then empty the backlog, and closing the port resets no established connection. A client whose SYN
+// was dropped retransmits it after a second, and finds the port closed.
 func ignoreNewClients(port *net.TCPListener) {
 	const (
 		tcpFlags = 13 // offset of the flags in the TCP header

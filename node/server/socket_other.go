@@ -11,7 +11,8 @@ func limitSendBuffers(*net.TCPListener) {}
 
 func setAckTimeout(*net.TCPConn, time.Duration) {}
 
-// receivedBytes returns 0, so on this system each write must finish within the timeout.
+// receivedBytes returns 0, because this system does not report a client's progress. So the write timeout is never
+// extended.
 func receivedBytes(*net.TCPConn) uint64 { return 0 }
 
 func hasUnsent(*net.TCPConn) bool { return false }
@@ -19,7 +20,8 @@ func hasUnsent(*net.TCPConn) bool { return false }
 // peerClosed returns false. On this system, a disconnect is only noticed when the response is written.
 func peerClosed(*net.TCPConn) bool { return false }
 
-// On this system, a client that connects at the very moment when the port closes can lose its request.
+// The two functions below do nothing on this system, so a client that connects just as the port closes can lose its
+// request.
 
 func ignoreNewClients(*net.TCPListener) {}
 

@@ -8,28 +8,30 @@ import (
 )
 
 const (
-	// maxRecordBatch is the maximum size of one batched write, in bytes. It is enough for all that an HTTP/2 connection
-	// sends at once.
+	// maxRecordBatch is the maximum size of one batched write, in bytes. It is large enough for the largest write of an
+	// HTTP/2 connection.
 	maxRecordBatch = 96 << 10
 
-	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication
-	// tag. With a higher number, the last record of a write would not be recognised, and would stay in the batch.
+	// recordOverhead is the least that TLS adds to the plaintext of a record: 5 bytes of header and 16 of
+	// authentication tag. It must not be higher than the real overhead. Write would then count too little plaintext,
+	// and would hold back the last record while it waits for more.
 	recordOverhead = 21
 
-	// maxAlert is an upper bound on the size of a TLS alert. An alert never begins a batch: after a failed write, no
-	// record follows it, and the buffer would never return to the pool.
+	// maxAlert is an upper bound on the size of a TLS alert. Records this small never start a batch. After a failed
+	// write, more data is still expected but only an alert follows, so a batch that it started would never be flushed,
+	// and its buffer would never return to the pool.
 	maxAlert = 512
 )
 
-// recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system
-// call for each record, which has at most 16 KiB.
+// recordBatcher sits between crypto/tls and the socket, and sends all TLS records of one write in one system call.
+// crypto/tls alone would make a call for each record, which holds at most 16 KiB.
 //
-// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. Writing the third one
-// sends all three. So they are sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
+// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of plaintext. Writing the third one
+// sends all three. So they are sent before tls.Conn.Write returns, and it sees errors and timeouts as usual.
 type recordBatcher struct {
 	net.Conn
 
-	// expected is how many bytes of content are still to come. While it is zero or less, records are sent at once.
+	// expected is how many bytes of plaintext are still to come. While it is zero or less, records are sent at once.
 	expected atomic.Int64
 
 	// The fields below need no lock, because crypto/tls never calls Write concurrently.
@@ -40,7 +42,7 @@ type recordBatcher struct {
 //nolint:gochecknoglobals // a pool is shared by nature
 var recordBatches = buffers.Pool{Size: maxRecordBatch, Max: 128} // 12 MiB
 
-// expect announces a write of n bytes to TLS.
+// expect announces that n bytes are about to be written to the tls.Conn, so that Write can recognize their last record.
 func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }
 
 // Write sends one TLS record, or adds it to the batch if more records are expected.

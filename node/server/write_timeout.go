@@ -9,12 +9,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/minrate"
 )
 
-// timedSocket is a client's socket with the write timeout. It lies below TLS, because TLS cannot continue after a
-// timeout.
+// timedSocket is a client's socket with a write timeout that is extended while the client keeps reading. It must sit
+// below TLS, because a tls.Conn is unusable after a write has timed out.
 //
-// The kernel only wakes a blocked write when half of maxUnsent was sent. At 100 kbit/s that takes 10 seconds, although
-// the client receives all the time. So after a timeout, the socket asks the kernel what the client has received, and
-// package minrate decides whether the write goes on.
+// A blocked write does not mean that the client has stopped: the kernel only wakes it when half of maxUnsent was sent,
+// which takes 10 seconds at 100 kbit/s. So after a timeout, the socket asks the kernel how much the client has
+// received, and package minrate decides whether that is enough to keep waiting.
 type timedSocket struct {
 	net.Conn
 
@@ -26,32 +26,35 @@ type timedSocket struct {
 	// deadline is the write deadline that setTimeout has set, in nanoseconds after openedAt. It is zero if the current
 	// deadline comes from elsewhere, and so must not be extended.
 	deadline atomic.Int64
-	// isInterrupted makes further writes fail. It is set by a SetDeadline in the past, or when the credit runs out.
+	// isInterrupted makes further writes fail. It is set by a SetDeadline in the past, or when the client has read too
+	// slowly.
 	isInterrupted atomic.Bool
 	// waitLength is the argument of the last setTimeout, in nanoseconds.
 	waitLength atomic.Int64
 
 	// Only the goroutine that writes uses these fields.
+	// how much longer writes may wait for the client
 	credit   minrate.Credit
-	received uint64 // bytes that have earned credit
+	received uint64 // the client's received bytes that were already added to credit
 }
 
-// SetDeadline implements [net.Conn]. A deadline in the past interrupts a WebSocket, so the write timeout must not
-// replace it.
+// SetDeadline implements [net.Conn]. WebSockets are interrupted by setting a deadline in the past. The next write would
+// replace that deadline with its own timeout, so isInterrupted records the interruption.
 func (s *timedSocket) SetDeadline(t time.Time) error {
 	s.isInterrupted.Store(!t.IsZero() && time.Until(t) < 0)
 	s.deadline.Store(0)
 	return s.Conn.SetDeadline(t)
 }
 
-// SetWriteDeadline implements [net.Conn]. Such a deadline is never extended. TLS sets one for its close_notify.
+// SetWriteDeadline implements [net.Conn]. Unlike the write timeout, a deadline that is set here is never extended.
+// crypto/tls sets one before it sends close_notify.
 func (s *timedSocket) SetWriteDeadline(t time.Time) error {
 	s.deadline.Store(0)
 	return s.Conn.SetWriteDeadline(t)
 }
 
-// renewTimeout is called before each write. Moving a deadline costs CPU time, so it only does that if less than the
-// timeout is left, and then adds a margin of one sixteenth.
+// renewTimeout makes sure that the next write has at least the full write timeout. Moving a deadline costs CPU time, so
+// it adds a margin of one sixteenth, and leaves the deadline alone until that margin is used up.
 //
 // Example: the timeout is 5 s. The deadline moves to 5.3 s from now, and the writes of the next 0.3 s leave it there.
 func (s *timedSocket) renewTimeout() error {
@@ -71,7 +74,8 @@ func (s *timedSocket) setTimeout(timeout time.Duration) error {
 	s.waitLength.Store(int64(timeout))
 	err := s.Conn.SetWriteDeadline(deadline)
 
-	// Check this last, because the line above may have overwritten the deadline of a concurrent SetDeadline.
+	// Check isInterrupted only now. A concurrent SetDeadline may just have interrupted the connection, and
+	// SetWriteDeadline above would have overwritten its deadline.
 	if s.isInterrupted.Load() {
 		return os.ErrDeadlineExceeded
 	}
@@ -106,10 +110,11 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 	}
 }
 
-// extendTimeout reports whether a write that failed with err can continue. If so, it has moved the deadline.
+// extendTimeout reports whether a write that failed with err can continue, because it has merely timed out and the
+// client is still reading fast enough. If so, it has moved the deadline.
 //
-// Example: the timeout is 5 s, and expires for the first time. The client has received 40 KiB, so the write can wait
-// for 12.5 s more.
+// Example: the timeout is 5 s, and expires for the first time. Each 16 KiB that the client has received earn another
+// timeout (see package minrate), so after 40 KiB, the write can wait for 12.5 s more.
 func (s *timedSocket) extendTimeout(err error) bool {
 	if !isTimeout(err) || s.deadline.Load() == 0 {
 		return false
