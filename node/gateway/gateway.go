@@ -30,15 +30,15 @@ type Configurable struct {
 	definition middleware.Definition
 }
 
-// WithSettings names a handler that gets the middleware_settings of each route. T is a struct with yaml tags. *T can
-// have the methods SetDefaults() and Validate() error, which run when the configuration is checked. Requests share the
-// settings, so the handler must not change their maps and slices.
+// WithSettings creates a middleware with this name, whose handler receives the route's middleware_settings decoded into
+// a T. T is a struct with yaml tags. *T can have the methods SetDefaults() and Validate() error, which run when the
+// configuration is checked. Requests share the settings, so the handler must not change their maps and slices.
 func WithSettings[T any](name string, handler func(c fiber.Ctx, settings T) error) Configurable {
 	return Configurable{middleware.WithSettings(name, handler)}
 }
 
-// Main is the whole program: it has all flags and commands of the gateway, and does not return. m can be nil. Main
-// panics if two middleware have the same name.
+// Main runs the gateway with the given middleware, and does not return. Call it from func main: it handles all flags
+// and commands of the standard gateway binary. m can be nil. Main panics if two middleware have the same name.
 //
 //	gateway.Main(gateway.Middleware{"tenant": tenant}, gateway.WithSettings("stripe", stripe))
 func Main(m Middleware, configurable ...Configurable) {
@@ -81,13 +81,14 @@ func User(c fiber.Ctx) string { return middleware.User(c) }
 // Claims returns a copy of the user's verified claims, or nil. Numbers have the type json.Number.
 func Claims(c fiber.Ctx) map[string]any { return middleware.Claims(c) }
 
-// Scopes returns the user's scopes, as a route's require.scope reads them.
+// Scopes returns the scopes in the user's claims. They are the scopes that a route's require.scope is checked against.
 func Scopes(c fiber.Ctx) []string { return auth.Scopes(Claims(c)) }
 
 // RouteName returns the name of the route, as in logs and metrics. For a route without a name, that is its
 // first host and path.
 func RouteName(c fiber.Ctx) string { return middleware.RouteName(c) }
 
-// SetUser names the user who sends the request, for example after checking a signature. Rate limits, plans and the
-// headers for the upstream use the name and the claims as if they came from a JWT. claims can be nil.
+// SetUser marks the request as coming from the named user, for example after the middleware has checked a signature.
+// Rate limits, plans and the headers for the upstream use the name and the claims as if they came from a JWT. claims
+// can be nil.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) { middleware.SetUser(c, name, claims) }
