@@ -8,14 +8,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
-// The memory budget, see docs/operate/tuning.md. The sizes are allocated bytes, which the garbage collector counts, and
-// not resident ones. tests/system/bench/container measures them.
+// These constants estimate how much memory a node needs, see docs/operate/tuning.md. The sizes are allocated bytes, as
+// the garbage collector counts them, and not resident memory. tests/system/bench/container measures them.
 const (
 	baseBytes    = 48 << 20  // a node without requests, with its queue of log lines and its rate limit buckets
 	requestBytes = 100 << 10 // one request; an event stream needs up to 72 KiB, and large headers need more
 
-	// The memory limit is divided by these numbers to get the defaults. They leave about a quarter of the limit free,
-	// because with less, the garbage collector would run all the time.
+	// The memory limit is divided by each of these numbers to get the default of a setting. The defaults leave about a
+	// quarter of the limit free, because with less, the garbage collector would run all the time.
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
 	limitPerRequest = 256 << 10 // for max_in_flight
@@ -41,8 +41,9 @@ func (o *Options) loadConfig(contents file.Contents) (*config.Config, error) {
 	return cfg, nil
 }
 
-// maxConns returns how many client connections, and HTTP/2 streams, the memory limit allows. It exceeds max_in_flight,
-// so that further clients get a 503 instead of waiting.
+// maxConns returns how many client connections, and HTTP/2 streams, the memory limit allows. It is higher than
+// max_in_flight, so that clients beyond that limit are still accepted and get a 503, instead of waiting in the listen
+// backlog.
 func (n *Node) maxConns() int {
 	if n.options.MemoryLimit == 0 {
 		return math.MaxInt

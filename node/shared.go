@@ -16,7 +16,8 @@ import (
 // mapsTopic is the gossip topic for messages about replicated maps.
 const mapsTopic = "maps"
 
-// sharedState holds what administrators decide while the cluster runs. It is kept in replicated maps.
+// sharedState is the data that administrators change at run time, such as API keys and revocations. It is kept in maps
+// that are replicated to all nodes.
 type sharedState struct {
 	group       *replicated.Group
 	store       *replicated.Store // keeps the maps in Redis; nil without Redis or without cluster.secret_key
@@ -27,8 +28,8 @@ type sharedState struct {
 	audit       *audit.Log
 }
 
-// buildSharedState creates the replicated maps. Without a key, they are not kept in Redis, because anyone who can write
-// there could forge them.
+// buildSharedState creates the replicated maps. They are only stored in Redis if cluster.secret_key is set. Without a
+// key to authenticate the data, anyone who can write to Redis could forge it.
 func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s := &n.shared
 	var uses apikeys.UseStore
@@ -56,7 +57,8 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s.apiKeys = apikeys.New(s.group, uses)
 	s.audit = audit.New(s.group, n.cluster.Name(), n.log)
 
-	// This runs after the admin port has closed, so no change can follow.
+	// Write the maps to Redis one last time at shutdown. This step runs after the admin port has closed, so no admin
+	// request can change them afterwards.
 	n.teardown.push("shared state", func(ctx context.Context) error {
 		if err := s.group.Reconcile(ctx); err != nil {
 			n.log.Warn().Err(err).Msg("cannot store shared state in Redis; " +
@@ -67,8 +69,8 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 	return nil
 }
 
-// useStoreKeys replaces the keys that encrypt the data in Redis. Before it returns, it stores the maps again with the
-// first key. If that fails, it only logs the error.
+// useStoreKeys replaces the keys that encrypt the data in Redis. Before it returns, it re-encrypts the stored maps with
+// keys[0], so that the old key can be removed. If that write fails, it only logs the error.
 func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	s := &n.shared
 	if s.store == nil || slices.Equal(keys, s.keys) {
@@ -87,15 +89,17 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	return nil
 }
 
-// isLoaded reports whether the node can verify all credentials.
+// isLoaded reports whether the revocations and the API keys have been loaded, which the node needs to verify
+// credentials.
 func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() }
 
-// isAlone reports whether the node is standalone by design, with nowhere to replicate a change to.
+// isAlone reports whether the node is meant to run alone: it stores nothing in Redis, expects no other node, and has
+// seen none fail. A change then has nowhere to be replicated to.
 func (n *Node) isAlone() bool {
 	return n.shared.store == nil && n.cluster.Expected() == 1 && len(n.cluster.Failed()) == 0
 }
 
-// lostNodes returns the names of the nodes that have failed recently without leaving.
+// lostNodes returns the names of the nodes that have failed recently, as opposed to leaving the cluster gracefully.
 func (n *Node) lostNodes() (names []string) {
 	for _, member := range n.cluster.Failed() {
 		names = append(names, member.Name)

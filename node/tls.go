@@ -53,8 +53,8 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	return tlsConfig, nil
 }
 
-// selectCertificate returns the certificate for the host name that the client asks for. A certificate from ACME wins
-// over the files. If nothing matches, the first file is the default.
+// selectCertificate returns the certificate for the host name that the client asks for (SNI). A certificate from ACME
+// takes precedence over the certificate files. If nothing matches, the first file is the default.
 func (n *Node) selectCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	files := n.certificateFiles
 
