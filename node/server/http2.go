@@ -71,10 +71,13 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	}
 	stream.OnAbort(conn.disconnect.abort)
 
-	if conn.carrier().records != nil {
-		ctx.Init2(tlsConn{conn}, nil, false)
+	// Attach the connection to ctx, without a logger. fasthttp recognizes TLS by the methods of tlsConn.
+	const reduceMemoryUsage = false
+	isTLS := conn.carrier().records != nil
+	if isTLS {
+		ctx.Init2(tlsConn{conn}, nil, reduceMemoryUsage)
 	} else {
-		ctx.Init2(conn, nil, false)
+		ctx.Init2(conn, nil, reduceMemoryUsage)
 	}
 
 	if !s.listener.count(conn) {

@@ -22,10 +22,13 @@ type Simulated struct {
 func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*fasthttp.RequestCtx, Request, error) {
 	ctx := &fasthttp.RequestCtx{}
 	conn := &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
+
+	// Attach the connection to ctx, without a logger. fasthttp recognizes TLS by the methods of tlsConn.
+	const reduceMemoryUsage = true
 	if s.IsTLS {
-		ctx.Init2(tlsConn{conn}, nil, true)
+		ctx.Init2(tlsConn{conn}, nil, reduceMemoryUsage)
 	} else {
-		ctx.Init2(conn, nil, true)
+		ctx.Init2(conn, nil, reduceMemoryUsage)
 	}
 
 	// Parse the header and the URI, as fasthttp's server does before it calls the handler.

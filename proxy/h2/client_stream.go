@@ -39,10 +39,12 @@ type ClientStream struct {
 // SendBody sends a streamed request body while it reads it. It returns early if the stream is closed. timeout limits
 // the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
-	if err := s.sendFrom(body, -1, timeout, canceled); err != nil {
+	const unknownLength = -1
+
+	if err := s.sendFrom(body, unknownLength, timeout, canceled); err != nil {
 		return err
 	}
-	return s.send(nil, true, timeout)
+	return s.sendEndStream(timeout)
 }
 
 // SetHeaderDeadline sets the deadline for ReadNextHeader. It also applies to a call in progress.

@@ -116,7 +116,9 @@ func (s *Server) CloseIdle(expiresBefore time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// All connections have the same idle timeout, so the one that expires first has been idle longest.
 	var oldest *serverConn
+	earliestExpiry := expiresBefore
 	compared := 0
 	for c := range s.conns {
 		c.mu.Lock()
@@ -127,9 +129,9 @@ func (s *Server) CloseIdle(expiresBefore time.Time) bool {
 			continue
 		}
 
-		if expiresBefore.IsZero() || idleUntil.Before(expiresBefore) {
+		if earliestExpiry.IsZero() || idleUntil.Before(earliestExpiry) {
 			oldest = c
-			expiresBefore = idleUntil
+			earliestExpiry = idleUntil
 		}
 		compared++
 		if compared == idleSample {

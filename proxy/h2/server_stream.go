@@ -211,7 +211,7 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	c := s.serverConn
 	if len(h.PeekTrailerKeys()) == 0 {
-		return s.send(nil, true, c.limits.WriteTimeout)
+		return s.sendEndStream(c.limits.WriteTimeout)
 	}
 
 	if err := s.lockForHeader(); err != nil {
@@ -227,7 +227,7 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 
 	if c.encoded.Len() == 0 {
 		c.mu.Unlock()
-		return s.send(nil, true, c.limits.WriteTimeout)
+		return s.sendEndStream(c.limits.WriteTimeout)
 	}
 	c.appendBlock(s.id, true)
 	c.unlockAndFlush()

@@ -126,6 +126,9 @@ func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	return s.sendToUpstream(data, isLast, timeout)
 }
 
+// sendEndStream completes the body with an empty DATA frame that has the END_STREAM flag.
+func (s *stream) sendEndStream(timeout time.Duration) error { return s.send(nil, true, timeout) }
+
 // sendToClient implements send for a response. It resets the stream if the client opens the flow-control window too
 // slowly for the minimum data rate, see package minrate.
 func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) error {

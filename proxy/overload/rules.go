@@ -153,39 +153,53 @@ func (t *tuner) facts(now time.Duration) facts {
 		return onlyErrors
 	}
 
-	elasticity := current.elasticity(previous)
-	excess := current.meanExcess()
-	latency := current.meanLatency()
+	var found facts
+	addIf := func(fact facts, holds bool) {
+		if holds {
+			found |= fact
+		}
+	}
 
-	// minElasticity is the threshold for the fact elastic. After a step down, elastic leads to a further step down,
-	// which costs throughput if it is wrong, so the threshold is high. It is lower after a step up, and at an extreme
-	// latency.
+	// How high is the latency? excess is the logarithm of its ratio to the baseline: 0 is normal, 0.7 is twice as slow.
+	latency := current.meanLatency()
+	excess := current.meanExcess()
+	addIf(fast, latency <= minLatency)
+	addIf(slow, excess >= slowExcess)
+	addIf(verySlow, excess > verySlowExcess)
+
+	// Have requests timed out, or their clients given up?
+	addIf(mostlyLost, current.Lost > current.Samples/2 && excess >= slowExcess)
+	addIf(partlyLost, current.Lost > current.Samples/10)
+
+	// How does the demand compare with the limit?
+	longTime := unsaturatedTime + unsaturatedLatencies*seconds(latency)
+	addIf(saturated, current.isSaturated())
+	addIf(longUnsaturated, !current.isSaturated() && now-t.saturatedAt > longTime)
+	addIf(usualTraffic, current.isUsualTraffic)
+	addIf(modestDemand, !previous.isFlooded)
+
+	// Has the latency followed the limit? After a step down, a yes leads to another step down, which costs throughput
+	// if it is wrong. So that takes strong evidence, unless the latency is extreme. After a step up, weak evidence
+	// is enough.
+	elasticity := current.elasticity(previous)
 	minElasticity := strongElasticity
 	if t.state == raising || excess > extremeExcess {
 		minElasticity = weakElasticity
 	}
-	isStep := t.state&(probing|lowering|raising) != 0
+	hasLimitChanged := t.state&(probing|lowering|raising) != 0
+	addIf(elastic, hasLimitChanged && elasticity >= minElasticity)
+	addIf(inelastic, elasticity < inelasticBelow)
 
-	var f facts
-	for fact, holds := range map[facts]bool{
-		mostlyLost:      current.Lost > current.Samples/2 && excess >= slowExcess,
-		partlyLost:      current.Lost > current.Samples/10,
-		saturated:       current.isSaturated(),
-		slow:            excess >= slowExcess,
-		usualTraffic:    current.isUsualTraffic,
-		modestDemand:    !previous.isFlooded,
-		verySlow:        excess > verySlowExcess,
-		fast:            latency <= minLatency,
-		canLower:        latency > minLatency && current.concurrency()*stepFactor >= float64(len(t.members)),
-		elastic:         isStep && elasticity >= minElasticity,
-		inelastic:       elasticity < inelasticBelow,
-		backToNormal:    (elasticity > implausibleElasticity || !previous.isSaturated()) && excess < normalExcess,
-		restIsOver:      t.rest.left <= 1 || math.Abs(excess-previous.meanExcess()) >= changedExcess,
-		longUnsaturated: !current.isSaturated() && now-t.saturatedAt > unsaturatedTime+unsaturatedLatencies*seconds(latency),
-	} {
-		if holds {
-			f |= fact
-		}
-	}
-	return f
+	// Has the overload passed by itself? A normal latency is not due to the limit if it has fallen by more than the
+	// step can explain, or if the previous limit held no requests back.
+	hasOtherCause := elasticity > implausibleElasticity || !previous.isSaturated()
+	addIf(backToNormal, hasOtherCause && excess < normalExcess)
+
+	// Is it possible, and is it time, to try another limit?
+	leavesEachNodeAPermit := current.concurrency()*stepFactor >= float64(len(t.members))
+	hasLatencyChanged := math.Abs(excess-previous.meanExcess()) >= changedExcess
+	addIf(canLower, latency > minLatency && leavesEachNodeAPermit)
+	addIf(restIsOver, t.rest.left <= 1 || hasLatencyChanged)
+
+	return found
 }
