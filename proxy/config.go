@@ -30,7 +30,7 @@ type UpstreamConfig struct {
 	Upstreams []WeightedURL `yaml:"upstreams" is:"off sent" excludes:"upstream" required:"url"`
 	// Balance is p2c, round_robin or hash.
 	Balance string `yaml:"balance" needs:"upstream or upstreams"`
-	// HashBy is the key for Balance hash, see [reqvalue.Name].
+	// HashBy names the request value that is hashed if Balance is hash, such as the client's IP. See [reqvalue.Name].
 	HashBy string `yaml:"hash_by" needs:"balance: hash"`
 	// StripPrefix is removed from the request path. It matches whole segments only.
 	StripPrefix string `yaml:"strip_prefix" is:"sent"`
@@ -38,7 +38,8 @@ type UpstreamConfig struct {
 	PreserveHost bool `yaml:"preserve_host" is:"sent" needs:"upstream or upstreams"`
 	// UpstreamHost is a fixed Host header, instead of PreserveHost. The TLS server name still comes from the URL.
 	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host" needs:"upstream or upstreams"`
-	// PrefixRedirects adds the removed prefix to all redirects, for applications that do not know their prefix.
+	// PrefixRedirects puts the path prefix that the gateway has removed back into all redirects from the upstream, even
+	// those without a host. It is for applications that do not know under which prefix they are published.
 	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent" needs:"upstream or upstreams"`
 	// TranslateDestination replaces the public address in a WebDAV Destination header with the upstream's address.
 	TranslateDestination bool `yaml:"translate_destination" is:"on" needs:"upstream or upstreams"`
@@ -47,8 +48,8 @@ type UpstreamConfig struct {
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
 	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"unlimited runtime" needs:"upstream or upstreams"`
 	Retry         RetryConfig `yaml:"retry" is:"off runtime" required:"attempts"`
-	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
-	// share these settings, and only one route has to define them.
+	// Breaker, Connections and HealthCheck configure the upstream rather than the route. If several routes use the same
+	// upstream, they share these settings, and only one route has to define them.
 	Breaker        *breaker.Config              `yaml:"breaker" is:"off runtime" needs:"upstream or upstreams"`
 	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime" needs:"upstream or upstreams"`
 	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime" needs:"upstream or upstreams" required:"path"`
@@ -62,8 +63,9 @@ type UpstreamConfig struct {
 // WeightedURL is one of several upstreams of a route.
 type WeightedURL struct {
 	URL string `yaml:"url" is:"url placeholder"`
-	// Weight is the upstream's share of the requests, however many addresses it has. If no upstream of the route has a
-	// weight, all their addresses compete as equals. Otherwise, a missing weight counts as 1.
+	// Weight is the upstream's share of the requests, regardless of how many IP addresses it has. If no upstream of the
+	// route has a weight, requests are balanced equally over the addresses of all upstreams. Otherwise, a missing
+	// weight counts as 1.
 	Weight *int `yaml:"weight"`
 	// Backup means that the upstream only gets requests while the route's other upstreams are unavailable.
 	Backup bool `yaml:"backup"`
@@ -73,7 +75,7 @@ type WeightedURL struct {
 
 func (w WeightedURL) weight() int { return *cmp.Or(w.Weight, new(1)) }
 
-// IsPrimary reports whether the upstream gets requests while all is well.
+// IsPrimary reports whether the upstream gets requests in normal operation: it is no backup, and its weight is not 0.
 func (w WeightedURL) IsPrimary() bool { return !w.Backup && w.weight() > 0 }
 
 // RetryConfig limits retries.
@@ -173,10 +175,12 @@ func ValidateShared(routes []UpstreamConfig) error {
 	)
 }
 
-// FailoverWarnings returns a warning for each route that has several upstreams but would keep using a frozen one.
+// FailoverWarnings returns a warning for each route that has several upstreams, but would not fail over if one of them
+// accepted requests and never responded.
 //
-// That happens if there is neither a health check nor a short timeout. Clients give up before the default timeout, and
-// a canceled request does not count as a failure, because it may be a long poll.
+// That happens if the route has neither a health check nor a short timeout. Clients then cancel their requests before
+// the default timeout expires. A canceled request does not count as a failure, because it may be a long poll, so the
+// circuit breaker never opens.
 func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
 	// A health check belongs to the upstream, so any route can define it.
 	isChecked := map[pool.Address]bool{}
@@ -215,7 +219,7 @@ func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
 func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
 	hint := ", or be omitted"
 	if section == "upstream_tls" {
-		hint = "" // omitting it means the default trust settings
+		hint = "" // an omitted upstream_tls means the default TLS settings, which would conflict too
 	}
 
 	var errs []error
@@ -244,7 +248,7 @@ func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf f
 	return errors.Join(errs...)
 }
 
-// urls returns the upstreams that can get requests, from either URL or Upstreams.
+// urls returns the route's upstreams, from either URL or Upstreams. It leaves out the ones with weight 0.
 func (c UpstreamConfig) urls() []WeightedURL {
 	if len(c.Upstreams) > 0 {
 		return slices.DeleteFunc(slices.Clone(c.Upstreams), func(w WeightedURL) bool { return w.weight() == 0 })

@@ -20,7 +20,7 @@
 //  2. Backends whose connections are all in use.
 //  3. Backends that have yet to pass their first health check.
 //  4. Backups.
-//  5. Backends that leave the request to another upstream, for example because of slow start or an account limit.
+//  5. Backends that should let another upstream go first, for example during slow start or after a 429.
 //  6. Backends that this request has already tried. Once the retry budget is used up, all primaries rank here too.
 //
 // If the configuration has weights, they select an upstream within the best rank, by smooth weighted round robin (as in

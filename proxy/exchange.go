@@ -63,8 +63,8 @@ type Header struct{ Name, Value string }
 type BodyError = transport.BodyError
 
 // Exchange is one request and its response. Forward resets Response, so set response headers only after it returns.
-// Forward does not change the header of Request, which package server has cleaned. It ignores the request target, and
-// uses Path and Query instead.
+// Forward does not change the header of Request, and expects that package server has already sanitized it. It ignores
+// the URI of Request, and uses Path and Query instead.
 //
 // A request with a body stream is sent only once. If Response has a body stream after Forward, the exchange lasts until
 // that stream is closed. Over HTTP/2, both bodies are sent at the same time. If the response finishes first, the
@@ -95,7 +95,8 @@ type Exchange struct {
 	// removes the client's header. Injector may be nil.
 	Injector func(trace.SpanContext) map[string]string
 
-	// Headers are set on the request. Client headers with the same or a confusable name are removed.
+	// Headers are set on the request for the upstream. The client's headers with the same name are removed, and so are
+	// those that servers may confuse with it, such as X_Role for X-Role.
 	Headers []Header
 	// Values holds the request values that [Forwarder.Values] names.
 	Values reqvalue.Values
@@ -111,8 +112,8 @@ type Exchange struct {
 	// Deadline is when the upstream must have responded. If it is zero, timeout_ms applies. Missing this deadline
 	// counts as a failure for the breaker. Missing only the context's deadline does not, because the client chose it.
 	Deadline time.Time
-	// Wanted is for a call whose context outlives its client. Once Wanted is canceled, no new attempt starts.
-	// It may be nil.
+	// Wanted is the client's context, for callers that pass Forward a context that stays alive after the client has
+	// disconnected. Once Wanted is canceled, the current attempt continues, but no new one starts. It may be nil.
 	Wanted context.Context
 	// GRPC is the gRPC format of the request. It is empty for other requests.
 	GRPC grpc.Format
@@ -135,20 +136,21 @@ type Output struct {
 	BytesSent int64
 	// BodyErr is set if the body was incomplete, see [ErrIncomplete] and [ErrUpstreamIncomplete].
 	BodyErr error
-	// IsCutShort reports that OnBody has not seen the whole body.
+	// IsCutShort reports that the body was not read to its end, so [Exchange.OnBody] has seen only a part of it.
 	IsCutShort bool
 }
 
 // Client is what the gateway knows about the client of a request.
 type Client struct {
 	header.Forwarded
-	// LimitAddr is the address under which the client's connections are counted, see
-	// [pool.ConnectionsConfig]. If it is invalid, they are not counted.
+	// LimitAddr identifies the client for connections.max_per_client, see [pool.ConnectionsConfig]. If it is the zero
+	// Addr, that limit does not apply.
 	LimitAddr netip.Addr
 }
 
-// ReadToEnd arranges for OnBody to receive all of a streamed response, even if the body is closed early, as long as the
-// context is not canceled. It must be called after Forward, and only if the response has a body stream.
+// ReadToEnd makes OnBody receive all of a streamed response, even if the client stops reading. Closing the body then
+// first reads the rest from the upstream, unless the context is canceled. ReadToEnd must be called after Forward, and
+// only if the response has a body stream.
 //
 // It blocks until the request has been sent, because until then the client could still abort the upload.
 func (ex *Exchange) ReadToEnd() {
@@ -163,7 +165,8 @@ type Result struct {
 	Upstream string
 	// IsBackup reports whether the last attempt went to a backup.
 	IsBackup bool
-	// Status is the status of the last attempt, or its equivalent for gRPC. It is 0 without a response.
+	// Status is the HTTP status of the last attempt. For gRPC, it is the HTTP equivalent of grpc-status. It is 0 if
+	// there was no response.
 	Status int
 	// Tries is the number of attempts. A pooled connection that turned out to be closed does not count.
 	Tries int

@@ -14,8 +14,9 @@ import (
 // status is 200 and the body has at most maxBytes.
 //
 // As with a health check, target is the complete path and query on the server, and the request uses the route's TLS
-// settings and request_headers. The host is used for preserve_host, and may be empty. A bad response does not count for
-// the circuit breaker, because it says little about the requests of clients.
+// settings and request_headers. The host argument is sent as Host if the route has preserve_host, and may be empty. An
+// error response does not count as a failure for the circuit breaker, because the upstream may still serve the requests
+// of clients.
 func (f *Forwarder) Fetch(ctx context.Context, host string, target *url.URL, maxBytes int) ([]byte, error) {
 	resp := &fasthttp.Response{}
 	ex := &Exchange{

@@ -17,8 +17,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// minTimeFraction decides when a timeout counts as a failure of the upstream. The attempt must have had at least
-// 1/minTimeFraction of timeout_ms, or of retry.try_timeout_ms if that is shorter.
+// minTimeFraction keeps the timeout of a very short attempt from counting as a failure of the upstream. A timeout
+// counts only if the attempt had at least 1/minTimeFraction of timeout_ms, or of retry.try_timeout_ms if that is
+// shorter.
 const minTimeFraction = 10
 
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error: if no retry is left,
@@ -72,7 +73,7 @@ type forwardCall struct {
 	deadline  time.Time
 	retryable bool // the method may be repeated, and the body is buffered
 	isUpload  bool // the body is streamed, so it can be sent only once
-	// onlyBackups means that the retry budget is used up, see waitForRetry.
+	// onlyBackups means that the retry budget is used up, so further attempts should go to backups. See waitForRetry.
 	onlyBackups bool
 	// isTranslated means that out was translated from gRPC-Web to gRPC.
 	isTranslated bool
@@ -88,7 +89,8 @@ type forwardCall struct {
 	tried      [4]*pool.Backend // a ring buffer with the backends of the latest attempts
 }
 
-// run makes attempts until one has a final result.
+// run sends the request to a backend, and retries until an attempt has a result that is not retried or no retry is
+// left. It returns the error for Forward, which is nil if the last attempt got a response with any status.
 func (f *forwardCall) run() error {
 	for {
 		isFirst := f.result.Tries == 0
@@ -126,7 +128,7 @@ func (f *forwardCall) run() error {
 func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged bool) {
 	if f.last.Body != nil {
 		_ = f.ex.Response.CloseBodyStream() // discard the response that is being retried
-		f.ex.Output = Output{}              // otherwise the next response would count as cut short
+		f.ex.Output = Output{}              // closing has set IsCutShort, which must not apply to the next response
 	}
 
 	if f.result.Tries == 0 {
@@ -135,7 +137,9 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 		f.sentAfter = time.Since(f.began)
 		c.upstream.Metrics.Retries.Inc()
 
-		// A client whose requests fail everywhere must not open the breaker of an idle backup that others need.
+		// Do not count a failed retry against a backup. The request has already failed elsewhere, so it may be one that
+		// fails everywhere. A backup often has no successful requests to show that it works, so such failures would
+		// open its breaker, and it would be unavailable when other clients need it.
 		ticket.IgnoreFailure = c.upstream.isBackup
 	}
 	ticket.IgnoreFailure = ticket.IgnoreFailure || f.ignoresFailures
@@ -146,7 +150,8 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	f.result.Upstream = c.Addr
 	f.result.IsBackup = c.upstream.isBackup
 
-	// The ticket must be returned even after a panic. In that case, the attempt counts as aborted.
+	// recordAttempt returns the ticket to the breaker. It is deferred so that it also runs after a panic. In that case
+	// f.last keeps the value that is set here, and the attempt counts as aborted.
 	f.last = transport.Result{Outcome: transport.Aborted}
 	defer f.recordAttempt(c, ticket)
 
@@ -170,8 +175,9 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	return addressChanged
 }
 
-// send waits for a free connection, makes the round trip and sets f.last. If a pooled connection turns out to be
-// closed, it tries once more. This does not count as a retry.
+// send waits for a free connection, makes the round trip and sets f.last. If the upstream had already closed the pooled
+// connection, send repeats the round trip once, which does not count as a retry. It attaches a streamed body or a
+// tunnel to the exchange.
 func (f *forwardCall) send(c *candidate) {
 	ex := f.ex
 	client := ex.Client.LimitAddr
@@ -192,7 +198,7 @@ func (f *forwardCall) send(c *candidate) {
 		return
 	}
 
-	// Release the connection on return, unless a streamed body or a tunnel has taken over that duty.
+	// Release the connection on return, unless a streamed body or a tunnel will release it when it is closed.
 	isHandedOver := false
 	defer func() {
 		if !isHandedOver {
@@ -216,9 +222,10 @@ func (f *forwardCall) send(c *candidate) {
 		return // nothing is left to stream
 	}
 
-	// WebSockets and event streams stay open without keeping the backend busy. So from here on they do not count toward
-	// its connection limit, and only server.max_in_flight_per_client bounds them. A stream still counts if it answers
-	// a POST request or has a cost (OnBody is set), because it is then real work, such as a language model's output.
+	// WebSockets and event streams stay open without keeping the backend busy. So they stop counting toward its
+	// connection limit when send returns, and only server.max_in_flight_per_client bounds them. A stream keeps counting
+	// if its request is not a GET, or if a rate limit meters its body (OnBody is set). Such a stream is real work, such
+	// as a language model's output.
 	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
 	isMostlyIdle := staysOpen && f.out.Header.IsGet() && ex.OnBody == nil
 	release := func() {}
@@ -245,15 +252,17 @@ func (f *forwardCall) send(c *candidate) {
 	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take a long time
 }
 
-// roundTrip sends the request once and sets f.last. It updates WasSent right away, because quotas depend on it, and
-// excuseFailure or a second round trip may replace the outcome.
+// roundTrip sends the request once and sets f.last. It also records in f.result.WasSent whether the upstream may have
+// received the request, which quotas depend on. That cannot be derived from f.last later, because excuseFailure or a
+// second round trip may overwrite the outcome.
 func (f *forwardCall) roundTrip(c *candidate) {
 	f.last = c.transport.RoundTrip(f.ctx, f.out, f.ex.Response)
 	f.result.WasSent = f.result.WasSent || f.last.WasSent()
 }
 
-// excuseFailure adjusts f.last so that a failure that the client has caused does not count against the backend.
-// timeLeft is the time that the attempt was given.
+// excuseFailure keeps a failure that is not the backend's fault from counting for its circuit breaker. It marks f.last
+// as aborted or inconclusive if the client has disconnected, has chosen a short deadline or may have provoked the
+// error, or if the attempt had too little time. timeLeft is the time that the attempt was given.
 func (f *forwardCall) excuseFailure(timeLeft time.Duration) {
 	last := &f.last
 	hasFailed := last.Outcome != transport.Answered
@@ -263,14 +272,16 @@ func (f *forwardCall) excuseFailure(timeLeft time.Duration) {
 	}
 
 	if ctxDeadline, ok := f.ctx.Deadline(); ok && !time.Now().Before(ctxDeadline) {
-		last.Inconclusive = true // the client chose this deadline
+		last.Inconclusive = true // the deadline came from the client, for example in grpc-timeout
 		if hasFailed {
-			// The expired context has closed the connection, or a gRPC server has canceled the call.
+			// The error may look like a broken connection, but its cause is the deadline: either the expired context
+			// has closed the connection, or a gRPC server has canceled the call.
 			last.Outcome = transport.TimedOut
 		}
 	}
 
-	// A WebDAV server responds with 502 if it thinks that Destination names another server (RFC 4918 section 9.8.5).
+	// A client can provoke a 502 from a healthy WebDAV server, which responds with that status if it thinks that
+	// Destination names another server (RFC 4918 section 9.8.5).
 	if last.Status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
 		last.Inconclusive = true
 	}

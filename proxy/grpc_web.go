@@ -39,7 +39,9 @@ func (f *forwardCall) translateGRPCWebRequest() {
 	if err != nil {
 		return // send the body as it is, and let the upstream reject it
 	}
-	out.SetBodyRaw(body) // SetBody would copy it to a pooled buffer, but an upload can outlast out
+	// Use SetBodyRaw, because SetBody would copy the body to a pooled buffer. That buffer is reused once Forward
+	// releases out, and an HTTP/2 upload may still be reading it then.
+	out.SetBodyRaw(body)
 }
 
 // translateGRPCWebResponse turns a gRPC response into a gRPC-Web response, and leaves other responses unchanged. It
@@ -99,8 +101,8 @@ func (b *grpcWebBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// CopyTrailers copies only the status, for logs and metrics. The header has already been sent, and the client receives
-// the trailers in the body.
+// CopyTrailers copies only Grpc-Status to the response header, where logs and metrics look for it. The copy does not
+// reach the client, because the header has already been sent. The client receives the trailers in the body.
 func (b *grpcWebBody) CopyTrailers(to *fasthttp.ResponseHeader) {
 	to.SetBytesV("Grpc-Status", b.trailers.Peek("Grpc-Status"))
 }

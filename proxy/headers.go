@@ -40,6 +40,7 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 		}
 	}
 
+	// Set the forwarding headers. X-Forwarded-Prefix also gets the prefix that strip_prefix removes from the path.
 	forwarded := ex.Client.Forwarded
 	if removed := f.config.StripPrefix; rewrite.IsBelow(ex.Path, removed) {
 		forwarded.Prefix += strings.TrimSuffix(removed, "/")
@@ -70,7 +71,8 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 		return
 	}
 
-	// fasthttp would close the stream when out is released, but an upload can outlast out. The struct hides Close.
+	// Wrap the stream in a struct that has no Close method. Otherwise fasthttp would close it when Forward releases
+	// out, while an HTTP/2 upload may still be reading from it.
 	out.SetBodyStream(struct{ io.Reader }{in.BodyStream()}, in.Header.ContentLength())
 	out.StopBody = func() {}
 	if body, ok := in.BodyStream().(interface{ Stop() }); ok {
@@ -78,7 +80,8 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	}
 }
 
-// adaptTo makes the last changes to the request, which depend on its upstream.
+// adaptTo prepares f.out for one upstream. It translates gRPC-Web to gRPC if the upstream speaks HTTP/2, and applies
+// the upstream's own request_headers.
 func (f *forwardCall) adaptTo(u *routeUpstream) {
 	if u.Address.HTTP2 {
 		f.translateGRPCWebRequest()
@@ -86,8 +89,9 @@ func (f *forwardCall) adaptTo(u *routeUpstream) {
 	f.applyUpstreamRules(&u.headers)
 }
 
-// applyUpstreamRules applies the request_headers of one upstream. The next attempt must call undoUpstreamRules first,
-// or another upstream would receive this upstream's credentials.
+// applyUpstreamRules applies the request_headers of one upstream to f.out, and saves the previous header. The next
+// attempt must restore that header with undoUpstreamRules, or another upstream would receive this upstream's
+// credentials.
 func (f *forwardCall) applyUpstreamRules(rules *rewrite.CompiledRules) {
 	if rules.IsEmpty() {
 		return
@@ -109,7 +113,8 @@ func (f *forwardCall) undoUpstreamRules() {
 	}
 }
 
-// replaces reports whether the gateway sets or removes a header, or a confusable one such as X_Role for X-Role.
+// replaces reports whether a header from the client must be dropped, because the exchange sets or removes a header with
+// that name. Names that servers may confuse count as the same, such as X_Role and X-Role.
 func (ex *Exchange) replaces(name []byte) bool {
 	if ex.RequestID != "" && header.Same(name, "X-Request-Id") {
 		return true
@@ -124,8 +129,8 @@ func (ex *Exchange) replaces(name []byte) bool {
 		slices.ContainsFunc(ex.Headers, func(field Header) bool { return header.Same(name, field.Name) })
 }
 
-// setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which
-// would normalize the path.
+// setURL sets the path, the query and the Host header for an attempt at the upstream to. The path is sent exactly as it
+// is: fasthttp would normalize it while parsing the URI, but does not parse the URI if Host is set.
 func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamURL) {
 	var stack [512]byte
 	uri := append(stack[:0], to.base...)
@@ -140,14 +145,16 @@ func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamU
 	host = cmp.Or(f.config.UpstreamHost, host)
 	h.SetHost(host)
 
-	// Apache rejects a WebDAV Destination with any other address, even if only the scheme differs.
+	// Translate a WebDAV Destination to the scheme, host and path that the upstream sees. Apache rejects a Destination
+	// that differs from its own address, even if only in the scheme.
 	if ex.Destination != "" && f.config.TranslateDestination {
 		path := rewrite.StripPrefix(ex.Destination, f.config.StripPrefix)
 		h.Set("Destination", to.Scheme()+"://"+host+to.base+path)
 	}
 }
 
-// rewriteResponse prepares the header of the upstream's response for the client.
+// rewriteResponse prepares the header of the upstream's response for the client. It adds a missing Date, removes
+// hop-by-hop headers, and replaces the upstream's address in redirects and cookies with the public one.
 func (f *forwardCall) rewriteResponse() {
 	ex := f.ex
 	h := &ex.Response.Header
@@ -202,7 +209,8 @@ func IsWebSocketUpgrade(r *fasthttp.Request) bool {
 	return false
 }
 
-// setUpgrade restores the headers that were removed as hop-by-hop.
+// setUpgrade sets the Connection and Upgrade headers of a WebSocket handshake. They are hop-by-hop headers, so the
+// proxy has removed the original ones.
 func setUpgrade(h interface{ Set(name, value string) }) {
 	h.Set("Connection", "Upgrade")
 	h.Set("Upgrade", "websocket")

@@ -59,7 +59,8 @@ func (c UpstreamConfig) healthCheckFor(upstream WeightedURL, url upstreamURL, ho
 	return &check
 }
 
-// noRequest has no request values, so header rules leave out the headers that need one.
+// noRequest is a source of request values in which every value is missing. A health check has no client request, so the
+// rules that need a value such as {user} leave out their header.
 type noRequest struct{}
 
 // Value implements [reqvalue.Source].

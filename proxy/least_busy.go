@@ -12,14 +12,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// A backend is avoided for minAvoidTime after its second server error in a row. The time doubles with each further
-// error, up to maxAvoidTime.
+// With balance: p2c, requests avoid a backend for minAvoidTime after its second server error in a row. The time doubles
+// with each further error, up to maxAvoidTime.
 const (
 	minAvoidTime = 100 * time.Millisecond
 	maxAvoidTime = 10 * time.Second
 )
 
-// history records how a backend has answered a route's latest requests.
+// history records how a backend has answered a route's latest requests. twoChoices uses it to steer requests away from
+// a backend that responds with errors.
 type history struct {
 	hasSucceeded atomic.Bool                 // the last response had a status below 400
 	streak       atomic.Pointer[errorStreak] // nil unless the last response was a server error
@@ -31,8 +32,8 @@ type errorStreak struct {
 	avoidedUntil time.Time
 }
 
-// isAvoided reports whether requests should stay away from the backend because of its recent errors. It calls now only
-// if there were any.
+// isAvoided reports whether requests should stay away from the backend because of its recent errors. It takes now as a
+// function, so that it does not have to read the clock for a backend without errors.
 func (h *history) isAvoided(now func() time.Time) bool {
 	streak := h.streak.Load()
 	return streak != nil && now().Before(streak.avoidedUntil)
@@ -40,12 +41,13 @@ func (h *history) isAvoided(now func() time.Time) bool {
 
 // twoChoices implements balance: p2c, a variant of the power of two choices. It returns an index into candidates.
 //
-// The first choice is a random backend. The second choice comes from the backends whose last response was a success:
-// it is their median by number of active requests. The first choice wins unless it is failing, or is busier than the
-// second.
+// The first choice is a random backend. For the second choice, it sorts the backends whose last response was a success
+// by their number of active requests, and takes the median. The first choice wins, unless it has more active requests
+// than the second or is being avoided after server errors.
 //
-// In the textbook algorithm (Mitzenmacher, 2001), the second choice is random too. But a backend that answers 404 at
-// once has no active requests, so it would win every comparison, and turn half an outage into a whole one.
+// In the textbook algorithm (Mitzenmacher, 2001), the second choice is random too. But a broken backend that answers
+// 404 at once has no active requests, so it would win every comparison. With one of two backends broken, almost all
+// requests would fail instead of half.
 func (f *Forwarder) twoChoices(candidates []*candidate) int {
 	randomIndex := func() int { return int(f.rand() * float64(len(candidates))) }
 	firstIndex := randomIndex()
@@ -63,8 +65,9 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 	}
 
 	if len(succeeding) == 0 {
-		// Errors that all backends share say nothing about any one of them, so reset the streak. Otherwise, the first
-		// backend to recover would get all requests.
+		// No backend is succeeding, so any errors are not the fault of this one. Clear its streak. If the streaks kept
+		// growing, all backends would be avoided for seconds after the outage, and the first one to succeed again would
+		// get all requests.
 		first.streak.Store(nil)
 		return firstIndex
 	}
@@ -82,7 +85,8 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	elapsed := time.Since(f.began)
 	took := elapsed - f.sentAfter
 	f.result.Took += took
-	if !f.last.Outcome.IsRejection() { // a backend that refuses connections must not look fast
+	// Do not record the latency of a request that was never sent. A backend that refuses connections would look fast.
+	if !f.last.Outcome.IsRejection() {
 		c.RecordLatency(took)
 	}
 
@@ -91,7 +95,8 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	ticket.IsOutlier = isError && f.othersServeAll(c)
 	result := c.Done(ticket, &f.last, elapsed)
 
-	// The rest is for p2c, which needs no history if there is only one backend.
+	// Update the backend's history, which twoChoices uses. Skip that if there is no other backend to choose, or if the
+	// attempt says nothing about this one.
 	hasFailed := result == breaker.Failure || result == breaker.PartialFailure
 	isInconclusive := !hasFailed && !isAnswered
 	if len(f.candidates.all) == 1 || isInconclusive {
@@ -103,22 +108,26 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	streak := c.streak.Load()
 	switch {
 	case result == breaker.Failure:
-		// Leave this to the breaker. It needs to see several failures in a row to open, and then tells the other nodes.
+		// Do not extend the streak after a failure that counts fully for the breaker. The breaker needs several
+		// failures in a row to open and to tell the other nodes, and it would not see them if requests stayed away.
 	case !isError:
 		c.streak.Store(nil)
 	case streak == nil:
 		c.streak.Store(&errorStreak{})
 	case !c.isAvoided(f.now):
-		// Errors do not count while the backend is avoided. Otherwise, one burst of bad requests would keep it idle for
-		// seconds.
+		// Double the avoid time, but only if the previous one has expired. Otherwise, each error in one burst of bad
+		// requests would double it, and the backend would get no requests for seconds.
 		avoidTime := min(max(2*streak.avoidTime, minAvoidTime), maxAvoidTime)
 		c.streak.Store(&errorStreak{avoidTime: avoidTime, avoidedUntil: f.now().Add(avoidTime)})
 	}
 }
 
-// othersServeAll reports whether the route spreads its requests evenly over c and other backends, and none of the
-// others has recent failures. If so, c is to blame for its failures: a client that provokes failures would cause them
-// on the other backends too. Backends that are down are left out of the comparison.
+// othersServeAll reports whether c is an outlier: the other backends get the same kind of requests, and have recently
+// served theirs without a failure. Then c is to blame for its failures, because a client that provokes failures would
+// cause them on the other backends too.
+//
+// The comparison needs evenly spread requests, so the result is false with hashing, with weights, and for a backup.
+// Other backends that are down or are backups are left out.
 func (f *forwardCall) othersServeAll(c *candidate) bool {
 	if f.config.Balance == balanceHash || f.hasWeights || c.upstream.isBackup {
 		return false

@@ -27,9 +27,9 @@ const stackCandidates = 16
 
 // pick selects the backend for the next attempt, whether that is the first one or a retry.
 //
-// It goes through the ranks, best first. Within a rank, it selects an upstream if the route has weights, and then lets
-// the balance setting choose a backend. If that backend's breaker rejects the request, pick tries the upstream's other
-// backends, then the other upstreams, and then the next rank.
+// It groups the backends by rank (see rankOf), and goes through the ranks, best first. Within a rank, it selects an
+// upstream if the route has weights, and then lets the balance setting choose a backend. If that backend's breaker
+// rejects the request, pick tries the upstream's other backends, then the other upstreams, and then the next rank.
 func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	set, err := f.waitForCandidates()
 	if err != nil {
@@ -37,13 +37,15 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	}
 	f.candidates = set
 
-	// If all backends are unhealthy, it is more likely that the checks are wrong than that all backends are down.
+	// If all backends are unhealthy, ignore the health checks (panic mode in Envoy). It is more likely that the checks
+	// are wrong than that all backends are down.
 	ignoreHealth := !slices.ContainsFunc(set.all, (*candidate).IsHealthy)
 	if ignoreHealth {
 		set.all[0].upstream.Metrics.PanicPicks.Inc()
 	}
 
-	// Rank each backend only once. If its rank changed during the loop below, it could be skipped.
+	// Compute all ranks before the loop. They depend on state that other requests change, so a backend could otherwise
+	// move to a rank that the loop has already passed, and never be considered.
 	ranks := make([]rank, 0, stackCandidates)
 	for _, c := range set.all {
 		ranks = append(ranks, f.rankOf(c, ignoreHealth))
@@ -68,8 +70,9 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 		}
 	}
 
-	// No breaker admits the request. Before a client is rejected because other requests have failed, it gets a trial.
-	// A retry has already had its chance.
+	// No breaker admits the request. But the breakers may have opened because of other clients' bad requests, so ask
+	// each backend to let this one through as a trial, see [pool.Backend.AdmitTrial]. A retry gets no trial, because
+	// its request has already failed once.
 	if f.result.Tries == 0 {
 		for _, c := range set.all {
 			ticket, ok := c.AdmitTrial(f.poolRequest())
@@ -90,8 +93,9 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	}
 }
 
-// pickAdmitted chooses among the candidates until a breaker admits the request. It returns nil if none does.
-// It modifies the candidates slice.
+// pickAdmitted returns a candidate whose breaker admits the request, or nil if there is none. It lets the balance
+// setting choose a candidate, and chooses again without that candidate if its breaker rejects the request. It modifies
+// the candidates slice. turn is the counter for round robin.
 func (f *forwardCall) pickAdmitted(candidates []*candidate, turn uint32) (*candidate, pool.Ticket) {
 	for len(candidates) > 0 {
 		i := f.balance(candidates, turn)
@@ -114,7 +118,7 @@ func (f *forwardCall) poolRequest() pool.Request {
 	}
 }
 
-// rank orders the candidates for the next attempt, best first.
+// rank is the priority of a backend for the next attempt. pick prefers backends with a lower rank.
 type rank uint8
 
 const (
@@ -128,6 +132,8 @@ const (
 	rankUnhealthy                   // never selected
 )
 
+// rankOf returns the priority of a backend for the next attempt. If ignoreHealth is set, failed health checks do not
+// exclude it.
 func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 	isUnchecked := f.config.HealthCheck != nil && !c.HasPassed()
 	switch {
@@ -151,19 +157,21 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 	return rankUntried
 }
 
-// shouldYield reports whether a primary backend should leave the request to a backup or to another account, although it
-// is available.
+// shouldYield reports whether a primary backend should rank below the backups for this request, although it is
+// available. Another upstream then gets the request if one can take it.
 func (f *forwardCall) shouldYield(c *candidate) bool {
 	// The addresses of a provider tend to fail together, so the last retry should go to another upstream.
 	if f.hasBackups && f.isLastRetry() && c.upstream == f.current.upstream {
 		return true
 	}
 
+	// The gateway's account at this upstream has recently got a 429. Another upstream may have its own rate limit.
 	if c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()) {
 		return true
 	}
 
-	// A backend that has become healthy again takes its requests back from the backup gradually.
+	// Slow start: a backend that has become healthy again gets only a growing share of its requests. The rest still go
+	// to the backup.
 	return f.hasBackups && c.SlowStartShare(f.now()) < f.rand()
 }
 
@@ -176,13 +184,14 @@ type candidate struct {
 	history // for p2c
 }
 
-// candidateSet holds all backends of a route. It is replaced when addresses change.
+// candidateSet holds all backends of a route. It is replaced when the IP addresses of an upstream change.
 type candidateSet struct {
 	lists []*[]*pool.Backend // each upstream's list of backends when the set was built, to detect changes
 	all   []*candidate       // in the order of their upstreams, so backups are last
 }
 
-// loadCandidates returns the current backends. The set is empty until a name is resolved.
+// loadCandidates returns the route's current backends. It caches the set, and rebuilds it when the addresses of an
+// upstream have changed. The set is empty until DNS has returned an address for one of the upstreams.
 func (f *Forwarder) loadCandidates() *candidateSet {
 	old := f.cachedCandidates.Load()
 	isCurrent := func(list *[]*pool.Backend, u routeUpstream) bool { return list == u.Backends() }
@@ -197,7 +206,7 @@ func (f *Forwarder) loadCandidates() *candidateSet {
 		set.lists = append(set.lists, list)
 
 		for _, backend := range *list {
-			// Reuse the candidate of a known backend, so that it keeps its history.
+			// If the old set has a candidate for this backend, reuse it, so that its history of errors is kept.
 			known := slices.IndexFunc(old.all, func(c *candidate) bool { return c.Backend == backend })
 			if known >= 0 {
 				set.all = append(set.all, old.all[known])
@@ -219,8 +228,8 @@ func (f *Forwarder) loadCandidates() *candidateSet {
 // deadline.
 //
 // Right after a start, the backups may have addresses while a primary's first lookup is still running. The request then
-// waits for that lookup until it is overdue. It goes to a backup at once only if the lookups of all primaries have
-// failed.
+// waits for that lookup, but only until [pool.Pool.LookupDueAt]. It goes to a backup at once only if the lookups of all
+// primaries have failed.
 func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 	set := f.loadCandidates()
 	hasPrimary := len(set.all) > 0 && !set.all[0].upstream.isBackup // backups come last
@@ -310,7 +319,8 @@ func (f *Forwarder) smoothWeightedRR(upstreams []*routeUpstream) (best *routeUps
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	// Each upstream earns its weight, and the one with the most credit pays for all.
+	// Each upstream's credit grows by its weight. The one with the most credit is selected, and its credit is reduced
+	// by the sum of all weights.
 	best = upstreams[0]
 	total := 0
 	for _, u := range upstreams {
@@ -326,7 +336,8 @@ func (f *Forwarder) smoothWeightedRR(upstreams []*routeUpstream) (best *routeUps
 	return best, best.turns
 }
 
-// hashTarget is an upstream or a backend. Its ID depends only on its address.
+// hashTarget is what rendezvous hashing chooses from: an upstream or a backend. Its ID is a hash of its address, so it
+// is the same on all nodes.
 type hashTarget interface{ idAndWeight() (uint64, int) }
 
 func (c *candidate) idAndWeight() (uint64, int)     { return c.ID, 1 }

@@ -28,9 +28,10 @@ func New(o pool.Options, tracer trace.Tracer) *Proxy {
 }
 
 // Forwarder returns the forwarder for a route with a valid configuration. The route argument identifies the route
-// across reloads, and hosts are the host patterns that the route matches.
+// across reloads. hosts are the host patterns that the route matches; with preserve_host, health checks send one of
+// them as Host.
 //
-// Forwarder never blocks. [Proxy.Retain] must be called afterwards.
+// Forwarder never blocks. Once all forwarders of a configuration exist, the caller must pass them to [Proxy.Retain].
 func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forwarder {
 	f := &Forwarder{
 		config:     c,
@@ -49,11 +50,12 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 		f.HashBy, _ = reqvalue.ParseName(c.HashBy)
 	}
 
-	// A random start keeps routes with few requests from all using the first address.
+	// Start round robin at a random position. Otherwise, every route would send its first request to the first address.
 	f.turns.Store(uint32(f.rand() * (1 << 32)))
 
-	// A credential in the route's rules is sent to every upstream, so they all use the same account and switching
-	// between them does not avoid its limit. It only matters if there is a backup, which is meant to take over.
+	// routeRules are the route's header rules that count when setsCredential looks for a shared account. A credential
+	// in these rules goes to every upstream, so after a 429 the other upstreams would hit the same rate limit, and
+	// switching to them is pointless. The rules therefore only count if there is a backup, which is meant to take over.
 	var routeRules rewrite.Rules[secret.String]
 	if f.hasBackups {
 		routeRules = c.RequestHeaders
@@ -87,8 +89,8 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 	return f
 }
 
-// Retain takes all forwarders of a configuration, and applies their breaker, connection and health check settings.
-// It closes the pools that none of them uses. Requests in flight still finish.
+// Retain activates a configuration, given all its forwarders. It applies their breaker, connection and health check
+// settings, and closes the pools that none of them uses. Requests in flight still finish.
 func (p *Proxy) Retain(forwarders []*Forwarder) {
 	var upstreams []*pool.Upstream
 	for _, f := range forwarders {
@@ -117,7 +119,8 @@ type Forwarder struct {
 	now        func() time.Time
 	rand       func() float64
 	tracer     trace.Tracer
-	// ignoresFailures hides bad responses from the circuit breaker, see [Forwarder.Fetch].
+	// ignoresFailures keeps failed attempts from counting for the circuit breaker, except for failures to connect. See
+	// [Forwarder.Fetch].
 	ignoresFailures bool
 
 	cachedCandidates atomic.Pointer[candidateSet]
@@ -133,7 +136,8 @@ type routeUpstream struct {
 	// isBackup means that requests only go here while no other upstream of the route is available.
 	isBackup bool
 	headers  rewrite.CompiledRules // applied in addition to the route's rules
-	// hasSharedAccount means that the gateway sends one credential for all clients, so a 429 may apply to all of them.
+	// hasSharedAccount means that the gateway sends the same credential, such as an API key, for all clients. They then
+	// share the upstream's rate limit, so a 429 for one client may apply to all. See [pool.AccountLimit].
 	hasSharedAccount bool
 
 	*rotation

@@ -19,15 +19,16 @@ import (
 const (
 	// maxBackoff limits the wait between attempts.
 	maxBackoff = 10 * time.Second
-	// maxLimitedTime caps how long a 429 keeps requests away from an account. Many upstreams accept requests again
-	// sooner than their Retry-After says.
+	// maxLimitedTime caps how long requests avoid an upstream after it has responded with 429, see recordAccountLimit.
+	// Many upstreams accept requests again sooner than their Retry-After says.
 	maxLimitedTime = time.Minute
-	// defaultLimitedTime stands in for the Retry-After header of a 429 that has none, as with Vertex AI.
+	// defaultLimitedTime is the delay that is assumed for a 429 without a Retry-After header, such as Vertex AI sends.
 	defaultLimitedTime = 3 * time.Second
 )
 
-// canResend reports whether a request can be sent again after a pooled connection broke. If the upstream may have
-// received it and the route has no retries, only safe methods qualify (RFC 9110 section 9.2.1).
+// canResend reports whether the request can be sent again at once, after its pooled connection turned out to be closed.
+// A buffered request always can if no byte of it was written. Otherwise the upstream may have received it, so its
+// method must be in retry.methods. If the route has no retries, the method must also be safe (RFC 9110 section 9.2.1).
 func (f *forwardCall) canResend() bool {
 	if f.ctx.Err() != nil {
 		return false
@@ -41,7 +42,8 @@ func (f *forwardCall) canResend() bool {
 	return f.retryable && (isSafeMethod || f.config.Retry.Attempts > 0)
 }
 
-// canRetry reports whether an attempt is left and the request can safely be sent again.
+// canRetry reports whether a retry is left, and the outcome of the last attempt allows it. isUpload says whether to
+// treat the body as a stream, which cannot be sent twice.
 func (f *forwardCall) canRetry(isUpload bool) bool {
 	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
 		return false
@@ -70,8 +72,8 @@ func (f *forwardCall) waitForRetry() bool {
 		return false
 	}
 
-	// The backoff is exponential with full jitter. If no other backend is left, it is at least the response's
-	// Retry-After.
+	// The backoff is exponential with full jitter. If the retry has to go to a backend that was already tried, wait at
+	// least as long as the response's Retry-After says.
 	firstBackoff := time.Duration(f.config.Retry.BackoffMS) * time.Millisecond
 	limit := min(firstBackoff<<(f.result.Tries-1), maxBackoff)
 	wait := time.Duration(f.rand() * float64(limit))
@@ -85,8 +87,9 @@ func (f *forwardCall) waitForRetry() bool {
 	failed := f.current.upstream
 	isWithinBudget := failed.Retries.TryWithdraw(f.now())
 	if !isWithinBudget {
-		// A retry at a backup needs no budget, because it adds no load to the failing upstream. Without this exception,
-		// most requests in progress would be lost when an upstream dies.
+		// The budget is used up, but the request may still be retried at a backup, because that adds no load to the
+		// failing upstream. When an upstream dies, all its requests in progress fail at once, and the budget alone
+		// would cover only a few of them.
 		f.onlyBackups = slices.ContainsFunc(f.candidates.all, func(c *candidate) bool {
 			return c.upstream.isBackup && !f.wasTried(c) && c.Breaker.AdmitsAll()
 		})
@@ -100,7 +103,7 @@ func (f *forwardCall) waitForRetry() bool {
 	return true
 }
 
-// isLastRetry reports whether the next attempt is a retry, and no other can follow it.
+// isLastRetry reports whether the next attempt is the last retry that retry.attempts allows.
 func (f *forwardCall) isLastRetry() bool {
 	return f.result.Tries > 0 && f.result.Tries == f.config.Retry.Attempts
 }
@@ -142,7 +145,9 @@ func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	return 0
 }
 
-// recordAccountLimit records a 429 from an upstream at which all clients share one account.
+// recordAccountLimit handles a 429 from an upstream to which the gateway sends one credential for all clients. It
+// records the 429 until its Retry-After expires, so that the client's next requests prefer another upstream. See
+// [pool.AccountLimit].
 func (f *forwardCall) recordAccountLimit(c *candidate) {
 	now := f.now()
 	if wait := min(retryAfter(&f.ex.Response.Header, now), maxLimitedTime); wait > 0 {
@@ -150,8 +155,9 @@ func (f *forwardCall) recordAccountLimit(c *candidate) {
 	}
 }
 
-// setsCredential reports whether the route's rules, followed by the upstream's, set the same credential for all
-// clients: Authorization, or an API key such as X-API-Key.
+// setsCredential reports whether the header rules of a route and one of its upstreams send a fixed credential, which
+// all clients then share. A credential is Authorization or an API key such as X-API-Key. It is fixed if it contains no
+// request value such as {user}. A rule of the route does not count if the upstream's rules replace that header.
 func setsCredential(route, upstream rewrite.Rules[secret.String]) bool {
 	isFixed := func(name string, value secret.String) bool {
 		name = string(header.AppendNormalized(nil, name))

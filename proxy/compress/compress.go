@@ -24,9 +24,10 @@ import (
 )
 
 const (
-	// minSize is the size in bytes below which a body fits into one packet anyway.
+	// minSize is the size in bytes below which a body is not compressed, because it fits into one packet anyway.
 	minSize = 1 << 10
-	// encoderBytes is roughly the memory that a compressed stream holds until its client has read everything.
+	// encoderBytes is roughly the memory of one encoder. A compressed stream holds its encoder until the client has
+	// read everything, so New uses this size to limit the number of streams.
 	encoderBytes = 1 << 20
 )
 
@@ -36,11 +37,11 @@ const (
 	codingZstd = "zstd"
 )
 
-// gzipInParts is the kind of encoder for gzip streams of unknown length, which can arrive row by row. The other kinds
-// are named after their coding.
+// gzipInParts is the key in Compressor.encoders for gzip streams of unknown length. They can arrive in very small
+// parts, which need a different compression level, see newGzipInPartsEncoder. The other keys are the codings.
 const gzipInParts = "gzip in parts"
 
-// Compressor has the encoders of a node. It is safe for concurrent use.
+// Compressor compresses the responses of a node, and pools the encoders for them. It is safe for concurrent use.
 type Compressor struct {
 	encoders map[string]*sync.Pool // by kind: a coding or gzipInParts
 	streams  budget.Budget         // limits the streams that are being compressed
@@ -71,11 +72,12 @@ type Request struct {
 	client      netip.Addr
 }
 
-// ReadRequest returns what [Compressor.Compress] needs to know about a request. The client is the address under which
-// encoders are counted, see package budget.
+// ReadRequest returns what [Compressor.Compress] needs to know about a request. client is the client's address, which
+// is used to limit the encoders that one client can hold, see package budget.
 //
-// ReadRequest also modifies h: it replaces the entity tags of compressed responses with the upstream's original tags.
-// It must therefore be called before the cache or the upstream sees the request.
+// ReadRequest also modifies h. Compress gives a compressed response an ETag of its own, which the upstream does not
+// know. ReadRequest changes such tags in the conditional headers back to the upstream's original tags. It must
+// therefore be called before the cache or the upstream sees the request.
 func ReadRequest(h *fasthttp.RequestHeader, client netip.Addr) Request {
 	r := Request{
 		coding: negotiate(joinLines(h, fasthttp.HeaderAcceptEncoding)),
@@ -83,7 +85,8 @@ func ReadRequest(h *fasthttp.RequestHeader, client netip.Addr) Request {
 		client: client,
 	}
 
-	// If-Range is left out on purpose. If it matched, the client would append uncompressed bytes to compressed ones.
+	// Do not restore the tag in If-Range. If it matched, the upstream would send a range of the uncompressed body, and
+	// the client would append that to the compressed bytes that it already has.
 	r.ifNoneMatch = restoreTags(h, fasthttp.HeaderIfNoneMatch)
 	restoreTags(h, fasthttp.HeaderIfMatch)
 	restoreTags(h, "If") // WebDAV, RFC 4918 section 10.4
@@ -91,7 +94,8 @@ func ReadRequest(h *fasthttp.RequestHeader, client netip.Addr) Request {
 	return r
 }
 
-// Compress compresses a finished response, if the response is suitable and the client accepts compression.
+// Compress replaces the body of resp with a compressed one and updates its header, if the response is suitable and the
+// client accepts compression. Other changes to the response must be made before.
 func (c *Compressor) Compress(r Request, resp *fasthttp.Response) {
 	h := &resp.Header
 	if h.StatusCode() == fasthttp.StatusNotModified {
@@ -122,7 +126,8 @@ func (c *Compressor) Compress(r Request, resp *fasthttp.Response) {
 		}
 		c.wrapStream(r, resp, size)
 	} else {
-		// A buffered body needs no budget, because its encoder never waits for a client.
+		// A buffered body does not count toward the limit for streams. Its encoder is released right here, so a slow
+		// client cannot hold on to it.
 		e := c.encoders[r.coding].Get().(*encoder)
 		e.write(resp.Body(), true)
 		resp.SetBody(e.out.Bytes())
@@ -137,8 +142,9 @@ func (c *Compressor) Compress(r Request, resp *fasthttp.Response) {
 	}
 }
 
-// tagNotModified makes the entity tag of a 304 name the response that the client has. If the client has asked about a
-// compressed response, the upstream's tag is replaced with the tag of that response.
+// tagNotModified sets the ETag of a 304 to the tag under which the client has cached the response. The upstream sends
+// its own tag, such as "a". If the client's If-None-Match had the tag of a compressed version, such as W/"a+gzip", the
+// 304 gets that tag instead.
 func (r Request) tagNotModified(h *fasthttp.ResponseHeader) {
 	for _, coding := range [...]string{r.coding, codingZstd, codingGzip} {
 		tag := weakTag(h, coding)
@@ -237,8 +243,9 @@ func addVary(h *fasthttp.ResponseHeader) {
 // weakTag returns the entity tag for the compressed response, such as W/"a+gzip" for "a". It returns "" unless the
 // response has a strong tag, because a weak one is already right for all codings.
 //
-// The suffix lets restoreTags tell this tag from an upstream's own weak tag. Many upstreams compare tags as strings,
-// and would never respond with 304 to W/"a".
+// The suffix lets restoreTags recognize the tag in a later request, and change it back to "a". A plain W/"a" could not
+// be told from an upstream's own weak tag, so it would have to be forwarded as it is. Many upstreams compare tags as
+// strings, and would then never respond with 304.
 func weakTag(h *fasthttp.ResponseHeader, coding string) string {
 	tag, isQuoted := bytes.CutSuffix(h.Peek(fasthttp.HeaderETag), []byte(`"`))
 	if !isQuoted || !bytes.HasPrefix(tag, []byte(`"`)) {
@@ -247,10 +254,12 @@ func weakTag(h *fasthttp.ResponseHeader, coding string) string {
 	return "W/" + string(tag) + "+" + coding + `"`
 }
 
-// ownTag matches a result of weakTag. Some clients remove its W/, because a weak tag never matches in If-Match.
+// ownTag matches an entity tag that weakTag has created, such as W/"a+gzip". The W/ is optional, because some clients
+// remove it to use the tag in If-Match, where a weak tag never matches.
 var ownTag = regexp.MustCompile(`(?:W/)?("[^"]*)\+(?:gzip|zstd)"`)
 
-// restoreTags reverses weakTag for all tags in a request header. It returns the header's original value.
+// restoreTags changes the entity tags of compressed responses in a request header back to the upstream's tags, for
+// example W/"a+gzip" to "a". It returns the header's value as the client sent it.
 func restoreTags(h *fasthttp.RequestHeader, name string) string {
 	sent := joinLines(h, name)
 	if strings.Contains(sent, "+") {

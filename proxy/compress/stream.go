@@ -32,8 +32,8 @@ func newGzipEncoder() any {
 	return e
 }
 
-// newGzipInPartsEncoder returns a slower gzip encoder that copes with small parts. Below level 7, a flush after less
-// than 128 bytes discards the dictionary, so that short rows grow instead of shrinking.
+// newGzipInPartsEncoder returns a slower gzip encoder for streams that are flushed in small parts. Below compression
+// level 7, a flush after less than 128 bytes discards the dictionary, so short parts would grow instead of shrinking.
 func newGzipInPartsEncoder() any {
 	const level = 7
 
@@ -75,7 +75,7 @@ func (c *Compressor) release(kind string, e *encoder) {
 
 	e.out.Reset()
 	if e.out.Cap() > maxPooledBuffer {
-		e.out = bytes.Buffer{} // the buffer has held a large body from a middleware
+		e.out = bytes.Buffer{} // do not pool a buffer that a large body, such as one from a middleware, has grown
 	}
 
 	e.writer.Reset(&e.out)
@@ -109,8 +109,8 @@ func (c *Compressor) wrapStream(r Request, resp *fasthttp.Response, size int) {
 		missing:    size,
 	}
 
-	// SetBodyStream closes the previous stream, and fasthttp has no method to detach it. So move the whole response
-	// into s, and copy its header back.
+	// The uncompressed stream must stay open, but SetBodyStream would close it, and fasthttp has no method to detach
+	// it. So move the whole response, including that stream, into s.source, and copy only its header back to resp.
 	swap(resp, &s.source)
 	s.source.Header.CopyTo(&resp.Header)
 	resp.ImmediateHeaderFlush = s.source.ImmediateHeaderFlush
@@ -119,8 +119,8 @@ func (c *Compressor) wrapStream(r Request, resp *fasthttp.Response, size int) {
 
 func swap[T any](a, b *T) { *a, *b = *b, *a }
 
-// Read implements [io.Reader]. If the source fails, Read does not finish the compressed stream, so that the client does
-// not mistake the body for a complete one.
+// Read implements [io.Reader]. If the source fails, Read returns the error without writing the gzip or zstd end marker.
+// The client can then tell that the body is incomplete.
 func (s *stream) Read(p []byte) (int, error) {
 	e := s.encoder
 	for e.out.Len() == 0 {

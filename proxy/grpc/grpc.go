@@ -1,5 +1,5 @@
 // Package grpc has what a proxy must know about gRPC and gRPC-Web: content types, statuses, timeouts and the framing of
-// messages. It works on headers and bytes, and knows no connections. See PROTOCOL-HTTP2.md and PROTOCOL-WEB.md in
+// messages. It works only on headers and bytes, and does no I/O. See PROTOCOL-HTTP2.md and PROTOCOL-WEB.md in
 // github.com/grpc/grpc.
 package grpc
 
@@ -11,7 +11,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Format is the wire format of a call, as the prefix of its content type.
+// Format is the wire format of a call: gRPC or one of the two forms of gRPC-Web. Its value is the call's content type
+// without a suffix such as "+proto".
 type Format string
 
 // The formats. Browsers cannot read trailers, so they use gRPC-Web, which sends the trailers as the last message of

@@ -88,8 +88,8 @@ func HTTPStatus(h *fasthttp.ResponseHeader) int {
 	return httpStatuses[code]
 }
 
-// SetError turns a header into a Trailers-Only response: its HTTP status is 200, and its grpc-status corresponds to
-// httpStatus.
+// SetError makes h the header of a gRPC error response without a body (Trailers-Only in the gRPC protocol). The HTTP
+// status becomes 200, and the error is reported in grpc-message and in the grpc-status that corresponds to httpStatus.
 func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message string) {
 	h.SetStatusCode(fasthttp.StatusOK)
 	h.SetContentType(string(f))
@@ -97,7 +97,8 @@ func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message str
 	h.Set("Grpc-Message", encodeMessage(message))
 }
 
-// encodeMessage percent-encodes a grpc-message if necessary. Only messages from middleware ever need it.
+// encodeMessage percent-encodes a grpc-message if it has a "%" or anything but printable ASCII. The gateway's own
+// messages never do, but messages from middleware can.
 func encodeMessage(text string) string {
 	needsEscape := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
 	if strings.ContainsFunc(text, needsEscape) {
@@ -106,8 +107,9 @@ func encodeMessage(text string) string {
 	return text
 }
 
-// SetRetryInfo repeats an error's Retry-After header as a google.rpc.RetryInfo, which gRPC clients can read. It does
-// nothing unless Retry-After is a number of seconds.
+// SetRetryInfo copies the delay in an error's Retry-After header into Grpc-Status-Details-Bin as a
+// google.rpc.RetryInfo, where gRPC clients can read it. httpStatus and message must be the ones given to
+// [Format.SetError]. It does nothing unless Retry-After is a number of seconds.
 func SetRetryInfo(h *fasthttp.ResponseHeader, httpStatus int, message string) {
 	seconds, err := strconv.Atoi(string(h.Peek(fasthttp.HeaderRetryAfter)))
 	if err != nil {

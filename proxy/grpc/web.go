@@ -9,7 +9,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// trailerFlag is the first byte of the message with the trailers.
+// trailerFlag is the first byte of a gRPC-Web message that holds the trailers instead of data.
 const trailerFlag = 0x80
 
 // AppendTrailerMessage appends the named fields of h as a gRPC-Web trailer message.
@@ -26,8 +26,8 @@ func AppendTrailerMessage(to []byte, h *fasthttp.ResponseHeader, names ...[]byte
 	return append(to, text...)
 }
 
-// SetStatusBody sets the body of a gRPC-Web response to a trailer message that repeats the status from its header.
-// Browsers may not be able to read the status in the header.
+// SetStatusBody is for a gRPC-Web response that has its gRPC status in the header and no body. It sets the body to a
+// trailer message with the same status, because scripts in browsers may not be able to read those headers.
 func (f Format) SetStatusBody(resp *fasthttp.Response) {
 	message := AppendTrailerMessage(nil, &resp.Header,
 		[]byte("Grpc-Status"), []byte("Grpc-Message"), []byte("Grpc-Status-Details-Bin"))

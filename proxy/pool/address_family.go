@@ -8,9 +8,11 @@ import (
 )
 
 const (
-	// familyCheckTimeout limits the attempt to connect to one family. It is longer than any usual round trip.
+	// familyCheckTimeout limits how long checkFamily tries to connect over IPv4, and again over IPv6. It is longer than
+	// any usual round trip.
 	familyCheckTimeout = 500 * time.Millisecond
-	// familyCheckInterval is the minimum time between two checks, which limits them while an upstream is down.
+	// familyCheckInterval is the minimum time between two runs of checkFamily. Without it, every failed connection
+	// would trigger one while an upstream is down.
 	familyCheckInterval = 500 * time.Millisecond
 )
 
@@ -20,8 +22,9 @@ type familyCheck struct {
 	finishedAt time.Time
 }
 
-// splitFamilies splits the addresses of a name into the family in use and the other one. Only one family is used,
-// because both usually lead to the same servers, which would get twice their share of the requests.
+// splitFamilies splits the addresses of a name into IPv4 and IPv6. used is the preferred family, or the other one if
+// the preferred family has no address. Only one family is used, because both usually lead to the same servers, which
+// would then get twice their share of the requests.
 func splitFamilies(ips []netip.Addr, preferIPv6 bool) (used, others []netip.Addr) {
 	for _, ip := range ips {
 		ip = ip.Unmap()
@@ -64,7 +67,7 @@ func (p *Pool) checkFamily() {
 	p.familyCheck.finishedAt = time.Now()
 }
 
-// accepts reports whether one of the addresses accepts connections.
+// accepts reports whether any of the addresses accepts a TCP connection on the pool's port within familyCheckTimeout.
 func (p *Pool) accepts(ips []netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(p.env.ctx, familyCheckTimeout)
 	defer cancel()

@@ -17,8 +17,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// After a successful request, a backend is assumed to keep working for twice as long as that request took, within these
-// bounds. See Backend.busyUntil.
+// After a successful request, a backend is assumed to keep working for twice as long as that request took, but for at
+// least minBusyTime and at most maxBusyTime. During that time, classifyResponse can treat a 503 as load shedding
+// instead of as a failure.
 const (
 	minBusyTime = 250 * time.Millisecond
 	maxBusyTime = 30 * time.Second
@@ -39,7 +40,7 @@ type Backend struct {
 	evidence     evidence
 	trials       budget.Budget // limits the trials in progress, see AdmitTrial
 	successes    atomic.Uint64 // the number of attempts that have succeeded
-	busyUntil    atomic.Int64  // Unix time in nanoseconds until which the last success shows that the backend works
+	busyUntil    atomic.Int64  // until when the last success shows that the backend works, in Unix nanoseconds
 	wasConnected atomic.Bool   // a connection has been opened at least once
 	lastFailure  atomic.Pointer[failure]
 	requests     atomic.Uint64 // the number of attempts that were sent
@@ -52,7 +53,8 @@ type Backend struct {
 	lastResolved   time.Time    // when DNS last returned the address; guarded by Pool.mu
 }
 
-// newBackendLocked creates the backend for an IP address. The address is invalid if a proxy resolves the pool's host.
+// newBackendLocked creates the backend for an IP address. ip is the zero Addr if the pool's host name is resolved by
+// the HTTPS proxy instead of the gateway.
 func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 	env := p.env
 
@@ -98,22 +100,24 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 	return b
 }
 
-// Ticket allows one attempt. It must be passed to [Backend.Done].
+// Ticket is the circuit breaker's permission for one attempt. It must be passed to [Backend.Done].
 type Ticket struct {
-	// IgnoreFailure keeps a failure from counting, unless no connection could be opened.
+	// IgnoreFailure keeps a failure from counting for the breaker. A failure to connect counts anyway.
 	IgnoreFailure bool
-	// IsOutlier means that other backends get the same kind of requests and serve all of them. A failure is then
-	// this backend's fault, and counts at once.
+	// IsOutlier means that other backends get the same kind of requests and serve all of them. A failure is then this
+	// backend's fault, so it counts fully for the breaker, even if the backend also serves some requests.
 	IsOutlier bool
 
 	breaker   breaker.Ticket
 	request   Request
-	successes uint64 // the backend's success count before the attempt
+	successes uint64 // Backend.successes at admission, to detect whether other requests have succeeded since
 }
 
 // Admit asks the circuit breaker whether a request may be sent. If so, the caller must pass the ticket to
 // [Backend.Done].
 func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
+	// If the breaker is open, an admitted request becomes its probe. Keep a request that has already failed here from
+	// using up the probe while other requests are waiting for it.
 	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r, b.now()) {
 		return Ticket{}, false
 	}
@@ -130,8 +134,11 @@ func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
 	return t, ok
 }
 
-// AdmitTrial is the last resort for a request that no backend has admitted. It admits the request if the backend
-// accepts connections and has only failed other requests, which may have provoked their own failures.
+// AdmitTrial lets a request bypass the circuit breaker. It is the last resort if no backend has admitted the request.
+//
+// A breaker can open because of a few bad requests, although the backend would serve all others. So the request is
+// admitted as a trial if the backend accepts connections and has not recently failed this request. If the trial
+// succeeds, the breaker closes. If ok is true, the caller must pass the ticket to [Backend.Done].
 func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 	if !b.IsUp() || b.evidence.hasFailed(r, b.now()) {
 		return Ticket{}, false
@@ -147,7 +154,9 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 		return t, err == nil
 	}
 
-	// The breaker is in its slow start. A backend needs that after a restart, but not after provoked failures.
+	// The breaker is not open, so it has rejected the request because of slow start. If the last failure was a failure
+	// to connect, the backend has probably restarted and needs the slow start, so keep rejecting. Otherwise bad
+	// requests may have caused the failures, and the backend can take the full load.
 	last := b.lastFailure.Load()
 	hasRestarted := last != nil && last.isDial
 	return t, !hasRestarted
@@ -181,7 +190,9 @@ func (b *Backend) onSuccess(t Ticket, took time.Duration, now time.Time) {
 	b.evidence.addSuccess(t.request, now)
 }
 
-// onFailure records a failure, and returns how it counts for the breaker.
+// onFailure records a failure, and returns how it counts for the breaker. A failure to connect always counts fully. Any
+// other failure does if the backend is an outlier or serves no other requests (see evidence), unless the ticket says to
+// ignore it.
 func (b *Backend) onFailure(t Ticket, r *transport.Result, now time.Time) breaker.Result {
 	err := r.Err
 	if err == nil {
@@ -204,8 +215,9 @@ func (b *Backend) onFailure(t Ticket, r *transport.Result, now time.Time) breake
 	return result
 }
 
-// IsUp reports whether the backend passes its health checks, and accepted the connection for this node's latest
-// attempt. Clients can influence neither. It returns false before the first attempt.
+// IsUp reports whether the backend is reachable: it passes its health checks, and this node's latest attempt could
+// connect to it. Unlike the state of the breaker, a client cannot change either by sending bad requests. IsUp returns
+// false before the first attempt.
 func (b *Backend) IsUp() bool {
 	if !b.IsHealthy() {
 		return false
@@ -218,7 +230,7 @@ func (b *Backend) IsUp() bool {
 	return !last.isDial || b.successes.Load() > last.successes
 }
 
-// ServesAll reports whether the backend has recently served a request, and has failed none in that time.
+// ServesAll reports whether the backend has had at least one success and no failure within the last successTTL.
 func (b *Backend) ServesAll() bool {
 	now := b.now()
 	if last := b.lastFailure.Load(); last != nil && now.Sub(last.at) < successTTL {
@@ -227,7 +239,8 @@ func (b *Backend) ServesAll() bool {
 	return b.evidence.isServing(now)
 }
 
-// classify decides what an attempt says about the backend.
+// classify decides whether an attempt counts as a success or a failure of the backend. It returns Neutral if the client
+// or the gateway may have caused the outcome.
 func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker.Result {
 	if r.Inconclusive {
 		return breaker.Neutral
@@ -238,14 +251,16 @@ func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker
 		return b.classifyResponse(r, now)
 
 	case transport.DialFailed:
-		// One client can use up this machine's file descriptors or ports, which is not the backend's fault. But if
-		// there has never been a connection, EADDRNOTAVAIL can also mean that the address is unreachable.
+		// If the gateway has run out of file descriptors or local ports, which one client can cause, the backend is not
+		// to blame. EADDRNOTAVAIL means that the ports are used up, but it can also mean that the address is
+		// unreachable. So it is only excused if a connection to this backend has worked before.
 		isOutOfFiles := errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE)
 		isOutOfPorts := errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load()
 		return failureUnless(isOutOfFiles || isOutOfPorts)
 
 	case transport.TimedOut:
-		// If other requests have succeeded in the meantime, only this one is slow.
+		// If other requests have succeeded since this one was admitted, the backend works and only this request is
+		// slow.
 		othersSucceeded := b.successes.Load() > t.successes
 		return failureUnless(othersSucceeded)
 
@@ -258,7 +273,8 @@ func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker
 	return breaker.Neutral
 }
 
-// classifyResponse decides what the status of a response says about the backend.
+// classifyResponse decides how a response counts for the breaker. Only 502, 503 and 504 can be failures. Any other
+// status is a success, even 500.
 func (b *Backend) classifyResponse(r *transport.Result, now time.Time) breaker.Result {
 	switch r.Status {
 	case fasthttp.StatusBadGateway, fasthttp.StatusGatewayTimeout:
@@ -270,8 +286,8 @@ func (b *Backend) classifyResponse(r *transport.Result, now time.Time) breaker.R
 			others-- // a streamed response still holds its own connection
 		}
 
-		// A backend that is working on other requests, and has recently completed one, is only shedding load. An open
-		// breaker would keep it idle.
+		// If the backend is working on other requests and has recently completed one, its 503 means that it is shedding
+		// load, not that it is down. Opening the breaker would also take away the requests that it can still serve.
 		isSheddingLoad := others > 0 && now.UnixNano() < b.busyUntil.Load()
 		return failureUnless(isSheddingLoad)
 	}

@@ -39,12 +39,13 @@ func (a Address) Scheme() string {
 	return "http"
 }
 
-// name returns the address as it appears in metrics, with the given host name or IP address in place of a.Host.
-// It omits the scheme if that is http.
+// name returns the address as it appears in metrics, such as "10.0.0.1:80" or "https://api.example.com:443". It uses
+// the given host name or IP address in place of a.Host, and omits the scheme if that is http.
 func (a Address) name(host string) string {
 	hostPort := a.hostPort(host)
 	if a.isProxied {
-		// Another route can reach the same address directly, with its own breaker.
+		// Another route can reach the same address without the proxy. The suffix gives the two different names, so that
+		// they do not share a breaker.
 		hostPort += "+proxy"
 	}
 
@@ -63,7 +64,8 @@ func (a Address) hostPort(host string) string {
 	return net.JoinHostPort(host, strconv.Itoa(int(a.Port)))
 }
 
-// Config is what one route says about an upstream. If a section is nil, another route or the default decides.
+// Config holds one route's settings for an upstream. If a section is nil, the pool uses that section from another route
+// with the same upstream, or else the default.
 type Config struct {
 	Address Address
 	// UseHTTPSProxy allows connections through [Options.Proxy].
@@ -102,6 +104,7 @@ func (c Config) Validate() error {
 		}
 	}
 
+	// Load the TLS files only to check them. There are no reloads to report, so the callback is nil.
 	_, err := c.TLS.load(&tls.Config{}, nil)
 	errs = append(errs, check.Section("upstream_tls", err))
 
@@ -130,7 +133,8 @@ type HealthCheckConfig struct {
 	IntervalMS int `yaml:"interval_ms"`
 	// TimeoutMS limits one check.
 	TimeoutMS int `yaml:"timeout_ms"`
-	// Host and Headers are sent with each check. Package proxy completes them from the route's settings.
+	// Host and Headers are sent with each check. Package proxy adds the Host and the request_headers that the route's
+	// requests would have.
 	Host    string                   `yaml:"host"`
 	Headers map[string]secret.String `yaml:"headers"`
 }
@@ -151,7 +155,8 @@ type TLSConfig struct {
 	ServerName string `yaml:"server_name"`
 }
 
-// load reads the files and applies the settings to a copy of base. It returns all problems joined.
+// load reads the certificate files, and returns a copy of base with the settings applied. onReload is called with the
+// result of each later reload of the client certificate. The error joins all problems.
 func (c TLSConfig) load(base *tls.Config, onReload func(error)) (*tls.Config, error) {
 	out := base.Clone()
 

@@ -32,7 +32,8 @@ type ConnLimiter struct {
 	waiters []chan struct{} // a waiter's channel is closed once a connection is reserved for it
 }
 
-// NewConnLimiter returns a limiter that counts rejected clients in r, which may be nil.
+// NewConnLimiter returns a limiter with the given limits. It registers the metric for requests that exceed
+// connections.max_per_client with r, which may be nil.
 func NewConnLimiter(config ConnectionsConfig, r prometheus.Registerer) *ConnLimiter {
 	c := &ConnLimiter{clients: budget.New("connections.max_per_client", budget.Limit{}, r)}
 	c.configure(config)
@@ -107,8 +108,8 @@ func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error 
 	}
 	c.mu.Lock()
 
-	// A connection may have been reserved just as the wait timed out. So the queue decides, not the select: a waiter
-	// that is no longer in it has a connection.
+	// Release may have reserved a connection for this waiter just as the wait timed out, so it does not matter which
+	// case of the select has fired. Check the queue instead: a waiter is removed from it when it gets a connection.
 	if i := slices.Index(c.waiters, ready); i >= 0 {
 		c.waiters = slices.Delete(c.waiters, i, i+1)
 		return errAcquireTimeout

@@ -13,15 +13,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// connector holds a pool's connections that use one set of TLS settings. A connection is authenticated by its client
-// certificate and was verified against its CA file, so it must never serve a route with other settings.
+// connector holds a pool's connections that use one set of TLS settings. Routes with different settings must not share
+// connections. A route would otherwise act with another route's client certificate, or use a server that its own CA
+// file does not trust.
 type connector struct {
 	tls        *tls.Config                      // nil for clear text
 	err        error                            // why tls is unusable; every dial fails with it
 	transports map[*Backend]transport.Transport // guarded by Pool.mu
 }
 
-// connectorKey identifies a connector. It includes the contents of the CA file, so that a reload notices changes to it.
+// connectorKey identifies a connector. It includes the contents of the CA file, so that a reload creates a new
+// connector if the file has changed.
 type connectorKey struct {
 	settings TLSConfig
 	roots    string

@@ -14,12 +14,13 @@ import (
 const (
 	// ResolveInterval is the time between the lookups of a name.
 	ResolveInterval = 5 * time.Second
-	// maxConcurrentLookups limits the lookups of all pools. Each sends two queries, and dnsmasq forwards at most 150 at
-	// a time.
+	// maxConcurrentLookups limits the concurrent DNS lookups of all pools together. Each lookup sends two queries (A
+	// and AAAA), and dnsmasq forwards at most 150 queries at a time.
 	maxConcurrentLookups = 64
 	// lookupBackoff is the minimum time between a failed lookup and the next one that a request triggers.
 	lookupBackoff = 500 * time.Millisecond
-	// slowLookup is the age at which a running lookup is overdue, see [Pool.LookupDueAt].
+	// slowLookup is how long a lookup may run before requests with an alternative stop waiting for it, see
+	// [Pool.LookupDueAt].
 	slowLookup = 2 * time.Second
 )
 
@@ -28,11 +29,12 @@ type dnsState struct {
 	isStatic  bool         // the host is an IP address, or a proxy resolves it
 	addresses []netip.Addr // both IPv4 and IPv6
 
-	// preferIPv6 is false at first, because servers often do not listen on the IPv6 addresses of their name.
+	// preferIPv6 selects the address family if the name has both. It starts as false, because servers often do not
+	// listen on the IPv6 addresses of their name. checkFamily switches it.
 	preferIPv6 bool
 
 	running    chan struct{} // closed when the current lookup finishes; nil if none is running
-	dueAt      time.Time     // when the running lookup becomes overdue
+	dueAt      time.Time     // the start of the latest lookup plus slowLookup
 	err        error         // the error of the last lookup
 	finishedAt time.Time     // when the last lookup finished
 }
@@ -54,8 +56,8 @@ func (p *Pool) lookUpLocked() {
 func (p *Pool) lookUp() {
 	env := p.env
 
-	// There is no timeout, because only the resolver knows how long a lookup may take. For example, it asks its second
-	// name server after 5 s.
+	// The lookup gets no timeout of its own, because that could cut off the resolver's retries. For example, the
+	// resolver only asks its second name server after 5 s.
 	env.lookups <- struct{}{}
 	ips, err := env.Resolve(env.ctx, p.Address.Host)
 	<-env.lookups
@@ -98,8 +100,8 @@ func (p *Pool) LookupError() error {
 	return p.dns.err
 }
 
-// LookupDueAt returns the time after which a request that has a backup should not wait for the latest lookup. If DNS is
-// down, the resolver can take minutes to give up.
+// LookupDueAt returns the time at which the latest DNS lookup counts as overdue. A request that could go to a backup
+// should stop waiting for the lookup then, because the resolver can take minutes to give up if DNS is down.
 func (p *Pool) LookupDueAt() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -109,8 +111,8 @@ func (p *Pool) LookupDueAt() time.Time {
 // WaitResolved returns nil as soon as the pool has a backend. If it has none, WaitResolved starts a lookup or joins the
 // one that is running, and waits for it until ctx is done.
 //
-// Once a lookup has failed, callers wait less. They get its error at once during lookupBackoff, and after that as soon
-// as the next lookup is overdue.
+// If the previous lookup has failed, callers wait less. For lookupBackoff after the failure, they get its error at
+// once. After that they wait for a new lookup, but only until [Pool.LookupDueAt], and then get the previous error.
 func (p *Pool) WaitResolved(ctx context.Context) error {
 	var running chan struct{}
 	var overdue <-chan time.Time

@@ -6,16 +6,16 @@
 //
 // # Rules
 //
-//  1. Reloads: a pool describes the outside world, so it lives as long as any route names its address, whatever other
-//     settings change. The exception is its connections, which are tied to the TLS settings that opened them.
+//  1. Reloads: a pool keeps its state as long as any route names its address, whatever other settings change. Only its
+//     connections are replaced, if the TLS settings that opened them change.
 //  2. DNS: names are resolved every 5 s in the background. If a lookup fails, the last addresses stay in use. An
 //     address that disappears keeps its state for a minute.
 //  3. Address families: if a name has IPv4 and IPv6 addresses, IPv6 is only used if no IPv4 address accepts
 //     connections.
 //  4. Health: two consecutive checks with the same result change the health of a backend. If all backends are
 //     unhealthy, the checks are more likely wrong than the backends, and they are ignored (panic mode in Envoy).
-//  5. Breakers: a failure counts only if it says something about the backend. One that serves other requests stays in
-//     use, see evidence.go. The nodes of a cluster share their breakers, see package breaker.
+//  5. Breakers: a failure that a client may have provoked does not open the breaker while the backend serves other
+//     requests, see evidence.go. The nodes of a cluster share their breakers, see package breaker.
 //  6. Limits: each backend has a connection limit with a queue. One client gets only a share of the connections.
 //
 // # Trade-offs

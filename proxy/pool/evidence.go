@@ -9,22 +9,26 @@ import (
 )
 
 const (
-	// successTTL is how long a success shows that a backend works. It must span the pauses between the requests of a
-	// quiet service. It is also the time that it takes to notice a backend that accepts connections but serves nobody.
+	// successTTL is how long after a successful request a backend is assumed to work, so that failures of other
+	// requests do not open its breaker. It must be longer than the pauses between the requests of a service with little
+	// traffic. But it also delays opening the breaker of a backend that accepts connections and fails every request.
 	successTTL = 5 * time.Second
 
-	// failureTTL is how often the recorded failures expire, unless open_ms is longer. If clients with failing requests
-	// take all probes after an outage, it is the longest time until the other clients get a trial.
+	// failureTTL is the interval at which evidence.failures is cleared, unless breaker.open_ms is longer. A request
+	// that has failed gets no trial until then. So after an outage, this is the longest that such a request is rejected
+	// if other clients keep the breaker open with failing probes.
 	failureTTL = 10 * time.Second
 
 	// maxFailedClients limits the clients whose failures are recorded. Once a backend has failed this many, it is
 	// assumed to fail every client.
 	maxFailedClients = 1024
 
-	// maxTrials is how many trials can be in progress, and so how many requests a frozen backend can hold.
+	// maxTrials limits the concurrent requests that bypass an open breaker, see [Backend.AdmitTrial]. It bounds how
+	// many requests can hang on a backend that has stopped responding.
 	maxTrials = 64
 
-	// probeReservation is how long the next probe is reserved for a request that the backend has not failed.
+	// probeReservation is how long an open breaker's next probe is reserved for requests that have not failed at the
+	// backend, after the breaker has rejected such a request. See mustYieldProbe.
 	probeReservation = 10 * time.Second
 )
 
@@ -34,26 +38,27 @@ type Request struct {
 	Client netip.Addr
 	// Target is a hash of the method and the URL.
 	Target uint64
-	// IsUpload means that the body is still arriving, so the attempt can take any time.
+	// IsUpload means that the body is still arriving from the client, so the attempt can take arbitrarily long.
 	IsUpload bool
 }
 
-// repeats reports whether r is known to be the same request as other, from the same client.
+// repeats reports whether r and other have the same method, URL and client. It returns false if the client is unknown.
 func (r Request) repeats(other Request) bool {
 	return r.Client.IsValid() && r == other
 }
 
-// evidence records whom a backend has served and whom it has failed.
+// evidence records which requests a backend has recently served and which it has failed. It keeps one client's bad
+// requests from opening the circuit breaker for everybody.
 //
-// Almost every application has requests that it drops or answers with 502, and anybody can send them. So the rule is
-// that a failure says nothing about other clients or other URLs:
+// Almost every application has requests that it drops or answers with 502, and anybody can send them. So a failure is
+// not taken as proof that the backend would fail other clients or other URLs:
 //
-//   - While the backend serves others, failures do not open its breaker. See addFailure.
-//   - If it has served nobody else recently, they do open it. But a later request is only rejected once the backend
-//     has failed that request too. See [Backend.AdmitTrial] and mustYieldProbe.
+//   - While the backend serves other requests, failures do not open its breaker. See addFailure.
+//   - If it has served no other request recently, failures do open the breaker. But a later request may still pass
+//     the open breaker, until that request has failed too. See [Backend.AdmitTrial] and mustYieldProbe.
 //
-// The rule does not apply to failures that no request can provoke: connection errors, and failures that only one of
-// several equal backends has (see [Ticket.IsOutlier]).
+// These exceptions do not apply to failures that no request can provoke: failures to connect, and failures that only
+// one of several equal backends has (see [Ticket.IsOutlier]).
 type evidence struct {
 	openFor func() time.Duration // returns breaker.open_ms
 
@@ -80,6 +85,7 @@ type clientFailure struct {
 	isGeneral bool
 }
 
+// addSuccess records that the backend has served a request. It clears the failures of that request's client.
 func (e *evidence) addSuccess(r Request, now time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -94,7 +100,9 @@ func (e *evidence) addSuccess(r Request, now time.Time) {
 	e.reservedUntil = time.Time{}
 }
 
-// addFailure records a failure that the client may have provoked, and returns how it counts for the breaker.
+// addFailure records a failure that the client may have provoked, and returns how it counts for the breaker. It is a
+// full Failure only if the backend has served no other request within successTTL. Otherwise, it counts at most toward
+// failure_ratio.
 func (e *evidence) addFailure(r Request, now time.Time) breaker.Result {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -105,10 +113,12 @@ func (e *evidence) addFailure(r Request, now time.Time) breaker.Result {
 		e.reservedUntil = time.Time{}
 	}
 
-	// A client fails alone if it also had the previous failure, and the latest success was another client's.
+	// The failure is probably specific to this client if the previous failure was also its own, while the latest
+	// success was another client's.
 	failsAlone := r.Client.IsValid() && r.Client == e.lastFailedClient && r.Client != e.lastServed.Client
 	e.lastFailedClient = r.Client
 
+	// Find the latest success of a different request. An earlier success of this same request does not excuse it.
 	othersServedAt := e.lastServedAt
 	if r.repeats(e.lastServed) {
 		othersServedAt = e.otherServedAt
@@ -131,7 +141,9 @@ func (e *evidence) isServing(now time.Time) bool {
 	return now.Sub(e.lastServedAt) < successTTL
 }
 
-// hasFailed reports whether the backend has recently failed this request, its client in general, or everybody.
+// hasFailed reports whether the backend is expected to fail r, judging by its recent failures. That is the case if it
+// has failed r's client for the same URL or for two different URLs. For a client without failures, it is the case if
+// maxFailedClients other clients have failed.
 func (e *evidence) hasFailed(r Request, now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -152,8 +164,9 @@ func (e *evidence) hasFailedLocked(r Request, now time.Time) bool {
 	return failure.isGeneral || failure.target == r.Target
 }
 
-// addRejection records that the breaker has rejected a request. If the backend has not failed that request, the next
-// probe is reserved for requests like it.
+// addRejection records that the breaker has rejected a request. If that request has not failed at this backend, it has
+// a better chance as a probe than the ones that have. So those are barred from probing for probeReservation, see
+// mustYieldProbe.
 func (e *evidence) addRejection(r Request, now time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -163,8 +176,9 @@ func (e *evidence) addRejection(r Request, now time.Time) {
 	}
 }
 
-// mustYieldProbe reports whether another request should be the next probe. Otherwise, a client with many failing
-// requests would send all probes, and keep the other clients on the backup.
+// mustYieldProbe reports whether r must not become the probe of the open breaker, because r has already failed and a
+// request without failures was recently rejected. Without this rule, a client with many failing requests would send all
+// probes. The breaker would never close, and the other clients would stay on the backup.
 func (e *evidence) mustYieldProbe(r Request, now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -19,9 +19,11 @@ import (
 const (
 	// maxConcurrentChecks limits concurrent health checks of all upstreams.
 	maxConcurrentChecks = 32
-	// healthThreshold is the number of consecutive results needed to change the health, once a backend has passed.
+	// healthThreshold is how many consecutive checks must contradict a backend's health to change it. Until the backend
+	// has passed its first check, one is enough.
 	healthThreshold = 2
-	// slowStartTime is how long a backend that is healthy again takes to win all its requests back from the backup.
+	// slowStartTime is how long it takes until a backend that is healthy again gets its full share of the requests.
+	// Until then, the rest go to the route's backup.
 	slowStartTime = 5 * time.Second
 	// maxHealthBody is how many bytes of a streamed response to a health check are read.
 	maxHealthBody = transport.MaxBufferedBody
@@ -43,8 +45,8 @@ func (b *Backend) IsHealthy() bool { return !b.unhealthy.Load() }
 // HasPassed reports whether a health check has ever succeeded.
 func (b *Backend) HasPassed() bool { return b.hasPassed.Load() }
 
-// SlowStartShare returns the share of requests that should return to the backend from its backup. It is 0.1 when the
-// backend has become healthy, and at least 1 after slowStartTime.
+// SlowStartShare returns the fraction of its usual requests that the backend should get after it has recovered. The
+// rest go to a backup. The result grows linearly from 0.1 at the recovery to 1 after slowStartTime, and is not capped.
 func (b *Backend) SlowStartShare(now time.Time) float64 {
 	return 0.1 + 0.9*float64(now.UnixNano()-b.healthyAgainAt.Load())/float64(slowStartTime)
 }
@@ -54,8 +56,9 @@ func (p *Pool) hasChecksLocked() bool { return p.stopChecks != nil }
 
 // restartChecksLocked applies new health check settings.
 //
-// A backend that is down stays unhealthy until the new checks say otherwise. If it did not, each such reload would send
-// requests to it. The results are only discarded if the checks are removed.
+// An unhealthy backend stays unhealthy until it passes the new checks. Otherwise, every reload that changes these
+// settings would send requests to a backend that is down. Only if the checks are removed do all backends become
+// healthy.
 func (p *Pool) restartChecksLocked(h healthCheck) {
 	if p.stopChecks != nil {
 		p.stopChecks()
@@ -72,7 +75,7 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 		return
 	}
 
-	// Keep each backend's health, but reset its streak and make sure that it has a gauge.
+	// Setting the current health again resets the backend's checkStreak, and creates its gauge if it has none.
 	for _, b := range p.all {
 		p.setHealthyLocked(b, b.IsHealthy())
 	}
@@ -104,6 +107,7 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 				continue
 			}
 
+			// p.env.checks is a semaphore that limits the concurrent checks of all pools.
 			select {
 			case p.env.checks <- struct{}{}:
 				checks.Go(func() {
@@ -157,7 +161,8 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	}
 
 	if err != nil {
-		// After a timeout, err may only say that the connection was closed.
+		// A timeout closes the connection, so err may only say that it was closed. Use the deadline to detect the
+		// timeout.
 		if time.Until(req.Deadline) <= 0 {
 			return fmt.Errorf("health check of %s timed out, health_check.timeout_ms is %d", b.Addr, h.TimeoutMS)
 		}
@@ -165,6 +170,7 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	}
 
 	status := resp.StatusCode()
+	// A gRPC check passes only if its grpc-status is OK and its message says SERVING.
 	if isGRPC && status == fasthttp.StatusOK {
 		status = grpc.HTTPStatus(&resp.Header)
 		message := body[min(grpc.PrefixSize, len(body)):]

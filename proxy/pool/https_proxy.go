@@ -21,15 +21,16 @@ import (
 // maxConnectResponse limits the response header of a forward proxy, in bytes.
 const maxConnectResponse = 16 << 10
 
-// staleDNSDelay is how long a new connection waits for DNS before it uses the proxy's previous addresses. It is short
-// enough to leave a health check most of its default timeout of one second.
+// staleDNSDelay is how long a new connection waits for the DNS lookup of the HTTPS proxy's name. After that, it uses
+// the addresses from the previous lookup. The delay is short enough to leave a health check most of its default timeout
+// of one second.
 const staleDNSDelay = 250 * time.Millisecond
 
 // usesProxy reports whether HTTPS_PROXY is set, and NO_PROXY does not exclude an address. As in net/http, localhost and
 // loopback addresses are always excluded.
 func (e *environment) usesProxy(a Address) bool {
-	// Evaluate NO_PROXY with a placeholder for the proxy. Package httpproxy ignores an invalid URL, and requests would
-	// then bypass the proxy.
+	// Use package httpproxy only to evaluate NO_PROXY, and give it a placeholder instead of the real HTTPS_PROXY. It
+	// treats an invalid proxy URL as no proxy, so requests would silently bypass the proxy instead of failing.
 	rules := *e.Proxy
 	rules.HTTPSProxy = "proxy"
 	proxy, _ := rules.ProxyFunc()(&url.URL{Scheme: "https", Host: a.hostPort(a.Host)})
@@ -48,7 +49,8 @@ func (e *environment) proxyURL() (*url.URL, error) {
 	proxy, err := url.Parse(raw)
 	isHTTP := err == nil && proxy.Scheme == "http" && proxy.Hostname() != ""
 
-	// An "@" without a user suggests that an unescaped character in the password has cut the host short.
+	// If the URL has an "@" but no user was parsed, the password probably contains an unescaped character such as "/"
+	// or "#". The parser has then mistaken the text before that character for the host.
 	isMisparsed := isHTTP && proxy.User == nil && strings.Contains(raw, "@")
 
 	if !isHTTP || isMisparsed {
@@ -112,8 +114,9 @@ func requestTunnel(conn net.Conn, target string, user *url.Userinfo) error {
 		return err
 	}
 
-	// Read the response header one byte at a time. A buffered reader could swallow the upstream's first bytes, because
-	// an HTTP/2 server does not wait for its client.
+	// Read the proxy's response header one byte at a time, so as not to read past its end. The upstream's first bytes
+	// can follow immediately, because an HTTP/2 server does not wait for its client, and a buffered reader would
+	// swallow them.
 	var head []byte
 	next := make([]byte, 1)
 	for !bytes.HasSuffix(head, []byte("\r\n\r\n")) && len(head) < maxConnectResponse {

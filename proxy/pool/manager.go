@@ -28,7 +28,8 @@ const (
 	// DefaultMaxIdle is below the keep-alive timeout of common servers, which is often 5 s. So the gateway closes idle
 	// connections first, and no request is sent on a connection that the server is closing.
 	DefaultMaxIdle = 4 * time.Second
-	// breakerTickInterval is how often breakers renew and expire their reports.
+	// breakerTickInterval is how often the breakers renew the failure reports that they share with other nodes, and
+	// drop expired ones.
 	breakerTickInterval = time.Second
 	// tcpKeepAlive is the idle time after which the default dialer's connections send a TCP keep-alive probe.
 	tcpKeepAlive = 15 * time.Second
@@ -42,7 +43,7 @@ type Options struct {
 	// Without them, breakers are not shared.
 	Self    string
 	Members func() []string
-	// Shared is the group in which the replicated map of breaker overrides is registered.
+	// Shared is the group of maps that the cluster replicates. The breakers add their map of manual overrides to it.
 	Shared *replicated.Group
 	// Now is used for breakers and retry budgets. Connection deadlines always use the real time.
 	Now func() time.Time
@@ -91,7 +92,7 @@ type environment struct {
 	Options
 	metrics   *metrics
 	breakers  *breaker.Group
-	transport transport.Options // only the shared parts
+	transport transport.Options // the fields that all transports share; newTransport adds the rest
 	lookups   chan struct{}     // limits concurrent DNS lookups
 	checks    chan struct{}     // limits concurrent health checks
 	proxyDNS  *dns.Resolver     // for the name in HTTPS_PROXY
@@ -160,7 +161,7 @@ func NewManager(o Options) *Manager {
 	return m
 }
 
-// run drives the periodic work of the breakers and the DNS lookups, until the manager is closed.
+// run periodically ticks the breakers and resolves the host names of all pools again, until the manager is closed.
 func (m *Manager) run() {
 	lookups := time.NewTicker(ResolveInterval)
 	defer lookups.Stop()
@@ -207,8 +208,8 @@ func (m *Manager) Upstream(route string, c Config) *Upstream {
 	return m.pools[c.Address].newUpstream(route, c)
 }
 
-// Retain takes all upstreams of a configuration and applies their settings. It closes the pools and connections that
-// none of them uses. Requests in flight still finish.
+// Retain activates a configuration, given all its upstreams. It applies their settings, and closes the pools and
+// connections that none of them uses. Requests in flight still finish.
 func (m *Manager) Retain(upstreams []*Upstream) {
 	users := map[*Pool][]*Upstream{}
 	for _, u := range upstreams {

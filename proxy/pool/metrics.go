@@ -108,7 +108,8 @@ func (m *metrics) deleteBackend(name string) {
 	m.transitions.DeletePartialMatch(prometheus.Labels{"backend": name})
 }
 
-// collector reads its gauges from the pools whenever metrics are scraped. So series disappear together with their pool.
+// collector reads the gauges for connections and retry budgets from the pools at each scrape. It stores no series, so
+// there is nothing to delete when a pool is closed.
 type collector struct {
 	pools               func() []*Pool
 	connections, budget *prometheus.Desc

@@ -13,11 +13,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
-// staleBackendTTL is how long a backend is kept after its address disappeared from DNS. Some DNS servers return a
-// different subset of the addresses each time.
+// staleBackendTTL is how long a backend's state is kept after its address has disappeared from DNS. Some DNS servers
+// return a different subset of the addresses each time, and a backend should not lose its breaker and health to that.
 const staleBackendTTL = time.Minute
 
-// Pool holds the backends of one address of the configuration. It is safe for concurrent use.
+// Pool holds the backends of one upstream, which is a scheme, host and port in the configuration. It is safe for
+// concurrent use.
 type Pool struct {
 	Address Address
 	// Name is the label "upstream" in metrics. It is host:port, preceded by the scheme unless that is http.
@@ -56,7 +57,8 @@ func defaultSettings() settings {
 // Upstream is a pool as one route uses it.
 type Upstream struct {
 	*Pool
-	// AccountLimit belongs to the route, because another route may have another account at the same address.
+	// AccountLimit tracks the upstream's 429 responses. Each route has its own, because another route may send
+	// different credentials to the same address, and so have a separate rate limit.
 	AccountLimit *AccountLimit
 
 	config    Config
@@ -85,8 +87,9 @@ func newPool(env *environment, c Config) *Pool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	// An IP address needs no lookup. Neither does a name behind a proxy, which may be the only one that can resolve it.
-	// Such an upstream has a single backend without an IP address.
+	// A host that is an IP address needs no DNS lookup. Neither does a name that is reached through the HTTPS proxy,
+	// because the proxy resolves it, and the gateway may be unable to. For such a name, ip is the zero Addr, which
+	// gives the pool a single backend without an IP address.
 	ip, err := netip.ParseAddr(c.Address.Host)
 	if err == nil || c.Address.isProxied {
 		p.dns = dnsState{isStatic: true, addresses: []netip.Addr{ip}}
@@ -97,8 +100,8 @@ func newPool(env *environment, c Config) *Pool {
 	return p
 }
 
-// newUpstream returns the pool as one route uses it. The connections and the account limit survive a reload, because
-// they are looked up by TLS settings and by route.
+// newUpstream returns the pool as one route uses it. If the pool already has a connector for the route's TLS settings
+// or an account limit for the route, they are reused, so both survive a reload.
 func (p *Pool) newUpstream(route string, c Config) *Upstream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,8 +138,8 @@ func (p *Pool) BreakerConfig() breaker.Config {
 	return p.settings.breaker
 }
 
-// updateBackendsLocked rebuilds the list of backends from the addresses in p.dns. Backends with known addresses keep
-// their state.
+// updateBackendsLocked rebuilds the list of backends from the addresses in p.dns. It reuses the backend of an address
+// that it has seen before, and closes backends whose address has been missing for staleBackendTTL.
 func (p *Pool) updateBackendsLocked() {
 	if p.closed {
 		return
@@ -158,7 +161,8 @@ func (p *Pool) updateBackendsLocked() {
 	if old := *p.Backends(); !slices.Equal(old, list) {
 		p.current.Store(&list)
 
-		// Wake up the health checks. The send cannot block, because every sender holds p.mu.
+		// Wake up the health checks. The send cannot block: the channel is empty, and no other sender can fill it,
+		// because every sender holds p.mu.
 		if p.hasChecksLocked() && len(p.newBackends) == 0 {
 			p.newBackends <- struct{}{}
 		}

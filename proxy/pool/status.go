@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Health is what a node knows about a backend. It is for display, and decides nothing.
+// Health summarizes the state of a backend for status displays. Load balancing does not use it.
 type Health string
 
 // The values of Health.
@@ -21,7 +21,8 @@ const (
 // IsDown reports whether the backend is known not to work.
 func (h Health) IsDown() bool { return h == Unreachable || h == Unhealthy || h == Unresolved }
 
-// evidenceTTL is how long the result of a request says something about the health of a backend.
+// evidenceTTL is how long the result of the latest request determines the [Health] of a backend without health checks.
+// After that, the health is Unknown.
 const evidenceTTL = time.Minute
 
 // BackendStatus is the health and the load of a backend.
@@ -37,7 +38,7 @@ type BackendStatus struct {
 	Requests, Micros uint64 `json:"-"`
 }
 
-// RecordLatency counts an attempt that was sent, for [Manager.Statuses].
+// RecordLatency adds an attempt and its duration to the totals that [Manager.Statuses] reports.
 func (b *Backend) RecordLatency(took time.Duration) {
 	b.micros.Add(uint64(took.Microseconds()))
 	b.requests.Add(1)
@@ -48,7 +49,7 @@ type failure struct {
 	err       error
 	at        time.Time
 	isDial    bool   // a request could not connect
-	successes uint64 // the backend's success count at that time
+	successes uint64 // Backend.successes at the failure, to detect whether a request has succeeded since
 }
 
 func (b *Backend) recordFailure(err error, isDial bool) {

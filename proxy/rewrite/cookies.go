@@ -30,8 +30,8 @@ func (r ResponseRules) Validate(section string) error {
 }
 
 // SetCookieAttributes adds the attributes to all cookies of a response. Each replaces the cookie's own attribute with
-// that name. If the list has two attributes with the same name, the first one wins, because a route's attributes come
-// before the defaults.
+// that name. If the list has two attributes with the same name, the first one wins. Callers list a route's attributes
+// before the defaults, so that the route overrides them.
 func SetCookieAttributes(h *fasthttp.ResponseHeader, attributes []string) {
 	if len(attributes) == 0 {
 		return

@@ -21,11 +21,12 @@ func ResetResponse(r *fasthttp.Response) {
 	headerWithoutDate().CopyTo(&r.Header)
 }
 
-// headerWithoutDate returns an empty header to which fasthttp adds no Date. Its copies inherit that.
+// headerWithoutDate returns an empty response header in which fasthttp's automatic Date is switched off. CopyTo passes
+// that setting on to copies.
 //
-// By default, fasthttp replaces Date with the current time. That can only be switched off for a whole server, but then
-// the gateway's own responses would have no Date. So a throwaway server with this option answers one request in memory,
-// and its response header becomes the template for all responses from upstreams.
+// By default, fasthttp replaces Date with the current time. It has no method to switch that off for one response, only
+// an option for a whole server, which would leave the gateway's own responses without a Date. So a throwaway server
+// with this option answers one request in memory, and its response header is kept as the template.
 var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolint:gochecknoglobals // a constant
 	header := &fasthttp.ResponseHeader{}
 	server := fasthttp.Server{
@@ -39,7 +40,7 @@ var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolin
 	return header
 })
 
-// memoryConn is a connection with one request. What is written to it is dropped.
+// memoryConn is a fake connection for headerWithoutDate. Reads return one request, and writes are discarded.
 type memoryConn struct {
 	net.Conn // for the methods that are not used
 	request  io.Reader

@@ -13,7 +13,8 @@ import (
 // redirectRewriter replaces the upstream's address in response headers with the public address. Without it, clients
 // could not follow redirects, and would not send cookies back.
 type redirectRewriter struct {
-	// public is the URL that the client has requested, in front of any trusted proxy.
+	// public is the URL that the client has requested. If the request came through a trusted proxy, it is the URL
+	// before that proxy changed it.
 	public URL
 	// sent is the URL of the request as the upstream has received it.
 	sent URL
@@ -21,13 +22,14 @@ type redirectRewriter struct {
 	// upstream_host.
 	address string
 
-	// publicBase and sentBase are the prefixes in which the two paths differ, see differentBases.
+	// publicBase and sentBase are the prefixes in which public.Path and sent.Path differ, see differentBases.
+	// Translating a path replaces sentBase with publicBase.
 	publicBase, sentBase string
 
 	prefixAll bool // see [Redirects]
 }
 
-// namesAddress reports whether a response header can contain the upstream's address.
+// namesAddress reports whether key is the name of a response header that can contain the upstream's address.
 func namesAddress(key []byte) bool {
 	switch string(key) {
 	case "Location", "Content-Location", "Refresh", "Set-Cookie":
@@ -43,8 +45,10 @@ type URL struct{ Scheme, Host, Path string }
 // proxy_redirect and proxy_cookie_path do.
 //
 // public is the URL that the client has requested. sent is the URL that the upstream has received, and address is the
-// upstream's host and port. Normally, only URLs that name the upstream's own host get back the prefix that the gateway
-// has removed. With prefixAll, URLs without a host or with the public host get it too.
+// upstream's host and port.
+//
+// If the gateway has removed a path prefix from the request, it is normally put back only into URLs that name the
+// upstream's own host. With prefixAll, it is also put into URLs without a host or with the public host.
 func Redirects(response *fasthttp.ResponseHeader, public, sent URL, address string, prefixAll bool) {
 	r := redirectRewriter{
 		public:    public,
@@ -75,8 +79,9 @@ func (r *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name stri
 
 // publicURL translates a URL from the upstream for the client. It returns the URL unchanged if it names another host.
 //
-// A translated URL has no host. A client could send a false one in Host or X-Forwarded-Host, and a cache in front of
-// the gateway would then redirect other clients there.
+// A translated URL is only a path and a query, without the public host. The gateway knows that host only from the
+// client's Host or X-Forwarded-Host, which can be forged. A cache in front of the gateway could store a redirect to the
+// forged host, and serve it to other clients.
 func (r *redirectRewriter) publicURL(url string) string {
 	scheme, rest, _ := strings.Cut(url, "://")
 	switch {
@@ -85,7 +90,8 @@ func (r *redirectRewriter) publicURL(url string) string {
 		rest = url[len("//"):]
 
 	case strings.HasPrefix(url, "/"):
-		// The URL has no host, and the translation must not give it one.
+		// The URL is only a path. If the result began with "//", browsers would read it as a host, so keep the original
+		// URL in that case.
 		path, query := cutBefore(url, "?#")
 		addPrefix := r.prefixAll && !beginsWithHost(path)
 		path = r.publicPath(path, addPrefix)
@@ -105,7 +111,8 @@ func (r *redirectRewriter) publicURL(url string) string {
 	addPrefix := r.prefixAll || !isPublic
 	path = r.publicPath(cmp.Or(path, "/"), addPrefix)
 
-	// Without the host before it, a path such as //evil.example would lead to another site. "/." keeps it a path.
+	// The result has no host, so browsers would read a path such as //evil.example as another site. They resolve
+	// /.//evil.example to the intended path on the same host.
 	if beginsWithHost(path) {
 		path = "/." + path
 	}
@@ -126,8 +133,9 @@ func cutBefore(text, chars string) (before, after string) {
 	return text, ""
 }
 
-// classify reports whether a scheme and host refer to the upstream. isPublic reports that they use the public name,
-// which the upstream has received because of preserve_host.
+// classify decides how to treat the scheme and host of a URL in a response. isOwn reports that they refer to the
+// upstream, so that the URL must be translated. isPublic reports that the host is the public one, which the upstream
+// has received as Host because of preserve_host.
 func (r *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) {
 	if scheme != "http" && scheme != "https" {
 		return false, false
@@ -137,7 +145,8 @@ func (r *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) 
 		return strings.EqualFold(withoutDefaultPort(scheme, host), withoutDefaultPort(r.sent.Scheme, own))
 	}
 
-	// nginx and Apache combine the name in the Host header with the port on which they listen.
+	// The upstream may build its URLs from the Host header that it has received. nginx and Apache take only the name
+	// from that header and add the port on which they listen, so accept that form too.
 	name, _ := header.SplitHost(r.sent.Host)
 	_, port := header.SplitHost(r.address)
 	isFromHostHeader := hostIs(r.sent.Host) || hostIs(strings.TrimSuffix(name+":"+port, ":"))
@@ -149,8 +158,8 @@ func (r *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) 
 		return true, false
 	}
 
-	// A redirect to the public host with another scheme means that the application requires https. It must stay as it
-	// is, or the application would redirect the client again and again.
+	// A redirect to the public host with another scheme means that the application requires https. It must not be
+	// translated, because that would drop the scheme. The client would repeat the same request, and loop forever.
 	return scheme == r.sent.Scheme, true
 }
 
@@ -163,11 +172,13 @@ func withoutDefaultPort(scheme, host string) string {
 
 // publicPath translates a path from the upstream for the client.
 //
-// If addPrefix is set, the path gets back the prefix that the gateway has removed, unless the application knows the
-// prefix and has added it itself. That is right for a URL that named the upstream's host.
+// With addPrefix, it puts back the prefix that the gateway has removed from the request path, unless the application
+// has already added that prefix itself. Callers set addPrefix if the path surely belongs to the upstream, for example
+// because its URL named the upstream's host.
 //
-// Other paths are ambiguous. An API under /api that redirects to /login may mean a page that another application
-// serves. So without addPrefix, only a redirect that adds or removes the request path's trailing slash is translated.
+// Any other path may belong to another application on the public host. For example, an API under /api that redirects to
+// /login may not mean /api/login. So without addPrefix, only a redirect that adds or removes the request path's
+// trailing slash is translated.
 func (r *redirectRewriter) publicPath(path string, addPrefix bool) string {
 	onlySlashDiffers := path == r.sent.Path+"/" || path+"/" == r.sent.Path
 	if r.sentBase == "" && onlySlashDiffers {
@@ -245,7 +256,8 @@ func (r *redirectRewriter) publicCookie(cookie string) string {
 	return strings.Join(kept, ";")
 }
 
-// isOwnDomain reports whether a cookie's domain names the upstream, and does not include the public host.
+// isOwnDomain reports whether a cookie's Domain attribute names the upstream's host and does not cover the public host.
+// Browsers would reject a cookie with such a domain.
 func (r *redirectRewriter) isOwnDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
 	sent, _ := header.SplitHost(strings.ToLower(r.sent.Host))
@@ -256,8 +268,9 @@ func (r *redirectRewriter) isOwnDomain(domain string) bool {
 	return namesUpstream && !strings.HasSuffix("."+public, domain)
 }
 
-// cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for /
-// stay valid for all applications on the public host.
+// cookiePath returns the Path attribute that the client should get for a cookie. It keeps a path that already covers
+// the public request path, because the client sends that cookie back anyway. In particular, a cookie for / stays valid
+// for all applications on the public host. Other paths are translated with publicPath.
 func (r *redirectRewriter) cookiePath(path string) string {
 	translated := r.publicPath(path, true)
 	if !strings.HasPrefix(path, "/") || IsBelow(r.public.Path, path) {

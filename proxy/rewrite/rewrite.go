@@ -1,6 +1,6 @@
 // Package rewrite changes headers and paths on their way through the proxy: the header rules of a route, strip_prefix,
-// and the hop-by-hop headers, redirects and cookies of responses. It works on headers and strings, and knows no
-// connections.
+// and the hop-by-hop headers, redirects and cookies of responses. It works only on headers and strings, and does no
+// I/O.
 package rewrite
 
 import (
@@ -31,7 +31,8 @@ func cutBase(path, base string) (rest string, ok bool) {
 	return rest, ok && (rest == "" || rest[0] == '/')
 }
 
-// IsBelow reports whether a path is base, or begins with all its segments.
+// IsBelow reports whether a path is base or lies below it. It compares whole segments, so /api/x is below /api, but
+// /apix is not.
 func IsBelow(path, base string) bool {
 	_, ok := cutBase(path, base)
 	return ok
@@ -67,7 +68,9 @@ func CleanResponse(r *fasthttp.Response) (hasAddress bool) {
 		h.Del(name)
 	}
 	for _, name := range invalid {
-		h.DisableNormalizing() // otherwise fasthttp does not find the name
+		// fasthttp stores an invalid name as it was received. Del would normalize the name's case, and then not find
+		// it.
+		h.DisableNormalizing()
 		h.Del(name)
 		h.EnableNormalizing()
 	}

@@ -106,8 +106,9 @@ func checkRuleName(name string) error {
 	return nil
 }
 
-// isControlled reports whether a header is off limits for rules. That applies to Date, and to the headers that control
-// message framing and connections. Hop-by-hop credentials are the exception.
+// isControlled reports whether only the gateway may set or remove a header, so that rules must not touch it. That
+// applies to Date, and to the headers that control message framing and connections. Hop-by-hop headers with
+// credentials, such as Proxy-Authorization, are left to the rules.
 func isControlled(name string) bool {
 	class := header.ClassOf(name)
 	controlsConnection := class.Has(header.HopByHop) && !class.Has(header.Credential)
@@ -158,8 +159,9 @@ func (c *CompiledRules) Values() (names []reqvalue.Name) {
 	return names
 }
 
-// Response applies the rules to a response. Rules for freshness headers such as Cache-Control do not apply to errors.
-// Otherwise one client could cause an error that a shared cache stores for everybody.
+// Response applies the rules to a response. If isError is set, it skips the rules for freshness headers such as
+// Cache-Control. Such a rule could make the error cacheable, and a shared cache would then serve one client's error to
+// everybody.
 func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, values reqvalue.Source) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
 
@@ -186,7 +188,8 @@ func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, value
 	}
 }
 
-// Interim removes from a 1xx response what the rules remove or replace in the final one.
+// Interim applies the rules to a 1xx response. It deletes the headers that the rules remove or set, so that the client
+// does not see values that are hidden in the final response. It adds no headers.
 func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
 	for _, name := range c.removed(h.All()) {
 		h.Del(name)
@@ -198,8 +201,9 @@ func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
 
 // Request applies the rules to a request for the upstream.
 //
-// If the request lacks a value that a rule needs, the header is removed. The upstream would otherwise mistake the
-// client's header for the gateway's (caddyserver/caddy#7545).
+// If a rule needs a request value that is missing, such as {user} for an anonymous client, the header is removed
+// instead of set. If the client's own header with that name stayed, the upstream would trust it as coming from the
+// gateway (caddyserver/caddy#7545).
 func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Source) {
 	add := func(f field) {
 		value, isComplete := f.Value.Expand(values)
@@ -208,7 +212,8 @@ func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Sourc
 			return
 		}
 
-		// If a rule replaces this header, the client's version was not copied to h in the first place.
+		// A request value is missing, so delete the client's header with this name. That is not needed if a set or
+		// remove rule covers the name, because the caller has then already left the client's header out of h.
 		if !c.Replaces([]byte(f.Name)) {
 			header.Delete(h, func(name, _ []byte, _ header.Class) bool { return header.Same(name, f.Name) })
 		}
@@ -228,8 +233,8 @@ func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Sourc
 	}
 }
 
-// removed returns the names of the fields that the remove rules match. Even a pattern with * never matches a header
-// that the gateway controls.
+// removed returns the names of the headers in fields that the remove rules match. It leaves out headers that only the
+// gateway controls, such as Content-Length, even if a pattern with * matches them.
 func (c *CompiledRules) removed(fields iter.Seq2[[]byte, []byte]) (names []string) {
 	if len(c.remove) == 0 {
 		return nil

@@ -44,7 +44,8 @@ func (c Condition) Matches(value []byte) bool {
 	return false
 }
 
-// MatchesQuery reports whether some server can find a matching parameter in a raw query.
+// MatchesQuery reports whether a raw query has a parameter that satisfies the condition. Servers parse queries in
+// different ways, so it tries every value that one of them may find, see [reqvalue.Readings].
 func (c Condition) MatchesQuery(query string) bool {
 	for value := range reqvalue.Readings(query, c.Name) {
 		if c.Matches([]byte(value)) {
@@ -75,8 +76,8 @@ func (c Conditions) Compare(other Conditions) int {
 	return cmp.Or(len(other)-len(c), otherText-text, stars-otherStars)
 }
 
-// Excludes reports whether no request can satisfy both lists, provided that it has only one value for each header and
-// parameter.
+// Excludes reports whether the two lists are mutually exclusive, as "X-Env: a" and "X-Env: b" are. It assumes that a
+// request has only one value for each header and query parameter.
 func (c Conditions) Excludes(other Conditions) bool {
 	for _, a := range c {
 		for _, b := range other {

@@ -22,7 +22,8 @@ func (f filter) matches(segment string) bool {
 		return false
 	}
 
-	// The suffix must not begin inside an escape. For example, *0 must not match a%20.
+	// The suffix must not begin inside a percent-escape, which it does if one of the two bytes before it is "%". For
+	// example, *0 must not match a%20.
 	lastTwo := middle[max(len(middle)-2, 0):]
 	if strings.Contains(lastTwo, "%") {
 		return false
@@ -71,7 +72,8 @@ func commonPath(p, q pattern) (path string, exists bool) {
 	}
 
 	for i, a := range p.segments {
-		// Beyond the last segment of q, only its trailing /* can match, and that adds no restriction.
+		// a and b are the two patterns' segments at this position. If q has no more segments, it must end in /*, which
+		// matches anything. Then b stays equal to a, so that only a restricts the path.
 		b := a
 		if i < len(q.segments) {
 			b = q.segments[i]
@@ -87,7 +89,9 @@ func commonPath(p, q pattern) (path string, exists bool) {
 		case !b.wild:
 			text = b.text
 		default:
-			// If one prefix begins with the other, max returns the longer one. The filler "0" also matches (digits).
+			// Both segments are wildcards. Join the longer prefix, a filler and the longer suffix. The filler is "0" so
+			// that it also matches :id(digits). If one prefix begins with the other, max returns the longer one. If
+			// not, no text can match both, and the check below fails.
 			prefix := max(a.prefix, b.prefix)
 			suffix := slices.MaxFunc([]string{a.suffix, b.suffix}, compareLength)
 			text = prefix + "0" + suffix
@@ -117,7 +121,8 @@ func CommonPath(a, b string) (path string, exists bool) {
 	return commonPath(p, q)
 }
 
-// tiesWith reports whether the first segments in which two patterns differ are equally specific, as a* and *b are.
+// tiesWith reports whether neither pattern takes precedence over the other. It looks at the first segment in which
+// their wildcards differ. They tie if both have the same amount of text around a * there, as a* and *b do.
 func (p pattern) tiesWith(q pattern) bool {
 	for i := range min(len(p.segments), len(q.segments)) {
 		a := p.segments[i]
@@ -137,7 +142,8 @@ type routePattern struct {
 	text  string // the path as it is written
 }
 
-// findTies returns an error for each pattern that is as specific as an earlier one, if a request can match both.
+// findTies returns a configuration error for each pair of patterns that match the same request and are equally
+// specific, such as /a* and /*b for the path /ab. The router would have no rule for choosing between their routes.
 func findTies(routes []Match, patterns []routePattern) (problems []error) {
 	intersect := func(a, b []string) bool {
 		return slices.ContainsFunc(a, func(x string) bool {

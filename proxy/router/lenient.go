@@ -11,19 +11,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
-// LenientRouter finds the routes that a request only just misses.
+// LenientRouter finds the routes that a request does not match, but whose resource the upstream may serve for it
+// anyway. The caller can then keep the request from bypassing the rules of those routes.
 //
-// Servers are less strict than [Router]. Some ignore the case, a trailing slash, path parameters (";a=b") or the
-// method. Some decode escapes twice, and some run /a.php for /a.php/x. A client could use this to reach a protected
-// path through an open route. For example, /ADMIN matches the route /* and not the route /admin, but the upstream may
-// serve its admin page for it.
+// Servers are less strict than [Router]. Some ignore the case, a trailing slash, matrix parameters (the ";a=b" in
+// /x;a=b) or the method. Some decode escapes twice, and some run /a.php for /a.php/x. A client could use this to reach
+// a protected path through an open route. For example, /ADMIN matches the route /* and not the route /admin, but the
+// upstream may serve its admin page for it.
 //
 // Each way in which a server may interpret a path is called a reading of that path.
 type LenientRouter struct {
 	strict *Router
 
-	// tree holds the normalized patterns, which are in lower case and have no trailing slash. Several patterns can
-	// share a normalized form, so the tree's method tables stay empty and only serve as keys into entries.
+	// tree holds the normalized patterns, which are in lower case and have no trailing slash. Several routes can have
+	// the same normalized pattern, but a method table has room for only one route per method. So the tree's tables stay
+	// empty, and entries lists the routes for each table.
 	tree    *Router
 	entries map[*methodTable][]entry
 
@@ -35,7 +37,7 @@ type Difference uint8
 
 // The differences that servers may ignore.
 const (
-	// BySpelling means that the path differs at most in case, slashes, path parameters or escapes.
+	// BySpelling means that the path differs at most in case, slashes, matrix parameters (";a=b") or escapes.
 	BySpelling Difference = iota
 	// ByMethod means that the route accepts GET, but not the request's method.
 	ByMethod
@@ -62,11 +64,14 @@ func (m NearMiss) Covers(pattern string) bool {
 	return m.matches(pattern)
 }
 
+// matches reports whether m.Pattern matches a path. The only route of m.matcher has neither hosts nor methods, so any
+// host and method would do for the lookup.
 func (m NearMiss) matches(path string) bool {
 	return m.matcher.find(nil, path, "GET") != noRoute
 }
 
-// entry is one pattern of a route.
+// entry is one path pattern of a route in the lenient tree. It holds the NearMiss to report for that pattern, and the
+// methods that the route accepts.
 type entry struct {
 	NearMiss
 
@@ -75,13 +80,15 @@ type entry struct {
 
 func (e entry) accepts(method string) bool { return e.methods.route(method) != noRoute }
 
-// nearMiss is called for a request whose normalized path matches e. It reports whether the request is close enough to
-// count as a near miss, and how it differs from the route.
+// nearMiss reports whether a server may serve the resource of e's route for a request, and how the request differs from
+// the route. The path must be normalized, and must match e in the lenient tree.
 func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 	miss := e.NearMiss
 	switch {
 	case !e.accepts(method) && !e.accepts("GET"):
-		return miss, false // a route without GET protects only writing, and leaves reading public
+		// The route is only for other methods, such as POST. A server may treat an unexpected method as GET, but that
+		// does not reach what this route protects.
+		return miss, false
 	case miss.By == ByPathInfo:
 		hasPathInfo := strings.Count(path, "/") > strings.Count(e.Pattern, "/")
 		return miss, hasPathInfo
@@ -116,7 +123,7 @@ func NewLenient(routes []Match) *LenientRouter {
 			}
 			l.add(route.Hosts, pattern, e)
 
-			// A server may run /a.php for any path below it.
+			// If the pattern names a file, also add the paths below it, because a server may run /a.php for /a.php/x.
 			if fileExtension.MatchString(pattern) {
 				e.By = ByPathInfo
 				l.add(route.Hosts, pattern+"/*", e)
@@ -126,7 +133,8 @@ func NewLenient(routes []Match) *LenientRouter {
 	return l
 }
 
-// add files e under the normalized pattern for each host, and records any twins that it finds there.
+// add inserts e into the tree of each host, under the normalized form of pattern. If another entry there differs only
+// in case or a trailing slash, it marks both routes for [LenientRouter.HasTwin].
 func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 	parsed, _ := parsePattern(pattern) // NewLenient requires valid routes
 	parsed = parsed.normalized()
@@ -155,24 +163,27 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 // slash, as /faq and /FAQ/ do.
 func (l *LenientRouter) HasTwin(route int) bool { return l.twins[route] }
 
-// These limits bound the work for one request. A path has up to eight readings, which are checked before any rate limit
-// applies, and HPACK lets a client repeat a long path by sending a single byte. A path that exceeds a limit counts as
-// ambiguous.
+// These limits bound the CPU time that [LenientRouter.Check] spends on one request. It looks up as many as eight
+// interpretations of a path, and does so before any rate limit applies. Such requests are cheap to send, because HPACK
+// lets a client repeat a long path with a single byte. If a path exceeds a limit, Check returns [ErrAmbiguous].
 const (
 	maxSegments  = 128
-	maxBytesRead = 16 << 10 // two readings of the longest path that nginx accepts
+	maxBytesRead = 16 << 10 // summed over all readings; twice the longest path that nginx accepts
 )
 
-// ErrAmbiguous means that a server may read a path in a way that the routes do not allow for.
+// ErrAmbiguous means that the gateway cannot tell which resource the upstream would serve for a path. See
+// [LenientRouter.Check].
 var ErrAmbiguous = errors.New("ambiguous path")
 
-// Check calls check for each route that a server may take the request for, including the route that the request
-// matches. The path must be canonical.
+// Check calls check for each route whose resource the upstream may serve for the request, including the route that the
+// request matches. To find them, it looks up each reading of the path, which is one way in which a server may decode
+// and clean it. The path must be canonical.
 //
-// It returns the first error from check. It returns [ErrAmbiguous] if the path is too expensive to check, or if servers
-// disagree about its segments and one reading matches no route.
+// It returns the first error from check. It returns [ErrAmbiguous] if the path is too expensive to check, or if it
+// contains "//", "%2F" or "%5C" and one of its readings matches no route.
 func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) error) error {
-	// Most paths have no path parameters, escapes, empty segments or dot segments.
+	// Most paths contain no ";", no percent-escape, no empty segment and no dot segment. Decoding and cleaning do not
+	// change such a path, so one lookup is enough.
 	hasOneReading := !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.")
 	if hasOneReading {
 		return l.CheckAsWritten(method, host, path, check)
@@ -201,7 +212,8 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 				return err
 			}
 			if !hasRoute && hasOtherSegments(path) {
-				return ErrAmbiguous // the reading may lead to something that no route is meant to expose
+				// The upstream may resolve the path to a resource outside all routes, which is not meant to be exposed.
+				return ErrAmbiguous
 			}
 		}
 	}
@@ -214,8 +226,10 @@ func (l *LenientRouter) CheckAsWritten(method, host, path string, check func(Nea
 	return err
 }
 
-// checkReading calls check for the routes that accept one reading of a path. It also calls check for more specific
-// routes that the reading misses only by [ByMethod] or [ByPathInfo]. It reports whether any route accepts the reading.
+// checkReading looks up one reading of a path (one way in which a server may interpret it), ignoring case and a
+// trailing slash. It visits the matching patterns, the most specific first, and calls check for their routes. It stops
+// after the first pattern with a route that accepts the request, and reports whether there was one. The routes before
+// that are the ones that the request misses by [ByMethod] or [ByPathInfo].
 func (l *LenientRouter) checkReading(
 	method, host, reading string, check func(NearMiss) error,
 ) (hasRoute bool, err error) {
@@ -232,7 +246,8 @@ func (l *LenientRouter) checkReading(
 		entries := l.entries[table]
 		hasRoute = slices.ContainsFunc(entries, isMatch)
 
-		// If there are routes for both /faq and /FAQ, a request for exactly one of them is no near miss for the other.
+		// If /faq and /FAQ both have a route, the upstream evidently tells them apart. So if the request matches one of
+		// them exactly, check only that one.
 		if len(entries) > 1 {
 			if i := slices.IndexFunc(entries, isExactMatch); i >= 0 {
 				entries = entries[i : i+1]
@@ -249,7 +264,7 @@ func (l *LenientRouter) checkReading(
 	return hasRoute, err
 }
 
-// maxDecodings is how often a chain of servers may percent-decode a path.
+// maxDecodings is how many times a path is assumed to be percent-decoded at most, by the servers behind the gateway.
 const maxDecodings = 3
 
 // decodings yields the path itself as round 0, and then the result of each further round of percent-decoding.
@@ -301,7 +316,8 @@ func (p pattern) normalized() pattern {
 	return out
 }
 
-// readings returns the paths that servers may read in a path, without decoding it further.
+// readings returns the one or two paths to which servers may resolve a percent-decoded path. It treats backslashes as
+// slashes, and cleans each result with readSegments.
 //
 // A path that contains "//" has a second reading, because some servers parse the path as a URL, in which a host follows
 // "//". For example, new URL(request.url, base) in Node.js reads //x/admin as /admin. The "//" need not be at the
@@ -318,8 +334,8 @@ func readings(decoded string) []string {
 	return list
 }
 
-// readSegments returns the path as seen by a server that removes path parameters and resolves dot segments and empty
-// segments. For example, it reads /a;x=1//./b as /a/b.
+// readSegments returns the path as seen by a server that removes matrix parameters (";x=1") and resolves dot segments
+// and empty segments. For example, it reads /a;x=1//./b as /a/b.
 func readSegments(decoded string) string {
 	segments := strings.Split(decoded, "/")
 	for i, segment := range segments {
@@ -336,8 +352,8 @@ func readSegments(decoded string) string {
 	return clean
 }
 
-// escapePath escapes only the bytes that a path cannot contain. Package url would also escape parentheses, which
-// patterns can contain.
+// escapePath percent-encodes a decoded path, so that it can be compared with patterns. It escapes only the bytes that a
+// path cannot contain. Package url would also escape parentheses, and the result would not match a pattern with "(".
 func escapePath(decoded string) string {
 	out := make([]byte, 0, len(decoded))
 	for _, c := range []byte(decoded) {
@@ -367,9 +383,9 @@ func lowerCase(path string) string {
 	return string(out)
 }
 
-// HasSecondReading reports whether some servers read a canonical path as a different path, regardless of the routes.
-// That is the case if it has empty or dot segments, escaped slashes, path parameters, or escapes that can be decoded
-// twice.
+// HasSecondReading reports whether some servers interpret a canonical path as a different path, regardless of the
+// routes. That is the case if it has empty or dot segments, escaped slashes, matrix parameters (";a=b"), or escapes
+// that can be decoded twice, such as %2561.
 func HasSecondReading(path string) bool {
 	decoded := reqvalue.DecodeEscapes(path)
 	return !IsPlainPath(path) || strings.Contains(decoded, ";") || reqvalue.DecodeEscapes(decoded) != decoded

@@ -15,8 +15,9 @@ func commonMethods() []string {
 	return []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 }
 
-// mustBeNamed reports whether a route has to list a method to accept it. TRACE would reveal headers that the gateway
-// adds for the upstream, and CONNECT requests a tunnel.
+// mustBeNamed reports whether a route accepts a method only if its methods setting lists it. A route without that
+// setting accepts neither TRACE, which would echo the headers that the gateway adds for the upstream, nor CONNECT,
+// which requests a tunnel.
 func mustBeNamed(method string) bool { return method == "TRACE" || method == "CONNECT" }
 
 // checkMethods validates the methods of the route with the given index.
@@ -42,7 +43,7 @@ func CheckMethod(method string) error {
 // methodTable holds the routes of one pattern, by method.
 type methodTable struct {
 	named  map[string]routeRef
-	others routeRef // the route for methods that are not in named
+	others routeRef // the route that lists no methods; it gets the ones that are not in named
 }
 
 // route returns the route that accepts the method, or noRoute. The table may be nil.
@@ -70,8 +71,8 @@ func (c *conflict) advice() string {
 	return "; to give CORS preflights their own route, list the methods of both routes, with OPTIONS in only one"
 }
 
-// register adds a route for the given methods. Without methods, the route accepts all that need not be named.
-// If another route already accepts one of the methods, register returns that conflict.
+// register adds a route for the given methods. If there are none, the route accepts all methods except TRACE and
+// CONNECT. If another route already accepts one of the methods, register returns that conflict, and otherwise nil.
 func (m *methodTable) register(route routeRef, methods []string) *conflict {
 	if len(methods) == 0 {
 		candidates := append(commonMethods(), slices.Sorted(maps.Keys(m.named))...)

@@ -56,8 +56,9 @@ func CanonicalPath(raw []byte) (string, error) {
 	return canonical, nil
 }
 
-// IsPlainPath reports whether a path is canonical and all servers read it in the same way. The paths in a
-// configuration must be plain.
+// IsPlainPath reports whether a path is canonical (see [CanonicalPath]) and has nothing that servers split or resolve
+// in different ways: no "//", no escaped slash or backslash, and no "." segment. The paths in a configuration must be
+// plain.
 func IsPlainPath(path string) bool {
 	canonical, err := CanonicalPath([]byte(path))
 	isCanonical := err == nil && canonical == path
@@ -99,7 +100,8 @@ func unhex(c byte) (byte, bool) {
 	return 0, false
 }
 
-// appendDecoded appends the canonical form of a byte that was escaped. Only unreserved characters lose their escape.
+// appendDecoded appends the canonical form of c, which was percent-encoded in the request. It appends an unreserved
+// character as it is, and escapes any other byte again. For example, %61 becomes a, and %2f becomes %2F.
 func appendDecoded(out []byte, c byte) []byte {
 	if isUnreserved(c) {
 		return append(out, c)
@@ -138,8 +140,9 @@ func isForbidden(c byte) bool {
 	return c <= ' ' || c == 0x7f || c == '?' || c == '#'
 }
 
-// hasDotDot reports whether any server may find a ".." segment in a canonical path. Some servers also split a path at
-// escaped slashes and at backslashes, or first remove path parameters, as in "..;x".
+// hasDotDot reports whether any server may find a ".." segment in a canonical path. Besides "/../", it finds forms such
+// as "%2F..%5C" and "/..;x", because some servers also split a path at escaped slashes and backslashes, or drop
+// everything after a ";" in a segment.
 func hasDotDot(path string) bool {
 	if !strings.Contains(path, "..") {
 		return false
@@ -160,7 +163,8 @@ func hasDotDot(path string) bool {
 	return false
 }
 
-// endsSegment reports whether any server may treat the start of rest as the end of a segment's name.
+// endsSegment reports whether rest, the text after a ".." in a canonical path, is empty or begins with something that a
+// server may treat as the end of the segment: a slash, an escaped slash or backslash, or a semicolon.
 func endsSegment(rest string) bool {
 	isNext := func(delimiter string) bool { return strings.HasPrefix(rest, delimiter) }
 	return rest == "" || slices.ContainsFunc([]string{"/", "%2F", "%5C", ";", "%3B"}, isNext)

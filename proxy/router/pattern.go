@@ -18,7 +18,7 @@ type pattern struct {
 
 // segment is either a literal or a wildcard for one non-empty segment.
 type segment struct {
-	text string // the literal or the name of the parameter; empty for *
+	text string // the literal text, or "id" for the parameter :id; empty for *
 	wild bool
 	filter
 }
@@ -91,8 +91,8 @@ func parsePattern(text string) (pattern, error) {
 	return p, nil
 }
 
-// checkEscapes returns an error if a pattern has an unnecessary escape. A route for /%40a would not protect /@a, which
-// upstreams treat as the same path.
+// checkEscapes returns an error if a pattern percent-encodes a character that needs no escape. For example, a request
+// for /@a would not match the route /%40a and would bypass its rules, although upstreams treat both paths alike.
 func checkEscapes(text string) error {
 	for i := range len(text) {
 		if text[i] != '%' {
@@ -117,7 +117,7 @@ func isName(s string) bool {
 	return s != ""
 }
 
-// paramIndex returns the segment index of a parameter, or -1.
+// paramIndex returns the index of the segment that is the parameter :name, or -1 if there is none.
 func (p pattern) paramIndex(name string) int {
 	return slices.IndexFunc(p.segments, func(s segment) bool { return s.wild && s.text == name })
 }

@@ -30,13 +30,14 @@ func perPath[T any](paths []string, values []T) *PerPath[T] {
 		routes = append(routes, Match{Paths: []string{path}})
 	}
 
-	// Unlike New, build accepts ties. The paths of one route may be equally specific.
+	// Call build, because New would report equally specific paths such as /a* and /*b as an error. That is allowed for
+	// the paths of one route.
 	router, _, _ := build(routes)
 	return &PerPath[T]{values: values, paths: router}
 }
 
-// For returns the value of the most specific pattern for a canonical path that matched the route. If p is nil,
-// it returns the zero value.
+// For finds the most specific of the route's patterns that matches a request path, and returns its value. The path must
+// be canonical and must have matched the route. If p is nil, For returns the zero value.
 func (p *PerPath[T]) For(path string) (value T) {
 	switch {
 	case p == nil:
@@ -44,5 +45,6 @@ func (p *PerPath[T]) For(path string) (value T) {
 	case len(p.values) == 1:
 		return p.values[0]
 	}
+	// The routes of p.paths have neither hosts nor methods, so any host and method would do for the lookup.
 	return p.values[p.paths.find(nil, path, "GET").index()]
 }

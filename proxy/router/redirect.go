@@ -28,8 +28,9 @@ type Redirect struct {
 	// LeavesHost reports whether the template names a host other than the request's.
 	LeavesHost bool
 
-	// target creates the path and the query. A path cannot have request values in a Target, so each segment that has
-	// them is a placeholder there. valueSegments holds the templates for these segments, by their index in the path.
+	// target creates the path and the query. A Target does not support request values such as {header:X-Version} in its
+	// path, so it gets a placeholder for each segment that has one. valueSegments holds the templates of those segments
+	// by their index in the path, and Location expands them.
 	target        *Target
 	valueSegments map[int]reqvalue.Template
 
@@ -140,8 +141,9 @@ func (r *Redirect) Location(prefix, path, query string, values reqvalue.Source) 
 		newPath = prefix + newPath
 	}
 
-	// The path can now begin with "//", for example if its first segment is a missing value. Clients would read
-	// //evil.example as a host. This step must follow all other changes to the path.
+	// The path can now begin with "//", for example if its first segment is a request value that is empty. Clients
+	// would read //evil.example as a host, so remove that ambiguity. Do it last, because any other change to the path
+	// could produce "//" again.
 	newPath = reqvalue.WithoutHost(newPath)
 
 	origin, isComplete := r.origin.Expand(originValues{Source: values, dropsPort: r.dropsPort})

@@ -49,7 +49,8 @@ func NewRewrite(path, template string) (*Rewrite, error) {
 	return r, nil
 }
 
-// part resolves one segment of a rewrite template against the route's pattern p.
+// part converts the segment s of a rewrite template to the part that Apply outputs for it. A literal stays as it is. A
+// parameter such as :id becomes the index of the segment with that name in p, the route's pattern.
 func (p pattern) part(s segment) (part, error) {
 	switch index := p.paramIndex(s.text); {
 	case !s.wild:

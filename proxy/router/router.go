@@ -37,8 +37,9 @@ type Match struct {
 	Methods []string
 	Hosts   []string
 
-	// IsVariant marks a route that has conditions. The router never selects a variant. It selects the base route,
-	// which has the same paths, methods and hosts, and the caller substitutes the variant if its conditions hold.
+	// IsVariant marks a route that also has [Conditions] on headers or query parameters. The router never selects such
+	// a route. It selects the base route, which has the same paths, methods and hosts but no conditions. The caller
+	// then switches to the variant if the request satisfies the variant's conditions.
 	IsVariant bool
 }
 
@@ -62,7 +63,7 @@ func (r routeRef) index() int { return int(r - 1) }
 // node is one path segment in the tree.
 type node struct {
 	children map[string]*node // the children for literal segments
-	filtered []filteredChild  // the children for restricted wildcards, the most specific first
+	filtered []filteredChild  // the children for wildcards such as *.png or :id(digits), the most specific first
 	param    *node            // the child that matches any non-empty segment
 	exact    *methodTable     // the routes whose pattern ends here
 	catchAll *methodTable     // the routes whose pattern ends here with /*
@@ -76,8 +77,8 @@ func New(routes []Match) (*Router, error) {
 	return r, errors.Join(problems...)
 }
 
-// build is like [New], but does not check for ties. It returns the patterns that can tie, which are those with text
-// around a *.
+// build is like [New], but does not check for ties, which are equally specific patterns such as /a* and /*b. Only
+// patterns with text around a * can tie. It returns those in filtered, for findTies.
 func build(routes []Match) (r *Router, filtered []routePattern, err error) {
 	r = &Router{
 		hosts:   map[string]*node{},
@@ -221,8 +222,8 @@ func (n *node) child(s segment) *node {
 	return n.children[s.text]
 }
 
-// implyHead adds HEAD to the GET routes in the tree. It runs after all routes are added, so that explicit HEAD routes
-// win.
+// implyHead makes each GET route in the tree accept HEAD too. It must run after all routes are added. Otherwise, a
+// later route that lists HEAD would conflict with the GET route instead of taking precedence.
 func (n *node) implyHead() {
 	n.exact.implyHead()
 	n.catchAll.implyHead()

@@ -115,6 +115,7 @@ func InheritParameters(template, base string) (merged string, ok bool) {
 	})
 	merged = path + "?" + strings.Join(slices.Concat(inherited, own), "&")
 
+	// Look for conflicts: WithoutParameter counts the template's own parameters that have an inherited name.
 	ownQuery := "?" + strings.Join(own, "&")
 	for _, pair := range inherited {
 		name, _, _ := strings.Cut(pair, "=")
@@ -161,6 +162,7 @@ func (t *Target) Query(path, query string, values reqvalue.Source) string {
 		}
 	}
 
-	// The template's parameters come first, because some servers ignore all parameters after the first thousand.
+	// Put the template's parameters first. Some servers ignore all parameters after the first thousand, so a client
+	// could otherwise disable the template's parameters by sending many of its own.
 	return reqvalue.WithPair(fromTemplate, strings.TrimPrefix(fromClient, "?"))
 }

@@ -34,11 +34,12 @@ type conn struct {
 	// The fields below belong to the current round trip.
 
 	reader *bufio.Reader // nil while the connection is idle
-	// stopWatching stops watching the round trip's context. It returns false if that has already triggered abort.
+	// stopWatching cancels the call of abort that happens when the round trip's context is done. It returns false if
+	// that call has already started.
 	stopWatching func() bool
 	wrote        bool // a byte of the request was sent
 	// readTimeout and writeTimeout limit each single read or write, unless they are 0. They replace the request's
-	// deadline while a body is streamed, because streams may take any time.
+	// deadline while a body is streamed, because a stream may last arbitrarily long as long as it makes progress.
 	readTimeout, writeTimeout time.Duration
 	responded                 atomic.Bool // the upstream has responded before the upload was complete
 	notReusable               bool        // another request on this connection could receive a wrong response
@@ -58,8 +59,8 @@ func newConn(nc, socket net.Conn) *conn {
 // prepare sets the deadline, and reports whether the connection is usable. A reused connection must still be open and
 // have no unread input, because leftover bytes would be parsed as the next response.
 //
-// mayBlock says that the request has a streamed or large body. If it is false and the connection has no TLS, prepare
-// leaves the check to writeAndWait.
+// mayBlock says that the request has a streamed or large body. Other requests are sent by writeAndWait, which checks a
+// connection without TLS itself. So prepare skips the check for them.
 func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 	if err := c.SetDeadline(deadline); err != nil {
 		return false
@@ -74,7 +75,8 @@ func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 		return false
 	}
 
-	// The TLS layer can hold data that is no longer visible on the socket. A read with an expired deadline finds it.
+	// The socket has no input, but the TLS layer may have buffered some. A read with an expired deadline returns
+	// buffered data if there is any, and otherwise times out without blocking.
 	var b [1]byte
 	_ = c.SetReadDeadline(longAgo)
 	n, err := c.Conn.Read(b[:])
@@ -84,8 +86,8 @@ func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 	return c.SetReadDeadline(deadline) == nil
 }
 
-// finish releases the connection after a round trip. The connection is reused if the response was complete, and nothing
-// has followed it.
+// finish returns the connection to its pool after a round trip, or closes it. isComplete says whether the whole
+// response was read. The connection is reused only if it was, and no further bytes have followed it.
 func (c *conn) finish(isComplete bool) {
 	if !isComplete {
 		resetOnClose(c.socket)
@@ -103,15 +105,16 @@ func (c *conn) finish(isComplete bool) {
 	c.release(reuse)
 }
 
-// resetOnClose makes Close send a reset. After a normal close, the local port stays in use for a minute. So a
-// client that often disconnects early could use up all ports for an upstream.
+// resetOnClose makes Close send a TCP reset. After a normal close, the local port stays in TIME_WAIT for a minute. A
+// client that makes the gateway close many connections, for example by disconnecting early, could then use up all local
+// ports for an upstream.
 func resetOnClose(socket net.Conn) {
 	if tcp, ok := socket.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)
 	}
 }
 
-// Read applies readTimeout.
+// Read reads from the connection. If readTimeout is set, each call gets that much time.
 func (c *conn) Read(b []byte) (int, error) {
 	if c.readTimeout > 0 {
 		if err := c.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
@@ -133,15 +136,16 @@ func (c *conn) writeRequest(request *fasthttp.Request) error {
 	return w.Flush()
 }
 
-// Write applies writeTimeout, and records whether any bytes were sent. A partial TLS record does not count, because the
-// upstream cannot decrypt it.
+// Write writes to the connection. If writeTimeout is set, each call gets that much time. It records in c.wrote whether
+// any bytes were sent. A partial TLS record does not count, because the upstream cannot decrypt it.
 func (c *conn) Write(b []byte) (int, error) {
 	if c.writeTimeout > 0 {
 		if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
 			return 0, err
 		}
 
-		// The new deadline may have overwritten the one that was set to interrupt the upload.
+		// If the upstream responds early, upload sets responded and then interrupts writes with an expired deadline.
+		// The call above may have overwritten that deadline, so check the flag too.
 		if c.responded.Load() {
 			return 0, errEarlyResponse
 		}

@@ -55,8 +55,9 @@ func hasNoInput(fd uintptr) bool {
 // writeAndWait checks that the connection is idle, writes a request, and waits until the response begins to arrive. The
 // request must not have a body stream. With TLS, it only writes.
 //
-// An ordinary read right after the write would find nothing. Avoiding that system call saves 5 % of the CPU time of a
-// request. The request also needs no read buffer while it waits.
+// An ordinary read right after the write would only return EAGAIN, because the response cannot have arrived yet.
+// Waiting in the network poller first avoids that system call, which saves 5 % of the CPU time of a request. The
+// request also needs no read buffer while it waits.
 func (c *conn) writeAndWait(request *fasthttp.Request) error {
 	p := &c.poll
 	if c.isTLS || p.raw == nil {
@@ -79,8 +80,8 @@ func (c *conn) writeAndWait(request *fasthttp.Request) error {
 // writeOnce is the callback for writeAndWait. RawConn.Read calls it once at the start, and again when input has
 // arrived if it returned false. The first call writes the request, and the second call only returns true.
 //
-// The write must happen inside the callback. RawConn.Read forgets about earlier input when it starts, so it would
-// otherwise miss a fast response and time out.
+// The write must happen inside the callback, because RawConn.Read clears the socket's readiness when it starts. If the
+// request were written before, a fast response could arrive before that, and Read would wait for it until the deadline.
 func (c *conn) writeOnce(fd uintptr) bool {
 	p := &c.poll
 	request := p.request
@@ -89,6 +90,8 @@ func (c *conn) writeOnce(fd uintptr) bool {
 	}
 	p.request = nil
 
+	// Input before the request means that the upstream has closed the connection or sent stray bytes. On a reused
+	// connection, give up without writing. On a new one, write anyway, but do not wait for input that is already there.
 	isIdle := hasNoInput(fd)
 	if !isIdle && c.usedBefore {
 		p.err = errNotIdle

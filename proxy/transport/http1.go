@@ -68,7 +68,8 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			return dialFailure(err, req.Deadline)
 		}
 
-		// If ctx is already done, AfterFunc below would close the connection only after the request is written.
+		// Check ctx before writing. The AfterFunc below also closes the connection if ctx is done, but it does so in
+		// another goroutine, and the request could be written first.
 		if err := ctx.Err(); err != nil {
 			t.conns.CloseConn(pooled)
 			return Result{Outcome: Aborted, Err: err, wroteNothing: true}
@@ -101,7 +102,8 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			return result
 		}
 
-		// The pool is last in, first out, so the other connections have been idle even longer.
+		// This connection was stale, so close the other idle ones too. The pool is last in, first out, which means that
+		// they have been idle even longer.
 		t.conns.CloseIdleConnections()
 
 		if !wasNotIdle {
@@ -133,7 +135,7 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	default:
 		writeErr = c.writeAndWait(req.Request)
 		mayHaveResponse = writeErr != nil && c.wrote && !isTimeout(writeErr)
-		c.acquireReader() // only now, so that requests to a slow upstream need less memory
+		c.acquireReader() // only after the wait, so that requests that wait for a slow upstream hold no buffer
 	}
 
 	if bodyErr, ok := errors.AsType[*BodyError](writeErr); ok {
@@ -145,6 +147,8 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 
 	// After a write error, the upstream lacks a part of the request, so the connection cannot carry another one.
 	c.notReusable = writeErr != nil || req.Header.ConnectionClose()
+	// After an NTLM or Negotiate login, the upstream would treat the next request on this connection as the same
+	// user's.
 	if hasConnectionAuth(&req.Header) {
 		c.notReusable = true
 		resetOnClose(c.socket)
@@ -157,9 +161,9 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	return t.receive(c, req, resp)
 }
 
-// upload sends a request with a streamed or large body. At the same time it waits for the response, because an upstream
-// can reject a request before it has received all of it. After an error, mayHaveResponse reports whether that may have
-// happened.
+// upload sends a request with a streamed or large body. At the same time it watches for the response, because an
+// upstream can reject a request before it has received all of it. If err is not nil, mayHaveResponse tells the caller
+// whether it should still try to read such an early response.
 //
 // A streamed body is subject to the idle timeout instead of the deadline. The deadline is therefore extended by the
 // time that the stream has taken.
@@ -175,7 +179,8 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	}
 	c.responded.Store(false)
 
-	// Watch for the response in the background, and interrupt the upload if it is pointless to continue.
+	// Watch for the response in the background. If the upstream rejects the request or the connection breaks before the
+	// body is sent, interrupt the upload.
 	var isSent atomic.Bool
 	watchErr := make(chan error, 1)
 	go func() {
@@ -206,7 +211,8 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 		deadline = deadline.Add(time.Since(began))
 	}
 
-	// Wait for the watcher until the deadline. If no response will come, interrupt it instead.
+	// Let the goroutine above wait for the response until the deadline. If the write has failed in a way that rules out
+	// a response, stop the goroutine at once with an expired deadline.
 	_, hasClientFailed := errors.AsType[*BodyError](err)
 	expectsNoResponse := hasClientFailed || isTimeout(err) || (err != nil && !c.wrote)
 	watchUntil := deadline
@@ -216,7 +222,8 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	_ = c.SetReadDeadline(watchUntil)
 	readErr := <-watchErr
 
-	// If the watcher has interrupted the write, report its reason instead of the resulting write error.
+	// If the goroutine has interrupted the write, err is only a side effect. Report the cause instead: the goroutine's
+	// read error, or else the early response.
 	if err != nil && c.responded.Load() {
 		err = cmp.Or(readErr, errEarlyResponse)
 	}
@@ -229,8 +236,9 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	return c.wrote && !isTimeout(err), err
 }
 
-// awaitStatus passes on 1xx responses until the final response begins, which it leaves unread. It returns the final
-// status, or 0 if that is malformed.
+// awaitStatus waits for the final response and returns its status, or 0 if that is malformed. It only peeks at the
+// final response, so the caller can still read all of it. Any 1xx responses before it are consumed and passed to the
+// InterimSender.
 func awaitStatus(r *bufio.Reader, to InterimSender) (status int, err error) {
 	for range maxInterim {
 		start, err := r.Peek(len("HTTP/1.1 200"))
@@ -253,8 +261,9 @@ func awaitStatus(r *bufio.Reader, to InterimSender) (status int, err error) {
 	return status, nil
 }
 
-// connFailure classifies an error that occurred before the response. Upstreams close connections on which a body
-// arrives too slowly, so a broken upload is inconclusive.
+// connFailure converts a connection error that occurred before the response to a Result. If it broke an upload, the
+// result is marked as inconclusive. The client may be to blame then, because upstreams close connections on which a
+// body arrives too slowly.
 func connFailure(c *conn, isUpload bool, err error) Result {
 	if isTimeout(err) {
 		return Result{Outcome: TimedOut, Err: err}

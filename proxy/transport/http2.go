@@ -35,8 +35,8 @@ func NewHTTP2(o Options) Transport {
 
 func (t *http2) IdleConns() int { return 0 }
 
-// Close lets each connection close after its last request. A connection that is still being opened closes later, when
-// it has been idle.
+// Close makes each connection close after its last request. It skips a connection that is still being opened, which
+// closes later because of its idle timeout.
 func (t *http2) Close() {
 	for _, c := range *t.conns.Load() {
 		if isClosed(c.opened) && c.err == nil {
@@ -54,7 +54,8 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	rewrite.ResetResponse(resp)
 	resp.SkipBody = req.Header.IsHead()
 
-	// Send a large buffered body as a stream. That needs a new request, because the caller keeps its own for retries.
+	// Send a large buffered body as a stream, so that the response can be read during the upload. Use a copy of the
+	// request for that, because the caller needs the original body for retries.
 	dependsOnClient := req.IsBodyStream()
 	if req.hasLargeBuffer() {
 		streamed := new(fasthttp.Request)
@@ -84,7 +85,8 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		return result // the caller closes the stream
 	}
 
-	// Close waits for the upload, so its error is known afterwards.
+	// If the request failed because the client's body could not be read, report that instead. upload.err is valid after
+	// Close, which waits for the upload.
 	stream.Close()
 	if result.Outcome != Answered && stream.upload != nil && stream.upload.err != nil {
 		return Result{Outcome: ClientBodyFailed, Err: stream.upload.err}
@@ -196,13 +198,15 @@ func (s *http2Stream) WaitForUpload() {
 func (s *http2Stream) Close() {
 	s.stopWatching()
 
-	// An incomplete stream is reset, and keeps counting against its client. See http2Conn.requests.
+	// An incomplete stream is reset, and keeps counting toward its client's maxStreamsPerClient. Servers close a
+	// connection after too many resets, so this limits the resets that one client can cause on a shared connection.
 	isComplete := s.ClientStream.Close()
 	if isComplete {
 		s.conn.leave(s.Client)
 	}
 
-	// This must not happen earlier, because a server may react to the GOAWAY by aborting open streams too.
+	// Close a single-use connection only after its stream. Closing the connection sends GOAWAY, and some servers react
+	// to that by aborting the streams that are still open.
 	if s.ownsConn {
 		s.conn.client.Close()
 	}

@@ -14,19 +14,19 @@ import (
 )
 
 const (
-	// stallTimeout is how long an HTTP/2 connection may stall in the middle of a frame. All its requests fail
-	// afterwards.
+	// stallTimeout is how long reading or writing one HTTP/2 frame may stall. After that, the connection is closed and
+	// all its requests fail.
 	stallTimeout = 30 * time.Second
-	// maxStreamsPerClient is how many requests a client can have on a connection that others use too. It is a quarter
-	// of the streams that most servers accept.
+	// maxStreamsPerClient is how many streams one client can have on a connection that it shares with other clients. It
+	// is a quarter of the 100 concurrent streams that most servers accept.
 	maxStreamsPerClient = 25
 )
 
 // http2Conn is a connection that exists, or that is being opened.
 //
-// Its requests share a flow control window for their bodies, and servers close a connection after too many resets. So
-// one client could harm the others. That is why a client that sends a streamed or large body, or more than
-// maxStreamsPerClient requests, gets a connection of its own.
+// One client could harm the others on a shared connection. Its uploads could fill the connection's flow control window,
+// and its canceled requests could make the server close the connection for too many stream resets. So a client that
+// sends a streamed or large body, or more than maxStreamsPerClient requests, gets a connection of its own.
 type http2Conn struct {
 	opened chan struct{} // closed when client and err are valid
 	client *h2.Client
@@ -35,10 +35,11 @@ type http2Conn struct {
 	mu sync.Mutex
 	// requests counts the streams of each client. A stream that was reset counts until the connection is closed.
 	requests  map[netip.Addr]int
-	isPrivate bool // no other client can join
+	isPrivate bool // the connection is reserved for the client that is using it
 }
 
-// join counts a request of a client. It returns false if the client must use another connection.
+// join registers a client's request on the connection. It returns false if the connection is reserved for another
+// client, or if this client needs a connection of its own and others are using this one.
 func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,7 +70,8 @@ func (c *http2Conn) leave(client netip.Addr) {
 	}
 }
 
-// hasEnded reports whether the connection accepts no further requests, and never will.
+// hasEnded reports whether the connection will never accept another request, because it has failed to open, is closing
+// or is closed.
 func (c *http2Conn) hasEnded() bool {
 	return isClosed(c.opened) && (c.err != nil || c.client.HasEnded())
 }
@@ -97,7 +99,8 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 			}
 		}
 
-		// Open a new connection. A shared one is added to the list first, so that other requests can wait for it.
+		// Open a new connection. Unless it is for this request only, add it to t.conns before dialing, so that
+		// concurrent requests wait for it instead of opening their own.
 		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
 		c.join(req.Client, isUpload)
 		if isSingleUse {
@@ -106,7 +109,7 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 			updated := slices.DeleteFunc(slices.Clone(*existing), (*http2Conn).hasEnded)
 			updated = append(updated, c)
 			if !t.conns.CompareAndSwap(existing, &updated) {
-				continue // another request is opening a connection
+				continue // another request has just added a connection, so try that one
 			}
 			go t.connect(c, nil) // several requests may wait for it, so no single request's deadline applies
 		}
@@ -123,15 +126,16 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 			return nil, err
 		}
 
-		// The new connection has no room. Start over if other requests have filled it. Give up if it never took any.
+		// The new connection has no free stream. If other requests have taken them all, start over. If it has never
+		// accepted a request, give up, because the next connection would probably be no different.
 		if !c.client.HadRequests() {
 			return nil, fmt.Errorf("%s accepts no requests: %w", t.options.Addr, h2.ErrNotProcessed)
 		}
 	}
 }
 
-// send sends a request that has joined the connection, waiting for the connection to open if necessary. It returns
-// neither a stream nor an error if the connection has no room. Unless it returns a stream, it undoes the join.
+// send opens a stream for the request on c, waiting for c to connect if necessary. The caller must have called c.join,
+// which send undoes unless it returns a stream. If c cannot take another stream, send returns nil, nil.
 func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Stream, error) {
 	if !isClosed(c.opened) {
 		select {
@@ -161,8 +165,11 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout}, nil
 }
 
-// connect opens c. DialTimeout applies to dialing, and again to the wait for the server's settings. If c is for a
-// single request, that request's deadline limits both steps too. For a shared connection, single is nil.
+// connect dials the upstream and starts HTTP/2. It sets c.client or c.err, and then closes c.opened. DialTimeout
+// applies to dialing, and again to the wait for the server's SETTINGS frame.
+//
+// For a single-use connection, single is its request, whose deadline limits both steps too. For a shared connection,
+// single is nil.
 func (t *http2) connect(c *http2Conn, single *Request) {
 	defer close(c.opened)
 

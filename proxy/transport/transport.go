@@ -46,7 +46,8 @@ const (
 	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they
 	// work.
 	maxInterim = 1000
-	// maxSmallBody is the size in bytes up to which a request body fits into socket buffers and flow control windows.
+	// maxSmallBody is the size in bytes up to which a request body is assumed to fit into socket buffers and flow
+	// control windows, so that writing it does not block.
 	maxSmallBody = 16 << 10
 )
 
@@ -96,17 +97,17 @@ func SharedOptions(log *zerolog.Logger, r prometheus.Registerer, maxWindowBytes 
 // Request is a message for the upstream, with the settings of its round trip.
 type Request struct {
 	*fasthttp.Request
-	// Deadline is when the response header must have arrived. An upload extends it.
+	// Deadline is when the response header must have arrived. It is extended while a request body is streamed.
 	Deadline time.Time
 	// IdleTimeout limits how long a streamed body or a tunnel may stall.
 	IdleTimeout time.Duration
-	// Client decides which HTTP/2 connection the request may share.
+	// Client is the client's address. HTTP/2 uses it to move a client that could harm others to its own connection.
 	Client netip.Addr
 	// ID is the request ID for the log.
 	ID string
-	// Upgrade accepts a 101 response, which has a Tunnel.
+	// Upgrade means that the request asks for a WebSocket. A 101 response is then accepted, and sets [Result.Tunnel].
 	Upgrade bool
-	// AlwaysStream returns even a small HTTP/2 response as a Body.
+	// AlwaysStream makes even a small HTTP/2 response a streamed [Result.Body], instead of being buffered.
 	AlwaysStream bool
 	// Interim receives the 1xx responses before the final one. If it is nil, they are dropped.
 	Interim InterimSender
@@ -116,8 +117,8 @@ type Request struct {
 }
 
 // hasLargeBuffer reports whether the body is in memory, but so large that sending it blocks unless the upstream reads.
-// Like a stream, it is sent while the response is awaited. Unlike a stream, it never waits for the client, so the
-// deadline applies and failures count.
+// Such a body is sent while watching for an early response, as a streamed body is. But sending it never waits for the
+// client, so the deadline is not extended, and a failure counts against the upstream.
 func (r *Request) hasLargeBuffer() bool { return !r.IsBodyStream() && len(r.Body()) > maxSmallBody }
 
 // InterimSender passes 1xx responses of the upstream to the client.
@@ -127,8 +128,9 @@ type InterimSender interface {
 	SendInterim(h *fasthttp.ResponseHeader)
 }
 
-// passInterim passes a 1xx response on. It drops a 100, because the gateway has already asked the client for its body,
-// and a 101 that nobody has asked for.
+// passInterim forwards a 1xx response to the client, unless to is nil. It drops 100 Continue, because the gateway has
+// already answered the client's Expect: 100-continue itself. It also drops a 101, which is not a valid interim response
+// here.
 func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 	if to == nil || h.StatusCode() <= fasthttp.StatusSwitchingProtocols {
 		return
@@ -148,8 +150,9 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 	to.SendInterim(&interim.Header)
 }
 
-// hasConnectionAuth reports whether a request has a login that servers remember for the whole connection (RFC 4559).
-// That connection must not carry another request, or another client would act as this user (traefik/traefik#13902).
+// hasConnectionAuth reports whether a request uses NTLM, Negotiate or Kerberos, which authenticate the whole connection
+// instead of one request (RFC 4559). That connection must not carry another request, or another client would act as
+// this user (traefik/traefik#13902).
 func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
 	for _, value := range h.PeekAll(fasthttp.HeaderAuthorization) {
 		for _, scheme := range []string{"NTLM", "Negotiate", "Kerberos"} {
@@ -161,8 +164,8 @@ func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
 	return false
 }
 
-// BodyError means that reading the client's request body failed. Body streams must return it, otherwise the failure
-// counts against the upstream.
+// BodyError means that reading the client's request body failed. A request's body stream must wrap its read errors in a
+// BodyError. Any other error is treated as a failure of the upstream.
 type BodyError struct{ Err error }
 
 func (e *BodyError) Error() string { return "cannot read request body: " + e.Err.Error() }
@@ -185,8 +188,8 @@ type Body interface {
 // Outcome says how far a request got. It determines whether the request can be retried.
 type Outcome uint8
 
-// The outcomes from DialFailed to FailedBeforeWrite mean that nothing was sent. NoFreeConn and ClientLimited are for
-// callers that limit connections.
+// The outcomes from DialFailed to FailedBeforeWrite mean that nothing was sent. NoFreeConn and ClientLimited let a
+// caller that limits connections report its own rejections as outcomes.
 const (
 	Answered             Outcome = iota // response received; its body may still be streaming
 	DialFailed                          // no connection
@@ -234,7 +237,8 @@ func (o Outcome) IsRejection() bool { return DialFailed <= o && o <= FailedBefor
 // Result is the outcome of a round trip with its details.
 type Result struct {
 	Outcome Outcome
-	// StaleConn means that the upstream closed a reused connection while it was idle. That is not a sign of a failure.
+	// StaleConn means that the request was sent on a pooled connection that the upstream had already closed. Servers
+	// close idle connections routinely, so this does not count as a failure of the upstream.
 	StaleConn bool
 	// Inconclusive means that a failure says nothing about the upstream, because the client may have caused it.
 	Inconclusive bool
@@ -255,7 +259,8 @@ type Result struct {
 // WasSent reports whether the upstream may have received the request, or a part of it.
 func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRejection() }
 
-// dialFailure classifies an error that left the request without a connection.
+// dialFailure returns the Result for a request that got no connection. The outcome is TimedOut if the request's
+// deadline has passed, and DialFailed otherwise.
 func dialFailure(err error, deadline time.Time) Result {
 	if time.Until(deadline) <= 0 {
 		return Result{Outcome: TimedOut, Err: err, wroteNothing: true}

@@ -82,7 +82,8 @@ func (t *Tunnel) Close() {
 func (t *Tunnel) copyOneWay(from io.Reader, source, to net.Conn, count *atomic.Int64) error {
 	buffer := make([]byte, tunnelBufferSize)
 	for {
-		// A new deadline may overwrite the one that interrupt has set, so check for an interruption after each.
+		// interrupt sets t.interrupted and then an expired deadline. Setting a new deadline may overwrite that one, so
+		// check the flag after each new deadline, here and before the write.
 		err := source.SetReadDeadline(t.lastActiveAt().Add(t.idleTimeout))
 		if err != nil || t.interrupted.Load() {
 			return net.ErrClosed
