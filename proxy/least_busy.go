@@ -92,7 +92,7 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 
 	isAnswered := f.last.Outcome == transport.Answered
 	isError := !isAnswered || f.last.Status >= fasthttp.StatusInternalServerError
-	ticket.IsOutlier = isError && f.othersServeAll(c)
+	ticket.IsOutlier = isError && f.isOutlier(c)
 	result := c.Done(ticket, &f.last, elapsed)
 
 	// Update the backend's history, which twoChoices uses. Skip that if there is no other backend to choose, or if the
@@ -122,13 +122,13 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	}
 }
 
-// othersServeAll reports whether c is an outlier: the other backends get the same kind of requests, and have recently
+// isOutlier reports whether c is an outlier: the other backends get the same kind of requests, and have recently
 // served theirs without a failure. Then c is to blame for its failures, because a client that provokes failures would
 // cause them on the other backends too.
 //
 // The comparison needs evenly spread requests, so the result is false with hashing, with weights, and for a backup.
 // Other backends that are down or are backups are left out.
-func (f *forwardCall) othersServeAll(c *candidate) bool {
+func (f *forwardCall) isOutlier(c *candidate) bool {
 	if f.config.Balance == balanceHash || f.hasWeights || c.upstream.isBackup {
 		return false
 	}

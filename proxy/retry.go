@@ -68,7 +68,8 @@ func (f *forwardCall) canRetry(isUpload bool) bool {
 func (f *forwardCall) waitForRetry() bool {
 	if !f.canRetry(f.isUpload) {
 		// Tell the caller if a buffered body would have allowed a retry.
-		f.result.MissedRetry = f.isUpload && f.canRetry(false)
+		const asUpload = false
+		f.result.MissedRetry = f.isUpload && f.canRetry(asUpload)
 		return false
 	}
 

@@ -56,7 +56,7 @@ func (p *Pool) checkFamily() {
 		return
 	}
 
-	onlyOthersAccept := !p.accepts(used) && p.accepts(others)
+	onlyOthersAccept := !p.canConnect(used) && p.canConnect(others)
 	if onlyOthersAccept {
 		p.mu.Lock()
 		p.dns.preferIPv6 = !p.dns.preferIPv6
@@ -67,8 +67,9 @@ func (p *Pool) checkFamily() {
 	p.familyCheck.finishedAt = time.Now()
 }
 
-// accepts reports whether any of the addresses accepts a TCP connection on the pool's port within familyCheckTimeout.
-func (p *Pool) accepts(ips []netip.Addr) bool {
+// canConnect reports whether any of the addresses accepts a TCP connection on the pool's port within
+// familyCheckTimeout.
+func (p *Pool) canConnect(ips []netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(p.env.ctx, familyCheckTimeout)
 	defer cancel()
 

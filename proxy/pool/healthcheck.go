@@ -219,7 +219,9 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	if !passed {
 		counter = p.Metrics.checksFailed
 		level = zerolog.WarnLevel
-		b.recordFailure(err, false)
+
+		const isDial = false // only requests count as failures to connect, see Backend.IsUp
+		b.recordFailure(err, isDial)
 	}
 	counter.Inc()
 

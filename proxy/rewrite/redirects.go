@@ -29,8 +29,8 @@ type redirectRewriter struct {
 	prefixAll bool // see [Redirects]
 }
 
-// namesAddress reports whether key is the name of a response header that can contain the upstream's address.
-func namesAddress(key []byte) bool {
+// canHoldAddress reports whether key is the name of a response header that can contain the upstream's address.
+func canHoldAddress(key []byte) bool {
 	switch string(key) {
 	case "Location", "Content-Location", "Refresh", "Set-Cookie":
 		return true
@@ -102,8 +102,8 @@ func (r *redirectRewriter) publicURL(url string) string {
 	}
 
 	host, rest := cutBefore(rest, "/?#")
-	isOwn, isPublic := r.classify(strings.ToLower(scheme), host)
-	if !isOwn {
+	isUpstream, isPublic := r.classifyHost(strings.ToLower(scheme), host)
+	if !isUpstream {
 		return url
 	}
 
@@ -133,10 +133,10 @@ func cutBefore(text, chars string) (before, after string) {
 	return text, ""
 }
 
-// classify decides how to treat the scheme and host of a URL in a response. isOwn reports that they refer to the
-// upstream, so that the URL must be translated. isPublic reports that the host is the public one, which the upstream
-// has received as Host because of preserve_host.
-func (r *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) {
+// classifyHost decides how to treat the scheme and host of a URL in a response. isUpstream reports that they refer to
+// the upstream, so that the URL must be translated. isPublic reports that the host is the public one, which the
+// upstream has received as Host because of preserve_host.
+func (r *redirectRewriter) classifyHost(scheme, host string) (isUpstream, isPublic bool) {
 	if scheme != "http" && scheme != "https" {
 		return false, false
 	}
@@ -245,7 +245,7 @@ func (r *redirectRewriter) publicCookie(cookie string) string {
 		name, value, _ := strings.Cut(attribute, "=")
 		switch strings.ToLower(strings.TrimSpace(name)) {
 		case "domain":
-			if r.isOwnDomain(strings.TrimSpace(value)) {
+			if r.isUpstreamDomain(strings.TrimSpace(value)) {
 				continue
 			}
 		case "path":
@@ -256,9 +256,9 @@ func (r *redirectRewriter) publicCookie(cookie string) string {
 	return strings.Join(kept, ";")
 }
 
-// isOwnDomain reports whether a cookie's Domain attribute names the upstream's host and does not cover the public host.
-// Browsers would reject a cookie with such a domain.
-func (r *redirectRewriter) isOwnDomain(domain string) bool {
+// isUpstreamDomain reports whether a cookie's Domain attribute names the upstream's host and does not cover the public
+// host. Browsers would reject a cookie with such a domain.
+func (r *redirectRewriter) isUpstreamDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
 	sent, _ := header.SplitHost(strings.ToLower(r.sent.Host))
 	configured, _ := header.SplitHost(strings.ToLower(r.address))
@@ -272,7 +272,9 @@ func (r *redirectRewriter) isOwnDomain(domain string) bool {
 // the public request path, because the client sends that cookie back anyway. In particular, a cookie for / stays valid
 // for all applications on the public host. Other paths are translated with publicPath.
 func (r *redirectRewriter) cookiePath(path string) string {
-	translated := r.publicPath(path, true)
+	const addPrefix = true
+	translated := r.publicPath(path, addPrefix)
+
 	if !strings.HasPrefix(path, "/") || IsBelow(r.public.Path, path) {
 		return path
 	}

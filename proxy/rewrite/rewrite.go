@@ -61,7 +61,7 @@ func CleanResponse(r *fasthttp.Response) (hasAddress bool) {
 		case header.ClassOf(key).Has(header.HopByHop):
 			hopByHop = append(hopByHop, string(key))
 		}
-		hasAddress = hasAddress || namesAddress(key)
+		hasAddress = hasAddress || canHoldAddress(key)
 	}
 
 	for _, name := range hopByHop {

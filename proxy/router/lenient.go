@@ -211,7 +211,7 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 			if err != nil {
 				return err
 			}
-			if !hasRoute && hasOtherSegments(path) {
+			if !hasRoute && hasAmbiguousSlash(path) {
 				// The upstream may resolve the path to a resource outside all routes, which is not meant to be exposed.
 				return ErrAmbiguous
 			}
@@ -317,26 +317,26 @@ func (p pattern) normalized() pattern {
 }
 
 // readings returns the one or two paths to which servers may resolve a percent-decoded path. It treats backslashes as
-// slashes, and cleans each result with readSegments.
+// slashes, and cleans each result with cleanPath.
 //
 // A path that contains "//" has a second reading, because some servers parse the path as a URL, in which a host follows
 // "//". For example, new URL(request.url, base) in Node.js reads //x/admin as /admin. The "//" need not be at the
 // start, because the gateway may strip the prefix before it.
 func readings(decoded string) []string {
 	decoded = strings.ReplaceAll(decoded, `\`, "/")
-	list := []string{readSegments(decoded)}
+	list := []string{cleanPath(decoded)}
 
 	if i := strings.Index(decoded, "//"); i >= 0 {
 		hostAndPath := strings.TrimLeft(decoded[i:], "/")
 		_, afterHost, _ := strings.Cut(hostAndPath, "/")
-		list = append(list, readSegments(decoded[:i]+"/"+afterHost))
+		list = append(list, cleanPath(decoded[:i]+"/"+afterHost))
 	}
 	return list
 }
 
-// readSegments returns the path as seen by a server that removes matrix parameters (";x=1") and resolves dot segments
+// cleanPath returns the path as seen by a server that removes matrix parameters (";x=1") and resolves dot segments
 // and empty segments. For example, it reads /a;x=1//./b as /a/b.
-func readSegments(decoded string) string {
+func cleanPath(decoded string) string {
 	segments := strings.Split(decoded, "/")
 	for i, segment := range segments {
 		segments[i], _, _ = strings.Cut(segment, ";")

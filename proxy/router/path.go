@@ -62,12 +62,12 @@ func CanonicalPath(raw []byte) (string, error) {
 func IsPlainPath(path string) bool {
 	canonical, err := CanonicalPath([]byte(path))
 	isCanonical := err == nil && canonical == path
-	return isCanonical && !hasOtherSegments(path) && !strings.Contains(path+"/", "/./")
+	return isCanonical && !hasAmbiguousSlash(path) && !strings.Contains(path+"/", "/./")
 }
 
-// hasOtherSegments reports whether some servers split a canonical path into different segments than the router does,
+// hasAmbiguousSlash reports whether some servers split a canonical path into different segments than the router does,
 // because it has an empty segment, an escaped slash or an escaped backslash.
-func hasOtherSegments(path string) bool {
+func hasAmbiguousSlash(path string) bool {
 	return strings.Contains(path, "//") || strings.Contains(path, "%2F") || strings.Contains(path, "%5C")
 }
 

@@ -110,6 +110,7 @@ func isName(s string) bool {
 	for _, c := range []byte(s) {
 		switch {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '_':
+			continue
 		default:
 			return false
 		}

@@ -70,7 +70,9 @@ func (t *Tunnel) BytesTransferred() (received, sent int64) { return t.received.L
 // Close closes the upstream connection. It can be called repeatedly.
 func (t *Tunnel) Close() {
 	t.closed.Do(func() {
-		t.upstream.finish(true)
+		const isComplete = true // close without a TCP reset, unless interrupt has asked for one
+		t.upstream.finish(isComplete)
+
 		if t.OnClose != nil {
 			t.OnClose()
 		}
