@@ -14,8 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// streamedBody tees the body of a fetch. The cache receives it at the speed of the upstream, and the leader reads what
-// has arrived at its own speed. If the body cannot be stored, the leader reads the rest directly from the upstream.
+// streamedBody tees an upstream response body to the cache and to the leader, the client request that started the
+// fetch. The cache receives the body at the speed of the upstream, and the leader reads what has arrived at its own
+// speed. If the body cannot be stored, the leader reads the rest directly from the upstream.
 type streamedBody struct {
 	source  io.Reader // the upstream's body
 	abort   func()    // interrupts a Read of source
@@ -50,7 +51,7 @@ func newStreamedBody(f *fetch, onClose func()) *streamedBody {
 // far. If fits returns false, receive returns errTooLarge, and the leader reads the rest directly from the upstream.
 func (b *streamedBody) receive(fits func(received int) bool) ([]byte, error) {
 	for {
-		data := slices.Grow(b.data, bytes.MinRead) // the leader only reads what is already in data
+		data := slices.Grow(b.data, bytes.MinRead) // safe without mu: the leader only reads up to len(b.data)
 		n, err := b.source.Read(data[len(data):cap(data)])
 		data = data[:len(data)+n]
 		isTooLarge := err == nil && !fits(len(data))
@@ -69,7 +70,7 @@ func (b *streamedBody) receive(fits func(received int) bool) ([]byte, error) {
 			_ = b.closeSource()
 			return nil, err
 		case isTooLarge:
-			if isClosed { // otherwise the leader closes it
+			if isClosed { // otherwise, Close closes source later
 				_ = b.closeSource()
 			}
 			return nil, errTooLarge
@@ -100,11 +101,11 @@ func (b *streamedBody) sendTo(ctx context.Context, req *Request, resp *fasthttp.
 	}
 
 	req.setBodyStream(resp, b, max(resp.Header.ContentLength(), -1))
-	resp.ImmediateHeaderFlush = true // the first byte may take long
+	resp.ImmediateHeaderFlush = true // do not hold the header back until the first body byte arrives
 }
 
-// waitUntilReceived blocks until the cache has stopped receiving the body, or the leader disconnects. It is for a
-// leader that does not read the body.
+// waitUntilReceived discards the body until the cache has stopped receiving it, or the leader disconnects. It is for a
+// leader that gets a 304, and so does not need the body.
 func (b *streamedBody) waitUntilReceived(ctx context.Context) {
 	stop := context.AfterFunc(ctx, b.disconnect)
 	defer stop()
@@ -169,9 +170,9 @@ func (b *streamedBody) SupportsBodyWriteTo() bool { return true }
 // WriteTo implements [io.WriterTo]. It writes what the cache has received, and copies the rest from source if the
 // leader must read directly.
 func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
-	// ReadFrom sends small parts at once, while Write leaves them in fasthttp's buffer (see
-	// TestCachePassesSmallPartsOn). The last byte goes through Write on purpose: it is held back until the response is
-	// stored, so that the client's next request is a hit.
+	// Use the writer's ReadFrom, which flushes small chunks at once, while Write leaves them in fasthttp's buffer (see
+	// TestCachePassesSmallPartsOn). The last byte goes through Write on purpose, in the loop below. It then stays in
+	// the buffer until the response is stored, so the client's next request is a hit.
 	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
 		allButLastByte := int64(b.size - b.read - 1)
 		written, err = client.ReadFrom(io.LimitReader(b, allButLastByte))
@@ -204,8 +205,8 @@ func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
 	}
 }
 
-// copyTrailers passes the upstream's trailers to the leader. It must be called only after the whole body was read, when
-// nobody else uses the headers.
+// copyTrailers copies the upstream's trailers to the leader's response. Call it only after the whole body was read,
+// when no other goroutine uses the two headers.
 func (b *streamedBody) copyTrailers() {
 	if b.leaderHeader != nil {
 		header.CopyTrailers(b.upstreamHeader, b.leaderHeader)

@@ -35,12 +35,14 @@ type directives struct {
 	isTargeted bool // the directives come from CDN-Cache-Control
 }
 
+// noDirectives returns directives in which every directive is absent.
 func noDirectives() directives {
 	return directives{maxAge: -1, sharedMaxAge: -1, staleWhileRevalidate: -1, staleIfError: -1}
 }
 
-// allowsCredentials reports whether requests with credentials can share the response. RFC 9111 section 3.5 also allows
-// that with must-revalidate, but people write it on private responses to mean "be careful".
+// allowsCredentials reports whether requests with credentials can share the response, which takes public or s-maxage.
+// RFC 9111 section 3.5 also accepts must-revalidate. This cache does not, because developers often put must-revalidate
+// on private responses without meaning to share them.
 func (d *directives) allowsCredentials() bool { return d.public || d.sharedMaxAge >= 0 }
 
 // parseDirectives parses all lines of Cache-Control. If a duration is repeated, the shorter one wins. An invalid
@@ -166,7 +168,7 @@ func parseTargetedDirectives(lines [][]byte) (directives, bool) {
 			switch name {
 			case "max-age", "s-maxage", "stale-while-revalidate", "stale-if-error": // must be integers
 				return d, false
-			case "private", "no-cache": // with field names
+			case "private", "no-cache": // a value lists field names, which are ignored
 				d.set(name, "")
 			}
 		}
@@ -191,7 +193,8 @@ func parseDate(value []byte) (time.Time, bool) {
 	return t, err == nil && len(text) == len(time.ANSIC)
 }
 
-// singleDate parses a date header that must occur only once. A repeated header is present, but not valid.
+// singleDate parses the date in the named header. The header must occur only once: if it is repeated, singleDate
+// reports it as present but not valid.
 func singleDate(h *fasthttp.ResponseHeader, name string) (t time.Time, isPresent, isValid bool) {
 	values := h.PeekAll(name)
 	if len(values) != 1 {

@@ -13,14 +13,14 @@ import (
 const (
 	// invalidationPause is the time between two messages with invalidations: at most ten a second.
 	invalidationPause = 100 * time.Millisecond
-	// maxInvalidations is how many URLs fit into a message of 80 kB, which allows 50,000 a second. Further URLs are
-	// counted as dropped, and the other nodes treat them as lost.
+	// maxInvalidations is how many URLs fit into one message of 80 kB, which allows 50,000 a second. Further URLs are
+	// dropped and counted, and the other nodes react as if they had lost a message.
 	maxInvalidations = 5000
 )
 
 // Kinds of messages.
 const (
-	kindInvalidations = iota + 1 // a position, followed by URL IDs
+	kindInvalidations = iota + 1 // a sender ID and sequence number, followed by URL IDs
 	kindVectors                  // version vectors for invalidations and purges, see [lossDetector.appendVector]
 )
 
@@ -28,7 +28,8 @@ const (
 // first request.
 func (c *Cache) SetBroadcast(broadcast func([]byte)) { c.broadcast = broadcast }
 
-// MarshalBinary returns the state for anti-entropy: how many invalidations and purges each node has sent.
+// MarshalBinary returns the state for anti-entropy: each node's latest sequence numbers for invalidations and purges. A
+// node that merges this state finds out whether it has missed messages.
 func (c *Cache) MarshalBinary() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -39,7 +40,8 @@ func (c *Cache) MarshalBinary() ([]byte, error) {
 	return state, nil
 }
 
-// Merge applies what another node has sent. It returns an error if the message is malformed or too long.
+// Merge applies a message from another node: either a batch of invalidations, or the result of [Cache.MarshalBinary].
+// It returns an error if the message is malformed or too long.
 func (c *Cache) Merge(message []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,7 +62,7 @@ func (c *Cache) Merge(message []byte) error {
 				maxInvalidations, size, len(list))
 		}
 
-		// A duplicate must not remove a response that was stored after the invalidation.
+		// Ignore a duplicate message. Applying it again would remove responses that were stored since the first copy.
 		isNew := r.Err() == nil && c.invalidations.losses.receive(at)
 		if isNew {
 			ids := make(map[urlID]bool, len(list)/size)
@@ -82,7 +84,8 @@ type invalidations struct {
 	losses        lossDetector
 }
 
-// invalidateEverywhere invalidates a URL on this node, and after invalidationPause on the other nodes.
+// invalidateEverywhere invalidates a URL on this node at once, and queues it for the next message to the other nodes,
+// which is sent within invalidationPause.
 func (c *Cache) invalidateEverywhere(id urlID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,7 +146,8 @@ func (c *Cache) invalidate(ids map[urlID]bool) {
 	c.invalidateFetches(func(f *fetch) bool { return ids[f.request.id] })
 }
 
-// invalidateFetches keeps the responses of the matching fetches out of the cache. c.mu must be held.
+// invalidateFetches keeps the responses of the matching fetches from being stored. It also releases their cache locks,
+// so that new requests do not wait for an outdated response. c.mu must be held.
 func (c *Cache) invalidateFetches(match func(*fetch) bool) {
 	for f := range c.running {
 		if match(f) {
@@ -153,15 +157,16 @@ func (c *Cache) invalidateFetches(match func(*fetch) bool) {
 	}
 }
 
-// MarkStale marks all responses as stale. Call it when nodes have disappeared that may have been the only ones to know
-// of an invalidation.
+// MarkStale marks all stored responses as stale, so that they are revalidated before their next use. Call it when nodes
+// have disappeared from the cluster: they may have known of an invalidation that never reached this node.
 func (c *Cache) MarkStale() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.onLostInvalidations(time.Now())
 }
 
-// onLostInvalidations marks the responses that were requested at or before sentAt as stale. c.mu must be held.
+// onLostInvalidations handles lost invalidations that were sent no later than sentAt. Their URLs are unknown, so it
+// marks every response that was requested by then as stale. c.mu must be held.
 func (c *Cache) onLostInvalidations(sentAt time.Time) {
 	c.invalidateFetches(func(f *fetch) bool { return !f.sentAt.After(sentAt) })
 

@@ -5,15 +5,15 @@ import (
 )
 
 const (
-	// maxWhole is the size of the largest body that is sent in one write, in bytes. Each write has a timeout, which
-	// slow clients would exceed with a larger body.
+	// maxWhole is the size of the largest body that is sent in one write, in bytes. A larger body is sent in parts,
+	// because the write timeout applies to each write, and a slow client could not take all of it in time.
 	maxWhole = 64 << 10
 	// partSize is how many bytes of a larger body are sent in one write.
 	partSize = 32 << 10
 )
 
-// canSend reports whether there is enough memory to send a body. A slow client keeps a body in memory even after it
-// was evicted, so the large bodies that are being sent (pinned) may take at most a quarter of MaxBytes.
+// canSend reports whether b can be sent within the memory limit for pinned bodies. A slow client keeps a body in memory
+// even after it was evicted, so the large bodies that are being sent (pinned) may take at most a quarter of MaxBytes.
 func (c *Cache) canSend(b *storedBody) bool {
 	if len(b.data) <= maxWhole || b.readers.Load() > 0 {
 		return true // the body is small, or already pinned
@@ -21,7 +21,8 @@ func (c *Cache) canSend(b *storedBody) bool {
 	return int(c.pinned.Load())+cap(b.data) <= c.options.MaxBytes/4
 }
 
-// pin counts the memory of a large body until unpin is called. A body with several readers is counted once.
+// pin counts a large body against the memory limit of [Cache.canSend] until unpin is called. A body with several
+// readers is counted once, and a small body is not counted.
 func (c *Cache) pin(b *storedBody) {
 	if len(b.data) <= maxWhole {
 		return
@@ -55,7 +56,7 @@ func (c *Cache) reserve(bytes int) bool {
 	return true
 }
 
-// largeBody sends a stored body in parts.
+// largeBody streams a stored body that is larger than maxWhole to a client, in writes of partSize bytes.
 type largeBody struct {
 	rest    []byte
 	onClose func()

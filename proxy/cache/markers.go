@@ -13,23 +13,25 @@ import (
 const (
 	// hitForPassTime is how long requests for a URL are forwarded after an uncacheable response.
 	hitForPassTime = time.Minute
-	// minFailureTime is how long a failed request must have taken for the next ones to get a stale response at once.
+	// minFailureTime is how long a failed request must have taken before later requests stop waiting for the upstream,
+	// and get a stale response at once. See [Cache.markFailing].
 	minFailureTime = time.Second
-	// minDisconnectTime is how long a client must have waited for its disconnect to count as a failure. It is longer,
-	// because people also give up when the upstream is only slow.
+	// minDisconnectTime is how long a client must have waited for its disconnect to count as an upstream failure. It is
+	// longer than minFailureTime, because users also give up when the upstream is only slow.
 	minDisconnectTime = 5 * time.Second
 )
 
-// markers predict from the latest responses whether a URL is cacheable. Hit-for-miss and hit-for-pass are as in
-// Varnish.
+// markers record what the latest responses for a URL showed: whether it is cacheable, and whether its upstream is
+// failing. [Cache.plan] uses them to handle the next requests. Hit-for-miss and hit-for-pass are as in Varnish.
 type markers struct {
-	// hitForMiss means that the last response could not be shared. Requests take no cache lock, but can fill the cache.
+	// hitForMiss means that the last response could not be shared. Requests then take no cache lock, so they are not
+	// collapsed, but their responses can still be stored.
 	hitForMiss bool
 	// Until hitForPassUntil, the caller forwards requests itself, which is cheaper than a fetch that stores nothing.
 	hitForPassUntil  time.Time
 	hitForPassReason string // why the response that started hit-for-pass was not stored
-	// cacheableUntil is set when a forwarded request gets a cacheable response. Until then, hit-for-pass is ignored, so
-	// that the next request fills the cache.
+	// Until cacheableUntil, hit-for-pass is ignored, so that the next request fills the cache. It is set when a
+	// forwarded request gets a cacheable response.
 	cacheableUntil time.Time
 	// Until failingUntil, requests get a stale response without waiting for the upstream.
 	failingUntil time.Time
@@ -37,8 +39,8 @@ type markers struct {
 	isOutdated bool
 }
 
-// mark calls change with a copy of the resource that holds a URL's markers, and stores the copy if it was modified.
-// change can set markers and remove stored responses.
+// mark updates the markers for req's URL. Resources are immutable, so it calls change with a copy of the resource, and
+// stores the copy if it was modified. change can set markers and remove stored responses.
 func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,16 +54,18 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	}
 }
 
-// markUncacheable records an uncacheable response. It stops request collapsing until a response is stored, and removes
-// the stored response that the new one supersedes.
+// markUncacheable records that f's response cannot be stored. Unless the status is an error, it starts hit-for-miss and
+// hit-for-pass, which stop request collapsing, and removes the stored response that the new one supersedes.
 func (c *Cache) markUncacheable(f *fetch, reason string) {
 	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
 	c.mark(&f.request, func(r *resource) {
-		// A web server can reject requests while the application behind it stalls.
+		// The upstream has responded, so stop treating it as failing. The exception is an error status for a request
+		// that revalidated nothing: a web server can reject such a request while the application behind it stalls.
 		if !isError(f.status) || f.old != nil {
 			r.markers.failingUntil = time.Time{}
 		}
-		r.markers.hitForMiss = !isError(f.status) || f.old == nil // one request can cause an error
+		// An error during revalidation may be specific to this request, so it does not stop request collapsing.
+		r.markers.hitForMiss = !isError(f.status) || f.old == nil
 		if isError(f.status) {
 			return
 		}
@@ -70,8 +74,8 @@ func (c *Cache) markUncacheable(f *fetch, reason string) {
 		r.markers.hitForPassReason = reason
 
 		hasOtherStatus := old != nil && f.status != fasthttp.StatusNotModified && f.header.StatusCode() != old.status
-		// These reasons do not show that the content has changed. For example, many applications set a session cookie
-		// for each visitor who has none.
+		// With these reasons, the stored response may still be current, so it is kept unless the status has changed.
+		// For example, many applications add Set-Cookie to the same content for each visitor who has no session.
 		mayBeUnchanged := reason == reasonVary || reason == reasonStream || reason == reasonSetCookie
 		if old != nil && (hasOtherStatus || !mayBeUnchanged) {
 			r.markers.isOutdated = true
@@ -80,8 +84,9 @@ func (c *Cache) markUncacheable(f *fetch, reason string) {
 	})
 }
 
-// markIfCacheable suspends hit-for-pass if the forwarded response is worth storing. Otherwise, it returns the reason
-// why it is not.
+// markIfCacheable checks the response to a request that was forwarded because of hit-for-pass. If the response is worth
+// storing, it suspends hit-for-pass, so that the next request fills the cache, and returns "". Otherwise, it returns
+// the reason why the response would not be stored.
 func (c *Cache) markIfCacheable(m *miss) (reason string) {
 	req := m.req
 	h := &m.resp.Header
@@ -103,15 +108,18 @@ func (c *Cache) markIfCacheable(m *miss) (reason string) {
 	return ""
 }
 
-// markFailing lets the next requests get a stale response at once, so that they do not wait for a stalled upstream.
-// The marker lasts as long as the failed request took, or until the next response.
+// markFailing records that an upstream request, sent at sentAt, has failed. If it took at least minFailureTime, the
+// next requests get a stale response at once instead of waiting for a stalled upstream. That lasts for as long as the
+// failed request took, or until the upstream responds again.
 func (c *Cache) markFailing(req *requestInfo, sentAt time.Time) {
 	if took := time.Since(sentAt); took >= minFailureTime {
 		c.mark(req, func(r *resource) { r.markers.failingUntil = time.Now().Add(took) })
 	}
 }
 
-// markFailedFetch updates the markers after an error or a 5xx status. It does nothing if the clients are the cause.
+// markFailedFetch adjusts how the next requests for a URL are handled, after a fetch got an error or a 5xx status. If
+// there is a stale response, they may get it at once (see [Cache.markFailing]). If there is none and the request had
+// credentials, requests with credentials are no longer collapsed.
 func (c *Cache) markFailedFetch(f *fetch) {
 	switch {
 	case c.isAborted(f) || !c.isFailure(f.err, f.status):
@@ -122,10 +130,12 @@ func (c *Cache) markFailedFetch(f *fetch) {
 	}
 }
 
-// markIncompleteBody updates the markers if the cache has not received the whole body. If the upstream is the cause,
-// the next requests get a stale response at once.
+// markIncompleteBody records that the cache has not received the whole body of a cacheable response. If the upstream is
+// the cause and there is a stale response, requests get that response at once for the next hitForPassTime.
 func (c *Cache) markIncompleteBody(f *fetch, err error) {
-	if f.entry.lifetime == 0 { // otherwise a client could keep the response out of the cache by disconnecting
+	// Undo the hit-for-pass that receiveBody starts for a response without a lifetime. Otherwise, a client could keep
+	// that response out of the cache by disconnecting in the middle of the body.
+	if f.entry.lifetime == 0 {
 		c.mark(&f.request, func(r *resource) { r.markers.hitForPassUntil = time.Time{} })
 	}
 
@@ -134,14 +144,16 @@ func (c *Cache) markIncompleteBody(f *fetch, err error) {
 	}
 }
 
+// isAborted reports whether f was canceled because all its clients left.
 func (c *Cache) isAborted(f *fetch) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return f.phase == aborted
 }
 
-// markDisconnect counts a disconnect after a long wait as a failure, if there is a stale response. Few clients wait for
-// the whole timeout of a route, so a stalled upstream would not be noticed otherwise.
+// markDisconnect treats a client that disconnects after a long wait as an upstream failure, if there is a stale
+// response to serve instead. Most clients give up before the route's timeout, so requests to a stalled upstream would
+// rarely fail with an error.
 func (c *Cache) markDisconnect(m *miss) {
 	if m.staleVariant != "" && time.Since(m.plannedAt) >= minDisconnectTime {
 		c.markFailing(&m.req.info, m.plannedAt)

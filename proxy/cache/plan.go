@@ -41,11 +41,11 @@ const (
 type miss struct {
 	req          *Request
 	resp         *fasthttp.Response
-	plannedAt    time.Time
-	staleVariant string // variant of the stored response that the request found, see [Cache.findStale]
-	forwarded    string // the fwd parameter of Cache-Status
-	mustNotWait  bool   // the request must not wait for a cache lock again
-	failure      error  // from the last fetch that the request waited for
+	plannedAt    time.Time // when [Cache.plan] last ran for the request
+	staleVariant string    // variant key of the stored response that was found, see [Cache.findStale]
+	forwarded    string    // the fwd parameter of Cache-Status
+	mustNotWait  bool      // the request must not wait for a cache lock again
+	failure      error     // the error of an earlier fetch that the request waited for
 }
 
 // Fetch responds to a request for which [Cache.Lookup] had no result. The response is a stored one, or comes from the
@@ -98,8 +98,9 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 	}
 }
 
-// plan decides what to do. The first case that applies wins, so a request is collapsed only if it gets to the last one:
-// no stored response can be served, the response is expected to be cacheable, and a fetch holds the cache lock.
+// plan decides how to answer a request that was not a hit, and registers the fetch that this takes, if any. The first
+// case of the switch that applies wins. So a request is collapsed only if no stored response can be served, the
+// response is expected to be cacheable, and a fetch holds the cache lock.
 //
 // It looks at the stored responses and at the cache locks under one mutex, so a request that arrives just as a fetch
 // finishes finds either the fetch or its response.
@@ -111,6 +112,7 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// If the URL's responses changed before the mutex was taken, select again.
 	if current := c.responses.peek(req.info.id); current != stored {
 		e, lockKey = req.selectVariant(current)
 	}
@@ -157,6 +159,7 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	case e.isRecentFallback(now) && !now.Before(markers.cacheableUntil):
 		p.step = hitForPass
 		p.detail = reasonNoLifetime
+	// Fetch without a cache lock, because the response probably cannot be shared, or the request must not wait.
 	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
 		p.step = startFetch
 		p.fetch = c.newFetch(fill, req, p, "")
@@ -177,9 +180,9 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	return p
 }
 
-// selectVariant returns the stored response for a request, or nil, and the key of its cache lock. Requests that can be
-// collapsed have equal keys. A key consists of the URL, whether there are credentials, and the headers that select a
-// variant.
+// selectVariant returns the stored response for a request, or nil, and the key of the request's cache lock. Requests
+// with equal keys can be collapsed. A key consists of the URL, whether there are credentials, and the values of the
+// headers that the response is expected to list in Vary.
 func (r *Request) selectVariant(stored *resource) (e *entry, lockKey string) {
 	e = stored.find(&r.info, &r.HTTP.Header)
 
@@ -217,18 +220,20 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	case f.err != nil:
 		c.leave(f)
 
-	// The entry is complete, so it can answer the leader's conditions and ranges.
+	// The whole body is in the entry, so respond as for a hit, which evaluates the leader's conditional headers and
+	// Range.
 	case f.entry != nil && !isStreamed && (f.status == fasthttp.StatusNotModified || isConditional):
 		c.respond(f.entry, req, resp, time.Now())
 		c.leave(f)
 
-	// The body is still arriving, but the leader's conditions show that it already has this version.
+	// The body is still arriving, but the leader's conditional headers show that it already has this version.
 	case f.entry != nil && isStreamed && f.entry.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
 
-		// The 304 waits for the body, so that the download still counts against the client's limits. It does not wait
-		// for a body without a length, which may be endless.
+		// Delay the 304 until the cache has received the body. The leader's request thus stays active, and the download
+		// that it caused still counts against the client's limits. Do not wait for a body without a length, which may
+		// be endless.
 		if f.body.size > 0 {
 			f.body.waitUntilReceived(ctx)
 		}
@@ -238,7 +243,7 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	default:
 		f.header.CopyTo(&resp.Header)
 		if isStreamed {
-			f.body.sendTo(ctx, req, resp) // closing the body leaves the fetch
+			f.body.sendTo(ctx, req, resp) // the body calls c.leave when it is closed
 		} else {
 			resp.SetBodyRaw(f.response.Body())
 			c.leave(f)
@@ -258,8 +263,8 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	}
 }
 
-// respondWaiter waits for the fetch into which a request was collapsed, and responds with its result. isFinal is false
-// if the request needs a new plan instead.
+// respondWaiter waits for the fetch into which a request was collapsed, and responds with its result. If that result is
+// of no use to this request, isFinal is false, and the caller must call [Cache.plan] again.
 func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Result, isFinal bool) {
 	req := m.req
 	f := p.fetch
@@ -274,6 +279,8 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 		if result, ok := c.serveStaleOnError(m, 0); ok {
 			return result, true
 		}
+		// The wait has timed out. If an earlier fetch failed, and this one has no response either, return the earlier
+		// error. Otherwise, the request asks the upstream itself.
 		m.mustNotWait = true
 		hasFailedTwice := m.failure != nil && (!isClosed(f.ready) || f.err != nil)
 		return Result{Outcome: Collapsed, Err: m.failure, forwarded: m.forwarded}, hasFailedTwice
@@ -294,25 +301,26 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 		}
 	case f.err != nil && c.hasFailed(f):
 		switch {
-		case m.failure != nil: // the second error in a row is shared
+		case m.failure != nil: // two fetches in a row have failed, so give up and return the error
 			return Result{Outcome: Collapsed, Err: f.err, forwarded: m.forwarded}, true
-		case req.info.hasCredentials: // a user never gets the error of another user
+		case req.info.hasCredentials: // the error may be specific to the leader's user, so ask separately
 			m.mustNotWait = true
 		default:
-			m.failure = f.err
+			m.failure = f.err // try once more, collapsed with the other waiters
 		}
 	case f.reason == reasonMemory,
 		f.reason == reasonRange && !req.wantsWholeRange(),
 		isError(f.status) && p.entry != nil:
-		// The leader's request may be the cause, so the waiters are collapsed again.
+		// The response was not stored, but the cause may be specific to the leader's request. Leave mustNotWait unset,
+		// so that the waiters are collapsed into a new fetch.
 	case f.stored != nil, f.reason != "":
-		m.mustNotWait = true // the next response would not be shared either
+		m.mustNotWait = true // the response is stale or uncacheable, so waiting again would not help
 	}
 	return Result{}, false
 }
 
-// hasFailed reports whether a fetch has a result that a stale response should replace. A cacheable error
-// does not count.
+// hasFailed reports whether a fetch ended in an upstream failure, for which stale-if-error applies: an error, or a 5xx
+// response that was not stored. A 5xx response that the upstream made cacheable does not count.
 func (c *Cache) hasFailed(f *fetch) bool {
 	return (f.err != nil || f.reason != "") && c.isFailure(f.err, f.status)
 }
@@ -334,8 +342,8 @@ func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
 	return result, true
 }
 
-// findStale repeats the lookup of the stored response that the request found before the upstream was asked. It returns
-// nil if that response was purged in the meantime, or if there is no memory to send it.
+// findStale returns the stale response that the request found before the upstream was asked. It looks the response up
+// again, and returns nil if it was purged in the meantime, or if there is no memory to send it.
 func (c *Cache) findStale(m *miss) *entry {
 	e := c.responses.peek(m.req.info.id).variant(m.staleVariant)
 	if e == nil || (m.req.info.hasCredentials && !e.isPublic) || !c.canSend(e.body) {

@@ -46,7 +46,7 @@ func (c *Cache) respond(e *entry, req *Request, resp *fasthttp.Response, now tim
 	case len(stored.data) <= maxWhole:
 		resp.SetBodyRaw(data)
 	case len(data) <= maxWhole:
-		resp.SetBody(data) // a copy, because a small range would keep the whole body in memory
+		resp.SetBody(data) // copy it, or a small range would keep the whole body in memory
 	default:
 		c.pin(stored)
 		body := &largeBody{rest: data, onClose: sync.OnceFunc(func() { c.unpin(stored) })}
@@ -79,10 +79,11 @@ func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 	return isValid && !e.modifiedAt.IsZero() && !e.modifiedAt.After(since)
 }
 
+// withoutWeak strips the W/ prefix from an entity tag, for the weak comparison of RFC 9110 section 8.8.3.2.
 func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/")) }
 
-// answerWholeRange turns a 200 into the 206 for "bytes=0-". A browser lets its user seek only after a 206, so call this
-// only if the cache or the upstream can answer the range requests that follow.
+// answerWholeRange turns a 200 into the 206 that answers "Range: bytes=0-". A browser takes a 206 as a sign that it can
+// seek in audio and video, so call this only if the cache or the upstream can answer further range requests.
 func answerWholeRange(resp *fasthttp.Response) {
 	if size := resp.Header.ContentLength(); size > 0 && resp.StatusCode() == fasthttp.StatusOK {
 		setStatus(resp, fasthttp.StatusPartialContent)
@@ -116,8 +117,8 @@ func parseRange(value []byte, size int) (from, to int, isValid bool) {
 	return min(int(start), size), min(int(end)+1, size), true
 }
 
-// meetsIfRange reports whether the part that the client already has belongs to the stored body. Only a strong validator
-// proves that.
+// meetsIfRange reports whether a range may be sent, given the request's If-Range value. That is so if the value is
+// empty, or if it equals the stored ETag or Last-Modified date. A weak ETag never matches.
 func (e *entry) meetsIfRange(condition []byte) bool {
 	if len(condition) == 0 {
 		return true
@@ -158,22 +159,22 @@ type Result struct {
 	// Detail explains the outcome in Cache-Status. The caller can replace it.
 	Detail string
 
-	forwarded string // why the upstream was asked, as in RFC 9211
+	forwarded string // fwd in Cache-Status (RFC 9211): why the upstream was asked
 	status    int    // the upstream's status
 	isStored  bool
 	ttl       int64     // seconds; negative if the response is stale
 	pass      passState // if MustForward is set
 }
 
-// These are the values of Detail for stale responses. The others say why a request is forwarded, or why a response is
-// not stored.
+// These are the values of [Result.Detail] for stale responses. For other outcomes, Detail says why the request was
+// forwarded, or why the response was not stored.
 const (
 	detailRevalidating = "revalidating"
 	detailStaleIfError = "stale-if-error"
 )
 
-// ReplacesFailure reports whether the client got a stale response because the upstream fails. Otherwise, a stale
-// response is only being revalidated.
+// ReplacesFailure reports whether the client got a stale response because the upstream is failing (stale-if-error). It
+// returns false for stale-while-revalidate.
 func (r *Result) ReplacesFailure() bool { return r.Outcome == Stale && r.Detail != detailRevalidating }
 
 // AddStatus adds the Cache-Status header (RFC 9211), such as "gateway; hit; ttl=55". It keeps the entries of caches

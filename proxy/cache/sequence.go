@@ -15,8 +15,8 @@ const (
 	reorderTime = 3 * time.Second
 	// senderTTL is how long the nodes gossip the last sequence number of a sender, even one that has stopped.
 	senderTTL = 24 * time.Hour
-	// maxSenders bounds the memory that faulty members can use. Beyond it, each message from a new sender looks like a
-	// loss.
+	// maxSenders limits how many senders are tracked, so that faulty members cannot use unbounded memory. Further
+	// senders have no state, so each of their messages seems to follow a gap and is reported as a loss.
 	maxSenders = 4096
 )
 
@@ -26,10 +26,10 @@ type position struct {
 	Sequence uint64 `json:"sequence"` // starts at 1
 }
 
-// sender is what this node has received from one sender.
+// sender tracks which sequence numbers this node has received from one sender.
 type sender struct {
 	highest  uint64          // the highest sequence number that is known to exist
-	sentAt   time.Time       // the latest time at which that message can have been sent
+	sentAt   time.Time       // upper bound for when the message numbered highest was sent
 	complete uint64          // all numbers up to this one were received or reported as lost
 	received map[uint64]bool // the numbers above complete that were received
 }
@@ -51,17 +51,20 @@ func (s *sender) completeUpTo(sequence uint64) {
 // For example, if messages 1, 2 and 4 arrive, the detector waits reorderTime for message 3, and then calls onLoss.
 type lossDetector struct {
 	mu *sync.Mutex // guards the fields below; it must be held for all methods, and is held for onLoss
-	// onLoss is called if messages are lost, with the latest time at which they can have been sent. A node that joins
-	// has lost all earlier messages, but has no response from before that time.
+	// onLoss is called if messages are lost, with the latest time at which they can have been sent. It is also called
+	// on a node that has just joined, for the messages from before its start. That is harmless, because all responses
+	// on that node are newer than sentAt.
 	onLoss  func(sentAt time.Time)
 	self    uint64 // this node's sender ID
 	senders map[uint64]*sender
 }
 
-// next returns the position of this node's next message.
+// next allocates the sender ID and sequence number for this node's next message.
 func (d *lossDetector) next() position {
 	s := d.senders[d.self]
-	if s == nil || time.Since(s.sentAt) > senderTTL { // the other nodes are about to drop the sender
+	// Take a new sender ID for the first message, and after senderTTL without messages, because the other nodes then
+	// stop gossiping the old ID and later delete it.
+	if s == nil || time.Since(s.sentAt) > senderTTL {
 		d.self = rand.Uint64()
 		s = &sender{received: map[uint64]bool{}}
 		d.senders[d.self] = s
@@ -81,7 +84,7 @@ func (d *lossDetector) receive(p position) (isNew bool) {
 	}
 
 	s.received[p.Sequence] = true
-	s.completeUpTo(0)
+	s.completeUpTo(0) // only advance past the numbers that are now contiguous
 
 	d.expect(s, p.Sequence-1, time.Now())
 	if p.Sequence > s.highest {
@@ -103,7 +106,8 @@ func (d *lossDetector) findSender(id uint64) *sender {
 	return s
 }
 
-// expect reports a loss unless all messages up to sequence arrive within reorderTime.
+// expect records that s has sent all messages up to sequence, no later than sentAt. If any of them is still missing
+// after reorderTime, it calls onLoss.
 func (d *lossDetector) expect(s *sender, sequence uint64, sentAt time.Time) {
 	if sequence <= s.highest {
 		return
@@ -121,13 +125,15 @@ func (d *lossDetector) expect(s *sender, sequence uint64, sentAt time.Time) {
 	})
 }
 
-// appendVector appends an element with the highest sequence number of each sender, and its age in milliseconds.
+// appendVector appends this node's version vector to out, as one length-prefixed element. For each sender, the vector
+// has three uvarints: its ID, its highest sequence number, and that message's age in milliseconds.
 func (d *lossDetector) appendVector(out []byte) []byte {
 	var vector []byte
 	for id, s := range d.senders {
 		switch age := time.Since(s.sentAt); {
 		case age > 2*senderTTL:
-			// Wait until no node gossips this sender any more. Otherwise, it would come back and look like a loss.
+			// A sender is left out of the vector after senderTTL, but deleted only after twice that time. If it were
+			// deleted while another node still gossips it, it would look like a new sender with lost messages.
 			delete(d.senders, id)
 		case age <= senderTTL:
 			for _, n := range []uint64{id, s.highest, uint64(age.Milliseconds())} {
