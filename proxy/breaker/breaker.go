@@ -13,7 +13,9 @@ const (
 	Neutral Result = iota // says nothing, for example because the client disconnected
 	Success
 	Failure
-	PartialFailure // a failure of a backend that serves other requests; it only counts toward [Config.FailureRatio]
+	// PartialFailure is a failed request to a backend that still serves other requests. It counts toward
+	// [Config.FailureRatio], but not as a consecutive failure.
+	PartialFailure
 )
 
 // Ticket identifies an admitted request. It is returned by [Breaker.Admit] and passed to
@@ -36,9 +38,9 @@ type Breaker struct {
 	notify   func(Change)
 	settings atomic.Pointer[Config]
 
-	// lockFreeUntil lets Admit decide without the lock. If it is 0, Admit admits every request.
-	// Otherwise, it is a time: Admit rejects all requests before it, and takes the lock for later
-	// ones. The time is in nanoseconds since Group.start, plus one so that it is never 0.
+	// lockFreeUntil lets Admit decide without taking Group.mu. If it is 0, Admit admits every request. Otherwise, it is
+	// a time: Admit rejects all requests before that time, and takes the lock to decide about later ones. The time is
+	// in nanoseconds since Group.start, plus one so that it is never 0.
 	lockFreeUntil atomic.Int64
 	epochs        epochs
 	observed      observations
@@ -61,12 +63,13 @@ type Breaker struct {
 // Its epoch is below minResult, so that success does not close the breaker.
 type epochs struct {
 	current    atomic.Uint64
-	minResult  uint64 // older results are ignored
-	minRefute  uint64 // older successes count, but cannot refute reports from peers
-	minConfirm uint64 // older failures count, but cannot confirm a suspicion
+	minResult  uint64 // results from earlier epochs are ignored
+	minRefute  uint64 // successes from earlier epochs count, but do not disprove peers' failure reports
+	minConfirm uint64 // failures from earlier epochs count, but do not open a breaker just for being suspect
 }
 
-// advance begins a new epoch. If ignoreOlder is set, results from earlier epochs no longer count at all.
+// advance begins a new epoch, so that requests already in flight can no longer disprove failure reports from peers. If
+// ignoreOlder is set, their results no longer count at all.
 func (e *epochs) advance(ignoreOlder bool) {
 	e.minRefute = e.current.Add(1)
 	if ignoreOlder {
@@ -95,7 +98,8 @@ func (b *Breaker) Configure(c Config) {
 	b.updateFastPathLocked(now)
 }
 
-// isManualLocked reports whether the breaker ignores results, health checks and the reports of peers.
+// isManualLocked reports whether the breaker is overridden or switched off. It then ignores results, health checks and
+// the reports of peers.
 func (b *Breaker) isManualLocked() bool {
 	return b.forced != nil || b.settings.Load().IsOff
 }
@@ -103,22 +107,24 @@ func (b *Breaker) isManualLocked() bool {
 // OpenFor returns how long the breaker stays open before a probe is sent.
 func (b *Breaker) OpenFor() time.Duration { return b.settings.Load().openFor() }
 
-// AdmitsAll reports whether the breaker is closed and nothing fails. It takes no lock.
+// AdmitsAll reports whether the breaker currently admits every request on its lock-free fast path, as it does while it
+// is closed and nothing fails. It takes no lock.
 func (b *Breaker) AdmitsAll() bool { return b.lockFreeUntil.Load() == 0 }
 
 // Admit reports whether a request may be sent. Every admitted request must be followed by Done with
 // the same ticket. A probe without Done blocks further probes until the next one is due.
 func (b *Breaker) Admit() (Ticket, bool) { return b.admit(false) }
 
-// AdmitUpload is Admit for a request whose body is still arriving, which can take any time. If it
-// becomes the probe, the next other request replaces it.
+// AdmitUpload is like Admit, for a request whose body is still arriving. An upload can take arbitrarily long, so if it
+// becomes the probe, the next request that is not an upload takes over as the probe.
 func (b *Breaker) AdmitUpload() (Ticket, bool) { return b.admit(true) }
 
-// AdmitTrial admits a request that Admit has rejected, for a caller who doubts that the backend would fail it. If the
-// breaker is open, the request is a trial: a success closes the breaker, and a failure changes nothing.
+// AdmitTrial admits a request that Admit has rejected. It is for a caller that has reason to believe that the backend
+// would serve this request. If the breaker is open, the request is a trial: a success closes the breaker, and a failure
+// changes nothing.
 //
-// It returns false if the operator has configured when the backend is cut off: by an override, a health check or a
-// failure ratio.
+// It returns false if an override is in effect, a health check has opened the breaker, or [Config.FailureRatio] is set.
+// In those cases, the operator has chosen when to cut the backend off, and a trial must not undo that.
 func (b *Breaker) AdmitTrial() (Ticket, bool) {
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
@@ -129,7 +135,7 @@ func (b *Breaker) AdmitTrial() (Ticket, bool) {
 	return Ticket{epoch: b.epochs.current.Load(), trial: b.state.isTripped()}, true
 }
 
-// admit implements Admit and AdmitUpload. It only takes the lock if lockFreeUntil does not decide.
+// admit implements Admit and AdmitUpload. It takes the lock only if lockFreeUntil is not enough to decide.
 func (b *Breaker) admit(upload bool) (Ticket, bool) {
 	t := Ticket{epoch: b.epochs.current.Load()}
 	until := b.lockFreeUntil.Load()
@@ -147,6 +153,8 @@ func (b *Breaker) admit(upload bool) (Ticket, bool) {
 	return b.admitLocked(upload, now)
 }
 
+// admitLocked is the slow path of admit. It applies an override, turns the request into the probe if one is due, and
+// throttles requests during slow start.
 func (b *Breaker) admitLocked(upload bool, now time.Time) (Ticket, bool) {
 	b.applyOverrideLocked(now) // an override may have expired
 
@@ -168,7 +176,7 @@ func (b *Breaker) admitLocked(upload bool, now time.Time) (Ticket, bool) {
 	case !b.slowStart.admit(now):
 		return Ticket{}, false
 	default:
-		b.updateFastPathLocked(now) // slow start may be over
+		b.updateFastPathLocked(now) // switches to the fast path if slow start is over
 	}
 	return Ticket{epoch: b.epochs.current.Load(), probe: b.state == HalfOpen}, true
 }
@@ -183,7 +191,7 @@ func (b *Breaker) Done(t Ticket, r Result) {
 			b.observed.sawSuccess.Store(true)
 		}
 
-		// This is the fast path: a success changes nothing while nothing fails.
+		// Fast path: the breaker is closed and has no failures to reset, so the success needs no lock.
 		if b.lockFreeUntil.Load() == 0 {
 			return
 		}
@@ -234,6 +242,7 @@ func (b *Breaker) SetHealthy(healthy bool) {
 	case !healthy && !b.state.isTripped():
 		b.openLocked(CauseHealth, "", now)
 		b.opening.byHealthCheck = true
+	// The breaker was opened by reports from peers, and this node's health check now confirms the outage.
 	case !healthy && b.state == Open && !b.opening.locally:
 		b.opening.locally = true
 		b.opening.byHealthCheck = true
@@ -263,7 +272,8 @@ func (b *Breaker) updateFastPathLocked(now time.Time) {
 	b.lockFreeUntil.Store(max(int64(rejectUntil.Sub(b.group.start)), 0) + 1)
 }
 
-// canSkipLockLocked reports whether another success would change nothing.
+// canSkipLockLocked reports whether requests can use the lock-free fast path. That requires a closed breaker past its
+// slow start, with nothing for a success to reset: no counted failures, and no unrefuted failure reports from peers.
 func (b *Breaker) canSkipLockLocked(now time.Time) bool {
 	return b.state == Closed && b.observed.failures == 0 && b.slowStart.over(now) && !b.backend.hasUnrefutedReports()
 }

@@ -11,8 +11,8 @@ import (
 type Config struct {
 	// Failures is the number of consecutive failures that opens the breaker.
 	Failures int `yaml:"failures"`
-	// FailureRatio also opens the breaker, once this share of the requests in the window and at
-	// least Failures of them have failed. Zero disables it.
+	// FailureRatio is a second way to open the breaker: when this share of the requests in the window has failed, and
+	// there are at least Failures failed requests. Zero disables it.
 	FailureRatio float64 `yaml:"failure_ratio" is:"automatic"`
 	// WindowMS is the length of the window for FailureRatio, in milliseconds.
 	WindowMS int `yaml:"window_ms" needs:"failure_ratio"`

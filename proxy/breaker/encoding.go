@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// entryReport is the only kind of entry so far. A message contains any number of entries, and so does a full state.
-// Each entry is a wire element that begins with its kind and the name of the backend.
+// entryReport is the kind of entry that carries a report, and so far the only kind. A message or a full state is a
+// sequence of entries. Each is a wire element that begins with its kind and the name of the backend.
 const entryReport = 1
 
 // entry is a report with its backend and its sender.
@@ -20,7 +20,8 @@ type entry struct {
 	report  *peerReport
 }
 
-// appendReport encodes a report. Times become durations relative to now.
+// appendReport appends node's report about backend to out, as one entry. Times are encoded as durations relative to
+// now, because the receiver's clock may differ.
 func appendReport(out []byte, backend, node string, r *peerReport, now time.Time) []byte {
 	e := wire.AppendBytes([]byte{entryReport}, backend)
 	e = wire.AppendBytes(e, node)

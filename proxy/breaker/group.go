@@ -12,8 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// maxPacketSize is the size in bytes up to which entries share a message, so that it fits into one
-// gossip packet.
+// maxPacketSize limits a message that batches several entries, in bytes, so that it fits into one gossip packet.
 const maxPacketSize = 600
 
 // ErrTooManyReports is returned by [Group.Merge] if it dropped entries because 4096 reports are stored
@@ -43,9 +42,9 @@ type Group struct {
 	send             func([]byte)
 	backends         map[string]*backendState
 	reportCount      int       // reports stored for all backends
-	version          uint64    // last number used as a report version or an incident ID
-	successesResetAt time.Time // see resetSuccessesLocked
-	suppressedUntil  time.Time // see isSuppressedLocked
+	version          uint64    // counter for report versions and incident IDs
+	successesResetAt time.Time // when sawSuccess was last cleared, see resetSuccessesLocked
+	suppressedUntil  time.Time // until when this node sends no negative reports, or zero; see isSuppressedLocked
 	contradictedAt   time.Time // when a peer last reported success for a backend that fails here
 }
 
@@ -151,6 +150,7 @@ func (b *Breaker) Release() (last bool) {
 	return true
 }
 
+// isReleased reports whether the last reference to the breaker was released. Group.mu must be held.
 func (b *Breaker) isReleased() bool { return b.backend.breaker != b }
 
 func (g *Group) removeIfUnusedLocked(s *backendState) {
@@ -159,7 +159,8 @@ func (g *Group) removeIfUnusedLocked(s *backendState) {
 	}
 }
 
-// Tick renews this node's reports, and removes expired reports and overrides. Call it about once per second.
+// Tick does the periodic work: it renews this node's reports, removes expired reports and overrides, and resumes
+// reporting after a suspected isolation. Call it about once per second.
 func (g *Group) Tick() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -190,8 +191,8 @@ func (g *Group) Tick() {
 	}
 }
 
-// renewReportLocked extends this node's negative report if a third of its lifetime has passed. It
-// returns nil if there is nothing to renew.
+// renewReportLocked extends the expiry of this node's negative report about a backend, once a third of reportTTL has
+// passed. It returns the report for the caller to send, or nil if there is nothing to renew.
 func (g *Group) renewReportLocked(s *backendState, now time.Time) *peerReport {
 	r := s.reports[g.options.Self]
 	if r == nil || !r.kind.isNegative() || r.expires.Sub(now) > reportTTL*2/3 {
@@ -235,6 +236,7 @@ func (g *Group) sendLocked(message []byte) {
 // packetBuilder groups entries into packets of up to maxPacketSize.
 type packetBuilder struct{ packets [][]byte }
 
+// add appends an encoded entry to the last packet, or starts a new packet if it does not fit.
 func (b *packetBuilder) add(entry []byte) {
 	last := len(b.packets) - 1
 	if last < 0 || len(b.packets[last])+len(entry) > maxPacketSize {

@@ -57,7 +57,7 @@ func (g *Group) Merge(message []byte) error {
 // space for the entry.
 func (g *Group) mergeLocked(e entry, now time.Time) bool {
 	if e.node == g.options.Self || e.report.expired(now) {
-		return true // a peer cannot report for this node
+		return true // ignore it: only this node writes its own reports, and expired ones are useless
 	}
 
 	s := g.backendLocked(e.backend)
@@ -69,10 +69,13 @@ func (g *Group) mergeLocked(e entry, now time.Time) bool {
 	case old == nil:
 		g.reportCount++
 	case e.report.supersedes(old):
+		// The new version inherits what this node has recorded locally about the old one.
 		e.report.handledIncident = old.handledIncident
 		e.report.refuted = old.refuted
 		e.report.lastSuspicion = old.lastSuspicion
 	default:
+		// The report is a duplicate or outdated. Expiry is sent as a remaining duration, so each copy's time in transit
+		// makes it seem to expire later. Of two copies of the same report, keep the earlier expiry.
 		if e.report.compare(old) == 0 && e.report.expires.Before(old.expires) {
 			old.expires = e.report.expires // old copies must not extend the life of a report
 		}

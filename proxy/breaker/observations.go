@@ -10,19 +10,19 @@ const (
 	// reportAfterFailures is the number of consecutive failures that is reported to peers, even if
 	// the breaker stays closed.
 	reportAfterFailures = 2
-	// reportFailuresEvery limits how often such reports are sent.
+	// reportFailuresEvery is the minimum time between two reports of consecutive failures for a backend.
 	reportFailuresEvery = 100 * time.Millisecond
 )
 
 // observations are the recent results of this node's own requests to a backend.
 type observations struct {
-	sawSuccess atomic.Bool // since the last failure, and within successTTL
+	sawSuccess atomic.Bool // a request has succeeded since the last failure, and within successTTL
 	failures   int         // consecutive failures
 	window     window
 }
 
-// fail counts a failure. It returns why the breaker must open, or "" if it need not. at is the time since
-// Group.start.
+// fail counts a failure, both as a consecutive one and in the window. If a threshold is reached, it returns the cause
+// with which to open the breaker, and otherwise "". at is the time since Group.start.
 func (o *observations) fail(c *Config, at time.Duration) Cause {
 	o.failures++
 	o.sawSuccess.Store(false)
@@ -45,6 +45,7 @@ func (o *observations) failInWindow(c *Config, at time.Duration) Cause {
 	return ""
 }
 
+// isFailing reports whether there are enough consecutive failures to tell the peers, even if the breaker is closed.
 func (o *observations) isFailing() bool { return o.failures >= reportAfterFailures }
 
 func (o *observations) reset() {
@@ -56,6 +57,7 @@ func (o *observations) reset() {
 func (b *Breaker) onSuccessLocked(t Ticket, now time.Time) {
 	b.observed.failures = 0
 
+	// The success disproves the peers' failure reports, and so a suspicion, unless the request started before them.
 	cleared := false
 	if t.epoch >= b.epochs.minRefute {
 		b.backend.refuteReports()
@@ -77,6 +79,7 @@ func (b *Breaker) onFailureLocked(t Ticket, now time.Time) {
 		return
 	}
 
+	// A peer reports the backend as open, and now a request from this node has failed too.
 	if b.state == Suspect && t.epoch >= b.epochs.minConfirm {
 		if peer := b.backend.reportingPeer(now); peer != "" {
 			b.openLocked(CauseSuspicion, peer, now)
@@ -113,7 +116,7 @@ type window struct {
 
 // windowSlot counts the results in one tenth of a window.
 type windowSlot struct {
-	number int64 // which period the counts belong to, counted from Group.start
+	number int64 // which tenth-of-a-window period is counted here, numbered from Group.start
 	total  int
 	failed int
 }

@@ -39,8 +39,8 @@ func ParseMode(s string) (Mode, error) {
 // String returns the name that [ParseMode] accepts.
 func (m Mode) String() string { return [modeCount]string{"auto", "open", "closed"}[m] }
 
-// override is set by an operator. It stays in effect until it expires, even if the node that received it leaves. It is
-// the value of its backend in the replicated map.
+// override is a state that an operator has forced on a backend's breakers. It stays in effect until it expires, even if
+// the node that received it (Issuer) leaves. The replicated map stores it as JSON, under the backend's name.
 type override struct {
 	Issuer  string    `json:"issuer"`
 	Mode    Mode      `json:"mode"`
@@ -74,7 +74,8 @@ func (g *Group) Override(backend string, mode Mode, duration time.Duration) (cha
 	now := g.options.Now()
 	value, _ := json.Marshal(override{Issuer: g.options.Self, Mode: mode, Expires: now.Add(duration)}) // cannot fail
 
-	// The entry outlives every override that it can replace, see TestReplacedOverrideDoesNotReturn.
+	// Keep the map entry for MaxOverride, even if this override is shorter. If the entry expired before a longer
+	// override that it replaces, another node could bring that one back. See TestReplacedOverrideDoesNotReturn.
 	change, err = g.overrides.Set(backend, value, now.Add(MaxOverride))
 	if err != nil {
 		return change, fmt.Errorf("cannot override breaker of %s: %w: at most %d backends can be overridden in a day",

@@ -15,11 +15,12 @@ const (
 	maxOverrides = 1024
 	// maxName limits the name of a backend or node, in bytes.
 	maxName = 512
-	// maxAttempt is the value at which the count of probes is capped.
+	// maxAttempt caps the probe counter, probeSchedule.attempt.
 	maxAttempt = 1 << 32
 )
 
-// reportKind is what a report says about a backend. The kinds from reportFailing on are negative.
+// reportKind is what a report says about a backend. reportFailing, reportOpen and reportProbing are called negative:
+// they say that the backend is failing.
 type reportKind uint8
 
 const (
@@ -46,7 +47,7 @@ type peerReport struct {
 	// probesAlone is set if other nodes report success. The node then probes on its own schedule,
 	// which peers must not follow.
 	probesAlone bool
-	incidentID  uint64    // stays the same when a report is renewed
+	incidentID  uint64    // identifies one series of failures, so that peers react to it only once
 	attempt     uint64    // number of probes since the backend was opened
 	since       time.Time // last transition of the node's breaker
 	probeAt     time.Time // when the next probe is due
@@ -55,7 +56,7 @@ type peerReport struct {
 	// The fields below are local. They are not sent, and a new version of the report inherits them.
 
 	handledIncident uint64    // last incidentID this node reacted to
-	refuted         bool      // a request from this node succeeded after the report
+	refuted         bool      // a request from this node has succeeded since the report, so it no longer counts
 	lastSuspicion   time.Time // when the report last made this breaker suspect
 }
 
@@ -92,8 +93,8 @@ func (p *peerReport) flags() byte {
 	return out
 }
 
-// expired reports whether the report is no longer valid. Expired reports are ignored, but kept for
-// another reportTTL. Otherwise, an older version that arrives late would replace them.
+// expired reports whether the report is no longer valid. An expired report is ignored, but kept for another reportTTL.
+// If it were deleted at once, an older version that arrives late would be accepted as new.
 func (p *peerReport) expired(now time.Time) bool { return !now.Before(p.expires) }
 
 // backendState is everything a node knows about one backend: the reports of all nodes, the
@@ -107,7 +108,7 @@ type backendState struct {
 	refs     int // calls of Group.Add minus calls of Breaker.Release
 }
 
-// peerReports returns the valid reports of live peers.
+// peerReports iterates over the unexpired reports of live peers, with each peer's name.
 func (s *backendState) peerReports(now time.Time) iter.Seq2[string, *peerReport] {
 	return func(yield func(string, *peerReport) bool) {
 		for _, node := range s.group.options.Members() {
@@ -120,8 +121,8 @@ func (s *backendState) peerReports(now time.Time) iter.Seq2[string, *peerReport]
 	}
 }
 
-// reportingPeer returns the first live peer, by name, that reports the backend as open and was not
-// refuted. It returns "" if there is none.
+// reportingPeer returns a live peer that reports the backend as open, or "" if there is none. It skips reports that a
+// success on this node has refuted. Of several peers, it returns the first by name.
 func (s *backendState) reportingPeer(now time.Time) string {
 	first := ""
 	for node, r := range s.peerReports(now) {
@@ -132,7 +133,8 @@ func (s *backendState) reportingPeer(now time.Time) string {
 	return first
 }
 
-// refuteReports marks all negative reports as outdated, because a request from this node has succeeded.
+// refuteReports marks all negative reports as refuted, because a later request has succeeded. They then no longer count
+// toward a suspicion or a majority.
 func (s *backendState) refuteReports() {
 	for _, r := range s.reports {
 		r.refuted = r.refuted || r.kind.isNegative()
@@ -148,6 +150,7 @@ func (s *backendState) hasUnrefutedReports() bool {
 	return false
 }
 
+// isHeldOpenBy reports whether node has an unexpired report that its breaker for the backend is open.
 func (s *backendState) isHeldOpenBy(node string, now time.Time) bool {
 	r := s.reports[node]
 	return r != nil && !r.expired(now) && r.kind.isOpen()

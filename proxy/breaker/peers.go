@@ -7,8 +7,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// resuspectAfter is how long a peer must wait before it can make the same breaker suspect again. With an
-// error rate of 1 %, every suspicion has a 1 % chance to open the breaker of a healthy backend.
+// resuspectAfter is the minimum time before the same peer can make a breaker suspect again. One failure opens a suspect
+// breaker, so if a healthy backend has an error rate of 1 %, each suspicion has a 1 % chance of cutting it off.
 const resuspectAfter = 30 * time.Second
 
 // sentReport describes this node's last report about a backend.
@@ -19,8 +19,8 @@ type sentReport struct {
 	firsthand  bool
 }
 
-// publishLocked updates this node's report and sends it to all peers. While reports are suppressed, a negative report
-// is retracted instead.
+// publishLocked updates this node's report about the backend, and sends it to all peers. While the node looks isolated
+// (see isSuppressedLocked), it sends reportNone instead of a negative report, which retracts its previous one.
 func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 	g := b.group
 	s := b.backend
@@ -53,8 +53,8 @@ func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 	g.sendLocked(appendReport([]byte{wire.Version}, s.name, g.options.Self, r, now))
 }
 
-// replayReportsLocked handles reports that arrived too early: before this node used the backend, or
-// before their sender was a member.
+// replayReportsLocked goes through the stored negative reports again, to react to those that could not be handled on
+// arrival, because this node did not use the backend yet or the sender was not a member yet.
 func (b *Breaker) replayReportsLocked(now time.Time) {
 	for peer, r := range b.backend.peerReports(now) {
 		if r.kind.isNegative() {
@@ -69,6 +69,7 @@ func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) 
 		return
 	}
 
+	// Do not let a peer postpone the next probe by more than this node's open_ms.
 	r.probeAt = earlier(r.probeAt, now.Add(b.settings.Load().openFor()))
 	switch {
 	case r.kind == reportSuccess:
@@ -83,11 +84,11 @@ func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) 
 	b.updateFastPathLocked(now)
 }
 
-// onPeerFailureLocked reacts to a new incident at a peer. The breaker opens if a majority sees failures
-// (rule 3), or else becomes suspect if the peer has opened its breaker (rule 2).
+// onPeerFailureLocked reacts to the first report of a peer's new series of failures. The breaker opens if a majority
+// sees failures, or else becomes suspect if the peer has opened its breaker (rules 3 and 2 in the package comment).
 func (b *Breaker) onPeerFailureLocked(peer string, r *peerReport, now time.Time) {
 	b.epochs.advance(false)
-	if r.kind.isOpen() && b.probe.alone { // return to the cluster's probe schedule
+	if r.kind.isOpen() && b.probe.alone { // a peer sees the outage too, so follow the shared probe schedule again
 		b.probe.alone = false
 		b.probe.next = probeSchedule{at: now.Add(b.settings.Load().openFor())}
 	}
@@ -107,8 +108,8 @@ func (b *Breaker) onPeerFailureLocked(peer string, r *peerReport, now time.Time)
 	}
 }
 
-// onPeerSuccessLocked closes the breaker if only reports from peers had opened it. If this node saw
-// failures itself, it probes first.
+// onPeerSuccessLocked reacts to a peer's successful request. It closes the breaker if only reports from peers had
+// opened it. If this node saw failures itself, the breaker stays open, but a probe becomes due at once.
 func (b *Breaker) onPeerSuccessLocked(peer string, now time.Time) {
 	b.group.recordContradictionLocked(b, now)
 
@@ -127,9 +128,11 @@ func (b *Breaker) onPeerSuccessLocked(peer string, now time.Time) {
 	}
 }
 
-// openIfMajorityLocked opens the breaker if more than half of the live members, and at least two,
-// saw failures themselves. Breakers opened by reports do not count: otherwise one isolated node and
-// one random error would be a majority of three.
+// openIfMajorityLocked opens the breaker if more than half of the live members, and at least two, saw consecutive
+// failures themselves. peer is the sender of the report that caused the check, or "".
+//
+// A member that opened its breaker only because of a report does not count. Otherwise, in a cluster of three, one node
+// with a broken network and one random error on a second, suspect node would make a majority.
 func (b *Breaker) openIfMajorityLocked(peer string, now time.Time) {
 	failing := 0
 	if b.observed.isFailing() {

@@ -9,13 +9,14 @@ import (
 )
 
 const (
-	// probeStagger is the head start of the first node in the probe order.
-	// All other nodes follow within another probeStagger.
+	// probeStagger is how long the other nodes wait for the first node in the probe order to send the probe. If it does
+	// not, their turns are spread over a second probeStagger.
 	probeStagger = 500 * time.Millisecond
-	// maxBackoffFactor limits the interval of a node that probes alone, as a multiple of open_ms.
+	// maxBackoffFactor caps the exponential backoff of a node whose probes fail while peers succeed, as a multiple of
+	// open_ms.
 	maxBackoffFactor = 8
-	// earlyProbeDivisor shortens the wait for the first probe if only reports from peers opened the
-	// breaker, because then the cause may have been random errors.
+	// earlyProbeDivisor divides the wait for the first probe if the breaker was opened by a suspicion or a majority
+	// instead of its own threshold. Those take fewer failures, so the cause may have been random errors.
 	earlyProbeDivisor = 10
 )
 
@@ -31,8 +32,8 @@ type probeState struct {
 	interval time.Duration // time between two probes
 	running  bool          // a probe is in flight
 	deadline time.Time     // when another probe may replace the running one
-	isUpload bool          // another request may replace the running probe at any time
-	alone    bool          // peers report success, so this node ignores their schedule
+	isUpload bool          // the running probe is an upload, so another request may replace it at once
+	alone    bool          // peers succeed where this node fails, so it probes on its own schedule
 }
 
 func nextAttempt(attempt uint64) uint64 { return min(attempt+1, maxAttempt) }
@@ -53,9 +54,11 @@ func (b *Breaker) scheduleFirstProbeLocked(openedLocally bool, now time.Time) {
 	b.probe.next = probeSchedule{at: now.Add(wait), attempt: nextAttempt(b.probe.next.attempt)}
 }
 
-// clusterProbeScheduleLocked combines the schedules of all nodes that hold the backend open. The
-// latest attempt wins, and then the earliest time. So a node that starts a probe delays all others
-// by publishing its report. If it dies, its report no longer counts.
+// clusterProbeScheduleLocked returns when the cluster's next probe of the backend is due. Among the schedules of all
+// nodes whose breaker is open, it picks the highest attempt number, and then the earliest time.
+//
+// A node that starts a probe reports a higher attempt with a later time, which postpones the probes of all other nodes.
+// If that node dies, its report no longer counts.
 func (b *Breaker) clusterProbeScheduleLocked(now time.Time) probeSchedule {
 	var out probeSchedule
 	if b.state.isTripped() && b.forced == nil {
@@ -77,7 +80,8 @@ func (b *Breaker) clusterProbeScheduleLocked(now time.Time) probeSchedule {
 	return out
 }
 
-// ownProbeTimeLocked returns when this node probes, unless a peer does so earlier.
+// ownProbeTimeLocked returns when this node may send the next probe: the cluster's due time, plus a delay for this
+// node's position in the probe order. The delay lets an earlier node probe first, which postpones this node's probe.
 func (b *Breaker) ownProbeTimeLocked(now time.Time) time.Time {
 	if b.probe.alone {
 		return b.probe.next.at
@@ -140,9 +144,9 @@ func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 	}
 }
 
-// probeOrder returns the position of self in the probe order. Rendezvous hashing gives all nodes
-// the same order without coordination, and a different order for every attempt. If a member leaves,
-// only the members behind it move.
+// probeOrder returns the position of self among members, starting at 0, in the order in which they probe a backend.
+// Rendezvous hashing gives all nodes the same order without coordination, and a different order for every attempt. If a
+// member leaves, only the members behind it move.
 func probeOrder(self, backend string, attempt uint64, members []string) int {
 	own := score(self, backend, attempt)
 	position := 0

@@ -5,12 +5,13 @@ import "time"
 const (
 	// suppressFor is how long an isolated node sends no negative reports.
 	suppressFor = 10 * time.Second
-	// successTTL is how long a success proves that a backend works.
+	// successTTL is the longest time for which a successful request counts as proof that this node's network works.
 	successTTL = 5 * time.Second
 )
 
-// isSuppressedLocked reports whether this node must not send negative reports. If they are not yet
-// suppressed, it first checks whether the node looks isolated, and starts the suppression if so.
+// isSuppressedLocked reports whether this node must withhold negative reports, because its own network seems to be
+// broken (see looksIsolatedLocked). As a side effect, it starts the suppression if the node has just begun to look
+// isolated.
 func (g *Group) isSuppressedLocked(now time.Time) bool {
 	if !g.suppressedUntil.IsZero() {
 		return now.Before(g.suppressedUntil)
@@ -65,8 +66,8 @@ func (b *Breaker) failsLocallyLocked() bool {
 	return b.observed.isFailing() || (b.state.isTripped() && b.opening.locally)
 }
 
-// recordContradictionLocked is called when a peer reports success for b's backend. If that backend fails
-// here, this node may be isolated.
+// recordContradictionLocked handles a peer's report of success for b's backend. If that backend fails for this node,
+// the fault may be in this node's network, so it records the time and checks for isolation.
 func (g *Group) recordContradictionLocked(b *Breaker, now time.Time) {
 	if b.failsLocallyLocked() {
 		g.contradictedAt = now
@@ -76,8 +77,8 @@ func (g *Group) recordContradictionLocked(b *Breaker, now time.Time) {
 	}
 }
 
-// resumeReportsLocked sends the reports that still apply. They keep their incident IDs, so peers do
-// not react to the same incident twice.
+// resumeReportsLocked ends the suppression of negative reports, and sends a report for each backend that still fails.
+// The reports keep their incident IDs, so peers do not react to the same incident twice.
 func (g *Group) resumeReportsLocked(now time.Time) {
 	g.suppressedUntil = time.Time{}
 	g.contradictedAt = time.Time{}

@@ -92,8 +92,8 @@ func (s Status) isVisible(of *backendState) bool {
 	return of.breaker != nil || len(s.By) > 0 || s.Override != Auto
 }
 
-// statusLocked starts with what the members report. This node's own breaker takes precedence over that, and an
-// override adds to both.
+// statusLocked returns the status of one backend. The state comes from this node's breaker or, if this node does not
+// use the backend, from the members' reports. An active override is added in both cases.
 func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	out := Status{Backend: s.name, State: Closed.String()}
 	for _, member := range g.options.Members() {
@@ -129,8 +129,9 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 // maxProbeDelay is how long [Breaker.IsOpen] stays true while a probe is due but no request arrives.
 const maxProbeDelay = time.Minute
 
-// IsOpen reports whether the breaker admits no requests except probes. It returns false once a probe is a minute
-// overdue for lack of requests, because the backend may have recovered in that time.
+// IsOpen reports whether the breaker admits no requests except probes. Probes are client requests, so a backend without
+// traffic is never probed. Once a probe is a minute overdue, IsOpen returns false, because the backend may have
+// recovered unnoticed.
 func (b *Breaker) IsOpen() bool {
 	if b.AdmitsAll() {
 		return false

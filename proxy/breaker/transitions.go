@@ -40,12 +40,15 @@ func (b *Breaker) resetLocked() {
 	b.observed.reset()
 }
 
-// setStateLocked makes a transition, begins a new epoch, and calls Notify.
+// setStateLocked makes a transition, begins a new epoch, and calls Notify. peer is the node that caused the transition,
+// or "" for this node's own results.
 func (b *Breaker) setStateLocked(to State, cause Cause, peer string, now time.Time) {
 	from := b.state
 	b.state = to
 	b.since = now
 
+	// Requests in flight started under the old state. If either state is open or half-open, ignore their results. In
+	// any case, their failures must not confirm a suspicion that began after they started.
 	b.epochs.advance(to.isTripped() || from.isTripped())
 	b.epochs.minConfirm = b.epochs.minRefute
 
