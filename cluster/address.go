@@ -15,8 +15,9 @@ import (
 // probeTimeout limits the connection attempt in route.probe.
 const probeTimeout = time.Second
 
-// setAddrs sets the addresses to listen on and to advertise. If the bind address is unspecified (0.0.0.0), it detects
-// the address to advertise. memberlist would choose the first private one, which may belong to the wrong network.
+// setAddrs sets the bind and advertise addresses in conf. If the bind address is unspecified (0.0.0.0) and no advertise
+// address is configured, it detects one. Left to itself, memberlist would advertise the first private address, which
+// may belong to the wrong network.
 func setAddrs(conf *memberlist.Config, c Config) error {
 	if c.Bind == "" { // Options.Transport is used
 		conf.BindAddr = ""
@@ -86,8 +87,9 @@ type route struct {
 	local netip.Addr // the address from which this machine reaches the peer
 }
 
-// routesTo returns the routes to the peers, except for loopback routes. Routes to this machine itself come last. It
-// only connects UDP sockets, which sends no packets, so it does not know whether the peers exist.
+// routesTo returns the local address from which this machine would reach each peer. It omits loopback routes, and puts
+// routes to this machine itself last. It asks the kernel by connecting a UDP socket, which sends no packets, so a route
+// does not prove that the peer exists.
 func routesTo(peers []netip.AddrPort) []route {
 	var others, own []route
 	for _, peer := range peers {
@@ -109,8 +111,8 @@ func routesTo(peers []netip.AddrPort) []route {
 	return append(others, own...)
 }
 
-// probe reports whether the peer accepts connections. It returns the local address of the connection, which differs
-// from the route's address if the network has changed.
+// probe reports whether the peer accepts TCP connections. It also returns the connection's local address, which differs
+// from r.local if the network has changed since routesTo.
 func (r route) probe(ctx context.Context) (local netip.Addr, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -142,7 +144,8 @@ func interfaceAddrs() []netip.Addr {
 	return out
 }
 
-// localAddrs contains the gossip addresses of this node. Other names may resolve to them too.
+// localAddrs recognizes this node's own gossip addresses, so that the node does not try to join itself when a name in
+// [Config.Join] resolves to one of them.
 type localAddrs struct {
 	bind       netip.AddrPort
 	advertised string

@@ -11,11 +11,13 @@ import (
 // by their timestamps, so a wrong clock lets an older change win.
 const maxClockOffset = 5 * time.Second
 
-// AckPayload adds this node's time to its response to a probe, in Unix milliseconds.
+// AckPayload implements [memberlist.PingDelegate]. It returns this node's time in Unix milliseconds, which memberlist
+// adds to the response to a probe, so that the prober can detect clock skew.
 func (d delegate) AckPayload() []byte { return binary.AppendVarint(nil, d.p.table.now().UnixMilli()) }
 
-// NotifyPingComplete compares the time in the response to a probe with the local clock. As in NTP, the error is at most
-// half of the round trip.
+// NotifyPingComplete implements [memberlist.PingDelegate]. It estimates a member's clock offset from the time in its
+// response to a probe, and logs when skew appears or disappears. As in NTP, the estimate is off by at most half of the
+// round trip.
 func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, payload []byte) {
 	theirMillis, size := binary.Varint(payload)
 	if size <= 0 {

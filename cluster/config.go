@@ -118,8 +118,9 @@ func parseAddr(s string) (netip.AddrPort, error) {
 	return addr, nil
 }
 
-// parseAdvertise is like parseAddr, but also accepts an IP address alone, with port 0. Kubernetes gives a pod its
-// address in that form, and a port cannot simply be appended to an IPv6 address.
+// parseAdvertise is like parseAddr, but also accepts an IP address without a port, for which it returns port 0.
+// Kubernetes gives a pod its address in that form, and appending ":port" in a manifest would not work for IPv6, which
+// needs brackets.
 func parseAdvertise(s string) (netip.AddrPort, error) {
 	if _, err := netip.ParseAddr(s); err == nil {
 		s = net.JoinHostPort(s, "0")

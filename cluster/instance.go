@@ -13,22 +13,22 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster/transport"
 )
 
-// maxRebindProbes is the number of peers that are probed before the node changes its address.
+// maxRebindProbes is how many peers checkAdvertisedAddr tries to connect to, in order to confirm a new address.
 const maxRebindProbes = 4
 
-// Failure detection (SWIM). A member that misses a probe is suspected, and counts as failed unless it refutes the
-// suspicion in time. With memberlist's defaults, a suspicion that nobody confirms lasts 24 seconds, and members that
-// have left or crashed cannot confirm it.
+// These constants tune SWIM's failure detection. A member that misses a probe is suspected, and counts as failed unless
+// it refutes the suspicion in time. memberlist's defaults are too slow when several members go down together: a
+// suspicion lasts 24 seconds unless other members confirm it, and those members are gone too.
 const (
 	probeInterval   = 700 * time.Millisecond
 	pingTimeout     = 400 * time.Millisecond // after this time, other members are asked to probe
-	suspicionProbes = 6                      // length of a suspicion: 4.2 s, times log10(members) above 10 members
+	suspicionProbes = 6                      // probe intervals per suspicion: 4.2 s, times log10(members) above 10
 	// maxProbeSlowdown limits how much slower a node probes after its probes have failed. memberlist takes failed
 	// probes for a sign that the node itself is overloaded, but they also fail when several members crash at once.
 	maxProbeSlowdown = 2
-	// gossipFanout is how many members each member tells about a membership change. With memberlist's defaults, in a
-	// cluster of five, one refutation in 25 misses a member, which then drops a healthy node. See
-	// TestStalledPeerStaysMember.
+	// gossipFanout is how many members each member tells about a membership change. It is above memberlist's default,
+	// with which a suspected node's refutation fails to reach some member one time in 25, in a cluster of five. That
+	// member then drops a healthy node. See TestStalledPeerStaysMember.
 	gossipFanout = 6
 )
 
@@ -61,8 +61,8 @@ func (p *Peer) open() error {
 	return nil
 }
 
-// startInstance opens the port and stores the new instance. memberlist calls the delegate before Create returns, so the
-// delegate must not use the instance.
+// startInstance opens the gossip port, creates a memberlist and stores it in p.instance. memberlist calls the delegate
+// before Create returns, when p.instance is not set yet, so the delegate must not use it.
 func (p *Peer) startInstance(conf *memberlist.Config) error {
 	if conf.Transport == nil {
 		t, err := transport.Listen(conf, &p.keys, p.rejections.add, p.metrics.dropped.Inc)
@@ -89,7 +89,7 @@ func (p *Peer) startInstance(conf *memberlist.Config) error {
 	})
 
 	p.needsRebind.Store(false)
-	p.publishMeta() // it may have changed since Create
+	p.publishMeta() // the metadata may have changed since Create read it
 	return nil
 }
 
@@ -133,7 +133,8 @@ func (p *Peer) autoAdvertise() bool {
 	return err == nil && bind.Addr().IsUnspecified() && p.options.Config.Advertise == ""
 }
 
-// advertisedAddrGone reports whether the machine no longer has the advertised address.
+// advertisedAddrGone reports whether the advertised address was detected automatically, and no network interface has it
+// any more.
 func (p *Peer) advertisedAddrGone() bool {
 	if !p.autoAdvertise() {
 		return false
@@ -144,9 +145,11 @@ func (p *Peer) advertisedAddrGone() bool {
 	return err == nil && len(current) > 0 && !slices.Contains(current, advertised.Addr())
 }
 
-// checkAdvertisedAddr advertises another address if the current one is wrong. This happens when a container is attached
-// to another network, or when DNS was not ready at startup. One of the peers must respond first, because even an
-// isolated machine has routes to all peers. allResolved is false if peers is incomplete because a lookup has failed.
+// checkAdvertisedAddr switches to another advertised address if the detected one is not on the network that leads to
+// the peers. That happens when a container is attached to another network, or when DNS was not ready at startup.
+//
+// It switches only after a peer has accepted a connection from the new address, because even an isolated machine has
+// routes to all peers. allResolved is false if peers is incomplete because a lookup has failed.
 func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, allResolved bool) error {
 	if !p.autoAdvertise() {
 		return nil
@@ -158,13 +161,15 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, 
 		return fmt.Errorf("cannot parse own address %q: %w", current.addr, err)
 	}
 
-	// During a DNS outage, the remaining addresses may all be on a different network than the members.
+	// If some lookups have failed, the peers that did resolve may all be on another network than the current members.
+	// So keep an address that still exists and has members.
 	hasLostAddr := p.advertisedAddrGone() || p.needsRebind.Load()
 	if !allResolved && p.Size() > 1 && !hasLostAddr {
 		return nil
 	}
 
-	// Lost members may have advertised the wrong network themselves, so they count only if this node is cut off.
+	// Use the addresses of lost members only if this node has no other peers or has lost its address. They are less
+	// reliable, because those members may have advertised the wrong network themselves.
 	hasNobodyElse := len(peers) == 0 && p.Size() == 1
 	if hasNobodyElse || hasLostAddr {
 		peers = append(p.table.lostAddrs(), peers...)
@@ -191,7 +196,8 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, 
 // shouldRebind reports whether all routes to the peers start at an address other than the advertised one. Having
 // members does not prove that the advertised address is right, because they may have found this node through DNS.
 func shouldRebind(advertised netip.Addr, routes []route) bool {
-	// /etc/hosts can map the node's own name to any of its networks, so that route counts only if there is no other.
+	// Ignore routes to this machine itself, unless there are no others. /etc/hosts can map the node's own name to any
+	// of its networks, so such a route says little about where the peers are.
 	toOthers := slices.DeleteFunc(slices.Clone(routes), func(r route) bool { return r.local == r.peer.Addr() })
 	if len(toOthers) > 0 {
 		routes = toOthers
@@ -223,13 +229,15 @@ func (p *Peer) rebind(to netip.Addr) error {
 	return p.startInstance(conf)
 }
 
-// closeInstance closes an instance. A second call does nothing, because memberlist would panic.
+// closeInstance leaves the cluster and shuts down an instance, before rebind starts the next one. It does nothing if
+// the instance is already closed, because memberlist panics if Leave is called after Shutdown.
 func (p *Peer) closeInstance(s *instance) {
 	wasClosed := p.needsRebind.Swap(true)
 	if wasClosed {
 		return
 	}
 
+	// Connections from the old address may be dead, so send the leave message over new ones.
 	if s.transport != nil {
 		s.transport.Reconnect()
 	}
@@ -252,7 +260,8 @@ func (d delegate) NodeMeta(int) []byte { return d.p.ownMeta().encode() }
 
 func (d delegate) NotifyMsg(msg []byte) { d.p.enqueue(msg) }
 
-// GetBroadcasts returns nothing. memberlist would only repeat a message over the connections that have carried it.
+// GetBroadcasts returns nothing, because messages are sent directly (see [Peer.Send]). Gossiping them as well would
+// only repeat them over the connections that have already carried them.
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 func (d delegate) LocalState(bool) []byte { return d.p.fullState() }

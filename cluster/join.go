@@ -26,7 +26,8 @@ const (
 	initialRetryInterval = time.Second
 	// joinTimeout is how long Join waits. The attempts continue in the background.
 	joinTimeout = 5 * time.Second
-	// lookupTimeout is how long one attempt waits for DNS. The lookup continues, for the benefit of the next attempt.
+	// lookupTimeout is how long one attempt to join waits for DNS. A slower lookup continues in the background, and the
+	// next attempt can use its result.
 	lookupTimeout = 3 * time.Second
 	// staleDNSDelay is how long an attempt waits for DNS before it uses the previous addresses of a name.
 	staleDNSDelay = 2 * time.Second
@@ -58,9 +59,10 @@ func (p *Peer) Join(ctx context.Context) {
 	}
 }
 
-// WaitForSync waits until another member has sent its full state, and until the first attempt to contact all others has
-// finished. It waits for both because the first member that answers may have just started too. It returns early if ctx
-// is canceled, and does not wait if all configured names belong to this node.
+// WaitForSync waits until this node has the cluster's shared state: another member has sent its full state, and the
+// first attempt to contact all other peers has finished. One member's state is not enough, because that member may have
+// just started too. WaitForSync returns early if ctx is canceled, and does not wait if all configured names resolve to
+// this node.
 func (p *Peer) WaitForSync(ctx context.Context) {
 	if p.instance.Load() == nil {
 		return
@@ -74,7 +76,8 @@ func (p *Peer) WaitForSync(ctx context.Context) {
 	}
 }
 
-// HasSynced reports whether another member has sent its state since this node started, or there is none to wait for.
+// HasSynced reports whether another member has sent its full state since this node started, or there are no other nodes
+// to wait for.
 func (p *Peer) HasSynced() bool {
 	select {
 	case <-p.joiner.synced:
@@ -213,8 +216,8 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	return !failed.Load()
 }
 
-// pruneFailures deletes the failures of addresses that are no longer contacted, and returns how many peers still cannot
-// be joined. It keeps the failed lookups of configured names.
+// pruneFailures deletes the entries in j.failing for addresses that the last attempt did not contact, because they have
+// become members or left DNS. It keeps the failed lookups of configured names, and returns how many entries remain.
 func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -234,8 +237,8 @@ func (j *joiner) unjoinedPeers(peers []netip.AddrPort) []string {
 	case <-j.tried:
 		return slices.DeleteFunc(out, j.p.table.knows)
 	default:
-		// The first attempt includes members. A member that contacted this node first may have sent the addresses of
-		// the others, but not their states.
+		// The first attempt also contacts current members, to get their shared state. This node may know of them only
+		// through a member that contacted it first, which sent their addresses but not their states.
 		return out
 	}
 }
@@ -257,8 +260,9 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort, allR
 	}
 
 	for i, peer := range j.peers {
-		// Only record names. For an address, this would delete the result of the last attempt to join it, and then each
-		// failure would be logged as a new one.
+		// Record the lookup result only for host names. A literal ip:port always resolves, and recording that success
+		// would erase its last failure to join, which has the same key. Each further failure would then be logged as
+		// the first.
 		if !isAddr(peer) {
 			j.recordResult(peer, errs[i])
 		}

@@ -25,7 +25,8 @@ func rateLimitedLogger(log zerolog.Logger) zerolog.Logger {
 	return log.Sample(&zerolog.BurstSampler{Burst: logBurst, Period: logPeriod})
 }
 
-// rejections counts rejected peers and logs one line per rejectedLogInterval for each reason.
+// rejections counts rejected gossip by reason, and logs it at a limited rate: per rejectedLogInterval, one line for a
+// wrong label and one for all other reasons.
 type rejections struct {
 	counter *prometheus.CounterVec
 	key     zerolog.Logger // for all reasons except rejectedLabel
@@ -78,14 +79,18 @@ func (w logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// isFalseWarning recognizes the warnings that assume memberlist's own transport. Ours uses no UDP, and always has TLS
-// outside of loopback. DisableTcpPings would silence the second warning too, but that ping on a new connection keeps a
-// member alive while its packet connection is stalled.
+// isFalseWarning reports whether a memberlist log line is one of two warnings that do not apply to our transport.
+// "Without encryption" is wrong because gossip always uses TLS outside of loopback. "UDP probes failed" is misleading
+// because there is no UDP.
+//
+// DisableTcpPings would silence the second warning too. But memberlist's fallback ping opens a new connection, and so
+// keeps a member alive while its packet connection is stalled.
 func isFalseWarning(text []byte) bool {
 	return bytes.Contains(text, []byte("public address without encryption")) ||
 		bytes.Contains(text, []byte("over TCP but UDP probes failed"))
 }
 
+// hasOtherLabel reports whether a memberlist log line is about a peer with a different [Config.Label].
 func hasOtherLabel(text []byte) bool {
 	for _, part := range []string{"unacceptable label", "double packet label", "double stream label"} {
 		if bytes.Contains(text, []byte(part)) {

@@ -47,7 +47,7 @@ type memberTable struct {
 	changes chan change // for the log; changes that do not fit are dropped
 
 	mu         sync.Mutex // guards the fields below
-	generation int        // counts the resets; events of earlier generations are ignored
+	generation int        // incremented by reset, to ignore events from an earlier memberlist instance
 	known      map[string]entry
 	lost       map[string]lostMember // failed members, by name
 	joinAddrs  []string              // resolved from [Config.Join], excluding this node
@@ -124,7 +124,8 @@ func (t *memberTable) size() int                  { return len(t.current.Load().
 func (t *memberTable) others() []*memberlist.Node { return t.current.Load().others }
 func (t *memberTable) knows(addr string) bool     { return t.current.Load().addrs[addr] }
 
-// record adds or updates a member.
+// record adds or updates a member that memberlist has reported. It ignores events from an earlier memberlist instance,
+// whose generation is outdated.
 func (t *memberTable) record(generation int, n *memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,7 +181,8 @@ func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 		e.node = &node
 	}
 
-	// A new process may replace a lost member, see [Peer.OnLoss].
+	// A new process has joined while a member is lost. It may be that member's replacement, in which case the lost
+	// member can never resend its messages. See [Peer.OnLoss].
 	_, isBack := t.lost[n.Name]
 	if !seen && !isBack && len(t.lost) > 0 {
 		go t.onLoss()
@@ -216,8 +218,8 @@ func (t *memberTable) remove(generation int, name string) {
 	}
 }
 
-// OnLoss sets a function to call, in its own goroutine, when messages may have been lost and their sender may never be
-// able to say so. That happens in two cases:
+// OnLoss sets a function to call, in its own goroutine, when this node may have missed messages from a member that is
+// gone for good, so that anti-entropy cannot reveal the loss. That happens in two cases:
 //
 //   - A member fails without leaving.
 //   - A new process joins while a member has been lost for less than an hour. That member may have kept running behind
@@ -247,7 +249,7 @@ func (t *memberTable) markLeaving(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if lost, isLost := t.lost[name]; isLost { // the message came late
+	if lost, isLost := t.lost[name]; isLost { // the leave message arrived after the member was already marked as lost
 		delete(t.lost, name)
 		t.addLeftLocked(lost.addr)
 		if !lost.wasDraining {
@@ -277,8 +279,9 @@ func (t *memberTable) addLeftLocked(addr string) {
 	t.left[addr] = true
 }
 
-// setJoinAddrs replaces the addresses of the nodes behind [Config.Join]. If some names could not be resolved, the
-// number of addresses does not shrink.
+// setJoinAddrs stores the addresses that [Config.Join] resolves to, which [Peer.Expected] counts. If complete is false
+// because some lookups failed, it keeps the old list unless the new one is longer, so that a DNS outage does not shrink
+// the expected cluster size.
 func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -319,7 +322,8 @@ func (t *memberTable) ownMeta() (m Meta, revision uint32) {
 	return e.member.Meta, e.revision
 }
 
-// reset moves all other members to lost and starts a new generation.
+// reset prepares the table for a new memberlist instance. It removes all other members as if they had failed, and
+// returns the generation that the new instance's events must carry.
 func (t *memberTable) reset() (generation int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -353,10 +357,11 @@ func (t *memberTable) lostAddrs() []netip.AddrPort {
 }
 
 // Known returns how many members the cluster should have: the live members, and the members that failed within the last
-// ten minutes without leaving. A node that has run for less than ten minutes cannot know how long the nodes behind
-// [Config.Join] have been away, so its result is at least [Peer.Expected].
+// ten minutes without leaving. In its first ten minutes, a node cannot tell whether an absent node in [Config.Join]
+// failed recently or long ago, so it returns at least [Peer.Expected].
 func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 
+// countKnown implements [Peer.Known] for a node that was started at the given time.
 func (t *memberTable) countKnown(started time.Time) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -379,6 +384,8 @@ func (p *Peer) Failed() []Member {
 	return p.table.failedLocked()
 }
 
+// failedLocked implements [Peer.Failed]. It leaves out lost members that were shutting down, or whose address a live
+// member now uses.
 func (t *memberTable) failedLocked() []Member {
 	snapshot := t.current.Load()
 	since := t.now().Add(-failedTTL)
@@ -450,6 +457,7 @@ func countOthers(addrs []string, set map[string]bool) (count int) {
 	return count
 }
 
+// emitChangeLocked queues a membership change for logChanges, or drops it if the queue is full.
 func (t *memberTable) emitChangeLocked(m Member, event memberEvent) {
 	select {
 	case t.changes <- change{member: m, event: event, size: len(t.known)}:

@@ -8,7 +8,8 @@ import (
 // Meta is the node metadata that other members act on, for example to compute their share of a limit. It is sent when
 // it changes, and costs nothing otherwise. Its encoding has at most 100 bytes.
 type Meta struct {
-	// WithoutRedis means that the node has no Redis, so it enforces its share of the rate limits alone.
+	// WithoutRedis means that the node cannot use Redis at the moment, so it enforces its share of the rate limits
+	// locally.
 	WithoutRedis bool `json:"without_redis,omitempty"`
 	// Draining means that the node is finishing its last requests, and will then leave.
 	Draining bool `json:"draining,omitempty"`
@@ -18,8 +19,9 @@ type Meta struct {
 	Rejected bool `json:"rejected,omitempty"`
 }
 
-// protocolLevel tells the other members which formats this node understands. A release raises it when it adds something
-// that older nodes must not ignore, and uses the addition only once all members have that level.
+// protocolLevel is the version of the cluster protocol that this node advertises to the other members. A release that
+// adds a format that older nodes cannot safely ignore raises the level, and uses the new format only once all members
+// advertise that level.
 const protocolLevel = 1
 
 // SetMeta calls change to modify this node's metadata, and publishes the result if it differs. change must not block.
@@ -29,9 +31,10 @@ func (p *Peer) SetMeta(change func(*Meta)) {
 	}
 }
 
-// publishMeta sends the metadata to each member, and also gossips it for the members that this node cannot reach.
-// Gossip alone loses updates when all nodes lose Redis at once: the broadcast queue in memberlist v0.7.0 reuses its
-// IDs, so one node's update can replace another node's update of the same length.
+// publishMeta sends this node's metadata directly to each member, and also gossips it for the members that this node
+// cannot reach. Gossip alone loses updates when many nodes publish at once, as at the start of a Redis outage: the
+// broadcast queue in memberlist v0.7.0 reuses its IDs, so one node's update can replace another node's update of the
+// same length.
 func (p *Peer) publishMeta() {
 	p.metaMu.Lock()
 	defer p.metaMu.Unlock()
@@ -41,7 +44,8 @@ func (p *Peer) publishMeta() {
 		return
 	}
 
-	_ = s.list.UpdateNode(time.Nanosecond) // fails only because it does not wait for the broadcast
+	// Queue the update for gossip without waiting until it is sent. The error is only the expected timeout.
+	_ = s.list.UpdateNode(time.Nanosecond)
 
 	msg, _ := json.Marshal(metaMessage{Name: p.Name(), Meta: p.ownMeta()}) // cannot fail
 	p.Send(p.Names(), metaTopic, msg)
@@ -79,7 +83,7 @@ type wireMeta struct {
 	Started  int64  `json:"started"`  // when the process started, according to its own clock, in Unix nanoseconds
 	Version  string `json:"version"`  // version of the binary
 	Protocol uint8  `json:"protocol"` // see protocolLevel
-	Revision uint32 `json:"revision"` // counts the changes, because messages and gossip overtake each other
+	Revision uint32 `json:"revision"` // counts changes, so that an update that arrives late is ignored
 	Meta
 }
 
@@ -88,7 +92,7 @@ func (m wireMeta) encode() []byte {
 	return out
 }
 
-// decodeMeta returns empty metadata if data is malformed.
+// decodeMeta decodes a member's metadata. It returns the zero value if data is malformed.
 func decodeMeta(data []byte) (m wireMeta) {
 	if json.Unmarshal(data, &m) != nil {
 		return wireMeta{}

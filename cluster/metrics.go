@@ -7,7 +7,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
-// metrics are created before the sockets, because messages can arrive immediately.
+// metrics holds the cluster's counters. They are created before the port is opened, because messages can arrive
+// immediately.
 type metrics struct {
 	sent         prometheus.Counter
 	received     prometheus.Counter
@@ -44,7 +45,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-// registerGauges must be called last, because a scrape reads the whole Peer.
+// registerGauges registers the gauges that read the Peer's state. Call it only once the Peer is fully initialized,
+// because a scrape can come at any time.
 func (p *Peer) registerGauges(reg prometheus.Registerer) {
 	metric.GaugeFunc(reg, "gateway_cluster_nodes", "Live nodes of the cluster, including this node.",
 		func() float64 { return float64(p.Size()) })

@@ -67,7 +67,8 @@ type Peer struct {
 
 	instance atomic.Pointer[instance] // nil in a cluster of one without sockets
 	rebindMu sync.Mutex               // held while the node changes its address
-	// needsRebind is true while the old instance is closed and the next one has not started yet.
+	// needsRebind is true while there is no running instance: rebind has closed the old one, and the new one has not
+	// started yet or has failed to start.
 	needsRebind atomic.Bool
 	keys        transport.Keyring
 	table       *memberTable
@@ -187,7 +188,7 @@ func (p *Peer) Expected() int { return p.table.current.Load().expected }
 // Departed returns how many members have left gracefully since this node started. It costs one atomic load.
 func (p *Peer) Departed() int { return p.table.current.Load().departed }
 
-// WithoutRedis returns how many other members have no Redis. It costs one atomic load.
+// WithoutRedis returns how many other members have [Meta.WithoutRedis] set. It costs one atomic load.
 func (p *Peer) WithoutRedis() int { return p.table.current.Load().withoutRedis }
 
 // HealthScore returns 0 while this node's probes succeed and nobody suspects it, and otherwise 1. A node that
@@ -241,12 +242,12 @@ func (p *Peer) shutdown(ctx context.Context) error {
 // which would make memberlist panic.
 func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	if p.needsRebind.Load() {
-		return nil
+		return nil // the instance is already shut down
 	}
 
 	deadline, _ := ctx.Deadline()
 	timeout := min(time.Until(deadline), leaveBroadcastTimeout)
-	if ctx.Err() != nil || timeout <= 0 { // 0 would mean no timeout
+	if ctx.Err() != nil || timeout <= 0 { // memberlist would take 0 as no timeout
 		return fmt.Errorf("cannot announce leave: %w", cmp.Or(ctx.Err(), context.DeadlineExceeded))
 	}
 

@@ -28,7 +28,7 @@ func (p *Peer) AddState(key string, s State) (broadcast func([]byte)) {
 	return p.subscribe(key, subscriber{handle: s.Merge, state: s})
 }
 
-// fullState returns the states of all keys. A state that cannot be encoded is skipped.
+// fullState encodes every registered [State] for an anti-entropy exchange. A state that cannot be encoded is skipped.
 func (p *Peer) fullState() []byte {
 	all := p.topics.all()
 	out := []byte{wire.Version}

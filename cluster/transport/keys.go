@@ -51,7 +51,7 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 		return nil, nil
 	}
 
-	// Go backward, so that own ends up as the first key's certificate.
+	// Iterate backward, so that own is the first key's certificate when the loop is done.
 	accepted := x509.NewCertPool()
 	var own tls.Certificate
 	for i, key := range slices.Backward(k) {
@@ -74,7 +74,8 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 	}, nil
 }
 
-// accepts reports whether conf accepts the key with which the other side has opened an incoming connection.
+// accepts reports whether the client certificate of an established incoming connection is valid under conf. It is used
+// to check the connection again after the keys were replaced.
 func accepts(conf *tls.Config, conn net.Conn) bool {
 	secure, isTLS := conn.(*tls.Conn)
 	if !isTLS || conf == nil {
@@ -86,7 +87,8 @@ func accepts(conf *tls.Config, conn net.Conn) bool {
 	return err == nil
 }
 
-// certificate derives a certificate from a key.
+// certificate derives a self-signed certificate and its Ed25519 private key from a cluster key. The derivation is
+// deterministic, so all members with the same cluster key trust each other's certificates.
 func certificate(key secret.String) (tls.Certificate, error) {
 	seed, err := hkdf.Key(sha256.New, []byte(key), nil, certName, ed25519.SeedSize)
 	if err != nil {

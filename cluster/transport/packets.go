@@ -33,8 +33,9 @@ type packetSender struct {
 	conf *tls.Config // the configuration with which conn was opened
 }
 
-// WriteTo queues a packet of at most 5 MiB. If the queue is full, it drops the packet but returns no error, because
-// memberlist does not suspect a member if sending the probe fails.
+// WriteTo implements [memberlist.Transport]. It queues a packet of at most 5 MiB for addr. If the queue is full, it
+// drops the packet but returns no error. memberlist would take an error for a local problem, and would not suspect the
+// member that has stopped reading its probes.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	if len(packet) > maxPacketBytes {
 		return time.Time{}, fmt.Errorf("a packet must be at most %d bytes, got %d", maxPacketBytes, len(packet))
@@ -92,7 +93,8 @@ func (s *packetSender) run() {
 	}
 }
 
-// send sends one packet. It reconnects if the other side was restarted or the keys were replaced.
+// send sends one packet. It connects first if there is no connection yet, if the keys were replaced, or if writing to
+// the old connection fails, for example because the other side has restarted.
 func (s *packetSender) send(frame []byte) {
 	conf := s.t.keys.tls.Load()
 	if s.conn != nil && s.conf == conf && s.write(frame) {
@@ -104,7 +106,7 @@ func (s *packetSender) send(frame []byte) {
 	if err != nil {
 		s.t.onDrop()
 
-		// Drop the packets that were queued meanwhile, because they would arrive too late.
+		// Drop the packets that were queued during the failed dial, because they would arrive too late.
 		for len(s.queue) > 0 {
 			late := <-s.queue
 			s.queuedBytes.Add(-int64(len(late)))
@@ -143,9 +145,9 @@ func (s *packetSender) disconnect() {
 	}
 }
 
-// removeIdle unregisters an idle sender, and reports whether it did. It does not if a new packet has arrived for the
-// sender, or if Reconnect has closed its queue. In the second case, the entry for the address can belong to a new
-// sender, which would run forever if its entry were deleted.
+// removeIdle unregisters a sender that has had no packets for packetConnIdle, and reports whether it did. It returns
+// false if a packet has just been queued, or if Reconnect has already unregistered the sender. In that case, the
+// address may have a new sender, which must stay registered so that its queue gets closed at shutdown.
 func (t *Transport) removeIdle(s *packetSender) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -157,8 +159,8 @@ func (t *Transport) removeIdle(s *packetSender) bool {
 	return true
 }
 
-// Reconnect makes the next packets use new connections. After this machine has lost an address, connections from that
-// address still accept packets, but do not deliver them.
+// Reconnect makes the next packets use new connections. Call it after this machine has lost an IP address: writes to
+// connections from that address still succeed, but the data never arrives.
 func (t *Transport) Reconnect() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxHandshakes is how many incoming connections can be open at the same time without having proved their key.
+// maxHandshakes limits the incoming connections that have not completed their handshake yet.
 const maxHandshakes = 256
 
 // acceptRetryDelay is the pause after a failed Accept.
@@ -28,14 +28,14 @@ const acceptRetryDelay = 50 * time.Millisecond
 
 // The first byte of a connection is its kind.
 const (
-	streamConn = 's' // belongs to memberlist, which closes it after one exchange
+	streamConn = 's' // one request and response, such as a push/pull; memberlist closes it
 	packetConn = 'p' // stays open and carries packets in one direction, see packetSender
 )
 
 // Reasons for [RejectFunc].
 const (
-	RejectedKey  = "key"  // without a known key, or with another protocol
-	RejectedBusy = "busy" // too many connections without a handshake
+	RejectedKey  = "key"  // the peer has no accepted key, or speaks another protocol
+	RejectedBusy = "busy" // more than maxHandshakes handshakes are in progress
 	RejectedSize = "size" // a packet with too many bytes
 )
 
@@ -155,8 +155,8 @@ func handshakeError(addr string, err error) error {
 	return fmt.Errorf("cannot authenticate %s: %w", addr, explainHandshake(err))
 }
 
-// explainHandshake adds the possible causes to err if the other side does not speak TLS. In that case, comparing the
-// keys would not help the operator.
+// explainHandshake adds a hint to err if the other side does not seem to speak TLS at all. Without the hint, the
+// operator would look for a mismatch between the keys.
 func explainHandshake(err error) error {
 	_, isOtherProtocol := errors.AsType[tls.RecordHeaderError](err)
 	if isOtherProtocol || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
@@ -166,8 +166,9 @@ func explainHandshake(err error) error {
 	return err
 }
 
-// sourceAddr returns the IP address of the listener, or nil if the port is open on all addresses. On a machine with
-// several networks, connections then come from the address that the others know.
+// sourceAddr returns the local address for outgoing connections: the listener's IP address, or nil (any) if it listens
+// on all addresses. On a machine with several networks, connections thus come from the address that the other members
+// know.
 func (t *Transport) sourceAddr() net.Addr {
 	ip := t.port.Addr().(*net.TCPAddr).IP
 	if ip.IsUnspecified() {
@@ -176,6 +177,7 @@ func (t *Transport) sourceAddr() net.Addr {
 	return &net.TCPAddr{IP: ip}
 }
 
+// accept serves each incoming connection in its own goroutine, until the listener is closed.
 func (t *Transport) accept() {
 	var pending handshakes
 	for {
@@ -196,14 +198,15 @@ func (t *Transport) accept() {
 	}
 }
 
-// handshakes are the incoming connections that have not proved their key yet, oldest first.
+// handshakes lists the incoming connections whose handshake is still in progress, oldest first.
 type handshakes struct {
 	mu    sync.Mutex
 	conns []net.Conn
 }
 
-// add adds a connection. If there are too many, it closes the oldest one and returns true. Members need only
-// milliseconds for their handshake, so connections without a key cannot keep them out.
+// add registers a new connection. At maxHandshakes, it closes the oldest one and returns true. A member completes its
+// handshake within milliseconds, before it becomes the oldest, so an attacker cannot lock members out by holding
+// connections open.
 func (h *handshakes) add(conn net.Conn) (closedOldest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -226,8 +229,8 @@ func (h *handshakes) remove(conn net.Conn) {
 	}
 }
 
-// serve receives packets, or passes a stream to memberlist. It calls handshakeDone as soon as the other side has proved
-// that it has the key, or has failed.
+// serve handles one incoming connection. After the handshake, it either receives packets from it, or passes it to
+// memberlist as a stream. It calls handshakeDone as soon as the handshake has succeeded or failed.
 func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	stop := context.AfterFunc(t.ctx, func() { _ = socket.Close() })
 	defer stop()
@@ -253,8 +256,9 @@ func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	}
 }
 
-// wasAborted reports whether a handshake was cut short without a result: it was a port scan, the other side was too
-// slow, or handshakes.add has closed the connection, which is counted separately.
+// wasAborted reports whether a handshake failed because the connection was closed or timed out, which does not indicate
+// a wrong key. Typical causes are a port scan, a slow peer, and handshakes.add closing the connection, which is counted
+// as [RejectedBusy].
 func wasAborted(err error) bool {
 	return errors.Is(err, io.EOF) ||
 		errors.Is(err, syscall.ECONNRESET) ||
