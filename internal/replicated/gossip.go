@@ -20,7 +20,7 @@ const (
 	pageTimeout = time.Second
 	// pullTimeout is how long a pull can go without a page before it is abandoned.
 	pullTimeout = 30 * time.Second
-	// goneTimeout replaces pullTimeout if the member is no longer live.
+	// goneTimeout replaces pullTimeout if the member that sends the pages has left or failed.
 	goneTimeout = 3 * pageTimeout
 )
 
@@ -33,13 +33,16 @@ const (
 	kindPage               // map, the cursor of the next page; then entries
 )
 
-// cursor is the position of a pull. It travels with the messages, so the sender of the pages keeps no state.
+// cursor is how far a pull has got. A pull fetches, page by page, the ranges of a map that differ from another member's
+// copy. The cursor travels with each request and page, so the sender of the pages keeps no state.
 type cursor struct {
-	// rangeIndex is the range at which the next page begins. It equals ranges when the pull is complete.
+	// rangeIndex is the key range at which the next page begins. When the pull is complete, it equals the constant
+	// ranges.
 	rangeIndex uint64
-	// after is the last key in that range that has been sent.
+	// after is the last key already sent from that range. The next page continues with the keys that sort after it.
 	after string
-	// wasLoaded means that the sender's map was loaded for all pages so far.
+	// wasLoaded means that the sender's map was loaded (see [Map.IsLoaded]) when it sent each of the pages so far. If
+	// that still holds at the last page, the receiver's map becomes loaded too.
 	wasLoaded bool
 }
 
@@ -59,15 +62,16 @@ type pullState struct {
 	askedAt    time.Time // when it last asked for the next page, or zero while it waits for another pull
 }
 
-// isLong reports whether the pull has more than one page, and can load the map.
+// isLong reports whether the pull is past its first page, and all its pages came from a loaded map. Such a pull is
+// worth continuing instead of restarting, because completing it loads this node's map.
 func (p pullState) isLong() bool { return p.next.wasLoaded && p.next != firstPage() }
 
-// isRunning reports whether the pull has recently made progress and asked for its next page.
+// isRunning reports whether the pull has both made progress and asked for a page within the last pageTimeout.
 func (p pullState) isRunning(now time.Time) bool {
 	return now.Sub(p.askedAt) < pageTimeout && now.Sub(p.progressAt) < pageTimeout
 }
 
-// newMessage returns the beginning of a message from this node.
+// newMessage returns the header of a message: the wire version, the kind and this node's name.
 func (g *Group) newMessage(kind byte) []byte {
 	return wire.AppendBytes([]byte{wire.Version, kind}, g.options.Self)
 }
@@ -164,7 +168,8 @@ func (g *Group) compareDigests(from string, r *wire.Reader) {
 	}
 }
 
-// pull asks a member for the page at a cursor. The member sends only the ranges in which its map differs.
+// pull starts or continues fetching m from a member, by requesting the page at a cursor. The member sends only the
+// ranges in which its map differs.
 func (g *Group) pull(m *Map, from string, at cursor) {
 	key := pullKey{m: m, from: from}
 	now := time.Now()
@@ -172,7 +177,8 @@ func (g *Group) pull(m *Map, from string, at cursor) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	// A long pull continues where it is, so that new digests do not restart it.
+	// Each exchange of digests requests the first page again. If a pull of several pages is under way, keep its cursor
+	// instead of starting over.
 	state := g.pulls[key]
 	keepsPosition := state.isLong() && at == firstPage()
 	if !keepsPosition {
@@ -183,8 +189,9 @@ func (g *Group) pull(m *Map, from string, at cursor) {
 
 // askLocked stores the state of a pull and asks for its next page.
 //
-// A long pull does not ask while a long pull of the same map is running, which may be this very pull. A node that joins
-// meets all members at once, and must not fetch a large map from each of them.
+// Only one long pull (see [pullState.isLong]) per map has a request outstanding at a time, so askLocked sends nothing
+// while any is running, including this one. A node that joins starts a pull from every member, and would otherwise
+// fetch a large map from each of them. resumePulls asks again later.
 func (g *Group) askLocked(key pullKey, state pullState, now time.Time) {
 	g.pulls[key] = state
 
@@ -205,8 +212,9 @@ func (g *Group) askLocked(key pullKey, state pullState, now time.Time) {
 	g.options.Send([]string{key.from}, message)
 }
 
-// resumePulls asks again for pages that were lost, starts the pulls that have waited, and abandons the ones that make
-// no progress. It returns the maps with pulls that are not complete.
+// resumePulls repeats the requests for pages that have not arrived, continues the pulls that askLocked has held back,
+// and abandons pulls that make no progress. It returns the maps that still have incomplete pulls, and clears isBehind
+// on all others.
 func (g *Group) resumePulls() (incomplete map[*Map]bool) {
 	now := time.Now()
 	members := g.options.Members()
@@ -238,8 +246,8 @@ func (g *Group) resumePulls() (incomplete map[*Map]bool) {
 	return incomplete
 }
 
-// encodePage returns the message with the page at a cursor. It contains entries from the ranges whose digests differ
-// from theirs, and the cursor of the next page.
+// encodePage returns the response to a pull: up to pageSize bytes of entries, starting at the cursor, and the cursor of
+// the next page. It skips the ranges whose digests match theirs, the digests of the requesting node.
 func (g *Group) encodePage(m *Map, at cursor, theirs *[ranges]uint32) []byte {
 	at.wasLoaded = at.wasLoaded && m.IsLoaded()
 	own := m.currentDigests()
@@ -293,8 +301,8 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 		return
 	}
 
-	// If this node has the wrong cluster key, the member has missed a rotation too, so its map does not count as
-	// loaded.
+	// The pull is over. A complete pull from a loaded map loads this map too, unless this node has the wrong cluster
+	// key. A member that can still talk to it has then missed the key rotation as well, so its map may be outdated.
 	if isValid && next.wasLoaded && !g.options.Store.HasWrongKey() {
 		m.loaded.Store(true)
 	}
@@ -305,8 +313,8 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 	delete(g.pulls, pullKey{m: m, from: from})
 }
 
-// CatchUp returns when [Group.Run] has tried Redis once, and this node has fetched what the members have announced so
-// far. If ctx is done first, the maps that lack something do not count as loaded until they have it.
+// CatchUp waits until [Group.Run] has tried Redis once, and all pulls from other members are complete. If ctx is done
+// first, the maps with incomplete pulls count as not loaded until those pulls are over.
 func (g *Group) CatchUp(ctx context.Context) {
 	select {
 	case <-g.tried:
@@ -319,8 +327,9 @@ func (g *Group) CatchUp(ctx context.Context) {
 	}
 }
 
-// Refresh fetches what the live members and Redis have, so that the caller can tell a missing entry from one that has
-// not arrived yet. It fails if Redis does not answer or, without Redis, if there is no member or any node is missing.
+// Refresh fetches the latest entries from the live members and Redis, so that the caller can tell an entry that does
+// not exist from one that has not arrived yet. If Redis is configured, it fails if Redis does not answer. Otherwise, it
+// fails unless there are other members and every expected node has answered.
 func (g *Group) Refresh(ctx context.Context) error {
 	others := g.others()
 	for _, member := range others {
@@ -337,7 +346,8 @@ func (g *Group) Refresh(ctx context.Context) error {
 		return g.Reconcile(ctx)
 	}
 
-	// Any two nodes can make a change durable, so even a majority may not know of it.
+	// If Redis is not configured, a change is durable once any two nodes have it. Even a majority may not include those
+	// two, so every node must answer.
 	reachable := len(others) + 1
 	if g.options.Expected != nil && reachable < g.options.Expected() {
 		return fmt.Errorf("only %d of %d nodes can be reached", reachable, g.options.Expected())
@@ -362,7 +372,7 @@ func (g *Group) awaitPulls(ctx context.Context) (incomplete map[*Map]bool) {
 	}
 }
 
-// appendDigests appends an element with the index and the digest of each range that is not empty.
+// appendDigests appends m's digests to out as one wire element, with an (index, digest) pair for each non-empty range.
 func appendDigests(out []byte, m *Map) []byte {
 	var element []byte
 	for i, digest := range m.currentDigests() {
