@@ -53,8 +53,8 @@ func (c LogConfig) Validate() error {
 	)
 }
 
-// level parses Level. If that is invalid, it returns the level info and an error. It accepts the spellings of other
-// programs, because they often share the variable LOG_LEVEL.
+// level parses Level. If that is invalid, it returns the level info and an error. It also accepts upper case and
+// "warning", because the variable LOG_LEVEL is often shared with other programs that use those spellings.
 func (c LogConfig) level() (zerolog.Level, error) {
 	switch strings.ToLower(c.Level) {
 	case "debug":
@@ -91,12 +91,13 @@ type TraceConfig struct {
 	Headers map[string]secret.String `yaml:"headers"`
 	// ServiceName is the service.name attribute of all spans. The default is api-gateway.
 	ServiceName string `yaml:"service_name"`
-	// SampleRatio is the fraction of requests to trace, 0 to 1. The default is 0.01. Upstreams receive the decision, so
-	// it applies to all services behind the gateway. It also limits traces started by callers that are not trusted.
+	// SampleRatio is the fraction of requests to trace, 0 to 1. The default is 0.01. Upstreams receive the sampling
+	// decision, so it applies to all services behind the gateway. The ratio also applies to requests that arrive
+	// already sampled, unless they come from TrustedCallers.
 	SampleRatio *float64 `yaml:"sample_ratio"`
 	// TrustedCallers are the addresses and networks of clients whose sampling decision is kept.
 	TrustedCallers []string `yaml:"trusted_callers"`
-	// IsOff keeps tracing off, whatever the variables say.
+	// IsOff turns tracing off, even if the OTEL_* environment variables name a collector.
 	IsOff bool `yaml:"-"`
 }
 

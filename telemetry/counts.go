@@ -21,16 +21,17 @@ type Counts struct {
 	Micros       uint64 // the total duration of the requests, in microseconds
 }
 
-// reading holds the values that a route's metrics had at the last [Requests.Sample].
+// reading holds the values that a route's metrics had at the last [Requests.Sample], which subtracts them from the
+// current values.
 type reading struct {
 	counts  Counts
 	buckets [len(durationBuckets)]uint64 // the cumulative counts of the histogram
 	total   uint64                       // all requests in the histogram, including those above the highest bucket
 }
 
-// Sample returns the requests since its last call, by route label, and the 99th percentile of their durations. Routes
-// without new requests are left out. It reads the metrics, so that requests need no additional counters. Only one
-// goroutine may call it.
+// Sample returns the counts of the requests since its last call, by route label, and the 99th percentile of their
+// durations. Routes without new requests are left out. It derives the counts from the Prometheus metrics, so the
+// request path needs no additional counters. Only one goroutine may call it.
 func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	r.mu.Lock()
 	routes := slices.Collect(maps.Values(r.routes))
@@ -46,7 +47,7 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 		last := &route.sampled
 		current, duration := route.counts()
 		if current.Requests == last.counts.Requests {
-			continue // reading a histogram allocates, and most of thousands of routes are idle
+			continue // no new requests; skip the histogram, because reading it allocates
 		}
 
 		var snapshot dto.Metric
@@ -75,8 +76,8 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	return byRoute, time.Duration(seconds * float64(time.Second))
 }
 
-// counts returns all requests of the route so far, without Micros. It also returns the route's histogram, which is nil
-// before the first request.
+// counts returns the route's totals since it was created, except for Micros, which the caller takes from the returned
+// duration histogram. The histogram is nil before the first request.
 func (route *Route) counts() (counts Counts, duration prometheus.Histogram) {
 	for method := range route.series {
 		for class := range route.series[method] {

@@ -15,8 +15,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// isEnabled reports whether the configuration or a standard variable names a collector, and nothing switches tracing
-// off. Unlike an SDK, the gateway does not fall back to localhost.
+// isEnabled reports whether the configuration or an OTEL_* environment variable names a collector, and nothing switches
+// tracing off. Unlike the OpenTelemetry SDKs, the gateway does not fall back to a collector on localhost.
 func (c TraceConfig) isEnabled() bool {
 	if c.IsOff || variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
 		return false
@@ -27,7 +27,8 @@ func (c TraceConfig) isEnabled() bool {
 		variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") != ""
 }
 
-// variable returns an environment variable in lower case, because the specification ignores the case of enumerations.
+// variable returns an environment variable, trimmed and in lower case. The OpenTelemetry specification says that enum
+// values, such as "true" or "none", are case-insensitive.
 func variable(name string) string { return strings.ToLower(strings.TrimSpace(os.Getenv(name))) }
 
 // newExporter returns the official OTLP exporter. The exporter reads the OTEL_EXPORTER_OTLP_* variables itself, and the
@@ -39,14 +40,14 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 			"traces are sent as http/protobuf, for which collectors use port 4318")
 	}
 
-	// OTEL_EXPORTER_OTLP_ENDPOINT is read like otel.endpoint, so it can be host:port too. The variable for traces is a
-	// complete URL, and is left to the exporter.
+	// Parse OTEL_EXPORTER_OTLP_ENDPOINT like the setting otel.endpoint, so that it accepts host:port too.
+	// OTEL_EXPORTER_OTLP_TRACES_ENDPOINT takes precedence. It is a complete URL, which the exporter reads itself.
 	if c.Endpoint == "" && variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") == "" {
 		c.Endpoint = strings.TrimSpace(os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
 	}
 	endpoint, err := c.url()
 	if err != nil {
-		// Validate has checked otel.endpoint, so the variable is to blame.
+		// Validate has already accepted otel.endpoint, so the invalid value comes from the environment variable.
 		return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_ENDPOINT %w", err)
 	}
 
@@ -69,11 +70,11 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 	return exporter, nil
 }
 
-// logSDKProblems sends OpenTelemetry's warnings to the log. By default, the SDK prints them to standard error together
-// with their input, which can be the API key in OTEL_EXPORTER_OTLP_HEADERS.
+// logSDKProblems sends the OpenTelemetry SDK's warnings and errors to log, without their arguments. By default, the SDK
+// prints them to standard error with the offending value, which can be the API key in OTEL_EXPORTER_OTLP_HEADERS.
 func logSDKProblems(log zerolog.Logger) {
-	// The exporter cannot parse an ip:port in OTEL_EXPORTER_OTLP_ENDPOINT, but newExporter reads that variable itself.
-	// So a complaint about a URL only matters if OTEL_EXPORTER_OTLP_TRACES_ENDPOINT is invalid.
+	// Suppress the exporter's "parse url" warning, unless OTEL_EXPORTER_OTLP_TRACES_ENDPOINT really is invalid. The
+	// exporter also warns about an ip:port in OTEL_EXPORTER_OTLP_ENDPOINT, which works because newExporter parses it.
 	_, tracesURLErr := url.Parse(variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
 
 	warn := func(_, text string) {

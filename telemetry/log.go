@@ -41,8 +41,8 @@ func (a AccessLog) Line(at time.Time) *zerolog.Event {
 	return addTime(a.log.Log(), at).Str(zerolog.LevelFieldName, zerolog.LevelInfoValue)
 }
 
-// addTime adds the time in RFC 3339, in UTC and with milliseconds. The time format of zerolog is a global variable, so
-// it cannot be used here.
+// addTime adds the field "time" in RFC 3339, in UTC and with milliseconds. It formats the time itself, because
+// zerolog's format can only be set through a global variable.
 func addTime(e *zerolog.Event, at time.Time) *zerolog.Event {
 	var buffer [32]byte
 	return e.Bytes("time", at.UTC().AppendFormat(buffer[:0], "2006-01-02T15:04:05.000Z"))

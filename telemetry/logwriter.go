@@ -18,7 +18,7 @@ const (
 	flushDelay = 10 * time.Millisecond
 	// avgLineBytes is the expected average line length, for the size limit of the buffer.
 	avgLineBytes = 1 << 10
-	// priorityReserve is the number of additional lines for the priority writer.
+	// priorityReserve is how many lines [LogWriter.PriorityWriter] can add to a buffer that is full for other lines.
 	priorityReserve = 256
 	// maxReusedBuffer is the capacity above which a buffer is not reused, so that bursts do not
 	// occupy memory forever.
@@ -89,8 +89,8 @@ func (p priorityWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// queueLine adds a line to the buffer. If the writer is closed, or if the buffer is full by the limit maxLines, it
-// counts the line as dropped and returns false.
+// queueLine adds a line to the buffer. It drops and counts the line instead, and returns false, if the writer is closed
+// or the buffer is full. Full means maxLines lines, or maxLines times avgLineBytes bytes.
 func (l *LogWriter) queueLine(line []byte, maxLines int) bool {
 	l.mu.Lock()
 	isFull := l.queue.lines >= maxLines || len(l.queue.text)+len(line) > maxLines*avgLineBytes
@@ -141,7 +141,8 @@ func (l *LogWriter) Close(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 
-	// Drop what is still queued. If that is nothing, the last batch is being written, and may be about to finish.
+	// ctx is done, so drop the lines that are still queued. If there are none, run is writing the last batch, so give
+	// that write a moment to finish.
 	remaining := l.take(batch{}).lines
 	if remaining == 0 {
 		select {

@@ -13,8 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
-// Scrape returns promhttp's response to a request with these Accept and Accept-Encoding headers. If metrics cannot be
-// collected, it returns the cause as an error, which is not meant for the client.
+// Scrape renders the metrics of g as promhttp would for a request with these Accept and Accept-Encoding headers, and
+// returns the response's header and body. If the metrics cannot be collected, it returns an error, which should not be
+// shown to the client.
 func Scrape(g prometheus.Gatherer, accept, acceptEncoding string) (header http.Header, body []byte, err error) {
 	request := &http.Request{
 		Header: http.Header{"Accept": {accept}, "Accept-Encoding": {acceptEncoding}},
@@ -29,7 +30,8 @@ func Scrape(g prometheus.Gatherer, accept, acceptEncoding string) (header http.H
 	return response.header, response.Bytes(), nil
 }
 
-// scrapeWriter keeps a response in memory, because the data port does not use net/http.
+// scrapeWriter is an [http.ResponseWriter] that captures promhttp's response in memory, so that it can be sent through
+// fasthttp.
 type scrapeWriter struct {
 	bytes.Buffer
 

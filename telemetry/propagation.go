@@ -16,7 +16,8 @@ type RequestHeader interface {
 }
 
 // newPropagator returns the propagators that OTEL_PROPAGATORS lists. It returns nil for the default, W3C Trace Context
-// alone, which has faster code. Baggage needs no propagator, because the gateway forwards that header like any other.
+// alone, for which the gateway has a fast path. Baggage needs no propagator, because the gateway forwards that header
+// like any other.
 func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 	var list []propagation.TextMapPropagator
 	hasW3C := false
@@ -52,9 +53,10 @@ func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 	return propagation.NewCompositeTextMapPropagator(list...)
 }
 
-// b3Propagator makes a B3 propagator replace the headers of both formats, single and multiple. The wrapped propagator
-// reads both formats, but writes only one. If the client's other headers stayed, an upstream would find the client's
-// parent or debug flag beside the gateway's IDs.
+// b3Propagator wraps a B3 propagator so that Fields lists the headers of both B3 formats, single and multiple.
+// [Tracing.Injector] then removes all of the client's B3 headers that it does not overwrite. The wrapped propagator
+// reads both formats but writes only one, so an upstream would otherwise get the client's parent span ID or debug flag
+// together with the gateway's IDs.
 type b3Propagator struct{ propagation.TextMapPropagator }
 
 // Fields implements [propagation.TextMapPropagator].
@@ -76,8 +78,8 @@ func (t *Tracing) extract(h RequestHeader) trace.SpanContext {
 	return trace.SpanContextFromContext(ctx)
 }
 
-// requestCarrier lets a propagator read a request. Propagators only call Get for that, so the embedded MapCarrier stays
-// nil, and just supplies the other methods.
+// requestCarrier adapts a request header to [propagation.TextMapCarrier]. Extracting only calls Get, so the embedded
+// MapCarrier stays nil. It is only there to supply the interface's other methods.
 type requestCarrier struct {
 	propagation.MapCarrier
 
@@ -87,8 +89,9 @@ type requestCarrier struct {
 // Get implements [propagation.TextMapCarrier].
 func (c requestCarrier) Get(name string) string { return string(c.header.Peek(name)) }
 
-// Injector returns a function that creates the headers with which an upstream continues a trace. An empty value means
-// that the client's header must be removed. Injector returns nil if the headers are traceparent and tracestate.
+// Injector returns a function that creates the trace headers for an upstream request, in the formats of
+// OTEL_PROPAGATORS. An empty value means that the client's header of that name must be removed. For the default, W3C
+// Trace Context, Injector returns nil, and the caller writes traceparent and tracestate itself.
 func (t *Tracing) Injector() func(trace.SpanContext) map[string]string {
 	propagator := t.propagator
 	if propagator == nil {

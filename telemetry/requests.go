@@ -70,8 +70,9 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 	}
 }
 
-// durationBuckets are narrow between 1 ms and 100 ms, for accurate quantiles. There each bound is
-// at most 1.5 times the previous one. Language models and uploads take minutes.
+// durationBuckets are the upper bounds of the duration histogram, in seconds. Between 1 ms and 100 ms, each is at most
+// 1.5 times the previous one, for accurate quantiles. They go up to ten minutes, because uploads and requests to
+// language models can take minutes.
 //
 //nolint:gochecknoglobals // constant
 var durationBuckets = [...]float64{
@@ -141,7 +142,8 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 		observer.ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
 	}
 
-	// Count the request last, because [Requests.Sample] reads the histogram only when a counter has changed.
+	// Increment the counter after observing the duration. [Requests.Sample] reads the histogram only when a counter has
+	// changed, so in the other order, it could miss this duration until the route's next request.
 	series.total.Inc()
 }
 

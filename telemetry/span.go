@@ -14,8 +14,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// MinStepDuration is the minimum duration for a step to get its own span. Failed steps always get
-// one.
+// MinStepDuration is how long a step of a request must take to get a child span, see [Span.Step]. Failed steps always
+// get one.
 const MinStepDuration = 5 * time.Millisecond
 
 // Span is the span of one request, created by [Tracing.Start]. [Span.End] must be called exactly once.
@@ -73,7 +73,7 @@ func (s Span) Sampled() bool { return s.ids.IsSampled() }
 // Recorded reports whether this gateway records the span.
 func (s Span) Recorded() bool { return s.span != nil }
 
-// Exemplar returns the trace ID if the span is recorded, otherwise "".
+// Exemplar returns the trace ID to attach to a metric as an exemplar, or "" if the span is not recorded.
 func (s Span) Exemplar() string {
 	if !s.Recorded() {
 		return ""
@@ -121,7 +121,8 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	list := make([]attribute.KeyValue, 0, 12)
 	add := func(key attribute.Key, value string) {
 		if value != "" {
-			// One value that is not UTF-8 would keep the whole batch from being encoded.
+			// Replace invalid UTF-8, because protobuf rejects it, and one such value would fail the export of the whole
+			// batch. Clone the value, because it may point into a request buffer.
 			list = append(list, key.String(strings.Clone(strings.ToValidUTF8(value, "\uFFFD"))))
 		}
 	}
@@ -164,8 +165,8 @@ func (e SpanEnd) errorType() string {
 	return e.ErrorType
 }
 
-// spanMethod returns "_OTHER" for unknown methods, so that clients cannot create arbitrary span
-// names.
+// spanMethod returns the method for a span's name and attributes. Unknown methods become "_OTHER", so that clients
+// cannot create arbitrary span names.
 func spanMethod(method string) string {
 	if known := methods[methodIndex(method)]; known != "OTHER" {
 		return known

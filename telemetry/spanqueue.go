@@ -18,8 +18,8 @@ const (
 	batchDelay     = 2 * time.Second
 )
 
-// spanQueue limits the number of spans in the SDK's batch processor. The SDK drops spans without
-// reporting it. With this limit, every dropped span is counted.
+// spanQueue wraps the SDK's batch processor in order to count dropped spans. The processor drops spans silently when
+// its queue is full, so spanQueue enforces the same limit first, and counts the spans that exceed it.
 type spanQueue struct {
 	batchProcessor sdktrace.SpanProcessor
 	exporter       sdktrace.SpanExporter
@@ -78,7 +78,8 @@ func (q *spanQueue) Shutdown(ctx context.Context) error {
 	_ = q.exporter.Shutdown(context.WithoutCancel(ctx)) // cancels the running export, and cannot fail
 	<-q.stopped
 
-	// The batch processor may have dropped spans that finished during the shutdown.
+	// Count the spans that were queued but never exported. The batch processor may have dropped spans that finished
+	// during the shutdown.
 	unsent := max(q.queued.Swap(0), 0)
 	q.dropped.Add(float64(unsent))
 	return err
@@ -89,8 +90,8 @@ type spanExporter struct {
 	queue *spanQueue
 }
 
-// ExportSpans implements [sdktrace.SpanExporter]. It returns no error, because the SDK would write
-// it to a global logger.
+// ExportSpans implements [sdktrace.SpanExporter]. It logs and counts a failed export itself and returns nil, because
+// the SDK would pass an error to its global error handler.
 func (s spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	s.queue.queued.Add(-int64(len(spans)))
 

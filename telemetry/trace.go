@@ -31,7 +31,7 @@ const (
 type Tracing struct {
 	tracer      trace.Tracer
 	propagator  propagation.TextMapPropagator // nil for the default, W3C Trace Context
-	sdkSamples  bool                          // OTEL_TRACES_SAMPLER decides instead of sampleRatio
+	sdkSamples  bool                          // the SDK samples by OTEL_TRACES_SAMPLER; sampleRatio is unused
 	sampleRatio float64
 	rand        func() float64 // returns a random number in [0, 1)
 	spans       *spanQueue     // nil if tracing is off
@@ -92,8 +92,8 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 	return t, nil
 }
 
-// hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler that the SDK knows. It warns about any other
-// name, with which the SDK would record every request.
+// hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler that the SDK knows. For any other name, it
+// logs a warning and returns false, because the SDK would fall back to recording every request.
 func hasSamplerVariable(log zerolog.Logger) bool {
 	name := variable("OTEL_TRACES_SAMPLER")
 	known := []string{"always_on", "always_off", "traceidratio"}
@@ -108,8 +108,8 @@ func hasSamplerVariable(log zerolog.Logger) bool {
 	return false
 }
 
-// newResource describes the process. Environment variables override the defaults, and name, which is
-// otel.service_name, overrides both.
+// newResource returns the OpenTelemetry resource that identifies this process in its spans. Environment variables
+// override the default attributes. name is the setting otel.service_name, which overrides both.
 func newResource(name string, service Service) *resource.Resource {
 	options := []resource.Option{
 		resource.WithTelemetrySDK(),
@@ -131,8 +131,8 @@ func newResource(name string, service Service) *resource.Resource {
 // Enabled reports whether spans are exported.
 func (t *Tracing) Enabled() bool { return t.spans != nil }
 
-// Propagated returns the IDs that upstreams receive in traceparent. Without tracing they are invalid, and
-// the client's header passes unchanged. A header that the gateway made up would say "not sampled", and
+// Propagated returns the span context to send to upstreams in traceparent. If tracing is off, it returns an invalid
+// one, and the client's header passes unchanged. A header from the gateway would then always say "not sampled", and
 // switch off tracing in all services behind it.
 func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	if !t.Enabled() {
@@ -179,6 +179,8 @@ func (t *Tracing) Start(h RequestHeader, trusted bool) Span {
 // sampled makes a random decision, which is true with the probability sampleRatio.
 func (t *Tracing) sampled() bool { return t.rand() < t.sampleRatio }
 
+// startSpan starts a server span in the SDK, as a child of the span in ctx, if any. The SDK's sampler may still decide
+// not to record it.
 func (t *Tracing) startSpan(ctx context.Context) Span {
 	ctx, span := t.tracer.Start(ctx, "request", trace.WithSpanKind(trace.SpanKindServer))
 	if !span.IsRecording() {
@@ -190,6 +192,7 @@ func (t *Tracing) startSpan(ctx context.Context) Span {
 // nonRecordingSpan returns a span that only carries IDs. It does not allocate.
 func nonRecordingSpan(ids trace.SpanContext) Span { return Span{ids: ids} }
 
+// newSpanContext returns random IDs for a new trace that is not sampled.
 func newSpanContext() trace.SpanContext {
 	return trace.NewSpanContext(trace.SpanContextConfig{TraceID: randomTraceID(), SpanID: randomSpanID()})
 }
