@@ -55,7 +55,8 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 }
 
 // markUncacheable records that f's response cannot be stored. Unless the status is an error, it starts hit-for-miss and
-// hit-for-pass, which stop request collapsing, and removes the stored response that the new one supersedes.
+// hit-for-pass, which stop request collapsing, and removes the stored response that the new one supersedes. An error
+// status (see isError) starts at most hit-for-miss.
 func (c *Cache) markUncacheable(f *fetch, reason string) {
 	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
 	c.mark(&f.request, func(r *resource) {
@@ -121,11 +122,17 @@ func (c *Cache) markFailing(req *requestInfo, sentAt time.Time) {
 // there is a stale response, they may get it at once (see [Cache.markFailing]). If there is none and the request had
 // credentials, requests with credentials are no longer collapsed.
 func (c *Cache) markFailedFetch(f *fetch) {
-	switch {
-	case c.isAborted(f) || !c.isFailure(f.err, f.status):
-	case f.old != nil:
+	if c.isAborted(f) || !c.isFailure(f.err, f.status) {
+		return // the clients left or caused the error, so it says nothing about the upstream
+	}
+
+	if f.old != nil {
 		c.markFailing(&f.request, f.sentAt)
-	case f.request.hasCredentials: // the response may be private, and fail for this user only
+		return
+	}
+
+	// The failure may be specific to this user, so other users should not wait for such a fetch.
+	if f.request.hasCredentials {
 		c.mark(&f.request, func(r *resource) { r.markers.hitForMiss = true })
 	}
 }

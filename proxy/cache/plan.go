@@ -162,7 +162,7 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	// Fetch without a cache lock, because the response probably cannot be shared, or the request must not wait.
 	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
 		p.step = startFetch
-		p.fetch = c.newFetch(fill, req, p, "")
+		p.fetch = c.newFetch(fill, req, p, noLock)
 
 	// Request collapsing: the first request takes the cache lock, and the others wait for its response.
 	case lockHolder == nil:
