@@ -100,11 +100,12 @@ func routesTo(peers []netip.AddrPort) []route {
 		r := route{peer: peer, local: conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()}
 		_ = conn.Close()
 
-		switch {
-		case r.local.IsLoopback():
-		case r.local == peer.Addr():
+		if r.local.IsLoopback() {
+			continue
+		}
+		if r.local == peer.Addr() {
 			own = append(own, r)
-		default:
+		} else {
 			others = append(others, r)
 		}
 	}

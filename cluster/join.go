@@ -216,8 +216,9 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	return !failed.Load()
 }
 
-// pruneFailures deletes the entries in j.failing for addresses that the last attempt did not contact, because they have
-// become members or left DNS. It keeps the failed lookups of configured names, and returns how many entries remain.
+// pruneFailures deletes the entries in j.failing for addresses that the last attempt did not contact, for example
+// because they have become members or left DNS. It keeps the failed lookups of configured names, and returns how many
+// entries remain.
 func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

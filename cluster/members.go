@@ -439,7 +439,7 @@ func (t *memberTable) publishLocked() {
 		}
 	}
 
-	snapshot.expected = max(serving, 1+countOthers(t.joinAddrs, leaving))
+	snapshot.expected = max(serving, 1+countNotIn(t.joinAddrs, leaving))
 	slices.SortFunc(snapshot.members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range snapshot.members {
 		snapshot.names = append(snapshot.names, m.Name)
@@ -447,8 +447,8 @@ func (t *memberTable) publishLocked() {
 	t.current.Store(snapshot)
 }
 
-// countOthers returns how many addresses are not in a set.
-func countOthers(addrs []string, set map[string]bool) (count int) {
+// countNotIn returns how many addresses are not in a set.
+func countNotIn(addrs []string, set map[string]bool) (count int) {
 	for _, addr := range addrs {
 		if !set[addr] {
 			count++
