@@ -62,9 +62,9 @@ type pullState struct {
 	askedAt    time.Time // when it last asked for the next page, or zero while it waits for another pull
 }
 
-// isLong reports whether the pull is past its first page, and all its pages came from a loaded map. Such a pull is
+// isMultiPage reports whether the pull is past its first page, and all its pages came from a loaded map. Such a pull is
 // worth continuing instead of restarting, because completing it loads this node's map.
-func (p pullState) isLong() bool { return p.next.wasLoaded && p.next != firstPage() }
+func (p pullState) isMultiPage() bool { return p.next.wasLoaded && p.next != firstPage() }
 
 // isRunning reports whether the pull has both made progress and asked for a page within the last pageTimeout.
 func (p pullState) isRunning(now time.Time) bool {
@@ -180,7 +180,7 @@ func (g *Group) pull(m *Map, from string, at cursor) {
 	// Each exchange of digests requests the first page again. If a pull of several pages is under way, keep its cursor
 	// instead of starting over.
 	state := g.pulls[key]
-	keepsPosition := state.isLong() && at == firstPage()
+	keepsPosition := state.isMultiPage() && at == firstPage()
 	if !keepsPosition {
 		state = pullState{next: at, progressAt: now}
 	}
@@ -189,15 +189,15 @@ func (g *Group) pull(m *Map, from string, at cursor) {
 
 // askLocked stores the state of a pull and asks for its next page.
 //
-// Only one long pull (see [pullState.isLong]) per map has a request outstanding at a time, so askLocked sends nothing
-// while any is running, including this one. A node that joins starts a pull from every member, and would otherwise
-// fetch a large map from each of them. resumePulls asks again later.
+// Only one multi-page pull per map has a request outstanding at a time, so askLocked sends nothing while any is
+// running, including this one. A node that joins starts a pull from every member, and would otherwise fetch a large map
+// from each of them. resumePulls asks again later.
 func (g *Group) askLocked(key pullKey, state pullState, now time.Time) {
 	g.pulls[key] = state
 
-	if state.isLong() {
+	if state.isMultiPage() {
 		for otherKey, other := range g.pulls {
-			if otherKey.m == key.m && other.isLong() && other.isRunning(now) {
+			if otherKey.m == key.m && other.isMultiPage() && other.isRunning(now) {
 				return
 			}
 		}
