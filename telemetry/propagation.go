@@ -38,7 +38,7 @@ func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 			hasB3 = true
 		case "baggage", "none":
 			hasOther = true
-		case "":
+		case "": // the variable is unset, or has an empty list element
 		default:
 			log.Warn().Str("name", name).
 				Msg("ignoring a name in OTEL_PROPAGATORS; allowed are tracecontext, baggage, b3, b3multi and none")
