@@ -11,36 +11,38 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// user is the sender of a request. It is the response of GET /whoami.
+// user is whoever has sent a request to the admin port. The zero value is an unknown user, who is not authenticated. It
+// is also the response of GET /whoami.
 type user struct {
 	Name   string      `json:"name"`
 	Role   config.Role `json:"role"` // a user with an empty role may do nothing
 	Method authMethod  `json:"method"`
 }
 
-// authMethod is how a user was recognized.
+// authMethod is how a user was authenticated.
 type authMethod string
 
 const (
 	authUnknown authMethod = ""
-	authOpen    authMethod = "open" // the port needs no login
+	authOpen    authMethod = "open" // no account is configured, so the port needs no login and is read-only
 	authToken   authMethod = "token"
 	authCookie  authMethod = "cookie"
 	authProxy   authMethod = "proxy"
 )
 
-// accounts is a compiled [config.AdminAccess]. It is immutable.
+// accounts indexes the settings in [config.AdminAccess], to find the user for a token, a session cookie or the header
+// of a proxy. It is immutable.
 type accounts struct {
 	*config.AdminAccess
 
-	// byHash holds the accounts that have a token, by the token's hash. The lookup is safe against timing attacks,
-	// because attackers cannot choose the hash of their input.
+	// byHash holds the accounts that have a token, by the token's SHA-256 hash. A map lookup does not take constant
+	// time, but its timing can only reveal something about the hash, from which an attacker cannot derive the token.
 	byHash  map[[sha256.Size]byte]*tokenAccount
-	roles   map[string]config.Role // roles of the users that a proxy names
+	roles   map[string]config.Role // by user name, for the users whom a single sign-on proxy authenticates
 	proxies *clientip.Resolver
 }
 
-// tokenAccount is an account with a token.
+// tokenAccount is an account that authenticates with its own token, rather than through a single sign-on proxy.
 type tokenAccount struct {
 	name     string
 	role     config.Role
@@ -88,11 +90,11 @@ func (a *accounts) withToken(token string) *tokenAccount {
 	return a.byHash[sha256.Sum256([]byte(token))]
 }
 
-// namedByProxy returns the user that a trusted proxy names in its header. found reports whether such a proxy has sent
-// the header; if its value is invalid, u is an unknown user.
+// namedByProxy returns the user whose name a trusted single sign-on proxy has put into the header UserHeader. found
+// reports whether such a proxy has sent that header. If it is repeated or is not a valid name, u is an unknown user.
 //
-// Accounts with a token do not count here. Otherwise, somebody who can choose a user name at the identity provider
-// could impersonate a script's account.
+// The role is only looked up among the accounts without a token. Otherwise, somebody who can choose a user name at the
+// identity provider could take the name of a script's account, and get its role.
 func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
 	names := sent.header.PeekAll(a.UserHeader)
 	if len(names) == 0 || !a.proxies.IsTrustedProxy(sent.conn.peer.Addr()) {
@@ -100,7 +102,8 @@ func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
 	}
 
 	name := string(names[0])
-	if len(names) > 1 || !config.IsAccountName(name) { // the proxy may have kept a value that the client sent
+	// If the header is repeated, the proxy may have added its value to a forged one from the client.
+	if len(names) > 1 || !config.IsAccountName(name) {
 		return user{}, true
 	}
 
@@ -112,7 +115,7 @@ func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
 	return user{Name: name, Role: role, Method: authProxy}, true
 }
 
-// clientIP returns the address of a client behind the trusted proxies.
+// clientIP returns the client's address for the logs. If the peer is a trusted proxy, it comes from X-Forwarded-For.
 func (a *accounts) clientIP(sent credentials) netip.Addr {
 	return a.proxies.ClientIP(sent.conn.peer.Addr(), sent.header.PeekAll(fiber.HeaderXForwardedFor))
 }

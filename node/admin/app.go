@@ -21,11 +21,13 @@ import (
 const (
 	// maxHeaderBytes leaves room for the cookies of a single sign-on proxy.
 	maxHeaderBytes = 20 << 10
-	// maxReceivedBytes bounds a body, which fasthttp reads before anybody is authenticated. Handlers accept only
-	// [maxBodyBytes], but up to this size an unauthenticated client gets a 401 rather than a broken connection.
+	// maxReceivedBytes bounds the request body that fasthttp reads, which it does before authentication. It is larger
+	// than the [maxBodyBytes] that handlers accept, because fasthttp closes the connection at its limit. Up to this
+	// size, an unauthenticated client gets a proper 401 instead.
 	maxReceivedBytes = 64 << 10
 
-	// requestTimeout keeps slow headers and bodies from occupying all connections.
+	// requestTimeout is how long a client may take to send a request. It keeps slow clients from occupying all
+	// connections.
 	requestTimeout = 5 * time.Second
 	// responseTimeout is how long a client may take to read a response.
 	responseTimeout = 45 * time.Second
@@ -35,10 +37,11 @@ const (
 // newApp returns the Fiber app with all endpoints. [document] describes them, and says how to add one.
 func (s *Server) newApp() *fiber.App {
 	app := fiber.New(fiber.Config{
-		// A proxy in front may have rules by path, so each endpoint has only one spelling.
+		// Accept only one spelling of each path. Otherwise, /Keys or /keys/ could bypass a proxy's rule for /keys.
 		CaseSensitive: true,
 		StrictRouting: true,
-		// Names from requests are kept in keys and in the audit log, so they must not point into reused buffers.
+		// Make Fiber copy the strings that it returns. By default they point into buffers that the next request reuses,
+		// but API keys and the audit log keep such strings.
 		Immutable: true,
 
 		ReadBufferSize:               maxHeaderBytes,
@@ -48,8 +51,8 @@ func (s *Server) newApp() *fiber.App {
 		WriteTimeout:                 responseTimeout,
 		IdleTimeout:                  idleTimeout,
 
-		// With this, idle connections keep no buffers, and fasthttp flushes each response before the functions passed
-		// to [conn.afterResponse] run.
+		// With ReduceMemoryUsage, idle connections keep no buffers. It also makes fasthttp flush each response before
+		// the functions passed to [conn.afterResponse] run.
 		ReduceMemoryUsage: true,
 
 		DisableDefaultContentType: true,
@@ -58,7 +61,8 @@ func (s *Server) newApp() *fiber.App {
 
 	app.Use(secureHeaders, s.recoverPanic, cancelOnDisconnect, rejectAmbiguous, s.auth.checkHost, s.auth.requireUser)
 
-	// Each route names its role. A group would apply it to a prefix, and so to the routes of other roles.
+	// Each route names the role that it requires. A Fiber group per role would not work: a group's middleware applies
+	// to a whole path prefix, and routes with different roles share prefixes.
 	viewer := s.auth.requireRole(config.RoleViewer)
 	operator := s.auth.requireRole(config.RoleOperator)
 	admin := s.auth.requireRole(config.RoleAdmin)
@@ -76,25 +80,26 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/refusals", viewer, s.limitResponses, serveJSON(s.opts.Refusals))
 	app.Get("/routes/:index", viewer, s.routeDetail)
 	app.Get("/limits/:name", viewer, s.limit)
-	app.Get("/auth/revocations", viewer, s.afterStart, s.ifLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
+	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
 	app.Post("/route", viewer, s.explainRoute)
-	app.Get("/keys", viewer, s.afterStart, s.ifLoaded, s.limitResponses, s.listKeys)
+	app.Get("/keys", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, s.listKeys)
 	for path, handler := range s.opts.Builtin {
 		app.Get(path, viewer, handler)
 	}
 
-	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config)) // its URLs can contain tokens
+	// Viewers may not read the configuration, because URLs in it can contain tokens.
+	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config))
 	app.Post("/cluster/breakers", operator, s.override)
 	app.Post("/limits/:name", operator, s.limit)
 	app.Post("/cache/purge", operator, s.purge)
-	app.Post("/auth/revocations", operator, s.afterStart, s.revoke)
-	app.Delete("/auth/revocations", operator, s.afterStart, s.ifLoaded, s.deleteRevocation)
+	app.Post("/auth/revocations", operator, s.waitForStart, s.revoke)
+	app.Delete("/auth/revocations", operator, s.waitForStart, s.requireLoaded, s.deleteRevocation)
 	app.Get("/debug/pprof/*", operator, rejectOtherSites, profile)
 
-	app.Post("/keys", admin, s.afterStart, s.ifLoaded, s.addKey)
-	app.Patch("/keys/:name", admin, s.afterStart, s.ifLoaded, s.updateKey)
-	app.Post("/keys/:name/rotate", admin, s.afterStart, s.ifLoaded, s.rotateKey)
-	app.Delete("/keys/:name", admin, s.afterStart, s.deleteKey)
+	app.Post("/keys", admin, s.waitForStart, s.requireLoaded, s.addKey)
+	app.Patch("/keys/:name", admin, s.waitForStart, s.requireLoaded, s.updateKey)
+	app.Post("/keys/:name/rotate", admin, s.waitForStart, s.requireLoaded, s.rotateKey)
+	app.Delete("/keys/:name", admin, s.waitForStart, s.deleteKey)
 
 	return app
 }
@@ -108,31 +113,33 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 	engine.Handler = func(requestCtx *fasthttp.RequestCtx) {
 		header := &requestCtx.Request.Header
 
-		// Fiber answers an unknown method with a bare 501. TRACE is a method that it knows and that no route accepts.
+		// Fiber answers an unknown method with a bare 501, without running the middleware. Replace such a method with
+		// TRACE, which Fiber knows and no route accepts, so that it is rejected like any other wrong method.
 		if !slices.Contains(fiber.DefaultMethods, string(header.Method())) {
 			header.SetMethod(fiber.MethodTrace)
 		}
-		// Fiber decodes this cookie before any middleware runs.
+		// Remove Fiber's cookie for flash messages, which this port does not use. Fiber would decode it before any
+		// middleware runs, and so before authentication.
 		header.DelCookie(fiber.FlashCookieName)
 
 		handler(requestCtx)
 	}
 
-	// Fiber's own handler would run the middleware on an unreadable request, and quote the request in the response,
-	// including its token.
+	// fasthttp calls ErrorHandler for a request that it cannot parse. Replace Fiber's version, which would run the
+	// middleware on that request, and quote the request in the response, including its token.
 	engine.ErrorHandler = func(requestCtx *fasthttp.RequestCtx, err error) {
 		c := app.AcquireCtx(requestCtx)
 		defer app.ReleaseCtx(c)
 
 		setSecurityHeaders(c)
-		_ = app.ErrorHandler(c, explainUnreadable(err)) // it never fails
+		_ = app.ErrorHandler(c, errorForUnreadable(err)) // it never fails
 	}
 
 	return engine
 }
 
-// explainUnreadable returns the error for a request that fasthttp could not read.
-func explainUnreadable(err error) error {
+// errorForUnreadable returns the error for a request that fasthttp could not read.
+func errorForUnreadable(err error) error {
 	_, isHeaderTooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err)
 
 	switch {
@@ -150,16 +157,18 @@ func explainUnreadable(err error) error {
 // recoverPanic keeps a panic in a handler from stopping the node.
 func (s *Server) recoverPanic(c fiber.Ctx) error { return panics.Catch(&s.opts.Log, "", c.Next) }
 
-// rejectAmbiguous is the middleware that rejects requests that a proxy in front may have read differently.
+// rejectAmbiguous is the middleware against request smuggling. It rejects requests that a proxy in front of this port
+// may have parsed differently than fasthttp does.
 func rejectAmbiguous(c fiber.Ctx) error {
-	// The data port does the same check. Here it also keeps a client from naming a user in a trailer, which fasthttp
-	// returns as if it were a header. See TestTrailerCannotNameAUser.
+	// The data port does the same validation. Here it also keeps a client from forging the proxy's user header by
+	// sending it as a trailer, which fasthttp returns as if it were a header. See TestTrailerCannotNameAUser.
 	if err := server.Validate(&c.Request().Header); err != nil {
-		c.Response().SetConnectionClose() // the next bytes may be a body
+		c.Response().SetConnectionClose() // it is unclear where the next request begins
 		return withStatus(fiber.StatusBadRequest, err)
 	}
 
-	// fasthttp reads //a/keys?:// as the path /keys.
+	// Check that the path used for routing is the path that was sent. For example, fasthttp mistakes the target
+	// //a/keys?:// for an absolute URL with the path /keys, which would bypass a proxy's rule for /keys.
 	sentPath, _, _ := strings.Cut(c.OriginalURL(), "?")
 	if sentPath != c.Path() {
 		return fiber.NewError(fiber.StatusBadRequest, "the request target must be a path with an optional query")
@@ -168,11 +177,12 @@ func rejectAmbiguous(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// maxStartTime bounds the wait in afterStart. It is longer than a starting node waits for Redis and for other members.
+// maxStartTime bounds the wait in waitForStart. It is longer than a starting node waits for Redis and for other members.
 const maxStartTime = 15 * time.Second
 
-// afterStart delays a request that arrives while the node starts, because it would see no keys and no members.
-func (s *Server) afterStart(c fiber.Ctx) error {
+// waitForStart is the middleware that delays a request until the node has started. Before that, the node knows no API
+// keys and no other members, so its response would be wrong.
+func (s *Server) waitForStart(c fiber.Ctx) error {
 	select {
 	case <-s.opts.Started:
 		return s.auth.requireSameUser(c)
@@ -181,8 +191,9 @@ func (s *Server) afterStart(c fiber.Ctx) error {
 	}
 }
 
-// ifLoaded answers 503 while the keys and revocations are not loaded, because they would look empty.
-func (s *Server) ifLoaded(c fiber.Ctx) error {
+// requireLoaded is the middleware that responds with 503 until the node has loaded the stored API keys and revocations.
+// Otherwise, the handler would act as if there were none.
+func (s *Server) requireLoaded(c fiber.Ctx) error {
 	if !s.opts.Keys.IsLoaded() || !s.opts.Revoked.IsLoaded() {
 		return withStatus(fiber.StatusServiceUnavailable, auth.ErrNotLoaded)
 	}
@@ -194,7 +205,7 @@ func (s *Server) ifLoaded(c fiber.Ctx) error {
 // megabytes in memory until the client has read it.
 const maxResponses = 4
 
-// limitResponses is the middleware that blocks while the user has maxResponses responses in flight.
+// limitResponses is the middleware that makes a request wait while its user has maxResponses responses in flight.
 func (s *Server) limitResponses(c fiber.Ctx) error {
 	stored, _ := s.responses.LoadOrStore(userOf(c), make(chan struct{}, maxResponses))
 	permits := stored.(chan struct{})
@@ -206,11 +217,13 @@ func (s *Server) limitResponses(c fiber.Ctx) error {
 		return fiber.ErrServiceUnavailable // the client has disconnected
 	}
 
-	return s.auth.requireSameUser(c) // the wait can take minutes
+	// Authenticate again, because the wait can take minutes, and a reload may have removed the account.
+	return s.auth.requireSameUser(c)
 }
 
-// pathParam returns a parameter of the route, percent-decoded. Fiber's UnescapePath decodes before routing, which would
-// split the name of a limit such as %2Fapi%2F*|user.
+// pathParam returns a path parameter, percent-decoded. Fiber's UnescapePath option is not used, because it decodes
+// before routing. The name of a limit can contain slashes, as in %2Fapi%2F*|user, and would become several path
+// segments.
 func pathParam(c fiber.Ctx, name string) (string, error) {
 	value, err := url.PathUnescape(c.Params(name))
 	if err != nil {

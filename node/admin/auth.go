@@ -46,7 +46,7 @@ func newAuthenticator(opts Options) *authenticator {
 	}
 }
 
-// accounts returns the accounts of the running configuration.
+// accounts returns the accounts of the running configuration. It compiles them again after a reload.
 func (a *authenticator) accounts() *accounts {
 	access := a.access()
 	compiled := a.compiled.Load()
@@ -75,8 +75,8 @@ type userKey struct{}
 // userOf returns the user of a request. If nobody is authenticated, it returns a user without a role.
 func userOf(c fiber.Ctx) user { return fiber.Locals[user](c, userKey{}) }
 
-// secureHeaders is the middleware that sets the security headers of every response. It does so last, because handlers
-// of other packages set some of them too.
+// secureHeaders is the middleware that sets the security headers of every response. It sets them after the handler has
+// run, to override the values that the handlers of built-in endpoints set.
 func secureHeaders(c fiber.Ctx) error {
 	err := c.Next()
 	setSecurityHeaders(c)
@@ -119,13 +119,14 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 // requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page. It
 // also rejects changes that a page on another site may have sent.
 //
-// fasthttp has read the body by now, so a user cannot begin a request and finish it after losing the account.
+// fasthttp has read the whole body before this runs. So a user cannot authenticate, hold back the body, and complete
+// the request after the account has been removed.
 func (a *authenticator) requireUser(c fiber.Ctx) error {
 	u := a.authenticate(credentialsOf(c))
 
 	isRead := c.Method() == fiber.MethodGet || c.Method() == fiber.MethodHead
 	if u.Method == authOpen && c.Path() == "/route" && !isFromOtherSite(c) {
-		isRead = true // its POST changes nothing
+		isRead = true // POST /route is only a dry run, so a read-only port allows it
 	}
 
 	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them.
@@ -142,7 +143,8 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 		c.Set(fiber.HeaderWWWAuthenticate, `Bearer realm="admin"`)
 		return fiber.NewError(fiber.StatusUnauthorized, "admin token required")
 	case u.Method != authToken && !isRead && !isSameOrigin(c):
-		// Browsers send cookies, including a proxy's, with cross-site requests too.
+		// Prevent CSRF. Unlike a bearer token, a browser adds cookies to cross-site requests by itself, including the
+		// cookie of a single sign-on proxy.
 		return errOtherOrigin
 	}
 
@@ -151,7 +153,8 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// requireSameUser continues a request that has waited, unless its user has lost the account or the role meanwhile.
+// requireSameUser authenticates a request again after it has waited. It calls the next handler only if the user and the
+// role are unchanged. In the meantime, the session may have expired, or a reload may have changed the account.
 func (a *authenticator) requireSameUser(c fiber.Ctx) error {
 	if a.authenticate(credentialsOf(c)) != userOf(c) {
 		return fiber.NewError(fiber.StatusUnauthorized, "the session has ended")
@@ -160,7 +163,7 @@ func (a *authenticator) requireSameUser(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// requireRole returns the middleware that rejects users with a lower role.
+// requireRole returns a middleware that responds with 403 unless the user has the given role or a higher one.
 func (a *authenticator) requireRole(role config.Role) fiber.Handler {
 	return func(c fiber.Ctx) error {
 		u := userOf(c)
@@ -222,14 +225,14 @@ func isFromOtherSite(c fiber.Ctx) bool {
 	return site != "" && site != "same-origin" && site != "none"
 }
 
-// login responds to POST /login by exchanging a token for a session cookie. The request is not authenticated, so it is
-// only accepted from this port's own origin.
+// login responds to POST /login by exchanging a token for a session cookie. requireUser lets this path through without
+// its CSRF check, so login checks the Origin itself.
 func (a *authenticator) login(c fiber.Ctx) error {
 	if !isSameOrigin(c) {
 		return errOtherOrigin
 	}
 
-	// FormValue would also accept a token in the URL, which proxies log.
+	// Read the token only from the form in the body. FormValue would also accept it in the URL, which proxies log.
 	var token string
 	if len(c.BodyRaw()) <= maxBodyBytes {
 		token = string(c.Request().PostArgs().Peek("token"))
@@ -253,19 +256,19 @@ func logout(c fiber.Ctx) error {
 
 func whoami(c fiber.Ctx) error { return sendJSON(c, fiber.StatusOK, userOf(c)) }
 
-// redirect redirects to a path below the root of this port. The Location is relative, because a proxy may have added a
-// prefix that only the browser knows.
+// redirect redirects to a path that is relative to the root of this port. The Location is relative too, such as
+// ../login, because a proxy may serve the port under a path prefix that this node does not know.
 func redirect(c fiber.Ctx, to string) error {
 	depth := max(strings.Count(c.Path(), "/")-1, 0)
 
 	return c.Redirect().Status(fiber.StatusSeeOther).To(strings.Repeat("../", depth) + to)
 }
 
-// setCookie sets the session cookie for age seconds, or deletes it if age is negative. If the browser uses https, even
-// through a load balancer that terminates TLS, the cookie is for https only.
+// setCookie sets the session cookie for age seconds, or deletes it if age is negative. The cookie is Secure if the
+// browser uses https. That is read from the Origin header, so it also works behind a proxy that terminates TLS.
 //
-// Without a Path attribute, browsers send it only below the directory of the login page, so other services behind the
-// same proxy never receive it. Fiber's Cookie would add Path=/.
+// The cookie has no Path attribute, so browsers send it only to the directory of the login page and below. Other
+// services behind the same proxy never receive it. Fiber's Cookie method is not used, because it would add Path=/.
 func setCookie(c fiber.Ctx, value string, age int) {
 	cookie := http.Cookie{
 		Name:     sessionCookie,

@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
-// record writes an event to the audit log in the name of the request's user. It commits the event together with the
-// given changes to replicated maps. The commit continues if the client disconnects.
+// record writes an event to the audit log in the name of the request's user, and commits it to the cluster together
+// with the given changes. The receipt says whether they are durable. The commit continues if the client disconnects.
 func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Change) replicated.Receipt {
 	event.Who = userOf(c).Name
 	event.Address = s.auth.accounts().clientIP(credentialsOf(c)).String()
@@ -28,12 +28,14 @@ func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Ch
 
 var errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
 
-// refresh fetches the changes that other nodes have made. Call it before a change that depends on what this node
-// knows, for two reasons. A name may belong to another API key by now. And a write is only certain to replace an
-// earlier write, whatever the clocks say, if its node has seen that write.
+// refresh brings this node's replica up to date with the other nodes and Redis. Call it before changing something that
+// already exists, for two reasons. First, another node may have deleted an API key and created a new one with the same
+// name. Second, a write is only certain to win over an earlier write if this node has seen that write; otherwise, clock
+// skew could decide.
 //
-// The error wraps errNotCurrent. Taking access away must stay possible in an outage, so most changes go ahead anyway,
-// and pass the error to [doubtReceipt] and [doubtRejection].
+// An error wraps errNotCurrent, and means that the replica may be stale. Most handlers make their change anyway,
+// because taking access away must stay possible during an outage. They pass the error to [warnIfStale] and
+// [preferStaleError].
 func (s *Server) refresh(c fiber.Ctx) (stale error) {
 	if s.opts.IsAlone() {
 		return nil
@@ -41,15 +43,15 @@ func (s *Server) refresh(c fiber.Ctx) (stale error) {
 
 	err := s.opts.Shared.Refresh(c.Context())
 	if err != nil {
-		return fmt.Errorf("%w: %v", errNotCurrent, err) //nolint:errorlint // two wrapped errors are listed as two
+		return fmt.Errorf("%w: %v", errNotCurrent, err) //nolint:errorlint // two %w would be listed as two errors
 	}
 
 	return nil
 }
 
-// doubtReceipt marks a change as not durable if it was made to a stale replica. stale is the result of
-// [Server.refresh].
-func doubtReceipt(receipt replicated.Receipt, stale error) replicated.Receipt {
+// warnIfStale marks a receipt as not durable, and adds a warning, if the change was made to a replica that may be
+// stale. stale is the error from [Server.refresh]. If it is nil, the receipt is unchanged.
+func warnIfStale(receipt replicated.Receipt, stale error) replicated.Receipt {
 	if stale != nil {
 		receipt.Durable = false
 		receipt.Warning = "the change may not hold on other nodes, so repeat it until it is durable: " + stale.Error()
@@ -58,9 +60,9 @@ func doubtReceipt(receipt replicated.Receipt, stale error) replicated.Receipt {
 	return receipt
 }
 
-// doubtRejection returns stale instead of err if err says that something exists or is missing, because a stale replica
-// cannot know that. stale is the result of [Server.refresh].
-func doubtRejection(err, stale error) error {
+// preferStaleError chooses the error to report for a failed change. stale is the error from [Server.refresh]. If it is
+// not nil, it replaces a "not found" or "already exists" error, which a stale replica could be wrong about.
+func preferStaleError(err, stale error) error {
 	isMissing := errors.Is(err, apikeys.ErrNotFound) || errors.Is(err, revocation.ErrNotRevoked)
 	if stale != nil && (isMissing || errors.Is(err, apikeys.ErrExists)) {
 		return stale

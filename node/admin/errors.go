@@ -9,7 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// statusError is like a [fiber.Error], but keeps its cause, which can join several errors that name their fields.
+// statusError is an error with an HTTP status. Unlike a [fiber.Error], it keeps its cause as an error instead of a
+// string, so that the response can list each invalid field separately.
 type statusError struct {
 	status int
 	cause  error

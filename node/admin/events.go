@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// maxSubscribers is how many pages one user can open on one node.
+	// maxSubscribers is how many event streams one user can have open on one node. Each open cluster page has one.
 	maxSubscribers = 32
 	// sendTimeout is how long a page may take to receive one event.
 	sendTimeout = 5 * time.Second
 )
 
-// broadcaster sends the state of the cluster to all open pages. It renders each state once, and only if a page is open.
-// It is safe for concurrent use.
+// broadcaster provides the state of the cluster to all event streams; see [eventStream]. It encodes each state at most
+// once, when the first stream asks for it. It is safe for concurrent use.
 type broadcaster struct {
 	render func() status.View
 
@@ -35,7 +35,7 @@ func newBroadcaster(render func() status.View) *broadcaster {
 	return &broadcaster{render: render, changed: make(chan struct{}), subscribers: map[string]int{}}
 }
 
-// publish marks the current message as outdated.
+// publish discards the encoded state, and wakes all streams, so that they fetch and send the new state.
 func (b *broadcaster) publish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -45,7 +45,8 @@ func (b *broadcaster) publish() {
 	b.changed = make(chan struct{})
 }
 
-// current returns the state as one event, and a channel that is closed when it is outdated.
+// current returns the state of the cluster as one server-sent event, and a channel that is closed when there is a newer
+// state.
 func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -83,7 +84,8 @@ func (b *broadcaster) unsubscribe(name string) {
 	}
 }
 
-// Publish sends the state to all open pages. It does not wait for them, and costs nothing if there are none.
+// Publish makes all open cluster pages receive the current state. It does not wait for them, and costs almost nothing
+// if no page is open.
 func (s *Server) Publish() { s.broadcaster.publish() }
 
 // events responds to GET /events with a stream of server-sent events.
@@ -104,15 +106,15 @@ func (s *Server) events(c fiber.Ctx) error {
 // eventStream is the body of GET /events. It sends the whole state after each change. The stream is closed when the
 // client disconnects or is too slow, when its session expires or its role changes, and when the port closes.
 //
-// All streams read from the same bytes. Fiber's sse middleware would keep several copies of the state for each client
-// that does not read; see TestUnreadStreamsShareTheState.
+// All streams share one encoded copy of the state. Fiber's sse middleware is not used, because it would keep several
+// copies for each client that does not read; see TestUnreadStreamsShareTheState.
 type eventStream struct {
 	server *Server
 	user   user
-	sent   credentials
+	sent   credentials // checked again before each event
 
 	unread  []byte          // the rest of the current event
-	changed <-chan struct{} // nil before the first event
+	changed <-chan struct{} // closed when there is a newer state; nil before the first event
 }
 
 // Read implements [io.Reader].
@@ -143,6 +145,7 @@ func (e *eventStream) nextEvent() (err error) {
 		}
 	}
 
+	// Renew the write deadline even if the stream is about to be closed, because closing it writes the last chunk.
 	isSameUser := s.auth.authenticate(e.sent) == e.user
 	e.sent.conn.allowWriteFor(sendTimeout)
 	if !isSameUser {

@@ -95,7 +95,7 @@ func (s *Server) addKey(c fiber.Ctx) error {
 		// Another node may have deleted the key, so catch up and try again.
 		stale := s.refresh(c)
 		added, err = s.opts.Keys.Add(info)
-		err = doubtRejection(err, stale)
+		err = preferStaleError(err, stale)
 	}
 	if err != nil {
 		return rejectKey(info.Name, err)
@@ -108,7 +108,7 @@ func (s *Server) addKey(c fiber.Ctx) error {
 
 	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
 	receipt := s.record(c, event, added.Changes...)
-	receipt.Durable = isDurable // durability of the key, regardless of the audit event
+	receipt.Durable = isDurable // report whether the key is durable, even if its audit event is not
 
 	response := newKeyResponse{NewKey: NewKey{Key: added.Key, Info: added.Info}, Receipt: receipt}
 	return sendJSON(c, statusOf(receipt, fiber.StatusCreated), response)
@@ -117,9 +117,9 @@ func (s *Server) addKey(c fiber.Ctx) error {
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; " +
 	"the log of this node has the cause")
 
-// commitSecret commits a new secret. If the commit is not durable, it discards the secret and returns errNotDurable, so
-// that nobody is given a secret that later stops working. A single node without Redis has no durable storage, so it
-// keeps the secret.
+// commitSecret commits a new secret to the cluster. If the commit is not durable, the secret would be lost with this
+// node, so it discards the secret and returns errNotDurable before anybody relies on it. The exception is a standalone
+// node, where nothing can be durable: it keeps the secret, and returns false without an error.
 func (s *Server) commitSecret(c fiber.Ctx, added apikeys.NewSecret) (isDurable bool, err error) {
 	isDurable = s.opts.Shared.Commit(context.WithoutCancel(c.Context()), added.Changes...).Durable
 	if isDurable || s.opts.IsAlone() {
@@ -164,18 +164,18 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 
 	before, after, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
-		return rejectKey(name, doubtRejection(err, stale))
+		return rejectKey(name, preferStaleError(err, stale))
 	}
 
 	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(before), New: describeKey(after)}
 	receipt := s.record(c, event, changes...)
-	receipt = s.warnIfConfigured(name, doubtReceipt(receipt, stale))
+	receipt = s.warnIfConfigured(name, warnIfStale(receipt, stale))
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: after, Receipt: receipt})
 }
 
-// nullable is a JSON field that tells absent from null. value is nil if the field is absent, and points to the zero
-// value if the field is null.
+// nullable is a JSON field that distinguishes an absent field from an explicit null. value is nil if the field is
+// absent, and points to the zero value if the field is null.
 type nullable[T any] struct{ value *T }
 
 // UnmarshalJSON implements [json.Unmarshaler].
@@ -184,7 +184,8 @@ func (n *nullable[T]) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, n.value)
 }
 
-// rotateKey responds to POST /keys/NAME/rotate. The old secrets only get their expiry once the new one is durable.
+// rotateKey responds to POST /keys/NAME/rotate. It first commits a new secret, and only then sets the expiry of the old
+// secrets. So if the new secret cannot be stored, the old ones keep working.
 func (s *Server) rotateKey(c fiber.Ctx) error {
 	name, err := pathParam(c, "name")
 	if err != nil {
@@ -207,7 +208,9 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	oldUntil := s.opts.Now().UTC().Add(time.Duration(*request.OverlapS) * time.Second).Truncate(time.Second)
 
 	stale := s.refresh(c)
-	if stale != nil { // the new secret might belong to a key that was deleted
+	// Unlike other changes, a rotation must not use a stale replica. Another node may have deleted the key, and the new
+	// secret would then never work.
+	if stale != nil {
 		return rejectKey(name, stale)
 	}
 
@@ -248,7 +251,8 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 
 	deleted, changes, err := s.opts.Keys.Delete(name)
 
-	// A deletion that was not durable can be repeated until it is, although this node no longer has the key.
+	// If an earlier deletion of this key was not durable, the client is told to repeat it. This node no longer has the
+	// key by then, so commit the earlier changes again instead of responding with 404.
 	earlier, isPending := s.pendingDeletions.LoadAndDelete(name)
 	if isPending && (err == nil || errors.Is(err, apikeys.ErrNotFound)) {
 		deleted.Name = name
@@ -256,14 +260,15 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 		err = nil
 	}
 	if err != nil {
-		return rejectKey(name, doubtRejection(err, stale))
+		return rejectKey(name, preferStaleError(err, stale))
 	}
 
 	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(deleted), New: "none"}
 	receipt := s.record(c, event, changes...)
-	receipt = doubtReceipt(receipt, stale)
+	receipt = warnIfStale(receipt, stale)
 
-	// If the keys were not loaded, the deletion was made blindly, and nobody has checked that it matches the key.
+	// If the stored keys were not loaded yet, Delete could only record the name, without checking that it matches a
+	// key. Report that as not durable, so that the client repeats the request.
 	receipt.Durable = receipt.Durable && wasLoaded
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)
@@ -273,8 +278,8 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: deleted, Receipt: receipt})
 }
 
-// warnIfConfigured adds a warning to the receipt if the configuration has an API key with the same name as the stored
-// key that was changed. A reload can add such a key.
+// warnIfConfigured adds a warning to the receipt if the configuration file also has an API key with this name, because
+// changing the stored key does not affect that one. Both can exist if the file got its key later, in a reload.
 func (s *Server) warnIfConfigured(name string, receipt replicated.Receipt) replicated.Receipt {
 	if receipt.Warning == "" && s.opts.Keys.IsConfigured(name) {
 		receipt.Warning = fmt.Sprintf("the configuration also has an API key %q, which is unchanged", name)

@@ -67,13 +67,14 @@ func (s *Server) limit(c fiber.Ctx) error {
 	}
 
 	usage := usageResponse{Limit: name, Key: key}
-	warning := s.explainUnused(found)
+	warning := s.wrongBucketHint(found)
 	if state.Used == 0 && warning != "" {
 		usage.Warning = warning
 	}
 
-	// A caller can have its own rate. If the capacity differs from the configured one, this node knows that rate.
-	// Otherwise, it may not, and the numbers may be scaled to the configured capacity.
+	// With number_from, a claim gives each caller its own rate. Redis stores only the fraction that is used, and only a
+	// node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know
+	// the rate, and may have converted the fraction to tokens with the wrong capacity.
 	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 	if state.Used > 0 && mayBeScaled {
 		usage.Warning = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
@@ -90,6 +91,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 
 		state, err = s.opts.Refund(found.Bucket, tokens)
 		if errors.Is(err, limiter.ErrRefundUnconfirmed) {
+			// The refund may have been applied, so it belongs in the audit log although the request fails.
 			event.New = fmt.Sprintf("unknown, a refund of %d was not confirmed", tokens)
 			s.record(c, event)
 		}
@@ -107,7 +109,8 @@ func (s *Server) limit(c fiber.Ctx) error {
 	usage.Used = state.Used
 	usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
 
-	// A capacity that varies by caller is unknown here, because only the caller's token has the plan and the claims.
+	// Omit the capacity if it depends on the caller's plan or claims. They are in the caller's token, which this
+	// request does not have.
 	if !found.VariesByCaller {
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
@@ -116,9 +119,10 @@ func (s *Server) limit(c fiber.Ctx) error {
 	return sendJSON(c, fiber.StatusOK, usage)
 }
 
-// explainUnused says why an unused bucket is probably not the one that the administrator meant, or returns "". This is
-// only a warning, because an issuer or an authorization service can give a user almost any name.
-func (s *Server) explainUnused(found limits.Lookup) string {
+// wrongBucketHint returns a hint if the administrator has probably looked up the wrong bucket, such as "shop" instead
+// of "key:shop", and otherwise "". The hint is shown if the bucket is unused. It is not an error, because an issuer or
+// an authorization service can give a user almost any name.
+func (s *Server) wrongBucketHint(found limits.Lookup) string {
 	if found.AnonymousID != "" {
 		return fmt.Sprintf("anonymous requests from an address are counted in the limit %q", found.AnonymousID)
 	}

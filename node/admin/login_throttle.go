@@ -11,9 +11,9 @@ import (
 // failureDelay is the time between a failed attempt and the next token check for the same address.
 const failureDelay = 50 * time.Millisecond
 
-// loginThrottle slows down brute-force attacks on the admin token. After a wrong token, the next one from the same
-// address is checked a moment later. It is never rejected unchecked, because the operator can have the same address as
-// the attacker.
+// loginThrottle slows down brute-force attacks on the admin token. After a wrong token, the next token from the same
+// address waits for failureDelay before it is checked. There is no lockout, because an operator can share an address
+// with the attacker, and must still be able to log in.
 type loginThrottle struct {
 	seed  maphash.Seed
 	locks [256]chan struct{} // mutexes, striped by address; sending locks one, and receiving unlocks it
@@ -52,7 +52,8 @@ func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	return nil
 }
 
-// clientAddr returns the address under which a client is counted. The addresses of an IPv6 network count as one.
+// clientAddr returns the key by which a client's failed attempts and connections are limited. That is its IPv4 address,
+// or the prefix of its IPv6 network, because one client can use all addresses of such a network.
 func clientAddr(peer netip.Addr) netip.Addr {
 	addr := peer.Unmap()
 	if network, err := addr.Prefix(clientip.DefaultIPv6Prefix); err == nil {

@@ -73,7 +73,7 @@ func (s *Server) override(c fiber.Ctx) error {
 	}
 
 	event := audit.Event{Action: "override_breaker", Subject: override.Backend, Old: was, New: override.String()}
-	receipt := doubtReceipt(s.record(c, event, change), stale)
+	receipt := warnIfStale(s.record(c, event, change), stale)
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{overrideRequest: request, Receipt: receipt})
 }

@@ -50,8 +50,9 @@ func page(name string) fiber.Handler {
 	}
 }
 
-// pageFile responds to GET /page/FILE. Fiber's static middleware would also serve the pages themselves, and keep a
-// second copy of each file in its cache.
+// pageFile responds to GET /page/FILE with a script, the style sheet or the icon. It needs no login, so it does not
+// serve the HTML files. Fiber's static middleware would serve those too, and keep a second copy of each file in its
+// cache.
 func pageFile(c fiber.Ctx) error {
 	name := c.Params("file")
 	body, err := pageFiles.ReadFile("page/" + name)
@@ -65,7 +66,8 @@ func pageFile(c fiber.Ctx) error {
 	return c.Send(body)
 }
 
-// routeDetail responds to GET /routes/INDEX. The settings need the same role as GET /config.
+// routeDetail responds to GET /routes/INDEX. It includes the route's settings only for users who may also read GET
+// /config.
 func (s *Server) routeDetail(c fiber.Ctx) error {
 	text, err := pathParam(c, "index")
 	if err != nil {

@@ -32,8 +32,9 @@ const (
 	shutdownGrace = 500 * time.Millisecond
 )
 
-// port passes connections to the server of a Fiber app. It replaces [fiber.App.Listener], which stops for good when the
-// process runs out of file descriptors, and whose shutdown cannot abort a request.
+// port accepts the connections of the admin port, and passes them to the fasthttp server of the Fiber app. It replaces
+// [fiber.App.Listener], which stops for good when the process runs out of file descriptors, and whose shutdown cannot
+// abort a request.
 type port struct {
 	listener net.Listener
 	server   *fasthttp.Server
@@ -99,15 +100,16 @@ func (p *port) serve(c *conn) {
 	stop := context.AfterFunc(p.closing, c.closeWhenIdle)
 	defer stop()
 
-	// The error is ignored, because only the client can cause one, and it gets a response. A panic in the parser must
-	// not stop the node.
+	// Catch panics, so that a bug in the HTTP parser cannot stop the node. Ignore the error from ServeConn: only the
+	// client can cause one, and fasthttp has sent it an error response.
 	_ = panics.Catch(&p.log, "", func() error { return p.server.ServeConn(c) })
 
 	_ = c.Close()
 	c.finishRequest()
 }
 
-// close closes the listener, and all connections within shutdownGrace. It waits for them unless ctx is canceled.
+// close closes the listener and all connections. Requests in progress get shutdownGrace to finish. It returns when they
+// have finished, when that time is up, or when ctx is canceled.
 func (p *port) close(ctx context.Context) error {
 	p.startClosing()
 	err := p.listener.Close()
@@ -165,7 +167,8 @@ func (c *conn) Close() error {
 func cancelOnDisconnect(c fiber.Ctx) error {
 	conn := connOf(c)
 	if conn.ctx.Err() != nil {
-		// A pipelined request must not rotate a key if nobody can receive the new secret.
+		// The client has already disconnected, and this is a pipelined request from the read buffer. Do not run it: it
+		// could rotate an API key, and nobody would receive the new secret.
 		return fiber.ErrServiceUnavailable
 	}
 
@@ -175,22 +178,27 @@ func cancelOnDisconnect(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// beginRequest is called when the first byte of a request has arrived.
+// beginRequest marks the connection as busy until the response has been sent, so that closeWhenIdle waits for it. It is
+// called when the first byte of a request has arrived.
 func (c *conn) beginRequest() {
 	c.busy <- struct{}{}
 	c.afterResponse(func() { <-c.busy })
 
-	// Otherwise, fasthttp would send 100 Continue and its own errors under the previous response's deadline.
+	// Renew the write deadline now. fasthttp writes 100 Continue and its own errors before it sets a deadline, and the
+	// deadline of the previous response may have passed.
 	c.allowWriteFor(responseTimeout)
 }
 
-// allowWriteFor replaces the write deadline. That fails only on a closed connection, where the write fails too.
+// allowWriteFor sets the write deadline to timeout from now. It ignores the error, which only occurs on a closed
+// connection, where the next write fails too.
 func (c *conn) allowWriteFor(timeout time.Duration) { _ = c.SetWriteDeadline(time.Now().Add(timeout)) }
 
-// watchDisconnect reads in the background, as net/http does, until the client disconnects or sends its next request.
-// That is safe until the response has been sent, because fasthttp has already read the whole request.
+// watchDisconnect cancels c.ctx if the client disconnects. To notice that, it reads in the background, as net/http
+// does, until the next request arrives or stop is called. fasthttp has already read the whole request, so the two do
+// not read concurrently as long as stop is called once the response has been sent.
 func (c *conn) watchDisconnect() (stop func()) {
-	_ = c.SetReadDeadline(time.Time{}) // on a closed connection, the read fails too
+	// Remove the deadline for reading the request. That only fails on a closed connection, which Peek then reports.
+	_ = c.SetReadDeadline(time.Time{})
 
 	var reading sync.WaitGroup
 	reading.Go(func() {
@@ -201,7 +209,8 @@ func (c *conn) watchDisconnect() (stop func()) {
 	})
 
 	return func() {
-		_ = c.SetReadDeadline(time.Now()) // fasthttp sets a new deadline before it reads
+		// Interrupt Peek with a deadline that has passed. fasthttp sets a new one before it reads the next request.
+		_ = c.SetReadDeadline(time.Now())
 		reading.Wait()
 	}
 }

@@ -14,8 +14,8 @@ import (
 // maxProfileSeconds bounds profiles and traces, because they slow the node down.
 const maxProfileSeconds = 60
 
-// rejectOtherSites keeps web pages from starting a profile. A link or an image would be enough, and without an admin
-// token no login protects the port.
+// rejectOtherSites is the middleware that keeps other websites from starting a profile (CSRF). A profile starts with a
+// GET request, so a link or an image is enough, and a port without an admin token does not even require a login.
 func rejectOtherSites(c fiber.Ctx) error {
 	if isFromOtherSite(c) {
 		return fiber.NewError(fiber.StatusForbidden, "cross-site requests for profiles are not allowed")
@@ -28,7 +28,7 @@ func rejectOtherSites(c fiber.Ctx) error {
 // continues after the client has disconnected, and redirects to absolute paths.
 func profile(c fiber.Ctx) error {
 	if !strings.HasPrefix(c.Path(), "/debug/pprof/") {
-		return redirect(c, "debug/pprof/") // the links of the index are relative
+		return redirect(c, "debug/pprof/") // add the trailing slash, which the index page's relative links need
 	}
 
 	name, err := pathParam(c, "*")
@@ -44,6 +44,7 @@ func profile(c fiber.Ctx) error {
 		return err
 	}
 
+	// Turn the plain-text errors of package pprof into this port's JSON errors.
 	if status := c.Response().StatusCode(); status >= fiber.StatusBadRequest {
 		return fiber.NewError(status, strings.TrimSpace(string(c.Response().Body())))
 	}
@@ -67,8 +68,8 @@ func profileHandler(name string) http.HandlerFunc {
 	return pprof.Index // also serves heap, goroutine and the other named profiles
 }
 
-// limitSeconds rejects requests for more than maxProfileSeconds. It is not a Fiber middleware, so that it reads the
-// query exactly as package pprof does.
+// limitSeconds rejects requests for more than maxProfileSeconds. It wraps the net/http handler, so that it parses the
+// query exactly as package pprof does. A Fiber middleware could read a different value from the same query.
 func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
@@ -82,8 +83,9 @@ func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// streamingWriter flushes each write, because the adaptor buffers a response until it is flushed. An error response is
-// not flushed, so that [profile] can pass it to the error handler.
+// streamingWriter streams a profile to the client. It flushes each write, because Fiber's net/http adaptor would
+// otherwise buffer the whole response. An error response is not flushed, so that [profile] can still replace it with
+// JSON.
 type streamingWriter struct {
 	http.ResponseWriter
 

@@ -22,7 +22,8 @@ type revocationResponse struct {
 	replicated.Receipt
 }
 
-// revoke responds to POST /auth/revocations. Revocations add up, so it need not wait for [Server.refresh].
+// revoke responds to POST /auth/revocations. Unlike other changes, it does not call [Server.refresh] first: revocations
+// are cumulative, so a new one cannot undo one that this node has missed.
 func (s *Server) revoke(c fiber.Ctx) error {
 	entry, err := readRevocation(c)
 	if err != nil {
@@ -50,8 +51,8 @@ func (s *Server) revoke(c fiber.Ctx) error {
 	event.New = s.opts.Revoked.Describe(entry)
 	receipt := s.record(c, event, changes...)
 
-	// This is only a warning. If it were an error, customers could keep their JWTs from being revoked by creating an
-	// API key with their user name.
+	// If an API key has this name, the administrator may have meant the key, so warn that it still works. This must not
+	// be an error, or customers could keep their JWTs from being revoked by creating an API key with their user name.
 	if s.opts.Keys.Has(entry.User) {
 		receipt.Warning = fmt.Sprintf("only JWTs are revoked; the API key %q still works until you delete it",
 			entry.User)
@@ -60,8 +61,9 @@ func (s *Server) revoke(c fiber.Ctx) error {
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
 }
 
-// checkNotCredential rejects a leaked credential that was pasted instead of its name. The credential would stay valid,
-// and every viewer could read it in the list of revocations.
+// checkNotCredential returns an error if value is a whole JWT or API key, pasted where a user name or token ID belongs.
+// Such a revocation would match nothing, so the leaked credential would stay valid, and every viewer could read it in
+// the list of revocations.
 func (s *Server) checkNotCredential(field, value string) error {
 	credential := strings.TrimPrefix(strings.TrimSpace(value), "Bearer ")
 
@@ -75,7 +77,8 @@ func (s *Server) checkNotCredential(field, value string) error {
 	return nil
 }
 
-// lacksPrefix reports whether user is a name that no JWT, client certificate or API key can have.
+// lacksPrefix reports whether a user name begins with none of the prefixes that the gateway gives to the users of JWTs,
+// client certificates and API keys. No such credential can have that user. It returns false for an empty name.
 func lacksPrefix(user string, issuers auth.Issuers) bool {
 	prefixes := append(issuers.UserPrefixes(), revocation.CertificateUser, revocation.APIKeyUser)
 	isPrefix := func(prefix string) bool { return strings.HasPrefix(user, prefix) }
@@ -95,11 +98,11 @@ func (s *Server) deleteRevocation(c fiber.Ctx) error {
 	event := audit.Event{Action: "delete_revocation", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Delete(entry)
 	if err != nil {
-		return rejectRevocation(doubtRejection(err, stale))
+		return rejectRevocation(preferStaleError(err, stale))
 	}
 
 	event.New = s.opts.Revoked.Describe(entry)
-	receipt := doubtReceipt(s.record(c, event, changes...), stale)
+	receipt := warnIfStale(s.record(c, event, changes...), stale)
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
 }

@@ -12,12 +12,13 @@ import (
 	"time"
 )
 
-// A session cookie holds the account name, followed by the encrypted expiry and token. So a session is valid on all
-// nodes that know the token, even after a restart, and it becomes invalid when the token is removed. Nothing is stored.
-// The price is that a single session cannot be revoked.
+// Sessions are stateless. The cookie holds the account name, followed by the session's expiry and the admin token, both
+// encrypted. So a session is valid on all nodes that know the token, even after a restart, and it becomes invalid when
+// the token is removed. The price is that a single session cannot be revoked.
 //
-// The encryption key is derived from the token's hash. Merely signing the cookie with that key would not be enough,
-// because anyone who reads the hash in the configuration could then log in. So the cookie must contain the token itself.
+// The encryption key is derived from the token's hash, which is in the configuration file. Anyone who can read that
+// file can therefore encrypt or sign a cookie. That is why the cookie must contain the token itself, which the hash
+// does not reveal.
 const (
 	sessionCookie = "gateway_admin"
 	sessionTTL    = 8 * time.Hour
@@ -30,7 +31,8 @@ const expiryBytes = 8
 // computes them once for each account, which takes some tens of milliseconds.
 const pbkdf2Iterations = 200_000
 
-// sessionCipher returns the cipher for the sessions of one token. It is derived when it is first needed.
+// sessionCipher returns the cipher for the session cookies of one token. Deriving its key is slow, so that happens only
+// once, at the first call.
 type sessionCipher func() cipher.AEAD
 
 func newSessionCipher(hash [sha256.Size]byte) sessionCipher {
@@ -59,6 +61,7 @@ func (a *tokenAccount) newSession(token string, now time.Time) string {
 	return a.cookiePrefix() + base64.RawURLEncoding.EncodeToString(encrypted)
 }
 
+// cookiePrefix returns the unencrypted start of the account's session cookies: its name in base64, and a dot.
 func (a *tokenAccount) cookiePrefix() string {
 	return base64.RawURLEncoding.EncodeToString([]byte(a.name)) + "."
 }

@@ -1,7 +1,7 @@
 // Package audit is the audit log of changes made through the admin port. Each change is a line in the log of every
 // node, and a row on the cluster page.
 //
-// The logs are the lasting record. The nodes only remember the last changes.
+// The log output is the permanent record. In memory, the nodes only keep the latest changes, for the page.
 package audit
 
 import (
@@ -22,8 +22,8 @@ import (
 const (
 	// maxEvents is how many events the nodes remember. The page shows them all.
 	maxEvents = 200
-	// maxFieldBytes is the length at which the nodes truncate each field of an event. Only the node that receives a
-	// change logs it in full.
+	// maxFieldBytes is the length to which each field of an event is truncated before it is replicated. So only the
+	// node that has handled the admin request logs the event in full.
 	maxFieldBytes = 8 << 10
 )
 
@@ -33,7 +33,7 @@ type Event struct {
 	At      time.Time `json:"at"`
 	Who     string    `json:"who"`
 	Address string    `json:"address"` // the administrator's IP address
-	Through string    `json:"through"` // the node that has received it
+	Through string    `json:"through"` // the node that handled the admin request
 	Action  string    `json:"action"`  // a constant, such as add_key
 	Subject string    `json:"subject"` // what was changed, such as the name of the key
 	Old     string    `json:"old"`
@@ -43,10 +43,11 @@ type Event struct {
 // Log holds the latest changes made in the whole cluster. It is an index over a replicated map, and is safe for
 // concurrent use.
 type Log struct {
-	self      string
-	now       func() time.Time
-	log       zerolog.Logger
-	startedAt time.Time // earlier changes are not logged again; the nodes that ran then have logged them
+	self string
+	now  func() time.Time
+	log  zerolog.Logger
+	// startedAt is when this node started. It does not log older events, because the nodes that ran then have done so.
+	startedAt time.Time
 	shared    *replicated.Map
 
 	mu     sync.Mutex       // guards events
@@ -94,7 +95,7 @@ func (l *Log) index(entry replicated.Entry) {
 
 	var e Event
 	if err := json.Unmarshal(entry.Value, &e); err != nil {
-		delete(l.events, entry.Key) // it was evicted
+		delete(l.events, entry.Key) // an entry without a value has been evicted from the replicated map
 		return
 	}
 

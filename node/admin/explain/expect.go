@@ -18,7 +18,7 @@ type testCase struct {
 	IP      string            `yaml:"ip"`
 	Claims  map[string]string `yaml:"claims"`
 
-	// These are the expectations. One that is nil is not checked.
+	// The remaining fields are the expected results. A nil field is not checked.
 	Route  *string `yaml:"route"`
 	Status *int    `yaml:"status"`
 	// UpstreamURL may match any upstream of the route. An empty URL expects that the request is not forwarded.
@@ -53,7 +53,8 @@ func (e *Explainer) Test(text []byte, lookup strictyaml.Lookup) ([]Outcome, erro
 		errs = append(errs, &check.FieldError{Line: at.Line, Column: at.Column, Path: path, Text: text})
 	}
 
-	// Only upstream_url may use a variable that is not set. It is then compared as written, such as ${SHOP_URL}/a.
+	// Reject unset variables, except in upstream_url. That URL is then compared with its variable unexpanded, such as
+	// ${SHOP_URL}/a, which is also how a result shows an upstream whose variable is unset.
 	for _, path := range source.Unknown() {
 		if !strings.HasSuffix(path, "].upstream_url") {
 			fail(path, "its variable must be set or have a default")

@@ -1,9 +1,11 @@
 // Package explain says what the gateway does with a request, for `gateway route`, `gateway test` and POST /route.
 //
-// It decides nothing itself. [pipeline.Pipeline.DryRun] runs the steps that real requests take, and this package
-// describes the result and masks its secrets. TestAgreesWithARunningGateway compares the two.
+// It has no routing logic of its own. [pipeline.Pipeline.DryRun] runs the steps that real requests take, and this
+// package describes the result and masks its secrets. TestAgreesWithARunningGateway compares explanations with real
+// responses.
 //
-// Trade-off: whatever depends on runtime state is assumed to pass, such as limits, breakers and other services.
+// The trade-off is that a dry run cannot check what depends on runtime state. It assumes that rate limits, circuit
+// breakers and external services let the request pass.
 package explain
 
 import (
@@ -37,7 +39,7 @@ type Request struct {
 	URL     string            // a full URL, or a path on http://localhost
 	Headers []string          // each as "Name: value"
 	IP      string            // the source address; defaults to DefaultIP
-	Claims  map[string]string // see [auth.DryRun]
+	Claims  map[string]string // if not empty, the request acts as if it had a valid token with these claims
 }
 
 // HeaderLines converts a map of headers to the form of [Request.Headers], sorted by name.
@@ -52,8 +54,8 @@ func HeaderLines(headers map[string]string) (lines []string) {
 // repair or reject malformed URLs, and the point is to see what the gateway does with them.
 var urlParts = regexp.MustCompile(`^(?:(https?)://([^/?#@\s]+))?([/?][^#\s]*)?(?:#.*)?$`)
 
-// simulate validates the request, and returns it as a client would send it. The errors quote neither the URL nor the
-// headers, which can contain secrets.
+// simulate validates the request, and returns it as raw HTTP/1.1 for a dry run. The errors quote neither the URL nor
+// the headers, which can contain secrets.
 func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	var errs []error
 	if !httptoken.IsValid(r.Method) {
@@ -103,8 +105,8 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 
 // Result is what the gateway does with a request. Its exported fields contain no secrets.
 type Result struct {
-	Route       string `json:"route"`             // as in the access log, so it can be "unmatched"
-	Setting     string `json:"setting,omitempty"` // such as routes[2]
+	Route       string `json:"route"`             // the route's label in the access log, or "unmatched"
+	Setting     string `json:"setting,omitempty"` // the route's key in the configuration, such as routes[2]
 	Line        int    `json:"line,omitempty"`    // the route's line in the file
 	Status      int    `json:"status"`            // 200 if the request is forwarded
 	Code        string `json:"code,omitempty"`    // problem code, if the request is rejected
@@ -117,7 +119,7 @@ type Result struct {
 	Access          []string            `json:"access,omitempty"`
 	Limits          []limits.Check      `json:"limits,omitempty"`
 	Upstreams       []Upstream          `json:"upstreams,omitempty"`
-	ResponseHeaders map[string][]string `json:"response_headers,omitempty"` // see explainsResponse
+	ResponseHeaders map[string][]string `json:"response_headers,omitempty"` // see isShownResponseHeader
 	Assumed         []string            `json:"assumed,omitempty"`
 
 	mask *mask
@@ -137,7 +139,7 @@ type Explainer struct {
 	pipeline  *pipeline.Pipeline
 	snapshot  *routes.Snapshot
 	isOffline bool
-	assumed   []string // assumptions about the configuration; see replaceMissing
+	assumed   []string // what was assumed to load an incomplete configuration; see replaceMissing
 }
 
 // Running returns an Explainer for the configuration that a pipeline uses now.
@@ -202,7 +204,7 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 	}
 
 	for name, value := range run.HTTP.Response.Header.All() {
-		if explainsResponse(name) {
+		if isShownResponseHeader(name) {
 			key := string(name)
 			result.ResponseHeaders[key] = append(result.ResponseHeaders[key], masker.text(string(value)))
 		}
@@ -211,9 +213,9 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 	return result, nil
 }
 
-// explainsResponse reports whether a response header is included in a [Result]. All other headers and the body are
+// isShownResponseHeader reports whether a response header is included in a [Result]. All other headers and the body are
 // left out, because a route with the respond setting may serve content that is only meant for its real users.
-func explainsResponse(name []byte) bool {
+func isShownResponseHeader(name []byte) bool {
 	return routes.IsCORSHeader(name) || header.IsOneOf(name, []string{"Location", "Allow", "WWW-Authenticate"})
 }
 

@@ -14,15 +14,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// minSecretLength is the length from which a secret is masked wherever it appears. It keeps a cookie such as lang=en
-// from masking every "en". A shorter value is only masked where the name of its header or parameter marks it as secret.
+// minSecretLength is the shortest secret that is masked wherever it appears. Without a minimum, a cookie such as
+// lang=en would mask every "en". A shorter value is only masked in a header or query parameter whose name marks it as
+// secret.
 const minSecretLength = 8
 
 var (
 	// parameter captures the separator, the name and the value of a query parameter.
 	parameter = regexp.MustCompile(`([?&])([^?&=#\s]+)=([^&#\s]+)`)
-	// secretName matches the names of secret parameters. It is anchored at the end, because names such as author and
-	// keyword are harmless.
+	// secretName matches the names of query parameters that hold secrets. It is anchored at the end, so that api_key
+	// matches, but harmless names such as author and keyword do not.
 	secretName = regexp.MustCompile(
 		`(?i)(auth|credential|jwt|key|pass(wd|word)?|secret|session(_?id)?|sig(nature)?|token)$`)
 	// origin matches the scheme and the host of a URL.
@@ -31,14 +32,16 @@ var (
 
 // mask hides the credentials of a request and the secrets of its route.
 //
-// It deliberately knows no other secrets. Otherwise, a user could check a guessed admin token by putting it into the
-// URL and seeing whether it gets masked.
+// It deliberately does not mask the other secrets of the configuration. That would be an oracle: a user could test a
+// guessed admin token by putting it into the URL and seeing whether it gets masked.
 type mask struct {
-	snapshot     *routes.Snapshot
-	secrets      []string          // from the route
-	credentials  []string          // from the request; hidden wherever they appear, because rules can copy them
-	headers      []string          // names of headers that get a value from request_headers
-	placeholders map[string]string // maps the placeholder for an upstream with unset variables to its text in the file
+	snapshot    *routes.Snapshot
+	secrets     []string // from the route
+	credentials []string // from the request; masked everywhere, as rewrite rules can copy them
+	headers     []string // names of the headers whose whole value is masked; see addRules
+	// An upstream URL with an unset variable is replaced with a placeholder URL when the configuration is loaded.
+	// placeholders maps each placeholder back to the text in the file, such as ${SHOP_URL}.
+	placeholders map[string]string
 }
 
 // newMask collects the secrets of a request and its route. route is nil if the request has none.
@@ -105,8 +108,8 @@ func (m *mask) addRoute(route *routes.Route) {
 	}
 }
 
-// addRules hides the values that request_headers sets or adds, as GET /config does. A value stays visible if it
-// consists only of values from the request and separators between them.
+// addRules records which headers to mask because request_headers sets or adds them. Their values can be secrets, which
+// GET /config masks too. A header stays visible if its template only has references to the request, and separators.
 func (m *mask) addRules(rules rewrite.Rules[secret.String]) {
 	for _, fields := range []map[string]secret.String{rules.Set, rules.Add} {
 		for name, value := range fields {
@@ -119,7 +122,9 @@ func (m *mask) addRules(rules rewrite.Rules[secret.String]) {
 	}
 }
 
-// addURL hides the parts of a configured path and query that come from the environment, or look like a token.
+// addURL collects the secrets in a configured URL: the parts of its path and query that come from an environment
+// variable, or look like a token. If the URL is a placeholder for unset variables, it also records it in
+// m.placeholders.
 func (m *mask) addURL(text string) {
 	written := m.snapshot.Config.Source().AsWritten(text)
 	if text == strictyaml.Placeholder(written) {
@@ -150,7 +155,7 @@ func (m *mask) isSecretParameter(name string) bool {
 	return secretName.MatchString(name) || name == m.snapshot.Config.APIKeyAuth.Query
 }
 
-// withVariables replaces the placeholder of an upstream with its text in the file, such as ${SHOP_URL}.
+// withVariables replaces the placeholder URLs in text with what the configuration file says, such as ${SHOP_URL}.
 func (m *mask) withVariables(text string) string {
 	for placeholder, written := range m.placeholders {
 		_, host, _ := strings.Cut(placeholder, "://")
@@ -159,11 +164,12 @@ func (m *mask) withVariables(text string) string {
 	return text
 }
 
-// text returns a URL or another text without secrets.
+// text returns a URL or any other text with all secrets masked.
 //
-// The order matters. The user chooses the credentials, so they must only be searched for after the route's secrets
-// have been masked. Otherwise, a user could send a "credential" that consists of the text before a secret and one
-// guessed character, and see from the masking whether the guess is right.
+// The route's secrets must be masked before the request's credentials, because the user chooses the credentials.
+// Otherwise, a user could send a "credential" that consists of the known text before a secret plus one guessed
+// character. The known text would be masked only if the guess is right, which reveals the secret character by
+// character.
 func (m *mask) text(text string) string {
 	text = m.withVariables(text)
 	text = m.without(text, m.secrets)
@@ -189,10 +195,11 @@ func (m *mask) without(text string, values []string) string {
 		}
 	}
 
+	// In each match, at[4:6] are the offsets of the parameter's name, and at[6:8] the offsets of its value.
 	for _, at := range parameter.FindAllStringSubmatchIndex(text, -1) {
 		name := text[at[4]:at[5]]
 		if m.isSecretParameter(name) {
-			hide(at[6], at[7]) // the value
+			hide(at[6], at[7])
 		}
 	}
 

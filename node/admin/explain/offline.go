@@ -66,7 +66,7 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 		Middleware: handlers,
 	}, cfg)
 
-	// The snapshot is never put into use, which would start health checks and fetch keys.
+	// Only compile the routes. Activating the snapshot would start health checks and fetch JWT keys.
 	e.snapshot, err = e.pipeline.Compile(cfg)
 	if err != nil {
 		return nil, err
@@ -82,9 +82,9 @@ func isMissing(path string) bool {
 // variable matches a reference such as ${NAME} or ${NAME:-default}, and captures the name.
 var variable = regexp.MustCompile(`\$\{(\w+)[^}]*\}`)
 
-// replaceMissing changes a configuration so that it compiles without its secrets and files, and returns the
-// assumptions that this makes. It fails if a setting that affects request handling, such as allow, depends on a
-// variable that is not set, because a guessed value could let a test pass.
+// replaceMissing changes a configuration so that it compiles on a machine without its secrets and files, such as in CI.
+// It returns the assumptions that it has made, for [Result.Assumed]. It fails if a setting that affects request
+// handling, such as allow, depends on an unset variable, because a made-up value could let a test pass wrongly.
 func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 	source := cfg.Source()
 
@@ -96,6 +96,7 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 		case key.IsIn("runtime"):
 			// The setting has no effect on a dry run.
 		case key.IsIn("placeholder"):
+			// A placeholder value is good enough for this setting, but the result must mention it.
 			unknown = append(unknown, path)
 		default:
 			errs = append(errs,
@@ -111,7 +112,7 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 	for i := range cfg.JWT {
 		issuer := &cfg.JWT[i]
 		if issuer.PublicKeyFile != "" && isMissing(issuer.PublicKeyFile) {
-			// Treat the keys as remote, like a JWKS.
+			// Replace the missing file with a JWKS URL, which compiles without any key and is never fetched here.
 			issuer.PublicKeyFile = ""
 			issuer.JWKSURL = "https://keys.invalid"
 		}
@@ -123,7 +124,7 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 		}
 	}
 
-	// A path cannot contain braces, so an unset ${NAME} in a rewrite becomes $NAME.
+	// Show an unset variable in a rewrite by its name. A path cannot contain braces, so ${NAME} becomes $NAME.
 	for i := range cfg.Routes {
 		if source.Position(fmt.Sprintf("routes[%d].rewrite", i)).IsUnknown {
 			route := &cfg.Routes[i]

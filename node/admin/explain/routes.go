@@ -19,7 +19,7 @@ type OtherRoute struct {
 	Route    string   `json:"route"`
 	Setting  string   `json:"setting"`
 	Line     int      `json:"line"`
-	IsHidden bool     `json:"hidden"` // it matches the request too
+	IsHidden bool     `json:"hidden"` // it matches the request too, but has lower precedence
 	Reason   string   `json:"reason"`
 	Access   []string `json:"access,omitempty"` // access rules of a hidden route
 }
@@ -30,7 +30,7 @@ func (e *Explainer) otherRoutes(run *pipeline.DryRun) (others []OtherRoute) {
 	req := run.Request
 	isMalformed := run.Route == nil && run.Status == http.StatusBadRequest
 	if req.Path == "" || isMalformed {
-		return nil // the path cannot be trusted
+		return nil // a malformed request has no reliable path to match routes against
 	}
 
 	matches := func(method string, m router.Match) bool { return firstWins(method, req.Host, req.Path, m) }
@@ -76,7 +76,7 @@ func firstWins(method, host, path string, matches ...router.Match) bool {
 	return i == 0
 }
 
-// whyHidden names the rule of precedence by which a matching route loses.
+// whyHidden explains why a route that matches the request does not get it, by naming the precedence rule that decides.
 func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	if run.Route == nil {
 		return "the gateway answers this request before it looks for a route"
@@ -85,8 +85,8 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	winner := run.Route.Config
 	req := run.Request
 
-	// A route with several hosts or paths competes with its best one. So beats reports whether some pattern in own
-	// wins against every pattern in others.
+	// A route with several hosts or paths competes with the one that matches best. So beats reports whether at least
+	// one pattern in own wins against every pattern in others. match turns a pattern into a route for the router.
 	beats := func(own, others []string, match func(string) router.Match) bool {
 		return slices.ContainsFunc(own, func(pattern string) bool {
 			for _, other := range others {
@@ -111,7 +111,7 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	return "the route that names the method wins"
 }
 
-// accessRules returns the settings that decide who may use a route.
+// accessRules returns the settings that decide who may use a route, each as a line such as "auth_required: true".
 func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 	cfg := route.Config
 	add := func(isSet bool, key string, value any) {

@@ -7,7 +7,8 @@ const keyNameField = { name: "name", label: "Name", required: "" };
 const claimsField = { name: "claims", label: "Claims, one per line", rows: 2, placeholder: "plan=pro" };
 
 /**
- * The forms, by name. A form with `once` can only succeed once each time that it is opened.
+ * The forms, by name. If a form has `once`, its buttons stay disabled after a success, until it is opened again. So a
+ * second click cannot replace the new secret that it shows.
  *
  * A field has a label and the attributes of its input. With `options` it is a select, and with `rows` a textarea.
  *
@@ -199,7 +200,7 @@ function parsePairs(input, separator) {
 
 let latest = null; // the state and the user from the last call of showActionButtons
 
-/** Shows the buttons that open a form, if the user may submit it. */
+/** Shows each button that opens a form, or hides it if the user's role may not submit that form. */
 export function showActionButtons(state, me) {
   latest = { state, me };
 

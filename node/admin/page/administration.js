@@ -25,7 +25,8 @@ export function showKeys(state) {
     searchTexts: (apiKey) => [apiKey.name, apiKey.scope, Object.values(apiKey.claims ?? {})],
   });
   syncChildren(byId("keys"), shown, {
-    // A row is created anew if anything but the time of the last use changes.
+    // update only refreshes the two cells with times. So the key includes all fields except last_used_at, and any other
+    // change replaces the row.
     key: (apiKey) => JSON.stringify({ ...apiKey, last_used_at: null }),
     create: createKeyRow,
     update: (row, apiKey) => {

@@ -2,7 +2,7 @@
 
 const roles = ["viewer", "operator", "admin"]; // each includes the ones before it
 
-/** Reports whether the user may do what needs the given role. */
+/** Reports whether the user `me`, the response of GET /whoami, may perform an action that needs the given role. */
 export function may(me, role) {
   if (role === "viewer") return true;
   if (me.method === "open") return false; // without an admin token, the port is read-only

@@ -44,7 +44,8 @@ const rowsByParent = new WeakMap();
 export function syncChildren(parent, items, { key, create, update }) {
   const oldRows = rowsByParent.get(parent) ?? new Map();
 
-  // Remove the obsolete children first. Otherwise, the others would be moved past them, and lose the focus.
+  // Remove the obsolete children first. Otherwise, the loop below would move each remaining child in front of them, and
+  // an element loses the focus when it is moved.
   const keys = new Set(items.map(key));
   for (const [rowKey, row] of oldRows) {
     if (!keys.has(rowKey)) row.element.remove();
@@ -76,7 +77,9 @@ export function rowHeader(label, ...children) {
   return el("th", { scope: "row", role: "rowheader", "data-label": label }, ...children);
 }
 
-/** Shows a state with a symbol, a word and a color, so that it can be read without colors. */
+/**
+ * Turns an element into a status badge. It has a symbol and a word besides its color, so it is readable without color.
+ */
 export function badge(node, { severity, symbol, label }) {
   attribute(node, "class", `badge ${severity}`);
   text(node, `${symbol} ${label}`);

@@ -6,7 +6,9 @@ const threeDigits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 })
 /** Formats a count. */
 export const count = (n) => (n === null ? "–" : whole.format(n));
 
-/** Formats a measured value: as a whole number from 100, and with up to three significant digits below that. */
+/**
+ * Formats a measured value. Values of 100 or more become whole numbers, and smaller ones keep three significant digits.
+ */
 export function measure(n) {
   if (n === null) return "–";
   return n >= 100 ? whole.format(n) : threeDigits.format(n);
@@ -54,5 +56,5 @@ export function ago(at, now) {
 /** Formats a count with its noun, such as "2 nodes". */
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
-/** Says what a limit allows, with thousands separators in large numbers. */
+/** Returns a limit's description (`about`), with thousands separators added to its large numbers. */
 export const allowance = (limit) => limit.about.replace(/(?<=^| )\d{4,}\b/g, (digits) => count(Number(digits)));

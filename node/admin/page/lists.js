@@ -1,5 +1,5 @@
-// The filter, and long lists of which only the first rows are shown. So the size of the page does not depend on the
-// size of the configuration.
+// Filters long lists by the text in the search box, and collapses them to their first rows. So the size of the page
+// does not depend on the size of the configuration.
 import { byId, text } from "./dom.js";
 import { count } from "./format.js";
 
@@ -49,7 +49,10 @@ export function visible(id, items, { searchTexts, rank = () => 0, isNotable = ()
   return shown;
 }
 
-/** Updates the line below a list, with its buttons. `hidden` counts the items that match the filter but do not fit. */
+/**
+ * Updates the line below a list, which says how many rows are hidden and has the buttons to expand and collapse it.
+ * `hidden` counts the items that match the filter, but are not shown because the list is collapsed.
+ */
 function updateFooter(id, { isFiltered, total, shown, hidden, hiddenProblems }) {
   const footer = byId(`${id}-more`);
   const label = footer.querySelector("span");

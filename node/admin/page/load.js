@@ -9,22 +9,23 @@ const minFullBar = 100; // ms; the latency that fills a bar, unless a row is slo
 const scoresByList = new Map(); // by the ID of a list, and then by the name of an item
 
 /**
- * Keeps the old score unless the new one differs by a factor of 1.5 or more. Otherwise, rows and their buttons would
- * swap every second.
+ * Returns the score by which to sort a row: the old one, unless the new one differs by a factor of 1.5 or more.
+ * Otherwise, rows with similar scores would swap places every second, and move their buttons away from the pointer.
  */
-function settle(oldScore, newScore) {
+function withHysteresis(oldScore, newScore) {
   const isClose = newScore > oldScore / 1.5 && newScore < oldScore * 1.5;
   return isClose ? oldScore : newScore;
 }
 
 const meanLatency = (item) => item.mean_ms ?? 0;
 
-// Quiet items count their recent requests over a longer time, so that count alone does not tell them from busy ones.
+// Scores how busy an item is. `recent` covers 5 seconds for a busy item, but up to a minute for a quiet one, so both
+// can have a similar count. Adding 5 seconds' worth of the current rate tells them apart.
 const busyness = (item) => (item.recent?.requests ?? 0) + 5 * item.rps;
 
 /**
- * Is like visible, but always includes the slowest and the busiest items. Items with a problem come first, and then the
- * slowest. name(item) identifies an item across calls.
+ * Returns the items to show, as `visible` in lists.js does, but always includes the slowest and the busiest items.
+ * Items with a problem come first, and then the slowest. name(item) identifies an item across calls.
  *
  * It returns copies of the items with a `slowness` from 0 to 1, which is the length of their bar.
  */
@@ -32,7 +33,7 @@ export function visibleByLoad(id, items, { name, searchTexts, rank }) {
   const scores = new Map();
   for (const item of items) {
     const old = scoresByList.get(id)?.get(name(item));
-    scores.set(name(item), { slow: settle(old?.slow, meanLatency(item)), busy: settle(old?.busy, busyness(item)) });
+    scores.set(name(item), { slow: withHysteresis(old?.slow, meanLatency(item)), busy: withHysteresis(old?.busy, busyness(item)) });
   }
   scoresByList.set(id, scores);
 
@@ -47,7 +48,10 @@ export function visibleByLoad(id, items, { name, searchTexts, rank }) {
   return shown.map((item) => ({ ...item, slowness: meanLatency(item) / fullBar }));
 }
 
-/** Updates the cells `rps` and `mean` of a row. They stay empty if item.rps is null, for a row without traffic. */
+/**
+ * Updates the request rate and the mean latency in a row. Both stay empty if item.rps is null, which marks a row that
+ * only lists limits.
+ */
 export function updateLoad(row, item) {
   text(row.rps, describeRate(item));
   text(row.mean, describeLatency(item));

@@ -2,7 +2,7 @@
 import { attribute, badge, byId, cell, drawSparkline, el, rowHeader, sparkline, syncChildren, text } from "./dom.js";
 import { ago, count, duration, latency } from "./format.js";
 
-/** Only a lost node has the field `since`. */
+/** Reports whether a node comes from state.lost_nodes, the nodes that have failed. Only they have the field `since`. */
 const isLost = (node) => Boolean(node.since);
 
 export function showNodes(state) {

@@ -1,5 +1,5 @@
-// The list of what is wrong now. The node compiles it, so that `gateway status` shows the same problems. Notes follow
-// the problems, and are not shown in red.
+// The list of current problems. The node computes it, so that `gateway status` shows the same list. Below the problems
+// come the notes, which are about client errors and are not shown in red.
 import { attribute, button, byId, el, syncChildren, text } from "./dom.js";
 import { count, plural } from "./format.js";
 import { redraw, setFilter } from "./lists.js";
@@ -38,11 +38,12 @@ export function showProblems(state) {
 }
 
 /**
- * Shortens the list so that the first screen has every kind of problem, however many backends are down.
+ * Limits the number of rows for each kind of problem, so that all kinds fit on the first screen even if many backends
+ * are down. The user can expand a kind to see all of its rows.
  *
  * Each problem that it returns has two more fields. `position` is its index among the problems of its kind. `more` is
- * 0, except on the last row that stays visible when the kind is collapsed. There it counts the problems that collapsing
- * hides, even while the kind is expanded, so that this row keeps its button.
+ * the number for the "+N more" button, or 0 for a row without that button. The button is on the last row that a
+ * collapsed kind shows. It stays there while the kind is expanded, and then reads "Collapse".
  */
 function shorten(problems) {
   const byKind = Map.groupBy(problems, (problem) => problem.kind);

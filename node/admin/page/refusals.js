@@ -11,8 +11,8 @@ const searchTexts = (r) =>
   [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.client_ip, r.cause, r.setting, r.request_id, r.node];
 
 export function showRefusals(state) {
-  // The newest come first, but all ongoing refusals share one rank, and are ordered by their key. If they were sorted
-  // by time, their rows would swap every second.
+  // Sort by age, newest first, but treat all ages below ongoingAge as equal, and order those rows by their key.
+  // Refusals that keep recurring get a new time every second, so their rows would otherwise keep swapping places.
   const rank = (refusal) => Math.max(Date.parse(state.now) - Date.parse(refusal.at), ongoingAge);
   const byKey = state.refusals.toSorted((a, b) => key(a).localeCompare(key(b)));
 
@@ -29,7 +29,8 @@ function createRow(refusal) {
   const details = el("small");
   const explain = button("Explain");
 
-  // A hidden or shortened key cannot be looked up, because it would find an empty bucket.
+  // The node masks a limit key that may be secret, and truncates a long one. Looking up such a key would find an unused
+  // bucket instead of the caller's, so offer Explain instead.
   const canLookUp = refusal.limit && !/hidden:|…$/.test(refusal.limit_key ?? "");
   const lookUp = () => openAction("caller", { limit: refusal.limit, key: refusal.limit_key }, { submit: true });
 

@@ -6,7 +6,7 @@ import { ago, allowance, count, latency, measure, plural } from "./format.js";
 import { redraw } from "./lists.js";
 import { healthOf, upstreamNames } from "./upstreams.js";
 
-const refreshInterval = 5000; // ms; one point of the chart
+const refreshInterval = 5000; // ms; the time that one bar of the chart covers
 const maxRefusals = 5;
 const authLabels = { required: "with token", optional: "token optional" };
 
@@ -116,7 +116,10 @@ function describeBackend(backend) {
   return backend.mean_ms ? `${description}, ${latency(backend.mean_ms)}` : description;
 }
 
-/** Fetches and shows the chart and the settings of a route. wanted is the value of `opened` at the time of the call. */
+/**
+ * Fetches and shows the chart and the settings of a route. `wanted` is the value of `opened` at the time of the call,
+ * so that a late response for a dialog that has been replaced can be ignored.
+ */
 async function loadDetails(wanted) {
   wanted.requestedAt = Date.now();
   try {
@@ -136,11 +139,11 @@ async function loadDetails(wanted) {
 function drawChart({ history, node, step_s: stepSeconds }) {
   const top = Math.max(...history.map((point) => point.requests));
 
-  // The chart is 100 units high, and each bar is 0.8 wide.
+  // bar returns the SVG path of a rectangle at x, 0.8 units wide. The highest bar fills the chart's 100 units.
   const bar = (x, value) => `M${x},100v${(-100 * value) / Math.max(top, 1)}h.8V100z`;
   const drawBars = (path, valueOf) => attribute(path, "d", history.map((point, x) => bar(x, valueOf(point))).join(""));
 
-  // All bars start at the bottom, and each path is painted over the one before it.
+  // The bars only look stacked. All start at the bottom, and each shorter one is painted over the longer one before it.
   const allResponses = byId("route-chart").firstElementChild;
   const allErrors = allResponses.nextElementSibling;
   const serverErrors = allErrors.nextElementSibling;
@@ -154,7 +157,7 @@ function drawChart({ history, node, step_s: stepSeconds }) {
 
 const isEmpty = (value) => !value || (typeof value === "object" && Object.values(value).every(isEmpty));
 
-/** Returns "key: value" in YAML for each key of an object that is in use. */
+/** Returns a YAML line "key: value" for each property of an object, except those that are empty, zero or false. */
 function formatKeys(object) {
   return Object.entries(object)
     .filter(([, value]) => !isEmpty(value))

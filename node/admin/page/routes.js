@@ -17,8 +17,8 @@ export function showRoutes(state) {
 }
 
 /**
- * Ranks the routes with the worst problems first. An idle route does not count as a problem if its backend is down,
- * because the backend's row names its routes.
+ * Returns a sort key that puts the routes with the worst problems first. A backend that is down only counts for routes
+ * with recent requests. The other routes need no row, because the backend's own row already names its routes.
  */
 function rank(route) {
   if (route.failing === "5xx") return -3;

@@ -7,8 +7,8 @@ const timeout = 4000; // ms; a state is sent every second
 /**
  * Connects to the node, and calls onState(state, me) for each state. me is the user who has logged in.
  *
- * When the connection is lost, it calls onLost(since, reason) at once with an empty reason, and again when it knows the
- * result of findReason.
+ * When the connection is lost, it calls onLost(since, reason) twice: at once with an empty reason, and again when
+ * findReason has found out why. It keeps trying to reconnect.
  */
 export function listen(onState, onLost) {
   let source = null;
@@ -37,7 +37,8 @@ export function listen(onState, onLost) {
     const stream = new EventSource("events");
     source = stream;
 
-    // The user is fetched once for each stream, because the node closes the stream if the user or the role changes.
+    // Fetch the user only once for each stream. It cannot become outdated, because the node closes the stream if the
+    // user or the role changes.
     let userPromise = null;
 
     stream.onerror = reconnect;

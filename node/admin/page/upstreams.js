@@ -20,8 +20,8 @@ const breakerBadges = {
 };
 const noBreakerBadge = { severity: "info", symbol: "–", label: "" };
 
-// The override buttons, by the mode that they set. The labels "Open" and "Close" would read as the opposite of what
-// the buttons do.
+// The override buttons, by the mode that they set. They are not labeled "Open" and "Close", because an open breaker
+// blocks traffic, and readers would expect the opposite.
 const overrides = {
   open: {
     label: "Block",
@@ -55,8 +55,8 @@ export function upstreamNames(route) {
 }
 
 /**
- * Joins the lists of a state in place. Each backend gets the fields of its breaker and the labels of its `routes`, and
- * each route gets its `backends`.
+ * Cross-references the backends, breakers and routes of a state, and modifies it in place. Each backend gets the fields
+ * of its breaker and the labels of its `routes`, and each route gets its `backends`.
  */
 export function linkBackends(state) {
   const byName = new Map();
@@ -95,7 +95,7 @@ export function showBackends(state, me) {
   });
 }
 
-/** Ranks the backends with the worst problems first. */
+/** Returns a sort key that puts the backends with the worst problems first. It is 0 for a backend without a problem. */
 function rank(backend) {
   if (isDown(backend)) return -2;
   if (backend.override || backend.state === "suspect") return -1;

@@ -18,7 +18,8 @@ type Backend struct {
 	Load
 }
 
-// severityOf ranks the health of a backend. The worse the [pool.Health], the higher the rank.
+// severityOf ranks a backend by its health: the worse the [pool.Health], the higher the result. It is 0 if the health
+// is unknown.
 func severityOf(b pool.BackendStatus) uint64 {
 	order := []pool.Health{pool.Healthy, pool.Unreachable, pool.Unhealthy, pool.Unresolved}
 	return uint64(1 + slices.Index(order, b.Health))

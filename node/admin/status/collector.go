@@ -1,9 +1,10 @@
 // Package status collects everything that the cluster page shows: the members, their recent history, breakers,
 // routes, limits and events. Nothing here affects request handling.
 //
-// Every node shows the whole cluster. It always knows each member's metadata, such as the limiter mode and the
-// configuration hash; see [cluster.Meta]. All other statistics are in the member's [Status], which is only sent while
-// somebody has a page open or requests GET /cluster. So an idle node costs the same in a cluster of any size.
+// Every node can show the whole cluster. Gossip always gives it each member's metadata, such as the limiter mode and
+// the configuration hash; see [cluster.Meta]. All other statistics are in the member's [Status], which is only sent
+// while somebody has a page open or requests GET /cluster. So while nobody looks, this package sends no messages,
+// however large the cluster is.
 package status
 
 import (
@@ -49,7 +50,7 @@ type Options struct {
 	Keys func(n int) (recent []apikeys.Listed, total int)
 	// Changes returns the audit log, newest first.
 	Changes func() []audit.Event
-	// HasWrongKey reports whether Redis holds the shared state under a cluster key that this node lacks.
+	// HasWrongKey reports whether the shared state in Redis was written with a cluster.secret_key that this node lacks.
 	HasWrongKey func() bool
 }
 
@@ -64,7 +65,8 @@ type Collector struct {
 	drifted        bool // members ran different configurations at the last check
 }
 
-// New returns a collector that is empty until [Collector.Run]. It must be called before the node joins its cluster.
+// New returns a collector, which has no samples until [Collector.Run] is called. New registers a handler for cluster
+// messages, so it must be called before the node joins its cluster.
 func New(o Options) *Collector {
 	return &Collector{
 		options:  o,
@@ -91,7 +93,8 @@ func (c *Collector) Run(ctx context.Context, changed func()) {
 		case <-seconds.C:
 			c.update()
 		case <-c.statuses.next():
-			// A page has just been opened. Show the statuses as they arrive, without waiting for the next second.
+			// A member's first status has arrived, usually because a page was just opened. Show it at once, without
+			// waiting for the next tick.
 		}
 	}
 }
@@ -116,11 +119,11 @@ func (c *Collector) update() {
 
 			RedisFailure: telemetry.Sanitize(opts.Limiter.Failure()),
 		},
-		// The hash and the result of the last reload are in [cluster.Meta].
+		// Omit the hash and the result of the last reload, which the other members already get from [cluster.Meta].
 		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt, Errors: loaded.Errors},
 		Usage:    latest.share(members),
-		Backends: highest(backends, room(maxSharedBackends, members), severityOf),
-		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
+		Backends: highest(backends, maxPerStatus(maxSharedBackends, members), severityOf),
+		Refusals: refusals[:min(len(refusals), maxPerStatus(refusal.MaxListed, members))],
 		Overload: opts.Overload.Limited(),
 	})
 	c.history.append(latest, c.statuses.current())

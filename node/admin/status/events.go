@@ -61,7 +61,7 @@ func (c *Collector) clusterState() clusterState {
 // emitFunc records an event.
 type emitFunc func(kind, severity, subject, format string, args ...any)
 
-// diffStates returns the events between two states, always in the same order.
+// diffStates returns the events that describe what has changed between two snapshots, in a deterministic order.
 func diffStates(before, after clusterState) []Event {
 	var events []Event
 	emit := func(kind, severity, subject, format string, args ...any) {

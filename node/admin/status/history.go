@@ -12,13 +12,13 @@ const (
 	maxEvents      = 100
 )
 
-// history is what this node remembers about the cluster.
+// history holds what the page shows about the recent past: the members' statistics for the charts, and the events.
 type history struct {
 	mu      sync.Mutex // guards the fields below
 	latest  *sample    // this node's latest sample; nil before the first one
 	members map[string]series
-	state   clusterState
-	events  []Event // newest last
+	state   clusterState // the previous snapshot, which recordEvents compares with
+	events  []Event      // newest last
 }
 
 // series holds a member's statistics for up to 60 seconds, one value per second, newest last. The series of the other
@@ -28,7 +28,8 @@ type series struct {
 	P99MS []float64 `json:"p99_ms"`
 }
 
-// append adds the latest values to the series of each member with a status, and deletes the other series.
+// append stores this node's latest sample, and adds one second to the series of each member in statuses. It deletes the
+// series of all other members.
 func (h *history) append(latest *sample, statuses map[string]Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 // maxShownCallers is how many callers the page names for an overloaded upstream.
 const maxShownCallers = 3
 
-// Overload is an upstream that has a concurrency limit at the moment. The numbers are sums over all members.
+// Overload is an upstream whose concurrency is currently limited by overload protection. The numbers are sums over all
+// members.
 type Overload struct {
 	Upstream string                  `json:"upstream"`
 	Mode     overload.Mode           `json:"mode"`
@@ -42,14 +43,15 @@ func sumOverloads(statuses map[string]Status) []Overload {
 	}
 
 	for i := range rows {
-		rows[i].Callers = heaviest(rows[i].Callers)
+		rows[i].Callers = heaviestCallers(rows[i].Callers)
 	}
 	slices.SortFunc(rows, func(a, b Overload) int { return cmp.Compare(a.Upstream, b.Upstream) })
 	return rows
 }
 
-// heaviest adds up the requests of each caller, and returns the callers with the most.
-func heaviest(callers []overload.CallerStatus) []overload.CallerStatus {
+// heaviestCallers merges the entries that different members report for the same caller. It returns the maxShownCallers
+// callers with the most running and waiting requests.
+func heaviestCallers(callers []overload.CallerStatus) []overload.CallerStatus {
 	sums := map[string]overload.CallerStatus{}
 	for _, c := range callers {
 		c.Running += sums[c.Name].Running

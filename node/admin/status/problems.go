@@ -29,11 +29,11 @@ type Problem struct {
 // minRouteErrors is the minimum number of recent errors for a route to count as failing. One error is not an incident.
 const minRouteErrors = 5
 
-// findProblems returns what is degraded now, with causes before their effects. known is the number of members that
-// the cluster should have; see [cluster.Peer.Known].
-func findProblems(view *View, known int) []Problem {
+// findProblems returns what is degraded now. Node problems come first, then upstreams, then routes, because each can
+// cause the next. expectedMembers is how many members the cluster should have; see [cluster.Peer.Known].
+func findProblems(view *View, expectedMembers int) []Problem {
 	upstreams := upstreamProblems(view)
-	problems := slices.Concat(memberProblems(view, known), upstreams, routeProblems(view, "5xx", upstreams))
+	problems := slices.Concat(memberProblems(view, expectedMembers), upstreams, routeProblems(view, "5xx", upstreams))
 
 	for _, c := range view.Certificates {
 		if c.Expires.Before(view.Now) {
@@ -48,7 +48,8 @@ func findProblems(view *View, known int) []Problem {
 	return cloneNonNil(problems)
 }
 
-// withWrongKey replaces the problems of unreachable nodes with their cause: this node cannot decrypt their gossip.
+// withWrongKey replaces all problems of the kind "node" with one that says that this node has the wrong
+// cluster.secret_key. The other nodes only look unreachable because this node cannot decrypt their gossip.
 func withWrongKey(problems []Problem, self string) []Problem {
 	problems = slices.DeleteFunc(problems, func(p Problem) bool { return p.Kind == "node" })
 
@@ -60,8 +61,9 @@ func withWrongKey(problems []Problem, self string) []Problem {
 	})
 }
 
-// memberProblems lists the nodes that are missing, have no Redis, or do not run the right configuration.
-func memberProblems(view *View, known int) (problems []Problem) {
+// memberProblems lists the nodes that are missing, cannot reach Redis, have failed to reload, or run a different
+// configuration from the majority.
+func memberProblems(view *View, expectedMembers int) (problems []Problem) {
 	for _, m := range view.Lost {
 		problems = append(problems, Problem{
 			Kind:    "node",
@@ -70,10 +72,10 @@ func memberProblems(view *View, known int) (problems []Problem) {
 			Cause:   m.Address + " does not answer",
 		})
 	}
-	if len(view.Members)+len(view.Lost) < known {
+	if len(view.Members)+len(view.Lost) < expectedMembers {
 		problems = append(problems, Problem{
 			Kind:  "node",
-			Text:  fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), known),
+			Text:  fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), expectedMembers),
 			Cause: "cluster.join has addresses that are not in the cluster",
 		})
 	}
@@ -97,7 +99,8 @@ func memberProblems(view *View, known int) (problems []Problem) {
 		}
 	}
 
-	// Each group is one problem. The %s in format becomes "node a" or "3 nodes".
+	// add reports one problem for a group of members, unless it is empty. The %s in format becomes "node a" or "3
+	// nodes".
 	add := func(kind, format, cause string, names []string) {
 		switch {
 		case len(names) == 1:
@@ -136,7 +139,7 @@ func upstreamProblems(view *View) (problems []Problem) {
 	for _, b := range view.Breakers {
 		backend := backends[b.Backend]
 		if backend.Health.IsDown() {
-			continue // each backend has at most one problem
+			continue // already listed above as down
 		}
 		isOpenElsewhere := !b.isOpen() && len(b.By) > 0 && b.Override == nil
 		if !b.isOpen() && !isOpenElsewhere {
@@ -184,8 +187,8 @@ func failingClass(r Responses) string {
 	return ""
 }
 
-// routeProblems lists the routes that fail with the given status class, "4xx" or "5xx". It leaves out a route if the
-// problems in listed already explain that all of its upstreams are down.
+// routeProblems lists the routes that fail with the given status class, "4xx" or "5xx". listed are the problems that
+// have been found so far. If they show that all upstreams of a route are down, the route is left out as a mere symptom.
 func routeProblems(view *View, class string, listed []Problem) []Problem {
 	hasProblem := map[string]bool{}
 	for _, p := range listed {
@@ -230,8 +233,9 @@ func routeProblems(view *View, class string, listed []Problem) []Problem {
 	return slices.Compact(problems)
 }
 
-// likelyCause describes the route's most frequent recent refusal in the status class that the route fails with. If
-// there is none, it points to the route's upstreams.
+// likelyCause guesses why a route is failing. Among the recent requests that the gateway has rejected on this route
+// with the failing status class, it returns the most frequent cause. If there is none, the errors probably come from
+// the upstreams, so it returns advice to look there.
 func likelyCause(view *View, route *Route) string {
 	cause := withPrefix("no refusal is listed; look at the upstream ", strings.Join(route.Upstreams, ", "))
 

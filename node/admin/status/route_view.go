@@ -22,7 +22,7 @@ type Route struct {
 	Backups   []string `json:"backups,omitempty"`
 	Paths     []string `json:"paths"`
 	Hosts     []string `json:"hosts,omitempty"`
-	Access    []string `json:"access,omitempty"` // the keys of its other access rules, such as allow
+	Access    []string `json:"access,omitempty"` // which access settings it has besides Auth, such as "allow"
 	Errors    uint64   `json:"errors_5xx"`
 	Limits    []Limit  `json:"limits"`
 
@@ -69,6 +69,7 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 
 	if withSettings {
 		route := *r.Config
+		// A route without its own CORS settings inherits the global ones.
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
 			route.CORS = cmp.Or(route.CORS, &snapshot.Config.CORS)
 		}
@@ -102,7 +103,8 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 	snapshot := c.options.Pipeline.Snapshot()
 	others := newReports(statuses, c.options.Cluster.Name())
 
-	// A sample lists routes by position, so its routes are useless if it was taken before a reload.
+	// A sample lists the routes by their position in the configuration. If a reload has happened since it was taken,
+	// the positions may have changed, so leave this node's counts at zero until the next sample.
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
 	if latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
@@ -122,7 +124,8 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 	view.Routes = make([]Route, len(snapshot.Routes))
 	for i, r := range snapshot.Routes {
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], others.addTo(routeUsages[i], r.Label))
-		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):]) // All begins with the global limits
+		// Limits.All begins with the global limits. Skip them, because view.Global lists them once for all routes.
+		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
 	}
 }
 

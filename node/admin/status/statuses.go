@@ -21,14 +21,15 @@ const (
 	staleAfter = 1600 * time.Millisecond
 	// askInterval is how often a node repeats its request for statuses.
 	askInterval = 5 * time.Second
-	// answerTime is how long a member keeps sending its status after a request. It allows for one lost request.
-	answerTime = 11 * time.Second
+	// subscriptionTime is how long a member keeps sending its status to a node that has asked for it. It is longer than
+	// two askIntervals, so that one lost request causes no gap.
+	subscriptionTime = 11 * time.Second
 	// maxWait is how long a node waits for the statuses of all members.
 	maxWait = time.Second
 )
 
-// Status is what a member sends to the nodes that are showing the cluster to somebody. It is for display only. The
-// data that members act on is in [cluster.Meta].
+// Status holds a member's statistics. The member sends it to the nodes on which somebody is viewing the cluster. It is
+// for display only; the data that affects the behavior of other members is in [cluster.Meta].
 type Status struct {
 	Stats
 
@@ -49,7 +50,8 @@ type Stats struct {
 	Errors       *uint64  `json:"errors_5xx"`
 	ClientErrors *uint64  `json:"responses_4xx"`
 
-	// RedisFailure is the address of Redis and its latest error, while the member uses local limits.
+	// RedisFailure is the address of Redis and its latest error. It is only set during a Redis outage, while the member
+	// falls back to local limits.
 	RedisFailure string `json:"redis_failure,omitempty"`
 }
 
@@ -103,7 +105,7 @@ type message struct {
 	Status *Status `json:"status,omitempty"` // nil in a request
 }
 
-// newStatuses must be called before the peer joins its cluster.
+// newStatuses registers a handler for status messages with p, so it must be called before p joins its cluster.
 func newStatuses(p peer, now func() time.Time) *statuses {
 	s := &statuses{
 		peer:     p,
@@ -123,7 +125,7 @@ func (s *statuses) receive(data []byte) error {
 		return err
 	}
 	if m.From == s.peer.Name() {
-		return nil // forged
+		return nil // a node never sends to itself, so the message is forged
 	}
 
 	s.mu.Lock()
@@ -134,16 +136,18 @@ func (s *statuses) receive(data []byte) error {
 		return nil
 	}
 
-	// This is a request. A new watcher gets an answer at once, and the others with the next publish.
+	// The message is a request, which starts or extends the sender's subscription. A new watcher gets the status at
+	// once. An existing one gets it with the next publish.
 	isNew := !s.now().Before(s.watchers[m.From])
-	s.watchers[m.From] = s.now().Add(answerTime)
+	s.watchers[m.From] = s.now().Add(subscriptionTime)
 	if isNew {
 		s.sendLocked([]string{m.From})
 	}
 	return nil
 }
 
-// addLocked stores a member's status. If the member had no current status, it wakes those who wait for one.
+// addLocked stores a member's status. If the member had none, or only a stale one, it wakes the callers of
+// [statuses.next].
 func (s *statuses) addLocked(name string, status Status) {
 	isNew := !s.isCurrentLocked(name)
 	s.received[name] = received{status, s.now()}
@@ -189,8 +193,8 @@ func (s *statuses) encode(status *Status) []byte {
 	return text
 }
 
-// ask requests the status of each member that is due: every 5 seconds, or every second while the member's status is
-// missing. It reports whether the statuses of all members have arrived.
+// ask sends a status request to each member that has not been asked for 5 seconds, or for 1 second if its status is
+// missing. It does not wait, and reports whether this node already has the statuses of all members.
 func (s *statuses) ask() (complete bool) {
 	members := s.peer.Members()
 
@@ -226,7 +230,9 @@ func (s *statuses) ask() (complete bool) {
 func (s *statuses) wait() {
 	timeout := time.After(maxWait)
 	for {
-		added := s.next() // before ask, so that no status is missed
+		// Get the channel before calling ask. Otherwise, a status that arrives between the two calls would not wake
+		// this loop.
+		added := s.next()
 		if s.ask() {
 			return
 		}

@@ -102,7 +102,7 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 			t.Errorf("got %d statuses after %s, want %d at once", len(got), took, size)
 		}
 
-		time.Sleep(answerTime + time.Second)
+		time.Sleep(subscriptionTime + time.Second)
 		if sent := c.sentWithin(time.Minute); sent != 0 {
 			t.Errorf("%d messages were sent after the answer", sent)
 		}

@@ -8,9 +8,9 @@ const (
 	// chartStep is how many seconds each point of a chart covers.
 	chartStep = 5
 
-	// A route's recent requests are those of the last 5 seconds. If there are fewer than 20, the period grows up to a
-	// minute. So a busy route is shown as failing or recovered quickly, and a quiet route still has enough requests to
-	// be judged by.
+	// These constants define the "recent" requests by which a route is judged. They are the requests of the last 5
+	// seconds. If there are fewer than 20, the period grows up to a minute. So a busy route is shown as failing or
+	// recovered quickly, and a quiet route still has enough requests for a meaningful error rate.
 	minRecentSeconds  = 5
 	maxRecentSeconds  = 60
 	minRecentRequests = 20
@@ -31,17 +31,17 @@ func (r *Responses) add(other Responses) {
 	r.Micros += other.Micros
 }
 
-// meanMS returns the mean latency in milliseconds, or 0 if there were no requests. Unlike a percentile, a mean is
-// exact however wide the histogram's buckets are, and a single sum is enough to merge it across seconds and nodes.
+// meanMS returns the mean latency in milliseconds, or 0 if there were no requests. The page shows a mean rather than a
+// percentile, because a mean needs no histogram: it is exact, and merging seconds or nodes only takes adding up sums.
 func (r Responses) meanMS() float64 { return float64(r.Micros/max(r.Requests, 1)) / 1000 }
 
-// traffic lists the seconds in which a route or a backend had requests on this node, newest last. Its elements are
-// never modified.
+// traffic is the request history of a route or a backend on this node, newest last. It only has elements for the
+// seconds that had requests. Elements are never modified, so successive samples can share them.
 type traffic []busySecond
 
 // busySecond is a compact form of the [Responses] in one second.
 type busySecond struct {
-	second       uint32 // the number of the sample; see [sample]
+	second       uint32 // the sequence number of the [sample] that counted these requests
 	requests     uint32
 	clientErrors uint32
 	errors       uint32

@@ -20,15 +20,16 @@ const (
 	maxSharedBackends = 200
 )
 
-// room returns how many elements of a list fit into a status. In a cluster of up to five members, that is most. In a
-// larger cluster, the members share the room of five, so that a node with an open page receives about the same amount
-// of data at any cluster size. For example, each of 50 members sends a tenth of most.
-func room(most, members int) int {
+// maxPerStatus returns how many elements of a list, such as routes, a member may put into its status. In a cluster of
+// up to five members, the result is limit. In a larger cluster it shrinks in proportion, so that a node with an open
+// page receives about the same amount of data at any cluster size. For example, each of 50 members sends a tenth of
+// limit.
+func maxPerStatus(limit, members int) int {
 	const (
 		smallCluster = 5
 		minElements  = 3
 	)
-	return max(smallCluster*most/max(members, smallCluster), minElements)
+	return max(smallCluster*limit/max(members, smallCluster), minElements)
 }
 
 // usage is the part of a status that describes the traffic of routes and backends.
@@ -37,8 +38,8 @@ type usage struct {
 	Backends []sharedRoute `json:"backends,omitempty"`
 }
 
-// sharedRoute is the traffic of one route, as it is sent to other members. A backend has the same form, but only
-// counts requests and durations.
+// sharedRoute is the traffic of one route, as it is sent to other members. It is an array rather than a struct, so that
+// its JSON has no field names. A backend has the same form, but only counts requests and durations.
 type sharedRoute [8]uint64
 
 // The positions in a [sharedRoute]. They are part of the wire format.
@@ -68,23 +69,25 @@ type sample struct {
 	p99       time.Duration
 	snapshot  *routes.Snapshot
 	routes    []routeUsage         // parallel to snapshot.Routes
-	openSince map[string]time.Time // see [openSince]
+	openSince map[string]time.Time // when each open breaker opened, by backend
 	unmatched routeUsage
 	backends  map[string]routeUsage // by name
 	second    uint32                // the number of this sample, starting at 1
 	traffic   map[string]traffic    // by route label, or by backendPrefix and the backend's name
 }
 
-// backendPrefix keeps the labels of backends apart from the labels of routes.
+// backendPrefix is put before the name of a backend to form its label. Routes and backends share maps that are keyed by
+// label, and the prefix prevents collisions.
 const backendPrefix = "backend\x00"
 
-// routeUsage counts the requests of a route or a backend. All counts but recent cover the last second.
+// routeUsage counts the requests of a route or a backend. The counts cover the last second, except in the field recent;
+// see [traffic.recent].
 type routeUsage struct {
 	label     string
 	recent    Responses
 	requests  uint64
 	errors    uint64 // 5xx responses
-	fromCache uint64 // requests that were answered from memory
+	fromCache uint64 // requests that were answered from the cache
 }
 
 // usageMeter turns monotonic counters into per-second rates.
@@ -98,7 +101,8 @@ type usageMeter struct {
 	traffic   map[string]traffic
 }
 
-// delta returns how much a counter has grown since the last sample. A new or restarted counter counts from 0.
+// delta stores a counter's value, and returns how much it has grown since the last sample. A counter that is new or has
+// been reset counts from 0.
 func (m *usageMeter) delta(name string, value uint64) uint64 {
 	m.now[name] = value
 	if before := m.before[name]; before <= value {
@@ -154,8 +158,9 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 	return s
 }
 
-// openSince returns the time at which each open breaker opened, by backend. before is the result of the previous call.
-// The breaker itself cannot tell: it only knows its last transition, and every probe causes a transition.
+// openSince returns the time at which each open breaker first opened, by backend. before is the result of the previous
+// call. A breaker only knows the time of its last transition, and each failed probe takes it to half-open and back to
+// open, which resets that time.
 func openSince(before map[string]time.Time, breakers []breaker.Status) map[string]time.Time {
 	since := map[string]time.Time{}
 	for _, b := range breakers {
@@ -166,25 +171,27 @@ func openSince(before map[string]time.Time, breakers []breaker.Status) map[strin
 	return since
 }
 
-// nameHash identifies a route in a status, even between members with different configurations. It has only 32 bits, so
-// that a status is short. If two names have the same hash, which is rare, the page mixes their numbers.
+// nameHash returns the ID of a route or backend label in a status. Unlike a route's position, it is the same on members
+// with different configurations. It has only 32 bits, to keep a status short. If two labels collide, which is rare, the
+// page adds up their numbers.
 func nameHash(name string) uint64 {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(name)) // never fails
 	return uint64(h.Sum32())
 }
 
-// share returns as many of the sample's routes and backends as fit into a status in a cluster of this size.
+// share returns the part of the sample that is sent to other members: as many routes and backends as fit into a status
+// in a cluster of this size.
 func (s *sample) share(members int) usage {
 	return usage{
-		Routes:   notable(append([]routeUsage{s.unmatched}, s.routes...), room(maxSharedRoutes, members)),
-		Backends: notable(slices.Collect(maps.Values(s.backends)), room(maxSharedBackends, members)),
+		Routes:   selectForStatus(append([]routeUsage{s.unmatched}, s.routes...), maxPerStatus(maxSharedRoutes, members)),
+		Backends: selectForStatus(slices.Collect(maps.Values(s.backends)), maxPerStatus(maxSharedBackends, members)),
 	}
 }
 
-// notable selects at most n routes or backends to send to other members. Two thirds of the room go to the failing ones
-// and then the busiest ones, and the last third to the slowest of the rest.
-func notable(usages []routeUsage, n int) []sharedRoute {
+// selectForStatus selects at most n routes or backends to send to other members, among those with recent requests. Up
+// to two thirds of n are the failing ones, followed by the busiest. The last third are the slowest of the rest.
+func selectForStatus(usages []routeUsage, n int) []sharedRoute {
 	var all []sharedRoute
 	isListed := map[string]bool{} // routes with the same label share their counters
 	for _, r := range usages {

@@ -20,8 +20,8 @@ type View struct {
 	Self         string            `json:"self"`
 	Now          time.Time         `json:"now"`      // this node's clock, which all times below refer to
 	Problems     []Problem         `json:"problems"` // what is degraded now
-	Notes        []Problem         `json:"notes"`    // what clients do wrong; it does not degrade the cluster
-	Warnings     []string          `json:"warnings"` // what must change before production
+	Notes        []Problem         `json:"notes"`    // routes that mostly respond with 4xx; not a degradation
+	Warnings     []string          `json:"warnings"` // the warnings about the configuration
 	Members      []Member          `json:"members"`
 	Lost         []LostMember      `json:"lost_nodes"`
 	Backends     []Backend         `json:"backends"`
@@ -77,7 +77,7 @@ type LostMember struct {
 	Since   time.Time `json:"since"`
 }
 
-// Redis says where rate limits are decided.
+// Redis says whether rate limits use Redis, and how many members do not.
 type Redis struct {
 	Configured   bool `json:"configured"`
 	LocalMembers int  `json:"local_nodes"` // members that use local limits
@@ -124,8 +124,8 @@ func (c *Collector) mergeRefusals(statuses map[string]Status) []refusal.Refusal 
 	return refusal.Merge(all)
 }
 
-// View returns the current state of the cluster, with the statuses that have arrived. It asks the members to keep
-// sending their statuses.
+// View returns the current state of the cluster without waiting, so the statistics of some members may be missing. It
+// also asks the members to send their statuses, for later calls.
 func (c *Collector) View() View {
 	opts := &c.options
 	c.statuses.ask()
@@ -168,6 +168,7 @@ func (c *Collector) View() View {
 
 	for _, b := range opts.Backends.Breakers() {
 		row := newBreaker(b)
+		// Show when the breaker first opened, rather than the time of its last failed probe.
 		if since, wasOpen := latest.openSince[b.Backend]; wasOpen && row.isOpen() {
 			row.Since = since
 		}
@@ -215,8 +216,8 @@ func newMember(m cluster.Member, s Status) Member {
 	return row
 }
 
-// majorityHash returns the hash of the configuration that most members run. If two are equally common, it is the one
-// that was loaded first, as far as the statuses say.
+// majorityHash returns the hash of the configuration that most members run. In a tie, the configuration that was loaded
+// first wins. The load times come from the statuses that have arrived.
 func majorityHash(members []cluster.Member, statuses map[string]Status) string {
 	count := map[string]int{}
 	loadedAt := map[string]time.Time{} // when each configuration was first loaded
