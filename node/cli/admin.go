@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// adminTimeout is longer than a profile can take.
+	// adminTimeout bounds a request to the admin API. It allows for the slowest one, a profile of 60 seconds.
 	adminTimeout = 70 * time.Second
 	// maxResponse bounds a response, in bytes. It is more than a page of API keys or a profile needs.
 	maxResponse = 64 << 20
@@ -31,8 +31,8 @@ const (
 // changed.
 var errNoResponse = errors.New("cannot read the response, so the result is unknown; see gateway status")
 
-// call sends a request to the admin API, and returns the body of the response. Unless they are nil, body is sent as
-// JSON, and the response is also decoded into result.
+// call sends a request to the admin API, and returns the raw body of the response. If body is not nil, it is sent as
+// JSON. If result is not nil, the response is also decoded into it.
 func (a *app) call(method, path string, body, result any) (json.RawMessage, error) {
 	var content []byte
 	if body != nil {
@@ -55,7 +55,8 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	}
 	req.Header.Set("Authorization", "Bearer "+token)
 
-	// Do not follow redirects, such as a proxy's redirect to https. A POST would become a GET and seem to succeed.
+	// Do not follow redirects, such as a proxy's redirect to https. The client would repeat a POST as a GET, which
+	// could succeed without making the change.
 	client := &http.Client{
 		Timeout:       adminTimeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -77,7 +78,8 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 		return nil, noResponse(err)
 	}
 
-	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
+	// The status alone does not prove success: a proxy in front of the node may respond with its login page and 200. So
+	// also check the content type, if JSON is expected.
 	isSuccess := resp.StatusCode/100 == 2
 	isJSON := resp.Header.Get("Content-Type") == "application/json"
 	if !isSuccess || (result != nil && !isJSON) {
@@ -94,11 +96,12 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 
 // noResponse returns an error that wraps errNoResponse and quotes its cause.
 func noResponse(cause error) error {
-	return fmt.Errorf("%w: %v", errNoResponse, cause) //nolint:errorlint // two wrapped errors are printed as two
+	return fmt.Errorf("%w: %v", errNoResponse, cause) //nolint:errorlint // with two %w, two errors would be printed
 }
 
-// explainRejection returns the errors that the admin port has responded with, naming flags instead of JSON fields. A
-// body in any other format is from a proxy, and is quoted as it is.
+// explainRejection turns a failed response into an error for the user. Where the node names a JSON field, the error
+// names the corresponding flag instead. A body that is not in the node's error format comes from a proxy, and is quoted
+// as is.
 func (a *app) explainRejection(resp *http.Response, body []byte, token string) error {
 	var problem struct{ Errors []check.FieldError }
 	err := json.Unmarshal(body, &problem)
@@ -137,8 +140,8 @@ func show[T any](a *app, path string, format func(T) []string) error {
 	return a.print(response, format(result)...)
 }
 
-// change sends a request that changes the cluster, and prints the message done. If the response has a new API key, it
-// prints only the key, so that scripts can use it.
+// change sends a request that changes the cluster. On success it prints the message done or, if the response has a new
+// API key, only that key, so that scripts can capture it. Warnings go to standard error.
 func (a *app) change(method, path string, body any, done string) error {
 	var result struct {
 		Key string
@@ -164,7 +167,8 @@ func (a *app) change(method, path string, body any, done string) error {
 		return err
 	}
 
-	// A node that is alone can never make a change durable, so repeating the command would not help.
+	// The exit code exitPartial tells scripts to repeat the command. That would not help on a standalone node, which
+	// has neither Redis nor other members, and so can never make a change durable.
 	if !result.Durable && !result.IsAlone {
 		return exitError{code: exitPartial}
 	}

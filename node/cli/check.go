@@ -63,7 +63,8 @@ func (a *app) checkCommand() *cobra.Command {
 	return cmd
 }
 
-// loadConfig reads and checks the configuration file as a starting node does. The error joins every problem found.
+// loadConfig reads and checks the configuration file as a starting node does. With noEnv, it ignores the environment,
+// and skips the values that need a variable. The error joins every problem found.
 func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 	if noEnv {
 		cfg, err = config.LoadIncomplete(a.config, filepath.Dir(a.config), nil)
@@ -77,7 +78,8 @@ func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 	return cfg, cfg.CheckMiddleware(a.program.Middleware)
 }
 
-// printInvalid prints the errors of a configuration if the output is JSON. Otherwise it leaves them to [Run].
+// printInvalid returns the error with which a command fails for an invalid configuration. With --json, it first prints
+// the problems as a [checkResult]. Otherwise, it returns err unchanged, and [Run] prints it.
 func (a *app) printInvalid(err error) error {
 	if !a.isJSON {
 		return err
@@ -101,7 +103,8 @@ func (a *app) schemaCommand() *cobra.Command {
 func (a *app) diffCommand() *cobra.Command {
 	const short = "Show what changes between two configurations"
 	return a.command("diff OLD NEW", short, jsonFlag, func(paths []string) error {
-		// NEW is meant to replace OLD, so both resolve relative file names in the directory of NEW, wherever OLD is now.
+		// Resolve the relative file names in both configurations against the directory of NEW. OLD may be a copy that
+		// was saved elsewhere, and the same name must not look like a change.
 		dir := filepath.Dir(paths[1])
 
 		var configs []*config.Config
@@ -112,7 +115,8 @@ func (a *app) diffCommand() *cobra.Command {
 				return a.printInvalid(err)
 			}
 			if cfg.APIKeysFile != "" {
-				cfg.APIKeys = nil // only a placeholder for the keys in that file
+				// LoadIncomplete has only put a placeholder here for the keys in api_keys_file. Do not compare it.
+				cfg.APIKeys = nil
 			}
 			configs = append(configs, cfg)
 		}

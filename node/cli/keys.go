@@ -67,7 +67,7 @@ func (a *app) updateKeyCommand() *cobra.Command {
 			patch["scope"] = strings.Join(scopes, " ")
 		}
 		if cmd.Flags().Changed("expires") {
-			patch["expires_at"] = expires // the zero time is the same as null
+			patch["expires_at"] = expires // "never" is the zero time, which removes the expiry as null does
 		}
 
 		return a.change(http.MethodPatch, keyPath(args[0]), patch, "updated "+args[0])
@@ -137,7 +137,7 @@ func (a *app) generateKey(args []string) error {
 	)
 }
 
-// addAccessFlags adds the flags that tokens and API keys share.
+// addAccessFlags adds --scope and --claim, which the commands for tokens and API keys share.
 func addAccessFlags(cmd *cobra.Command, scopes *[]string, claims claimsFlag) {
 	cmd.Flags().StringArrayVar(scopes, "scope", nil, "a `SCOPE`; can be repeated")
 	cmd.Flags().Var(claims, "claim", "a claim; can be repeated")

@@ -24,7 +24,8 @@ type bucketState struct {
 	Warning             string
 }
 
-// describeBucket returns the table of a bucket, and prints its warning.
+// describeBucket returns the lines of a table that shows the usage of a bucket. If the response has a warning, it
+// prints that to standard error.
 func (a *app) describeBucket(b bucketState) []string {
 	a.warn(b.Warning)
 
@@ -34,12 +35,13 @@ func (a *app) describeBucket(b bucketState) []string {
 	}
 }
 
-// bucketPath returns the path for the arguments NAME [KEY].
+// bucketPath returns the admin API path of the bucket that the arguments NAME [KEY] select: /limits/NAME?key=KEY.
 func bucketPath(args []string) string {
 	return "/limits/" + url.PathEscape(args[0]) + "?" + url.Values{"key": args[1:]}.Encode()
 }
 
-// bucketArgumentsHelp continues the short description of a command with the arguments NAME [KEY].
+// bucketArgumentsHelp explains the arguments NAME [KEY]. It is appended to a command's short description to form the
+// long one, so it begins with the period that the short one lacks.
 const bucketArgumentsHelp = `.
 
 NAME is the first column of gateway limits list; put it in quotes. KEY is the
@@ -94,7 +96,7 @@ func (a *app) resetLimitCommand() *cobra.Command {
 	return cmd
 }
 
-// listLimits returns all limits and their rows, for [app.listCommand].
+// listLimits returns all limits twice: as a value for --json, and as table rows. See [app.listCommand].
 func listLimits(view *status.View) (_ any, rows []string) {
 	all := []status.Limit{}
 	add := func(owner string, limits ...status.Limit) {
@@ -137,7 +139,7 @@ func (a *app) breakersCommand() *cobra.Command {
 	)
 }
 
-// listBreakers returns all breakers and their rows, for [app.listCommand].
+// listBreakers returns all breakers twice: as a value for --json, and as table rows. See [app.listCommand].
 func listBreakers(view *status.View) (_ any, rows []string) {
 	for _, b := range view.Breakers {
 		var until time.Time

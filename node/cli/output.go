@@ -53,10 +53,11 @@ func row(cells ...any) string {
 	return strings.Join(texts, "\t")
 }
 
-// reportTimeout bounds how long the process waits to exit if its standard error is a full pipe.
+// reportTimeout is how long [app.report] waits for an error to be written.
 const reportTimeout = time.Second
 
-// report prints the error of a command. It gives up after reportTimeout.
+// report prints the error of a command to standard error. If that is a pipe that nobody reads, the write can block
+// forever, so report gives up after reportTimeout and lets the process exit.
 func (a *app) report(err error) {
 	printed := make(chan struct{})
 	go func() {
@@ -70,8 +71,8 @@ func (a *app) report(err error) {
 	}
 }
 
-// printErrors prints the errors joined in err as compilers do: the position in the file, the message, and the line with
-// a caret below the position. Secrets in the line are replaced.
+// printErrors prints the errors joined in err as compilers do: the position in the file, the message, and the source
+// line with a caret below the position. Secrets in the source line are masked.
 func printErrors(w io.Writer, path string, err error, style term.Style) {
 	errs := sortedErrors(err)
 	for _, e := range errs {
@@ -108,8 +109,8 @@ func printError(w io.Writer, path string, e *check.FieldError, style term.Style)
 	fmt.Fprintln(w, style.Dim("      | ")+strings.Repeat(" ", indent)+style.Good("^"))
 }
 
-// sanitize replaces control characters, which a terminal could interpret as commands. A tab becomes one space, so that
-// the caret is below the right character.
+// sanitize makes text safe to print by replacing control characters, which a terminal could interpret as escape
+// sequences. A tab becomes one space, so that the caret from printError stays below the right character.
 func sanitize(line string) string {
 	return strings.Map(func(r rune) rune {
 		switch {

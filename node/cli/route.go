@@ -53,7 +53,8 @@ func (a *app) routeCommand() *cobra.Command {
 	return cmd
 }
 
-// explainOnNode asks a running node, which also knows the added API keys and the revocations.
+// explainOnNode has a running node explain the request, and prints the result. Unlike the configuration file, a node
+// also knows the revocations and the API keys that were added through the admin API.
 func (a *app) explainOnNode(r explain.Request) error {
 	body := admin.RouteRequest{Method: r.Method, URL: r.URL, Headers: map[string]string{}, IP: r.IP, Claims: r.Claims}
 	for _, line := range r.Headers {
@@ -89,7 +90,7 @@ func (a *app) testCommand() *cobra.Command {
 			return err
 		}
 
-		a.config = args[0] // further errors are in this file
+		a.config = args[0] // from here on, print errors with the name of the test file
 		text, err := os.ReadFile(args[0])
 		if err != nil {
 			return fmt.Errorf("cannot read the tests: %w", err)

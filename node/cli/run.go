@@ -30,8 +30,9 @@ func (a *app) runCommand() *cobra.Command {
 
 func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
 
-// proxyConfig is the template for the configuration of `gateway proxy`. It leaves all paths to the upstream. It has no
-// admin port and joins no cluster, whatever the environment says, so that several proxies can run side by side.
+// proxyConfig is the template for the configuration of `gateway proxy`. Built-in endpoints such as /health are off, so
+// that every path is forwarded to the upstream. It has no admin port and joins no cluster, whatever the environment
+// says, so that several proxies can run side by side.
 const proxyConfig = `server:
   host: %q
   port: %d
@@ -101,8 +102,8 @@ func (a *app) serve(options node.Options) error {
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
 
-	// Unless GOMEMLIMIT is set, the garbage collector keeps to 90% of the cgroup's memory limit. Without a cgroup,
-	// there is no limit.
+	// Set the Go runtime's soft memory limit to 90% of the cgroup's limit, unless GOMEMLIMIT is set. Without either,
+	// there is no limit, and options.MemoryLimit stays 0.
 	limit, err := memlimit.Set()
 	options.MemoryLimitErr = err
 	if limit < math.MaxInt {
@@ -126,7 +127,8 @@ func (a *app) serve(options node.Options) error {
 	if socket := os.Getenv(reloadSocket); socket != "" {
 		listener, err := listenForReloads(socket)
 		if err != nil {
-			// With a canceled context, Run shuts the node down at once, which releases its resources.
+			// The node holds resources that only Run releases. So cancel ctx and call Run, which then shuts down at
+			// once.
 			stop()
 			return errors.Join(err, n.Run(ctx))
 		}
@@ -145,8 +147,8 @@ func (a *app) healthcheckCommand() *cobra.Command {
 	})
 }
 
-// checkHealth sends a request to the node that runs this configuration file on this machine. Any response means that
-// the node works, because /health can belong to an application.
+// checkHealth requests /health from the node on this machine, at the address in the given configuration file. Any
+// status counts as healthy, because /health may be routed to an upstream, whose errors say nothing about the node.
 func checkHealth(path string) error {
 	server, err := config.LoadServer(path)
 	if err != nil {
@@ -162,7 +164,8 @@ func checkHealth(path string) error {
 	scheme := "http://"
 	if server.TLS.IsEnabled() {
 		scheme = "https://"
-		// The request stays on this machine, and no certificate is valid for its address.
+		// Skip verification, because the certificate is not issued for the local address. That is safe, because the
+		// request stays on this machine.
 		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	}
 

@@ -74,8 +74,8 @@ func orEmpty[T any](value *T) any {
 	return *value
 }
 
-// listCommand returns a command that prints one of the lists in GET /cluster. The function list extracts that list for
-// --json, and formats its table rows.
+// listCommand returns a command that prints one of the lists in GET /cluster. The function list returns that list
+// twice: as a value for --json, and as the rows of a table with the given header.
 func (a *app) listCommand(use, short, header string, list func(*status.View) (any, []string)) *cobra.Command {
 	return a.command(use, short, apiFlags, func([]string) error {
 		var view status.View
@@ -125,7 +125,8 @@ func (a *app) auditCommand() *cobra.Command {
 func (a *app) configCommand() *cobra.Command {
 	return a.command("config", "Print the running configuration, without its secrets", apiFlags, func([]string) error {
 		return show(a, "/config", func(text json.RawMessage) []string {
-			// Convert the JSON to YAML. The YAML parser reads it, because encoding/json would turn integers into floats.
+			// Convert the JSON to YAML. Decode it with the YAML parser, which accepts JSON too, because encoding/json
+			// would turn integers into floats.
 			var config any
 			if err := yaml.Unmarshal(text, &config); err == nil {
 				text, _ = yaml.Marshal(&config) // cannot fail, because it was decoded from YAML

@@ -17,8 +17,8 @@ import (
 // reloadSocket is the environment variable that holds the path of a Unix socket. For each connection to that socket,
 // the node reloads its file, and answers with the constant [reloaded] or with the errors.
 //
-// A signal would not do, because it has no answer. With Type=notify-reload, systemd waits for a reload to finish, but
-// cannot be told that it has failed.
+// SIGHUP also reloads the file, but its sender cannot learn the result. Nor does systemd's Type=notify-reload help: it
+// waits for a reload to finish, but cannot be told that the reload has failed.
 const reloadSocket = "RELOAD_SOCKET"
 
 // reloaded is the node's answer after a successful reload.
@@ -75,7 +75,7 @@ func requestReload(stdout io.Writer) error {
 // listenForReloads opens the reload socket. It replaces a socket that a killed node has left behind.
 func listenForReloads(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == os.ModeSocket {
-		_ = os.Remove(path) // otherwise Listen fails
+		_ = os.Remove(path) // if this fails, Listen reports that the address is in use
 	}
 
 	listener, err := net.Listen("unix", path)
@@ -94,7 +94,7 @@ func notifyReady() {
 
 	conn, err := net.Dial("unixgram", path)
 	if err != nil {
-		return // systemd itself reports that the message has not arrived
+		return // systemd reports a startup timeout if it gets no message
 	}
 	fmt.Fprint(conn, "READY=1")
 	_ = conn.Close()
