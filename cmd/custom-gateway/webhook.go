@@ -14,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-// tolerance is how long a signed request is valid, and so how long a recorded one can be replayed.
+// tolerance is how far a request's signed timestamp may be from the current time. It limits how long an attacker can
+// replay a captured request.
 const tolerance = 5 * time.Minute
 
 // settings is an entry of a route's middleware_settings.
@@ -30,8 +31,9 @@ func (s *settings) Validate() error {
 	return nil
 }
 
-// github implements https://docs.github.com/webhooks/using-webhooks/validating-webhook-deliveries. GitHub signs no
-// timestamp, so the upstream must tolerate replays. Bodies can be up to 25 MB, so raise max_body_bytes on the route.
+// github verifies the signature of a GitHub webhook. GitHub signs no timestamp, so the upstream must tolerate replays.
+// Bodies can be up to 25 MB, so raise max_body_bytes on the route. See
+// https://docs.github.com/webhooks/using-webhooks/validating-webhook-deliveries.
 func github(c fiber.Ctx, s settings) error {
 	signatures := valuesOf("sha256", c.Get("X-Hub-Signature-256"))
 	if !isSigned(c, s.Secret, "", signatures) {
@@ -42,7 +44,8 @@ func github(c fiber.Ctx, s settings) error {
 	return c.Next()
 }
 
-// slack implements https://docs.slack.dev/authentication/verifying-requests-from-slack.
+// slack verifies the signature and the timestamp of a request from Slack. See
+// https://docs.slack.dev/authentication/verifying-requests-from-slack.
 func slack(c fiber.Ctx, s settings) error {
 	signedAt := c.Get("X-Slack-Request-Timestamp")
 	if !isRecent(signedAt) {
@@ -58,7 +61,8 @@ func slack(c fiber.Ctx, s settings) error {
 	return c.Next()
 }
 
-// stripe implements https://docs.stripe.com/webhooks. Stripe sends two signatures while it rotates a secret.
+// stripe verifies the signature and the timestamp of a Stripe webhook. While Stripe rotates a secret, it sends two
+// signatures, and one valid signature is enough. See https://docs.stripe.com/webhooks.
 func stripe(c fiber.Ctx, s settings) error {
 	header := c.Get("Stripe-Signature")
 	signedAt := valuesOf("t", header)

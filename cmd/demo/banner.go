@@ -27,8 +27,8 @@ type example struct {
 	lines  []string
 }
 
-// printBanner prints the addresses and commands to try, within 80 columns. The expected result is on a line above each
-// command and not in a comment, because not every interactive shell accepts comments.
+// printBanner prints the addresses and the commands to try, within 80 columns. Each command's expected result is on the
+// line above it. A trailing # comment would be pasted with the command, and not every interactive shell accepts that.
 func (d *demo) printBanner(out io.Writer) error {
 	tokenPath, err := d.writeToken()
 	if err != nil {
@@ -109,7 +109,7 @@ func (d *demo) printAddresses(w io.Writer) {
 	fmt.Fprintf(w, "\n%s\n\n", d.style.Bold("Paste into another terminal"))
 }
 
-// writeToken writes a token to a file, because it is too long for the examples.
+// writeToken signs a JWT for the example commands, and writes it to a file, because it is too long to print in them.
 func (d *demo) writeToken() (path string, err error) {
 	token, err := cli.Token{User: tokenUser, TTL: 24 * time.Hour}.Sign(d.opts.config, d.environment(d.members[0]))
 	if err != nil {

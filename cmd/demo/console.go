@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node"
 )
 
-// runCommands executes the lines of in until ctx is canceled or the user types quit. It keeps waiting after in has
-// reached EOF, so that the demo also runs without a terminal.
+// runCommands executes each line of in as a command, until ctx is canceled or the user types quit. It does not return
+// at EOF, so that the demo also runs without a terminal.
 func (d *demo) runCommands(ctx context.Context, in io.Reader) {
 	defer d.printf("stopping")
 
@@ -60,7 +60,7 @@ func readLines(ctx context.Context, in io.Reader) <-chan string {
 	return lines
 }
 
-// execute executes a command and returns its result.
+// execute runs one typed command, such as "kill 2", and returns the message to print.
 func (d *demo) execute(ctx context.Context, words []string) (string, error) {
 	object := strings.Join(words[1:], " ")
 	switch words[0] {
@@ -128,7 +128,8 @@ func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
 		m.number, m.addrs.data, len(d.running())), err
 }
 
-// setFailing makes an upstream respond with errors, or heals it. Either way, a flood of that upstream stops.
+// setFailing makes the named upstream respond with 503, or work again. In both cases, it also stops the load that the
+// flood command sends to that upstream.
 func (d *demo) setFailing(name string, failing bool) (string, error) {
 	if name == d.users.name {
 		d.stopFlood()

@@ -21,7 +21,7 @@ import (
 
 const (
 	clusterTimeout = time.Minute            // how long the nodes may take to find each other
-	checkInterval  = 100 * time.Millisecond // how often the demo checks whether they have
+	checkInterval  = 100 * time.Millisecond // how often waitForCluster polls a node
 )
 
 // demo is the running cluster. Only printf and the load balancer may be used concurrently.
@@ -39,15 +39,15 @@ type demo struct {
 	users, public *upstream
 	members       []*member
 
-	stopFlood func()   // may be called even if no flood is running
+	stopFlood func()   // stops the load from the flood command; does nothing if there is none
 	closers   []func() // close runs them in reverse order
 
 	outMu sync.Mutex // guards out
 	out   io.Writer
 }
 
-// start starts all parts in the order in which they depend on each other. It waits until all nodes know each other.
-// After an error, it stops everything again.
+// start starts Redis, the upstreams, the login service, the nodes and the load balancer, in that order. It returns when
+// all nodes know each other. After an error, it stops whatever it has started.
 func start(ctx context.Context, opts options, t terminal) (*demo, error) {
 	d := &demo{
 		opts:  opts,
@@ -127,7 +127,8 @@ func (d *demo) openLog(stderr io.Writer) error {
 	return nil
 }
 
-// logFile ignores lines that are written after it was closed. A gossip probe may finish shortly after its node stops.
+// logFile is a file that silently drops writes after it was closed. A gossip probe can still log shortly after its node
+// has stopped.
 type logFile struct{ *os.File }
 
 func (l logFile) Write(line []byte) (int, error) {
@@ -246,6 +247,7 @@ func (d *demo) startLoadBalancer() error {
 	return nil
 }
 
+// onClose registers a function for [demo.close] to call.
 func (d *demo) onClose(f func()) { d.closers = append(d.closers, f) }
 
 // close stops all parts, the last started first, and waits until they have stopped.

@@ -37,14 +37,14 @@ func (d *demo) printEvents(ctx context.Context) {
 	}()
 }
 
-// eventPrinter reads the events from the running node with the lowest number.
+// eventPrinter prints the cluster's events as they appear. It polls the running node with the lowest number for them.
 type eventPrinter struct {
 	demo    *demo
 	last    time.Time // time of the newest printed event
 	printed map[string]printedEvent
 }
 
-// printedEvent is when a line was printed last, and the node that reported it.
+// printedEvent records when a line was last printed, and which node reported it, to detect duplicates.
 type printedEvent struct {
 	at   time.Time
 	node int
@@ -65,7 +65,8 @@ func (p *eventPrinter) poll(ctx context.Context) {
 		return // the node is starting or stopping
 	}
 
-	// Compare with a copy of p.last, because several new events can have the same time.
+	// Compare with the value of p.last from before the loop. Several new events can have the same time, and all but the
+	// first would be skipped otherwise.
 	last := p.last
 	for _, e := range slices.Backward(view.Events) {
 		if e.At.After(last) {
@@ -75,6 +76,7 @@ func (p *eventPrinter) poll(ctx context.Context) {
 	}
 }
 
+// print prints an event that the given node has reported, unless another node has just reported the same event.
 func (p *eventPrinter) print(e status.Event, node int) {
 	line := p.demo.nameUpstreams(e.Subject + ": " + e.Text)
 	before := p.printed[line]

@@ -9,14 +9,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
-// files are the configuration files of the nodes. Each node has its own copy of the original, so that one
-// of them can be changed.
+// files manages the configuration files of the nodes. Each node reads its own copy of the original, so that the user
+// can edit one copy and see configuration drift.
 type files struct {
 	original, dir string
-	last          file.Contents // the original when it was copied
+	last          file.Contents // what copyToNodes last copied, to detect changes
 }
 
-// path returns the path of the copy for a node.
+// path returns the path of the configuration file for the node with the given number, counted from 1.
 func (f *files) path(number int) string {
 	return filepath.Join(f.dir, fmt.Sprintf("node-%d.yaml", number))
 }
@@ -29,8 +29,9 @@ func (f *files) create(nodes int) error {
 	return f.copyToNodes(nodes)
 }
 
-// copyToNodes copies the original to all nodes if it has changed. An empty file is ignored, because some
-// editors write one first.
+// copyToNodes copies the original configuration file to each node's path, together with the api_keys_file that it
+// names, if any. It does nothing if neither file has changed since the last copy. It also ignores an empty
+// configuration file, because some editors truncate a file before they write it.
 func (f *files) copyToNodes(nodes int) error {
 	contents, err := file.Read(f.original)
 	err = cmp.Or(err, contents.APIKeysErr)
@@ -41,6 +42,8 @@ func (f *files) copyToNodes(nodes int) error {
 		return nil
 	}
 
+	// A node looks for api_keys_file next to its configuration file. All nodes have theirs in f.dir, so they share one
+	// copy of the keys, and the path for node 1 is the path for all.
 	if keysPath := file.APIKeysPath(f.path(1), contents.Text); keysPath != "" {
 		if err := replace(keysPath, contents.APIKeys); err != nil {
 			return fmt.Errorf("cannot write %s: %w", keysPath, err)

@@ -11,13 +11,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
 
-// During a flood, the upstream can handle 66 requests a second. That is less than one user's rate limit.
+// During a flood, the upstream is slowed down to floodWorkers/floodWork, or 66 requests a second. That is below one
+// user's rate limit, so it takes overload protection, not the rate limit, to stop the flood.
 const (
 	floodWorkers = 4
 	floodWork    = 60 * time.Millisecond // how long each request takes
-	floodClients = 40                    // concurrent requests of the heavy caller
+	floodClients = 40                    // how many concurrent requests mallory sends
 
-	floodWarmUp  = 40              // requests that show the nodes the usual latency
+	floodWarmUp  = 40              // requests before the flood, from which the nodes learn the normal latency
 	floodReports = 2 * time.Second // time between two progress reports
 )
 
@@ -44,12 +45,12 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	d.users.isSmall.Store(true)
+	d.users.isSlow.Store(true)
 	d.stopFlood = func() {
 		cancel()
 		running.Wait()
 		client.CloseIdleConnections()
-		d.users.isSmall.Store(false)
+		d.users.isSlow.Store(false)
 	}
 
 	keepSending := func(c *floodCaller) {
@@ -82,7 +83,7 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 	return fmt.Sprintf("users has only %d workers, and mallory floods it; heal users ends that", floodWorkers), nil
 }
 
-// floodCaller is a user who sends requests.
+// floodCaller sends the requests of one simulated user during a flood, and counts their results.
 type floodCaller struct {
 	name, url, token string
 	client           *http.Client
@@ -129,7 +130,7 @@ func (c *floodCaller) get(ctx context.Context) bool {
 	return resp.StatusCode == http.StatusOK
 }
 
-// report describes the requests since its last call.
+// report returns a summary of the requests since its last call, and resets the counts.
 func (c *floodCaller) report() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -6,8 +6,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-// greet is an example of a middleware that people add to their own gateway. It greets users in a header of
-// the response.
+// greet is an example of a custom middleware. It adds a response header that greets the authenticated user.
 func greet(c fiber.Ctx) error {
 	c.Set("X-Greeting", "Hello "+gateway.User(c))
 	return c.Next()

@@ -15,7 +15,7 @@ import (
 
 const (
 	headerTimeout = 5 * time.Second
-	closeTimeout  = time.Second // for requests in progress
+	closeTimeout  = time.Second // how long close waits for requests in progress
 )
 
 // httpServer is a running HTTP server.
@@ -24,7 +24,7 @@ type httpServer struct {
 	serving sync.WaitGroup
 }
 
-// serve starts a server. It writes the errors of single connections to errorLog.
+// serve starts an HTTP server in the background. Errors on individual connections are written to errorLog.
 func serve(addr string, handler http.Handler, errorLog io.Writer) (*httpServer, error) {
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {

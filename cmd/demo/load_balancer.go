@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// nodeHeader is a response header with the number of the node. Only the load balancer knows it.
+// nodeHeader is the response header that tells which node has served a request. The load balancer adds it, because the
+// nodes do not know their numbers.
 const nodeHeader = "X-Demo-Node"
 
 // loadBalancer distributes requests by round robin. If a node does not respond, it tries the next one, if that is safe.
@@ -30,7 +31,7 @@ func newLoadBalancer(nodes []string) *loadBalancer {
 		transport: &http.Transport{
 			MaxIdleConnsPerHost: 64,
 			IdleConnTimeout:     30 * time.Second,
-			DisableCompression:  true, // encodings are between client and gateway
+			DisableCompression:  true, // do not add Accept-Encoding, and do not decompress responses
 		},
 	}
 }
@@ -75,7 +76,8 @@ func (l *loadBalancer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, errors.Join(errs...)
 }
 
-// send sends the request to one node. It keeps the body open for a retry on the next node; the reverse proxy closes it.
+// send sends the request to one node. The transport closes the request body even after an error, so send wraps it in a
+// NopCloser to keep it open for a retry. The reverse proxy closes it later.
 func (l *loadBalancer) send(r *http.Request, node string) (*http.Response, error) {
 	out := r.Clone(r.Context())
 	out.URL.Host = node
@@ -85,7 +87,8 @@ func (l *loadBalancer) send(r *http.Request, node string) (*http.Response, error
 	return l.transport.RoundTrip(out)
 }
 
-// canRetry reports whether the request was not sent, or can be sent twice without harm.
+// canRetry reports whether a failed request may be sent to another node: either it was never sent, or it is idempotent
+// and has no body.
 func canRetry(r *http.Request, err error) bool {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" {

@@ -3,8 +3,8 @@
 // the parts. Each event in the cluster is printed as one line.
 //
 // The nodes run the same code as in production. Each reads its own copy of the configuration file and has its own ports
-// and environment variables. If the original file changes, it is copied to all nodes. The demo cannot show a crash: a
-// killed node closes its port at once, but it still leaves the cluster gracefully.
+// and environment variables. If the original file changes, it is copied to all nodes. The kill command simulates a
+// crash: the node aborts its requests, and does not tell the cluster that it leaves.
 //
 // The demo checks all ports before it starts anything, and names the flag for each one that is in use. If a node fails
 // later, the others continue. The demo also continues after the end of standard input.
@@ -31,7 +31,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C does not wait
+	context.AfterFunc(ctx, stop) // restore the default handler, so that a second Ctrl-C exits at once
 
 	t := terminal{in: os.Stdin, out: os.Stdout, err: os.Stderr, lookupEnv: os.LookupEnv}
 	os.Exit(run(ctx, os.Args[1:], t))

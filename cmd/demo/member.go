@@ -79,7 +79,8 @@ func (m *member) running() bool {
 	}
 }
 
-// stop stops the node and waits until it has stopped. The cause is nil or [node.ErrCrash].
+// stop stops the node and waits until it has stopped. A nil cause shuts it down gracefully, and [node.ErrCrash]
+// simulates a crash.
 func (m *member) stop(cause error) error {
 	if !m.running() {
 		return fmt.Errorf("node-%d is not running", m.number)
@@ -89,8 +90,9 @@ func (m *member) stop(cause error) error {
 	return nil
 }
 
-// environment returns the environment variables of a node. Variables that the demo does not set are inherited from the
-// process. Variables that could connect a node to something outside the demo are empty.
+// environment returns a function like [os.LookupEnv] for one node. Variables that the demo does not set are inherited
+// from the process. Some, such as REDIS_PASSWORD, are set to "", so that values meant for a real deployment are not
+// inherited.
 func (d *demo) environment(m *member) func(name string) (string, bool) {
 	set := map[string]string{
 		"GATEWAY_ENV":     "development",
@@ -119,8 +121,8 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 	}
 }
 
-// joinAddr returns the gossip address that m joins. It belongs to a running node, or else to the next node, which may
-// start later.
+// joinAddr returns the gossip address through which m joins the cluster. It prefers another node that is running. If
+// there is none, it returns the address of the next node by number, which may start later, or "" if m is the only node.
 func (d *demo) joinAddr(m *member) string {
 	for _, other := range d.members {
 		if other != m && other.running() {
@@ -135,7 +137,7 @@ func (d *demo) joinAddr(m *member) string {
 
 func port(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
 
-// hasAllConfigs reports whether the configuration of every member is known.
+// hasAllConfigs reports whether the view has a configuration hash for every member.
 func hasAllConfigs(v status.View) bool {
 	return !slices.ContainsFunc(v.Members, func(m status.Member) bool { return m.Config.Hash == "" })
 }
@@ -143,9 +145,10 @@ func hasAllConfigs(v status.View) bool {
 // maxView is the largest response of GET /cluster in bytes. Nine nodes need much less.
 const maxView = 1 << 20
 
-// fetchView reads the view from the admin port of a node. It may be called concurrently.
+// fetchView returns a node's view of the cluster, from GET /cluster on its admin port. It may be called concurrently.
 func (d *demo) fetchView(ctx context.Context, m *member) (status.View, error) {
-	// The node may wait a second for the others, and the machine may be busy.
+	// The timeout is generous: the node waits up to a second for the other nodes' statuses, and the machine may be
+	// busy.
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 

@@ -44,7 +44,8 @@ func (o options) planAddresses() (addresses, error) {
 	return a, errors.Join(ports.errs...)
 }
 
-// portReservations keeps ports open until all are chosen.
+// portReservations holds a listener on each chosen port until all ports are chosen, so that the system cannot hand out
+// the same free port twice.
 type portReservations struct {
 	open []io.Closer
 	errs []error
@@ -52,7 +53,7 @@ type portReservations struct {
 
 func (p *portReservations) release() {
 	for _, l := range p.open {
-		_ = l.Close() // nothing was accepted
+		_ = l.Close() // the listener was never used, so an error does not matter
 	}
 }
 

@@ -14,7 +14,8 @@ type redisServer struct {
 	up     bool
 }
 
-// startRedis starts an empty Redis with a real clock, which rate limits need.
+// startRedis starts an empty in-process Redis. Its keys expire in real time, which rate limits need, and which
+// miniredis does not do by default.
 func startRedis(addr string) (*redisServer, error) {
 	s := &redisServer{addr: addr, server: miniredis.NewMiniRedis()}
 	s.server.ClockTTL(true)

@@ -15,7 +15,7 @@ type upstream struct {
 	name    string
 	url     string
 	failing bool
-	isSmall atomic.Bool // set during a flood: only floodWorkers requests run at once, and each takes floodWork
+	isSlow  atomic.Bool // set during a flood: only floodWorkers requests run at once, and each takes floodWork
 	server  *httpServer
 	client  http.Client
 }
@@ -26,13 +26,14 @@ func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
 
 	workers := make(chan struct{}, floodWorkers)
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u.isSmall.Load() {
+		if u.isSlow.Load() {
 			workers <- struct{}{}
 			time.Sleep(floodWork)
 			<-workers
 		}
 		if name == "public" {
-			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600") // for docs/start/tutorial.md
+			// Let the gateway serve a stale response while this upstream fails, as docs/start/tutorial.md shows.
+			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")
 		}
 		echo.ServeHTTP(w, r)
 	})
@@ -46,12 +47,12 @@ func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
 }
 
 // fail makes the upstream respond to every request with 503 until heal is called.
-func (u *upstream) fail() error { return u.switchTo("/_fail?status=503", true) }
+func (u *upstream) fail() error { return u.postControl("/_fail?status=503", true) }
 
-func (u *upstream) heal() error { return u.switchTo("/_heal", false) }
+func (u *upstream) heal() error { return u.postControl("/_heal", false) }
 
-// switchTo calls one of the echo server's control paths, and records whether the upstream is now failing.
-func (u *upstream) switchTo(path string, failing bool) error {
+// postControl calls one of the echo server's control paths, and records whether the upstream is now failing.
+func (u *upstream) postControl(path string, failing bool) error {
 	resp, err := u.client.Post(u.url+path, "", nil)
 	if err != nil {
 		return fmt.Errorf("cannot reach upstream %s: %w", u.name, err)
