@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Protocols are HTTP/1.1, and HTTP/2 in clear text, which gRPC needs.
+// Protocols returns the value for [http.Server.Protocols]: HTTP/1.1, and HTTP/2 without TLS (h2c), which gRPC needs.
 func Protocols() *http.Protocols {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
@@ -18,23 +18,26 @@ func isGRPC(r *http.Request) bool {
 	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
 }
 
-// echoMessages sends each message of a gRPC call back as soon as it arrives, whatever the service is.
+// echoMessages responds to a gRPC call of any service and method by sending each message back as soon as it arrives.
+// Requests and responses have the same framing, so it only has to copy the bytes.
 func echoMessages(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/grpc")
 	w.Header().Set("Trailer", "Grpc-Status")
+
 	stream := http.NewResponseController(w)
 	buffer := make([]byte, 16<<10)
 	for {
 		n, err := r.Body.Read(buffer)
 		if n > 0 {
 			_, _ = w.Write(buffer[:n])
-			_ = stream.Flush() // fails if the client has given up, and then Read does too
+			_ = stream.Flush() // hasFailure if the client has given up, and then Read does too
+		}
+
+		if err == io.EOF {
+			w.Header().Set("Grpc-Status", "0") // OK
+			return
 		}
 		if err != nil {
-			if err != io.EOF {
-				return
-			}
-			w.Header().Set("Grpc-Status", "0")
 			return
 		}
 	}

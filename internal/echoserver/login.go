@@ -9,20 +9,24 @@ import (
 	"strings"
 )
 
-// loginPage lets everybody choose a name. A real login service also wants a password.
+// loginPage is a form that only asks for a name. A real login service would also ask for a password.
 const loginPage = `<!doctype html><meta charset="utf-8"><title>Login</title>
 <form method="post"><label>Your name <input name="user" required pattern="[a-z]+" autofocus></label> <button>Log in</button></form>
 `
 
 const sessionCookie = "demo_session"
 
-// loginService is an example for forward_auth. The gateway asks /check about each request.
-type loginService struct{ key []byte }
+// loginService is an example of an authorization service for forward_auth. The gateway calls its /check for each
+// request.
+type loginService struct {
+	key []byte // signs the session cookies
+}
 
-// NewLoginService returns the login service of the shipped configuration. Everybody can log in with any name.
+// NewLoginService returns the example login service that the shipped configuration uses. Anybody can log in with any
+// name, so it must not be used in production.
 func NewLoginService() http.Handler {
-	s := loginService{make([]byte, 32)}
-	_, _ = rand.Read(s.key) // never fails
+	s := loginService{key: make([]byte, 32)}
+	_, _ = rand.Read(s.key) // never hasFailure
 	mux := http.NewServeMux()
 	mux.HandleFunc("/check", s.check)
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(loginPage)) })
@@ -30,7 +34,8 @@ func NewLoginService() http.Handler {
 	return mux
 }
 
-// check names the user. Without a session, the answer is for the client: it leads to the login page.
+// check is the forward_auth endpoint. With a valid session cookie, it responds with 200 and the user's name in X-User.
+// Otherwise, it responds with a redirect to the login page, which the gateway passes on to the client.
 func (s loginService) check(w http.ResponseWriter, r *http.Request) {
 	cookie, err := r.Cookie(sessionCookie)
 	if err == nil {
@@ -40,20 +45,30 @@ func (s loginService) check(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	http.Redirect(w, r, "/login", http.StatusFound)
 }
 
+// login responds to the login form by setting a session cookie.
 func (s loginService) login(w http.ResponseWriter, r *http.Request) {
 	user := r.PostFormValue("user")
-	if user == "" || strings.Trim(user, "abcdefghijklmnopqrstuvwxyz") != "" {
+	isLowerCase := strings.Trim(user, "abcdefghijklmnopqrstuvwxyz") == ""
+	if user == "" || !isLowerCase {
 		http.Error(w, "user: must be a name in lower-case letters", http.StatusBadRequest)
 		return
 	}
-	http.SetCookie(w, &http.Cookie{Name: sessionCookie, Value: s.session(user), Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
+
+	http.SetCookie(w, &http.Cookie{
+		Name:     sessionCookie,
+		Value:    s.session(user),
+		Path:     "/",
+		HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+	})
 	http.Redirect(w, r, "/api/account/me", http.StatusSeeOther)
 }
 
-// session returns the value of the cookie for a user.
+// session returns the value of a user's session cookie: the name, a dot, and the HMAC of the name in hex.
 func (s loginService) session(user string) string {
 	mac := hmac.New(sha256.New, s.key)
 	mac.Write([]byte(user))

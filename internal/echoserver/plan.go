@@ -10,36 +10,42 @@ import (
 	"time"
 )
 
+// The values of the parameters reset and half_close.
 const (
 	resetBefore = "1"
 	resetMid    = "mid"
 
 	halfCloseBefore = "1"
 	halfCloseAfter  = "after"
+)
 
+// The largest values of the numeric parameters.
+const (
 	maxDelayMS = 600_000
 	maxSize    = 256 << 20
 	maxEvents  = 1_000_000
 	maxFails   = 1_000_000
 )
 
-// plan is how the server responds to a request. The zero value is an echo.
+// plan says how the server responds to a request. Its fields hold the parameters that the package comment lists. The
+// zero value echoes the request.
 type plan struct {
 	delay     time.Duration
-	status    int // 0: not given
+	status    int // 0 if the parameter is absent
 	fail      int
 	reset     string
 	malformed bool
 	halfClose string
 	size      int
-	sized     bool // size was given, which may be 0
-	sse       int
+	hasSize   bool // distinguishes size=0 from an absent parameter
+	events    int  // the parameter sse
 	every     time.Duration
 	close     bool
 	trailers  bool
 }
 
-func (p plan) fails() bool {
+// hasFailure reports whether the plan simulates a failure. Any delay or explicit status counts as one.
+func (p plan) hasFailure() bool {
 	return p.status != 0 || p.reset != "" || p.delay != 0 || p.malformed || p.halfClose != ""
 }
 
@@ -50,8 +56,8 @@ func (p plan) responseStatus() int {
 	return p.status
 }
 
-// parsePlan reads the parameters from the query and the headers. The error contains the parameter, the value
-// and what is allowed.
+// parsePlan reads the parameters from the query and the headers. The error names the first invalid parameter, its
+// value, and what is allowed.
 func parsePlan(r *http.Request) (plan, error) {
 	in := params{r: r}
 	p := plan{
@@ -62,8 +68,8 @@ func parsePlan(r *http.Request) (plan, error) {
 		malformed: in.choice("malformed", "1") != "",
 		halfClose: in.choice("half_close", halfCloseBefore, halfCloseAfter),
 		size:      in.number("size", 0, maxSize),
-		sized:     in.value("size") != "",
-		sse:       in.number("sse", 0, maxEvents),
+		hasSize:   in.value("size") != "",
+		events:    in.number("sse", 0, maxEvents),
 		every:     time.Duration(in.number("every_ms", 0, maxDelayMS)) * time.Millisecond,
 		close:     in.choice("close", "1") != "",
 		trailers:  in.choice("trailers", "1") != "",
@@ -71,12 +77,14 @@ func parsePlan(r *http.Request) (plan, error) {
 	return p, in.err
 }
 
-// params reads parameters and keeps the first error.
+// params reads the parameters of a request. Its methods return the zero value for an absent or invalid parameter, and
+// keep the first error in err, so that the caller only has to check once.
 type params struct {
 	r   *http.Request
 	err error
 }
 
+// value returns a parameter from the query or, if it is not there, from its X-Echo header.
 func (in *params) value(name string) string {
 	if v := in.r.URL.Query().Get(name); v != "" {
 		return v
@@ -85,11 +93,13 @@ func (in *params) value(name string) string {
 	return in.r.Header.Get(header)
 }
 
+// number returns a parameter that must be an integer from low to high, inclusive.
 func (in *params) number(name string, low, high int) int {
 	text := in.value(name)
 	if text == "" {
 		return 0
 	}
+
 	n, err := strconv.Atoi(text)
 	if err != nil || n < low || n > high {
 		in.fail("%s: must be a whole number from %d to %d, got %q", name, low, high, text)
@@ -98,6 +108,7 @@ func (in *params) number(name string, low, high int) int {
 	return n
 }
 
+// choice returns a parameter that must be one of the allowed values.
 func (in *params) choice(name string, allowed ...string) string {
 	text := in.value(name)
 	if text != "" && !slices.Contains(allowed, text) {
@@ -107,6 +118,7 @@ func (in *params) choice(name string, allowed ...string) string {
 	return text
 }
 
+// fail records an error, unless there already is one.
 func (in *params) fail(format string, args ...any) {
 	if in.err == nil {
 		in.err = fmt.Errorf(format, args...)

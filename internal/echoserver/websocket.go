@@ -8,7 +8,8 @@ import (
 
 // serveWebSocket sends every text and binary message back, until the client closes the connection.
 func serveWebSocket(w http.ResponseWriter, r *http.Request) {
-	// Behind a gateway, Host is not the name that the browser has used, so every Origin is accepted.
+	// Accept every Origin. By default it must match the Host header, but a gateway replaces the Host that the browser
+	// sent.
 	conn, err := websocket.Accept(w, r, &websocket.AcceptOptions{OriginPatterns: []string{"*"}})
 	if err != nil {
 		return // Accept has sent the error to the client
