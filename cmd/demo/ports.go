@@ -81,8 +81,9 @@ func (p *portReservations) fail(flag, addr string, err error) {
 
 // address returns the loopback address with port first+i, or with port 0 if first is 0.
 func address(first, i int) string {
+	number := first
 	if first > 0 {
-		first += i
+		number += i
 	}
-	return net.JoinHostPort(loopback, strconv.Itoa(first))
+	return net.JoinHostPort(loopback, strconv.Itoa(number))
 }

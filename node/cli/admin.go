@@ -140,6 +140,9 @@ func show[T any](a *app, path string, format func(T) []string) error {
 	return a.print(response, format(result)...)
 }
 
+// noMessage is the message for [app.change] of a command that prints a new API key instead.
+const noMessage = ""
+
 // change sends a request that changes the cluster. On success it prints the message done or, if the response has a new
 // API key, only that key, so that scripts can capture it. Warnings go to standard error.
 func (a *app) change(method, path string, body any, done string) error {

@@ -37,7 +37,7 @@ func (a *app) addKeyCommand() *cobra.Command {
 	cmd := a.command("add NAME", "Add a key to the cluster and print it", apiFlags, func(args []string) error {
 		key.Name = args[0]
 		key.Scope = strings.Join(scopes, " ")
-		return a.change(http.MethodPost, "/keys", key, "")
+		return a.change(http.MethodPost, "/keys", key, noMessage)
 	})
 
 	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 30d"
@@ -86,7 +86,7 @@ func (a *app) rotateKeyCommand() *cobra.Command {
 	const short = "Replace the secret of a key and print the new one"
 	cmd := a.command("rotate NAME", short, apiFlags, func(args []string) error {
 		body := map[string]any{"overlap_s": overlap / time.Second}
-		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", body, "")
+		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", body, noMessage)
 	})
 
 	cmd.Flags().Var((*durationFlag)(&overlap), "overlap", "how long the old secret stays valid")

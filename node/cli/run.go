@@ -47,7 +47,8 @@ routes: [{path: "/*", upstream: %q%s}]
 func (a *app) proxyCommand() *cobra.Command {
 	var to, host, rate string
 	var port uint16
-	cmd := a.command("proxy", "Forward all requests to one upstream, without a file", 0, func([]string) error {
+	const short = "Forward all requests to one upstream, without a file"
+	cmd := a.command("proxy", short, noSharedFlags, func([]string) error {
 		limit, err := parseRate(rate)
 		if err != nil {
 			return err

@@ -26,7 +26,7 @@ const reloaded = "the node runs the configuration of its file\n"
 
 func (a *app) reloadCommand() *cobra.Command {
 	short := "Make the node on $" + reloadSocket + " reload its file"
-	return a.command("reload", short, 0, func([]string) error { return requestReload(a.stdout) })
+	return a.command("reload", short, noSharedFlags, func([]string) error { return requestReload(a.stdout) })
 }
 
 // serveReloads answers `gateway reload` until the listener is closed.

@@ -150,19 +150,22 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 		route.Failing = failingClass(usage.recent)
 	}
 
-	accessRules := map[string]bool{
-		"allow":        len(cfg.Allow) > 0,
-		"deny":         len(cfg.Deny) > 0,
-		"require":      cfg.Require != nil,
-		"forward_auth": compiled.Access.AuthService != nil,
-		"middleware":   len(cfg.Middleware) > 0,
+	// List the access settings in alphabetical order.
+	if len(cfg.Allow) > 0 {
+		route.Access = append(route.Access, "allow")
 	}
-	for key, isSet := range accessRules {
-		if isSet {
-			route.Access = append(route.Access, key)
-		}
+	if len(cfg.Deny) > 0 {
+		route.Access = append(route.Access, "deny")
 	}
-	slices.Sort(route.Access)
+	if compiled.Access.AuthService != nil {
+		route.Access = append(route.Access, "forward_auth")
+	}
+	if len(cfg.Middleware) > 0 {
+		route.Access = append(route.Access, "middleware")
+	}
+	if cfg.Require != nil {
+		route.Access = append(route.Access, "require")
+	}
 
 	switch {
 	case cfg.AuthRequired:
