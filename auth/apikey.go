@@ -32,8 +32,8 @@ const (
 type APIKey struct {
 	// Name identifies the key. The user is "key:NAME".
 	Name string `yaml:"name" is:"grant"`
-	// Hash is "sha256:" followed by the SHA-256 of the key in hex. Unsalted hashes are only safe
-	// for random keys, for example of 32 bytes.
+	// Hash is "sha256:" followed by the SHA-256 of the key in hex. The hash has no salt, so it is only safe if the key
+	// is too random to guess, such as 32 random bytes.
 	Hash secret.String `yaml:"hash" is:"grant placeholder"`
 	// Scope lists the scopes of the key, separated by spaces.
 	Scope string `yaml:"scope" is:"grant"`
@@ -56,8 +56,8 @@ func DescribeAPIKeys(keys []APIKey) (infos []apikeys.Info) {
 	return infos
 }
 
-// ValidateAPIKeys returns all problems joined. Each starts with "api_keys[i].". Errors do not
-// contain hashes, because someone may have entered the key itself.
+// ValidateAPIKeys returns all problems joined. Each starts with "api_keys[i].". Errors never quote the hash field,
+// because someone may have pasted the key itself there by mistake.
 func ValidateAPIKeys(keys []APIKey) error {
 	_, err := ValidAPIKeys(keys)
 	return err
@@ -115,13 +115,14 @@ func ParseHash(hash secret.String) (sum [sha256.Size]byte, err error) {
 	}
 
 	sum = [sha256.Size]byte(raw)
-	if sum == sha256.Sum256(nil) { // the shell variable with the key was not set
+	// This is the hash that "printf %s $KEY | sha256sum" prints if KEY is not set.
+	if sum == sha256.Sum256(nil) {
 		return sum, check.Errorf("hash", "must be the hash of a key, got the hash of an empty string")
 	}
 	return sum, nil
 }
 
-// claims returns the claims that an equivalent token would have.
+// claims returns the claims that a token for the same user would have, so that a key can be treated like a token.
 func (k APIKey) claims(userClaim string) map[string]any {
 	claims := map[string]any{"sub": revocation.APIKeyUser + k.Name, "scope": k.Scope}
 	for name, value := range k.Claims {
@@ -132,8 +133,8 @@ func (k APIKey) claims(userClaim string) map[string]any {
 	return claims
 }
 
-// apiKeyring maps hashes of API keys to principals. The lookup is safe against timing attacks,
-// because attackers cannot choose the hash of their input.
+// apiKeyring maps the hashes of API keys to principals. The lookup does not take constant time. That is safe, because
+// its timing can only reveal parts of a hash, and attackers cannot find a key that has a given hash.
 type apiKeyring map[[sha256.Size]byte]Principal
 
 func (v *Verifier) newAPIKeys(keys []APIKey) (apiKeyring, error) {
@@ -160,8 +161,8 @@ func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
 // HasAPIKeys reports whether there may be an API key, either in the configuration or in the store.
 func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKeys.IsEmpty() }
 
-// IsAPIKey reports whether presented is one of the gateway's API keys, even one that has expired. Other servers must
-// not see such a value.
+// IsAPIKey reports whether presented is one of the gateway's API keys, even one that has expired. Callers use it to
+// keep such a value from being passed on, for example to an upstream.
 func (v *Verifier) IsAPIKey(presented []byte) bool {
 	sum := sha256.Sum256(presented)
 	_, isConfigured := v.apiKeys[sum]
@@ -176,8 +177,10 @@ func looksGenerated(key []byte) bool {
 	return len(key) == apikeys.GeneratedLength && bytes.Equal(key, bytes.ToUpper(key))
 }
 
-// MayContainAPIKey is a cautious [Verifier.IsAPIKey] for the value of a header. It also finds a key in a list or after
-// a scheme, and a generated key that this node's configuration does not have yet, or no longer has.
+// MayContainAPIKey reports whether a header value may contain an API key, and errs on the side of true. Unlike
+// [Verifier.IsAPIKey], it also looks at each word, to find a key in a list or after a scheme such as Bearer. Any word
+// that looks like a generated key counts, because this node's configuration may not have that key yet, or any more. A
+// value with too many words to check counts too.
 func (v *Verifier) MayContainAPIKey(value []byte) bool {
 	const maxWords = 4 // limits the hashing that a client can cause
 
@@ -221,7 +224,9 @@ func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
 func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Principal, error) {
 	k, secretExpiry := v.storedKeys.Find(sum)
 	switch {
-	case !v.storedKeys.IsLoaded(): // a key that has arrived may still be missing its rotation
+	// Do not accept any key until all entries are loaded. A key and its rotations are separate entries, so a secret
+	// could look valid only because the rotation that replaced it has not arrived yet.
+	case !v.storedKeys.IsLoaded():
 		return Principal{}, ErrNotLoaded
 	case k == nil:
 		return Principal{}, errUnknownKey

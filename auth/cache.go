@@ -10,17 +10,17 @@ import (
 const (
 	cacheShards = 16
 
-	// Each shard holds two generations, so it has at most 2048 entries and 2 MiB of tokens and claims. An entry
-	// needs about 300 bytes in addition to that text.
+	// These limit one generation of a shard; see [tokenCache]. A shard holds two generations, so it has at most 2048
+	// entries and 2 MiB of tokens and claims. An entry needs about 300 bytes in addition to that text.
 	generationEntries = 1024
 	generationBytes   = 1 << 20
 )
 
-// errNotCached means that a token must be verified.
+// errNotCached is a cache miss: the caller must verify the token itself.
 var errNotCached = errors.New("not cached")
 
 // tokenCache caches tokens with a valid signature, even if they have expired. Tokens without a valid signature are not
-// cached, so they cannot evict the others.
+// cached, so a flood of forged tokens cannot evict real ones.
 //
 // Each shard has a current and a previous generation of entries. When the current generation is full, it replaces the
 // previous one. A hit in the previous generation copies the entry to the current one. This is less precise than LRU,
@@ -41,7 +41,7 @@ type cacheShard struct {
 type cachedToken struct {
 	token         string
 	principal     Principal // empty if the token had expired before it was verified
-	keyGeneration uint64    // generation of the keys that verified the token
+	keyGeneration uint64    // version of the keys that verified the token; any other version is a cache miss
 	validFrom     time.Time
 	validUntil    time.Time
 }
@@ -66,8 +66,9 @@ func newTokenCache() *tokenCache {
 	return c
 }
 
-// get returns the principal of a cached token. The error is errExpired or errNotCached; a change of keys counts as a
-// miss. It does not allocate for entries of the current generation.
+// get returns the principal of a cached token. The error is errExpired or errNotCached. An entry that was cached with
+// another keyGeneration is a miss, because the key that verified it may have been removed since. get does not allocate
+// for entries in the shard's current generation.
 func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Principal, error) {
 	hash := maphash.Bytes(c.seed, token)
 	s := &c.shards[hash%cacheShards]
@@ -78,9 +79,11 @@ func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Pri
 		return Principal{}, errNotCached
 	}
 
+	// If the clock was set back, the token may not be valid yet. Or it may be valid again after it was cached as
+	// expired, in which case the entry has no principal. Both need a new verification.
 	isExpired := !now.Before(entry.validUntil)
 	wasExpired := entry.principal.User == ""
-	if now.Before(entry.validFrom) || (wasExpired && !isExpired) { // the clock was set back
+	if now.Before(entry.validFrom) || (wasExpired && !isExpired) {
 		return Principal{}, errNotCached
 	}
 
@@ -133,7 +136,8 @@ func (s *cacheShard) insert(hash uint64, entry *cachedToken) {
 	s.currentBytes += size
 }
 
-// rotateLocked starts a new generation.
+// rotateLocked makes the current generation the previous one, and starts an empty one. That evicts the entries that
+// were only in the previous generation.
 func (s *cacheShard) rotateLocked() {
 	s.previous = s.current
 	s.current = map[uint64]*cachedToken{}

@@ -12,7 +12,8 @@ import (
 // certificateIssuer stands for client certificates in a route's issuers setting.
 const certificateIssuer = "client_certificates"
 
-// errReservedUser means that an external source names a user with a prefix that is reserved for the gateway.
+// errReservedUser means that a token or an authorization service names a user whose prefix is reserved for API keys or
+// client certificates. Accepting it would let that source impersonate them.
 var errReservedUser = fmt.Errorf("%w: user has the prefix %q or %q, which are for API keys and client certificates",
 	ErrInvalid, revocation.APIKeyUser, revocation.CertificateUser)
 

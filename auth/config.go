@@ -77,7 +77,8 @@ func (c Config) HasPublicKeys() bool { return c.PublicKeyFile != "" || c.JWKSURL
 func (c Config) verifiesTokens() bool { return len(c.Secret) > 0 || c.HasPublicKeys() }
 
 // AlgorithmsOfKeys returns the default for Algorithms when there are public keys: all asymmetric algorithms, and HS256
-// if there is also a secret. That is safe, because a key only verifies the algorithms of its own type.
+// if there is also a secret. Accepting so many does not allow algorithm confusion attacks, because each key is only
+// used with the algorithms of its own type.
 func (c Config) AlgorithmsOfKeys() []string {
 	isUnused := func(name string) bool { return keys.IsHMAC(name) && (name != "HS256" || len(c.Secret) == 0) }
 	return slices.DeleteFunc(keys.Algorithms(), isUnused)

@@ -13,7 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 )
 
-// These take the place of real credentials in the request of a [DryRun]. Other requests gain nothing by sending them.
+// The request of a [DryRun] carries one of these placeholders instead of a real token or API key. Only a dry run's
+// Verifier accepts them; in any other request they are invalid credentials.
 const (
 	standInToken = "dry.run.token"
 	standInKey   = "dry-run-key"
@@ -21,8 +22,9 @@ const (
 
 // DryRun authenticates one request without counting it in the metrics, and without recording the use of an API key.
 type DryRun struct {
-	// Claims stand for a valid token, or for an API key if sub is "key:NAME". The iss claim selects the issuer, and
-	// defaults to the first one. The request must have the header that [DryRun.Authorization] returns.
+	// Claims, if set, make the dry run act as if the request had a valid token with these claims, or a valid API key if
+	// sub is "key:NAME". The iss claim selects the issuer, and defaults to the first one. The request must have the
+	// header that [DryRun.Authorization] returns.
 	Claims map[string]string
 	// IsOffline means that no JWKS is fetched. Signatures that need one are assumed to be valid.
 	IsOffline bool
@@ -33,7 +35,7 @@ type DryRun struct {
 // IsForAPIKey reports whether the claims stand for an API key.
 func (d *DryRun) IsForAPIKey() bool { return strings.HasPrefix(d.Claims["sub"], revocation.APIKeyUser) }
 
-// Authorization returns the value of the Authorization header that stands for the claims.
+// Authorization returns the Authorization header value with the placeholder that makes the dry run assume d.Claims.
 func (d *DryRun) Authorization() string {
 	if d.IsForAPIKey() {
 		return "Bearer " + standInKey
@@ -41,7 +43,8 @@ func (d *DryRun) Authorization() string {
 	return "Bearer " + standInToken
 }
 
-// Policy returns the copy of a policy that the dry run uses. The policy must have a verifier.
+// Policy returns a copy of p that authenticates as this dry run, and counts nothing in the metrics. p must have a
+// verifier.
 func (d *DryRun) Policy(p Policy) Policy {
 	v := *p.Verifier
 	v.dryRun = d
@@ -50,8 +53,9 @@ func (d *DryRun) Policy(p Policy) Policy {
 	return p
 }
 
-// verify is the dry run's version of [Verifier.verify]. A principal that is only assumed must never get into the
-// cache, because real requests share it.
+// verify is the dry run's version of [Verifier.verify]. It also accepts the placeholder token and, if offline, a token
+// whose signature it cannot check. It must not cache those two, because real requests use the same cache and would be
+// accepted with them.
 func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 	if token == standInToken {
 		return d.assumeToken(v)

@@ -81,7 +81,7 @@ func IsJWT(text string) bool {
 	return err == nil
 }
 
-// issuerOf returns the issuer that the token names. The token is not verified yet.
+// issuerOf selects the issuer that must verify a token, by the token's iss claim. It does not verify the token.
 func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	if len(v.issuers) == 1 {
 		return v.issuers[0], nil
@@ -228,8 +228,8 @@ const defaultUserHeader = "X-User-ID"
 func (l Issuers) ClaimHeaders() []string {
 	var names []string
 	for _, c := range l {
-		// An operator who adds a claim may forget to repeat the default. Upstreams still trust the default header,
-		// so clients must not be able to send it.
+		// If forward_claims is set but omits sub, the gateway no longer sends X-User-ID. The omission may be an
+		// oversight, and upstreams may still trust that header, so remove it from client requests anyway.
 		claims := maps.Clone(c.ForwardClaims)
 		if len(claims) > 0 && claims["sub"] == "" {
 			claims["sub"] = defaultUserHeader
@@ -268,7 +268,8 @@ func (l Issuers) WeakSecrets() []WeakSecret {
 	var weak []WeakSecret
 	for i, c := range l {
 		for n, key := range c.Secret {
-			// Check the secret as written too: a well-known text stays weak, however long its decoded bytes are.
+			// Check the secret both decoded and as written. With secret_is_base64, a placeholder from an example can
+			// decode to bytes that look strong, although anyone can guess them.
 			reason := cmp.Or(c.weakSecretReason(c.decodeSecret(key)), c.weakSecretReason(key))
 			if reason != "" {
 				path := check.Element(l.Path(i, "secret"), n, len(c.Secret))

@@ -50,7 +50,8 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 	}
 }
 
-// explain adds to err the setting that made the parser reject a token, if there is one.
+// explain appends to a parser error the setting that caused it, such as "jwt.audience is shop", for the access log. It
+// returns err unchanged if no setting is responsible.
 func (s *issuerSettings) explain(token *jwt.Token, err error) error {
 	var cause error
 	switch {

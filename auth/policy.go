@@ -15,8 +15,8 @@ type Credentials struct {
 	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil accepts any name
 	Cookie        []byte // value of the cookie named in jwt_cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
-	// Parameter is the value of the query parameter KeyAuth.Query. It may be meant for the upstream, so it only counts
-	// if the request has no other credential.
+	// Parameter is the value of the query parameter that KeyAuth.Query names. The upstream may use a parameter of the
+	// same name for its own purposes, so it is treated as an API key only if the request has no other credential.
 	Parameter []byte
 }
 
@@ -25,7 +25,7 @@ type Policy struct {
 	Verifier *Verifier
 	// Optional allows requests without credentials. Invalid credentials are still rejected.
 	Optional bool
-	// Require is the index of a requirement in Options.Requirements, plus 1. Zero means no requirement.
+	// Require selects the requirement that users must meet, which is Options.Requirements[Require-1]. Zero means none.
 	Require int
 }
 
@@ -44,7 +44,7 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 
 	principal, err := p.Verifier.authenticate(kind, secret)
 	if err == nil && c.KeyName != nil && principal.User != revocation.APIKeyUser+string(c.KeyName) {
-		// Basic authentication has named a different key than its password belongs to.
+		// With Basic authentication, the user name must be the name of the key that was sent as the password.
 		principal = Principal{}
 		err = errUnknownKey
 	}
@@ -58,7 +58,9 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	return principal, err
 }
 
-// IsKnown reports whether Authenticate can decide without verifying a signature. An API key only costs one hash.
+// IsKnown reports whether Authenticate can decide cheaply, without verifying a token's signature. That is the case for
+// a token that is in the cache, and for every other kind of credential; an API key only costs one hash. It does not say
+// whether the credential is valid.
 func (p Policy) IsKnown(c Credentials) bool {
 	kind, secret := c.pick()
 	if kind != bearerToken && kind != cookieToken {
@@ -106,8 +108,9 @@ func (c Credentials) HasUnverifiedCookie() bool {
 	return !bytes.Equal(verified, c.Cookie)
 }
 
-// pick returns the first credential, in order of precedence. Cookies come after the headers and the certificate,
-// because browsers send them automatically. If the chosen credential is invalid, no other is tried.
+// pick selects the one credential that is verified, which is the first that the request has in the order below. If it
+// is invalid, no other is tried. Cookies come after the headers and the certificate, because browsers send them
+// automatically, so they say less about what the client intends.
 func (c Credentials) pick() (credentialKind, []byte) {
 	if token, ok := cutBearer(c.Authorization); ok {
 		if isJWT(token) {

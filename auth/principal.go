@@ -31,6 +31,7 @@ type Principal struct {
 	issuedAt        time.Time // claim iat, or zero
 }
 
+// meets reports whether the user meets Options.Requirements[i].
 func (p Principal) meets(i int) bool { return i < len(p.requirementsMet) && p.requirementsMet[i] }
 
 // Claim returns the value of the claim Options.Claims[i], formatted as for a forwarded header, or "" if there is none.
@@ -84,7 +85,7 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 
 	p := Principal{User: user, Issuer: issuerName}
 	if v.keepsClaims {
-		p.allClaims, _ = json.Marshal(claims) // they were decoded from JSON, or are strings
+		p.allClaims, _ = json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
 	}
 	for _, name := range v.claimNames {
 		p.claimValues = append(p.claimValues, forwardedText(findClaim(claims, name)))
@@ -120,8 +121,9 @@ func findClaim(claims map[string]any, name string) any {
 	return nil
 }
 
-// forwardedText converts a claim to a header value. It leaves out what a header cannot contain, such as a group with a
-// comma in its name, because the user can do nothing about it.
+// forwardedText converts a claim to a header value. It silently omits values that a header cannot carry, such as a list
+// element with a comma in it. They are not an error, because users cannot change their claims, and a group with an odd
+// name would lock them out.
 func forwardedText(claim any) string {
 	if list, isList := claim.([]any); isList {
 		claim = slices.DeleteFunc(slices.Clone(list), func(element any) bool {
@@ -153,7 +155,7 @@ func claimText(claim any) (string, error) {
 			return "", nil
 		}
 
-		// An element with a comma would look like two: ["a,admin"] and ["a","admin"].
+		// Reject commas, because ["a,admin"] would be joined to the same text as ["a","admin"].
 		if strings.Contains(text, ",") {
 			return "", errComma
 		}
@@ -179,8 +181,8 @@ func scalarText(claim any) (text string, ok bool) {
 	return "", false
 }
 
-// Identify returns the principal for a user that another service has authenticated. The claims are treated
-// like JWT claims.
+// Identify returns the principal for a user that another service has authenticated. The claims are treated like those
+// of a token from the first entry of jwt. It fails if the user has the prefix of API keys or client certificates.
 func (v *Verifier) Identify(user string, claims map[string]string) (Principal, error) {
 	if isReservedUser(user) {
 		return Principal{}, errReservedUser

@@ -25,8 +25,8 @@ var (
 	ErrMissing = errors.New("no credentials")
 	// ErrInvalid means that the credentials were rejected. The wrapped reason is for the log only.
 	ErrInvalid = errors.New("invalid credentials")
-	// ErrOutdated means that the credentials were valid before, but have expired or were revoked. So they do not count
-	// as a failed attempt. It wraps ErrInvalid.
+	// ErrOutdated means that the credentials were valid before, but have expired or were revoked. The client is not
+	// guessing, so this does not count as a failed attempt towards a lockout. It wraps ErrInvalid.
 	ErrOutdated = fmt.Errorf("%w: outdated", ErrInvalid)
 	// ErrForbidden means that the user lacks a required scope or claim.
 	ErrForbidden = errors.New("user lacks a required scope or claim")
@@ -81,7 +81,9 @@ type Verifier struct {
 	requirements []Requirement
 	now          func() time.Time
 	cache        *tokenCache
-	certificates *tokenCache // separate from tokens, because certificates are public
+	// certificates is separate from the token cache because a certificate is not secret. In a shared cache, anyone
+	// could send a certificate's bytes as a token and get a hit.
+	certificates *tokenCache
 	revocations  *revocation.List
 	failsOpen    bool
 	decisions    *Decisions
@@ -187,13 +189,16 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	claims, _ := parsed.Claims.(jwt.MapClaims)
 
 	if errors.Is(err, ErrUnavailable) {
-		// A token from another issuer is invalid, whether or not the keys are available.
+		// The keys are unavailable, so the signature could not be checked. A token that names another issuer is invalid
+		// anyway, so report that instead of the outage.
 		if name, _ := claims.GetIssuer(); issuer.iss != "" && issuer.iss != name {
 			return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 		}
 		return Principal{}, issuer.settings.explain(parsed, ErrUnavailable)
 	}
-	if errors.Is(err, jwt.ErrTokenExpired) { // the library checks claims only if the signature is valid
+	// Cache the expired token, so that a client that keeps sending it costs no more signature checks. The signature is
+	// valid, because the library checks the expiry only after the signature.
+	if errors.Is(err, jwt.ErrTokenExpired) {
 		_, until := issuer.validity(claims)
 		v.cache.put(token, cachedToken{keyGeneration: keyGeneration, validUntil: until})
 		return Principal{}, errExpired
@@ -237,7 +242,8 @@ func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Princip
 		name := forwardedText(findClaim(claims, claim))
 		user := from.userPrefix + name
 
-		// An issuer with the prefix "a:" must not be able to name the users of an issuer with the prefix "a:b:".
+		// With the prefixes "a:" and "a:b:", the first issuer could impersonate the user "a:b:x" of the second by
+		// issuing a token for "b:x". So reject a user that begins with another issuer's longer prefix.
 		hasLongerPrefix := func(i *issuer) bool {
 			return len(i.userPrefix) > len(from.userPrefix) && strings.HasPrefix(user, i.userPrefix)
 		}
@@ -280,8 +286,9 @@ func cutBearer(authorization []byte) (token []byte, ok bool) {
 
 // cutScheme returns what follows the scheme in an Authorization header. ok is false for other schemes.
 //
-// RFC 9110 allows only spaces after the scheme, but upstreams also split at tabs and other white space. So any byte
-// that cannot be part of a name terminates the scheme. Otherwise such credentials would pass auth_optional unverified.
+// RFC 9110 allows only spaces after the scheme, but some upstreams also accept tabs and other white space. So any byte
+// that is not an HTTP token character terminates the scheme. Otherwise the gateway would see no credentials in
+// "Bearer\tTOKEN", and a route with auth_optional would forward the token unverified to an upstream that accepts it.
 func cutScheme(authorization []byte, scheme string) (credentials []byte, ok bool) {
 	value := bytes.TrimSpace(authorization)
 	if len(value) < len(scheme) || !bytes.EqualFold(value[:len(scheme)], []byte(scheme)) {

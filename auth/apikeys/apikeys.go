@@ -30,7 +30,8 @@ func Problems(name string, claims map[string]string) []error {
 	}
 
 	for _, claim := range slices.Sorted(maps.Keys(claims)) {
-		// These claims would grant scopes that remain when an administrator changes the key's scope field.
+		// Scopes belong in the key's scope field. As a claim, they would still be granted after an administrator has
+		// removed them from that field.
 		if claim == "scope" || claim == "scp" {
 			problems = append(problems, check.Errorf("claims."+claim,
 				"must not be a claim, got %.80q; write it as the scope of the key", claims[claim]))
@@ -53,6 +54,7 @@ func isName(s string) bool {
 		}
 	}
 
-	// A name must not consist only of dots, because a request such as DELETE /keys/.. cannot be sent.
+	// A name must not consist only of dots. It becomes a path segment in the admin API, and clients would resolve a
+	// path such as /keys/.. before they send it.
 	return strings.Trim(s, ".") != "" && len(s) <= maxNameLength
 }

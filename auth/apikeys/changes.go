@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// change is a rotation, or a JSON merge patch of one field, such as {"at": 1, "claims": {"plan": null}}. Each change
-// has its own entry in the replicated map, so concurrent changes only replace each other if they set the same field.
+// change is one modification of a stored key: either a rotation, which adds a secret, or a JSON merge patch of one
+// field, such as {"at": 1, "claims": {"plan": null}}. Each change has its own entry in the replicated map, so
+// concurrent changes only overwrite each other if they set the same field.
 type change struct {
 	// At orders the changes of a key. It is in Unix microseconds, and later than every change that the writer has seen.
 	At int64 `json:"at"`
-	// OthersUntil is set in a rotation. It is the latest time at which all earlier secrets expire, including secrets
-	// that the writer did not know about.
+	// OthersUntil is set only in a rotation. All earlier secrets of the key expire no later than this time, even
+	// secrets that the rotating node did not know about.
 	OthersUntil time.Time `json:"others_until,omitzero"`
-	// Requires is where later releases must put new restrictions, because this release ignores other unknown fields.
-	// A key with any such restriction is rejected.
+	// Requires is for forward compatibility. This release ignores unknown fields, so a later release must put any new
+	// restriction on a key here. This release cannot enforce such a restriction, and so rejects the key.
 	Requires map[string]*any `json:"requires,omitempty"`
 
 	name  string // "scope", "claims", "claims.NAME", or secretPrefix and the hash of the new secret
@@ -31,7 +32,9 @@ func withChange(changes []change, name string, value []byte) []change {
 	if len(value) > 0 {
 		c := change{name: name, value: value}
 		if json.Unmarshal(value, &c) != nil {
-			c.OthersUntil = time.Time{} // so that applyChanges gets the same error, and marks the key as unsupported
+			// applyChanges skips changes that have OthersUntil. Clear it, so that applyChanges decodes the value, gets
+			// the same error, and marks the key as unsupported.
+			c.OthersUntil = time.Time{}
 		}
 		changes = append(changes, c)
 	}
@@ -42,8 +45,9 @@ func withChange(changes []change, name string, value []byte) []change {
 	return changes
 }
 
-// applyChanges sets the scope and the claims from the key's own entry and its sorted changes. It marks the key as
-// unsupported if this release cannot fully understand them.
+// applyChanges computes the key's current scope and claims. It starts with their values at creation (k.entry), and
+// applies the changes, which must be sorted. It marks the key as unsupported if this release cannot fully understand
+// the entry or a change.
 func (k *Key) applyChanges(changes []change) {
 	var fields struct {
 		change
@@ -57,7 +61,7 @@ func (k *Key) applyChanges(changes []change) {
 
 	// Each change is a merge patch, so decoding it into the same struct applies it.
 	for _, c := range changes {
-		// Rotations set no field and a key can have thousands, so they are not decoded again.
+		// Skip rotations to save time: they change neither scope nor claims, and a key can have thousands.
 		isPlainRotation := !c.OthersUntil.IsZero() && c.Requires == nil
 		if !isPlainRotation && json.Unmarshal(c.value, &fields) != nil {
 			k.IsUnsupported = true
@@ -69,7 +73,7 @@ func (k *Key) applyChanges(changes []change) {
 	k.IsUnsupported = k.IsUnsupported || len(withoutRemoved(fields.Requires)) > 0 || k.validate() != nil
 }
 
-// withoutRemoved returns the members of a JSON object that are not null.
+// withoutRemoved returns the members of a JSON object that are not null. In a merge patch, null removes a member.
 func withoutRemoved[T any](members map[string]*T) map[string]T {
 	kept := map[string]T{}
 	for name, value := range members {

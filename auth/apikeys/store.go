@@ -61,7 +61,7 @@ type Info struct {
 
 type secretHash = [sha256.Size]byte
 
-// Key is a key that was added through the admin port. It is never modified.
+// Key is an API key that was added through the admin port. It is immutable; a change replaces it with a new Key.
 type Key struct {
 	Info
 
@@ -71,16 +71,19 @@ type Key struct {
 	// understand.
 	IsUnsupported bool `json:"-"`
 
-	id      secretHash // hash of its first secret
-	entry   []byte     // JSON of the key as it was created, but with its current expiry, which the map entry must outlast
-	changes []change   // sorted
+	id secretHash // hash of its first secret
+	// entry is the key's value in the replicated map: the JSON of the key as it was created, except that expires_at is
+	// kept current. The expiry is not a separate change, because it determines how long the map keeps this entry.
+	entry   []byte
+	changes []change // sorted
 
 	isUnreadable bool // a later release has changed the form of a field in entry
 }
 
-// nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node writes it if it
-// has to delete a key before it has loaded the keys, because it does not know their IDs then. The tombstone never
-// expires, because the entries of the deleted keys stay in the map.
+// nameDeletion is a tombstone that deletes every key with this name that was created up to the time At. Keys are
+// normally deleted by ID, but a node that has not loaded the keys yet does not know their IDs, and writes this instead.
+// The tombstone never expires: the entries of the deleted keys stay in the map, and would become valid again without
+// it.
 type nameDeletion struct {
 	Name string    `json:"name"`
 	At   time.Time `json:"at"`
@@ -90,9 +93,11 @@ type nameDeletion struct {
 // for concurrent use. A change takes effect on this node at once. The methods return it as [replicated.Change] values,
 // which the caller must commit.
 //
-// A deletion is final, and each change has an entry of its own. So a node that was cut off cannot bring back
-// a key, a secret or a field that it did not set. If two nodes add the same name at the same moment, both keys are
-// valid, and each later change applies to both.
+// A deletion is final, and each change has a map entry of its own. So when a node that was partitioned from the cluster
+// edits a key, it writes only the field that was edited. Its outdated copy cannot restore a deleted key, an old secret
+// or another field.
+//
+// If two nodes add the same name at the same moment, both keys are valid, and each later change applies to both.
 type Store struct {
 	now      func() time.Time
 	shared   *replicated.Map
@@ -110,7 +115,7 @@ type Store struct {
 	generation uint64
 }
 
-// New returns an empty store. If uses is not nil, the nodes share through it when each key was last used; see
+// New returns an empty store. If uses is not nil, the nodes use it to share the time of each key's last use; see
 // [Store.Run].
 func New(group *replicated.Group, uses UseStore) *Store {
 	s := &Store{
@@ -224,10 +229,11 @@ func checkExpiry(at, now time.Time) error {
 	return nil
 }
 
-// IsLoaded reports whether the store has the keys that were added before this node started. s can be nil.
+// IsLoaded reports whether the store has received the keys that were added before this node started. s can be nil.
 func (s *Store) IsLoaded() bool { return s == nil || s.shared.IsLoaded() }
 
-// SetConfigured sets the keys of the configuration. They are listed too, and their names cannot be used again.
+// SetConfigured tells the store which keys the configuration file defines. The store includes them in its lists, and
+// [Store.Add] rejects their names.
 func (s *Store) SetConfigured(keys []Info) {
 	configured := make(map[string]Info, len(keys))
 	for _, k := range keys {
@@ -260,7 +266,7 @@ func (s *Store) Add(info Info) (NewSecret, error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 
-	_, err := s.named(info.Name)
+	_, err := s.keysNamed(info.Name)
 	switch {
 	case errors.Is(err, ErrNotLoaded):
 		return NewSecret{}, err
@@ -268,7 +274,8 @@ func (s *Store) Add(info Info) (NewSecret, error) {
 		return NewSecret{}, ErrExists
 	}
 
-	// If the name was deleted by a node whose clock is ahead, the new key must still be newer than the deletion.
+	// A nameDeletion deletes all keys of this name that were created up to its time, which can be in the future if its
+	// node's clock is ahead. Move CreatedAt past that time, so that the new key is not deleted at once.
 	s.mu.RLock()
 	if at, ok := s.deletedAt[info.Name]; ok && !info.CreatedAt.After(at) {
 		info.CreatedAt = at.Truncate(time.Second).Add(time.Second)
@@ -290,8 +297,9 @@ type Patch struct {
 
 	RemovesClaims bool // removes all claims
 
-	// ReceivedAt is the time that ExpiresAt must be later than. The zero time means now. It lets an administrator
-	// suspend a key with an expiry one second ahead, even if the patch has to wait longer for Redis or other nodes.
+	// ReceivedAt is when the request for the patch arrived; the zero time means now. ExpiresAt is checked against this
+	// time instead of the clock. So an administrator can suspend a key with an expiry one second ahead, even if that
+	// second passes while the request waits for Redis or other nodes.
 	ReceivedAt time.Time
 }
 
@@ -305,7 +313,7 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	s.changing.Lock()
 	defer s.changing.Unlock()
 
-	keys, err := s.named(name)
+	keys, err := s.keysNamed(name)
 	if err != nil {
 		return was, is, nil, err
 	}
@@ -336,7 +344,8 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 		}
 
 		if patch.ExpiresAt != nil {
-			// The expiry is part of the key's own entry. Decode that into a map, to keep the fields of later releases.
+			// The expiry is not a separate change, but part of the key's own entry, so rewrite that entry. Decode it
+			// into a map rather than a struct, to preserve fields that a later release may have added.
 			fields := map[string]any{}
 			decoder := json.NewDecoder(bytes.NewReader(k.entry))
 			decoder.UseNumber()
@@ -352,7 +361,8 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	return keys[0].Info, cmp.Or(updated, keys[0]).Info, changes, err
 }
 
-// nextChangeTime returns [change.At] for a change of the given keys.
+// nextChangeTime returns [change.At] for a new change of the given keys. That is the current time, or just after their
+// latest change if that is later, so that the new change sorts last even if clocks differ.
 func (s *Store) nextChangeTime(keys []*Key) int64 {
 	at := s.now().UnixMicro()
 	for _, k := range keys {
@@ -369,7 +379,7 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 
-	keys, err := s.named(name)
+	keys, err := s.keysNamed(name)
 	if err != nil {
 		return NewSecret{}, err
 	}
@@ -391,7 +401,8 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 
 		writes := []write{{key: entry, value: rotation}}
 
-		// Other keys with the same name are rotated to a secret that nobody gets.
+		// Concurrent adds can leave several keys with one name, and the secrets of all of them must expire. Only the
+		// first key gets the new secret, so rotate the others to random secrets that are thrown away.
 		for _, k := range keys[1:] {
 			writes = append(writes, write{key: rotationKey(k.id, Generate()), value: rotation})
 		}
@@ -423,7 +434,7 @@ func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err 
 	s.changing.Lock()
 	defer s.changing.Unlock()
 
-	keys, err := s.named(name)
+	keys, err := s.keysNamed(name)
 	switch {
 	case errors.Is(err, ErrNotLoaded) && !isName(name):
 		return was, nil, ErrNotFound
@@ -439,7 +450,7 @@ func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err 
 	for _, k := range keys {
 		changes = append(changes, s.deleteKey(k.id, name))
 
-		// The changes have no effect without the key. Writing them again only lets their entries expire.
+		// The key's changes are no longer needed. Write them again with an expiry, so that the map drops them.
 		for _, c := range k.changes {
 			key := entryKey(changeEntry, k.id) + c.name
 			changes = append(changes, s.shared.SetFinal(key, c.value, s.now().Add(tombstoneTime)))
@@ -489,13 +500,13 @@ func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
 	return changes, nil
 }
 
-// named returns the stored keys with a name; usually there is one. If there is none, the error is [ErrInConfig],
-// [ErrNotLoaded] or [ErrNotFound].
-func (s *Store) named(name string) ([]*Key, error) {
+// keysNamed returns the stored keys with this name. There is usually one, and more only if several nodes added the
+// name concurrently. If there is none, the error is [ErrInConfig], [ErrNotLoaded] or [ErrNotFound].
+func (s *Store) keysNamed(name string) ([]*Key, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
-	keys := s.namedLocked(name, s.now())
+	keys := s.keysNamedLocked(name, s.now())
 	_, isConfigured := s.configured[name]
 	switch {
 	case len(keys) > 0:
@@ -508,7 +519,7 @@ func (s *Store) named(name string) ([]*Key, error) {
 	return nil, ErrNotFound
 }
 
-func (s *Store) namedLocked(name string, now time.Time) []*Key {
+func (s *Store) keysNamedLocked(name string, now time.Time) []*Key {
 	return slices.DeleteFunc(slices.Clone(s.names[name]), func(k *Key) bool { return !k.isListed(now) })
 }
 
@@ -517,7 +528,7 @@ func (k *Key) isListed(now time.Time) bool {
 	return k.ExpiresAt.IsZero() || now.Sub(k.ExpiresAt) <= expiredTime
 }
 
-// IsEmpty reports whether there is no key and never was one. s can be nil.
+// IsEmpty reports whether the store is loaded and has never had a key, so that lookups can be skipped. s can be nil.
 func (s *Store) IsEmpty() bool { return s == nil || (!s.hasKeys.Load() && s.IsLoaded()) }
 
 // Find returns the key whose secret has this hash, even if the key was deleted, or nil. until is when a rotation makes
@@ -530,7 +541,7 @@ func (s *Store) Find(hash [sha256.Size]byte) (k *Key, until time.Time) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
-	// The hash of a key's first secret is its ID.
+	// s.secrets has the key's ID for each secret from a rotation. For a key's first secret, the hash itself is the ID.
 	id := cmp.Or(s.secrets[hash], hash)
 
 	// Find the earliest expiry among the rotations after the one that added this secret.

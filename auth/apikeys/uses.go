@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// useInterval is the time between two exchanges with the [UseStore].
+	// useInterval is how often a node exchanges the times at which keys were last used with the [UseStore].
 	useInterval = 5 * time.Second
-	// exchangeTimeout limits one exchange.
+	// exchangeTimeout is how long one exchange with the UseStore may take.
 	exchangeTimeout = time.Second
-	// maxUnstored is how many uses a node stores in one exchange. The rest wait for the next one.
+	// maxUnstored is how many last-use times a node sends in one exchange. The rest wait for the next exchange.
 	maxUnstored = 5000
-	// latestUses is how many uses a node fetches in one exchange, for [Store.Recent].
+	// latestUses is how many of the most recent last-use times a node fetches in one exchange, for [Store.Recent].
 	latestUses = 200
 )
 
@@ -32,7 +32,7 @@ type UseStore interface {
 	Latest(ctx context.Context, n int) (map[string]int64, error)
 }
 
-// keyUses has the last uses that this node knows.
+// keyUses records when each key was last used, as far as this node knows.
 type keyUses struct {
 	store UseStore // if nil, each node knows only its own uses
 
@@ -42,13 +42,14 @@ type keyUses struct {
 
 type keyUse struct {
 	at     atomic.Int64 // Unix seconds
-	stored atomic.Int64 // the latest time that the store is known to have
+	stored atomic.Int64 // the latest value of at that the UseStore is known to have
 }
 
 // RecordUse notes that a stored or configured key was used. Only its first use allocates.
 func (s *Store) RecordUse(name string, at time.Time) { s.uses.record(name, at.Unix()) }
 
-// record notes a use, unless a later one is known. Only the first use of a key allocates.
+// record sets the last use of a key to at, in Unix seconds, unless a later use is already recorded. It returns the
+// key's record. Only the first use of a key allocates.
 func (u *keyUses) record(name string, at int64) *keyUse {
 	u.mu.RLock()
 	use := u.byName[name]
@@ -110,12 +111,12 @@ func (s *Store) exchangeUses(ctx context.Context) {
 	s.learnUses(s.uses.store.Latest(ctx, latestUses))
 }
 
-// learnUses records times that the UseStore has. It takes the results of a UseStore method, and ignores the times if
-// err is not nil.
+// learnUses merges last-use times from the UseStore into this node's records, and marks them as stored so that they are
+// not sent back. Its parameters are the results of a UseStore method. It ignores the times if err is not nil.
 func (s *Store) learnUses(times map[string]int64, err error) {
 	now := s.now().Unix()
 	for name, at := range times {
-		isPlausible := 0 < at && at <= now // a time in the future would hide all uses until then
+		isPlausible := 0 < at && at <= now // record would ignore all real uses before a future time
 		if err == nil && isPlausible && s.Has(name) {
 			s.uses.record(name, at).stored.Store(at)
 		}
@@ -171,7 +172,7 @@ func (s *Store) withLastUse(k Listed) Listed {
 	s.uses.mu.RLock()
 	defer s.uses.mu.RUnlock()
 
-	// Ignore uses of an earlier key with this name.
+	// A use from before the key was created belongs to a deleted key with the same name, so ignore it.
 	use := s.uses.byName[k.Name]
 	if use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) {
 		k.LastUsedAt = time.Unix(use.at.Load(), 0).UTC()
@@ -179,8 +180,9 @@ func (s *Store) withLastUse(k Listed) Listed {
 	return k
 }
 
-// first returns the first n of the keys that pass a filter, in the given order, and how many pass it.
-func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
+// firstN returns the n keys that come first in order, among the keys for which passes returns true. total is the number
+// of all keys that pass.
+func (s *Store) firstN(n int, passes func(*Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
 	keys = []Listed{}
 	s.each(func(k Listed) {
 		if !passes(&k) {
@@ -202,7 +204,7 @@ func (s *Store) List(ctx context.Context, after string, limit int) (keys []Liste
 	byName := func(a, b Listed) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
 	}
-	keys, total := s.first(limit, isAfter, byName)
+	keys, total := s.firstN(limit, isAfter, byName)
 	if total > len(keys) {
 		next = keys[len(keys)-1].Name
 	}
@@ -222,12 +224,12 @@ func (s *Store) List(ctx context.Context, after string, limit int) (keys []Liste
 	return keys, next
 }
 
-// Recent returns the n keys that were last used or added, and the number of all keys.
+// Recent returns the n keys that were most recently used or added, and the total number of keys.
 func (s *Store) Recent(n int) (keys []Listed, total int) {
 	latestFirst := func(a, b Listed) int {
 		activeA := cmp.Or(a.LastUsedAt, a.CreatedAt)
 		activeB := cmp.Or(b.LastUsedAt, b.CreatedAt)
 		return cmp.Or(activeB.Compare(activeA), strings.Compare(a.Name, b.Name))
 	}
-	return s.first(n, func(*Listed) bool { return true }, latestFirst)
+	return s.firstN(n, func(*Listed) bool { return true }, latestFirst)
 }

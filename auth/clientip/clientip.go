@@ -108,7 +108,8 @@ func parseForwarded(entry string) (netip.Addr, bool) {
 		host = entry[:colon]
 	}
 
-	// Drop the zone, which has no meaning on this host. netip would also intern it, and the client has chosen it.
+	// Drop the IPv6 zone (%eth0), which has no meaning on this host. Do so before parsing, because netip interns zones,
+	// and this one is text that the client has chosen.
 	host, _, _ = strings.Cut(host, "%")
 
 	addr, err := netip.ParseAddr(host)
@@ -133,8 +134,8 @@ func normalizeAddr(addr netip.Addr) netip.Addr {
 	return addr.Unmap().WithZone("")
 }
 
-// LimitKey returns the key for rate limits per IP address. IPv6 addresses are reduced to their
-// prefix, because a client can use all addresses in it. Invalid addresses share one key.
+// LimitKey returns the key for rate limits per IP address. IPv6 addresses are reduced to their network prefix, because
+// a client can use any address in its network and would get a new limit with each. Invalid addresses share one key.
 func (r *Resolver) LimitKey(addr netip.Addr) string {
 	addr = normalizeAddr(addr)
 	if !addr.IsValid() {
@@ -146,9 +147,9 @@ func (r *Resolver) LimitKey(addr netip.Addr) string {
 	return r.network(addr).String()
 }
 
-// LimitAddr returns the address under which the connections of a client are counted. IPv6 addresses are
-// reduced to their prefix. The result is invalid for trusted proxies, which may have any number of
-// connections, because they serve many clients.
+// LimitAddr returns the address under which the connections of a client are counted. IPv6 addresses are reduced to
+// their network prefix. For a trusted proxy it returns the zero Addr: a proxy serves many clients, so the limit per
+// client does not apply to it.
 func (r *Resolver) LimitAddr(addr netip.Addr) netip.Addr {
 	addr = normalizeAddr(addr)
 	if r.IsTrustedProxy(addr) {

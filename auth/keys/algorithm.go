@@ -86,7 +86,8 @@ func familyOfKey(material any) family {
 	return familyNone
 }
 
-// MinSecret returns the minimum length of an HMAC secret in bytes (RFC 7518, section 3.2).
+// MinSecret returns how many bytes an HMAC secret must have to be safe for all of these algorithms (RFC 7518, section
+// 3.2).
 func MinSecret(algorithms []string) int {
 	switch {
 	case slices.Contains(algorithms, "HS512"):

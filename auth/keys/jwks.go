@@ -16,8 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
-// maxKeyFileBytes limits key files and JWKS responses. A key with its certificate has about 2 KiB, so there can be a
-// hundred, and providers publish up to about ten.
+// maxKeyFileBytes limits the size of key files and JWKS responses. A key with its certificate takes about 2 KiB, so
+// this is enough for a hundred keys. Identity providers publish up to about ten.
 const maxKeyFileBytes = 256 << 10
 
 // fetchTimeout limits a download. The time for the DNS lookup does not count.
@@ -32,8 +32,9 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 		timeout := time.AfterFunc(fetchTimeout, func() { cancel(context.DeadlineExceeded) })
 		defer timeout.Stop()
 
-		// Pause the timeout during the lookup. The resolver has its own timeouts, and asks its second name server only
-		// after 5 s.
+		// Stop the timeout during the DNS lookup, and restart it afterwards. If the first name server is down, the
+		// resolver asks the second only after 5 s, when fetchTimeout would already have expired. The resolver has its
+		// own timeouts.
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 			DNSStart: func(httptrace.DNSStartInfo) { timeout.Stop() },
 			DNSDone:  func(httptrace.DNSDoneInfo) { timeout.Reset(fetchTimeout) },
@@ -143,7 +144,8 @@ func parseJWK(text []byte) (key, error) {
 	return newKey(k.KID, jwkAlgorithm(k), jwk.Key())
 }
 
-// jwkAlgorithm returns the algorithm of a key. RFC 9864 renamed EdDSA to Ed25519.
+// jwkAlgorithm returns the alg of a JWK. It translates Ed25519, the newer name from RFC 9864, to EdDSA, which this
+// package uses.
 func jwkAlgorithm(k jwkset.JWKMarshal) string {
 	if k.ALG == "Ed25519" {
 		return "EdDSA"

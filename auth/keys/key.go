@@ -16,8 +16,9 @@ const (
 	minRSABits = 2048 // NIST SP 800-131A forbids shorter ones
 	maxRSABits = 8192 // verification cost grows quadratically
 
-	// maxTriedKeys is how many keys are tried for a token. Several keys match if they share a kid, or if the token has
-	// no kid. OpenID Connect Core, section 10.1, allows the latter only if there is a single key.
+	// maxTriedKeys is the most keys that may match one token, since each costs a signature check. Several keys match if
+	// they share a kid, or if the token has no kid. (OpenID Connect Core, section 10.1, allows a token without kid only
+	// if there is a single key.)
 	maxTriedKeys = 8
 )
 
@@ -151,8 +152,9 @@ func parseCertificate(id string, der []byte) (key, error) {
 	return k, err
 }
 
-// leavesOnly keeps only the leaf of each certificate chain. Otherwise, a certificate authority could sign
-// tokens. IsCA cannot tell a leaf from an authority, because openssl sets it in every self-signed certificate.
+// leavesOnly removes the certificates that have issued another certificate in the list, which leaves the leaf of each
+// chain. Otherwise the certificate authority's key would also be accepted for tokens. It compares issuer and subject
+// names instead of reading IsCA, because openssl sets IsCA in every self-signed certificate.
 func leavesOnly(keys []key) []key {
 	authorities := map[string]bool{}
 	for _, k := range keys {
@@ -166,7 +168,7 @@ func leavesOnly(keys []key) []key {
 	})
 }
 
-// kidComment returns the kid in the last line of text, or "".
+// kidComment returns NAME if the last line of text is "kid: NAME", and "" otherwise.
 func kidComment(text string) string {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	id, named := strings.CutPrefix(strings.TrimSpace(lines[len(lines)-1]), "kid:")

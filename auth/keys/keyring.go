@@ -1,9 +1,9 @@
 // Package keys holds the public keys that verify tokens. They come from files and JWKS endpoints.
 //
-// A [Keyring] refreshes them in the background. It outlives reloads, so that keys stay available while their endpoint
-// is down. A request only waits for a refresh if its key is unknown, and for at most 1 s. Refreshes keep a minimum
-// interval, whatever clients send. If a source is unavailable or returns invalid keys, the last valid keys stay in use.
-// Without any keys, all tokens are rejected.
+// A [Keyring] refreshes them in the background. It survives configuration reloads, so a reload loses no keys even while
+// their endpoint is down. A request only waits for a refresh if its key is unknown, and for at most 1 s. There is a
+// minimum interval between refreshes, so clients cannot flood the endpoint by sending unknown key IDs. If a source is
+// unavailable or returns invalid keys, the last valid keys stay in use. Without any keys, all tokens are rejected.
 package keys
 
 import (
@@ -31,8 +31,8 @@ type Keyring struct {
 	running sync.WaitGroup
 
 	shared *replicated.Group
-	// documents has the JWKS documents that the nodes share, by source name. It calls onDocument, so it must not be
-	// used while mu is held.
+	// documents has the JWKS documents that the nodes share, by source name. It must not be used while mu is held,
+	// because it calls onDocument, which locks mu.
 	documents *replicated.Map
 
 	mu        sync.Mutex         // guards the fields below
@@ -79,18 +79,18 @@ func New(opts Options) *Keyring {
 	return k
 }
 
-// Close stops refreshing keys. Verifiers keep the current ones.
+// Close stops refreshing keys. Verifiers continue to work with the keys that are already loaded.
 func (k *Keyring) Close() {
 	k.close()
 	k.running.Wait()
 }
 
-// Retain starts refreshing the keys of these sources and stops refreshing all others. Call it when they are
-// put into use.
+// Retain starts refreshing the keys of these sources and stops refreshing all others. Call it when the configuration
+// that has opened them takes effect.
 func (k *Keyring) Retain(sources Sources) {
 	k.replaceSources(sources)
 
-	// Shared documents may have arrived before their sources were in use.
+	// onDocument ignores a JWKS from another node if its source is not in use. Replay any that arrived too early.
 	for _, s := range sources {
 		k.onDocument(replicated.Entry{Key: s.name, Value: k.documents.Get(s.name)})
 	}
@@ -127,9 +127,10 @@ func (k *Keyring) replaceSources(sources Sources) {
 	}
 }
 
-// IsReady reports whether a starting node has the keys of all issuers. After 30 s it reports true in any case, because
-// the node can serve the other issuers without the missing keys. Issuers that a reload adds do not count, because all
-// nodes add them at the same time.
+// IsReady reports whether a starting node has loaded the keys of all its issuers, and so may report ready. After 30 s
+// it reports true even if keys are missing, because the node can still serve the other issuers.
+//
+// Issuers that a reload adds do not count. All nodes reload at the same time, so all would become unready at once.
 func (k *Keyring) IsReady() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -159,8 +160,9 @@ func (k *Keyring) startLocked(s *Source) {
 // Open returns the sources for a key file and a JWKS endpoint, either of which can be "". The file must be valid, but
 // the endpoint may be unavailable.
 //
-// Open reuses a source if it is in use, or if it is in opened, which lists what the same configuration has opened
-// before. New sources are not refreshed until [Keyring.Retain] is called.
+// Open returns an existing source for the same file or URL if there is one: either one that is being refreshed, or one
+// in opened, which lists the results of earlier calls for the same configuration. New sources are not refreshed until
+// [Keyring.Retain] is called.
 func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 	var sources Sources
 
@@ -236,7 +238,8 @@ func CheckFile(path string) error {
 	return nil
 }
 
-// newJWKSClient keeps no idle connections, because requests are minutes apart.
+// newJWKSClient returns the default HTTP client for JWKS endpoints. It does not follow redirects. It keeps no idle
+// connections, because requests are minutes apart.
 func newJWKSClient() *http.Client {
 	return &http.Client{
 		Transport: &http.Transport{

@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	jwksRefresh  = 5 * time.Minute  // between regular refreshes
-	jwksInterval = 10 * time.Second // minimum between attempts
-	fileInterval = 5 * time.Second  // between checks of a key file
+	jwksRefresh  = 5 * time.Minute  // time between regular fetches of a JWKS
+	jwksInterval = 10 * time.Second // minimum time between two fetches of a JWKS
+	fileInterval = 5 * time.Second  // time between checks of a key file
 	maxKeyWait   = time.Second      // how long a request waits for a refresh
 )
 
@@ -17,8 +17,8 @@ const (
 // needs a key that is not known. The minimum interval keeps clients with invalid tokens from
 // overloading the JWKS endpoint.
 type refreshSchedule struct {
-	refresh   time.Duration // after a success
-	interval  time.Duration // after a failure, and the minimum between attempts
+	refresh   time.Duration // time until the next attempt after a success
+	interval  time.Duration // time until the next attempt after a failure; also the minimum between attempts
 	requested chan struct{} // asks for an early attempt; capacity 1
 
 	mu          sync.Mutex
@@ -49,7 +49,7 @@ func (s *refreshSchedule) waitUntilDue(ctx context.Context) bool {
 		case <-timer.C:
 			return true
 		case <-s.requested:
-			if s.isAllowed() {
+			if s.mayRefresh() {
 				return true
 			}
 		}
@@ -70,14 +70,14 @@ func (s *refreshSchedule) untilNext() time.Duration {
 	return s.refresh
 }
 
-// isAllowed reports whether the minimum interval has passed.
-func (s *refreshSchedule) isAllowed() bool {
+// mayRefresh reports whether the minimum interval has passed since the last attempt began, so that another may start.
+func (s *refreshSchedule) mayRefresh() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.isAllowedLocked()
+	return s.mayRefreshLocked()
 }
 
-func (s *refreshSchedule) isAllowedLocked() bool {
+func (s *refreshSchedule) mayRefreshLocked() bool {
 	return s.lastAttempt.IsZero() || time.Since(s.lastAttempt) >= s.interval
 }
 
@@ -100,12 +100,12 @@ func (s *refreshSchedule) finish(err error) {
 	s.done = make(chan struct{})
 }
 
-// requestAndWait requests an early attempt and waits for it, at most maxKeyWait. It returns immediately
-// if the minimum interval has not passed.
+// requestAndWait asks for an early refresh, or joins the one that is running, and waits for it for at most maxKeyWait.
+// It returns at once if none is running and the last one began less than the minimum interval ago.
 func (s *refreshSchedule) requestAndWait() {
 	s.mu.Lock()
 	done := s.done
-	canRefresh := s.running || s.isAllowedLocked()
+	canRefresh := s.running || s.mayRefreshLocked()
 	s.mu.Unlock()
 	if !canRefresh {
 		return

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// documentTTL is how long a shared document stays valid. Nodes that use its endpoint renew it after
-	// half that time. So an outage of the endpoint can last for days, but Redis does not bring back keys
-	// that no node has used recently.
+	// documentTTL is how long a JWKS document stays in the replicated map. Nodes that use its endpoint renew it after
+	// half that time, even while the endpoint is down, so the keys can outlast an outage of days. Once no node uses the
+	// document, it expires, so that a node that starts much later does not load outdated keys from Redis.
 	documentTTL = time.Hour
-	// maxDocuments limits the endpoints whose documents are shared.
+	// maxDocuments is the number of JWKS endpoints whose documents the replicated map can hold.
 	maxDocuments = 256
 )
 
@@ -35,7 +35,8 @@ func decodeDocument(value []byte) (d document) {
 	return d
 }
 
-// onDocument passes an entry of the replicated map to its source.
+// onDocument is called when a JWKS document in the replicated map changes. It offers the document to the source for
+// that endpoint, if this node uses one.
 func (k *Keyring) onDocument(e replicated.Entry) {
 	k.mu.Lock()
 	s := k.sources[e.Key]
@@ -46,7 +47,8 @@ func (k *Keyring) onDocument(e replicated.Entry) {
 	}
 }
 
-// useShared uses the keys that another node has fetched, unless this node has fetched keys itself or has newer ones.
+// useShared adopts the keys in a document that another node has fetched. It does nothing if this node has fetched keys
+// itself, or has already adopted a document that is at least as new.
 func (s *Source) useShared(d document) {
 	s.replacing.Lock()
 	defer s.replacing.Unlock()
@@ -75,7 +77,8 @@ func (k *Keyring) share(s *Source, hasFetched bool) {
 		return
 	}
 
-	// After a failed fetch, this node may have missed a rotation. Unless its text is newer, it only extends the expiry.
+	// Replace the shared text only if this node's text is newer or was just fetched. After a failed fetch, this node
+	// may have missed a key rotation, so it only extends the expiry of the text that is already shared.
 	if isNewer || hasFetched {
 		d.Text = set.text
 		d.FetchedAt = set.fetchedAt

@@ -84,7 +84,7 @@ type Source struct {
 	replacing  sync.Mutex             // held while set is replaced
 }
 
-// keySet is what a source published at one time. It is never modified.
+// keySet is one version of the keys of a source. It is never modified.
 type keySet struct {
 	keys      []key
 	text      []byte    // the document that the keys were parsed from

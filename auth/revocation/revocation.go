@@ -20,15 +20,17 @@ import (
 const (
 	maxEntries = 100_000
 
-	// margin is how long a revocation is kept after its token has expired. It covers leeway_s and clock skew.
+	// margin is how long a revocation is kept after its token has expired. Nodes can still accept a token shortly after
+	// its expiry, because of leeway_s and clock skew.
 	margin = 10 * time.Minute
 
 	maxNameLength = 512                  // bytes of a token ID or a user
 	maxTime       = 366 * 24 * time.Hour // how far in the future the tokens may expire
-	defaultTime   = 30 * 24 * time.Hour  // if the expiry of the tokens is unknown
+	defaultTime   = 30 * 24 * time.Hour  // how long a revocation lasts if the expiry of the tokens is unknown
 )
 
-// These prefixes mark users who authenticate without a token. A token that names such a user is rejected.
+// These prefixes begin the names of users who authenticate with an API key or a client certificate. A token that names
+// such a user is rejected.
 const (
 	APIKeyUser      = "key:"
 	CertificateUser = "cert:"
@@ -40,12 +42,12 @@ var (
 	ErrNotRevoked = errors.New("no such token or user is revoked")
 )
 
-// Revocation rejects one token, or all tokens of a user that were issued before a time. Operators can delete it, and
-// revoke again. The last writer wins.
+// Revocation rejects one token, or all tokens of a user that were issued before a time. Operators can delete a
+// revocation, and later revoke again. If nodes write the same entry concurrently, the last writer wins.
 type Revocation struct {
 	TokenID string    `json:"jti,omitempty"`
 	User    string    `json:"user,omitempty"`
-	Before  time.Time `json:"before"` // when this was decided; tokens of User that were issued later are accepted
+	Before  time.Time `json:"before"` // time of the revocation; User's tokens issued later are accepted
 	Until   time.Time `json:"until"`  // when the tokens will have expired; the revocation expires then too
 }
 
@@ -57,8 +59,9 @@ func (v Revocation) Subject() string {
 	return "jti " + v.TokenID
 }
 
-// key returns the key in the replicated map. It includes Until, so that a node that does not know about a long
-// revocation cannot replace it with a short one.
+// key returns the revocation's key in the replicated map, such as "1767225600 user alice". The key includes Until, so
+// revocations with different expiries are separate entries. Otherwise a node that has not yet received a long
+// revocation could overwrite it with a short one.
 func (v Revocation) key() string { return fmt.Sprint(v.Until.Unix(), " ", v.Subject()) }
 
 // List holds the revocations. It is an index of a replicated map, and safe for concurrent use.
@@ -120,8 +123,8 @@ func (l *List) IsLoaded() bool { return l == nil || l.shared.IsLoaded() }
 // It returns the revocation with the times that apply, and the changes for the caller to commit. The error is
 // [ErrTooMany], or it says which field is wrong.
 func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
-	// Tokens have iat in whole seconds. Without the truncation, a token from a new login in this second would be
-	// revoked too.
+	// Round down to whole seconds, because a token's iat is rounded down too. Otherwise a token from a new login later
+	// in this second would seem older than the revocation, and be rejected.
 	now := l.now().UTC().Truncate(time.Second)
 	if v.Until.IsZero() {
 		v.Until = now.Add(defaultTime)
