@@ -76,8 +76,9 @@ func (a *Access) validateAccess() error {
 	return errors.Join(errs...)
 }
 
-// IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on
-// any route. If no route can identify a user, the result is empty, because another proxy may be setting these headers.
+// IdentityHeaders returns the headers that tell upstreams who the user is. They must be removed from client requests on
+// every route, or clients could forge an identity. If no route can identify a user, the result is empty: a proxy in
+// front of the gateway may then be authenticating users, and its headers must pass.
 func (c *Config) IdentityHeaders() []string {
 	canNameUser := func(r Route) bool { return r.Authenticates() || len(r.Middleware) > 0 || r.ForwardAuth != nil }
 	if !slices.ContainsFunc(c.Routes, canNameUser) {

@@ -43,8 +43,8 @@ func (a Admin) Validate() error {
 }
 
 // validateAdminPort checks the admin section against the server section. The admin port cannot be off if it has to
-// serve built-in endpoints. Port 0 is rejected because it was probably meant as "off", unless the data port is 0 too,
-// as it is in tests.
+// serve built-in endpoints. admin.port: 0 picks a random port, but was probably meant as "off", so it is rejected
+// unless server.port is 0 too, as it is in tests.
 func (c *Config) validateAdminPort() error {
 	paths := strings.Join(c.Server.Builtin.AdminPaths(), ", ")
 	return errors.Join(
@@ -74,10 +74,10 @@ func (r Role) Includes(other Role) bool {
 const (
 	// SharedTokenName is the account name of everybody who logs in with admin.token.
 	SharedTokenName = "admin.token"
-	// Everybody is the name of the wildcard account. It applies to all users that a proxy names and that have no
-	// account of their own.
+	// Everybody is the name of the wildcard account. It applies to each user that a single sign-on proxy names in
+	// user_header, and that has no account of its own.
 	Everybody = "*"
-	// maxNameLength is the maximum length of an email address.
+	// maxNameLength is the longest account name in bytes. It allows any email address.
 	maxNameLength = 254
 )
 
@@ -87,15 +87,16 @@ type AdminAccess struct {
 	Tokens []Account     `yaml:"tokens" is:"off reloadable" required:"name and role"`
 	// UserHeader contains the name of a user that a single sign-on proxy has verified.
 	UserHeader string `yaml:"user_header" is:"reloadable"`
-	// TrustedProxies may send UserHeader and X-Forwarded-For. The data port's proxies are not trusted here: they are
-	// often whole networks.
+	// TrustedProxies may send UserHeader and X-Forwarded-For to the admin port. server.trusted_proxies does not apply
+	// here, because it often lists whole networks, in which any host could then claim to be an administrator.
 	TrustedProxies []string `yaml:"trusted_proxies" is:"reloadable"`
 }
 
 // Account is a user or program that may use the admin port.
 type Account struct {
 	Name string `yaml:"name"`
-	// Hash is the token's hash, as for API keys. Without it, the account is for the user that UserHeader names.
+	// Hash is the hash of the account's token, in the same form as for API keys. An account without a hash has no
+	// token, and is for the user whom the proxy names in [AdminAccess.UserHeader].
 	Hash secret.String `yaml:"hash"`
 	Role Role          `yaml:"role"`
 }
@@ -103,7 +104,7 @@ type Account struct {
 // NeedsLogin reports whether clients must authenticate. If they need not, the port is read-only.
 func (a *AdminAccess) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
 
-// Validate returns all errors. They contain no hashes, because someone may have entered the token itself.
+// Validate returns all errors. They never quote a hash field, because someone may have pasted the token itself there.
 func (a *AdminAccess) Validate() error {
 	_, err := clientip.ParseNetworks("trusted_proxies", a.TrustedProxies)
 	errs := []error{err, a.validateUserHeader()}

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Builtin says which port serves a built-in endpoint: data, admin or off.
+// Builtin says for each built-in endpoint which port serves it: "data", "admin" or "off".
 type Builtin struct {
 	Health  string `yaml:"health" is:"off"`
 	Ready   string `yaml:"ready" is:"off"`
@@ -40,9 +40,10 @@ func (b Builtin) paths(port string) []string {
 	return paths
 }
 
-// ReplacesBuiltin reports whether the route, rather than the gateway, serves a built-in path that the route matches.
-// It does if it is for exactly this path. It also does if it has hosts, except for /ready, which load balancers request
-// with any host.
+// ReplacesBuiltin reports whether the route takes precedence over the built-in endpoint at path, which the route must
+// match. It does if it names that path explicitly, rather than matching it with a pattern such as /*. A route with
+// hosts also takes precedence, except for /ready: load balancers may send any Host header, and must still reach the
+// gateway.
 func (r *Route) ReplacesBuiltin(path string) bool {
 	return r.namesPath(path) || (len(r.Hosts) > 0 && path != "/ready")
 }
@@ -65,7 +66,8 @@ func (c *Config) Notes() (notes []string) {
 	return notes
 }
 
-// builtinWarnings warns of built-in endpoints that load balancers cannot use.
+// builtinWarnings warns if a load balancer cannot check the gateway's health: a route replaces /health or /ready, or
+// /ready is on an admin port that listens only on loopback.
 func (c *Config) builtinWarnings() []string {
 	var warnings []string
 	for i := range c.Routes {

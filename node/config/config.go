@@ -7,8 +7,8 @@
 // The struct tag "is" lists the properties of a key. The decoder knows some of them; see [strictyaml.Key]. This package
 // adds the following ones. A * marks those that nested keys inherit.
 //
-//	template      It can contain request values such as {ip}, so the values of variables are quoted.
-//	header, url   It has header values, or a URL or a part of one. The syntax of other proxies is an error there.
+//	template      It can contain request values such as {ip}, so braces in environment variables are escaped.
+//	header, url   It has header values, or a URL or a part of one. Other proxies' syntax, such as $host, is an error.
 //	sent*         It decides what the upstream receives or responds, so a change empties the route's cache.
 //	grant         A change can admit more requests, which [Config.Diff] points out.
 //	limit         It has rate limits, whose removal [Config.Diff] points out.
@@ -20,7 +20,7 @@
 //	identity      It tells routes apart, so it has no default.
 //	global        It replaces the top-level section of the same name, so it has no default.
 //	defaults      It has defaults for other sections, which need not fit each of them.
-//	on            It is on by default, so false is a setting that must have an effect.
+//	on            It is on by default, so its tag "needs" is checked even if the file sets it to false.
 //	base          A variant takes it from its base route, not from the defaults.
 //
 // The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of
@@ -49,7 +49,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Config is a configuration file. The sections that are not local should be equal on all nodes.
+// Config is a decoded configuration file. Sections tagged "local" may differ between nodes; all others should be equal
+// on all nodes.
 type Config struct {
 	Server          Server                `yaml:"server" is:"local"`
 	Admin           Admin                 `yaml:"admin" is:"off local runtime"`
@@ -78,13 +79,13 @@ type Config struct {
 	source    *strictyaml.Document
 	byScope   map[string][]int // the indexes of Routes, see [Route.Scope]
 	router    *router.Router
-	routerErr error // only placeholders can cause one in a valid configuration
+	routerErr error // set if router could not be built; in a valid configuration, only placeholders cause that
 
 	ignoredAPIKeys []error // why LoadContents has left out API keys
 	isProduction   bool    // GATEWAY_ENV is "production"
 
-	// routeWarnings computes its result only once, because it tries many requests and the cluster page asks for the
-	// warnings every second.
+	// routeWarnings returns the warnings about routes, and computes them only once. Computing them runs many sample
+	// requests through the router, and the cluster page asks for the warnings every second.
 	routeWarnings func() []string
 }
 
@@ -222,7 +223,8 @@ func (c *Config) applyDefaults() {
 		setKey(c.Routes[i].RateLimits, limiter.ScopeIP)
 	}
 
-	// Clients see the names of global limits in RateLimit-Policy, next to the names of the route's limits.
+	// Give each unnamed global limit that is counted per caller a name such as "global-ip". RateLimit-Policy lists
+	// global limits together with the route's limits, which could otherwise have the same default name.
 	for i, l := range c.GlobalRateLimit {
 		if l.Name == "" && l.KeyBy.Scope() != limiter.ScopeGlobal {
 			c.GlobalRateLimit[i].Name = "global-" + l.defaultName()
@@ -241,34 +243,39 @@ func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
 func parseConfig(contents file.Contents, options strictyaml.Options, prepare func(*Config) error) (*Config, error) {
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
-		// Some editors write an empty file first.
+		// Do not run an empty file as a configuration without routes. Some editors truncate a file before they write
+		// it, and a reload may see it at that moment.
 		return nil, &check.FieldError{Text: "must hold a configuration, got an empty file"}
 	}
 
 	options.Dir = contents.Dir
 	cfg := Default()
 	source, err := strictyaml.Decode(text, &cfg, options)
-	if source == nil { // it is not YAML
+	if source == nil { // the text is not valid YAML
 		return nil, err
 	}
 
 	// Complete the configuration. Errors are collected, so that the user sees all of them at once.
 	inheritErr := cfg.inherit(source)
-	err = source.Join(err, cfg.rejectNulls()) // before the api_keys_file is included, which may have nulls
+	// Reject keys without a value before the api_keys_file is included, because that file is allowed to have some.
+	err = source.Join(err, cfg.rejectNulls())
 	err = errors.Join(err, cfg.applyEnvironment(options))
 	includeErr := cfg.includeAPIKeys(contents, options)
 	cfg.applyDefaults()
 	prepareErr := prepare(&cfg)
 
 	found := check.Flatten(errors.Join(cfg.validate(), inheritErr, includeErr, prepareErr))
-	if options.AllowsUnset { // without its environment, a configuration also lacks its certificates and keys
+	// A configuration that is checked outside its deployment lacks not only its variables, but also its certificate and
+	// key files. Do not report those.
+	if options.AllowsUnset {
 		found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
 	}
 	if err := source.Join(err, errors.Join(found...)); err != nil {
 		return nil, err
 	}
 
-	// This check comes last, because an invalid key makes other keys seem ignored.
+	// Look for keys that have no effect only once everything else is valid. An invalid value may be left unset, and
+	// each key that needs it would then be reported too, although it is correct.
 	if err := cfg.rejectIgnoredKeys(); err != nil {
 		return nil, source.Join(nil, err)
 	}
@@ -299,7 +306,8 @@ var Schema string
 // Source returns the positions of the values in the file.
 func (c *Config) Source() *strictyaml.Document { return c.source }
 
-// Hash identifies the sections that are not local. It does not depend on their order and layout, on the values of
+// Hash returns a fingerprint by which nodes can tell whether they run the same configuration. It leaves out the local
+// sections, which may differ between nodes. It does not depend on the order and layout of the text, on the values of
 // variables, or on the keys in an api_keys_file.
 func (c *Config) Hash() string { return c.hash }
 

@@ -75,7 +75,8 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 	return c.inheritBases()
 }
 
-// inheritDefaultClaims adds the claims of defaults.require to the routes that have claims of their own.
+// inheritDefaultClaims adds the claims of defaults.require to each route that requires claims of its own, so that the
+// route requires both. It skips a variant whose base route has require, because the variant inherits from the base.
 func (c *Config) inheritDefaultClaims() {
 	if c.Defaults == nil || c.Defaults.Require == nil {
 		return
@@ -106,8 +107,9 @@ func (c *Config) allowKeyHeaders() {
 	}
 }
 
-// inheritDefaults gives the route at path the defaults that fit it. keys are the keys that a route can have. They are
-// found by reflection, so a new key needs no code here.
+// inheritDefaults copies values from the defaults section into the route at path, except those that would conflict with
+// the route's own settings. keys are all keys that a route can have. They are found by reflection, so a new key needs
+// no code here.
 func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field) {
 	own := strictyaml.FieldsOf(reflect.ValueOf(r))
 	defaults := strictyaml.FieldsOf(reflect.ValueOf(c.Defaults))
@@ -140,7 +142,8 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 		exclude("rewrite", "strip_prefix")
 	}
 
-	// require needs auth_required, and issuers needs auth_required or auth_optional.
+	// A route that allows anonymous requests must not inherit keys that would make it invalid: require needs
+	// auth_required, and issuers needs auth_required or auth_optional.
 	allowsAnonymous := (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional
 	if allowsAnonymous {
 		skipped = append(skipped, "require")
@@ -160,8 +163,8 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 	}
 }
 
-// mergeEntries adds the default entries that a map of a route lacks, so that adding a restriction does not drop
-// another. Like an empty section, an empty map takes no defaults.
+// mergeEntries adds to a route's map (own) the entries of the default map that it lacks. So a route that requires one
+// more claim, for example, still requires the default claims. If the route's map is empty, it stays empty.
 func mergeEntries[V any](source *strictyaml.Document, own, defaults map[string]V, routePath, key string) {
 	if len(own) == 0 {
 		return
@@ -175,8 +178,9 @@ func mergeEntries[V any](source *strictyaml.Document, own, defaults map[string]V
 	}
 }
 
-// mergeSection copies into own the values that the file sets below origin, but not below path. It descends into
-// sections that both have.
+// mergeSection fills a section of a route (own) with default values. path and origin are the paths of that section and
+// of its counterpart in defaults, such as routes[2].retry and defaults.retry. A key gets its default if the file sets
+// it below origin, but not below path. Nested sections that both have are merged recursively.
 func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 	for key, value := range defaults {
 		path := path + "." + key
@@ -241,6 +245,7 @@ func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
 	c.mergeSection(own, defaults, path, origin)
 }
 
+// isHeaderRules reports whether a section is a set of header rules, such as request_headers, judging by its keys.
 func isHeaderRules(section fields) bool {
 	return section["set"].IsValid() && section["remove"].IsValid()
 }

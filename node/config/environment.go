@@ -12,18 +12,20 @@ type environmentDefault struct {
 	variable string
 	field    any // points to the value of the key
 
-	// isReplaced is true if the file decides the same thing with another key.
+	// isReplaced is true if the file sets another key that makes the variable irrelevant, as redis.url does for
+	// REDIS_ADDR. The variable is then ignored.
 	isReplaced bool
 }
 
-// environmentDefaults lists the settings that connect a node to its deployment. Docker Compose sets their variables, so
-// that even a file with nothing but routes results in a cluster. All of them are in local sections.
+// environmentDefaults lists the keys that take their value from an environment variable if the file omits them. Docker
+// Compose sets these variables, so that even a file with nothing but routes results in a cluster. All of the keys are
+// in local sections, which may differ between nodes.
 func (c *Config) environmentDefaults() []environmentDefault {
 	hasRedisURL := c.Redis.URL != ""
 	isSingleNode := c.source.IsSet("cluster.bind") && c.Cluster.Bind == ""
 
-	// If the file names administrators, ADMIN_TOKEN is probably somebody's own token for the command line, or the public
-	// default of Docker Compose. Neither may get the role admin.
+	// Ignore ADMIN_TOKEN if the file lists accounts in admin.tokens. The variable then probably holds one person's
+	// token for the command line, or the public default of Docker Compose. As admin.token, it would get the role admin.
 	hasAdministrators := c.source.IsSet("admin.tokens")
 
 	return []environmentDefault{

@@ -19,17 +19,20 @@ import (
 type ForwardAuth struct {
 	URL       string `yaml:"url" is:"placeholder"`
 	TimeoutMS int    `yaml:"timeout_ms" is:"runtime"` // for the whole response
-	// RequestHeaders are the client's headers that the service receives, besides X-Forwarded-* and the verified claims.
+	// RequestHeaders are the client's headers that the authorization service receives, in addition to X-Forwarded-* and
+	// the verified claims.
 	RequestHeaders []string `yaml:"request_headers" is:"placeholder"`
-	// UpstreamHeaders are the headers in the service's answer that the upstream receives. Clients cannot send them.
+	// UpstreamHeaders are the headers that are copied from the service's response to the request for the upstream.
+	// Clients cannot send them.
 	UpstreamHeaders []string `yaml:"upstream_headers" is:"placeholder"`
-	// UserHeader is the header in the answer that names the user. If it is empty, the service does not name the user.
+	// UserHeader is the header in the service's response that names the user. If it is empty, the service does not
+	// identify users.
 	UserHeader string `yaml:"user_header"`
-	// Claims maps each claim of the user to the header in the answer that carries it.
+	// Claims maps each claim of the user to the header in the service's response that carries it.
 	Claims map[string]string `yaml:"claims" needs:"user_header"`
-	// TTLS is how many seconds an answer is cached. If it is 0, the service is asked about each request.
+	// TTLS is how many seconds the service's response is cached. If it is 0, the service is asked about each request.
 	TTLS int `yaml:"ttl_s" is:"runtime"`
-	// StaleIfErrorS is how many seconds longer an answer stays valid while the service does not respond.
+	// StaleIfErrorS is how many seconds past TTLS a cached response is still used while the service does not respond.
 	StaleIfErrorS int `yaml:"stale_if_error_s" is:"runtime" needs:"ttl_s"`
 }
 
@@ -71,8 +74,9 @@ func (c *ForwardAuth) Validate() error {
 	return errors.Join(problems...)
 }
 
-// IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to
-// an upstream. Authorization is not among them, because other routes may need the client's header.
+// IdentityHeaders returns the headers in the service's response that say who the user is. They must be removed from
+// client requests, or clients could forge an identity. Authorization is left out, because the result applies to all
+// routes, and other routes may need the client's Authorization header.
 func (c *ForwardAuth) IdentityHeaders() []string {
 	names := slices.AppendSeq(slices.Clone(c.UpstreamHeaders), maps.Values(c.Claims))
 	if c.UserHeader != "" {

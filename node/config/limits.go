@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// LimitClaims returns the names of the claims that are used by limits and as request values, including the claim that
-// selects a plan.
+// LimitClaims returns the names of the claims that must be available for each request: those that rate limits read, the
+// one that selects a plan, and those that routes use as request values, such as {claim:tenant}.
 func (c *Config) LimitClaims() []string {
 	names := c.valueClaims()
 	if len(c.Plans) > 0 {
@@ -32,8 +32,9 @@ func (c *Config) LimitClaims() []string {
 	return names
 }
 
-// CheckClaims rejects claim values that limits would ignore, such as an unknown plan. Otherwise their owner would
-// silently get the default plan or the default number. The error is a [check.FieldError].
+// CheckClaims returns an error for a claim value that rate limits cannot use: an unknown plan, or a number_from claim
+// that is not a positive integer. A user with such a claim would silently get the default plan or the default limit.
+// The error is a [check.FieldError].
 func (c *Config) CheckClaims(claims map[string]string) error {
 	for _, l := range c.allLimits() {
 		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
@@ -64,7 +65,7 @@ func (c *Config) validatePlans() error {
 	return errors.Join(errs...)
 }
 
-// validate checks the limits at a path.
+// validate checks a list of limits. path is the list's path in the file, for errors.
 func (limits RateLimits) validate(path string) error {
 	var errs []error
 	if n := len(limits); n > MaxLimits {
@@ -92,7 +93,7 @@ type limitAt struct {
 	config *RateLimit
 }
 
-// at returns the limits with their paths. path names the list.
+// at pairs each limit with its path in the file. path is the path of the list, such as "global_rate_limit".
 func (limits RateLimits) at(path string) (located []limitAt) {
 	for i := range limits {
 		located = append(located, limitAt{path: check.Element(path, i, len(limits)), config: &limits[i]})
@@ -138,7 +139,8 @@ func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	return lists
 }
 
-// budgetWarnings warns of limits with cost_from that a request can reach without passing a concurrency limit.
+// budgetWarnings warns of limits with cost_from on routes that have no concurrency limit. The real cost of a request is
+// only charged when it finishes, so many parallel requests can be admitted and together spend far more than the limit.
 func (c *Config) budgetWarnings() (warnings []string) {
 	limitsConcurrency := func(l limitAt) bool { return l.config.Concurrency > 0 && !l.config.Shadow }
 	warned := map[string]bool{}
@@ -168,9 +170,9 @@ func (c *Config) budgetWarnings() (warnings []string) {
 	return warnings
 }
 
-// validateNames rejects limits with the same name and different values. They share their buckets, so only
+// validateLimitNames rejects limits with the same name and different values. They share their buckets, so only
 // cost and except may differ.
-func (c *Config) validateNames() error {
+func (c *Config) validateLimitNames() error {
 	// settings is what must be equal in limits with the same name.
 	type settings struct {
 		limiter.Limit

@@ -24,7 +24,8 @@ func (c *Config) localSections() []strictyaml.Field {
 func RestartRequired(running, next *Config) []string {
 	changed := []string{}
 
-	// Keys can be rotated while the node runs, but encryption cannot be switched on or off.
+	// The cluster's secret keys can be rotated while the node runs. But adding the first or removing the last one
+	// switches encryption on or off, which needs a restart.
 	if (len(running.Cluster.SecretKey) == 0) != (len(next.Cluster.SecretKey) == 0) {
 		changed = append(changed, "cluster.secret_key")
 	}
@@ -69,7 +70,8 @@ func (c *Config) hashShared(root *yaml.Node) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// stringKeys turns keys such as 1 and true into strings, because all keys in JSON are strings.
+// stringKeys converts the map keys in a decoded YAML value to strings, recursively, so that it can be encoded as JSON.
+// YAML also allows keys such as 1 and true.
 func stringKeys(v any) any {
 	switch v := v.(type) {
 	case map[string]any:

@@ -85,7 +85,8 @@ func decodeSettings(text strictyaml.Deferred, settings any, path string) (err er
 
 	var errs []error
 	for _, err := range check.Flatten(validator.Validate()) {
-		// Middleware cannot import package check, so its errors name a key as in "times: must be at least 1".
+		// Middleware cannot import the internal package check, so it returns plain errors such as "times: must be at
+		// least 1". Convert them to FieldErrors, so that they get the position of that key in the file.
 		key, message, hasKey := strings.Cut(err.Error(), ": ")
 		if hasKey && !strings.Contains(key, " ") {
 			err = &check.FieldError{Path: key, Text: message}

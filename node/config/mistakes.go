@@ -21,7 +21,7 @@ import (
 
 // This file finds settings that are syntactically valid, but do not have the effect that they have in other proxies.
 
-// foreignKeys maps the keys of other proxies to advice on what to write instead.
+// foreignKeys maps configuration keys of other proxies, such as nginx and Caddy, to advice on what to write instead.
 func foreignKeys() map[string]string {
 	const files = "the gateway serves no files, use a file server as upstream; see docs/migrate/nginx.md"
 	const compress = "write compress: true in a route or in defaults"
@@ -44,7 +44,8 @@ var (
 	captureGroup  = regexp.MustCompile(`\$\d`)
 	pathParameter = regexp.MustCompile(`/:[A-Za-z]\w*(/|$)|/\*$`)
 
-	// nginxVariable matches only the common variables, because $ is also a part of prices, hashes and OData paths.
+	// nginxVariable matches common nginx variables by name. It cannot match any word after a $, because $ also occurs
+	// in prices, password hashes and OData paths.
 	nginxVariable = regexp.MustCompile(`\$((binary_)?remote_addr|remote_user|host|server_name|server_port|scheme|` +
 		`(request_|document_)?uri|(is_)?args|query_string|request_id|connection_upgrade|` +
 		`proxy_host|proxy_add_x_forwarded_for|(http|arg|cookie)_[a-z0-9_]+)\b`)
@@ -84,8 +85,9 @@ func rejectForeignSyntax(key strictyaml.Key, text string) error {
 	return nil
 }
 
-// rejectForeignUpstream rejects forms of proxy_pass that are valid URLs, but would name a host or path that does not
-// exist.
+// rejectForeignUpstream rejects upstream URLs that were copied from nginx's proxy_pass, and use a Unix socket, a
+// variable or a path parameter. They parse as URLs, but the gateway would take them literally, as a host or path that
+// does not exist.
 func rejectForeignUpstream(text string) error {
 	_, address, _ := strings.Cut(text, "://")
 	if strings.HasPrefix(address, "unix:/") {
@@ -106,8 +108,8 @@ func rejectForeignUpstream(text string) error {
 	return nil
 }
 
-// validateStripPrefix rejects a strip_prefix that no request on route i can begin with. A prefix from the defaults need
-// not fit every route.
+// validateStripPrefix checks that the strip_prefix of route i is literal text, and that some request on the route can
+// begin with it. The second check is skipped for a prefix from the defaults, which need not fit every route.
 func (c *Config) validateStripPrefix(i int) error {
 	r := &c.Routes[i]
 	key := fmt.Sprintf("routes[%d].strip_prefix", i)
@@ -129,7 +131,8 @@ func (c *Config) validateStripPrefix(i int) error {
 	return nil
 }
 
-// rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
+// rejectIgnoredKeys reports keys that the file sets, but that have no effect, such as jwt_cookie without jwt. Most
+// cases are declared in the struct tag "needs"; the checks here cover the rest.
 func (c *Config) rejectIgnoredKeys() error {
 	hasJWT := (c.source.IsSet("jwt") && !c.source.IsOff("jwt")) || c.source.Position("jwt").HasVariable
 	errs := []error{
@@ -151,7 +154,8 @@ func (c *Config) rejectIgnoredKeys() error {
 
 		errs = append(errs, c.requireOrigins(path+"cors", r.CORS))
 
-		// A base route without an upstream may still have rules for its variants to inherit.
+		// A base route without an upstream may still have request rules for its variants to inherit, so the rules are
+		// only useless if it has no variants. variantsOf includes the route itself.
 		sendsNothing := len(r.upstreamURLs()) == 0 && (r.IsVariant() || len(c.variantsOf(i)) == 1)
 		reject("request_headers", sendsNothing, "without an upstream; for the client, write response_headers")
 		reject("rewrite", sendsNothing, "without an upstream; for the client, write redirect")
@@ -167,6 +171,7 @@ func (c *Config) rejectIgnoredKeys() error {
 	return errors.Join(errs...)
 }
 
+// requireOrigins returns an error if the file has a cors section at path that allows no origin, and so has no effect.
 func (c *Config) requireOrigins(path string, cors *CORS) error {
 	isOn := c.source.IsSet(path) && !c.source.IsOff(path) && !c.source.Position(path+".allow_origins").HasVariable
 	return check.If(isOn && cors != nil && len(cors.AllowOrigins) == 0, path, "has no effect without allow_origins; "+
@@ -223,9 +228,9 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 	return warnings
 }
 
-// lostRules returns the headers for which a YAML anchor has rules that are not in effect. That happens if the route has
-// its own section, because `<<` does not merge the keys inside a section. If the route's section is empty, it evidently
-// wants no rules, and nothing is reported.
+// lostRules returns the names of the headers whose rules a route loses by accident. A YAML merge key (<<) is shallow:
+// if the route has its own request_headers or response_headers, that section replaces the anchor's section entirely. If
+// the route's section is empty, it evidently wants no rules, and nothing is reported.
 func (c *Config) lostRules(r *Route, path, section string) (lost []string) {
 	for _, node := range c.source.Replaced[path+"."+section] {
 		var anchor rewrite.Rules[string]

@@ -57,9 +57,9 @@ type RateLimit struct {
 
 	// Cost is the number of tokens that each request takes. The default is 1.
 	Cost int `yaml:"cost" is:"automatic"`
-	// CostFrom says where a response contains the real cost: llm_tokens, json:PATH, header:NAME, bytes or ms. Cost is
-	// reserved until the response arrives. With status:401,403, only requests that fail with one of these codes cost
-	// something.
+	// CostFrom says where to read the real cost of a request from its response: llm_tokens, json:PATH, header:NAME,
+	// bytes or ms. Until the response arrives, Cost tokens are reserved as an estimate. With status:401,403, only
+	// requests that fail with one of these codes cost something.
 	CostFrom string `yaml:"cost_from"`
 	// BlockS is how many seconds a client is locked out after Burst failed requests. It needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
@@ -88,7 +88,8 @@ type KeyBy []string
 // String returns the keys as in "user+header:X-Tool".
 func (k KeyBy) String() string { return strings.Join(k, "+") }
 
-// Scope returns the kind of the first key. All values that clients choose themselves count as headers.
+// Scope returns the kind of the first key: global, user, ip, claim or header. All other request values, such as cookies
+// and query parameters, count as header, because clients choose them freely too.
 func (k KeyBy) Scope() string {
 	if len(k) == 0 {
 		return ""
@@ -181,7 +182,7 @@ func (l *RateLimit) String() string {
 	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), forEach, limit.Capacity)
 }
 
-// Settings returns the keys that decide when the limit rejects a request, as in "{key_by: user, rps: 100, burst: 150}".
+// Settings formats the keys that decide when the limit rejects a request, as in "{key_by: user, rps: 100, burst: 150}".
 func (l *RateLimit) Settings() string {
 	keyBy := strings.Join(l.KeyBy, ", ")
 	if len(l.KeyBy) > 1 {
@@ -198,21 +199,24 @@ func (l *RateLimit) Settings() string {
 	return text + "}"
 }
 
-// idSuffix returns the part of the ID that distinguishes the limits of a route or plan.
+// idSuffix returns the part of a limit's ID that distinguishes it from the other limits of its route or plan, such as
+// "user", "user/minute" or, for a named limit, "name:search".
 func (l *RateLimit) idSuffix() string {
 	if l.Name != "" {
 		return "name:" + l.Name
 	}
-	return strings.TrimSuffix(l.KeyBy.String()+"/"+l.variant(), "/")
+	return strings.TrimSuffix(l.KeyBy.String()+"/"+l.kindSuffix(), "/")
 }
 
-// defaultName is what response headers call a limit without a name, such as user, user-minute or user-quota-day.
+// defaultName returns the name that response headers use for an unnamed limit, such as user, user-minute or
+// user-quota-day.
 func (l *RateLimit) defaultName() string {
-	return strings.TrimSuffix(l.KeyBy.Scope()+"-"+l.variant(), "-")
+	return strings.TrimSuffix(l.KeyBy.Scope()+"-"+l.kindSuffix(), "-")
 }
 
-// variant distinguishes limits with the same key. It is empty for a rate per second.
-func (l *RateLimit) variant() string {
+// kindSuffix returns the word that tells apart limits with the same key_by in IDs and names, such as "minute",
+// "quota-day" or "concurrency". It is empty for a rate per second.
+func (l *RateLimit) kindSuffix() string {
 	switch {
 	case l.Quota != 0:
 		return "quota-" + l.Per

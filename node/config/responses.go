@@ -24,7 +24,7 @@ type Respond struct {
 // SetDefaults sets the defaults of a new section.
 func (r *Respond) SetDefaults() { r.Status = http.StatusOK }
 
-// validateRespond checks a route without an upstream.
+// validateRespond checks a route that has a respond section instead of an upstream.
 func (r *Route) validateRespond() error {
 	errs := []error{
 		check.Between("respond.status", r.Respond.Status, 200, 599),
@@ -99,7 +99,8 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 		// There is no file to read.
 	case e.HTML != "":
 		errs = append(errs, check.Errorf("error_pages.html_file", "must not be used together with html, got both"))
-	case !strings.HasSuffix(e.HTMLFile, ".html"): // so that a mistake cannot publish a private key
+	// The file is sent to clients. Requiring *.html keeps a wrong file name from publishing a private key.
+	case !strings.HasSuffix(e.HTMLFile, ".html"):
 		errs = append(errs, check.Errorf("error_pages.html_file", "must be a file named *.html, got %q", e.HTMLFile))
 	default:
 		page, err := os.ReadFile(e.HTMLFile)

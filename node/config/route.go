@@ -44,7 +44,8 @@ type Route struct {
 	MaxBodyBytes    int                   `yaml:"max_body_bytes" is:"unlimited"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"off placeholder" required:"rules"`
 
-	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
+	// AllowAmbiguousPath accepts request paths that an upstream might normalize to a path that belongs to another
+	// route.
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path" is:"grant base"`
 
 	// Cache stores responses from the upstream. If it is nil, nothing is stored.
@@ -93,8 +94,9 @@ func (r *Route) Label() string {
 	return r.Path[0]
 }
 
-// Identity names the route in the difference between two configurations. The long name also has the methods. See
-// [strictyaml.Diff].
+// Identity returns the names by which [strictyaml.Diff] matches the route between two configurations and shows it. The
+// short name is the route's name, or else its first host, first path and conditions. The long name adds the methods,
+// for routes that share a short name.
 func (r *Route) Identity(source *strictyaml.Document) (short, long string) {
 	short = source.AsWritten(r.Name)
 	if short == "" {
@@ -165,8 +167,8 @@ func (c *Config) validateRouteNames() error {
 	return errors.Join(errs...)
 }
 
-// validPaths returns the route's paths without the invalid ones. The router reports those, and they should not cause
-// further errors.
+// validPaths returns the route's paths without the invalid ones. Checks that depend on the paths use it, so that an
+// invalid path is reported only once, by the router.
 func (r *Route) validPaths() []string {
 	return slices.DeleteFunc(slices.Clone(r.Path), func(path string) bool {
 		_, err := router.ParseTemplate(path)
@@ -198,11 +200,12 @@ func (r *Route) validateRequestRules() error {
 	return errors.Join(errs...)
 }
 
-// Overload turns on overload protection for a route's upstream. It then also applies to the other routes with that
-// upstream, unless they switch it off. If they have no section of their own, they use the defaults.
+// Overload turns on overload protection for a route's upstream. Overload protection then also applies to the other
+// routes with that upstream, unless they write overload: off. Routes without an overload section use the default
+// settings.
 type Overload struct {
-	// FairBy is the request value that identifies a caller; see [reqvalue.Name]. If a request lacks that value, the
-	// client's address is used.
+	// FairBy is the request value that identifies a caller, so that the upstream's capacity can be shared fairly among
+	// callers; see [reqvalue.Name]. If a request lacks that value, the client's address is used.
 	FairBy string `yaml:"fair_by"`
 	// Priority is high, normal or low.
 	Priority string `yaml:"priority"`

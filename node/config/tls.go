@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// ServerTLS names the certificates of the data port. Without one, it does not use TLS.
+// ServerTLS configures the certificates of the data port. Without a certificate, the port does not use TLS.
 type ServerTLS struct {
 	Certificate `yaml:",inline"`
 

@@ -52,12 +52,13 @@ func (c *Config) validate() error {
 	return errors.Join(append(errs, c.validateTogether())...)
 }
 
-// rejectNulls reports keys without a value, which a template leaves behind if its input is missing. Most keys restrict
-// nothing by default, so the file would seem to have a restriction that is not in effect.
+// rejectNulls reports keys that are written without a value, such as a bare "allow:". Templating tools produce them
+// when an input is missing. Such a key keeps its default, which usually restricts nothing, so the file would seem to
+// have a restriction that is not in effect.
 func (c *Config) rejectNulls() error {
 	var errs []error
 	for _, null := range c.source.Nulls {
-		// A whole section such as server: is empty if all its lines are commented out.
+		// Allow an empty local section, such as server:, and an empty routes:. They result from commenting out lines.
 		isEmptySection := null.Key.Is("local") || null.Path == "routes"
 		if !isEmptySection && !null.Key.IsIn("nullable") {
 			errs = append(errs, check.Errorf(null.Path, "must have a value, got none; write one, or delete the key"))
@@ -66,7 +67,8 @@ func (c *Config) rejectNulls() error {
 	return errors.Join(errs...)
 }
 
-// validateTogether checks settings that depend on several sections. It keeps the router for the warnings.
+// validateTogether checks settings that depend on several sections. It also builds c.router, which finds errors in the
+// routes' patterns, and which the warnings use later.
 func (c *Config) validateTogether() error {
 	var errs []error
 	canVerify := c.JWT.VerifiesTokens() || len(c.APIKeys) > 0 || c.Server.TLS.ClientCAFile != ""
@@ -77,8 +79,9 @@ func (c *Config) validateTogether() error {
 	errs = append(errs, c.validateACME(), c.validateAdminPort())
 
 	for i, entry := range c.JWT {
-		// A provider can sign for all its tenants with the same keys, so an empty variable must not disable the check
-		// of the iss claim.
+		// An identity provider can sign the tokens of all its tenants with the same keys, so that only the iss claim
+		// tells them apart. An empty issuer disables that check. It must be written explicitly, and must not result
+		// from an empty variable.
 		key := c.JWT.Path(i, "issuer")
 		lacksIssuer := !c.source.IsSet(key) || (entry.Issuer == "" && c.source.Position(key).HasVariable)
 		if entry.HasPublicKeys() && lacksIssuer {
@@ -112,7 +115,7 @@ func (c *Config) validateTogether() error {
 		}
 	}
 
-	errs = append(errs, c.validateNames(), c.validateRouteNames())
+	errs = append(errs, c.validateLimitNames(), c.validateRouteNames())
 
 	upstreams := make([]proxy.UpstreamConfig, len(c.Routes))
 	for i, r := range c.Routes {
@@ -124,7 +127,7 @@ func (c *Config) validateTogether() error {
 	return errors.Join(append(errs, c.routerErr)...)
 }
 
-// needsCredentials reports whether the configuration must say how to verify clients.
+// needsCredentials reports whether a route authenticates clients in a way that needs keys or a CA in the file.
 func (c *Config) needsCredentials() bool {
 	return slices.ContainsFunc(c.Routes, func(r Route) bool {
 		// A route that only accepts API keys needs none in the file, because they can be added while the node runs.

@@ -15,9 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// A variant inherits the headers and parameters that its base sets, because they can be restrictions. But they can also
-// be credentials, which are meant for the upstream of the base alone. Only the author of the file knows which, so a
-// variant with another upstream must repeat, replace or remove each value that may be a credential.
+// A variant inherits the request headers and query parameters that its base route sets, because the upstream may rely
+// on them to restrict the request. But they can also be credentials that are meant only for the base route's upstream.
+// Only the author of the file knows which. So a variant with another upstream must repeat, replace or remove each value
+// that may be a credential, or it gets this error.
 
 const undecidedCredential = "must say whether its other upstream gets %s of routes[%d], which may be a credential; " +
 	"repeat it, set another value, or write %s"
@@ -29,8 +30,9 @@ func mayBeCredential(name, value string, hasVariable bool) bool {
 	return hasVariable || (isFixed && header.IsCredential(name))
 }
 
-// otherUpstreams returns the upstreams of a variant that its base does not have. If the base has no upstream, its
-// rules are written for its variants, and the result is empty.
+// otherUpstreams returns the upstreams of variant r that its base route does not have, and to which it could leak the
+// base's credentials. If the base has no upstream, the result is empty: its request rules can only be meant for its
+// variants.
 func (r *Route) otherUpstreams(base *Route) (others []proxy.WeightedURL) {
 	if len(base.upstreamURLs()) == 0 {
 		return nil
@@ -45,8 +47,9 @@ func (r *Route) otherUpstreams(base *Route) (others []proxy.WeightedURL) {
 	return others
 }
 
-// inheritableHeaders returns the request_headers of base route b without the credentials that variant i replaces or
-// removes. The error names the credentials that the variant would send to another upstream without saying so.
+// inheritableHeaders returns the request_headers of base route b that variant i inherits. If the variant shares no
+// upstream with the base, the credentials that it replaces or removes are left out. The error names each possible
+// credential that would reach another upstream although the variant neither repeats, replaces nor removes it.
 func (c *Config) inheritableHeaders(i, b int) (rewrite.Rules[secret.String], error) {
 	variant := &c.Routes[i]
 	base := &c.Routes[b]
@@ -91,7 +94,8 @@ func replacesHeader(rules rewrite.Rules[secret.String], name string) bool {
 	return compiled.Replaces([]byte(name))
 }
 
-// inheritableRewrite is [Config.inheritableHeaders] for the parameters in rewrite.
+// inheritableRewrite returns the rewrite of base route b from which variant i inherits query parameters. It treats
+// parameters that may be credentials as [Config.inheritableHeaders] treats headers.
 func (c *Config) inheritableRewrite(i, b int) (string, error) {
 	variant := &c.Routes[i]
 	base := &c.Routes[b]

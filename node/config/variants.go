@@ -19,11 +19,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// IsVariant reports whether the route has headers or query, and so replaces another route for some requests.
+// IsVariant reports whether the route is a variant: a route that also matches on headers or query parameters. For the
+// requests that match, it replaces its base route, which has the same paths, methods and hosts but no such conditions.
 func (r *Route) IsVariant() bool { return len(r.Headers)+len(r.Query) > 0 }
 
-// Scope returns a string that is equal for all routes with the same paths, methods and hosts, such as a route and its
-// variants.
+// Scope returns a map key for grouping a base route with its variants. It is equal for all routes with the same paths,
+// methods and hosts.
 func (r *Route) Scope() string {
 	sorted := func(list []string) []string { return slices.Sorted(slices.Values(list)) }
 	return fmt.Sprintf("%q %q %q", sorted(r.Path), sorted(r.Methods), sorted(r.Hosts))
@@ -40,8 +41,8 @@ func (c *Config) BaseOf(i int) int {
 	return -1
 }
 
-// Conditions returns the route's headers and query in a canonical spelling. Parameters keep their names as written,
-// because most upstreams treat them as case-sensitive.
+// Conditions returns the route's conditions on headers and query parameters, with canonical header names and lower-case
+// values. Parameter names stay as written, because most upstreams treat them as case-sensitive.
 func (r *Route) Conditions() (all router.Conditions) {
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
 		value := strings.ToLower(r.Headers[name])
@@ -160,9 +161,10 @@ func (c *Config) findTie(i int) error {
 
 // inheritBases adds to each variant the rules of its base route.
 //
-// Clients choose their headers and query, so they can select a variant, and they can avoid it. This has two
-// consequences. A variant cannot switch off a rule of its base route. And a variant can only have stricter access rules
-// if clients cannot reach its upstream through the base route or another variant.
+// Clients choose their headers and query, so they decide whether a variant or its base route gets a request. This has
+// two consequences. A variant must not switch off a rule of its base route, or clients could escape the rule by
+// selecting the variant. And a variant may only add access rules if neither the base route nor another variant leads to
+// the same upstream, or clients could escape them by avoiding the variant.
 func (c *Config) inheritBases() error {
 	var errs []error
 	bases := map[int]int{} // the base route of each variant
@@ -183,7 +185,8 @@ func (c *Config) inheritBases() error {
 		}
 	}
 
-	// Look for rules that a variant adds, and that clients can avoid. Skip this once there is an error.
+	// Report access rules that a variant adds, but that clients can avoid through another route to the same upstream.
+	// This check is skipped as soon as there is any error.
 	for _, i := range slices.Sorted(maps.Keys(bases)) {
 		r := &c.Routes[i]
 		base := &c.Routes[bases[i]]
@@ -234,7 +237,8 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	inherited := strictyaml.FieldsOf(reflect.ValueOf(base.Access))
 	hasOwnAuth := (isSet("auth_required") && r.AuthRequired) || (isSet("auth_optional") && r.AuthOptional)
 	for key, rule := range strictyaml.FieldsOf(reflect.ValueOf(&r.Access)) {
-		// A public base has not taken defaults.require, but a variant with its own authentication must keep it.
+		// If the variant turns on authentication and the base lacks this rule, keep the variant's value, which can come
+		// from defaults. For example, a public base route does not get defaults.require, but the variant must.
 		keepsDefault := hasOwnAuth && inherited[key].IsZero()
 		if !isSet(key) && !keepsDefault {
 			rule.Set(inherited[key])
@@ -255,7 +259,7 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	contradictsIf("middleware", len(base.Middleware) > 0 && len(r.Middleware) == 0)
 	contradictsIf("rate_limit", len(base.RateLimits) > 0 && len(r.RateLimits) == 0 && isSet("rate_limit"))
 
-	// Lists and maps add up.
+	// The variant's deny list, middleware, scopes and claims are added to those of the base, instead of replacing them.
 	r.Deny = union(base.Deny, r.Deny)
 	r.Middleware = union(base.Middleware, r.Middleware)
 	if isSet("middleware_settings") {
@@ -295,7 +299,8 @@ func (c *Config) replacesAuthentication(r, base *Route) bool {
 	usesService := r.authService() != ""
 	baseUsesService := base.authService() != ""
 	if usesService != baseUsesService {
-		// One route has forward_auth. It must not have auth_required, and the other route must.
+		// Exactly one of the two routes has forward_auth. It is a replacement only if that route has no auth_required,
+		// and the other route has it.
 		return r.AuthRequired == baseUsesService && base.AuthRequired == usesService
 	}
 
@@ -310,7 +315,8 @@ func (c *Config) replacesAuthentication(r, base *Route) bool {
 		reflect.DeepEqual(r.ForwardAuth, base.ForwardAuth)
 }
 
-// isWithin reports whether a list of networks is not empty, and allows no address that the outer list does not.
+// isWithin reports whether inner is not empty, and each of its networks lies inside a network of outer. An empty allow
+// list admits everyone, so it is never within another list.
 func isWithin(inner, outer []string) bool {
 	own, _ := clientip.ParseNetworks("", inner) // validateAccess reports the errors
 	allowed, _ := clientip.ParseNetworks("", outer)

@@ -30,7 +30,7 @@ func Watch(ctx context.Context, path string, changed func()) {
 	isReported := false
 
 	for isRunning := true; isRunning; isRunning = deadline.Sleep(ctx, pollInterval) {
-		// Read errors are ignored here and leave the text nil. changed reads the file again, and reports the error.
+		// Ignore read errors, which leave the text nil. The callback reads the file again, and reports the error.
 		var current Contents
 		current.Text, _ = os.ReadFile(path)
 		if !bytes.Equal(current.Text, last.Text) {
