@@ -1,8 +1,8 @@
 // Package budget bounds what clients can hold at the same time: connections, requests in progress or bytes of memory. A
 // budget has a limit for all clients together and a smaller one for each, so that one client cannot use it up.
 //
-// A client is an IP address or an IPv6 network. The zero [netip.Addr] is an unknown client, such as any client behind a
-// load balancer that does not identify it. It counts only towards the total.
+// A client is an IP address or an IPv6 network. The zero [netip.Addr] stands for an unknown client, for example one
+// behind a load balancer that does not pass on its address. Only the total limit applies to it.
 package budget
 
 import (
@@ -22,7 +22,7 @@ var (
 // Limit is the limit of a budget, in the budget's unit. In both fields, 0 means no limit.
 type Limit struct{ Total, PerClient int }
 
-// Quarter returns a limit of which each client can use a quarter.
+// Quarter returns a limit with the given total, of which one client can use at most a quarter.
 func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/4, 1)} }
 
 // Budget counts the units that clients hold. It is safe for concurrent use. The zero value has no limit and no metric.
@@ -87,7 +87,8 @@ func (b *Budget) Acquire(client netip.Addr, n int) error {
 	return nil
 }
 
-// Force takes n units even if that exceeds the limit. It is for something that the client already has.
+// Force takes n units even if that exceeds the limit. Use it to account for something that the client already holds,
+// and that can no longer be rejected.
 func (b *Budget) Force(client netip.Addr, n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -16,8 +16,8 @@ var (
 // Copy copies src to dst, and writes each chunk as soon as it has read it. Unlike [io.Copy], it only calls Read and
 // Write.
 //
-// The size of each chunk selects the buffer for the next one, so thousands of event streams or slow downloads need
-// little memory. A copy keeps its buffer while it waits for src or dst.
+// A copy keeps its buffer while it waits for src or dst. So it starts with a small buffer, and uses a larger one only
+// after a large chunk. That way, thousands of event streams or slow downloads need little memory.
 func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 	pool, buffer := copyBufferAfter(0)
 	defer func() { pool.Put(buffer) }()

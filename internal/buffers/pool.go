@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// Pool holds optional buffers, which only improve performance. The number in use is limited, because a client that does
-// not read its response keeps its buffer.
+// Pool holds buffers that speed up I/O, but that callers can do without. It limits how many are in use, because a
+// client that does not read its response ties up a buffer, and many such clients could exhaust the memory.
 type Pool struct {
 	Size int   // bytes per buffer
 	Max  int32 // how many buffers can be in use at once

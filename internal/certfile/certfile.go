@@ -30,7 +30,8 @@ func ReadRoots(file string) (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// SystemRoots is the setting to pass to [Advice] for connections that have no ca_file. Package x509 reads this variable.
+// SystemRoots is the setting to pass to [Advice] for connections that have no ca_file. Such connections use the
+// system's roots, which package x509 reads from the file that SSL_CERT_FILE names.
 const SystemRoots = "the environment variable SSL_CERT_FILE"
 
 // Advice returns a hint to use the named setting if err is about an unknown certificate authority, and "" otherwise.

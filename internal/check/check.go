@@ -47,7 +47,7 @@ func (e *FieldError) Unwrap() error { return e.cause }
 func Fields(err error) (fields []*FieldError) {
 	for _, e := range Flatten(err) {
 		field := FieldError{Text: e.Error(), cause: e}
-		if own, ok := e.(*FieldError); ok { //nolint:errorlint // the text of a wrapper must not be lost
+		if own, ok := e.(*FieldError); ok { //nolint:errorlint // errors.As would drop a wrapper's text
 			field = *own
 		}
 		fields = append(fields, &field)
@@ -69,9 +69,9 @@ func Between[T int | float64](path string, got, low, high T) error {
 	return If(!isBetween, path, "must be between %v and %v, got %v", low, high, got)
 }
 
-// Unlimited returns the number that stands for the word "unlimited" in a key. It is beyond any real amount, so code
-// needs no special case for it. It is also small enough to add to. For a key in milliseconds it is 34 years, which fit
-// into a time.Duration.
+// Unlimited returns the number that the word "unlimited" decodes to for a configuration key. The number is larger than
+// any real amount, so code needs no special case for it, yet small enough that adding to it does not overflow. For a
+// key that ends in _ms it is 34 years, which still fits into a time.Duration.
 func Unlimited(key string) int {
 	if strings.HasSuffix(key, "_ms") {
 		return 1 << 40
@@ -103,8 +103,8 @@ func Section(path string, err error) error {
 	return errors.Join(errs...)
 }
 
-// Element returns the path of element i, for a list that can also be written as a single value. If the list has only
-// one element, the path has no index.
+// Element returns the path of element i of a list with the given length, such as "jwt[1]". If the list has only one
+// element, it returns the path without an index, such as "jwt", because the file can have a single value there.
 func Element(path string, i, length int) string {
 	if length == 1 {
 		return path

@@ -16,9 +16,9 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Inherit returns a context that is canceled only when ctx is, but that reports the deadline of other if that is
-// earlier. It does not enforce that deadline. It is for work that plans by a request's deadline, but must not be
-// interrupted when the request is canceled.
+// Inherit returns a context that is canceled only when ctx is, but whose Deadline method returns the deadline of other
+// if that is earlier. That deadline is only information: nothing is canceled when it passes. Use it for work that needs
+// to know how much time a request has left, but must not be interrupted when the request is canceled.
 func Inherit(ctx, other context.Context) context.Context { return inherited{ctx, other} }
 
 type inherited struct {

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// attemptDelay is how long an address may be silent before the next one is tried too (RFC 8305, section 5).
+// attemptDelay is how long a connection attempt runs before one to the next address starts in parallel, as in Happy
+// Eyeballs (RFC 8305, section 5).
 const attemptDelay = 250 * time.Millisecond
 
 // DialFunc opens a connection.
@@ -26,7 +27,7 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 
 		ips, err := r.Lookup(ctx, host)
 		if err != nil {
-			// This type tells callers that nothing was sent.
+			// Wrap the error as package net does. Callers recognize a dial error, and then know that nothing was sent.
 			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 		}
 

@@ -1,12 +1,13 @@
-// Package dns keeps name lookups out of short deadlines.
+// Package dns resolves host names for callers whose deadlines are shorter than a DNS lookup can take.
 //
 // A successful lookup can take a long time: a resolver asks its second name server only after 5 s, and repeats that for
-// each search domain. If the caller's deadline canceled the lookup, every attempt would fail in the same way. So a
-// [Resolver] finishes lookups in the background, and uses the previous answer while a new one is late, like the client
+// each search domain. If the caller's deadline canceled the lookup, no attempt would ever get that far. So a [Resolver]
+// finishes lookups in the background. While a lookup is slow, callers get the previous answer, as with the client
 // response timer of RFC 8767.
 //
-// It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a cache with that TTL. That
-// matters, because a connection to an outdated address could last for weeks.
+// It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a cache with that TTL.
+// Freshness matters because connections are long-lived: one that is opened to an outdated address could stay in use for
+// weeks.
 //
 // Names are never evicted, so do not use it for names that clients choose.
 package dns
@@ -52,7 +53,7 @@ type answer struct {
 
 type lookup struct {
 	previous answer    // zero for the first lookup of a name
-	lateAt   time.Time // from then on, callers use the previous addresses
+	lateAt   time.Time // when callers stop waiting for this lookup, and use the previous addresses
 
 	done   chan struct{}
 	answer answer // valid once done is closed
@@ -103,7 +104,8 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	case <-ctx.Done():
 	}
 
-	// Prefer the previous error. Otherwise, slow DNS would make a misspelled name look like a timeout forever.
+	// The caller has given up. If the previous lookup failed, return its error instead of a timeout. Otherwise, with
+	// slow DNS, callers would only ever see timeouts, and never learn that the name does not exist.
 	if current.previous.err != nil {
 		return nil, current.previous.err
 	}

@@ -18,6 +18,7 @@ func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
 	return func(yield func(name, value []byte) bool) { eachField(h, yield) }
 }
 
+// eachField implements [Fields]. If h has cookies, it iterates over a copy, so that fasthttp does not parse them in h.
 func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
 	fields := h
 	hasCookies := len(h.PeekAll(fasthttp.HeaderCookie)) > 0
@@ -26,7 +27,8 @@ func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
 		defer fasthttp.ReleaseRequest(scratch)
 		h.CopyTo(&scratch.Header)
 
-		// All parses cookies in place. An empty Cookie field leaves it nothing to parse. Del would reorder the fields.
+		// fasthttp's All parses the Cookie field, so empty that field in the copy. Deleting it is not an option,
+		// because fasthttp's Del changes the order of the other fields.
 		scratch.Header.DisableSpecialHeader()
 		scratch.Header.Set(fasthttp.HeaderCookie, "")
 		scratch.Header.EnableSpecialHeader()
@@ -55,8 +57,8 @@ func Cookies(h *fasthttp.RequestHeader) []byte {
 	return bytes.Join(lines, []byte("; "))
 }
 
-// Add adds a field to a request header, and keeps cookies as they are written. It must not be used after [Fields] was
-// called for h.
+// Add adds a field to a request header. Unlike fasthttp's Add, it stores a Cookie field as it is, without parsing it.
+// It must not be used after [Fields] was called for h.
 func Add(h *fasthttp.RequestHeader, name, value []byte) {
 	if Same(name, fasthttp.HeaderCookie) {
 		h.DisableSpecialHeader()
@@ -76,7 +78,7 @@ func Copy(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) 
 	}
 }
 
-// Delete removes all fields of each name for which match returns true at least once. It calls match for every field.
+// Delete calls match for every field. If match returns true for a field, Delete removes all fields with that name.
 func Delete(h *fasthttp.RequestHeader, match func(name, value []byte, class Class) bool) {
 	var names []string
 	for name, value := range Fields(h) {

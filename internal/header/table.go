@@ -36,9 +36,11 @@ const (
 	URLOverride
 	// MethodOverride headers can make a framework see another method.
 	MethodOverride
-	// CGIVariable names are written with an underscore. gunicorn reads them from headers in this spelling only.
+	// CGIVariable headers are named like CGI variables, such as SCRIPT_NAME. gunicorn takes them as those variables,
+	// but only if they are spelled with an underscore.
 	CGIVariable
-	// Representation headers say how to read the body. A middleware that checks it must read it as the upstream does.
+	// Representation headers say how to decode the body. A middleware that inspects the body must see the same values
+	// as the upstream, or the two could read the body differently.
 	Representation
 	// Credential headers are the standard headers for credentials. [IsCredential] recognizes many more.
 	Credential
@@ -51,8 +53,8 @@ const (
 // Has reports whether c has at least one of the classes in other.
 func (c Class) Has(other Class) bool { return c&other != 0 }
 
-// table maps normalized names to their classes. If you change the URL overrides, a test will name the nginx and HAProxy
-// configurations that must remove them too.
+// table maps normalized names to their classes. The project's nginx and HAProxy configurations must remove the
+// URLOverride headers too. If you change those entries, a test names the configurations that need an update.
 var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 	"connection":          HopByHop | NotInHTTP2,
 	"keep-alive":          HopByHop | NotInHTTP2,
@@ -134,7 +136,8 @@ var credentialParts = []string{ //nolint:gochecknoglobals // a constant table
 	"-user", "user-id",
 }
 
-// ClassOf returns the classes of a name, or of the name that it is an alias of. Most names have none.
+// ClassOf returns the classes of a header name. It ignores case and punctuation, so X_Real_IP has the classes of
+// X-Real-IP. Most names have none.
 func ClassOf[T string | []byte](name T) Class {
 	var stack [64]byte
 	normalized := AppendNormalized(stack[:0], name)
@@ -164,7 +167,8 @@ func IsCredential[T string | []byte](name T) bool {
 	})
 }
 
-// MayBeAlias reports whether a name has characters other than letters, digits and hyphens.
+// MayBeAlias reports whether a name has characters other than letters, digits and hyphens. Some servers read such a
+// name as another header, for example X_Real_IP as X-Real-IP.
 func MayBeAlias[T string | []byte](name T) bool {
 	for i := range len(name) {
 		if name[i] != '-' && normalize(name[i]) == '-' {
@@ -174,7 +178,8 @@ func MayBeAlias[T string | []byte](name T) bool {
 	return false
 }
 
-// Same reports whether some server may treat two names as the same header.
+// Same reports whether some server may treat two names as the same header. It ignores case, and treats all characters
+// other than letters and digits as equal.
 func Same[T string | []byte](a T, b string) bool {
 	if len(a) != len(b) {
 		return false

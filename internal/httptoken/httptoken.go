@@ -11,8 +11,9 @@ func IsValid[T string | []byte](s T) bool {
 	return len(s) > 0
 }
 
-// IsMethod reports whether s is a token without lower-case letters. Methods are case-sensitive (RFC 9110 section 9.1),
-// but Flask and Django convert them to upper case. No registered method has a lower-case letter.
+// IsMethod reports whether s is acceptable as an HTTP method: a token without lower-case letters. Methods are
+// case-sensitive (RFC 9110 section 9.1), but Flask and Django convert them to upper case, so "delete" could bypass a
+// rule for DELETE. No registered method has a lower-case letter.
 func IsMethod[T string | []byte](s T) bool {
 	for i := range len(s) {
 		if 'a' <= s[i] && s[i] <= 'z' {

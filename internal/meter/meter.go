@@ -1,13 +1,13 @@
 // Package meter finds a number, such as the tokens that a language model has used, in a JSON response while
 // it is forwarded.
 //
-// It reads the structure of the document and needs little memory, however long the response is. Text inside strings is
-// skipped, so what a model writes cannot set its own price.
+// It parses the JSON as a stream, so it needs little memory however long the response is. It skips the contents of
+// strings, so a model cannot fake its usage by generating text that looks like a usage field.
 //
 // An expression consists of paths such as usage.total_tokens. Paths can be added with +, and sums can be joined as
 // alternatives with |. For example, in+out|total is the larger of in+out and total. The largest alternative counts,
-// because clients choose the form of the response. In a stream of documents, each path has the largest number that
-// occurs, because usage is cumulative.
+// because clients can influence the form of the response, and must not be able to pick a cheaper one. If a path occurs
+// in several documents of a stream, its largest number counts, because providers report running totals.
 package meter
 
 import (
@@ -23,7 +23,7 @@ import (
 const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
-	headLen   = 512  // bytes of an event that errorEvent and emptyEvent need
+	headLen   = 512  // how many bytes of an event are matched against errorEvent and emptyEvent
 
 	maxValue = math.MaxInt32 * 1024 // largest result of an expression
 )
@@ -39,13 +39,15 @@ const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses,
 	"|delta.usage.billed_units.input_tokens+delta.usage.billed_units.output_tokens" +
 	"|meta.billed_units.input_tokens+meta.billed_units.image_tokens+meta.billed_units.output_tokens" +
 	"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens" +
-	// Anthropic has no total, and input_tokens leaves out the cached ones. A stream has the input in its first event.
+	// Anthropic reports no total, and its input_tokens excludes cached tokens, so add up the parts. In a stream, the
+	// input tokens are in the first event, under message.
 	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens+usage.output_tokens" +
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
 	"+usage.output_tokens"
 
-// These expressions match the beginning of language model events that have no content, after white space is removed.
-// All other events count as content, so that an unknown format is never free.
+// These patterns recognize the events of a language model that have no generated content: errors, and bookkeeping such
+// as pings. They see the beginning of an event, without white space. All other events count as content, so that a
+// response in an unknown format is never mistaken for an empty one that costs nothing.
 var (
 	errorEvent = regexp.MustCompile(`^\{("error":[{"]|"type":"(error|response\.failed)")`)
 	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
@@ -110,7 +112,7 @@ func IsValid(text string) bool {
 	return !slices.ContainsFunc(keys, func(key string) bool { return key == "" || key != strings.TrimSpace(key) })
 }
 
-// New returns a meter for an expression. events is true for event streams.
+// New returns a meter for an expression. events says whether the response consists of server-sent events.
 func New(expression string, events bool) *Meter {
 	m := &Meter{events: events}
 	for alternative := range strings.SplitSeq(expression, "|") {
@@ -310,8 +312,9 @@ func (m *Meter) append(c byte) {
 	}
 }
 
-// open begins an object or array. Paths start at a document, which can also be an element of a top-level array. From
-// there they lead only through objects.
+// open handles the { or [ that begins an object or array. The expression's paths are relative to a document, which is a
+// top-level value or an element of a top-level array. Inside a document, paths match only through objects, not through
+// arrays.
 func (m *Meter) open(c byte) {
 	if len(m.nesting) >= maxDepth {
 		m.broken = true
@@ -350,7 +353,8 @@ func (m *Meter) top() byte {
 	return m.nesting[len(m.nesting)-1].kind
 }
 
-// findKey returns the field for the last key, or nil.
+// findKey looks up the object key that was just read (m.text) in the tree of paths. It returns nil if no path continues
+// with that key.
 func (m *Meter) findKey() *field {
 	object := m.nesting[len(m.nesting)-1].field
 	if object == nil {

@@ -1,12 +1,13 @@
 // Package minrate decides how long a response may wait for its client. HTTP/1.1 and HTTP/2 share the rule.
 //
-// An open response holds memory and a part of max_in_flight, so keeping it open must cost bandwidth. A timeout that any
-// progress resets does not achieve that: one byte now and then is enough (CVE-2019-9511). A minimum number of bytes per
-// timeout does, but it cuts off honest clients that read in bursts, such as video players and curl --limit-rate.
+// An open response holds memory and counts towards max_in_flight, so a client must not be able to keep it open without
+// reading it. A timeout that any progress resets does not prevent that: reading one byte now and then is enough
+// (CVE-2019-9511). A minimum number of bytes per timeout does prevent it, but also cuts off honest clients that read in
+// bursts, such as video players and curl --limit-rate.
 //
-// So the minimum is an average, as with MinResponseDataRate in Kestrel. A client starts with a credit of one write
-// timeout. Every 16 KiB that it receives earn another one, up to twelve. Waiting for the client spends the credit;
-// waiting for the upstream does not, so idle event streams stay open.
+// So this package enforces a minimum average rate, like MinResponseDataRate in Kestrel. A client has a credit of
+// waiting time, which starts at one write timeout. Every 16 KiB that it receives adds one more timeout, up to twelve.
+// Waiting for the client spends the credit; waiting for the upstream does not, so idle event streams stay open.
 //
 // With a timeout of 5 s, a client needs 26 kbit/s on average, and can pause for up to a minute. The trade-off is that a
 // client that stops reading for good is also noticed only after up to a minute.
@@ -17,7 +18,8 @@ import "time"
 const (
 	bytesPerTimeout = 16 << 10
 
-	// Credit is counted in timeouts, because twelve "unlimited" timeouts do not fit into a time.Duration.
+	// Credit is counted in multiples of the write timeout rather than as a time.Duration, which would overflow for
+	// twelve times an "unlimited" timeout.
 	initialCredit = 1
 	maxCredit     = 12
 )

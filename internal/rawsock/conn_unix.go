@@ -19,7 +19,8 @@ type conn struct {
 	read, write operation
 }
 
-// operation is a Read or a Write in progress. It is a part of the connection, so that it needs no allocation.
+// operation holds the state of a Read or a Write in progress. It is stored in the connection and reused, so that reads
+// and writes do not allocate.
 type operation struct {
 	mu     sync.Mutex
 	try    func(fd uintptr) bool // returns false to wait until the socket is ready, and then be called again
@@ -87,7 +88,8 @@ func (c *conn) opError(op string, err error) error {
 	}
 }
 
-// run runs the operation. repeat is the method of [syscall.RawConn] that calls try until it returns true.
+// run reads into b or writes it, and returns the number of bytes. repeat is the Read or Write method of
+// [syscall.RawConn], which calls o.try, and waits for the socket in between, until o.try returns true.
 func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -13,8 +13,9 @@ const (
 	maxPending = 4096
 )
 
-// Batcher groups calls that are pending at the same time, so that they share one write to Redis. One of its workers
-// collects them, sends them and waits for the replies, while the next one collects. No call is delayed to fill a batch.
+// Batcher groups Redis calls that are pending at the same time into one pipeline, so that they share one write. A
+// worker collects the pending calls, sends them and waits for the replies. Meanwhile, another worker collects the calls
+// that arrive. No call is delayed to fill a batch.
 type Batcher[T any] struct {
 	send func(batch []T)
 	wake chan struct{} // holds a value while a worker should collect

@@ -25,22 +25,22 @@ import (
 const (
 	// MinConns is how many connections stay open, even when they are not used.
 	MinConns = 4
-	// MaxConns is the size of the connection pool. It has one connection for each worker of the three [Batcher]s:
-	// rates, permits and lockouts. If all workers are busy, a call that is not batched waits for a connection, but no
-	// longer than the timeout.
+	// MaxConns is the size of the connection pool. The gateway has three [Batcher]s (for rates, permits and lockouts)
+	// with MinConns workers each, and every worker needs a connection. If all workers are busy, a call that is not
+	// batched waits for a connection, but no longer than the timeout.
 	MaxConns = 3 * MinConns
 
 	// minDialTimeout is the least time that a new connection gets, however short the timeout of a call is.
 	minDialTimeout = 100 * time.Millisecond
 	// staleDNSDelay is how long a new connection waits for DNS before it uses the previous addresses of a name.
 	staleDNSDelay = 50 * time.Millisecond
-	// setupRoundTrips is how many round trips [Client.SetupTimeout] allows. They cover TCP, TLS 1.2, HELLO and a script
-	// that Redis does not know yet, with two to spare.
+	// setupRoundTrips is how many round trips [Client.SetupTimeout] allows. They cover the TCP and TLS 1.2 handshakes,
+	// HELLO and resending a script after NOSCRIPT, with two to spare.
 	setupRoundTrips = 8
 	// keepAlive is the interval of TCP keep-alive probes.
 	keepAlive = 30 * time.Second
-	// clusterReload is how often the client reads which server of a Redis Cluster has which buckets. It must poll,
-	// because it gets no message when a server fails.
+	// clusterReload is how often the client reloads the slot map of a Redis Cluster. It must poll, because Redis does
+	// not notify clients of a failover.
 	clusterReload = time.Second
 
 	// maxElements and maxBytes bound the array and string lengths that Redis may announce.
@@ -48,7 +48,8 @@ const (
 	maxBytes    = 8 << 20
 )
 
-// Client calls Redis. It never retries a call, and gives up after the timeout. By default, go-redis would do neither.
+// Client is a go-redis client that never retries a call, and gives up when the call's timeout expires. Both differ from
+// the defaults of go-redis.
 type Client struct {
 	redis.UniversalClient
 
@@ -110,8 +111,8 @@ func (c *Client) Close() error {
 	return c.UniversalClient.Close()
 }
 
-// dialTimeout returns the timeout for each step of opening a connection. It grows with the timeout of a call, because
-// otherwise no setting could make a distant or busy Redis usable.
+// dialTimeout returns the timeout for each step of opening a connection. It is at least redis.timeout_ms, so that
+// raising that setting also gives a distant or busy Redis more time for handshakes.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
 // connect returns the go-redis client for the configured mode.
@@ -121,7 +122,8 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		return nil, err
 	}
 
-	// This is the timeout of connections. The shorter timeout of a call travels in its context.
+	// This timeout applies to dialing, and to each read and write on a connection. A call can have a shorter one, which
+	// is the deadline of its context.
 	timeout := cfg.dialTimeout()
 	if dial == nil {
 		dialer := &net.Dialer{Timeout: timeout, KeepAlive: keepAlive}
@@ -148,7 +150,7 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		ContextTimeoutEnabled:    true,
 		PoolSize:                 MaxConns,
 		MinIdleConns:             MinConns,
-		PipelinePoolSize:         -1, // pipelines use the prepared connections
+		PipelinePoolSize:         -1, // no separate pool: pipelines use the connections that are already open
 		DisableIdentity:          true,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
@@ -156,13 +158,14 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 	switch cfg.Mode {
 	case ModeSentinel:
 		failover := options.Failover()
-		// This is enough to find out twice that a sentinel hangs, to ask all of them, and to connect to the master.
+		// Dialing includes asking the sentinels for the master. Allow enough time to wait twice for a sentinel that
+		// hangs, to ask all sentinels, and to connect to the master.
 		failover.DialTimeout = 2*staleDNSDelay + 5*timeout
 		return redis.NewFailoverClient(failover), nil
 
 	case ModeCluster:
 		cluster := options.Cluster()
-		cluster.MaxRedirects = 3 // a server that redirects a call has not executed it
+		cluster.MaxRedirects = 3 // following a redirect is safe: the first server has not executed the call
 		cluster.ClusterStateReloadInterval = clusterReload
 		cluster.MinRetryBackoff = time.Millisecond
 		cluster.MaxRetryBackoff = 2 * time.Millisecond
@@ -215,7 +218,8 @@ func startTLS(
 	if err := encrypted.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
 
-		// A timeout also suggests that the port has no TLS: a plain Redis keeps waiting for the end of a line.
+		// A timeout also suggests that the port has no TLS. Redis without TLS takes the ClientHello for the start of a
+		// command, and waits for the rest instead of replying.
 		if IsTimeout(err) || errors.As(err, &tls.RecordHeaderError{}) {
 			err = fmt.Errorf("%w: %w", errNoTLS, err)
 		}
@@ -290,7 +294,8 @@ func (c *replyChecker) check(b []byte) bool {
 			// Other kinds of lines announce no length.
 
 		case next == '-':
-			// The length -1 stands for a missing value. Starting this far below 0 keeps it negative after the digit.
+			// "$-1" and "*-1" are null replies, with no contents to skip. The digit that follows is added to the
+			// length, so start far enough below 0 that the length stays negative.
 			c.length = -maxBytes
 
 		case '0' <= next && next <= '9':

@@ -18,7 +18,7 @@ type Config struct {
 	// TLS.Enabled.
 	URL secret.String `yaml:"url"`
 	// Addrs are host:port of the server, of some sentinels, or of some nodes of a Redis Cluster. Empty entries are
-	// ignored. Without an address, each node has its own buckets.
+	// ignored. Without an address, Redis is not used, and each node counts rate limits on its own.
 	Addrs []string `yaml:"addrs"`
 	// Mode says what the addresses are: standalone, sentinel or cluster.
 	Mode string `yaml:"mode" needs:"url or addrs"`
@@ -41,8 +41,9 @@ type Config struct {
 	// OnRevocationsMissing says what happens to valid tokens while a node that has just started has not loaded the
 	// revocations: "closed" responds with 503, and "open" accepts them.
 	OnRevocationsMissing string `yaml:"on_revocations_missing"`
-	// MinNodes is the smallest number of nodes by which limits are divided without Redis. Set it to the planned size of
-	// the cluster, so that it is right even for a node that sees no other.
+	// MinNodes matters during a Redis outage, when each node enforces its share of a limit: the limit divided by the
+	// number of nodes, but by at least MinNodes. Set it to the planned size of the cluster, so that even a node that
+	// sees no other takes only its share.
 	MinNodes int `yaml:"min_nodes"`
 }
 
@@ -59,7 +60,7 @@ const (
 	maxPrefixLen = 128
 	maxDB        = 1 << 20
 
-	// MaxMembers is the largest number of nodes by which limits are divided.
+	// MaxMembers is the largest number of nodes by which limits are divided during a Redis outage.
 	MaxMembers = 1000
 )
 
@@ -80,7 +81,7 @@ func (c Config) Enabled() bool { return c.URL != "" || len(c.addresses()) > 0 }
 func (c Config) Validate() error {
 	c, err := c.expandURL()
 	if err != nil {
-		return err // further errors could be its consequences
+		return err // the checks below would report follow-up errors
 	}
 
 	errs := []error{c.validateMode()}

@@ -15,7 +15,8 @@ const (
 	// versionLength is the length of [Field.Version].
 	versionLength = 28
 
-	// One command carries at most batchFields fields and about batchBytes bytes, so that it does not delay rate limits.
+	// One command carries at most batchFields fields and about batchBytes bytes. Redis runs one command at a time, so a
+	// larger one would delay the calls for rate limits.
 	batchFields = 200
 	batchBytes  = 128 << 10
 
@@ -34,8 +35,9 @@ type Field struct {
 	Value   []byte
 }
 
-// writeFields is the script that keeps the higher version of each field. It also maintains the digest of the hash in
-// the field "": the sum of the random numbers in all versions, modulo 2^32.
+// writeFields is the Lua script behind [Hashes.Write]. It stores a field only if its version is higher than the stored
+// one. It also keeps the hash's digest (see [Hashes.Digest]) up to date, in the field with the empty name. The digest
+// is the sum of the random numbers in all versions, modulo 2^32.
 //
 // ARGV has the lifetime of the hash in seconds, and then the name, the version and the value of each field.
 const writeFields = `
@@ -98,7 +100,8 @@ func (h Hashes) Write(ctx context.Context, hash string, fields []Field) error {
 	return nil
 }
 
-// Digest returns the sum of the random numbers in the versions of all fields. It is 0 if there is no such hash.
+// Digest returns a checksum of a hash, by which a node can tell whether its own copy differs without reading all
+// fields. It is the sum of the random numbers in the versions of all fields, or 0 if there is no such hash.
 func (h Hashes) Digest(ctx context.Context, hash string) (uint32, error) {
 	text, err := h.Client.HGet(ctx, h.key(hash), "").Result()
 	if errors.Is(err, redis.Nil) || redis.HasErrorPrefix(err, "WRONGTYPE") {
@@ -129,7 +132,7 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", int64(pageFields)).Result()
 		switch {
 		case redis.HasErrorPrefix(err, "WRONGTYPE"):
-			return nil // Write replaces the key
+			return nil // treat the key as an empty hash; the next Write replaces it
 		case os.IsTimeout(err) && ctx.Err() == nil && timeouts < maxTimeouts:
 			pageFields = max(pageFields/4, 1)
 			timeouts++
@@ -169,7 +172,7 @@ func (h Hashes) Owners(ctx context.Context) ([]string, error) {
 	return strings.Fields(string(text)), err
 }
 
-// SetOwners records who writes the hashes, and who did before. The names must not contain spaces.
+// SetOwners stores the names of the current and former writers of the hashes. The names must not contain spaces.
 func (h Hashes) SetOwners(ctx context.Context, owners []string) error {
 	return Values(h).Put(ctx, ownersName, []byte(strings.Join(owners, " ")))
 }

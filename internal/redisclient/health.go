@@ -29,13 +29,13 @@ const (
 	// probesToClose is the number of successful probes in a row after which Redis counts as available again.
 	probesToClose = 3
 
-	// minBackoff and maxBackoff bound the time between two attempts to return to Redis.
+	// minBackoff and maxBackoff bound the time between two recovery attempts during an outage.
 	minBackoff = 250 * time.Millisecond
 	maxBackoff = 5 * time.Second
 
 	// probeInterval is the time between two probes while Redis is available.
 	probeInterval = time.Second
-	// peerInterval is how often a node checks during an outage whether another node has returned to Redis.
+	// peerInterval is how often a node checks during an outage whether another node has reconnected to Redis.
 	peerInterval = 100 * time.Millisecond
 )
 
@@ -56,13 +56,14 @@ const (
 	DataLost               // Redis is empty, or has an older copy of its data; it may still count as down
 )
 
-// Watcher keeps state in Redis, and repairs it after a fault. Prepare and Sync are called one at a time.
+// Watcher is a component that keeps state in Redis. [Health] notifies it of outages and data loss, so that it can
+// repair that state. Prepare and Sync are never called concurrently.
 type Watcher interface {
 	// RedisDown is called when an outage begins. It must not block.
 	RedisDown(cause error)
 	// Prepare is called at the start, and before the breaker closes after an outage. An error keeps the breaker open.
 	Prepare(ctx context.Context) error
-	// Sync sends Redis what it has missed.
+	// Sync writes to Redis the state that Redis lacks, for example after an outage. event says why it is called.
 	Sync(ctx context.Context, event Event)
 }
 
@@ -72,7 +73,8 @@ type HealthOptions struct {
 	Now func() int64
 	// Rand returns numbers from 0 to 1. If it is nil, math/rand is used.
 	Rand func() float64
-	// MembersWithoutRedis returns how many other nodes have no Redis. If it is nil, there are none.
+	// MembersWithoutRedis returns how many other nodes currently consider Redis down. When the number drops, this node
+	// probes Redis early. If it is nil, the number is 0.
 	MembersWithoutRedis func() int
 
 	Log zerolog.Logger
@@ -81,11 +83,11 @@ type HealthOptions struct {
 // Health is the circuit breaker that decides whether requests call Redis. All methods are safe for concurrent use.
 //
 //  1. It opens after [FailuresToOpen] failed calls in a row. A short stall of Redis or of this machine delays all calls
-//     in progress, so the timeouts within one timeout count as a single failure.
+//     in progress, so calls that time out within one redis.timeout_ms of each other count as a single failure.
 //  2. Only probes close it. Requests are never used as probes.
-//  3. Probes back off exponentially with jitter, so that many nodes do not return at the same moment. When another node
-//     has returned, the next probe is sent at once.
-//  4. While it is closed, one probe per second notices an outage on an idle node, and that Redis has lost data.
+//  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
+//     node has reconnected, the next probe is sent at once.
+//  4. While it is closed, it sends one probe per second. That detects data loss, and an outage while there is no traffic.
 type Health struct {
 	HealthOptions
 
@@ -107,7 +109,7 @@ type Health struct {
 	failures failures
 }
 
-// failures is what the breaker remembers about failed calls.
+// failures is what the breaker remembers about failed calls. Its times are on the clock of [HealthOptions.Now].
 type failures struct {
 	inRow    int           // how many calls have failed in a row
 	lastLate int64         // when a timeout last counted toward inRow
@@ -148,7 +150,7 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 	return h
 }
 
-// Watch adds a watcher. The last one that was added is called first.
+// Watch adds a watcher. Watchers are called in the reverse order of their addition.
 func (h *Health) Watch(w Watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -193,10 +195,12 @@ func (h *Health) Failure() string {
 	return h.client.addrs + ": " + text
 }
 
-// Await blocks a request until it can receive from replied. It returns [ErrLate] if the timeout expires first, or the
-// error of ctx if that is done first. The caller provides the timer, which must be stopped.
+// Await waits for the reply to a request's call, which is signaled on replied. It returns [ErrLate] if redis.timeout_ms
+// passes first, or the error of ctx if that is done first. timer must be stopped. Await resets it and stops it again,
+// so that the caller can reuse it.
 func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time.Timer) error {
-	// Whether Redis is late must not depend on the deadline of ctx, because a client can choose that.
+	// Use a timer of its own rather than the deadline of ctx. A client can choose that deadline, and with a very short
+	// one could make Redis seem late and open the breaker.
 	timer.Reset(time.Duration(h.timeout))
 	defer timer.Stop()
 
@@ -213,8 +217,9 @@ func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time
 	}
 }
 
-// IsStalled notices a hanging Redis before the breaker opens. It reports whether a request has just timed out without
-// a reply to any call, and another request is still waiting.
+// IsStalled reports whether Redis seems to hang, so that requests can skip their calls even before the breaker opens.
+// It is true if a request has timed out within the last timeout, Redis has not replied to any call since that request
+// began to wait, and another request is waiting now.
 //
 // Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, only
 // one request at a time has to wait. The breaker opens after about 300 ms.
@@ -288,7 +293,7 @@ func (h *Health) countResult(err error) (hasOpened bool) {
 	return true
 }
 
-// withAdvice adds what an operator must change, if the error points to a setting.
+// withAdvice appends the result of [Client.Advice] to err, if there is any.
 func (h *Health) withAdvice(err error) error {
 	if advice := h.client.Advice(err); advice != "" {
 		return fmt.Errorf("%w; %s", err, advice)
@@ -310,7 +315,7 @@ func reasonOf(err error) string {
 
 // Run probes Redis and calls the watchers until ctx is canceled.
 func (h *Health) Run(ctx context.Context) {
-	// These errors can be ignored, because requests run into them too.
+	// Ignore errors at the start. If Redis is down, the calls of requests fail too, and those open the breaker.
 	_ = h.prepare(ctx)
 	_ = h.probeOnce(ctx)
 
@@ -344,8 +349,8 @@ func (h *Health) Run(ctx context.Context) {
 	}
 }
 
-// Recover makes one attempt to return to Redis after an outage, and reports whether it has succeeded. [Health.Run]
-// calls it.
+// Recover makes one attempt to close the breaker after an outage, and reports whether it has succeeded. It succeeds if
+// probesToClose probes in a row and each [Watcher.Prepare] do. [Health.Run] calls it.
 func (h *Health) Recover(ctx context.Context) bool {
 	h.state.Store(halfOpen)
 
@@ -358,8 +363,8 @@ func (h *Health) Recover(ctx context.Context) bool {
 	}
 
 	if err != nil {
-		isNews := h.noteFailedRecovery(ctx, err)
-		if isNews {
+		shouldLog := h.noteFailedRecovery(ctx, err)
+		if shouldLog {
 			h.Log.Warn().Err(h.withAdvice(err)).Msg("redis: still unavailable")
 		}
 
@@ -376,9 +381,10 @@ func (h *Health) Recover(ctx context.Context) bool {
 	return true
 }
 
-// noteFailedRecovery records why an attempt to recover has failed, and reports whether that is worth logging. An outage
-// can turn out to need an operator, for example to correct a password or a certificate.
-func (h *Health) noteFailedRecovery(ctx context.Context, err error) (isNews bool) {
+// noteFailedRecovery records why a recovery attempt has failed, and reports whether that is worth logging. It is if
+// timeouts have given way to another error, or if there is new advice. For example, Redis may come back with another
+// password or certificate, which an operator must fix.
+func (h *Health) noteFailedRecovery(ctx context.Context, err error) (shouldLog bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -440,8 +446,8 @@ func (h *Health) nextBackoff() time.Duration {
 	return minBackoff + jitter
 }
 
-// backOff sleeps for d. It wakes up early if another node returns to Redis, but not during the first minBackoff. It
-// returns false if ctx is canceled.
+// backOff sleeps for d before the next recovery attempt. It returns early if another node reconnects to Redis, which
+// suggests that Redis is back, but it always sleeps for the first minBackoff. It returns false if ctx is canceled.
 func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
 	if !deadline.Sleep(ctx, min(d, minBackoff)) {
 		return false

@@ -12,15 +12,17 @@ import (
 )
 
 const (
-	// maxProbeKeys is how many names are tried to find a key on each master. The search must be bounded, because a hash
-	// tag in the key prefix puts all keys, and so all limits, on one master.
+	// maxProbeKeys is how many key names are tried to find one that hashes to each master of a Redis Cluster. The
+	// search must be bounded, because it can be futile: a hash tag in the key prefix puts all keys, and so all limits,
+	// on one master.
 	maxProbeKeys = 4096
-	// redirectKeys is how many keys [prober.checkRedirects] reads. That many are spread over all masters of a cluster.
+	// redirectKeys is how many keys [prober.checkRedirects] reads. With that many, some are all but certain to belong
+	// to another master if the server is part of a Redis Cluster.
 	redirectKeys = 32
 
 	// counterTTL is the time after which the counter of a stopped node expires.
 	counterTTL = time.Hour
-	// probesPerExpire is the number of probes after which a running node extends that time.
+	// probesPerExpire is the number of probes after which a running node renews the TTL of its counter.
 	probesPerExpire = 600
 )
 
@@ -63,7 +65,7 @@ func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 	return lostData, err
 }
 
-// keys returns one key for each master.
+// keys returns the Redis keys of this node's probe counters, one on each master.
 func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 	name := p.client.Prefix + "probes:" + p.node
 
@@ -99,9 +101,10 @@ func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 	return keys, nil
 }
 
-// checkRedirects fails if the server is one of several masters in a Redis Cluster, although the client is not in
-// cluster mode. Without this check, the probes would succeed whenever that master has their key, and would close the
-// breaker although most calls fail.
+// checkRedirects detects a wrong redis.mode: it fails if the server is one of several masters in a Redis Cluster,
+// although the client is not in cluster mode. It reads several keys and looks for a MOVED reply. Without this check,
+// probes would succeed if their key happened to be on this master, and would close the breaker although most calls
+// fail.
 func (p *prober) checkRedirects(ctx context.Context, name string) error {
 	if p.hasAllKeys.Load() {
 		return nil
@@ -127,14 +130,15 @@ func (p *prober) checkRedirects(ctx context.Context, name string) error {
 // increment increments a counter and returns its new value, or 0 if Redis has not replied. It returns [ErrLate] if
 // Redis is too slow.
 //
-// A slow call gets a second chance, because the first command on a connection takes several round trips. Otherwise a
-// node would never return to a Redis that is fast enough for its checks.
+// It repeats a slow call once, because the first command on a new connection also waits for the handshakes. Otherwise
+// the breaker could stay open forever, although Redis is fast enough on established connections.
 func (p *prober) increment(ctx context.Context, key string) (count int64, err error) {
 	for range 2 {
 		start := time.Now()
 		count, err = p.client.Incr(ctx, key).Result()
 		if isReply(err) {
-			// Somebody may have replaced the number with something else. The counter must not stay broken.
+			// Redis has rejected INCR, perhaps because the key holds something other than a number. Reset the counter,
+			// or all later probes would fail too.
 			err = p.client.Set(ctx, key, 1, 0).Err()
 			if err == nil {
 				count = 1

@@ -30,7 +30,8 @@ func NewScript(source string) Script {
 	return Script{Source: source, Digest: hex.EncodeToString(sum[:])}
 }
 
-// Call is one run of a script. Unlike a plain command, it is never sent twice, which would take its tokens twice.
+// Call is one run of a script. Unlike a plain command, go-redis never retries it after a broken connection: Redis may
+// already have run it, and a second run would take rate limit tokens twice.
 type Call struct{ *redis.IntSliceCmd }
 
 // NewCall returns a call. command is "evalsha", the digest, the number of keys, the keys and the arguments.
@@ -44,9 +45,9 @@ func (Call) NoRetry() bool { return true }
 // HasReply reports whether Redis has returned a value.
 func (c Call) HasReply() bool { return c.Val() != nil }
 
-// Load loads a script on several connections at once. So no request has to wait for the script or for a
-// handshake, which would take longer than the timeout if Redis is far away. It ignores errors, since
-// [Client.Run] works without it.
+// Load warms up the client by running SCRIPT LOAD on conns connections at once. Requests then need not wait for a
+// handshake or a NOSCRIPT retry, which would exceed their timeout if Redis is far away. It ignores errors, because
+// [Client.Run] also works if the script is not loaded.
 func (c *Client) Load(ctx context.Context, script Script, conns int) {
 	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
 	defer cancel()
@@ -58,8 +59,8 @@ func (c *Client) Load(ctx context.Context, script Script, conns int) {
 	loads.Wait()
 }
 
-// Run sends calls in one write, and sets their results. If Redis does not know the script, it has executed nothing, so
-// these calls are sent again with the source.
+// Run sends calls in one pipeline, and sets their results. Calls that fail with NOSCRIPT are sent again as EVAL, with
+// the script's source. That is safe, because Redis has not executed them.
 func (c *Client) Run(ctx context.Context, script Script, calls []Call) {
 	SendOnce(ctx, c, calls)
 
@@ -102,8 +103,8 @@ func SendOnce[C Once](ctx context.Context, c *Client, commands []C) {
 // Listen passes the messages of a channel to receive until ctx is canceled, and subscribes again after any failure.
 // Each subscription begins with an empty message, which tells the receiver that it may have missed messages.
 //
-// Listen prepends the key prefix to the channel's name, but only up to the prefix's first brace. That is the part that
-// a script can extract from a key.
+// Listen prepends the key prefix to the channel's name, but only up to the prefix's first "{". The scripts that publish
+// derive the channel's name from a key, in which they can only find that part of the prefix.
 func (c *Client) Listen(ctx context.Context, channel string, log zerolog.Logger, receive func(message string)) {
 	prefix, _, _ := strings.Cut(c.Prefix, "{")
 	channel = prefix + channel
@@ -137,7 +138,8 @@ func (c *Client) subscribe(ctx context.Context, channel string, receive func(mes
 
 	hasPinged := false
 	for {
-		// After one silent period, send a ping. A second one in a row is a failure.
+		// Detect a dead connection: if nothing arrives for subscriptionPing, send a PING. If the next read times out
+		// too, the subscription has failed.
 		received, err := subscription.ReceiveTimeout(ctx, subscriptionPing)
 		if IsTimeout(err) && !hasPinged {
 			hasPinged = true
@@ -165,7 +167,8 @@ const subscriptionPing = 3 * time.Second
 var (
 	// ErrLate means that a request has waited for its call for the whole timeout.
 	ErrLate = fmt.Errorf("no reply within redis.timeout_ms: %w", context.DeadlineExceeded)
-	// ErrNotSent means that a call was dropped, because too many were pending or nobody waited for it.
+	// ErrNotSent means that a call was dropped before it was sent, because too many calls were pending or its request
+	// had stopped waiting.
 	ErrNotSent = errors.New("the call was not sent")
 )
 

@@ -7,17 +7,18 @@ import (
 	"time"
 )
 
-// discardUnsentOnClose makes Close reset a TCP connection. go-redis closes a connection when a call times out. After an
-// ordinary close, the kernel keeps retransmitting the call, so Redis would run it when a partition heals, and take
-// permits and tokens for requests that are long gone.
+// discardUnsentOnClose sets SO_LINGER to 0, so that Close resets a TCP connection and discards unsent data. go-redis
+// closes a connection when a call times out. After an ordinary close, the kernel would keep retransmitting the call.
+// Redis would then run it when a network partition heals, and take permits and tokens for requests that are long gone.
 func discardUnsentOnClose(conn net.Conn) {
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0) // fails only if the connection is already broken
 	}
 }
 
-// socketConn exposes the socket of a connection, also below TLS. Before go-redis uses an idle connection, it peeks at
-// the socket, and replaces the connection if Redis has closed it or has sent something.
+// socketConn implements [syscall.Conn] for a wrapped connection, even one with TLS. go-redis needs that for its health
+// check: before it uses an idle connection, it peeks at the socket, and replaces the connection if Redis has closed it
+// or has sent something.
 type socketConn struct {
 	net.Conn
 
@@ -35,8 +36,9 @@ func (c *socketConn) Write(b []byte) (int, error) {
 // SyscallConn implements [syscall.Conn].
 func (c *socketConn) SyscallConn() (syscall.RawConn, error) {
 	if c.isTLS && !c.hasWritten.Load() {
-		// TLS 1.3 sends session tickets after the handshake. Unread, they would make each spare connection look broken.
-		// No reply is due, so this read only processes the tickets. The peek then sees whether the socket is closed.
+		// A TLS 1.3 server sends session tickets after the handshake. go-redis would see these unread bytes when it
+		// peeks at an unused connection, and discard the connection as broken. So consume them with a short read. No
+		// command was sent yet, so the read cannot swallow a reply.
 		_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
 		_, _ = c.Read(make([]byte, 1))
 

@@ -8,7 +8,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Times is a sorted set with the latest time of each name, in Unix seconds. A name is dropped 400 days after its time.
+// Times is a Redis sorted set that stores the latest time for each name, in Unix seconds, such as the last use of each
+// API key. A name is dropped 400 days after its time.
 type Times struct {
 	Client *Client
 	Name   string

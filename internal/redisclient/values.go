@@ -15,8 +15,8 @@ type Values struct{ Client *Client }
 // valueTime is how long a value is kept after its last change.
 const valueTime = 400 * 24 * time.Hour
 
-// Get returns a value, or nil if there is none. It also returns nil for data that [Values.Put] cannot have written, so
-// that the caller replaces it.
+// Get returns a value, or nil if there is none. It also returns nil if the key has the wrong Redis type or is too
+// large. [Values.Put] cannot have written such data, and the caller should overwrite it.
 func (v Values) Get(ctx context.Context, name string) ([]byte, error) {
 	value, err := v.Client.Get(ctx, v.valueKey(name)).Bytes()
 
@@ -37,8 +37,8 @@ func (v Values) Put(ctx context.Context, name string, value []byte) error {
 func (v Values) Lock(ctx context.Context, name string, d time.Duration) (bool, error) {
 	err := v.Client.SetArgs(ctx, v.lockKey(name), "", redis.SetArgs{Mode: "NX", TTL: d}).Err()
 	if errors.Is(err, redis.Nil) {
-		// The lock is taken. No node sets it for longer than d, so shorten it if somebody else has. It might otherwise
-		// never expire.
+		// The lock is taken. Cap its TTL at d. Nodes never set a longer one, but a key that something else has written
+		// might never expire, and would block the lock forever.
 		return false, v.Client.ExpireLT(ctx, v.lockKey(name), d).Err()
 	}
 	return err == nil, err

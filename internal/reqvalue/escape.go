@@ -10,10 +10,11 @@ import (
 	"strings"
 )
 
-// Place is where a template is used. It decides how values are escaped, so that none can break out of its context.
+// Place is where the result of a template is used, such as a URL, a header or a JSON body. It decides how request
+// values are escaped, so that a client cannot inject syntax there.
 type Place uint8
 
-// The places. [InHeader] and [InBody] return the others.
+// These are the places. Other packages get the unexported ones from [InHeader] and [InBody].
 const (
 	InURLPart Place = iota // a path segment or a query parameter; this escaping is safe everywhere
 	InURL                  // a whole URL
@@ -51,7 +52,8 @@ func InBody(contentType string) Place {
 	return InURLPart
 }
 
-// escape escapes the value for a part of a template. The place decides how, and so does the text before the value.
+// escape escapes a request value for insertion at p. The escaping depends on the place, and on the template's text
+// before the value, for example on whether the value is inside quotes or in a query.
 func (place Place) escape(p part, value string) string {
 	switch {
 	case place == inText:
@@ -97,7 +99,8 @@ func percentEncode(value, delimiters string) string {
 // beforePath matches the scheme and the host of a URL, or what a client could take for them.
 var beforePath = regexp.MustCompile(`^([^/?#]*//)?[^/?#]*`)
 
-// CheckURL returns an error if a value lets clients choose the site to which a URL leads.
+// CheckURL returns an error if a URL template has a request value other than {scheme}, {host} or {uri} before its path.
+// Clients could use such a value to choose the site to which the URL leads.
 func CheckURL(text string) error {
 	for _, name := range Compile(beforePath.FindString(text), InURL).Names() {
 		if !name.isURLSyntax() {

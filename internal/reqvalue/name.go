@@ -57,7 +57,7 @@ func ParseName(text string) (name Name, ok bool) {
 // String returns the name as it is written in the configuration.
 func (n Name) String() string { return strings.TrimSuffix(n.Kind+":"+n.Field, ":") }
 
-// IsInURL reports whether all requests for one URL have the same value.
+// IsInURL reports whether the value is part of the request's URL, so that all requests for one URL have the same value.
 func (n Name) IsInURL() bool {
 	return n.Kind == Scheme || n.Kind == Host || n.Kind == URI || n.Kind == Query
 }

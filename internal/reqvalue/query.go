@@ -23,9 +23,9 @@ func Parameter(query, name string) string {
 	return ""
 }
 
-// Readings returns each value that some server may read for a parameter. That includes values under an alias of its
-// name, and values after a semicolon, which older libraries treat like "&". For example, the readings of id in
-// "?ID=1&a=2;id=3" are 1 and 3.
+// Readings returns every value that an upstream might read for a query parameter, since servers parse queries
+// differently. That includes values under another spelling of the name (see [canReadAs]), and values after a semicolon,
+// which older libraries treat like "&". For example, the readings of id in "?ID=1&a=2;id=3" are 1 and 3.
 func Readings(query, name string) iter.Seq[string] {
 	return func(yield func(value string) bool) {
 		read := func(pair string) (more bool) {
@@ -52,7 +52,9 @@ func Readings(query, name string) iter.Seq[string] {
 func canReadAs(key, name string) bool {
 	root, _, isNested := strings.Cut(name, "[")
 	if isNested && isPartOf(key, root) {
-		// In PHP, a key for the whole array replaces it, and one that is nested too deeply deletes it.
+		// The name is an array element, such as a[b]. In PHP, other keys of that array can change it too: the key a
+		// replaces the whole array, and a key that is nested too deeply deletes the array. PHP cuts a key off at a NUL
+		// byte.
 		whole, _, _ := strings.Cut(key, "\x00")
 		if isPartOf(name, whole) || strings.Count(key, "[") > maxNesting {
 			return true
@@ -61,7 +63,9 @@ func canReadAs(key, name string) bool {
 	return isPartOf(key, name)
 }
 
-const maxNesting = 32 // half of PHP's max_input_nesting_level
+// maxNesting is the number of brackets in a key beyond which PHP is assumed to delete the array. It is half of PHP's
+// max_input_nesting_level.
+const maxNesting = 32
 
 // isPartOf reports whether a key refers to the named parameter or to a part of it. The key must have exactly the letters
 // and digits of the name, ignoring case. After them, a bracket or a NUL can be followed by anything.
@@ -90,7 +94,8 @@ func foldLetter(r rune) rune {
 	return unicode.ToLower(unicode.ToUpper(r))
 }
 
-// WithoutParameter removes all pairs that have one of the [Readings] of a parameter, and counts them.
+// WithoutParameter removes each key=value pair that some server may read as the named parameter; see [Readings]. It
+// returns the remaining query and the number of removed pairs.
 func WithoutParameter(query, name string) (rest string, removed int) {
 	pairs := strings.Split(strings.TrimPrefix(query, "?"), "&")
 	kept := slices.DeleteFunc(pairs, func(pair string) bool {
@@ -134,7 +139,7 @@ func DecodeEscapes(text string) string {
 	}
 
 	decoded := []byte(text)
-	n := 0 // bytes decoded so far; they never overtake the input at i
+	n := 0 // length of the output so far; n <= i, so no unread input is overwritten
 	for i := 0; i < len(text); i, n = i+1, n+1 {
 		decoded[n] = text[i]
 		if text[i] == '%' && i+2 < len(text) {

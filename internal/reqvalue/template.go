@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// Template is a text with values, such as "{scheme}://{host}{uri}". All other braces are literal, so JSON needs no
-// escapes. The text is parsed once, so what a client sends is never expanded (caddyserver/caddy#7761).
+// Template is a text with request values, such as "{scheme}://{host}{uri}". All other braces are literal, so JSON needs
+// no escapes. Only the configured text is parsed, so braces in a value from a client are never expanded
+// (caddyserver/caddy#7761).
 type Template struct {
 	place Place
 	parts []part
@@ -25,7 +26,8 @@ type part struct {
 // stays literal, because it comes from the escape "$${" in the file.
 var word = regexp.MustCompile(`\$?\{[A-Za-z][\w.-]*(:[^{}\s"]*)?\}`)
 
-// quotedBrace stands for a literal "{". Unicode reserves this noncharacter for internal use.
+// quotedBrace is what [Quote] writes instead of a "{" that must stay literal, and [Compile] turns it back. It is a
+// noncharacter, which Unicode reserves for such internal use.
 const quotedBrace = "\uFDD0"
 
 // Quote escapes text so that it stays literal in a template.
@@ -92,15 +94,16 @@ func (t Template) Expand(from Source) (text string, isComplete bool) {
 	}
 	out.WriteString(t.end)
 
-	// A value must not turn a path into a URL with a host.
+	// If a value makes a path begin with "//", clients would read a host there. Prevent that, unless the template
+	// itself begins with "//".
 	if t.place == InURL && !strings.HasPrefix(t.parts[0].literal, "//") {
 		return WithoutHost(out.String()), isComplete
 	}
 	return out.String(), isComplete
 }
 
-// WithoutHost merges the slashes at the beginning of a path. Clients would read a host after two of them, which would
-// be an open redirect (labstack/echo#1771).
+// WithoutHost reduces the slashes at the beginning of a path to one. In a Location header, clients would read
+// //example.com as a host, which would be an open redirect (labstack/echo#1771).
 func WithoutHost(path string) string {
 	for strings.HasPrefix(path, "//") {
 		path = path[1:]

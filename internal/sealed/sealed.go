@@ -1,5 +1,6 @@
-// Package sealed encrypts what all nodes share in Redis. Anyone who can write there can delete a value, or replace it
-// with an older one of the same name. They cannot read, change or forge one.
+// Package sealed encrypts and authenticates the values that nodes share in Redis. An attacker with access to Redis
+// cannot read, change or forge a value. The attacker can still delete one, or replace it with an older value of the
+// same name.
 package sealed
 
 import (

@@ -56,15 +56,16 @@ func InError(text string) string { return urlWithPath.ReplaceAllString(text, "$1
 // HashPrefix begins each result of [Hash].
 const HashPrefix = "hash:"
 
-// Hash returns a stand-in for a secret that is equal on all nodes, for names such as the key of a bucket.
+// Hash returns a stand-in for a secret, for use in names such as the Redis key of a rate limit bucket. It is HashPrefix
+// and a truncated SHA-256, so all nodes get the same result.
 func Hash(value string) string {
 	sum := sha256.Sum256([]byte(value))
 	prefix := append(make([]byte, 0, 64), HashPrefix...)
 	return string(hex.AppendEncode(prefix, sum[:16]))
 }
 
-// Fingerprint returns a stand-in for a secret in a log. If the seed is random, readers of the log cannot test passwords
-// against it.
+// Fingerprint returns a short stand-in for a secret, which shows in a log whether two requests had the same one. If the
+// seed is random, readers of the log cannot check guessed passwords against it.
 func Fingerprint(seed maphash.Seed, value string) string {
 	return "hidden:" + strconv.FormatUint(maphash.String(seed, value)>>32, 16)
 }

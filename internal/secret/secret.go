@@ -36,5 +36,6 @@ func (s String) GuessableReason() string {
 	return ""
 }
 
-// List is a secret that can be rotated without downtime. The first element is used, and all are accepted.
+// List is a secret with several versions, so that it can be rotated without downtime. The first element signs or
+// encrypts, and all elements are accepted.
 type List []String

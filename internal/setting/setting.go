@@ -1,5 +1,5 @@
-// Package setting lets a request's error carry the configuration key that caused it. GET /refusals shows that key, so
-// rewording an error does not change the admin API.
+// Package setting lets a request's error carry the configuration key that caused it. The admin API shows that key in
+// GET /refusals. It gets the key from here rather than from the error's text, so errors can be reworded freely.
 package setting
 
 import (
@@ -19,7 +19,8 @@ type Path string
 // In implements [Name].
 func (p Path) In(string) string { return string(p) }
 
-// OfRoute is a setting such as timeout_ms, for code that does not know where its route is in the configuration.
+// OfRoute is the key of a setting inside a route, such as timeout_ms. It is for code that does not know its route's
+// path, such as routes[2]; [OfRoute.In] adds that later.
 type OfRoute string
 
 // In implements [Name].
@@ -37,7 +38,7 @@ type causedError struct {
 
 func (e causedError) Unwrap() error { return e.error }
 
-// Errorf is [fmt.Errorf]. The error also carries the first argument that is a [Name].
+// Errorf is like [fmt.Errorf], but the error also carries the first argument that is a [Name], which [Of] retrieves.
 func Errorf(format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
 	for _, arg := range args {

@@ -46,8 +46,8 @@ type Options struct {
 	Lookup Lookup
 	// Dir is the directory against which relative file names are resolved. The default is the working directory.
 	Dir string
-	// AllowsUnset turns a value into a placeholder if it needs a variable that is not set. [Document.Join] drops the
-	// problems of such a value.
+	// AllowsUnset is for checking a file without its environment. A value whose variable is not set is then replaced by
+	// a placeholder instead of being an error. [Document.Join] drops later errors about such a value.
 	AllowsUnset bool
 	// Quote, if set, escapes the value of a variable before it is inserted into the text of a key.
 	Quote func(key Key, value string) string
@@ -222,8 +222,8 @@ func (d *decoder) decodeField(n *yaml.Node, f Field, path string) {
 // decodeSwitch handles a scalar such as "off" or "true" that is written instead of a section or a list of sections. It
 // reports whether it has handled the node.
 //
-// "true" is the same as {}. A section that is off keeps its default value, so only [Document.IsOff] can tell it from
-// one that is omitted.
+// "true" is the same as {}, unless the section has required keys. "off" leaves dst at its default value, so only
+// [Document.IsOff] can tell a section that is off from one that is omitted.
 func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) bool {
 	if !hasKeys(dst.Type()) || (dst.Kind() == reflect.Map && !d.key.Is("off")) {
 		return false
@@ -257,7 +257,9 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
 	fresh := newValue(dst.Type().Elem())
 	d.decodeValue(n, fresh.Elem(), path)
-	if !d.Positions[path].IsEmpty { // a variable that expands to nothing does not mean 0 or false
+	// If the value is a variable that expands to nothing, leave the pointer as it is. Setting it would look like an
+	// explicit 0 or false.
+	if !d.Positions[path].IsEmpty {
 		dst.Set(fresh)
 	}
 }
@@ -364,7 +366,7 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 		part = strings.TrimSpace(part)
 		if part != "" {
 			element := *n
-			element.Value = strings.ReplaceAll(part, "${", "$${") // it is already expanded
+			element.Value = strings.ReplaceAll(part, "${", "$${") // escape it, because decodeScalar expands it again
 			parts = append(parts, &element)
 		}
 	}
@@ -452,8 +454,8 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		dst.SetInt(int64(check.Unlimited(d.key.Name)))
 	case !setParsed(dst, text):
 		d.fail(n, path, "must be %s, got %q%s", want, text, suggestNumber(d.key.Name, text))
-	case dst.IsZero() && d.key.insteadOfZero() != "":
-		d.fail(n, path, "must be above 0, got 0; %s", d.key.insteadOfZero())
+	case dst.IsZero() && d.key.adviceForZero() != "":
+		d.fail(n, path, "must be above 0, got 0; %s", d.key.adviceForZero())
 		setParsed(dst, "1") // so that later checks do not report the number as missing
 	}
 }
@@ -466,7 +468,7 @@ func (d *decoder) checkText(text string, typ reflect.Type) error {
 		}
 	}
 
-	// The name of the variable, which anybody can guess, would become the secret.
+	// $NAME and $(NAME) are not expanded. The secret would be that literal text, which anybody can guess.
 	if isSecret(typ) && foreignVariable.MatchString(text) {
 		return errors.New("must name a variable as ${NAME}, got $NAME or $(NAME), which is not expanded; " +
 			"if the $ is part of the value, pass the value in a variable")
@@ -478,7 +480,8 @@ func (d *decoder) checkText(text string, typ reflect.Type) error {
 	return nil
 }
 
-// markIfUnknown reports whether a value becomes a placeholder, and records that in its position.
+// markIfUnknown reports whether a value must become a placeholder, because it needs a variable that is not set and
+// [Options.AllowsUnset] is on. If so, it sets IsUnknown in the value's [Position].
 func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	if !d.options.AllowsUnset {
 		return false
@@ -498,12 +501,12 @@ func Placeholder(written string) string {
 	return fmt.Sprintf("https://%x.invalid", hash[:28])
 }
 
-// setPlaceholder sets a stand-in for a value that depends on the environment, so that other checks do not find it
-// missing.
+// setPlaceholder stores a stand-in for a value whose variable is not set, so that validation does not report the value
+// as missing.
 //
-// The stand-in for a text is both a URL and a strong secret. Two of them are equal only if the texts were written in
-// the same way. A number keeps its default. If it has none, it gets a value that is large enough for what it usually
-// bounds, such as the cost of a request.
+// The stand-in for a text passes validation both as a URL and as a strong secret. Two stand-ins are equal only if the
+// texts were written in the same way. A boolean becomes true. A number keeps its default. Without one it becomes 1000,
+// so that a limit is large enough for the values that are checked against it, such as the cost of a request.
 func setPlaceholder(dst reflect.Value, written string) {
 	switch {
 	case dst.Kind() == reflect.String:
@@ -515,8 +518,8 @@ func setPlaceholder(dst reflect.Value, written string) {
 	}
 }
 
-// setParsed parses text as a number or boolean. It returns false if that fails. The text can be in quotes, because the
-// field already says that it is a number or boolean.
+// setParsed parses text as the number or boolean type of dst, and stores it there. It returns false if that fails. It
+// does not matter whether the value was quoted in YAML, because the type of dst decides.
 func setParsed(dst reflect.Value, text string) bool {
 	switch dst.Kind() {
 	case reflect.Int, reflect.Int64:

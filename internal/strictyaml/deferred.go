@@ -9,8 +9,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Deferred is a value whose type is only known after the file was decoded. Any part of it may be a secret, so it is
-// neither printed nor shown in the source lines of errors. The zero value leaves all defaults as they are.
+// Deferred holds a YAML value that is decoded later with [Deferred.Decode], once its Go type is known, as for the
+// settings of a middleware. Any part of it may be a secret, so it is neither printed nor shown in the source lines of
+// errors. Decoding the zero Deferred only sets the defaults.
 type Deferred struct {
 	node        *yaml.Node
 	lookup      Lookup
@@ -35,7 +36,8 @@ func (v Deferred) Decode(dst any, path string) error {
 	return errors.Join(d.errs...)
 }
 
-// deferValue keeps a node for later. It also visits the nodes in it, which records their positions and counts them.
+// deferValue stores a node in dst without decoding it. It still walks the node's children, to record their positions,
+// to count them towards maxNodes, and to mark their values as secrets.
 func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
 	*dst = Deferred{node: n, lookup: d.options.Lookup, allowsUnset: d.options.AllowsUnset}
 

@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Change is a value that differs between two files. Secrets are ***, and text from a variable is shown as it was
-// written, so Old and New can be equal. A value that is missing is "", and a section is {} or off.
+// Change is a value that differs between two files. Secrets are shown as ***, and variables as they were written, so
+// Old and New can look equal although the values differ. A missing value is "", and a section is "{}" or "off".
 type Change struct {
 	Key string `json:"key"` // such as routes[/shop/*].timeout_ms
 	Old string `json:"old"`
@@ -48,7 +48,8 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 	b, newWord := d.after.valueOrOff(after)
 	either := cmp.Or(a, b)
 
-	// If there is nothing to compare, the only possible change is that the key was switched off or on.
+	// If neither side has a value, or one is off and the other an empty list or map, there are no contents to compare.
+	// The only possible change is that the key was switched off or on.
 	isSwitched := oldWord != newWord
 	if !either.IsValid() || (isSwitched && either.Kind() != reflect.Struct && either.Len() == 0) {
 		if isSwitched {
@@ -78,7 +79,8 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 		a = cmp.Or(a, defaults)
 		b = cmp.Or(b, defaults)
 
-		// The defaults are in no file, so nothing in them is off. Give them a path that no file has.
+		// valueOrOff looks up each field's path in the file to see whether it is off. That does not apply to the
+		// defaults, so give them a path that no file has.
 		key.path = "?"
 		if isAdded {
 			before.Key = key
@@ -87,7 +89,8 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 		}
 	}
 
-	// Equal fields are skipped, unless they may be off: the value of a section does not show that.
+	// To save time, skip struct fields that are equal on both sides. A field that is off in either file must be visited
+	// anyway, because a section that is off has the same Go value as one that is omitted.
 	mayDiffer := func(k *Key) bool {
 		return path == "" || d.before.offKeys[k.Name] || d.after.offKeys[k.Name] ||
 			!reflect.DeepEqual(a.FieldByIndex(k.at).Interface(), b.FieldByIndex(k.at).Interface())
@@ -108,8 +111,8 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 		d.compare(at, all[at].Key, old[at], current[at])
 	}
 
-	// The defaults only stood in for the missing section, so do not show them. The section's own change comes first,
-	// and is the only one that can show "off".
+	// The defaults only stood in for the missing side, so remove them from the changes that were just added. The first
+	// of these changes is for the section itself, and shows "off" if the section was off. The rest show "".
 	for i := firstChange; i < len(d.changes); i++ {
 		if isAdded {
 			d.changes[i].Old = oldWord
@@ -137,8 +140,9 @@ func hasKeys(t reflect.Type) bool {
 	return t.Kind() == reflect.Map || (t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]())
 }
 
-// eachChild calls do with the path and the value of each child of a section, map or list at the path at. want selects
-// the fields of a struct, and can be nil. List elements whose short name is in shared get their long name.
+// eachChild calls do with the path and the value of each child of f, which is a section, map or list whose path is at.
+// If want is not nil, only the struct fields that it selects are visited. A list element is named in its path by its
+// short name (see [identified]), or by its long name if the short one is in shared.
 func (d *Document) eachChild(at string, f Field, shared map[string]bool, want func(*Key) bool, do func(string, Field)) {
 	switch v := f.Value; v.Kind() {
 	case reflect.Struct:
@@ -185,7 +189,8 @@ func (d *Document) identity(list reflect.Value, i int) (short, long string) {
 	return short, fmt.Sprint(short, " #", i)
 }
 
-// format formats a value without keys twice: exactly, for comparisons, and without secrets, for display.
+// format returns two texts for a scalar, a list of scalars or a [Deferred]. exact is for comparisons, and can contain
+// secrets. shown is for display, with secrets masked and variables unexpanded.
 func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 	switch v.Kind() {
 	case reflect.Invalid:
@@ -211,7 +216,7 @@ func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 		}
 		return fmt.Sprintf("%q", exacts), strings.Join(texts, ", ")
 	default:
-		text := fmt.Sprint(cmp.Or[any](key.number(v), ""))
+		text := fmt.Sprint(cmp.Or[any](key.displayValue(v), ""))
 		return text, text
 	}
 }

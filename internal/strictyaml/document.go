@@ -19,7 +19,7 @@ import (
 // Position is the position of a value in a file. Both numbers start at 1; columns count characters.
 type Position struct {
 	Line, Column int
-	IsEmpty      bool // the value keeps its default
+	IsEmpty      bool // the value is null, expands to nothing or is not in the file; see [Document.IsSet]
 	HasVariable  bool // the value, or an element of the list, depends on the environment
 	IsOff        bool // the value is a section that is switched off
 	IsUnknown    bool // the value is a placeholder; see [Options.AllowsUnset]
@@ -34,9 +34,11 @@ type Position struct {
 type Document struct {
 	Root      *yaml.Node          // nil if the text is empty
 	Positions map[string]Position // by path
-	// Replaced has, by path, the values that merge keys (<<) would have added if the section did not have its own.
+	// Replaced has, by path, the values from merge keys (<<) that were dropped because the section already had that
+	// key.
 	Replaced map[string][]*yaml.Node
-	// Guessed has the paths of the numbers and booleans that are placeholders. Unlike texts, they look like real values.
+	// Guessed has the paths of the numbers, booleans and on/off switches whose variables are not set, and which got a
+	// placeholder value. They are listed because, unlike placeholder texts, they look like real values.
 	Guessed []string
 	// Nulls are the keys and list elements that are written without a value.
 	Nulls []Null
@@ -45,8 +47,9 @@ type Document struct {
 	lines   []string          // the lines of the file, with secrets masked
 	origins map[string]string // where inherited values came from, by path; see [Document.Inherit]
 
-	// offKeys has each name that occurs in the path of a section that is off. It has names rather than paths, because
-	// an inherited section gets a new path, but keeps the names below the top level.
+	// offKeys has each key name that occurs in the path of a section that is off. [Diff] uses it to find the fields
+	// that may be off. It has names rather than paths, so that defaults.retry: off also covers routes[2].retry, which
+	// inherits it.
 	offKeys map[string]bool
 }
 
@@ -67,11 +70,13 @@ func newDocument(text []byte) *Document {
 	}
 }
 
-// AsWritten returns a decoded text with its variables instead of their values, which may be secrets.
+// AsWritten returns a decoded text as the file has it, with ${NAME} instead of the variable's value. Use it to show a
+// text, because variables may hold secrets.
 func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
 
-// Derive records that text was assembled from two decoded texts, and returns it. If either of the two has variables,
-// [Document.AsWritten] then shows both as they were written, joined by " + ", instead of text.
+// Derive records that text was assembled from two decoded texts, and returns text. If first or second has variables,
+// text may contain their secret values. [Document.AsWritten] then returns both as they were written, joined by " + ",
+// instead of text.
 func (d *Document) Derive(text, first, second string) string {
 	if d.written[text] == "" && d.written[first]+d.written[second] != "" {
 		d.written[text] = d.AsWritten(first) + " + " + d.AsWritten(second)
@@ -79,8 +84,8 @@ func (d *Document) Derive(text, first, second string) string {
 	return text
 }
 
-// Show returns the decoded value at a path as maps, lists and scalars, without secrets. Texts have their variables
-// instead of their values. A secret is *** unless it only names a variable.
+// Show converts the decoded value at a path to maps, lists and scalars for display. Variables appear as ${NAME} instead
+// of their values. A secret appears as ***, unless it was written as a single variable, whose name is shown.
 func (d *Document) Show(v reflect.Value, path string) any { return d.show(Field{Key{path: path}, v}) }
 
 func (d *Document) show(f Field) any {
@@ -108,7 +113,7 @@ func (d *Document) show(f Field) any {
 		_, shown := d.format(f.Key, v)
 		return shown
 	default:
-		return f.number(v)
+		return f.displayValue(v)
 	}
 }
 
@@ -121,8 +126,8 @@ func (d *Document) IsSet(path string) bool {
 // IsOff reports whether the section at a path is switched off, there or where it is inherited from.
 func (d *Document) IsOff(path string) bool { return d.Position(path).IsOff }
 
-// Inherit records that the value at a path was copied from origin. Its problems get the position of the original.
-// [Document.IsSet] does not change.
+// Inherit records that the value at path was copied from the path origin. Errors about the copy then point to the line
+// of the original. [Document.IsSet] is not affected, so it stays false for an inherited value.
 func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
 // Include decodes the root of another file, which may be nil, into what dst points to, as if it stood at path. origin
@@ -230,11 +235,12 @@ func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 	}
 }
 
-// Join returns the decoder's errors (notDecoded) and the errors that later checks have found, with their positions.
+// Join merges the errors from decoding (notDecoded) with the errors from later validation (found), and adds the
+// position in the file to each. Either can be nil.
 //
-// Each mistake is reported once. So Join drops a later error if its value or the enclosing section could not be decoded,
-// because the check then saw the wrong value. It also drops errors about placeholders, and repetitions of an error for
-// a value that several sections inherit.
+// It reports each mistake only once. It drops a validation error if the value or its enclosing section could not be
+// decoded, because validation then saw a value that is not in the file. It also drops errors about placeholders, and
+// repetitions of an error for a value that several sections inherit.
 func (d *Document) Join(notDecoded, found error) error {
 	errs := []error{notDecoded}
 
@@ -285,7 +291,8 @@ func parentPath(path string) string { return path[:max(strings.LastIndexAny(path
 
 var (
 	syntaxLine = regexp.MustCompile(`^yaml: (?:line (\d+): )?((?s).*)$`)
-	// The parser of the YAML library reports the line above the faulty section. Its scanner reports the right line.
+	// parserError matches the messages from the YAML library's parser, as opposed to its scanner. Their line number is
+	// one too low: it is the line above the faulty section. The scanner's line numbers are right.
 	parserError = regexp.MustCompile(`^did not find expected (<|node content|'-' indicator|key|',' or)`)
 )
 

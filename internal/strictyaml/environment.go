@@ -62,7 +62,8 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 
 	if !isSet || value == "" {
 		if options.AllowsUnset {
-			// The real environment may have the variable, so the keys that need this one may have an effect.
+			// The file is being checked without its environment, and the real environment may set this variable. Record
+			// HasVariable, so that [Document.Ignored] does not report the keys that need this one.
 			d.Positions[path] = Position{Line: section.Line, Column: section.Column, IsEmpty: true, HasVariable: true}
 		}
 		return nil

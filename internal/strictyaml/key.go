@@ -15,15 +15,16 @@ import (
 //
 //	off          The text or section can be off. Helm and other tools for YAML 1.1 replace that word by false.
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
-//	restriction  The key allows everything if it is empty, so it must not be empty only because its variables are.
+//	restriction  An empty value allows everything, so it is an error if it is empty only because of variables.
 //	pattern      The text means something else if a part is missing, so ${NAME} in it must not be empty.
 //	commas       The elements of the list can contain commas, so the value of a variable is one element.
 //	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
-//	automatic    The number is 0 only if it is omitted.
-//	amount       The number is what its section allows, so the section can be off, but the number cannot be 0.
+//	automatic    The number cannot be written as 0, because 0 means that it is omitted and chosen automatically.
+//	amount       The number is how much a limit allows, such as rps. It cannot be 0; the whole section can be off.
 //	file         The text names a file or a directory, see [Options.Dir].
 //
-// The tag "required" names what a section needs, if it cannot be switched on with true.
+// The tag "required" names the keys that a section must have. Such a section cannot be written as just true, and the
+// error for that quotes the tag.
 type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag
@@ -40,8 +41,8 @@ func (k Key) Is(property string) bool { return slices.Contains(k.is, property) }
 // IsIn reports whether the key or a section around it has a property.
 func (k Key) IsIn(property string) bool { return k.Is(property) || slices.Contains(k.outer, property) }
 
-// insteadOfZero returns advice for somebody who writes 0 where that is not allowed. It returns "" if 0 is allowed.
-func (k Key) insteadOfZero() string {
+// adviceForZero returns advice for somebody who writes 0 where that is not allowed. It returns "" if 0 is allowed.
+func (k Key) adviceForZero() string {
 	switch {
 	case k.Is("unlimited"):
 		return "for no limit, write unlimited"
@@ -53,10 +54,11 @@ func (k Key) insteadOfZero() string {
 	return ""
 }
 
-// number returns a number or boolean as a file would have it, and nil if the file would omit it.
-func (k Key) number(v reflect.Value) any {
+// displayValue returns a number or boolean as it would be written in a file, for [Document.Show] and [Diff]. That is
+// "unlimited" for the number that stands for that word, and nil for a 0 that means that the key is omitted.
+func (k Key) displayValue(v reflect.Value) any {
 	switch {
-	case v.IsZero() && k.insteadOfZero() != "":
+	case v.IsZero() && k.adviceForZero() != "":
 		return nil
 	case k.Is("unlimited") && v.Int() == int64(check.Unlimited(k.Name)):
 		return "unlimited"
@@ -76,7 +78,8 @@ func (k Key) entry(name string) Key {
 	}
 }
 
-// element returns the path of an element of the list at k.
+// element returns the path of element i of the list at path, such as routes[2]. If k has the property "single" and the
+// list has one element, the path has no index.
 func (k Key) element(path string, i, length int) string {
 	if k.Is("single") {
 		return check.Element(path, i, length)
@@ -87,7 +90,8 @@ func (k Key) element(path string, i, length int) string {
 // keysByType caches the results of keysOf.
 var keysByType sync.Map //nolint:gochecknoglobals // types do not change
 
-// keysOf returns the keys of a struct type, without their place in a file.
+// keysOf returns the keys of a struct type, including those of inline fields. The keys describe only the type, so their
+// path, Parent and outer are not set.
 func keysOf(t reflect.Type) (keys []*Key) {
 	if known, ok := keysByType.Load(t); ok {
 		return known.([]*Key)
@@ -123,8 +127,8 @@ func (k Key) field(v reflect.Value, name string) (found Field) {
 	return found
 }
 
-// eachField calls do with each of the [Key.Fields] that want selects, or with all if want is nil. Selecting saves work,
-// because most keys of a route are not in use.
+// eachField calls do with each of the [Key.Fields] of v for which want returns true, or with all if want is nil. want
+// runs before a field's path is built. That saves work, because a route has many keys, and most are not in use.
 func (k Key) eachField(v reflect.Value, want func(*Key) bool, do func(Field)) {
 	outer := slices.Concat(k.outer, k.is)
 	for _, key := range keysOf(v.Type()) {

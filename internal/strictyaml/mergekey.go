@@ -10,8 +10,8 @@ import (
 type entry struct{ key, value *yaml.Node }
 
 // entries returns the entries of a section, including what merge keys such as `<<: *defaults` add. The section's own
-// keys take precedence, and earlier merged sections take precedence over later ones. It skips the sections in done,
-// because a section can contain itself.
+// keys take precedence, and earlier merged sections take precedence over later ones. done has the sections that were
+// already visited. They are skipped, because a section that merges itself would otherwise recurse forever.
 func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (all []entry) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -32,8 +32,8 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 		value := pair[1]
 		switch {
 		case key.Tag != "!!merge" || path == "":
-			// Merge keys do not work at the top level. A file must show which sections it has, because some of them
-			// are local to a node.
+			// An ordinary key. At the top level, << is treated as one too, and so is rejected as unknown. Some
+			// top-level sections are local to a node, so the file's own keys must show which sections it has.
 			all = append(all, entry{key, value})
 		case value.Kind == yaml.SequenceNode:
 			merged = append(merged, value.Content...)

@@ -9,12 +9,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// Ignored returns an error for each key that is written in the file, but has no effect in the decoded struct.
+// Ignored returns an error for each key that is written in the file, but has no effect because a key that it needs is
+// missing. decoded is the struct that the file was decoded into.
 //
 // The struct tag "needs" names the keys in the same section that a key depends on, as in `needs:"attempts"`,
-// `needs:"balance: hash"` or `needs:"url or addrs"`. A key that is off or empty needs nothing, unless it has the
-// property "on", which means that it is on by default. An inherited key needs nothing either, nor does a key in a
-// section with the property "defaults".
+// `needs:"balance: hash"` or `needs:"url or addrs"`. A key is not checked if its value is zero or empty, unless it has
+// the property "on" (it is on by default, so false is meant to have an effect). Inherited keys are not checked either,
+// nor are keys in a section with the property "defaults".
 func (d *Document) Ignored(decoded any) error {
 	return d.ignored(Field{Value: reflect.ValueOf(decoded)})
 }
@@ -31,7 +32,8 @@ func (d *Document) ignored(section Field) error {
 		isMet := func(need string) bool {
 			name, want, hasValue := strings.Cut(need, ": ")
 			other := section.field(value, name)
-			// One file can serve several environments, so a variable can switch a key off without an error.
+			// If the needed key comes from a variable, accept any value. One file can serve several environments, and
+			// some of them may leave the variable empty on purpose.
 			if d.Position(other.path).HasVariable {
 				return true
 			}

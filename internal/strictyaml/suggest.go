@@ -10,7 +10,8 @@ import (
 const maxSuggestLength = 64
 
 // suggest returns the candidate that is most similar to a misspelled key, or "" if none is similar. Equally similar
-// candidates are joined with "or". At most a third of the letters may differ, or a suffix such as _ms may be missing.
+// candidates are joined with "or". A candidate is similar if at most a third of the letters differ, or if the typed key
+// only lacks a suffix such as _ms.
 func suggest(typed string, candidates []string) string {
 	if len(typed) > maxSuggestLength {
 		return ""

@@ -1,8 +1,8 @@
 // Package wire reads and writes the binary messages of gossip.
 //
 // A message begins with its version. The nodes of a cluster can run different releases, so a later version only adds to
-// the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. A change
-// that cannot be made in this way needs a new key in the shared state.
+// the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. An
+// incompatible format must be gossiped under a new key of the shared state instead, which older releases do not read.
 package wire
 
 import (
