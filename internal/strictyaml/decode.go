@@ -454,7 +454,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		dst.SetInt(int64(check.Unlimited(d.key.Name)))
 	case !setParsed(dst, text):
 		d.fail(n, path, "must be %s, got %q%s", want, text, suggestNumber(d.key.Name, text))
-	case dst.IsZero() && d.key.adviceForZero() != "":
+	case dst.IsZero() && d.key.forbidsZero():
 		d.fail(n, path, "must be above 0, got 0; %s", d.key.adviceForZero())
 		setParsed(dst, "1") // so that later checks do not report the number as missing
 	}

@@ -41,7 +41,10 @@ func (k Key) Is(property string) bool { return slices.Contains(k.is, property) }
 // IsIn reports whether the key or a section around it has a property.
 func (k Key) IsIn(property string) bool { return k.Is(property) || slices.Contains(k.outer, property) }
 
-// adviceForZero returns advice for somebody who writes 0 where that is not allowed. It returns "" if 0 is allowed.
+// forbidsZero reports whether a file must not write 0 for the key. A decoded 0 then means that the key was omitted.
+func (k Key) forbidsZero() bool { return k.Is("unlimited") || k.Is("amount") || k.Is("automatic") }
+
+// adviceForZero says what to write instead of 0, for a key that [Key.forbidsZero].
 func (k Key) adviceForZero() string {
 	switch {
 	case k.Is("unlimited"):
@@ -58,7 +61,7 @@ func (k Key) adviceForZero() string {
 // "unlimited" for the number that stands for that word, and nil for a 0 that means that the key is omitted.
 func (k Key) displayValue(v reflect.Value) any {
 	switch {
-	case v.IsZero() && k.adviceForZero() != "":
+	case v.IsZero() && k.forbidsZero():
 		return nil
 	case k.Is("unlimited") && v.Int() == int64(check.Unlimited(k.Name)):
 		return "unlimited"
