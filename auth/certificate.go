@@ -25,7 +25,8 @@ func isReservedUser(user string) bool {
 // certificate, but possibly long ago, so its validity period is checked again.
 func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	now := v.now()
-	if p, err := v.certificates.get(raw, 0, now); !errors.Is(err, errNotCached) {
+	const keyGeneration = 0 // certificates do not depend on the JWT keys
+	if p, err := v.certificates.get(raw, keyGeneration, now); !errors.Is(err, errNotCached) {
 		return p, err
 	}
 

@@ -195,7 +195,9 @@ func (v *Verifier) Identify(user string, claims map[string]string) (Principal, e
 	}
 	all[settings.userClaim] = user
 
-	return v.principalOf(all, settings, "")
+	const noIssuer = ""
+
+	return v.principalOf(all, settings, noIssuer)
 }
 
 // HeaderProblem returns why a header cannot carry a claim, or "".

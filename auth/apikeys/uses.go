@@ -107,7 +107,7 @@ func (s *Store) exchangeUses(ctx context.Context) {
 	if err := s.uses.store.Record(ctx, unstored); err != nil {
 		return
 	}
-	s.learnUses(unstored, nil)
+	s.learnUses(unstored, nil) // marks them as stored
 	s.learnUses(s.uses.store.Latest(ctx, latestUses))
 }
 

@@ -277,7 +277,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 	// Look for keys that have no effect only once everything else is valid. An invalid value may be left unset, and
 	// each key that needs it would then be reported too, although it is correct.
 	if err := cfg.rejectIgnoredKeys(); err != nil {
-		return nil, source.Join(nil, err)
+		return nil, source.Join(nil, err) // adds line numbers; nil because there are no decoding errors
 	}
 
 	cfg.routeWarnings = sync.OnceValue(func() []string {

@@ -31,6 +31,7 @@ func (c *Config) validateDefaults() error {
 	for _, key := range c.Defaults.keys() {
 		switch {
 		case !c.source.IsSet("defaults." + key.Name):
+			// The defaults section does not have this key.
 		case key.Is("identity"):
 			errs = append(errs, check.Errorf(key.Name, "must be in a route, because it tells routes apart"))
 		case key.Is("global"):

@@ -62,7 +62,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 			}
 		}
 	}
-	return all, c.source.Join(nil, errors.Join(errs...))
+	return all, c.source.Join(nil, errors.Join(errs...)) // adds line numbers
 }
 
 // decodeSettings decodes and validates the settings of one middleware. The middleware's author defines their type, so

@@ -215,7 +215,7 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 					"Remove %[3]s from the upstream.", key, path, base)
 			}
 
-			below, _ := router.CommonPath(path+"*", "/*")
+			below, _ := router.CommonPath(path+"*", "/*") // an example of a path below path
 			looksLikePrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
 			if looksLikePrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
 				_, err := c.router.Match("GET", cmp.Or(r.Hosts...), below)

@@ -154,6 +154,7 @@ func (c *Config) validateRouteNames() error {
 		key := fmt.Sprintf("routes[%d]", i)
 		switch {
 		case r.Name == "":
+			// A name is optional.
 		case !limitName.MatchString(r.Name):
 			errs = append(errs, check.Errorf(key+".name",
 				"must be up to 64 letters, digits, dots, dashes or underscores, got %q", r.Name))

@@ -112,12 +112,12 @@ func (c *Config) inheritableRewrite(i, b int) (string, error) {
 	for pair := range strings.SplitSeq(query, "&") {
 		name, value, _ := strings.Cut(pair, "=")
 		hasVariable := !slices.Contains(strings.Split(writtenQuery, "&"), pair)
-		_, ownRules := reqvalue.WithoutParameter("?"+ownQuery, reqvalue.DecodeEscapes(name))
+		_, mentions := reqvalue.WithoutParameter("?"+ownQuery, reqvalue.DecodeEscapes(name))
 
 		switch {
 		case value == "" || !mayBeCredential(name, value, hasVariable):
 			// The parameter is inherited.
-		case ownRules == 0:
+		case mentions == 0: // the variant's own rewrite says nothing about this parameter
 			errs = append(errs, check.Errorf("rewrite", undecidedCredential, name, b, "?"+name+"= to remove it"))
 		case !variant.SharesUpstream(base):
 			continue // the variant replaces or removes the credential
