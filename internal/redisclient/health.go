@@ -87,7 +87,7 @@ type HealthOptions struct {
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once.
-//  4. While it is closed, it sends one probe per second. That detects data loss, and an outage while there is no traffic.
+//  4. While it is closed, it sends one probe per second. That detects data loss, and an outage without traffic.
 type Health struct {
 	HealthOptions
 

@@ -46,7 +46,7 @@ func (r *Keyring) Use(secrets []secret.String) error {
 			return err
 		}
 		key.nameKey = nameKey
-		key.Fingerprint = key.Hide("")[:8]
+		key.Fingerprint = key.Hide("")[:8] // the HMAC of any fixed text identifies the key
 	}
 
 	r.keys.Store(&keys)

@@ -47,6 +47,7 @@ func (s Store) Get(ctx context.Context, name string) ([]byte, error) {
 
 // Put encrypts and writes a value.
 func (s Store) Put(ctx context.Context, name string, value []byte) error {
+	// The name is authenticated as additional data, so that a value cannot be copied to another name.
 	sealed := s.Keyring.Keys()[0].Seal(nil, nil, value, []byte(name))
 	return s.Values.Put(ctx, name, sealed)
 }
