@@ -11,7 +11,7 @@ import (
 const (
 	logBurst            = 20 // lines per logPeriod
 	logPeriod           = 10 * time.Second
-	rejectedLogInterval = time.Minute // between two lines about rejected peers, for each reason
+	rejectedLogInterval = time.Minute // between two lines about rejected peers, see [rejections]
 )
 
 // Reasons why gossip is rejected, in addition to the transport's reasons. They are values of a metric label.

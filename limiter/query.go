@@ -158,9 +158,8 @@ func (q *query) calledItems() (n int) {
 	return n
 }
 
-// AppendKey appends the common prefix of the Redis keys for one limit and key: PREFIX{LIMIT:CALLER. The closing brace
-// is left for the caller to append. The braces are a Redis Cluster hash tag, which puts all keys of a bucket in the
-// same hash slot.
+// AppendKey appends the common prefix of the Redis keys for one limit and key: PREFIX{LIMIT_ID:KEY. It does not append
+// the closing brace. The braces are a Redis Cluster hash tag, which puts all keys of a bucket in the same hash slot.
 func AppendKey(to []byte, prefix, limitID, key string) []byte {
 	to = append(to, prefix...)
 	to = append(to, '{')

@@ -69,15 +69,18 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 		s.listen()
 	}
 
-	// A request that cannot be queued gets a second try if Redis rejects it, see retryPause.
+	// A request that can be queued needs only one try. Any other request gets a second try if Redis rejects it, see
+	// retryPause.
 	isLastTry := canQueue
 	p, outcome := s.try(ctx, b, maxWait, isLastTry)
-	shouldRetry := outcome == released && p.source == limiter.SourceRedis && !isLastTry
+	isRejected := outcome == released // a rejected permit is released at once
+
+	shouldRetry := isRejected && p.source == limiter.SourceRedis && !isLastTry
 	if shouldRetry && deadline.Sleep(ctx, retryPause) {
 		isLastTry = true
 		p, outcome = s.try(ctx, b, maxWait, isLastTry)
+		isRejected = outcome == released
 	}
-	isRejected := outcome == released
 
 	decision := limiter.Decision{Allowed: true, Source: p.source, Took: time.Since(start)}
 	s.limiter.CountCheck(decision.Source, decision.Took)

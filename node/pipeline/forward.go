@@ -15,7 +15,7 @@ func (req *request) forward() (err error) {
 	if err := req.acquireOverloadPermit(); err != nil {
 		return err
 	}
-	if req.permit.IsUnderLimit() {
+	if req.permit.WasLimited() {
 		// The upstream has a concurrency limit. Check for a disconnect more often than usual, because overload
 		// protection counts the responses that arrive after their client has given up.
 		stopWatching := req.conn.WatchClosely()

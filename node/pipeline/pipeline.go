@@ -171,7 +171,7 @@ func (req *request) checkAdmission() error {
 	return req.admission.admit()
 }
 
-// respondItself responds with the redirect or the fixed response of the route. It returns false if there is none.
+// respondItself responds with a redirect, or with the route's fixed response. It returns false if neither applies.
 func (req *request) respondItself() bool {
 	if !req.redirect() {
 		if req.route.Response == nil {

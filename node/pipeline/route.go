@@ -131,8 +131,10 @@ func (req *request) redirect() bool {
 	route := req.route
 
 	if to := route.Redirect.For(req.Path); to != nil {
-		mayKnowKey := !to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward
-		query := req.queryWithKeyIf(mayKnowKey)
+		// An API key was removed from the query earlier. Put it back only if the redirect stays on this host, or if
+		// keys are forwarded anyway.
+		targetMaySeeKey := !to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward
+		query := req.queryWithKeyIf(targetMaySeeKey)
 
 		resp.SetStatusCode(route.Config.Redirect.Status)
 		resp.Header.Set(fasthttp.HeaderLocation, to.Location(req.Client.Prefix, req.Path, query, req))

@@ -116,7 +116,7 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 }
 
 // Validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
-// many parts. The error is or wraps a [problem.Problem].
+// many lines, cookies or Connection options. The error is or wraps a [problem.Problem].
 func Validate(h *fasthttp.RequestHeader) error {
 	switch protocol := string(h.Protocol()); {
 	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":

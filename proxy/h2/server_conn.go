@@ -76,7 +76,7 @@ func (c *serverConn) readPreface() error {
 	return nil
 }
 
-// handle processes one frame from the client, and counts it for flood protection, see [floodGuard].
+// handle processes one frame from the client. Frames that do no useful work count toward the [floodGuard].
 func (c *serverConn) handle(f *frame) error {
 	switch f.kind {
 	case frameHeaders, frameContinuation:

@@ -116,8 +116,9 @@ type Ticket struct {
 // Admit asks the circuit breaker whether a request may be sent. If so, the caller must pass the ticket to
 // [Backend.Done].
 func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
-	// If the breaker is open, an admitted request becomes its probe. Keep a request that has already failed here from
-	// using up the probe while other requests are waiting for it.
+	// If the breaker is open, the next admitted request becomes its probe. A repeat of a request that has failed on this
+	// backend (same client, method and URL) would probably fail again. So reject it if other requests were rejected
+	// recently, and leave the probe to them.
 	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r, b.now()) {
 		return Ticket{}, false
 	}

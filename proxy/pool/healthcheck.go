@@ -19,8 +19,8 @@ import (
 const (
 	// maxConcurrentChecks limits concurrent health checks of all upstreams.
 	maxConcurrentChecks = 32
-	// healthThreshold is how many consecutive checks must contradict a backend's health to change it. Until the backend
-	// has passed its first check, one is enough.
+	// healthThreshold is how many checks in a row must fail to mark a backend unhealthy, or pass to mark it healthy
+	// again. Until the backend has passed its first check, one result is enough.
 	healthThreshold = 2
 	// slowStartTime is how long it takes until a backend that is healthy again gets its full share of the requests.
 	// Until then, the rest go to the route's backup.

@@ -21,7 +21,8 @@ type testCase struct {
 	// The remaining fields are the expected results. A nil field is not checked.
 	Route  *string `yaml:"route"`
 	Status *int    `yaml:"status"`
-	// UpstreamURL may match any upstream of the route. An empty URL expects that the request is not forwarded.
+	// UpstreamURL is the URL that one of the route's upstreams must get. An empty URL expects that the request is not
+	// forwarded.
 	UpstreamURL *string `yaml:"upstream_url"`
 }
 

@@ -33,7 +33,10 @@ export function visibleByLoad(id, items, { name, searchTexts, rank }) {
   const scores = new Map();
   for (const item of items) {
     const old = scoresByList.get(id)?.get(name(item));
-    scores.set(name(item), { slow: withHysteresis(old?.slow, meanLatency(item)), busy: withHysteresis(old?.busy, busyness(item)) });
+    scores.set(name(item), {
+      slow: withHysteresis(old?.slow, meanLatency(item)),
+      busy: withHysteresis(old?.busy, busyness(item)),
+    });
   }
   scoresByList.set(id, scores);
 

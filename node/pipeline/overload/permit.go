@@ -91,8 +91,8 @@ func (p *Permit) Acquire(queue limits.Queue) error {
 	return err
 }
 
-// IsUnderLimit reports whether a concurrency limit was in force for the upstream when Acquire was called.
-func (p *Permit) IsUnderLimit() bool { return p.decision != nil }
+// WasLimited reports whether Acquire has checked the request against a concurrency limit of the upstream.
+func (p *Permit) WasLimited() bool { return p.decision != nil }
 
 // applyDecision takes the permit if the queued request is admitted, and returns [limiter.ErrTooLong] if it is rejected.
 func (p *Permit) applyDecision(admitted bool) error {
@@ -159,7 +159,7 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	// Most upstreams keep working on a request after its client has disconnected. If the call were canceled then, its
 	// permit would go to the next request, and the upstream would have more work than the limit allows. So let the call
 	// continue until the response header arrives. ex.Wanted still prevents retries for a client that has left.
-	if p.IsUnderLimit() && p.route.upstream.Gate.KeepsAbandoned() {
+	if p.WasLimited() && p.route.upstream.Gate.KeepsAbandoned() {
 		ex.Wanted = ctx
 
 		var reattach func()
