@@ -16,7 +16,7 @@ const UsesContainers = false
 // the build tag containers, testcontainers runs the server instead.
 func StartRedis(tb testing.TB) *Redis {
 	tb.Helper()
-	if _, err := exec.LookPath(redisProgram()); err == nil {
+	if _, err := exec.LookPath(RedisProgram()); err == nil {
 		return StartRedisServer(tb, testutil.Ports(tb, 1)[0])
 	}
 	return startEmbeddedRedis(tb)

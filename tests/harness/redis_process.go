@@ -66,7 +66,7 @@ func (p *redisProcess) start() {
 	r := p.redis
 	r.tb.Helper()
 
-	cmd := exec.Command(redisProgram(), p.args...)
+	cmd := exec.Command(RedisProgram(), p.args...)
 	cmd.Env = append(os.Environ(), r.Env...)
 	cmd.Stdout = &r.log
 	cmd.Stderr = &r.log

@@ -16,7 +16,7 @@ func Require(tb testing.TB, part string, programs ...string) {
 	var missing []string
 	for _, program := range programs {
 		if program == "redis-server" {
-			program = redisProgram()
+			program = RedisProgram()
 		}
 		if _, err := exec.LookPath(program); err != nil {
 			missing = append(missing, program)
@@ -27,8 +27,8 @@ func Require(tb testing.TB, part string, programs ...string) {
 	}
 }
 
-// redisProgram returns the server that is installed: Redis or Valkey.
-func redisProgram() string {
+// RedisProgram returns the server that is installed: Redis or Valkey.
+func RedisProgram() string {
 	for _, name := range []string{"redis-server", "valkey-server"} {
 		if _, err := exec.LookPath(name); err == nil {
 			return name

@@ -35,7 +35,7 @@ type redisCluster struct {
 func requireRedisSetting(t *testing.T, part, setting string) {
 	t.Helper()
 	harness.Require(t, part, "redis-server")
-	cmd := exec.Command("redis-server", "-")
+	cmd := exec.Command(harness.RedisProgram(), "-")
 	cmd.Stdin = strings.NewReader(setting + " 0\nend-of-test 0\n") // stops at the first unknown setting
 	if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "end-of-test") {
 		harness.NotRun(t, part, "redis-server without "+setting)
