@@ -16,4 +16,11 @@
 //
 // Tests must pass on a busy machine. They wait with [testutil.Eventually] for what must happen, and
 // never assert that something happened quickly.
+//
+// The subpackages have the other test helpers:
+//
+//   - testutil: waiting, free ports, certificates and other helpers for all packages
+//   - nodetest: a single node in front of one upstream, for tests/node
+//   - testkeys: keys that sign tokens
+//   - fakeredis, pipes and replicatedtest: Redis, connections and replicated maps without a network, for virtual time
 package harness
