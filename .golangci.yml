@@ -121,6 +121,11 @@ linters:
             - github.com/go-api-gateway-pro/gateway/internal
           deny:
             - {pkg: github.com/go-api-gateway-pro/gateway/, desc: helpers see a gateway from outside}
+        other-folders:
+          list-mode: lax
+          files: ["!${config-path}/{cmd,node,auth,cluster,limiter,proxy,telemetry,internal,tests}/**"]
+          deny:
+            - {pkg: github.com/go-api-gateway-pro/gateway/, desc: a new top-level folder needs a rule of its own}
 
         # Within node: gateway → cli → node → admin → pipeline → {server, config} → problem.
         node-cli:
@@ -178,6 +183,13 @@ linters:
             - github.com/go-api-gateway-pro/gateway/internal/setting
           deny:
             - {pkg: github.com/go-api-gateway-pro/gateway/, desc: every package may use the table of errors}
+        node-other-folders:
+          list-mode: lax
+          files:
+            - "${config-path}/node/*/**"
+            - "!${config-path}/node/{gateway,cli,admin,pipeline,server,config,problem}/**"
+          deny:
+            - {pkg: github.com/go-api-gateway-pro/gateway/node, desc: a new folder of node needs a layer}
 
         # The pipeline knows its parts. They know neither it nor each other, except that routes refer to their parts,
         # and that overload protection names callers as limits do.
