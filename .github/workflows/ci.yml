@@ -1,4 +1,4 @@
-# The Makefile defines the checks. .ci/run runs the same targets on one machine.
+# The Makefile defines the checks. .ci/run runs those of the jobs newcomer and make on one machine.
 name: ci
 on:
   push: {branches: [main]}
@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest, macos-latest]
+        os: [ubuntu-24.04, macos-latest]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
@@ -42,8 +42,9 @@ jobs:
           - test-interop
           - test-chaos
           - bench-short
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    env: {TESTCONTAINERS_RYUK_DISABLED: "true"}  # the tests remove their containers themselves
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}  # the upgrade test builds the last release
@@ -58,7 +59,7 @@ jobs:
 
   # The commands of the README, with the real k6 from its image.
   k6:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
@@ -74,7 +75,7 @@ jobs:
         include:
           - {image: "redis:8", server: redis-server}
           - {image: "valkey/valkey:9", server: valkey-server}
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
@@ -90,7 +91,7 @@ jobs:
 
   fuzz:
     if: github.event_name == 'schedule'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0

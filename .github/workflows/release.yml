@@ -11,7 +11,7 @@ jobs:
   release:
     needs: ci
     permissions: {contents: write, packages: write}
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
