@@ -218,8 +218,8 @@ func (t *memberTable) remove(generation int, name string) {
 	}
 }
 
-// OnLoss sets a function to call, in its own goroutine, when this node may have missed messages from a member that is
-// gone for good, so that anti-entropy cannot reveal the loss. That happens in two cases:
+// OnLoss sets a function to call, in its own goroutine, when this node may have missed messages from a member that may
+// never return, so that anti-entropy cannot reveal the loss. That happens in two cases:
 //
 //   - A member fails without leaving.
 //   - A new process joins while a member has been lost for less than an hour. That member may have kept running behind
