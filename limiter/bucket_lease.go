@@ -20,8 +20,8 @@ type lease struct {
 	isRenewing bool       // a call is renewing the lease
 	renewedAt  unixMicros // when Redis executed the last renewal that has a reply; Redis finds the lease by it
 
-	// Redis also uses renewals to count the nodes that use the bucket, see [bucket.nodes]. It stops counting a node
-	// that has not renewed for the idle timeout.
+	// Redis also uses renewals to count the nodes that use the bucket, see [bucket.nodes]. It counts a node for one
+	// to two idle timeouts after its last renewal.
 	activeSince instant       // since when the node has renewed without a gap of an idle timeout
 	idleTimeout time.Duration // the limit's idle timeout at the last renewal, or 0 before the first one
 }
@@ -71,8 +71,8 @@ func (l *lease) startRenewal() {
 func (l *lease) failRenewal() { l.isRenewing = false }
 
 // confirmRenewal records a successful renewal. sent is when this node sent the call, and executed is when Redis ran it.
-// counted is the new size of the lease in Redis. Redis counts this node as a user of the bucket for another
-// idleTimeout.
+// counted is the new size of the lease in Redis. Redis counts this node as a user of the bucket for at least
+// another idleTimeout.
 func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, idleTimeout time.Duration) {
 	previousTimeout := l.idleTimeout
 	l.idleTimeout = idleTimeout

@@ -54,7 +54,7 @@ func (l *localState) raiseTo(tat bucketTime) { l.tat = max(l.tat, tat) }
 // lowerTo moves the TAT back to tat, unless it is already earlier.
 func (l *localState) lowerTo(tat bucketTime) { l.tat = min(l.tat, tat) }
 
-// applyRefund lowers the local debt by an amount that Redis has already refunded.
+// applyRefund moves the TAT back by an amount that Redis has already refunded.
 func (l *localState) applyRefund(amount debt) {
 	l.refundsSeen += amount
 	l.tat = l.tat.add(-amount)

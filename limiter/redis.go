@@ -229,7 +229,7 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 		if it := &items[i]; it.decidedBy == byRedis {
 			if it.limit.Kind == TokenBucket {
 				// Known.Offset must be a lower bound for the debt when the script runs. The bucket refills while the
-				// call is in transit, so subtract the longest time that this may take.
+				// call is in transit, so subtract the timeout, within which the call should arrive.
 				it.args.Known.Offset -= debt(l.redis.Timeout)
 			}
 			q.args = append(q.args, &it.args)
