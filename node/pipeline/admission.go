@@ -108,8 +108,8 @@ func (a *admission) begin(b *budgets, cfg *config.Config, client netip.Addr) {
 
 // admit counts the request as in progress until releaseInflight is called. A second call does nothing.
 //
-// The request stays counted while it waits in a queue or for the cache, and while it is a WebSocket. None of these has
-// a limit per client of its own.
+// The request stays counted while it waits in a queue or for the cache, and while it is a WebSocket. So the limit per
+// client covers these states too.
 func (a *admission) admit() error {
 	if a.isInflight {
 		return nil

@@ -40,7 +40,8 @@ func (req *request) authenticate() error {
 	}
 	req.sent.hasUnverifiedCookie = credentials.HasUnverifiedCookie()
 
-	// An address that is locked out may still use credentials that need no signature check: API keys and cached tokens.
+	// An address that is locked out may still use credentials that are cheap to check, which is every kind except a
+	// token that is not cached.
 	isCheapToVerify := func() bool { return policy.IsKnown(credentials) }
 	if err := req.limits.CheckLockout(limits.Internal, isCheapToVerify); err != nil {
 		return err

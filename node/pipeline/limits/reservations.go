@@ -108,7 +108,7 @@ func (r *Reservations) Reserve(ctx context.Context) error {
 }
 
 // Admit records that the request has passed all limits and queues. From now on, its rates stay charged even if it
-// fails, unless [Reservations.RevokeAdmission] is called.
+// fails, unless they have cost_from or [Reservations.RevokeAdmission] is called.
 func (r *Reservations) Admit() { r.phase = admitted }
 
 // RevokeAdmission undoes Admit for a request that the gateway rejects after all, so that Settle refunds it.

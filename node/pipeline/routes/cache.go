@@ -19,8 +19,9 @@ import (
 // Cache is how a route uses the cache of the node.
 type Cache struct {
 	Policy *cache.Policy
-	// ID is part of the cache key. It is a hash of the settings that decide what the upstream receives, and of
-	// cache.vary. So changing one of them invalidates the stored responses, and other changes keep them.
+	// ID is part of the cache key. It is a hash of the route's [routeID] and label, of the settings that decide what
+	// the upstream receives, and of cache.vary. So changing one of them invalidates the stored responses, and other
+	// changes keep them.
 	ID string
 	// Values lists the request values, such as {user}, that the route sends to the upstream. They are part of the cache
 	// key too.
