@@ -93,7 +93,7 @@ type TraceConfig struct {
 	ServiceName string `yaml:"service_name"`
 	// SampleRatio is the fraction of requests to trace, 0 to 1. The default is 0.01. Upstreams receive the sampling
 	// decision, so it applies to all services behind the gateway. The ratio also applies to requests that arrive
-	// already sampled, unless they come from TrustedCallers.
+	// already sampled, unless they originate from TrustedCallers or from a trusted proxy itself.
 	SampleRatio *float64 `yaml:"sample_ratio"`
 	// TrustedCallers are the addresses and networks of clients whose sampling decision is kept.
 	TrustedCallers []string `yaml:"trusted_callers"`
