@@ -64,11 +64,10 @@ type listener struct {
 	closeIdleHTTP2     func(deadline time.Time) bool // see [h2.Server.CloseIdle]
 	stopping           atomic.Bool                   // set by [Server.StopAccepting]
 
-	mu   sync.Mutex // guards the fields below
-	open map[*Conn]struct{}
-	// idle connections without buffers, see [Conn]
-	parked      map[*Conn]struct{}
-	closingIdle bool // set at shutdown: idle connections are closed instead of parked
+	mu          sync.Mutex // guards the fields below
+	open        map[*Conn]struct{}
+	parked      map[*Conn]struct{} // idle connections without buffers, see [Conn]
+	closingIdle bool               // set at shutdown: idle connections are closed instead of parked
 }
 
 // port is the [net.Listener] that fasthttp accepts connections from. When the process runs out of file descriptors, it

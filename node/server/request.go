@@ -152,8 +152,8 @@ func countParts(lines [][]byte, separator byte) (n int) {
 // splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is
 // not used, because it reads //a/admin?:// as the path /admin.
 //
-// An absolute URL is only valid if its host equals the Host header. The RFC says to prefer the host in the URL, but some
-// servers use the Host header, so a request in which they differ is ambiguous.
+// An absolute URL is only valid if its host equals the Host header. The RFC says to prefer the host in the URL, but
+// some servers use the Host header, so a request in which they differ is ambiguous.
 func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
 

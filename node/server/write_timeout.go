@@ -33,9 +33,8 @@ type timedSocket struct {
 	waitLength atomic.Int64
 
 	// Only the goroutine that writes uses these fields.
-	// how much longer writes may wait for the client
-	credit   minrate.Credit
-	received uint64 // the client's received bytes that were already added to credit
+	credit   minrate.Credit // how much longer writes may wait for the client
+	received uint64         // the client's received bytes that were already added to credit
 }
 
 // SetDeadline implements [net.Conn]. WebSockets are interrupted by setting a deadline in the past. The next write would
