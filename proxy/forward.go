@@ -176,8 +176,8 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 }
 
 // send waits for a free connection, makes the round trip and sets f.last. If the upstream had already closed the pooled
-// connection, send repeats the round trip once, which does not count as a retry. It attaches a streamed body or a
-// tunnel to the exchange.
+// connection and canResend allows it, send repeats the round trip once, which does not count as a retry. It attaches a
+// streamed body or a tunnel to the exchange.
 func (f *forwardCall) send(c *candidate) {
 	ex := f.ex
 	client := ex.Client.LimitAddr

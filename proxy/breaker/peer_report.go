@@ -133,8 +133,8 @@ func (s *backendState) reportingPeer(now time.Time) string {
 	return first
 }
 
-// refuteReports marks all negative reports as refuted, because a later request has succeeded. They then no longer count
-// toward a suspicion or a majority.
+// refuteReports marks all negative reports as refuted, because a later request or health check has succeeded. They then
+// no longer count toward a suspicion or a majority.
 func (s *backendState) refuteReports() {
 	for _, r := range s.reports {
 		r.refuted = r.refuted || r.kind.isNegative()

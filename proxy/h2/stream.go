@@ -108,7 +108,7 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 		}
 		if err != nil {
 			if errors.Is(err, resetError{canceled}) || errors.Is(err, context.DeadlineExceeded) {
-				// reset with CANCEL, which a gRPC client reports as DEADLINE_EXCEEDED once its deadline has passed
+				// Reset with CANCEL, which a gRPC client reports as DEADLINE_EXCEEDED once its deadline has passed.
 				code = canceled
 			}
 			s.reset(code)
@@ -155,8 +155,8 @@ func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) e
 	}
 }
 
-// waitForWindow waits until the client opens the flow-control window, or until the stream's credit runs out. It
-// subtracts the time that it has waited from the credit, see package minrate.
+// waitForWindow waits until the client opens the flow-control window, but at most for timeout or until the stream's
+// credit runs out. It subtracts the time that it has waited from the credit, see package minrate.
 func (s *stream) waitForWindow(timeout time.Duration) {
 	c := s.conn
 	c.mu.Lock()

@@ -29,7 +29,7 @@ func NewController(self, upstream string) *Controller {
 // Tick updates the gate and, on the coordinator, the tuner. It must be called every [TickInterval]. members has the
 // names of the live cluster members, including this node.
 //
-// It returns the messages to send to other members. There are none unless some gate suspects an overload.
+// It returns the messages to send to other members. There are none unless some gate has a limit, or has just had one.
 func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	var messages []Message
 	send := func(m Message) {

@@ -31,7 +31,7 @@ type phase uint8
 const (
 	settling   phase = iota // after the limit was lowered, waiting for the surplus requests to finish
 	collecting              // requests that start belong to the cohort
-	awaiting                // the cohort is complete, and most of its requests have yet to finish
+	awaiting                // all requests of the cohort have started, but too few have finished
 	finished                // the experiment has a result
 	abandoned               // given up, because there is hardly any traffic
 	overdue                 // given up, because a phase has timed out

@@ -40,7 +40,7 @@ const (
 	inelastic                         // the latency has hardly followed the limit
 	backToNormal                      // the latency is near the baseline, and the step down is not why
 	restIsOver                        // the limit was kept long enough, or the latency has changed by half
-	longUnsaturated                   // no requests have had to wait for a long time
+	longUnsaturated                   // it has been a long time since an experiment was saturated
 
 	always facts = 0
 )

@@ -116,9 +116,9 @@ type Ticket struct {
 // Admit asks the circuit breaker whether a request may be sent. If so, the caller must pass the ticket to
 // [Backend.Done].
 func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
-	// If the breaker is open, the next admitted request becomes its probe. A repeat of a request that has failed on this
-	// backend (same client, method and URL) would probably fail again. So reject it if other requests were rejected
-	// recently, and leave the probe to them.
+	// If the breaker is open, the next admitted request becomes its probe. A request that the backend is expected to
+	// fail (see evidence.hasFailed) would waste the probe. So reject it if a request with better chances was rejected
+	// recently, and leave the probe to such requests.
 	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r, b.now()) {
 		return Ticket{}, false
 	}
