@@ -110,7 +110,7 @@ func (c Credentials) HasUnverifiedCookie() bool {
 
 // pick selects the one credential that is verified, which is the first that the request has in the order below. If it
 // is invalid, no other is tried. Cookies come after the headers and the certificate, because browsers send them
-// automatically, so they say less about what the client intends.
+// automatically.
 func (c Credentials) pick() (credentialKind, []byte) {
 	if token, ok := cutBearer(c.Authorization); ok {
 		if isJWT(token) {
