@@ -323,7 +323,7 @@ func wait(r *http.Request, d time.Duration) bool {
 func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // hasFailure only if the client is gone
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client is gone
 }
 
 func writeError(w http.ResponseWriter, status int, err error) {

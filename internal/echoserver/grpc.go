@@ -30,7 +30,7 @@ func echoMessages(w http.ResponseWriter, r *http.Request) {
 		n, err := r.Body.Read(buffer)
 		if n > 0 {
 			_, _ = w.Write(buffer[:n])
-			_ = stream.Flush() // hasFailure if the client has given up, and then Read does too
+			_ = stream.Flush() // fails if the client has given up, and then Read does too
 		}
 
 		if err == io.EOF {

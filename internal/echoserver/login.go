@@ -26,7 +26,7 @@ type loginService struct {
 // name, so it must not be used in production.
 func NewLoginService() http.Handler {
 	s := loginService{key: make([]byte, 32)}
-	_, _ = rand.Read(s.key) // never hasFailure
+	_, _ = rand.Read(s.key) // never fails
 	mux := http.NewServeMux()
 	mux.HandleFunc("/check", s.check)
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(loginPage)) })

@@ -136,8 +136,8 @@ var credentialParts = []string{ //nolint:gochecknoglobals // a constant table
 	"-user", "user-id",
 }
 
-// ClassOf returns the classes of a header name. It ignores case and punctuation, so X_Real_IP has the classes of
-// X-Real-IP. Most names have none.
+// ClassOf returns the classes of a header name. It ignores case, and reads any punctuation as a hyphen, so X_Real_IP
+// has the classes of X-Real-IP. Most names have none.
 func ClassOf[T string | []byte](name T) Class {
 	var stack [64]byte
 	normalized := AppendNormalized(stack[:0], name)

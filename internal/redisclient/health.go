@@ -83,7 +83,7 @@ type HealthOptions struct {
 // Health is the circuit breaker that decides whether requests call Redis. All methods are safe for concurrent use.
 //
 //  1. It opens after [FailuresToOpen] failed calls in a row. A short stall of Redis or of this machine delays all calls
-//     in progress, so calls that time out within one redis.timeout_ms of each other count as a single failure.
+//     in progress, so at most one timeout per redis.timeout_ms counts as a failure.
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once.

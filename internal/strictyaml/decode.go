@@ -257,8 +257,8 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
 	fresh := newValue(dst.Type().Elem())
 	d.decodeValue(n, fresh.Elem(), path)
-	// If the value is a variable that expands to nothing, leave the pointer as it is. Setting it would look like an
-	// explicit 0 or false.
+	// If a number or boolean is a variable that expands to nothing, leave the pointer as it is. Setting it would look
+	// like an explicit 0 or false.
 	if !d.Positions[path].IsEmpty {
 		dst.Set(fresh)
 	}

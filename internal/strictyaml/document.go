@@ -19,7 +19,7 @@ import (
 // Position is the position of a value in a file. Both numbers start at 1; columns count characters.
 type Position struct {
 	Line, Column int
-	IsEmpty      bool // the value is null, expands to nothing or is not in the file; see [Document.IsSet]
+	IsEmpty      bool // the key keeps its default, for example because it is null; see [Document.IsSet]
 	HasVariable  bool // the value, or an element of the list, depends on the environment
 	IsOff        bool // the value is a section that is switched off
 	IsUnknown    bool // the value is a placeholder; see [Options.AllowsUnset]

@@ -19,7 +19,7 @@ import (
 //	pattern      The text means something else if a part is missing, so ${NAME} in it must not be empty.
 //	commas       The elements of the list can contain commas, so the value of a variable is one element.
 //	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
-//	automatic    The number cannot be written as 0, because 0 means that it is omitted and chosen automatically.
+//	automatic    The number cannot be written as 0, because 0 means that the key is omitted.
 //	amount       The number is how much a limit allows, such as rps. It cannot be 0; the whole section can be off.
 //	file         The text names a file or a directory, see [Options.Dir].
 //
