@@ -72,9 +72,9 @@ func (s *Server) limit(c fiber.Ctx) error {
 		usage.Warning = warning
 	}
 
-	// With number_from, a claim gives each caller its own rate. Redis stores only the fraction that is used, and only a
-	// node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know
-	// the rate, and may have converted the fraction to tokens with the wrong capacity.
+	// With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and
+	// only a node that has served the caller knows the rate. If the bucket has the configured capacity, this node may
+	// not know the rate, and may have converted that time to tokens with the configured one.
 	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 	if state.Used > 0 && mayBeScaled {
 		usage.Warning = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+

@@ -22,8 +22,8 @@ type revocationResponse struct {
 	replicated.Receipt
 }
 
-// revoke responds to POST /auth/revocations. Unlike other changes, it does not call [Server.refresh] first: revocations
-// are cumulative, so a new one cannot undo one that this node has missed.
+// revoke responds to POST /auth/revocations. It need not call [Server.refresh] first: revocations are cumulative, so a
+// new one cannot undo one that this node has missed.
 func (s *Server) revoke(c fiber.Ctx) error {
 	entry, err := readRevocation(c)
 	if err != nil {

@@ -39,7 +39,7 @@ type Request struct {
 	URL     string            // a full URL, or a path on http://localhost
 	Headers []string          // each as "Name: value"
 	IP      string            // the source address; defaults to DefaultIP
-	Claims  map[string]string // if not empty, the request acts as if it had a valid token with these claims
+	Claims  map[string]string // stand for a valid token or API key with these claims; see [auth.DryRun]
 }
 
 // HeaderLines converts a map of headers to the form of [Request.Headers], sorted by name.

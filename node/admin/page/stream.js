@@ -7,8 +7,8 @@ const timeout = 4000; // ms; a state is sent every second
 /**
  * Connects to the node, and calls onState(state, me) for each state. me is the user who has logged in.
  *
- * When the connection is lost, it calls onLost(since, reason) twice: at once with an empty reason, and again when
- * findReason has found out why. It keeps trying to reconnect.
+ * When the connection is lost, it calls onLost(since, reason) at once with an empty reason, and again with the result
+ * of findReason if no state has arrived by then. It keeps trying to reconnect.
  */
 export function listen(onState, onLost) {
   let source = null;
