@@ -66,6 +66,11 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 		setUpgrade(h)
 	}
 
+	setBody(out, in)
+}
+
+// setBody gives out the body of the client's request, without copying it.
+func setBody(out *transport.Request, in *fasthttp.Request) {
 	if !in.IsBodyStream() {
 		out.SetBodyRaw(in.Body())
 		return
