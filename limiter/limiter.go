@@ -181,7 +181,7 @@ func (l *Limiter) reportMode() {
 }
 
 // Retain evicts the buckets of the limits whose ID is not in ids.
-func (l *Limiter) Retain(ids map[string]bool) { l.store.retain(ids) }
+func (l *Limiter) Retain(ids map[string]bool) { l.store.retain(ids, l.view()) }
 
 // Close stops the background work, tells Redis what this node has admitted, and refunds its leases. Later checks are
 // decided locally.

@@ -87,6 +87,24 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 	})
 }
 
+// A reload can remove a quota, and the next one can bring it back. The leased tokens must not stay charged.
+func TestRemovedQuotaLosesNoTokens(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		bucket := Bucket{Limit: quota("q", 100_000, Day), Key: "ann"}
+		used := admitted(t, l, 800, bucket)
+
+		l.Retain(nil)
+		wait(time.Minute)
+
+		if left := s.tokensIn(t, bucket); left != 100_000-used {
+			t.Errorf("%d tokens left after %d requests, want %d", left, used, 100_000-used)
+		}
+	})
+}
+
 // In some countries, daylight saving time begins at midnight, so that day begins at 01:00.
 func TestQuotaOnDayWithoutMidnight(t *testing.T) {
 	t.Parallel()
