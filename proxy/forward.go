@@ -214,7 +214,7 @@ func (f *forwardCall) send(c *candidate) {
 	f.excuseFailure(timeLeft)
 
 	body := f.last.Body
-	if f.isTranslated && c.upstream.Address.HTTP2 && f.last.Outcome == transport.Answered {
+	if f.isTranslated && f.last.Outcome == transport.Answered {
 		body = translateGRPCWebResponse(ex.GRPC, ex.Response, body)
 	}
 	ex.Tunnel = f.last.Tunnel

@@ -44,6 +44,20 @@ func (f *forwardCall) translateGRPCWebRequest() {
 	out.SetBodyRaw(body)
 }
 
+// restoreGRPCWebRequest undoes the translation of an earlier attempt, because an HTTP/1.1 upstream needs the original.
+func (f *forwardCall) restoreGRPCWebRequest() {
+	if !f.isTranslated {
+		return
+	}
+	f.isTranslated = false
+
+	out := &f.out
+	out.AlwaysStream = false
+	suffix := strings.TrimPrefix(string(out.Header.ContentType()), string(grpc.Native))
+	out.Header.SetContentType(string(f.ex.GRPC) + suffix)
+	setBody(out, f.ex.Request)
+}
+
 // translateGRPCWebResponse turns a gRPC response into a gRPC-Web response, and leaves other responses unchanged. It
 // returns the body for the client. The body argument is nil if the response has no body.
 func translateGRPCWebResponse(format grpc.Format, resp *fasthttp.Response, body transport.Body) transport.Body {

@@ -90,6 +90,8 @@ func setBody(out *transport.Request, in *fasthttp.Request) {
 func (f *forwardCall) adaptTo(u *routeUpstream) {
 	if u.Address.HTTP2 {
 		f.translateGRPCWebRequest()
+	} else {
+		f.restoreGRPCWebRequest()
 	}
 	f.applyUpstreamRules(&u.headers)
 }

@@ -106,6 +106,28 @@ func TestGRPCWebStatusOfProblems(t *testing.T) {
 	}
 }
 
+// The first attempt translates the call for its HTTP/2 upstream. An HTTP/1.1 server only understands the original.
+func TestGRPCWebIsRetriedUntranslatedOverHTTP1(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstreams: [{url: "h2c://127.0.0.1:1"}, {url: "${UPSTREAM}", backup: true}]
+    retry: {attempts: 1}
+`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		fmt.Fprintf(w, "%s %s", r.Header.Get("Content-Type"), body)
+	})
+
+	const contentType = "application/grpc-web-text+proto"
+	emptyMessage := base64.StdEncoding.EncodeToString(make([]byte, 5))
+	got := harness.Request(t, "POST", n.URL("/x"), emptyMessage, "Content-Type", contentType).Body
+	if want := contentType + " " + emptyMessage; got != want {
+		t.Errorf("the backup got %q, want %q", got, want)
+	}
+}
+
 // max_body_bytes applies to each message of a stream, and to the whole body of everything else.
 func TestGRPCMessagesAreLimited(t *testing.T) {
 	t.Parallel()
