@@ -214,6 +214,7 @@ func TestWebSocketPassesMiddleware(t *testing.T) {
 // Work that a middleware does for a client ends with the connection.
 func TestContextEndsWithTheClient(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	started, ended := make(chan struct{}), make(chan struct{})
 	wait := func(c fiber.Ctx) error {
 		started <- struct{}{}

@@ -23,7 +23,7 @@ const slowQueue = `, rate_limit: {key_by: "header:X-Caller", rate: 200, per: day
 // A client that leaves the queue must not use up the global limit.
 func TestLeavingTheQueueDoesNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n := harness.StartWithMiddleware(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}

@@ -339,6 +339,7 @@ func TestBackupDoesNotWaitForThePrimary(t *testing.T) {
 
 func TestAbandonedRequestKeepsItsPermitUnderALimit(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	o := newOverloadProtectionTest(t,
 		` [{path: "/*", upstream: "UPSTREAM", overload: {}, retry: {attempts: 1, backoff_ms: 1}}]`)
 	ctx, leave := context.WithCancel(t.Context())

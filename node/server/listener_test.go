@@ -109,6 +109,7 @@ func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
 // A client whose connection was accepted gets a response, even if the port closes at that moment.
 func TestClosingThePortLosesNoConnection(t *testing.T) {
 	t.Parallel()
+	testutil.RequireLinux(t, "a way to close a port without losing connections")
 	for range 8 {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()

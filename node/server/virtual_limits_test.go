@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestRequestsWaitInAQueue(t *testing.T) {
@@ -66,7 +66,7 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 // again.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	inBubble(t, nil, func(b *bubble) {
 		g := b.start(`routes:
   - {path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}`)

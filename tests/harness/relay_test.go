@@ -118,7 +118,7 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 
 // An isolated node neither sends nor receives. The others still reach each other, and existing connections are closed.
 func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
-	RequireLinux(t, "several loopback addresses")
+	testutil.RequireLinux(t, "several loopback addresses")
 	g := StartGossip(t, testutil.Ports(t, 3))
 	for _, addr := range g.Binds {
 		serveEcho(t, addr)

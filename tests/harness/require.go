@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
 	"testing"
 )
@@ -43,20 +42,6 @@ func RequireRealRedis(tb testing.TB, part string) {
 	if !UsesContainers {
 		Require(tb, part, "redis-server")
 	}
-}
-
-// RequireLinux skips a test on other systems, also in CI. feature names what they lack.
-func RequireLinux(tb testing.TB, feature string) {
-	tb.Helper()
-	if runtime.GOOS != "linux" {
-		tb.Skip("NOT RUN: only Linux has " + feature)
-	}
-}
-
-// RequireDisconnectDetection skips a test in which the gateway must notice that a waiting HTTP/1.1 client has left.
-func RequireDisconnectDetection(tb testing.TB) {
-	tb.Helper()
-	RequireLinux(tb, "the detection of clients that disconnect while they wait")
 }
 
 // NotRun skips a test that this machine cannot run, and says why. `make test` lists the skipped tests at its end. With

@@ -159,7 +159,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 // A node that reaches neither Redis nor the others still serves requests, and enforces its share of the limit.
 func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	t.Parallel()
-	harness.RequireLinux(t, "several loopback addresses")
+	testutil.RequireLinux(t, "several loopback addresses")
 	const last = 2
 	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
 	relay, gossip := harness.StartRelay(t, redis.Addr), harness.StartGossip(t, testutil.Ports(t, last+1))

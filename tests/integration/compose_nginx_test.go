@@ -59,7 +59,7 @@ func TestNginxRemovesForgedHeaders(t *testing.T) {
 // The address of a removed container does not respond. The nginx of Docker Compose must soon try another gateway.
 func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 	t.Parallel()
-	harness.RequireLinux(t, "ports that drop connection attempts")
+	testutil.RequireLinux(t, "ports that drop connection attempts")
 	// Every request tries the removed gateway first.
 	addrs := startComposeNginx(t, "server "+silentAddress(t)+" max_fails=0; server "+harness.StartUpstream(t).Addr+" max_fails=0 backup;")
 	for i, port := range []string{"HTTP", "gRPC", "the admin port"} {

@@ -19,7 +19,7 @@ import (
 // nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.
 func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	t.Parallel()
-	harness.RequireLinux(t, "several loopback addresses")
+	testutil.RequireLinux(t, "several loopback addresses")
 	f := func(program, heading string, wrap func(string) string, args ...string) {
 		t.Run(program, func(t *testing.T) {
 			t.Parallel()

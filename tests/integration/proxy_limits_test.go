@@ -17,7 +17,7 @@ import (
 // The gateway does not count the connections of a trusted proxy, so the proxies in deploy/ must limit each client.
 func TestProxiesLimitUnfinishedRequestsPerClient(t *testing.T) {
 	t.Parallel()
-	harness.RequireLinux(t, "several loopback addresses")
+	testutil.RequireLinux(t, "several loopback addresses")
 
 	t.Run("nginx", func(t *testing.T) {
 		checkLimitOfTwoRequests(t, func(gateway string) string {

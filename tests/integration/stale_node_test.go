@@ -126,7 +126,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the failure detection")
 	}
-	harness.RequireLinux(t, "several loopback addresses")
+	testutil.RequireLinux(t, "several loopback addresses")
 
 	network := harness.StartTopology(t, 4, harness.Config{
 		Token:  "a-token-for-the-admin-port",

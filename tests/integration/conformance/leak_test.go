@@ -159,6 +159,7 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 
 // After any kind of failed request, no goroutine, connection or in-flight request remains.
 func TestFaultsLeakNothing(t *testing.T) {
+	testutil.RequireDisconnectDetection(t)
 	var upstreamConns atomic.Int64
 	upstream := httptest.NewUnstartedServer(http.HandlerFunc(faultyUpstream))
 	upstream.Config.ConnState = func(_ net.Conn, s http.ConnState) {

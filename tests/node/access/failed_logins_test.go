@@ -92,7 +92,7 @@ func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 // Many applications delay the response to a wrong password, so an attacker need not wait for the status.
 func TestLoginsOfClientsThatLeaveCount(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, `
 routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}}]
 `)
@@ -221,6 +221,7 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:
 // behind the same address.
 func TestStreamKeepsNoLoginToken(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}}]
 `)

@@ -407,7 +407,7 @@ func TestCacheAfterReload(t *testing.T) {
 // A client that disconnects early has still caused the work.
 func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, rate_limit: {name: work, key_by: ip, quota: 1000, per: day, cost: 100, cost_from: "header:X-Cost"}}]`)
 	arrived := make(chan struct{})
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {

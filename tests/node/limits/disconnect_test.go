@@ -17,7 +17,7 @@ import (
 // Otherwise, the request would count for max_in_flight for five more minutes.
 func TestDisconnectEndsTheBackoff(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", timeout_ms: 600000, retry: {attempts: 1}}]`)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Retry-After", "300")
@@ -32,7 +32,7 @@ func TestDisconnectEndsTheBackoff(t *testing.T) {
 // The client's FIN is stuck behind the body, which nobody reads while the request is in the queue.
 func TestQueuedUploadOfDisconnectedClientIsNotForwarded(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, `
 routes:
   - path: "/*"

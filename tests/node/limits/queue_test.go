@@ -32,6 +32,7 @@ func enqueue(t *testing.T, n *harness.Node) net.Conn {
 // Requests that would wait longer than wait_ms are rejected at once.
 func TestQueueOfOneCaller(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, waitingRoutes)
 	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
 	client := enqueue(t, n)

@@ -214,6 +214,7 @@ func TestInterimResponsesAreBounded(t *testing.T) {
 // The request to the upstream ends when its client disconnects between 1xx responses.
 func TestInterimResponsesEndWithTheClient(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, interimRoutes)
 	ended := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {

@@ -239,6 +239,7 @@ func TestUnusedConnectionIsClosedWithoutResponse(t *testing.T) {
 
 func TestEventsAreForwardedAtOnce(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	next, ended := make(chan struct{}), make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -340,7 +341,7 @@ func handleUntilAborted(upstream *harness.Upstream) (received, aborted chan stru
 
 func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
-	harness.RequireDisconnectDetection(t)
+	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	received, aborted := handleUntilAborted(upstream)
 	conn, _ := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Request-ID: aborted\r\n\r\n")

@@ -123,6 +123,7 @@ func TestWebSocketWithTLS(t *testing.T) {
 // TLS sends an alert when it closes, so the gateway has something to read from a client that has gone.
 func TestTLSClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
+	testutil.RequireDisconnectDetection(t)
 	n, upstream, roots, _ := startTLS(t)
 	received, aborted := handleUntilAborted(upstream)
 	conn, err := dialTLS(t, n, &tls.Config{RootCAs: roots})
