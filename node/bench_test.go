@@ -63,7 +63,7 @@ func BenchmarkReload(b *testing.B) {
 		"rate_limit: [{name: users, key_by: user, rps: 100}, {name: addresses, key_by: ip, rps: 100}]"
 	path := func(i int) string { return fmt.Sprintf("path: /route/%d/*", i) }
 	caFile, _ := testutil.WriteCertificate(b, b.TempDir(), "ca")
-	f("paths", "", func(i int) string { return path(i) + upstream + ", " + rules })
+	f("paths", "{}", func(i int) string { return path(i) + upstream + ", " + rules })
 	f("defaults", "{"+rules+"}", func(i int) string { return path(i) + upstream })
 	f("hosts", "{"+rules+"}", func(i int) string {
 		return fmt.Sprintf("path: /*, hosts: h%d.example", i) + upstream
@@ -71,7 +71,7 @@ func BenchmarkReload(b *testing.B) {
 	f("variants", "{"+rules+"}", func(i int) string {
 		return path(i/2) + upstream + []string{"", ", query: {beta: 1}"}[i%2]
 	})
-	f("redirects", "", func(i int) string { return path(i) + ", redirect: {to: /new}" })
+	f("redirects", "{}", func(i int) string { return path(i) + ", redirect: {to: /new}" })
 	f("ca_file", fmt.Sprintf("{upstream_tls: {ca_file: %q}}", caFile), func(i int) string {
 		return path(i) + `, upstream: "https://127.0.0.1:1"`
 	})
