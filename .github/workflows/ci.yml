@@ -41,6 +41,7 @@ jobs:
           - test-release
           - test-interop
           - test-chaos
+          - bench BENCHTIME=1x
           - bench-short
     runs-on: ubuntu-24.04
     timeout-minutes: 45
