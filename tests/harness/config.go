@@ -21,6 +21,7 @@ type Config struct {
 	Server       string   // more keys of the server section, as in `drain_delay_ms: 0`
 	Token        string   // of the admin port; empty: the port is read-only
 	Secret       string   // signs JWTs; empty: Secret
+	JWT          string   // keys of the jwt section, instead of the secret
 	Redis        string   // address; empty: limits are local
 	RedisTimeout int      // in ms; 0: a second, so that a busy machine does not switch to local limits
 	RedisMore    string   // more keys of the redis section, as in `db: 1`
@@ -52,7 +53,7 @@ func (c Config) YAML() string {
 	}
 	add(`server: {host: "127.0.0.1", port: %d, %s}`, c.Port, server)
 	add(`admin: {host: "127.0.0.1", port: %d, token: %q}`, c.AdminPort, c.Token)
-	add(`jwt: {secret: %q}`, cmp.Or(c.Secret, Secret))
+	add(`jwt: {%s}`, cmp.Or(c.JWT, fmt.Sprintf("secret: %q", cmp.Or(c.Secret, Secret))))
 	if c.Redis != "" {
 		add(`redis: {addrs: [%q], timeout_ms: %d, %s}`, c.Redis, cmp.Or(c.RedisTimeout, 1000), c.RedisMore)
 	}

@@ -68,13 +68,19 @@ func (p *Proxy) path(file string) string {
 	return fmt.Sprintf("/proc/%d/%s", p.PID(), file)
 }
 
-// CPU returns the CPU time that the process has used. The ticks in /proc would be too coarse for a light load.
-func (p *Proxy) CPU() time.Duration {
-	p.tb.Helper()
+// CPU returns the CPU time that the process has used.
+func (p *Proxy) CPU() time.Duration { return cpuTime(p.tb, p.PID()) }
+
+// RedisCPU returns the CPU time that Redis has used.
+func (e *Env) RedisCPU() time.Duration { return cpuTime(e.tb, e.Redis.Process.PID()) }
+
+// cpuTime reads the CPU clock of a process. The ticks in /proc would be too coarse for a light load.
+func cpuTime(tb testing.TB, pid int) time.Duration {
+	tb.Helper()
 	var used unix.Timespec
-	clock := int32(^p.PID()<<3 | 2) // as clock_getcpuclockid(3) computes it
+	clock := int32(^pid<<3 | 2) // as clock_getcpuclockid(3) computes it
 	if err := unix.ClockGettime(clock, &used); err != nil {
-		p.tb.Fatalf("cannot read the CPU time of a proxy: %v", err)
+		tb.Fatalf("cannot read the CPU time of process %d: %v", pid, err)
 	}
 	return time.Duration(used.Nano())
 }

@@ -6,6 +6,7 @@
 //	go run -C tests/system ./bench/proxies                    all groups of scenarios
 //	go run -C tests/system ./bench/proxies -only requests     one group: requests, protocols or transfers
 //	go run -C tests/system ./bench/proxies -nginx             only small requests, only beside nginx (2½ minutes)
+//	go run -C tests/system ./bench/proxies -users             RS256 tokens and many users, beside a textbook gateway
 //	go run -C tests/system ./bench/proxies -cache             the cache: purges, memory, a hanging upstream
 //	go run -C tests/system ./bench/proxies -compress          compression, compared with nginx at the same output size
 //	go run -C tests/system ./bench/proxies -against BINARY    this working tree compared with another build of the gateway
@@ -41,6 +42,7 @@ var (
 	quick    = flag.Bool("quick", false, "run one short round, to check that the benchmark works")
 	write    = flag.Bool("write", false, "replace the tables in "+resultsFile)
 	vsNginx  = flag.Bool("nginx", false, "measure only small requests, and only beside nginx")
+	sameWork = flag.Bool("users", false, "compare proxies that do the same work for many users")
 	cache    = flag.Bool("cache", false, "measure the cache")
 	compress = flag.Bool("compress", false, "measure compression")
 	only     = flag.String("only", "", "measure one `group` of scenarios: requests, protocols or transfers")
@@ -66,6 +68,8 @@ func main() {
 			compareBuilds(tb, env)
 		case *vsNginx:
 			compareWithNginx(tb, env)
+		case *sameWork:
+			compareOnSameWork(tb, env)
 		case *cache:
 			measureCache(tb, env)
 		case *compress:
@@ -92,6 +96,14 @@ func duration() time.Duration {
 	return time.Duration(cmp.Or(*seconds, 1) * float64(time.Second))
 }
 
+// publishedFile returns the file in which the tables are replaced, or "" if they are only printed.
+func publishedFile() string {
+	if *write {
+		return resultsFile
+	}
+	return ""
+}
+
 // compareProxies prints the tables of each group of scenarios.
 func compareProxies(tb testing.TB, env *benchenv.Env) {
 	groups := []group{{"requests", smallRequests}, {"protocols", protocols}, {"transfers", transfers}}
@@ -99,12 +111,8 @@ func compareProxies(tb testing.TB, env *benchenv.Env) {
 	if len(groups) == 0 {
 		tb.Fatalf("-only must be requests, protocols or transfers, got %q", *only)
 	}
-	file := ""
-	if *write {
-		file = resultsFile
-	}
 	command := strings.Join(append([]string{"go run -C tests/system ./bench/proxies"}, os.Args[1:]...), " ")
-	run := results.Begin(tb, file, command, "nginx", "haproxy", "caddy", "traefik", "redis-server", "h2load")
+	run := results.Begin(tb, publishedFile(), command, "nginx", "haproxy", "caddy", "traefik", "redis-server", "h2load")
 	sections := map[string]string{}
 	for _, g := range groups {
 		report := &results.Report{Progress: os.Stdout}
