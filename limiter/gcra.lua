@@ -19,7 +19,8 @@ local too_few_in_another = -1
 local tolerance = 0.000001 -- stored times are rounded to 60 ns, so a bucket of ten would sometimes have nine tokens
 local max_refunded = 1000000000 -- in seconds; larger values lose precision and overflow Go's integers
 
--- Reads the keys and the argument of bucket i. The argument is scriptArgs in redis.go, as JSON.
+-- Reads the keys and the argument of bucket i. The argument is scriptArgs in redis.go, as JSON. It omits
+-- most values that are zero.
 --
 -- From here on, times are in seconds. Amounts are debts (the time it takes to refill them), unless they are called
 -- tokens.
@@ -27,7 +28,7 @@ local function read_bucket(i)
   local args = cjson.decode(ARGV[i])
   local limit = args.Limit
   local request = args.Request
-  local known = args.Known
+  local known = args.Known or {}
 
   return {
     key = KEYS[3 * i - 2],
@@ -38,17 +39,17 @@ local function read_bucket(i)
     burst_offset = limit.BurstOffset / nanos_per_second, -- the debt of an empty bucket
     max_offset = limit.MaxOffset / nanos_per_second, -- the debt of the deepest overdraft
     idle_timeout = limit.IdleTimeout / nanos_per_second, -- how long after its last renewal a node is still counted
-    quota_ttl = floor(limit.QuotaTTL / nanos_per_second), -- how long a quota is kept, or 0 for a rate
+    quota_ttl = floor((limit.QuotaTTL or 0) / nanos_per_second), -- how long a quota is kept, or 0 for a rate
     is_shadow = limit.IsShadow, -- if true, a lack of tokens does not reject the request
 
     need = request.Need, -- the tokens that the request needs
     want = request.Want, -- the tokens to take if the bucket has them
-    max_delay = request.MaxDelay / nanos_per_second, -- how long the request may be queued
+    max_delay = (request.MaxDelay or 0) / nanos_per_second, -- how long the request may be queued
 
-    known_offset = known.Offset / nanos_per_second, -- the bucket's debt, as far as the node knows
-    known_refunded = known.Refunded / nanos_per_second, -- the refund counter, as far as the node knows
-    unsynced = known.Unsynced / nanos_per_second, -- what the node has admitted without Redis; negative for a refund
-    position = known.Position, -- the queue position of the refunded request
+    known_offset = (known.Offset or 0) / nanos_per_second, -- the bucket's debt, as far as the node knows
+    known_refunded = (known.Refunded or 0) / nanos_per_second, -- the refund counter, as far as the node knows
+    unsynced = (known.Unsynced or 0) / nanos_per_second, -- what the node has admitted without Redis; negative for a refund
+    position = known.Position or "0", -- the queue position of the refunded request
 
     lease = args.Lease and read_lease(args.Lease), -- nil unless the node renews its lease
     receipt = args.Receipt, -- nil unless the bucket is a quota

@@ -24,7 +24,7 @@ local period = floor(now / period_seconds)
 -- Parses a stored number. Returns nil unless it is from 0 to highest, as all values that this script writes are.
 -- Without this check, a value that another program has stored could make every call fail, or turn off a limit forever.
 local function parse(value, highest)
-  local number = tonumber(value or "")
+  local number = value and tonumber(value)
   if number and number >= 0 and number <= highest then -- "nan" fails both comparisons
     return number
   end
@@ -32,13 +32,13 @@ end
 
 -- Converts the arguments that describe the lease of the calling node. They are leaseArgs in redis.go.
 local function read_lease(args)
-  local renewed_at = args.RenewedAt / micros_per_second - epoch
+  local renewed_at = (args.RenewedAt or 0) / micros_per_second - epoch
   return {
     renewed_in = floor(renewed_at / period_seconds), -- the period of the last renewal
-    leased = args.Leased / nanos_per_second, -- the size of the lease after the last renewal
-    unused = args.Unused / nanos_per_second, -- what is left of the lease
-    missing = args.Missing / nanos_per_second, -- what is left, plus what was used but is not refilled yet
-    extra = args.Extra, -- the tokens to lease if the bucket can spare them
+    leased = (args.Leased or 0) / nanos_per_second, -- the size of the lease after the last renewal
+    unused = (args.Unused or 0) / nanos_per_second, -- what is left of the lease
+    missing = (args.Missing or 0) / nanos_per_second, -- what is left, plus what was used but is not refilled yet
+    extra = args.Extra or 0, -- the tokens to lease if the bucket can spare them
   }
 end
 

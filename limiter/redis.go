@@ -25,10 +25,12 @@ var (
 
 // scriptArgs are the arguments of the script for one bucket. They are sent as one JSON object, from which read_bucket
 // in gcra.lua reads them by name. Debts and durations are in nanoseconds.
+//
+// Values that are usually zero are omitted, because Redis spends a noticeable part of each call on decoding them.
 type scriptArgs struct {
 	Limit   limitArgs
 	Request requestArgs
-	Known   knownArgs
+	Known   knownArgs   `json:",omitzero"`
 	Lease   leaseArgs   `json:",omitzero"` // omitted unless the call renews the lease
 	Receipt receiptArgs `json:",omitzero"` // omitted unless the limit is a quota
 }
@@ -39,36 +41,36 @@ type limitArgs struct {
 	BurstOffset debt          // see [Limit.burstOffset]
 	MaxOffset   debt          // see [Limit.maxOffset]
 	IdleTimeout time.Duration // see [Limit.idleTimeout]
-	QuotaTTL    time.Duration // how long Redis keeps a quota, or 0 for a rate
-	IsShadow    bool          // if true, a lack of tokens does not reject the request
+	QuotaTTL    time.Duration `json:",omitzero"` // how long Redis keeps a quota, or 0 for a rate
+	IsShadow    bool          `json:",omitzero"` // if true, a lack of tokens does not reject the request
 }
 
 // requestArgs says how many tokens to take.
 type requestArgs struct {
 	Need     tokens // the tokens that the request needs
 	Want     tokens // the tokens to take if the bucket has them
-	MaxDelay debt   // how far Need may overdraw the bucket
+	MaxDelay debt   `json:",omitzero"` // how far Need may overdraw the bucket
 }
 
 // knownArgs is what the node knows about the bucket and Redis may not: unsynced usage, and the lower bounds from which
 // the script restores a bucket after a data loss.
 type knownArgs struct {
-	Offset   debt // the lowest debt that Redis can have, unless it has lost data
-	Refunded debt // the lowest refund counter that Redis can have, unless it has lost data
-	Unsynced debt // what to charge before taking tokens; negative for a refund
+	Offset   debt `json:",omitzero"` // the lowest debt that Redis can have, unless it has lost data
+	Refunded debt `json:",omitzero"` // the lowest refund counter that Redis can have, unless it has lost data
+	Unsynced debt `json:",omitzero"` // what to charge before taking tokens; negative for a refund
 
 	// Position is the queue position of the refunded request. It is a string, because a Lua number would round it.
-	Position position `json:",string"`
+	Position position `json:",string,omitzero"`
 }
 
 // leaseArgs describes the lease that the call renews.
 type leaseArgs struct {
-	IsRenewal bool       // always true, so that the first renewal is not the zero value
-	RenewedAt unixMicros // when Redis executed the last renewal
-	Leased    debt       // the size of the lease after the last renewal
-	Unused    debt       // what is left of the lease
-	Missing   debt       // what is left of the lease, plus what was used but is not refilled yet
-	Extra     tokens     // the tokens to lease if the bucket can spare them
+	IsRenewal bool       `json:"-"`         // always true, so that the first renewal is not the zero value
+	RenewedAt unixMicros `json:",omitzero"` // when Redis executed the last renewal
+	Leased    debt       `json:",omitzero"` // the size of the lease after the last renewal
+	Unused    debt       `json:",omitzero"` // what is left of the lease
+	Missing   debt       `json:",omitzero"` // what is left of the lease, plus what was used but is not refilled yet
+	Extra     tokens     `json:",omitzero"` // the tokens to lease if the bucket can spare them
 }
 
 // MarshalBinary encodes the arguments as JSON. go-redis calls it when it writes the command.
@@ -230,7 +232,8 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 			if it.limit.Kind == TokenBucket {
 				// Known.Offset must be a lower bound for the debt when the script runs. The bucket refills while the
 				// call is in transit, so subtract the timeout, within which the call should arrive.
-				it.args.Known.Offset -= debt(l.redis.Timeout)
+				known := &it.args.Known
+				known.Offset = max(known.Offset-debt(l.redis.Timeout), 0)
 			}
 			q.args = append(q.args, &it.args)
 		}
