@@ -20,6 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
 const (
@@ -186,6 +187,7 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 
 		discardUnsentOnClose(conn)
 		socket, isSocket := conn.(syscall.Conn)
+		conn = rawsock.Wrap(conn)
 
 		if encryption != nil {
 			conn, err = startTLS(ctx, conn, addr, encryption, timeout)
