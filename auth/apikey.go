@@ -240,17 +240,15 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 		return Principal{}, fmt.Errorf("%w: the API key %s needs a later release of the gateway", ErrOutdated, k.Name)
 	}
 
-	if p, err := v.keyCache.get(sum[:], k.Generation, now); err == nil {
+	key := cacheKey{kind: apiKey, digest: sum}
+	version := cacheVersion{settings: v.settingsVersion, keys: k.Generation}
+	if p, err := v.cache.get(key, version, now); err == nil {
 		return p, nil
 	}
 
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
-		v.keyCache.put(string(sum[:]), cachedToken{
-			principal:     p,
-			keyGeneration: k.Generation,
-			validUntil:    now.Add(keyCacheTTL),
-		})
+		v.cache.put(key, cacheEntry{principal: p, version: version, validUntil: now.Add(keyCacheTTL)})
 	}
 	return p, err
 }

@@ -32,7 +32,7 @@ func BenchmarkAdmit(b *testing.B) {
 		b.Run(way.algorithm+"/verified", func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := v.verify(token, 0); err != nil {
+				if _, err := v.verify(token, v.tokenVersion()); err != nil {
 					b.Fatal(err)
 				}
 			}

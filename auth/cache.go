@@ -1,81 +1,121 @@
 package auth
 
 import (
+	"crypto/sha256"
 	"errors"
-	"hash/maphash"
+	"math"
+	"reflect"
+	"slices"
 	"sync"
 	"time"
+	"unsafe"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
 )
 
-const (
-	cacheShards = 16
+// DefaultCacheBytes is the size of a [Cache] on a node with enough memory. It holds more than 100,000 typical tokens.
+const DefaultCacheBytes = 64 << 20
 
-	// These limit one generation of a shard; see [tokenCache]. A shard holds two generations, so it has at most 2048
-	// entries and 2 MiB of tokens and claims. An entry needs about 300 bytes in addition to that text.
-	generationEntries = 1024
-	generationBytes   = 1 << 20
-)
-
-// errNotCached is a cache miss: the caller must verify the token itself.
+// errNotCached is a cache miss: the caller must verify the credential itself.
 var errNotCached = errors.New("not cached")
 
-// tokenCache caches tokens with a valid signature, even if they have expired. Tokens without a valid signature are not
-// cached, so a flood of forged tokens cannot evict real ones.
+// Cache holds the principals of verified tokens, client certificates and stored API keys, so that a request needs no
+// signature check. When it is full, it evicts the least recently used entry. It is safe for concurrent use.
 //
-// Each shard has a current and a previous generation of entries. When the current generation is full, it replaces the
-// previous one. A hit in the previous generation copies the entry to the current one. This is less precise than LRU,
-// but hits in the current generation need no write lock.
-type tokenCache struct {
-	seed   maphash.Seed
-	shards [cacheShards]cacheShard
+// Entries are found by the SHA-256 digest of their credential. So an entry needs less memory than a token, and a heap
+// dump of the cache contains nothing to log in with.
+//
+// Tokens with a valid signature are cached even if they have expired. Tokens without one are never cached, so a flood
+// of forged tokens cannot evict real ones.
+//
+// A node has one Cache, which outlives its Verifiers. So after a reload, the node need not verify all tokens again at
+// once, unless the reload has changed their [verifierSettings].
+type Cache struct {
+	maxBytes int
+
+	mu      sync.Mutex // guards the fields below
+	entries *simplelru.LRU[cacheKey, *cacheEntry]
+	bytes   int // the sum of the sizes of all entries
+
+	settings        verifierSettings // of the latest Verifier
+	settingsVersion uint64           // grows whenever settings changes
 }
 
-type cacheShard struct {
-	mu           sync.RWMutex
-	current      map[uint64]*cachedToken
-	previous     map[uint64]*cachedToken
-	currentBytes int // total size of the entries in current
+// cacheKey identifies a credential. It includes the kind, because a certificate is not secret. Otherwise, anyone could
+// send a certificate's bytes as a token and get a hit.
+type cacheKey struct {
+	kind   credentialKind
+	digest [sha256.Size]byte
 }
 
-// cachedToken is an entry of a tokenCache. It must not be modified after it was added.
-type cachedToken struct {
-	token         string
-	principal     Principal // empty if the token had expired before it was verified
-	keyGeneration uint64    // version of the keys that verified the token; any other version is a cache miss
-	validFrom     time.Time
-	validUntil    time.Time
+// tokenKey returns the key of a token, whether it comes from a header or from a cookie.
+func tokenKey(token []byte) cacheKey {
+	return cacheKey{kind: bearerToken, digest: sha256.Sum256(token)}
 }
 
-// size returns about how many bytes the text of an entry needs. The claims can be as long as the token.
-func (t *cachedToken) size() int {
-	size := len(t.token) + len(t.principal.allClaims)
-	for _, h := range t.principal.Headers {
-		size += len(h.Value)
+// cacheEntry is the result of verifying a credential. It must not be modified after it was added.
+type cacheEntry struct {
+	principal  Principal // empty if the token had expired before it was verified
+	version    cacheVersion
+	validFrom  time.Time
+	validUntil time.Time
+}
+
+// cacheVersion identifies what a credential was verified with. An entry with another version is a cache miss, because
+// its key may have been removed since, or a route may require other claims.
+type cacheVersion struct {
+	settings uint64 // see [Cache.versionOf]
+	keys     uint64 // the generation of the public keys, or of the stored API key
+}
+
+// verifierSettings are the parts of a configuration that decide whether a credential is valid, and what its [Principal]
+// contains.
+type verifierSettings struct {
+	issuers        Issuers
+	claims         []string
+	keepsAllClaims bool
+	requirements   []Requirement
+	sources        keys.Sources
+}
+
+// equal reports whether both settings give the same result for every credential.
+func (s verifierSettings) equal(other verifierSettings) bool {
+	return reflect.DeepEqual(s.issuers, other.issuers) &&
+		slices.Equal(s.claims, other.claims) &&
+		s.keepsAllClaims == other.keepsAllClaims &&
+		reflect.DeepEqual(s.requirements, other.requirements) &&
+		slices.Equal(s.sources, other.sources)
+}
+
+// NewCache returns an empty Cache that needs at most about maxBytes of memory.
+func NewCache(maxBytes int) *Cache {
+	// The cache is bounded by bytes, so the number of entries needs no limit. NewLRU fails only for a limit below 1.
+	entries, _ := simplelru.NewLRU[cacheKey, *cacheEntry](math.MaxInt, nil)
+	return &Cache{maxBytes: maxBytes, entries: entries}
+}
+
+// versionOf returns the version under which a new Verifier caches its results. It is the version of the previous
+// Verifier if that has equal settings, and otherwise one that was never used.
+func (c *Cache) versionOf(settings verifierSettings) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if !settings.equal(c.settings) {
+		c.settings = settings
+		c.settingsVersion++
 	}
-	for _, value := range t.principal.claimValues {
-		size += len(value)
-	}
-	return size
+	return c.settingsVersion
 }
 
-func newTokenCache() *tokenCache {
-	c := &tokenCache{seed: maphash.MakeSeed()}
-	for i := range c.shards {
-		c.shards[i].current = map[uint64]*cachedToken{}
-	}
-	return c
-}
+// get returns the principal of a cached credential. The error is errExpired or errNotCached. It does not allocate.
+func (c *Cache) get(key cacheKey, version cacheVersion, now time.Time) (Principal, error) {
+	c.mu.Lock()
+	entry, isFound := c.entries.Get(key)
+	c.mu.Unlock()
 
-// get returns the principal of a cached token. The error is errExpired or errNotCached. An entry that was cached with
-// another keyGeneration is a miss, because the key that verified it may have been removed since. get does not allocate
-// for entries in the shard's current generation.
-func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Principal, error) {
-	hash := maphash.Bytes(c.seed, token)
-	s := &c.shards[hash%cacheShards]
-	entry, isCurrent := s.find(hash)
-
-	// Different tokens can have the same hash.
-	if entry == nil || entry.token != string(token) || entry.keyGeneration != keyGeneration {
+	if !isFound || entry.version != version {
 		return Principal{}, errNotCached
 	}
 
@@ -87,59 +127,44 @@ func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Pri
 		return Principal{}, errNotCached
 	}
 
-	if !isCurrent {
-		s.insert(hash, entry)
-	}
 	if isExpired {
 		return Principal{}, errExpired
 	}
 	return entry.principal, nil
 }
 
-// put adds a token with a valid signature. The cache keeps the string.
-func (c *tokenCache) put(token string, entry cachedToken) {
-	hash := maphash.String(c.seed, token)
-	entry.token = token
-	c.shards[hash%cacheShards].insert(hash, &entry)
+// put adds or replaces the entry of a credential, and evicts entries until the cache fits its memory.
+func (c *Cache) put(key cacheKey, entry cacheEntry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if replaced, exists := c.entries.Peek(key); exists {
+		c.bytes -= replaced.size()
+	}
+	c.entries.Add(key, &entry)
+	c.bytes += entry.size()
+
+	for c.bytes > c.maxBytes {
+		_, evicted, _ := c.entries.RemoveOldest()
+		c.bytes -= evicted.size()
+	}
 }
 
-func (s *cacheShard) find(hash uint64) (entry *cachedToken, isCurrent bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+// size returns about how many bytes an entry needs. TestCacheIsBounded compares the sum with the heap.
+func (e *cacheEntry) size() int {
+	const (
+		indexBytes  = 200 // the element of the LRU list, the slot in its map, and the rounding of allocations
+		stringBytes = int(unsafe.Sizeof(""))
+	)
 
-	entry, isCurrent = s.current[hash]
-	if isCurrent {
-		return entry, true
+	p := &e.principal
+	size := indexBytes + int(unsafe.Sizeof(*e))
+	size += len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.requirementsMet)
+	for _, h := range p.Headers {
+		size += 2*stringBytes + len(h.Value)
 	}
-	return s.previous[hash], false
-}
-
-func (s *cacheShard) insert(hash uint64, entry *cachedToken) {
-	size := entry.size()
-	if size > generationBytes {
-		return
+	for _, value := range p.claimValues {
+		size += stringBytes + len(value)
 	}
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if old, exists := s.current[hash]; exists {
-		s.currentBytes -= old.size()
-	} else if len(s.current) >= generationEntries {
-		s.rotateLocked()
-	}
-	if s.currentBytes+size > generationBytes {
-		s.rotateLocked()
-	}
-
-	s.current[hash] = entry
-	s.currentBytes += size
-}
-
-// rotateLocked makes the current generation the previous one, and starts an empty one. That evicts the entries that
-// were only in the previous generation.
-func (s *cacheShard) rotateLocked() {
-	s.previous = s.current
-	s.current = map[uint64]*cachedToken{}
-	s.currentBytes = 0
+	return size
 }

@@ -1,75 +1,179 @@
 package auth
 
 import (
+	"errors"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-func TestCacheIsBounded(t *testing.T) {
-	t.Parallel()
-	c := newTokenCache()
-	until := time.Unix(10, 0)
-	for i := range 3 * cacheShards * generationEntries {
-		c.put(fmt.Sprint("token ", i), cachedToken{principal: Principal{User: "a"}, validUntil: until})
-	}
+// addUser caches a token for a user with a UUID, a token ID and a plan, and returns its key.
+func addUser(c *Cache, user int, groups string) cacheKey {
+	uuid := func() string { return fmt.Sprintf("%08d-1111-2222-3333-444444444444", user) }
+	name := uuid()
+	key := tokenKey([]byte(name))
 
-	long := strings.Repeat("x", 8<<10)
-	for i := range 4096 {
-		c.put(fmt.Sprint(long, i), cachedToken{
-			principal:  Principal{User: "a", Headers: []Header{{"X-Groups", long}}, claimValues: []string{long}},
-			validUntil: until,
+	c.put(key, cacheEntry{
+		principal: Principal{
+			User:        name,
+			Headers:     []Header{{Name: "X-User-ID", Value: name}},
+			claimValues: []string{strings.Clone(groups)},
+			tokenID:     uuid(),
+		},
+		validUntil: time.Unix(10, 0),
+	})
+	return key
+}
+
+func isCached(c *Cache, key cacheKey) bool {
+	_, err := c.get(key, cacheVersion{}, time.Unix(0, 0))
+	return err == nil
+}
+
+func heapBytes() int {
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// The test is not parallel, because it measures the heap of the whole process.
+func TestCacheIsBounded(t *testing.T) {
+	const maxBytes = 8 << 20
+
+	f := func(name string, users int, groups string) {
+		t.Run(name, func(t *testing.T) {
+			before := heapBytes()
+			c := NewCache(maxBytes)
+			var newest cacheKey
+			for user := range users {
+				newest = addUser(c, user, groups)
+			}
+
+			if used := heapBytes() - before; used > maxBytes*11/10 {
+				t.Errorf("the cache takes %d bytes of the heap, want about %d", used, maxBytes)
+			}
+			if !isCached(c, newest) {
+				t.Error("the newest entry was evicted")
+			}
 		})
 	}
-	c.put(strings.Repeat("x", generationBytes+1), cachedToken{principal: Principal{User: "a"}, validUntil: until})
+	f("small claims", 100_000, "pro")
+	f("large claims", 5000, strings.Repeat("x", 8<<10))
+}
 
-	for i := range c.shards {
-		s := &c.shards[i]
-		if n := len(s.current) + len(s.previous); n > 2*generationEntries {
-			t.Errorf("shard %d holds %d entries", i, n)
+// A container with 512 MiB gives the cache an eighth of its GOMEMLIMIT of 460 MiB.
+func TestCacheHolds100000UsersInTheDefaultContainer(t *testing.T) {
+	t.Parallel()
+	c := NewCache(460 << 20 / 8)
+
+	oldest := addUser(c, 0, "pro")
+	for user := 1; user < 100_000; user++ {
+		addUser(c, user, "pro")
+	}
+
+	if !isCached(c, oldest) {
+		t.Errorf("the cache holds only %d users", c.entries.Len())
+	}
+}
+
+func TestCacheEvictsTheLeastRecentlyUsedToken(t *testing.T) {
+	t.Parallel()
+	c := NewCache(10_000)
+
+	active := addUser(c, 0, "pro")
+	idle := addUser(c, 1, "pro")
+	for user := 2; user < 100; user++ {
+		addUser(c, user, "pro")
+		if !isCached(c, active) {
+			t.Fatalf("the active user was evicted by user %d", user)
 		}
+	}
 
-		text := 0
-		for _, e := range s.current {
-			text += len(e.token)
-			if len(e.principal.Headers) > 0 {
-				text += 2 * len(long)
+	if isCached(c, idle) {
+		t.Error("the idle user was not evicted")
+	}
+}
+
+func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
+	t.Parallel()
+	c := NewCache(10_000)
+
+	other := addUser(c, 0, "pro")
+	for range 100 {
+		addUser(c, 1, "pro")
+	}
+
+	if !isCached(c, other) {
+		t.Error("one user has evicted another from a nearly empty cache")
+	}
+}
+
+func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
+	t.Parallel()
+
+	type testCase struct {
+		change     func(*Config, *Options)
+		wantCached bool
+		wantErr    error
+	}
+	f := func(name string, tc testCase) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			at := newClock()
+			ring := newTestKeyring(t, nil)
+			cache := NewCache(DefaultCacheBytes)
+			newPolicy := func(change func(*Config, *Options)) Policy {
+				config := testConfig()
+				options := Options{Now: at.Now, Keys: ring, Cache: cache, Claims: []string{"plan"}}
+				change(&config, &options)
+
+				v, err := NewVerifier(Issuers{config}, options)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return Policy{Verifier: v}
 			}
-		}
-		if text != s.currentBytes || text > generationBytes {
-			t.Errorf("shard %d holds %d bytes and counts %d", i, text, s.currentBytes)
-		}
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
+			credentials := Credentials{Authorization: []byte("Bearer " + token)}
+
+			// A request that still has the old configuration uses the cache after the reload.
+			before := newPolicy(func(*Config, *Options) {})
+			after := newPolicy(tc.change)
+			if _, err := before.Authenticate(credentials); err != nil {
+				t.Fatal(err)
+			}
+
+			if got := after.IsKnown(credentials); got != tc.wantCached {
+				t.Errorf("the token is cached: got %t, want %t", got, tc.wantCached)
+			}
+			if _, err := after.Authenticate(credentials); !errors.Is(err, tc.wantErr) {
+				t.Errorf("got %v, want %v", err, tc.wantErr)
+			}
+		})
 	}
 
-	if _, err := c.get([]byte(fmt.Sprint(long, 4095)), 0, time.Unix(0, 0)); err != nil {
-		t.Error("the newest entry is gone")
-	}
-}
-
-func TestCacheKeepsUsedTokens(t *testing.T) {
-	t.Parallel()
-	c := newTokenCache()
-	until := time.Unix(10, 0)
-	c.put("used", cachedToken{principal: Principal{User: "a"}, validUntil: until})
-	for i := range 3 * cacheShards * generationEntries {
-		c.put(fmt.Sprint("token ", i), cachedToken{principal: Principal{User: "a"}, validUntil: until})
-		if _, err := c.get([]byte("used"), 0, time.Unix(0, 0)); err != nil {
-			t.Fatalf("forgotten after %d others", i)
-		}
-	}
-}
-
-func TestCacheComparesText(t *testing.T) {
-	t.Parallel()
-	c := newTokenCache()
-	c.put("a", cachedToken{principal: Principal{User: "a"}, validUntil: time.Unix(10, 0)})
-	for i := range c.shards {
-		for _, e := range c.shards[i].current {
-			e.token = "b" // as if another text had the same hash
-		}
-	}
-	if _, err := c.get([]byte("a"), 0, time.Unix(0, 0)); err == nil {
-		t.Error("a token was taken for another one")
-	}
+	f("no change", testCase{change: func(*Config, *Options) {}, wantCached: true})
+	f("a new API key", testCase{
+		change:     func(_ *Config, o *Options) { o.APIKeys = []APIKey{{Name: "one", Hash: hashOf("key-one")}} },
+		wantCached: true,
+	})
+	f("another secret", testCase{
+		change:  func(c *Config, _ *Options) { c.Secret = secret.List{"another secret of more than 32 bytes"} },
+		wantErr: ErrInvalid,
+	})
+	f("an audience", testCase{
+		change:  func(c *Config, _ *Options) { c.Audience = []string{"shop"} },
+		wantErr: ErrInvalid,
+	})
+	f("another forwarded claim", testCase{change: func(c *Config, _ *Options) { c.ForwardClaims["email"] = "X-Email" }})
+	f("another claim for limits", testCase{change: func(_ *Config, o *Options) { o.Claims = []string{"team"} }})
+	f("claims for middleware", testCase{change: func(_ *Config, o *Options) { o.KeepsAllClaims = true }})
+	f("a requirement", testCase{change: func(_ *Config, o *Options) { o.Requirements = []Requirement{{Scope: "admin"}} }})
 }

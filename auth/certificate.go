@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"crypto/sha256"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -25,8 +26,9 @@ func isReservedUser(user string) bool {
 // certificate, but possibly long ago, so its validity period is checked again.
 func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	now := v.now()
-	const keyGeneration = 0 // certificates do not depend on the JWT keys
-	if p, err := v.certificates.get(raw, keyGeneration, now); !errors.Is(err, errNotCached) {
+	key := cacheKey{kind: clientCertificate, digest: sha256.Sum256(raw)}
+	version := cacheVersion{settings: v.settingsVersion} // certificates do not depend on the JWT keys
+	if p, err := v.cache.get(key, version, now); !errors.Is(err, errNotCached) {
 		return p, err
 	}
 
@@ -52,7 +54,7 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	}
 	p.issuedAt = cert.NotBefore
 
-	v.certificates.put(string(raw), cachedToken{principal: p, validFrom: cert.NotBefore, validUntil: cert.NotAfter})
+	v.cache.put(key, cacheEntry{principal: p, version: version, validFrom: cert.NotBefore, validUntil: cert.NotAfter})
 	return p, nil
 }
 

@@ -72,7 +72,7 @@ func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 		}
 	}
 
-	return v.verify(token, v.sources.Generation())
+	return v.verify(token, v.tokenVersion())
 }
 
 // assumeToken returns the principal that a valid token with the claims d.Claims would have.

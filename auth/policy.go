@@ -67,11 +67,11 @@ func (p Policy) IsKnown(c Credentials) bool {
 		return true
 	}
 
-	_, err := p.Verifier.cache.get(secret, p.Verifier.sources.Generation(), p.Verifier.now())
+	_, err := p.Verifier.cache.get(tokenKey(secret), p.Verifier.tokenVersion(), p.Verifier.now())
 	return !errors.Is(err, errNotCached)
 }
 
-type credentialKind int
+type credentialKind uint8
 
 const (
 	credentialNone credentialKind = iota

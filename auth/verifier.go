@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -64,30 +65,29 @@ type Options struct {
 	KeepsAllClaims bool
 	// Requirements lists the requirements of all routes, see [Policy.Require].
 	Requirements []Requirement
+	// Cache holds the results of verification. If it is nil, the Verifier gets a cache of its own.
+	Cache *Cache
 	// Decisions counts the results. If it is nil, they are not counted.
 	Decisions *Decisions
 }
 
-// Verifier verifies tokens and API keys. It is safe for concurrent use. It caches verified tokens
-// until the keys change.
+// Verifier verifies tokens, API keys and client certificates, and keeps the results in a [Cache]. It is safe for
+// concurrent use.
 type Verifier struct {
-	issuers      []*issuer    // at least one
-	sources      keys.Sources // of all issuers
-	apiKeys      apiKeyring
-	storedKeys   *apikeys.Store
-	keyCache     *tokenCache // principals of storedKeys, by hash
-	claimNames   []string    // see Options.Claims
-	keepsClaims  bool        // see Options.KeepsAllClaims
-	requirements []Requirement
-	now          func() time.Time
-	cache        *tokenCache
-	// certificates is separate from the token cache because a certificate is not secret. In a shared cache, anyone
-	// could send a certificate's bytes as a token and get a hit.
-	certificates *tokenCache
-	revocations  *revocation.List
-	failsOpen    bool
-	decisions    *Decisions
-	dryRun       *DryRun // only set in the copy that a dry run makes
+	issuers         []*issuer    // at least one
+	sources         keys.Sources // of all issuers
+	apiKeys         apiKeyring
+	storedKeys      *apikeys.Store
+	claimNames      []string // see Options.Claims
+	keepsClaims     bool     // see Options.KeepsAllClaims
+	requirements    []Requirement
+	now             func() time.Time
+	cache           *Cache
+	settingsVersion uint64 // see [Cache.versionOf]
+	revocations     *revocation.List
+	failsOpen       bool
+	decisions       *Decisions
+	dryRun          *DryRun // only set in the copy that a dry run makes
 }
 
 // NewVerifier returns a Verifier or the problems found by [Issuers.Validate]. It reads the key files,
@@ -102,10 +102,8 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		keepsClaims:  opts.KeepsAllClaims,
 		requirements: slices.Clone(opts.Requirements),
 		now:          opts.Now,
-		cache:        newTokenCache(),
-		certificates: newTokenCache(),
+		cache:        cmp.Or(opts.Cache, NewCache(DefaultCacheBytes)),
 		storedKeys:   opts.StoredKeys,
-		keyCache:     newTokenCache(),
 		revocations:  opts.Revocations,
 		failsOpen:    opts.FailsOpen,
 		decisions:    opts.Decisions,
@@ -125,7 +123,20 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot verify API keys: %w", err)
 	}
+
+	v.settingsVersion = v.cache.versionOf(verifierSettings{
+		issuers:        issuers,
+		claims:         v.claimNames,
+		keepsAllClaims: v.keepsClaims,
+		requirements:   v.requirements,
+		sources:        v.sources,
+	})
 	return v, nil
+}
+
+// tokenVersion returns the version of the settings and public keys that verify tokens now.
+func (v *Verifier) tokenVersion() cacheVersion {
+	return cacheVersion{settings: v.settingsVersion, keys: v.sources.Generation()}
 }
 
 // KeySources returns where the public keys come from.
@@ -163,8 +174,8 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 
 // verifyToken returns the principal of a token, from the cache if possible.
 func (v *Verifier) verifyToken(token []byte) (Principal, error) {
-	keyGeneration := v.sources.Generation()
-	p, err := v.cache.get(token, keyGeneration, v.now())
+	version := v.tokenVersion()
+	p, err := v.cache.get(tokenKey(token), version, v.now())
 	if !errors.Is(err, errNotCached) {
 		return p, err
 	}
@@ -172,11 +183,11 @@ func (v *Verifier) verifyToken(token []byte) (Principal, error) {
 	if v.dryRun != nil {
 		return v.dryRun.verify(v, string(token))
 	}
-	return v.verify(string(token), keyGeneration)
+	return v.verify(string(token), version)
 }
 
-// verify verifies a token and caches it.
-func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error) {
+// verify verifies a token and caches it. version must be from before the call, because the keys can change meanwhile.
+func (v *Verifier) verify(token string, version cacheVersion) (Principal, error) {
 	issuer, err := v.issuerOf(token)
 	if err != nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -200,7 +211,7 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	// valid, because the library checks the expiry only after the signature.
 	if errors.Is(err, jwt.ErrTokenExpired) {
 		_, until := issuer.validity(claims)
-		v.cache.put(token, cachedToken{keyGeneration: keyGeneration, validUntil: until})
+		v.cache.put(tokenKey([]byte(token)), cacheEntry{version: version, validUntil: until})
 		return Principal{}, errExpired
 	}
 	if err != nil {
@@ -221,7 +232,7 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	}
 
 	from, until := issuer.validity(claims)
-	v.cache.put(token, cachedToken{principal: p, keyGeneration: keyGeneration, validFrom: from, validUntil: until})
+	v.cache.put(tokenKey([]byte(token)), cacheEntry{principal: p, version: version, validFrom: from, validUntil: until})
 	return p, nil
 }
 

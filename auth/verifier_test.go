@@ -340,7 +340,7 @@ func TestVerifyCopiesItsInput(t *testing.T) {
 	if p.User != "alice" || p.Headers[0].Value != "alice" {
 		t.Errorf("the principal changed with the buffer: %+v", p)
 	}
-	if _, err := v.cache.get([]byte(token), 0, at.Now()); err != nil {
+	if _, err := v.cache.get(tokenKey([]byte(token)), v.tokenVersion(), at.Now()); err != nil {
 		t.Error("the cached token changed with the buffer")
 	}
 }

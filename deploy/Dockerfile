@@ -19,7 +19,7 @@ RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/prometheus/client_golang/prometheus/promhttp github.com/rs/zerolog github.com/spf13/cobra github.com/swaggest/swgui/v5/static \
         go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp go.opentelemetry.io/contrib/propagators/b3 \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
-        github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket
+        github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket github.com/hashicorp/golang-lru/v2/simplelru
 
 COPY . .
 ARG VERSION=dev COMMIT=

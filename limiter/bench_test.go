@@ -93,7 +93,7 @@ func BenchmarkMillionKeys(b *testing.B) {
 		before := heap()
 		l := newTest(b, nil)
 		for i := range 1_000_000 {
-			l.Check(b.Context(), []Bucket{{Limit: limit, Key: fmt.Sprint("user-", i)}}, nil)
+			l.Check(b.Context(), []Bucket{{Limit: limit, Key: fmt.Sprintf("%036d", i)}}, nil) // as long as a UUID
 		}
 		b.ReportMetric(float64(heap()-before)/(1<<20), "MiB")
 		runtime.KeepAlive(l)

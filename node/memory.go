@@ -2,7 +2,10 @@ package node
 
 import (
 	"math"
+	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -11,13 +14,15 @@ import (
 // These constants estimate how much memory a node needs, see docs/operate/tuning.md. The sizes are allocated bytes, as
 // the garbage collector counts them, and not resident memory. tests/system/bench/container measures them.
 const (
-	baseBytes    = 48 << 20  // a node without requests, with its queue of log lines and its rate limit buckets
+	baseBytes    = 18 << 20  // a node without requests, with its queue of log lines
 	requestBytes = 100 << 10 // one request; an event stream needs up to 72 KiB, and large headers need more
 
 	// The memory limit is divided by each of these numbers to get the default of a setting. The defaults leave about a
-	// quarter of the limit free, because with less, the garbage collector would run all the time.
+	// quarter of the limit free, because with less, the garbage collector would run all the time. If both caches are
+	// full too, they leave a tenth.
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
+	tokenCacheShare = 8         // for the cache of verified tokens, which has no setting
 	limitPerRequest = 256 << 10 // for max_in_flight
 	limitPerConn    = 256 << 10 // for connections without a request; after an upload over TLS, each keeps about 55 KiB
 )
@@ -51,6 +56,14 @@ func (n *Node) maxConns() int {
 	return n.pipeline.Snapshot().Config.Server.MaxInFlight + n.options.MemoryLimit/limitPerConn
 }
 
+// tokenCacheBytes returns the size of the cache of verified tokens.
+func (o *Options) tokenCacheBytes() int {
+	if o.MemoryLimit == 0 {
+		return auth.DefaultCacheBytes
+	}
+	return min(auth.DefaultCacheBytes, o.MemoryLimit/tokenCacheShare)
+}
+
 // maxWindowBytes returns how much the HTTP/2 flow-control windows can grow in total. Client connections and upstream
 // connections each get this much.
 func maxWindowBytes(c *config.Server) int { return c.MaxBufferedBytes / 4 }
@@ -68,9 +81,13 @@ func (n *Node) logMemoryBudget(snapshot *routes.Snapshot) {
 
 	cfg := &snapshot.Config.Server
 	requests := min(cfg.MaxInFlight, math.MaxInt32) // an unlimited max_in_flight would overflow below
-	needed := baseBytes + cfg.MaxBufferedBytes + requests*requestBytes
+	needed := baseBytes + limiter.MaxBucketBytes + cfg.MaxBufferedBytes + requests*requestBytes
 	if snapshot.HasCache {
 		needed += cfg.MaxCacheBytes
+	}
+	authenticates := func(r *routes.Route) bool { return r.Config.Authenticates() }
+	if slices.ContainsFunc(snapshot.Routes, authenticates) {
+		needed += n.options.tokenCacheBytes()
 	}
 
 	log := n.log.With().

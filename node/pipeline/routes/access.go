@@ -74,6 +74,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		StoredKeys:     o.APIKeys,
 		Claims:         s.Limits.Claims,
 		Requirements:   requirements,
+		Cache:          o.TokenCache,
 		Decisions:      c.decisions,
 		FailsOpen:      cfg.Redis.OnRevocationsMissing == "open",
 		KeepsAllClaims: slices.ContainsFunc(s.Routes, func(r *Route) bool { return len(r.Config.Middleware) > 0 }),

@@ -40,6 +40,7 @@ type Options struct {
 	Keys        *keys.Keyring
 	Revocations *revocation.List
 	APIKeys     *apikeys.Store
+	TokenCache  *auth.Cache  // can be nil
 	Cache       *cache.Cache // can be nil
 }
 

@@ -38,6 +38,11 @@ func TestMemoryBudget(t *testing.T) {
 	f("too many bodies", 512<<20, "max_buffered_bytes=536870912", "", "warn", 2048, 512, 64)
 	f("too large a cache", 512<<20, "max_cache_bytes=268435456", cache, "warn", 2048, 64, 256)
 	f("a cache that no route uses", 512<<20, "max_cache_bytes=268435456", "", "info", 2048, 64, 256)
+
+	const authenticated = ", auth_required: true"
+	f("defaults leave room for both caches", 512<<20, "", cache+authenticated, "info", 2048, 64, 64)
+	f("a token cache that no route uses", 512<<20, "max_in_flight=3600", "", "info", 3600, 64, 64)
+	f("no room for the token cache", 512<<20, "max_in_flight=3600", authenticated, "warn", 3600, 64, 64)
 }
 
 // The configuration is checked against the default size of the cache, before the memory limit lowers it.
