@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -165,6 +166,21 @@ func (l *Limit) MaxNumber() int {
 		Concurrency: maxConcurrency,
 	}
 	return maxByKind[l.Kind]
+}
+
+// WithNumber returns a copy of the limit in which n replaces the rate, quota or concurrency. The burst of a rate keeps
+// its proportion. For example, a rate of 10 with a burst of 20 becomes 50 with a burst of 100.
+func (l *Limit) WithNumber(n int) *Limit {
+	own := *l
+
+	if own.Kind == TokenBucket {
+		burst := math.Round(float64(l.Capacity) * float64(n) / float64(l.Rate))
+		own.Rate = n
+		own.Capacity = max(int(burst), 1)
+	} else {
+		own.Capacity = n
+	}
+	return &own
 }
 
 // ValidateCost returns an error if requests of this cost can never be admitted.

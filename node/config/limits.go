@@ -52,19 +52,6 @@ func (c *Config) CheckClaims(claims map[string]string) error {
 	return check.OneOf("claims."+PlanClaim, claims[PlanClaim], slices.Sorted(maps.Keys(c.Plans))...)
 }
 
-// validatePlans checks the limits of all plans.
-func (c *Config) validatePlans() error {
-	var errs []error
-	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
-		errs = append(errs,
-			check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; off allows everything"))
-	}
-	for name, limits := range c.Plans {
-		errs = append(errs, check.Section("plans", limits.validate(name)))
-	}
-	return errors.Join(errs...)
-}
-
 // validate checks a list of limits. path is the list's path in the file, for errors.
 func (limits RateLimits) validate(path string) error {
 	var errs []error

@@ -29,12 +29,6 @@ const (
 // MaxLimits is the largest number of limits of one route, of one plan, and in global_rate_limit.
 const MaxLimits = 8
 
-// PlanClaim is the claim that selects a plan.
-const PlanClaim = "plan"
-
-// DefaultPlan is the plan of users without the claim, or with an unknown plan.
-const DefaultPlan = "default"
-
 // RateLimit configures a limit of one of three kinds:
 //
 //   - A token bucket gets RPS tokens per second, or Rate tokens per Per, and holds at most Burst.

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -128,23 +127,8 @@ func (l *Limit) needsUser() bool {
 	return l.hasNumberFromClaim() || slices.ContainsFunc(l.keys, isIdentity)
 }
 
-// owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [withNumber].
+// owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
-
-// withNumber returns a copy of a limit in which n replaces the rate, quota or concurrency. The burst of a rate keeps its
-// proportion. For example, a rate of 10 with a burst of 20 becomes 50 with a burst of 100.
-func withNumber(l *limiter.Limit, n int) *limiter.Limit {
-	own := *l
-
-	if own.Kind == limiter.TokenBucket {
-		burst := math.Round(float64(l.Capacity) * float64(n) / float64(l.Rate))
-		own.Rate = n
-		own.Capacity = max(int(burst), 1)
-	} else {
-		own.Capacity = n
-	}
-	return &own
-}
 
 // bucket returns the bucket of a limit that the request is charged to.
 func (r *Reservations) bucket(l *Limit) limiter.Bucket {
@@ -155,7 +139,7 @@ func (r *Reservations) bucket(l *Limit) limiter.Bucket {
 	}
 
 	if number := r.callerNumber(l); number > 0 {
-		limit = withNumber(limit, number)
+		limit = limit.WithNumber(number)
 	}
 	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}
 }

@@ -40,7 +40,7 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 	case r.Decision.Unconfirmed:
 		return visible.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w",
 			l.describe())
-	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [withNumber]
+	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [limiter.Limit.WithNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
 	return l.errExceeded

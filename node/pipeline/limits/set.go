@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
@@ -137,35 +136,6 @@ func (s *Set) clientKeys(routeLimits []*Limit) (names []reqvalue.Name) {
 	return names
 }
 
-// compilePlans compiles the limits of all plans.
-func (s *Set) compilePlans(plans map[string]config.RateLimits) {
-	s.Plans = map[string][]*Limit{}
-
-	for _, name := range slices.Sorted(maps.Keys(plans)) {
-		s.Plans[name] = []*Limit{}
-
-		for i := range plans[name] {
-			c := &plans[name][i]
-
-			// The owner is part of the limit's ID. For the quotas and the concurrency of a user, or of a claim such as
-			// a team, it omits the plan's name, so all plans share these buckets. A user who changes plans therefore
-			// keeps the usage so far.
-			scope := c.KeyBy.Scope()
-			isByIdentity := scope == limiter.ScopeUser || scope == limiter.ScopeClaim
-			isRate := c.Quota == 0 && c.Concurrency == 0
-			owner := "plan"
-			if isRate || !isByIdentity {
-				owner += ":" + name
-			}
-
-			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
-			s.Plans[name] = append(s.Plans[name], l)
-			s.add(l)
-			s.planCountsFailures = s.planCountsFailures || l.countsFailures()
-		}
-	}
-}
-
 // add lists a limit in s.All, unless one with the same ID is there. Lookups by that ID find the first limit, so add
 // marks it as variesByCaller if l has another capacity, or takes its number from a claim.
 func (s *Set) add(l *Limit) {
@@ -178,18 +148,6 @@ func (s *Set) add(l *Limit) {
 	if l.hasNumberFromClaim() || l.Capacity != first.Capacity {
 		first.variesByCaller = true
 	}
-}
-
-// plan returns the limits of the user's plan, or of the default plan. Requests without a user have none.
-func (s *Set) plan(user *auth.Principal) []*Limit {
-	if len(s.Plans) == 0 || user.User == "" {
-		return nil
-	}
-
-	if limits, known := s.Plans[user.Claim(s.planClaim)]; known {
-		return limits
-	}
-	return s.Plans[config.DefaultPlan]
 }
 
 // Find returns the limit with this name or ID, or nil, and whether its capacity depends on the caller's plan or claim.
