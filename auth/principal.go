@@ -31,8 +31,11 @@ type Principal struct {
 	issuedAt        time.Time // claim iat, or zero
 }
 
-// meets reports whether the user meets Options.Requirements[i].
-func (p Principal) meets(i int) bool { return i < len(p.requirementsMet) && p.requirementsMet[i] }
+// Meets reports whether the user meets the requirement with a number from [InternRequirement]. The zero Principal meets
+// none.
+func (p Principal) Meets(requirement int) bool {
+	return requirement <= len(p.requirementsMet) && p.requirementsMet[requirement-1]
+}
 
 // Claim returns the value of the claim Options.Claims[i], formatted as for a forwarded header, or "" if there is none.
 // It does not allocate.

@@ -17,7 +17,7 @@ type Requirement struct {
 	// Claims maps claims to accepted values. Each claim must equal one of its values, or be a list that contains one.
 	Claims map[string][]string `yaml:"claims" is:"single commas"`
 	// Issuers lists the names of the accepted issuers; see [Issuers.Names]. If it is empty, all are accepted. It comes
-	// from the route's issuers setting.
+	// from the issuers setting of a route or a plan rule.
 	Issuers []string `yaml:"-"`
 }
 

@@ -63,7 +63,7 @@ type Options struct {
 	Claims []string
 	// KeepsAllClaims makes all claims available through [Principal.Claims], at the price of memory in the cache.
 	KeepsAllClaims bool
-	// Requirements lists the requirements of all routes, see [Policy.Require].
+	// Requirements lists all requirements that [Policy.Require] or [Principal.Meets] can refer to.
 	Requirements []Requirement
 	// Cache holds the results of verification. If it is nil, the Verifier gets a cache of its own.
 	Cache *Cache

@@ -24,7 +24,8 @@ import (
 //	file         The text names a file or a directory, see [Options.Dir].
 //
 // The tag "required" names the keys that a section must have. Such a section cannot be written as just true, and the
-// error for that quotes the tag.
+// error for that quotes the tag. The tag "zero" says what to write instead of a forbidden 0, if the usual advice does
+// not fit.
 type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag
@@ -47,6 +48,8 @@ func (k Key) forbidsZero() bool { return k.Is("unlimited") || k.Is("amount") || 
 // adviceForZero says what to write instead of 0, for a key that [Key.forbidsZero].
 func (k Key) adviceForZero() string {
 	switch {
+	case k.Tag.Get("zero") != "":
+		return k.Tag.Get("zero")
 	case k.Is("unlimited"):
 		return "for no limit, write unlimited"
 	case k.Is("amount"):

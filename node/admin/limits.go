@@ -138,6 +138,8 @@ func (s *Server) wrongBucketHint(found limits.Lookup) string {
 		return fmt.Sprintf("the API key %q is counted as the user %s", keyName, revocation.APIKeyUser+keyName)
 	case issuers.VerifiesTokens() && lacksPrefix(found.User, issuers):
 		return fmt.Sprintf("users with a JWT begin with one of %q", issuers.UserPrefixes())
+	case len(found.PlanIDs) > 0:
+		return fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
 	}
 
 	return ""

@@ -3,8 +3,10 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -103,6 +105,10 @@ func listLimits(view *status.View) (_ any, rows []string) {
 		for _, l := range limits {
 			all = append(all, l)
 			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
+
+			for _, plan := range slices.Sorted(maps.Keys(l.PlanIDs)) {
+				rows = append(rows, row(l.PlanIDs[plan], owner, l.KeyBy, "this limit for the plan "+plan))
+			}
 		}
 	}
 

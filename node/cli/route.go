@@ -109,6 +109,7 @@ func (a *app) testCommand() *cobra.Command {
   - request: "GET https://shop.example.com/api/1"
     claims: {sub: ann}    # also headers and ip
     route: api
+    plan: default
     upstream_url: "http://api:8080/1"`
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "ignore all environment variables")
 	return cmd

@@ -95,6 +95,9 @@ func (a *app) refusalsCommand() *cobra.Command {
 			for _, r := range refusals {
 				request := r.Method + " " + r.Host + r.Path
 				caller := cmp.Or(r.User, r.ClientIP)
+				if r.Plan != "" {
+					caller += " (plan " + r.Plan + ")"
+				}
 				rows = append(rows, row(r.At, r.Count, r.Status, request, caller, r.Setting, r.Cause))
 			}
 			return rows

@@ -44,6 +44,11 @@ type Access struct {
 // Authenticates reports whether the route checks credentials.
 func (a *Access) Authenticates() bool { return a.AuthRequired || a.AuthOptional }
 
+// canNameUser reports whether a request on the route can have a user.
+func (a *Access) canNameUser() bool {
+	return a.Authenticates() || a.ForwardAuth != nil || len(a.Middleware) > 0
+}
+
 // authService returns the URL of the route's authorization service, or "" if there is none.
 func (r *Route) authService() string {
 	return cmp.Or(r.ForwardAuth, &ForwardAuth{}).URL
@@ -80,7 +85,7 @@ func (a *Access) validateAccess() error {
 // every route, or clients could forge an identity. If no route can identify a user, the result is empty: a proxy in
 // front of the gateway may then be authenticating users, and its headers must pass.
 func (c *Config) IdentityHeaders() []string {
-	canNameUser := func(r Route) bool { return r.Authenticates() || len(r.Middleware) > 0 || r.ForwardAuth != nil }
+	canNameUser := func(r Route) bool { return r.canNameUser() }
 	if !slices.ContainsFunc(c.Routes, canNameUser) {
 		return nil
 	}

@@ -11,7 +11,7 @@
 //	header, url   It has header values, or a URL or a part of one. Other proxies' syntax, such as $host, is an error.
 //	sent*         It decides what the upstream receives or responds, so a change empties the route's cache.
 //	grant         A change can admit more requests, which [Config.Diff] points out.
-//	limit         It has rate limits, whose removal [Config.Diff] points out.
+//	limit         It has or selects rate limits, so its removal is something that [Config.Diff] points out.
 //	local         It is a section that may differ between nodes, and that a node reads only when it starts.
 //	reloadable    It is in a local section, but can change without a restart.
 //	nullable*     It can be written without a value, because that grants nothing. So can a whole local section.
@@ -68,9 +68,12 @@ type Config struct {
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"off runtime" required:"html, html_file or json"`
 	ForwardAuth     *ForwardAuth          `yaml:"forward_auth" is:"off" required:"url"` // default for routes without their own
 	GlobalRateLimit RateLimits            `yaml:"global_rate_limit" is:"off single limit" required:"rps or another limit"`
-	// Plans are named sets of limits that apply to all routes together. A user's "plan" claim selects one. The plan
-	// "default" is for all other users.
+	// Plans are named sets of limits that apply to all routes together. A set can be empty, and then only declares its
+	// plan for [RateLimit.ByPlan].
 	Plans map[string]RateLimits `yaml:"plans" is:"off single limit" required:"limits"`
+	// PlanRules select the plan of callers whose "plan" claim names none. The first rule that matches wins. Users who
+	// match no rule have the plan "default".
+	PlanRules []PlanRule `yaml:"plan_rules" is:"off grant limit" required:"plan and a condition"`
 	// Defaults has values for the keys that routes do not set. They have already been copied into Routes.
 	Defaults *Route  `yaml:"defaults" is:"off defaults" required:"keys of a route"`
 	Routes   []Route `yaml:"routes" required:"path"`

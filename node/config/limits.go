@@ -117,11 +117,17 @@ func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	if len(c.Plans) == 0 || !route.AuthRequired {
 		lists = append(lists, common)
 	}
-	canNameUser := route.Authenticates() || route.ForwardAuth != nil || len(route.Middleware) > 0
-	if canNameUser {
-		for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
-			lists = append(lists, slices.Concat(common, c.Plans[name].at("plans."+name)))
+	if !c.CanHavePlan(route) {
+		return lists
+	}
+
+	for _, plan := range slices.Sorted(maps.Keys(c.Plans)) {
+		isUnlimited := func(l limitAt) bool { return l.config.IsUnlimitedFor(plan) }
+		limits := slices.DeleteFunc(slices.Clone(common), isUnlimited)
+		if route.Plans {
+			limits = append(limits, c.Plans[plan].at("plans."+plan)...)
 		}
+		lists = append(lists, limits)
 	}
 	return lists
 }
@@ -164,6 +170,7 @@ func (c *Config) validateLimitNames() error {
 	type settings struct {
 		limiter.Limit
 		keyBy      string
+		byPlan     string
 		numberFrom string
 		blockS     int
 	}
@@ -175,6 +182,7 @@ func (c *Config) validateLimitNames() error {
 		limit := settings{
 			Limit:      l.config.Limit(""),
 			keyBy:      l.config.KeyBy.String(),
+			byPlan:     l.config.DescribeByPlan(),
 			numberFrom: l.config.NumberFrom,
 			blockS:     l.config.BlockS,
 		}

@@ -58,8 +58,11 @@ type RateLimit struct {
 	// BlockS is how many seconds a client is locked out after Burst failed requests. It needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
 
+	// ByPlan has other numbers for the callers of some plans. They replace RPS, Rate, Quota or Concurrency; see
+	// [RateLimit.ForPlan].
+	ByPlan map[string]int `yaml:"by_plan" is:"unlimited grant placeholder" zero:"to keep callers out of a route, write require; for no limit, write unlimited"`
 	// NumberFrom names a claim, as claim:NAME, that holds the caller's own limit. Its value replaces RPS, Rate, Quota
-	// or Concurrency.
+	// or Concurrency, and takes precedence over ByPlan.
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except" is:"grant"`
@@ -274,7 +277,10 @@ func (l *RateLimit) Validate() error {
 	if l.Cost != 0 && limit.Capacity > 0 {
 		errs = append(errs, limit.ValidateCost(l.Cost))
 	}
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return l.validateByPlan()
 }
 
 // validateKind rejects keys that belong to another kind of limit.

@@ -34,6 +34,8 @@ type Route struct {
 	Access `yaml:",inline"`
 
 	RateLimits RateLimits `yaml:"rate_limit" is:"off single base limit" required:"rps or another limit"`
+	// Plans says whether the limits under the top-level key plans apply. It does not affect [RateLimit.ByPlan].
+	Plans bool `yaml:"plans" is:"base"`
 
 	// Rewrite is a template for the path and query that the upstream receives.
 	Rewrite string `yaml:"rewrite" is:"template url sent placeholder pattern"`
@@ -78,6 +80,7 @@ type Route struct {
 
 // SetDefaults sets the defaults of a new element.
 func (r *Route) SetDefaults() {
+	r.Plans = true
 	r.MaxBodyBytes = 4 << 20
 	r.UpstreamConfig = proxy.DefaultUpstreamConfig()
 }

@@ -156,7 +156,12 @@ func checkSectionRule(t *testing.T, k anyKey) {
 func checkNumberRule(t *testing.T, k anyKey) {
 	t.Helper()
 	problem := func(value any) (text string) {
-		_, err := Parse([]byte(k.file(value)), env())
+		file := k.file(value)
+		if strings.Contains(k.String(), "limit.by_plan.") {
+			file = strings.Replace(file, "{", `{"plans": {"default": []}, `, 1) // by_plan needs its plan
+		}
+
+		_, err := Parse([]byte(file), env())
 		for _, e := range check.Fields(err) {
 			if strings.ReplaceAll(e.Path, "[0]", "") == k.String() {
 				text += e.Text
@@ -174,7 +179,7 @@ func checkNumberRule(t *testing.T, k anyKey) {
 		"server.read_timeout_ms", "server.write_timeout_ms", "server.idle_timeout_ms", "server.max_in_flight",
 		"server.max_in_flight_per_client", "server.max_connections_per_client", "routes.max_body_bytes", "routes.timeout_ms",
 		"routes.idle_timeout_ms", "routes.retry.try_timeout_ms", "routes.connections.max", "routes.connections.max_per_client",
-	}, k.String())
+	}, k.String()) || strings.HasSuffix(k.String(), ".by_plan.default")
 
 	isZero := slices.ContainsFunc(meansZero, func(end string) bool { return strings.HasSuffix(k.String(), end) })
 	if got := problem(0); (got == "") != isZero || canBeUnlimited != strings.Contains(got, "write unlimited") {

@@ -61,10 +61,11 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 		v = newValue(v.Type().Elem()).Elem()
 	}
 	alternatives := []schema{o.plainValue(v, key, path)}
-	if key.Is("unlimited") || key.Is("automatic") || key.Is("amount") {
+	isNumber := v.Kind() != reflect.Map // the properties of a map are meant for its entries
+	if isNumber && (key.Is("unlimited") || key.Is("automatic") || key.Is("amount")) {
 		alternatives[0]["not"] = schema{"const": 0}
 	}
-	if key.Is("unlimited") {
+	if isNumber && key.Is("unlimited") {
 		alternatives = append(alternatives, schema{"const": "unlimited"})
 	}
 	if v.Kind() == reflect.Struct && hasKeys(v.Type()) || v.Kind() == reflect.Map && key.Is("off") {

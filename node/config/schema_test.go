@@ -97,6 +97,7 @@ func TestSchemaIsCurrent(t *testing.T) {
 			reflect.TypeFor[auth.APIKey](): "api_keys[]", reflect.TypeFor[Account](): "admin.tokens[]",
 			reflect.TypeFor[Certificate]():       "server.tls.certificates[]",
 			reflect.TypeFor[proxy.WeightedURL](): "routes[].upstreams[]",
+			reflect.TypeFor[PlanRule]():          "plan_rules[]",
 		},
 	})
 	for key := range unused {
@@ -124,6 +125,7 @@ server: {http_port: "${NONE:-}"}
 redis: {addrs: ["${NONE:-}"]}
 cors: {allow_origins: "https://a.example"}
 jwt: {secret: a}
+plans: {default: []}
 forward_auth: {url: "http://a"}
 routes:
   - path: /a

@@ -259,6 +259,12 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	contradictsIf("middleware", len(base.Middleware) > 0 && len(r.Middleware) == 0)
 	contradictsIf("rate_limit", len(base.RateLimits) > 0 && len(r.RateLimits) == 0 && isSet("rate_limit"))
 
+	if !isSet("plans") {
+		r.Plans = base.Plans
+		c.source.Inherit(path+"plans", fmt.Sprintf("routes[%d].plans", b))
+	}
+	contradictsIf("plans", base.Plans && !r.Plans)
+
 	// The variant's deny list, middleware, scopes and claims are added to those of the base, instead of replacing them.
 	r.Deny = union(base.Deny, r.Deny)
 	r.Middleware = union(base.Middleware, r.Middleware)

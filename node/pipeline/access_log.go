@@ -65,6 +65,9 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if req.outcome.cache != "" {
 		line = line.Str("cache", string(req.outcome.cache))
 	}
+	if plan := req.limits.Plan().Name; plan != "" {
+		line = line.Str("plan", plan)
+	}
 	if decision.Shadow != nil {
 		line = line.Str("limit_shadow", decision.Shadow.ID)
 	}
@@ -115,6 +118,7 @@ func (req *request) recordRefusal(took time.Duration) {
 				Path:     req.Path,
 				ClientIP: req.Client.IP.String(),
 				User:     req.principal.User,
+				Plan:     req.limits.Plan().Name,
 			},
 		}
 	}

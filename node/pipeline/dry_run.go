@@ -23,6 +23,7 @@ type DryRun struct {
 	Err     error                // why the request is rejected, as in the access log
 	Code    string               // the problem code that the client gets for Err
 	User    string
+	Plan    limits.Plan
 
 	Limits    []limits.Check
 	Upstreams []proxy.Preview // is empty if the gateway responds itself
@@ -54,6 +55,7 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	run.Label = req.label
 	run.Status = req.response.status()
 	run.User = req.principal.User
+	run.Plan = req.limits.Plan()
 	run.Limits = req.limits.Checks()
 	run.Err = req.response.err
 	if run.Err != nil {

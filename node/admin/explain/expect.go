@@ -21,6 +21,8 @@ type testCase struct {
 	// The remaining fields are the expected results. A nil field is not checked.
 	Route  *string `yaml:"route"`
 	Status *int    `yaml:"status"`
+	// Plan is the caller's plan. An empty name expects that the caller has none.
+	Plan *string `yaml:"plan"`
 	// UpstreamURL is the URL that one of the route's upstreams must get. An empty URL expects that the request is not
 	// forwarded.
 	UpstreamURL *string `yaml:"upstream_url"`
@@ -86,8 +88,8 @@ func (e *Explainer) runCase(c testCase, source *strictyaml.Document) (Outcome, e
 	if len(words) != 2 {
 		return Outcome{}, errors.New(`request: must be a method and a URL, such as "GET https://example.com/a"`)
 	}
-	if c.Route == nil && c.Status == nil && c.UpstreamURL == nil {
-		return Outcome{}, errors.New("must expect a route, a status or an upstream_url, got none")
+	if c.Route == nil && c.Status == nil && c.Plan == nil && c.UpstreamURL == nil {
+		return Outcome{}, errors.New("must expect a route, a status, a plan or an upstream_url, got none")
 	}
 
 	request := Request{Method: words[0], URL: words[1], Headers: HeaderLines(c.Headers), IP: c.IP, Claims: c.Claims}
@@ -102,6 +104,9 @@ func (e *Explainer) runCase(c testCase, source *strictyaml.Document) (Outcome, e
 	}
 	if c.Status != nil && *c.Status != got.Status {
 		failures = append(failures, fmt.Sprintf("status: got %d, want %d", got.Status, *c.Status))
+	}
+	if c.Plan != nil && *c.Plan != got.Plan {
+		failures = append(failures, fmt.Sprintf("plan: got %s, want %s", cmp.Or(got.Plan, "none"), cmp.Or(*c.Plan, "none")))
 	}
 	if c.UpstreamURL != nil && !got.matchesUpstreamURL(*c.UpstreamURL) {
 		want := got.mask.text(cmp.Or(source.AsWritten(*c.UpstreamURL), "none"))

@@ -114,6 +114,8 @@ type Result struct {
 	UpstreamURL string `json:"upstream_url"`      // the URL for the first upstream; empty if not forwarded
 	ClientIP    string `json:"client_ip"`
 	User        string `json:"user,omitempty"`
+	Plan        string `json:"plan,omitempty"`
+	PlanFrom    string `json:"plan_from,omitempty"` // claim, default, or a rule such as plan_rules[1]
 
 	OtherRoutes     []OtherRoute        `json:"other_routes,omitempty"`
 	Access          []string            `json:"access,omitempty"`
@@ -162,6 +164,8 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 		Code:            run.Code,
 		ClientIP:        run.Request.Client.IP.String(),
 		User:            run.User,
+		Plan:            run.Plan.Name,
+		PlanFrom:        run.Plan.From,
 		OtherRoutes:     e.otherRoutes(run),
 		ResponseHeaders: map[string][]string{},
 		mask:            masker,

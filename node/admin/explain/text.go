@@ -56,6 +56,9 @@ func (r *Result) Text() string {
 	if r.User != "" {
 		section("user", r.User)
 	}
+	if r.Plan != "" {
+		section("plan", r.Plan+" (by "+r.PlanFrom+")")
+	}
 	if r.Setting != "" && len(r.Access) == 0 {
 		section("access", "open to everybody")
 	}

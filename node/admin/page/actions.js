@@ -281,7 +281,10 @@ function createLimitNames(state) {
   const limits = [...state.global_rate_limit, ...owners.flatMap((owner) => owner.limits)];
 
   const descriptions = new Map(); // by name, so that each name is listed once
-  for (const limit of limits) descriptions.set(limit.name || limit.id, limit.about);
+  for (const limit of limits) {
+    descriptions.set(limit.name || limit.id, limit.about);
+    for (const id of Object.values(limit.plan_ids ?? {})) descriptions.set(id, limit.about);
+  }
 
   const list = el("datalist", { id: "limit-names" });
   for (const [value, about] of descriptions) list.append(el("option", { value }, about));

@@ -8,7 +8,7 @@ const ongoingAge = 5000; // ms; a refusal up to this age counts as ongoing
 
 const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user, r.limit_key]);
 const searchTexts = (r) =>
-  [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.client_ip, r.cause, r.setting, r.request_id, r.node];
+  [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.plan, r.client_ip, r.cause, r.setting, r.request_id, r.node];
 
 export function showRefusals(state) {
   // Sort by age, newest first, but treat all ages below ongoingAge as equal, and order those rows by their key.
@@ -44,7 +44,8 @@ function createRow(refusal) {
 
 function updateRow(row, refusal, now) {
   const times = refusal.count > 1 ? `at least ${count(refusal.count)} times` : "";
-  text(row.details, [times, ago(refusal.at, now), refusal.user, refusal.client_ip].filter(Boolean).join(" · "));
+  const plan = refusal.plan ? `plan ${refusal.plan}` : "";
+  text(row.details, [times, ago(refusal.at, now), refusal.user, plan, refusal.client_ip].filter(Boolean).join(" · "));
 
   text(row.request, `${refusal.method} ${refusal.path}`);
   row.request.title = `${refusal.host}, request ${refusal.request_id} on ${refusal.node}`;
@@ -53,6 +54,12 @@ function updateRow(row, refusal, now) {
     method: refusal.method,
     url: `https://${refusal.host}${refusal.path}`,
     ip: refusal.client_ip,
-    claims: refusal.user ? `sub=${refusal.user}` : "",
+    claims: claimsOf(refusal),
   });
+}
+
+/** Returns the claims, one per line, with which a dry run has the user and the plan of the refused request. */
+function claimsOf({ user, plan }) {
+  if (!user) return "";
+  return plan ? `sub=${user}\nplan=${plan}` : `sub=${user}`;
 }

@@ -103,9 +103,7 @@ function describeLimits(route, state) {
 
   const lines = [...describe("", route.limits), ...describe("all routes, ", state.global_rate_limit)];
 
-  // Plans only apply where requests can have a user.
-  const hasUser = route.auth !== "none" || route.access?.some((key) => key === "forward_auth" || key === "middleware");
-  if (hasUser) {
+  if (route.has_plans) {
     for (const { plan, limits } of state.plans) lines.push(...describe(`plan ${plan}, `, limits));
   }
   return lines;

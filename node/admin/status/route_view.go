@@ -25,6 +25,7 @@ type Route struct {
 	Access    []string `json:"access,omitempty"` // which access settings it has besides Auth, such as "allow"
 	Errors    uint64   `json:"errors_5xx"`
 	Limits    []Limit  `json:"limits"`
+	HasPlans  bool     `json:"has_plans"` // the limits of the plans can apply too
 
 	Load
 	Failing string `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
@@ -96,6 +97,9 @@ type Limit struct {
 	Burst  int    `json:"burst"` // the burst, quota or concurrency
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"`
+
+	// PlanIDs has the ID for each plan whose callers have buckets of their own, which is the case for a rate with by_plan.
+	PlanIDs map[string]string `json:"plan_ids,omitempty"`
 }
 
 // addRoutes fills in the view's routes, plans and limits, and the load of its backends.
@@ -126,6 +130,7 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], others.addTo(routeUsages[i], r.Label))
 		// Limits.All begins with the global limits. Skip them, because view.Global lists them once for all routes.
 		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
+		view.Routes[i].HasPlans = len(r.Limits.OfPlans) > 0 && snapshot.Config.CanHavePlan(r.Config)
 	}
 }
 
@@ -185,16 +190,22 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 func newLimits(list []*limits.Limit) []Limit {
 	views := make([]Limit, len(list))
 	for i, l := range list {
+		about := l.Config.String()
+		if byPlan := l.Config.DescribeByPlan(); byPlan != "" {
+			about += "; by plan: " + byPlan
+		}
+
 		views[i] = Limit{
-			ID:     l.ID,
-			Name:   l.Config.Name,
-			About:  l.Config.String(),
-			KeyBy:  l.Config.KeyBy.String(),
-			Rate:   l.Rate,
-			Per:    cmp.Or(l.Config.Per, "second"),
-			Burst:  l.Capacity,
-			Shadow: l.Shadow,
-			Strict: l.Strict,
+			ID:      l.ID,
+			Name:    l.Config.Name,
+			About:   about,
+			KeyBy:   l.Config.KeyBy.String(),
+			Rate:    l.Rate,
+			Per:     cmp.Or(l.Config.Per, "second"),
+			Burst:   l.Capacity,
+			Shadow:  l.Shadow,
+			Strict:  l.Strict,
+			PlanIDs: l.PlanIDs(),
 		}
 	}
 	return views

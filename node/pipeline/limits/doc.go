@@ -8,7 +8,7 @@
 //  1. [Reservations.Begin] names the route and the caller.
 //  2. [Reservations.ReserveLogin] checks the limits that count failed logins, before credentials are checked.
 //  3. [Reservations.ReserveByAddress], which is optional, checks the limits that need no user before expensive steps.
-//  4. [Reservations.Reserve] checks all other limits, and waits in their queues.
+//  4. [Reservations.Reserve] selects the caller's [Plan], checks all other limits, and waits in their queues.
 //  5. [Reservations.Settle] commits or refunds each reservation exactly once.
 //
 // A request that one limit rejects is charged to none. Otherwise, a client that is always rejected could use up a

@@ -26,15 +26,12 @@ func (r *Reservations) Checks() (checks []Check) {
 		return nil
 	}
 
-	plan := r.route.set.plan(r.caller.Principal)
-	for _, l := range r.appendApplicable(nil, r.route.All, plan) {
-		check := Check{Setting: string(l.setting), About: l.Config.String(), IsShadow: l.Shadow}
-		if l.Config.NumberFrom != "" {
-			check.About += ", or the number in " + l.Config.NumberFrom
-		}
+	plan := r.Plan().Name
+	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
+		check := Check{Setting: string(l.setting), About: l.about(plan), IsShadow: l.Shadow}
 
 		for _, taken := range r.list {
-			if l.owns(taken.Limit) {
+			if l.find(taken.Limit) != nil {
 				check.IsReached = true
 				check.Key = taken.Key
 			}
@@ -43,4 +40,22 @@ func (r *Reservations) Checks() (checks []Check) {
 		checks = append(checks, check)
 	}
 	return checks
+}
+
+// about describes what the limit allows a caller with a plan.
+func (l *Limit) about(plan string) string {
+	text := l.Config.String()
+
+	own, isListed := l.byPlan[plan]
+	switch {
+	case isListed && own == nil:
+		text = "unlimited for the plan " + plan
+	case isListed:
+		text = own.Config.String() + ", for the plan " + plan
+	}
+
+	if l.Config.NumberFrom != "" {
+		text += ", or the number in " + l.Config.NumberFrom
+	}
+	return text
 }

@@ -26,6 +26,11 @@ type Limit struct {
 	// share that address's bucket.
 	byIP limiter.Limit
 
+	// byPlan has a limit with another number for each plan in by_plan. It is nil for a plan that is unlimited.
+	byPlan map[string]*Limit
+	// plan is the name under which this limit is in the byPlan of another, or "".
+	plan string
+
 	keys            []key
 	cost            int               // of one request, in tokens
 	numberClaim     int               // the index in [Set.Claims] of the claim in number_from, or -1
@@ -84,6 +89,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	}
 
 	l.errExceeded = l.problem().Because("%w", l.describe())
+	l.compileByPlan(owner, claims)
 	return l
 }
 
@@ -100,13 +106,21 @@ func (l *Limit) problem() *problem.Problem {
 
 // describe returns an error that names the limit's place in the configuration and its values. Rejections wrap it as
 // their cause.
-func (l *Limit) describe() error { return setting.Errorf("%s is %s", l.setting, l.Config.Settings()) }
+func (l *Limit) describe() error {
+	if l.plan != "" {
+		return setting.Errorf("%s is %s for the plan %s", l.setting, l.Config.Settings(), l.plan)
+	}
+	return setting.Errorf("%s is %s", l.setting, l.Config.Settings())
+}
 
 // countsFailures reports whether the limit counts failed logins instead of all requests.
 func (l *Limit) countsFailures() bool { return l.failureStatuses != nil }
 
 // hasNumberFromClaim reports whether a claim of the caller can replace the configured rate, quota or concurrency.
 func (l *Limit) hasNumberFromClaim() bool { return l.numberClaim >= 0 }
+
+// dependsOnPlan reports whether the limit has by_plan.
+func (l *Limit) dependsOnPlan() bool { return len(l.byPlan) > 0 }
 
 // isByAddress reports whether the limit's bucket key needs nothing but the client address: the limit is global, or ip
 // is its only key.
@@ -115,10 +129,11 @@ func (l *Limit) isByAddress() bool {
 	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey)
 }
 
-// isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from or shadow.
+// isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from, shadow or
+// by_plan.
 func (l *Limit) isPlainRatePerAddress() bool {
 	isPerAddress := l.Scope == limiter.ScopeIP && len(l.keys) == 1
-	return isPerAddress && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow
+	return isPerAddress && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow && !l.dependsOnPlan()
 }
 
 // needsUser reports whether the limit can only find its bucket after authentication.
@@ -130,23 +145,63 @@ func (l *Limit) needsUser() bool {
 // owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
 
-// bucket returns the bucket of a limit that the request is charged to.
-func (r *Reservations) bucket(l *Limit) limiter.Bucket {
-	limit := &l.Limit
-	bucketKey, isIncomplete := r.bucketKey(l)
-	if isIncomplete {
-		limit = &l.byIP
+// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil.
+func (l *Limit) find(limit *limiter.Limit) *Limit {
+	for _, own := range l.byPlan {
+		if own != nil && (limit == &own.Limit || limit == &own.byIP) {
+			return own
+		}
 	}
 
-	if number := r.callerNumber(l); number > 0 {
-		limit = limit.WithNumber(number)
+	if l.owns(limit) {
+		return l
 	}
-	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}
+	return nil
 }
 
-// callerNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
-// there is no such claim or it is not a positive integer, and the configured number then applies.
-func (r *Reservations) callerNumber(l *Limit) int {
+// counter returns the limit that counts a request: l itself, or its byIP fallback.
+func (l *Limit) counter(isByIP bool) *limiter.Limit {
+	if isByIP {
+		return &l.byIP
+	}
+	return &l.Limit
+}
+
+// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller's plan is
+// unlimited.
+func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
+	bucketKey, isIncomplete := r.bucketKey(l)
+
+	limit := r.callerLimit(l, isIncomplete)
+	if limit == nil {
+		return limiter.Bucket{}, false
+	}
+	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}, true
+}
+
+// callerLimit decides the caller's number, and returns the limit with that number. The number is the first of these:
+//
+//  1. The caller's claim in number_from.
+//  2. The entry for the caller's plan in by_plan. If that is unlimited, the result is nil.
+//  3. The limit's own number. So nobody is unlimited because a plan was left out.
+func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
+	if number := r.claimedNumber(l); number > 0 {
+		return l.counter(isByIP).WithNumber(number)
+	}
+
+	own, isListed := l.byPlan[r.plan]
+	switch {
+	case !isListed:
+		return l.counter(isByIP)
+	case own == nil:
+		return nil
+	}
+	return own.counter(isByIP)
+}
+
+// claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
+// there is no such claim, or if it is not a positive integer.
+func (r *Reservations) claimedNumber(l *Limit) int {
 	claim := r.caller.Principal.Claim(l.numberClaim)
 	if claim == "" { // return early, because Atoi would allocate an error
 		return 0

@@ -3,7 +3,9 @@ package limits
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -23,6 +25,8 @@ type Lookup struct {
 	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
 	// value. Requests without that value are counted by address under a separate limit, and AnonymousID is its ID.
 	AnonymousID string
+	// PlanIDs lists the IDs under which the limit counts the callers of some plans, see [Limit.PlanIDs].
+	PlanIDs []string
 	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the usage as the time to refill it, and
 	// converting that to tokens needs the caller's rate. Only a node that has served the caller knows that rate.
 	HasOwnRates bool
@@ -39,6 +43,7 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, VariesByCaller: variesByCaller}
 	owner := s.ownerOf(limit)
 	found.HasOwnRates = limit.Kind == limiter.TokenBucket && owner.Config.NumberFrom != ""
+	found.PlanIDs = slices.Sorted(maps.Values(owner.PlanIDs()))
 
 	isGlobal := limit.Scope == limiter.ScopeGlobal
 	switch {

@@ -1,14 +1,91 @@
 package limits
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
+
+// A plan affects a request in two ways. The limits under plans apply to it, on all routes together. And a limit with
+// by_plan has another number for it; see [Reservations.callerLimit].
+
+// Plan is the plan of a request. The zero value means that the request has none.
+type Plan struct {
+	Name string
+	From string // what has selected the plan: "claim", a rule such as "plan_rules[1]", or "default"
+}
+
+// planRule is a compiled [config.PlanRule].
+type planRule struct {
+	plan        Plan
+	requirement int               // selects one of [Set.Requirements], as [auth.Policy.Require] does; 0 means none
+	addresses   clientip.Networks // is empty if all addresses match
+}
+
+func (r *planRule) matches(c *Caller) bool {
+	matchesUser := r.requirement == 0 || c.Principal.Meets(r.requirement)
+	matchesAddress := len(r.addresses) == 0 || r.addresses.Contains(c.IP)
+	return matchesUser && matchesAddress
+}
+
+// planOf selects the plan of a caller. Nothing else does, so all limits and logs see the same plan.
+func (s *Set) planOf(c *Caller) Plan {
+	if len(s.Plans) == 0 {
+		return Plan{}
+	}
+
+	claim := c.Principal.Claim(s.planClaim)
+	if _, isDeclared := s.Plans[claim]; isDeclared && claim != "" {
+		return Plan{Name: claim, From: "claim"}
+	}
+
+	for i := range s.planRules {
+		if rule := &s.planRules[i]; rule.matches(c) {
+			return rule.plan
+		}
+	}
+
+	if c.Principal.User != "" {
+		return Plan{Name: config.DefaultPlan, From: "default"}
+	}
+	return Plan{}
+}
+
+// Plan returns the plan of the request. It can change until [Reservations.Reserve] is called, because authentication
+// and middleware can still name the user.
+func (r *Reservations) Plan() Plan {
+	if r.route == nil {
+		return Plan{}
+	}
+	return r.route.set.planOf(&r.caller)
+}
+
+// planLimits returns the limits under plans that apply to a plan on the route.
+func (r *Route) planLimits(plan string) []*Limit {
+	if plan == "" || len(r.OfPlans) == 0 {
+		return nil
+	}
+	return r.set.Plans[plan]
+}
+
+// compilePlanRules compiles the rules, and collects their conditions on users in s.Requirements.
+func (s *Set) compilePlanRules(rules []config.PlanRule) {
+	for i, c := range rules {
+		rule := planRule{plan: Plan{Name: c.Plan, From: fmt.Sprintf("plan_rules[%d]", i)}}
+		rule.addresses, _ = clientip.ParseNetworks("addresses", c.Addresses) // package config has checked them
+		if c.NeedsUser() {
+			s.Requirements, rule.requirement = auth.InternRequirement(s.Requirements, c.Requirement())
+		}
+
+		s.planRules = append(s.planRules, rule)
+	}
+}
 
 // compilePlans compiles the limits of all plans.
 func (s *Set) compilePlans(plans map[string]config.RateLimits) {
@@ -33,20 +110,44 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 
 			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
 			s.Plans[name] = append(s.Plans[name], l)
+			s.ofPlans = append(s.ofPlans, l)
 			s.add(l)
-			s.planCountsFailures = s.planCountsFailures || l.countsFailures()
 		}
 	}
 }
 
-// plan returns the limits of the user's plan, or of the default plan. Requests without a user have none.
-func (s *Set) plan(user *auth.Principal) []*Limit {
-	if len(s.Plans) == 0 || user.User == "" {
-		return nil
-	}
+// compileByPlan compiles a limit for each entry of by_plan. owner and claims are the arguments of [newLimit].
+//
+// All plans share the buckets of a quota or a concurrency limit, so a caller who changes plans keeps the usage so far.
+// But a rate has buckets for each plan. A bucket stores its usage as the time to refill it, so a shared one would stay
+// empty after an upgrade. And if callers with different plans had the same key, the slowest would empty it for all.
+func (l *Limit) compileByPlan(owner string, claims []string) {
+	l.byPlan = map[string]*Limit{}
 
-	if limits, known := s.Plans[user.Claim(s.planClaim)]; known {
-		return limits
+	for plan := range l.Config.ByPlan {
+		if l.Config.IsUnlimitedFor(plan) {
+			l.byPlan[plan] = nil
+			continue
+		}
+
+		own := newLimit(owner, string(l.setting), l.Config.ForPlan(plan), claims)
+		own.plan = plan
+		own.errExceeded = own.problem().Because("%w", own.describe())
+		if own.Kind == limiter.TokenBucket {
+			own.ID += "@" + plan
+			own.byIP.ID += "@" + plan
+		}
+		l.byPlan[plan] = own
 	}
-	return s.Plans[config.DefaultPlan]
+}
+
+// PlanIDs maps plans to the IDs of their buckets. It has only the plans whose buckets are separate from the limit's own.
+func (l *Limit) PlanIDs() map[string]string {
+	ids := map[string]string{}
+	for plan, own := range l.byPlan {
+		if own != nil && own.ID != l.ID {
+			ids[plan] = own.ID
+		}
+	}
+	return ids
 }

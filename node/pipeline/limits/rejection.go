@@ -22,10 +22,12 @@ type rejection struct {
 // reject records for the access log which bucket has rejected the request, and returns the error for the client.
 func (r *Reservations) reject(b limiter.Bucket) error {
 	// Find the configured limit. b.Limit can be a copy of it: the byIP fallback, or a copy with the number from the
-	// caller's claim.
+	// caller's claim or plan.
 	var stack [8]*Limit
-	candidates := r.appendApplicable(stack[:0], r.route.All, r.route.set.plan(r.caller.Principal))
-	l := candidates[slices.IndexFunc(candidates, func(l *Limit) bool { return l.owns(b.Limit) })]
+	var l *Limit
+	for _, candidate := range r.appendApplicable(stack[:0], r.route.All, r.route.planLimits(r.plan)) {
+		l = cmp.Or(l, candidate.find(b.Limit))
+	}
 
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
 

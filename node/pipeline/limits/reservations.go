@@ -47,6 +47,7 @@ type Reservations struct {
 	route    *Route
 	caller   Caller
 	login    login
+	plan     string // the name of the caller's plan; Reserve sets it
 
 	phase          phase
 	list           []limiter.Reservation // of rates and quotas
@@ -100,11 +101,13 @@ func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 // Reserve checks the remaining limits of the route, and the limits of the user's plan. It returns when the request may
 // start, or with an error from package problem or from the [Queue]. The deadline of ctx bounds the time in queues.
 func (r *Reservations) Reserve(ctx context.Context) error {
-	plan := r.route.set.plan(r.caller.Principal)
-	if err := r.beginAttempts(r.route.All, plan); err != nil {
+	r.plan = r.Plan().Name
+	ofPlan := r.route.planLimits(r.plan)
+
+	if err := r.beginAttempts(r.route.All, ofPlan); err != nil {
 		return err
 	}
-	return r.reserve(ctx, r.route.All, plan)
+	return r.reserve(ctx, r.route.All, ofPlan)
 }
 
 // Admit records that the request has passed all limits and queues. From now on, its rates stay charged even if it
@@ -127,8 +130,10 @@ func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 			continue
 		}
 
-		bucket := r.bucket(l)
+		bucket, isLimited := r.bucket(l)
 		switch {
+		case !isLimited:
+			// The caller's plan is unlimited.
 		case paid > 0 && l.CostFrom != "":
 			r.raiseBaseCost(bucket) // a second reservation would charge the real cost twice
 		case bucket.Cost > paid:

@@ -1,9 +1,9 @@
 package limits
 
 import (
-	"maps"
 	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
@@ -19,16 +19,21 @@ type Set struct {
 	Plans  map[string][]*Limit // by the name of the plan; they also hold for all routes together
 	Claims []string            // the claims that a principal must keep, for bucket keys and plan selection
 
-	planClaim          int               // the index in Claims of the claim that names the plan
-	byID               map[string]*Limit // the limits in All
-	addresses          *clientip.Resolver
-	hasRedis           bool
-	planCountsFailures bool // a limit of a plan counts failed logins
+	// Requirements are the conditions of plan_rules on users. [auth.Options.Requirements] must begin with them.
+	Requirements []auth.Requirement
+
+	ofPlans   []*Limit // the limits of all Plans
+	planRules []planRule
+	planClaim int               // the index in Claims of the claim that names the plan
+	byID      map[string]*Limit // the limits in All
+	addresses *clientip.Resolver
+	hasRedis  bool
 }
 
 // Route has the limits of one route.
 type Route struct {
-	All []*Limit // the global limits first
+	All     []*Limit // the global limits first
+	OfPlans []*Limit // the limits of all plans, or none if the route has plans: off
 
 	set   *Set
 	label string
@@ -60,6 +65,7 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 		s.Global = append(s.Global, newLimit("global", path, &cfg.GlobalRateLimit[i], s.Claims))
 	}
 	s.compilePlans(cfg.Plans)
+	s.compilePlanRules(cfg.PlanRules)
 
 	return s
 }
@@ -73,11 +79,13 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	}
 
 	r := &Route{
-		set:            s,
-		label:          c.Label(),
-		countsFailures: s.planCountsFailures,
-		failedAuth:     builtInLimit(failedAuthRPS),
-		errFailedAuth:  errFailedAuth,
+		set:           s,
+		label:         c.Label(),
+		failedAuth:    builtInLimit(failedAuthRPS),
+		errFailedAuth: errFailedAuth,
+	}
+	if c.Plans {
+		r.OfPlans = s.ofPlans
 	}
 	if base != nil {
 		r.All = slices.Clone(base.All)
@@ -102,30 +110,26 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	// Find the limits that can be checked before the user is known.
 	for _, l := range r.All {
 		s.add(l)
-		r.countsFailures = r.countsFailures || l.countsFailures()
 
 		// A concurrency limit with a queue is left for Reserve, which runs after the middleware. So requests that a
-		// middleware rejects never occupy the queue.
+		// middleware rejects never occupy the queue. So is a limit with by_plan, because a middleware can name the user.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
 		case l.countsFailures() && !l.needsUser():
 			r.login = append(r.login, l)
-		case l.isByAddress() && !hasPermitQueue:
+		case l.isByAddress() && !hasPermitQueue && !l.dependsOnPlan():
 			r.byAddress = append(r.byAddress, l)
 		}
 	}
 
-	r.clientKeys = s.clientKeys(r.All)
+	possible := slices.Concat(r.All, r.OfPlans)
+	r.countsFailures = slices.ContainsFunc(possible, (*Limit).countsFailures)
+	r.clientKeys = clientKeys(possible)
 	return r
 }
 
-// clientKeys returns the client-controlled request values that these limits, or the limits of any plan, use as keys.
-func (s *Set) clientKeys(routeLimits []*Limit) (names []reqvalue.Name) {
-	limits := slices.Clone(routeLimits)
-	for _, plan := range slices.Sorted(maps.Keys(s.Plans)) {
-		limits = append(limits, s.Plans[plan]...)
-	}
-
+// clientKeys returns the client-controlled request values that these limits use as keys.
+func clientKeys(limits []*Limit) (names []reqvalue.Name) {
 	for _, l := range limits {
 		for _, k := range l.keys {
 			if k.scope == limiter.ScopeHeader && !slices.Contains(names, k.Name) {
@@ -137,7 +141,7 @@ func (s *Set) clientKeys(routeLimits []*Limit) (names []reqvalue.Name) {
 }
 
 // add lists a limit in s.All, unless one with the same ID is there. Lookups by that ID find the first limit, so add
-// marks it as variesByCaller if l has another capacity, or takes its number from a claim.
+// marks it as variesByCaller if l has another capacity, or takes its number from a claim or a plan.
 func (s *Set) add(l *Limit) {
 	if s.byID[l.ID] == nil {
 		s.byID[l.ID] = l
@@ -145,8 +149,14 @@ func (s *Set) add(l *Limit) {
 	}
 
 	first := s.byID[l.ID]
-	if l.hasNumberFromClaim() || l.Capacity != first.Capacity {
+	if l.hasNumberFromClaim() || l.dependsOnPlan() || l.Capacity != first.Capacity {
 		first.variesByCaller = true
+	}
+
+	for _, own := range l.byPlan {
+		if own != nil {
+			s.add(own)
+		}
 	}
 }
 

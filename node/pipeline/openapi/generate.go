@@ -215,7 +215,11 @@ func describeBody(route *config.Route, method string) *requestBody {
 func describeLimits(route *config.Route) string {
 	var sentences []string
 	for _, limit := range route.RateLimits {
-		sentences = append(sentences, "At most "+limit.String()+".")
+		sentence := "At most " + limit.String()
+		if len(limit.ByPlan) > 0 {
+			sentence += ", unless your plan has another number" // the document is public, so it names no plans
+		}
+		sentences = append(sentences, sentence+".")
 	}
 	return strings.Join(sentences, " ")
 }

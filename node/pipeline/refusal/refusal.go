@@ -61,6 +61,7 @@ type Request struct {
 	Path     string `json:"path"`
 	ClientIP string `json:"client_ip"`
 	User     string `json:"user,omitempty"`
+	Plan     string `json:"plan,omitempty"`
 }
 
 // repeats reports whether both records have the same caller and the same cause.
@@ -207,7 +208,7 @@ func (r *Refusal) mask() {
 	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
 	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
 
-	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.User, &r.LimitKey} {
+	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.User, &r.Plan, &r.LimitKey} {
 		*text = shorten(*text, maxFieldBytes)
 	}
 }

@@ -56,8 +56,8 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	cfg := s.Config
 	o := &c.options
 
-	// The verifier needs the distinct requirements of all routes.
-	var requirements []auth.Requirement
+	// The verifier needs the distinct requirements of all plan rules and routes.
+	requirements := slices.Clone(s.Limits.Requirements)
 	for _, r := range s.Routes {
 		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
 			required := *cmp.Or(r.Config.Require, &auth.Requirement{})

@@ -124,7 +124,12 @@ func (r *Route) hasAllRules(other *Route) bool {
 
 // missingLimits returns the limits that another route enforces, and for which r has none with the same settings.
 func (r *Route) missingLimits(other *Route) (missing []*limits.Limit) {
-	for _, limit := range other.Limits.All {
+	enforced := other.Limits.All
+	if !r.Config.Plans {
+		enforced = slices.Concat(enforced, other.Limits.OfPlans)
+	}
+
+	for _, limit := range enforced {
 		isEqual := func(own *limits.Limit) bool { return reflect.DeepEqual(own.Config, limit.Config) }
 		if !limit.Shadow && !slices.ContainsFunc(r.Limits.All, isEqual) {
 			missing = append(missing, limit)

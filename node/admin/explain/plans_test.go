@@ -1,0 +1,61 @@
+package explain_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+const plansConfig = `jwt: {secret: "${JWT}"}
+plans: {default: [{quota: 9, per: day}], pro: [], office: []}
+plan_rules:
+  - {plan: pro, claims: {groups: premium}}
+  - {plan: office, addresses: 10.0.0.0/8}
+defaults: {upstream: "http://a", auth_optional: true}
+routes:
+  - {path: /search, rate_limit: {key_by: user, rps: 1, by_plan: {pro: 20, office: unlimited}}}
+  - {path: /billing, plans: off}`
+
+func TestPlans(t *testing.T) {
+	t.Parallel()
+	e := load(t, plansConfig)
+
+	expect(t, e, as("/search", "sub=ann"), "plan      default (by default)\n",
+		"1 requests per second for each user, burst 1; counted as ann", "plans.default: 9 requests")
+	expect(t, e, as("/search", "sub=ann", "plan=pro"), "plan      pro (by claim)\n")
+	expect(t, e, as("/search", "sub=ann", "groups=premium"), "plan      pro (by plan_rules[0])\n",
+		"20 requests per second for each user, burst 20, for the plan pro; counted as ann")
+
+	inOffice := get("/search")
+	inOffice.IP = "10.0.0.1"
+	expect(t, e, inOffice, "plan      office (by plan_rules[1])\n", "rate_limit: unlimited for the plan office\n")
+
+	if text := ask(t, e, get("/search")).Text(); strings.Contains(text, "\nplan ") {
+		t.Errorf("an anonymous caller has a plan:\n%s", text)
+	}
+	if limits := ask(t, e, as("/billing", "sub=ann")).Limits; len(limits) > 0 {
+		t.Errorf("a route with plans: off has the limits %+v", limits)
+	}
+}
+
+func TestExpectedPlan(t *testing.T) {
+	t.Parallel()
+	const tests = `
+- {request: GET /search, claims: {groups: premium}, plan: pro}
+- {request: GET /search, plan: ""}
+- {request: GET /search, claims: {groups: basic}, plan: pro}
+- {request: GET /search, ip: 10.0.0.1, plan: ""}`
+
+	outcomes, err := load(t, plansConfig).Test([]byte(tests), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var got []string
+	for _, outcome := range outcomes {
+		got = append(got, strings.Join(outcome.Failures, ""))
+	}
+	if want := []string{"", "", "plan: got default, want pro", "plan: got office, want none"}; !slices.Equal(got, want) {
+		t.Errorf("got the failures %q, want %q", got, want)
+	}
+}
