@@ -1,0 +1,163 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// These tests sell an API with a table of four plans and four routes, on three nodes.
+
+const planTable = `
+plans: {default: [], trial: [], pro: [], office: []}
+plan_rules:
+  - {plan: pro, claims: {groups: premium}}
+  - {plan: office, addresses: 10.0.0.0/8}`
+
+// planRoutes has a rate, a quota, a quota with a cost, and a concurrency limit. None of them lists the plan trial.
+var planRoutes = map[string]string{
+	"/search": "rate: 3, per: day, by_plan: {default: 6, pro: 30, office: unlimited}",
+	"/lookup": "quota: 2, per: day, by_plan: {default: 5, pro: 20, office: 40}",
+	"/export": "quota: 10, per: month, cost: 10, by_plan: {default: 35, pro: 120, office: unlimited}",
+	"/render": "concurrency: 3, by_plan: {default: 6, pro: 9, office: unlimited}",
+}
+
+// requestsPerCell is how many requests each caller sends to each route. A caller without a limit gets all of them.
+const requestsPerCell = 60
+
+// planCells has the number of requests that each route admits for each plan.
+var planCells = map[string]map[string]int{
+	"trial":   {"/search": 3, "/lookup": 2, "/export": 1, "/render": 3},
+	"default": {"/search": 6, "/lookup": 5, "/export": 3, "/render": 6},
+	"pro":     {"/search": 30, "/lookup": 20, "/export": 12, "/render": 9},
+	"office":  {"/search": requestsPerCell, "/lookup": 40, "/export": requestsPerCell, "/render": requestsPerCell},
+}
+
+// planCluster is a cluster with the table.
+type planCluster struct {
+	redis    *harness.Redis
+	upstream *harness.Upstream
+	nodes    []*harness.Node
+}
+
+func startPlanCluster(t *testing.T) *planCluster {
+	t.Helper()
+	c := &planCluster{redis: harness.StartRedis(t), upstream: harness.StartUpstream(t)}
+
+	config := harness.Config{
+		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
+		Redis:  c.redis.Addr,
+		More:   planTable,
+	}
+	for path, limit := range planRoutes {
+		config.Routes = append(config.Routes,
+			fmt.Sprintf("path: %s, upstream: %q, auth_required: true, rate_limit: {key_by: user, %s}", path, c.upstream.URL, limit))
+	}
+
+	c.nodes = harness.StartCluster(t, 3, config)
+	harness.WaitForRedis(t, c.nodes...)
+	return c
+}
+
+// callerWithPlan returns the headers of a user. Each plan is selected in another way.
+func callerWithPlan(t *testing.T, plan string) []string {
+	t.Helper()
+	claims := map[string]any{"sub": "user-" + plan}
+	address := "203.0.113.1"
+
+	switch plan {
+	case "trial":
+		claims["plan"] = "trial"
+	case "pro":
+		claims["groups"] = []string{"users", "premium"}
+	case "office":
+		address = "10.1.2.3"
+	}
+	return []string{"Authorization", nodetest.TokenWith(t, claims), "X-Forwarded-For", address}
+}
+
+// admitted sends the requests of one cell to the nodes in turn, and returns how many reach the upstream. The upstream
+// responds only at the end, so all admitted requests are in progress at once.
+func (c *planCluster) admitted(t *testing.T, plan, path string) (count int) {
+	t.Helper()
+	wasAdmitted := make(chan bool, requestsPerCell)
+	release := make(chan struct{})
+	c.upstream.Handle(func(http.ResponseWriter, *http.Request) {
+		wasAdmitted <- true
+		<-release
+	})
+
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	defer close(release)
+
+	headers := callerWithPlan(t, plan)
+	client := harness.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	for i := range requestsPerCell {
+		requests.Go(func() {
+			resp, err := client.Send(t.Context(), http.MethodGet, c.nodes[i%len(c.nodes)].URL(path), "", headers...)
+			if resp.Status == http.StatusOK {
+				return
+			}
+
+			if resp.Status != http.StatusTooManyRequests {
+				t.Errorf("%s with the plan %s: got %d and %v, want 200 or 429", path, plan, resp.Status, err)
+			}
+			wasAdmitted <- false
+		})
+
+		if <-wasAdmitted {
+			count++
+		}
+	}
+	return count
+}
+
+func TestTableOfPlansAndRoutes(t *testing.T) {
+	t.Parallel()
+	c := startPlanCluster(t)
+
+	for plan, row := range planCells {
+		for path, want := range row {
+			if got := c.admitted(t, plan, path); got != want {
+				t.Errorf("%s with the plan %s: admitted %d, want %d", path, plan, got, want)
+			}
+		}
+	}
+}
+
+// The bounds are those in "Shares" of limiter/DESIGN.md.
+func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
+	t.Parallel()
+	c := startPlanCluster(t)
+
+	c.redis.Stop()
+	for _, n := range c.nodes {
+		testutil.Eventually(t, "the node notices the outage", func() bool {
+			n.Get("/lookup", callerWithPlan(t, "other")...)
+			return n.Ready().Limits == "local"
+		})
+	}
+
+	for plan, row := range planCells {
+		for path, number := range row {
+			// Each node admits a third of a rate or of a concurrency limit. Their numbers are multiples of 3.
+			want := number
+
+			// Together, they admit 5 % of a quota, but at least one request each, which is more here.
+			isQuota := path == "/lookup" || path == "/export"
+			if isQuota && number < requestsPerCell {
+				want = len(c.nodes)
+			}
+
+			if got := c.admitted(t, plan, path); got != want {
+				t.Errorf("%s with the plan %s: admitted %d, want %d", path, plan, got, want)
+			}
+		}
+	}
+}
