@@ -48,7 +48,7 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 		principal = Principal{}
 		err = errUnknownKey
 	}
-	if err == nil && p.Require > 0 && !principal.Meets(p.Require) {
+	if err == nil && !principal.Meets(p.Require) {
 		err = ErrForbidden
 	}
 

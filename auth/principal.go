@@ -31,9 +31,12 @@ type Principal struct {
 	issuedAt        time.Time // claim iat, or zero
 }
 
-// Meets reports whether the user meets the requirement with a number from [InternRequirement]. The zero Principal meets
-// none.
+// Meets reports whether the user meets the requirement with a number from [InternRequirement]. Everybody meets the
+// number 0, which stands for no requirement. The zero Principal meets no other.
 func (p Principal) Meets(requirement int) bool {
+	if requirement == 0 {
+		return true
+	}
 	return requirement <= len(p.requirementsMet) && p.requirementsMet[requirement-1]
 }
 

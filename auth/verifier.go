@@ -2,7 +2,6 @@ package auth
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -97,12 +96,16 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		return nil, fmt.Errorf("cannot verify tokens: %w", err)
 	}
 
+	if opts.Cache == nil {
+		opts.Cache = NewCache(DefaultCacheBytes)
+	}
+
 	v := &Verifier{
 		claimNames:   slices.Clone(opts.Claims),
 		keepsClaims:  opts.KeepsAllClaims,
 		requirements: slices.Clone(opts.Requirements),
 		now:          opts.Now,
-		cache:        cmp.Or(opts.Cache, NewCache(DefaultCacheBytes)),
+		cache:        opts.Cache,
 		storedKeys:   opts.StoredKeys,
 		revocations:  opts.Revocations,
 		failsOpen:    opts.FailsOpen,

@@ -33,7 +33,7 @@ func (c *Config) LimitClaims() []string {
 }
 
 // CheckClaims returns an error for a claim value that rate limits cannot use: an unknown plan, or a number_from claim
-// that is not a positive integer. A user with such a claim would silently get the default plan or the default limit.
+// that is not a positive integer. A user with such a claim would silently get another plan or the configured number.
 // The error is a [check.FieldError].
 func (c *Config) CheckClaims(claims map[string]string) error {
 	for _, l := range c.allLimits() {

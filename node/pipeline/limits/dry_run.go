@@ -26,9 +26,9 @@ func (r *Reservations) Checks() (checks []Check) {
 		return nil
 	}
 
-	plan := r.Plan().Name
+	plan := r.Plan()
 	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
-		check := Check{Setting: string(l.setting), About: l.about(plan), IsShadow: l.Shadow}
+		check := Check{Setting: string(l.setting), About: l.about(plan.Name), IsShadow: l.Shadow}
 
 		for _, taken := range r.list {
 			if l.find(taken.Limit) != nil {

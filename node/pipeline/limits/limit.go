@@ -145,7 +145,8 @@ func (l *Limit) needsUser() bool {
 // owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
 
-// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil.
+// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil. The limits by plan can
+// have the ID of l, so they are recognized by their pointers.
 func (l *Limit) find(limit *limiter.Limit) *Limit {
 	for _, own := range l.byPlan {
 		if own != nil && (limit == &own.Limit || limit == &own.byIP) {
@@ -189,7 +190,7 @@ func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
 		return l.counter(isByIP).WithNumber(number)
 	}
 
-	own, isListed := l.byPlan[r.plan]
+	own, isListed := l.byPlan[r.plan.Name]
 	switch {
 	case !isListed:
 		return l.counter(isByIP)

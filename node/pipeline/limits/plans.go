@@ -19,17 +19,19 @@ import (
 type Plan struct {
 	Name string
 	From string // what has selected the plan: "claim", a rule such as "plan_rules[1]", or "default"
+
+	limits []*Limit // its entry in [Set.Plans]
 }
 
 // planRule is a compiled [config.PlanRule].
 type planRule struct {
 	plan        Plan
-	requirement int               // selects one of [Set.Requirements], as [auth.Policy.Require] does; 0 means none
+	requirement int               // selects one of [Set.Requirements]; see [auth.Principal.Meets]
 	addresses   clientip.Networks // is empty if all addresses match
 }
 
 func (r *planRule) matches(c *Caller) bool {
-	matchesUser := r.requirement == 0 || c.Principal.Meets(r.requirement)
+	matchesUser := c.Principal.Meets(r.requirement)
 	matchesAddress := len(r.addresses) == 0 || r.addresses.Contains(c.IP)
 	return matchesUser && matchesAddress
 }
@@ -40,9 +42,10 @@ func (s *Set) planOf(c *Caller) Plan {
 		return Plan{}
 	}
 
+	isUser := c.Principal.User != ""
 	claim := c.Principal.Claim(s.planClaim)
-	if _, isDeclared := s.Plans[claim]; isDeclared && claim != "" {
-		return Plan{Name: claim, From: "claim"}
+	if limits, isDeclared := s.Plans[claim]; isDeclared && isUser {
+		return Plan{Name: claim, From: "claim", limits: limits}
 	}
 
 	for i := range s.planRules {
@@ -51,33 +54,34 @@ func (s *Set) planOf(c *Caller) Plan {
 		}
 	}
 
-	if c.Principal.User != "" {
-		return Plan{Name: config.DefaultPlan, From: "default"}
+	if isUser {
+		return Plan{Name: config.DefaultPlan, From: "default", limits: s.Plans[config.DefaultPlan]}
 	}
 	return Plan{}
 }
 
-// Plan returns the plan of the request. It can change until [Reservations.Reserve] is called, because authentication
-// and middleware can still name the user.
+// Plan returns the plan of the request. The first call selects it, so it must come after the steps that can name the
+// user. That call is in [Reservations.Reserve], or in the access log if the request ends earlier.
 func (r *Reservations) Plan() Plan {
-	if r.route == nil {
-		return Plan{}
+	if r.route != nil && !r.isPlanSelected {
+		r.plan = r.route.set.planOf(&r.caller)
+		r.isPlanSelected = true
 	}
-	return r.route.set.planOf(&r.caller)
+	return r.plan
 }
 
 // planLimits returns the limits under plans that apply to a plan on the route.
-func (r *Route) planLimits(plan string) []*Limit {
-	if plan == "" || len(r.OfPlans) == 0 {
+func (r *Route) planLimits(plan Plan) []*Limit {
+	if len(r.OfPlans) == 0 {
 		return nil
 	}
-	return r.set.Plans[plan]
+	return plan.limits
 }
 
-// compilePlanRules compiles the rules, and collects their conditions on users in s.Requirements.
+// compilePlanRules compiles the rules after the plans, and collects their conditions on users in s.Requirements.
 func (s *Set) compilePlanRules(rules []config.PlanRule) {
 	for i, c := range rules {
-		rule := planRule{plan: Plan{Name: c.Plan, From: fmt.Sprintf("plan_rules[%d]", i)}}
+		rule := planRule{plan: Plan{Name: c.Plan, From: fmt.Sprintf("plan_rules[%d]", i), limits: s.Plans[c.Plan]}}
 		rule.addresses, _ = clientip.ParseNetworks("addresses", c.Addresses) // package config has checked them
 		if c.NeedsUser() {
 			s.Requirements, rule.requirement = auth.InternRequirement(s.Requirements, c.Requirement())

@@ -47,7 +47,9 @@ type Reservations struct {
 	route    *Route
 	caller   Caller
 	login    login
-	plan     string // the name of the caller's plan; Reserve sets it
+
+	plan           Plan // is the zero value until isPlanSelected; see [Reservations.Plan]
+	isPlanSelected bool
 
 	phase          phase
 	list           []limiter.Reservation // of rates and quotas
@@ -98,12 +100,10 @@ func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 	return nil
 }
 
-// Reserve checks the remaining limits of the route, and the limits of the user's plan. It returns when the request may
-// start, or with an error from package problem or from the [Queue]. The deadline of ctx bounds the time in queues.
+// Reserve checks the remaining limits of the route, and the limits of the caller's plan. It returns when the request
+// may start, or with an error from package problem or from the [Queue]. The deadline of ctx bounds the time in queues.
 func (r *Reservations) Reserve(ctx context.Context) error {
-	r.plan = r.Plan().Name
-	ofPlan := r.route.planLimits(r.plan)
-
+	ofPlan := r.route.planLimits(r.Plan())
 	if err := r.beginAttempts(r.route.All, ofPlan); err != nil {
 		return err
 	}

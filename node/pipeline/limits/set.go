@@ -38,8 +38,8 @@ type Route struct {
 	set   *Set
 	label string
 
-	// clientKeys are the headers and other client-controlled values that a limit of the route or of any plan uses as a
-	// key. See [Reservations.RemoveRepeatedKeys].
+	// clientKeys are the headers and other client-controlled values that a limit in All or OfPlans uses as a key.
+	// See [Reservations.RemoveRepeatedKeys].
 	clientKeys []reqvalue.Name
 
 	login     []*Limit // the limits of All that [Reservations.ReserveLogin] checks
