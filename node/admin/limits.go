@@ -70,6 +70,8 @@ func (s *Server) limit(c fiber.Ctx) error {
 	warning := s.wrongBucketHint(found)
 	if state.Used == 0 && warning != "" {
 		usage.Warning = warning
+	} else if len(found.PlanIDs) > 0 {
+		usage.Warning = fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
 	}
 
 	// With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and
@@ -138,8 +140,6 @@ func (s *Server) wrongBucketHint(found limits.Lookup) string {
 		return fmt.Sprintf("the API key %q is counted as the user %s", keyName, revocation.APIKeyUser+keyName)
 	case issuers.VerifiesTokens() && lacksPrefix(found.User, issuers):
 		return fmt.Sprintf("users with a JWT begin with one of %q", issuers.UserPrefixes())
-	case len(found.PlanIDs) > 0:
-		return fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
 	}
 
 	return ""

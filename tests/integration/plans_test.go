@@ -22,7 +22,7 @@ plan_rules:
 // planRoutes has a rate, a quota, a quota with a cost, and a concurrency limit. None of them lists the plan trial.
 var planRoutes = map[string]string{
 	"/search": "rate: 3, per: day, by_plan: {default: 6, pro: 30, office: unlimited}",
-	"/lookup": "quota: 2, per: day, by_plan: {default: 5, pro: 20, office: 40}",
+	"/lookup": "quota: 2, per: day, by_plan: {default: 5, pro: 20, office: 600}",
 	"/export": "quota: 10, per: month, cost: 10, by_plan: {default: 35, pro: 120, office: unlimited}",
 	"/render": "concurrency: 3, by_plan: {default: 6, pro: 9, office: unlimited}",
 }
@@ -35,7 +35,7 @@ var planCells = map[string]map[string]int{
 	"trial":   {"/search": 3, "/lookup": 2, "/export": 1, "/render": 3},
 	"default": {"/search": 6, "/lookup": 5, "/export": 3, "/render": 6},
 	"pro":     {"/search": 30, "/lookup": 20, "/export": 12, "/render": 9},
-	"office":  {"/search": requestsPerCell, "/lookup": 40, "/export": requestsPerCell, "/render": requestsPerCell},
+	"office":  {"/search": requestsPerCell, "/lookup": requestsPerCell, "/export": requestsPerCell, "/render": requestsPerCell},
 }
 
 // planCluster is a cluster with the table.
@@ -149,9 +149,11 @@ func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
 			// Each node admits a third of a rate or of a concurrency limit. Their numbers are multiples of 3.
 			want := number
 
-			// Together, they admit 5 % of a quota, but at least one request each, which is more here.
+			// Together, they admit 5 % of a quota, but at least one request each.
 			isQuota := path == "/lookup" || path == "/export"
-			if isQuota && number < requestsPerCell {
+			if plan == "office" && path == "/lookup" {
+				want = 600 * 5 / 100
+			} else if isQuota && number < requestsPerCell {
 				want = len(c.nodes)
 			}
 

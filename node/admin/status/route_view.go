@@ -98,7 +98,7 @@ type Limit struct {
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"`
 
-	// PlanIDs has the ID for each plan whose callers have buckets of their own, which is the case for a rate with by_plan.
+	// PlanIDs has the ID for each plan in by_plan whose callers have buckets of their own.
 	PlanIDs map[string]string `json:"plan_ids,omitempty"`
 }
 

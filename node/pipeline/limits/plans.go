@@ -121,10 +121,6 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 }
 
 // compileByPlan compiles a limit for each entry of by_plan. owner and claims are the arguments of [newLimit].
-//
-// All plans share the buckets of a quota or a concurrency limit, so a caller who changes plans keeps the usage so far.
-// But a rate has buckets for each plan. A bucket stores its usage as the time to refill it, so a shared one would stay
-// empty after an upgrade. And if callers with different plans had the same key, the slowest would empty it for all.
 func (l *Limit) compileByPlan(owner string, claims []string) {
 	l.byPlan = map[string]*Limit{}
 
@@ -137,11 +133,31 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 		own := newLimit(owner, string(l.setting), l.Config.ForPlan(plan), claims)
 		own.plan = plan
 		own.errExceeded = own.problem().Because("%w", own.describe())
-		if own.Kind == limiter.TokenBucket {
+		if !l.isSharedByPlans() {
 			own.ID += "@" + plan
 			own.byIP.ID += "@" + plan
 		}
 		l.byPlan[plan] = own
+	}
+}
+
+// isSharedByPlans reports whether all plans in by_plan use the same buckets, so that a caller who changes plans keeps
+// the usage so far. That is only safe if a bucket belongs to one customer. Behind one address, for example, a customer
+// with a large plan would otherwise use up the bucket for a customer with a small one.
+func (l *Limit) isSharedByPlans() bool {
+	hasKey := func(scope string) bool {
+		return slices.ContainsFunc(l.keys, func(k key) bool { return k.scope == scope })
+	}
+
+	switch l.Kind {
+	case limiter.Quota:
+		return hasKey(limiter.ScopeUser) || hasKey(limiter.ScopeClaim)
+	case limiter.Concurrency:
+		// A semaphore has one capacity for its whole queue, so the members of a team must not bring different ones.
+		return hasKey(limiter.ScopeUser)
+	default:
+		// A rate stores its usage as the time to refill it, so a shared bucket would stay empty after an upgrade.
+		return false
 	}
 }
 

@@ -149,7 +149,8 @@ func (s *Set) add(l *Limit) {
 	}
 
 	first := s.byID[l.ID]
-	if l.hasNumberFromClaim() || l.dependsOnPlan() || l.Capacity != first.Capacity {
+	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()
+	if l.hasNumberFromClaim() || hasNumberFromPlan || l.Capacity != first.Capacity {
 		first.variesByCaller = true
 	}
 

@@ -211,6 +211,25 @@ routes:
 	}
 }
 
+func TestCallerCannotUseUpTheLimitOfAnotherPlan(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+plans: {default: [], pro: []}
+defaults: {upstream: "${UPSTREAM}", auth_required: true}
+routes:
+  - {path: /quota, rate_limit: {key_by: ip, quota: 2, per: day, by_plan: {pro: 100}}}
+  - {path: /permits, rate_limit: {key_by: "claim:team", concurrency: 1, by_plan: {pro: 20}}}
+`)
+	ann := bearer(t, claims{"sub": "ann", "team": "a"})
+	paul := bearer(t, claims{"sub": "paul", "team": "a", "plan": "pro"})
+
+	expectStatuses(t, n, "/quota", 5, paul, "5×200")
+	expectStatuses(t, n, "/quota", 3, ann, "2×200 1×429")
+
+	defer nodetest.HoldRequest(t, n, upstream, "/permits", paul...)()
+	expectStatuses(t, n, "/permits", 1, ann, "1×200")
+}
+
 func TestCreditsWithTiers(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, `
