@@ -105,14 +105,15 @@ func (r *Route) errAmbiguousPath() error {
 // avoidsGuard reports whether a request would bypass the protection of guard by taking r. There are two cases:
 //
 //   - guard has a fixed error response, and r forwards the request to any upstream.
-//   - guard has access rules or login lockouts that r lacks, and both routes share an upstream.
+//   - guard has access rules, login lockouts or the limits of plans, which r lacks, and both routes share an upstream.
 func (r *Route) avoidsGuard(guard *Route) bool {
 	if response := guard.Config.Respond; response != nil {
 		return response.Status >= fasthttp.StatusBadRequest && r.Upstream != nil
 	}
 
 	isLockout := func(l *limits.Limit) bool { return len(l.Config.FailureCodes()) > 0 }
-	lacksRules := !r.hasAccessRules(guard) || slices.ContainsFunc(r.missingLimits(guard), isLockout)
+	lacksPlans := len(r.Limits.OfPlans) < len(guard.Limits.OfPlans)
+	lacksRules := !r.hasAccessRules(guard) || lacksPlans || slices.ContainsFunc(r.missingLimits(guard), isLockout)
 	return lacksRules && r.Config.SharesUpstream(guard.Config)
 }
 
@@ -124,12 +125,7 @@ func (r *Route) hasAllRules(other *Route) bool {
 
 // missingLimits returns the limits that another route enforces, and for which r has none with the same settings.
 func (r *Route) missingLimits(other *Route) (missing []*limits.Limit) {
-	enforced := other.Limits.All
-	if !r.Config.Plans {
-		enforced = slices.Concat(enforced, other.Limits.OfPlans)
-	}
-
-	for _, limit := range enforced {
+	for _, limit := range other.Limits.All {
 		isEqual := func(own *limits.Limit) bool { return reflect.DeepEqual(own.Config, limit.Config) }
 		if !limit.Shadow && !slices.ContainsFunc(r.Limits.All, isEqual) {
 			missing = append(missing, limit)

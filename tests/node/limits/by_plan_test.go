@@ -263,6 +263,8 @@ routes:
   - {path: /api}
   - {path: "/api/*", plans: off}
   - {path: "/billing/*", plans: off}
+  - {path: /billing/report, methods: GET}
+  - {path: /billing/report.php}
   - {path: /invoice, plans: off, rate_limit: {key_by: user, rate: 1, per: day, by_plan: {default: 3}}}
 `)
 	ann := userOf(t, "ann", "")
@@ -272,12 +274,31 @@ routes:
 	expectStatuses(t, n, "/billing/pay", 3, ann, "3×200") // needs no quota
 	expectStatuses(t, n, "/invoice", 4, ann, "3×200 1×429")
 
-	// The upstream may serve /api under these paths, which must not be free.
-	for _, path := range []string{"/api/", "/API", "/billing/../api", "/billing/..%2fapi", "/billing/..;/api"} {
-		request := fmt.Sprintf("GET %s HTTP/1.1\r\nHost: a\r\n%s: %s\r\n\r\n", path, ann[0], ann[1])
+	// The upstream may serve these requests like those on a route with plans, so they must not be free.
+	for _, line := range []string{
+		"GET /api/", "GET /API", "GET /billing/../api", "GET /billing/..%2fapi", "GET /billing/..;/api",
+		"POST /billing/report", "GET /billing/report.php/x",
+	} {
+		request := fmt.Sprintf("%s HTTP/1.1\r\nHost: a\r\n%s: %s\r\n\r\n", line, ann[0], ann[1])
 		if resp := harness.RequestRaw(t, n.Addr, request); resp.Status == http.StatusOK {
-			t.Errorf("%s is served without a quota", path)
+			t.Errorf("%s is served without a quota", line)
 		}
+	}
+}
+
+func TestBroaderRouteWithPlansDoesNotGuardTheBillingPage(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `
+plans: {default: [{quota: 2, per: day}]}
+defaults: {upstream: "${UPSTREAM}", auth_required: true}
+routes:
+  - {path: "/*", methods: GET}
+  - {path: "/billing/*", plans: off}
+`)
+
+	resp := harness.Request(t, http.MethodPost, n.URL("/billing/pay"), "", userOf(t, "ann", "")...)
+	if resp.Status != http.StatusOK {
+		t.Errorf("got %d, want 200", resp.Status)
 	}
 }
 
