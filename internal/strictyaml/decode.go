@@ -395,6 +395,9 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 // decodeScalar expands the variables in a text, number or boolean, and stores the result in dst.
 func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	want := expectedType(dst.Kind())
+	if d.key.Is("unlimited") {
+		want += " or unlimited"
+	}
 	if n.Kind != yaml.ScalarNode {
 		d.fail(n, path, "must be %s, got %s", want, TypeOf(n))
 		return

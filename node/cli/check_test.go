@@ -72,7 +72,7 @@ FILE:2:9: error: server.port: must be a whole number, got "abc"
 FILE:3:12: error: server.host: environment variable TEST_UNSET is not set and ${TEST_UNSET} gives no default
     3 |   host: "x-${TEST_UNSET}"
       |            ^
-FILE:4:20: error: server.read_timeout_ms: must be a whole number, got "5abc"
+FILE:4:20: error: server.read_timeout_ms: must be a whole number or unlimited, got "5abc"
     4 |   read_timeout_ms: 5${LETTERS:-}
       |                    ^
 FILE:5:22: error: redis.username: must close ${ with }, or write $${ for a literal ${

@@ -352,7 +352,7 @@ func TestInvalidPlans(t *testing.T) {
 			}
 		})
 	}
-	f(`plans: {pro: [{rps: 5}]}`, "plans.default: must be set for users without a plan; off allows everything")
+	f(`plans: {pro: [{rps: 5}]}`, "plans.default: must be set for users without a plan; for no limits, write default: []")
 	f(`plans: {default: [{rps: 5, quota: 5, per: day}]}`, "plans.default.rps: must not be used together with quota, got 5")
 	f(`plans: {default: [{rps: 5}, {rps: 6}]}`, "plans.default[1].key_by: must differ from the other limits here")
 }

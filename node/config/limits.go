@@ -105,14 +105,20 @@ func (c *Config) allLimits() []limitAt {
 	return all
 }
 
+// commonLimits returns the limits that apply on route i, except those under plans.
+func (c *Config) commonLimits(i int) []limitAt {
+	limits := slices.Concat(c.GlobalRateLimit.at("global_rate_limit"), c.routeLimits(i))
+	if base := c.BaseOf(i); base >= 0 && c.Routes[i].IsVariant() {
+		limits = append(limits, c.routeLimits(base)...)
+	}
+	return limits
+}
+
 // limitsByCaller returns the limits that apply on route i, for each kind of caller: one list for each plan, and one for
 // callers without a plan if there can be any.
 func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	route := &c.Routes[i]
-	common := slices.Concat(c.GlobalRateLimit.at("global_rate_limit"), c.routeLimits(i))
-	if base := c.BaseOf(i); base >= 0 && route.IsVariant() {
-		common = append(common, c.routeLimits(base)...)
-	}
+	common := c.commonLimits(i)
 
 	if len(c.Plans) == 0 || !route.AuthRequired {
 		lists = append(lists, common)

@@ -109,7 +109,7 @@ func (l *RateLimit) validateByPlan() error {
 		if !l.IsUnlimitedFor(plan) {
 			capacity := l.ForPlan(plan).Limit("").Capacity
 			errs = append(errs, check.If(capacity < l.Tokens(), path, "must allow one request with the cost %d, got %d, "+
-				"which allows %d at once; to keep callers out of a route, write require", l.Tokens(), number, capacity))
+				"which allows %d at once; to keep callers out, require a claim on the route", l.Tokens(), number, capacity))
 		}
 	}
 	return errors.Join(errs...)
@@ -120,7 +120,7 @@ func (c *Config) validatePlans() error {
 	var errs []error
 	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
 		errs = append(errs,
-			check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; off allows everything"))
+			check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; for no limits, write default: []"))
 	}
 
 	for name, limits := range c.Plans {
@@ -156,8 +156,8 @@ func (c *Config) validatePlanRule(rule PlanRule) error {
 	errs := []error{c.checkPlanIsDeclared("plan", rule.Plan), addressesErr}
 
 	if !rule.NeedsUser() && len(rule.Addresses) == 0 {
-		errs = append(errs, errors.New("must have claims, issuers or addresses, got no condition; "+
-			"users who match no rule have the plan default, and anonymous callers get a limit's own number"))
+		errs = append(errs, errors.New("must have claims, issuers or addresses, got none of them; "+
+			"users who match no rule have the plan default, and headers cannot select a plan, because clients choose them"))
 	}
 	if len(rule.Claims) > 0 {
 		errs = append(errs, rule.Requirement().Validate())
@@ -194,23 +194,53 @@ func (c *Config) CanHavePlan(r *Route) bool {
 	return r.canNameUser() || slices.ContainsFunc(c.PlanRules, matchesAnonymous)
 }
 
-// planWarnings warns of by_plan on routes where nobody has a plan.
+// planWarnings warns of settings that do not work with plans as their author probably expects.
 func (c *Config) planWarnings() (warnings []string) {
+	for _, key := range c.APIKeys {
+		plan := key.Claims[PlanClaim]
+		if _, isDeclared := c.Plans[plan]; !isDeclared && plan != "" && len(c.Plans) > 0 {
+			warnings = append(warnings, fmt.Sprintf("the API key %s has the plan %q, which is ignored, because it is "+
+				"not in plans.", key.Name, plan))
+		}
+	}
+
 	for i := range c.Routes {
 		// A variant also has the limits of its base route, and may be the one that authenticates.
 		canHavePlan := func(j int) bool { return c.CanHavePlan(&c.Routes[j]) }
-		if slices.ContainsFunc(c.byScope[c.Routes[i].Scope()], canHavePlan) {
-			continue
-		}
-
+		hasPlans := slices.ContainsFunc(c.byScope[c.Routes[i].Scope()], canHavePlan)
 		for _, l := range c.routeLimits(i) {
-			if c.source.IsSet(l.path + ".by_plan") {
+			if !hasPlans && c.source.IsSet(l.path+".by_plan") {
 				warnings = append(warnings, l.path+".by_plan has no effect, because the route has no authentication, "+
 					"so no caller has a plan. Write auth_optional: true or auth_required: true.")
 			}
 		}
+
+		if path := c.limitThatMissesMiddleware(i); path != "" {
+			warnings = append(warnings, fmt.Sprintf("%s does not protect the middleware of routes[%d], because by_plan "+
+				"must wait for the user that a middleware may set. Add a limit by ip without by_plan; its except can "+
+				"exempt addresses.", path, i))
+		}
 	}
 	return warnings
+}
+
+// limitThatMissesMiddleware returns the path of a limit by address that would be checked before the middleware of route
+// i, if it had no by_plan. It returns "" if there is none, or if another limit by address protects the middleware.
+func (c *Config) limitThatMissesMiddleware(i int) (path string) {
+	if len(c.Routes[i].Middleware) == 0 {
+		return ""
+	}
+
+	for _, l := range c.commonLimits(i) {
+		if l.config.KeyBy.String() != limiter.ScopeIP || l.config.Shadow {
+			continue
+		}
+		if len(l.config.ByPlan) == 0 {
+			return ""
+		}
+		path = l.path
+	}
+	return path
 }
 
 // planNotes points out rules that all clients would match if a load balancer's address were taken for theirs.

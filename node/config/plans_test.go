@@ -44,7 +44,11 @@ func TestMistakesInPlans(t *testing.T) {
 	f("by_plan without plans", routeWithLimit("rps: 1, by_plan: {pro: 5}"),
 		"write plans: {default: [], NAME: []}")
 	f("zero", byPlan("rps: 1, by_plan: {pro: 0}"),
-		"by_plan.pro: must be above 0, got 0; to keep callers out of a route, write require")
+		"by_plan.pro: must be above 0, got 0; to keep callers out, require a claim on the route")
+	f("off as the number", byPlan("rps: 1, by_plan: {pro: off}"),
+		`by_plan.pro: must be a whole number or unlimited, got "off"`)
+	f("no number of its own", byPlan("per: minute, by_plan: {default: 1, pro: 2}"),
+		"by_plan: needs rps, rate, quota or concurrency beside it")
 	f("a negative number", byPlan("rps: 1, by_plan: {pro: -1}"),
 		"by_plan.pro: must be between 1 and 100000, or unlimited, got -1")
 	f("too large a number", byPlan("concurrency: 1, by_plan: {pro: 10001}"),
@@ -146,6 +150,18 @@ func TestWarningsAndNotesAboutPlans(t *testing.T) {
 	f("a private network behind a trusted proxy", officeRule+"server: {trusted_proxies: [10.0.0.1]}",
 		"server.trusted_proxies", false)
 
+	withMiddleware := func(limits string) string {
+		return "routes: [{path: /a, respond: {}, middleware: [login], rate_limit: [" + limits + "]}]"
+	}
+	const byAddress = "{key_by: ip, rps: 1, by_plan: {pro: 5}}"
+	f("middleware behind by_plan", withMiddleware(byAddress), "does not protect the middleware", true)
+	f("middleware behind two limits", withMiddleware(byAddress+", {key_by: ip, rate: 600, per: minute}"),
+		"does not protect the middleware", false)
+
+	f("an API key with an undeclared plan",
+		`api_keys: [{name: shop, hash: "sha256:`+strings.Repeat("ab", 32)+`", claims: {plan: por}}]`,
+		`the API key shop has the plan "por"`, true)
+
 	f("a budget with unlimited concurrency", `routes:
   - path: /a
     upstream: "http://a"
@@ -177,6 +193,8 @@ func TestDiffOfPlans(t *testing.T) {
 	f("a new rule", rules(""), rules(premium), "plan_rules[0] is added")
 	f("a removed rule", rules(premium), rules(""), "plan_rules[0] is removed")
 	f("another claim", rules(premium), rules("{plan: pro, claims: {groups: all}}"), "plan_rules[0].claims.groups changes")
+	f("a claim that becomes false", rules(premium), rules("{plan: pro, claims: {groups: false}}"),
+		"plan_rules[0].claims.groups changes")
 	f("a removed condition", rules("{plan: pro, claims: {groups: premium}, addresses: 10.0.0.0/8}"), rules(premium),
 		"plan_rules[0].addresses changes")
 	f("plans: off", "[{path: /a}]", "[{path: /a, plans: off}]", "GET /a loses plans (route /a)")

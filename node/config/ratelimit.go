@@ -60,7 +60,7 @@ type RateLimit struct {
 
 	// ByPlan has other numbers for the callers of some plans. They replace RPS, Rate, Quota or Concurrency; see
 	// [RateLimit.ForPlan].
-	ByPlan map[string]int `yaml:"by_plan" is:"unlimited grant placeholder" zero:"to keep callers out of a route, write require; for no limit, write unlimited"`
+	ByPlan map[string]int `yaml:"by_plan" is:"unlimited grant placeholder" zero:"to keep callers out, require a claim on the route; for no limit, write unlimited"`
 	// NumberFrom names a claim, as claim:NAME, that holds the caller's own limit. Its value replaces RPS, Rate, Quota
 	// or Concurrency, and takes precedence over ByPlan.
 	NumberFrom string `yaml:"number_from"`
@@ -264,6 +264,11 @@ func (l *RateLimit) Validate() error {
 				"must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String()))
 			return errors.Join(errs...)
 		}
+	}
+
+	if len(l.ByPlan) > 0 && cmp.Or(l.RPS, l.Rate, l.Quota, l.Concurrency) == 0 {
+		return check.Errorf("by_plan", "needs rps, rate, quota or concurrency beside it, got none; "+
+			"that number applies to anonymous callers, and to plans that are not listed")
 	}
 
 	limit := l.Limit("limit")
