@@ -95,8 +95,8 @@ func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
 	return p, err
 }
 
-// assumeKey returns the principal of the configured API key that the sub claim names. If there is no such key, it
-// assumes one with the claims d.Claims.
+// assumeKey returns the principal of the configured or stored API key that the sub claim names. If there is no such
+// key, it assumes one with the claims d.Claims.
 func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
 	user := d.Claims["sub"]
 	for _, p := range v.apiKeys {
@@ -105,5 +105,9 @@ func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
 		}
 	}
 
-	return v.principalOfKey(APIKey{Name: strings.TrimPrefix(user, revocation.APIKeyUser), Claims: d.Claims})
+	name := strings.TrimPrefix(user, revocation.APIKeyUser)
+	if stored := v.storedKeys.FindByName(name); stored != nil {
+		return v.principalOfKey(APIKey{Name: name, Scope: stored.Scope, Claims: stored.Claims})
+	}
+	return v.principalOfKey(APIKey{Name: name, Claims: d.Claims})
 }

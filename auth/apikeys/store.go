@@ -500,6 +500,19 @@ func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
 	return changes, nil
 }
 
+// FindByName returns the stored key with this name, or nil. s can be nil.
+func (s *Store) FindByName(name string) *Key {
+	if s.IsEmpty() {
+		return nil
+	}
+
+	keys, err := s.keysNamed(name)
+	if err != nil {
+		return nil
+	}
+	return keys[0]
+}
+
 // keysNamed returns the stored keys with this name. There is usually one, and more only if several nodes added the
 // name concurrently. If there is none, the error is [ErrInConfig], [ErrNotLoaded] or [ErrNotFound].
 func (s *Store) keysNamed(name string) ([]*Key, error) {

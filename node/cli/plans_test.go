@@ -22,6 +22,7 @@ func TestOperatorFindsTheRateOfAPlan(t *testing.T) {
 		o.Get("/a", "X-API-Key", strings.Fields(key)[0])
 	}
 
+	o.run("route GET /a --claim sub=key:shop --admin "+o.Admin, 0, `plan +pro \(by claim\)`)
 	o.run("refusals", 0, `key:shop \(plan pro\) .* for the plan pro`)
 	o.run("limits list", 0, `search .*; by plan: office unlimited, pro 2\nname:search@pro `)
 	o.run("limits show search key:shop", 0, `warning: .*"name:search@pro"`)
