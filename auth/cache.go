@@ -145,9 +145,30 @@ func (c *Cache) put(key cacheKey, entry cacheEntry) {
 	c.bytes += entry.size()
 
 	for c.bytes > c.maxBytes {
-		_, evicted, _ := c.entries.RemoveOldest()
-		c.bytes -= evicted.size()
+		c.evictOldestLocked()
 	}
+}
+
+// evictExpired evicts the least recently used entries if they have expired. Users get a new token every few minutes, so
+// their old ones would otherwise fill the whole cache, however few users there are. Call it for each new valid token.
+func (c *Cache) evictExpired(now time.Time) {
+	const maxEvictions = 2 // more than the one entry that is added, so that the cache also shrinks
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for range maxEvictions {
+		_, oldest, exists := c.entries.GetOldest()
+		if !exists || now.Before(oldest.validUntil) {
+			return
+		}
+		c.evictOldestLocked()
+	}
+}
+
+func (c *Cache) evictOldestLocked() {
+	_, evicted, _ := c.entries.RemoveOldest()
+	c.bytes -= evicted.size()
 }
 
 // size returns about how many bytes an entry needs. TestCacheIsBounded compares the sum with the heap.

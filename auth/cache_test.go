@@ -115,6 +115,28 @@ func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
 	}
 }
 
+func TestExpiredTokensDoNotFillTheCache(t *testing.T) {
+	t.Parallel()
+	const users = 10
+	at := newClock()
+	v := newTestVerifier(t, testConfig(), at)
+
+	// In each round, all tokens have expired, and each user gets a new one.
+	for range 5 {
+		for user := range users {
+			claims := claimsAt(at, jwt.MapClaims{"sub": fmt.Sprint("user-", user)})
+			if _, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(testSecret), claims)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		at.Advance(2 * time.Hour)
+	}
+
+	if got := v.cache.entries.Len(); got != users {
+		t.Errorf("the cache has %d entries for %d users", got, users)
+	}
+}
+
 func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 	t.Parallel()
 

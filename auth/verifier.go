@@ -235,6 +235,7 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 	}
 
 	from, until := issuer.validity(claims)
+	v.cache.evictExpired(v.now())
 	v.cache.put(tokenKey([]byte(token)), cacheEntry{principal: p, version: version, validFrom: from, validUntil: until})
 	return p, nil
 }
