@@ -121,7 +121,7 @@ func (e *Env) File(name, text string) string {
 	return path
 }
 
-// Build builds a command of this module with the flags of `make build`, and returns the path of the binary.
+// Build builds a command of this repository with the flags of `make build`, and returns the path of the binary.
 func (e *Env) Build(pkg string) string {
 	e.tb.Helper()
 	if binary := e.binaries[pkg]; binary != "" {
@@ -132,7 +132,8 @@ func (e *Env) Build(pkg string) string {
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	e.Go("build", "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w", "-o", binary, pkg)
+	profile := harness.Path("cmd/gateway/default.pgo")
+	e.Go("build", "-C", pkg, "-tags", tags, "-pgo", profile, "-trimpath", "-ldflags", "-s -w", "-o", binary)
 	e.binaries[pkg] = binary
 	return binary
 }

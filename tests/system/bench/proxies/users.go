@@ -11,7 +11,6 @@ import (
 	mathrand "math/rand/v2"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strconv"
 	"testing"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
@@ -40,8 +40,8 @@ type usersWorkload struct {
 	users []int   // the numbers of users to compare, in ascending order
 	rate  float64 // requests per second, of all users together
 
-	// settleTime is how long the gateway runs before it is measured. The warm-up leaves it with a fresh lease for each
-	// user, which would flatter it until these leases have expired.
+	// settleTime is how long a proxy runs before it is measured. The warm-up leaves the gateway with a fresh lease for
+	// each user, which would flatter it until these leases have expired.
 	settleTime time.Duration
 }
 
@@ -95,9 +95,8 @@ func newUsersBench(tb testing.TB, env *benchenv.Env) *usersBench {
 		usersWorkload: newUsersWorkload(),
 		tb:            tb,
 		env:           env,
-		textbook:      filepath.Join(tb.TempDir(), "textbook"),
+		textbook:      env.Build("./tests/system/bench/proxies/textbook"),
 	}
-	env.Go("build", "-C", "tests/system", "-o", b.textbook, "./bench/proxies/textbook")
 
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -163,10 +162,8 @@ func (b *usersBench) measure(name string, users int) []float64 {
 
 	load := b.load(p, func() int { return mathrand.N(users) })
 	load.Rate = b.rate
-	if name == nameBare {
-		load.Duration = b.settleTime
-		load.Run(b.tb)
-	}
+	load.Duration = b.settleTime
+	load.Run(b.tb)
 
 	load.Duration = 10 * duration()
 	proxyBefore := p.CPU()
@@ -174,6 +171,8 @@ func (b *usersBench) measure(name string, users int) []float64 {
 	latency := load.Run(b.tb)
 	inProxy := float64((p.CPU() - proxyBefore).Microseconds()) / float64(latency.Requests)
 	inRedis := float64((b.env.RedisCPU() - redisBefore).Microseconds()) / float64(latency.Requests)
+
+	b.checkLimits(name, p)
 
 	return []float64{
 		inProxy + inRedis,
@@ -200,11 +199,32 @@ func (b *usersBench) checkRejectsForgery(name string, p *benchenv.Proxy) {
 	first, second := b.tokens[0], b.tokens[1]
 	forged := first[:len(first)-signatureTail] + second[len(second)-signatureTail:]
 
-	url := "http://" + p.Addr + benchenv.BrowserPath
-	resp := harness.Request(b.tb, http.MethodGet, url, "", "Authorization", "Bearer "+forged)
-	if resp.Status != http.StatusUnauthorized {
-		b.tb.Fatalf("%s: got %d for a forged token, want 401", name, resp.Status)
+	if status := b.statusFor(p, forged); status != http.StatusUnauthorized {
+		b.tb.Fatalf("%s: got %d for a forged token, want 401", name, status)
 	}
+}
+
+// checkLimits fails if a proxy does not limit a user who sends as fast as possible, or if the gateway does so without
+// Redis.
+func (b *usersBench) checkLimits(name string, p *benchenv.Proxy) {
+	testutil.Eventually(b.tb, name+" rejects a user above the limit", func() bool {
+		for range 2 * userBurst {
+			if b.statusFor(p, b.tokens[0]) == http.StatusTooManyRequests {
+				return true
+			}
+		}
+		return false
+	})
+
+	if p.Node != nil {
+		harness.WaitForRedis(b.tb, p.Node)
+	}
+}
+
+// statusFor sends one request with a token.
+func (b *usersBench) statusFor(p *benchenv.Proxy, token string) int {
+	url := "http://" + p.Addr + benchenv.BrowserPath
+	return harness.Request(b.tb, http.MethodGet, url, "", "Authorization", "Bearer "+token).Status
 }
 
 // start starts the proxy with this name.
@@ -219,7 +239,7 @@ func (b *usersBench) start(name string) *benchenv.Proxy {
 
 	case nameLocalHAProxy:
 		addr := env.Addr()
-		config := fmt.Sprintf(haproxyWithTokens, addr, b.keyFile, userBurst, env.Upstream)
+		config := fmt.Sprintf(haproxyWithTokens, addr, b.keyFile, userRPS, env.Upstream)
 		return env.StartProxy(addr, "haproxy", "-db", "-f", env.File("haproxy-users.cfg", config))
 	}
 
