@@ -48,7 +48,7 @@ local function read_bucket(i)
 
     known_offset = (known.Offset or 0) / nanos_per_second, -- the bucket's debt, as far as the node knows
     known_refunded = (known.Refunded or 0) / nanos_per_second, -- the refund counter, as far as the node knows
-    unsynced = (known.Unsynced or 0) / nanos_per_second, -- what the node has admitted without Redis; negative for a refund
+    unsynced = (known.Unsynced or 0) / nanos_per_second, -- admitted without Redis; negative for a refund
     position = known.Position or "0", -- the queue position of the refunded request
 
     lease = args.Lease and read_lease(args.Lease), -- nil unless the node renews its lease

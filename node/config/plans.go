@@ -106,11 +106,14 @@ func (l *RateLimit) validateByPlan() error {
 			continue
 		}
 
-		if !l.IsUnlimitedFor(plan) {
-			capacity := l.ForPlan(plan).Limit("").Capacity
-			errs = append(errs, check.If(capacity < l.Tokens(), path, "must allow one request with the cost %d, got %d, "+
-				"which allows %d at once; to keep callers out, require a claim on the route", l.Tokens(), number, capacity))
+		if l.IsUnlimitedFor(plan) {
+			continue
 		}
+
+		capacity := l.ForPlan(plan).Limit("").Capacity
+		errs = append(errs, check.If(capacity < l.Tokens(), path,
+			"must allow one request with the cost %d, got %d, which allows %d at once; "+
+				"to keep callers out, require a claim on the route", l.Tokens(), number, capacity))
 	}
 	return errors.Join(errs...)
 }
@@ -127,7 +130,7 @@ func (c *Config) validatePlans() error {
 		errs = append(errs, check.Section("plans", limits.validate(name)))
 		for _, l := range limits.at("plans." + name) {
 			errs = append(errs, check.If(len(l.config.ByPlan) > 0, l.path+".by_plan",
-				"must not be used in a plan; write the limit in each plan, or move it to a route or to global_rate_limit"))
+				"must not be used in a plan; write the limit in each plan, or move it to a route"))
 		}
 	}
 
@@ -157,7 +160,8 @@ func (c *Config) validatePlanRule(rule PlanRule) error {
 
 	if !rule.NeedsUser() && len(rule.Addresses) == 0 {
 		errs = append(errs, errors.New("must have claims, issuers or addresses, got none of them; "+
-			"users who match no rule have the plan default, and headers cannot select a plan, because clients choose them"))
+			"users who match no rule have the plan default, "+
+			"and headers cannot select a plan, because clients choose them"))
 	}
 	if len(rule.Claims) > 0 {
 		errs = append(errs, rule.Requirement().Validate())
@@ -253,8 +257,8 @@ func (c *Config) planNotes() (notes []string) {
 	for i, rule := range c.PlanRules {
 		networks, _ := clientip.ParseNetworks("", rule.Addresses) // validatePlanRule has checked them
 		if slices.ContainsFunc(networks, isPrivate) {
-			notes = append(notes, fmt.Sprintf("plan_rules[%d] has private addresses. If a load balancer has one of them, "+
-				"all of its clients match, unless it is in server.trusted_proxies.", i))
+			notes = append(notes, fmt.Sprintf("plan_rules[%d] has private addresses. If a load balancer has "+
+				"one of them, all of its clients match, unless it is in server.trusted_proxies.", i))
 		}
 	}
 	return notes

@@ -106,7 +106,8 @@ func (e *Explainer) runCase(c testCase, source *strictyaml.Document) (Outcome, e
 		failures = append(failures, fmt.Sprintf("status: got %d, want %d", got.Status, *c.Status))
 	}
 	if c.Plan != nil && *c.Plan != got.Plan {
-		failures = append(failures, fmt.Sprintf("plan: got %s, want %s", cmp.Or(got.Plan, "none"), cmp.Or(*c.Plan, "none")))
+		want := cmp.Or(*c.Plan, "none")
+		failures = append(failures, fmt.Sprintf("plan: got %s, want %s", cmp.Or(got.Plan, "none"), want))
 	}
 	if c.UpstreamURL != nil && !got.matchesUpstreamURL(*c.UpstreamURL) {
 		want := got.mask.text(cmp.Or(source.AsWritten(*c.UpstreamURL), "none"))

@@ -7,8 +7,10 @@ import { visible } from "./lists.js";
 const ongoingAge = 5000; // ms; a refusal up to this age counts as ongoing
 
 const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user, r.limit_key]);
-const searchTexts = (r) =>
-  [r.status, r.code, r.route, r.method, r.host + r.path, r.user, r.plan, r.client_ip, r.cause, r.setting, r.request_id, r.node];
+const searchTexts = (r) => [
+  r.status, r.code, r.route, r.method, r.host + r.path,
+  r.user, r.plan, r.client_ip, r.cause, r.setting, r.request_id, r.node,
+];
 
 export function showRefusals(state) {
   // Sort by age, newest first, but treat all ages below ongoingAge as equal, and order those rows by their key.

@@ -161,7 +161,7 @@ func (l *Limit) isSharedByPlans() bool {
 	}
 }
 
-// PlanIDs maps plans to the IDs of their buckets. It has only the plans whose buckets are separate from the limit's own.
+// PlanIDs maps plans to the IDs of their buckets. It is empty if the plans share the limit's own buckets.
 func (l *Limit) PlanIDs() map[string]string {
 	ids := map[string]string{}
 	for plan, own := range l.byPlan {
