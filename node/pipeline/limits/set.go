@@ -112,7 +112,8 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		s.add(l)
 
 		// A concurrency limit with a queue is left for Reserve, which runs after the middleware. So requests that a
-		// middleware rejects never occupy the queue. So is a limit with by_plan, because a middleware can name the user.
+		// middleware rejects never occupy the queue. A limit with by_plan is also left for Reserve, because a
+		// middleware can set the user, and with it the plan.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
 		case l.countsFailures() && !l.needsUser():
