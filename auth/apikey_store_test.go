@@ -287,6 +287,21 @@ func TestNotLoadedIsNotEmpty(t *testing.T) {
 	}
 }
 
+func TestDryRunDoesNotGuessTheClaimsOfAKeyThatIsNotLoaded(t *testing.T) {
+	t.Parallel()
+	at := newClock()
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
+	group := replicated.NewGroup(replicated.Options{Now: at.Now, Store: inRedis})
+
+	dryRun := &DryRun{Claims: map[string]string{"sub": "key:shop"}}
+	policy := dryRun.Policy(policyWithStore(t, at, apikeys.New(group, nil)))
+
+	_, err := policy.Authenticate(Credentials{Authorization: []byte(dryRun.Authorization())})
+	if !errors.Is(err, ErrNotLoaded) {
+		t.Errorf("got %v, want %v", err, ErrNotLoaded)
+	}
+}
+
 func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	t.Parallel()
 	at := newClock()

@@ -106,8 +106,12 @@ func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
 	}
 
 	name := strings.TrimPrefix(user, revocation.APIKeyUser)
-	if stored := v.storedKeys.FindByName(name); stored != nil {
+	stored, err := v.storedKeys.FindByName(name)
+	switch {
+	case err == nil:
 		return v.principalOfKey(APIKey{Name: name, Scope: stored.Scope, Claims: stored.Claims})
+	case errors.Is(err, ErrNotLoaded):
+		return Principal{}, err // the key may exist, with claims that this node does not know yet
 	}
 	return v.principalOfKey(APIKey{Name: name, Claims: d.Claims})
 }

@@ -500,17 +500,18 @@ func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
 	return changes, nil
 }
 
-// FindByName returns the stored key with this name, or nil. s can be nil.
-func (s *Store) FindByName(name string) *Key {
+// FindByName returns the stored key with this name. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded]. s can
+// be nil.
+func (s *Store) FindByName(name string) (*Key, error) {
 	if s.IsEmpty() {
-		return nil
+		return nil, ErrNotFound
 	}
 
 	keys, err := s.keysNamed(name)
 	if err != nil {
-		return nil
+		return nil, err
 	}
-	return keys[0]
+	return keys[0], nil
 }
 
 // keysNamed returns the stored keys with this name. There is usually one, and more only if several nodes added the
