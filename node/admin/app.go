@@ -208,8 +208,12 @@ const maxResponses = 4
 // limitResponses is the middleware that makes a request wait while its user has maxResponses responses in flight.
 func (s *Server) limitResponses(c fiber.Ctx) error {
 	stored, _ := s.responses.LoadOrStore(userOf(c), make(chan struct{}, maxResponses))
-	permits := stored.(chan struct{})
+	return s.continueWithPermit(c, stored.(chan struct{}))
+}
 
+// continueWithPermit waits for room in a semaphore, and then calls the next handler. The request keeps its permit until
+// the client has read the response.
+func (s *Server) continueWithPermit(c fiber.Ctx, permits chan struct{}) error {
 	select {
 	case permits <- struct{}{}:
 		connOf(c).afterResponse(func() { <-permits })

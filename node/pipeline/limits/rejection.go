@@ -21,14 +21,7 @@ type rejection struct {
 
 // reject records for the access log which bucket has rejected the request, and returns the error for the client.
 func (r *Reservations) reject(b limiter.Bucket) error {
-	// Find the configured limit. b.Limit can be a copy of it: the byIP fallback, or a copy with the number from the
-	// caller's claim or plan.
-	var stack [8]*Limit
-	var l *Limit
-	for _, candidate := range r.appendApplicable(stack[:0], r.route.All, r.route.planLimits(r.plan)) {
-		l = cmp.Or(l, candidate.find(b.Limit))
-	}
-
+	l := r.configured(b.Limit).find(b.Limit) // with by_plan, the limit for the caller's plan
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
 
 	visible := l.problem()
@@ -48,6 +41,16 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 	return l.errExceeded
 }
 
+// configured returns the limit of the configuration that one of the request's buckets belongs to. The bucket's limit
+// can be a copy of it: the byIP fallback, or a copy with the number from the caller's claim or plan.
+func (r *Reservations) configured(limit *limiter.Limit) *Limit {
+	var stack [8]*Limit
+	applicable := r.appendApplicable(stack[:0], r.route.All, r.route.planLimits(r.plan))
+
+	i := slices.IndexFunc(applicable, func(l *Limit) bool { return l.find(limit) != nil })
+	return applicable[i]
+}
+
 // rejectAddress notes for the access log that the address of the client has too many failed authentications.
 func (r *Reservations) rejectAddress() {
 	r.rejection = rejection{name: r.Decision.Limit.Name, key: r.ipKey()}
@@ -60,21 +63,24 @@ func (r *Reservations) rejectAddress() {
 func (r *Reservations) RejectedByID() string { return r.rejection.id }
 
 // RejectedBy returns the name of the limit that has rejected the request and the key of the bucket, or two
-// empty strings.
-//
-// Header values in the key are replaced by fingerprints, because they can be API keys, cookies or passwords.
+// empty strings. The key is safe to log; see [Reservations.maskKey].
 func (r *Reservations) RejectedBy() (name, bucketKey string) {
-	keys := r.rejection.keys
+	return r.rejection.name, r.maskKey(r.rejection.key, r.rejection.keys)
+}
+
+// maskKey replaces the header values in the key of one of the request's buckets by fingerprints, because they can be
+// API keys, cookies or passwords. keys are the elements of the limit's key_by.
+func (r *Reservations) maskKey(bucketKey string, keys []key) string {
 	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {
-		return r.rejection.name, r.rejection.key
+		return bucketKey
 	}
 
-	parts := strings.SplitN(r.rejection.key, ",", len(keys))
+	parts := strings.SplitN(bucketKey, ",", len(keys))
 	address := r.ipKey()
 	for i, part := range parts {
 		if keys[i].scope == limiter.ScopeHeader && part != address { // the address replaces a missing header
 			parts[i] = secret.Fingerprint(r.enforcer.seed, part)
 		}
 	}
-	return r.rejection.name, strings.Join(parts, ",")
+	return strings.Join(parts, ",")
 }
