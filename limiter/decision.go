@@ -51,8 +51,8 @@ type Decision struct {
 	// starts the request.
 	Waiter Waiter
 
-	// Shadow is the first shadow limit that would have rejected the request, or nil if there is none.
-	Shadow *Limit
+	// Shadows are the shadow limits that would have rejected the request in this check.
+	Shadows []*Limit
 
 	// Source is what the decision is based on.
 	Source Source
@@ -79,7 +79,7 @@ type Decision struct {
 // asked about the remaining items. Their results are unset, so they do not count as rejections.
 func (q *query) rejects(it *item) bool {
 	wasDecided := q.source != SourceDeny || it.decidedBy == byDenyCache
-	return wasDecided && !it.result.allowed
+	return wasDecided && (!it.result.allowed || it.result.isOverdrawn)
 }
 
 // decision combines the results of the query's items into the decision for the caller.
@@ -89,9 +89,9 @@ func (q *query) decision() Decision {
 	for i := range q.items {
 		it := &q.items[i]
 		switch {
-		case it.limit.Shadow:
-			if q.rejects(it) && d.Shadow == nil {
-				d.Shadow = it.limit
+		case !it.limit.IsEnforced():
+			if q.rejects(it) && !it.limit.IsUnlimited {
+				d.Shadows = append(d.Shadows, it.limit)
 			}
 
 		case q.allowed:
@@ -117,7 +117,6 @@ func (q *query) decision() Decision {
 // is closer to empty.
 func (d *Decision) Join(earlier *Decision) {
 	d.Took += earlier.Took
-	d.Shadow = cmp.Or(d.Shadow, earlier.Shadow)
 	d.Source = cmp.Or(d.Source, earlier.Source)
 
 	if d.Allowed && earlier.Limit != nil && d.isTighter(earlier.Limit, earlier.Remaining) {

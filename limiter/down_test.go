@@ -82,7 +82,7 @@ func TestShadowLimitDeniesNothing(t *testing.T) {
 		for i := range 10 {
 			d := l.Check(t.Context(), b, nil)
 			wantShadow := i >= 3
-			if d.Allowed != (i < 8) || d.Allowed && (d.Shadow != nil) != wantShadow {
+			if d.Allowed != (i < 8) || d.Allowed && (len(d.Shadows) > 0) != wantShadow {
 				t.Errorf("request %d: got %+v, want allowed %v, shadowed %v", i, d, i < 8, wantShadow)
 			}
 			if d.Limit == nil || d.Limit.ID != "real" {
@@ -109,7 +109,7 @@ func TestShadowLimitIsNotChargedForWhatItWouldReject(t *testing.T) {
 
 		time.Sleep(burst * time.Second) // refills the bucket
 		for i := range burst {
-			if d := l.Check(t.Context(), []Bucket{bucket}, nil); d.Shadow != nil {
+			if d := l.Check(t.Context(), []Bucket{bucket}, nil); len(d.Shadows) > 0 {
 				t.Errorf("request %d after the refill: got %+v, want no rejection by the shadow limit", i, d)
 			}
 		}

@@ -36,8 +36,11 @@ const (
 )
 
 // canLease reports whether nodes may take tokens before they need them. A limit with a queue has no leases, because
-// requests with leased tokens would jump the queue.
-func (l *Limit) canLease() bool { return !l.Strict && !l.Shadow && l.Wait == 0 && l.CostFrom == "" }
+// requests with leased tokens would jump the queue. A limit that is not enforced has none, because it exists to measure,
+// and leases would count as used.
+func (l *Limit) canLease() bool {
+	return !l.Strict && l.IsEnforced() && l.Wait == 0 && l.CostFrom == ""
+}
 
 // isPerCallerRate reports whether the limit is a rate with a separate bucket for each caller.
 func (l *Limit) isPerCallerRate() bool { return l.Kind == TokenBucket && l.Scope != ScopeGlobal }

@@ -24,6 +24,11 @@ const (
 	Concurrency
 )
 
+// String returns rate, quota or concurrency.
+func (k Kind) String() string {
+	return [...]string{TokenBucket: "rate", Quota: "quota", Concurrency: "concurrency"}[k]
+}
+
 // These are the values of [Limit.Window].
 const (
 	Day   = "day"
@@ -51,8 +56,8 @@ const (
 	// maxRate is the highest rate of a bucket, in tokens per second. At higher rates, the emission interval would be
 	// too short for the precision of the TAT in Redis.
 	maxRate = 100_000
-	// maxQuota is the largest quota, in tokens per window.
-	maxQuota = 100_000_000_000
+	// MaxQuota is the largest quota, in tokens per window. No bucket counts beyond it.
+	MaxQuota = 100_000_000_000
 	// maxConcurrency is the highest concurrency limit. It is bounded because Redis stores an entry for each request in
 	// progress.
 	maxConcurrency = 10_000
@@ -80,6 +85,8 @@ type Limit struct {
 	// TimeZone is nil.
 	Window   string
 	TimeZone *time.Location
+	// IsUnlimited makes a quota only count, and admit every request. Its Capacity must be [MaxQuota].
+	IsUnlimited bool
 
 	// CostFrom says where the real cost of a request comes from. That cost is known only when the request finishes, so
 	// an estimate is reserved until then. If CostFrom is empty, [Bucket.Cost] is the real cost. The limiter does not
@@ -91,7 +98,8 @@ type Limit struct {
 	// Strict turns off leases, so that each request takes its tokens from Redis. Otherwise, nodes take tokens in
 	// advance to save calls.
 	Strict bool
-	// Shadow makes the limit report the requests that it would reject, but admit them. See [Decision.Shadow].
+	// Shadow makes the limit report the requests that it would reject, but admit them. See [Decision.Shadows]. A quota
+	// also charges these requests, so that it shows by how much it was exceeded.
 	Shadow bool
 	// OnRedisDown is what the limit does while Redis is unavailable: [DownShare], [DownClosed] or [DownOpen]. The
 	// default is DownShare.
@@ -116,8 +124,8 @@ func (l Limit) Validate() error {
 	case TokenBucket:
 		l.validateRate(fail)
 	case Quota:
-		if l.Capacity < 1 || l.Capacity > maxQuota {
-			fail("quota", "must be from 1 to %d, got %d", maxQuota, l.Capacity)
+		if l.Capacity < 1 || l.Capacity > MaxQuota {
+			fail("quota", "must be from 1 to %d, got %d", MaxQuota, l.Capacity)
 		}
 		if l.Window != Day && l.Window != Week && l.Window != Month {
 			fail("per", "must be day, week or month for a quota, got %q", l.Window)
@@ -158,11 +166,25 @@ func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 	}
 }
 
+// IsEnforced reports whether the limit can reject a request. Clients learn nothing about any other limit.
+func (l *Limit) IsEnforced() bool { return !l.Shadow && !l.IsUnlimited }
+
+// onlyCounts reports whether the limit is a quota that charges every request, however much it has charged before.
+func (l *Limit) onlyCounts() bool { return l.Kind == Quota && !l.IsEnforced() }
+
+// maxCost returns the most that one request is charged, see [Reservation.CommitCost].
+func (l *Limit) maxCost() int {
+	if l.onlyCounts() {
+		return MaxQuota
+	}
+	return l.Capacity
+}
+
 // MaxNumber returns the largest valid Rate of a token bucket, or the largest valid Capacity of another limit.
 func (l *Limit) MaxNumber() int {
 	maxByKind := [...]int{
 		TokenBucket: int(maxRate * l.Period.Seconds()),
-		Quota:       maxQuota,
+		Quota:       MaxQuota,
 		Concurrency: maxConcurrency,
 	}
 	return maxByKind[l.Kind]
@@ -179,6 +201,7 @@ func (l *Limit) WithNumber(n int) *Limit {
 		own.Capacity = max(int(burst), 1)
 	} else {
 		own.Capacity = n
+		own.IsUnlimited = false
 	}
 	return &own
 }
@@ -280,7 +303,7 @@ func (l *Limit) burstOffset() debt { return l.interval() * debt(l.Capacity) }
 func (l *Limit) maxOffset() debt {
 	switch {
 	case l.Kind == Quota:
-		return maxQuota * tokenTime
+		return MaxQuota * tokenTime
 	case l.CostFrom != "":
 		return 2*l.burstOffset() + debt(l.Wait)
 	default:

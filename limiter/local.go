@@ -30,7 +30,7 @@ func (s *store) decideLocallyLocked(q *query, v view) {
 	for i := range q.items {
 		it := &q.items[i]
 		it.result = it.localResult(v)
-		q.allowed = q.allowed && (it.result.allowed || it.limit.Shadow)
+		q.allowed = q.allowed && (it.result.allowed || !it.limit.IsEnforced())
 	}
 
 	// The source is "closed" if a limit that fails closed rejects the request, and "open" if all limits fail open.
@@ -77,6 +77,11 @@ func (it *item) localResult(v view) result {
 	maxDebt := limit.maxOffset().scale(float64(nodes))
 	b.local.lowerTo(limit.clock(v.now).add(maxDebt))
 
+	// A quota that only counts needs no share. The node reports the request to Redis later.
+	if limit.onlyCounts() {
+		return result{allowed: true, isOverdrawn: it.isKnownToExceedQuota()}
+	}
+
 	interval, burstOffset := limit.share(1, nodes, it.cost)
 	cost := it.cost.toDebt(interval)
 	debtBefore := b.totalDebt(v.now)
@@ -114,17 +119,21 @@ func (it *item) localResult(v view) result {
 	}
 
 	if isQuotaInOutage {
-		knownDebt := b.redis.tat.sub(quotaClock) + b.local.unsynced
-		mayHaveTokensLeft := knownDebt+limit.debtOf(it.cost) <= limit.burstOffset()+rounding
-
 		rejection.retryAfter = rejection.resetAfter
-		if mayHaveTokensLeft {
+		if !it.isKnownToExceedQuota() {
 			rejection.unconfirmed = true
 			rejection.retryAfter = min(unconfirmedRetry, rejection.resetAfter)
 		}
 	}
 
 	return rejection
+}
+
+// isKnownToExceedQuota reports whether the last reply and this node's unsynced usage leave too few tokens for the item.
+func (it *item) isKnownToExceedQuota() bool {
+	b := it.bucket
+	knownDebt := b.redis.tat.sub(quotaClock) + b.local.unsynced
+	return knownDebt+it.limit.debtOf(it.cost) > it.limit.burstOffset()+rounding
 }
 
 // quotaWithoutRedis returns the debt up to which the cluster may use a quota during an outage. oneRequestEach is the

@@ -60,6 +60,7 @@ type item struct {
 	args        scriptArgs
 
 	taken       tokens // the tokens that Redis has taken, see [itemReply]
+	offset      debt   // the bucket's debt after the call
 	isUncertain bool   // the call has failed, but Redis may have executed it
 	result      result
 	ticket      ticket
@@ -78,6 +79,7 @@ const (
 // result is the decision for one bucket. [Decision] explains the fields.
 type result struct {
 	allowed     bool
+	isOverdrawn bool // a quota that only counts has charged the request beyond its capacity
 	unconfirmed bool
 	remaining   tokens
 	retryAfter  time.Duration
@@ -114,7 +116,10 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 // add appends an item for the bucket. The wall time selects the day, week or month of a quota.
 func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
 	it := item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
-	if !b.Limit.Shadow {
+	switch {
+	case b.Limit.onlyCounts():
+		it.maxDelay = b.Limit.maxOffset() // the request may overdraw the bucket without bound, and does not wait
+	case b.Limit.IsEnforced():
 		it.maxDelay = debt(b.Limit.Wait)
 	}
 

@@ -92,7 +92,7 @@ func (it *item) startCall(need, want tokens, v view) {
 			BurstOffset: it.burstOffset,
 			MaxOffset:   limit.maxOffset(),
 			IdleTimeout: limit.idleTimeout(),
-			IsShadow:    limit.Shadow,
+			IsShadow:    !limit.IsEnforced(),
 		},
 		Request: requestArgs{Need: need, Want: want, MaxDelay: it.maxDelay},
 		Known: knownArgs{

@@ -100,6 +100,7 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		unsynced := it.args.Known.Unsynced // the usage or refund that the call has reported to Redis
 
 		it.taken = answer.taken
+		it.offset = answer.offset
 		it.isUncertain = answer.err != nil && !redisclient.WasNotExecuted(answer.err)
 
 		b.redis.finishCall(it.args.Request.Want, unsynced)
@@ -177,7 +178,7 @@ func (s *store) decideByReplyLocked(q *query, sent instant) {
 	q.source = SourceRedis
 	q.allowed = true
 	for it := range q.called() {
-		q.allowed = q.allowed && (it.taken != 0 || it.limit.Shadow)
+		q.allowed = q.allowed && (it.taken != 0 || !it.limit.IsEnforced())
 	}
 
 	if !q.allowed {
@@ -196,6 +197,7 @@ func (s *store) decideByReplyLocked(q *query, sent instant) {
 		}
 		s.leaseSurplusLocked(it)
 		it.result = it.admission(sent)
+		it.result.isOverdrawn = it.limit.onlyCounts() && it.offset > it.burstOffset+rounding
 	}
 
 	s.enqueueLocked(q)

@@ -81,7 +81,8 @@ func (r *Reservation) settle() *Limiter {
 func (r *Reservation) Commit() { r.settle() }
 
 // CommitCost replaces the reserved tokens with the real cost in tokens, see [Limit.CostFrom]. If the cost is unknown or
-// negative, the reserved tokens stay charged. The cost is capped at the limit's capacity.
+// negative, the reserved tokens stay charged. The cost is capped at the limit's capacity, unless the limit is a quota
+// that only counts.
 func (r *Reservation) CommitCost(cost int, isKnown bool) {
 	l := r.settle()
 	if l == nil {
@@ -93,8 +94,11 @@ func (r *Reservation) CommitCost(cost int, isKnown bool) {
 		return
 	}
 
-	l.store.correct(r, tokens(min(cost, r.Limit.Capacity)), l.view())
+	l.store.correct(r, tokens(min(cost, r.Limit.maxCost())), l.view())
 }
+
+// Cost returns the tokens that were reserved or, after [Reservation.CommitCost], that were charged in the end.
+func (r *Reservation) Cost() int { return int(r.cost) }
 
 // CommitEstimate is like [Reservation.CommitCost] for a cost that is only estimated. The metrics count it as an unknown
 // cost.
@@ -132,6 +136,7 @@ func (s *store) correct(r *Reservation, cost tokens, v view) {
 	s.noteDirtyLocked(b)
 
 	b.local.noteCost(cost)
+	r.cost = cost
 }
 
 // refund puts back the tokens of a reservation. If other nodes must learn of the refund at once, it returns the call

@@ -88,7 +88,7 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 
 	switch {
 	case isRejected && limit.Shadow:
-		decision.Shadow = limit
+		decision.Shadows = []*limiter.Limit{limit}
 		return nil, decision
 	case isRejected:
 		decision.Allowed = false

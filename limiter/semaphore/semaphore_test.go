@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -329,7 +330,7 @@ func TestShadowLimit(t *testing.T) {
 		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
 		b.Limit.Shadow = true
 		first, second := acquire(t.Context(), s, b), acquire(t.Context(), s, b)
-		if first.Shadow != nil || !second.Allowed || second.Shadow != b.Limit || second.permit != nil {
+		if first.Shadows != nil || !second.Allowed || !slices.Contains(second.Shadows, b.Limit) || second.permit != nil {
 			t.Errorf("got %+v and %+v, want both admitted, and the second one reported", first, second)
 		}
 		first.release()

@@ -15,9 +15,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
 
-// maxRefund is the largest number of tokens that can be refunded at once. It equals the largest quota.
-const maxRefund = 100_000_000_000
-
 // usageResponse is the response of GET and POST /limits/NAME.
 type usageResponse struct {
 	Capacity  *int   `json:"capacity,omitempty"` // nil if it depends on the caller
@@ -38,7 +35,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 		if err := readJSON(c, &request, `{"return": 500}`); err != nil {
 			return err
 		}
-		if err := check.Between("return", request.Return, 1, maxRefund); err != nil {
+		if err := check.Between("return", request.Return, 1, limiter.MaxQuota); err != nil {
 			return withStatus(fiber.StatusBadRequest, err)
 		}
 	}
@@ -113,7 +110,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 
 	// Omit the capacity if it depends on the caller's plan or claims. They are in the caller's token, which this
 	// request does not have.
-	if !found.VariesByCaller {
+	if !found.VariesByCaller && !found.Bucket.Limit.IsUnlimited {
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}

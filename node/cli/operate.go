@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -104,7 +105,7 @@ func listLimits(view *status.View) (_ any, rows []string) {
 	add := func(owner string, limits ...status.Limit) {
 		for _, l := range limits {
 			all = append(all, l)
-			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
+			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About+describeShadow(l.ShadowResult)))
 
 			for _, plan := range slices.Sorted(maps.Keys(l.PlanIDs)) {
 				rows = append(rows, row(l.PlanIDs[plan], owner, l.KeyBy, "this limit for the plan "+plan))
@@ -121,6 +122,19 @@ func listLimits(view *status.View) (_ any, rows []string) {
 	}
 
 	return all, rows
+}
+
+// describeShadow returns the text that follows the description of a shadow limit, or "" for another limit.
+func describeShadow(result *limits.ShadowResult) string {
+	if result == nil {
+		return ""
+	}
+
+	text := "; shadow, would have rejected " + pluralize(int(result.Rejected), "request")
+	if len(result.Callers) > 0 {
+		text += ", lately of " + strings.Join(result.Callers, ", ")
+	}
+	return text
 }
 
 func (a *app) breakersCommand() *cobra.Command {

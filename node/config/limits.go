@@ -154,7 +154,7 @@ func (c *Config) budgetWarnings() (warnings []string) {
 			}
 
 			for _, l := range limits {
-				isBudget := l.config.CostFrom != "" && l.config.FailureCodes() == nil && !l.config.Shadow
+				isBudget := l.config.CostFrom != "" && l.config.FailureCodes() == nil && l.config.canReject()
 				if !isBudget || warned[l.path] {
 					continue
 				}

@@ -41,7 +41,8 @@ func (r PlanRule) Requirement() auth.Requirement {
 	return auth.Requirement{Claims: r.Claims, Issuers: r.Issuers}
 }
 
-// IsUnlimitedFor reports whether ByPlan exempts a plan from the limit.
+// IsUnlimitedFor reports whether ByPlan says unlimited for a plan. A quota still counts the requests of that plan; other
+// limits ignore them.
 func (l *RateLimit) IsUnlimitedFor(plan string) bool { return l.ByPlan[plan] == check.Unlimited(plan) }
 
 // ForPlan returns the limit as it applies to the callers of a plan. ByPlan must have a number for that plan.
@@ -55,6 +56,9 @@ func (l *RateLimit) ForPlan(plan string) *RateLimit {
 	switch {
 	case l.Quota != 0:
 		own.Quota = number
+		if l.IsUnlimitedFor(plan) {
+			own.Quota = check.Unlimited("quota")
+		}
 	case l.Concurrency != 0:
 		own.Concurrency = number
 	case l.Rate != 0:
@@ -236,7 +240,7 @@ func (c *Config) limitThatMissesMiddleware(i int) (path string) {
 	}
 
 	for _, l := range c.commonLimits(i) {
-		if l.config.KeyBy.String() != limiter.ScopeIP || l.config.Shadow {
+		if l.config.KeyBy.String() != limiter.ScopeIP || !l.config.canReject() {
 			continue
 		}
 		if len(l.config.ByPlan) == 0 {

@@ -32,13 +32,13 @@ const MaxLimits = 8
 // RateLimit configures a limit of one of three kinds:
 //
 //   - A token bucket gets RPS tokens per second, or Rate tokens per Per, and holds at most Burst.
-//   - A quota allows Quota tokens in each calendar day, week or month.
+//   - A quota allows Quota tokens in each calendar day, week or month. An unlimited one only counts them.
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
 	KeyBy       KeyBy `yaml:"key_by" is:"single"`
 	RPS         int   `yaml:"rps" is:"amount placeholder"`
 	Rate        int   `yaml:"rate" is:"amount placeholder"`
-	Quota       int   `yaml:"quota" is:"amount placeholder"`
+	Quota       int   `yaml:"quota" is:"amount unlimited placeholder" zero:"to only count, write unlimited; for no limit, write off instead of the section"`
 	Concurrency int   `yaml:"concurrency" is:"amount placeholder"`
 
 	// Per is the period. For a rate, it is second (the default), minute, hour or day. For a quota, it is day, week or
@@ -125,6 +125,10 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 	case l.Quota != 0:
 		limit.Kind = limiter.Quota
 		limit.Capacity = l.Quota
+		if l.Quota == check.Unlimited("quota") {
+			limit.Capacity = limiter.MaxQuota
+			limit.IsUnlimited = true
+		}
 		limit.Window = l.Per
 		limit.TimeZone, _ = location(l.TimeZone)
 	case l.Concurrency != 0:
@@ -145,6 +149,14 @@ func location(name string) (*time.Location, error) {
 	}
 	return time.LoadLocation(name)
 }
+
+// isUnlimitedForAll reports whether the limit is an unlimited quota that gives no caller a number.
+func (l *RateLimit) isUnlimitedForAll() bool {
+	return l.Quota == check.Unlimited("quota") && len(l.ByPlan) == 0 && l.NumberFrom == ""
+}
+
+// canReject reports whether the limit can reject the requests of any caller.
+func (l *RateLimit) canReject() bool { return !l.Shadow && !l.isUnlimitedForAll() }
 
 // Tokens returns the cost of a request.
 func (l *RateLimit) Tokens() int { return max(l.Cost, 1) }
@@ -170,10 +182,12 @@ func (l *RateLimit) String() string {
 		forEach = ""
 	}
 
-	switch limit.Kind {
-	case limiter.Quota:
+	switch {
+	case limit.IsUnlimited:
+		return fmt.Sprintf("unlimited %s in each calendar %s%s", what, l.Per, forEach)
+	case limit.Kind == limiter.Quota:
 		return fmt.Sprintf("%d %s in each calendar %s%s", limit.Capacity, what, l.Per, forEach)
-	case limiter.Concurrency:
+	case limit.Kind == limiter.Concurrency:
 		return fmt.Sprintf("%d concurrent requests%s", limit.Capacity, forEach)
 	}
 	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), forEach, limit.Capacity)
@@ -189,7 +203,10 @@ func (l *RateLimit) Settings() string {
 	text := "{key_by: " + keyBy
 	values := strictyaml.FieldsOf(reflect.ValueOf(*l))
 	for key := range strings.FieldsSeq("rps rate quota concurrency per burst cost cost_from block_s number_from wait_ms") {
-		if !values[key].IsZero() {
+		switch {
+		case key == "quota" && l.Quota == check.Unlimited(key):
+			text += ", quota: unlimited"
+		case !values[key].IsZero():
 			text += fmt.Sprintf(", %s: %v", key, values[key])
 		}
 	}
@@ -278,6 +295,14 @@ func (l *RateLimit) Validate() error {
 		}
 		errs = append(errs, err)
 	}
+
+	neverRejects := l.isUnlimitedForAll()
+	errs = append(errs,
+		check.If(neverRejects && l.OnRedisDown != "", "on_redis_down",
+			"must not be used with quota: unlimited, which admits every request, got %q", l.OnRedisDown),
+		check.If(neverRejects && l.Shadow, "shadow",
+			"must not be used with quota: unlimited, which admits every request, got true"),
+	)
 
 	if l.Cost != 0 && limit.Capacity > 0 {
 		errs = append(errs, limit.ValidateCost(l.Cost))

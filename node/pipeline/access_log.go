@@ -6,10 +6,14 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"time"
+
+	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -68,8 +72,11 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if plan := req.limits.Plan().Name; plan != "" {
 		line = line.Str("plan", plan)
 	}
-	if decision.Shadow != nil {
-		line = line.Str("limit_shadow", decision.Shadow.ID)
+	if ids := req.limits.ShadowRejectedBy(); len(ids) > 0 {
+		line = line.Str("limit_shadow", strings.Join(ids, ", "))
+	}
+	if charges := req.limits.Charges(); len(charges) > 0 {
+		line = addCosts(line, charges)
 	}
 	if limitName != "" {
 		line = line.Str("limit_name", limitName).Str("limit_key", telemetry.Sanitize(limitKey))
@@ -82,6 +89,18 @@ func (req *request) writeAccessLog(took time.Duration) {
 	}
 
 	line.Send()
+}
+
+// addCosts adds the tokens that were charged to each limit with cost_from, and whether any of them is an estimate.
+func addCosts(line *zerolog.Event, charges []limits.Charge) *zerolog.Event {
+	costs := zerolog.Dict()
+	isEstimate := false
+	for _, charge := range charges {
+		costs = costs.Int(charge.Limit, charge.Tokens)
+		isEstimate = isEstimate || charge.IsEstimate
+	}
+
+	return line.Dict("costs", costs).Bool("costs_estimated", isEstimate)
 }
 
 // recordRefusal passes a rejected request to the refusal log, which keeps a sample of them for GET /refusals. It does

@@ -70,7 +70,7 @@ func newTestPipelineWith(
 		Log:       log,
 		AccessLog: telemetry.NewAccessLog(logs, cfg.Log),
 		Tracing:   tracing,
-		Limits:    limits.NewEnforcer(rates, log, now),
+		Limits:    limits.NewEnforcer(rates, nil, log, now),
 	}, cfg)
 
 	snapshot, err := p.Compile(cfg)

@@ -149,7 +149,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	}
 	rates := limiter.New(options)
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
-	g.limits = limits.NewEnforcer(rates, log, time.Now)
+	g.limits = limits.NewEnforcer(rates, nil, log, time.Now)
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial}, nil)
 	responses := cache.New(cache.Options{
 		MaxBytes:      cfg.Server.MaxCacheBytes,

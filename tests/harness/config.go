@@ -81,7 +81,7 @@ func (c Config) YAML() string {
 
 var (
 	zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
-	quotaKey   = regexp.MustCompile(`\bquota: \d+, [^}]*`)
+	quotaKey   = regexp.MustCompile(`\bquota: (\d+|unlimited), [^}]*`)
 )
 
 // QuotasAtNoon gives each quota without a time zone one in which the tests have begun at about noon. So no day, week or

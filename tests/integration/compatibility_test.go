@@ -196,7 +196,7 @@ func (n names) addAccessLog(t *testing.T, g gateway) {
 // addFromSource adds the names that a running gateway shows only in rare cases.
 func (n names) addFromSource(t *testing.T) {
 	t.Helper()
-	const logField = `\b(?:Str|Bytes|Bool|Int|Int64|RawJSON)\("(\w+)",`
+	const logField = `\b(?:Str|Bytes|Bool|Int|Int64|RawJSON|Dict)\("(\w+)",`
 	const variable = `(?:(?:Getenv|LookupEnv|lookup|variable)\(|reloadSocket += )"([A-Z_]+)"`
 	for _, source := range []struct{ kind, files, pattern string }{
 		{"access-log", "node/pipeline/access_log.go", logField},

@@ -22,6 +22,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/overload"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
@@ -37,6 +38,7 @@ type Options struct {
 	Registry prometheus.Registerer
 	Cluster  *cluster.Peer
 	Limiter  *limiter.Limiter
+	Limits   *limits.Enforcer
 	Backends *proxy.Proxy
 	Overload *overload.Set
 	Pipeline *pipeline.Pipeline
@@ -125,6 +127,7 @@ func (c *Collector) update() {
 		Backends: highest(backends, maxPerStatus(maxSharedBackends, members), severityOf),
 		Refusals: refusals[:min(len(refusals), maxPerStatus(refusal.MaxListed, members))],
 		Overload: opts.Overload.Limited(),
+		Shadows:  shareShadows(opts.Limits.ShadowResults(), members),
 	})
 	c.history.append(latest, c.statuses.current())
 

@@ -92,14 +92,17 @@ type Limit struct {
 	Name   string `json:"name"`
 	About  string `json:"about"` // what it allows, in words
 	KeyBy  string `json:"key_by"`
+	Kind   string `json:"kind"`  // rate, quota or concurrency
 	Rate   int    `json:"rate"`  // 0 for quotas and concurrency limits
 	Per    string `json:"per"`   // second, minute, hour, day, week or month
-	Burst  int    `json:"burst"` // the burst, quota or concurrency
+	Burst  int    `json:"burst"` // the burst, quota or concurrency; 0 for an unlimited quota
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"`
 
 	// PlanIDs has the ID for each plan in by_plan whose callers have buckets of their own.
 	PlanIDs map[string]string `json:"plan_ids,omitempty"`
+	// ShadowResult is the sum over the running nodes. It is nil unless the limit is a shadow limit.
+	ShadowResult *limits.ShadowResult `json:"shadow_result,omitempty"`
 }
 
 // addRoutes fills in the view's routes, plans and limits, and the load of its backends.
@@ -119,17 +122,18 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 		view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
 	}
 
-	view.Global = newLimits(snapshot.Limits.Global)
+	shadows := sumShadows(statuses)
+	view.Global = newLimits(snapshot.Limits.Global, shadows)
 	view.Plans = []Plan{}
 	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
-		view.Plans = append(view.Plans, Plan{Plan: name, Limits: newLimits(snapshot.Limits.Plans[name])})
+		view.Plans = append(view.Plans, Plan{Plan: name, Limits: newLimits(snapshot.Limits.Plans[name], shadows)})
 	}
 
 	view.Routes = make([]Route, len(snapshot.Routes))
 	for i, r := range snapshot.Routes {
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], others.addTo(routeUsages[i], r.Label))
 		// Limits.All begins with the global limits. Skip them, because view.Global lists them once for all routes.
-		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
+		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):], shadows)
 		view.Routes[i].HasPlans = len(r.Limits.OfPlans) > 0 && snapshot.Config.CanHavePlan(r.Config)
 	}
 }
@@ -187,7 +191,7 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 	return route
 }
 
-func newLimits(list []*limits.Limit) []Limit {
+func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 	views := make([]Limit, len(list))
 	for i, l := range list {
 		about := l.Config.String()
@@ -200,12 +204,19 @@ func newLimits(list []*limits.Limit) []Limit {
 			Name:    l.Config.Name,
 			About:   about,
 			KeyBy:   l.Config.KeyBy.String(),
+			Kind:    l.Kind.String(),
 			Rate:    l.Rate,
 			Per:     cmp.Or(l.Config.Per, "second"),
 			Burst:   l.Capacity,
 			Shadow:  l.Shadow,
 			Strict:  l.Strict,
 			PlanIDs: l.PlanIDs(),
+		}
+		if l.IsUnlimited {
+			views[i].Burst = 0
+		}
+		if l.Shadow {
+			views[i].ShadowResult = new(shadows[nameHash(l.ShadowName())])
 		}
 	}
 	return views

@@ -38,6 +38,7 @@ type Status struct {
 	Overload []overload.Status    `json:"overload,omitempty"`
 	Backends []pool.BackendStatus `json:"backends,omitempty"`
 	Refusals []refusal.Refusal    `json:"refusals,omitempty"`
+	Shadows  shadowResults        `json:"shadows,omitempty"`
 }
 
 // Stats describes a member's health and its requests in the last second. The pointers are nil if the member's status

@@ -127,18 +127,37 @@ func (r *Reservations) MeterBody(part []byte) {
 	}
 }
 
+// Charge is what a request has cost under a limit with cost_from.
+type Charge struct {
+	Limit      string // see [Limit.Label]
+	Tokens     int
+	IsEstimate bool // the response has not reported the cost
+}
+
+// Charges returns what [Reservations.Settle] has charged to the limits with cost_from.
+func (r *Reservations) Charges() []Charge { return r.charges }
+
+// settleCost commits the reservation of a forwarded request with its real cost, and records the charge.
+func (r *Reservations) settleCost(taken *limiter.Reservation, result *Result) {
+	isEstimate := r.commitRealCost(taken, result)
+
+	charge := Charge{Limit: r.configured(taken.Limit).Label(), Tokens: taken.Cost(), IsEstimate: isEstimate}
+	r.charges = append(r.charges, charge)
+}
+
 // commitRealCost charges what a forwarded request has cost. If the response should report the cost but does not, the
-// cost is unknown, and the reserved tokens stay charged. For a language model, it is estimated instead.
-func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result) {
+// cost is unknown, and the reserved tokens stay charged. For a language model, it is estimated instead. In both cases,
+// isEstimate is true.
+func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result) (isEstimate bool) {
 	// The gateway measures these two costs itself.
 	from := taken.Limit.CostFrom
 	switch from {
 	case "bytes":
 		taken.CommitCost(int(result.BytesSent), true)
-		return
+		return false
 	case "ms":
 		taken.CommitCost(int(result.Took.Milliseconds()), true)
-		return
+		return false
 	}
 
 	var c costMeter
@@ -158,13 +177,15 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 		} else {
 			taken.CommitCost(tokens, true)
 		}
-		return
+		return isEstimate
 	}
 
 	// Upstreams report no cost with an error, so such a request is free. If the gateway or the client has given up, the
 	// cost is unknown.
 	isUpstreamError := result.Err == nil && result.Status >= fasthttp.StatusBadRequest
-	taken.CommitCost(c.value, c.known || isUpstreamError)
+	isKnown := (c.known || isUpstreamError) && c.value >= 0
+	taken.CommitCost(c.value, isKnown)
+	return !isKnown
 }
 
 // isRetrieval reports whether a request only reads what a provider has stored, as GET /v1/responses/ID does. The usage

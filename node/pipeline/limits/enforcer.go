@@ -5,6 +5,7 @@ import (
 	"hash/maphash"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -26,12 +27,14 @@ type Enforcer struct {
 	floods     *lockout.Lockout
 	floodLimit *limiter.Limit
 
+	shadows *shadowLog
+
 	now  func() time.Time
 	seed maphash.Seed // for the fingerprints in [Reservations.RejectedBy]
 }
 
 // NewEnforcer returns an Enforcer that uses l and its Redis. The caller must call [Enforcer.Close] before it closes l.
-func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *Enforcer {
+func NewEnforcer(l *limiter.Limiter, reg prometheus.Registerer, log zerolog.Logger, now func() time.Time) *Enforcer {
 	redis, health := l.Redis()
 	shared := lockout.Options{
 		Redis:   redis,
@@ -49,6 +52,7 @@ func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *
 		failedAuth: lockout.New(local),
 		floods:     lockout.New(local),
 		floodLimit: builtInLimit(floodRPS),
+		shadows:    newShadowLog(reg),
 		now:        now,
 		seed:       maphash.MakeSeed(),
 	}
@@ -60,6 +64,7 @@ func (e *Enforcer) Mode() string { return e.limiter.Mode() }
 // Retain evicts the state of the limits that are not in s.
 func (e *Enforcer) Retain(s *Set) {
 	e.limiter.Retain(s.IDs())
+	e.shadows.retain(s.shadows)
 }
 
 var errNotShared = errors.New("the usage is unknown and was not changed, because this cluster has no Redis, " +

@@ -57,7 +57,7 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	policy := policyBuffer[:0]
 	state := stateBuffer[:0]
 	describe := func(l *limiter.Limit, remaining int, resetAfter time.Duration) {
-		if l.Scope != limiter.ScopeGlobal && !l.Shadow {
+		if l.Scope != limiter.ScopeGlobal && l.IsEnforced() {
 			policy = appendPolicy(policy, l)
 			state = appendState(state, l, remaining, resetSeconds(l, remaining, resetAfter, 0))
 		}

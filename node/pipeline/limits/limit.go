@@ -26,7 +26,8 @@ type Limit struct {
 	// share that address's bucket.
 	byIP limiter.Limit
 
-	// byPlan has a limit with another number for each plan in by_plan. It is nil for a plan that is unlimited.
+	// byPlan has a limit with another number for each plan in by_plan. It is nil for a plan that is unlimited,
+	// except in a quota, which still counts the requests of that plan.
 	byPlan map[string]*Limit
 	// plan is the name under which this limit is in the byPlan of another, or "".
 	plan string
@@ -40,6 +41,7 @@ type Limit struct {
 	variesByCaller bool         // see [Set.Find]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
 	errExceeded    error        // built once, because clients cause it all the time
+	shadowName     string       // see [Limit.ShadowName]
 }
 
 // key is one element of key_by.
@@ -88,9 +90,21 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: IsSecret(name)})
 	}
 
+	if l.Shadow {
+		l.shadowName = strings.Join([]string{l.ID, c.Settings(), c.DescribeByPlan()}, " ")
+	}
+
 	l.errExceeded = l.problem().Because("%w", l.describe())
 	l.compileByPlan(owner, claims)
 	return l
+}
+
+// Label returns what operators call the limit: its name or, if it has none, its ID. [Set.Find] accepts both.
+func (l *Limit) Label() string {
+	if l.Config.Name != "" && l.plan == "" {
+		return l.Config.Name
+	}
+	return l.ID
 }
 
 // problem returns what a client is told when it exceeds the limit.
@@ -168,8 +182,8 @@ func (l *Limit) counter(isByIP bool) *limiter.Limit {
 	return &l.Limit
 }
 
-// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller's plan is
-// unlimited.
+// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the limit ignores the
+// caller's plan, see [Limit.byPlan].
 func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 	bucketKey, isIncomplete := r.bucketKey(l)
 
@@ -183,7 +197,7 @@ func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 // callerLimit decides the caller's number, and returns the limit with that number. The number is the first of these:
 //
 //  1. The caller's claim in number_from.
-//  2. The entry for the caller's plan in by_plan. If that is unlimited, the result is nil.
+//  2. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
 //  3. The limit's own number. So nobody is unlimited because a plan was left out.
 func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
 	if number := r.claimedNumber(l); number > 0 {

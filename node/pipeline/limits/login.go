@@ -149,6 +149,9 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 
 	r.login.attempts[len(r.login.attempts)-1].decision = decision
 	r.recordLockoutDecision(decision)
+	if l.Shadow && !decision.Allowed {
+		r.noteShadowRejection(bucket)
+	}
 	if !r.Decision.Allowed {
 		return r.reject(bucket)
 	}
@@ -170,11 +173,8 @@ func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
 func (r *Reservations) recordLockoutDecision(d limiter.Decision) {
 	r.enforcer.limiter.Count(d.Limit, d.Allowed, d.Source)
 
-	switch {
-	case d.Limit.Shadow && !d.Allowed:
-		d = limiter.Decision{Allowed: true, Shadow: d.Limit, Source: d.Source, Took: d.Took}
-	case d.Allowed && (d.Limit.Shadow || d.Limit.Scope == limiter.ScopeGlobal):
-		// Clients must not learn about these limits from the headers.
+	// Clients must not learn about shadow limits and global limits from the headers.
+	if d.Limit.Shadow || (d.Allowed && d.Limit.Scope == limiter.ScopeGlobal) {
 		d = limiter.Decision{Allowed: true, Source: d.Source, Took: d.Took}
 	}
 

@@ -125,7 +125,7 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 	l.byPlan = map[string]*Limit{}
 
 	for plan := range l.Config.ByPlan {
-		if l.Config.IsUnlimitedFor(plan) {
+		if l.Config.IsUnlimitedFor(plan) && l.Kind != limiter.Quota {
 			l.byPlan[plan] = nil
 			continue
 		}

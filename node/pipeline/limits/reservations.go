@@ -56,7 +56,9 @@ type Reservations struct {
 	permits        []*semaphore.Permit   // of concurrency limits
 	byAddressCount int                   // len(list) when ReserveByAddress returned
 	costs          []costMeter
+	charges        []Charge
 	rejection      rejection
+	shadows        []shadowRejection
 }
 
 // phase says which of its limits a request has passed.
@@ -289,6 +291,12 @@ func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Buck
 	decision.Join(&r.Decision)
 	r.Decision = decision
 
+	for _, b := range buckets {
+		if slices.Contains(decision.Shadows, b.Limit) {
+			r.noteShadowRejection(b)
+		}
+	}
+
 	if !decision.Allowed {
 		i := slices.IndexFunc(buckets, func(b limiter.Bucket) bool { return b.Limit == decision.Limit })
 		return r.reject(buckets[i])
@@ -361,6 +369,7 @@ func (r *Result) isUnserved() bool {
 // Settle commits or refunds each reservation, and releases all permits. Call it once, when the request is finished.
 func (r *Reservations) Settle(result Result) {
 	r.SettleLogin(result)
+	r.settleShadowRejections()
 
 	for _, permit := range r.permits {
 		permit.Release()
@@ -376,7 +385,7 @@ func (r *Reservations) Settle(result Result) {
 		case limit.CostFrom == config.LLMTokens && r.isRetrieval(&result):
 			reservation.Refund()
 		case limit.CostFrom != "" && result.WasSent:
-			r.commitRealCost(reservation, &result)
+			r.settleCost(reservation, &result)
 		case limit.CostFrom != "":
 			reservation.Refund()
 

@@ -23,6 +23,7 @@ type Set struct {
 	Requirements []auth.Requirement
 
 	ofPlans   []*Limit // the limits of all Plans
+	shadows   []*Limit // all shadow limits, including those with the same ID
 	planRules []planRule
 	planClaim int               // the index in Claims of the claim that names the plan
 	byID      map[string]*Limit // the limits in All
@@ -149,9 +150,13 @@ func (s *Set) add(l *Limit) {
 		s.All = append(s.All, l)
 	}
 
+	if l.Shadow && l.plan == "" {
+		s.shadows = append(s.shadows, l)
+	}
+
 	first := s.byID[l.ID]
 	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()
-	if l.hasNumberFromClaim() || hasNumberFromPlan || l.Capacity != first.Capacity {
+	if l.hasNumberFromClaim() || hasNumberFromPlan || l.Capacity != first.Capacity || l.IsUnlimited != first.IsUnlimited {
 		first.variesByCaller = true
 	}
 
