@@ -111,6 +111,11 @@ local function store_bucket(bucket)
   end
 
   bucket.tat = bucket.tat + charge
+
+  -- A quota sums up millions of charges, whose rounding errors would add up to whole tokens on a bill.
+  if bucket.quota_ttl > 0 then
+    bucket.tat = floor(bucket.tat * micros_per_second + 0.5) / micros_per_second
+  end
   local offset = bucket.tat - bucket.refunded - bucket.clock
 
   local needs_key = offset > 0 or bucket.refunded > 0

@@ -92,7 +92,8 @@ type background struct {
 	running   sync.WaitGroup
 	listening sync.Once // subscribes to refund messages when the first request is queued
 
-	reconciling atomic.Bool // set from the start of an outage until the local usage is sent to Redis
+	reconciling atomic.Bool               // set from the start of an outage until the local usage is sent to Redis
+	dataLostAt  atomic.Pointer[time.Time] // when this node last noticed that Redis had lost data, or nil
 	onMode      func(mode string)
 	modeMu      sync.Mutex // held while onMode runs, so that its last call has the current mode
 }
@@ -255,7 +256,7 @@ var (
 // [ErrRefundUnconfirmed] if Redis has not confirmed the refund.
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	q := l.newQuery([]Bucket{b}, l.now())
-	bucket := l.store.find(q, l.now())
+	bucket := l.store.find(q, l.view())
 
 	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
 	if !isCurrent {

@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"fmt"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -61,7 +62,7 @@ func sameDecision(t *testing.T, got, want Decision) {
 		got.Limit = want.Limit
 	}
 	got.Took = 0
-	if got != want {
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -13,8 +13,8 @@ const (
 	// maxKeyLen is the length in bytes above which a caller's key is hashed, so that clients cannot choose how much
 	// memory a bucket needs.
 	maxKeyLen = 128
-	// hashPrefix begins a hashed key.
-	hashPrefix = "sha256:"
+	// HashPrefix begins a hashed key.
+	HashPrefix = "sha256:"
 )
 
 // These are the states of a query. They change while the store is locked.
@@ -182,13 +182,13 @@ func AppendKey(to []byte, prefix, limitID, key string) []byte {
 	}
 	to = append(to, ':')
 
-	// Long keys are hashed. So are short keys that begin with hashPrefix, or a client could send the hash of another
+	// Long keys are hashed. So are short keys that begin with HashPrefix, or a client could send the hash of another
 	// client's key and use that client's bucket.
-	if len(key) <= maxKeyLen && !strings.HasPrefix(key, hashPrefix) {
+	if len(key) <= maxKeyLen && !strings.HasPrefix(key, HashPrefix) {
 		return append(to, key...)
 	}
 
 	sum := sha256.Sum256([]byte(key))
-	to = append(to, hashPrefix...)
+	to = append(to, HashPrefix...)
 	return base64.RawURLEncoding.AppendEncode(to, sum[:])
 }

@@ -10,9 +10,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// quotaKept is how long Redis keeps a quota after its day, week or month is over.
-const quotaKept = 24 * time.Hour
-
 // These are the parts of the script. They are concatenated in this order.
 var (
 	//go:embed leases.lua
@@ -104,7 +101,7 @@ func (it *item) startCall(need, want tokens, v view) {
 	}
 
 	if limit.Kind == Quota {
-		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept
+		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + limit.retention() + expiryMargin
 		it.args.Receipt = b.receipts.startCall(v.now)
 	}
 }

@@ -89,6 +89,7 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 	v := w.view()
 	switch {
 	case event == redisclient.DataLost:
+		w.dataLostAt.Store(new(w.wallTime(v.now)))
 		w.store.updateAll(func(b *bucket) { b.noteDataLoss(v.now) })
 	case v.now.sub(w.leasesCheckedAt) >= leaseScanInterval:
 		w.leasesCheckedAt = v.now

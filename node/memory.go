@@ -64,6 +64,20 @@ func (o *Options) tokenCacheBytes() int {
 	return min(auth.DefaultCacheBytes, o.MemoryLimit/tokenCacheShare)
 }
 
+// maxListedCallers returns how many callers a list of the usage can have. With short keys, such a list needs about an
+// eighth of the memory limit for a few seconds.
+func (o *Options) maxListedCallers() int {
+	const (
+		withoutMemoryLimit = 2_000_000
+		limitPerCaller     = 2 << 10
+	)
+
+	if o.MemoryLimit == 0 {
+		return withoutMemoryLimit
+	}
+	return min(o.MemoryLimit/limitPerCaller, withoutMemoryLimit)
+}
+
 // maxWindowBytes returns how much the HTTP/2 flow-control windows can grow in total. Client connections and upstream
 // connections each get this much.
 func maxWindowBytes(c *config.Server) int { return c.MaxBufferedBytes / 4 }

@@ -91,6 +91,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config))
 	app.Post("/cluster/breakers", operator, s.override)
 	app.Post("/limits/:name", operator, s.limit)
+	app.Get("/limits/:name/usage", operator, s.oneListingAtATime, s.listUsage)
 	app.Post("/cache/purge", operator, s.purge)
 	app.Post("/auth/revocations", operator, s.waitForStart, s.revoke)
 	app.Delete("/auth/revocations", operator, s.waitForStart, s.requireLoaded, s.deleteRevocation)

@@ -109,6 +109,12 @@ func withDefaults(o Options) Options {
 	if o.FindLimit == nil {
 		o.FindLimit = func(string, string) (limits.Lookup, error) { return limits.Lookup{}, limits.ErrUnknownLimit }
 	}
+	o.MaxListedCallers = 100
+	if o.ListUsage == nil {
+		o.ListUsage = func(context.Context, limits.UsageQuery) (limits.Usage, error) {
+			return limits.Usage{}, limits.ErrUnknownLimit
+		}
+	}
 	if o.RouteDetail == nil {
 		o.RouteDetail = func(int, bool) (status.RouteDetail, bool) { return status.RouteDetail{}, false }
 	}

@@ -162,6 +162,45 @@ paths:
             example: {return: 500}
       responses: *usageResponses
 
+  /limits/{name}/usage:
+    get:
+      operationId: listUsage
+      tags: [Limits]
+      summary: List what each caller has used of a quota, largest first
+      description: A node reads one list at a time from Redis. The list is complete, or the response is an error.
+      x-role: operator
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The `name` or `id` of a quota in `GET /cluster`
+          schema: {type: string}
+        - name: period
+          in: query
+          description: "`current`, `previous`, or the name of one of them, such as 2026-11, 2026-W47 or 2026-11-30"
+          schema: {type: string, default: current}
+        - name: top
+          in: query
+          description: How many callers to list, or `all`
+          schema: {type: string, default: "20"}
+        - name: anonymous
+          in: query
+          description: Whether to list callers who were counted by address, because they lack a value in `key_by`
+          schema: {type: boolean, default: true}
+        - name: format
+          in: query
+          schema: {type: string, enum: [json, csv], default: json}
+      responses:
+        "200":
+          description: The callers. CSV has only their columns `key`, `used` and `limit`.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/UsageList"}}
+            text/csv: {schema: {type: string}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404": {description: There is no such limit, content: *errors}
+        "503": {description: "Redis or one of its shards is unavailable, or the list is too long", content: *errors}
+        <<: *access
+
   /route:
     post:
       operationId: explainRequest

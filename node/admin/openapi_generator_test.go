@@ -18,6 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
@@ -35,6 +36,7 @@ func responseTypes() map[string]any {
 		"NewKey":      NewKey{},
 		"Receipt":     replicated.Receipt{},
 		"Revocation":  revocation.Revocation{},
+		"UsageList":   limits.Usage{},
 	}
 }
 

@@ -61,6 +61,11 @@ func TestResponsesMatchTheDocument(t *testing.T) {
 	c.call("GET /limits/other", "", 404)
 	c.call("POST /limits/items?key=127.0.0.1", example, 200)
 
+	n.Get("/items/1", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Forwarded-For", "10.0.0.1")
+	c.call("GET /limits/plan%7Cuser%2Fquota-day/usage?period=current&top=all&anonymous=false&format=json", "", 200)
+	c.call("GET /limits/items/usage", "", 400)
+	c.call("GET /limits/other/usage", "", 404)
+
 	c.call("POST /cache/purge", example, 200)
 	for _, body := range []string{`{"route": "/items/*"}`, `{"tag": "a"}`, `{"tags": ["a"]}`, `{"all": true}`} {
 		c.call("POST /cache/purge", body, 200)

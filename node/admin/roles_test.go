@@ -37,6 +37,7 @@ var neededRoles = map[string]config.Role{
 	"GET /config":              config.RoleOperator,
 	"POST /cluster/breakers":   config.RoleOperator,
 	"POST /limits/:name":       config.RoleOperator,
+	"GET /limits/:name/usage":  config.RoleOperator,
 	"POST /cache/purge":        config.RoleOperator,
 	"POST /auth/revocations":   config.RoleOperator,
 	"DELETE /auth/revocations": config.RoleOperator,

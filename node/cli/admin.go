@@ -23,8 +23,8 @@ import (
 const (
 	// adminTimeout bounds a request to the admin API. It allows for the slowest one, a profile of 60 seconds.
 	adminTimeout = 70 * time.Second
-	// maxResponse bounds a response, in bytes. It is more than a page of API keys or a profile needs.
-	maxResponse = 64 << 20
+	// maxResponse bounds a response, in bytes. It is more than the longest list of usage needs.
+	maxResponse = 1 << 30
 )
 
 // errNoResponse means that the node may or may not have executed the request. After any other error, nothing has
@@ -120,7 +120,9 @@ func (a *app) explainRejection(resp *http.Response, body []byte, token string) e
 		"expires_at": "--expires",
 		"for_s":      "--for (in seconds)",
 		"overlap_s":  "--overlap (in seconds)",
+		"period":     "--period",
 		"return":     "--tokens",
+		"top":        "--top",
 	}
 	var errs []error
 	for _, e := range problem.Errors {

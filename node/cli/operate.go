@@ -51,9 +51,10 @@ NAME is the first column of gateway limits list; put it in quotes. KEY is the
 user, address or value that is limited. The API key shop is the user key:shop.`
 
 func (a *app) limitsCommand() *cobra.Command {
-	return group("limits", "Look up and reset rate limits and quotas",
+	return group("limits", "Look up, list and reset the usage of limits",
 		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits),
 		a.showLimitCommand(),
+		a.usageCommand(),
 		a.resetLimitCommand(),
 	)
 }

@@ -80,6 +80,7 @@ func TestDocumentedRedisRights(t *testing.T) {
 	first.Get("/a")
 	redis.Client.ScriptFlush(t.Context()) // as after a restart of Redis
 	second.Get("/a")
+	expectAdmin(t, second, "GET /limits/%2Fa%7Cip%2Fquota-month/usage", "", 200)
 	if got := second.Get("/b").Status; got != 200 {
 		t.Errorf("got status %d, want 200", got)
 	}

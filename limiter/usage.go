@@ -1,0 +1,184 @@
+package limiter
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+)
+
+// Usage is what the callers of a quota have used in one period.
+type Usage struct {
+	Period  Period
+	Callers []CallerUsage // largest first; without callers who have used nothing
+	HasMore bool          // further callers were left out
+
+	// IsProvisional means that the numbers can still change. They then include the tokens that nodes have leased, and
+	// that running requests have reserved.
+	IsProvisional bool
+	// Warnings say why the numbers may be too low.
+	Warnings []string
+}
+
+// CallerUsage is what one caller has used of a quota.
+type CallerUsage struct {
+	Limit *Limit
+	Key   string // as in [Bucket], but hashed if it is long; see [AppendKey]
+	Used  int    // in tokens
+}
+
+var errNoRedis = errors.New("only Redis knows the usage of all callers, and none is configured; set redis.url")
+
+// ListUsage returns the top callers that have used the most of a quota in a period; see [Limit.findPeriod]. The quota
+// can consist of several limits, which must differ only in their IDs and capacities.
+//
+// It scans Redis, and changes nothing there or on this node. The list is complete, or there is an error. That error is
+// a check.FieldError if the period is not available.
+func (l *Limiter) ListUsage(ctx context.Context, limits []*Limit, periodName string, top int) (Usage, error) {
+	now := l.wallTime(l.now())
+	period, err := limits[0].findPeriod(periodName, now)
+	switch {
+	case err != nil:
+		return Usage{}, err
+	case l.redis == nil:
+		return Usage{}, errNoRedis
+	case l.Mode() != ModeRedis:
+		return Usage{}, fmt.Errorf("the usage is unknown, because Redis is unavailable: %s", l.Failure())
+	}
+
+	heaviest := ranking{size: top, used: map[caller]int{}}
+	if err := l.redis.ScanKeys(ctx, l.usageScan(limits, period, heaviest.add)); err != nil {
+		return Usage{}, fmt.Errorf("the usage is unknown, because not all of it could be read from Redis: %w", err)
+	}
+
+	usage := Usage{Period: period, Callers: heaviest.top(), IsProvisional: now.Before(period.End.Add(settleTime))}
+	usage.HasMore = heaviest.hasDropped
+	l.addWarnings(&usage)
+	return usage, nil
+}
+
+// usageScan returns the scan that passes the usage of each bucket to add.
+func (l *Limiter) usageScan(limits []*Limit, period Period, add func(caller, int)) redisclient.KeyScan {
+	// A key is PREFIX{LIMIT_ID:CALLER:PERIOD}. The caller can contain any character, but the escaped ID has no colon.
+	suffix := ":" + period.Name + "}"
+	prefixes := make([]string, len(limits))
+	for i, limit := range limits {
+		prefixes[i] = string(AppendKey(nil, l.prefix, limit.ID, ""))
+	}
+
+	callerOf := func(key string) (_ caller, isListed bool) {
+		for i, prefix := range prefixes {
+			if name, hasPrefix := strings.CutPrefix(strings.TrimSuffix(key, suffix), prefix); hasPrefix {
+				return caller{limit: limits[i], key: name}, true
+			}
+		}
+		return caller{}, false
+	}
+
+	return redisclient.KeyScan{
+		Suffix: suffix,
+		Select: func(key string) []string {
+			if _, isListed := callerOf(key); !isListed {
+				return nil
+			}
+			return []string{key, key + refundedSuffix}
+		},
+		Visit: func(keys, values []string) error {
+			charged, chargedErr := parseQuotaTokens(values[0])
+			refunded, refundedErr := parseQuotaTokens(values[1])
+			if err := cmp.Or(chargedErr, refundedErr); err != nil {
+				return err
+			}
+
+			if c, _ := callerOf(keys[0]); charged > refunded {
+				add(c, charged-refunded)
+			}
+			return nil
+		},
+	}
+}
+
+var errForeignValue = errors.New("a key of the quota has a value that the gateway has not written")
+
+// parseQuotaTokens converts the TAT or the refund counter of a quota, as gcra.lua stores them, to tokens.
+func parseQuotaTokens(stored string) (int, error) {
+	if stored == "" {
+		return 0, nil
+	}
+
+	seconds, err := strconv.ParseFloat(stored, 64)
+	isValid := err == nil && seconds >= 0 && seconds <= time.Duration(math.MaxInt64).Seconds()
+	if !isValid {
+		return 0, errForeignValue
+	}
+	return int(math.Round(seconds / time.Duration(tokenTime).Seconds())), nil
+}
+
+// addWarnings notes the faults that this node knows of, and that can have lowered the numbers.
+func (l *Limiter) addWarnings(usage *Usage) {
+	if nodes := l.Cluster().WithoutRedis; nodes > 0 {
+		usage.IsProvisional = true
+		usage.Warnings = append(usage.Warnings, fmt.Sprintf(
+			"%d of the nodes cannot reach Redis, and will add what they admit when they reconnect", nodes))
+	}
+
+	if at := l.dataLostAt.Load(); at != nil && at.After(usage.Period.Start) {
+		usage.Warnings = append(usage.Warnings, fmt.Sprintf(
+			"Redis lost data at %s, and the nodes could only restore the usage that they knew",
+			at.UTC().Format(time.RFC3339)))
+	}
+
+	if len(usage.Callers) > 0 && usage.Callers[0].Used >= MaxQuota {
+		usage.Warnings = append(usage.Warnings, fmt.Sprintf("a quota does not count beyond %d for a caller", MaxQuota))
+	}
+}
+
+// caller identifies a bucket within one period.
+type caller struct {
+	limit *Limit
+	key   string
+}
+
+// ranking finds the callers that have used the most. Its memory depends only on its size, because clients can create
+// any number of buckets.
+type ranking struct {
+	size       int            // how many callers to find
+	used       map[caller]int // the candidates; a map, because SCAN can return a key twice
+	hasDropped bool           // there are more than size callers
+}
+
+// add records what a caller has used.
+func (r *ranking) add(c caller, used int) {
+	c.key = strings.Clone(c.key) // otherwise the whole Redis key would stay in memory
+	r.used[c] = used
+
+	// Sorting is expensive, so let some candidates accumulate first.
+	if len(r.used) > r.size+r.size/4 {
+		r.top()
+	}
+}
+
+// top returns the heaviest callers so far, largest first, and forgets the others.
+func (r *ranking) top() []CallerUsage {
+	all := make([]CallerUsage, 0, len(r.used))
+	for c, used := range r.used {
+		all = append(all, CallerUsage{Limit: c.limit, Key: c.key, Used: used})
+	}
+	slices.SortFunc(all, func(a, b CallerUsage) int {
+		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Key, b.Key), cmp.Compare(a.Limit.ID, b.Limit.ID))
+	})
+
+	kept := min(len(all), r.size)
+	for _, light := range all[kept:] {
+		delete(r.used, caller{limit: light.Limit, key: light.Key})
+		r.hasDropped = true
+	}
+	return all[:kept]
+}

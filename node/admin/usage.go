@@ -1,0 +1,118 @@
+package admin
+
+import (
+	"context"
+	"encoding/csv"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+)
+
+const (
+	// defaultTop is how many callers GET /limits/NAME/usage lists unless the request says otherwise.
+	defaultTop = 20
+	// AllCallers is the value of its parameter top that lists every caller.
+	AllCallers = "all"
+
+	// maxListingTime bounds a listing, which scans all keys in Redis. The command line waits a little longer.
+	maxListingTime = time.Minute
+)
+
+// oneListingAtATime is the middleware that makes a request for the usage wait until the previous one is finished. That
+// bounds the memory of the lists, and the load on Redis.
+func (s *Server) oneListingAtATime(c fiber.Ctx) error { return s.continueWithPermit(c, s.listing) }
+
+// listUsage responds to GET /limits/NAME/usage?period=PERIOD&top=N&anonymous=false&format=csv.
+func (s *Server) listUsage(c fiber.Ctx) error {
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+
+	format := c.Query("format", "json")
+	anonymous := c.Query("anonymous", "true")
+	topText := c.Query("top", strconv.Itoa(defaultTop))
+	top, topErr := s.parseTop(topText)
+	err = errors.Join(
+		topErr,
+		check.OneOf("format", format, "json", "csv"),
+		check.OneOf("anonymous", anonymous, "true", "false"),
+	)
+	if err != nil {
+		return withStatus(fiber.StatusBadRequest, err)
+	}
+
+	ctx, cancel := context.WithTimeout(c.Context(), maxListingTime)
+	defer cancel()
+
+	usage, err := s.opts.ListUsage(ctx, limits.UsageQuery{
+		Limit:          name,
+		Period:         c.Query("period", limiter.CurrentPeriod),
+		Top:            top,
+		SkipsAnonymous: anonymous == "false",
+	})
+	_, isInvalid := errors.AsType[*check.FieldError](err)
+	switch {
+	case errors.Is(err, limits.ErrUnknownLimit):
+		return withStatus(fiber.StatusNotFound, err)
+	case isInvalid:
+		return withStatus(fiber.StatusBadRequest, err)
+	case err != nil:
+		return withStatus(fiber.StatusServiceUnavailable, err)
+	case usage.More && topText == AllCallers:
+		return withStatus(fiber.StatusServiceUnavailable, fmt.Errorf("the quota has more than %d callers, which is the "+
+			"most that this node can list; leave out the anonymous callers, or ask a node with more memory", top))
+	}
+
+	if format == "csv" {
+		c.Set(fiber.HeaderContentType, "text/csv; charset=utf-8")
+		return WriteUsageCSV(c, usage.Callers)
+	}
+
+	// Unlike other responses, this one is not indented, because that would take several times the memory.
+	c.Set(fiber.HeaderContentType, fiber.MIMEApplicationJSON)
+	return json.NewEncoder(c).Encode(usage)
+}
+
+// parseTop returns the number of callers that the parameter top asks for.
+func (s *Server) parseTop(text string) (int, error) {
+	if text == AllCallers {
+		return s.opts.MaxListedCallers, nil
+	}
+
+	top, err := strconv.Atoi(text)
+	if err != nil || top < 1 || top > s.opts.MaxListedCallers {
+		return 0, check.Errorf("top", "must be from 1 to %d, or all, got %.20q", s.opts.MaxListedCallers, text)
+	}
+	return top, nil
+}
+
+// formulaStart matches the start of a cell that a spreadsheet might run as a formula. Instead of listing the dangerous
+// characters, such as = + - and @, it exempts the safe ones. In many languages, a semicolon begins a cell too.
+var formulaStart = regexp.MustCompile(`(^|;)([^\pL\pN_:/;])`)
+
+// WriteUsageCSV writes the callers of a quota as CSV (RFC 4180), with a header line. Clients choose some keys, so it
+// defuses formulas with an apostrophe; see https://owasp.org/www-community/attacks/CSV_Injection.
+func WriteUsageCSV(w io.Writer, callers []limits.CallerUsage) error {
+	table := csv.NewWriter(w)
+
+	// The writer keeps the first error, and Error returns it.
+	_ = table.Write([]string{"key", "used", "limit"})
+	for _, caller := range callers {
+		key := formulaStart.ReplaceAllString(caller.Key, "$1'$2")
+		_ = table.Write([]string{key, strconv.Itoa(caller.Used), caller.Limit})
+	}
+
+	table.Flush()
+	return table.Error()
+}

@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+)
+
+// usageFlags are the flags of `gateway limits usage`.
+type usageFlags struct {
+	period         string
+	top            int
+	listsAll       bool
+	skipsAnonymous bool
+	isCSV          bool
+}
+
+func (a *app) usageCommand() *cobra.Command {
+	var flags usageFlags
+	const short = "List what each caller has used of a quota, largest first"
+	cmd := a.command("usage NAME", short, apiFlags, func(args []string) error { return a.listUsage(args[0], flags) })
+
+	cmd.Long = short + `.
+
+NAME is a quota in the first column of gateway limits list. Redis has the
+current day, week or month, and the one before.`
+	cmd.Example = `  gateway limits usage calls
+  gateway limits usage calls --period previous --all --csv > usage.csv`
+
+	cmd.Flags().StringVar(&flags.period, "period", limiter.CurrentPeriod,
+		"current, previous, or a `PERIOD` such as 2026-11, 2026-W47 or 2026-11-30")
+	cmd.Flags().IntVar(&flags.top, "top", 0, "list the `N` heaviest callers (default 20, and all with --csv)")
+	cmd.Flags().BoolVar(&flags.listsAll, "all", false, "list all callers")
+	cmd.Flags().BoolVar(&flags.skipsAnonymous, "no-anonymous", false,
+		"leave out callers who were counted by address for lack of a user")
+	cmd.Flags().BoolVar(&flags.isCSV, "csv", false, "print CSV")
+	cmd.MarkFlagsMutuallyExclusive("top", "all")
+	cmd.MarkFlagsMutuallyExclusive("csv", "json")
+
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		switch {
+		case flags.top < 1 && cmd.Flags().Changed("top"):
+			return usageError("--top: must be positive, got %d; for all callers, write --all", flags.top)
+		case flags.period == "": // probably a shell variable that is not set
+			return usageError("--period must not be empty")
+		}
+		return nil
+	}
+	return cmd
+}
+
+// listUsage prints the callers of a quota. Remarks about the list go to standard error.
+func (a *app) listUsage(name string, flags usageFlags) error {
+	query := url.Values{"period": {flags.period}, "anonymous": {strconv.FormatBool(!flags.skipsAnonymous)}}
+	switch {
+	case flags.top > 0:
+		query.Set("top", strconv.Itoa(flags.top))
+	case flags.listsAll || flags.isCSV: // a file does not show that it was cut short
+		query.Set("top", admin.AllCallers)
+	}
+
+	var usage limits.Usage
+	response, err := a.call(http.MethodGet, "/limits/"+url.PathEscape(name)+"/usage?"+query.Encode(), nil, &usage)
+	if err != nil {
+		return err
+	}
+
+	a.warn(usage.Warning)
+	if a.isJSON {
+		return a.print(response)
+	}
+
+	fmt.Fprintln(a.stderr, describePeriod(&usage))
+	if flags.isCSV {
+		return admin.WriteUsageCSV(a.stdout, usage.Callers)
+	}
+
+	lines := []string{"KEY\tUSED\tLIMIT"}
+	for _, caller := range usage.Callers {
+		lines = append(lines, row(caller.Key, caller.Used, caller.Limit))
+	}
+	return a.print(response, lines...)
+}
+
+// describePeriod returns the line above a list, such as "2026-11: 3 callers".
+func describePeriod(usage *limits.Usage) string {
+	text := sanitize(usage.Period)
+	if usage.Provisional {
+		text += " (provisional)"
+	}
+
+	if usage.More {
+		return text + ": the heaviest " + pluralize(len(usage.Callers), "caller") + "; --all lists the others too"
+	}
+	return text + ": " + pluralize(len(usage.Callers), "caller")
+}

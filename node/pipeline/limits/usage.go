@@ -1,0 +1,146 @@
+package limits
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+// UsageQuery selects the callers of a quota.
+type UsageQuery struct {
+	Limit  string // the name or ID of the quota
+	Period string // see [limiter.Limiter.ListUsage]
+	Top    int    // how many callers to list at most
+	// SkipsAnonymous leaves out the callers who were counted by their address, because they lack a value in key_by.
+	SkipsAnonymous bool
+}
+
+// Usage is the response of GET /limits/NAME/usage: what the callers of a quota have used in one period.
+type Usage struct {
+	Limit       string        `json:"limit"`
+	Period      string        `json:"period"` // such as 2026-12-17, 2026-W51 or 2026-12
+	Start       time.Time     `json:"start"`
+	End         time.Time     `json:"end"`         // the start of the next period
+	Provisional bool          `json:"provisional"` // the numbers can still change
+	Warning     string        `json:"warning,omitempty"`
+	More        bool          `json:"more"`    // further callers were left out
+	Callers     []CallerUsage `json:"callers"` // largest first
+}
+
+// CallerUsage is what one caller has used.
+type CallerUsage struct {
+	Key  string `json:"key"` // safe to show; see [Set.showKey]
+	Used int    `json:"used"`
+	// Limit is the name for GET /limits/NAME?key=KEY. Anonymous callers have another one than the quota, and so do the
+	// callers of a plan that has buckets of its own.
+	Limit     string `json:"limit"`
+	Anonymous bool   `json:"anonymous,omitempty"` // see [UsageQuery.SkipsAnonymous]
+}
+
+// ListUsage lists the callers of a quota in s. If the query is wrong, the error wraps [ErrUnknownLimit] or is a
+// [check.FieldError]. Any other error means that Redis cannot say what the usage is.
+func (e *Enforcer) ListUsage(ctx context.Context, s *Set, query UsageQuery) (Usage, error) {
+	quota, err := s.findQuota(query.Limit)
+	if err != nil {
+		return Usage{}, err
+	}
+
+	// Collect all IDs under which the quota counts callers, and describe the rows of each.
+	var counters []*limiter.Limit
+	rows := map[*limiter.Limit]CallerUsage{}
+	for _, l := range append([]*Limit{quota}, quota.withOwnBuckets()...) {
+		counters = append(counters, &l.Limit)
+		rows[&l.Limit] = CallerUsage{Limit: l.Label()}
+
+		if !query.SkipsAnonymous {
+			counters = append(counters, &l.byIP)
+			rows[&l.byIP] = CallerUsage{Limit: l.byIP.ID, Anonymous: true}
+		}
+	}
+
+	listed, err := e.limiter.ListUsage(ctx, counters, query.Period, query.Top)
+	if err != nil {
+		return Usage{}, err
+	}
+
+	callers := make([]CallerUsage, len(listed.Callers))
+	for i, caller := range listed.Callers {
+		callers[i] = rows[caller.Limit]
+		callers[i].Key = s.showKey(quota, caller.Key)
+		callers[i].Used = caller.Used
+	}
+
+	return Usage{
+		Limit:       quota.Label(),
+		Period:      listed.Period.Name,
+		Start:       listed.Period.Start,
+		End:         listed.Period.End,
+		Provisional: listed.IsProvisional,
+		Warning:     strings.Join(listed.Warnings, "; "),
+		More:        listed.HasMore,
+		Callers:     callers,
+	}, nil
+}
+
+// findQuota returns the quota with this name or ID.
+func (s *Set) findQuota(name string) (*Limit, error) {
+	limit, _ := s.Find(name)
+	if limit == nil {
+		return nil, fmt.Errorf("%w %q; see gateway limits list", ErrUnknownLimit, name)
+	}
+
+	l := s.ownerOf(limit)
+	switch {
+	case limit.Kind != limiter.Quota:
+		return nil, check.Errorf("name", "must be a quota, got the %s limit %q, which keeps no total; to count requests "+
+			"without limiting them, add a limit such as {name: calls, key_by: user, quota: unlimited, per: month}",
+			limit.Kind, name)
+	case limit == &l.byIP:
+		return nil, check.Errorf("name", "must be %q, whose list includes the anonymous callers, got %q", l.Label(), name)
+	}
+	return l, nil
+}
+
+// withOwnBuckets returns the limits in byPlan whose callers are not counted in the buckets of l.
+func (l *Limit) withOwnBuckets() (list []*Limit) {
+	for plan := range l.PlanIDs() {
+		list = append(list, l.byPlan[plan])
+	}
+	return list
+}
+
+// showKey returns a bucket key of the limit in a form that is safe to show, and that differs for different callers.
+//
+// A client can put a secret into any header, so a header value that looks like a token is replaced by its
+// [secret.Hash]. The access log uses fingerprints instead, but these differ between nodes, and a bill needs one name.
+// A key with unprintable characters, such as the escape sequences of terminals, is quoted as in Go.
+func (s *Set) showKey(l *Limit, bucketKey string) string {
+	parts := strings.SplitN(bucketKey, ",", max(len(l.keys), 1))
+	for i, part := range parts {
+		if l.keys[i].scope != limiter.ScopeHeader || !secret.LooksLikeToken(part) {
+			continue
+		}
+
+		_, isAddress := s.parseAddress(part) // the address replaces a missing header
+		isHashed := strings.HasPrefix(part, secret.HashPrefix) || strings.HasPrefix(bucketKey, limiter.HashPrefix)
+		if !isAddress && !isHashed {
+			parts[i] = secret.Hash(part)
+		}
+	}
+	shown := strings.Join(parts, ",")
+
+	// A key that begins with a quotation mark is quoted too, or it could imitate a quoted key.
+	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) }
+	if strings.ContainsFunc(shown, isUnprintable) || !utf8.ValidString(shown) || strings.HasPrefix(shown, `"`) {
+		return strconv.Quote(shown)
+	}
+	return shown
+}
