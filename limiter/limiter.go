@@ -240,6 +240,10 @@ type BucketState struct {
 	Used       int           // the tokens used or, for a concurrency limit, the requests in progress
 	Remaining  int           // what is left of Capacity
 	ResetAfter time.Duration // see [Decision.ResetAfter]
+
+	// IsCallersCapacity means that Capacity is from the caller's last request on this node, and so reflects the plan and
+	// the claims of that request.
+	IsCallersCapacity bool
 }
 
 // All kinds of limits return these errors when an operator looks up or refunds the usage.

@@ -141,6 +141,18 @@ func (s *Store) Has(name string) bool {
 	return isConfigured || len(s.names[name]) > 0
 }
 
+// Describe returns the stored or configured key with this name, and whether there is one.
+func (s *Store) Describe(name string) (info Info, exists bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	if keys := s.keysNamedLocked(name, s.now()); len(keys) > 0 {
+		return keys[0].Info, true
+	}
+	info, exists = s.configured[name]
+	return info, exists
+}
+
 // Listed is an API key with its last use.
 type Listed struct {
 	Info

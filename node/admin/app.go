@@ -79,6 +79,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/cluster", viewer, s.limitResponses, serveJSON(s.opts.Cluster))
 	app.Get("/refusals", viewer, s.limitResponses, serveJSON(s.opts.Refusals))
 	app.Get("/routes/:index", viewer, s.routeDetail)
+	app.Get("/limits", viewer, s.limitResponses, s.callerLimits)
 	app.Get("/limits/:name", viewer, s.limit)
 	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
 	app.Post("/route", viewer, s.explainRoute)

@@ -17,13 +17,15 @@ import (
 
 // usageResponse is the response of GET and POST /limits/NAME.
 type usageResponse struct {
-	Capacity  *int   `json:"capacity,omitempty"` // nil if it depends on the caller
-	Key       string `json:"key"`
-	Limit     string `json:"limit"`
-	Remaining *int   `json:"remaining,omitempty"`
-	ResetS    int    `json:"reset_s"`
-	Used      int    `json:"used"`
-	Warning   string `json:"warning,omitempty"`
+	About        string `json:"about"`
+	Capacity     *int   `json:"capacity,omitempty"`      // nil if it depends on the caller, or is unlimited
+	LastCapacity *int   `json:"last_capacity,omitempty"` // see [limiter.BucketState.IsCallersCapacity]; only if Capacity is nil
+	Key          string `json:"key"`
+	Limit        string `json:"limit"`
+	Remaining    *int   `json:"remaining,omitempty"`
+	ResetS       int    `json:"reset_s"`
+	Used         int    `json:"used"`
+	Warning      string `json:"warning,omitempty"`
 }
 
 // limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
@@ -63,21 +65,14 @@ func (s *Server) limit(c fiber.Ctx) error {
 		return withStatus(fiber.StatusServiceUnavailable, err)
 	}
 
-	usage := usageResponse{Limit: name, Key: key}
-	warning := s.wrongBucketHint(found)
-	if state.Used == 0 && warning != "" {
-		usage.Warning = warning
-	} else if len(found.PlanIDs) > 0 {
-		usage.Warning = fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
-	}
-
-	// With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and
-	// only a node that has served the caller knows the rate. If the bucket has the configured capacity, this node may
-	// not know the rate, and may have converted that time to tokens with the configured one.
-	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
-	if state.Used > 0 && mayBeScaled {
-		usage.Warning = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
-			"if number_from gives this caller another one, each stands for more or fewer requests", state.Capacity)
+	var warning string
+	switch hint := s.wrongBucketHint(found); {
+	case state.Used > 0 && mayBeScaled(found, state):
+		warning = scaledWarning(state)
+	case state.Used == 0 && hint != "":
+		warning = hint
+	case len(found.PlanIDs) > 0:
+		warning = fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
 	}
 
 	if request.Return > 0 {
@@ -99,23 +94,92 @@ func (s *Server) limit(c fiber.Ctx) error {
 		}
 
 		event.New = fmt.Sprintf("%d used, %d refunded", state.Used, tokens)
-		if mayBeScaled {
+		if mayBeScaled(found, state) {
 			event.New += fmt.Sprintf(", as shares of %d", state.Capacity)
 		}
 		s.record(c, event)
 	}
 
-	usage.Used = state.Used
-	usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
+	usage := describeUsage(found, state)
+	usage.Key = key
+	usage.Warning = warning
 
-	// Omit the capacity if it depends on the caller's plan or claims. They are in the caller's token, which this
-	// request does not have.
-	if !found.VariesByCaller && !found.Bucket.Limit.IsUnlimited {
+	return sendJSON(c, fiber.StatusOK, usage)
+}
+
+// describeUsage returns the response for a bucket, without a warning.
+func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse {
+	usage := usageResponse{
+		Limit:  found.Name,
+		About:  found.About,
+		Key:    found.Bucket.Key,
+		Used:   state.Used,
+		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
+	}
+
+	limit := found.Bucket.Limit
+	switch {
+	case found.VariesByCaller:
+		// The caller's plan and claims are in the caller's token, which this request does not have.
+		if state.IsCallersCapacity {
+			usage.LastCapacity = &state.Capacity
+		}
+	case limit.IsUnlimited:
+	case limit.Kind == limiter.Quota:
+		// The bucket keeps the capacity of its last request, but a reload may have changed the quota since.
+		usage.Capacity = &limit.Capacity
+		usage.Remaining = new(max(limit.Capacity-state.Used, 0))
+	default:
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}
 
-	return sendJSON(c, fiber.StatusOK, usage)
+	return usage
+}
+
+// mayBeScaled reports whether the tokens in state may stand for another number of requests.
+//
+// With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and only a
+// node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know the
+// rate, and may have converted that time to tokens with the configured one.
+func mayBeScaled(found limits.Lookup, state limiter.BucketState) bool {
+	return found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
+}
+
+func scaledWarning(state limiter.BucketState) string {
+	return fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
+		"if number_from gives this caller another one, each stands for more or fewer requests", state.Capacity)
+}
+
+// callerLimits responds to GET /limits?key=KEY with the usage of each limit that can apply to a caller. The key can
+// also be the name of an API key.
+func (s *Server) callerLimits(c fiber.Ctx) error {
+	caller := limits.Identity{Name: c.Query("key")}
+	if caller.Name == "" {
+		return withStatus(fiber.StatusBadRequest,
+			check.Errorf("key", "must be a user, an API key, an address or another value that is limited, got nothing"))
+	}
+
+	if apiKey, exists := s.opts.Keys.Describe(strings.TrimPrefix(caller.Name, revocation.APIKeyUser)); exists {
+		caller.KeyUser = revocation.APIKeyUser + apiKey.Name
+		caller.KeyClaims = apiKey.Claims
+	}
+
+	all := []usageResponse{}
+	for _, found := range s.opts.Pipeline.Snapshot().Limits.LookUpAll(caller) {
+		state, err := s.opts.Refund(found.Bucket, 0)
+		if err != nil {
+			return withStatus(fiber.StatusServiceUnavailable, err)
+		}
+
+		usage := describeUsage(found, state)
+		if state.Used > 0 && mayBeScaled(found, state) {
+			usage.Warning = scaledWarning(state)
+		}
+		all = append(all, usage)
+	}
+
+	return sendJSON(c, fiber.StatusOK, all)
 }
 
 // wrongBucketHint returns a hint if the administrator has probably looked up the wrong bucket, such as "shop" instead

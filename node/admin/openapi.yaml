@@ -121,6 +121,26 @@ paths:
         "404": {description: There is no such route, content: *errors}
         <<: *access
 
+  /limits:
+    get:
+      operationId: getCallerUsage
+      tags: [Limits]
+      summary: Show what a caller has used of all limits
+      x-role: viewer
+      parameters:
+        - name: key
+          in: query
+          required: true
+          description: A user, the name of an API key, an address, or another value that is limited
+          schema: {type: string}
+      responses:
+        "200":
+          description: Each bucket that the caller can have, whether or not it was used
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Usage"}}}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "503": {description: "Redis is unavailable, or the cluster has none", content: *errors}
+        <<: *access
+
   /limits/{name}:
     parameters:
       - name: name
@@ -510,11 +530,16 @@ components:
       required: [limit, key, used, reset_s]
       properties:
         limit: {type: string}
+        about: {type: string, description: "What the limit allows, in words"}
         key: {type: string}
         capacity:
           type: integer
           format: int64
-          description: The burst, quota or concurrency. Omitted if it depends on the caller's plan or claim.
+          description: The burst, quota or concurrency. Omitted if it is unlimited or depends on a plan or claim.
+        last_capacity:
+          type: integer
+          format: int64
+          description: If `capacity` depends on a plan or claim, its value in the caller's last request on this node
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}

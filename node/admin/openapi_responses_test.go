@@ -63,6 +63,8 @@ func TestResponsesMatchTheDocument(t *testing.T) {
 
 	n.Get("/items/1", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Forwarded-For", "10.0.0.1")
 	c.call("GET /limits/plan%7Cuser%2Fquota-day/usage?period=current&top=all&anonymous=false&format=json", "", 200)
+	c.call("GET /limits?key=ann", "", 200)
+	c.call("GET /limits?key=", "", 400)
 	c.call("GET /limits/items/usage", "", 400)
 	c.call("GET /limits/other/usage", "", 404)
 

@@ -28,6 +28,7 @@ var neededRoles = map[string]config.Role{
 	"GET /cluster":          config.RoleViewer,
 	"GET /refusals":         config.RoleViewer,
 	"GET /routes/:index":    config.RoleViewer,
+	"GET /limits":           config.RoleViewer,
 	"GET /limits/:name":     config.RoleViewer,
 	"GET /auth/revocations": config.RoleViewer,
 	"POST /route":           config.RoleViewer,

@@ -194,15 +194,10 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 	views := make([]Limit, len(list))
 	for i, l := range list {
-		about := l.Config.String()
-		if byPlan := l.Config.DescribeByPlan(); byPlan != "" {
-			about += "; by plan: " + byPlan
-		}
-
 		views[i] = Limit{
 			ID:      l.ID,
 			Name:    l.Config.Name,
-			About:   about,
+			About:   l.About(),
 			KeyBy:   l.Config.KeyBy.String(),
 			Kind:    l.Kind.String(),
 			Rate:    l.Rate,

@@ -28,7 +28,7 @@ func (r *Reservations) Checks() (checks []Check) {
 
 	plan := r.Plan()
 	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
-		check := Check{Setting: string(l.setting), About: l.about(plan.Name), IsShadow: l.Shadow}
+		check := Check{Setting: string(l.setting), About: l.aboutPlan(plan.Name), IsShadow: l.Shadow}
 
 		for _, taken := range r.list {
 			if l.find(taken.Limit) != nil {
@@ -42,8 +42,8 @@ func (r *Reservations) Checks() (checks []Check) {
 	return checks
 }
 
-// about describes what the limit allows a caller with a plan.
-func (l *Limit) about(plan string) string {
+// aboutPlan describes what the limit allows a caller with a plan.
+func (l *Limit) aboutPlan(plan string) string {
 	text := l.Config.String()
 
 	own, isListed := l.byPlan[plan]

@@ -107,6 +107,14 @@ func (l *Limit) Label() string {
 	return l.ID
 }
 
+// About describes what the limit allows, as in "60 requests per minute for each user, burst 60; by plan: pro 600".
+func (l *Limit) About() string {
+	if byPlan := l.Config.DescribeByPlan(); byPlan != "" {
+		return l.Config.String() + "; by plan: " + byPlan
+	}
+	return l.Config.String()
+}
+
 // problem returns what a client is told when it exceeds the limit.
 func (l *Limit) problem() *problem.Problem {
 	switch l.Kind {

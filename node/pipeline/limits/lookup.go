@@ -20,6 +20,8 @@ var ErrUnknownLimit = errors.New("no limit")
 // Lookup is the bucket that an operator has named.
 type Lookup struct {
 	Bucket         limiter.Bucket
+	Name           string // the name or ID under which [Set.LookUp] finds the bucket's limit
+	About          string // what the limit allows, in words
 	VariesByCaller bool   // see [Set.Find]
 	User           string // the user in the key, or "" if there is none
 	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
@@ -40,8 +42,9 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		return Lookup{}, fmt.Errorf("%w %q; see gateway limits list", ErrUnknownLimit, name)
 	}
 
-	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, VariesByCaller: variesByCaller}
+	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, Name: name, VariesByCaller: variesByCaller}
 	owner := s.ownerOf(limit)
+	found.About = owner.About()
 	found.HasOwnRates = limit.Kind == limiter.TokenBucket && owner.Config.NumberFrom != ""
 	found.PlanIDs = slices.Sorted(maps.Values(owner.PlanIDs()))
 
@@ -86,6 +89,43 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	found.Bucket.Key = strings.Join(parts, ",")
 
 	return found, nil
+}
+
+// Identity is a caller that an operator has named.
+type Identity struct {
+	Name string // a user, an address, or any other bucket key
+
+	// If Name belongs to an API key, these are the user and the claims of that key.
+	KeyUser   string
+	KeyClaims map[string]string
+}
+
+// LookUpAll returns each bucket that the caller can have, except for the global limits.
+func (s *Set) LookUpAll(caller Identity) (all []Lookup) {
+	_, isAddress := s.parseAddress(caller.Name)
+
+	for _, l := range s.All {
+		name := l.Label()
+		keys := []string{caller.Name}
+
+		first := l.keys[0]
+		switch {
+		case isAddress && first.Kind != reqvalue.IP:
+			name = l.byIP.ID // anonymous requests are counted by their address
+		case first.Kind == reqvalue.User:
+			keys = append(keys, caller.KeyUser)
+		case first.Kind == reqvalue.Claim:
+			keys = append(keys, caller.KeyClaims[first.Field])
+		}
+
+		for _, bucketKey := range slices.Compact(keys) {
+			// An error means that the limit counts another kind of caller.
+			if found, err := s.LookUp(name, bucketKey); err == nil && bucketKey != "" {
+				all = append(all, found)
+			}
+		}
+	}
+	return all
 }
 
 // ownerOf returns the compiled limit for a result of [Set.Find].
