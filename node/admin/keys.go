@@ -5,7 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -304,9 +307,27 @@ func rejectKey(name string, err error) error {
 	}
 }
 
-// describeKey returns a key's settings as JSON, for the audit log.
+// describeKey returns a key's settings for the audit log, such as "scope orders:read; plan=pro; never expires".
 func describeKey(k apikeys.Info) string {
-	settings := KeyRequest{Name: k.Name, Scope: k.Scope, Claims: k.Claims, ExpiresAt: k.ExpiresAt}
-	text, _ := json.Marshal(settings) // cannot fail, because the values were decoded from JSON
-	return string(text)
+	var parts []string
+	if k.Scope != "" {
+		parts = append(parts, "scope "+quoteIfAmbiguous(k.Scope))
+	}
+	for _, name := range slices.Sorted(maps.Keys(k.Claims)) {
+		parts = append(parts, quoteIfAmbiguous(name)+"="+quoteIfAmbiguous(k.Claims[name]))
+	}
+
+	expiry := "never expires"
+	if !k.ExpiresAt.IsZero() {
+		expiry = "expires " + k.ExpiresAt.Format(time.RFC3339)
+	}
+	return strings.Join(append(parts, expiry), "; ")
+}
+
+// quoteIfAmbiguous quotes a value for [describeKey] if it could be mistaken for several settings.
+func quoteIfAmbiguous(value string) string {
+	if strings.ContainsAny(value, `;="`) {
+		return strconv.Quote(value)
+	}
+	return value
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"encoding/json"
 	"net/http"
 	"slices"
@@ -91,14 +90,14 @@ func (a *app) listCommand(use, short, header string, list func(*status.View) (an
 func (a *app) refusalsCommand() *cobra.Command {
 	return a.command("refusals", "List the latest refused requests of all nodes", apiFlags, func([]string) error {
 		return show(a, "/refusals", func(refusals []refusal.Refusal) []string {
-			rows := []string{"TIME\tSAMPLED\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
+			rows := []string{"TIME\tSAMPLED\tSTATUS\tCALLER\tREASON\tREQUEST\tSETTING\tCAUSE"}
 			for _, r := range refusals {
 				request := r.Method + " " + r.Host + r.Path
-				caller := cmp.Or(r.User, r.ClientIP)
+				caller := r.Caller
 				if r.Plan != "" {
 					caller += " (plan " + r.Plan + ")"
 				}
-				rows = append(rows, row(r.At, r.Count, r.Status, request, caller, r.Setting, r.Cause))
+				rows = append(rows, row(r.At, r.Count, r.Status, caller, r.Reason, request, r.Setting, r.Cause))
 			}
 			return rows
 		})

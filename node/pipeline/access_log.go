@@ -123,9 +123,15 @@ func (req *request) recordRefusal(took time.Duration) {
 			routeKey = req.route.Key
 		}
 		_, limitKey := req.limits.RejectedBy()
+		customer, reason := req.limits.RejectionInWords()
+		if req.response.serviceError != nil {
+			reason = "denied by the authorization service"
+		}
 
 		return refusal.Refusal{
 			Status:   req.response.status(),
+			Caller:   cmp.Or(customer, req.principal.User, req.Client.IP.String()),
+			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
 			Limit:    req.limits.RejectedByID(),
 			LimitKey: limitKey,

@@ -6,6 +6,7 @@ package problem
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
@@ -23,6 +24,15 @@ type Problem struct {
 
 // Error returns the code.
 func (p *Problem) Error() string { return p.Code }
+
+// Phrase returns the title for use inside a sentence, such as "authentication is required".
+func (p *Problem) Phrase() string {
+	title := strings.TrimSuffix(p.Title, ".")
+	if strings.HasPrefix(title, "HTTP") || title == "" {
+		return title
+	}
+	return strings.ToLower(title[:1]) + title[1:]
+}
 
 // Because returns an error that wraps p and adds a reason for the log, which clients do not see. The reason should name
 // the setting that causes the rejection, and its value. Pass the name as a [setting.Path], so that [setting.Of] can

@@ -131,7 +131,7 @@ func upstreamProblems(view *View) (problems []Problem) {
 	for _, b := range view.Backends {
 		backends[b.Backend] = b
 		if b.Health.IsDown() {
-			text := "backend " + b.Backend + " " + texts[b.Health]
+			text := "backend " + b.Backend + " " + texts[b.Health] + affectedRoutes(view, b.Upstream)
 			problems = append(problems, Problem{Kind: "backend", Subject: b.Backend, Text: text, Cause: b.LastError})
 		}
 	}
@@ -150,6 +150,8 @@ func upstreamProblems(view *View) (problems []Problem) {
 		if isOpenElsewhere {
 			text += " on " + strings.Join(b.By, ", ")
 		}
+		text += affectedRoutes(view, backend.Upstream)
+
 		cause := backend.LastError
 		if b.Override != nil {
 			cause = "forced " + b.Override.State + " through " + b.Override.By
@@ -162,6 +164,8 @@ func upstreamProblems(view *View) (problems []Problem) {
 		if o.Mode == overload.Measuring {
 			text = "upstream " + o.Upstream + " has slowed down, and may be overloaded"
 		}
+		text += affectedRoutes(view, o.Upstream)
+
 		cause := fmt.Sprintf("%d requests in flight, %d queued", o.Running, o.Waiting)
 		if len(o.Callers) > 0 {
 			cause += "; the heaviest caller is " + o.Callers[0].Name
@@ -170,6 +174,31 @@ func upstreamProblems(view *View) (problems []Problem) {
 	}
 
 	return problems
+}
+
+// affectedRoutes names the routes that use an upstream, as in " (route payments)", or returns "" if there are none.
+// Operators know a service by its route rather than by an address.
+func affectedRoutes(view *View, upstream string) string {
+	const maxNamed = 2
+
+	var names []string
+	for _, route := range view.Routes {
+		usesUpstream := slices.Contains(route.Upstreams, upstream) || slices.Contains(route.Backups, upstream)
+		if usesUpstream {
+			names = append(names, route.Route)
+		}
+	}
+	names = slices.Compact(names) // variants have the name of their base route
+
+	switch {
+	case len(names) == 0:
+		return ""
+	case len(names) == 1:
+		return " (route " + names[0] + ")"
+	case len(names) <= maxNamed:
+		return " (routes " + strings.Join(names, " and ") + ")"
+	}
+	return fmt.Sprintf(" (routes %s and %d more)", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
 }
 
 // failingClass returns "5xx" or "4xx" if a route with these recent responses counts as failing, and otherwise "".

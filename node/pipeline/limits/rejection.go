@@ -17,16 +17,21 @@ type rejection struct {
 	name string // the name of the limit, as in the RateLimit-Policy header
 	key  string // the key of the bucket, which can contain secrets
 	keys []key  // the elements of key_by, one for each comma-separated part of key
+
+	reason string // see [Reservations.RejectionInWords]
 }
 
 // reject records for the access log which bucket has rejected the request, and returns the error for the client.
 func (r *Reservations) reject(b limiter.Bucket) error {
 	l := r.configured(b.Limit).find(b.Limit) // with by_plan, the limit for the caller's plan
-	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
+	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys, reason: l.reason()}
 
 	visible := l.problem()
 	if r.Decision.Unconfirmed {
 		visible = problem.QuotaUnavailable
+	}
+	if r.Decision.Unconfirmed || r.Decision.Source == limiter.SourceClosed {
+		r.rejection.reason = "limit cannot be checked without Redis"
 	}
 
 	switch {
@@ -41,6 +46,23 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 	return l.errExceeded
 }
 
+// reason says in a few words why the limit rejects a request.
+func (l *Limit) reason() string {
+	switch {
+	case l.countsFailures():
+		return "too many failed logins"
+	case l.Kind == limiter.Concurrency:
+		return "too many requests in progress"
+	case l.Kind == limiter.TokenBucket:
+		return "rate limit exceeded"
+	case l.Window == limiter.Day:
+		return "daily quota used up"
+	case l.Window == limiter.Week:
+		return "weekly quota used up"
+	}
+	return "monthly quota used up"
+}
+
 // configured returns the limit of the configuration that one of the request's buckets belongs to. The bucket's limit
 // can be a copy of it: the byIP fallback, or a copy with the number from the caller's claim or plan.
 func (r *Reservations) configured(limit *limiter.Limit) *Limit {
@@ -53,7 +75,7 @@ func (r *Reservations) configured(limit *limiter.Limit) *Limit {
 
 // rejectAddress notes for the access log that the address of the client has too many failed authentications.
 func (r *Reservations) rejectAddress() {
-	r.rejection = rejection{name: r.Decision.Limit.Name, key: r.ipKey()}
+	r.rejection = rejection{name: r.Decision.Limit.Name, key: r.ipKey(), reason: "too many failed logins"}
 	if r.Decision.Limit.ID == failedAuthID {
 		r.rejection.name = failedAuthID
 	}
@@ -61,6 +83,15 @@ func (r *Reservations) rejectAddress() {
 
 // RejectedByID returns the ID of the configured limit that has rejected the request, or "".
 func (r *Reservations) RejectedByID() string { return r.rejection.id }
+
+// RejectionInWords returns why a limit has rejected the request, such as "monthly quota used up". If the limit is by a
+// claim, such as an organization, customer is the value of that claim. Both are empty if they do not apply.
+func (r *Reservations) RejectionInWords() (customer, reason string) {
+	if keys := r.rejection.keys; len(keys) == 1 && keys[0].scope == limiter.ScopeClaim {
+		customer = r.rejection.key
+	}
+	return customer, r.rejection.reason
+}
 
 // RejectedBy returns the name of the limit that has rejected the request and the key of the bucket, or two
 // empty strings. The key is safe to log; see [Reservations.maskKey].

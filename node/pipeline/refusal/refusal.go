@@ -41,6 +41,8 @@ type Refusal struct {
 	At      time.Time `json:"at"`
 	Node    string    `json:"node"`
 	Status  int       `json:"status"`
+	Caller  string    `json:"caller"`            // the claim whose limit is exhausted, or else the user, or else the address
+	Reason  string    `json:"reason"`            // a few words, such as "monthly quota used up"
 	Cause   string    `json:"cause"`             // as in the "error" field of the access log
 	Setting string    `json:"setting,omitempty"` // such as routes[2].rate_limit
 
@@ -208,7 +210,7 @@ func (r *Refusal) mask() {
 	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
 	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
 
-	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.User, &r.Plan, &r.LimitKey} {
+	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.Caller, &r.User, &r.Plan, &r.LimitKey} {
 		*text = shorten(*text, maxFieldBytes)
 	}
 }
