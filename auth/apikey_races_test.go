@@ -82,7 +82,7 @@ func TestConcurrentUpdates(t *testing.T) {
 			update(t, p.b, "shop", c.later)
 
 			for i, store := range p.heal() {
-				keys, _ := store.List(t.Context(), "", 1)
+				keys, _ := store.List(t.Context(), "", "", 1)
 				got := fmt.Sprintf("%s %v %v", keys[0].Scope, keys[0].Claims, !keys[0].ExpiresAt.IsZero())
 				if got != c.want {
 					t.Errorf("node %d has %q, want %q", i, got, c.want)

@@ -80,7 +80,7 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 	expect(again, outcome{user: "key:shop"})
 
 	at.Advance(30*24*time.Hour + time.Second)
-	list, _ := store.List(t.Context(), "", 10)
+	list, _ := store.List(t.Context(), "", "", 10)
 	if len(list) != 2 || list[0].Source != "config" || list[1].Name != "shop" {
 		t.Errorf("got the keys %+v, want file and shop", list)
 	}

@@ -75,7 +75,7 @@ func TestListHasPages(t *testing.T) {
 	got := ""
 	for after, isLast := "", false; !isLast; isLast = after == "" {
 		var keys []Listed
-		keys, after = store.List(t.Context(), after, 2)
+		keys, after = store.List(t.Context(), "", after, 2)
 		for _, k := range keys {
 			got += k.Name
 		}
@@ -105,7 +105,7 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 	at, network, uses := newClock(), replicatedtest.Cluster{}, memoryUses{}
 	first, second := New(network.Add(at.Now), uses), New(network.Add(at.Now), uses)
 	lastUse := func() time.Time {
-		keys, _ := first.List(t.Context(), "", 1)
+		keys, _ := first.List(t.Context(), "", "", 1)
 		return keys[0].LastUsedAt
 	}
 	addKey(t, first, Info{Name: "shop", CreatedAt: at.Now()})

@@ -211,12 +211,15 @@ func (s *Store) firstN(n int, passes func(*Listed) bool, order func(a, b Listed)
 
 // List returns a page of up to limit keys, sorted by name. The page has only names that are greater than after. Pass ""
 // for the first page, and the result next for each following one. next is "" on the last page.
-func (s *Store) List(ctx context.Context, after string, limit int) (keys []Listed, next string) {
-	isAfter := func(k *Listed) bool { return k.Name > after }
+//
+// Only keys that contain each word in search are listed; see [Info.contains].
+func (s *Store) List(ctx context.Context, search, after string, limit int) (keys []Listed, next string) {
+	words := strings.Fields(strings.ToLower(search))
+	isWanted := func(k *Listed) bool { return k.Name > after && k.contains(words) }
 	byName := func(a, b Listed) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
 	}
-	keys, total := s.firstN(limit, isAfter, byName)
+	keys, total := s.firstN(limit, isWanted, byName)
 	if total > len(keys) {
 		next = keys[len(keys)-1].Name
 	}
@@ -234,6 +237,18 @@ func (s *Store) List(ctx context.Context, after string, limit int) (keys []Liste
 		}
 	}
 	return keys, next
+}
+
+// contains reports whether each of the lower-case words is a part of the key's name, its scope or a value of its claims.
+func (k *Info) contains(words []string) bool {
+	if len(words) == 0 {
+		return true
+	}
+
+	texts := slices.AppendSeq([]string{k.Name, k.Scope}, maps.Values(k.Claims))
+	text := strings.ToLower(strings.Join(texts, " "))
+	isMissing := func(word string) bool { return !strings.Contains(text, word) }
+	return !slices.ContainsFunc(words, isMissing)
 }
 
 // Recent returns the n keys that were most recently used or added, and the total number of keys.

@@ -58,7 +58,7 @@ const (
 	maxOverlap = 366 * 24 * time.Hour
 )
 
-// listKeys responds to GET /keys?after=NAME&limit=N.
+// listKeys responds to GET /keys?search=WORDS&after=NAME&limit=N.
 func (s *Server) listKeys(c fiber.Ctx) error {
 	text := c.Query("limit", strconv.Itoa(maxKeysPerPage))
 	limit, err := strconv.Atoi(text)
@@ -67,7 +67,7 @@ func (s *Server) listKeys(c fiber.Ctx) error {
 			check.Errorf("limit", "must be from 1 to %d, got %.20q", maxKeysPerPage, text))
 	}
 
-	keys, next := s.opts.Keys.List(c.Context(), c.Query("after"), limit)
+	keys, next := s.opts.Keys.List(c.Context(), c.Query("search"), c.Query("after"), limit)
 
 	return sendJSON(c, fiber.StatusOK, KeyPage{Keys: keys, Next: next})
 }

@@ -354,6 +354,10 @@ paths:
       summary: List the API keys, without their secrets
       x-role: viewer
       parameters:
+        - name: search
+          in: query
+          description: Lists only keys that have each of these words in their name, scope or claim values, ignoring case
+          schema: {type: string}
         - {name: after, in: query, description: "`next` of the previous page", schema: {type: string}}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
       responses:
