@@ -38,7 +38,7 @@ func (d *demo) printBanner(out io.Writer) error {
 	var text strings.Builder
 	fmt.Fprintf(&text, "\n%s\n\n", d.style.Bold("A gateway cluster in one process"))
 	d.printAddresses(&text)
-	for _, e := range examples("http://"+d.addrs.gateway, tokenPath) {
+	for _, e := range examples("http://"+d.addrs.gateway, "http://"+d.members[0].addrs.admin, tokenPath) {
 		fmt.Fprintf(&text, "%s\n%s\n\n", d.style.Dim(e.result), strings.Join(e.lines, "\n"))
 	}
 	text.WriteString(commands + "\n\nWhat happens in the cluster:\n")
@@ -49,8 +49,8 @@ func (d *demo) printBanner(out io.Writer) error {
 	return err
 }
 
-// examples returns the commands to try against the gateway at the given URL.
-func examples(gateway, tokenPath string) []example {
+// examples returns the commands to try against the URLs of the gateway and of an admin port.
+func examples(gateway, admin, tokenPath string) []example {
 	return []example{
 		{
 			result: "200, a public route; X-Demo-Node is the node that responded",
@@ -72,6 +72,13 @@ func examples(gateway, tokenPath string) []example {
 			lines: []string{
 				`curl -si -H "Authorization: Bearer $TOKEN" ` + gateway + `/api/users/42 \`,
 				"  | grep -i ratelimit",
+			},
+		},
+		{
+			result: "what five customers have used; the cluster page shows it under Usage",
+			lines: []string{
+				`curl -H "Authorization: Bearer $ADMIN_TOKEN" \`,
+				"  '" + admin + "/limits/searches/usage?format=csv'",
 			},
 		},
 		{

@@ -22,6 +22,13 @@ routes:
     rate_limit: {rps: 200, burst: 250, key_by: "ip"}
     timeout_ms: 3000
 
+  - path: "/api/search"                # what the customers in cmd/demo/customers.go pay for
+    upstream: "${PUBLIC_UPSTREAM}"
+    auth_required: true
+    rate_limit:
+      - {name: "searches", key_by: "user", quota: 50, per: "month", by_plan: {pro: 1000}, strict: true}
+      - {name: "daily-candidate", key_by: "user", quota: 100, per: "day", shadow: true}
+
   - path: "/api/account/*"             # an authorization service decides about these requests
     upstream: "${USERS_UPSTREAM}"
     forward_auth: {url: "${LOGIN_UPSTREAM}/check", upstream_headers: ["X-User"], user_header: "X-User"}
@@ -36,8 +43,8 @@ routes:
 global_rate_limit: {rps: 1000, burst: 1200, key_by: "global"}
 
 plans:
-  default: [{name: "daily", quota: 1000000, per: "day"}]
-  pro: [{name: "monthly", quota: 100000000, per: "month"}]
+  default: {rps: 200}
+  pro: {rps: 1000}
 
 jwt: {secret: "${JWT_SECRET:-change-me-in-production}", issuer: "api-gateway"}
 

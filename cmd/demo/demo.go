@@ -47,7 +47,7 @@ type demo struct {
 }
 
 // start starts Redis, the upstreams, the login service, the nodes and the load balancer, in that order. It returns when
-// all nodes know each other. After an error, it stops whatever it has started.
+// all nodes know each other, and have served a few customers. After an error, it stops whatever it has started.
 func start(ctx context.Context, opts options, t terminal) (*demo, error) {
 	d := &demo{
 		opts:  opts,
@@ -106,7 +106,10 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if err := d.startNodes(ctx); err != nil {
 		return err
 	}
-	return d.startLoadBalancer()
+	if err := d.startLoadBalancer(); err != nil {
+		return err
+	}
+	return d.sendCustomerTraffic(ctx)
 }
 
 func (d *demo) openLog(stderr io.Writer) error {

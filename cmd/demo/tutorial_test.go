@@ -30,6 +30,7 @@ func TestTutorial(t *testing.T) {
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
 	steps := []step{
 		{want: allNodes},
+		{want: []string{`^key,used,limit\nacme,180,searches\nglobex,110,searches\ninitech,50,searches\nhooli,21,`}},
 		{want: []string{`200\n200\n200`}},
 		{command: "fail public", result: "upstream public responds with 503", want: []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`}},
 		{command: "flood users", result: "mallory floods it", want: []string{`^gateway_overload_limit\S+ [1-9]`}},
@@ -43,7 +44,7 @@ func TestTutorial(t *testing.T) {
 	}
 	// The first block stays within the burst: unlike a reader, the test would not leave the bucket time to refill.
 	adapt := strings.NewReplacer("http://127.0.0.1:8080", d.gateway, "http://127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
-		"[1-1000]", "[1-100]", " bin/demo/", " "+d.dir+"/")
+		"http://127.0.0.1:9901/", d.find(`cluster page (http://\S+)`), "[1-1000]", "[1-100]", " bin/demo/", " "+d.dir+"/")
 	exports := "" // from earlier blocks: the reader runs all of them in one terminal
 	for i, block := range blocks {
 		script := adapt.Replace(block)
