@@ -1,7 +1,7 @@
 // The forms for the admin API. They share one dialog, which also serves as the confirmation.
 import { call, may } from "./api.js";
 import { attribute, byId, el, text } from "./dom.js";
-import { count, duration } from "./format.js";
+import { count } from "./format.js";
 
 const keyNameField = { name: "name", label: "Name", required: "" };
 const claimsField = { name: "claims", label: "Claims, one per line", rows: 2, placeholder: "plan=pro" };
@@ -27,19 +27,6 @@ const actions = {
       { ...claimsField, label: "Claims of a valid token", placeholder: "sub=ann" },
     ],
     buttons: [{ label: "Explain", role: "viewer", run: explainRequest }],
-  },
-
-  caller: {
-    title: "Look up a caller",
-    about: "Shows what a caller has used of a limit. A reset refunds all of it.",
-    fields: [
-      { name: "limit", label: "Limit", list: "limit-names", required: "" },
-      { name: "key", label: "Caller", placeholder: "a user, an address or a value; empty for a global limit" },
-    ],
-    buttons: [
-      { label: "Look up", role: "viewer", run: lookUpCaller },
-      { label: "Reset", role: "operator", run: resetCaller },
-    ],
   },
 
   addKey: {
@@ -112,29 +99,6 @@ async function explainRequest(values) {
   return result.text;
 }
 
-const bucketPath = ({ limit, key }) => `limits/${encodeURIComponent(limit)}?key=${encodeURIComponent(key)}`;
-
-async function lookUpCaller(values) {
-  return describeBucket(await call("GET", bucketPath(values)));
-}
-
-async function resetCaller(values) {
-  let bucket = await call("GET", bucketPath(values));
-  if (bucket.used > 0) bucket = await call("POST", bucketPath(values), { return: bucket.used });
-  return describeBucket(bucket);
-}
-
-function describeBucket(bucket) {
-  let description = `${count(bucket.used)} used`;
-  if (bucket.capacity !== undefined) {
-    description = `${count(bucket.used)} of ${count(bucket.capacity)} used, ${count(bucket.remaining)} remaining`;
-  }
-
-  if (bucket.used > 0) description += `, reset in ${duration(bucket.reset_s)}`;
-  if (bucket.warning) description += `\n\n▲ Warning: ${bucket.warning}.`;
-  return description;
-}
-
 const keyPath = (name) => `keys/${encodeURIComponent(name)}`;
 const describeNewKey = (key) => `Copy the key now. It is not shown again.\n\n${key}`;
 
@@ -198,11 +162,11 @@ function parsePairs(input, separator) {
   return Object.fromEntries(pairs);
 }
 
-let latest = null; // the state and the user from the last call of showActionButtons
+let viewer = null; // the user from the last call of showActionButtons
 
 /** Shows each button that opens a form, or hides it if the user's role may not submit that form. */
-export function showActionButtons(state, me) {
-  latest = { state, me };
+export function showActionButtons(me) {
+  viewer = me;
 
   for (const button of document.querySelectorAll("[data-action]")) {
     button.hidden = !actions[button.dataset.action].buttons.some(({ role }) => may(me, role));
@@ -210,13 +174,13 @@ export function showActionButtons(state, me) {
   }
 }
 
-/** Opens the named form with some fields filled in. With submit, it also presses the first button. */
-export function openAction(name, values, { submit = false } = {}) {
+/** Opens the named form with some fields filled in. */
+export function openAction(name, values) {
   const action = actions[name];
 
   const handlers = new Map(); // the run function of each button element
   for (const { label, role, run } of action.buttons) {
-    if (may(latest.me, role)) handlers.set(el("button", {}, label), run);
+    if (may(viewer, role)) handlers.set(el("button", {}, label), run);
   }
   const buttons = [...handlers.keys()];
 
@@ -224,7 +188,6 @@ export function openAction(name, values, { submit = false } = {}) {
   const form = el("form", {},
     el("p", {}, action.about),
     ...action.fields.map((field) => createField(field, values[field.name])),
-    name === "caller" ? createLimitNames(latest.state) : "",
     el("div", { class: "submit" }, ...buttons),
     result,
   );
@@ -257,7 +220,6 @@ export function openAction(name, values, { submit = false } = {}) {
 
   const firstInput = form.querySelector("[autofocus]") ?? form.querySelector("input");
   firstInput?.focus();
-  if (submit) form.requestSubmit(buttons[0]);
 }
 
 /** Creates a labeled input for a field. givenValue, if defined, replaces the field's default value. */
@@ -273,20 +235,4 @@ function createField({ label, options, value, ...attributes }, givenValue) {
   input.value = givenValue ?? value ?? input.value;
 
   return el("label", {}, el("span", {}, label), input);
-}
-
-/** Creates the list of suggestions for the name of a limit. */
-function createLimitNames(state) {
-  const owners = [...state.plans, ...state.routes];
-  const limits = [...state.global_rate_limit, ...owners.flatMap((owner) => owner.limits)];
-
-  const descriptions = new Map(); // by name, so that each name is listed once
-  for (const limit of limits) {
-    descriptions.set(limit.name || limit.id, limit.about);
-    for (const id of Object.values(limit.plan_ids ?? {})) descriptions.set(id, limit.about);
-  }
-
-  const list = el("datalist", { id: "limit-names" });
-  for (const [value, about] of descriptions) list.append(el("option", { value }, about));
-  return list;
 }

@@ -2,11 +2,14 @@
 
 const roles = ["viewer", "operator", "admin"]; // each includes the ones before it
 
-/** Reports whether the user `me`, the response of GET /whoami, may perform an action that needs the given role. */
+/** Reports whether the user `me`, the response of GET /whoami, may read something that needs the given role. */
+export const mayRead = (me, role) => me.method === "open" || roles.indexOf(me.role) >= roles.indexOf(role);
+
+/** Reports whether the user `me` may perform an action that needs the given role. */
 export function may(me, role) {
   if (role === "viewer") return true;
   if (me.method === "open") return false; // without an admin token, the port is read-only
-  return roles.indexOf(me.role) >= roles.indexOf(role);
+  return mayRead(me, role);
 }
 
 /** Sends a request. It returns the JSON of the response, or throws an error with a human-readable message. */

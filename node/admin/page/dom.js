@@ -85,6 +85,13 @@ export function badge(node, { severity, symbol, label }) {
   text(node, `${symbol} ${label}`);
 }
 
+/** Creates a horizontal bar that is filled to a ratio from 0 to 1. It only illustrates a number beside it. */
+export function bar(ratio) {
+  const node = el("span", { class: "bar", "aria-hidden": "true" });
+  node.style.setProperty("--bar", `${100 * Math.min(ratio, 1)}%`);
+  return node;
+}
+
 const svgNamespace = "http://www.w3.org/2000/svg";
 const sparklineWidth = 64;
 const sparklineHeight = 16;

@@ -4,15 +4,18 @@ import { attribute, byId, el, syncChildren, text } from "./dom.js";
 import { between, clock, count, duration, latency, plural } from "./format.js";
 import { showActionButtons } from "./actions.js";
 import { showChanges, showKeys } from "./administration.js";
+import { setViewer } from "./caller.js";
 import { redraw } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import { showOverload } from "./overload.js";
+import { showPlans, showShadows } from "./plans.js";
 import { showProblems } from "./problems.js";
 import { showRefusals } from "./refusals.js";
 import { showOpenRoute } from "./route.js";
 import { showRoutes } from "./routes.js";
 import { listen } from "./stream.js";
 import { isOpen, linkBackends, showBackends } from "./upstreams.js";
+import { showUsage } from "./usage.js";
 
 const certificateWarningTime = 14 * 24 * 60 * 60; // seconds
 
@@ -138,14 +141,18 @@ function draw(state, me) {
   showSummary(state);
   showNodes(state);
   showOverload(state);
+  showUsage(state, me);
   showRoutes(state);
   showBackends(state, me);
   showOpenRoute(state);
   showRefusals(state);
+  showShadows(state);
+  showPlans(state);
   showKeys(state);
   showChanges(state);
   showEvents(state);
-  showActionButtons(state, me);
+  showActionButtons(me);
+  setViewer(me);
 }
 
 /** Shows whether the connection is "live" or "lost". Screen readers read the label only when it changes. */

@@ -1,5 +1,6 @@
 // The latest requests that the nodes have rejected.
 import { openAction } from "./actions.js";
+import { openCaller } from "./caller.js";
 import { button, byId, el, syncChildren, text } from "./dom.js";
 import { ago, count } from "./format.js";
 import { visible } from "./lists.js";
@@ -8,7 +9,7 @@ const ongoingAge = 5000; // ms; a refusal up to this age counts as ongoing
 
 const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user, r.limit_key]);
 const searchTexts = (r) => [
-  r.status, r.code, r.route, r.method, r.host + r.path,
+  r.status, r.caller, r.reason, r.code, r.route, r.method, r.host + r.path,
   r.user, r.plan, r.client_ip, r.cause, r.setting, r.request_id, r.node,
 ];
 
@@ -27,19 +28,26 @@ export function showRefusals(state) {
 
 function createRow(refusal) {
   const status = el("b", { class: refusal.status >= 500 ? "status error" : "status warn" }, String(refusal.status));
-  const request = el("span");
+  const request = el("small");
   const details = el("small");
   const explain = button("Explain");
 
   // The node masks a limit key that may be secret, and truncates a long one. Looking up such a key would find an unused
   // bucket instead of the caller's, so offer Explain instead.
-  const canLookUp = refusal.limit && !/hidden:|…$/.test(refusal.limit_key ?? "");
-  const lookUp = () => openAction("caller", { limit: refusal.limit, key: refusal.limit_key }, { submit: true });
+  const canLookUp = refusal.limit && refusal.limit_key && !/hidden:|…$/.test(refusal.limit_key);
+  const lookUp = () => openCaller(refusal.limit_key);
 
   const element = el("li", {},
-    el("p", {}, status, " ", request, details),
+    el("p", {}, el("b", {}, refusal.caller), `: ${refusal.reason}`),
     canLookUp ? button("Look up", { onclick: lookUp }) : explain,
-    el("p", {}, refusal.cause, el("small", {}, el("code", {}, refusal.setting ?? ""))),
+    el("div", {},
+      el("p", {}, el("small", {}, status), " ", request),
+      details,
+      el("details", {},
+        el("summary", {}, el("code", {}, refusal.setting ?? refusal.code)),
+        el("small", {}, refusal.cause),
+      ),
+    ),
   );
   return { element, request, details, explain };
 }
@@ -47,10 +55,11 @@ function createRow(refusal) {
 function updateRow(row, refusal, now) {
   const times = refusal.count > 1 ? `at least ${count(refusal.count)} times` : "";
   const plan = refusal.plan ? `plan ${refusal.plan}` : "";
-  text(row.details, [times, ago(refusal.at, now), refusal.user, plan, refusal.client_ip].filter(Boolean).join(" · "));
+  const otherNames = [refusal.user, refusal.client_ip].filter((name) => name !== refusal.caller);
+  text(row.details, [times, ago(refusal.at, now), plan, ...otherNames].filter(Boolean).join(" · "));
 
-  text(row.request, `${refusal.method} ${refusal.path}`);
-  row.request.title = `${refusal.host}, request ${refusal.request_id} on ${refusal.node}`;
+  text(row.request, `${refusal.method} ${refusal.host}${refusal.path}`);
+  row.request.title = `request ${refusal.request_id} on ${refusal.node}`;
 
   row.explain.onclick = () => openAction("explain", {
     method: refusal.method,

@@ -1,7 +1,8 @@
 // The table of routes with their limits.
 import { attribute, button, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
-import { allowance, percent } from "./format.js";
+import { percent } from "./format.js";
 import { updateLoad, visibleByLoad } from "./load.js";
+import { describeLimit } from "./plans.js";
 import { accessRules, openRoute } from "./route.js";
 import { isDown, upstreamNames } from "./upstreams.js";
 
@@ -51,9 +52,6 @@ function pseudoRoutes(state) {
   const rows = [{ ...defaults, route: "unmatched", note: "requests without a route", ...state.unmatched }];
   if (state.global_rate_limit.length > 0) {
     rows.push({ ...defaults, route: "all routes", limits: state.global_rate_limit });
-  }
-  for (const { plan, limits } of state.plans) {
-    if (limits.length > 0) rows.push({ ...defaults, route: `plan ${plan}`, limits });
   }
   return rows;
 }
@@ -124,13 +122,4 @@ function describeErrorShare(route, errors) {
 
   const share = errors / route.recent.requests;
   return share < 0.01 ? "< 1 %" : percent(share);
-}
-
-function describeLimit(limit) {
-  const remarks = [];
-  if (limit.strict) remarks.push("strict");
-  if (limit.shadow) remarks.push("shadow, denies nothing");
-  if (limit.name) remarks.push(limit.name);
-
-  return remarks.length > 0 ? `${allowance(limit)} (${remarks.join(", ")})` : allowance(limit);
 }

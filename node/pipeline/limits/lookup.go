@@ -102,27 +102,24 @@ type Identity struct {
 
 // LookUpAll returns each bucket that the caller can have, except for the global limits.
 func (s *Set) LookUpAll(caller Identity) (all []Lookup) {
-	_, isAddress := s.parseAddress(caller.Name)
-
-	for _, l := range s.All {
-		name := l.Label()
-		keys := []string{caller.Name}
-
-		first := l.keys[0]
-		switch {
-		case isAddress && first.Kind != reqvalue.IP:
-			name = l.byIP.ID // anonymous requests are counted by their address
-		case first.Kind == reqvalue.User:
-			keys = append(keys, caller.KeyUser)
-		case first.Kind == reqvalue.Claim:
-			keys = append(keys, caller.KeyClaims[first.Field])
+	add := func(name, bucketKey string) {
+		// An error means that the limit counts another kind of caller.
+		if found, err := s.LookUp(name, bucketKey); err == nil && bucketKey != "" {
+			all = append(all, found)
 		}
+	}
 
-		for _, bucketKey := range slices.Compact(keys) {
-			// An error means that the limit counts another kind of caller.
-			if found, err := s.LookUp(name, bucketKey); err == nil && bucketKey != "" {
-				all = append(all, found)
-			}
+	_, isAddress := s.parseAddress(caller.Name)
+	for _, l := range s.All {
+		add(l.Label(), caller.Name)
+
+		switch first := l.keys[0]; {
+		case isAddress && first.Kind != reqvalue.IP:
+			add(l.byIP.ID, caller.Name) // anonymous requests are counted by their address
+		case first.Kind == reqvalue.User && caller.KeyUser != caller.Name:
+			add(l.Label(), caller.KeyUser)
+		case first.Kind == reqvalue.Claim && caller.KeyClaims[first.Field] != caller.Name:
+			add(l.Label(), caller.KeyClaims[first.Field])
 		}
 	}
 	return all
