@@ -11,7 +11,8 @@
 // This package expresses most amounts of tokens as debts: the time it takes to refill them. At 10 tokens per second,
 // 3 missing tokens are a debt of 300 ms. units.go defines the units, and bucket.go what a node knows about a bucket.
 //
-// A quota is the same arithmetic with a clock that always shows 0, and a new bucket for each day, week or month.
+// A quota is the same arithmetic with a clock that always shows 0, and a new bucket for each day, week or month. Its
+// buckets are also the record of what each caller has used (usage.go).
 //
 // # Rules
 //

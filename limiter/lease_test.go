@@ -223,7 +223,7 @@ func TestCloseRefundsLeases(t *testing.T) {
 				used, leased := 0, 0
 				for used < 20 || leased == 0 {
 					used += admitted(t, l, 1, b)
-					leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.view()).lease.tokens)
+					leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens)
 				}
 				l.Close()
 				if left := s.tokensIn(t, b); left != limit.Capacity-used {

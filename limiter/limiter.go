@@ -260,7 +260,13 @@ var (
 // [ErrRefundUnconfirmed] if Redis has not confirmed the refund.
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	q := l.newQuery([]Bucket{b}, l.now())
-	bucket := l.store.find(q, l.view())
+	bucket := l.store.find(q, l.now())
+
+	// Every call renews the lease. A quota's leased tokens would then count as used for as long as somebody keeps
+	// looking; see TestUsageIsExact.
+	if b.Limit.Kind == Quota {
+		l.store.refundLease(bucket, l.view())
+	}
 
 	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
 	if !isCurrent {

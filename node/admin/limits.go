@@ -24,6 +24,7 @@ type usageResponse struct {
 	Limit        string `json:"limit"`
 	Remaining    *int   `json:"remaining,omitempty"`
 	ResetS       int    `json:"reset_s"`
+	Shadow       bool   `json:"shadow,omitempty"`
 	Used         int    `json:"used"`
 	Warning      string `json:"warning,omitempty"`
 }
@@ -113,6 +114,7 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 		Limit:  found.Name,
 		About:  found.About,
 		Key:    found.Bucket.Key,
+		Shadow: found.Bucket.Limit.Shadow,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
 	}

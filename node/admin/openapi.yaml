@@ -547,4 +547,5 @@ components:
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}
+        shadow: {type: boolean, description: The limit rejects nothing}
         warning: {type: string, description: Why the bucket or its numbers may not be what was meant}

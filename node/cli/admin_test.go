@@ -211,7 +211,7 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 	o.Replace("routes: 5")
 	o.await("status", 1, `^degraded:\n  node \S+ is lost.*\n  no Redis on node \S+, .*`+redis.Addr+`.*refused\n`+
 		`  the reload has failed on node \S+: routes\S*: must be .* \(line 1\)\n`+
-		`  backend \S+ fails its health check: .*refused\n\nNODE .*\n.* rejected `)
+		`  backend \S+ fails its health check \(route \S+\): .*refused\n\nNODE .*\n.* rejected `)
 	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "node"`)
 	o.await("events", 0, ` node +\S+ `)
 }
@@ -227,7 +227,7 @@ func TestRefusalsOfAnotherMember(t *testing.T) {
 	}
 	o := operator{nodes[0], t}
 	o.await("refusals", 0,
-		`CAUSE\n\S+ +[56] +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
+		`CAUSE\n\S+ +[56] +401 +127.0.0.1 +authentication is required +GET \S+/a/\*\*\* +routes\[0\].auth_required +no credentials.*\n$`)
 	o.await("status", 0, `^ok: 2 nodes, 2 routes\nnote: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
 	o.run("get /routes/0", 0, `"auth_required": true`)
 	o.run("get /routes/2", 1, `^error: index: `)

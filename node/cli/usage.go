@@ -34,12 +34,10 @@ current day, week or month, and the one before.`
 	cmd.Example = `  gateway limits usage calls
   gateway limits usage calls --period previous --all --csv > usage.csv`
 
-	cmd.Flags().StringVar(&flags.period, "period", limiter.CurrentPeriod,
-		"current, previous, or a `PERIOD` such as 2026-11, 2026-W47 or 2026-11-30")
-	cmd.Flags().IntVar(&flags.top, "top", 0, "list the `N` heaviest callers (default 20, and all with --csv)")
+	cmd.Flags().StringVar(&flags.period, "period", limiter.CurrentPeriod, "previous, or a `PERIOD` such as 2026-11")
+	cmd.Flags().IntVar(&flags.top, "top", 0, "list only `N` callers (default 20; all with --csv)")
 	cmd.Flags().BoolVar(&flags.listsAll, "all", false, "list all callers")
-	cmd.Flags().BoolVar(&flags.skipsAnonymous, "no-anonymous", false,
-		"leave out callers who were counted by address for lack of a user")
+	cmd.Flags().BoolVar(&flags.skipsAnonymous, "no-anonymous", false, "leave out anonymous callers")
 	cmd.Flags().BoolVar(&flags.isCSV, "csv", false, "print CSV")
 	cmd.MarkFlagsMutuallyExclusive("top", "all")
 	cmd.MarkFlagsMutuallyExclusive("csv", "json")

@@ -39,7 +39,8 @@ async function lookUp(key, change) {
 /** Returns the elements for the buckets of a caller. Most are unused, so those are collapsed. */
 function describeCaller(key, buckets) {
   const list = (some) => el("ul", { class: "buckets" }, ...some.map((bucket) => createRow(key, bucket)));
-  const used = buckets.filter((bucket) => bucket.used > 0);
+  // Quotas come first, because they take longest to reset.
+  const used = buckets.filter((bucket) => bucket.used > 0).sort((a, b) => b.reset_s - a.reset_s);
   const unused = buckets.filter((bucket) => bucket.used === 0);
 
   const elements = [used.length > 0 ? list(used) : el("p", {}, `Nothing is used under the name ${key} right now.`)];
@@ -54,6 +55,7 @@ function createRow(key, bucket) {
   const amount = capacity ? `${count(bucket.used)} of ${count(capacity)}` : `${count(bucket.used)} used`;
 
   const remarks = [allowance(bucket)];
+  if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (bucket.key !== key) remarks.push(`counted as ${bucket.key}`);
   if (bucket.last_capacity) remarks.push(`${count(capacity)} applied to the caller's last request on this node`);
   if (bucket.used > 0 && bucket.reset_s > 0) remarks.push(`resets in ${duration(bucket.reset_s)}`);
