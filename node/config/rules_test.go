@@ -176,6 +176,7 @@ func checkNumberRule(t *testing.T, k anyKey) {
 		"retry.attempts", "retry.backoff_ms", "retry.budget_ratio", "retry.max_body_bytes",
 	}
 	canBeUnlimited := slices.Contains([]string{
+		"global_rate_limit.quota", "plans.default.quota", "routes.rate_limit.quota",
 		"server.read_timeout_ms", "server.write_timeout_ms", "server.idle_timeout_ms", "server.max_in_flight",
 		"server.max_in_flight_per_client", "server.max_connections_per_client", "routes.max_body_bytes", "routes.timeout_ms",
 		"routes.idle_timeout_ms", "routes.retry.try_timeout_ms", "routes.connections.max", "routes.connections.max_per_client",

@@ -228,8 +228,8 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	change("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
 	change("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
 	change("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
-	change("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
-	change("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
+	change("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|scope a; never expires`)
+	change("DELETE", "/keys/shop", "", `delete_key\|shop\|scope a; never expires\|none`)
 }
 
 // Bucket names appear on the cluster page, in the audit log and in Redis, so they must not contain API keys.

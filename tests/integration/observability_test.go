@@ -27,7 +27,7 @@ routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, retry: {attempts: 2, backoff_ms: 1},
      rate_limit: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
   - {path: "/open/*", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, rate: 100000, per: day}]}
-  - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: hour, burst: 1}}
+  - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: hour, burst: 1}, {rate: 1, per: day, shadow: true}]}
   - {path: "/checked", upstream: "${CHECKED}", overload: {}, health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 60000}}

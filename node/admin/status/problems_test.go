@@ -66,7 +66,7 @@ func TestFindProblems(t *testing.T) {
 			{BackendStatus: pool.BackendStatus{Backend: "a/1", Upstream: "a", Health: pool.Unreachable}},
 			{BackendStatus: pool.BackendStatus{Backend: "b/1", Upstream: "b", Health: pool.Healthy}},
 		},
-	}, "backend a/1 cannot be reached; route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
+	}, "backend a/1 cannot be reached (routes /dead and /half); route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
 
 	route, kind := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0}}, Failing: "4xx"}, refusal.Kind{Route: "/a"}
 	f(View{Routes: []Route{route, {Route: "/b"}, route}, Refusals: []refusal.Refusal{

@@ -72,9 +72,10 @@ func TestForms(t *testing.T) {
 	p.press("429 /quota/") // the filter also searches request IDs, which can contain any number
 	p.waitFor("the setting", has("#refusals li:only-child code", "routes[1].rate_limit"))
 	p.click("#refusals button")
-	p.waitFor("the used quota", has("#result", "1 of 1 used"))
-	p.click(".submit button:nth-child(2)")
-	p.waitFor("the refund", has("#result", "0 of 1 used"))
+	p.waitFor("the used quota", has("#caller-result", "1 of 1"))
+	eval[bool](p, `(window.confirm = () => true, true)`)
+	p.click("#caller-result button")
+	p.waitFor("the refund", has("#caller-result", "Nothing is used"))
 	p.press(kb.Escape)
 	expect(200, "/quota/1", ann)
 

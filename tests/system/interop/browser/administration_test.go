@@ -33,8 +33,9 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p.waitFor("the claim as text", has("#keys", "team=<b>pro</b>"))
 	p.waitFor("the last use", has("#keys", " ago"))
 	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
-	p.waitFor("the change on another node", has("#changes tr", "delete key"))
-	p.waitFor("who has made it", has("#changes tr", "admin.token\nfrom 127.0.0.1"))
+	p.waitFor("the change on another node", has("#changes li", "admin.token: delete key shop"))
+	p.click("#changes summary")
+	p.waitFor("the details", has("#changes li", "Before: scope orders:read; team=<b>pro</b>; never expires\nAfter: none\nFrom 127.0.0.1"))
 	p.waitFor("no keys", `document.querySelector("#keys-section").hidden`)
 	p.expectNoProblems()
 }
@@ -73,8 +74,8 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	eve.waitFor("the change", has("#changes", "bob@example.com"))
 	eve.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
 	eve.waitFor("the reason", has("#read-only", "role operator"))
-	bob.waitFor("the forms of an operator", hasActions("explain,caller,revoke,purge"))
-	eve.waitFor("the forms of a viewer", hasActions("explain,caller"))
+	bob.waitFor("the forms of an operator", hasActions("explain,revoke,purge"))
+	eve.waitFor("the forms of a viewer", hasActions("explain"))
 	bob.expectNoProblems()
 	eve.expectNoProblems()
 }

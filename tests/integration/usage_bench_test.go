@@ -1,0 +1,94 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// BenchmarkListUsage lists 100,000 callers, while a client keeps a strict limit busy. It reports how much the node's
+// peak memory grows, and how many requests were decided without Redis.
+func BenchmarkListUsage(b *testing.B) {
+	const callers = 100_000
+
+	harness.RequireRealRedis(b, "benchmark of the usage")
+	server := harness.StartRedis(b)
+	config := callsConfig(server.Addr, "key_by: user, quota: 1000000000, per: month, strict: true")
+	config.RedisTimeout = 50 // the default
+	config.More += "\nlog: {access: off}"
+	n := harness.StartProcess(b, config.YAML())
+	n.Token = config.Token
+	harness.WaitForRedis(b, n)
+
+	// Each caller has a UUID, usage in two months, a refund, and the receipts of three nodes.
+	months := []string{listUsage(b, n, "period=previous").Period, listUsage(b, n, "").Period}
+	_, err := server.Client.Pipelined(b.Context(), func(pipe redis.Pipeliner) error {
+		for i := range callers {
+			var key string
+			for _, month := range months {
+				key = fmt.Sprintf("gateway:{name%%3Acalls:%08x-0000-4000-8000-000000000000:%s}", i, month)
+				pipe.Set(b.Context(), key, float64(2+i%5000)/1000, time.Hour)
+			}
+			pipe.Set(b.Context(), key+":refunded", 0.001, time.Hour)
+			for node := range 3 {
+				pipe.ZAdd(b.Context(), fmt.Sprint(key, ":refunded:leases:", node), redis.Z{Member: "1 1000"})
+			}
+
+			if i%1000 == 0 {
+				if _, err := pipe.Exec(b.Context()); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		b.Fatal(err)
+	}
+
+	ctx, stop := context.WithCancel(b.Context())
+	var client sync.WaitGroup
+	client.Go(func() {
+		for ctx.Err() == nil {
+			n.Get("/a")
+		}
+	})
+
+	memoryBefore := peakMiB(n)
+	for b.Loop() {
+		resp := n.AdminRequest(http.MethodGet, "/limits/calls/usage?top=all&anonymous=false", "")
+		if got := strings.Count(resp.Body, `"key"`); got != callers {
+			b.Errorf("got %d callers and the status %d, want %d", got, resp.Status, callers)
+		}
+	}
+	stop()
+	client.Wait()
+
+	const decisions = "gateway_limiter_decisions_total"
+	b.ReportMetric(peakMiB(n)-memoryBefore, "MiB-more")
+	b.ReportMetric(n.Metrics().Sum(decisions, `source="redis"`), "redis-decisions")
+	b.ReportMetric(n.Metrics().Sum(decisions, `source="local"`), "local-decisions")
+}
+
+// peakMiB returns the peak resident memory of a node's process. It returns 0 on other systems than Linux.
+func peakMiB(n *harness.Node) float64 {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID()))
+	match := regexp.MustCompile(`VmHWM:\s*(\d+) kB`).FindSubmatch(status)
+	if match == nil {
+		return 0
+	}
+
+	kibibytes, _ := strconv.ParseFloat(string(match[1]), 64)
+	return kibibytes / 1024
+}

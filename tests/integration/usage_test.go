@@ -1,0 +1,496 @@
+package integration
+
+import (
+	"encoding/binary"
+	"encoding/csv"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// usageList is the response of GET /limits/NAME/usage.
+type usageList struct {
+	Period, Warning   string
+	Provisional, More bool
+	Callers           []struct {
+		Key, Limit string
+		Used       int
+	}
+}
+
+// listUsage returns the usage of the limit "calls".
+func listUsage(tb testing.TB, n *harness.Node, query string) (list usageList) {
+	tb.Helper()
+	resp := n.For(tb).AdminRequest(http.MethodGet, "/limits/calls/usage?"+query, "")
+	if resp.Status != http.StatusOK {
+		tb.Fatalf("%s: got %d %s, want 200", query, resp.Status, resp.Body)
+	}
+	resp.JSON(tb, &list)
+	return list
+}
+
+func (l usageList) counts() map[string]int {
+	counts := map[string]int{}
+	for _, caller := range l.Callers {
+		counts[caller.Key] += caller.Used
+	}
+	return counts
+}
+
+func (l usageList) String() string {
+	var rows []string
+	for _, caller := range l.Callers {
+		rows = append(rows, fmt.Sprint(caller.Key, " ", caller.Used))
+	}
+	return strings.Join(rows, ", ")
+}
+
+// callsConfig has one route with the limit "calls".
+func callsConfig(redisAddr, limit string) harness.Config {
+	return harness.Config{
+		Token:  "a-token-for-the-admin-port",
+		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
+		Redis:  redisAddr,
+		More:   "plans: {default: [], pro: []}",
+		Routes: []string{`path: /a, respond: {}, auth_optional: true, rate_limit: {name: calls, ` + limit + `}`},
+	}
+}
+
+// inRedisCluster has the settings for [startRedisCluster], whose user has only the documented rights.
+const inRedisCluster = `mode: cluster, username: gateway, password: secret, key_prefix: "rate:test"`
+
+// startCalls starts a node with [callsConfig].
+func startCalls(t *testing.T, config harness.Config) *harness.Node {
+	t.Helper()
+	n := startNode(t, config, config.YAML())
+	harness.WaitForRedis(t, n)
+	return n
+}
+
+// callAs sends requests for a user with a plan, and returns the last response.
+func callAs(t *testing.T, n *harness.Node, user, plan string, requests int) (last harness.Response) {
+	t.Helper()
+	claims := map[string]any{"iss": "api-gateway", "sub": user, "plan": plan, "exp": time.Now().Add(time.Hour).Unix()}
+	for range requests {
+		last = n.Get("/a", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
+	}
+	return last
+}
+
+// writeZone defines the time zone Test, in which it is midnight at the given time. It returns the variable with which a
+// process finds that zone.
+func writeZone(t *testing.T, midnight time.Time) string {
+	t.Helper()
+	const secondsPerDay = 24 * 60 * 60
+
+	// This is version 1 of the format in RFC 8536: a header, six counts, and one fixed offset with its name.
+	zone := append([]byte("TZif"), make([]byte, 16)...)
+	for _, number := range []int64{0, 0, 0, 0, 1, 4, secondsPerDay - midnight.Unix()%secondsPerDay} {
+		zone = binary.BigEndian.AppendUint32(zone, uint32(number))
+	}
+	zone = append(zone, "\x00\x00TST\x00"...)
+
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "Test"), zone, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return "ZONEINFO=" + dir
+}
+
+// billedCluster is three nodes, and a sender that keeps its own count of each caller's requests.
+type billedCluster struct {
+	t      *testing.T
+	config harness.Config
+	zone   string
+
+	balancer sync.RWMutex // a request holds it for reading, so a node is taken out only between requests
+	nodes    []*harness.Node
+
+	mu   sync.Mutex                // guards sent
+	sent map[string]map[string]int // by period and user
+}
+
+// send sends a request for each user, several at a time.
+func (c *billedCluster) send(users []string) {
+	const senders = 6
+
+	var all sync.WaitGroup
+	for first := range senders {
+		all.Go(func() {
+			for i := first; i < len(users); i += senders {
+				c.sendOne(users[i], i/senders)
+			}
+		})
+	}
+	all.Wait()
+}
+
+func (c *billedCluster) sendOne(user string, turn int) {
+	c.balancer.RLock()
+	defer c.balancer.RUnlock()
+
+	client := harness.Client{Timeout: testutil.Timeout, Transport: testutil.Client.Transport}
+	resp, err := client.Send(c.t.Context(), http.MethodGet, c.nodes[turn%len(c.nodes)].URL("/a"), "",
+		"Authorization", "Bearer "+harness.Token(c.t, user))
+	if err != nil || resp.Status != http.StatusOK {
+		c.t.Errorf("got %d and %v, want 200", resp.Status, err)
+		return
+	}
+
+	// A request at midnight can belong to either day. Its response says how long that day still lasts.
+	period := "previous"
+	if secondsLeft, _ := strconv.Atoi(resp.Header.Get("X-RateLimit-Reset")); secondsLeft > 3600 {
+		period = "current"
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sent[period][user]++
+}
+
+// replaceOldest starts a node, and stops the oldest one.
+func (c *billedCluster) replaceOldest() {
+	c.config.Join = c.nodes[1].Cluster().Own().Address
+	fresh := harness.StartProcess(c.t, c.config.YAML(), c.zone)
+	fresh.Token = c.config.Token
+	harness.WaitForRedis(c.t, fresh)
+
+	c.balancer.Lock()
+	oldest := c.nodes[0]
+	c.nodes = append(c.nodes[1:], fresh)
+	c.balancer.Unlock()
+
+	oldest.Stop()
+}
+
+// sendDuringRestart replaces a node while it sends requests.
+func (c *billedCluster) sendDuringRestart(users []string) {
+	var sending sync.WaitGroup
+	defer sending.Wait()
+
+	sending.Go(func() { c.send(users) })
+	c.replaceOldest()
+}
+
+// The usage is exactly what the sender has counted, although nodes lease tokens, all of them are replaced, and the day
+// ends. An operator keeps looking, which must not keep the leases alive.
+func TestUsageIsExact(t *testing.T) {
+	t.Parallel()
+
+	// A few callers send thousands of requests, and most send one or two.
+	random := rand.New(rand.NewPCG(1, 2))
+	zipf := rand.NewZipf(random, 1.1, 1, 4999)
+	users := make([]string, 10_000)
+	if testing.Short() {
+		users = users[:1000]
+	}
+	for i := range users {
+		users[i] = fmt.Sprint("user:}*", zipf.Uint64())
+	}
+
+	f := func(t *testing.T, config harness.Config) {
+		t.Helper()
+		midnight := time.Now().Add(10 * time.Second).Truncate(time.Second)
+		c := &billedCluster{
+			t:      t,
+			config: config,
+			zone:   writeZone(t, midnight),
+			sent:   map[string]map[string]int{"previous": {}, "current": {}},
+		}
+		c.config.Bind = "127.0.0.1:0"
+		c.nodes = harness.StartClusterWith(t, 3, config, func(config harness.Config) *harness.Node {
+			return harness.StartProcess(t, config.YAML(), c.zone)
+		})
+		harness.WaitForRedis(t, c.nodes...)
+
+		third := len(users) / 3
+		c.sendDuringRestart(users[:third])
+		time.Sleep(time.Until(midnight) - 200*time.Millisecond)
+		c.sendDuringRestart(users[third : 2*third])
+		time.Sleep(time.Until(midnight))
+		c.sendDuringRestart(users[2*third:])
+		stopped := time.Now()
+
+		for period, want := range c.sent {
+			for {
+				isDue := time.Since(stopped) > time.Minute
+				for _, n := range c.nodes {
+					expectAdmin(t, n, "GET /limits/calls?key=user:%7D*0", "", 200)
+				}
+
+				got := listUsage(t, c.nodes[0], "top=all&period="+period).counts()
+				if maps.Equal(got, want) {
+					break
+				}
+				if isDue {
+					t.Fatalf("%s: a minute after the last request, the list has %d callers, and %d for the heaviest; want %d and %d",
+						period, len(got), got["user:}*0"], len(want), want["user:}*0"])
+				}
+				time.Sleep(time.Second)
+			}
+		}
+		t.Logf("exact after %s, with %d callers yesterday and %d today",
+			time.Since(stopped).Round(time.Second), len(c.sent["previous"]), len(c.sent["current"]))
+	}
+
+	const limit = "key_by: user, quota: 1000000, per: day, time_zone: Test"
+	t.Run("one Redis", func(t *testing.T) {
+		t.Parallel()
+		harness.RequireRealRedis(t, "exact usage of 10,000 requests")
+		f(t, callsConfig(harness.StartRedis(t).Addr, limit))
+	})
+	t.Run("Redis Cluster", func(t *testing.T) {
+		t.Parallel()
+		config := callsConfig(startRedisCluster(t).servers[0].Addr, limit)
+		config.RedisMore = inRedisCluster
+		f(t, config)
+	})
+}
+
+func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	relay := harness.StartRelay(t, redis.Addr)
+	n := startCalls(t, callsConfig(relay.Addr,
+		"key_by: user, quota: 3, per: month, strict: true, on_redis_down: closed, by_plan: {pro: unlimited}"))
+
+	callAs(t, n, "ann", "default", 5)
+	if resp := callAs(t, n, "bob", "pro", 7); resp.Status != 200 || resp.Header.Get("RateLimit") != "" {
+		t.Errorf("got %d with the headers %v, want 200 without a limit", resp.Status, resp.Header)
+	}
+
+	relay.Close()
+	harness.WaitForLocalLimits(t, n)
+	if got := callAs(t, n, "bob", "pro", 10).Status; got != 200 {
+		t.Errorf("without Redis: got %d, want 200", got)
+	}
+	expectAdmin(t, n, "GET /limits/calls/usage", "", 503)
+
+	relay.Open()
+	harness.WaitForRedis(t, n)
+	if got, want := listUsage(t, n, "").String(), "bob 17, ann 3"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+
+	// After a downgrade, the usage so far counts.
+	if got := callAs(t, n, "bob", "default", 1).Status; got != 429 {
+		t.Errorf("after a downgrade: got %d, want 429", got)
+	}
+}
+
+func TestShadowQuotaCountsTheOverage(t *testing.T) {
+	t.Parallel()
+	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, quota: 20, per: month, shadow: true")
+	nodes := harness.StartCluster(t, 2, config)
+	harness.WaitForRedis(t, nodes...)
+
+	callAs(t, nodes[0], "ann", "", 25)
+	callAs(t, nodes[1], "ann", "", 25)
+	callAs(t, nodes[1], "bob", "", 20)
+
+	if got, want := listUsage(t, nodes[0], "").String(), "ann 50, bob 20"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+
+	env := []string{"GATEWAY_ADMIN=" + nodes[0].Admin, "ADMIN_TOKEN=" + config.Token}
+	testutil.Eventually(t, "the result is the sum of both nodes", func() bool {
+		return strings.Contains(harness.Run(t, env, "limits", "list").Stdout, "rejected 30 requests, lately of ann\n")
+	})
+}
+
+func TestUsageQueries(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	config := callsConfig(redis.Addr, "key_by: user, quota: unlimited, per: month")
+	config.RedisMore = `key_prefix: "g[a-z]*"`
+	config.Routes = append(config.Routes,
+		`path: /rate, respond: {}, rate_limit: {name: rate, rps: 1}`,
+		`path: /other, respond: {}, rate_limit: {name: calls2, quota: 9, per: month}`)
+	n := startCalls(t, config)
+
+	callAs(t, n, "ann", "", 3)
+	callAs(t, n, "203.0.113.1", "", 2)
+	callAs(t, n, "refunded", "", 1)
+	n.Get("/a", "X-Forwarded-For", "203.0.113.1")
+	n.Get("/other")
+	expectAdmin(t, n, "POST /limits/calls?key=refunded", `{"return": 1}`, 200)
+
+	current := listUsage(t, n, "")
+	if !current.Provisional || current.More || current.Callers[2].Limit != "ip:name:calls" {
+		t.Errorf("got %+v, want a complete provisional list in which the address has its own limit", current)
+	}
+	if !listUsage(t, n, "top=2").More {
+		t.Error("the top 2 of 3 callers do not say that there are more")
+	}
+
+	for query, want := range map[string]string{
+		"top=all":                  "ann 3, 203.0.113.1 2, 203.0.113.1 1",
+		"top=1":                    "ann 3",
+		"anonymous=false":          "ann 3, 203.0.113.1 2",
+		"period=previous":          "",
+		"period=" + current.Period: "ann 3, 203.0.113.1 2, 203.0.113.1 1",
+	} {
+		if got := listUsage(t, n, query).String(); got != want {
+			t.Errorf("%s: got %s, want %s", query, got, want)
+		}
+	}
+
+	for target, want := range map[string]string{
+		"calls/usage?period=2020-01": current.Period + " (current) or ",
+		"calls/usage?period=*":       current.Period + " (current) or ",
+		"calls/usage?top=0":          "or all",
+		"calls/usage?format=xml":     "json, csv",
+		"rate/usage":                 "quota: unlimited",
+	} {
+		if got := expectAdmin(t, n, "GET /limits/"+target, "", 400); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %q", target, got, want)
+		}
+	}
+
+	// The previous month can be listed until this one ends, and this one until the next one ends.
+	for _, key := range redis.Client.Keys(t.Context(), "*calls:ann:*}").Val() {
+		if ttl := redis.Client.TTL(t.Context(), key).Val(); ttl < 31*24*time.Hour {
+			t.Errorf("%s expires in %s, want more than 31 days", key, ttl)
+		}
+	}
+}
+
+func TestUsageWithKeysThatClientsChoose(t *testing.T) {
+	t.Parallel()
+	config := callsConfig(harness.StartRedis(t).Addr, `key_by: "query:tenant", quota: unlimited, per: day`)
+	n := startCalls(t, config)
+
+	want := map[string]bool{"key": true}
+	for sent, shown := range map[string]string{
+		"acme":                    "acme",
+		"a,b":                     "a,b",
+		"%3D1%2B1":                "'=1+1",
+		"%20@SUM(A1)":             "' @SUM(A1)",
+		"a%3B-1":                  "a;'-1",
+		"%1B[2J":                  `'"\x1b[2J"`,
+		"a%C2%9Bb%E2%80%AE":       `'"a\u009bb\u202e"`,
+		"%FF":                     `'"\xff"`,
+		"sk_live_0123456789abcde": "hash:1dbb65c2a331045557126abd05e48359",
+	} {
+		n.Get("/a?tenant=" + sent)
+		want[shown] = true
+	}
+
+	env := []string{"GATEWAY_ADMIN=" + n.Admin, "ADMIN_TOKEN=" + config.Token}
+	file := harness.Run(t, env, "limits", "usage", "calls", "--csv")
+	if download := expectAdmin(t, n, "GET /limits/calls/usage?format=csv", "", 200); download != file.Stdout {
+		t.Errorf("the download is\n%s\nbut the command prints\n%s", download, file.Stdout)
+	}
+	if !strings.Contains(file.Stderr, "(provisional): 9 callers") {
+		t.Errorf("got %q on standard error, want the period and the number of callers", file.Stderr)
+	}
+
+	records, err := csv.NewReader(strings.NewReader(file.Stdout)).ReadAll()
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := map[string]bool{}
+	for _, record := range records {
+		got[record[0]] = true
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("got the keys\n%v\nwant\n%v", got, want)
+	}
+
+	for _, flag := range []string{"--all", "--json"} {
+		output := harness.Run(t, env, "limits", "usage", "calls", flag).Stdout
+		if strings.ContainsAny(output, "\x1b\u009b\u202e") || strings.Contains(output, "sk_live") || !strings.Contains(output, "acme") {
+			t.Errorf("%s: got %q, want acme, and neither control characters nor the secret", flag, output)
+		}
+	}
+}
+
+// The nodes still believe in Redis, because their timeout is long. Only the listing notices the fault.
+func TestUsageIsNeverAShorterList(t *testing.T) {
+	t.Parallel()
+	f := func(name string, fault func(c *redisCluster)) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startRedisCluster(t)
+			config := callsConfig(c.servers[0].Addr, "key_by: user, quota: unlimited, per: month")
+			config.RedisMore = inRedisCluster
+			n := startCalls(t, config)
+
+			for i := range 30 {
+				callAs(t, n, fmt.Sprint("user", i), "", 1)
+			}
+			if got := len(listUsage(t, n, "top=all").Callers); got != 30 {
+				t.Fatalf("got %d callers, want 30", got)
+			}
+
+			fault(c)
+			expectAdmin(t, n, "GET /limits/calls/usage?top=all", "", 503)
+		})
+	}
+
+	f("a shard has stopped", func(c *redisCluster) { c.servers[1].Stop() })
+	f("a shard hangs", func(c *redisCluster) {
+		c.servers[2].Pause()
+		c.t.Cleanup(c.servers[2].Resume)
+	})
+	f("the cluster has forgotten a shard", func(c *redisCluster) {
+		id := c.servers[1].Client.Do(c.t.Context(), "cluster", "myid").Val()
+		c.servers[1].Stop()
+		for _, i := range []int{0, 2, 3} {
+			c.do(i, "config", "set", "cluster-require-full-coverage", "no")
+			c.do(i, "cluster", "forget", id)
+		}
+	})
+}
+
+func TestUsageWithSentinel(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "Sentinel", "redis-server")
+	s := startSentinels(t)
+	config := callsConfig(s.sentinels[0].Addr, "key_by: user, quota: unlimited, per: month")
+	config.RedisMore = "mode: sentinel, master_name: main"
+	n := startCalls(t, config)
+
+	callAs(t, n, "ann", "", 2)
+	if got := listUsage(t, n, "").String(); got != "ann 2" {
+		t.Errorf("got %s, want ann 2", got)
+	}
+}
+
+func TestUsageSaysWhatIsWrong(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "rights in Redis")
+	redis := harness.StartRedis(t)
+	n := startCalls(t, callsConfig(redis.Addr, "key_by: user, quota: unlimited, per: month"))
+
+	callAs(t, n, "ann", "", 2)
+	testutil.Eventually(t, "the node has probed Redis", func() bool {
+		return len(redis.Client.Keys(t.Context(), "*probes*").Val()) > 0
+	})
+	redis.Client.FlushAll(t.Context())
+	testutil.Eventually(t, "the list warns of the data loss, and is restored", func() bool {
+		list := listUsage(t, n, "")
+		return strings.Contains(list.Warning, "lost data") && list.String() == "ann 2"
+	})
+
+	redis.Client.Do(t.Context(), "acl", "setuser", "default", "-scan")
+	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "ACL permissions") {
+		t.Errorf("got %s, want advice about the ACL", got)
+	}
+
+	config := callsConfig("", "key_by: user, quota: unlimited, per: month")
+	if got := expectAdmin(t, startNode(t, config, config.YAML()), "GET /limits/calls/usage", "", 503); !strings.Contains(got, "redis.url") {
+		t.Errorf("without Redis: got %s, want the setting", got)
+	}
+}

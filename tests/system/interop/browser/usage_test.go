@@ -1,0 +1,97 @@
+package browser
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func TestPageShowsCustomers(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	redis := harness.StartRedis(t)
+	n := harness.Start(t, harness.Config{
+		Token: adminToken,
+		Redis: redis.Addr,
+		More:  "plans: {default: {rps: 500}, pro: []}",
+		Routes: []string{`path: /search, respond: {}, auth_required: true, rate_limit: [` +
+			`{name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100}, strict: true}, ` +
+			`{name: candidate, key_by: user, rate: 30, per: day, shadow: true}]`},
+	}.YAML())
+	n.Token = adminToken
+	harness.WaitForRedis(t, n)
+
+	search := func(user, plan string, requests int) {
+		claims := map[string]any{"iss": "api-gateway", "sub": user, "plan": plan, "exp": time.Now().Add(time.Hour).Unix()}
+		for range requests {
+			n.Get("/search", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
+		}
+	}
+	search("acme", "pro", 40)
+	search("<b>initech</b>", "default", 6)
+
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.logIn()
+	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
+	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
+	p.waitFor("the plans", has("#plans", "500 requests per second"))
+	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
+
+	const listings = `performance.getEntriesByType("resource").filter((r) => r.name.includes("/usage?")).length`
+	if got := eval[int](p, listings); got != 0 {
+		t.Errorf("the page has listed the usage %d times without a click", got)
+	}
+
+	p.click(`[data-period="previous"]`)
+	p.waitFor("nobody in the last month", has("#usage-footer", "0 callers"))
+	p.click(`[data-period="current"]`)
+	p.waitFor("the heaviest caller", has("#usage li", "acme\n40"))
+	p.waitFor("that the month is not over", has("#usage-footer", "provisional"))
+	p.screenshots("usage")
+
+	link := eval[string](p, `document.querySelector("#usage-footer a").href`)
+	file := n.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
+	if want := "key,used,limit\nacme,40,searches\n'<b>initech</b>,5,searches\n"; file != want {
+		t.Errorf("the download is %q, want %q", file, want)
+	}
+
+	p.click("#usage button")
+	p.waitFor("the number of the caller's plan", has("#caller-result", "40 of 100"))
+	p.screenshots("caller")
+	p.press(kb.Escape)
+	p.expectNoProblems()
+
+	redis.Stop()
+	p.click(`[data-period="current"]`)
+	p.waitFor("an error instead of the old list", has("#usage-footer", "▲ the usage is unknown")+` && !document.querySelector("#usage li")`)
+}
+
+// The state that the page receives has only 50 keys.
+func TestFilterFindsEveryKey(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	n := harness.Start(t, harness.Config{Token: adminToken, Routes: []string{`path: /a, respond: {}`}}.YAML())
+	n.Token = adminToken
+	for i := range 65 {
+		n.AdminRequest(http.MethodPost, "/keys", fmt.Sprintf(`{"name": "shop%02d", "claims": {"org": "Org%02d"}}`, i, i))
+	}
+
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.logIn()
+	p.waitFor("a short audit log", `document.querySelectorAll("#changes li").length === 5`)
+
+	// Keys of the same second are ordered by name, so at least one of these two is not among the recent ones.
+	for _, number := range []string{"00", "64"} {
+		eval[bool](p, `(document.querySelector("#filter").value = "", true)`)
+		p.click("#filter")
+		p.press("shop org" + number)
+		p.waitFor("the key", has("#keys tr:only-child", "shop"+number))
+	}
+	p.expectNoProblems()
+}
