@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// recovery follows SECURITY.md on the three machines.
+// recovery follows docs/operate/leaked-secrets.md on the three machines.
 type recovery struct {
 	*deployment
 
@@ -19,11 +19,14 @@ type recovery struct {
 	create string   // the commands that create it
 }
 
-// Each leaked secret is replaced with the commands of SECURITY.md. Then the old one is refused, and the new one works.
+// Each leaked secret is replaced with the commands of the page. Then the old one is refused, and the new one works.
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	t.Parallel()
 	requireGuide(t)
-	r := &recovery{deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"), blocks: harness.CommandBlocks(t, harness.Path("SECURITY.md"), "When a secret has leaked")}
+	r := &recovery{
+		deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"),
+		blocks:     harness.CommandBlocks(t, harness.Path("docs/operate/leaked-secrets.md"), ""),
+	}
 	first := r.machines[0]
 
 	leaked := lastLine(r.on(first, "gateway keys add shop --admin $ADDRESS:9901"))
