@@ -50,7 +50,9 @@ func (c *cluster) drawRace(random *rand.Rand) race {
 	changes := []keyChange{c.narrowScope, c.changeTeam, c.removeRole, c.expire}
 	switch random.IntN(3) {
 	case 0:
-		if redis == redisEmptied { // then nothing that the second node can reach knows the new key, see SECURITY.md
+		// With an empty Redis, nothing that the second node can reach knows the new key, see
+		// docs/concepts/cluster.md#limitations.
+		if redis == redisEmptied {
 			redis = redisReturns
 		}
 
