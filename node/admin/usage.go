@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"encoding/csv"
 	"encoding/json"
@@ -79,9 +81,30 @@ func (s *Server) listUsage(c fiber.Ctx) error {
 		return WriteUsageCSV(c, usage.Callers)
 	}
 
-	// Unlike other responses, this one is not indented, because that would take several times the memory.
 	c.Set(fiber.HeaderContentType, fiber.MIMEApplicationJSON)
-	return json.NewEncoder(c).Encode(usage)
+	return c.SendStreamWriter(func(w *bufio.Writer) { writeUsageJSON(w, usage) })
+}
+
+// writeUsageJSON writes the usage with one caller per line. Package json would hold the whole text in memory, which for
+// a long list takes more than the list itself. Writes fail only if the client has left, so their errors are ignored.
+func writeUsageJSON(w *bufio.Writer, usage limits.Usage) {
+	// Callers is the last field, so the encoding without callers ends with an empty list.
+	const end = "]}"
+
+	callers := usage.Callers
+	usage.Callers = []limits.CallerUsage{}
+	withoutCallers, _ := json.Marshal(usage) // cannot fail, because it has only strings, numbers and times
+	_, _ = w.Write(bytes.TrimSuffix(withoutCallers, []byte(end)))
+
+	separator := "\n"
+	for i := range callers {
+		line, _ := json.Marshal(&callers[i])
+		_, _ = w.WriteString(separator)
+		_, _ = w.Write(line)
+		separator = ",\n"
+	}
+
+	_, _ = w.WriteString(end + "\n")
 }
 
 // parseTop returns the number of callers that the parameter top asks for.

@@ -32,7 +32,7 @@ type Usage struct {
 	Provisional bool          `json:"provisional"` // the numbers can still change
 	Warning     string        `json:"warning,omitempty"`
 	More        bool          `json:"more"`    // further callers were left out
-	Callers     []CallerUsage `json:"callers"` // largest first
+	Callers     []CallerUsage `json:"callers"` // largest first; must be the last field
 }
 
 // CallerUsage is what one caller has used.
