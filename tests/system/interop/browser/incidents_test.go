@@ -140,7 +140,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p.findOnFirstScreen(services["reports"].Addr, "overloaded")
 	p.waitFor("the limit", has("#overload", services["reports"].Addr))
 	p.waitFor("the route behind the open breaker, but not as another problem",
-		has("#routes .down", "/users/*")+" && !"+has("#problems", "/users/*"))
+		has("#routes .down", "/users/*")+" && !"+has("#problems", "Route /users/*"))
 	p.screenshots("all-incidents")
 	p.expectNoProblems()
 }

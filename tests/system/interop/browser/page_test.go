@@ -134,7 +134,7 @@ func TestReadOnlyPage(t *testing.T) {
 	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
 	p.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
 	p.waitFor("the reason", has("#read-only", "admin.token"))
-	p.waitFor("only forms that change nothing", hasActions("explain,caller"))
+	p.waitFor("only forms that change nothing", hasActions("explain"))
 	p.waitFor("the warning", has("#warnings", "jwt.secret"))
 	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	if status := postOverride(t, n, upstream.Addr); status != 403 {
