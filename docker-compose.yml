@@ -1,6 +1,6 @@
 # The full stack. Start it with `docker compose up --build`, and add `--scale gateway=3` for a cluster.
-# Only the ports 8080 and 8081 (gRPC) are reachable from other machines. ${NAME:-…} can be set in the environment or in the file
-# .env. The defaults are for development. docs/operate/compose.md shows how to add your own service.
+# ${NAME:-…} can be set in the environment or in the file .env. The default secrets are public, so only this machine can
+# connect. docs/operate/compose.md shows how to open the ports 8080 and 8081 (gRPC), and how to add your own service.
 # No service runs as root or can write to its image, and all have resource limits.
 
 x-common: &common
@@ -26,8 +26,8 @@ services:
     image: nginx:1.27-alpine
     command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"]
     ports:
-      - "${GATEWAY_PORT:-8080}:80"
-      - "${GRPC_PORT:-8081}:81"  # gRPC
+      - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:80"
+      - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
     mem_limit: 1280m  # for worker_connections in nginx.main

@@ -160,7 +160,7 @@ func (s *stack) write(file, text string) {
 func (s *stack) adaptCompose() {
 	s.t.Helper()
 	s.replace("docker-compose.yml",
-		`"${GATEWAY_PORT:-8080}:80"`, `"80"`, `"${GRPC_PORT:-8081}:81"`, `"81"`, "127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::", "127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::", // free ports
+		":${GATEWAY_PORT:-8080}:", "::", ":${GRPC_PORT:-8081}:", "::", "127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::", "127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::", // free ports
 		"context: .", "context: "+buildContext(),
 		"\n  prometheus-data:\n", "\n  prometheus-data: {driver_opts: {type: tmpfs, device: tmpfs, o: 'uid=65534'}}\n",
 		"interval: 5s", "interval: 1h", "interval: 1s", "interval: 3s", // no test waits for these health checks, except for the last
