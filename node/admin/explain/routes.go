@@ -79,7 +79,7 @@ func firstWins(method, host, path string, matches ...router.Match) bool {
 // whyHidden explains why a route that matches the request does not get it, by naming the precedence rule that decides.
 func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	if run.Route == nil {
-		return "the gateway answers this request before it looks for a route"
+		return "the gateway answers this request itself, without a route"
 	}
 
 	winner := run.Route.Config
