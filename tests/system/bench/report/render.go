@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
 
@@ -159,6 +162,8 @@ func (r *report) summary() string {
 		fmt.Sprintf("%s µs (%s as a plain proxy: %s)",
 			r.number(manyUsers, everythingOn, cpu), r.withVersion("nginx"), r.number(manyUsers, "nginx", cpu)),
 	)
+	sameWork, cpuOnSameWork := r.sameWork()
+	out.AddRow(sameWork, cpuOnSameWork)
 	out.AddRow(
 		"Three nodes share a limit of "+r.number(healthy+"even", "limit")+" requests/s, evenly loaded",
 		r.admitted("even")+" of the limit admitted; "+r.admittedInOutage("even")+" with Redis down",
@@ -167,13 +172,36 @@ func (r *report) summary() string {
 		"Rolling restart under load",
 		r.number(restart, "failed or lost")+" of "+r.number(restart, "requests")+" requests failed",
 	)
-	out.AddRow(
-		fmt.Sprintf("%s requests/s to an upstream that can serve %s",
-			r.number(tripleLoad, protected, "sent"), r.number(tripleLoad, protected, "capacity")),
-		fmt.Sprintf("%.0f requests/s succeed with overload protection, %.0f without",
-			r.median(tripleLoad, protected, "goodput"), r.median(tripleLoad, unprotected, "goodput")),
-	)
 	return out.String()
+}
+
+// sameWork returns the README's row for `make bench-users`. That experiment takes as long as all parts together, so it
+// is not one of them. The row quotes its published tables, and names their commit.
+func (r *report) sameWork() (benchmark, result string) {
+	const file = "tests/system/bench/proxies/RESULTS.md"
+
+	text, _ := os.ReadFile(harness.Path(file)) // a missing file is reported below
+	_, section, _ := strings.Cut(string(text), "<!-- users -->")
+	section, _, _ = strings.Cut(section, "<!-- /users -->")
+
+	// list returns the first group of each match, of which there is one per table.
+	list := func(pattern string) string {
+		var values []string
+		for _, match := range regexp.MustCompile("(?m)"+pattern).FindAllStringSubmatch(section, -1) {
+			values = append(values, match[1])
+		}
+		if len(values) == 0 {
+			r.missing = append(r.missing, pattern+" in "+file)
+		}
+		return strings.Join(values, " / ")
+	}
+	cpuOf := func(proxy string) string { return list(`^\| ` + proxy + ` \| (\S+)`) }
+
+	benchmark = fmt.Sprintf("CPU per request on [the same work](%s) for %s users: RS256, a limit and a log, with Redis (commit %s)",
+		"docs/concepts/benchmarks.md#the-same-work-for-many-users", list(`^\| (\S+) users `), list(`^Commit (\w+)`))
+	result = fmt.Sprintf("%s µs (a textbook Fiber gateway: %s; haproxy, which counts on each node alone: %s)",
+		cpuOf("gateway"), cpuOf("textbook gateway"), cpuOf("haproxy, counting locally"))
+	return benchmark, result
 }
 
 func (r *report) traces() string {
