@@ -14,8 +14,8 @@ func TestFAQQuotesTheGuides(t *testing.T) {
 		`env: [{name: API_URL, value: "http://api.shop:8080"}]`: "docs/operate/kubernetes.md",
 		`imagePullSecrets: [{name: registry}]`:                  "docs/operate/kubernetes.md",
 		`JWT_SECRET_FILE: /run/secrets/jwt_secret`:              "docs/operate/compose.md",
-		`JWT_SECRET: ""`:                                        "docs/operate/compose.md",
-		`SHOP_URL=http://host.docker.internal:9000`:             "docs/operate/compose.md",
+		`JWT_SECRET: ""`: "docs/operate/compose.md",
+		`SHOP_URL=http://host.docker.internal:9000`: "docs/operate/compose.md",
 	} {
 		if !strings.Contains(faq, answer) || !strings.Contains(read(t, source), answer) {
 			t.Errorf("docs/faq.md and %s must both contain %s", source, answer)
