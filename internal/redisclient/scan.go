@@ -1,11 +1,14 @@
 package redisclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,7 +25,7 @@ const (
 	clusterSlots = 16384
 )
 
-var errSlotsMoved = errors.New("hash slots of the Redis Cluster have moved to another server during the scan")
+var errResharding = errors.New("the Redis Cluster is moving hash slots between its servers; try again when it has finished")
 
 // KeyScan describes the keys that [Client.ScanKeys] reads. Its functions are never called concurrently.
 type KeyScan struct {
@@ -45,7 +48,10 @@ func (c *Client) ScanKeys(ctx context.Context, scan KeyScan) error {
 	case *redis.ClusterClient:
 		err = c.scanCluster(ctx, client, scan)
 	case *redis.Client:
-		err = c.scanMaster(ctx, client, scan)
+		conn := c.dedicatedConn(client)
+		defer conn.Close()
+
+		err = c.scanServer(ctx, conn, scan)
 	default:
 		panic(fmt.Sprintf("BUG: unknown type of client: %T", client))
 	}
@@ -56,23 +62,30 @@ func (c *Client) ScanKeys(ctx context.Context, scan KeyScan) error {
 	return err
 }
 
+// dedicatedConn returns the connection for the whole scan of a server. After a failover, a second connection would reach
+// another server, on which the cursor has another meaning, and the scan would silently skip keys.
+func (c *Client) dedicatedConn(server *redis.Client) *redis.Conn {
+	return server.WithTimeout(max(c.SetupTimeout, minPageTimeout)).Conn()
+}
+
 // scanCluster scans one master after the other.
 //
 // SCAN knows nothing about hash slots. It would silently miss the keys of a slot that has no master, or that moves to a
-// master that was already scanned. So scanCluster compares the slots before and after.
+// master that was already scanned. So each slot must have stayed on one master during the whole scan of that master.
 func (c *Client) scanCluster(ctx context.Context, cluster *redis.ClusterClient, scan KeyScan) error {
-	before, err := slotOwners(ctx, cluster)
-	if err != nil {
-		return err
-	}
+	var mu sync.Mutex // guards isScanned, and lets one scan run at a time
+	isScanned := make([]bool, clusterSlots)
 
-	var oneAtATime sync.Mutex
-	err = cluster.ForEachMaster(ctx, func(ctx context.Context, master *redis.Client) error {
-		oneAtATime.Lock()
-		defer oneAtATime.Unlock()
+	err := cluster.ForEachMaster(ctx, func(ctx context.Context, master *redis.Client) error {
+		mu.Lock()
+		defer mu.Unlock()
 
-		if err := c.scanMaster(ctx, master, scan); err != nil {
+		slots, err := c.scanShard(ctx, master, scan)
+		if err != nil {
 			return fmt.Errorf("%s: %w", master.Options().Addr, err)
+		}
+		for _, slot := range slots {
+			isScanned[slot] = true
 		}
 		return nil
 	})
@@ -80,46 +93,77 @@ func (c *Client) scanCluster(ctx context.Context, cluster *redis.ClusterClient, 
 		return err
 	}
 
-	after, err := slotOwners(ctx, cluster)
-	if err != nil {
-		return err
-	}
-	if !slices.Equal(before, after) {
-		return errSlotsMoved
+	if slot := slices.Index(isScanned, false); slot >= 0 {
+		return fmt.Errorf("hash slot %d of the Redis Cluster has no master, or has just moved to another one", slot)
 	}
 	return nil
 }
 
-// slotOwners returns the ID of the master of each hash slot. It fails if a slot has none.
-func slotOwners(ctx context.Context, cluster *redis.ClusterClient) ([]string, error) {
-	ranges, err := cluster.ClusterSlots(ctx).Result()
+// scanShard scans a master of a Redis Cluster, and returns the hash slots whose keys it has visited.
+func (c *Client) scanShard(ctx context.Context, master *redis.Client, scan KeyScan) (slots []int, err error) {
+	conn := c.dedicatedConn(master)
+	defer conn.Close()
+
+	before, err := ownSlots(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.scanServer(ctx, conn, scan); err != nil {
+		return nil, err
+	}
+	after, err := ownSlots(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
 
-	owners := make([]string, clusterSlots)
-	for _, r := range ranges {
-		for slot := max(r.Start, 0); slot <= min(r.End, clusterSlots-1) && len(r.Nodes) > 0; slot++ {
-			owners[slot] = r.Nodes[0].ID + " " + r.Nodes[0].Addr
-		}
+	if !slices.Equal(before, after) {
+		return nil, errResharding
+	}
+	return after, nil
+}
+
+// ownSlots returns the hash slots of a server. It returns errResharding if the keys of a slot are partly on another
+// server. CLUSTER SLOTS would not reveal that.
+func ownSlots(ctx context.Context, conn *redis.Conn) (slots []int, err error) {
+	nodes, err := conn.ClusterNodes(ctx).Result()
+	if err != nil {
+		return nil, err
 	}
 
-	if slot := slices.Index(owners, ""); slot >= 0 {
-		return nil, fmt.Errorf("hash slot %d of the Redis Cluster has no master", slot)
+	// A line is "ID ADDRESS FLAGS MASTER PING PONG EPOCH LINK SLOTS...". Slots are written as 7, as 0-5460, or in
+	// brackets while they are migrating. See https://redis.io/docs/latest/commands/cluster-nodes/.
+	const flagsField, firstSlotField = 2, 8
+	for line := range strings.Lines(nodes) {
+		fields := strings.Fields(line)
+		if len(fields) <= firstSlotField || !strings.Contains(fields[flagsField], "myself") {
+			continue
+		}
+
+		for _, field := range fields[firstSlotField:] {
+			if strings.HasPrefix(field, "[") {
+				return nil, errResharding
+			}
+
+			// A range that cannot be parsed is skipped, so its slots count as not scanned.
+			firstText, lastText, _ := strings.Cut(field, "-")
+			first, firstErr := strconv.Atoi(firstText)
+			last, lastErr := strconv.Atoi(cmp.Or(lastText, firstText))
+			if firstErr != nil || lastErr != nil || last >= clusterSlots {
+				continue
+			}
+			for slot := first; slot <= last; slot++ {
+				slots = append(slots, slot)
+			}
+		}
 	}
-	return owners, nil
+	return slots, nil
 }
 
 // globSyntax matches the characters that have a meaning in a pattern for SCAN.
 var globSyntax = regexp.MustCompile(`[*?\[\]\\]`)
 
-// scanMaster scans one server.
-func (c *Client) scanMaster(ctx context.Context, master *redis.Client, scan KeyScan) error {
-	// Use a single connection. After a failover, another connection would reach another server, on which the cursor has
-	// another meaning, and the scan would silently skip keys.
-	conn := master.WithTimeout(max(c.SetupTimeout, minPageTimeout)).Conn()
-	defer conn.Close()
-
+// scanServer scans the server at the other end of a connection.
+func (c *Client) scanServer(ctx context.Context, conn *redis.Conn, scan KeyScan) error {
 	escape := func(text string) string { return globSyntax.ReplaceAllString(text, `\$0`) }
 	pattern := escape(c.Prefix) + "*" + escape(scan.Suffix)
 

@@ -444,6 +444,10 @@ func TestUsageIsNeverAShorterList(t *testing.T) {
 		c.servers[2].Pause()
 		c.t.Cleanup(c.servers[2].Resume)
 	})
+	f("a slot is migrating", func(c *redisCluster) {
+		target := c.servers[1].Client.Do(c.t.Context(), "cluster", "myid").Val()
+		c.do(0, "cluster", "setslot", 0, "migrating", target)
+	})
 	f("the cluster has forgotten a shard", func(c *redisCluster) {
 		id := c.servers[1].Client.Do(c.t.Context(), "cluster", "myid").Val()
 		c.servers[1].Stop()
