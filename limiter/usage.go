@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
@@ -29,21 +30,30 @@ type Usage struct {
 
 // CallerUsage is what one caller has used of a quota.
 type CallerUsage struct {
-	Limit *Limit
-	Key   string // as in [Bucket], but hashed if it is long; see [AppendKey]
-	Used  int    // in tokens
+	LimitID string
+	Key     string // as in [Bucket], but hashed if it is long; see [AppendKey]
+	Used    int    // in tokens
 }
 
 var errNoRedis = errors.New("only Redis knows the usage of all callers, and none is configured; set redis.url")
 
-// ListUsage returns the top callers that have used the most of a quota in a period; see [Limit.findPeriod]. The quota
-// can consist of several limits, which must differ only in their IDs and capacities.
+// UsageQuery selects the buckets for [Limiter.ListUsage].
+type UsageQuery struct {
+	Quota  *Limit // defines the periods
+	Period string // [CurrentPeriod], [PreviousPeriod], or the name of one of them
+	Top    int    // how many callers to list at most
+
+	// Includes selects the limits by their IDs, because the callers of one quota can be counted under several.
+	Includes func(limitID string) bool
+}
+
+// ListUsage returns the callers that have used the most of a quota in a period.
 //
 // It scans Redis, and changes nothing there or on this node. The list is complete, or there is an error. That error is
 // a check.FieldError if the period is not available.
-func (l *Limiter) ListUsage(ctx context.Context, limits []*Limit, periodName string, top int) (Usage, error) {
+func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error) {
 	now := l.wallTime(l.now())
-	period, err := limits[0].findPeriod(periodName, now)
+	period, err := query.Quota.findPeriod(query.Period, now)
 	switch {
 	case err != nil:
 		return Usage{}, err
@@ -53,8 +63,8 @@ func (l *Limiter) ListUsage(ctx context.Context, limits []*Limit, periodName str
 		return Usage{}, fmt.Errorf("the usage is unknown, because Redis is unavailable: %s", l.Failure())
 	}
 
-	heaviest := ranking{size: top, used: map[caller]int{}}
-	if err := l.redis.ScanKeys(ctx, l.usageScan(limits, period, heaviest.add)); err != nil {
+	heaviest := ranking{size: query.Top, used: map[caller]int{}}
+	if err := l.redis.ScanKeys(ctx, l.usageScan(query.Includes, period, heaviest.add)); err != nil {
 		return Usage{}, fmt.Errorf("the usage is unknown, because not all of it could be read from Redis: %w", err)
 	}
 
@@ -65,21 +75,19 @@ func (l *Limiter) ListUsage(ctx context.Context, limits []*Limit, periodName str
 }
 
 // usageScan returns the scan that passes the usage of each bucket to add.
-func (l *Limiter) usageScan(limits []*Limit, period Period, add func(caller, int)) redisclient.KeyScan {
-	// A key is PREFIX{LIMIT_ID:CALLER:PERIOD}. The caller can contain any character, but the escaped ID has no colon.
+func (l *Limiter) usageScan(includes func(limitID string) bool, period Period, add func(caller, int)) redisclient.KeyScan {
+	// A key is PREFIX{LIMIT_ID:CALLER:PERIOD}. The caller can contain any character, but [AppendKey] has escaped the
+	// colons in the ID.
+	prefix := l.prefix + "{"
 	suffix := ":" + period.Name + "}"
-	prefixes := make([]string, len(limits))
-	for i, limit := range limits {
-		prefixes[i] = string(AppendKey(nil, l.prefix, limit.ID, ""))
-	}
+	unescape := strings.NewReplacer("%3A", ":", "%25", "%")
 
 	callerOf := func(key string) (_ caller, isListed bool) {
-		for i, prefix := range prefixes {
-			if name, hasPrefix := strings.CutPrefix(strings.TrimSuffix(key, suffix), prefix); hasPrefix {
-				return caller{limit: limits[i], key: name}, true
-			}
-		}
-		return caller{}, false
+		idAndCaller, isBucket := strings.CutPrefix(strings.TrimSuffix(key, suffix), prefix)
+		escapedID, name, hasCaller := strings.Cut(idAndCaller, ":")
+
+		c := caller{limitID: unique.Make(unescape.Replace(escapedID)).Value(), key: name}
+		return c, isBucket && hasCaller && includes(c.limitID)
 	}
 
 	return redisclient.KeyScan{
@@ -135,15 +143,17 @@ func (l *Limiter) addWarnings(usage *Usage) {
 			at.UTC().Format(time.RFC3339)))
 	}
 
-	if len(usage.Callers) > 0 && usage.Callers[0].Used >= MaxQuota {
-		usage.Warnings = append(usage.Warnings, fmt.Sprintf("a quota does not count beyond %d for a caller", MaxQuota))
+	// A bucket that has reached the maximum can be below it again, because reservations were refunded since.
+	if len(usage.Callers) > 0 && usage.Callers[0].Used >= MaxQuota/10*9 {
+		usage.Warnings = append(usage.Warnings, fmt.Sprintf(
+			"a caller is near %d, beyond which a quota does not count, and may have used more", MaxQuota))
 	}
 }
 
 // caller identifies a bucket within one period.
 type caller struct {
-	limit *Limit
-	key   string
+	limitID string
+	key     string
 }
 
 // ranking finds the callers that have used the most. Its memory depends only on its size, because clients can create
@@ -169,15 +179,15 @@ func (r *ranking) add(c caller, used int) {
 func (r *ranking) top() []CallerUsage {
 	all := make([]CallerUsage, 0, len(r.used))
 	for c, used := range r.used {
-		all = append(all, CallerUsage{Limit: c.limit, Key: c.key, Used: used})
+		all = append(all, CallerUsage{LimitID: c.limitID, Key: c.key, Used: used})
 	}
 	slices.SortFunc(all, func(a, b CallerUsage) int {
-		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Key, b.Key), cmp.Compare(a.Limit.ID, b.Limit.ID))
+		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Key, b.Key), cmp.Compare(a.LimitID, b.LimitID))
 	})
 
 	kept := min(len(all), r.size)
 	for _, light := range all[kept:] {
-		delete(r.used, caller{limit: light.Limit, key: light.Key})
+		delete(r.used, caller{limitID: light.LimitID, key: light.Key})
 		r.hasDropped = true
 	}
 	return all[:kept]

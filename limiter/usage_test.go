@@ -60,12 +60,11 @@ func TestRankingKeepsTheHeaviest(t *testing.T) {
 	t.Parallel()
 	const callers, size = 1000, 20
 
-	limit := quota("q", 1, Day)
 	r := ranking{size: size, used: map[caller]int{}}
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, i := range random.Perm(2 * callers) {
 		used := i % callers
-		r.add(caller{limit: limit, key: fmt.Sprint(used)}, used)
+		r.add(caller{key: fmt.Sprint(used)}, used)
 
 		if len(r.used) > 2*size {
 			t.Fatalf("the ranking holds %d callers, want at most %d", len(r.used), 2*size)

@@ -201,8 +201,8 @@ paths:
           schema: {type: string, default: current}
         - name: top
           in: query
-          description: How many callers to list, or `all`
-          schema: {type: string, default: "20"}
+          description: How many callers to list, or `all`. The default is 20, and `all` for CSV.
+          schema: {type: string}
         - name: anonymous
           in: query
           description: Whether to list callers who were counted by address, because they lack a value in `key_by`
@@ -213,6 +213,9 @@ paths:
       responses:
         "200":
           description: The callers. CSV has only their columns `key`, `used` and `limit`.
+          headers:
+            X-Usage-Provisional: {description: "With CSV, the field `provisional`", schema: {type: boolean}}
+            X-Usage-Warning: {description: "With CSV, the field `warning` if there is one", schema: {type: string}}
           content:
             application/json: {schema: {$ref: "#/components/schemas/UsageList"}}
             text/csv: {schema: {type: string}}

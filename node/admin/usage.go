@@ -21,9 +21,7 @@ import (
 )
 
 const (
-	// defaultTop is how many callers GET /limits/NAME/usage lists unless the request says otherwise.
-	defaultTop = 20
-	// AllCallers is the value of its parameter top that lists every caller.
+	// AllCallers is the value of the parameter top that lists every caller.
 	AllCallers = "all"
 
 	// maxListingTime bounds a listing, which scans all keys in Redis. The command line waits a little longer.
@@ -43,7 +41,7 @@ func (s *Server) listUsage(c fiber.Ctx) error {
 
 	format := c.Query("format", "json")
 	anonymous := c.Query("anonymous", "true")
-	topText := c.Query("top", strconv.Itoa(defaultTop))
+	topText := c.Query("top", defaultTop(format))
 	top, topErr := s.parseTop(topText)
 	err = errors.Join(
 		topErr,
@@ -78,6 +76,10 @@ func (s *Server) listUsage(c fiber.Ctx) error {
 
 	if format == "csv" {
 		c.Set(fiber.HeaderContentType, "text/csv; charset=utf-8")
+		c.Set("X-Usage-Provisional", strconv.FormatBool(usage.Provisional))
+		if usage.Warning != "" {
+			c.Set("X-Usage-Warning", usage.Warning)
+		}
 		return WriteUsageCSV(c, usage.Callers)
 	}
 
@@ -88,23 +90,32 @@ func (s *Server) listUsage(c fiber.Ctx) error {
 // writeUsageJSON writes the usage with one caller per line. Package json would hold the whole text in memory, which for
 // a long list takes more than the list itself. Writes fail only if the client has left, so their errors are ignored.
 func writeUsageJSON(w *bufio.Writer, usage limits.Usage) {
-	// Callers is the last field, so the encoding without callers ends with an empty list.
-	const end = "]}"
-
-	callers := usage.Callers
-	usage.Callers = []limits.CallerUsage{}
-	withoutCallers, _ := json.Marshal(usage) // cannot fail, because it has only strings, numbers and times
-	_, _ = w.Write(bytes.TrimSuffix(withoutCallers, []byte(end)))
+	// Encode all other fields, and leave the object open.
+	otherFields, _ := json.Marshal(struct { // cannot fail, because it has only strings, numbers and times
+		limits.Usage
+		Callers *struct{} `json:"callers,omitempty"` // hides the field of Usage
+	}{Usage: usage})
+	_, _ = w.Write(bytes.TrimSuffix(otherFields, []byte("}")))
+	_, _ = w.WriteString(`,"callers":[`)
 
 	separator := "\n"
-	for i := range callers {
-		line, _ := json.Marshal(&callers[i])
+	for i := range usage.Callers {
+		line, _ := json.Marshal(&usage.Callers[i])
 		_, _ = w.WriteString(separator)
 		_, _ = w.Write(line)
 		separator = ",\n"
 	}
 
-	_, _ = w.WriteString(end + "\n")
+	_, _ = w.WriteString("]}\n")
+}
+
+// defaultTop returns the default of the parameter top. A CSV file has all callers, because it cannot show that it was
+// cut short.
+func defaultTop(format string) string {
+	if format == "csv" {
+		return AllCallers
+	}
+	return "20"
 }
 
 // parseTop returns the number of callers that the parameter top asks for.

@@ -240,6 +240,9 @@ func TestUsageIsExact(t *testing.T) {
 				time.Sleep(time.Second)
 			}
 		}
+		if len(c.sent["previous"]) == 0 {
+			t.Skip("the counts are exact, but the nodes took so long to start that no request was sent before midnight")
+		}
 		t.Logf("exact after %s, with %d callers yesterday and %d today",
 			time.Since(stopped).Round(time.Second), len(c.sent["previous"]), len(c.sent["current"]))
 	}
@@ -359,9 +362,37 @@ func TestUsageQueries(t *testing.T) {
 	}
 
 	// The previous month can be listed until this one ends, and this one until the next one ends.
-	for _, key := range redis.Client.Keys(t.Context(), "*calls:ann:*}").Val() {
-		if ttl := redis.Client.TTL(t.Context(), key).Val(); ttl < 31*24*time.Hour {
-			t.Errorf("%s expires in %s, want more than 31 days", key, ttl)
+	key := "g[a-z]*:{name%3Acalls:ann:" + current.Period + "}"
+	if ttl := redis.Client.TTL(t.Context(), key).Val(); ttl < 31*24*time.Hour {
+		t.Errorf("%s expires in %s, want more than 31 days", key, ttl)
+	}
+}
+
+func TestUsageIncludesRemovedPlans(t *testing.T) {
+	t.Parallel()
+	const limit = "key_by: ip, quota: 10, per: month, strict: true"
+	redis := harness.StartRedis(t)
+	before := startCalls(t, callsConfig(redis.Addr, limit+", by_plan: {pro: 20}"))
+	callAs(t, before, "ann", "pro", 2)
+	callAs(t, before, "bob", "default", 1)
+
+	after := startCalls(t, callsConfig(redis.Addr, limit))
+	const want = "[{127.0.0.1 name:calls@pro 2} {127.0.0.1 calls 1}]"
+	if got := fmt.Sprint(listUsage(t, after, "").Callers); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestUsageWarnsAtTheMaximum(t *testing.T) {
+	t.Parallel()
+	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "quota: unlimited, per: month, cost: 60000000000"))
+
+	for _, wantWarning := range []bool{false, true} {
+		n.Get("/a")
+		download := n.AdminRequest(http.MethodGet, "/limits/calls/usage?format=csv", "")
+		warning := download.Header.Get("X-Usage-Warning")
+		if (warning != "") != wantWarning || download.Header.Get("X-Usage-Provisional") != "true" {
+			t.Errorf("got the headers %v for %s, want provisional and a warning: %t", download.Header, download.Body, wantWarning)
 		}
 	}
 }

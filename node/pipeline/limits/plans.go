@@ -120,6 +120,9 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 	}
 }
 
+// planSeparator joins the ID of a limit and a plan whose callers have buckets of their own, as in name:search@pro.
+const planSeparator = "@"
+
 // compileByPlan compiles a limit for each entry of by_plan. owner and claims are the arguments of [newLimit].
 func (l *Limit) compileByPlan(owner string, claims []string) {
 	l.byPlan = map[string]*Limit{}
@@ -134,8 +137,8 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 		own.plan = plan
 		own.errExceeded = own.problem().Because("%w", own.describe())
 		if !l.isSharedByPlans() {
-			own.ID += "@" + plan
-			own.byIP.ID += "@" + plan
+			own.ID += planSeparator + plan
+			own.byIP.ID += planSeparator + plan
 		}
 		l.byPlan[plan] = own
 	}

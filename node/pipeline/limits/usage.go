@@ -32,7 +32,7 @@ type Usage struct {
 	Provisional bool          `json:"provisional"` // the numbers can still change
 	Warning     string        `json:"warning,omitempty"`
 	More        bool          `json:"more"`    // further callers were left out
-	Callers     []CallerUsage `json:"callers"` // largest first; must be the last field
+	Callers     []CallerUsage `json:"callers"` // largest first
 }
 
 // CallerUsage is what one caller has used.
@@ -53,29 +53,33 @@ func (e *Enforcer) ListUsage(ctx context.Context, s *Set, query UsageQuery) (Usa
 		return Usage{}, err
 	}
 
-	// Collect all IDs under which the quota counts callers, and describe the rows of each.
-	var counters []*limiter.Limit
-	rows := map[*limiter.Limit]CallerUsage{}
-	for _, l := range append([]*Limit{quota}, quota.withOwnBuckets()...) {
-		counters = append(counters, &l.Limit)
-		rows[&l.Limit] = CallerUsage{Limit: l.Label()}
+	// Plans can have buckets of their own. They are recognized by their IDs instead of by the configuration, because a
+	// reload may have removed a plan that callers have used in the period.
+	isOfQuota := func(id, base string) bool { return id == base || strings.HasPrefix(id, base+planSeparator) }
+	isAnonymous := func(id string) bool { return isOfQuota(id, quota.byIP.ID) }
+	includes := func(id string) bool { return isOfQuota(id, quota.ID) || (isAnonymous(id) && !query.SkipsAnonymous) }
 
-		if !query.SkipsAnonymous {
-			counters = append(counters, &l.byIP)
-			rows[&l.byIP] = CallerUsage{Limit: l.byIP.ID, Anonymous: true}
-		}
-	}
-
-	listed, err := e.limiter.ListUsage(ctx, counters, query.Period, query.Top)
+	listed, err := e.limiter.ListUsage(ctx, limiter.UsageQuery{
+		Quota:    &quota.Limit,
+		Period:   query.Period,
+		Top:      query.Top,
+		Includes: includes,
+	})
 	if err != nil {
 		return Usage{}, err
 	}
 
 	callers := make([]CallerUsage, len(listed.Callers))
 	for i, caller := range listed.Callers {
-		callers[i] = rows[caller.Limit]
-		callers[i].Key = s.showKey(quota, caller.Key)
-		callers[i].Used = caller.Used
+		callers[i] = CallerUsage{
+			Key:       s.showKey(quota, caller.Key),
+			Used:      caller.Used,
+			Limit:     caller.LimitID,
+			Anonymous: isAnonymous(caller.LimitID),
+		}
+		if caller.LimitID == quota.ID {
+			callers[i].Limit = quota.Label()
+		}
 	}
 
 	return Usage{
@@ -107,14 +111,6 @@ func (s *Set) findQuota(name string) (*Limit, error) {
 		return nil, check.Errorf("name", "must be %q, whose list includes the anonymous callers, got %q", l.Label(), name)
 	}
 	return l, nil
-}
-
-// withOwnBuckets returns the limits in byPlan whose callers are not counted in the buckets of l.
-func (l *Limit) withOwnBuckets() (list []*Limit) {
-	for plan := range l.PlanIDs() {
-		list = append(list, l.byPlan[plan])
-	}
-	return list
 }
 
 // showKey returns a bucket key of the limit in a form that is safe to show, and that differs for different callers.
