@@ -131,9 +131,13 @@ func (it *item) localResult(v view) result {
 
 // isKnownToExceedQuota reports whether the last reply and this node's unsynced usage leave too few tokens for the item.
 func (it *item) isKnownToExceedQuota() bool {
-	b := it.bucket
-	knownDebt := b.redis.tat.sub(quotaClock) + b.local.unsynced
-	return knownDebt+it.limit.debtOf(it.cost) > it.limit.burstOffset()+rounding
+	return it.exceedsQuota(it.bucket.redis.tat.sub(quotaClock) + it.bucket.local.unsynced)
+}
+
+// exceedsQuota reports whether a quota with this debt has too few tokens for the item. The minimum cost is enough,
+// because [item.expectedCost] never reserves more than is left.
+func (it *item) exceedsQuota(used debt) bool {
+	return used+it.limit.debtOf(it.minCost) > it.limit.burstOffset()+rounding
 }
 
 // quotaWithoutRedis returns the debt up to which the cluster may use a quota during an outage. oneRequestEach is the

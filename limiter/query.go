@@ -48,6 +48,7 @@ type item struct {
 	limit     *Limit
 	bucket    *bucket
 	cost      tokens
+	minCost   tokens  // [Bucket.Cost]; with [Limit.CostFrom], cost can be higher
 	maxDelay  debt    // how far the request may overdraw the bucket, and so how long it may be queued
 	keyEnd    int     // the offset in query.keys after this item's key
 	windowEnd instant // when a quota's day, week or month is over
@@ -79,7 +80,7 @@ const (
 // result is the decision for one bucket. [Decision] explains the fields.
 type result struct {
 	allowed     bool
-	isOverdrawn bool // a quota that only counts has charged the request beyond its capacity
+	isOverdrawn bool // a quota that only counts would have rejected the request if it were enforced
 	unconfirmed bool
 	remaining   tokens
 	retryAfter  time.Duration
@@ -115,7 +116,8 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 
 // add appends an item for the bucket. The wall time selects the day, week or month of a quota.
 func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
-	it := item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
+	cost := tokens(max(b.Cost, 1))
+	it := item{limit: b.Limit, cost: cost, minCost: cost}
 	switch {
 	case b.Limit.onlyCounts():
 		it.maxDelay = b.Limit.maxOffset() // the request may overdraw the bucket without bound, and does not wait

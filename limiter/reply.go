@@ -197,7 +197,7 @@ func (s *store) decideByReplyLocked(q *query, sent instant) {
 		}
 		s.leaseSurplusLocked(it)
 		it.result = it.admission(sent)
-		it.result.isOverdrawn = it.limit.onlyCounts() && it.offset > it.burstOffset+rounding
+		it.result.isOverdrawn = it.limit.onlyCounts() && it.exceedsQuota(it.offset-it.limit.debtOf(it.cost))
 	}
 
 	s.enqueueLocked(q)

@@ -60,6 +60,30 @@ routes:
 	expectShadowResults(t, n, "[{{12 [bob ann]}} {{0 []}} {{3 [ann]}} {{0 []}}]")
 }
 
+// The second request would be admitted, although less is left than the first one has cost.
+func TestShadowQuotaWithCostsAgreesWithAnEnforcedOne(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+routes:
+  - {path: /shadow, upstream: "${UPSTREAM}", rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost", shadow: true}}
+  - {path: /enforced, upstream: "${UPSTREAM}", rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost"}}
+`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Cost", "60") })
+
+	for i := range 3 {
+		for _, path := range []string{"/shadow", "/enforced"} {
+			id := fmt.Sprint(path[1:], i)
+			n.Get(path, "X-Request-ID", id)
+
+			line := nodetest.WaitForLog(t, n, `"request_id":"`+id+`"`)
+			isRejected := strings.Contains(line, "limit_shadow") || strings.Contains(line, `"status":429`)
+			if isRejected != (i == 2) {
+				t.Errorf("got %s, want only the third request to be rejected", line)
+			}
+		}
+	}
+}
+
 func TestShadowResultMasksHeaders(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, `
