@@ -169,6 +169,10 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 
 	all := []usageResponse{}
 	for _, found := range s.opts.Pipeline.Snapshot().Limits.LookUpAll(caller) {
+		if c.Context().Err() != nil {
+			return fiber.ErrServiceUnavailable // the client has disconnected
+		}
+
 		state, err := s.opts.Refund(found.Bucket, 0)
 		if err != nil {
 			return withStatus(fiber.StatusServiceUnavailable, err)
@@ -190,6 +194,10 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 func (s *Server) wrongBucketHint(found limits.Lookup) string {
 	if found.AnonymousID != "" {
 		return fmt.Sprintf("anonymous requests from an address are counted in the limit %q", found.AnonymousID)
+	}
+
+	if found.MayBeStandIn {
+		return "if the list of the usage has hashed or quoted this key, look up the value that the caller has sent"
 	}
 
 	issuers := s.opts.Running().JWT

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -17,6 +18,9 @@ import (
 // ErrUnknownLimit is wrapped by the error of [Set.LookUp] if no limit has the name.
 var ErrUnknownLimit = errors.New("no limit")
 
+// standIn matches the keys that a list of the usage shows instead of the real ones.
+var standIn = regexp.MustCompile(`^"|(^|,)(` + secret.HashPrefix + `|` + limiter.HashPrefix + `)`)
+
 // Lookup is the bucket that an operator has named.
 type Lookup struct {
 	Bucket         limiter.Bucket
@@ -27,6 +31,8 @@ type Lookup struct {
 	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
 	// value. Requests without that value are counted by address under a separate limit, and AnonymousID is its ID.
 	AnonymousID string
+	// MayBeStandIn means that the key looks like one that [Set.showKey] has hashed or quoted.
+	MayBeStandIn bool
 	// PlanIDs lists the IDs under which the limit counts the callers of some plans, see [Limit.PlanIDs].
 	PlanIDs []string
 	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the usage as the time to refill it, and
@@ -87,6 +93,7 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	}
 
 	found.Bucket.Key = strings.Join(parts, ",")
+	found.MayBeStandIn = standIn.MatchString(bucketKey)
 
 	return found, nil
 }

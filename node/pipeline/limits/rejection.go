@@ -87,7 +87,8 @@ func (r *Reservations) RejectedByID() string { return r.rejection.id }
 // RejectionInWords returns why a limit has rejected the request, such as "monthly quota used up". If the limit is by a
 // claim, such as an organization, customer is the value of that claim. Both are empty if they do not apply.
 func (r *Reservations) RejectionInWords() (customer, reason string) {
-	if keys := r.rejection.keys; len(keys) == 1 && keys[0].scope == limiter.ScopeClaim {
+	isByClaim := len(r.rejection.keys) == 1 && r.rejection.keys[0].scope == limiter.ScopeClaim
+	if isByClaim && r.rejection.key != r.ipKey() { // the address replaces a missing claim
 		customer = r.rejection.key
 	}
 	return customer, r.rejection.reason
