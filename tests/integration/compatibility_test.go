@@ -29,6 +29,10 @@ import (
 
 const stableNamesFile = "testdata/stable-names.txt"
 
+// experimentalName matches the names that the page excludes from its promise: the settings, the metrics and the admin
+// API fields of overload protection.
+var experimentalName = regexp.MustCompile(`^(config|admin) .*\boverload\b|^metric gateway_overload_`)
+
 var addNames = flag.Bool("add-names", false, "let TestStableNames add the new names to "+stableNamesFile)
 
 // The gateway has exactly the names that docs/reference/compatibility.md promises. `make schema` adds new names to the
@@ -40,12 +44,15 @@ func TestStableNames(t *testing.T) {
 	actual := names{}
 	actual.addSettings(t)
 	actual.addCommand(t, nil)
+	actual.addJSONOutput(t)
+	actual.addResponseHeaders(t)
 	actual.addAdminAPI(t)
 	actual.addErrors(t)
 	actual.addMetrics(t, g)
 	actual.addAccessLog(t, g)
 	actual.addFromSource(t)
 	actual.addLibrary(t)
+	maps.DeleteFunc(actual, func(name string, _ bool) bool { return experimentalName.MatchString(name) })
 
 	listed := names{}
 	for line := range strings.Lines(readFile(t, stableNamesFile)) {
