@@ -447,6 +447,30 @@ func TestUsageWithKeysThatClientsChoose(t *testing.T) {
 	}
 }
 
+func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
+	t.Parallel()
+	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, `key_by: [user, "header:X-Tool"], quota: unlimited, per: day`))
+	send := func(tool string) { n.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Tool", tool) }
+
+	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a")
+	_, masked, _ := strings.Cut(listUsage(t, n, "").Callers[0].Key, ",")
+	send(masked)
+	send(strings.Repeat("x", 200))
+	send(strings.Repeat("%", 40) + "y")
+
+	counts := listUsage(t, n, "").counts()
+	for key, used := range counts {
+		if !strings.HasPrefix(key, "ann,hash:") || used != 1 {
+			t.Errorf("got %v, want four different rows of ann", counts)
+		}
+	}
+
+	body := expectAdmin(t, n, "GET /limits/calls?key=ann,"+strings.Repeat("x", 200), "", 200)
+	if !strings.Contains(body, `"used": 1`) {
+		t.Errorf("got %s for the long value, want 1 used", body)
+	}
+}
+
 // The nodes still believe in Redis, because their timeout is long. Only the listing notices the fault.
 func TestUsageIsNeverAShorterList(t *testing.T) {
 	t.Parallel()

@@ -250,7 +250,7 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 	}
 
 	for i := range l.keys {
-		part := r.keyValue(&l.keys[i])
+		part := l.shortenPart(&l.keys[i], r.keyValue(&l.keys[i]))
 		if part == "" {
 			part = r.ipKey()
 			isIncomplete = true
@@ -270,15 +270,34 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 	return joined, isIncomplete
 }
 
+// shortenPart hashes a long header value in a key that has several parts. The limiter would otherwise hash the whole
+// key, so a user could hide on a bill behind a long header.
+func (l *Limit) shortenPart(k *key, part string) string {
+	const maxPartBytes = 40 // enough for a UUID, and for a hash
+
+	if len(l.keys) == 1 || k.scope != limiter.ScopeHeader {
+		return part
+	}
+
+	// A comma or a percent sign takes three bytes once it is escaped.
+	size := len(part) + 2*(strings.Count(part, ",")+strings.Count(part, "%"))
+	if size > maxPartBytes {
+		return secret.Hash(part)
+	}
+	return part
+}
+
 // keyValue returns the caller's value for a key, or "" if it has none.
 func (r *Reservations) keyValue(k *key) string {
 	if k.Kind == reqvalue.IP {
 		return r.ipKey()
 	}
 
-	// Secrets are hashed, because bucket keys appear on the admin port, in the audit log and in Redis.
+	// Secrets are hashed, because bucket keys appear on the admin port, in the audit log and in Redis. So is a header
+	// that imitates a hash, or a client could appear on a bill under the hash of another client's value.
 	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
-	if (k.isSecret || isAPIKey) && value != "" {
+	imitatesHash := k.scope == limiter.ScopeHeader && strings.HasPrefix(value, secret.HashPrefix)
+	if (k.isSecret || isAPIKey || imitatesHash) && value != "" {
 		return secret.Hash(value)
 	}
 	return value

@@ -89,6 +89,8 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 				secret.HashPrefix, owner.Config.KeyBy[i])
 		case k.scope == limiter.ScopeUser:
 			found.User = parts[i]
+		default:
+			parts[i] = owner.shortenPart(&k, parts[i])
 		}
 	}
 
