@@ -133,7 +133,7 @@ func describeShadow(result *limits.ShadowResult) string {
 
 	text := "; shadow, would have rejected " + pluralize(int(result.Rejected), "request")
 	if len(result.Callers) > 0 {
-		text += ", lately of " + strings.Join(result.Callers, ", ")
+		text += " on the running nodes, lately of " + strings.Join(result.Callers, ", ")
 	}
 	return text
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -34,7 +35,7 @@ current day, week or month, and the one before.`
 	cmd.Example = `  gateway limits usage calls
   gateway limits usage calls --period previous --all --csv > usage.csv`
 
-	cmd.Flags().StringVar(&flags.period, "period", limiter.CurrentPeriod, "previous, or a `PERIOD` such as 2026-11")
+	cmd.Flags().StringVar(&flags.period, "period", limiter.CurrentPeriod, "previous, or a `PERIOD` like 2026-11")
 	cmd.Flags().IntVar(&flags.top, "top", 0, "list only `N` callers (default 20; all with --csv)")
 	cmd.Flags().BoolVar(&flags.listsAll, "all", false, "list all callers")
 	cmd.Flags().BoolVar(&flags.skipsAnonymous, "no-anonymous", false, "leave out anonymous callers")
@@ -71,12 +72,25 @@ func (a *app) listUsage(name string, flags usageFlags) error {
 	}
 
 	a.warn(usage.Warning)
+	if err := a.printUsage(&usage, response, flags.isCSV); err != nil {
+		return err
+	}
+
+	// A script that writes bills must notice that the numbers may be too low.
+	if usage.Warning != "" {
+		return exitError{code: exitPartial}
+	}
+	return nil
+}
+
+// printUsage prints the list as JSON, as CSV or as a table. response is the usage as the node has encoded it.
+func (a *app) printUsage(usage *limits.Usage, response json.RawMessage, isCSV bool) error {
 	if a.isJSON {
 		return a.print(response)
 	}
 
-	fmt.Fprintln(a.stderr, describePeriod(&usage))
-	if flags.isCSV {
+	fmt.Fprintln(a.stderr, describePeriod(usage))
+	if isCSV {
 		return admin.WriteUsageCSV(a.stdout, usage.Callers)
 	}
 

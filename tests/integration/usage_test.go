@@ -308,7 +308,7 @@ func TestShadowQuotaCountsTheOverage(t *testing.T) {
 
 	env := []string{"GATEWAY_ADMIN=" + nodes[0].Admin, "ADMIN_TOKEN=" + config.Token}
 	testutil.Eventually(t, "the result is the sum of both nodes", func() bool {
-		return strings.Contains(harness.Run(t, env, "limits", "list").Stdout, "rejected 30 requests, lately of ann\n")
+		return strings.Contains(harness.Run(t, env, "limits", "list").Stdout, "rejected 30 requests on the running nodes, lately of ann\n")
 	})
 }
 
@@ -542,6 +542,11 @@ func TestUsageSaysWhatIsWrong(t *testing.T) {
 		list := listUsage(t, n, "")
 		return strings.Contains(list.Warning, "lost data") && list.String() == "ann 2"
 	})
+
+	env := []string{"GATEWAY_ADMIN=" + n.Admin, "ADMIN_TOKEN=" + n.Token}
+	if got := harness.Run(t, env, "limits", "usage", "calls", "--csv"); got.Code != 3 || !strings.Contains(got.Stdout, "ann,2") {
+		t.Errorf("got %+v, want the list and the exit code 3", got)
+	}
 
 	redis.Client.Do(t.Context(), "acl", "setuser", "default", "-scan")
 	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "ACL permissions") {
