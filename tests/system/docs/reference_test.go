@@ -57,7 +57,8 @@ func TestReferenceOfLogs(t *testing.T) {
 	t.Parallel()
 	// telemetry.AccessLog.Line writes the first two fields.
 	fields := append([]string{"time", "level"}, loggedFields(t, "node/pipeline/access_log.go", "writeAccessLog")...)
-	fields = slices.Insert(fields, slices.Index(fields, "limit_name"), "costs", "costs_estimated") // written by addCosts
+	costs := loggedFields(t, "node/pipeline/access_log.go", "addCosts")
+	fields = slices.Insert(fields, slices.Index(fields, "limit_name"), costs...)
 	checkReference(t, firstColumn(logSection(t, "Access log")), fields)
 	checkReference(t, firstColumn(logSection(t, "Audit log")), loggedFields(t, "node/admin/audit/audit.go", "write"))
 }
