@@ -45,7 +45,7 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 	d.config = filepath.Join(d.dir, "config.yaml")
 	// On a busy machine Redis may take longer than 50 ms.
 	changes = append(changes, "timeout_ms: 50 ", "timeout_ms: 1000 ")
-	d.write(d.config, strings.NewReplacer(changes...).Replace(d.read("config.yaml")))
+	d.write(d.config, harness.QuotasAtNoon(strings.NewReplacer(changes...).Replace(d.read("config.yaml"))))
 	ports := testutil.Ports(t, 14)
 	args := strings.Fields(fmt.Sprintf("-node-port %d -admin-port %d -gossip-port %d -redis-port %d -port %d -upstream-port %d -config %s -dir %s",
 		ports[0], ports[3], ports[6], ports[9], ports[10], ports[11], d.config, d.dir))
