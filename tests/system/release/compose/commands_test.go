@@ -32,7 +32,7 @@ func (s *stack) testCommands(t *testing.T) {
 	const page = "docs/operate/compose.md"
 	t.Run("create a token", func(t *testing.T) {
 		command := documented(t, page, "docker compose exec")
-		token := strings.TrimSpace(s.run(strings.Replace(command, " exec ", " exec -T ", 1))) // there is no terminal
+		token := strings.TrimSpace(s.run(command))
 		resp := harness.Request(t, "GET", s.URL+"/api/users/x", "", "Authorization", "Bearer "+token)
 		if resp.Status != 200 || !strings.Contains(resp.Body, `"X-User-Id":["alice"]`) {
 			t.Errorf("with the token %q: got status %d, want 200 and the user alice: %s", token, resp.Status, resp.Body)
