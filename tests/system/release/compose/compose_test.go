@@ -26,7 +26,7 @@ func TestComposeStack(t *testing.T) {
 			"documented commands":                           (*stack).testCommands,
 			"gRPC through nginx":                            (*stack).testGRPC,
 			"clients cannot forge headers of nginx":         (*stack).testForgedHeaders,
-			"only nginx is reachable from other machines":   (*stack).testPublishedPorts,
+			"nothing is reachable from other machines":      (*stack).testPublishedPorts,
 			"containers have no more rights than they need": (*stack).testRestrictions,
 			"cluster page":                                  (*stack).testAdminPort,
 			"gateways load a changed configuration":         (*stack).testReload,
@@ -147,8 +147,8 @@ func (s *stack) testPublishedPorts(t *testing.T) {
 			}
 		}
 	}
-	if len(public) != 1 || !public["nginx"] {
-		t.Errorf("reachable from other machines: %v, want only nginx", public)
+	if len(public) > 0 {
+		t.Errorf("reachable from other machines: %v, want nothing without GATEWAY_BIND", public)
 	}
 	if resp := harness.Request(t, "GET", s.URL+"/cluster", ""); resp.Status != 404 {
 		t.Errorf("/cluster on the port for clients: got status %d, want 404", resp.Status)
