@@ -23,7 +23,7 @@ func TestClusterPage(t *testing.T) {
 	p.waitFor("that it is connected", has("#link", "live"))
 	p.waitFor("that limits are in Redis", has("#summary", "Redis"))
 
-	p.waitFor("the quota", has("#routes", "5 requests in each calendar month for each user"))
+	p.waitFor("the quota", has("#plans", "5 requests in each calendar month for each user"))
 	c.openBreaker()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open")+" && "+has("#events", "breaker opened"))
 	c.overrideBreakerByKeyboard(p)
