@@ -80,6 +80,12 @@ var prepareContainers = sync.OnceValue(func() error {
 		return fmt.Errorf("cannot run containers: %s; `make test` needs none", reason)
 	}
 
+	// Inside a container, testcontainers would look for published ports at the address of the Docker bridge. But
+	// WithPort publishes them only on loopback.
+	if err := os.Setenv("TESTCONTAINERS_HOST_OVERRIDE", "127.0.0.1"); err != nil {
+		return err
+	}
+
 	// The reaper only removes the containers of an interrupted run, so the tests also work without its image.
 	const reaperIsOff = "TESTCONTAINERS_RYUK_DISABLED"
 	reaperImage := testcontainers.ReaperDefaultImage //nolint:staticcheck // deprecated, but has no public replacement
