@@ -32,9 +32,9 @@ func startEmbeddedRedis(tb testing.TB) *Redis {
 func (e *embeddedRedis) start() {
 	e.redis.tb.Helper()
 	e.server.FlushAll()
-	testutil.Eventually(e.redis.tb, "the port of the embedded Redis is free", func() bool {
-		return e.server.StartAddr(e.redis.Addr) == nil
-	})
+	if err := e.server.StartAddr(e.redis.Addr); err != nil {
+		e.redis.tb.Fatalf("cannot start the embedded Redis: %v", err)
+	}
 
 	// Redis runs the scripts that arrive during a pause in their order. Here each connection has a goroutine, so they
 	// take turns: a channel serves its senders first in, first out.
@@ -60,6 +60,7 @@ func (e *embeddedRedis) start() {
 func (e *embeddedRedis) stop() {
 	e.resume() // or Close would wait for the paused requests
 	e.server.Close()
+	testutil.WaitUntilClosed(e.redis.tb, e.redis.Addr)
 }
 
 func (e *embeddedRedis) pause() {

@@ -124,6 +124,7 @@ func (r *Relay) Close() {
 	}
 	r.mu.Unlock()
 	r.closeConns()
+	testutil.WaitUntilClosed(r.tb, r.Addr)
 }
 
 func (r *Relay) closeConns() {

@@ -39,12 +39,11 @@ func StartUpstream(tb testing.TB) *Upstream {
 // Start accepts connections again after Stop.
 func (u *Upstream) Start() {
 	u.tb.Helper()
-	var listener net.Listener
-	testutil.Eventually(u.tb, "the port of the upstream is free", func() bool {
-		var err error
-		listener, err = net.Listen("tcp", u.Addr)
-		return err == nil
-	})
+	listener, err := net.Listen("tcp", u.Addr)
+	if err != nil {
+		u.tb.Fatalf("cannot start an upstream: %v", err)
+	}
+
 	u.web = &http.Server{Handler: u, ReadHeaderTimeout: time.Minute, Protocols: echoserver.Protocols()}
 	web := u.web
 	u.serving.Go(func() { _ = web.Serve(listener) }) // always returns an error
@@ -54,6 +53,7 @@ func (u *Upstream) Start() {
 func (u *Upstream) Stop() {
 	_ = u.web.Close()
 	u.serving.Wait()
+	testutil.WaitUntilClosed(u.tb, u.Addr)
 }
 
 // Handle lets another handler respond instead of the echo service; nil ends that. The requests are

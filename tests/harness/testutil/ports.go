@@ -1,9 +1,9 @@
 package testutil
 
 import (
+	"errors"
 	"math/rand/v2"
 	"net"
-	"runtime"
 	"strconv"
 	"sync"
 	"syscall"
@@ -36,7 +36,7 @@ func Ports(tb testing.TB, n int) []int {
 			tb.Fatalf("cannot claim a block of ports between %d and %d", firstBlock, firstBlock+blocks*blockSize)
 		}
 		var ports []int
-		for len(ports) < n && isFree(block.next+len(ports)) {
+		for len(ports) < n && isClosed(Loopback(block.next+len(ports))) {
 			ports = append(ports, block.next+len(ports))
 		}
 		if len(ports) == n {
@@ -59,19 +59,26 @@ func claimBlock() bool {
 	return false
 }
 
-func isFree(port int) bool {
-	// A process that starts meanwhile would inherit the sockets for a moment and keep the port in use.
-	// On systems other than Linux, net.Listen takes this lock itself and could wait forever.
-	if runtime.GOOS == "linux" {
-		syscall.ForkLock.RLock()
-		defer syscall.ForkLock.RUnlock()
-	}
-	ln, err := net.Listen("tcp", Loopback(port))
+// WaitUntilClosed waits until a port from [Ports], whose listener this process has closed, refuses connections and can
+// be bound again.
+//
+// Closing a listener is not enough for that. If a parallel test is starting a process, the child holds a copy of every
+// socket between fork and exec, and the port stays open until then.
+func WaitUntilClosed(tb testing.TB, addr string) {
+	tb.Helper()
+	Eventually(tb, addr+" refuses connections", func() bool { return isClosed(addr) })
+}
+
+// isClosed reports whether a port refuses connections. It does not bind the port to find out, because a child process
+// could inherit that socket.
+func isClosed(addr string) bool {
+	conn, err := net.DialTimeout("tcp", addr, Timeout)
 	if err != nil {
-		return false
+		return errors.Is(err, syscall.ECONNREFUSED)
 	}
-	_ = ln.Close()
-	return true
+
+	_ = conn.Close()
+	return false
 }
 
 // Loopback returns the address of a port on 127.0.0.1.
