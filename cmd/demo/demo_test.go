@@ -37,6 +37,9 @@ type demoSession struct {
 
 // startDemo runs the demo until the test ends. changes are pairs of old and new text to replace in the shipped
 // configuration.
+//
+// A test that starts processes must not be parallel. The demo closes ports and binds them again, which fails while a
+// child process holds a copy of the old socket: see [testutil.WaitUntilClosed].
 func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
@@ -58,16 +61,8 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
-		for {
-			before := len(d.output.String())
-			code := run(ctx, args, terminal{in, &d.output, &d.output, lookupEnv})
-			if output := d.output.String()[before:]; code == 0 || !strings.Contains(output, "is taken") && !strings.Contains(output, "address already in use") {
-				d.exitCode <- code
-				return
-			}
-			// Another test has just started a process, which inherits open sockets for a moment.
-			time.Sleep(10 * time.Millisecond)
-		}
+		d.exitCode <- run(ctx, args, terminal{in, &d.output, &d.output, lookupEnv})
+		_ = in.Close() // or typing a command would block forever
 	}()
 	t.Cleanup(func() {
 		stop()
@@ -115,6 +110,13 @@ func (d *demoSession) find(pattern string) string {
 func (d *demoSession) waitFor(parts ...string) {
 	d.t.Helper()
 	testutil.Eventually(d.t, fmt.Sprintf("the demo prints %q", parts), func() bool { return d.output.Line(parts...) != "" })
+}
+
+// waitForExit waits until the demo has ended, and returns its exit code.
+func (d *demoSession) waitForExit() int {
+	d.t.Helper()
+	testutil.Eventually(d.t, "the demo has ended", func() bool { return len(d.exitCode) > 0 })
+	return <-d.exitCode
 }
 
 // enter types a command and waits for its result.
@@ -241,7 +243,7 @@ func TestDemo(t *testing.T) {
 		return status == 200
 	})
 	d.stop()
-	if code := <-d.exitCode; code != 0 {
+	if code := d.waitForExit(); code != 0 {
 		t.Errorf("got exit code %d, want 0", code)
 	}
 	if conn, err := net.Dial("tcp", strings.TrimPrefix(d.gateway, "http://")); err == nil {
@@ -316,7 +318,7 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 	d.enter("redis start", "redis is already running")
 	d.enter("fail us", `must be users or public, got "us"`)
 	d.enter("quit", "stopping")
-	if code := <-d.exitCode; code != 0 {
+	if code := d.waitForExit(); code != 0 {
 		t.Errorf("got exit code %d after quit, want 0", code)
 	}
 }

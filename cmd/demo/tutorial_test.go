@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os/exec"
 	"regexp"
@@ -21,9 +22,9 @@ type step struct {
 	run func(script string) (output string) // nil: the block runs as it is
 }
 
-// The commands of the tutorial print what its text promises.
+// The commands of the tutorial print what its text promises. This test starts processes, so it is not parallel: see
+// startDemo.
 func TestTutorial(t *testing.T) {
-	t.Parallel()
 	requireCurl(t)
 	d := startDemo(t, "", "open_ms: 5000", "open_ms: 3600000") // the breaker stays open however long the commands take
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
@@ -131,7 +132,11 @@ func (d *demoSession) waitForMetric(name string, want float64, label string) {
 // runShell returns what a script prints. Some of its commands are expected to fail.
 func (d *demoSession) runShell(script string) string {
 	d.t.Helper()
-	cmd := exec.CommandContext(d.t.Context(), "bash", "-c", script)
+	ctx, cancel := context.WithTimeout(d.t.Context(), testutil.Timeout)
+	defer cancel()
+
+	cmd := exec.CommandContext(ctx, "bash", "-c", script)
+	cmd.WaitDelay = testutil.Timeout   // a child of the killed shell can keep the output open
 	cmd.Env = harness.Command(nil).Env // without variables such as HTTP_PROXY
 	output, err := cmd.CombinedOutput()
 	if cmd.ProcessState == nil {
