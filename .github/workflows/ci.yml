@@ -1,9 +1,8 @@
-# The Makefile defines the checks. .ci/run runs those of the jobs newcomer and make on one machine.
+# What every change must pass. The Makefile defines the checks, and .ci/run runs them on one machine.
 name: ci
 on:
   push: {branches: [main]}
   pull_request:
-  schedule: [{cron: "17 3 * * 1"}]
   workflow_call:  # a release waits for these jobs
 
 permissions: {contents: read}
@@ -32,23 +31,15 @@ jobs:
       matrix:
         target:
           - lint
-          - vet-darwin
-          - vuln
           - test FULL=1
           - test-race
-          - test-integration
+          - test-containers
           - test-docs
-          - test-release
-          - test-interop
-          - test-chaos
-          - bench BENCHTIME=1x
-          - bench-short
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     env: {TESTCONTAINERS_RYUK_DISABLED: "true"}  # the tests remove their containers themselves
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-        with: {fetch-depth: 0}  # the upgrade test builds the last release
       - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
@@ -57,45 +48,3 @@ jobs:
       - name: Allow tests to create networks
         run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
       - run: make ${{ matrix.target }}
-
-  # The commands of the README, with the real k6 from its image.
-  k6:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-      - run: docker compose up --build -d --scale gateway=3
-      - run: make load-cluster
-      - if: failure()
-        run: docker compose logs --tail 100
-
-  redis:
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - {image: "redis:8", server: redis-server}
-          - {image: "valkey/valkey:9", server: valkey-server}
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-        with: {fetch-depth: 0}  # the upgrade test builds the last release
-      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
-        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
-      - run: sudo .ci/install
-      - name: Replace Ubuntu's Redis with the server of the image
-        run: |
-          sudo rm /usr/bin/redis-server
-          sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
-      - run: make test-redis
-
-  fuzz:
-    if: github.event_name == 'schedule'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
-        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
-      - run: make fuzz FUZZTIME=2m

@@ -8,8 +8,11 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   release:
-    needs: ci
+    needs: [ci, nightly]
     permissions: {contents: write, packages: write}
     runs-on: ubuntu-24.04
     timeout-minutes: 30

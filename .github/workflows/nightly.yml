@@ -1,0 +1,66 @@
+# The checks that take too long for every change: .ci/nightly, and the jobs that need images from a registry.
+name: nightly
+on:
+  schedule: [{cron: "17 3 * * *"}]
+  workflow_dispatch:
+  workflow_call:  # a release waits for these jobs
+
+permissions: {contents: read}
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+        with: {fetch-depth: 0}  # the upgrade test builds the last release
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with: {node-version: "24"}
+      - run: sudo .ci/install
+      - name: Allow tests to create networks
+        run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/nightly
+
+  # The commands of the README, with the real k6 from its image.
+  k6:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - run: docker compose up --build -d --scale gateway=3
+      - run: make load-cluster
+      - if: failure()
+        run: docker compose logs --tail 100
+
+  redis:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {image: "redis:8", server: redis-server}
+          - {image: "valkey/valkey:9", server: valkey-server}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+        with: {fetch-depth: 0}  # the upgrade test builds the last release
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
+      - run: sudo .ci/install
+      - name: Replace Ubuntu's Redis with the server of the image
+        run: |
+          sudo rm /usr/bin/redis-server
+          sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
+      - run: make test-redis
+
+  fuzz:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
+      - run: make fuzz FUZZTIME=2m
