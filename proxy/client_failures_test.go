@@ -276,82 +276,70 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 // does not wait for the responses could use up all ports.
 func TestUnfinishedRequestResetsConnection(t *testing.T) {
 	t.Parallel()
-	errNotSent := errors.New("the request timed out before it was sent")
-	// run returns the error with which the upstream sees its connection end.
-	run := func(t *testing.T, response string, abort bool, timeout time.Duration) error {
-		t.Helper()
-		port, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer port.Close()
-		config := configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) {
-			c.TimeoutMS = int(timeout.Milliseconds())
-		})
-		u := newTestProxy(t, pool.Options{}).Forwarder("", config)
-		ex := newExchange(t, get("/"))
-		ended := make(chan error, 1)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go func() {
-			c, err := port.Accept()
-			if err != nil {
-				ended <- err
-				return
-			}
-			defer c.Close()
-			r := bufio.NewReader(c)
-			if _, err := readHead(r); err != nil {
-				ended <- errNotSent
-				return
-			}
-			_, err = io.WriteString(c, response) // gets the error of the reset, if that has arrived
-			if abort {
-				cancel()
-			}
-			if err == nil {
-				_, err = r.ReadByte()
-			}
-			ended <- err
-		}()
-		if _, err := u.Forward(ctx, ex); err == nil {
-			_ = ex.Response.CloseBodyStream()
-		}
-		// Unblock Accept, in case the request timed out before it connected.
-		if c, err := net.Dial("tcp", port.Addr().String()); err == nil {
-			_ = c.Close()
-		}
-		return <-ended
-	}
 
 	type testCase struct {
 		name     string
 		response string
 		abort    bool
-		timeout  time.Duration
+		timeOut  bool
+		wantErr  error
 	}
 	f := func(tc testCase) {
 		t.Helper()
 		t.Run(tc.name, func(t *testing.T) {
 			t.Helper()
-			err := run(t, tc.response, tc.abort, tc.timeout)
-			for errors.Is(err, errNotSent) && tc.timeout < testTimeout { // this machine is busy
-				tc.timeout *= 10
-				err = run(t, tc.response, tc.abort, tc.timeout)
+			port := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+			defer port.Close()
+			socket := testutil.Must(net.Dial("tcp", port.Addr().String()))
+			defer socket.Close()
+			upstream := testutil.Must(port.Accept())
+			defer upstream.Close()
+			_ = upstream.SetDeadline(time.Now().Add(testTimeout))
+
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			serve := func() error {
+				reader := bufio.NewReader(upstream)
+				if _, err := readHead(reader); err != nil {
+					return err
+				}
+				if _, err := io.WriteString(upstream, tc.response); err != nil {
+					return err
+				}
+				if tc.abort {
+					cancel()
+				}
+				if tc.timeOut {
+					// Expire the deadline now. A short timeout_ms could expire before the request is sent.
+					_ = socket.SetDeadline(time.Unix(1, 0))
+				}
+				_, err := reader.ReadByte()
+				return err
 			}
-			if !errors.Is(err, syscall.ECONNRESET) {
+			closedWith := make(chan error, 1)
+			go func() { closedWith <- serve() }()
+
+			dial := func(context.Context, string, string) (net.Conn, error) { return socket, nil }
+			config := configFor("http://"+port.Addr().String(), attempts(0))
+			u := newTestProxy(t, pool.Options{Dial: dial}).Forwarder("", config)
+			ex := newExchange(t, get("/"))
+			if _, err := u.Forward(ctx, ex); !errors.Is(err, tc.wantErr) {
+				t.Errorf("got %v, want %v", err, tc.wantErr)
+			}
+			_ = ex.Response.CloseBodyStream()
+
+			if err := <-closedWith; !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the upstream got %v, want a reset", err)
 			}
 		})
 	}
 
-	f(testCase{name: "the client disconnects before the response", abort: true, timeout: testTimeout})
+	f(testCase{name: "the client disconnects before the response", abort: true, wantErr: context.Canceled})
 	f(testCase{
 		name:     "the client disconnects during the response",
 		response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
-		timeout:  testTimeout,
 	})
-	f(testCase{name: "the request times out", timeout: 100 * time.Millisecond})
+	f(testCase{name: "the request times out", timeOut: true, wantErr: ErrTimeout})
 }
 
 // One client can use a quarter of the connections of an upstream.
