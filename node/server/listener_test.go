@@ -113,7 +113,8 @@ func TestClosingThePortLosesNoConnection(t *testing.T) {
 	for range 8 {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
-			s := startServer(t, nil)
+			// The clients still connect after the port has closed. Another test could get an ephemeral port by then.
+			s := startServer(t, func(o *Options) { o.Addr = testutil.Loopback(testutil.Ports(t, 1)[0]) })
 			var clients sync.WaitGroup
 			for range 8 {
 				clients.Go(func() { connectUntilClosed(t, s.Addr()) })
@@ -132,6 +133,7 @@ func connectUntilClosed(t *testing.T, addr string) {
 		if err != nil {
 			return
 		}
+		_ = conn.SetDeadline(time.Now().Add(timeout))
 		fmt.Fprintf(conn, "POST /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
 		if _, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil {
 			t.Errorf("a client was connected and got no response: %v", err)
