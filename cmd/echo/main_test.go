@@ -52,7 +52,8 @@ func TestParseErrors(t *testing.T) {
 // A stopping server finishes the requests in progress.
 func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 	t.Parallel()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	// The last health check must fail, but another test could get an ephemeral port once it is closed.
+	ln, err := net.Listen("tcp", testutil.Loopback(testutil.Ports(t, 1)[0]))
 	if err != nil {
 		t.Fatal(err)
 	}
