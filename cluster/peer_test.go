@@ -340,9 +340,10 @@ func TestMemberChangesAddress(t *testing.T) {
 		}
 		testutil.Eventually(t, "all peers see the member at "+to, func() bool {
 			for _, p := range peers {
-				at := slices.IndexFunc(p.Members(), func(m Member) bool { return m.Name == "mover" })
-				if p.Size() != 4 || at < 0 || !strings.HasPrefix(p.Members()[at].Address, to+":") ||
-					!p.Members()[at].WithoutRedis {
+				members := p.Members()
+				at := slices.IndexFunc(members, func(m Member) bool { return m.Name == "mover" })
+				if p.Size() != 4 || at < 0 || !strings.HasPrefix(members[at].Address, to+":") ||
+					!members[at].WithoutRedis {
 					return false
 				}
 			}
@@ -544,7 +545,9 @@ func TestCustomTransport(t *testing.T) {
 	t.Parallel()
 	with := func(name string) Options {
 		transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-			BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0),
+			BindAddrs: []string{"127.0.0.1"},
+			BindPort:  testutil.Ports(t, 1)[0], // an ephemeral TCP port may be in use for UDP
+			Logger:    log.New(io.Discard, "", 0),
 		})
 		if err != nil {
 			t.Fatal(err)
