@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -376,6 +377,7 @@ func dial(t *testing.T, s *testServer) *rawConn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 	return newRawConn(t, conn)
 }
 
@@ -429,6 +431,9 @@ func (c *rawConn) request(id uint32, fields ...string) error {
 func (c *rawConn) result(id uint32) string {
 	for {
 		f, err := c.ReadFrame()
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return "timed out"
+		}
 		if err != nil {
 			return "closed"
 		}
