@@ -488,7 +488,7 @@ func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 
 func TestClientStatusesDoNotCount(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(status(500)))
+	up := startTestServer(t, always(status(501))) // a client gets it for an unknown method
 	b := newTestProxy(t, pool.Options{})
 	u := b.Forwarder("", configFor(up.url))
 	for range 10 {

@@ -276,7 +276,7 @@ func TestAllBackendsReturnAfterASharedOutage(t *testing.T) {
 		v := newVersions(addressCounts{stable: 8, canary: 0}, several(WeightedURL{URL: "http://stable"}))
 		defer end(v.Proxy)
 		for i := range 8 {
-			v.network.set(fmt.Sprintf("10.0.1.%d:80", i+1), 500)
+			v.network.set(fmt.Sprintf("10.0.1.%d:80", i+1), 507) // an error for the balancer, but not for the breakers
 		}
 		for range 2000 {
 			v.send(t, 1)
