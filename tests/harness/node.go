@@ -43,9 +43,9 @@ func StartFile(tb testing.TB, path string, env ...string) *Node {
 }
 
 // StartWithClock is like [Start], but the node reads the time from now.
-func StartWithClock(tb testing.TB, config string, now func() time.Time) *Node {
+func StartWithClock(tb testing.TB, config string, now func() time.Time, env ...string) *Node {
 	tb.Helper()
-	return newNode(tb, config).start(node.Options{Lookup: lookup(nil), Now: now})
+	return newNode(tb, config).start(node.Options{Lookup: lookup(env), Now: now})
 }
 
 // StartWithMiddleware is like [Start], with middleware that routes can name.
