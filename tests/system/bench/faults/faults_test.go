@@ -34,6 +34,7 @@ type setup struct {
 	traceCollector bool // all requests are traced
 	fullLogDisk    bool // the last node cannot write its log
 	fewDescriptors bool // the last node starts with a low limit of file descriptors
+	manyUsers      bool // /free has only one upstream and the default breaker, and the load has many addresses
 }
 
 // guarantee is what must hold despite a fault. Besides, no request may be lost, no POST may reach an
@@ -42,6 +43,7 @@ type guarantee struct {
 	failed       int           // requests at most
 	onlyPosts    bool          // of those, none may be a GET
 	onlyInFlight bool          // any number may fail, but only of those in flight when the fault begins
+	reached      float64       // if set, any number may fail, but at most this share of them may reach an upstream
 	stall        time.Duration // the slowest response
 	admitted     float64       // at most, of what the rate limit allows
 	fullBuckets  int           // how often the limit begins with a full bucket: twice if Redis loses its data
@@ -200,6 +202,15 @@ func upstreamFaults() []fault {
 		failing("is slow", "delay_ms=3000", slowPost), // the route waits for 1 s
 		failing("half-closes connections instead of responding", "half_close=1&"+delay, posts),
 		halfClosed,
+		{
+			name:       "only upstream hangs for a minute, with 5,000 users",
+			needs:      setup{manyUsers: true},
+			duration:   time.Minute,
+			guarantee:  guarantee{reached: 0.2, stall: stall, admitted: 1.02, fullBuckets: 1},
+			inject:     func(t *testbed) { t.Upstreams[0].Fail("delay_ms=3000") },
+			tookEffect: breakerOpens,
+			undo:       func(t *testbed) { t.Upstreams[0].Heal() },
+		},
 		{
 			name: "upstream restarts each second", guarantee: guarantee{failed: restarts * posts, stall: stall, admitted: 1.02, fullBuckets: 1},
 			inject: func(t *testbed) {

@@ -29,6 +29,7 @@ type outcome struct {
 	failed              int           // no response, or neither a 2xx nor a 429
 	failedLater         int           // of them, those that were not in flight when the fault began
 	failedGets          int           // of them, the GETs
+	failedUpstream      int           // of them, the requests that reached an upstream
 	lost                int           // a success that no upstream has seen, or the response to another request
 	duplicated          int           // POSTs that an upstream has seen twice
 	beyondLimit         int           // requests of all users beyond what the guarantee allows
@@ -63,6 +64,9 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 			if r.method == http.MethodGet {
 				o.failedGets++
 			}
+			if r.arrivals > 0 {
+				o.failedUpstream++
+			}
 		}
 		if r.Status/100 == 2 {
 			o.succeeded++
@@ -93,8 +97,14 @@ func (g guarantee) violations(o outcome) []string {
 			all = append(all, fmt.Sprintf(format, args...))
 		}
 	}
-	add(!g.onlyInFlight && o.failed > g.failed, "%d failed, first %s", o.failed, o.firstFailure)
-	add(g.onlyInFlight && o.failedLater > 0, "%d failed that were not in flight", o.failedLater)
+	switch {
+	case g.reached > 0:
+		add(float64(o.failedUpstream) > g.reached*float64(o.failed), "%d failed at an upstream", o.failedUpstream)
+	case g.onlyInFlight:
+		add(o.failedLater > 0, "%d failed that were not in flight", o.failedLater)
+	default:
+		add(o.failed > g.failed, "%d failed, first %s", o.failed, o.firstFailure)
+	}
 	add(g.onlyPosts && o.failedGets > 0, "%d GETs failed", o.failedGets)
 	add(o.lost > 0, "%d lost", o.lost)
 	add(o.duplicated > 0, "%d duplicated", o.duplicated)
@@ -105,11 +115,14 @@ func (g guarantee) violations(o outcome) []string {
 
 func (g guarantee) String() string {
 	failed := fmt.Sprintf("≤ %d failed", g.failed)
-	if g.onlyInFlight {
+	switch {
+	case g.reached > 0:
+		failed = fmt.Sprintf("≤ %.0f %% of the failed requests reach the upstream", 100*g.reached)
+	case g.onlyInFlight:
 		failed = "failed: only those in flight"
-	} else if g.onlyPosts {
+	case g.onlyPosts:
 		failed += ", only POSTs"
-	} else if g.failed == 0 {
+	case g.failed == 0:
 		failed = "0 failed"
 	}
 	burst := "B"
@@ -168,14 +181,15 @@ func (t *table) String() string {
 		recoveryTimeout)
 	report.AddParagraph("%d guarantees hold, %d missed.", len(t.rows)-missed, missed)
 
-	report.BeginTable("fault", "guarantee", "requests", "failed", "lost", "duplicated", "admitted / allowed",
-		"slowest response", "recovered after", "verdict")
+	report.BeginTable("fault", "guarantee", "requests", "failed", "failed at an upstream", "lost", "duplicated",
+		"admitted / allowed", "slowest response", "recovered after", "verdict")
 	for _, r := range t.rows {
 		report.AddRow(
 			r.fault.name,
 			r.fault.guarantee.String(),
 			strconv.Itoa(r.outcome.requests),
 			strconv.Itoa(r.outcome.failed),
+			strconv.Itoa(r.outcome.failedUpstream),
 			strconv.Itoa(r.outcome.lost),
 			strconv.Itoa(r.outcome.duplicated),
 			fmt.Sprintf("%.3f", r.outcome.admitted),

@@ -131,6 +131,10 @@ func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 			r := newRequest(i)
 			req.URL.Path, req.URL.RawQuery = "/free/"+r.id, fmt.Sprintf("delay_ms=%d", responseTime.Milliseconds())
 			req.Header.Set("X-Request-Id", r.id)
+			if t.needs.manyUsers {
+				client := i % manyUsers
+				req.Header.Set("X-Forwarded-For", fmt.Sprintf("10.0.%d.%d", client/256, client%256))
+			}
 			if r.user != "" {
 				req.URL.Path = "/limited/" + r.id
 				req.Header.Set("Authorization", "Bearer "+tokens[r.user])

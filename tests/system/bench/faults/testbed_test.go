@@ -26,7 +26,8 @@ const (
 	userRate  = 40 // requests per second that the limited route allows each user
 	userBurst = 60
 
-	fewDescriptors = 256 // the limit of the last node, see [setup]
+	fewDescriptors = 256  // the limit of the last node, see [setup]
+	manyUsers      = 5000 // the number of client addresses, see [setup]
 )
 
 // testbed is what a fault is injected into: a cluster behind a load balancer, and what some faults need besides. The
@@ -86,6 +87,9 @@ func (t *testbed) commonConfig() harness.Config {
 			fmt.Sprintf(`path: "/limited/*", upstream: %q, auth_required: true, rate_limit: {key_by: user, rps: %d, burst: %d}`,
 				t.Upstreams[2].URL, userRate, userBurst),
 		},
+	}
+	if t.needs.manyUsers {
+		common.Routes[0] = fmt.Sprintf(`path: "/free/*", upstream: %q, timeout_ms: 1000`, t.Upstreams[0].URL)
 	}
 	if t.needs.fullLogDisk {
 		common.More = `log: {access: all}`
