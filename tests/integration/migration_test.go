@@ -276,7 +276,7 @@ func (e *migrationExample) startGateway(config string) {
 func (e *migrationExample) startNginx(config string) {
 	config = e.withUpstreams(config)
 	e.addr = testutil.Loopback(testutil.Ports(e.t, 1)[0])
-	config = "client_body_temp_path body;\nproxy_temp_path proxy;\n" + strings.ReplaceAll(config, "listen 80;", "listen "+e.addr+";")
+	config = strings.ReplaceAll(config, "listen 80;", "listen "+e.addr+";")
 	startProxy(e.t, e.addr, nginxConfig(config), "nginx", nginxArgs()...)
 }
 

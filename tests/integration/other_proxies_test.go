@@ -32,6 +32,12 @@ func documentedExample(t *testing.T, page, heading, language string) string {
 func nginxConfig(http string) string {
 	dir, _ := filepath.Abs("../../deploy/nginx") // without it, nginx reports the missing file
 	http = strings.ReplaceAll(http, "/etc/nginx/conf.d", dir)
+
+	// nginx creates these directories when it starts, by default in a place where only root can write.
+	for _, module := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
+		http = module + "_temp_path " + module + ";\n" + http
+	}
+
 	return "daemon off;\nmaster_process off;\npid pid;\nerror_log stderr;\nevents {}\nhttp {\naccess_log off;\n" + http + "}\n"
 }
 
