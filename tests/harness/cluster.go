@@ -24,9 +24,11 @@ func StartProcesses(tb testing.TB, size int, c Config) []*Node {
 // StartClusterWith is like [StartCluster], but calls start for each node.
 func StartClusterWith(tb testing.TB, size int, c Config, start func(Config) *Node) []*Node {
 	tb.Helper()
-	c.Bind = "127.0.0.1:0"
 	var nodes []*Node
 	for range size {
+		// Peers keep contacting the address of a node that has stopped. With port 0, a node of another test could get
+		// that address, and the two clusters would merge.
+		c.Bind = testutil.Loopback(testutil.Ports(tb, 1)[0])
 		n := start(c)
 		n.Token = c.Token
 		nodes = append(nodes, n)

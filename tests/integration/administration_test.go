@@ -198,7 +198,7 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	nodes := harness.StartCluster(t, 2, config)
 	n := nodes[0]
 	ann := fmt.Sprintf(`tokens: [{name: ann, hash: "sha256:%x", role: admin}], token:`, sha256.Sum256([]byte("token-of-ann")))
-	n.Replace(strings.Replace(config.YAML(), "token:", ann, 1))
+	edit(t, n, "token:", ann)
 	if err := n.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
