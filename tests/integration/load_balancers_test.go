@@ -68,17 +68,17 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 			caller{fmt.Sprintf("address %d", i), "Accept", "*/*", fmt.Sprintf("127.0.1.%d", i+1)})
 	}
 	upstream := harness.StartUpstream(t)
-	server := strings.NewReplacer("server: {", "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, ", "10.0.0.5", "127.0.0.1").
+	server := strings.NewReplacer("server: {", `server: {host: 127.0.0.1, port: "${NODE_PORT}", drain_delay_ms: 0, `, "10.0.0.5", "127.0.0.1").
 		Replace(documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml"))
-	for i := range 3 {
-		b.nodes = append(b.nodes, harness.Start(t, fmt.Sprintf(`%sadmin: {port: 0}
+	for i, port := range testutil.Ports(t, 3) { // no other test may get the port of the node that stops
+		b.nodes = append(b.nodes, harness.Start(t, fmt.Sprintf(`%sadmin: off
 jwt: {secret: %q}
 jwt_cookie: session
 api_keys:
 %sroutes:
   - {path: "/*", upstream: %q, response_headers: {set: {X-Node: "%d"}}}
   - {path: "/login", upstream: %q}
-`, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t))))
+`, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t)), fmt.Sprint("NODE_PORT=", port)))
 	}
 	return b
 }

@@ -145,7 +145,7 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
-	n := startNode(t, config, config.YAML())
+	n := startNode(t, config, config.WithFreePorts(t).YAML()) // no other test may get the admin port once it is closed
 	expectStatus(t, 200, n)
 	conn, err := net.Dial("tcp", n.Admin)
 	if err != nil {

@@ -100,7 +100,7 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 	n := harness.StartProcess(t, harness.Config{
 		Server: fmt.Sprintf("drain_delay_ms: %d, drain_timeout_ms: 60000", drainDelay.Milliseconds()),
 		Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)},
-	}.YAML())
+	}.WithFreePorts(t).YAML()) // no other test may get the port once it is closed
 	client := strictClient{addr: n.Addr, path: "/free/x?delay_ms=20"}
 	var clients sync.WaitGroup
 	for range 8 {

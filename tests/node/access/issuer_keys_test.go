@@ -8,7 +8,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +19,7 @@ import (
 
 // identityProvider publishes one key and signs tokens with it.
 type identityProvider struct {
-	*httptest.Server
+	*harness.Upstream
 	key *ecdsa.PrivateKey
 }
 
@@ -36,10 +35,10 @@ func startIdentityProvider(t *testing.T) identityProvider {
 	}
 	encode := base64.RawURLEncoding.EncodeToString
 	keys := fmt.Sprintf(`{"keys": [{"kty": "EC", "crv": "P-256", "x": %q, "y": %q}]}`, encode(point[1:33]), encode(point[33:]))
-	p := identityProvider{key: key, Server: httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	p := identityProvider{key: key, Upstream: harness.StartUpstream(t)}
+	p.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte(keys))
-	}))}
-	t.Cleanup(p.Close)
+	})
 	return p
 }
 
@@ -56,12 +55,12 @@ func (p identityProvider) token(t *testing.T) string {
 }
 
 // issuerRoutes accepts the tokens of the gateway itself and of an identity provider. The arguments are the URL of its
-// keys and the gossip address of another node.
+// keys, the gossip port of this node and the gossip address of another node.
 const issuerRoutes = `
 jwt:
   - {name: own, user_prefix: "", issuer: api-gateway, secret: "` + harness.Secret + `"}
   - {name: partner, user_prefix: "partner:", issuer: partner, jwks_url: %q}
-cluster: {bind: "127.0.0.1:0", join: [%q]}
+cluster: {bind: "127.0.0.1:%d", join: [%q]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `
 
@@ -71,14 +70,15 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 	t.Parallel()
 	provider := startIdentityProvider(t)
 	token := provider.token(t)
-	running, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, ""))
-	for restarts := range 3 {
+	ports := testutil.Ports(t, 4) // each node keeps contacting the one that it has replaced
+	running, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, ports[0], ""))
+	for restarts, port := range ports[1:] {
 		testutil.Eventually(t, "the node is ready", func() bool { return running.Get("/ready").Status == http.StatusOK })
 		if resp := running.Get("/users/1", "Authorization", "Bearer "+token); resp.Status != http.StatusOK {
 			t.Fatalf("after %d restarts: a token of the provider gets status %d", restarts, resp.Status)
 		}
-		provider.Close()
-		next, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, running.Cluster().Own().Address))
+		provider.Stop()
+		next, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, port, running.Cluster().Own().Address))
 		testutil.Eventually(t, "the next node is ready", func() bool { return next.Get("/ready").Status == http.StatusOK })
 		running.Stop()
 		running = next
@@ -89,8 +89,8 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 	t.Parallel()
 	provider := startIdentityProvider(t)
-	provider.Close()
-	n, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, ""))
+	provider.Stop()
+	n, _ := nodetest.Start(t, fmt.Sprintf(issuerRoutes, provider.URL, 0, ""))
 	if resp := n.Get("/ready"); resp.Status != http.StatusServiceUnavailable || resp.Body != `{"status":"starting"}` {
 		t.Errorf("/ready has status %d and %s", resp.Status, resp.Body)
 	}
@@ -104,7 +104,7 @@ func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 func TestColdStartWhileIdentityProviderIsDown(t *testing.T) {
 	t.Parallel()
 	provider := startIdentityProvider(t)
-	text := strings.Replace(fmt.Sprintf(issuerRoutes, provider.URL, ""), "cluster: {",
+	text := strings.Replace(fmt.Sprintf(issuerRoutes, provider.URL, 0, ""), "cluster: {",
 		fmt.Sprintf("redis: {addrs: [%q], timeout_ms: 1000}\ncluster: {secret_key: one-key-for-all-nodes, ", harness.StartRedis(t).Addr), 1)
 	for range 2 {
 		n, _ := nodetest.Start(t, text)
@@ -112,6 +112,6 @@ func TestColdStartWhileIdentityProviderIsDown(t *testing.T) {
 			return n.Get("/users/1", "Authorization", "Bearer "+provider.token(t)).Status == http.StatusOK
 		})
 		n.Stop()
-		provider.Close()
+		provider.Stop()
 	}
 }
