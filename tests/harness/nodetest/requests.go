@@ -76,8 +76,11 @@ func HoldRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path
 		close(released)
 		return <-responses
 	})
-	go func() { responses <- n.Get(path, headers...) }()
-	<-received
+	go func() {
+		defer close(responses) // Get does not return if it fails
+		responses <- n.Get(path, headers...)
+	}()
+	testutil.Receive(t, "the upstream receives the request", received)
 	return release
 }
 

@@ -38,6 +38,18 @@ func Eventually(tb testing.TB, condition string, ok func() bool) {
 	}
 }
 
+// Receive returns the next value of a channel, or the zero value if it is closed. It fails the test after [Timeout].
+// event describes what the test waits for.
+func Receive[T any](tb testing.TB, event string, channel <-chan T) (value T) {
+	tb.Helper()
+	select {
+	case value = <-channel:
+	case <-time.After(Timeout):
+		tb.Fatalf("not true after %s: %s", Timeout, event)
+	}
+	return value
+}
+
 // Size returns how large an expensive test is, such as its number of seeds or nodes: quick by default, and full if the
 // environment has FULL=1, as in CI. The test must check the same property at both sizes.
 func Size[T any](quick, full T) T {

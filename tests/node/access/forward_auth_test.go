@@ -253,7 +253,10 @@ func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	done := make(chan struct{})
 	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
 		if questions.Add(1) > 1 {
-			<-done // all others have their response
+			select {
+			case <-done: // all others have their response
+			case <-t.Context().Done():
+			}
 		}
 		w.WriteHeader(http.StatusNoContent)
 	})

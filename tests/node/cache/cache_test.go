@@ -415,7 +415,7 @@ func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 		<-r.Context().Done()
 	})
 	conn, _ := nodetest.Dial(t, n, "GET /page HTTP/1.1\r\nHost: shop.example\r\n\r\n")
-	<-arrived
+	testutil.Receive(t, "the upstream receives the request", arrived)
 	_ = conn.Close()
 	nodetest.WaitForLog(t, n, `"path":"/page"`)
 	if body := n.AdminRequest("GET", "/limits/work?key=127.0.0.1", "").Body; !strings.Contains(body, `"used": 100`) {

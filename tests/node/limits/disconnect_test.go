@@ -68,7 +68,7 @@ func TestQueuedUploadArrivesCompletely(t *testing.T) {
 		go func() { done <- harness.Request(t, "POST", n.URL("/a"), body) }()
 		testutil.Eventually(t, "the request waits", nodetest.IsWaiting(n, 1))
 		release()
-		if got := nodetest.Received(t, <-done); got.Body != body {
+		if got := nodetest.Received(t, testutil.Receive(t, "the queued request gets a response", done)); got.Body != body {
 			t.Errorf("the upstream got %d bytes, want the %d that were sent", got.BodyBytes, len(body))
 		}
 	}

@@ -103,7 +103,7 @@ func TestHeadersOfOneUpstream(t *testing.T) {
 		}
 	}
 	expect(nodetest.Received(t, n.Get("/a?q=1", "Api-Key", "forged")).Headers, "[] [key-of-backup 1] [] [route] [route]")
-	expect(<-seen, "[key-of-primary] [forged] [] [primary] [route more]")
+	expect(testutil.Receive(t, "the primary receives the request", seen), "[key-of-primary] [forged] [] [primary] [route more]")
 
 	nodetest.Reload(t, n, nodetest.ConfigFile(strings.ReplaceAll(routes, "key-of-backup", "key-of-today")))
 	expect(nodetest.Received(t, n.Get("/a?q=2")).Headers, "[] [key-of-today 2] [] [route] [route]")

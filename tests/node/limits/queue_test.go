@@ -89,7 +89,7 @@ func TestStopEndsWaits(t *testing.T) {
 	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
 	stopped := make(chan struct{})
 	go func() { defer close(stopped); n.Stop() }()
-	resp := <-rejected
+	resp := testutil.Receive(t, "the queued request gets a response", rejected)
 	resp.CheckProblem(t, 503, "overloaded")
 	<-stopped
 }
@@ -116,7 +116,7 @@ routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit
 				t.Errorf("another user got status %d, want 200", got)
 			}
 			release()
-			if got := (<-second).Status; got != 200 {
+			if got := testutil.Receive(t, "the queued request gets a response", second).Status; got != 200 {
 				t.Errorf("the request that has waited got status %d, want 200", got)
 			}
 		})
@@ -164,7 +164,7 @@ routes:
 	go func() { second <- n.Get("/gpu") }()
 	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
 	release()
-	if got := <-second; got.Status != 200 {
+	if got := testutil.Receive(t, "the queued request gets a response", second); got.Status != 200 {
 		t.Errorf("got status %d and %s, want 200 after a wait", got.Status, got.Body)
 	}
 	defer nodetest.HoldRequest(t, n, upstream, "/hurry")()

@@ -98,7 +98,7 @@ func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 		})
 	}
 	for range 4 {
-		<-arrived
+		testutil.Receive(t, "the upstream receives the request", arrived)
 	}
 	resp := nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil)
 	close(released)
@@ -145,9 +145,9 @@ func TestHTTP2Drain(t *testing.T) {
 	})
 	c, result := nodetest.HTTP2Client(t, nil), make(chan harness.Response, 1)
 	go func() { result <- nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil) }()
-	<-arrived
+	testutil.Receive(t, "the upstream receives the request", arrived)
 	n.Stop()
-	if resp := <-result; resp.Status != 200 || resp.Body != "done" {
+	if resp := testutil.Receive(t, "the client gets a response", result); resp.Status != 200 || resp.Body != "done" {
 		t.Errorf("got %+v, want the response of the upstream", resp)
 	}
 	if line := n.Log.Line("/open/x"); line == "" || strings.Contains(line, `"error"`) {

@@ -121,7 +121,7 @@ func TestHTTPPortIsDrained(t *testing.T) {
 	if resp := harness.Request(t, "GET", "http://"+addr+"/a", ""); resp.Body != "done" {
 		t.Errorf("got status %d and %q", resp.Status, resp.Body)
 	}
-	<-stopped
+	testutil.Receive(t, "the node has stopped", stopped)
 }
 
 func TestBothPortsShareTheLimitOfConnections(t *testing.T) {

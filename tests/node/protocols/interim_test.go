@@ -228,7 +228,7 @@ func TestInterimResponsesEndWithTheClient(t *testing.T) {
 			t.Fatalf("%s: got %v, %v, want status 102", path, resp, err)
 		}
 		_ = conn.Close()
-		<-ended
+		testutil.Receive(t, "the upstream request is aborted", ended)
 	}
 	upstream.Handle(nil)
 	nodetest.Received(t, harness.Request(t, "GET", n.URL("/1/x"), ""))

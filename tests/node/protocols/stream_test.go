@@ -266,7 +266,7 @@ func TestEventsAreForwardedAtOnce(t *testing.T) {
 		next <- struct{}{}
 	}
 	_ = conn.Close()
-	<-ended // the client has gone
+	testutil.Receive(t, "the upstream request is aborted", ended) // the client has gone
 	nodetest.WaitForLog(t, n, `"route":"/live/*"`)
 }
 
@@ -345,9 +345,9 @@ func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	received, aborted := handleUntilAborted(upstream)
 	conn, _ := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Request-ID: aborted\r\n\r\n")
-	<-received
+	testutil.Receive(t, "the upstream receives the request", received)
 	_ = conn.Close()
-	<-aborted
+	testutil.Receive(t, "the upstream request is aborted", aborted)
 	if line := nodetest.WaitForLog(t, n, "aborted"); !strings.Contains(line, `"status":499`) {
 		t.Errorf("the log line is %s", line)
 	}

@@ -131,9 +131,9 @@ func TestTLSClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintf(conn, "GET /open/x HTTP/1.1\r\nHost: a\r\n\r\n")
-	<-received
+	testutil.Receive(t, "the upstream receives the request", received)
 	_ = conn.Close()
-	<-aborted
+	testutil.Receive(t, "the upstream request is aborted", aborted)
 }
 
 // The host name that a client asks for selects the certificate.

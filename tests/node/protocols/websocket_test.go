@@ -179,7 +179,7 @@ func TestStopClosesWebSocketsAfterTheDrainTimeout(t *testing.T) {
 	if rest, _ := io.ReadAll(r); len(rest) != 0 {
 		t.Errorf("the client received %q", rest)
 	}
-	<-upstreamClosed
+	testutil.Receive(t, "the upstream connection is closed", upstreamClosed)
 }
 
 // A whole office can share one address. Its open WebSockets and event streams must not use up its connection limit.
