@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"net"
 	"os"
 	"os/exec"
@@ -63,11 +62,11 @@ func Run(tb testing.TB, env []string, args ...string) Output {
 	var stdout, stderr bytes.Buffer
 	cmd := Command(env, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	var exit *exec.ExitError
-	if err := cmd.Run(); err != nil && !errors.As(err, &exit) {
-		tb.Fatalf("cannot run gateway %v: %v", args, err)
+	code := Spawn(tb, cmd).ExitCode()
+	if code < 0 {
+		tb.Fatalf("gateway %v did not exit by itself:\n%s", args, stderr.String())
 	}
-	return Output{Code: cmd.ProcessState.ExitCode(), Stdout: stdout.String(), Stderr: stderr.String()}
+	return Output{Code: code, Stdout: stdout.String(), Stderr: stderr.String()}
 }
 
 // StartProcess is like [Start], but the node runs in a separate process. The package needs [Main]

@@ -54,8 +54,10 @@ func (p *Process) Kill() {
 	<-p.exited
 }
 
-// ExitCode waits until the process exits. It returns -1 if a signal ended it.
+// ExitCode waits until the process exits. It returns -1 if a signal ended it, or if it had to be killed because it was
+// still running after 45 seconds.
 func (p *Process) ExitCode() int {
+	defer time.AfterFunc(stopTimeout, p.Kill).Stop()
 	<-p.exited
 	return p.cmd.ProcessState.ExitCode()
 }

@@ -137,7 +137,7 @@ func (b *balancedNodes) request(c caller) (node string) {
 		req.Header[name] = []string{"/forged"}
 	}
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}
+	client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}
 	resp, err := client.Do(req)
 	if err != nil {
 		b.t.Fatalf("%s: %v", c.name, err)

@@ -196,7 +196,7 @@ func (s *acmeServer) expectCertificate(t *testing.T, n *harness.Node) {
 	t.Helper()
 	roots := x509.NewCertPool()
 	roots.AddCert(s.pair.Leaf)
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{ServerName: domain, RootCAs: roots}}}
+	client := &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{ServerName: domain, RootCAs: roots}}}
 	testutil.Eventually(t, "the node has the certificate", func() bool {
 		resp, err := client.Get("https://" + n.Addr + "/health")
 		return err == nil && resp.Body.Close() == nil

@@ -243,7 +243,7 @@ func TestReloadReadsClientCAFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
+		return &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
 			InsecureSkipVerify: true, ClientSessionCache: tls.NewLRUClientSessionCache(1),
 			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
 		}}}
@@ -289,7 +289,7 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			client := &http.Client{Transport: &http.Transport{
+			client := &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{
 				ForceAttemptHTTP2: protocol == "HTTP/2.0",
 				TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}},
 			}}
