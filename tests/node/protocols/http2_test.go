@@ -88,16 +88,10 @@ func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 		<-released
 	})
 	c := nodetest.HTTP2Client(t, nil)
-	nodetest.SendHTTP2(t, c, "GET", n.URL("/"), nil) // opens the one connection that all use
 	var all sync.WaitGroup
-	for range 4 { // and the connection itself
-		all.Go(func() {
-			for nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil).Status == http.StatusTooManyRequests {
-				t.Log("the first request still counts") // for a moment after its response
-			}
-		})
-	}
+	// The connection itself counts too. The requests start one after the other, so that all use the same connection.
 	for range 4 {
+		all.Go(func() { nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil) })
 		testutil.Receive(t, "the upstream receives the request", arrived)
 	}
 	resp := nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil)
