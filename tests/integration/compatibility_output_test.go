@@ -117,7 +117,7 @@ func (n names) addJSONOutput(t *testing.T) {
 
 	withRedis := harness.Start(t, text+fmt.Sprintf(`
   - {path: /metered, respond: {}, rate_limit: {name: calls, key_by: ip, quota: 10, per: month}}
-redis: {addrs: [%q]}
+redis: {addrs: [%q], timeout_ms: 1000}
 `, harness.StartRedis(t).Addr))
 
 	writeFile := func(content string) string {
