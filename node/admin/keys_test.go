@@ -30,6 +30,29 @@ func TestNullRemovesAllClaims(t *testing.T) {
 	send("PATCH", "/keys/shop", `{"claims": null}`, 0)
 }
 
+// The node waits for a silent member until after the new expiry, which must not make the patch invalid.
+func TestExpiryMayPassDuringAPatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		group := replicated.NewGroup(replicated.Options{
+			Self:    "a",
+			Now:     time.Now,
+			Members: func() []string { return []string{"a", "silent"} },
+			Send:    func([]string, []byte) {},
+		})
+		s := startWith(t, Options{Access: withToken("token"), Shared: group})
+		if _, err := s.options.Keys.Add(apikeys.Info{Name: "shop"}); err != nil {
+			t.Fatal(err)
+		}
+
+		expiry := time.Now().Add(time.Millisecond).Format(time.RFC3339Nano)
+		got := s.send("PATCH /keys/shop", `{"expires_at": "`+expiry+`"}`, bearer("token"))
+		if got.Code != http.StatusAccepted {
+			t.Errorf("got %d %s, want 202", got.Code, got.Body)
+		}
+	})
+}
+
 // There is no Redis. A partition has just healed, and only the other member has the key "shop".
 func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 	t.Parallel()

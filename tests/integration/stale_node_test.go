@@ -226,23 +226,23 @@ func TestOtherChangesThroughNodeThatSharesOnlyRedis(t *testing.T) {
 	})
 }
 
-// The node waits for Redis until after the new expiry, which must not make the patch invalid.
+// TestExpiryMayPassDuringAPatch in node/admin covers an expiry that passes while the node still waits.
 func TestKeyCanBeSuspendedWhileRedisHangs(t *testing.T) {
 	t.Parallel()
 
 	config := revocationConfig(t, harness.StartRedis(t))
 	relay := harness.StartRelay(t, config.Redis)
 	config.Redis = relay.Addr
-	n := startNode(t, config, config.YAML())
+	clock := testutil.NewRunningClock()
+	n := harness.StartWithClock(t, config.YAML(), clock.Now)
+	n.Token = config.Token
 	secret := addWriteKey(t, n, "shop")
 
 	heal := relay.Cut()
 	defer heal()
 
-	// On a busy machine, the expiry can pass before the request has even arrived.
-	testutil.Eventually(t, "the node accepts the expiry", func() bool {
-		expiry := time.Now().Add(500 * time.Millisecond).Format(time.RFC3339Nano)
-		return n.AdminRequest("PATCH", "/keys/shop", `{"expires_at": "`+expiry+`"}`).Status == 202
-	})
+	expiry := clock.Now().Add(time.Hour)
+	expectAdmin(t, n, "PATCH /keys/shop", `{"expires_at": "`+expiry.Format(time.RFC3339Nano)+`"}`, 202)
+	clock.Set(expiry)
 	awaitKey(t, secret, 401, n)
 }
