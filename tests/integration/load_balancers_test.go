@@ -55,7 +55,7 @@ type caller struct{ name, header, value, address string }
 
 func startBalancedNodes(t *testing.T) *balancedNodes {
 	t.Helper()
-	const perKind = 30 // enough that each node has some of each kind
+	const perKind = 80 // enough that each node has some of each kind, although the hashes differ in each run
 	b := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
 	keys := ""
 	for i := range perKind {
@@ -102,6 +102,7 @@ func (b *balancedNodes) check() {
 
 	const stopped = "0"
 	b.nodes[0].Stop()
+	testutil.WaitUntilClosed(b.t, b.nodes[0].Addr)
 	for name, node := range b.nodeOfEach() {
 		if node == stopped || before[name] != stopped && before[name] != node {
 			b.t.Errorf("%s was on node %s, and is on node %s after the stop", name, before[name], node)
