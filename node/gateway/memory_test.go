@@ -58,15 +58,15 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	}
 
 	// A client that uses its whole share gets a 503 for further bodies.
-	done := make(chan int)
+	done := make(chan int, 1)
 	go func() {
 		status := 503 // the memory of the last request may not be free yet
-		for status == 503 {
+		for status == 503 && t.Context().Err() == nil {
 			status = send("/reads?wait=1", 100_000).Status
 		}
 		done <- status
 	}()
-	<-waiting
+	testutil.Receive(t, "the middleware has read the first body", waiting)
 	if resp := send("/reads", 100_000); resp.Status != 503 || resp.Header.Get("Retry-After") == "" {
 		t.Errorf("a second body at the same time got %d, want 503", resp.Status)
 	}
