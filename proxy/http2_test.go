@@ -260,7 +260,10 @@ func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
 	b := newTestProxy(t, pool.Options{})
-	oneFailure := func(c *UpstreamConfig) { c.Breaker.Failures = 1 }
+	oneFailure := func(c *UpstreamConfig) {
+		c.Breaker.Failures = 1
+		c.Breaker.FailureRatio = 0.1 // or the earlier success would excuse the failure
+	}
 	u := b.Forwarder("", configFor(url, oneFailure))
 	forward(t, u, newExchange(t, get("/"))) // opens the connection
 	impatient := b.Forwarder("", configFor(url, oneFailure, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
@@ -269,6 +272,7 @@ func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 	if _, err := impatient.Forward(t.Context(), ex); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
+	checkBreaker(t, b, "closed")
 	forward(t, u, newExchange(t, get("/")))
 }
 
