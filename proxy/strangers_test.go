@@ -427,6 +427,48 @@ func TestOneClientCannotReachTheFailureRatio(t *testing.T) {
 	})
 }
 
+// With failure_ratio there are no trials, so only a probe can close the breaker.
+func TestFailingClientLeavesTheProbeToOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.5 })
+		user := clientsIn(userNet, 1)[0]
+		stranger := traffic{clients: clientsIn(strangerNet, 1), path: "/broken", rate: 100}
+		c.run(time.Second, stranger)
+		if got := c.send(user, "/"); got != 503 {
+			t.Fatalf("before the probe is due, the user got %d, want 503", got)
+		}
+
+		c.run(5*time.Second, stranger)
+		if got := c.send(user, "/"); got != 200 {
+			t.Errorf("after the probe became due, the user got %d, want 200", got)
+		}
+	})
+}
+
+// This is how somebody tries the breaker with curl.
+func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1)
+		user := clientsIn(userNet, 1)[0]
+		got := []int{c.send(user, "/")}
+
+		c.isDown.Store(true)
+		for range 6 {
+			got = append(got, c.send(user, "/"))
+		}
+
+		c.isDown.Store(false)
+		time.Sleep(5 * time.Second)
+		got = append(got, c.send(user, "/"))
+
+		if want := []int{200, 502, 502, 502, 502, 502, 503, 200}; !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	})
+}
+
 func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
