@@ -138,12 +138,12 @@ func TestLastRetryReachesTheBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := "192.0.2.11:80", "192.0.2.12:80"
 		w, n := newFakeNetwork(first, second, backendB), &names{}
-		w.set(first, 500)
-		w.set(second, 500)
+		w.set(first, 507)
+		w.set(second, 507)
 		n.set(nil, "192.0.2.11", "192.0.2.12")
 		b := newProxy(pool.Options{Resolve: n.resolve, Dial: w.dial})
 		defer end(b)
-		u := b.Forwarder("", withBackup(func(c *UpstreamConfig) { c.Retry.Statuses = []int{500} },
+		u := b.Forwarder("", withBackup(func(c *UpstreamConfig) { c.Retry.Statuses = []int{507} },
 			several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
 		if got := sentTo(t, u); got != backendB || len(w.heads(first))+len(w.heads(second)) != 1 {
 			t.Errorf("got the response of %s, want one attempt at the upstream and one at the backup", got)

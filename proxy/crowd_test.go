@@ -26,6 +26,9 @@ func TestBreakerWithACrowd(t *testing.T) {
 			t.Parallel()
 			got := s.measure(t)
 			t.Log(got)
+			if got.sent == 0 {
+				t.Fatal("the users have sent no requests")
+			}
 			for _, check := range checks {
 				check(t, s, got)
 			}

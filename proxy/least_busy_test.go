@@ -210,7 +210,7 @@ func TestBackendThatFailsAtOnceIsAvoided(t *testing.T) {
 		{nodes: 1, rate: 5, seconds: 120},
 	} {
 		t.Run(fmt.Sprint(s.rate, " per second"), func(t *testing.T) {
-			s.respond = firstBackend(behavior{status: 500, latencyFactor: 0.025})
+			s.respond = firstBackend(behavior{status: 507, latencyFactor: 0.025})
 			if share := s.run(t); share[0] > 5 {
 				t.Errorf("%d requests/s: the failing backend got %.1f %%, want at most 5 %%", s.rate, share[0])
 			}
@@ -238,7 +238,7 @@ func TestHealthyBackendsStayInUse(t *testing.T) {
 						case "/missing":
 							return 404, 0.025
 						case "/error":
-							return 500, 0.025
+							return 507, 0.025
 						}
 						return 200, 1
 					},
@@ -267,7 +267,7 @@ func TestRecoveredBackendIsUsedAgain(t *testing.T) {
 		},
 		respond: func(backend int, path string) (int, float64) {
 			if backend == 2 && path == "/outage" {
-				return 500, 0.025
+				return 507, 0.025
 			}
 			return 200, 1
 		},

@@ -17,7 +17,7 @@ import (
 )
 
 // breakerCluster has several nodes in front of one backend, in virtual time. The backend closes the connection for
-// paths below /drop, answers 502 below /broken, and serves all others until isDown is set.
+// paths below /drop, answers 502 below /broken and 500 below /bug, and serves all others until isDown is set.
 type breakerCluster struct {
 	t       *testing.T
 	backend *testServer
@@ -38,6 +38,8 @@ func newBreakerCluster(t *testing.T, size int, change ...func(*UpstreamConfig)) 
 			return ""
 		case strings.HasPrefix(head, "GET /broken"):
 			return status(502)
+		case strings.HasPrefix(head, "GET /bug"):
+			return status(500)
 		case c.isDown.Load() && field(head, "Host") == "192.0.2.1":
 			return status(502)
 		}
@@ -157,8 +159,11 @@ func TestStrangersCannotCutOffAHealthyBackend(t *testing.T) {
 				c.run(tc.headStart, tc.strangers)
 
 				// A crowd can hold the breaker of an idle backend open, but only until a user wins a trial.
-				if len(tc.strangers.clients) >= 8 {
+				switch isCrowd := len(tc.strangers.clients) >= 8; {
+				case isCrowd && tc.headStart > 0:
 					c.runUntilClosed(tc.users, tc.strangers)
+				case isCrowd:
+					c.run(5*time.Second, tc.users) // so that the backend is not idle
 				}
 
 				if shares := c.run(40*time.Second, tc.users, tc.strangers); shares[200] != 1 {
@@ -296,7 +301,8 @@ func TestOnlyTheFaultyOneOfSeveralBackendsIsCutOff(t *testing.T) {
 					}
 				}
 
-				c.run(15*time.Second, users)
+				// The occasional 500s of all backends must not hide the faulty one.
+				c.run(15*time.Second, users, traffic{clients: users.clients, path: "/bug", rate: 2})
 				c.isDown.Store(true)
 				c.run(time.Second, users)
 				checkBreaker(t, c.nodes[0], "open")
@@ -466,6 +472,55 @@ func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
 		if want := []int{200, 502, 502, 502, 502, 502, 503, 200}; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
+	})
+}
+
+// A frontend server sends all its GraphQL queries from one address to one URL, and half of them fail.
+func TestOneClientWithMixedResultsKeepsItsBackend(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1)
+		frontend := clientsIn(userNet, 1)[0]
+		for i := range 1000 {
+			c.isDown.Store(c.random.IntN(2) == 0)
+			if c.send(frontend, "/graphql") == 503 {
+				t.Fatalf("the breaker rejected request %d", i)
+			}
+			time.Sleep(30 * time.Millisecond)
+		}
+	})
+}
+
+func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1)
+		c.run(time.Second, traffic{clients: clientsIn(strangerNet, 200), path: "/broken", rate: 100})
+		time.Sleep(10 * time.Second)
+
+		for _, stranger := range clientsIn(strangerNet, 3) {
+			c.send(stranger, "/broken")
+		}
+		if got := c.send(clientsIn(userNet, 1)[0], "/"); got != 200 {
+			t.Errorf("the user got %d, want 200", got)
+		}
+	})
+}
+
+func TestPrimaryStaysInUseWhileItsBackupIsDown(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1, func(c *UpstreamConfig) {
+			c.Upstreams = []WeightedURL{{URL: c.URL}, {URL: "http://192.0.2.2", Backup: true}}
+			c.URL = ""
+		})
+		if _, err := c.nodes[0].Override("192.0.2.2:80", "open", time.Hour); err != nil {
+			t.Fatal(err)
+		}
+
+		c.send(clientsIn(userNet, 1)[0], "/")
+		c.run(time.Second, traffic{clients: clientsIn(strangerNet, 200), path: "/broken", rate: 100})
+		checkBreaker(t, c.nodes[0], "closed")
 	})
 }
 

@@ -242,7 +242,7 @@ func TestFailingBackendStaysAvoidedWhenAddressesChange(t *testing.T) {
 		upstreams := several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"})
 		v := newVersions(addressCounts{stable: 1, canary: 1}, upstreams)
 		defer end(v.Proxy)
-		v.network.set("10.0.2.1:80", 500)
+		v.network.set("10.0.2.1:80", 507)
 		v.send(t, 100)
 		before := v.forwarder.loadCandidates()
 		v.resolveTo(&v.stable, "10.0.1.", 2)

@@ -61,7 +61,10 @@ func (f *failedClients) wouldFail(r Request, now time.Time) bool {
 	return isKnown && (failure.isGeneral || failure.target == r.Target)
 }
 
-func (f *failedClients) count() int { return f.clients.Len() }
+func (f *failedClients) count(now time.Time) int {
+	f.expire(now)
+	return f.clients.Len()
+}
 
 func (f *failedClients) expire(now time.Time) {
 	ttl := max(failureTTL, f.openFor())

@@ -6,7 +6,7 @@ const (
 	// maxTrials limits the trials in progress, and so the requests that can hang on a backend whose breaker is open.
 	maxTrials = 64
 
-	// Once crowdSize clients have failed, a node starts only one trial per trialInterval.
+	// While crowdSize clients have recently failed, a node starts only one trial per trialInterval.
 	crowdSize     = 8
 	trialInterval = time.Second
 
@@ -42,12 +42,15 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 		return t, !hasRestarted
 	}
 
-	if b.failsEverybody(now) && !b.claimPacedTrial(now) {
+	// Check the client's share first, or a client that has used it up could waste each paced trial.
+	if err := b.trials.Acquire(r.Client, 1); err != nil {
 		return Ticket{}, false
 	}
-
-	err := b.trials.Acquire(r.Client, 1)
-	return t, err == nil
+	if b.failsEverybody(now) && !b.claimPacedTrial(now) {
+		b.trials.Release(r.Client, 1)
+		return Ticket{}, false
+	}
+	return t, true
 }
 
 // failsEverybody reports whether the backend has failed a crowd and serves nobody. Trials must then be paced: if each
@@ -55,7 +58,7 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 //
 // A crowd of strangers on an idle backend looks the same, so its next user has to compete with them for a trial.
 func (b *Backend) failsEverybody(now time.Time) bool {
-	if !b.evidence.hasFailedCrowd() {
+	if !b.evidence.hasFailedCrowd(now) {
 		return false
 	}
 
