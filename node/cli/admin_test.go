@@ -133,7 +133,7 @@ func TestBreakers(t *testing.T) {
 	o.run("breakers open "+upstream.Addr+" --for 0s", 1, `^error: --for \(in seconds\): must be between 1 and `)
 	o.run("breakers open "+upstream.Addr+" --for 1h", 0, ` is open\n`)
 	o.expectStatus(503, "")
-	o.run("breakers list", 0, upstream.Addr+` +open .*Z\n`)
+	o.run("breakers list", 0, upstream.Addr+` +open .*:\d\d(Z|[+-]\d\d:\d\d)\n`)
 	o.run("status", 1, `the breaker of \S+ is open`)
 	o.run("breakers close "+upstream.Addr, 0, ` is closed\n`)
 	o.expectStatus(200, "")
