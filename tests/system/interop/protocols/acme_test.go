@@ -99,8 +99,9 @@ func balance(t *testing.T, port int, addrs []string) {
 			}
 			go func() {
 				defer client.Close()
-				for range addrs { // some nodes may not have started yet
-					node, err := net.Dial("tcp", addrs[int(next.Add(1))%len(addrs)])
+				first := int(next.Add(1))
+				for i := range addrs { // some nodes may not have started yet
+					node, err := net.Dial("tcp", addrs[(first+i)%len(addrs)])
 					if err != nil {
 						continue
 					}
