@@ -42,7 +42,9 @@ func BenchmarkAdmit(b *testing.B) {
 
 func BenchmarkAdmitAPIKey(b *testing.B) {
 	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now: newClock().Now, Keys: newTestKeyring(b, nil), APIKeys: []APIKey{{Name: "one", Hash: hashOf("key-one")}},
+		Now:     newClock().Now,
+		Keys:    newTestKeyring(b, nil),
+		APIKeys: []APIKey{{Name: "one", Hash: hashOf("key-one")}},
 	})
 	if err != nil {
 		b.Fatal(err)

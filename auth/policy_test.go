@@ -191,7 +191,9 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 	c := testConfig()
 	c.ForwardClaims = map[string]string{"sub": "X-User-ID", "tenant": "X-Tenant"}
 	v, err := NewVerifier(Issuers{c}, Options{
-		Now: newClock().Now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant"},
+		Now:    newClock().Now,
+		Keys:   newTestKeyring(t, nil),
+		Claims: []string{"tenant"},
 		APIKeys: []APIKey{
 			{Name: "one", Hash: hashOf("key-one"), Scope: "a b", Claims: map[string]string{"tenant": "acme"}},
 			{Name: "two", Hash: hashOf("key-two")},

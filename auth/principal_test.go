@@ -24,16 +24,22 @@ func TestPrincipal(t *testing.T) {
 		"mixed":   "X-Mixed",
 	}
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
-		"uid": int64(9007199254740993), "roles": []any{"a", 2, true}, "vip": false,
-		"deep": map[string]any{"x": 1}, "mixed": []any{"a", map[string]any{}},
+		"uid":   int64(9007199254740993),
+		"roles": []any{"a", 2, true},
+		"vip":   false,
+		"deep":  map[string]any{"x": 1},
+		"mixed": []any{"a", map[string]any{}},
 	}))
 	got, err := verify(newTestVerifier(t, c, at), token)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Principal{User: "9007199254740993", Headers: []Header{
-		{"X-Roles", "a,2,true"}, {"X-User-ID", "9007199254740993"}, {"X-VIP", "false"},
-	}}
+	want := Principal{
+		User: "9007199254740993",
+		Headers: []Header{
+			{"X-Roles", "a,2,true"}, {"X-User-ID", "9007199254740993"}, {"X-VIP", "false"},
+		},
+	}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(Principal{})); diff != "" {
 		t.Error(diff)
 	}
@@ -42,7 +48,11 @@ func TestPrincipal(t *testing.T) {
 func TestPrincipalKeepsClaims(t *testing.T) {
 	at := newClock()
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
-		"tenant": "acme", "plan": 7, "vip": true, "roles": []any{"a", "c,d", "b"}, "org": map[string]any{"id": 1},
+		"tenant": "acme",
+		"plan":   7,
+		"vip":    true,
+		"roles":  []any{"a", "c,d", "b"},
+		"org":    map[string]any{"id": 1},
 	}))
 	v, err := NewVerifier(Issuers{testConfig()}, Options{
 		Now:    at.Now,

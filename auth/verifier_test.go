@@ -33,7 +33,9 @@ func testConfig() Config {
 func newTestKeyring(tb testing.TB, answer roundTrip) *keys.Keyring {
 	tb.Helper()
 	k := keys.New(keys.Options{
-		Client: &http.Client{Transport: answer}, Log: zerolog.Nop(), Registerer: prometheus.NewRegistry(),
+		Client:     &http.Client{Transport: answer},
+		Log:        zerolog.Nop(),
+		Registerer: prometheus.NewRegistry(),
 	})
 	tb.Cleanup(k.Close)
 	return k
@@ -258,7 +260,8 @@ func TestCacheRechecksTime(t *testing.T) {
 	v := newTestVerifier(t, testConfig(), at)
 	start := at.Now()
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
-		"nbf": start.Unix(), "exp": start.Add(time.Minute).Unix(),
+		"nbf": start.Unix(),
+		"exp": start.Add(time.Minute).Unix(),
 	}))
 
 	type testCase struct {

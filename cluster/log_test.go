@@ -155,7 +155,8 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 // When all nodes start together, the first ones cannot reach the others yet.
 func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 	t.Parallel()
-	o, clock := options("first", "127.0.0.1:1"), testutil.NewClock(time.Now())
+	o := options("first", "127.0.0.1:1")
+	clock := testutil.NewClock(time.Now())
 	o.Now = clock.Now
 	p, logs := startWithLog(t, o)
 

@@ -181,8 +181,11 @@ func TestMeta(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	worst := wireMeta{
-		Started: math.MaxInt64, Revision: math.MaxUint32, Protocol: math.MaxUint8,
-		Version: strings.Repeat("<", maxVersion), Meta: want.Meta,
+		Started:  math.MaxInt64,
+		Revision: math.MaxUint32,
+		Protocol: math.MaxUint8,
+		Version:  strings.Repeat("<", maxVersion),
+		Meta:     want.Meta,
 	}.encode()
 	if len(worst) > memberlist.MetaMaxSize {
 		t.Errorf("the metadata can have %d bytes, and memberlist allows %d", len(worst), memberlist.MetaMaxSize)
@@ -240,7 +243,8 @@ func TestLateMetadataIsIgnored(t *testing.T) {
 			t.Errorf("after %s: got %d members without Redis, want %d", after, got, want)
 		}
 	}
-	older, newer := wireMeta{Started: 1, Revision: 1}, wireMeta{Started: 1, Revision: 2, Meta: Meta{WithoutRedis: true}}
+	older := wireMeta{Started: 1, Revision: 1}
+	newer := wireMeta{Started: 1, Revision: 2, Meta: Meta{WithoutRedis: true}}
 	table.recordMeta("b", newer)
 	expect(0, "a message from a node that is not a member")
 	gossip(older)

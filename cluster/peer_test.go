@@ -479,7 +479,8 @@ func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if b.WaitForSync(ctx); ctx.Err() == nil {
+	b.WaitForSync(ctx)
+	if ctx.Err() == nil {
 		t.Error("b does not wait for the slow peer")
 	}
 	_ = slow.Close()
@@ -553,10 +554,12 @@ func TestCustomTransport(t *testing.T) {
 			t.Fatal(err)
 		}
 		o := options(name)
-		o.Transport, o.Config.Bind = transport, ""
+		o.Transport = transport
+		o.Config.Bind = ""
 		return o
 	}
-	a, b := start(t, with("a")), start(t, with("b"))
+	a := start(t, with("a"))
+	b := start(t, with("b"))
 	b.joiner.peers = []string{a.Addr(), b.Addr()}
 	join(t, b)
 	if names(b) != "a b" {

@@ -13,7 +13,8 @@ import (
 // If one state cannot be encoded or merged, the others are still synced.
 func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	t.Parallel()
-	a, b := start(t, Options{Name: "a"}), start(t, Options{Name: "b"})
+	a := start(t, Options{Name: "a"})
+	b := start(t, Options{Name: "b"})
 	a.AddState("1-broken", &blob{fail: errors.New("boom")})
 	a.AddState("2-unknown-to-b", &blob{})
 	a.AddState("3-good", &blob{})

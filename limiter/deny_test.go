@@ -35,7 +35,8 @@ func TestRememberedDenialsMatchRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		l, oracle := newTest(t, s.Use), newTest(t, s.Use)
+		l := newTest(t, s.Use)
+		oracle := newTest(t, s.Use)
 		limit := perSecond("r", ScopeUser, 7, 4)
 		limit.Strict = true
 		believed := 0
@@ -65,7 +66,8 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 	for _, limit := range []*Limit{perSecond("rate", ScopeUser, 1, 4), quota("quota", 4, Day)} {
 		t.Run(limit.ID, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, b := newTestNode(t), Bucket{Limit: limit, Key: "ann"}
+				c := newTestNode(t)
+				b := Bucket{Limit: limit, Key: "ann"}
 				limit.Strict = true
 				passed := admitted(t, c.limiter, 1, b)
 				release := c.HoldReplies()
@@ -75,7 +77,8 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 				c.Replies(nil)
 				passed += admitted(t, c.limiter, 3, b)
 				release()
-				if passed += <-overtaken; passed != 4 {
+				passed += <-overtaken
+				if passed != 4 {
 					t.Errorf("admitted %d of 5 requests, want the 4 that the limit allows", passed)
 				}
 			})
@@ -98,7 +101,8 @@ func delayScripts(d time.Duration) fakeredis.Fault {
 func TestDenyCacheCountsCallsInProgress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, b := newTestNode(t), Bucket{Limit: perSecond("r", ScopeUser, 200, 10), Key: "ann"}
+		c := newTestNode(t)
+		b := Bucket{Limit: perSecond("r", ScopeUser, 200, 10), Key: "ann"}
 		b.Limit.Strict = true
 		admitted(t, c.limiter, 10, b)
 		c.Replies(delayScripts(15 * time.Millisecond))
@@ -118,7 +122,8 @@ func TestDenyCacheCountsCallsInProgress(t *testing.T) {
 // A Redis that misses the timeout gets no calls for tokens that the calls in progress may have taken.
 func TestDenyCacheCountsAllCallsAfterALateReply(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		c, b := newTestNode(t), Bucket{Limit: perSecond("r", ScopeUser, 1, 6), Key: "ann"}
+		c := newTestNode(t)
+		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 6), Key: "ann"}
 		b.Limit.Strict = true
 		admitted(t, newTest(t, c.Use), 4, b)
 		timeout := c.limiter.redis.Timeout

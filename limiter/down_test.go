@@ -76,13 +76,14 @@ func TestShadowLimitDeniesNothing(t *testing.T) {
 	t.Parallel()
 	check := func(t *testing.T, l *Limiter) {
 		t.Helper()
-		real, shadow := perSecond("real", ScopeUser, 1, 8), perSecond("shadow", ScopeIP, 1, 3)
+		real := perSecond("real", ScopeUser, 1, 8)
+		shadow := perSecond("shadow", ScopeIP, 1, 3)
 		shadow.Shadow = true
 		b := []Bucket{{Limit: real, Key: "ann"}, {Limit: shadow, Key: "::1"}}
 		for i := range 10 {
 			d := l.Check(t.Context(), b, nil)
 			wantShadow := i >= 3
-			if d.Allowed != (i < 8) || d.Allowed && (len(d.Shadows) > 0) != wantShadow {
+			if d.Allowed != (i < 8) || (d.Allowed && (len(d.Shadows) > 0) != wantShadow) {
 				t.Errorf("request %d: got %+v, want allowed %v, shadowed %v", i, d, i < 8, wantShadow)
 			}
 			if d.Limit == nil || d.Limit.ID != "real" {
@@ -177,7 +178,8 @@ func TestNodeEnforcesLimitOfItsUsersWithoutRedis(t *testing.T) {
 func TestNodesRestoreQuotaAfterRedisRestarts(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		l, other := newTest(t, s.Use), newTest(t, s.Use)
+		l := newTest(t, s.Use)
+		other := newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
 		used := admitted(t, l, 900, b)
 		wait(5 * time.Second) // the nodes have probed Redis
@@ -234,7 +236,8 @@ func TestLeaseUsedWithoutRedisIsCharged(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
-				l, other := newWithoutProber(t, s, nil), newWithoutProber(t, s, nil)
+				l := newWithoutProber(t, s, nil)
+				other := newWithoutProber(t, s, nil)
 				b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 				for range 50 {
 					admitted(t, l, 1, b)

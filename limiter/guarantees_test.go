@@ -157,20 +157,24 @@ func (c *cluster) since(from time.Time) int {
 func (c *cluster) excess(from time.Time, rate float64) float64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	most, excess, last := 0., 0., from
+	most := 0.
+	excess := 0.
+	last := from
 	for _, at := range c.admitted {
 		if at.Before(from) {
 			continue
 		}
 		excess = max(excess-rate*at.Sub(last).Seconds(), 0) + 1
-		most, last = max(most, excess), at
+		most = max(most, excess)
+		last = at
 	}
 	return most
 }
 
 // exact returns how many of the requests so far a single exact bucket would have admitted.
 func (c *cluster) exact(l *limiter.Limit, cost int) (admitted int) {
-	tokens, last := float64(l.Capacity), c.start
+	tokens := float64(l.Capacity)
+	last := c.start
 	for _, at := range c.arrivals {
 		tokens = min(tokens+at.Sub(last).Seconds()*float64(l.Rate), float64(l.Capacity))
 		last = at
@@ -374,7 +378,8 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		const rate, demand = 1000, 3000
-		c, b := newCluster(t), limiter.Bucket{Limit: limit(rate, rate)}
+		c := newCluster(t)
+		b := limiter.Bucket{Limit: limit(rate, rate)}
 		c.load(2*time.Second, demand, even(), b)
 		down := time.Now()
 		c.faults(fakeredis.Lose, nil)
@@ -396,7 +401,8 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	f := func(name string, change func(*limiter.Limit), want limiter.Source) {
 		t.Run(name, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
-				c, own := newClusterOf(t, 1), limit(rate, burst)
+				c := newClusterOf(t, 1)
+				own := limit(rate, burst)
 				own.ID = "own"
 				change(own)
 				time.AfterFunc(timeout()*3/2, c.nodes[0].link.HoldReplies())
@@ -423,7 +429,8 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 // node.
 func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		c, own := newClusterOf(t, 3), limit(1000, 90)
+		c := newClusterOf(t, 3)
+		own := limit(1000, 90)
 		own.ID = "own"
 		time.Sleep(2 * time.Second) // the first node learns of the others
 		time.AfterFunc(timeout()*3/2, c.nodes[0].link.HoldReplies())
@@ -497,7 +504,8 @@ func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.load(time.Second, demand, even(), hot())
-				random, mu := rand.New(rand.NewPCG(1, 2)), sync.Mutex{}
+				random := rand.New(rand.NewPCG(1, 2))
+				mu := sync.Mutex{}
 				c.faults(nil, func(b []byte) ([]byte, bool) {
 					mu.Lock()
 					strikes := random.Float64() < share

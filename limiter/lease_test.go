@@ -62,7 +62,8 @@ func TestRejectedRequestUsesNoLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestNode(t)
 		l := c.limiter
-		busy, user := Bucket{Limit: busyLimit(1000)}, Bucket{Limit: perSecond("u", ScopeUser, 1, 1), Key: "ann"}
+		busy := Bucket{Limit: busyLimit(1000)}
+		user := Bucket{Limit: perSecond("u", ScopeUser, 1, 1), Key: "ann"}
 		c.offer(t, 100*time.Millisecond, 200, busy)
 		admitted(t, l, 1, user)
 		left := func() int { return int(l.store.buckets["rate:test:{busy:}"].lease.tokens) }
@@ -220,7 +221,8 @@ func TestCloseRefundsLeases(t *testing.T) {
 				s := NewFakeRedis(t)
 				l := newTest(t, s.Use)
 				b := Bucket{Limit: limit, Key: "ann"}
-				used, leased := 0, 0
+				used := 0
+				leased := 0
 				for used < 20 || leased == 0 {
 					used += admitted(t, l, 1, b)
 					leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens)
@@ -310,7 +312,8 @@ func TestLeasesOfKilledNodeEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		killed, b := newTest(t, s.Use), Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
+		killed := newTest(t, s.Use)
+		b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		admitted(t, killed, 1, b)
 		killed.store.mu.Lock()
 		leased := int(killed.store.buckets["rate:test:{r:ann}"].lease.tokens)
@@ -331,7 +334,8 @@ func TestLeasesOfAnn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		a, b := newTest(t, s.Use), newTest(t, s.Use)
+		a := newTest(t, s.Use)
+		b := newTest(t, s.Use)
 		ann := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		var leases []int
 		for range 90 { // 10 per second
@@ -373,7 +377,8 @@ func TestLeaseRefundAfterLocalDecisions(t *testing.T) {
 	t.Parallel()
 	b := &bucket{entry: entry{limit: perSecond("u", ScopeUser, 100, 150)}, local: localState{scaledFor: 1}}
 	now := instant(time.Minute)
-	b.redis.tat, b.lease.tokens = b.limit.clock(now.add(-9*time.Second)), 10
+	b.redis.tat = b.limit.clock(now.add(-9 * time.Second))
+	b.lease.tokens = 10
 	b.local.tat = b.limit.clock(now.add(20 * time.Millisecond)) // two requests
 	b.refundLease(view{now: now, ClusterView: ClusterView{Members: 1, Local: true}})
 	if got := time.Duration(b.totalDebt(now)); got > 20*time.Millisecond {

@@ -15,7 +15,8 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, reg := newWithMetrics(t)
-		user, ip := perSecond("u", ScopeUser, 1, 2), perSecond("i", ScopeIP, 1, 3)
+		user := perSecond("u", ScopeUser, 1, 2)
+		ip := perSecond("i", ScopeIP, 1, 3)
 		admitted(t, l, 4, Bucket{Limit: user}, Bucket{Limit: ip})
 		loseRedis(l)
 		admitted(t, l, 1, Bucket{Limit: ip})
@@ -72,7 +73,8 @@ func TestMetricsOfLeases(t *testing.T) {
 // newWithMetrics returns a limiter with Redis on one of three nodes.
 func newWithMetrics(t *testing.T) (*Limiter, *prometheus.Registry) {
 	t.Helper()
-	s, reg := NewFakeRedis(t), prometheus.NewRegistry()
+	s := NewFakeRedis(t)
+	reg := prometheus.NewRegistry()
 	return newTest(t, func(o *Options) {
 		s.Use(o)
 		o.Registerer = reg

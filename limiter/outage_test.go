@@ -32,7 +32,8 @@ func TestUsedUpQuotaDuringOutage(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
-				known, other := newWithoutProber(t, s, ofThree), newWithoutProber(t, s, ofThree)
+				known := newWithoutProber(t, s, ofThree)
+				other := newWithoutProber(t, s, ofThree)
 				b := Bucket{Limit: quota("q", c.quota, Month), Key: "ann"}
 				b.Limit.Strict = true
 				used := 0
@@ -114,7 +115,8 @@ func TestLostLeaseIsRefunded(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 100_000, Month), Key: "ann"}
-		used, local := 0, 0
+		used := 0
+		local := 0
 		for round := range 6 {
 			used += admitted(t, l, 200, b)
 			lose := s.Replies
@@ -150,7 +152,9 @@ func TestRefundSurvivesLossOfData(t *testing.T) {
 		t.Run(limit.ID, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
-				served, operated, other := newTest(t, s.Use), newTest(t, s.Use), newTest(t, s.Use)
+				served := newTest(t, s.Use)
+				operated := newTest(t, s.Use)
+				other := newTest(t, s.Use)
 				b := Bucket{Limit: limit, Key: "ann"}
 				admitted(t, served, 30, b)
 				testutil.Must(operated.Refund(b, 30))
@@ -207,7 +211,8 @@ func TestSyncVisitsOnlyDirtyBuckets(t *testing.T) {
 		if n := l.store.dirtyCount(); n != 1 {
 			t.Errorf("%d buckets are dirty, want 1", n)
 		}
-		if l.syncDirty(t.Context()); l.store.dirtyCount() != 0 {
+		l.syncDirty(t.Context())
+		if l.store.dirtyCount() != 0 {
 			t.Error("buckets are dirty after a sync")
 		}
 	})
@@ -254,7 +259,8 @@ func TestRefundDuringOutageFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		served, operated := newWithoutProber(t, s, nil), newWithoutProber(t, s, nil)
+		served := newWithoutProber(t, s, nil)
+		operated := newWithoutProber(t, s, nil)
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann", Cost: 900}
 		admitted(t, served, 1, b)
 		end := outage(operated)
@@ -275,10 +281,12 @@ func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		first, second := newWithoutProber(t, s, nil), newWithoutProber(t, s, nil)
+		first := newWithoutProber(t, s, nil)
+		second := newWithoutProber(t, s, nil)
 		b := Bucket{Limit: quota("q", 1, Month), Key: "ann"}
 		reserve(t.Context(), first, []Bucket{b}).refund()
-		if synctest.Wait(); admitted(t, second, 2, b) != 1 {
+		synctest.Wait()
+		if admitted(t, second, 2, b) != 1 {
 			t.Error("the other node does not admit exactly one request")
 		}
 	})

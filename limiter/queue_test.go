@@ -151,7 +151,8 @@ func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
 				}
 				limit := perSecond("r", ScopeUser, 20, 1)
 				limit.Wait = 4 * time.Second
-				rng, start := rand.New(rand.NewPCG(1, 2)), time.Now()
+				rng := rand.New(rand.NewPCG(1, 2))
+				start := time.Now()
 				var mu sync.Mutex
 				var served []time.Duration
 				var all sync.WaitGroup
@@ -163,10 +164,11 @@ func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
 						defer cancel()
 						defer time.AfterFunc(time.Until(leavesAt)+400*time.Millisecond, cancel).Stop()
 						r := reserve(t.Context(), nodes[i%len(nodes)], []Bucket{{Limit: limit, Key: "ann"}})
-						if !r.Allowed || r.Waiter != nil && r.Waiter.Wait(ctx) != nil {
+						if !r.Allowed || (r.Waiter != nil && r.Waiter.Wait(ctx) != nil) {
 							return
 						}
-						if wait(time.Millisecond); time.Now().After(leavesAt) {
+						wait(time.Millisecond)
+						if time.Now().After(leavesAt) {
 							r.refund()
 							return
 						}
@@ -240,7 +242,8 @@ func TestLeavingTheQueueRefundsReservedTokensOnce(t *testing.T) {
 		perDay.CostFrom = "ms"
 		queued := perSecond("r", ScopeUser, 1, 1)
 		queued.Wait = time.Minute
-		budget, rate := Bucket{Limit: perDay, Key: "ann", Cost: 10}, Bucket{Limit: queued, Key: "ann"}
+		budget := Bucket{Limit: perDay, Key: "ann", Cost: 10}
+		rate := Bucket{Limit: queued, Key: "ann"}
 		reserve(t.Context(), l, []Bucket{budget, rate})
 		admitted(t, l, 4, budget)
 		leave(t, l, time.Millisecond, budget, rate)
@@ -312,7 +315,8 @@ func TestQueueKeepsRateAfterOutage(t *testing.T) {
 				l := newTest(t, s.Use)
 				limit := perSecond("r", ScopeUser, 1, 1)
 				limit.Wait = time.Minute
-				b, start := Bucket{Limit: limit, Key: "ann"}, time.Now()
+				b := Bucket{Limit: limit, Key: "ann"}
+				start := time.Now()
 				admitted(t, l, 1, b)
 				leaving, leave := context.WithCancel(t.Context())
 				var all sync.WaitGroup
@@ -398,8 +402,10 @@ func TestLeavingTheQueueAfterReload(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
-		slow, fast := perSecond("r", ScopeUser, 1, 1), perSecond("r", ScopeUser, 10, 10)
-		slow.Period, slow.Wait = time.Minute, time.Hour
+		slow := perSecond("r", ScopeUser, 1, 1)
+		fast := perSecond("r", ScopeUser, 10, 10)
+		slow.Period = time.Minute
+		slow.Wait = time.Hour
 		admitted(t, l, 1, Bucket{Limit: slow, Key: "ann"})
 		time.AfterFunc(time.Millisecond, func() { admitted(t, l, 10, Bucket{Limit: fast, Key: "ann"}) })
 		leave(t, l, 2*time.Millisecond, Bucket{Limit: slow, Key: "ann"})
@@ -417,7 +423,8 @@ func TestUnusedTokensMoveQueueUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		limit := perSecond("r", ScopeUser, 1, 10)
-		limit.Wait, limit.CostFrom = time.Minute, "ms"
+		limit.Wait = time.Minute
+		limit.CostFrom = "ms"
 		first := reserve(t.Context(), l, []Bucket{{Limit: limit, Key: "ann", Cost: 10}})
 		start := time.Now()
 		time.AfterFunc(time.Second, func() {

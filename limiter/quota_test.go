@@ -72,7 +72,8 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		l.store.max = 20
-		limit, used := quota("q", 1000, Day), 0
+		limit := quota("q", 1000, Day)
+		used := 0
 		for i := range 40 {
 			used += admitted(t, l, 1, Bucket{Limit: limit, Key: "ann"})
 			for j := range 30 {
@@ -143,7 +144,8 @@ func TestQuotaSurvivesLossOfData(t *testing.T) {
 				s := NewFakeRedis(t)
 				nodes := []*Limiter{newTest(t, s.Use), newTest(t, s.Use), newTest(t, s.Use)}
 				b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
-				passed, old := 0, ""
+				passed := 0
+				old := ""
 				for i := range 3000 {
 					if i == 100 {
 						old, _ = s.Get(key)
@@ -170,7 +172,8 @@ func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		known, other := newTest(t, s.Use), newTest(t, s.Use)
+		known := newTest(t, s.Use)
+		other := newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
 		admitted(t, known, 600, b)
 		wait(2 * leaseTime) // unused tokens have been refunded
@@ -207,7 +210,8 @@ func TestQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		a, b := newTest(t, s.Use), newTest(t, s.Use)
+		a := newTest(t, s.Use)
+		b := newTest(t, s.Use)
 		q := Bucket{Limit: quota("q", 10_000, Day), Key: "ann"}
 		used := 0
 		for range 500 {
@@ -230,7 +234,8 @@ func TestRefund(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
-				a, b := newTest(t, s.Use), newTest(t, s.Use)
+				a := newTest(t, s.Use)
+				b := newTest(t, s.Use)
 				limit.Strict = true
 				bucket := Bucket{Limit: limit, Key: "ann"}
 				admitted(t, a, 60, bucket)

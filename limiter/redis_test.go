@@ -185,7 +185,8 @@ func TestSwitchToLocalKeepsBucketEmpty(t *testing.T) {
 			s.Use(o)
 			o.Size = func() int { return 2 }
 		}
-		greedy, starved := newTest(t, two), newTest(t, two)
+		greedy := newTest(t, two)
+		starved := newTest(t, two)
 		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
 		admitted(t, greedy, 80, b)
 		if got := admitted(t, starved, 1, b); got != 1 {

@@ -224,7 +224,8 @@ func TestRefundExcludesRefilledTokens(t *testing.T) {
 				for _, r := range held[early:] {
 					r.refund()
 				}
-				if atOnce += admitted(t, l, 40, b); atOnce != 20 {
+				atOnce += admitted(t, l, 40, b)
+				if atOnce != 20 {
 					t.Errorf("after %d early refunds, %d requests were admitted at once, want the burst of 20",
 						early, atOnce)
 				}

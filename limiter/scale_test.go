@@ -28,7 +28,7 @@ func TestCalmUsersNeedFewScripts(t *testing.T) {
 		roundRobin := scriptsPerRequest(t, n, func(_, request int) int { return request % n })
 		byUser := scriptsPerRequest(t, n, func(user, _ int) int { return user % n })
 		t.Logf("| %d | %.3f | %.3f |", n, roundRobin, byUser)
-		if byUser > .05 || n <= size && roundRobin > .2 {
+		if byUser > .05 || (n <= size && roundRobin > .2) {
 			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2 on %d nodes; "+
 				"%.3f by user, want at most .05",
 				n, roundRobin, size, byUser)
@@ -45,7 +45,8 @@ func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request in
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterOf(t, nodes)
 		rng := rand.New(rand.NewPCG(1, 1))
-		requests, before := 0, 0
+		requests := 0
+		before := 0
 		for ms := range 12_000 {
 			if ms == 2000 { // the first leases are small
 				requests, before = 0, c.redis.Scripts()
@@ -72,7 +73,9 @@ func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request in
 func TestClusterAdmitsLimitWhenUserMoves(t *testing.T) {
 	t.Parallel()
 	schedules := testutil.Size[uint64](2, 16)
-	worst, least, sum := 0., 1., 0.
+	worst := 0.
+	least := 1.
+	sum := 0.
 	for seed := range schedules {
 		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

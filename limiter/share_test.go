@@ -66,7 +66,8 @@ func TestQuotaIsExceededByFivePercentAtMost(t *testing.T) {
 		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				rng := rand.New(rand.NewPCG(seed, 5))
-				nodes, ends := newNodes(t, NewFakeRedis(t), 3), make([]func(), 3)
+				nodes := newNodes(t, NewFakeRedis(t), 3)
+				ends := make([]func(), 3)
 				b := Bucket{Limit: quota("q", 600+rng.IntN(1200), Month), Key: "ann"}
 				used := 0
 				for range 120 {
@@ -156,7 +157,8 @@ func (h habit) send(t *testing.T, batches int, nodes ...*Limiter) {
 // rates returns each node's sustained rate as a multiple of the configured rate. It empties the bucket.
 func (h habit) rates(t *testing.T, nodes []*Limiter) (rates []float64, sum float64) {
 	b := h.bucket()
-	step, counts := time.Duration(b.Limit.burstOffset()/2), make([]int, len(nodes))
+	step := time.Duration(b.Limit.burstOffset() / 2)
+	counts := make([]int, len(nodes))
 	const steps = 20
 	for i := range steps + 1 {
 		for j, l := range nodes {
@@ -221,7 +223,8 @@ func TestLargerSharesAddUpToRate(t *testing.T) {
 	for seed := range testutil.Size[uint64](1, 40) {
 		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				rng, s := rand.New(rand.NewPCG(seed, 6)), NewFakeRedis(t)
+				rng := rand.New(rand.NewPCG(seed, 6))
+				s := NewFakeRedis(t)
 				nodes := newNodes(t, s, size)
 				per := []time.Duration{time.Second, time.Minute, time.Hour}[seed%3]
 				b := habit{rate: 60, burst: 60, per: per}.bucket()

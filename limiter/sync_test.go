@@ -54,7 +54,8 @@ func TestUnsyncedUsageIsCharged(t *testing.T) {
 		l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 2 } })
 		limit := perSecond("r", ScopeUser, 1, 100)
 		limit.Strict = true // otherwise, Redis counts leased tokens as used
-		ann, bob := Bucket{Limit: limit, Key: "ann"}, Bucket{Limit: limit, Key: "bob"}
+		ann := Bucket{Limit: limit, Key: "ann"}
+		bob := Bucket{Limit: limit, Key: "bob"}
 		end := outage(l)
 		admitted(t, l, 40, ann)
 		admitted(t, l, 30, bob)
@@ -204,7 +205,8 @@ func TestUnsyncedUsageIsChargedInBatches(t *testing.T) {
 		before := writes(l)
 		var recovery sync.WaitGroup
 		recovery.Go(end)
-		if wait(syncPause); !l.health.IsAvailable() || l.Mode() != ModeLocal {
+		wait(syncPause)
+		if !l.health.IsAvailable() || l.Mode() != ModeLocal {
 			t.Error("want that Redis is used, and that the mode is local while there is unsynced usage")
 		}
 		recovery.Wait()
@@ -249,7 +251,8 @@ func TestLimitIsReducedWhileOthersLackRedis(t *testing.T) {
 				t.Errorf("%d of 4 without Redis: admitted %d, want %d", tc.withoutRedis, got, tc.wantBurst)
 			}
 			wait(time.Second + time.Microsecond)
-			if got += admitted(t, l, 300, b); got != tc.wantBurst+tc.wantRate {
+			got += admitted(t, l, 300, b)
+			if got != tc.wantBurst+tc.wantRate {
 				t.Errorf("%d of 4 without Redis: with the next second admitted %d, want %d",
 					tc.withoutRedis, got, tc.wantBurst+tc.wantRate)
 			}
@@ -368,7 +371,8 @@ func TestUnsyncedUsageOfOneServer(t *testing.T) {
 				r.add(1, []int64{0, 1, int64(tokenTime / microsecond), 0, 0}, nil)
 				r.add(1, nil, tc.err)
 				l.store.complete(q, r, l.view())
-				ann, bob := q.items[0].bucket, q.items[1].bucket
+				ann := q.items[0].bucket
+				bob := q.items[1].bucket
 				if !q.allowed || ann.local.unsynced != 0 || ann.redis.tat.sub(0) != tokenTime {
 					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token",
 						tc.err, q.allowed, ann.local.unsynced, ann.redis.tat)

@@ -24,7 +24,8 @@ func TestLogWaitsForAbortedRequests(t *testing.T) {
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, drain_timeout_ms: 4000}
 admin: {port: 0}
 routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
-			Log: &log, Lookup: func(string) (string, bool) { return "", false },
+			Log:    &log,
+			Lookup: func(string) (string, bool) { return "", false },
 			Middleware: middleware.NewSet(middleware.Handlers{"slow": func(fiber.Ctx) error {
 				time.Sleep(abortedAfter + 100*time.Millisecond)
 				return nil

@@ -15,7 +15,8 @@ func (n *Node) BreakRoute(i int) { n.pipeline.Snapshot().Routes[i].Limits.All = 
 
 // BlockMetrics makes requests for /metrics wait until release is called. reached is closed when the first one waits.
 func (n *Node) BlockMetrics() (reached <-chan struct{}, release func()) {
-	waiting, released := make(chan struct{}), make(chan struct{})
+	waiting := make(chan struct{})
+	released := make(chan struct{})
 	once := sync.OnceFunc(func() { close(waiting) })
 	n.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "blocked", Help: "Blocks."}, func() float64 {
 		once()

@@ -50,7 +50,11 @@ routes:
 		return resp
 	}
 
-	good := harness.SignToken(t, "HS256", secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+	good := harness.SignToken(t, "HS256", secret, map[string]any{
+		"iss": "api-gateway",
+		"sub": "alice",
+		"exp": time.Now().Add(time.Hour).Unix(),
+	})
 	for _, credential := range [][]string{
 		{"Authorization", "Bearer " + good},
 		{"Authorization", "Bearer " + planted + ".x.y"},

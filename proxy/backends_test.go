@@ -118,7 +118,8 @@ func TestNewUpstreamDoesNotWaitForDNS(t *testing.T) {
 func TestFirstRequestsShareOneLookup(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	n, release := &names{}, make(chan struct{})
+	n := &names{}
+	release := make(chan struct{})
 	n.set(nil, "127.0.0.1")
 	b := newTestProxy(t, pool.Options{Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 		<-release
@@ -268,7 +269,8 @@ func TestForwardAfterClose(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
 	b := newProxy(pool.Options{})
-	u, named := b.Forwarder("", configFor(up.url)), b.Forwarder("", configFor("http://users"))
+	u := b.Forwarder("", configFor(up.url))
+	named := b.Forwarder("", configFor("http://users"))
 	b.Close()
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {
 		t.Errorf("got %v", err)

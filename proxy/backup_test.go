@@ -136,8 +136,10 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 func TestLastRetryReachesTheBackup(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		first, second := "192.0.2.11:80", "192.0.2.12:80"
-		w, n := newFakeNetwork(first, second, backendB), &names{}
+		first := "192.0.2.11:80"
+		second := "192.0.2.12:80"
+		w := newFakeNetwork(first, second, backendB)
+		n := &names{}
 		w.set(first, 507)
 		w.set(second, 507)
 		n.set(nil, "192.0.2.11", "192.0.2.12")
@@ -162,7 +164,8 @@ func TestPostIsNotRepeatedAtBackup(t *testing.T) {
 		u := b.Forwarder("", withBackup())
 		for i, want := range []int{503, 503, 503, 503, 503, 200, 200} { // the breaker opens after five failures
 			ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-			if forward(t, u, ex); ex.Response.StatusCode() != want {
+			forward(t, u, ex)
+			if ex.Response.StatusCode() != want {
 				t.Errorf("request %d: got %d, want %d", i, ex.Response.StatusCode(), want)
 			}
 		}
@@ -499,7 +502,8 @@ func TestNodesUseBackupTogether(t *testing.T) {
 			})
 		}
 		running.Wait()
-		first, last := slices.MinFunc(switchedAt, time.Time.Compare), slices.MaxFunc(switchedAt, time.Time.Compare)
+		first := slices.MinFunc(switchedAt, time.Time.Compare)
+		last := slices.MaxFunc(switchedAt, time.Time.Compare)
 		if between := last.Sub(first); between >= 100*time.Millisecond {
 			t.Errorf("the last node used the backup %v after the first one", between)
 		}

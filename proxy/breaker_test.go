@@ -170,9 +170,12 @@ func TestFailureRatioOpens(t *testing.T) {
 func TestFailedReloadKeepsBreakers(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	b := newTestProxy(t, pool.Options{Registerer: reg, Dial: func(context.Context, string, string) (net.Conn, error) {
-		return nil, errors.New("refused")
-	}})
+	b := newTestProxy(t, pool.Options{
+		Registerer: reg,
+		Dial: func(context.Context, string, string) (net.Conn, error) {
+			return nil, errors.New("refused")
+		},
+	})
 	config := configFor("https://10.0.0.1")
 	u := b.Forwarder("", config)
 	b.Retain([]*Forwarder{u})
@@ -227,12 +230,14 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 		for _, took := range []time.Duration{10 * time.Millisecond, 5 * time.Second} {
 			forward(t, u, newExchange(t, get("/work/"+took.String())))
 			time.Sleep(took)
-			if shed(); u.IsOpen() {
+			shed()
+			if u.IsOpen() {
 				t.Errorf("the breaker is open, although the upstream completes a request every %s", took)
 			}
 		}
 		time.Sleep(10 * time.Second)
-		if shed(); !u.IsOpen() {
+		shed()
+		if !u.IsOpen() {
 			t.Error("the breaker is closed, although the upstream completes no more requests")
 		}
 		inProgress.Wait()

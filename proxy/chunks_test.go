@@ -90,7 +90,8 @@ func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
 	t.Parallel()
 	for _, incomplete := range []string{"", "1", "1\r\n", "1\r\nd\r", "0\r\n"} {
 		t.Run(testutil.CaseName(incomplete), func(t *testing.T) {
-			r, part := startChunkedResponse(t), make([]byte, 100)
+			r := startChunkedResponse(t)
+			part := make([]byte, 100)
 			r.send("1\r\na\r\n1\r\nb\r\n1;x=y\r\nc\r\n" + incomplete)
 			if n, err := r.Response.BodyStream().Read(part); string(part[:n]) != "abc" || err != nil {
 				t.Errorf("got %q and %v", part[:n], err)

@@ -350,7 +350,8 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
 	b.Retain([]*Forwarder{u})
 	send := func(client string) chan error {
-		ex, done := newExchange(t, get("/")), make(chan error, 1)
+		ex := newExchange(t, get("/"))
+		done := make(chan error, 1)
 		ex.Client.LimitAddr = netip.MustParseAddr(client)
 		go func() {
 			_, err := u.Forward(t.Context(), ex)

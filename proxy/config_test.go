@@ -169,7 +169,7 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 				routes = append(routes, configFor("http://users", c))
 			}
 			err := ValidateShared(routes)
-			if want == "" && err != nil || want != "" && (err == nil || err.Error() != want) {
+			if (want == "" && err != nil) || (want != "" && (err == nil || err.Error() != want)) {
 				t.Errorf("got %v, want %q", err, want)
 			}
 		})

@@ -158,7 +158,8 @@ func TestRetryGoesToTheOtherBackend(t *testing.T) {
 	u := b.Forwarder("", configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
 	for range 10 {
 		ex := newExchange(t, get("/"))
-		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
+		forward(t, u, ex)
+		if ex.Response.StatusCode() != 200 {
 			t.Fatalf("got %d", ex.Response.StatusCode())
 		}
 	}
@@ -307,7 +308,8 @@ func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 	for range 2 {
 		ex := newExchange(t, get("/"))
-		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
+		forward(t, u, ex)
+		if ex.Response.StatusCode() != 200 {
 			t.Errorf("got %d", ex.Response.StatusCode())
 		}
 	}
@@ -330,7 +332,8 @@ func TestTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				b := silentBackends(backendA)
 				defer end(b)
-				c, ex := configFor("http://192.0.2.1", attempts(3)), newExchange(t, get("/"))
+				c := configFor("http://192.0.2.1", attempts(3))
+				ex := newExchange(t, get("/"))
 				ctx := prepare(t, &c, ex)
 				start := time.Now()
 				res, err := b.Forwarder("", c).Forward(ctx, ex)
@@ -477,7 +480,8 @@ func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 	u := b.Forwarder("", configFor("http://users", attempts(1)))
 	for range 50 {
 		ex := newExchange(t, get("/"))
-		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
+		forward(t, u, ex)
+		if ex.Response.StatusCode() != 200 {
 			t.Fatalf("got %d", ex.Response.StatusCode())
 		}
 	}

@@ -45,12 +45,14 @@ func TestSeveralUpstreams(t *testing.T) {
 // If a request fails at one upstream, the request for the other one is built again.
 func TestRetryAtAnotherUpstream(t *testing.T) {
 	t.Parallel()
-	a, b := startTestServer(t, always(status(503))), startTestServer(t, always(ok))
+	a := startTestServer(t, always(status(503)))
+	b := startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"), attempts(1),
 		several(WeightedURL{URL: a.url + "/v1"}, WeightedURL{URL: b.url + "/v2"})))
 	for range 4 {
 		ex := newExchange(t, get("/x?q=1"))
-		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
+		forward(t, u, ex)
+		if ex.Response.StatusCode() != 200 {
 			t.Errorf("got %d", ex.Response.StatusCode())
 		}
 	}

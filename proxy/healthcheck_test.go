@@ -96,7 +96,9 @@ const (
 // checkedBackends returns an upstream "users" that has two addresses and a health check every second.
 func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwarder) {
 	b := newProxy(pool.Options{
-		Dial: w.dial, Registerer: reg, Rand: func() float64 { return 0.5 },
+		Dial:       w.dial,
+		Registerer: reg,
+		Rand:       func() float64 { return 0.5 },
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
 		},
@@ -210,7 +212,8 @@ func TestHealthCheckLooksLikeARequest(t *testing.T) {
 			heads := w.heads(backendA)
 			got := strings.Split(strings.TrimSpace(heads[len(heads)-1]), "\n")[1:]
 			want = append(want, "Connection: close", "User-Agent: gateway-health-check")
-			if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+			slices.Sort(got)
+			if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		}
@@ -298,7 +301,8 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		}
 
 		// Other settings do not make a backend healthy.
-		slower, check := u.config, *u.config.HealthCheck
+		slower := u.config
+		check := *u.config.HealthCheck
 		check.IntervalMS *= 2
 		slower.HealthCheck = &check
 		b.Retain([]*Forwarder{b.Forwarder("", slower)})

@@ -84,7 +84,8 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 	})
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	for range 300 { // Go's server runs 250 handlers for each connection
-		ex, before := requestOf(t, "192.0.2.1", "GET", "/slow", 0), waiting.Load()
+		ex := requestOf(t, "192.0.2.1", "GET", "/slow", 0)
+		before := waiting.Load()
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
 			testutil.Eventually(t, "the upstream has the request", func() bool { return waiting.Load() > before })

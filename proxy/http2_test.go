@@ -303,7 +303,8 @@ func TestLargeHeadersOverHTTP2(t *testing.T) {
 			}
 		}
 	}))
-	server.Config.Protocols, server.Config.MaxHeaderBytes = new(http.Protocols), acceptedHeader
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.MaxHeaderBytes = acceptedHeader
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
 	server.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		if state == http.StateNew {

@@ -70,7 +70,8 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 			}))
 			t.Cleanup(up.Close)
 			roots := x509.NewCertPool()
-			if up.EnableHTTP2 = scheme == "h2"; scheme == "h2" || scheme == "https" {
+			up.EnableHTTP2 = scheme == "h2"
+			if scheme == "h2" || scheme == "https" {
 				up.StartTLS()
 				roots.AddCert(up.Certificate())
 			} else {
@@ -80,8 +81,9 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 				up.Start()
 			}
 			p := newTestProxy(t, pool.Options{
-				TLS: &tls.Config{RootCAs: roots}, DialTimeout: testTimeout,
-				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + startForwardProxy(t, up.Listener.Addr().String())},
+				TLS:         &tls.Config{RootCAs: roots},
+				DialTimeout: testTimeout,
+				Proxy:       &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + startForwardProxy(t, up.Listener.Addr().String())},
 				Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 					t.Errorf("%s was looked up", host)
 					return nil, net.ErrClosed
@@ -96,7 +98,8 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 			}))
 			p.Retain([]*Forwarder{f})
 			ex := newExchange(t, get("/"))
-			if forward(t, f, ex); string(ex.Response.Body()) != want {
+			forward(t, f, ex)
+			if string(ex.Response.Body()) != want {
 				t.Errorf("got %q, want %q", ex.Response.Body(), want)
 			}
 			testutil.Eventually(t, "a health check has arrived", wasChecked.Load)

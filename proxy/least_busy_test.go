@@ -67,7 +67,8 @@ func (s balancingScenario) run(t *testing.T) (share []float64) {
 			p := newProxy(pool.Options{Dial: dial, Rand: func() float64 { return draw(source.Float64) }})
 			defer end(p)
 			nodes = append(nodes, p.Forwarder("", configFor("", func(c *UpstreamConfig) {
-				c.URL, c.TimeoutMS = "", 120_000
+				c.URL = ""
+				c.TimeoutMS = 120_000
 				for i, addr := range addrs {
 					c.Upstreams = append(c.Upstreams, WeightedURL{URL: "http://" + addr})
 					if s.weights != nil {
@@ -176,8 +177,11 @@ func TestOneQuickBackendOfThreeGetsAboutItsShare(t *testing.T) {
 func TestEarlierSuccessesEarnNothing(t *testing.T) {
 	t.Parallel()
 	share := balancingScenario{
-		nodes: 1, rate: 200, seconds: 10, backends: 2,
-		path: func(i int) string { return map[bool]string{true: "/before", false: "/"}[i < 1000] },
+		nodes:    1,
+		rate:     200,
+		seconds:  10,
+		backends: 2,
+		path:     func(i int) string { return map[bool]string{true: "/before", false: "/"}[i < 1000] },
 		respond: func(backend int, path string) (int, float64) {
 			respond := firstBackend(behavior{status: 404, latencyFactor: 0.025})
 			return respond(map[string]int{"/before": 1, "/": backend}[path], path)
@@ -229,8 +233,10 @@ func TestHealthyBackendsStayInUse(t *testing.T) {
 		for _, hostile := range []string{"/slow", "/error", "/missing"} {
 			t.Run(testutil.CaseName(name, hostile), func(t *testing.T) {
 				share := balancingScenario{
-					nodes: 1, rate: 100, seconds: 20,
-					path: func(i int) string { return map[bool]string{true: hostile, false: "/"}[isHostile(i)] },
+					nodes:   1,
+					rate:    100,
+					seconds: 20,
+					path:    func(i int) string { return map[bool]string{true: hostile, false: "/"}[isHostile(i)] },
 					respond: func(_ int, path string) (int, float64) {
 						switch path {
 						case "/slow":
@@ -256,7 +262,9 @@ func TestRecoveredBackendIsUsedAgain(t *testing.T) {
 	t.Parallel()
 	const rate, failsUntil, countsFrom = 50, 10, 40 // the times in seconds
 	share := balancingScenario{
-		nodes: 1, rate: rate, seconds: 60,
+		nodes:   1,
+		rate:    rate,
+		seconds: 60,
 		path: func(i int) string {
 			if i < failsUntil*rate {
 				return "/outage"

@@ -107,7 +107,8 @@ func TestP2CSpreadsLoadEvenly(t *testing.T) {
 
 func TestP2CAvoidsTheBusyBackend(t *testing.T) {
 	t.Parallel()
-	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(3)
+	f := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}
+	candidates := candidatesOf(3)
 	_, _ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	near(t, "one of two", shares(2, 1000, func(int) int { return f.twoChoices(candidates[:2]) }), 0, 100)
 	near(t, "one of three", shares(3, 20_000, func(int) int { return f.twoChoices(candidates) }), 0)
@@ -194,7 +195,8 @@ func TestHashIsStable(t *testing.T) {
 
 func TestHashKey(t *testing.T) {
 	t.Parallel()
-	ex, address := newExchange(t, get("/")), netip.MustParseAddr("203.0.113.9").As16()
+	ex := newExchange(t, get("/"))
+	address := netip.MustParseAddr("203.0.113.9").As16()
 	if got := ex.hash(); got != xxhash.Sum64(address[:]) {
 		t.Errorf("without a key: got %x, want the hash of the address", got)
 	}
@@ -210,12 +212,15 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	t.Parallel()
 	var release func()
 	w := newFakeNetwork(backendA, backendB)
-	b := newTestProxy(t, pool.Options{Dial: w.dial, Now: func() time.Time {
-		if release != nil {
-			release()
-		}
-		return time.Now()
-	}})
+	b := newTestProxy(t, pool.Options{
+		Dial: w.dial,
+		Now: func() time.Time {
+			if release != nil {
+				release()
+			}
+			return time.Now()
+		},
+	})
 	upstreams := several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB})
 	u := b.Forwarder("", configFor("", upstreams))
 	if _, err := b.Override(backendB, "open", time.Hour); err != nil {

@@ -192,7 +192,8 @@ const testTimeout = testutil.Timeout
 
 func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()
-	o.DialTimeout, o.MaxIdle = testTimeout, testTimeout
+	o.DialTimeout = testTimeout
+	o.MaxIdle = testTimeout
 	p := newProxy(o)
 	t.Cleanup(p.Close)
 	return p
@@ -294,7 +295,8 @@ type names struct {
 func (n *names) set(err error, ips ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.err, n.ips = err, nil
+	n.err = err
+	n.ips = nil
 	for _, ip := range ips {
 		n.ips = append(n.ips, netip.MustParseAddr(ip))
 	}

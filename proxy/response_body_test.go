@@ -117,7 +117,8 @@ func TestClosingAResponseTwice(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	second, third := newExchange(t, request("GET", "/open")), newExchange(t, request("GET", "/open"))
+	second := newExchange(t, request("GET", "/open"))
+	third := newExchange(t, request("GET", "/open"))
 	if a, b := read(second), read(third); a != address || b == address {
 		t.Errorf("the next two requests used the connections %q and %q, want %q and another one", a, b, address)
 	}
@@ -137,7 +138,8 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 	b := newTestProxy(t, pool.Options{})
 	u := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
 	b.Retain([]*Forwarder{u})
-	first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/open"))
+	first := newExchange(t, request("GET", "/"))
+	second := newExchange(t, request("GET", "/open"))
 	forward(t, u, first)
 	body := first.Response.BodyStream().(io.ReadCloser)
 	for range 2 {

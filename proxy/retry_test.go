@@ -193,7 +193,8 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 		n := &names{}
 		n.set(nil, "192.0.2.1", "192.0.2.2")
 		b := newProxy(pool.Options{
-			Resolve: n.resolve, Rand: func() float64 { return 0 },
+			Resolve: n.resolve,
+			Rand:    func() float64 { return 0 },
 			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				if addr == backendA {
 					return busy.dial(ctx, network, addr)
@@ -206,7 +207,8 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 		start := time.Now()
 		for range 4 {
 			ex := newExchange(t, get("/"))
-			if forward(t, u, ex); ex.Response.StatusCode() != 200 {
+			forward(t, u, ex)
+			if ex.Response.StatusCode() != 200 {
 				t.Errorf("got %d", ex.Response.StatusCode())
 			}
 		}
@@ -228,7 +230,8 @@ func TestRetryBudget(t *testing.T) {
 		c.Breaker.Failures = 1000
 	})
 	// Two routes with the same upstream share its retry budget.
-	one, two := b.Forwarder("", config), b.Forwarder("", config)
+	one := b.Forwarder("", config)
+	two := b.Forwarder("", config)
 	for range 100 {
 		forward(t, one, newExchange(t, get("/")))
 		forward(t, two, newExchange(t, get("/")))

@@ -49,7 +49,9 @@ func (t *tracer) Start(ctx context.Context, name string, opts ...trace.SpanStart
 
 func identifiers(n byte) trace.SpanContext {
 	return trace.NewSpanContext(trace.SpanContextConfig{
-		TraceID: trace.TraceID{n}, SpanID: trace.SpanID{n}, TraceFlags: trace.FlagsSampled,
+		TraceID:    trace.TraceID{n},
+		SpanID:     trace.SpanID{n},
+		TraceFlags: trace.FlagsSampled,
 	})
 }
 
@@ -113,8 +115,13 @@ func TestSpanHasUpstreamOfAttempt(t *testing.T) {
 	}
 	host, port, _ := strings.Cut(up.addr, ":")
 	want := map[attribute.Key]string{
-		"http.request.method": "GET", "http.response.status_code": "200", "url.full": up.url + "/a/b",
-		"server.address": host, "server.port": port, "network.peer.address": host, "network.peer.port": port,
+		"http.request.method":       "GET",
+		"http.response.status_code": "200",
+		"url.full":                  up.url + "/a/b",
+		"server.address":            host,
+		"server.port":               port,
+		"network.peer.address":      host,
+		"network.peer.port":         port,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

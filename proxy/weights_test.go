@@ -154,7 +154,8 @@ func TestWeightZeroGetsNotEvenRetries(t *testing.T) {
 			func(c *UpstreamConfig) { c.Breaker.Failures = 1000 })
 		defer end(v.Proxy)
 		v.network.set("10.0.1.1:80", 503)
-		if v.send(t, 10); len(v.network.heads("10.0.2.1:80")) > 0 || len(v.network.heads("10.0.1.1:80")) <= 10 {
+		v.send(t, 10)
+		if len(v.network.heads("10.0.2.1:80")) > 0 || len(v.network.heads("10.0.1.1:80")) <= 10 {
 			t.Error("the canary got a request, or nothing was retried")
 		}
 	})
@@ -249,7 +250,8 @@ func TestFailingBackendStaysAvoidedWhenAddressesChange(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		synctest.Wait()
 		failed := len(v.network.heads("10.0.2.1:80"))
-		if v.send(t, 100); v.forwarder.loadCandidates() == before || len(v.network.heads("10.0.2.1:80")) != failed+1 {
+		v.send(t, 100)
+		if v.forwarder.loadCandidates() == before || len(v.network.heads("10.0.2.1:80")) != failed+1 {
 			t.Errorf("want new addresses and one probe, got %d requests", len(v.network.heads("10.0.2.1:80"))-failed)
 		}
 	})

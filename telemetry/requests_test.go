@@ -93,7 +93,9 @@ func TestRetain(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	r := NewRequests(reg)
-	kept, gone, unused := r.Route("/kept"), r.Route("/gone"), r.Route("/unused")
+	kept := r.Route("/kept")
+	gone := r.Route("/gone")
+	unused := r.Route("/unused")
 	kept.Observe("GET", 200, time.Millisecond, "")
 	gone.Observe("GET", 200, time.Millisecond, "")
 	if deleted := r.Retain(map[string]bool{"/kept": true}); len(deleted) != 2 || slices.Contains(deleted, "/kept") {

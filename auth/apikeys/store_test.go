@@ -55,7 +55,8 @@ func TestStoreErrors(t *testing.T) {
 
 func TestUpdateKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
-	store, entry := newStore(newClock()), keyEntry+strings.Repeat("x", 32)
+	store := newStore(newClock())
+	entry := keyEntry + strings.Repeat("x", 32)
 	_, _ = store.shared.Set(entry, []byte(`{"name": "shop", "only_from": "10.0.0.0/8"}`), time.Time{})
 	if _, _, _, err := store.Update("shop", Patch{Scope: new("a"), ExpiresAt: &time.Time{}}); err != nil {
 		t.Fatal(err)
@@ -102,8 +103,11 @@ func (m memoryUses) Latest(context.Context, int) (map[string]int64, error) { ret
 
 func TestLastUseCountsAllNodes(t *testing.T) {
 	t.Parallel()
-	at, network, uses := newClock(), replicatedtest.Cluster{}, memoryUses{}
-	first, second := New(network.Add(at.Now), uses), New(network.Add(at.Now), uses)
+	at := newClock()
+	network := replicatedtest.Cluster{}
+	uses := memoryUses{}
+	first := New(network.Add(at.Now), uses)
+	second := New(network.Add(at.Now), uses)
 	lastUse := func() time.Time {
 		keys, _ := first.List(t.Context(), "", "", 1)
 		return keys[0].LastUsedAt
@@ -123,7 +127,8 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 		t.Errorf("got the last use %v from the future", got)
 	}
 	_, _, _ = first.Delete("shop")
-	if first.exchangeUses(t.Context()); len(first.uses.byName) > 0 {
+	first.exchangeUses(t.Context())
+	if len(first.uses.byName) > 0 {
 		t.Error("the use of a deleted key remains")
 	}
 	addKey(t, first, Info{Name: "shop", CreatedAt: at.Now().Add(time.Hour)})

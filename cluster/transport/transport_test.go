@@ -85,7 +85,8 @@ func TestHangingReceiver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sender, healthy := listen(t), listen(t)
+	sender := listen(t)
+	healthy := listen(t)
 	defer hanging.Close()
 	var dropped atomic.Int64
 	sender.onDrop = func() { dropped.Add(1) }
@@ -134,7 +135,8 @@ func TestOversizedPacketIsRejected(t *testing.T) {
 func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
 	t.Parallel()
 	const old, next = "the key that is replaced", "the key that comes after"
-	receiver, sender := listen(t), listen(t)
+	receiver := listen(t)
+	sender := listen(t)
 	useKeys := func(transport *Transport, keys ...secret.String) {
 		t.Helper()
 		if _, err := transport.keys.Replace(keys); err != nil {

@@ -35,7 +35,8 @@ func TestSignatures(t *testing.T) {
 	fromStripe := func(at string) http.Header {
 		return http.Header{"Stripe-Signature": {"t=" + at + ",v1=with-the-previous-secret,v1=" + sign(at+".")}}
 	}
-	now, expired := fmt.Sprint(time.Now().Unix()), fmt.Sprint(time.Now().Add(-6*time.Minute).Unix())
+	now := fmt.Sprint(time.Now().Unix())
+	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix())
 
 	for _, tt := range []struct {
 		name       string

@@ -262,7 +262,8 @@ func TestRepeatedEvents(t *testing.T) {
 		t.Helper()
 		e := joined
 		e.At = time.Unix(1000, 0).Add(after)
-		if p.print(e, node); out.Count("node-3: joined the cluster") != want {
+		p.print(e, node)
+		if out.Count("node-3: joined the cluster") != want {
 			t.Errorf("node %d, after %v: got\n%swant %d lines", node, after, out.String(), want)
 		}
 	}
@@ -288,7 +289,8 @@ func TestConfigChangesAreReported(t *testing.T) {
 	}
 	lower := func(text string) string { return strings.Replace(text, "rps: 200", "rps: 20", 1) }
 	ownFile := filepath.Join(d.dir, "node-2.yaml")
-	own, original := d.read(ownFile), d.read(d.config)
+	own := d.read(ownFile)
+	original := d.read(d.config)
 	allNodes := []string{"node-1", "node-2", "node-3"}
 	change(ownFile, lower(own), "loaded configuration", "node-2")
 	d.waitFor("config ", "cluster: nodes run 2 different configurations")

@@ -33,7 +33,11 @@ func TestTutorial(t *testing.T) {
 		{want: allNodes},
 		{want: []string{`^key,used,limit\nacme,180,searches\nglobex,110,searches\ninitech,50,searches\nhooli,21,`}},
 		{want: []string{`200\n200\n200`}},
-		{command: "fail public", result: "upstream public responds with 503", want: []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`}},
+		{
+			command: "fail public",
+			result:  "upstream public responds with 503",
+			want:    []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`},
+		},
 		{command: "flood users", result: "mallory floods it", want: []string{`^gateway_overload_limit\S+ [1-9]`}},
 		{command: "fail users", result: "upstream users responds with 503", want: breakerOpen, run: d.tripBreaker},
 		{command: "heal users", result: "upstream users works again", want: []string{`^gateway_cluster_config_versions 2`}},
@@ -67,7 +71,7 @@ func requireCurl(t *testing.T) {
 	if _, err := fmt.Sscanf(string(out), "curl %d.%d", &major, &minor); err != nil {
 		t.Fatalf("cannot read the version of curl in %q: %v", out, err)
 	}
-	if major < 7 || major == 7 && minor < 84 {
+	if major < 7 || (major == 7 && minor < 84) {
 		harness.NotRun(t, part, fmt.Sprintf("curl %d.%d is older than 7.84", major, minor))
 	}
 }

@@ -39,7 +39,8 @@ func TestReloaderReloadsFiles(t *testing.T) {
 		t.Errorf("half replaced: %s in use, reports %v", got, reports)
 	}
 	p.lastCheck = time.Time{}
-	if name(); len(reports) != 1 {
+	name()
+	if len(reports) != 1 {
 		t.Errorf("the same fault is reported again: %v", reports)
 	}
 	if err := os.Rename(newKey, key); err != nil {

@@ -35,7 +35,8 @@ func TestErrorsNameTheSetting(t *testing.T) {
 
 func TestFieldsKeepPathTextAndCause(t *testing.T) {
 	t.Parallel()
-	shared, cause := Errorf("claims.a: b", "must be: short"), errors.New("cannot read: no file")
+	shared := Errorf("claims.a: b", "must be: short")
+	cause := errors.New("cannot read: no file")
 	err := Section("s", errors.Join(shared, Section("file", cause), cause))
 	var got []string
 	for _, e := range Fields(err) {

@@ -57,12 +57,22 @@ func TestEcho(t *testing.T) {
 		t.Fatalf("cannot decode %q: %v", data, err)
 	}
 	want := Answer{
-		Name: "one", Method: "PUT", Path: "/a/b/../c", URI: "/a%2Fb/../c?x=1&x=2", Proto: "HTTP/1.1",
-		Host: strings.TrimPrefix(web.URL, "http://"), Remote: got.Remote, Query: map[string][]string{"x": {"1", "2"}},
+		Name:   "one",
+		Method: "PUT",
+		Path:   "/a/b/../c",
+		URI:    "/a%2Fb/../c?x=1&x=2",
+		Proto:  "HTTP/1.1",
+		Host:   strings.TrimPrefix(web.URL, "http://"),
+		Remote: got.Remote,
+		Query:  map[string][]string{"x": {"1", "2"}},
 		Headers: map[string][]string{
-			"X-Two": {"1", "2"}, "Content-Length": {"5"}, "User-Agent": {"Go-http-client/1.1"}, "Accept-Encoding": {"gzip"},
+			"X-Two":           {"1", "2"},
+			"Content-Length":  {"5"},
+			"User-Agent":      {"Go-http-client/1.1"},
+			"Accept-Encoding": {"gzip"},
 		},
-		Body: "hello", BodyBytes: 5,
+		Body:      "hello",
+		BodyBytes: 5,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("the response differs (-want +got):\n%s", diff)
@@ -104,7 +114,7 @@ func TestStatusAndSize(t *testing.T) {
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
 			t.Helper()
 			resp, data := send(t, "GET", web.URL+"/?"+query, "", headers...)
-			if resp.StatusCode != wantStatus || wantSize >= 0 && len(data) != wantSize {
+			if resp.StatusCode != wantStatus || (wantSize >= 0 && len(data) != wantSize) {
 				t.Errorf("%s: got status %d, %d bytes; want %d, %d", query, resp.StatusCode, len(data), wantStatus, wantSize)
 			}
 		})
@@ -180,7 +190,7 @@ func TestMalformedAndHalfClosed(t *testing.T) {
 			defer conn.Close()
 			_, _ = io.WriteString(conn, "POST /?"+query+" HTTP/1.1\r\nHost: x\r\nX-Request-Id: id-7\r\nContent-Length: 4\r\n\r\nbody")
 			got, err := io.ReadAll(conn) // returns when the server closes its direction
-			if err != nil || !strings.HasSuffix(string(got), want) || want == "" && len(got) > 0 {
+			if err != nil || !strings.HasSuffix(string(got), want) || (want == "" && len(got) > 0) {
 				t.Errorf("%s: got %q, %v; want %q", query, got, err, want)
 			}
 		})

@@ -42,8 +42,14 @@ func TestClassOf(t *testing.T) {
 func TestIsCredential(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]bool{
-		"X-Auth": true, "Private-Token": true, "X-Signature": true, "apikey": true, "REMOTE_USER": true,
-		"Sec-Fetch-User": false, "Sec-WebSocket-Key": false, "User-Agent": false,
+		"X-Auth":            true,
+		"Private-Token":     true,
+		"X-Signature":       true,
+		"apikey":            true,
+		"REMOTE_USER":       true,
+		"Sec-Fetch-User":    false,
+		"Sec-WebSocket-Key": false,
+		"User-Agent":        false,
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := IsCredential(name); got != want {

@@ -16,18 +16,21 @@ func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
 	testutil.Eventually(t, "the timer of other tests has ended", func() bool { return !hasMonitorTimer.Load() })
 	synctest.Test(t, func(t *testing.T) {
 		for range 2 {
-			if c.Write([]byte("x")); !hasMonitorTimer.Load() {
+			c.Write([]byte("x"))
+			if !hasMonitorTimer.Load() {
 				t.Error("the monitor thread can sleep for long after a call")
 			}
 			for range 3 {
 				time.Sleep(maxMonitorSleep)
-				if synctest.Wait(); !hasMonitorTimer.Load() {
+				synctest.Wait()
+				if !hasMonitorTimer.Load() {
 					t.Error("calls without a pause wake the monitor thread")
 				}
 				c.Write([]byte("x"))
 			}
 			time.Sleep(2 * maxMonitorSleep)
-			if synctest.Wait(); hasMonitorTimer.Load() {
+			synctest.Wait()
+			if hasMonitorTimer.Load() {
 				t.Error("the next call would not wake the monitor thread")
 			}
 		}

@@ -52,7 +52,8 @@ func expectError(t *testing.T, err error, op string, want error) {
 func TestPartialWritesAndReadsLoseNothing(t *testing.T) {
 	t.Parallel()
 	c, far := connect(t)
-	sent, got := make([]byte, large), make([]byte, large)
+	sent := make([]byte, large)
+	got := make([]byte, large)
 	rand.Read(sent)
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -153,7 +154,8 @@ func TestConnectionWorksAfterTimeout(t *testing.T) {
 
 func TestNoAllocations(t *testing.T) {
 	c, far := connect(t)
-	other, b := Wrap(far), make([]byte, 1)
+	other := Wrap(far)
+	b := make([]byte, 1)
 	if n := testing.AllocsPerRun(100, func() { c.Write(b); other.Read(b) }); n > 0 {
 		t.Errorf("%.0f allocations, want none", n)
 	}

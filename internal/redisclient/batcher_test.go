@@ -35,7 +35,8 @@ func TestBatcherSendsPendingCallsTogether(t *testing.T) {
 		add(MaxBatch + 3)
 		close(hold)
 		synctest.Wait()
-		if slices.Sort(sizes); !slices.Equal(sizes, []int{1, 1, 1, 1, 3, MaxBatch}) {
+		slices.Sort(sizes)
+		if !slices.Equal(sizes, []int{1, 1, 1, 1, 3, MaxBatch}) {
 			t.Errorf("sent batches of %v", sizes)
 		}
 	})

@@ -179,7 +179,8 @@ func TestTooLargeRepliesAreRejected(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(reply), func(t *testing.T) {
 			t.Helper()
-			c, got := replyChecker{}, true
+			c := replyChecker{}
+			got := true
 			for i := 0; i < len(reply) && got; i++ { // one byte at a time
 				got = c.check([]byte{reply[i]})
 			}
@@ -199,8 +200,10 @@ func TestTooLargeRepliesAreRejected(t *testing.T) {
 func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultConfig()
-	cfg.Addrs, cfg.TimeoutMS = []string{"redis.test:6379"}, 5000
-	start, deadlines := time.Now(), make(chan time.Time, 1)
+	cfg.Addrs = []string{"redis.test:6379"}
+	cfg.TimeoutMS = 5000
+	start := time.Now()
+	deadlines := make(chan time.Time, 1)
 	client, err := New(cfg, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		deadline, _ := ctx.Deadline()
 		select {

@@ -88,7 +88,8 @@ func TestBreakerOpens(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				w := newWatched(nil, works)
-				if c.play(w); w.downs.Load() != c.downs || w.IsAvailable() != (c.downs == 0) {
+				c.play(w)
+				if w.downs.Load() != c.downs || w.IsAvailable() != (c.downs == 0) {
 					t.Errorf("%d outages, available %t; want %d", w.downs.Load(), w.IsAvailable(), c.downs)
 				}
 			})
@@ -136,7 +137,8 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 		synctest.Wait()
 		w.fail(5, errBroken)
 		time.Sleep(250*time.Millisecond + 500*time.Millisecond + time.Second - 1)
-		if synctest.Wait(); w.IsAvailable() || probes.Load() != 6 {
+		synctest.Wait()
+		if w.IsAvailable() || probes.Load() != 6 {
 			t.Errorf("available %t after %d probes, want not after 6", w.IsAvailable(), probes.Load())
 		}
 		time.Sleep(time.Nanosecond)
@@ -196,7 +198,8 @@ func TestIdleNodeNoticesRedisOutage(t *testing.T) {
 		w := newWatched(nil, func() error { return errBroken })
 		go w.Run(t.Context())
 		time.Sleep(FailuresToOpen * time.Second)
-		if synctest.Wait(); w.downs.Load() != 1 {
+		synctest.Wait()
+		if w.downs.Load() != 1 {
 			t.Errorf("%d outages after %d seconds without Redis, want one", w.downs.Load(), FailuresToOpen)
 		}
 	})
@@ -209,12 +212,14 @@ func TestBreakerDoesNotFlap(t *testing.T) {
 		half := func(rng *rand.Rand) func() error {
 			return func() error { return []error{nil, errBroken}[rng.IntN(2)] }
 		}
-		rng, call := rand.New(rand.NewPCG(5, 6)), half(rand.New(rand.NewPCG(7, 8)))
+		rng := rand.New(rand.NewPCG(5, 6))
+		call := half(rand.New(rand.NewPCG(7, 8)))
 		w := newWatched(rng.Float64, half(rng))
 		go w.Run(t.Context())
 		for range 60_000 { // one call per millisecond for a minute
 			time.Sleep(time.Millisecond)
-			if synctest.Wait(); w.IsAvailable() {
+			synctest.Wait()
+			if w.IsAvailable() {
 				w.Report(call())
 			}
 		}

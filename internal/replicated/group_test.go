@@ -45,7 +45,8 @@ func (r *fakeRedis) Digest(_ context.Context, hash string) (sum uint32, err erro
 func (r *fakeRedis) Scan(_ context.Context, hash string, each func(redisclient.Field)) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.scans++; r.err == nil {
+	r.scans++
+	if r.err == nil {
 		for _, f := range r.hashes[hash] {
 			each(f)
 		}
@@ -151,7 +152,8 @@ func (c *testCluster) restart(i int) *testNode {
 	}
 	options := c.options
 	options.OnChange = func(e Entry) {
-		if n.index[e.Key] = string(e.Value); len(e.Value) == 0 {
+		n.index[e.Key] = string(e.Value)
+		if len(e.Value) == 0 {
 			delete(n.index, e.Key)
 		}
 	}
@@ -226,7 +228,8 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 1))
 			c := newTestCluster(t, 4, withRedis, MapOptions{Capacity: 100})
 			c.network.DropIf(func(_, _ string) bool { return random.IntN(2) == 0 })
-			want, isStored := map[string]string{}, true
+			want := map[string]string{}
+			isStored := true
 			for step := range 60 {
 				time.Sleep(3 * time.Minute)
 				switch i, key := random.IntN(4), strconv.Itoa(random.IntN(10)); random.IntN(8) {
@@ -247,7 +250,8 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 				default:
 					value := []string{"", fmt.Sprint(step), fmt.Sprint(step)}[random.IntN(3)]
 					c.commit(i, c.set(i, key, value))
-					if want[key] = value; value == "" {
+					want[key] = value
+					if value == "" {
 						delete(want, key)
 					}
 				}
@@ -595,7 +599,8 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 				if err != nil {
 					t.Fatalf("during the rotation: %v", err)
 				}
-				if loseData(); c.reconcile(1) != nil {
+				loseData()
+				if c.reconcile(1) != nil {
 					t.Error("after the rotation, the node takes its key for a wrong one")
 				}
 			})
@@ -610,7 +615,8 @@ func TestNodeWithAWrongKeyDoesNotLoadFromAMember(t *testing.T) {
 		c.redis.owners = []string{"of a rotation that both nodes have missed"}
 		c.restart(1)
 		_ = c.reconcile(1)
-		if c.exchange(0, 1); c.nodes[1].IsLoaded() {
+		c.exchange(0, 1)
+		if c.nodes[1].IsLoaded() {
 			t.Error("the node is loaded")
 		}
 	})
@@ -669,7 +675,8 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		_ = c.reconcile(0)
 		c.exchange(0, 1)
 		c.redis.flush()
-		starting, questions := c.nodes[2], 0
+		starting := c.nodes[2]
+		questions := 0
 		_ = c.reconcile(2)
 		c.network.DropIf(func(_, to string) bool { questions++; return to == "0" && questions > 3 })
 		for i := range 2 {
@@ -679,19 +686,22 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		c.deliver()
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		if starting.group.CatchUp(ended); starting.IsLoaded() || len(starting.index) == keys {
+		starting.group.CatchUp(ended)
+		if starting.IsLoaded() || len(starting.index) == keys {
 			t.Fatalf("with %d entries, loaded is %t", len(starting.index), starting.IsLoaded())
 		}
 		time.Sleep(pageTimeout)
 		starting.group.resumePulls()
-		if c.deliver(); len(starting.index) != keys {
+		c.deliver()
+		if len(starting.index) != keys {
 			t.Errorf("the other member has sent %d entries", len(starting.index))
 		}
 		c.network.DropIf(nil)
 		time.Sleep(pageTimeout)
 		starting.group.resumePulls()
 		c.deliver()
-		if starting.group.resumePulls(); !starting.IsLoaded() {
+		starting.group.resumePulls()
+		if !starting.IsLoaded() {
 			t.Error("the map is not loaded after all pulls")
 		}
 	})

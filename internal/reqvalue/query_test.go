@@ -5,7 +5,12 @@ import "testing"
 func TestParameterIsDecodedBesideInvalidEscapes(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{
-		"a+b%2B": "a b+", "%41%zz%4": "A%zz%4", "%%41": "%A", "%2541": "%41", "%+1": "% 1", "%": "%",
+		"a+b%2B":   "a b+",
+		"%41%zz%4": "A%zz%4",
+		"%%41":     "%A",
+		"%2541":    "%41",
+		"%+1":      "% 1",
+		"%":        "%",
 	} {
 		t.Run(value, func(t *testing.T) {
 			if got := Parameter("?%61="+value, "a"); got != want {

@@ -20,7 +20,10 @@ func TestValuesInIncludeNestedKeysAndSecrets(t *testing.T) {
 		Path      string     `yaml:"path" is:"unsent"`
 	}{Upstreams: []upstream{{"a", map[string]secret.String{"X": "key"}}, {"a", nil}}, Port: 80, Path: "/"}
 	want := map[string]string{
-		"port": "80", "upstreams[a #0].name": "a", "upstreams[a #0].headers.X": "key", "upstreams[a #1].name": "a",
+		"port":                      "80",
+		"upstreams[a #0].name":      "a",
+		"upstreams[a #0].headers.X": "key",
+		"upstreams[a #1].name":      "a",
 	}
 	if got := ValuesIn(&section, "sent"); !maps.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

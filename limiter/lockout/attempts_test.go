@@ -19,7 +19,8 @@ func TestRotatingKnownCredentialsGainOneLimit(t *testing.T) {
 		t.Run(testutil.CaseName(outcome, takes), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				l, b := oneOf(1), tenPerHour("ann")
+				l := oneOf(1)
+				b := tenPerHour("ann")
 				var all sync.WaitGroup
 				var checked atomic.Int64
 				for i := range 1000 {
@@ -57,7 +58,8 @@ func TestOverlappingAttemptsCountOnce(t *testing.T) {
 		t.Run(testutil.CaseName(tc.password, tc.takes, tc.outcome), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				l, b := oneOf(1), tenPerHour("ann")
+				l := oneOf(1)
+				b := tenPerHour("ann")
 				_, _ = login(t, l, b, "known", 0, Succeeded)
 				parallel(t, l, 1000, always(tc.password), tc.takes, tc.outcome)
 				if got := testutil.Must(l.Refund(b, 0)).Used; got != tc.wantFailures {
@@ -98,7 +100,8 @@ func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 	for takes, want := range map[time.Duration]int{time.Second: 1, 30 * time.Second: 0} {
 		t.Run(takes.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l, b := oneOf(1), tenPerHour("ann")
+				l := oneOf(1)
+				b := tenPerHour("ann")
 				_, _ = login(t, l, b, "first", 0, Succeeded)
 				parallel(t, l, 30, always("first"), takes, Abandoned)
 				for i := range 20 {

@@ -102,7 +102,8 @@ func TestLockoutEnds(t *testing.T) {
 		t.Run(testutil.CaseName(tc.block), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				l, b := oneOf(1), tenPerHour("ann")
+				l := oneOf(1)
+				b := tenPerHour("ann")
 				b.Block = tc.block
 				for range 30 { // rejected attempts do not count
 					_, _ = login(t, l, b, "wrong", 0, Failed)
@@ -159,7 +160,8 @@ func TestRightPasswordsAreNotRefused(t *testing.T) {
 func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, b := oneOf(1), tenPerHour("ann")
+		l := oneOf(1)
+		b := tenPerHour("ann")
 		_, _ = login(t, l, b, "right", 0, Succeeded)
 		_, _ = login(t, l, b, "", 0, Succeeded)
 		var uploads sync.WaitGroup
@@ -199,7 +201,8 @@ func TestOnRedisDown(t *testing.T) {
 		limiter.DownClosed: limiter.SourceClosed,
 	} {
 		t.Run(mode, func(t *testing.T) {
-			l, b := oneOf(3), tenPerHour("ann")
+			l := oneOf(3)
+			b := tenPerHour("ann")
 			b.Limit.OnRedisDown = mode
 			for range 20 {
 				d, _ := login(t, l, b, "wrong", 0, Failed)
@@ -214,7 +217,8 @@ func TestOnRedisDown(t *testing.T) {
 func TestRefundForgivesFailures(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, b := oneOf(1), tenPerHour("ann")
+		l := oneOf(1)
+		b := tenPerHour("ann")
 		parallel(t, l, 10, strconv.Itoa, 0, Failed)
 		got := testutil.Must(l.Refund(b, 3))
 		if got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
@@ -229,7 +233,8 @@ func TestRefundForgivesFailures(t *testing.T) {
 func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, b := oneOf(1), tenPerHour(strings.Repeat("long", 1000))
+		l := oneOf(1)
+		b := tenPerHour(strings.Repeat("long", 1000))
 		l.Charge(b, 10)
 		for i := range 2 * maxCallers {
 			l.Charge(Bucket{Limit: b.Limit, Key: strconv.Itoa(i)}, 1)
@@ -258,7 +263,8 @@ func TestPeekTakesNoLockWhileNobodyIsLockedOut(t *testing.T) {
 
 func TestLooserRateLocksNobodyOut(t *testing.T) {
 	t.Parallel()
-	l, daily := oneOf(1), tenPerHour("ann")
+	l := oneOf(1)
+	daily := tenPerHour("ann")
 	daily.Limit.Period = 24 * time.Hour
 	for range 2 {
 		_, _ = login(t, l, daily, "typo", 0, Failed)

@@ -47,7 +47,8 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
-				server, b := fakeredis.New(t), tenPerHour("ann")
+				server := fakeredis.New(t)
+				b := tenPerHour("ann")
 				n := startRedisNode(t, server)
 				a, _ := n.Begin(b, Request{CanFail: true})
 				if d := a.Check(); d.Source != limiter.SourceRedis {
@@ -79,7 +80,8 @@ func loseResults(b []byte) (transmitted []byte, open bool) {
 
 func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		server, b := fakeredis.New(t), tenPerHour("ann")
+		server := fakeredis.New(t)
+		b := tenPerHour("ann")
 		n := startRedisNode(t, server)
 		_, _ = login(t, n.Lockout, b, "", 0, Succeeded)
 		if n.calls.Load() != 1 || n.checks.Load() != 1 {

@@ -222,7 +222,8 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		r := fakeredis.New(t)
 		l := newTest(t, use(r))
-		changing, other := newService(t, 1, time.Minute, l), newService(t, 1, time.Minute, l)
+		changing := newService(t, 1, time.Minute, l)
+		other := newService(t, 1, time.Minute, l)
 		other.limit.ID = "other"
 		changing.send(t.Context(), 0, 10*time.Second)
 		other.send(t.Context(), 0, 10*time.Second)
@@ -234,7 +235,8 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 		changing.comeAndLeave(queueTTL + 2*queueRenewal)
 		other.send(t.Context(), 1, time.Second)
 		changing.all.Wait()
-		if other.all.Wait(); other.most != 1 {
+		other.all.Wait()
+		if other.most != 1 {
 			t.Errorf("%d requests at once in another limit, want 1", other.most)
 		}
 	})
@@ -260,7 +262,8 @@ func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 		}
 		r.Requests(nil)
 		s.comeAndLeave(time.Second)
-		if s.all.Wait(); s.most != 1 || l.limiter.Mode() != limiter.ModeRedis {
+		s.all.Wait()
+		if s.most != 1 || l.limiter.Mode() != limiter.ModeRedis {
 			t.Errorf("%d requests at once and mode %s, want 1 and Redis", s.most, l.limiter.Mode())
 		}
 	})
@@ -299,7 +302,8 @@ func TestQueueKnowsWhatHasStarted(t *testing.T) {
 		for i := range 3 {
 			s.send(t.Context(), 3+i, 10*time.Second)
 		}
-		if s.all.Wait(); s.most != 2 || len(s.started) != 6 {
+		s.all.Wait()
+		if s.most != 2 || len(s.started) != 6 {
 			t.Errorf("%d requests have started, at most %d at once; want 6, 2", len(s.started), s.most)
 		}
 	})
@@ -312,11 +316,13 @@ func TestQueueBesideNodeWithoutRedis(t *testing.T) {
 		r := fakeredis.New(t)
 		l := newTest(t, func(o *limiter.Options) {
 			use(r)(o)
-			o.Size, o.MembersWithoutRedis = func() int { return 3 }, func() int { return 1 }
+			o.Size = func() int { return 3 }
+			o.MembersWithoutRedis = func() int { return 1 }
 		})
 		wait(2 * time.Second) // until it knows the others
 		s := newService(t, 6, time.Minute, l)
-		if s.sendMany(t.Context(), 40); s.most != 4 || len(s.started) != 40 {
+		s.sendMany(t.Context(), 40)
+		if s.most != 4 || len(s.started) != 40 {
 			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 permits",
 				len(s.started), s.most)
 		}
@@ -381,7 +387,8 @@ func TestQueueOfRouteThatReturns(t *testing.T) {
 		for i := range 10 {
 			s.send(t.Context(), 40+i, 100*time.Millisecond)
 		}
-		if s.all.Wait(); s.most != 2 || len(s.started) != 50 {
+		s.all.Wait()
+		if s.most != 2 || len(s.started) != 50 {
 			t.Errorf("%d requests have started, at most %d at once; want 50, 2", len(s.started), s.most)
 		}
 	})

@@ -254,7 +254,8 @@ func TestPermitsAreRestoredWhenRedisIsEmpty(t *testing.T) {
 		if acquire(t.Context(), nodes[0], ann).Allowed || acquire(t.Context(), nodes[2], ann).Allowed {
 			t.Error("ann has a third permit, although her node has found Redis empty")
 		}
-		if wait(time.Second); acquire(t.Context(), nodes[2], bob).Allowed {
+		wait(time.Second)
+		if acquire(t.Context(), nodes[2], bob).Allowed {
 			t.Error("bob has a third permit after the next probe")
 		}
 	})
@@ -282,7 +283,8 @@ func TestClosedLimitGrantsNothingWithoutRedis(t *testing.T) {
 			}
 		})
 		r.Requests(nil)
-		if s.all.Wait(); len(s.started) != 9 || s.most != 3 {
+		s.all.Wait()
+		if len(s.started) != 9 || s.most != 3 {
 			t.Errorf("%d requests have started, at most %d at once; want 9, 3", len(s.started), s.most)
 		}
 	})
@@ -316,7 +318,8 @@ func TestDistantRedis(t *testing.T) {
 			s.send(t.Context(), i, 100*time.Millisecond)
 			wait(5 * time.Millisecond)
 		}
-		if s.all.Wait(); s.most != 4 || len(s.started) != 100 {
+		s.all.Wait()
+		if s.most != 4 || len(s.started) != 100 {
 			t.Errorf("%d requests have started, at most %d at once; want 100, 4", len(s.started), s.most)
 		}
 	})
@@ -329,13 +332,15 @@ func TestShadowLimit(t *testing.T) {
 		s := newTest(t, use(fakeredis.New(t)))
 		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
 		b.Limit.Shadow = true
-		first, second := acquire(t.Context(), s, b), acquire(t.Context(), s, b)
+		first := acquire(t.Context(), s, b)
+		second := acquire(t.Context(), s, b)
 		if first.Shadows != nil || !second.Allowed || !slices.Contains(second.Shadows, b.Limit) || second.permit != nil {
 			t.Errorf("got %+v and %+v, want both admitted, and the second one reported", first, second)
 		}
 		first.release()
 		first.release()
-		if synctest.Wait(); len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
+		synctest.Wait()
+		if len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
 			t.Errorf("%d semaphores, %d pending permits and %d changes are left",
 				len(s.active), len(s.pending), len(s.dirty))
 		}
@@ -358,7 +363,8 @@ func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 				s.send(t.Context(), i, 250*time.Millisecond)
 			}
 			acquire(t.Context(), node, limiter.Bucket{Limit: parallel("other", 5), Key: "bob"}).release()
-			if wait(10 * time.Millisecond); !node.health.IsAvailable() {
+			wait(10 * time.Millisecond)
+			if !node.health.IsAvailable() {
 				t.Fatal("the breaker has opened")
 			}
 		}
@@ -378,7 +384,8 @@ func TestReleaseWhileAnOutageEnds(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		r := fakeredis.New(t)
 		link := r.Link()
-		node, other := newTest(t, use(link)), newTest(t, use(r))
+		node := newTest(t, use(link))
+		other := newTest(t, use(r))
 		link.Requests(func(b []byte) ([]byte, bool) { time.Sleep(10 * time.Millisecond); return b, true })
 		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
 		for delay := 5 * time.Millisecond; delay < 150*time.Millisecond; delay += 10 * time.Millisecond {
@@ -391,7 +398,8 @@ func TestReleaseWhileAnOutageEnds(t *testing.T) {
 			}
 			wait(delay)
 			held.release()
-			if wait(time.Second); testutil.Must(other.State(b)).Used != 0 {
+			wait(time.Second)
+			if testutil.Must(other.State(b)).Used != 0 {
 				t.Fatalf("a permit that was released %s after the first probe is still in use", delay)
 			}
 		}

@@ -22,12 +22,16 @@ func hashOf(token string) secret.String {
 
 // team has a token for each role, which is the name of the role. 192.0.2.1 is a single sign-on proxy.
 func team() *config.AdminAccess {
-	return &config.AdminAccess{UserHeader: "X-Email", TrustedProxies: []string{"192.0.2.1"}, Tokens: []config.Account{
-		{Name: "vera", Hash: hashOf("viewer"), Role: config.RoleViewer},
-		{Name: "otto", Hash: hashOf("operator"), Role: config.RoleOperator},
-		{Name: "ada", Hash: hashOf("admin"), Role: config.RoleAdmin},
-		{Name: "ann@example.com", Role: config.RoleAdmin},
-	}}
+	return &config.AdminAccess{
+		UserHeader:     "X-Email",
+		TrustedProxies: []string{"192.0.2.1"},
+		Tokens: []config.Account{
+			{Name: "vera", Hash: hashOf("viewer"), Role: config.RoleViewer},
+			{Name: "otto", Hash: hashOf("operator"), Role: config.RoleOperator},
+			{Name: "ada", Hash: hashOf("admin"), Role: config.RoleAdmin},
+			{Name: "ann@example.com", Role: config.RoleAdmin},
+		},
+	}
 }
 
 func startTeam(t *testing.T, access func() *config.AdminAccess) *testPort {
@@ -77,7 +81,8 @@ func TestSingleSignOn(t *testing.T) {
 // Hashes may be in a repository that many users can read.
 func TestHashIsNotEnoughToLogIn(t *testing.T) {
 	t.Parallel()
-	accounts, now := compileAccounts(team()), time.Now()
+	accounts := compileAccounts(team())
+	now := time.Now()
 	ada := accounts.withToken("admin")
 	for token, want := range map[string]*tokenAccount{"admin": ada, "viewer": nil, string(hashOf("admin")): nil, "": nil} {
 		t.Run(testutil.CaseName(token), func(t *testing.T) {
@@ -105,7 +110,11 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	if _, ok := page.next(); !ok {
 		t.Fatal("the page gets no state")
 	}
-	access.Store(&config.AdminAccess{Tokens: []config.Account{{Name: "otto", Hash: hashOf("next"), Role: config.RoleAdmin}, {Name: "otto", Hash: hashOf("operator"), Role: config.RoleViewer}}})
+	access.Store(&config.AdminAccess{Tokens: []config.Account{{Name: "otto", Hash: hashOf("next"), Role: config.RoleAdmin}, {
+		Name: "otto",
+		Hash: hashOf("operator"),
+		Role: config.RoleViewer,
+	}}})
 	expect(`"role": "viewer"`)
 	s.server.Publish()
 	if _, ok := page.next(); ok {

@@ -188,7 +188,10 @@ func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 		d.send("GET /", "", "Host: evil.example"), d.send("POST /login", "token=x", formType, ownOrigin),
 	} {
 		for name, want := range map[string]string{
-			"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store", "X-Frame-Options": "DENY", "Content-Security-Policy": contentSecurityPolicy,
+			"X-Content-Type-Options":  "nosniff",
+			"Cache-Control":           "no-store",
+			"X-Frame-Options":         "DENY",
+			"Content-Security-Policy": contentSecurityPolicy,
 		} {
 			if got := strings.Join(resp.Header.Values(name), ", "); got != want {
 				t.Errorf("%d: %s is %q, want %q", resp.Code, name, got, want)

@@ -75,7 +75,8 @@ func TestEvents(t *testing.T) {
 		t.Error("a state is rendered without clients")
 	}
 
-	a, b := p.listen(), p.listen()
+	a := p.listen()
+	b := p.listen()
 	for want := 1; want < 5; want++ {
 		na, _ := a.next()
 		nb, _ := b.next()

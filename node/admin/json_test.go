@@ -80,9 +80,12 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 func TestEveryErrorHasTheSameForm(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Builtin: map[string]fiber.Handler{
-		"/metrics": func(fiber.Ctx) error { return fiber.ErrBadGateway },
-	}})
+	s := startWith(t, Options{
+		Access: func() *config.AdminAccess { return access },
+		Builtin: map[string]fiber.Handler{
+			"/metrics": func(fiber.Ctx) error { return fiber.ErrBadGateway },
+		},
+	})
 	f := func(s *testPort, request, body string, status int, headers ...string) {
 		t.Helper()
 		got := s.send(request, body, headers...)

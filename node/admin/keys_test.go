@@ -71,7 +71,9 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 				groups := map[string]*replicated.Group{}
 				for _, name := range []string{"a", "b"} {
 					groups[name] = replicated.NewGroup(replicated.Options{
-						Self: name, Now: time.Now, Members: func() []string { return c.members },
+						Self:    name,
+						Now:     time.Now,
+						Members: func() []string { return c.members },
 						Send: func(to []string, message []byte) {
 							if g := groups[to[0]]; g != nil {
 								go func() { _ = g.Merge(message) }()

@@ -60,7 +60,10 @@ func (p *testPort) login(from, token string) int {
 func TestClientAddr(t *testing.T) {
 	t.Parallel()
 	for remote, want := range map[string]string{
-		"192.0.2.1:4711": "192.0.2.1", "[::ffff:192.0.2.1]:4711": "192.0.2.1", "[2001:db8:1:2:3:4:5:6]:4711": "2001:db8:1:2::", "[fe80::1%eth0]:1": "fe80::",
+		"192.0.2.1:4711":              "192.0.2.1",
+		"[::ffff:192.0.2.1]:4711":     "192.0.2.1",
+		"[2001:db8:1:2:3:4:5:6]:4711": "2001:db8:1:2::",
+		"[fe80::1%eth0]:1":            "fe80::",
 	} {
 		t.Run(testutil.CaseName(remote), func(t *testing.T) {
 			if got := clientAddr(netip.MustParseAddrPort(remote).Addr()); got != netip.MustParseAddr(want) {

@@ -96,7 +96,8 @@ func schemaOf(t reflect.Type) object {
 }
 
 func schemaOfStruct(t reflect.Type) object {
-	properties, required := object{}, []string{}
+	properties := object{}
+	required := []string{}
 	for _, field := range reflect.VisibleFields(t) {
 		name, options, _ := strings.Cut(field.Tag.Get("json"), ",")
 		if field.Anonymous || !field.IsExported() || name == "-" {

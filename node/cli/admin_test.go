@@ -165,7 +165,11 @@ func TestRevocations(t *testing.T) {
 	o := startOperator(t, `path: /a, auth_required: true, respond: {}`)
 	now := time.Now().Unix() // revoking a user does not affect tokens issued in the same second
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway", "sub": "ann", "jti": "one", "iat": now - 60, "exp": now + 3600,
+		"iss": "api-gateway",
+		"sub": "ann",
+		"jti": "one",
+		"iat": now - 60,
+		"exp": now + 3600,
 	})
 	for _, flag := range []string{"--jti one", "--user ann"} {
 		o.run("revoke "+flag, 0, "^revoked "+flag[2:])
@@ -199,10 +203,15 @@ func TestReports(t *testing.T) {
 
 func TestStatusNamesWhatIsDegraded(t *testing.T) {
 	t.Parallel()
-	upstream, redis := harness.StartUpstream(t), harness.StartRedis(t)
-	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken, Redis: redis.Addr, Routes: []string{
-		fmt.Sprintf(`path: /a, upstream: %q, health_check: {path: /health, interval_ms: 500, timeout_ms: 500}`, upstream.URL),
-	}})
+	upstream := harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	nodes := harness.StartProcesses(t, 2, harness.Config{
+		Token: adminToken,
+		Redis: redis.Addr,
+		Routes: []string{
+			fmt.Sprintf(`path: /a, upstream: %q, health_check: {path: /health, interval_ms: 500, timeout_ms: 500}`, upstream.URL),
+		},
+	})
 	o := operator{nodes[0], t}
 	o.await("status", 0, `^ok: 2 nodes, 1 route\n`)
 	nodes[1].Kill()
@@ -218,9 +227,12 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 
 func TestRefusalsOfAnotherMember(t *testing.T) {
 	t.Parallel()
-	nodes := harness.StartCluster(t, 2, harness.Config{Token: adminToken, Routes: []string{
-		`path: "/a/*", auth_required: true, respond: {}`, `path: /gone, respond: {status: 410}`,
-	}})
+	nodes := harness.StartCluster(t, 2, harness.Config{
+		Token: adminToken,
+		Routes: []string{
+			`path: "/a/*", auth_required: true, respond: {}`, `path: /gone, respond: {status: 410}`,
+		},
+	})
 	for range 6 {
 		nodes[1].Get("/gone")
 		nodes[1].Get("/a/0123456789abcdef0123456789?token=secret")

@@ -46,7 +46,8 @@ func TestDiff(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			before, after := writeConfig(t, c.before), writeConfig(t, c.after)
+			before := writeConfig(t, c.before)
+			after := writeConfig(t, c.after)
 			expect(t, []string{"SECRET=hunter2"}, 0, "^"+regexp.QuoteMeta(c.want)+"$", "diff", before, after)
 		})
 	}
@@ -54,7 +55,8 @@ func TestDiff(t *testing.T) {
 
 func TestDiffNamesTheInvalidFile(t *testing.T) {
 	t.Parallel()
-	valid, invalid := writeConfig(t, "routes: []"), writeConfig(t, "rutes: []")
+	valid := writeConfig(t, "routes: []")
+	invalid := writeConfig(t, "rutes: []")
 	expect(t, nil, 1, regexp.QuoteMeta(invalid)+`:1:1`, "diff", valid, invalid)
 	expect(t, nil, 1, regexp.QuoteMeta(invalid)+`:1:1`, "diff", invalid, valid)
 }

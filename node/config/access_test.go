@@ -73,7 +73,11 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(scope, scope, all)
 	f(scope, `auth_optional: false`, all)
 	f(scope, elsewhere+`require: {scope: b, claims: {c: d}}`,
-		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}}, Issuers: []string{"staff"}})
+		Access{
+			AuthRequired: true,
+			Require:      &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}},
+			Issuers:      []string{"staff"},
+		})
 
 	// Another kind of authentication.
 	f(session, noSession+scope, Access{AuthRequired: true, Require: all.Require, Issuers: all.Issuers})

@@ -82,9 +82,15 @@ routes:
   - {path: /b, upstream: "http://a", headers: {A: b}}
 `
 	want := map[string]int{
-		"routes[0].timeout_ms": 2, "routes[0].retry.attempts": 3, "routes[0].allow[0]": 4, "defaults.name": 5,
-		"routes[0].request_headers.set.a b": 7, "routes[0].request_headers.remove[1]": 8, "defaults.response_headers.remove[0]": 9,
-		"routes[0].retry.backoff_ms": 11, "routes[1].timeout_ms": 12,
+		"routes[0].timeout_ms":                2,
+		"routes[0].retry.attempts":            3,
+		"routes[0].allow[0]":                  4,
+		"defaults.name":                       5,
+		"routes[0].request_headers.set.a b":   7,
+		"routes[0].request_headers.remove[1]": 8,
+		"defaults.response_headers.remove[0]": 9,
+		"routes[0].retry.backoff_ms":          11,
+		"routes[1].timeout_ms":                12,
 	}
 	_, err := Parse([]byte(text), env())
 	got := map[string]int{}

@@ -18,7 +18,7 @@ func TestInvalidForwardAuth(t *testing.T) {
 			c.URL = "http://auth.example.com/check?from=gateway"
 			change(&c)
 			err := c.Validate()
-			if want == "" && err != nil || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+			if (want == "" && err != nil) || (want != "" && (err == nil || !strings.HasPrefix(err.Error(), want))) {
 				t.Errorf("%+v: got the error %v, want %q", c, err, want)
 			}
 		})

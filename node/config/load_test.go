@@ -134,7 +134,13 @@ jwt:
   - {name: c, issuer: c, user_prefix: "", algorithms: [RS256], jwks_url: "http://c.example/keys", public_key_file: /does/not/exist}
 `), func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
 	for path, line := range map[string]int{
-		"server.port": 2, "admin.token": 3, "cluster.secret_key": 4, "jwt[0].secret": 6, "jwt[1].jwks_url": 7, "jwt[2].jwks_url": 8, "jwt[2].public_key_file": 8,
+		"server.port":            2,
+		"admin.token":            3,
+		"cluster.secret_key":     4,
+		"jwt[0].secret":          6,
+		"jwt[1].jwks_url":        7,
+		"jwt[2].jwks_url":        8,
+		"jwt[2].public_key_file": 8,
 	} {
 		if want := fmt.Sprintf(`(?m)^%s: .*\(line %d\)$`, regexp.QuoteMeta(path), line); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
 			t.Errorf("%s in line %d is not among the errors:\n%v", path, line, err)

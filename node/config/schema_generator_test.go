@@ -43,7 +43,8 @@ func generateSchema(defaults any, options schemaOptions) map[string]any {
 	}
 	root := options.section(reflect.ValueOf(defaults), "")
 	maps.Copy(root, schema{
-		"$schema": "https://json-schema.org/draft/2020-12/schema", "$defs": definitions,
+		"$schema":           "https://json-schema.org/draft/2020-12/schema",
+		"$defs":             definitions,
 		"patternProperties": schema{"^x-": true},
 	})
 	return root
@@ -68,7 +69,7 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 	if isNumber && key.Is("unlimited") {
 		alternatives = append(alternatives, schema{"const": "unlimited"})
 	}
-	if v.Kind() == reflect.Struct && hasKeys(v.Type()) || v.Kind() == reflect.Map && key.Is("off") {
+	if (v.Kind() == reflect.Struct && hasKeys(v.Type())) || (v.Kind() == reflect.Map && key.Is("off")) {
 		alternatives = append(alternatives, refTo("variable"))
 		if key.Is("off") {
 			alternatives = append(alternatives, refTo("off"))
@@ -115,11 +116,12 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 	}
 	properties := map[string]schema{}
 	for _, f := range (strictyaml.Key{}).Fields(v) {
-		key, field := f.Name, f.Value
+		key := f.Name
+		field := f.Value
 		property := o.value(field, f.Key, joinPath(path, key))
 		property["description"] = o.Describe(joinPath(path, key))
 		// Other zero values can stand for a default that is computed later.
-		if field.Kind() == reflect.Bool || !field.IsZero() && !hasKeys(reflect.Indirect(field).Type()) {
+		if field.Kind() == reflect.Bool || (!field.IsZero() && !hasKeys(reflect.Indirect(field).Type())) {
 			property["default"] = field.Interface()
 		}
 		properties[key] = property
@@ -147,5 +149,5 @@ func hasKeys(t reflect.Type) bool {
 	if t.Kind() == reflect.Slice {
 		return hasKeys(t.Elem())
 	}
-	return t.Kind() == reflect.Map || t.Kind() == reflect.Struct && t != reflect.TypeFor[strictyaml.Deferred]()
+	return t.Kind() == reflect.Map || (t.Kind() == reflect.Struct && t != reflect.TypeFor[strictyaml.Deferred]())
 }

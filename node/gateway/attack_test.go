@@ -27,7 +27,8 @@ func guard(c fiber.Ctx) error {
 // permits.
 func TestLockedOutClientsLeakNoPermits(t *testing.T) {
 	t.Parallel()
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	clock := testutil.NewClock(time.Now())
 	n := harness.StartWithOptions(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
@@ -99,13 +100,16 @@ func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 // A middleware that reads a cookie must not change what the upstream gets. One that sets a cookie does.
 func TestCookiesPassMiddleware(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"reads": func(c fiber.Ctx) error {
-		_ = c.Cookies("b")
-		return c.Next()
-	}, "sets": func(c fiber.Ctx) error {
-		c.Request().Header.SetCookie("b", "2")
-		return c.Next()
-	}}, "")
+	n, _ := start(t, gateway.Middleware{
+		"reads": func(c fiber.Ctx) error {
+			_ = c.Cookies("b")
+			return c.Next()
+		},
+		"sets": func(c fiber.Ctx) error {
+			c.Request().Header.SetCookie("b", "2")
+			return c.Next()
+		},
+	}, "")
 	for name, want := range map[string]string{"reads": `a={"x":"1","y":2}; b="1"`, "sets": `b=2; a={"x":"1","y":2}`} {
 		t.Run(name, func(t *testing.T) {
 			got := received(t, n.For(t).Get("/"+name+"/a", "Cookie", `a={"x":"1","y":2}; b="1"`))

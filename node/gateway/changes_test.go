@@ -38,7 +38,8 @@ func TestWhatMiddlewareCanChange(t *testing.T) {
 	if resp.Status != 202 || !isChanged {
 		t.Errorf("got %d and %s, want the changed response", resp.Status, resp.Body)
 	}
-	resp.Status, resp.Body = 200, body
+	resp.Status = 200
+	resp.Body = body
 	got := received(t, resp)
 	if got.Method != "POST" || got.URI != "/change/x?a=1" || got.Body != "changed" || got.Headers["X-Added"] == nil || got.Headers["X-Removed"] != nil {
 		t.Errorf("the upstream got %+v, want only changed headers and another body", got)

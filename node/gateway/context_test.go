@@ -65,7 +65,8 @@ func TestRequestInMiddleware(t *testing.T) {
 			return c.Next()
 		},
 		"twice": func(c fiber.Ctx) error {
-			first, second := c.Next(), c.Next()
+			first := c.Next()
+			second := c.Next()
 			say(c, first, second != nil)
 			return nil
 		},
@@ -140,7 +141,8 @@ func TestResponsesOfMiddleware(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			for _, http2 := range []bool{false, true} {
-				before, c := upstream.Count(), client(t, http2)
+				before := upstream.Count()
+				c := client(t, http2)
 				c.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 				resp := send(t, c, "GET", n.URL("/"+test.name+"/a?size=100000"), "")
 				name, value, _ := strings.Cut(test.header, ": ")
@@ -155,7 +157,8 @@ func TestResponsesOfMiddleware(t *testing.T) {
 // The context of a stream that a middleware sends ends with the client, and not with the middleware.
 func TestEventsOfMiddleware(t *testing.T) {
 	t.Parallel()
-	next, ended := make(chan struct{}), make(chan struct{})
+	next := make(chan struct{})
+	ended := make(chan struct{})
 	n, _ := start(t, gateway.Middleware{"events": sse.New(sse.Config{Handler: func(_ fiber.Ctx, stream *sse.Stream) error {
 		for {
 			select {
@@ -215,19 +218,23 @@ func TestWebSocketPassesMiddleware(t *testing.T) {
 func TestContextEndsWithTheClient(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	started, ended := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	ended := make(chan struct{})
 	wait := func(c fiber.Ctx) error {
 		started <- struct{}{}
 		<-c.Context().Done()
 		ended <- struct{}{}
 		return c.Context().Err()
 	}
-	n, _ := start(t, gateway.Middleware{"before": wait, "after": func(c fiber.Ctx) error {
-		if err := c.Next(); err != nil {
-			return err
-		}
-		return wait(c)
-	}}, "")
+	n, _ := start(t, gateway.Middleware{
+		"before": wait,
+		"after": func(c fiber.Ctx) error {
+			if err := c.Next(); err != nil {
+				return err
+			}
+			return wait(c)
+		},
+	}, "")
 	for _, path := range []string{"/before/a", "/after/a", "/after/a?size=1000000"} {
 		for _, http2 := range []bool{false, true} {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -273,7 +280,9 @@ func TestMiddlewareCannotUseTheConnection(t *testing.T) {
 		return c.Next()
 	}
 	n, _ := start(t, gateway.Middleware{
-		"drop": func(c fiber.Ctx) error { return c.Drop() }, "end": func(c fiber.Ctx) error { return c.End() }, "hints": hints,
+		"drop":  func(c fiber.Ctx) error { return c.Drop() },
+		"end":   func(c fiber.Ctx) error { return c.End() },
+		"hints": hints,
 	}, "")
 	for _, http2 := range []bool{false, true} {
 		send(t, client(t, http2), "GET", n.URL("/drop/a"), "").CheckProblem(t, 500, "internal")

@@ -53,7 +53,8 @@ func TestTableOfFibersMiddleware(t *testing.T) {
 		"rewrite":           rewrite.New(rewrite.Config{Rules: map[string]string{"/rewrite/*": "/$1"}}),
 		"session":           session.New(),
 	})
-	large, upstream := strings.Repeat("x", 300_000), harness.StartUpstream(t)
+	large := strings.Repeat("x", 300_000)
+	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		if query := r.URL.Query(); query.Has("type") {

@@ -147,12 +147,13 @@ func TestFibersMiddleware(t *testing.T) {
 	} {
 		t.Run(testutil.CaseName(test.path, test.headers), func(t *testing.T) {
 			for _, http2 := range []bool{false, true} {
-				before, want := upstream.Count(), 1
+				before := upstream.Count()
+				want := 1
 				if test.status == 400 || test.status == 401 || test.status == 431 {
 					want = 0
 				}
 				resp := send(t, client(t, http2), "GET", n.URL(test.path), "", test.headers...)
-				if got := upstream.Count() - before; resp.Status != test.status || got != want && test.status != 502 {
+				if got := upstream.Count() - before; resp.Status != test.status || (got != want && test.status != 502) {
 					t.Errorf("%s with %.50q: got status %d and %d requests to the upstream, want %d and %d", test.path, test.headers, resp.Status, got, test.status, want)
 				}
 				for _, header := range test.want {
@@ -238,7 +239,8 @@ func TestRequestIDIsTheSameEverywhere(t *testing.T) {
 
 func TestFibersMiddlewareWithGRPC(t *testing.T) {
 	t.Parallel()
-	upstream, middleware := harness.StartUpstream(t), fibersMiddleware()
+	upstream := harness.StartUpstream(t)
+	middleware := fibersMiddleware()
 	routes := "\n"
 	for _, name := range slices.Sorted(maps.Keys(middleware)) {
 		routes += `  - {path: "/` + name + `", upstream: "h2c://` + upstream.Addr + `", middleware: [` + name + "]}\n"
@@ -293,7 +295,8 @@ func (s sharedStorage) Unlock(key string) error {
 // Clients repeat a request on any node, even while the first one is running.
 func TestIdempotencyOnThreeNodes(t *testing.T) {
 	t.Parallel()
-	shared, upstream := sharedStorage{redis: harness.StartRedis(t).Client}, harness.StartUpstream(t)
+	shared := sharedStorage{redis: harness.StartRedis(t).Client}
+	upstream := harness.StartUpstream(t)
 	var nodes []*harness.Node
 	for range 3 {
 		once := idempotency.New(idempotency.Config{Storage: shared, Lock: shared})
@@ -337,7 +340,8 @@ func TestIdempotencyStoresNoErrorsOfTheGateway(t *testing.T) {
 // connection.
 func TestAbandonedMiddlewareKeepsItsBody(t *testing.T) {
 	t.Parallel()
-	release, seen := make(chan struct{}), make(chan string)
+	release := make(chan struct{})
+	seen := make(chan string)
 	slow := timeout.New(func(c fiber.Ctx) error {
 		<-release
 		seen <- string(c.Body())

@@ -44,7 +44,8 @@ func FuzzOneReading(f *testing.F) {
 	}
 	upstream := harness.StartUpstream(f)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		host, target := r.Host, r.RequestURI
+		host := r.Host
+		target := r.RequestURI
 		for name, values := range r.Header {
 			switch strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(name)) {
 			case "x-http-method-override", "x-http-method", "x-method-override":
@@ -110,7 +111,8 @@ func FuzzOneReading(f *testing.F) {
 		if err != nil || resp.Header.Get("Upstream-Saw") == "" {
 			return
 		}
-		h, path := resp.Header, resp.Header.Get("Middleware-Path")
+		h := resp.Header
+		path := resp.Header.Get("Middleware-Path")
 		saw := h.Get("Upstream-Saw")
 		if method == "HEAD" {
 			saw = "HEAD" + saw[strings.Index(saw, " "):] // a stored response to GET answers it too

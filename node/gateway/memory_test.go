@@ -17,7 +17,8 @@ import (
 // With 1 MiB for all clients, one can use 256 KiB. Each byte of a body needs two.
 func TestMemoryForBodiesIsBounded(t *testing.T) {
 	t.Parallel()
-	waiting, release := make(chan struct{}, 100), make(chan struct{})
+	waiting := make(chan struct{}, 100)
+	release := make(chan struct{})
 	middleware := gateway.Middleware{
 		"ignores": func(c fiber.Ctx) error { return c.Next() },
 		"reads": func(c fiber.Ctx) error {

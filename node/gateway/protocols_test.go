@@ -19,16 +19,19 @@ import (
 // A stream is not buffered, and a WebSocket upgrade passes through middleware.
 func TestMiddlewareDoesNotHoldBackStreams(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, gateway.Middleware{"passes": func(c fiber.Ctx) error {
-		err := c.Next()
-		c.Set("X-Passed", "1")
-		return err
-	}, "refuses": func(c fiber.Ctx) error {
-		if err := c.Next(); err != nil {
+	n, upstream := start(t, gateway.Middleware{
+		"passes": func(c fiber.Ctx) error {
+			err := c.Next()
+			c.Set("X-Passed", "1")
 			return err
-		}
-		return fiber.ErrForbidden
-	}}, ", rewrite: /ws")
+		},
+		"refuses": func(c fiber.Ctx) error {
+			if err := c.Next(); err != nil {
+				return err
+			}
+			return fiber.ErrForbidden
+		},
+	}, ", rewrite: /ws")
 	next := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
@@ -108,7 +111,8 @@ func TestMiddlewareHandlesGRPC(t *testing.T) {
 	n := startRoutes(t, upstream, gateway.Middleware{"tenant": tenant},
 		`[{path: "/echo.Echo/*", upstream: "h2c://`+upstream.Addr+`", middleware: [tenant]}]`)
 	const message = "\x00\x00\x00\x00\x07\n\x05hello"
-	c, url := client(t, true), n.URL("/echo.Echo/Call")
+	c := client(t, true)
+	url := n.URL("/echo.Echo/Call")
 	headers := []string{"Content-Type", "application/grpc", "Te", "trailers"}
 
 	if got := send(t, c, "POST", url, message, headers...).Header.Get("Grpc-Message"); got != "X-Customer is missing." {

@@ -63,7 +63,7 @@ func TestErrorsOfMiddleware(t *testing.T) {
 	} {
 		t.Run(testutil.CaseName(how), func(t *testing.T) {
 			resp := n.For(t).Get("/fails/a?how=" + how)
-			if resp.Status != want.status || !strings.Contains(resp.Body, want.text) || want.header != "" && resp.Header.Get(want.header) == "" {
+			if resp.Status != want.status || !strings.Contains(resp.Body, want.text) || (want.header != "" && resp.Header.Get(want.header) == "") {
 				t.Errorf("%s: got %d, %s and %v, want %+v", how, resp.Status, resp.Body, resp.Header, want)
 			}
 			if how == "challenge" && resp.Header.Get("WWW-Authenticate") != "Signature" {
@@ -119,17 +119,21 @@ func TestUnknownMiddlewareIsRejected(t *testing.T) {
 // before the middleware. The clock is frozen, so no bucket refills.
 func TestRejectionsAreLimited(t *testing.T) {
 	t.Parallel()
-	calls, start := 0, time.Now()
+	calls := 0
+	start := time.Now()
 	n := harness.StartWithOptions(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 routes:
   - {path: /limited, respond: {}, middleware: [guard], rate_limit: {key_by: ip, rate: 1, per: day, burst: 3}}
   - {path: /unlimited, respond: {}, middleware: [guard]}
-`, node.Options{Now: func() time.Time { return start }, Middleware: middleware.NewSet(gateway.Middleware{"guard": func(fiber.Ctx) error {
-		calls++
-		return fiber.ErrUnauthorized
-	}})})
+`, node.Options{
+		Now: func() time.Time { return start },
+		Middleware: middleware.NewSet(gateway.Middleware{"guard": func(fiber.Ctx) error {
+			calls++
+			return fiber.ErrUnauthorized
+		}}),
+	})
 	for _, test := range []struct {
 		path        string
 		want, calls int

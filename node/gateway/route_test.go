@@ -42,8 +42,12 @@ routes:
 		},
 	})
 	token := "Bearer " + harness.SignToken(t, "HS256", secret, map[string]any{
-		"iss": "api-gateway", "sub": "ada", "exp": time.Now().Add(time.Hour).Unix(), "scope": "read write",
-		"scp": []string{"admin"}, "org": map[string]any{"id": 1<<53 + 1},
+		"iss":   "api-gateway",
+		"sub":   "ada",
+		"exp":   time.Now().Add(time.Hour).Unix(),
+		"scope": "read write",
+		"scp":   []string{"admin"},
+		"org":   map[string]any{"id": 1<<53 + 1},
 	})
 	f := func(path, want string, headers ...string) {
 		t.Helper()

@@ -19,10 +19,13 @@ import (
 
 func TestMiddlewareSeesThePublicURL(t *testing.T) {
 	t.Parallel()
-	middleware := gateway.Middleware{"csrf": csrf.New(), "show": func(c fiber.Ctx) error {
-		say(c, c.BaseURL()+c.OriginalURL(), c.Secure(), c.IP(), c.Get("X-Real-Ip"), c.Get("Authorization"), "user:"+c.Get("X-Forwarded-User"))
-		return c.Next()
-	}}
+	middleware := gateway.Middleware{
+		"csrf": csrf.New(),
+		"show": func(c fiber.Ctx) error {
+			say(c, c.BaseURL()+c.OriginalURL(), c.Secure(), c.IP(), c.Get("X-Real-Ip"), c.Get("Authorization"), "user:"+c.Get("X-Forwarded-User"))
+			return c.Next()
+		},
+	}
 	const routes = `[{path: "/shop/*", upstream: "${UPSTREAM}", strip_prefix: /shop, middleware: [show, csrf], request_headers: {remove: [Authorization]}}]`
 	balancer := []string{
 		"X-Forwarded-Proto", "https", "X-Forwarded-Host", "shop.example", "X-Forwarded-For", "192.0.2.1", "X-Real-IP", "6.6.6.6",

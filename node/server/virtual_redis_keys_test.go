@@ -32,7 +32,10 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 ` + config)
 				time.Sleep(time.Second)
 				token := harness.SignToken(b, "HS256", harness.Secret, map[string]any{
-					"iss": "api-gateway", "sub": "ann", "team": "red", "exp": time.Now().Add(time.Hour).Unix(),
+					"iss":  "api-gateway",
+					"sub":  "ann",
+					"team": "red",
+					"exp":  time.Now().Add(time.Hour).Unix(),
 				})
 				for range 3 { // enough for a lease, and for a queue
 					g.dial("GET /a?v=2 HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " + token + "\r\nX-Tool: a,b\r\n" +

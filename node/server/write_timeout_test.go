@@ -23,10 +23,15 @@ func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *time
 			}
 		}
 	}()
-	return &timedSocket{Conn: server, openedAt: start, timeout: 5 * time.Second, progress: func(*net.TCPConn) uint64 {
-		active := min(time.Since(start), stopAfter)
-		return uint64(bytesPerSecond) * uint64(active/time.Second)
-	}}
+	return &timedSocket{
+		Conn:     server,
+		openedAt: start,
+		timeout:  5 * time.Second,
+		progress: func(*net.TCPConn) uint64 {
+			active := min(time.Since(start), stopAfter)
+			return uint64(bytesPerSecond) * uint64(active/time.Second)
+		},
+	}
 }
 
 func TestWriteWaitsWhileTheClientReceives(t *testing.T) {

@@ -54,7 +54,8 @@ func TestMergeLaws(t *testing.T) {
 		r := newRand(seed)
 		var want []byte
 		for round := range 4 {
-			g, relay := listener(now), listener(now)
+			g := listener(now)
+			relay := listener(now)
 			for _, i := range r.Perm(len(all)) {
 				for range 1 + r.IntN(2) {
 					to := g
@@ -85,7 +86,9 @@ func TestMergeLaws(t *testing.T) {
 func TestCopiesDoNotExtendLifetime(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	a.play("fff")
 	message := full(t, a.group)
 	a.gone = true
@@ -284,7 +287,9 @@ func FuzzMerge(f *testing.F) {
 func TestShorterLifetimeWins(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	l.network.Isolate(c.name)
 	a.play("fff")
 	message := full(t, a.group)
@@ -309,7 +314,8 @@ func TestConflictingReportsWithSameVersion(t *testing.T) {
 		report := &peerReport{version: 7, kind: c, expires: now.Add(reportTTL)}
 		return appendReport([]byte{wire.Version}, backend, "a", report, now)
 	}
-	one, other := listener(func() time.Time { return now }), listener(func() time.Time { return now })
+	one := listener(func() time.Time { return now })
+	other := listener(func() time.Time { return now })
 	for _, m := range []reportKind{reportSuccess, reportOpen} {
 		_ = one.Merge(message(m))
 	}

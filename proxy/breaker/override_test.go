@@ -16,7 +16,8 @@ func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 	for _, pause := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
 		t.Run(pause.String(), func(t *testing.T) {
 			l := newTestCluster(t, "a", "b")
-			a, b := l.nodes[0], l.nodes[1]
+			a := l.nodes[0]
+			b := l.nodes[1]
 			a.override(ForceOpen, 24*time.Hour)
 			l.network.Isolate(b.name)
 			a.override(ForceOpen, time.Minute)
@@ -33,7 +34,8 @@ func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 func TestAutoEndsAnUnknownOverride(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Hour)
 	l.advance(time.Second)

@@ -50,7 +50,8 @@ func TestSingleNode(t *testing.T) {
 func TestSecondFailureIsShared(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	check := func(play string, want reportKind) {
 		t.Helper()
 		a.play(play)
@@ -144,7 +145,9 @@ func TestSuspicion(t *testing.T) {
 func TestOnlyRequestsStartedAfterReportCount(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c", "d")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	b.play("a")
 	c.play("a")
 	a.play("fff")
@@ -163,7 +166,9 @@ func TestOnlyRequestsStartedAfterReportCount(t *testing.T) {
 func TestSecondReportDoesNotPostponeDecision(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c", "d", "e")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	a.play("fff")
 	c.play("a") // admitted while suspect
 	b.play("f")
@@ -174,7 +179,8 @@ func TestSecondReportDoesNotPostponeDecision(t *testing.T) {
 func TestOneNodeCannotRepeatSuspicion(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	open := func(want string) {
 		t.Helper()
 		a.play("fff")
@@ -424,7 +430,8 @@ func TestRemoteSuccessClosesBreakerOpenedByPeers(t *testing.T) {
 func TestRemoteSuccessAllowsOneProbeAfterOwnFailures(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("fffx")
 	b.play("s")
 	l.want("open closed suspect")
@@ -555,7 +562,9 @@ func TestHealthyNodeDoesNotSuppressReports(t *testing.T) {
 func TestOverride(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	a.override(ForceOpen, time.Minute)
 	l.want("open open open")
 	b.play("xwx")
@@ -582,7 +591,8 @@ func TestOverride(t *testing.T) {
 func TestOverrideReachesLateNodes(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Minute)
 	l.want("open closed")
@@ -595,7 +605,8 @@ func TestOverrideReachesLateNodes(t *testing.T) {
 func TestSimultaneousOverridesAgree(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Minute)
 	l.advance(time.Millisecond)
@@ -668,7 +679,8 @@ func TestNewBreakerUsesEarlierReports(t *testing.T) {
 func TestReleasedBreakerIsAddedAgain(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("fff")
 	a.Release()
 	l.network.Deliver()
@@ -687,7 +699,9 @@ func TestReleasedBreakerIsAddedAgain(t *testing.T) {
 func TestAntiEntropyRepairsLostMessages(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	l.network.Isolate(c.name)
 	a.play("ff")
 	b.play("ff")
@@ -699,7 +713,8 @@ func TestAntiEntropyRepairsLostMessages(t *testing.T) {
 func TestReportsAreRenewedAndExpire(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("fff")
 	l.advance(5 * reportTTL)
 	if got := b.reportFrom("a"); got != reportOpen {
@@ -719,7 +734,8 @@ func TestReportsAreRenewedAndExpire(t *testing.T) {
 func TestStatus(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("fff")
 	s := b.group.Status()[0]
 	if s.Backend != backend ||
@@ -746,7 +762,9 @@ func TestStatus(t *testing.T) {
 func TestCauses(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c", "d")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	a.play("fff")
 	b.play("f")
 	c.play("s")
@@ -804,7 +822,8 @@ func BenchmarkBreaker(b *testing.B) {
 func TestReportsOfNonMembersDoNotCount(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("fff")
 	state := full(t, a.group)
 	a.gone = true
@@ -836,7 +855,9 @@ func TestSuspicionEndsWhenReportIsCleared(t *testing.T) {
 func TestOldReportsDoNotCountAfterOutage(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
+	a := l.nodes[0]
+	b := l.nodes[1]
+	c := l.nodes[2]
 	c.play("ff")
 	b.play("ff")
 	l.want("open open open")
@@ -854,7 +875,8 @@ func TestOldReportsDoNotCountAfterOutage(t *testing.T) {
 func TestBreakerIsReferenceCounted(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
-	a, b := l.nodes[0], l.nodes[1]
+	a := l.nodes[0]
+	b := l.nodes[1]
 	a.play("ff")
 	if again := a.add(backend); again != a.Breaker {
 		t.Fatal("there are two breakers for one backend")

@@ -324,7 +324,8 @@ func probesWhileDead(w *simulation, latency time.Duration, loss float64, span ti
 func TestBrokenNodeKeepsBreakersOfOthersClosed(t *testing.T) {
 	t.Parallel()
 	const span = 5 * time.Minute
-	shut, silent := 0.0, 0
+	shut := 0.0
+	silent := 0
 	for seed := range uint64(3) {
 		w := newSimulation(seed, 3, 4)
 		for _, n := range w.nodes {
@@ -383,7 +384,8 @@ func chaos(t *testing.T, w *simulation, seed uint64) {
 		if w.now.After(stop) {
 			return
 		}
-		n, i := w.nodes[w.rand.IntN(len(w.nodes))], w.rand.IntN(len(w.backends))
+		n := w.nodes[w.rand.IntN(len(w.nodes))]
+		i := w.rand.IntN(len(w.backends))
 		switch w.rand.IntN(6) {
 		case 0:
 			n.start()

@@ -36,7 +36,7 @@ type events []*event
 
 func (e events) Len() int { return len(e) }
 func (e events) Less(i, j int) bool {
-	return e[i].at.Before(e[j].at) || e[i].at.Equal(e[j].at) && e[i].seq < e[j].seq
+	return e[i].at.Before(e[j].at) || (e[i].at.Equal(e[j].at) && e[i].seq < e[j].seq)
 }
 func (e events) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
 func (e *events) Push(x any)   { *e = append(*e, x.(*event)) }
@@ -125,7 +125,8 @@ func (w *simulation) runUntil(limit time.Duration, done func() bool) bool {
 	for end := w.now.Add(limit); len(w.queue) > 0 && !w.queue[0].at.After(end); {
 		e := heap.Pop(&w.queue).(*event)
 		w.now = e.at
-		if e.do(); done() {
+		e.do()
+		if done() {
 			return true
 		}
 	}
@@ -137,7 +138,8 @@ func (w *simulation) runUntil(limit time.Duration, done func() bool) bool {
 func (n *simNode) start() {
 	w := n.w
 	w.born++
-	n.name, n.down = fmt.Sprintf("node%d-%d", n.place, w.born), false
+	n.name = fmt.Sprintf("node%d-%d", n.place, w.born)
+	n.down = false
 	members := w.members
 	if w.alone {
 		name := n.name

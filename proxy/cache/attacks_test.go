@@ -156,7 +156,8 @@ func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
 		g := withoutLength("max-age=600")
 		defer g.cache.Close()
 		_, resp, _ := send(t, g, "GET\nIf-None-Match: *")
-		if time.Sleep(time.Minute); resp.StatusCode() != 304 || g.cache.Stats().Bytes > 0 {
+		time.Sleep(time.Minute)
+		if resp.StatusCode() != 304 || g.cache.Stats().Bytes > 0 {
 			t.Errorf("got status %d, and %d bytes are stored; want a 304, and an aborted request",
 				resp.StatusCode(), g.cache.Stats().Bytes)
 		}
@@ -172,7 +173,8 @@ func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 		_, first, _ := send(t, g, "GET")
 		_ = first.Body()
 		for i, c := range connectMany(g, 3) {
-			if <-c.done; c.took != time.Second {
+			<-c.done
+			if c.took != time.Second {
 				t.Errorf("client %d got its header after %s, want 1s", i, c.took)
 			}
 			_ = c.response.Body()
@@ -249,7 +251,8 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 		for round, want := range []time.Duration{30 * time.Second, 0, 0} {
 			slow := connectMany(g, 1, "Cookie", "slow")
 			other := connect(g, "Cookie", "other")
-			if <-other.done; other.err != nil || other.took != want {
+			<-other.done
+			if other.err != nil || other.took != want {
 				t.Errorf("round %d: another user got the error %v after %s, want a response after %s",
 					round, other.err, other.took, want)
 			}
@@ -283,7 +286,8 @@ func TestErrorOfOneClient(t *testing.T) {
 				forward := g.forward
 				g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
 					requests.Add(1)
-					if time.Sleep(time.Second); test.isDown {
+					time.Sleep(time.Second)
+					if test.isDown {
 						return errors.New("connection refused")
 					}
 					return forward(r, resp)

@@ -33,7 +33,8 @@ func (s *stream) Read(p []byte) (int, error) {
 		time.Sleep(30 * time.Second)
 	}
 	n := copy(p, s.parts[0])
-	if s.parts[0] = s.parts[0][n:]; s.parts[0] == "" {
+	s.parts[0] = s.parts[0][n:]
+	if s.parts[0] == "" {
 		s.parts = s.parts[1:]
 	}
 	return n, nil
@@ -70,7 +71,8 @@ func streaming(
 
 func TestStreamedBodies(t *testing.T) {
 	t.Parallel()
-	first, second := strings.Repeat("a", 40_000), strings.Repeat("b", 40_000)
+	first := strings.Repeat("a", 40_000)
+	second := strings.Repeat("b", 40_000)
 	whole := func() *stream { return &stream{parts: []string{first, second}, end: io.EOF} }
 	broken := func() *stream { return &stream{parts: []string{first, second}, end: io.ErrUnexpectedEOF} }
 	for _, test := range []struct {
@@ -477,7 +479,8 @@ func TestNobodyWaitsForABodyOfSomebodyElse(t *testing.T) {
 		})
 		defer g.cache.Close()
 		for i, c := range connectMany(g, 2) {
-			if <-c.done; c.took != time.Duration(i+1)*time.Second {
+			<-c.done
+			if c.took != time.Duration(i+1)*time.Second {
 				t.Errorf("client %d got its header after %s, want %d s", i, c.took, i+1)
 			}
 			_ = c.response.Body()

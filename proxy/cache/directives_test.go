@@ -45,7 +45,7 @@ func FuzzRange(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value string, size int) {
 		size = max(size, 0) % (1 << 30)
 		from, to, isValid := parseRange([]byte(value), size)
-		if from < 0 || to < from || to > size || !isValid && to != 0 {
+		if from < 0 || to < from || to > size || (!isValid && to != 0) {
 			t.Fatalf("%q of %d bytes is %d to %d (valid: %t)", value, size, from, to, isValid)
 		}
 		theirFrom, theirTo, err := fasthttp.ParseByteRange([]byte(value), size)

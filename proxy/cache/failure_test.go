@@ -92,7 +92,8 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 		version = "new"
 
 		busy := connect(g, "X-Busy", "1")
-		if <-busy.done; !errors.Is(busy.err, errOfClient) {
+		<-busy.done
+		if !errors.Is(busy.err, errOfClient) {
 			t.Fatalf("the busy client got %v, want its own error", busy.err)
 		}
 
@@ -122,7 +123,8 @@ func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 		for round := range 3 {
 			slow := connectMany(g, 1, "Cookie", "slow")
 			other := connect(g, "Cookie", "other")
-			if <-other.done; round > 0 && other.took > 0 {
+			<-other.done
+			if round > 0 && other.took > 0 {
 				t.Errorf("round %d: another user waited %s", round, other.took)
 			}
 			count(slow)
@@ -231,7 +233,8 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 		time.Sleep(time.Minute)
 		connectMany(g, 1, "Respond", "400 Bad Request")
 		requests.Store(0)
-		if count(connectMany(g, 100)); requests.Load() != 1 {
+		count(connectMany(g, 100))
+		if requests.Load() != 1 {
 			t.Errorf("%d upstream requests for 100 visitors", requests.Load())
 		}
 	})
@@ -294,7 +297,8 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example"))
 		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example", "Respond", "public, max-age=60"))
 		next := connectMany(g, 1, "Cookie", "slow")
-		if count(next); next[0].took > 0 {
+		count(next)
+		if next[0].took > 0 {
 			t.Errorf("the next visitor waited %s", next[0].took)
 		}
 		time.Sleep(time.Minute) // until the upstream has given up
@@ -306,7 +310,8 @@ func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			if time.Sleep(time.Second); len(r.Header.Peek("Bad")) > 0 {
+			time.Sleep(time.Second)
+			if len(r.Header.Peek("Bad")) > 0 {
 				return errors.New("connection reset")
 			}
 			resp.Header.Set("Cache-Control", "max-age=600")
@@ -333,7 +338,8 @@ func TestNobodyWaitsForAFailingUpstream(t *testing.T) {
 		time.Sleep(time.Second)
 		g.isUpstreamFailing = true
 		visitor := connect(g, "Cookie", "slow")
-		if <-visitor.done; visitor.outcome != cache.Stale || visitor.took > 0 {
+		<-visitor.done
+		if visitor.outcome != cache.Stale || visitor.took > 0 {
 			t.Errorf("got a %s after %s, want a stale response at once", visitor.outcome, visitor.took)
 		}
 		time.Sleep(time.Minute) // until the upstream has given up

@@ -153,7 +153,8 @@ func TestAllClientsLeave(t *testing.T) {
 		if n := count(clients); n["error"] != 3 {
 			t.Errorf("got %v", n)
 		}
-		if <-next.done; next.outcome != cache.Miss || next.err != nil || upstream.requests.Load() != 3 {
+		<-next.done
+		if next.outcome != cache.Miss || next.err != nil || upstream.requests.Load() != 3 {
 			t.Errorf("the next client got a %s after %d requests (error %v)",
 				next.outcome, upstream.requests.Load(), next.err)
 		}
@@ -222,16 +223,19 @@ func TestCredentialsAreSeparate(t *testing.T) {
 		synctest.Wait()
 		for i, want := range []cache.Outcome{cache.Miss, cache.Hit} {
 			guest := connect(g)
-			if <-guest.done; guest.outcome != want || guest.took != 0 || string(guest.response.Body()) != "public" {
+			<-guest.done
+			if guest.outcome != want || guest.took != 0 || string(guest.response.Body()) != "public" {
 				t.Errorf("guest %d got a %s after %s: %s", i, guest.outcome, guest.took, guest.response.Body())
 			}
 		}
-		if <-user.done; string(user.response.Body()) != "private" {
+		<-user.done
+		if string(user.response.Body()) != "private" {
 			t.Errorf("the user got %s", user.response.Body())
 		}
 		time.Sleep(time.Minute)
 		guest := connect(g)
-		if <-guest.done; string(guest.response.Body()) != "public" || public.Load() != 2 {
+		<-guest.done
+		if string(guest.response.Body()) != "public" || public.Load() != 2 {
 			t.Errorf("afterwards, a guest got %s", guest.response.Body())
 		}
 	})
@@ -269,7 +273,8 @@ func TestLeaderFailsBecauseOfItself(t *testing.T) {
 		if n[cache.Miss] != 1 || n[cache.Collapsed] != 9 || upstream.requests.Load() != 2 {
 			t.Errorf("got %v with %d requests to the upstream", n, upstream.requests.Load())
 		}
-		if <-busy.done; !errors.Is(busy.err, errOfClient) {
+		<-busy.done
+		if !errors.Is(busy.err, errOfClient) {
 			t.Errorf("the leader got %v", busy.err)
 		}
 	})
@@ -301,7 +306,8 @@ func TestUpstreamHangs(t *testing.T) {
 		}
 		for range 550 { // 55 s
 			next := connect(g)
-			if <-next.done; next.outcome != cache.Stale || next.took != 0 {
+			<-next.done
+			if next.outcome != cache.Stale || next.took != 0 {
 				t.Fatalf("got a %s after %s, want a stale response at once", next.outcome, next.took)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -374,7 +380,8 @@ func TestClientsWithDifferentVariants(t *testing.T) {
 			}
 		}
 		for c, want := range clients {
-			if <-c.done; string(c.response.Body()) != want {
+			<-c.done
+			if string(c.response.Body()) != want {
 				t.Errorf("got the language %s, want %s", c.response.Body(), want)
 			}
 		}

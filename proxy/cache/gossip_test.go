@@ -50,7 +50,10 @@ func (c *testCluster) join(skew time.Duration) *testNode {
 	n := &testNode{gateway: newGateway(1<<20, tagged), cluster: c}
 	n.shared = c.network.Add(func() time.Time { return time.Now().Add(skew) })
 	n.cache = cache.New(cache.Options{
-		MaxBytes: 1 << 20, Self: name, Shared: n.shared, IsClientError: func(error) bool { return false },
+		MaxBytes:      1 << 20,
+		Self:          name,
+		Shared:        n.shared,
+		IsClientError: func(error) bool { return false },
 	})
 	n.cache.SetBroadcast(func(message []byte) {
 		n.mu.Lock()
@@ -361,7 +364,9 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 	t.Parallel()
 	for name, operate := range map[string]func(c *testCluster, a, b *testNode){
 		"messages are reordered": func(_ *testCluster, a, b *testNode) {
-			first, second, third := a.post("/a"), a.post("/b"), a.post("/c")
+			first := a.post("/a")
+			second := a.post("/b")
+			third := a.post("/c")
 			b.receive(third, first)
 			pass(time.Second)
 			b.receive(second)

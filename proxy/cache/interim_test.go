@@ -26,10 +26,12 @@ func TestInterimResponsesAreForTheLeader(t *testing.T) {
 		g := newGateway(1<<20, newSlow("max-age=60").forward)
 		defer g.cache.Close()
 		reader := new(slowReader)
-		g.interim, g.interimSender = new(fasthttp.ResponseHeader), reader
+		g.interim = new(fasthttp.ResponseHeader)
+		g.interimSender = reader
 		clients := connectMany(g, 10)
 		for _, c := range clients[1:] {
-			if <-c.done; c.outcome != cache.Collapsed || c.took > time.Minute {
+			<-c.done
+			if c.outcome != cache.Collapsed || c.took > time.Minute {
 				t.Errorf("another client got a %s after %s, %v", c.outcome, c.took, c.err)
 			}
 		}

@@ -56,7 +56,8 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
 					t.Fatal(err)
 				}
-				if runtime.GC(); stored.Value() != nil {
+				runtime.GC()
+				if stored.Value() != nil {
 					t.Error("the body is still in memory")
 				}
 				_ = unread.CloseBodyStream()
@@ -73,7 +74,8 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 // largeResponses is an upstream with responses of 200 KiB, which takes a second. Slow clients can hold 20 of them.
 func largeResponses(isDown *atomic.Bool) *gateway {
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-		if time.Sleep(time.Second); isDown.Load() {
+		time.Sleep(time.Second)
+		if isDown.Load() {
 			return errors.New("connection refused")
 		}
 		resp.Header.Set("Cache-Control", "max-age=600")

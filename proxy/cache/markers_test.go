@@ -24,7 +24,8 @@ func sendAndWait(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthtt
 
 // delayUpstream lets each response take a second. It returns the number of requests.
 func delayUpstream(g *gateway) *atomic.Int32 {
-	requests, forward := new(atomic.Int32), g.forward
+	requests := new(atomic.Int32)
+	forward := g.forward
 	g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		requests.Add(1)
 		time.Sleep(time.Second)

@@ -117,7 +117,8 @@ func TestPurgeDuringARequest(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				after := connect(g)
 				<-before.done
-				if <-after.done; after.took != time.Second {
+				<-after.done
+				if after.took != time.Second {
 					t.Errorf("a request after the purge waited %s for the old response", after.took)
 				}
 				last := connect(g)

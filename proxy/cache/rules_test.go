@@ -36,7 +36,8 @@ func (s *script) forward(r *fasthttp.Request, resp *fasthttp.Response) error {
 	s.requests = append(s.requests, received)
 	next := "200 OK"
 	if len(s.responses) > 0 {
-		next, s.responses = s.responses[0], s.responses[1:]
+		next = s.responses[0]
+		s.responses = s.responses[1:]
 	}
 	if next == "" {
 		return errors.New("connection reset")

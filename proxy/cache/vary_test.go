@@ -28,7 +28,8 @@ func TestCanonicalizeLanguages(t *testing.T) {
 		t.Run(testutil.CaseName(in), func(t *testing.T) {
 			want := cases[in]
 			got := []byte(in)
-			if canonicalizeLanguages(got); string(got) != want {
+			canonicalizeLanguages(got)
+			if string(got) != want {
 				t.Errorf("%q became %q, want %q", in, got, want)
 			}
 		})

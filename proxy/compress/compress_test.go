@@ -56,7 +56,8 @@ func TestTagsAreRestored(t *testing.T) {
 			t.Helper()
 			var h fasthttp.RequestHeader
 			h.Set(name, sent)
-			if ReadRequest(&h, netip.Addr{}); string(h.Peek(name)) != want {
+			ReadRequest(&h, netip.Addr{})
+			if string(h.Peek(name)) != want {
 				t.Errorf("got %s, want %s", h.Peek(name), want)
 			}
 		})

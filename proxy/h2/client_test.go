@@ -367,7 +367,8 @@ func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
 		defer s.Close()
 		var block bytes.Buffer
-		encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(there, nil)
+		encoder := hpack.NewEncoder(&block)
+		framer := http2.NewFramer(there, nil)
 		_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: "200"})
 		_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: "4"})
 		_ = framer.WriteSettings()

@@ -25,9 +25,12 @@ func dialAsProxy(t *testing.T) *proxyConn {
 	slow := make(chan struct{})
 	limits := testLimits
 	limits.MaxHeaderBytes = 1 << 10
-	s := &Server{Limits: limits, ClientOf: func(_ net.Conn, h *fasthttp.RequestHeader) netip.Addr {
-		return netip.MustParseAddr(string(h.Peek("X-Forwarded-For")))
-	}}
+	s := &Server{
+		Limits: limits,
+		ClientOf: func(_ net.Conn, h *fasthttp.RequestHeader) netip.Addr {
+			return netip.MustParseAddr(string(h.Peek("X-Forwarded-For")))
+		},
+	}
 	s.Handler = func(stream *Stream, ctx *fasthttp.RequestCtx) {
 		switch {
 		case stream.IsBlocked():
@@ -152,7 +155,8 @@ func TestTrailersAfterManyResetsBehindProxy(t *testing.T) {
 			}
 			c.next += 2
 		}
-		result, next := make(chan string, 1), c.next
+		result := make(chan string, 1)
+		next := c.next
 		go func() { result <- c.result(next) }()
 		c.must(c.request(1, "x-sum", "1"))
 		c.send(other, "/")

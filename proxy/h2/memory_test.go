@@ -29,7 +29,8 @@ func keptBytes(create func() any) int {
 		runtime.ReadMemStats(&stats)
 		return int(stats.HeapAlloc)
 	}
-	all, before := make([]any, 200), liveHeap()
+	all := make([]any, 200)
+	before := liveHeap()
 	for i := range all {
 		all[i] = create()
 	}
@@ -56,7 +57,8 @@ func TestIdleConnectionDoesNotKeepItsLargestFrame(t *testing.T) {
 
 // A language model streams its answer for minutes after a large prompt.
 func TestStreamDoesNotKeepABodyThatWasRead(t *testing.T) {
-	c, data := newConn(discardingConn{}, testLimits, nil), make([]byte, maxFrame)
+	c := newConn(discardingConn{}, testLimits, nil)
+	data := make([]byte, maxFrame)
 	for name, length := range map[string]int64{
 		"known length":   maxFrame,
 		"unknown length": -1,

@@ -16,7 +16,8 @@ func (discardingConn) Write(b []byte) (int, error) { return len(b), nil }
 // It is not parallel, because it measures allocations. The race detector would empty the pools at random.
 func TestLargeResponsesReuseBuffers(t *testing.T) {
 	const responses = 200
-	c, body := newConn(discardingConn{}, testLimits, nil), make([]byte, maxQueued)
+	c := newConn(discardingConn{}, testLimits, nil)
+	body := make([]byte, maxQueued)
 	s := c.newStream(1)
 	c.sendWindow, s.sendWindow = 1<<30, 1<<30
 	var before, after runtime.MemStats

@@ -47,10 +47,13 @@ func start(t *testing.T, handler func(*fasthttp.RequestCtx), limits ...Limits) *
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &testServer{url: "http://" + listener.Addr().String(), Server: &Server{
-		Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { handler(ctx) },
-		Limits:  append(limits, testLimits)[0],
-	}}
+	s := &testServer{
+		url: "http://" + listener.Addr().String(),
+		Server: &Server{
+			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { handler(ctx) },
+			Limits:  append(limits, testLimits)[0],
+		},
+	}
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
@@ -98,7 +101,8 @@ func echo(ctx *fasthttp.RequestCtx) {
 // Bodies of all sizes arrive unchanged, in both directions and at the same time.
 func TestBodies(t *testing.T) {
 	t.Parallel()
-	s, c := start(t, echo), client(t)
+	s := start(t, echo)
+	c := client(t)
 	var all sync.WaitGroup
 	for i := range 40 {
 		all.Go(func() {
@@ -209,7 +213,8 @@ func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
 // A request ends when its client cancels it, and the connection stays usable.
 func TestClientGivesUp(t *testing.T) {
 	t.Parallel()
-	started, aborted := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	aborted := make(chan struct{})
 	s := start(t, nil)
 	s.Handler = func(stream *Stream, ctx *fasthttp.RequestCtx) {
 		if string(ctx.Path()) == "/wait" {
@@ -244,7 +249,8 @@ func TestDrainLosesNoRequest(t *testing.T) {
 			client, server := net.Pipe()
 			var serving sync.WaitGroup
 			serving.Go(func() { _ = s.ServeConn(server, netip.Addr{}) }) // the test checks what the client sees
-			c, start := newRawConn(t, client), time.Now()
+			c := newRawConn(t, client)
+			start := time.Now()
 			c.must(c.request(1, ":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/"))
 			if !isLate {
 				s.Drain()
@@ -413,7 +419,8 @@ func (c *rawConn) fields(pairs ...string) []byte {
 // request sends a request without a body.
 func (c *rawConn) request(id uint32, fields ...string) error {
 	block := c.fields(fields...)
-	part, rest := block[:min(len(block), maxFrame)], block[min(len(block), maxFrame):]
+	part := block[:min(len(block), maxFrame)]
+	rest := block[min(len(block), maxFrame):]
 	err := c.WriteHeaders(http2.HeadersFrameParam{
 		StreamID:      id,
 		BlockFragment: part,
@@ -729,7 +736,7 @@ func testFlood(t *testing.T, send func(c *rawConn, i uint32) error) {
 	for frames < maxFrames && send(c, frames) == nil {
 		frames++
 	}
-	if got := <-result; frames == maxFrames || got != "GOAWAY ENHANCE_YOUR_CALM" && got != "closed" {
+	if got := <-result; frames == maxFrames || (got != "GOAWAY ENHANCE_YOUR_CALM" && got != "closed") {
 		t.Errorf("the server allows %d frames, and then %s", frames, got)
 	}
 	if n := handlers.Load(); n > 10_000 {
@@ -821,7 +828,8 @@ func TestMaxStreamsCountsAllConnections(t *testing.T) {
 			go func() { _ = s.ServeConn(far, netip.Addr{}) }()
 			return newRawConn(t, near)
 		}
-		first, second := connect(), connect()
+		first := connect()
+		second := connect()
 		get := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/"}
 		first.must(first.request(1, get...))
 		synctest.Wait()

@@ -27,7 +27,8 @@ func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
 				c.output = make([]byte, maxQueued) // full until the test flushes it
 				c.willFlush = true
 
-				first, second := c.newStream(1), c.newStream(3)
+				first := c.newStream(1)
+				second := c.newStream(3)
 				first.sendWindow, second.sendWindow = 1<<20, 1<<20
 				var running sync.WaitGroup
 				running.Go(func() { send(&first) })
@@ -80,7 +81,8 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 		go func() { sent <- waiting.send([]byte("x"), false, time.Minute) }()
 		synctest.Wait()
 		go c.flush() // blocks, because the client does not read
-		if synctest.Wait(); len(sent) == 0 {
+		synctest.Wait()
+		if len(sent) == 0 {
 			t.Error("the stream still waits although the output is empty, so another one can fill it first")
 		}
 	})
@@ -115,7 +117,8 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				link := &slowLink{}
 				c := newConn(link, testLimits, nil)
-				link.conn, c.sendWindow = c, window
+				link.conn = c
+				c.sendWindow = window
 				var running sync.WaitGroup
 				errs := make([]error, downloads+1)
 				for i := range errs {
@@ -157,7 +160,8 @@ func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 				c := newConn(&slowLink{}, testLimits, nil)
 				c.sendWindow = 0
 				c.willFlush = true // nothing is written
-				waiting, other := c.newStream(1), c.newStream(3)
+				waiting := c.newStream(1)
+				other := c.newStream(3)
 				waiting.sendWindow = 1
 				waiting.isResponse = test.isResponse
 				other.sendWindow = 1
@@ -197,7 +201,8 @@ type busyLink struct {
 func (l *busyLink) Write(b []byte) (int, error) {
 	l.conn.mu.Lock()
 	defer l.conn.mu.Unlock()
-	if l.writes++; l.writes < 100 {
+	l.writes++
+	if l.writes < 100 {
 		l.conn.output, l.conn.willFlush = append(l.conn.output, "download"...), true // as after flushSoon
 	}
 	return len(b), nil
@@ -280,7 +285,8 @@ func TestStreamsTakeTurns(t *testing.T) {
 			}
 			synctest.Test(t, func(t *testing.T) {
 				c := newConn(delayedConn{}, testLimits, nil)
-				large, small := c.newStream(1), c.newStream(3)
+				large := c.newStream(1)
+				small := c.newStream(3)
 				c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
 				go func() {
 					data := make([]byte, test.part)
@@ -323,7 +329,8 @@ func TestSmallPartsShareAWrite(t *testing.T) {
 		}
 		synctest.Wait()
 		go c.flush()
-		if running.Wait(); time.Since(start) > 0 {
+		running.Wait()
+		if time.Since(start) > 0 {
 			t.Errorf("the last stream has waited %s, want room for all during the first write", time.Since(start))
 		}
 		time.Sleep(time.Minute)
@@ -339,7 +346,8 @@ func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 		c.output = make([]byte, maxQueued) // full until the test flushes it
 		c.willFlush = true
 
-		first, second := c.newStream(1), c.newStream(3)
+		first := c.newStream(1)
+		second := c.newStream(3)
 		first.sendWindow, second.sendWindow = 1, 1
 		if err := first.send([]byte("x"), false, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("the first stream: got %v, want a timeout", err)

@@ -71,13 +71,16 @@ func TestLargeBodiesOverLongDistances(t *testing.T) {
 		limits := testLimits
 		limits.Windows = NewWindows(maxWindows)
 		body := make([]byte, 8<<20)
-		s := &Server{Limits: limits, Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
-			n, err := io.Copy(io.Discard, ctx.RequestBodyStream())
-			if err != nil || n != int64(len(body)) {
-				t.Errorf("got %d bytes and %v, want %d", n, err, len(body))
-			}
-			ctx.SetBody(body)
-		}}
+		s := &Server{
+			Limits: limits,
+			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
+				n, err := io.Copy(io.Discard, ctx.RequestBodyStream())
+				if err != nil || n != int64(len(body)) {
+					t.Errorf("got %d bytes and %v, want %d", n, err, len(body))
+				}
+				ctx.SetBody(body)
+			},
+		}
 		local, remote := distantPipe()
 		go func() { _ = s.ServeConn(remote, netip.Addr{}) }()
 		c := NewClient(local, limits)
@@ -150,9 +153,12 @@ func TestWindowGrowsWithReadsOfAnySize(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			limits := testLimits
 			limits.Windows = NewWindows(maxWindows)
-			s := &Server{Limits: limits, Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
-				_, _ = io.CopyBuffer(slowWriter{}, struct{ io.Reader }{ctx.RequestBodyStream()}, make([]byte, size))
-			}}
+			s := &Server{
+				Limits: limits,
+				Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
+					_, _ = io.CopyBuffer(slowWriter{}, struct{ io.Reader }{ctx.RequestBodyStream()}, make([]byte, size))
+				},
+			}
 			local, remote := distantPipe()
 			go func() { _ = s.ServeConn(remote, netip.Addr{}) }()
 			c := NewClient(local, limits)

@@ -23,14 +23,29 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 		}
 		r := mustNew(t, routes)
 		cases := map[string]string{
-			"/123": "/123", "/124": "/12*", "/12": "/12*",
-			"/7": "/:id(digits)", "/7a": "/:any", "/7a7": "/:any", "/": "/*",
-			"/eyJ": "/eyJ*", "/eyJx": "/eyJ*", "/eyJx/y": "/eyJ*/*", "/eyjx": "/:any",
-			"/eyJx.json": "/*.json", "/a/b.json": "/*",
-			"/abba": "/ab*ba", "/aba": "/:any", // prefix and suffix must not share text
-			"/nodes/1:stop": "/nodes/*:stop", "/nodes/1:start": "/*",
-			"/api/42/store": "/api/:id(digits)/store", "/api/42/other": "/api/:name/*", "/api/x/store": "/api/:name/*",
-			"/v/a0": "/v/*0", "/v/a%200": "/v/*0", "/v/a%20": "/*",
+			"/123":           "/123",
+			"/124":           "/12*",
+			"/12":            "/12*",
+			"/7":             "/:id(digits)",
+			"/7a":            "/:any",
+			"/7a7":           "/:any",
+			"/":              "/*",
+			"/eyJ":           "/eyJ*",
+			"/eyJx":          "/eyJ*",
+			"/eyJx/y":        "/eyJ*/*",
+			"/eyjx":          "/:any",
+			"/eyJx.json":     "/*.json",
+			"/a/b.json":      "/*",
+			"/abba":          "/ab*ba",
+			"/aba":           "/:any", // prefix and suffix must not share text
+			"/nodes/1:stop":  "/nodes/*:stop",
+			"/nodes/1:start": "/*",
+			"/api/42/store":  "/api/:id(digits)/store",
+			"/api/42/other":  "/api/:name/*",
+			"/api/x/store":   "/api/:name/*",
+			"/v/a0":          "/v/*0",
+			"/v/a%200":       "/v/*0",
+			"/v/a%20":        "/*",
 		}
 		for _, path := range slices.Sorted(maps.Keys(cases)) {
 			t.Run(testutil.CaseName(order, path), func(t *testing.T) {
@@ -51,7 +66,7 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 			t.Helper()
 			for _, routes := range [][]Match{{a, b}, {b, a}} {
 				_, err := New(routes)
-				if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+				if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 					t.Errorf("%v: got %v, want %q", routes, err, want)
 				}
 			}
@@ -79,11 +94,19 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
 	t.Parallel()
 	cases := map[string]error{
-		"/users/{id}": errBraces, "/api/**": errStars, "/a*b*": errStars,
-		`/:id(\d+)`: errParameter, "/%4*": errNotCanonical,
-		"/api/(.*)": errRegexp, "/api/.*": errRegexp, "^/api": errRegexp, "~/api": errRegexp,
-		"/(a|b)": errRegexp, "/[0-9]+": errRegexp,
-		"/px.api.*/*": nil, "/~ann/Products(1)": nil,
+		"/users/{id}":       errBraces,
+		"/api/**":           errStars,
+		"/a*b*":             errStars,
+		`/:id(\d+)`:         errParameter,
+		"/%4*":              errNotCanonical,
+		"/api/(.*)":         errRegexp,
+		"/api/.*":           errRegexp,
+		"^/api":             errRegexp,
+		"~/api":             errRegexp,
+		"/(a|b)":            errRegexp,
+		"/[0-9]+":           errRegexp,
+		"/px.api.*/*":       nil,
+		"/~ann/Products(1)": nil,
 	}
 	for _, pattern := range slices.Sorted(maps.Keys(cases)) {
 		t.Run(testutil.CaseName(pattern), func(t *testing.T) {
@@ -113,12 +136,26 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 	lenient := NewLenient(routes)
 
 	cases := map[string]bool{
-		"/EYJx": true, "/eyJx/": true, "//eyJx": true, "/api/1;x/store": true, "/api/%2531/store": true, "/API/1": true,
-		"/nodes/1%3Astop": true, "/nodes/1:STOP": true, "/nodes/1:stop;x": true,
-		"/files/secret;.css": true, "/files/a%2Fb.css": true,
-		"/Users%281%29": true, "/Users(1%29": true, "/Users(%271%27)": false,
-		"/eyJX": false, "/api/1/X": false, "/api/x1": false, "/nodes/A:stop": false,
-		"/files/A%20b.css": false, "/both/": false,
+		"/EYJx":              true,
+		"/eyJx/":             true,
+		"//eyJx":             true,
+		"/api/1;x/store":     true,
+		"/api/%2531/store":   true,
+		"/API/1":             true,
+		"/nodes/1%3Astop":    true,
+		"/nodes/1:STOP":      true,
+		"/nodes/1:stop;x":    true,
+		"/files/secret;.css": true,
+		"/files/a%2Fb.css":   true,
+		"/Users%281%29":      true,
+		"/Users(1%29":        true,
+		"/Users(%271%27)":    false,
+		"/eyJX":              false,
+		"/api/1/X":           false,
+		"/api/x1":            false,
+		"/nodes/A:stop":      false,
+		"/files/A%20b.css":   false,
+		"/both/":             false,
 	}
 	for _, path := range slices.Sorted(maps.Keys(cases)) {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {

@@ -134,7 +134,8 @@ func FuzzIsAmbiguous(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	lenient, escapes := NewLenient(routes), regexp.MustCompile("%[0-9A-Fa-f]{2}")
+	lenient := NewLenient(routes)
+	escapes := regexp.MustCompile("%[0-9A-Fa-f]{2}")
 	f.Fuzz(func(t *testing.T, raw string) {
 		canonical, err := CanonicalPath([]byte(raw))
 		if err != nil {

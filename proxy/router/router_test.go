@@ -333,11 +333,11 @@ func FuzzRouter(f *testing.F) {
 // matches defines which paths a pattern matches, segment by segment.
 func (p pattern) matches(path string) bool {
 	words := strings.Split(path[1:], "/")
-	if len(words) < len(p.segments) || len(words) > len(p.segments) && !p.catchAll {
+	if len(words) < len(p.segments) || (len(words) > len(p.segments) && !p.catchAll) {
 		return false
 	}
 	for i, s := range p.segments {
-		if s.wild && words[i] == "" || !s.wild && words[i] != s.text {
+		if (s.wild && words[i] == "") || (!s.wild && words[i] != s.text) {
 			return false
 		}
 	}

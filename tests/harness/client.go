@@ -46,7 +46,8 @@ func (c *Client) Send(ctx context.Context, method, url, body string, headers ...
 func Request(tb testing.TB, method, url, body string, headers ...string) Response {
 	tb.Helper()
 	client := Client{
-		Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true},
+		Timeout:       testutil.Timeout,
+		Transport:     &http.Transport{DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	resp, err := client.Send(tb.Context(), method, url, body, headers...)

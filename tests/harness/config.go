@@ -39,7 +39,8 @@ type Config struct {
 func (c Config) WithFreePorts(tb testing.TB) Config {
 	tb.Helper()
 	ports := testutil.Ports(tb, 2)
-	c.Port, c.AdminPort = ports[0], ports[1]
+	c.Port = ports[0]
+	c.AdminPort = ports[1]
 	return c
 }
 

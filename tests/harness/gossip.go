@@ -50,7 +50,8 @@ func (g *Gossip) Isolate(i int) {
 
 // Cut drops the traffic between nodes i and j; see [Relay.Cut].
 func (g *Gossip) Cut(i, j int) (heal func()) {
-	healI, healJ := g.relays[i].cutClient(nodeIP(j)), g.relays[j].cutClient(nodeIP(i))
+	healI := g.relays[i].cutClient(nodeIP(j))
+	healJ := g.relays[j].cutClient(nodeIP(i))
 	return func() { healI(); healJ() }
 }
 
@@ -58,7 +59,7 @@ func (g *Gossip) Cut(i, j int) (heal func()) {
 func (g *Gossip) allows(clientIP string, i int) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.isolated == NoNode || g.isolated != i && clientIP != nodeIP(g.isolated)
+	return g.isolated == NoNode || (g.isolated != i && clientIP != nodeIP(g.isolated))
 }
 
 // Topology is the wiring of a cluster whose links can fail. The caller starts a node with each configuration.

@@ -51,7 +51,8 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 	defer web.Close()
 	got := Load{
 		URLs:  []string{web.URL + "/a", web.URL + "/b?status=503", web.URL + "/c?reset=1", web.URL + "/d?delay_ms=50"},
-		Count: 40, Rate: 400,
+		Count: 40,
+		Rate:  400,
 	}.Run(t.Context())
 	if len(got) != 40 || got.Count(http.StatusOK) != 20 || got.Count(503) != 10 || got.Count(0) != 10 {
 		t.Errorf("got %d outcomes, %d of 200, %d of 503, %d without response; want 40, 20, 10, 10",
@@ -73,8 +74,12 @@ func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
 	defer up.Close()
 	var own atomic.Int32
 	got := Load{
-		URLs: []string{up.URL + "/a"}, Count: 20, Rate: 1000, NewConnections: true, RandomGaps: true,
-		Prepare: func(i int, req *http.Request) { req.Header.Set("X-Request-Id", fmt.Sprintf("id-%d", i)) },
+		URLs:           []string{up.URL + "/a"},
+		Count:          20,
+		Rate:           1000,
+		NewConnections: true,
+		RandomGaps:     true,
+		Prepare:        func(i int, req *http.Request) { req.Header.Set("X-Request-Id", fmt.Sprintf("id-%d", i)) },
 		OnResponse: func(i int, _ *http.Response, body string) {
 			if strings.Contains(body, fmt.Sprintf(`"id-%d"`, i)) {
 				own.Add(1)

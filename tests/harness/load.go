@@ -51,11 +51,15 @@ type Results []Result
 // Prepare and OnResponse are called concurrently.
 func (l Load) Run(ctx context.Context) Results {
 	inFlight := make(chan struct{}, cmp.Or(l.MaxInFlight, maxInFlight))
-	client := &http.Client{Timeout: loadTimeout, Transport: &http.Transport{
-		MaxIdleConnsPerHost: cap(inFlight), DisableKeepAlives: l.NewConnections,
-		// nginx closes a connection without a request after 10 s. A POST that is sent at that moment would fail.
-		IdleConnTimeout: 5 * time.Second,
-	}}
+	client := &http.Client{
+		Timeout: loadTimeout,
+		Transport: &http.Transport{
+			MaxIdleConnsPerHost: cap(inFlight),
+			DisableKeepAlives:   l.NewConnections,
+			// nginx closes a connection without a request after 10 s. A POST that is sent at that moment would fail.
+			IdleConnTimeout: 5 * time.Second,
+		},
+	}
 	defer client.CloseIdleConnections()
 	random := rand.New(rand.NewPCG(uint64(l.Rate), 1)) // the same gaps in every run
 	var sent []*Result
@@ -64,7 +68,8 @@ func (l Load) Run(ctx context.Context) Results {
 		if !Sleep(ctx, time.Until(due)) {
 			break
 		}
-		i, result := len(sent), &Result{}
+		i := len(sent)
+		result := &Result{}
 		sent = append(sent, result)
 		inFlight <- struct{}{}
 		requests.Go(func() {
@@ -99,7 +104,8 @@ func (l Load) send(client *http.Client, i int, result *Result) {
 	}
 	for attempt := range attempts {
 		result.URL = l.URLs[(i+attempt)%len(l.URLs)]
-		if result.Status, result.Err = l.try(client, i, result.URL); result.Err == nil {
+		result.Status, result.Err = l.try(client, i, result.URL)
+		if result.Err == nil {
 			return
 		}
 	}

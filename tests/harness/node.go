@@ -62,7 +62,9 @@ func StartWithOptions(tb testing.TB, config string, options node.Options) *Node 
 
 func (n *Node) start(options node.Options) *Node {
 	n.tb.Helper()
-	options.Path, options.Log, options.Version = n.File, n.Log, "test"
+	options.Path = n.File
+	options.Log = n.Log
+	options.Version = "test"
 	if options.Lookup == nil {
 		options.Lookup = lookup(nil) // a REDIS_ADDR in the developer's shell must not reach the node
 	}

@@ -14,10 +14,15 @@ func TestClusters(t *testing.T) {
 	for name, start := range map[string]func(testing.TB, int, Config) []*Node{"one process": StartCluster, "processes": StartProcesses} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			redis, upstream := StartRedis(t), StartUpstream(t)
-			nodes := start(t, 2, Config{Redis: redis.Addr, Token: "an-admin-token-of-the-tests", Routes: []string{
-				`path: "/limited", upstream: "` + upstream.URL + `", rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}, auth_required: true`,
-			}})
+			redis := StartRedis(t)
+			upstream := StartUpstream(t)
+			nodes := start(t, 2, Config{
+				Redis: redis.Addr,
+				Token: "an-admin-token-of-the-tests",
+				Routes: []string{
+					`path: "/limited", upstream: "` + upstream.URL + `", rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}, auth_required: true`,
+				},
+			})
 			WaitForRedis(t, nodes...)
 			statuses := map[int]int{}
 			for i := range 6 {

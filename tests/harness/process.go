@@ -61,7 +61,8 @@ func Run(tb testing.TB, env []string, args ...string) Output {
 	tb.Helper()
 	var stdout, stderr bytes.Buffer
 	cmd := Command(env, args...)
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	code := Spawn(tb, cmd).ExitCode()
 	if code < 0 {
 		tb.Fatalf("gateway %v did not exit by itself:\n%s", args, stderr.String())
@@ -88,12 +89,14 @@ func (n *Node) startAndWait(program string, env []string) *Node {
 	tb := n.tb
 	tb.Helper()
 	cmd := command(program, env)
-	cmd.Stdout, cmd.Stderr = n.Log, n.Log
+	cmd.Stdout = n.Log
+	cmd.Stderr = n.Log
 	n.spawn(cmd)
 	testutil.Eventually(tb, "the node logs its addresses", func() bool {
 		var line struct{ Addr, Admin string }
 		_ = json.Unmarshal([]byte(n.Log.Line(`"message":"serving"`)), &line) // "" until it serves
-		n.Addr, n.Admin = line.Addr, line.Admin
+		n.Addr = line.Addr
+		n.Admin = line.Admin
 		return n.Addr != "" || n.HasExited()
 	})
 	if n.Addr == "" {
@@ -106,7 +109,8 @@ func (n *Node) startAndWait(program string, env []string) *Node {
 func StartProcessWithLog(tb testing.TB, c Config, log *os.File) *Node {
 	tb.Helper()
 	cmd := Command(nil)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	return StartCommand(tb, cmd, filepath.Join(tb.TempDir(), "config.yaml"), c)
 }
 
@@ -135,7 +139,8 @@ func (n *Node) spawn(cmd *exec.Cmd) {
 func StartServer(tb testing.TB, cmd *exec.Cmd) *Process {
 	tb.Helper()
 	var log testutil.Buffer
-	cmd.Stdout, cmd.Stderr = &log, &log
+	cmd.Stdout = &log
+	cmd.Stderr = &log
 	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{}) // SIGKILL would orphan its children
 	p := Spawn(tb, cmd)
 	tb.Cleanup(func() {

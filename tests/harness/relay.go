@@ -57,7 +57,13 @@ func StartRelay(tb testing.TB, target string) *Relay {
 
 func startRelay(tb testing.TB, port int, target string, allowed func(clientIP string) bool) *Relay {
 	tb.Helper()
-	r := &Relay{tb: tb, Addr: testutil.Loopback(port), allowed: allowed, conns: map[net.Conn]struct{}{}, cuts: map[string]int{}}
+	r := &Relay{
+		tb:      tb,
+		Addr:    testutil.Loopback(port),
+		allowed: allowed,
+		conns:   map[net.Conn]struct{}{},
+		cuts:    map[string]int{},
+	}
 	r.SetTarget(target)
 	r.SetFault(NoFault, 0)
 	r.Open()
@@ -187,7 +193,7 @@ func (r *Relay) copyChunks(clientIP string, from, to net.Conn, deliver func(io.W
 			}
 			return
 		}
-		if n > 0 && !deliver(to, buf[:n]) || err != nil {
+		if (n > 0 && !deliver(to, buf[:n])) || err != nil {
 			return
 		}
 	}

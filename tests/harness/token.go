@@ -13,7 +13,9 @@ import (
 func Token(tb testing.TB, user string) string {
 	tb.Helper()
 	return SignToken(tb, "HS256", Secret, map[string]any{
-		"iss": "api-gateway", "sub": user, "exp": time.Now().Add(24 * time.Hour).Unix(),
+		"iss": "api-gateway",
+		"sub": user,
+		"exp": time.Now().Add(24 * time.Hour).Unix(),
 	})
 }
 

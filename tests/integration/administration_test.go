@@ -19,7 +19,8 @@ func addKey(t *testing.T, n *harness.Node, body string) string {
 	t.Helper()
 	var added struct{ Key string }
 	resp := n.AdminRequest("POST", "/keys", body)
-	if resp.JSON(t, &added); resp.Status != 201 {
+	resp.JSON(t, &added)
+	if resp.Status != 201 {
 		t.Fatalf("POST /keys %s: got %d %s", body, resp.Status, resp.Body)
 	}
 	return added.Key
@@ -45,7 +46,8 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	redis := harness.StartRedis(t)
 	config := revocationConfig(t, redis)
 	nodes := harness.StartCluster(t, 2, config)
-	stays, leaks := addKey(t, nodes[0], `{"name": "stays"}`), addKey(t, nodes[1], `{"name": "leaks"}`)
+	stays := addKey(t, nodes[0], `{"name": "stays"}`)
+	leaks := addKey(t, nodes[1], `{"name": "leaks"}`)
 	awaitKey(t, leaks, 200, nodes...)
 	awaitKey(t, stays, 200, nodes...)
 
@@ -109,7 +111,8 @@ func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 		fmt.Sprintf(`path: "/public", upstream: %q`, upstream.URL),
 	}
 	n := startNode(t, config, strings.Replace(config.YAML(), harness.Secret, "", 1))
-	key, other := addKey(t, n, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`), addKey(t, n, `{"name": "other"}`)
+	key := addKey(t, n, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`)
+	other := addKey(t, n, `{"name": "other"}`)
 	if resp := n.Get("/orders", "X-API-Key", key); resp.Status != 200 || !strings.Contains(resp.Header.Get("Ratelimit-Policy"), "q=777") {
 		t.Errorf("got status %d and %v, want the plan pro", resp.Status, resp.Header)
 	}
@@ -127,7 +130,8 @@ func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 		}
 	}
 	var received echoserver.Answer
-	if n.Get("/public", "X-API-Key", "of-the-upstream").JSON(t, &received); fmt.Sprint(received.Headers["X-Api-Key"]) != "[of-the-upstream]" {
+	n.Get("/public", "X-API-Key", "of-the-upstream").JSON(t, &received)
+	if fmt.Sprint(received.Headers["X-Api-Key"]) != "[of-the-upstream]" {
 		t.Errorf("the upstream has not received its own key: %v", received.Headers)
 	}
 	if text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, key) {
@@ -243,14 +247,16 @@ func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	}
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
-	key, other := addKey(t, n, `{"name": "shop"}`), addKey(t, n, `{"name": "other"}`)
+	key := addKey(t, n, `{"name": "shop"}`)
+	other := addKey(t, n, `{"name": "other"}`)
 	for i, k := range []string{key, other, key} {
 		if got := n.Get("/private", "X-API-Key", k).Status; (got == 429) != (i == 2) {
 			t.Errorf("request %d: got status %d, want one request for each key", i, got)
 		}
 		n.Get("/bearer", "Authorization", "Bearer "+k)
 	}
-	page, names := n.AdminRequest("GET", "/cluster", "").Body, fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val())
+	page := n.AdminRequest("GET", "/cluster", "").Body
+	names := fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val())
 	if strings.Contains(page, key) || strings.Contains(names, key) {
 		t.Errorf("the page or Redis contains the key: %s", names)
 	}
@@ -268,7 +274,8 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	key := addKey(t, first, `{"name": "shop"}`)
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
-	config.Join, config.RedisMore = gossip.Addr, "key_prefix: empty"
+	config.Join = gossip.Addr
+	config.RedisMore = "key_prefix: empty"
 	start := time.Now()
 	got := harness.Start(t, config.YAML()).Get("/private", "X-API-Key", key).Status
 	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
@@ -287,7 +294,8 @@ func TestKeyLifeCycle(t *testing.T) {
 		t.Helper()
 		var answer struct{ Key string }
 		resp := n.AdminRequest(method, path, body)
-		if resp.JSON(t, &answer); resp.Status != status || !strings.Contains(resp.Body, want) {
+		resp.JSON(t, &answer)
+		if resp.Status != status || !strings.Contains(resp.Body, want) {
 			t.Fatalf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
 		}
 		return answer.Key
@@ -334,7 +342,8 @@ func TestDeletionSurvivesACrashRightAfterTheAnswer(t *testing.T) {
 
 func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
 	t.Parallel()
-	upstream, config := harness.StartUpstream(t), revocationConfig(t, harness.StartRedis(t))
+	upstream := harness.StartUpstream(t)
+	config := revocationConfig(t, harness.StartRedis(t))
 	config.Routes = []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)}
 	n := startNode(t, config, config.YAML())
 	for _, step := range []struct {
@@ -366,7 +375,12 @@ func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
 // The node waits for a member that does not respond, so it has not checked its configuration and its revocations.
 func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, harness.Config{Bind: "127.0.0.1:0", Join: "127.0.0.1:1", Server: "drain_delay_ms: 300", Routes: []string{`path: "/a", respond: {}`}}.YAML())
+	n := harness.Start(t, harness.Config{
+		Bind:   "127.0.0.1:0",
+		Join:   "127.0.0.1:1",
+		Server: "drain_delay_ms: 300",
+		Routes: []string{`path: "/a", respond: {}`},
+	}.YAML())
 	conn, err := net.Dial("tcp", n.Addr)
 	if err != nil {
 		t.Fatal(err)

@@ -25,9 +25,12 @@ const (
 func startBreakers(t *testing.T, openMS int) (*harness.Upstream, []*harness.Node) {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
-	return upstream, harness.StartCluster(t, 3, harness.Config{Token: adminToken, Routes: []string{
-		fmt.Sprintf(`path: "/*", upstream: %q, breaker: {failures: %d, open_ms: %d}`, upstream.URL, threshold, openMS),
-	}})
+	return upstream, harness.StartCluster(t, 3, harness.Config{
+		Token: adminToken,
+		Routes: []string{
+			fmt.Sprintf(`path: "/*", upstream: %q, breaker: {failures: %d, open_ms: %d}`, upstream.URL, threshold, openMS),
+		},
+	})
 }
 
 // waitForBreakers waits until the nodes show this state for the upstream.
@@ -77,7 +80,8 @@ func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, forever)
-	isolated, healthy := nodes[2], nodes[:2]
+	isolated := nodes[2]
+	healthy := nodes[:2]
 	var failOnce atomic.Bool
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Forwarded-Host") == isolated.Addr || failOnce.Swap(false) {

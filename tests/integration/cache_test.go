@@ -15,14 +15,19 @@ import (
 // startCaches runs three nodes with a cache in front of one upstream, and returns the upstream's request counter.
 func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstream, requests *atomic.Int64) {
 	t.Helper()
-	upstream, requests = harness.StartUpstream(t), &atomic.Int64{}
+	upstream = harness.StartUpstream(t)
+	requests = &atomic.Int64{}
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
 		w.Header().Set("Cache-Control", "max-age=600")
 		w.Header().Set("Surrogate-Key", "all "+strings.TrimPrefix(r.URL.Path, "/"))
 		fmt.Fprint(w, r.URL.Path)
 	})
-	c := harness.Config{Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, cache: {}`, upstream.URL)}}
+	c := harness.Config{
+		Bind:   "127.0.0.1:0",
+		Token:  "a-token-for-the-admin-port",
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, cache: {}`, upstream.URL)},
+	}
 	c.Server = slowClients
 	for range 3 {
 		n := startNode(t, c, c.YAML())
@@ -53,7 +58,8 @@ func TestChangesReachAllCaches(t *testing.T) {
 			t.Helper()
 			load(t)
 			before := requests.Load()
-			if load(t); requests.Load() != before {
+			load(t)
+			if requests.Load() != before {
 				t.Error("the response is not stored")
 			}
 			remove(t)
@@ -118,13 +124,15 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 			n := nodes[0].For(t)
 			n.Get("/caf%C3%A9/a/b")
 			before := requests.Load()
-			if n.Get("/caf%c3%a9/%61/b"); requests.Load() != before {
+			n.Get("/caf%c3%a9/%61/b")
+			if requests.Load() != before {
 				t.Errorf("%s: the upstream got a request for a stored response", path)
 			}
 			if resp := n.AdminRequest("POST", "/cache/purge", `{"path": "`+path+`"}`); resp.Status != 200 {
 				t.Errorf("%s: got status %d and %s", path, resp.Status, resp.Body)
 			}
-			if n.Get("/caf%C3%A9/a/b"); requests.Load() != before+1 {
+			n.Get("/caf%C3%A9/a/b")
+			if requests.Load() != before+1 {
 				t.Errorf("%s: the response is still stored", path)
 			}
 		})
@@ -134,12 +142,17 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 // Without Redis, a purge is durable once another member has it, even a member without a cache.
 func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
 	t.Parallel()
-	c := harness.Config{Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}}
+	c := harness.Config{
+		Bind:   "127.0.0.1:0",
+		Token:  "a-token-for-the-admin-port",
+		Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`},
+	}
 	n := startNode(t, c, c.YAML())
 	if resp := n.AdminRequest("POST", "/cache/purge", `{"all": true}`); resp.Status != 202 {
 		t.Errorf("alone: got %d %s, want 202", resp.Status, resp.Body)
 	}
-	c.Join, c.Server = n.Cluster().Own().Address, "drain_delay_ms: 0, max_cache_bytes: 0"
+	c.Join = n.Cluster().Own().Address
+	c.Server = "drain_delay_ms: 0, max_cache_bytes: 0"
 	harness.WaitForMembers(t, []*harness.Node{n, startNode(t, c, c.YAML())})
 	testutil.Eventually(t, "the purge is durable", func() bool {
 		return n.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200

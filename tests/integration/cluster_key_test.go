@@ -24,7 +24,8 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	decide(t, n, "POST")
 	n.Stop()
 
-	relay, clock := harness.StartRelay(t, redis.Addr), testutil.NewRunningClock()
+	relay := harness.StartRelay(t, redis.Addr)
+	clock := testutil.NewRunningClock()
 	relay.Close()
 	config.Redis = relay.Addr
 	n = harness.StartWithClock(t, withClusterKeys(config, newClusterKey), clock.Now)

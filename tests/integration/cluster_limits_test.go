@@ -76,11 +76,13 @@ func sum(counts []int) int {
 func TestRateLimitIsSharedByCluster(t *testing.T) {
 	t.Parallel()
 	const requestsEach = 30
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 3, limitedConfig(redis.Addr, upstream))
 	harness.WaitForRedis(t, nodes...)
 
-	scripts, start := redis.Scripts(), time.Now()
+	scripts := redis.Scripts()
+	start := time.Now()
 	admitted := admit(t, nodes, requestsEach)
 	scripts = redis.Scripts() - scripts
 	// While a node has no requests, it checks Redis every second.
@@ -112,7 +114,8 @@ func TestRateLimitIsSharedByCluster(t *testing.T) {
 // Without Redis each of the three nodes enforces a third of the limit, rounded down.
 func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 	t.Parallel()
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 3, limitedConfig(redis.Addr, upstream))
 	for _, n := range nodes {
 		testutil.Eventually(t, n.Addr+" would divide the limit by three", func() bool {
@@ -131,7 +134,8 @@ func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 // One node loses Redis. The others notice it and leave it its share of the limits until it is back.
 func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	t.Parallel()
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	relay := harness.StartRelay(t, redis.Addr)
 	config := limitedConfig(redis.Addr, upstream)
 	peers := harness.StartCluster(t, 2, config)
@@ -161,8 +165,10 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
 	const last = 2
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
-	relay, gossip := harness.StartRelay(t, redis.Addr), harness.StartGossip(t, testutil.Ports(t, last+1))
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
+	relay := harness.StartRelay(t, redis.Addr)
+	gossip := harness.StartGossip(t, testutil.Ports(t, last+1))
 	var nodes []*harness.Node
 	for i, addr := range []string{redis.Addr, redis.Addr, relay.Addr} {
 		config := limitedConfig(addr, upstream)
@@ -175,7 +181,8 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 
 	gossip.Isolate(last)
 	relay.Close()
-	isolated, others := nodes[last:], nodes[:last]
+	isolated := nodes[last:]
+	others := nodes[:last]
 	loseRedis(t, isolated...)
 	harness.WaitForMembers(t, isolated)
 	harness.WaitForMembers(t, others)

@@ -68,7 +68,8 @@ func TestClusterShowsConfigOfEachNode(t *testing.T) {
 func TestClusterShowsStatusOfEachNode(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 2, harness.Config{
 		Redis:  redis.Addr,
 		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)},

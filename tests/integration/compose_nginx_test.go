@@ -22,7 +22,8 @@ func startComposeNginx(t *testing.T, servers string, changes ...string) []string
 		t.Fatal(err)
 	}
 	// The setting says how long a request waits. A clock would also measure how busy the machine is.
-	got, want := strings.Count(string(file), "_connect_timeout 100ms;"), strings.Count(string(file), "_pass ")
+	got := strings.Count(string(file), "_connect_timeout 100ms;")
+	want := strings.Count(string(file), "_pass ")
 	if got != want {
 		t.Errorf("%d of %d locations have a connect timeout of 100ms", got, want)
 	}

@@ -30,7 +30,8 @@ ssh() (
 func TestChangeThreeMachines(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "the guide for a change on three machines", "sh", "cat", "install", "mv", "sed")
-	sockets, work := t.TempDir(), t.TempDir()
+	sockets := t.TempDir()
+	work := t.TempDir()
 	env := []string{"PROGRAM=" + os.Args[0], "ADMIN_TOKEN=" + adminToken, "sockets=" + sockets}
 	file := func(route string) string {
 		return harness.Config{Token: adminToken, Bind: "127.0.0.1:0", Join: "${JOIN}", Routes: []string{route}}.YAML()
@@ -44,7 +45,9 @@ func TestChangeThreeMachines(t *testing.T) {
 		return n
 	})
 	blocks := harness.CommandBlocks(t, "../../docs/operate/config-changes.md", "Change three machines")
-	diff, copyAndReload, status := blocks[0], blocks[1], strings.ReplaceAll(blocks[2], "gw1:9901", nodes[0].Admin)
+	diff := blocks[0]
+	copyAndReload := blocks[1]
+	status := strings.ReplaceAll(blocks[2], "gw1:9901", nodes[0].Admin)
 	prints := func(commands, pattern string) bool {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", machineCommands+commands)
 		cmd.Dir, cmd.Env = work, harness.Command(env).Env

@@ -21,7 +21,8 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 		t.Helper()
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			t.Helper()
-			started, checked := harness.Run(t, nil, "-config", path), harness.Run(t, nil, "check", path)
+			started := harness.Run(t, nil, "-config", path)
+			checked := harness.Run(t, nil, "check", path)
 			if started != checked || started.Code != 1 {
 				t.Errorf("-config returned %+v and check %+v, want the same with exit code 1", started, checked)
 			}

@@ -42,7 +42,8 @@ func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				survivors, groups := peers[:c.size-c.left-c.crashed], map[string]int{}
+				survivors := peers[:c.size-c.left-c.crashed]
+				groups := map[string]int{}
 				for i := range c.crashed {
 					groups[address(len(survivors)+i+1)] = i + 1
 				}
@@ -66,7 +67,8 @@ func TestStalledPeerStaysMember(t *testing.T) {
 			peers := settledPeers(t, net, 5)
 			net.stall(5, 4500*time.Millisecond)
 			for range 1200 {
-				if time.Sleep(10 * time.Millisecond); !allSee(peers, 5) {
+				time.Sleep(10 * time.Millisecond)
+				if !allSee(peers, 5) {
 					dropped++
 					return
 				}
@@ -99,7 +101,8 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 		hasReport := func(g *breaker.Group) bool {
 			return slices.ContainsFunc(g.Status(), func(s breaker.Status) bool { return slices.Contains(s.By, "node-1") })
 		}
-		if synctest.Wait(); !hasReport(groups[2]) {
+		synctest.Wait()
+		if !hasReport(groups[2]) {
 			t.Error("the third peer does not have the report at once")
 		}
 		waitWithin(t, convergence, "the other end of the link has the report", func() bool {
@@ -114,7 +117,9 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 
 func TestWrongClockIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		net, logs, registry := newNetwork(t), &testutil.Buffer{}, prometheus.NewRegistry()
+		net := newNetwork(t)
+		logs := &testutil.Buffer{}
+		registry := prometheus.NewRegistry()
 		observer := net.startPeerWith(t, func(o *cluster.Options) { o.Log, o.Registerer = zerolog.New(logs), registry }, 1)
 		clock := testutil.NewRunningClock()
 		other := net.startPeerWith(t, func(o *cluster.Options) {

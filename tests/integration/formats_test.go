@@ -51,12 +51,17 @@ type recording struct {
 // startFormatsNode starts a node whose clock shows a time after recordedAt.
 func startFormatsNode(t *testing.T, redisAddr, upstream string, after time.Duration) *harness.Node {
 	t.Helper()
-	config := harness.Config{Redis: redisAddr, Token: "a-token-for-the-admin-port", Bind: "127.0.0.1:0", Routes: []string{
-		`path: /private, auth_required: true, respond: {}`,
-		`path: /failed, upstream: "http://` + failedBackend + `"`,
-		`path: /stopped, upstream: "http://` + stoppedBackend + `"`,
-		`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
-	}}
+	config := harness.Config{
+		Redis: redisAddr,
+		Token: "a-token-for-the-admin-port",
+		Bind:  "127.0.0.1:0",
+		Routes: []string{
+			`path: /private, auth_required: true, respond: {}`,
+			`path: /failed, upstream: "http://` + failedBackend + `"`,
+			`path: /stopped, upstream: "http://` + stoppedBackend + `"`,
+			`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
+		},
+	}
 	clock := testutil.NewRunningClock()
 	clock.Set(recordedAt.Add(-time.Hour)) // a node ignores purges from before its start
 	n := harness.StartWithClock(t, config.YAML(), clock.Now)
@@ -73,7 +78,8 @@ func makeChanges(t *testing.T, n *harness.Node) map[string]string {
 		t.Helper()
 		var result struct{ Key string }
 		resp := n.AdminRequest(method, path, body)
-		if resp.JSON(t, &result); resp.Status != 200 && resp.Status != 201 {
+		resp.JSON(t, &result)
+		if resp.Status != 200 && resp.Status != 201 {
 			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
 		}
 		return result.Key
@@ -106,7 +112,12 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 		t.Errorf("the audit log has %d events, want 12", got)
 	}
 	for name, want := range map[string]int{
-		"patched": 200, "expired": 401, "deleted": 401, "leaked": 401, "overlapping": 200, "current": 200,
+		"patched":     200,
+		"expired":     401,
+		"deleted":     401,
+		"leaked":      401,
+		"overlapping": 200,
+		"current":     200,
 	} {
 		if got := n.Get("/private", "X-API-Key", secrets[name]).Status; got != want {
 			t.Errorf("the %s secret: got %d, want %d", name, got, want)
@@ -121,8 +132,11 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 		want      int
 	}{{"alice", "valid", 200}, {"alice", "stolen", 401}, {"mallory", "valid", 401}} {
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-			"iss": "api-gateway", "sub": c.user, "jti": c.jti,
-			"iat": recordedAt.Add(-time.Hour).Unix(), "exp": recordedAt.Add(3 * time.Hour).Unix(),
+			"iss": "api-gateway",
+			"sub": c.user,
+			"jti": c.jti,
+			"iat": recordedAt.Add(-time.Hour).Unix(),
+			"exp": recordedAt.Add(3 * time.Hour).Unix(),
 		})
 		if got := n.Get("/private", "Authorization", "Bearer "+token).Status; got != c.want {
 			t.Errorf("the token %s of %s: got %d, want %d", c.jti, c.user, got, c.want)
@@ -160,7 +174,8 @@ func forEachRecording(t *testing.T, test func(*testing.T, recording)) {
 
 func TestRecordedRedisEntries(t *testing.T) {
 	forEachRecording(t, func(t *testing.T, r recording) {
-		server, ctx := harness.StartRedis(t), t.Context()
+		server := harness.StartRedis(t)
+		ctx := t.Context()
 		_, err := server.Client.Pipelined(ctx, func(p redis.Pipeliner) error {
 			for key, value := range r.Strings {
 				p.Set(ctx, key, value, 0)
@@ -258,7 +273,8 @@ func TestNodeMetadataHasAProtocolLevel(t *testing.T) {
 // packages acme and redisclient pin the keys of certificates.
 func TestNamesOfRedisKeys(t *testing.T) {
 	t.Parallel()
-	server, provider := harness.StartRedis(t), harness.StartUpstream(t)
+	server := harness.StartRedis(t)
+	provider := harness.StartUpstream(t)
 	n := startFormatsNode(t, server.Addr, provider.URL, 0)
 	makeChanges(t, n)
 	n.Stop()
@@ -309,8 +325,12 @@ func TestRecordFormats(t *testing.T) {
 	n := startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 0)
 	peer := startRawPeer(t, n, "recorder", "{}")
 	r := recording{
-		Name: peer.node.Name, Meta: string(peer.node.Meta), Secrets: makeChanges(t, n),
-		Strings: map[string]string{}, Hashes: map[string]map[string][]byte{}, SortedSets: map[string][]redis.Z{},
+		Name:       peer.node.Name,
+		Meta:       string(peer.node.Meta),
+		Secrets:    makeChanges(t, n),
+		Strings:    map[string]string{},
+		Hashes:     map[string]map[string][]byte{},
+		SortedSets: map[string][]redis.Z{},
 	}
 	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/failed").Status == 503 })
 	harness.Request(t, "POST", n.URL("/items/changed"), "") // an invalidation

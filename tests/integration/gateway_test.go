@@ -16,11 +16,17 @@ import (
 // startWithRedis runs a node with three routes and a global limit of 20 requests.
 func startWithRedis(t *testing.T) (*harness.Node, *harness.Redis, *harness.Upstream) {
 	t.Helper()
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{Redis: redis.Addr, RedisMore: `key_prefix: "rate:gateway"`, Global: "rate: 1, per: hour, burst: 20", Routes: []string{
-		fmt.Sprintf(`path: "/users/*", upstream: %q, auth_required: true, rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}`, upstream.URL),
-		fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL),
-	}}.YAML())
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
+	n := harness.Start(t, harness.Config{
+		Redis:     redis.Addr,
+		RedisMore: `key_prefix: "rate:gateway"`,
+		Global:    "rate: 1, per: hour, burst: 20",
+		Routes: []string{
+			fmt.Sprintf(`path: "/users/*", upstream: %q, auth_required: true, rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}`, upstream.URL),
+			fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL),
+		},
+	}.YAML())
 	harness.WaitForRedis(t, n)
 	return n, redis, upstream
 }
@@ -42,15 +48,23 @@ func TestUserRateLimitInRedis(t *testing.T) {
 	t.Parallel()
 	const burst = 100_000 // more than this test can send
 	redis := harness.StartRedis(t)
-	n := harness.Start(t, harness.Config{Redis: redis.Addr, RedisMore: `key_prefix: "rate:gateway"`, Routes: []string{
-		fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
-	}}.YAML())
+	n := harness.Start(t, harness.Config{
+		Redis:     redis.Addr,
+		RedisMore: `key_prefix: "rate:gateway"`,
+		Routes: []string{
+			fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
+		},
+	}.YAML())
 	get := func(user string) int {
 		return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, user)).Status
 	}
 	take := func(user string, tokens int) (left int) {
 		key := "gateway:{/users/*|user/hour:" + user + "}" // prefix, limit, user
-		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, redis_rate.Limit{Rate: 20, Burst: burst, Period: time.Hour}, tokens)
+		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, redis_rate.Limit{
+			Rate:   20,
+			Burst:  burst,
+			Period: time.Hour,
+		}, tokens)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,11 +84,19 @@ func TestHeadersOfAUserRateLimit(t *testing.T) {
 		t.Errorf("got status %d, want 200", first.Status)
 	}
 	checkHeaders(t, first, map[string]string{
-		"X-Ratelimit-Limit": "^3$", "X-Ratelimit-Remaining": "^2$", "X-Ratelimit-Reset": anHour,
-		"Ratelimit-Policy": `^"user-hour";q=3;w=10800$`, "Ratelimit": `^"user-hour";r=2;t=3\d{3}$`, "Retry-After": "^$",
+		"X-Ratelimit-Limit":     "^3$",
+		"X-Ratelimit-Remaining": "^2$",
+		"X-Ratelimit-Reset":     anHour,
+		"Ratelimit-Policy":      `^"user-hour";q=3;w=10800$`,
+		"Ratelimit":             `^"user-hour";r=2;t=3\d{3}$`,
+		"Retry-After":           "^$",
 	})
 	denied.CheckProblem(t, 429, "rate-limited")
-	checkHeaders(t, denied, map[string]string{"Retry-After": anHour, "X-Ratelimit-Limit": "^3$", "X-Ratelimit-Remaining": "^0$"})
+	checkHeaders(t, denied, map[string]string{
+		"Retry-After":           anHour,
+		"X-Ratelimit-Limit":     "^3$",
+		"X-Ratelimit-Remaining": "^0$",
+	})
 	if got := n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "eve")).Status; got != 200 {
 		t.Errorf("another user got status %d, want 200", got)
 	}
@@ -91,8 +113,12 @@ func TestGlobalRateLimitInRedis(t *testing.T) {
 	})
 	denied.CheckProblem(t, 429, "rate-limited")
 	checkHeaders(t, denied, map[string]string{
-		"Retry-After": anHour, "X-Ratelimit-Limit": "^$", "X-Ratelimit-Remaining": "^$", "X-Ratelimit-Reset": "^$",
-		"Ratelimit-Policy": "^$", "Ratelimit": "^$",
+		"Retry-After":           anHour,
+		"X-Ratelimit-Limit":     "^$",
+		"X-Ratelimit-Remaining": "^$",
+		"X-Ratelimit-Reset":     "^$",
+		"Ratelimit-Policy":      "^$",
+		"Ratelimit":             "^$",
 	})
 	if got := upstream.Count(); got != 20 && n.Metrics().LateChecks() == 0 {
 		t.Errorf("the upstream received %d requests, want 20", got)

@@ -72,7 +72,9 @@ routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 50
 				})
 			}
 			for i := range 100 {
-				method, path, body := "GET", "/", ""
+				method := "GET"
+				path := "/"
+				body := ""
 				if i%2 == 0 {
 					method, body = "POST", strings.Repeat("x", 1000*i)
 				}

@@ -11,7 +11,8 @@ import (
 func TestDeletionSays404OnlyIfRedisLacksTheKey(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
-	cutOff, relay := config, harness.StartRelay(t, config.Redis)
+	cutOff := config
+	relay := harness.StartRelay(t, config.Redis)
 	cutOff.Redis = relay.Addr
 	first, second := startNode(t, config, config.YAML()), startNode(t, cutOff, cutOff.YAML()) // they share only Redis
 	harness.WaitForRedis(t, first, second)
@@ -41,7 +42,8 @@ func TestRotationFollowsOneThatOnlyRedisHas(t *testing.T) {
 		t.Helper()
 		var rotated struct{ Key string }
 		resp := n.AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
-		if resp.JSON(t, &rotated); resp.Status != 200 {
+		resp.JSON(t, &rotated)
+		if resp.Status != 200 {
 			t.Fatalf("got %d %s", resp.Status, resp.Body)
 		}
 		return rotated.Key

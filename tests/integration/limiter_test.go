@@ -63,7 +63,8 @@ func startLimiter(t *testing.T, c redisclient.Config, now func() time.Time) *tes
 func startLimiterWithRedis(t *testing.T, addr string, timeout int) *testLimiter {
 	t.Helper()
 	c := redisclient.DefaultConfig()
-	c.Addrs, c.TimeoutMS = []string{addr}, timeout
+	c.Addrs = []string{addr}
+	c.TimeoutMS = timeout
 	l := startLimiter(t, c, nil)
 	l.waitForRedis()
 	return l

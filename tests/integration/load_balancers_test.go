@@ -104,7 +104,7 @@ func (b *balancedNodes) check() {
 	b.nodes[0].Stop()
 	testutil.WaitUntilClosed(b.t, b.nodes[0].Addr)
 	for name, node := range b.nodeOfEach() {
-		if node == stopped || before[name] != stopped && before[name] != node {
+		if node == stopped || (before[name] != stopped && before[name] != node) {
 			b.t.Errorf("%s was on node %s, and is on node %s after the stop", name, before[name], node)
 		}
 	}

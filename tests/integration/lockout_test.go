@@ -40,7 +40,9 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 	health := redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})
 	l := &testLockout{}
 	l.Lockout = lockout.New(lockout.Options{
-		Redis: client, Health: health, Metrics: l,
+		Redis:   client,
+		Health:  health,
+		Metrics: l,
 		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3, Local: l.isLocal.Load()} },
 	})
 	t.Cleanup(func() {
@@ -52,7 +54,8 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 
 func redisAt(addr string) redisclient.Config {
 	c := redisclient.DefaultConfig()
-	c.Addrs, c.TimeoutMS = []string{addr}, longTimeout
+	c.Addrs = []string{addr}
+	c.TimeoutMS = longTimeout
 	return c
 }
 
@@ -93,8 +96,11 @@ func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) 
 func testLockoutInCluster(t *testing.T, c *redisCluster) {
 	config := redisclient.DefaultConfig()
 	config.Mode, config.Addrs = redisclient.ModeCluster, testutil.Addresses(c.ports[:2])
-	config.Username, config.Password, config.TimeoutMS = "gateway", "secret", noTimeout
-	first, second := startLockout(t, config, nil), startLockout(t, config, nil)
+	config.Username = "gateway"
+	config.Password = "secret"
+	config.TimeoutMS = noTimeout
+	first := startLockout(t, config, nil)
+	second := startLockout(t, config, nil)
 	for i := range 10 { // on all masters
 		checkLockoutIsShared(t, first, second, strconv.Itoa(i))
 	}
@@ -117,7 +123,8 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	c := reliableRedisAt(server.Addr)
-	cutOff, other := startLockout(t, c, nil), startLockout(t, c, nil)
+	cutOff := startLockout(t, c, nil)
+	other := startLockout(t, c, nil)
 	other.login("ann", lockout.Failed)
 	cutOff.isLocal.Store(true)
 	for i := range 3 {
@@ -133,7 +140,8 @@ func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	c := reliableRedisAt(server.Addr)
-	cutOff, other := startLockout(t, c, nil), startLockout(t, c, nil)
+	cutOff := startLockout(t, c, nil)
+	other := startLockout(t, c, nil)
 	for range 5 {
 		other.login("ann", lockout.Failed)
 	}
@@ -169,7 +177,8 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	c := reliableRedisAt(server.Addr)
-	first, second := startLockout(t, c, nil), startLockout(t, c, nil)
+	first := startLockout(t, c, nil)
+	second := startLockout(t, c, nil)
 	for range 6 {
 		first.login("ann", lockout.Failed)
 	}
@@ -192,7 +201,8 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 func TestLockoutWithAWrongPasswordForRedisCountsLocally(t *testing.T) {
 	t.Parallel()
 	c := redisAt(harness.StartRedis(t).Addr)
-	c.Username, c.Password = "nobody", "wrong"
+	c.Username = "nobody"
+	c.Password = "wrong"
 	if d := startLockout(t, c, nil).login("ann", lockout.Failed); !d.Allowed || d.Source != limiter.SourceLocal {
 		t.Errorf("got %+v", d)
 	}

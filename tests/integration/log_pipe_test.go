@@ -21,8 +21,10 @@ func startWithPipe(t *testing.T) (n *harness.Node, reader *os.File) {
 	fill(writer)
 	ports := testutil.Ports(t, 2)
 	return harness.StartProcessWithLog(t, harness.Config{
-		Port: ports[0], AdminPort: ports[1], Server: "drain_delay_ms: 0, drain_timeout_ms: 600000",
-		Routes: []string{`path: "/", upstream: "http://127.0.0.1:1"`},
+		Port:      ports[0],
+		AdminPort: ports[1],
+		Server:    "drain_delay_ms: 0, drain_timeout_ms: 600000",
+		Routes:    []string{`path: "/", upstream: "http://127.0.0.1:1"`},
 	}, writer), reader
 }
 

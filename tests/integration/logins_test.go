@@ -24,9 +24,15 @@ func startLogin(t *testing.T, redis string, nodes int) (login loginFunc, checked
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
-	c := harness.Config{Redis: redis, RedisTimeout: longTimeout, Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{
-		fmt.Sprintf(`path: "/login", upstream: %q, rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}`, upstream.URL),
-	}}
+	c := harness.Config{
+		Redis:        redis,
+		RedisTimeout: longTimeout,
+		Bind:         "127.0.0.1:0",
+		Token:        "a-token-for-the-admin-port",
+		Routes: []string{
+			fmt.Sprintf(`path: "/login", upstream: %q, rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}`, upstream.URL),
+		},
+	}
 	c.Server = slowClients
 	for range nodes {
 		n := startNode(t, c, c.YAML())

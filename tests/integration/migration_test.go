@@ -69,7 +69,8 @@ func TestMigrationFromKong(t *testing.T) {
 func TestMigrationOfAPIKeys(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "API keys of Kong", "sh", "sha256sum")
-	e, dir := newMigrationExample(t), t.TempDir()
+	e := newMigrationExample(t)
+	dir := t.TempDir()
 	write := func(name, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -52,8 +52,10 @@ func newNetwork(t *testing.T) *network {
 
 func (n *network) attach(addr string) *port {
 	p := &port{
-		net: n, addr: netip.MustParseAddrPort(addr),
-		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn, 64),
+		net:     n,
+		addr:    netip.MustParseAddrPort(addr),
+		packets: make(chan *memberlist.Packet, 1024),
+		streams: make(chan net.Conn, 64),
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -167,8 +169,16 @@ func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i i
 		join = append(join, address(peer))
 	}
 	o := cluster.Options{
-		Config: cluster.Config{Bind: address(i), Label: "test", SecretKey: cluster.Keys{"a passphrase for the tests alone"}, Join: join},
-		Name:   fmt.Sprintf("node-%d", i), Version: "v1", Log: zerolog.New(os.Stderr).Level(zerolog.Disabled), Transport: n.attach(address(i)),
+		Config: cluster.Config{
+			Bind:      address(i),
+			Label:     "test",
+			SecretKey: cluster.Keys{"a passphrase for the tests alone"},
+			Join:      join,
+		},
+		Name:      fmt.Sprintf("node-%d", i),
+		Version:   "v1",
+		Log:       zerolog.New(os.Stderr).Level(zerolog.Disabled),
+		Transport: n.attach(address(i)),
 	}
 	change(&o)
 	p, err := cluster.New(o)

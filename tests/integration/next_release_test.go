@@ -58,7 +58,8 @@ func (n *nextRelease) broadcast(key string) func([]byte) {
 
 func (n *nextRelease) NotifyMsg(message []byte) {
 	for r := wire.Open(message); r.More(); {
-		key, data := r.Bytes(), r.Bytes()
+		key := r.Bytes()
+		data := r.Bytes()
 		if s := n.states[string(key)]; s != nil {
 			_ = s.Merge(data)
 		}

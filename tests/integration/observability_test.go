@@ -68,7 +68,10 @@ func (g gateway) metricsPage(t *testing.T) string {
 func bearer(t *testing.T, user string) string {
 	t.Helper()
 	return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway", "sub": user, "plan": user, "exp": time.Now().Add(time.Hour).Unix(),
+		"iss":  "api-gateway",
+		"sub":  user,
+		"plan": user,
+		"exp":  time.Now().Add(time.Hour).Unix(),
 	})
 }
 

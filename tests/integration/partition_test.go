@@ -206,7 +206,8 @@ func TestIdleGossipTraffic(t *testing.T) {
 		peers := startPeers(t, net, n)
 		waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
 		time.Sleep(time.Minute) // until the messages about joining have ended
-		bytes, packets := net.bytes.Load(), net.Sent()
+		bytes := net.bytes.Load()
+		packets := net.Sent()
 		time.Sleep(duration)
 		perSecond := func(sent int64) float64 { return float64(sent) / duration.Seconds() / n }
 		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s", perSecond(net.bytes.Load()-bytes), perSecond(int64(net.Sent()-packets)))

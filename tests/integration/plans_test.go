@@ -35,7 +35,12 @@ var planCells = map[string]map[string]int{
 	"trial":   {"/search": 3, "/lookup": 2, "/export": 1, "/render": 3},
 	"default": {"/search": 6, "/lookup": 5, "/export": 3, "/render": 6},
 	"pro":     {"/search": 30, "/lookup": 20, "/export": 12, "/render": 9},
-	"office":  {"/search": requestsPerCell, "/lookup": requestsPerCell, "/export": requestsPerCell, "/render": requestsPerCell},
+	"office": {
+		"/search": requestsPerCell,
+		"/lookup": requestsPerCell,
+		"/export": requestsPerCell,
+		"/render": requestsPerCell,
+	},
 }
 
 // planCluster is a cluster with the table.

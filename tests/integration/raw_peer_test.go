@@ -59,8 +59,10 @@ func fromTheFuture(message []byte) []byte {
 	extend := func(element []byte) []byte { return append(element, encode(laterField)...) }
 	out := encode(2)
 	for envelopes := decoder(message[1:]); len(envelopes) > 0; {
-		topic, data := string(envelopes.bytes()), envelopes.bytes()
-		d, next := decoder(data[1:]), encode(2)
+		topic := string(envelopes.bytes())
+		data := envelopes.bytes()
+		d := decoder(data[1:])
+		next := encode(2)
 		switch topic {
 		case "maps":
 			kind := d.number()
@@ -106,9 +108,14 @@ type rawPeer struct {
 
 func startRawPeer(t *testing.T, n *harness.Node, name, meta string) *rawPeer {
 	t.Helper()
-	p, conf, keys := &rawPeer{name: name, meta: meta}, memberlist.DefaultLANConfig(), new(transport.Keyring)
+	p := &rawPeer{name: name, meta: meta}
+	conf := memberlist.DefaultLANConfig()
+	keys := new(transport.Keyring)
 	conf.Name, conf.Label, conf.Delegate, conf.Logger = name, "gateway", p, log.New(io.Discard, "", 0)
-	conf.BindAddr, conf.AdvertiseAddr, conf.BindPort, conf.EnableCompression = "127.0.0.1", "127.0.0.1", 0, false
+	conf.BindAddr = "127.0.0.1"
+	conf.AdvertiseAddr = "127.0.0.1"
+	conf.BindPort = 0
+	conf.EnableCompression = false
 	conf.ProbeInterval = 0 // a busy machine must not make it suspect the node
 	_, err := keys.Replace(transport.Keys{"one-key-for-all-nodes"})
 	if err == nil {

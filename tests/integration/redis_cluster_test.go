@@ -126,7 +126,8 @@ func (c *redisCluster) startLimiter(t *testing.T, now func() time.Time) *testLim
 	t.Helper()
 	config := redisclient.DefaultConfig()
 	config.Mode, config.Addrs, config.TimeoutMS = redisclient.ModeCluster, testutil.Addresses(c.ports[:2]), noTimeout
-	config.Username, config.Password = "gateway", "secret"
+	config.Username = "gateway"
+	config.Password = "secret"
 	l := startLimiter(t, config, now)
 	l.waitForRedis()
 	return l
@@ -159,7 +160,8 @@ func TestRedisCluster(t *testing.T) {
 // refunded.
 func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 	const burst = 5
-	l, other := c.startLimiter(t, nil), c.startLimiter(t, nil)
+	l := c.startLimiter(t, nil)
+	other := c.startLimiter(t, nil)
 	for empty := range 1 << masters { // one bit for each master
 		var buckets []limiter.Bucket
 		for i := range masters {
@@ -221,7 +223,13 @@ func testLeasesSaveRoundTrips(t *testing.T, c *redisCluster) {
 	const checks, fewScripts = 1000, 200
 	start := time.Now()
 	l := c.startLimiter(t, func() time.Time { return start })
-	b := c.bucketOn(1, &limiter.Limit{ID: "busy", Scope: limiter.ScopeUser, Rate: 1000, Capacity: 10 * checks, Period: time.Second})
+	b := c.bucketOn(1, &limiter.Limit{
+		ID:       "busy",
+		Scope:    limiter.ScopeUser,
+		Rate:     1000,
+		Capacity: 10 * checks,
+		Period:   time.Second,
+	})
 	before := c.servers[1].Scripts()
 	if got := l.allow(checks, b); got != checks {
 		t.Errorf("%d of %d requests passed, want all", got, checks)
@@ -239,7 +247,8 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 	b := c.bucketOn(1, hourly("moving", burst))
 	passed, byRedis := l.decide(1, b) // creates the bucket
 	checks := 1
-	moved, stopped := make(chan struct{}), make(chan struct{})
+	moved := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for isMoving := true; isMoving; checks++ {
@@ -249,7 +258,8 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 			default:
 			}
 			allowed, decided := l.decide(1, b)
-			passed, byRedis = passed+allowed, byRedis+decided
+			passed = passed + allowed
+			byRedis = byRedis + decided
 		}
 	}()
 	c.move("rate:"+bucketKey(b), 1, 2)

@@ -46,8 +46,9 @@ func TestRedisURL(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := harness.Config{
-		Token: "a-token-for-the-admin-port", Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
-		More: fmt.Sprintf(`redis: {url: "rediss://gateway:planted%%2F%%40%%25@%s/3", tls: {ca_file: %q}, timeout_ms: 1000}`, addr, certificate),
+		Token:  "a-token-for-the-admin-port",
+		Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
+		More:   fmt.Sprintf(`redis: {url: "rediss://gateway:planted%%2F%%40%%25@%s/3", tls: {ca_file: %q}, timeout_ms: 1000}`, addr, certificate),
 	}
 	n := startNode(t, c, c.YAML())
 	testutil.Eventually(t, "the quota is in database 3", func() bool {
@@ -73,7 +74,8 @@ func TestIdleTLSConnectionsThatRedisHasClosed(t *testing.T) {
 	t.Parallel()
 	server, addr, certificate := startRedisWithTLS(t)
 	c := redisclient.DefaultConfig()
-	c.URL, c.TLS.CAFile = secret.String("rediss://"+addr), certificate
+	c.URL = secret.String("rediss://" + addr)
+	c.TLS.CAFile = certificate
 	client := newRedisClient(t, c)
 	connections := func() int { return strings.Count(server.Client.ClientList(t.Context()).Val(), "laddr="+addr) }
 	testutil.Eventually(t, "the spare connections are open", func() bool { return connections() == redisclient.MinConns })
@@ -98,7 +100,8 @@ func TestSpareTLSConnectionsAreUsed(t *testing.T) {
 	t.Parallel()
 	server, addr, certificate := startRedisWithTLS(t)
 	c := redisclient.DefaultConfig()
-	c.URL, c.TLS.CAFile = secret.String("rediss://"+addr), certificate
+	c.URL = secret.String("rediss://" + addr)
+	c.TLS.CAFile = certificate
 	client := newRedisClient(t, c)
 	testutil.Eventually(t, "the spare connections are open", func() bool { return client.PoolStats().TotalConns == redisclient.MinConns })
 	server.Info("server") // Redis does one thing at a time, so it has ended the handshakes and sent the tickets
@@ -140,7 +143,8 @@ func TestRedisAdvice(t *testing.T) {
 	standalone, tlsAddr, _ := startRedisWithTLS(t)
 	cluster := startRedisCluster(t).servers[0].Addr
 	ports := testutil.Ports(t, 3) // nothing listens on the first
-	sentinel, locked := startSentinel(t, standalone).Addr, startSentinel(t, standalone)
+	sentinel := startSentinel(t, standalone).Addr
+	locked := startSentinel(t, standalone)
 	if err := locked.Client.Do(t.Context(), "acl", "setuser", "default", ">secret").Err(); err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +188,7 @@ func TestRedisAdvice(t *testing.T) {
 			c.Mode, c.Addrs, c.MasterName, c.Username, c.Password = test.mode, []string{test.addr}, test.master, username, secret.String(password)
 			client := newRedisClient(t, c)
 			err := client.Eval(t.Context(), script, []string{"a"}).Err() // the last master of a cluster has this key
-			if got := client.Advice(err); !strings.Contains(got, test.want) || test.want == "" && got != "" {
+			if got := client.Advice(err); !strings.Contains(got, test.want) || (test.want == "" && got != "") {
 				t.Errorf("got the advice %q for the error %v, want %q", got, err, test.want)
 			}
 		})

@@ -38,10 +38,14 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	upstream := harness.StartUpstream(t)
 	// On a busy machine it may take seconds to connect to the upstream. That must not fail a request.
 	common := fmt.Sprintf(`upstream: %q, timeout_ms: 60000, retry: {attempts: 5}, breaker: {failures: 1000}`, upstream.URL)
-	nodes := harness.StartCluster(t, 2, harness.Config{Redis: redis.Addr, RedisTimeout: timeout, Routes: []string{
-		fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`, common, burst),
-		fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000}`, common),
-	}})
+	nodes := harness.StartCluster(t, 2, harness.Config{
+		Redis:        redis.Addr,
+		RedisTimeout: timeout,
+		Routes: []string{
+			fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`, common, burst),
+			fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000}`, common),
+		},
+	})
 	for _, n := range nodes {
 		testutil.Eventually(t, "the local limit is half of the limit", func() bool {
 			return n.Metrics().Sum("gateway_limiter_divisor") == 2

@@ -59,19 +59,26 @@ func TestDocumentedRedisRights(t *testing.T) {
 	rights := documentedRights(t, rightsOfGateway)
 	addRedisUser(t, redis, rights)
 	upstream := harness.StartUpstream(t)
-	c := harness.Config{Redis: redis.Addr, RedisMore: "username: gateway, password: secret", Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{
-		`path: "/a", respond: {status: 200}, rate_limit: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: month}]`,
-		fmt.Sprintf(`path: "/b", upstream: %q, rate_limit: {key_by: ip, concurrency: 1}`, upstream.URL),
-		`path: "/queue", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
-		fmt.Sprintf(`path: "/permits", upstream: %q, rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),
-	}}
+	c := harness.Config{
+		Redis:     redis.Addr,
+		RedisMore: "username: gateway, password: secret",
+		Bind:      "127.0.0.1:0",
+		Token:     "a-token-for-the-admin-port",
+		Routes: []string{
+			`path: "/a", respond: {status: 200}, rate_limit: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: month}]`,
+			fmt.Sprintf(`path: "/b", upstream: %q, rate_limit: {key_by: ip, concurrency: 1}`, upstream.URL),
+			`path: "/queue", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
+			fmt.Sprintf(`path: "/permits", upstream: %q, rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),
+		},
+	}
 	start := func(server string) *harness.Node {
 		c.Server = server
 		n := startNode(t, c, c.YAML())
 		c.Join = n.Cluster().Own().Address
 		return n
 	}
-	first, second := start(""), start("")
+	first := start("")
+	second := start("")
 	harness.WaitForRedis(t, first, second)
 	decide(t, first, "POST")
 	addKey(t, first, `{"name": "shop"}`)

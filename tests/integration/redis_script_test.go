@@ -158,7 +158,8 @@ func compareScript(t *testing.T, run scriptRunner) {
 	t.Helper()
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 7))
-		burst, buckets := 1+rng.IntN(30), []scriptBucket{{kind: 0}, {kind: 1}, {kind: 0, wait: 2}}
+		burst := 1 + rng.IntN(30)
+		buckets := []scriptBucket{{kind: 0}, {kind: 1}, {kind: 0, wait: 2}}
 		for step := range 80 {
 			if rng.IntN(20) == 0 {
 				run(t, nil, nil)
@@ -178,7 +179,8 @@ func compareScript(t *testing.T, run scriptRunner) {
 				var keep time.Duration
 				switch b.kind {
 				case 0:
-					if it.extra = rng.IntN(10) * min(it.need, 1); b.wait > 0 {
+					it.extra = rng.IntN(10) * min(it.need, 1)
+					if b.wait > 0 {
 						it.want, it.extra = it.need, 0 // such limits have no leases
 					}
 				case 1:
@@ -188,27 +190,40 @@ func compareScript(t *testing.T, run scriptRunner) {
 				key := fmt.Sprintf("rate:model:%d:%d", seed, i)
 				keys = append(keys, key, "{"+key+"}:refunded", "{"+key+"}:leases")
 				interval := int64(tokenInterval)
-				fill, wait := interval*int64(burst), interval*int64(b.wait)
+				fill := interval * int64(burst)
+				wait := interval * int64(b.wait)
 				args = append(args, scriptArg(t,
 					argGroup{
-						"Interval": interval, "BurstOffset": fill, "MaxOffset": fill + wait, "IdleTimeout": 20 * time.Second,
-						"QuotaTTL": keep, "IsShadow": !it.required && b.wait == 0,
+						"Interval":    interval,
+						"BurstOffset": fill,
+						"MaxOffset":   fill + wait,
+						"IdleTimeout": 20 * time.Second,
+						"QuotaTTL":    keep,
+						"IsShadow":    !it.required && b.wait == 0,
 					},
 					argGroup{"Need": it.need, "Want": it.want, "MaxDelay": wait},
 					argGroup{
-						"Offset": interval * int64(b.used), "Refunded": interval * int64(b.refunded),
-						"Unsynced": interval * int64(it.debt), "Position": "0",
+						"Offset":   interval * int64(b.used),
+						"Refunded": interval * int64(b.refunded),
+						"Unsynced": interval * int64(it.debt),
+						"Position": "0",
 					},
 					argGroup{
-						"RenewedAt": b.renewedAt, "Leased": interval * int64(b.leased),
-						"Unused": 0, "Missing": interval * int64(min(b.leased, b.used)), "Extra": it.extra,
+						"RenewedAt": b.renewedAt,
+						"Leased":    interval * int64(b.leased),
+						"Unused":    0,
+						"Missing":   interval * int64(min(b.leased, b.used)),
+						"Extra":     it.extra,
 					}))
 			}
 			before := fmt.Sprintf("%+v", buckets)
-			want, got := expectedResult(buckets, items, burst), run(t, keys, args)
+			want := expectedResult(buckets, items, burst)
+			got := run(t, keys, args)
 			for i, it := range items {
-				taken, untilFull := int(got[1+4*i]), time.Duration(got[2+4*i])*time.Microsecond
-				buckets[i].leased, buckets[i].renewedAt = max(taken-it.need, 0), got[0]
+				taken := int(got[1+4*i])
+				untilFull := time.Duration(got[2+4*i]) * time.Microsecond
+				buckets[i].leased = max(taken-it.need, 0)
+				buckets[i].renewedAt = got[0]
 				if taken != want[i] || (untilFull-time.Duration(buckets[i].used)*tokenInterval).Abs() > time.Hour {
 					t.Fatalf("seed %d, step %d, burst %d, bucket %d of %s, %+v: the script took %d tokens and the bucket is full in %s; want %d, and %d tokens used",
 						seed, step, burst, i, before, it, taken, untilFull, want[i], buckets[i].used)
@@ -253,7 +268,13 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
 	args := []any{scriptArg(t,
-		argGroup{"Interval": interval, "BurstOffset": interval, "MaxOffset": interval, "IdleTimeout": 20 * time.Second, "QuotaTTL": 0},
+		argGroup{
+			"Interval":    interval,
+			"BurstOffset": interval,
+			"MaxOffset":   interval,
+			"IdleTimeout": 20 * time.Second,
+			"QuotaTTL":    0,
+		},
 		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
 		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
 		argGroup{"RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
@@ -270,7 +291,8 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 				} else {
 					server.Client.Set(t.Context(), key, value, 0)
 				}
-				first, second := run(t, keys, args), run(t, keys, args)
+				first := run(t, keys, args)
+				second := run(t, keys, args)
 				if isFull := key == keys[0] && slices.Contains([]string{"inf", "1.0e300", "1.0e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
 					t.Errorf("%s is %q: the first call took %d tokens, the second one %d", key, value, first[1], second[1])
 				}

@@ -50,9 +50,14 @@ func startSentinels(t *testing.T) *sentinelSetup {
 func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.Redis) {
 	s.t.Helper()
 	c := redisclient.DefaultConfig()
-	c.Mode, c.MasterName, c.TimeoutMS = redisclient.ModeSentinel, "main", shortTimeout
+	c.Mode = redisclient.ModeSentinel
+	c.MasterName = "main"
+	c.TimeoutMS = shortTimeout
 	c.Addrs = []string{s.sentinels[0].Addr, s.sentinels[1].Addr}
-	c.Username, c.Password, c.SentinelUsername, c.SentinelPassword = "gateway", "secret", "gateway", "secret"
+	c.Username = "gateway"
+	c.Password = "secret"
+	c.SentinelUsername = "gateway"
+	c.SentinelPassword = "secret"
 	for _, server := range []*harness.Redis{s.master, s.replica} {
 		addRedisUser(s.t, server, testRights(s.t))
 	}
@@ -64,7 +69,8 @@ func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.R
 	testutil.Eventually(s.t, "the limiter listens to a sentinel", func() bool {
 		for i, sentinel := range s.sentinels {
 			if list, err := sentinel.Client.Do(s.t.Context(), "client", "list", "type", "pubsub").Text(); err == nil && list != "" {
-				first, second = sentinel, s.sentinels[1-i]
+				first = sentinel
+				second = s.sentinels[1-i]
 			}
 		}
 		return first != nil

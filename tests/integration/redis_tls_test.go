@@ -25,7 +25,8 @@ func TestRedisOverTLS(t *testing.T) {
 	start := func(t *testing.T, port int, caFile string, timeout int) *testLimiter {
 		t.Helper()
 		c := redisclient.DefaultConfig()
-		c.Addrs, c.TimeoutMS = []string{testutil.Loopback(port)}, timeout
+		c.Addrs = []string{testutil.Loopback(port)}
+		c.TimeoutMS = timeout
 		c.TLS = redisclient.TLSConfig{Enabled: true, CAFile: caFile}
 		return startLimiter(t, c, nil)
 	}

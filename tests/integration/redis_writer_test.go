@@ -22,9 +22,14 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 		return func(p redis.Pipeliner, key string) { p.Set(t.Context(), key, value, 0) }
 	}
 	for name, write := range map[string]func(redis.Pipeliner, string){
-		"a text": text("x"), "a long text": text(strings.Repeat("x", 9<<20)), "not a number": text("nan"), "infinity": text("inf"),
-		"a high number": text("1.0e300"), "a low number": text("-1.0e300"), "the highest integer": text(fmt.Sprint(math.MaxInt64)),
-		"a list": func(p redis.Pipeliner, key string) { p.RPush(t.Context(), key, "x") },
+		"a text":              text("x"),
+		"a long text":         text(strings.Repeat("x", 9<<20)),
+		"not a number":        text("nan"),
+		"infinity":            text("inf"),
+		"a high number":       text("1.0e300"),
+		"a low number":        text("-1.0e300"),
+		"the highest integer": text(fmt.Sprint(math.MaxInt64)),
+		"a list":              func(p redis.Pipeliner, key string) { p.RPush(t.Context(), key, "x") },
 		"permits that never expire": func(p redis.Pipeliner, key string) {
 			p.ZAdd(t.Context(), key, redis.Z{Score: math.Inf(1), Member: "x"})
 		},
@@ -77,7 +82,8 @@ func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key strin
 
 // valueOf returns a string, a list or a sorted set as text. The embedded Redis can DUMP only strings.
 func valueOf(t *testing.T, server *harness.Redis, key string) string {
-	c, ctx := server.Client, t.Context()
+	c := server.Client
+	ctx := t.Context()
 	return fmt.Sprint(c.Type(ctx, key).Val(), c.Get(ctx, key).Val(), c.LRange(ctx, key, 0, -1).Val(), c.ZRange(ctx, key, 0, -1).Val())
 }
 
@@ -113,7 +119,8 @@ func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 // Shared values in Redis can be overwritten, and locks expire, whatever somebody else has written.
 func TestSharedValuesAfterManipulation(t *testing.T) {
 	t.Parallel()
-	server, ctx := harness.StartRedis(t), t.Context()
+	server := harness.StartRedis(t)
+	ctx := t.Context()
 	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
 	get := func(what, want string) {
 		t.Helper()

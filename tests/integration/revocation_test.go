@@ -89,7 +89,8 @@ func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 	config.Redis, config.Routes = relay.Addr, append(config.Routes, `path: "/open", respond: {}`)
 	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("of-the-file")))
 	n := startNode(t, config, config.YAML())
-	key, leaked := addKey(t, n, `{"name": "shop"}`), addKey(t, n, `{"name": "leaked"}`)
+	key := addKey(t, n, `{"name": "shop"}`)
+	leaked := addKey(t, n, `{"name": "leaked"}`)
 	decide(t, n, "POST")
 	n.Stop()
 	relay.Close()
@@ -127,13 +128,21 @@ func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 
 func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	t.Parallel()
-	config := harness.Config{Token: "a-token-for-the-admin-port", Bind: "127.0.0.1:0", Routes: []string{`path: "/private", auth_required: true, respond: {}`}}
+	config := harness.Config{
+		Token:  "a-token-for-the-admin-port",
+		Bind:   "127.0.0.1:0",
+		Routes: []string{`path: "/private", auth_required: true, respond: {}`},
+	}
 	first := startNode(t, config, config.YAML())
 	first.AdminRequest("POST", "/auth/revocations", `{"user": "alice"}`)
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join = gossip.Addr
-	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
+		"iss": "api-gateway",
+		"sub": "alice",
+		"exp": time.Now().Add(time.Hour).Unix(),
+	})
 	start := time.Now()
 	got := harness.Start(t, config.YAML()).Get("/private", "Authorization", "Bearer "+token).Status
 	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
@@ -166,7 +175,8 @@ func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	})
 	fmt.Fprint(conn, body)
 	resp, err := http.ReadResponse(responses, nil)
-	if stopping.Wait(); err == nil && resp.StatusCode == 200 {
+	stopping.Wait()
+	if err == nil && resp.StatusCode == 200 {
 		expectStatus(t, 401, startNode(t, config, config.YAML()))
 	}
 }
@@ -174,7 +184,9 @@ func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 func revocationConfig(t *testing.T, redis *harness.Redis) harness.Config {
 	t.Helper()
 	return harness.Config{
-		Redis: redis.Addr, Token: "a-token-for-the-admin-port", Bind: "127.0.0.1:0",
+		Redis:  redis.Addr,
+		Token:  "a-token-for-the-admin-port",
+		Bind:   "127.0.0.1:0",
 		Routes: []string{`path: "/private", auth_required: true, respond: {status: 200}`},
 	}
 }
@@ -198,7 +210,10 @@ func decide(t *testing.T, n *harness.Node, method string) {
 func expectStatus(t *testing.T, status int, nodes ...*harness.Node) {
 	t.Helper()
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway", "sub": "alice", "jti": "stolen", "exp": time.Now().Add(time.Hour).Unix(),
+		"iss": "api-gateway",
+		"sub": "alice",
+		"jti": "stolen",
+		"exp": time.Now().Add(time.Hour).Unix(),
 	})
 	for i, n := range nodes {
 		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {

@@ -119,7 +119,8 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 		}
 	}
 	readYAML(t, "../../deploy/prometheus/rules_test.yml", &cases)
-	fires, silent := map[string]bool{}, map[string]bool{"": true}
+	fires := map[string]bool{}
+	silent := map[string]bool{"": true}
 	for _, c := range cases.Tests {
 		for _, a := range c.Alerts {
 			if len(a.Alerts) > 0 {

@@ -118,10 +118,14 @@ func traceID(t *testing.T, n *harness.Node, requestID string) string {
 // trace has a span for each attempt.
 func TestTraceHasEveryAttempt(t *testing.T) {
 	t.Parallel()
-	c, upstream := startCollector(t), harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{Otel: c.URL, Routes: []string{
-		`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true, retry: {attempts: 2, backoff_ms: 1}`,
-	}}.YAML())
+	c := startCollector(t)
+	upstream := harness.StartUpstream(t)
+	n := harness.Start(t, harness.Config{
+		Otel: c.URL,
+		Routes: []string{
+			`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true, retry: {attempts: 2, backoff_ms: 1}`,
+		},
+	}.YAML())
 	resp := n.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
 	if resp.Status != http.StatusOK {
 		t.Fatalf("got status %d, want 200", resp.Status)
@@ -152,12 +156,16 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 // Steps that succeed quickly have no span of their own. Steps that fail have one.
 func TestTraceShowsFailedStep(t *testing.T) {
 	t.Parallel()
-	c, upstream := startCollector(t), harness.StartUpstream(t)
-	config := harness.Config{Otel: c.URL, Routes: []string{
-		`path: "/open/*", upstream: "` + upstream.URL + `", rate_limit: {rps: 1000, key_by: ip}`,
-		`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true`,
-		`path: "/dead", upstream: "http://127.0.0.1:1", retry: {attempts: 0}`,
-	}}
+	c := startCollector(t)
+	upstream := harness.StartUpstream(t)
+	config := harness.Config{
+		Otel: c.URL,
+		Routes: []string{
+			`path: "/open/*", upstream: "` + upstream.URL + `", rate_limit: {rps: 1000, key_by: ip}`,
+			`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true`,
+			`path: "/dead", upstream: "http://127.0.0.1:1", retry: {attempts: 0}`,
+		},
+	}
 	local := harness.Start(t, config.YAML())
 	config.Redis = "127.0.0.1:1"
 	withoutRedis := harness.Start(t, config.YAML())

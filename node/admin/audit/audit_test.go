@@ -14,7 +14,8 @@ import (
 
 func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	t.Parallel()
-	clock, network := testutil.NewClock(time.Unix(1_700_000_000, 0)), replicatedtest.Cluster{}
+	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
+	network := replicatedtest.Cluster{}
 	start := func(name string) (*Log, *testutil.Buffer) {
 		lines := &testutil.Buffer{}
 		return New(network.Add(clock.Now), name, zerolog.New(lines).Level(zerolog.ErrorLevel)), lines

@@ -88,7 +88,9 @@ func (d dice) request(t *testing.T, id string) (explain.Request, string) {
 		d.one("//a/b", "/A/b", "/b/../a/b", "/a%2Fb", "/a/%zz", "/a/b;x", "/docs")) +
 		d.one("", "", "?v=2", "?v=1&v=2", "?q=a%20b", "?k="+apiKey)
 	r := explain.Request{
-		Method: d.one("GET", "GET", "GET", "POST", "OPTIONS", "COPY"), URL: "http://" + host + target, IP: "127.0.0.1",
+		Method: d.one("GET", "GET", "GET", "POST", "OPTIONS", "COPY"),
+		URL:    "http://" + host + target,
+		IP:     "127.0.0.1",
 		Headers: slices.Concat([]string{"X-Request-Id: " + id}, d.some(4,
 			"X-Beta: yes", "X-Beta: no", "X-Forwarded-For: 10.1.2.3", "X-Forwarded-Proto: https|X-Forwarded-Prefix: /p",
 			"X-User-ID: forged|X_Team: forged", "Accept: text/html", "Accept-Encoding: br", "Cookie: a=b",
@@ -99,8 +101,11 @@ func (d dice) request(t *testing.T, id string) (explain.Request, string) {
 	}
 	claims := map[string]string{"sub": "ann", "scope": d.one("read", "write"), "team": d.one("red", "blue")}
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway", "exp": time.Now().Add(time.Hour).Unix(),
-		"sub": claims["sub"], "scope": claims["scope"], "team": claims["team"],
+		"iss":   "api-gateway",
+		"exp":   time.Now().Add(time.Hour).Unix(),
+		"sub":   claims["sub"],
+		"scope": claims["scope"],
+		"team":  claims["team"],
 	})
 	lines := []string{r.Method + " " + target + " HTTP/1.1", "Host: " + host}
 	switch n := d.IntN(5); {
@@ -165,7 +170,8 @@ func observe(t *testing.T, gateway *harness.Node, upstream *recordingUpstream, r
 	if err := json.Unmarshal(body.([]byte), &received); err != nil {
 		t.Fatal(err)
 	}
-	o.URL, o.Headers = upstream.URL+strings.ReplaceAll(received.URI, apiKey, "***"), received.Headers
+	o.URL = upstream.URL + strings.ReplaceAll(received.URI, apiKey, "***")
+	o.Headers = received.Headers
 	o.Headers["Host"] = []string{received.Host}
 	delete(o.Headers, "Content-Length")
 	for _, name := range []string{"Authorization", "Cookie", "X-Api-Key"} {
@@ -178,17 +184,24 @@ func observe(t *testing.T, gateway *harness.Node, upstream *recordingUpstream, r
 
 func TestAgreesWithARunningGateway(t *testing.T) {
 	t.Parallel()
-	upstream, statuses := startRecordingUpstream(t), map[int]int{}
+	upstream := startRecordingUpstream(t)
+	statuses := map[int]int{}
 	for seed := range uint64(20) {
 		d := dice{rand.New(rand.NewPCG(seed, 0))}
 		text := d.config(upstream.Upstream)
-		gateway, explainer := harness.Start(t, text), load(t, text)
+		gateway := harness.Start(t, text)
+		explainer := load(t, text)
 		var checks []func() // they run after the last request, so that none waits for the log
 		for i := range 150 {
 			request, sent := d.request(t, fmt.Sprint("request-", i))
-			resp, r := harness.RequestRaw(t, gateway.Addr, sent), ask(t, explainer, request)
+			resp := harness.RequestRaw(t, gateway.Addr, sent)
+			r := ask(t, explainer, request)
 			got := observation{
-				Route: r.Route, User: r.User, Error: r.Reason, Status: r.Status, ClientIP: r.ClientIP,
+				Route:    r.Route,
+				User:     r.User,
+				Error:    r.Reason,
+				Status:   r.Status,
+				ClientIP: r.ClientIP,
 				URL:      r.UpstreamURL,
 				Location: http.Header(r.ResponseHeaders).Get("Location"),
 				Origin:   http.Header(r.ResponseHeaders).Get("Access-Control-Allow-Origin"),

@@ -28,7 +28,8 @@ func TestEvents(t *testing.T) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			before, after := unchanged(), unchanged()
+			before := unchanged()
+			after := unchanged()
 			change(&after)
 			var got []string
 			for _, e := range diffStates(before, after) {
@@ -66,7 +67,9 @@ func TestEventsOfRecovery(t *testing.T) {
 	t.Parallel()
 	before := clusterState{
 		members: map[string]cluster.Member{
-			"a": {Meta: cluster.Meta{ConfigHash: "h1", WithoutRedis: true}}, "b": running("h2"), "c": {Meta: cluster.Meta{Draining: true}},
+			"a": {Meta: cluster.Meta{ConfigHash: "h1", WithoutRedis: true}},
+			"b": running("h2"),
+			"c": {Meta: cluster.Meta{Draining: true}},
 		},
 		breakers: map[string]Breaker{
 			"gone:80": {State: "half_open"},

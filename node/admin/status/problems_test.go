@@ -35,10 +35,13 @@ func TestFindProblems(t *testing.T) {
 	}
 	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
 	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "the configuration of node a differs from the majority")
-	f(View{Redis: Redis{Configured: true}, Members: []Member{
-		{Name: "a", Mode: limiter.ModeLocal}, // its status has not arrived
-		{Name: "b", Mode: limiter.ModeLocal, Stats: Stats{RedisFailure: "redis:6379: EOF"}}, {Name: "c", Mode: limiter.ModeRedis},
-	}}, "no Redis on 2 nodes, so limits are local: redis:6379: EOF")
+	f(View{
+		Redis: Redis{Configured: true},
+		Members: []Member{
+			{Name: "a", Mode: limiter.ModeLocal}, // its status has not arrived
+			{Name: "b", Mode: limiter.ModeLocal, Stats: Stats{RedisFailure: "redis:6379: EOF"}}, {Name: "c", Mode: limiter.ModeRedis},
+		},
+	}, "no Redis on 2 nodes, so limits are local: redis:6379: EOF")
 	rejected := func(name string, errs ...string) Member {
 		return Member{Name: name, Drifted: true, Config: ConfigStatus{Result: ResultRejected, Errors: errs}}
 	}
@@ -68,13 +71,17 @@ func TestFindProblems(t *testing.T) {
 		},
 	}, "backend a/1 cannot be reached (routes /dead and /half); route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
 
-	route, kind := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0}}, Failing: "4xx"}, refusal.Kind{Route: "/a"}
-	f(View{Routes: []Route{route, {Route: "/b"}, route}, Refusals: []refusal.Refusal{
-		{Kind: kind, At: now, Status: 403, Cause: "rare", Count: 1},
-		{Kind: kind, At: now, Status: 401, Cause: "expired", Count: 8},
-		{Kind: kind, At: now, Status: 502, Cause: "another class", Count: 50},
-		{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
-	}}, "note: route /a answers 9 of 10 requests with 4xx: 401 expired")
+	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0}}, Failing: "4xx"}
+	kind := refusal.Kind{Route: "/a"}
+	f(View{
+		Routes: []Route{route, {Route: "/b"}, route},
+		Refusals: []refusal.Refusal{
+			{Kind: kind, At: now, Status: 403, Cause: "rare", Count: 1},
+			{Kind: kind, At: now, Status: 401, Cause: "expired", Count: 8},
+			{Kind: kind, At: now, Status: 502, Cause: "another class", Count: 50},
+			{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
+		},
+	}, "note: route /a answers 9 of 10 requests with 4xx: 401 expired")
 	f(View{Certificates: []acme.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
 		"there is no valid certificate for b")
 }
@@ -82,7 +89,13 @@ func TestFindProblems(t *testing.T) {
 func TestFailingClass(t *testing.T) {
 	t.Parallel()
 	for recent, want := range map[Responses]string{
-		{4, 0, 4, 0}: "", {11, 0, 5, 0}: "", {10, 0, 5, 0}: "5xx", {4, 4, 0, 0}: "", {10, 8, 0, 0}: "", {10, 9, 0, 0}: "4xx", {10, 6, 4, 0}: "4xx",
+		{4, 0, 4, 0}:  "",
+		{11, 0, 5, 0}: "",
+		{10, 0, 5, 0}: "5xx",
+		{4, 4, 0, 0}:  "",
+		{10, 8, 0, 0}: "",
+		{10, 9, 0, 0}: "4xx",
+		{10, 6, 4, 0}: "4xx",
 	} {
 		t.Run(testutil.CaseName(recent), func(t *testing.T) {
 			if got := failingClass(recent); got != want {

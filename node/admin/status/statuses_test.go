@@ -96,7 +96,8 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 			t.Errorf("%d messages were sent while nobody looked", sent)
 		}
 
-		viewer, start := c.members["node-7"].statuses, time.Now()
+		viewer := c.members["node-7"].statuses
+		start := time.Now()
 		viewer.wait()
 		if took, got := time.Since(start), viewer.current(); took > 10*time.Millisecond || len(got) != size || *got["node-299"].RPS != 299 {
 			t.Errorf("got %d statuses after %s, want %d at once", len(got), took, size)
@@ -125,7 +126,8 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 func TestMissingStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster()
-		a, b := c.start(t, "a", 1), c.start(t, "b", 2)
+		a := c.start(t, "a", 1)
+		b := c.start(t, "b", 2)
 		c.start(t, "c", 3)
 		expect := func(want time.Duration, names ...string) {
 			t.Helper()

@@ -17,7 +17,11 @@ func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	for i := range 3000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
 		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999, 999_999_999}})
-		s.backends[name] = routeUsage{label: backendPrefix + name, requests: 9999, recent: Responses{49999, 0, 0, 999_999_999}}
+		s.backends[name] = routeUsage{
+			label:    backendPrefix + name,
+			requests: 9999,
+			recent:   Responses{49999, 0, 0, 999_999_999},
+		}
 	}
 	slow := routeUsage{label: "slow", recent: Responses{1, 0, 0, 2_000_000}}
 	s.routes, s.backends["slow"] = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0, 0}}, slow), slow
@@ -100,7 +104,7 @@ func TestProbesDoNotShortenAnOutage(t *testing.T) {
 		want  int64 // 0: not open
 	}{{"closed", 0}, {"open", 1}, {"half_open", 1}, {"open", 1}, {"closed", 0}, {"open", 5}} {
 		since = openSince(since, []breaker.Status{{Backend: "a:80", State: c.state, Since: time.Unix(int64(second), 0)}})
-		if got, isOpen := since["a:80"]; isOpen != (c.want > 0) || isOpen && got.Unix() != c.want {
+		if got, isOpen := since["a:80"]; isOpen != (c.want > 0) || (isOpen && got.Unix() != c.want) {
 			t.Errorf("second %d: got %v, want open since second %d", second, since, c.want)
 		}
 	}

@@ -322,7 +322,9 @@ func TestRouteDoesNotChangeTheResponseWithItsDocument(t *testing.T) {
 		"response_headers: {set: {Content-Type: text/html, Cache-Control: public}}").YAML())
 	resp := n.Get("/openapi.json?api=shop", "Accept-Encoding", "gzip")
 	for name, want := range map[string]string{
-		"Content-Type": "application/json", "Cache-Control": "no-store", "Content-Encoding": "",
+		"Content-Type":     "application/json",
+		"Cache-Control":    "no-store",
+		"Content-Encoding": "",
 	} {
 		if got := resp.Header.Get(name); got != want {
 			t.Errorf("%s: got %q, want %q", name, got, want)

@@ -60,7 +60,8 @@ func TestMask(t *testing.T) {
 	} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			r := Refusal{Request: Request{Path: path}, Cause: `Get "https://login:1/s3cret?key=1": timeout`}
-			if r.mask(); r.Path != want || r.Cause != `Get "https://login:1/***": timeout` {
+			r.mask()
+			if r.Path != want || r.Cause != `Get "https://login:1/***": timeout` {
 				t.Errorf("got %q and %q, want the path %q", r.Path, r.Cause, want)
 			}
 		})

@@ -34,7 +34,8 @@ type issuer struct {
 func (i *issuer) order(context.Context, string) (*tls.Certificate, error) {
 	i.mu.Lock()
 	i.orders++
-	serial, isDown := int64(i.orders), i.isDown
+	serial := int64(i.orders)
+	isDown := i.isDown
 	i.mu.Unlock()
 	time.Sleep(10 * time.Second) // as long as an order takes
 	if isDown {
@@ -44,7 +45,12 @@ func (i *issuer) order(context.Context, string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(serial), DNSNames: []string{domain}, NotBefore: time.Now(), NotAfter: time.Now().Add(lifetime)}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(serial),
+		DNSNames:     []string{domain},
+		NotBefore:    time.Now(),
+		NotAfter:     time.Now().Add(lifetime),
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return nil, err
@@ -58,7 +64,8 @@ func (i *issuer) set(isDown bool) int {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	n := i.orders
-	i.isDown, i.orders = isDown, 0
+	i.isDown = isDown
+	i.orders = 0
 	return n
 }
 
@@ -134,7 +141,8 @@ func TestCertificateAuthorityIsDown(t *testing.T) {
 func TestStoreIsRestored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		i, store := &issuer{}, newMemory()
+		i := &issuer{}
+		store := newMemory()
 		nodes := startNodes(t, store, i)
 		for _, lose := range []func(){func() { clear(store.values) }, func() { store.err = sealed.ErrUnreadable }} {
 			time.Sleep(time.Minute)

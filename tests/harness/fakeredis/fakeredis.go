@@ -84,7 +84,8 @@ func (r *Server) Connect(password secret.String) *redisclient.Client {
 // NewClient returns the client of a node that connects with dial.
 func NewClient(password secret.String, dial redisclient.DialFunc) *redisclient.Client {
 	cfg := redisclient.DefaultConfig()
-	cfg.Addrs, cfg.Password = []string{"redis.test:6379"}, password
+	cfg.Addrs = []string{"redis.test:6379"}
+	cfg.Password = password
 	cfg.KeyPrefix = "rate:test" // redis_rate can read these keys
 	client, err := redisclient.New(cfg, dial)
 	if err != nil {

@@ -66,7 +66,9 @@ func TokenWith(t *testing.T, claims map[string]any) string {
 // when the upstream has received the request. release, which must be called, returns the response.
 func HoldRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path string, headers ...string) (release func() harness.Response) {
 	t.Helper()
-	received, released, responses := make(chan struct{}), make(chan struct{}), make(chan harness.Response, 1)
+	received := make(chan struct{})
+	released := make(chan struct{})
+	responses := make(chan harness.Response, 1)
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
 		upstream.Handle(nil) // for further requests
 		close(received)

@@ -38,7 +38,11 @@ var Private = sync.OnceValue(func() (keys struct {
 	must(err)
 	keys.WeakRSA, err = rsa.GenerateKey(rand.Reader, 1024)
 	must(err)
-	for curve, key := range map[elliptic.Curve]**ecdsa.PrivateKey{elliptic.P256(): &keys.P256, elliptic.P384(): &keys.P384, elliptic.P521(): &keys.P521} {
+	for curve, key := range map[elliptic.Curve]**ecdsa.PrivateKey{
+		elliptic.P256(): &keys.P256,
+		elliptic.P384(): &keys.P384,
+		elliptic.P521(): &keys.P521,
+	} {
 		*key, err = ecdsa.GenerateKey(curve, rand.Reader)
 		must(err)
 	}

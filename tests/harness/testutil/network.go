@@ -44,7 +44,7 @@ func (n *Network) Send(from, to string, arrive func()) {
 
 	n.mu.Lock()
 	n.sent++
-	isLost := n.Rand != nil && n.Rand.Float64() < n.loss || n.shouldDrop != nil && n.shouldDrop(from, to)
+	isLost := (n.Rand != nil && n.Rand.Float64() < n.loss) || (n.shouldDrop != nil && n.shouldDrop(from, to))
 	if !isLost && n.Delay == nil {
 		n.queue = append(n.queue, deliver)
 	}

@@ -52,7 +52,8 @@ func claimBlock() bool {
 		first := firstBlock + i*blockSize
 		if claim, err := net.Listen("tcp", Loopback(first)); err == nil {
 			block.claims = append(block.claims, claim)
-			block.next, block.end = first+1, first+blockSize
+			block.next = first + 1
+			block.end = first + blockSize
 			return true
 		}
 	}

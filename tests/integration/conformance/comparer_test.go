@@ -112,7 +112,8 @@ type request struct {
 func (c *comparer) send(t *testing.T, client *http.Transport, req request, addr string) (upstream, response *message) {
 	t.Helper()
 	c.mu.Lock()
-	c.respond, c.received = req.respond, nil
+	c.respond = req.respond
+	c.received = nil
 	c.mu.Unlock()
 	response = c.roundTrip(t, client, req, addr)
 	c.mu.Lock()

@@ -103,7 +103,11 @@ func TestRequestBodies(t *testing.T) {
 	for _, kind := range []string{
 		"application/json", "application/x-www-form-urlencoded", "multipart/form-data; boundary=b", "application/octet-stream", "text/plain; charset=utf-8",
 	} {
-		c.compare(request{method: "POST", header: []string{"Content-Type: " + kind}, body: "--b\r\nX-Part: 1\r\nContent-Disposition: form-data; name=a\r\n\r\nv\r\n--b--\r\n"})
+		c.compare(request{
+			method: "POST",
+			header: []string{"Content-Type: " + kind},
+			body:   "--b\r\nX-Part: 1\r\nContent-Disposition: form-data; name=a\r\n\r\nv\r\n--b--\r\n",
+		})
 	}
 	c.compare(request{method: "POST", header: []string{"Content-Encoding: gzip"}, body: "\x1f\x8bnot really"})
 	c.compare(request{method: "POST", header: []string{"Expect: 100-continue"}, body: "asked for"})
@@ -118,16 +122,23 @@ func TestStatuses(t *testing.T) {
 		400, 401, 402, 403, 404, 405, 406, 407, 408, 409, 410, 411, 412, 413, 414, 415, 416, 417, 418,
 		421, 422, 423, 424, 425, 426, 428, 429, 431, 451, 499, 500, 501, 502, 503, 504, 505, 506, 507, 508, 510, 511, 599, 799,
 	} {
-		c.compare(request{label: fmt.Sprint(status), respond: func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("X-Status", fmt.Sprint(status))
-			w.WriteHeader(status)
-			if status != 204 && status != 304 {
-				_, _ = fmt.Fprint(w, "status ", status)
-			}
-		}})
+		c.compare(request{
+			label: fmt.Sprint(status),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("X-Status", fmt.Sprint(status))
+				w.WriteHeader(status)
+				if status != 204 && status != 304 {
+					_, _ = fmt.Fprint(w, "status ", status)
+				}
+			},
+		})
 	}
 	for _, status := range []int{200, 204, 304, 404} {
-		c.compare(request{method: "HEAD", label: fmt.Sprint(status), respond: func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }})
+		c.compare(request{
+			method:  "HEAD",
+			label:   fmt.Sprint(status),
+			respond: func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) },
+		})
 	}
 }
 
@@ -164,10 +175,13 @@ func TestResponseHeaders(t *testing.T) {
 		{"Server-Timing: db;dur=53"},
 		{"Content-Language: de, en"},
 	} {
-		c.compare(request{label: fmt.Sprint(header), respond: func(w http.ResponseWriter, _ *http.Request) {
-			add(w.Header(), header)
-			_, _ = io.WriteString(w, "hello")
-		}})
+		c.compare(request{
+			label: fmt.Sprint(header),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				add(w.Header(), header)
+				_, _ = io.WriteString(w, "hello")
+			},
+		})
 	}
 }
 
@@ -177,59 +191,86 @@ func TestResponseBodies(t *testing.T) {
 	for _, size := range []int{0, 1, 2047, 2048, 4096, 65_535, 65_536, 65_537, 1_000_000} {
 		body := bytes.Repeat([]byte("0123456789abcdef"), size/16+1)[:size]
 		for _, method := range []string{"GET", "HEAD"} {
-			c.compare(request{method: method, label: fmt.Sprint("length ", size), respond: func(w http.ResponseWriter, _ *http.Request) {
+			c.compare(request{
+				method: method,
+				label:  fmt.Sprint("length ", size),
+				respond: func(w http.ResponseWriter, _ *http.Request) {
+					w.Header().Set("Content-Length", fmt.Sprint(size))
+					_, _ = w.Write(body)
+				},
+			})
+			c.compare(request{
+				method: method,
+				label:  fmt.Sprint("chunked ", size),
+				respond: func(w http.ResponseWriter, _ *http.Request) {
+					w.(http.Flusher).Flush()
+					_, _ = w.Write(body)
+				},
+			})
+		}
+		c.compare(request{
+			label: fmt.Sprint("close ", size),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Connection", "close")
 				w.Header().Set("Content-Length", fmt.Sprint(size))
 				_, _ = w.Write(body)
-			}})
-			c.compare(request{method: method, label: fmt.Sprint("chunked ", size), respond: func(w http.ResponseWriter, _ *http.Request) {
-				w.(http.Flusher).Flush()
-				_, _ = w.Write(body)
-			}})
-		}
-		c.compare(request{label: fmt.Sprint("close ", size), respond: func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Connection", "close")
-			w.Header().Set("Content-Length", fmt.Sprint(size))
-			_, _ = w.Write(body)
-		}})
+			},
+		})
 	}
 	for _, size := range []int{10, 100_000} {
-		c.compare(request{header: []string{"Te: trailers"}, label: fmt.Sprint("announced ", size), respond: func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Trailer", "X-Sum, X-Late")
-			_, _ = io.WriteString(w, strings.Repeat("x", size))
-			w.(http.Flusher).Flush()
-			w.Header().Set("X-Sum", "1")
-			w.Header().Set("X-Late", "2")
-		}})
-		c.compare(request{label: fmt.Sprint("unannounced trailer ", size), respond: func(w http.ResponseWriter, _ *http.Request) {
-			_, _ = io.WriteString(w, strings.Repeat("x", size))
-			w.(http.Flusher).Flush()
-			w.Header().Set(http.TrailerPrefix+"X-Unannounced", "1")
-		}})
+		c.compare(request{
+			header: []string{"Te: trailers"},
+			label:  fmt.Sprint("announced ", size),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Trailer", "X-Sum, X-Late")
+				_, _ = io.WriteString(w, strings.Repeat("x", size))
+				w.(http.Flusher).Flush()
+				w.Header().Set("X-Sum", "1")
+				w.Header().Set("X-Late", "2")
+			},
+		})
+		c.compare(request{
+			label: fmt.Sprint("unannounced trailer ", size),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				_, _ = io.WriteString(w, strings.Repeat("x", size))
+				w.(http.Flusher).Flush()
+				w.Header().Set(http.TrailerPrefix+"X-Unannounced", "1")
+			},
+		})
 	}
 	for _, pieces := range []int{1, 3, 50} {
-		c.compare(request{label: fmt.Sprint("pieces ", pieces), respond: func(w http.ResponseWriter, _ *http.Request) {
-			for i := range pieces {
-				fmt.Fprintf(w, "data: %d\n\n", i)
-				w.(http.Flusher).Flush()
-			}
-		}})
+		c.compare(request{
+			label: fmt.Sprint("pieces ", pieces),
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				for i := range pieces {
+					fmt.Fprintf(w, "data: %d\n\n", i)
+					w.(http.Flusher).Flush()
+				}
+			},
+		})
 	}
 	// An incomplete body from the upstream must be incomplete for the client, too.
 	for _, length := range []string{"100000", ""} {
-		c.compare(request{label: "incomplete " + length, respond: func(w http.ResponseWriter, _ *http.Request) {
-			if length != "" {
-				w.Header().Set("Content-Length", length)
-			}
-			_, _ = io.WriteString(w, "the beginning")
-			w.(http.Flusher).Flush()
-			panic(http.ErrAbortHandler)
-		}})
+		c.compare(request{
+			label: "incomplete " + length,
+			respond: func(w http.ResponseWriter, _ *http.Request) {
+				if length != "" {
+					w.Header().Set("Content-Length", length)
+				}
+				_, _ = io.WriteString(w, "the beginning")
+				w.(http.Flusher).Flush()
+				panic(http.ErrAbortHandler)
+			},
+		})
 	}
-	c.compare(request{label: "early hints", respond: func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Link", "</style.css>")
-		w.WriteHeader(http.StatusEarlyHints)
-		_, _ = io.WriteString(w, "after an interim response")
-	}})
+	c.compare(request{
+		label: "early hints",
+		respond: func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Link", "</style.css>")
+			w.WriteHeader(http.StatusEarlyHints)
+			_, _ = io.WriteString(w, "after an interim response")
+		},
+	})
 }
 
 func TestRangesAndConditions(t *testing.T) {
@@ -313,7 +354,7 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 				}
 				body, failure := readBody(resp.Body)
 				_ = resp.Body.Close()
-				if resp.Proto != "HTTP/1.1" || resp.StatusCode != tt.wantStatus || tt.wantStatus == 200 && body != tt.wantBody || failure != "" || resp.Close {
+				if resp.Proto != "HTTP/1.1" || resp.StatusCode != tt.wantStatus || (tt.wantStatus == 200 && body != tt.wantBody) || failure != "" || resp.Close {
 					t.Errorf("%q: got %s %d %q, %s, close %t", tt.response, resp.Proto, resp.StatusCode, body, failure, resp.Close)
 				}
 			}

@@ -35,8 +35,11 @@ routes:
 	type object = map[string]any
 	token := func(org string, roles ...string) string {
 		return nodetest.TokenWith(t, object{
-			"account": object{"id": 7}, "realm_access": object{"roles": roles}, "https://example.com/tier": "gold",
-			"org": object{"id": org, "daily": 2}, "aud": "mobile",
+			"account":                  object{"id": 7},
+			"realm_access":             object{"roles": roles},
+			"https://example.com/tier": "gold",
+			"org":                      object{"id": org, "daily": 2},
+			"aud":                      "mobile",
 		})
 	}
 	for authorization, want := range map[string]string{

@@ -55,7 +55,8 @@ func TestLoginServiceSeesNoPasswordsOfLockedOutCaller(t *testing.T) {
 	}
 	all.Wait()
 	resp := n.Get("/login", "Authorization", rightPassword)
-	if resp.CheckProblem(t, 429, "rate-limited"); resp.Header.Get("Set-Cookie") != "" {
+	resp.CheckProblem(t, 429, "rate-limited")
+	if resp.Header.Get("Set-Cookie") != "" {
 		t.Errorf("the locked-out caller got a session: %v", resp.Header)
 	}
 	if checked.Load() != 5 {
@@ -150,7 +151,11 @@ func TestAttemptsWithoutAStatusCount(t *testing.T) {
 	call := func(timeout string) func(*testing.T, *harness.Node) {
 		return func(t *testing.T, n *harness.Node) {
 			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/login"), strings.NewReader("\x00\x00\x00\x00\x00"))
-			req.Header = http.Header{"Content-Type": {"application/grpc-web"}, "Grpc-Timeout": {timeout}, "Authorization": {wrongPassword}}
+			req.Header = http.Header{
+				"Content-Type":  {"application/grpc-web"},
+				"Grpc-Timeout":  {timeout},
+				"Authorization": {wrongPassword},
+			}
 			if resp, err := testutil.Client.Do(req); err == nil { // the response may break off
 				_, _ = io.Copy(io.Discard, resp.Body)
 				_ = resp.Body.Close()
@@ -291,7 +296,8 @@ routes: [{path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 
 		_, _ = w.Write(make([]byte, 200_000))
 	})
 	for i := range 11 {
-		id, want := fmt.Sprint("attempt-", i, "."), []int{401, 429}[i/10]
+		id := fmt.Sprint("attempt-", i, ".")
+		want := []int{401, 429}[i/10]
 		if resp := harness.Request(t, "POST", n.URL("/login"), "wrong", "X-Request-Id", id); resp.Status != want {
 			t.Fatalf("attempt %d got status %d, want %d", i+1, resp.Status, want)
 		}
@@ -324,7 +330,10 @@ routes:
 	for user, number := range map[string]int{"ann": 2, "bob": 8} {
 		t.Run(user, func(t *testing.T) {
 			token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-				"iss": "api-gateway", "sub": user, "exp": time.Now().Add(time.Hour).Unix(), "n": number,
+				"iss": "api-gateway",
+				"sub": user,
+				"exp": time.Now().Add(time.Hour).Unix(),
+				"n":   number,
 			})
 			for _, when := range []string{"before", "after"} {
 				for i := range number + 1 {
@@ -356,7 +365,10 @@ routes:
 			}
 			get()
 			for key, want := range map[string]int{
-				"2001:db8:0:1::7": 401, "2001:DB8:0:1:0:0:0:8": 401, "2001:db8:0:1::/64": 401, "2001:db8:0:2::7": 429,
+				"2001:db8:0:1::7":      401,
+				"2001:DB8:0:1:0:0:0:8": 401,
+				"2001:db8:0:1::/64":    401,
+				"2001:db8:0:2::7":      429,
 			} {
 				n.For(t).AdminRequest("POST", "/limits/"+name+"?key="+key, `{"return": 1}`)
 				if got := get(); got != want {

@@ -21,7 +21,11 @@ const (
 // bearerOf returns an Authorization header with a token that is signed with this secret.
 func bearerOf(t *testing.T, secret string) string {
 	t.Helper()
-	return "Bearer " + harness.SignToken(t, "HS256", secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+	return "Bearer " + harness.SignToken(t, "HS256", secret, map[string]any{
+		"iss": "api-gateway",
+		"sub": "alice",
+		"exp": time.Now().Add(time.Hour).Unix(),
+	})
 }
 
 // The steps follow "Rotate the secret" in docs/guides/jwt.md. Each step sends the same tokens, so the node has them in
@@ -32,7 +36,9 @@ func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 		return nodetest.ConfigFile("jwt: {secret: " + secret + "}\nroutes: [{path: /me, auth_required: true, respond: {body: ok}}]")
 	}
 	n := harness.Start(t, file(oldSecret))
-	oldToken, newToken, otherToken := bearerOf(t, oldSecret), bearerOf(t, newSecret), bearerOf(t, harness.Secret)
+	oldToken := bearerOf(t, oldSecret)
+	newToken := bearerOf(t, newSecret)
+	otherToken := bearerOf(t, harness.Secret)
 	rotate := func(secret string, wantOld, wantNew int) (printed string) {
 		t.Helper()
 		nodetest.Reload(t, n, file(secret))

@@ -13,9 +13,13 @@ import (
 func TestUsersOfTwoIssuersAreDifferentUsers(t *testing.T) {
 	t.Parallel()
 	const secret = `secret: "` + harness.Secret + `"`
-	c := harness.Config{Token: "a-token-for-the-admin-port", More: "plans: {default: [{quota: 2, per: month}]}", Routes: []string{
-		`path: /a, upstream: "${UPSTREAM}", auth_required: true, rewrite: "?by={user}"`,
-	}}
+	c := harness.Config{
+		Token: "a-token-for-the-admin-port",
+		More:  "plans: {default: [{quota: 2, per: month}]}",
+		Routes: []string{
+			`path: /a, upstream: "${UPSTREAM}", auth_required: true, rewrite: "?by={user}"`,
+		},
+	}
 	text := regexp.MustCompile(`(?m)^jwt: .*`).ReplaceAllString(c.YAML(), `jwt:
   - {name: staff, issuer: staff, user_prefix: "", `+secret+`}
   - {name: old-staff, issuer: old-staff, user_prefix: "", `+secret+`}

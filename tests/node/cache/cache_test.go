@@ -73,7 +73,8 @@ func TestCacheRespondsDuringAProbe(t *testing.T) {
 		}
 	})
 	testutil.Eventually(t, "clients get the page during a probe", func() bool {
-		hasBegun, got := isProbing.Load(), n.Get("/page")
+		hasBegun := isProbing.Load()
+		got := n.Get("/page")
 		return hasBegun && got.Body == "the page" && strings.Contains(got.Header.Get("Cache-Status"), "detail=circuit-open")
 	})
 }
@@ -247,17 +248,22 @@ routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, cache: {}, rate_limit: {key_by: user, rate: 2, per: day}}
   - {path: "/*", upstream: "${UPSTREAM}", auth_required: false, cache: {vary: [X-Tenant]}}
 `, map[string]string{
-		"/users/me": "Cache-Control: max-age=60", "/users/all": "Cache-Control: public, max-age=60", "/page": "Cache-Control: max-age=60",
-		"/cookie": "Cache-Control: max-age=60|Set-Cookie: session=1", "/language": "Cache-Control: max-age=60|Vary: Accept-Language",
+		"/users/me":  "Cache-Control: max-age=60",
+		"/users/all": "Cache-Control: public, max-age=60",
+		"/page":      "Cache-Control: max-age=60",
+		"/cookie":    "Cache-Control: max-age=60|Set-Cookie: session=1",
+		"/language":  "Cache-Control: max-age=60|Vary: Accept-Language",
 	})
 	expect := func(name string, isShared bool, path string, first, second []string) {
 		t.Helper()
-		a, b := c.n.Get(path, first...), c.n.Get(path, second...)
+		a := c.n.Get(path, first...)
+		b := c.n.Get(path, second...)
 		if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
 			t.Errorf("%s: got %d %s %q, then %d %s %q; want the same response: %t", name, a.Status, a.Body, a.Header.Get("Cache-Status"), b.Status, b.Body, b.Header.Get("Cache-Status"), isShared)
 		}
 	}
-	ann, bob := []string{"X-API-Key", "key-of-ann-key-of-ann"}, []string{"X-API-Key", "key-of-bob-key-of-bob"}
+	ann := []string{"X-API-Key", "key-of-ann-key-of-ann"}
+	bob := []string{"X-API-Key", "key-of-bob-key-of-bob"}
 	expect("public pages", true, "/page", nil, nil)
 	expect("pages of users", false, "/users/me", ann, bob)
 	expect("pages that the upstream calls public", true, "/users/all", ann, bob)
@@ -344,7 +350,11 @@ func TestCacheStoresSpellingsApartAndPurgesThemTogether(t *testing.T) {
 		return count
 	}
 	for purged, paths := range map[string][]string{
-		"/a/b": {"/a/b", "/a%2Fb"}, "/c%40d": {"/c@d", "/c%40d"}, "/e/*": {"/e/f", "/e%2Ff"}, "/café": {"/caf%c3%a9"}, "/%2A": {"/*", "/%2A"},
+		"/a/b":   {"/a/b", "/a%2Fb"},
+		"/c%40d": {"/c@d", "/c%40d"},
+		"/e/*":   {"/e/f", "/e%2Ff"},
+		"/café":  {"/caf%c3%a9"},
+		"/%2A":   {"/*", "/%2A"},
 	} {
 		if first, second := hits(paths...), hits(paths...); first != 0 || second != len(paths) {
 			t.Errorf("%s: got %d hits and then %d, want each to be stored by itself", paths, first, second)
@@ -432,7 +442,9 @@ routes:
   - {path: "/header", upstream: "${UPSTREAM}", cache: {}, rate_limit: {name: header, key_by: ip, quota: 1000, per: day, cost: 100, cost_from: "header:X-Cost"}}
   - {path: "/json", upstream: "${UPSTREAM}", cache: {}, rate_limit: {name: json, key_by: ip, quota: 1000, per: day, cost: 100, cost_from: "json:n"}}
 `, map[string]string{
-		"/bytes": "Cache-Control: max-age=60", "/header": "Cache-Control: max-age=60|X-Cost: 7", "/json": "Cache-Control: max-age=60|Content-Type: application/json",
+		"/bytes":  "Cache-Control: max-age=60",
+		"/header": "Cache-Control: max-age=60|X-Cost: 7",
+		"/json":   "Cache-Control: max-age=60|Content-Type: application/json",
 	})
 	used := func(limit string) (n int) {
 		body := c.n.AdminRequest("GET", "/limits/"+limit+"?key=127.0.0.1", "").Body

@@ -45,7 +45,8 @@ routes:
   - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
 `, nil)
 	h2 := nodetest.HTTP2Client(t, nil)
-	paths, pages := []string{"/http1", "/http2"}, 0
+	paths := []string{"/http1", "/http2"}
+	pages := 0
 	f := func(name string, isShared bool, vary string, first, second []string) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
@@ -59,7 +60,9 @@ routes:
 				for _, get := range clients {
 					pages++
 					url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", vary, "&Page=", pages)
-					a, b, again := get(url, first...), get(url, second...), get(url, first...)
+					a := get(url, first...)
+					b := get(url, second...)
+					again := get(url, first...)
 					if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
 						t.Errorf("%s, %s: got %d %s, then %d %s; want the same response: %t", name, url, a.Status, a.Body, b.Status, b.Body, isShared)
 					}
@@ -75,7 +78,9 @@ routes:
 	}
 	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
 	cookie := func(token string) []string { return []string{"Cookie", "token=" + token} }
-	ann, bob, colleague := userToken(t, "staff", "ann", "a"), userToken(t, "staff", "bob", "b"), userToken(t, "staff", "eve", "a")
+	ann := userToken(t, "staff", "ann", "a")
+	bob := userToken(t, "staff", "bob", "b")
+	colleague := userToken(t, "staff", "eve", "a")
 	f("API keys", false, "Authorization", key("ann"), key("bob"))
 	f("a key, then a visitor", false, "Authorization", key("ann"), nil)
 	f("a visitor, then a key", false, "Authorization", nil, key("ann"))

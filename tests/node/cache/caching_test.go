@@ -35,7 +35,8 @@ routes:
 		t.Helper()
 		t.Run(testutil.CaseName(path, cacheControl), func(t *testing.T) {
 			t.Helper()
-			resp, isStored := n.For(t).Get(path), status == 200
+			resp := n.For(t).Get(path)
+			isStored := status == 200
 			h := resp.Header
 			if resp.Status != status || h.Get("Cache-Control") != cacheControl || h.Get("X-Own") != "1" ||
 				(h.Get("CDN-Cache-Control") != "") != isStored || (h.Get("Expires") != "") != isStored {

@@ -64,7 +64,8 @@ func TestQueuedUploadArrivesCompletely(t *testing.T) {
 		n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}}]`,
 			fmt.Sprint("max_buffered_bytes: ", memory))
 		release := nodetest.HoldRequest(t, n, upstream, "/first")
-		body, done := strings.Repeat("0123456789", 99_999), make(chan harness.Response)
+		body := strings.Repeat("0123456789", 99_999)
+		done := make(chan harness.Response)
 		go func() { done <- harness.Request(t, "POST", n.URL("/a"), body) }()
 		testutil.Eventually(t, "the request waits", nodetest.IsWaiting(n, 1))
 		release()

@@ -84,7 +84,8 @@ func TestShortTryTimeoutOpensTheBreaker(t *testing.T) {
 func TestMaxInFlightPerClient(t *testing.T) {
 	t.Parallel()
 	n, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
-	alice, bob := []string{"X-Forwarded-For", "192.0.2.1"}, []string{"X-Forwarded-For", "192.0.2.2"}
+	alice := []string{"X-Forwarded-For", "192.0.2.1"}
+	bob := []string{"X-Forwarded-For", "192.0.2.2"}
 	release := nodetest.HoldRequest(t, n, upstream, "/slow", alice...)
 	resp := n.Get("/slow", alice...)
 	if got := resp.Header.Get("Retry-After"); got != "1" {

@@ -27,14 +27,16 @@ routes:
 		t.Helper()
 		t.Run(testutil.CaseName(path, size, isChunked), func(t *testing.T) {
 			t.Helper()
-			text, bodies := strings.Repeat("0123456789", size/10+1)[:size], make(chan string, 2)
+			text := strings.Repeat("0123456789", size/10+1)[:size]
+			bodies := make(chan string, 2)
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				body, _ := io.ReadAll(r.Body)
 				bodies <- string(body)
 				w.WriteHeader(http.StatusServiceUnavailable)
 			})
 			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(path), strings.NewReader(text))
-			if req.Close = true; isChunked {
+			req.Close = true
+			if isChunked {
 				req.ContentLength = -1
 			}
 			resp, err := testutil.Client.Do(req)
@@ -167,7 +169,8 @@ func TestMCPClientFindsItsLogin(t *testing.T) {
 		}
 	}
 	var document struct{ Resource string }
-	if n.Get(path).JSON(t, &document); document.Resource != "https://example.com/mcp" {
+	n.Get(path).JSON(t, &document)
+	if document.Resource != "https://example.com/mcp" {
 		t.Errorf("got the resource %q", document.Resource)
 	}
 }

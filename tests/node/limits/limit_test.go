@@ -37,7 +37,10 @@ routes:
 	expectAdmitted := func(path string, want int, user string, number any) {
 		t.Helper()
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-			"iss": "api-gateway", "sub": user, "exp": time.Now().Add(time.Hour).Unix(), "rpm": number,
+			"iss": "api-gateway",
+			"sub": user,
+			"exp": time.Now().Add(time.Hour).Unix(),
+			"rpm": number,
 		})
 		got := 0
 		for range 10 {
@@ -80,10 +83,14 @@ routes:
 		const metric = "gateway_limiter_invalid_claims_total"
 		before := n.Metrics().Sum(metric)
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-			"iss": "api-gateway", "sub": fmt.Sprint(claim), "exp": time.Now().Add(time.Hour).Unix(), "n": claim,
+			"iss": "api-gateway",
+			"sub": fmt.Sprint(claim),
+			"exp": time.Now().Add(time.Hour).Unix(),
+			"n":   claim,
 		})
 		resp := n.Get(path, "Authorization", "Bearer "+token)
-		limit, invalid := resp.Header.Get("X-Ratelimit-Limit"), n.Metrics().Sum(metric)-before
+		limit := resp.Header.Get("X-Ratelimit-Limit")
+		invalid := n.Metrics().Sum(metric) - before
 		if resp.Status != 200 || limit != wantLimit || invalid != wantInvalid {
 			t.Errorf("%s with the claim %v: got status %d, limit %s and %v invalid claims, want 200, %s and %v",
 				path, claim, resp.Status, limit, invalid, wantLimit, wantInvalid)
@@ -138,7 +145,11 @@ func TestLimitKeys(t *testing.T) {
 	}
 	user := func(plan, org string) string {
 		return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-			"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix(), "plan": plan, "org": org,
+			"iss":  "api-gateway",
+			"sub":  "alice",
+			"exp":  time.Now().Add(time.Hour).Unix(),
+			"plan": plan,
+			"org":  org,
 		})
 	}
 	expectAdmitted("/tenant", 2, "X-Tenant", "acme")

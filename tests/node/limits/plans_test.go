@@ -31,7 +31,8 @@ func statuses(n *harness.Node, path string, requests int, headers ...string) str
 	for i := range requests {
 		status := fmt.Sprint(n.Get(path, headers...).Status)
 		if i == 0 || !strings.HasSuffix(all[len(all)-1], status) {
-			all, count = append(all, ""), 0
+			all = append(all, "")
+			count = 0
 		}
 		count++
 		all[len(all)-1] = fmt.Sprintf("%d×%s", count, status)
@@ -50,7 +51,8 @@ plans:
 routes:
   - {path: "/a", upstream: "${UPSTREAM}", auth_required: true}
 `)
-		pro, others := statuses(n, "/a", 3, userOf(t, "paul", "pro")...), statuses(n, "/a", 3, userOf(t, "ann", "")...)
+		pro := statuses(n, "/a", 3, userOf(t, "paul", "pro")...)
+		others := statuses(n, "/a", 3, userOf(t, "ann", "")...)
 		if pro != "3×200" || others != "2×200 1×429" {
 			t.Errorf("%s: got %s for pro and then %s for default, want 3×200 and 2×200 1×429", key, pro, others)
 		}
@@ -84,7 +86,8 @@ routes:
 	expect("6×200", "/b") // without a user, there is no plan
 
 	resp := n.Get("/a", userOf(t, "dan", "pro")...)
-	policy, state := `"user-quota-day";q=5;w=86400, "user-day";q=4;w=345600`, `"user-quota-day";r=4;t=`
+	policy := `"user-quota-day";q=5;w=86400, "user-day";q=4;w=345600`
+	state := `"user-quota-day";r=4;t=`
 	if got := resp.Header.Get("Ratelimit-Policy"); got != policy {
 		t.Errorf("RateLimit-Policy: got %s, want %s", got, policy)
 	}

@@ -37,7 +37,8 @@ func TestQueueOfOneCaller(t *testing.T) {
 	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
 	client := enqueue(t, n)
 	resp := n.Get("/day", "X-Caller", "ann")
-	if resp.CheckProblem(t, 429, "rate-limited"); resp.Header.Get("Retry-After") == "" {
+	resp.CheckProblem(t, 429, "rate-limited")
+	if resp.Header.Get("Retry-After") == "" {
 		t.Errorf("the 429 has no Retry-After: %v", resp.Header)
 	}
 	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
@@ -106,7 +107,8 @@ func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 plans: {default: [{concurrency: 1, wait_ms: 60000}]}
 routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {key_by: global, concurrency: 2`+shared+`}}]
 `)
-			ann, bob := "Bearer "+harness.Token(t, "ann"), "Bearer "+harness.Token(t, "bob")
+			ann := "Bearer " + harness.Token(t, "ann")
+			bob := "Bearer " + harness.Token(t, "bob")
 			release := nodetest.HoldRequest(t, n, upstream, "/gpu", "Authorization", ann)
 			upstream.Handle(nil)
 			second := make(chan harness.Response)
@@ -136,7 +138,8 @@ routes:
   - {path: "/one", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`, `+db+`]}
   - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [`+db+`, `+gpu+`]}
 `)
-	releaseGPU, releaseDB := nodetest.HoldRequest(t, n, upstream, "/gpu"), nodetest.HoldRequest(t, n, upstream, "/db")
+	releaseGPU := nodetest.HoldRequest(t, n, upstream, "/gpu")
+	releaseDB := nodetest.HoldRequest(t, n, upstream, "/db")
 	var all sync.WaitGroup
 	for i, path := range []string{"/one", "/other"} {
 		all.Go(func() {

@@ -56,15 +56,34 @@ func TestAccessLogFields(t *testing.T) {
 	}
 	n.Get("/open/b?secret=1", "X-Request-ID", "open", "User-Agent", "curl/8\tx")
 	expectLine("open", map[string]any{
-		"level": "info", "method": "GET", "route": "/open/*", "path": "/open/b", "status": 200, "upstream": upstream.Addr, "tries": 1,
-		"limit": "allowed", "limit_source": "none", "client_ip": "127.0.0.1", "user": "", "bytes_in": 0, "bytes_out": 5,
-		"host": n.Addr, "user_agent": "curl/8\uFFFDx",
+		"level":        "info",
+		"method":       "GET",
+		"route":        "/open/*",
+		"path":         "/open/b",
+		"status":       200,
+		"upstream":     upstream.Addr,
+		"tries":        1,
+		"limit":        "allowed",
+		"limit_source": "none",
+		"client_ip":    "127.0.0.1",
+		"user":         "",
+		"bytes_in":     0,
+		"bytes_out":    5,
+		"host":         n.Addr,
+		"user_agent":   "curl/8\uFFFDx",
 	})
 	for _, id := range []string{"allowed", "denied"} {
 		n.Get("/users/1", "X-Request-ID", id, "Authorization", "Bearer "+harness.Token(t, "alice"))
 	}
 	expectLine("allowed", map[string]any{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
-	expectLine("denied", map[string]any{"status": 429, "limit": "denied", "limit_source": "local", "user": "alice", "tries": 0, "upstream": ""}, "limit_name", "limit_key", "error")
+	expectLine("denied", map[string]any{
+		"status":       429,
+		"limit":        "denied",
+		"limit_source": "local",
+		"user":         "alice",
+		"tries":        0,
+		"upstream":     "",
+	}, "limit_name", "limit_key", "error")
 	n.Get("/users/1", "X-Request-ID", "no-token")
 	expectLine("no-token", map[string]any{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
 	harness.Request(t, "DELETE", n.URL("/nowhere"), "", "X-Request-ID", "no-route")
@@ -207,7 +226,8 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 					got = append(got, fmt.Sprint(values["path"], " ", values["status"]))
 				}
 			}
-			if slices.Sort(got); !slices.Equal(got, want) {
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
 				t.Errorf("%s: lines of %q, want %q", sections, got, want)
 			}
 		})

@@ -35,7 +35,11 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			_, err := node.New(node.Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
+			_, err := node.New(node.Options{
+				Path:   path,
+				Log:    io.Discard,
+				Lookup: func(string) (string, bool) { return "", false },
+			})
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("New returns %v, want %q", err, want)
 			}

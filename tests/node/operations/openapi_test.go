@@ -81,15 +81,24 @@ func (c *openAPIChecker) checkShared(resp harness.Response, status int) {
 		c.t.Fatal(err)
 	}
 	c.validate(resp, &openapi3filter.RequestValidationInput{
-		Request: req, Route: &routers.Route{Spec: c.doc, Operation: op, Method: http.MethodGet, PathItem: &openapi3.PathItem{Get: op}},
+		Request: req,
+		Route: &routers.Route{
+			Spec:      c.doc,
+			Operation: op,
+			Method:    http.MethodGet,
+			PathItem:  &openapi3.PathItem{Get: op},
+		},
 	})
 }
 
 func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter.RequestValidationInput) {
 	c.t.Helper()
 	err := openapi3filter.ValidateResponse(c.t.Context(), &openapi3filter.ResponseValidationInput{
-		RequestValidationInput: request, Status: resp.Status, Header: resp.Header,
-		Body: io.NopCloser(bytes.NewReader([]byte(resp.Body))), Options: &openapi3filter.Options{IncludeResponseStatus: true},
+		RequestValidationInput: request,
+		Status:                 resp.Status,
+		Header:                 resp.Header,
+		Body:                   io.NopCloser(bytes.NewReader([]byte(resp.Body))),
+		Options:                &openapi3filter.Options{IncludeResponseStatus: true},
 	})
 	if err != nil {
 		c.t.Errorf("%s %s: %d %s differs from the document: %v", request.Request.Method, request.Request.URL, resp.Status, resp.Body, err)
@@ -183,7 +192,12 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 			continue // only in logs and metrics
 		}
 		exists[fmt.Sprint(e.Status, e.Code)] = true
-		header := http.Header{"Content-Type": {"application/problem+json"}, "X-Request-Id": {"id"}, "Allow": {"GET"}, "Www-Authenticate": {"Bearer"}}
+		header := http.Header{
+			"Content-Type":     {"application/problem+json"},
+			"X-Request-Id":     {"id"},
+			"Allow":            {"GET"},
+			"Www-Authenticate": {"Bearer"},
+		}
 		c.checkShared(harness.Response{Status: e.Status, Header: header, Body: string(e.Body("id"))}, e.Status)
 	}
 	for name, r := range c.doc.Components.Responses {

@@ -124,10 +124,13 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
 	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{Token: token, Routes: []string{
-		`path: "/page", upstream: "` + upstream.URL + `", cache: {}, breaker: {failures: 1, open_ms: 60000}`,
-		`path: "/other", upstream: "` + upstream.URL + `"`,
-	}}.YAML())
+	n := harness.Start(t, harness.Config{
+		Token: token,
+		Routes: []string{
+			`path: "/page", upstream: "` + upstream.URL + `", cache: {}, breaker: {failures: 1, open_ms: 60000}`,
+			`path: "/other", upstream: "` + upstream.URL + `"`,
+		},
+	}.YAML())
 	n.Token = token
 	upstream.Handle(nodetest.FallbackPage("the page"))
 	n.Get("/page")

@@ -116,7 +116,12 @@ func (s *acmeServer) issue(payload []byte) error {
 	if err != nil {
 		return err
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(serial), DNSNames: csr.DNSNames, NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour)}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(serial),
+		DNSNames:     csr.DNSNames,
+		NotBefore:    time.Now(),
+		NotAfter:     time.Now().Add(24 * time.Hour),
+	}
 	issued, err := x509.CreateCertificate(rand.Reader, template, s.pair.Leaf, csr.PublicKey, s.pair.PrivateKey)
 	s.issued.Store(&issued)
 	return err
@@ -156,7 +161,8 @@ func TestACMEWithHTTPChallenge(t *testing.T) {
 // A single node needs neither Redis nor a key, and keeps its certificate across a restart.
 func TestACMEWithStorageDir(t *testing.T) {
 	t.Parallel()
-	port, dir := testutil.Ports(t, 1)[0], filepath.Join(t.TempDir(), "certificates")
+	port := testutil.Ports(t, 1)[0]
+	dir := filepath.Join(t.TempDir(), "certificates")
 	authority := startACMEServer(t, func() error { return checkHTTPChallenge(testutil.Loopback(port)) })
 	acme := fmt.Sprintf(`tls: {acme: {domains: [%s], directory_url: "%s/directory", ca_file: %q, storage_dir: %q}}`,
 		domain, authority.URL, authority.caFile, dir)
@@ -185,7 +191,13 @@ func testACME(t *testing.T, port, httpPort int, check func() error) {
 		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %s`,
 			domain, authority.URL, authority.caFile, portOrNone(httpPort))
 	}
-	config := harness.Config{Port: port, AdminPort: testutil.Ports(t, 1)[0], Server: server(httpPort), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
+	config := harness.Config{
+		Port:      port,
+		AdminPort: testutil.Ports(t, 1)[0],
+		Server:    server(httpPort),
+		Redis:     harness.StartRedis(t).Addr,
+		Routes:    []string{`path: "/a", respond: {status: 200}`},
+	}
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
 	authority.Close()
 	config.Port, config.AdminPort, config.Server = 0, 0, server(0)
@@ -217,7 +229,11 @@ func (s *acmeServer) expectCertificate(t *testing.T, n *harness.Node) {
 
 // checkTLSChallenge checks the certificate that answers a challenge (RFC 8737).
 func checkTLSChallenge(addr string) error {
-	conn, err := tls.Dial("tcp", addr, &tls.Config{ServerName: domain, NextProtos: []string{"acme-tls/1"}, InsecureSkipVerify: true})
+	conn, err := tls.Dial("tcp", addr, &tls.Config{
+		ServerName:         domain,
+		NextProtos:         []string{"acme-tls/1"},
+		InsecureSkipVerify: true,
+	})
 	if err != nil {
 		return err
 	}

@@ -95,7 +95,8 @@ func TestGRPCWebStatusOfProblems(t *testing.T) {
 	n := harness.Start(t, nodetest.ConfigFile(`routes: [{path: "/dead", upstream: "h2c://127.0.0.1:1"}]`))
 	const message = "\x80\x00\x00\x00\x5fgrpc-status: 14\r\ngrpc-message: The upstream could not be reached or sent an invalid response.\r\n"
 	for contentType, want := range map[string]string{
-		"application/grpc-web": message, "application/grpc-web-text": base64.StdEncoding.EncodeToString([]byte(message)),
+		"application/grpc-web":      message,
+		"application/grpc-web-text": base64.StdEncoding.EncodeToString([]byte(message)),
 	} {
 		t.Run(testutil.CaseName(contentType), func(t *testing.T) {
 			resp := harness.Request(t, "POST", n.URL("/dead"), "", "Content-Type", contentType)
@@ -136,7 +137,8 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 		return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(size))) + strings.Repeat("a", size)
 	}
 	const tooLarge = "8" // RESOURCE_EXHAUSTED; the status of a success is in the trailers
-	c, headers := nodetest.HTTP2Client(t, nil), []string{"Content-Type", "application/grpc"}
+	c := nodetest.HTTP2Client(t, nil)
+	headers := []string{"Content-Type", "application/grpc"}
 	for _, body := range []string{message(900), strings.Repeat(message(900), 200)} {
 		for _, reader := range []io.Reader{strings.NewReader(body), io.MultiReader(strings.NewReader(body))} { // the second has no length
 			if got := nodetest.SendHTTP2(t, c, "POST", n.URL("/x"), reader, headers...); got.Body != body {

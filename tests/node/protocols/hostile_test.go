@@ -56,8 +56,10 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("a forbidden trailer", 400, "bad-request", postStart+"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nContent-Length: 5\r\n\r\n")
 	f("a declared trailer", 400, "trailers", postStart+"Transfer-Encoding: chunked\r\nTrailer: X-A\r\n\r\n0\r\n\r\n")
 	for what, trailer := range map[string]string{
-		"a trailer": "X-A: b\r\n", "a trailer that ends in LF": "X-A: b\nX-B: c\r\n", "a trailer with space before the colon": "X-A : b\r\n",
-		"a folded trailer": "X-A: b\r\n c\r\n",
+		"a trailer":                             "X-A: b\r\n",
+		"a trailer that ends in LF":             "X-A: b\nX-B: c\r\n",
+		"a trailer with space before the colon": "X-A : b\r\n",
+		"a folded trailer":                      "X-A: b\r\n c\r\n",
 	} {
 		f(what, 400, "trailers", postStart+"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n"+trailer+"\r\n")
 	}

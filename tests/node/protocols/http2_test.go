@@ -82,7 +82,8 @@ routes:
 func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 	t.Parallel()
 	n, upstream := nodetest.Start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "max_connections_per_client: 5")
-	arrived, released := make(chan struct{}, 20), make(chan struct{})
+	arrived := make(chan struct{}, 20)
+	released := make(chan struct{})
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
 		arrived <- struct{}{}
 		<-released
@@ -137,7 +138,8 @@ func TestHTTP2Drain(t *testing.T) {
 		time.Sleep(300 * time.Millisecond) // the node is stopping
 		fmt.Fprint(w, "done")
 	})
-	c, result := nodetest.HTTP2Client(t, nil), make(chan harness.Response, 1)
+	c := nodetest.HTTP2Client(t, nil)
+	result := make(chan harness.Response, 1)
 	go func() { result <- nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil) }()
 	testutil.Receive(t, "the upstream receives the request", arrived)
 	n.Stop()
@@ -162,12 +164,18 @@ func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
 			conn, received := nodetest.Dial(t, n, http2.ClientPreface)
 			defer conn.Close()
 			var block bytes.Buffer
-			encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(conn, received)
+			encoder := hpack.NewEncoder(&block)
+			framer := http2.NewFramer(conn, received)
 			for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", path}} {
 				_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 			}
 			_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
-			_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+			_ = framer.WriteHeaders(http2.HeadersFrameParam{
+				StreamID:      1,
+				BlockFragment: block.Bytes(),
+				EndStream:     true,
+				EndHeaders:    true,
+			})
 			_ = framer.WriteWindowUpdate(0, 1<<20)
 			for left := window; writeTimeout == ""; {
 				frame, err := framer.ReadFrame()

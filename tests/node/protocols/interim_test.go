@@ -78,7 +78,7 @@ func TestInterimResponsesReachClients(t *testing.T) {
 			for _, path := range []string{"/1/", "/2/", "/cached/1/", "/cached/2/"} {
 				for i := range 2 { // the second request uses the same connection
 					got := hintsFor(t, c, n.URL(path+name))
-					if isStored := i == 1 && strings.HasPrefix(path, "/cached"); isStored && len(got) > 0 || !isStored && !slices.Equal(got, want) {
+					if isStored := i == 1 && strings.HasPrefix(path, "/cached"); (isStored && len(got) > 0) || (!isStored && !slices.Equal(got, want)) {
 						t.Errorf("%s, %s, request %d: got %q", name, path, i, got)
 					}
 				}

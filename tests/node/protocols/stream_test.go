@@ -80,7 +80,8 @@ func TestLargeBodiesUseConstantMemory(t *testing.T) {
 				t.Fatal(err)
 			}
 			if upload {
-				req.Body, req.ContentLength = io.NopCloser(body), -1
+				req.Body = io.NopCloser(body)
+				req.ContentLength = -1
 				if declared {
 					req.ContentLength = body.size
 				}
@@ -241,7 +242,8 @@ func TestEventsAreForwardedAtOnce(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
-	next, ended := make(chan struct{}), make(chan struct{})
+	next := make(chan struct{})
+	ended := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		defer close(ended)
 		for i := 0; ; i++ {
@@ -300,7 +302,8 @@ func TestRequestIsLoggedWhenItsResponseEnds(t *testing.T) {
 // Otherwise, clients that listen for hours would look like slow requests.
 func TestLatencyOfEventStreamEndsWithItsBeginning(t *testing.T) {
 	t.Parallel()
-	clock, upstream := testutil.NewRunningClock(), harness.StartUpstream(t)
+	clock := testutil.NewRunningClock()
+	upstream := harness.StartUpstream(t)
 	n := harness.StartWithClock(t, harness.Config{Routes: []string{`path: "/events", upstream: "` + upstream.URL + `"`}}.YAML(), clock.Now)
 	finish := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {

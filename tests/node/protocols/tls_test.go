@@ -35,7 +35,8 @@ func writeCertificate(t *testing.T, dir string) *x509.CertPool {
 func startTLS(t *testing.T) (n *harness.Node, upstream *harness.Upstream, roots *x509.CertPool, dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")
+	certFile := filepath.Join(dir, "node.crt")
+	keyFile := filepath.Join(dir, "node.key")
 	roots = writeCertificate(t, dir)
 	n, upstream = nodetest.Start(t, nodetest.StreamRoutes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile))
 	return n, upstream, roots, dir
@@ -143,7 +144,12 @@ func TestCertificateForEachHost(t *testing.T) {
 	certFile, keyFile := testutil.WriteCertificate(t, dir, "first.example")
 	otherCert, otherKey := testutil.WriteCertificate(t, dir, "second.example")
 	n, _ := nodetest.Start(t, nodetest.StreamRoutes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q, certificates: [{cert_file: %q, key_file: %q}]}, builtin: {metrics: admin}", certFile, keyFile, otherCert, otherKey))
-	for host, want := range map[string]string{"first.example": "first.example", "second.example": "second.example", "third.example": "first.example", "": "first.example"} {
+	for host, want := range map[string]string{
+		"first.example":  "first.example",
+		"second.example": "second.example",
+		"third.example":  "first.example",
+		"":               "first.example",
+	} {
 		t.Run(testutil.CaseName(host), func(t *testing.T) {
 			conn, err := tls.Dial("tcp", n.Addr, &tls.Config{ServerName: host, InsecureSkipVerify: true})
 			if err != nil {
@@ -195,13 +201,14 @@ routes:
 		t.Run(testutil.CaseName(what, path), func(t *testing.T) {
 			t.Helper()
 			resp := nodetest.SendHTTP2(t, c, "GET", "https://"+n.Addr+path, nil, headers...)
-			if resp.Status != status || status == 200 && http.Header(nodetest.Received(t, resp).Headers).Get("X-User-Id") != user {
+			if resp.Status != status || (status == 200 && http.Header(nodetest.Received(t, resp).Headers).Get("X-User-Id") != user) {
 				t.Errorf("%s on %s: got %d %s, want %d and user %q", what, path, resp.Status, resp.Body, status, user)
 			}
 		})
 	}
 	token := []string{"Authorization", "Bearer " + harness.Token(t, "alice")}
-	machine, person := client(clientCert, clientKey), client()
+	machine := client(clientCert, clientKey)
+	person := client()
 	f("a certificate", machine, "/machines/1", 200, "cert:billing")
 	f("a certificate", machine, "/all/1", 200, "cert:billing")
 	f("a certificate", machine, "/open/1", 200, "")
@@ -218,7 +225,11 @@ routes:
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := dialTLS(t, n, &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}, NextProtos: []string{"http/1.1"}})
+	conn, err := dialTLS(t, n, &tls.Config{
+		InsecureSkipVerify: true,
+		Certificates:       []tls.Certificate{pair},
+		NextProtos:         []string{"http/1.1"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -243,10 +254,17 @@ func TestReloadReadsClientCAFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
-			InsecureSkipVerify: true, ClientSessionCache: tls.NewLRUClientSessionCache(1),
-			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
-		}}}
+		return &http.Client{
+			Timeout: testutil.Timeout,
+			Transport: &http.Transport{
+				DisableKeepAlives: true,
+				TLSClientConfig: &tls.Config{
+					InsecureSkipVerify:   true,
+					ClientSessionCache:   tls.NewLRUClientSessionCache(1),
+					GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
+				},
+			},
+		}
 	}
 	old := newClient()
 	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
@@ -289,10 +307,13 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			client := &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{
-				ForceAttemptHTTP2: protocol == "HTTP/2.0",
-				TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}},
-			}}
+			client := &http.Client{
+				Timeout: testutil.Timeout,
+				Transport: &http.Transport{
+					ForceAttemptHTTP2: protocol == "HTTP/2.0",
+					TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}},
+				},
+			}
 			defer client.CloseIdleConnections()
 
 			reloadAndExpect := func(when string, want int) {

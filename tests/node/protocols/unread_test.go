@@ -47,7 +47,12 @@ func (c *unreadStreams) get(path string, headers ...string) (status string, leng
 		_ = c.encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 	}
 	c.last += 2
-	_ = c.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: c.last, BlockFragment: c.block.Bytes(), EndStream: true, EndHeaders: true})
+	_ = c.framer.WriteHeaders(http2.HeadersFrameParam{
+		StreamID:      c.last,
+		BlockFragment: c.block.Bytes(),
+		EndStream:     true,
+		EndHeaders:    true,
+	})
 	for {
 		if h, ok := c.readFrame().(*http2.MetaHeadersFrame); ok && h.StreamID == c.last {
 			for _, field := range h.RegularFields() {
@@ -83,7 +88,8 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 	for i := range 200 {
 		n.Get(fmt.Sprint("/", i)) // creates the series of the route
 	}
-	c, before := dialUnread(t, n), liveHeap()
+	c := dialUnread(t, n)
+	before := liveHeap()
 	var size int
 	for i := range 80 { // clients cannot choose a format of their own
 		_, size = c.get("/metrics", "accept", fmt.Sprint("text/plain;escaping=dots;a=", i), "accept-encoding", fmt.Sprint("coding", i))
@@ -146,7 +152,12 @@ routes:
   - {path: /respond, respond: {body: ` + large + `}}
   - {path: /denied, respond: {}, forward_auth: {url: "` + service + `", timeout_ms: 60000}}
   - {name: api, path: "/api/*", upstream: "` + service + `", openapi: /document}`
-	for path, want := range map[string]string{"/respond": "200 200 503", "/denied": "403 403 503", "/nowhere": "404 404 404", "/openapi.json?api=api": "200 200 503"} {
+	for path, want := range map[string]string{
+		"/respond":              "200 200 503",
+		"/denied":               "403 403 503",
+		"/nowhere":              "404 404 404",
+		"/openapi.json?api=api": "200 200 503",
+	} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			n, _ := nodetest.Start(t, config, "max_buffered_bytes: 1048576")
 			c := dialUnread(t, n)

@@ -14,7 +14,8 @@ import (
 // When an upstream stops, its backup gets all requests and none is lost. When it restarts, traffic fails back.
 func TestBackupUpstream(t *testing.T) {
 	t.Parallel()
-	main, backup := harness.StartUpstream(t), harness.StartUpstream(t)
+	main := harness.StartUpstream(t)
+	backup := harness.StartUpstream(t)
 	n := harness.Start(t, nodetest.ConfigFile(fmt.Sprintf(
 		`routes: [{path: "/*", upstreams: [{url: %q}, {url: %q, backup: true}], retry: {attempts: 1}, breaker: {open_ms: 100}}]`, main.URL, backup.URL)))
 	ctx, stop := context.WithCancel(t.Context())
@@ -28,7 +29,8 @@ func TestBackupUpstream(t *testing.T) {
 	usesOnly := func(used, other *harness.Upstream) {
 		t.Helper()
 		testutil.Eventually(t, used.Addr+" gets all requests", func() bool {
-			before, start := other.Count(), used.Count()
+			before := other.Count()
+			start := used.Count()
 			testutil.Eventually(t, used.Addr+" gets requests", func() bool { return used.Count() >= start+20 || other.Count() > before })
 			return other.Count() == before
 		})

@@ -69,14 +69,16 @@ func TestCompression(t *testing.T) {
 	client := nodetest.HTTP2Client(t, nil)
 	for _, path := range paths {
 		for _, size := range []int{2000, 300_000} {
-			url, want := n.URL(fmt.Sprint(path, "?size=", size)), numberedLines(size)
+			url := n.URL(fmt.Sprint(path, "?size=", size))
+			want := numberedLines(size)
 			for _, coding := range []string{"gzip", "zstd", "identity"} { // the last ones are hits in the cache
 				for _, resp := range []harness.Response{
 					harness.Request(t, "GET", url, "", "Accept-Encoding", coding), nodetest.SendHTTP2(t, client, "GET", url, nil, "Accept-Encoding", coding),
 				} {
-					h, isPlain := resp.Header, coding == "identity"
+					h := resp.Header
+					isPlain := coding == "identity"
 					got, err := io.ReadAll(decoder(t, coding, strings.NewReader(resp.Body)))
-					if err != nil || string(got) != want || !isPlain && (len(resp.Body) > size/3 || h.Get("Content-Encoding") != coding) ||
+					if err != nil || string(got) != want || (!isPlain && (len(resp.Body) > size/3 || h.Get("Content-Encoding") != coding)) ||
 						h.Get("Vary") != "Accept-Encoding" || (h.Get("Accept-Ranges") != "") != isPlain {
 						t.Errorf("%s as %s: got %d bytes, %d decoded, %v, %v", url, coding, len(resp.Body), len(got), err, h)
 					}
@@ -179,14 +181,15 @@ func TestCompressedStreams(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer resp.Body.Close()
-			body, part := decoder(t, coding, resp.Body), make([]byte, 3)
+			body := decoder(t, coding, resp.Body)
+			part := make([]byte, 3)
 			for range 2 {
 				if _, err := io.ReadFull(body, part); err != nil || string(part) != "{}\n" {
 					t.Fatalf("%s: got %q, %v", url, part, err)
 				}
 				next <- struct{}{}
 			}
-			if _, err := io.ReadAll(body); (err != nil) != fails || !fails && resp.Trailer.Get("X-Sum") != "2" {
+			if _, err := io.ReadAll(body); (err != nil) != fails || (!fails && resp.Trailer.Get("X-Sum") != "2") {
 				t.Errorf("%s: the body ended with %v and the trailers %v", url, err, resp.Trailer)
 			}
 		})

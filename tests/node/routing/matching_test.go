@@ -38,7 +38,12 @@ routes:
 			t.Errorf("%s has X-Frame-Options: %s", path, got)
 		}
 	}
-	for status, request := range map[int]string{401: "GET /private", 404: "GET /nowhere", 405: "PUT /private", 400: "GET /a/../b"} {
+	for status, request := range map[int]string{
+		401: "GET /private",
+		404: "GET /nowhere",
+		405: "PUT /private",
+		400: "GET /a/../b",
+	} {
 		t.Run(testutil.CaseName(request), func(t *testing.T) {
 			resp := harness.RequestRaw(t, n.Addr, request+" HTTP/1.1\r\nHost: a\r\n\r\n")
 			if resp.Status != status || resp.Header.Get("X-Frame-Options") != "DENY" || resp.Header.Get("Cache-Control") != "no-store" {
@@ -118,9 +123,12 @@ func TestPurgeByNameRemovesAllPathsOfARoute(t *testing.T) {
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "max-age=600") })
 	const token = "a-token-for-the-admin-port"
-	n := harness.Start(t, harness.Config{Token: token, Routes: []string{
-		`name: shop, path: [/a, /b], cache: {}, upstream: "` + upstream.URL + `"`,
-	}}.YAML())
+	n := harness.Start(t, harness.Config{
+		Token: token,
+		Routes: []string{
+			`name: shop, path: [/a, /b], cache: {}, upstream: "` + upstream.URL + `"`,
+		},
+	}.YAML())
 	n.Token = token
 	expect := func(want int) {
 		t.Helper()
@@ -223,7 +231,12 @@ routes:
   - {path: ["/shop", "/store"], redirect: "/shop/"}
 `)
 	for target, want := range map[string]int{
-		"/internal/x": 403, "//internal/x": 400, "/INTERNAL/x": 400, "/private;a/x": 400, "/shop/": 200, "/a//b": 200,
+		"/internal/x":  403,
+		"//internal/x": 400,
+		"/INTERNAL/x":  400,
+		"/private;a/x": 400,
+		"/shop/":       200,
+		"/a//b":        200,
 	} {
 		t.Run(testutil.CaseName(target, want), func(t *testing.T) {
 			if got := n.For(t).Get(target).Status; got != want {

@@ -137,7 +137,9 @@ func TestUserLimitAndItsHeaders(t *testing.T) {
 		t.Errorf("Retry-After is %q", retry)
 	}
 	for name, want := range map[string]string{
-		"Ratelimit-Policy": `"user-day";q=3;w=259200`, "Ratelimit": `"user-day";r=0;t=` + retry, "X-Ratelimit-Limit": "3",
+		"Ratelimit-Policy":  `"user-day";q=3;w=259200`,
+		"Ratelimit":         `"user-day";r=0;t=` + retry,
+		"X-Ratelimit-Limit": "3",
 	} {
 		if got := resp.Header.Get(name); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)
@@ -168,7 +170,8 @@ routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_l
 func TestGlobalLimitIsNotExposed(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, "global_rate_limit: {rate: 1, per: day, burst: 1, key_by: global}\n"+nodetest.BasicRoutes)
-	first, second := n.Get("/open/x"), n.Get("/open/x")
+	first := n.Get("/open/x")
+	second := n.Get("/open/x")
 	if first.Status != 200 || second.Status != 429 {
 		t.Fatalf("got status %d, then %d", first.Status, second.Status)
 	}
@@ -209,8 +212,16 @@ func TestCORS(t *testing.T) {
 		})
 	}
 	const own, foreign = "https://app.example", "https://evil.example"
-	allowed := map[string]string{"Access-Control-Allow-Origin": own, "Access-Control-Allow-Credentials": "true", "Vary": "Origin"}
-	denied := map[string]string{"Access-Control-Allow-Origin": "", "Access-Control-Allow-Credentials": "", "Vary": "Origin"}
+	allowed := map[string]string{
+		"Access-Control-Allow-Origin":      own,
+		"Access-Control-Allow-Credentials": "true",
+		"Vary":                             "Origin",
+	}
+	denied := map[string]string{
+		"Access-Control-Allow-Origin":      "",
+		"Access-Control-Allow-Credentials": "",
+		"Vary":                             "Origin",
+	}
 	f("GET", "/open/x", allowed, "Origin", own)
 	f("GET", "/users/x", allowed, "Origin", own) // on a 401 too
 	f("GET", "/dead", allowed, "Origin", own)    // and on a 502

@@ -74,14 +74,23 @@ func TestWildcardOrigins(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, `cors: {allow_origins: ["https://*.example.com", "http://*.localhost:3000"], allow_credentials: true}`)
 	for origin, want := range map[string]bool{
-		"https://a.example.com": true, "https://pr-7.a.example.com": true, "http://a.localhost:3000": true,
-		"https://example.com": false, "https://.example.com": false, "https://aexample.com": false, "http://a.example.com": false,
-		"https://a.example.com:8443": false, "https://a.example.com.evil.test": false, "https://evil.test/.example.com": false,
-		"https://*.example.com": false, "http://a.localhost": false, "null": false,
+		"https://a.example.com":           true,
+		"https://pr-7.a.example.com":      true,
+		"http://a.localhost:3000":         true,
+		"https://example.com":             false,
+		"https://.example.com":            false,
+		"https://aexample.com":            false,
+		"http://a.example.com":            false,
+		"https://a.example.com:8443":      false,
+		"https://a.example.com.evil.test": false,
+		"https://evil.test/.example.com":  false,
+		"https://*.example.com":           false,
+		"http://a.localhost":              false,
+		"null":                            false,
 	} {
 		t.Run(testutil.CaseName(origin, want), func(t *testing.T) {
 			h := n.For(t).Get("/health", "Origin", origin).Header
-			if got := h.Get("Access-Control-Allow-Origin"); want && got != origin || !want && got != "" || h.Get("Vary") != "Origin" {
+			if got := h.Get("Access-Control-Allow-Origin"); (want && got != origin) || (!want && got != "") || h.Get("Vary") != "Origin" {
 				t.Errorf("%s: got %v", origin, h)
 			}
 		})

@@ -93,7 +93,12 @@ func TestHeaderRules(t *testing.T) {
 		if resp.Status != status {
 			t.Errorf("status %d, want %d", resp.Status, status)
 		}
-		for name, want := range map[string]string{"Strict-Transport-Security": "max-age=1", "Content-Type": "changed", "Vary": "Cookie", "X-Request-Id": ""} {
+		for name, want := range map[string]string{
+			"Strict-Transport-Security": "max-age=1",
+			"Content-Type":              "changed",
+			"Vary":                      "Cookie",
+			"X-Request-Id":              "",
+		} {
 			if got := resp.Header.Get(name); got != want {
 				t.Errorf("%d: %s is %q, want %q", status, name, got, want)
 			}

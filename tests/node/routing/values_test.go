@@ -16,7 +16,10 @@ import (
 func bearerWith(t *testing.T, user, team string) string {
 	t.Helper()
 	return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"sub": user, "team": team, "iss": "api-gateway", "exp": 4_000_000_000,
+		"sub":  user,
+		"team": team,
+		"iss":  "api-gateway",
+		"exp":  4_000_000_000,
 	})
 }
 
@@ -45,11 +48,23 @@ routes:
 	}
 	got := nodetest.Received(t, n.Get("/a?q=x%0D%0AX-Evil:+1", "Authorization", bearerWith(t, "ann", "blue"), "X-In", "{user}", "Cookie", "b=1; c=2"))
 	check(got.Headers, map[string]string{
-		"X-Url": n.URL("/a?q=x%0D%0AX-Evil:+1"), "X-Who": "ann of blue", "X-Rest": "127.0.0.1 {user} x%0D%0AX-Evil: 1 2", "X-Evil": "",
-		"X-Copy": "ann", "X-Json": `{"a": {"b": 1}}`, "X-Role": "blue",
+		"X-Url":  n.URL("/a?q=x%0D%0AX-Evil:+1"),
+		"X-Who":  "ann of blue",
+		"X-Rest": "127.0.0.1 {user} x%0D%0AX-Evil: 1 2",
+		"X-Evil": "",
+		"X-Copy": "ann",
+		"X-Json": `{"a": {"b": 1}}`,
+		"X-Role": "blue",
 	})
 	got = nodetest.Received(t, n.Get("/a", "X-Who", "root", "X_Who", "root", "X-Role", "admin", "X_Role", "admin", "X-User-ID", "root", "X-In", "a;b=c"))
-	check(got.Headers, map[string]string{"X-Who": "", "X_Who": "", "X-Role": "", "X_Role": "", "X-Copy": "", "Cookie": "team=a%3Bb=c"})
+	check(got.Headers, map[string]string{
+		"X-Who":  "",
+		"X_Who":  "",
+		"X-Role": "",
+		"X_Role": "",
+		"X-Copy": "",
+		"Cookie": "team=a%3Bb=c",
+	})
 }
 
 func TestVariablesAreNoRequestValues(t *testing.T) {

@@ -115,15 +115,19 @@ routes:
 func TestSecretsInConditionsStaySecret(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	c := harness.Config{Redis: redis.Addr, Token: "a-token-for-the-admin-port", Routes: []string{
-		`path: /a, respond: {status: 403}`,
-		`path: /a, headers: {X-Origin-Verify: "${SECRET}"}, query: {key: "k-${SECRET}"}, respond: {body: "Hello ${SECRET}"},
+	c := harness.Config{
+		Redis: redis.Addr,
+		Token: "a-token-for-the-admin-port",
+		Routes: []string{
+			`path: /a, respond: {status: 403}`,
+			`path: /a, headers: {X-Origin-Verify: "${SECRET}"}, query: {key: "k-${SECRET}"}, respond: {body: "Hello ${SECRET}"},
 		  response_headers: {set: {X-Seen: "${SECRET}"}}, rate_limit: {rate: 1, per: day}`,
-		`path: /b, upstream: "http://127.0.0.1:1/${SECRET}", request_headers: {set: {A: "${OTHER}", B: "${UNSET:-` + planted + `-default}", C: ` + planted + `-literal}}`,
-		`path: /c, respond: {}, rewrite: "${QUERY}", auth_required: true, require: {scope: "${SECRET} b"}`,
-		`path: /c, upstream: "http://b", rewrite: "?beta=1", query: {beta: "1"}, require: {scope: c}`,
-		`path: /c, upstream: "http://c", query: {beta: "2"}`,
-	}}
+			`path: /b, upstream: "http://127.0.0.1:1/${SECRET}", request_headers: {set: {A: "${OTHER}", B: "${UNSET:-` + planted + `-default}", C: ` + planted + `-literal}}`,
+			`path: /c, respond: {}, rewrite: "${QUERY}", auth_required: true, require: {scope: "${SECRET} b"}`,
+			`path: /c, upstream: "http://b", rewrite: "?beta=1", query: {beta: "1"}, require: {scope: c}`,
+			`path: /c, upstream: "http://c", query: {beta: "2"}`,
+		},
+	}
 	n := harness.Start(t, c.YAML(), "SECRET="+planted, "OTHER="+planted+"-other", "QUERY=?key="+planted)
 	n.Token = c.Token
 	testutil.Eventually(t, "the limit rejects a request, and is in Redis", func() bool {

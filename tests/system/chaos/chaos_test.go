@@ -24,7 +24,8 @@ func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			c, random := startCluster(t), rand.New(rand.NewPCG(seed, 0))
+			c := startCluster(t)
+			random := rand.New(rand.NewPCG(seed, 0))
 			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke)
 			changes := []func(*machine) bool{c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge}
 			var repairs []func()
@@ -39,7 +40,8 @@ func TestRandomFaults(t *testing.T) {
 				case dice == 9:
 					c.runRace(c.drawRace(random))
 				default:
-					m, change := c.nodes[random.IntN(len(c.nodes))], changes[random.IntN(len(changes))]
+					m := c.nodes[random.IntN(len(c.nodes))]
+					change := changes[random.IntN(len(changes))]
 					if m.process != nil && !m.paused {
 						change(m)
 					}
@@ -65,7 +67,9 @@ func TestRandomFaults(t *testing.T) {
 // injectFault draws the same random numbers whatever the processes do, so that a seed repeats its schedule.
 func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 	order := random.Perm(len(c.nodes))
-	a, b, other := c.nodes[order[0]], c.nodes[order[1]], c.nodes[order[2]]
+	a := c.nodes[order[0]]
+	b := c.nodes[order[1]]
+	other := c.nodes[order[2]]
 	switch random.IntN(14) {
 	case 0:
 		c.stop(syscall.SIGKILL, a)
@@ -110,7 +114,9 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 
 func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c := startCluster(t)
-	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	g1 := c.nodes[0]
+	g2 := c.nodes[1]
+	g3 := c.nodes[2]
 	c.insist(g1, c.addKey, c.addKey, c.addKey)
 	c.settle()
 	heal := c.cut(g3, g1, g2, c.redis)

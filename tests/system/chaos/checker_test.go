@@ -146,7 +146,8 @@ func (c *checker) start(node string) {
 		return
 	}
 	for _, p := range c.promises {
-		hasSource, isAnyBehind := p.replicas["redis"] == hasCopy, false
+		hasSource := p.replicas["redis"] == hasCopy
+		isAnyBehind := false
 		for other := range c.running {
 			isAnyBehind = isAnyBehind || p.replicas[other] == mayLack
 		}
@@ -171,7 +172,7 @@ func (c *checker) fault(e event) {
 		switch {
 		case e.action == "lags":
 			p.unlagged = p.replicas["redis"] == hasCopy
-		case e.actor == "redis" && (e.action == "loses-disk" || e.action == "fails-over" && !p.unlagged):
+		case e.actor == "redis" && (e.action == "loses-disk" || (e.action == "fails-over" && !p.unlagged)):
 			delete(p.replicas, "redis")
 			p.excuseStartingNodes() // an empty Redis counts as loaded
 		case e.actor != "redis" && e.action == "stops":

@@ -70,8 +70,12 @@ func startCluster(t *testing.T) *cluster {
 	c.startUpstream()
 	c.redis = c.newRedis()
 	c.network = harness.StartTopology(t, 3, harness.Config{
-		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]", Token: adminToken, More: `log: {access: "off"}`,
-		RedisTimeout: 500, RedisMore: "min_nodes: 3", Routes: c.routes(),
+		Server:       "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
+		Token:        adminToken,
+		More:         `log: {access: "off"}`,
+		RedisTimeout: 500,
+		RedisMore:    "min_nodes: 3",
+		Routes:       c.routes(),
 	})
 	c.network.RelayRedis(t, c.redis.addr)
 	for i, config := range c.network.Configs {
@@ -132,7 +136,10 @@ func (c *cluster) newGateway(name string, config harness.Config) *machine {
 		c.must(err)
 		defer log.Close()
 		cmd := exec.Command(*binary, "-config", "config.yaml")
-		cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = m.disk, []string{}, log, log
+		cmd.Dir = m.disk
+		cmd.Env = []string{}
+		cmd.Stdout = log
+		cmd.Stderr = log
 		return harness.Spawn(c.t, cmd)
 	}
 	return m
@@ -203,9 +210,12 @@ func (c *cluster) setPaused(m *machine, paused bool) {
 	if m.process == nil || m.paused == paused {
 		return
 	}
-	action, signal := "resumes", syscall.SIGCONT
-	if m.paused = paused; paused {
-		action, signal = "pauses", syscall.SIGSTOP
+	action := "resumes"
+	signal := syscall.SIGCONT
+	m.paused = paused
+	if paused {
+		action = "pauses"
+		signal = syscall.SIGSTOP
 	}
 	m.process.Signal(signal)
 	c.record(event{actor: m.name, action: action})
@@ -238,7 +248,8 @@ func (c *cluster) lagReplica() (failOver func()) {
 	}
 	c.replica = c.newRedis()
 	c.launch(c.replica)
-	replica, ctx := c.replica.server.Client, c.t.Context()
+	replica := c.replica.server.Client
+	ctx := c.t.Context()
 	host, port, _ := strings.Cut(c.redis.addr, ":")
 	c.must(replica.Do(ctx, "replicaof", host, port).Err())
 	c.await("the replica has all data on its disk", func() bool {
@@ -250,7 +261,8 @@ func (c *cluster) lagReplica() (failOver func()) {
 	c.record(event{actor: "redis", action: "lags"})
 	return func() {
 		c.stop(syscall.SIGKILL, c.redis)
-		c.redis, c.replica = c.replica, nil
+		c.redis = c.replica
+		c.replica = nil
 		for _, relay := range c.network.RedisRelays {
 			relay.SetTarget(c.redis.addr)
 		}

@@ -60,7 +60,7 @@ func TestChecker(t *testing.T) {
 				checker.apply(e)
 			}
 			got := checker.violations
-			if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
+			if (c.want == "" && len(got) > 0) || (c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want))) {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})

@@ -82,7 +82,8 @@ func (c *limitChecker) apply(e event) {
 	case e.action == "loses-disk" || e.action == "fails-over":
 		c.isStopped = e.action == "loses-disk"
 		for a := range maps.Values(c.accounts) {
-			a.inRedis, a.hasLostData = 0, true
+			a.inRedis = 0
+			a.hasLostData = true
 			for v := range maps.Values(a.views) {
 				v.heldInRedis = 0
 			}
@@ -140,7 +141,8 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 	}
 	if d.source == "redis" {
 		a.inRedis = max(a.inRedis, v.used)
-		v.used, v.refunds = a.inRedis, 0
+		v.used = a.inRedis
+		v.refunds = 0
 	}
 	if d.result != "admitted" {
 		return ""
@@ -150,12 +152,14 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 	}
 	if d.source == "local" && !mayReachRedis {
 		if !v.isSharing {
-			v.share, v.isSharing = v.leased+(limit-v.used-v.leased+nodeCount-1)/nodeCount, true
+			v.share = v.leased + (limit-v.used-v.leased+nodeCount-1)/nodeCount
+			v.isSharing = true
 			if kind == "quota" {
 				v.share = min(v.share, 1+v.refunds)
 			}
 		}
-		if v.share--; v.share < 0 && violation == "" {
+		v.share--
+		if v.share < 0 && violation == "" {
 			violation = "the node has used up its share"
 		}
 	}
@@ -165,7 +169,7 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 		v.leased = max(v.leased, (tokens/2-v.used-1)/2) // half of what is above half of the bucket
 	}
 	v.used++
-	if d.source == "redis" || d.source == "lease" && !a.hasLostData {
+	if d.source == "redis" || (d.source == "lease" && !a.hasLostData) {
 		a.inRedis++
 	}
 	return violation
@@ -176,7 +180,8 @@ func (a *account) takePermit(d decision, v *view) (violation string) {
 	if d.result != "admitted" {
 		return ""
 	}
-	if v.held++; d.source == "local" {
+	v.held++
+	if d.source == "local" {
 		if v.held > permits/nodeCount {
 			return "the node has used up its share"
 		}
@@ -202,7 +207,11 @@ func (a *account) reject(d decision, kind string) (violation string) {
 		if d.source == "redis" || d.retry != 5 {
 			return "that code is for a node without Redis, with Retry-After 5"
 		}
-	case d.result != map[string]string{"quota": "quota-exceeded", "rate": "rate-limited", "permits": "concurrency-exceeded"}[kind]:
+	case d.result != map[string]string{
+		"quota":   "quota-exceeded",
+		"rate":    "rate-limited",
+		"permits": "concurrency-exceeded",
+	}[kind]:
 		return "the limit has no such code"
 	case kind == "quota" && a.admitted+a.uncertain < tokens:
 		return "the quota is not used up"

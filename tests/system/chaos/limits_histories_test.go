@@ -52,7 +52,8 @@ func TestLimitChecker(t *testing.T) {
 		"a rate has its own code":    {"1 g1 rate redis; 1 g1 rate redis quota-exceeded", "no such code"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			checker, got := newLimitChecker(), ""
+			checker := newLimitChecker()
+			got := ""
 			for line := range strings.SplitSeq(c.history, ";") {
 				var e event
 				_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject) // the last fields are optional
@@ -69,7 +70,7 @@ func TestLimitChecker(t *testing.T) {
 					got = checker.decide(d)
 				}
 			}
-			if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			if !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})

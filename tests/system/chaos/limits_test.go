@@ -159,9 +159,13 @@ func (c *cluster) awaitRedis(nodes ...*machine) {
 // day.
 func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c := startCluster(t)
-	g1, g2 := c.nodes[0], c.nodes[1]
+	g1 := c.nodes[0]
+	g2 := c.nodes[1]
 	c.awaitRedis(c.nodes...)
-	usedUp, begun, rate, parallel := c.newCaller("quota"), c.newCaller("quota"), c.newCaller("rate"), c.newCaller("permits")
+	usedUp := c.newCaller("quota")
+	begun := c.newCaller("quota")
+	rate := c.newCaller("rate")
+	parallel := c.newCaller("permits")
 	c.exhaust(parallel, g1, g2)
 	c.request(g2, usedUp) // g2 does not learn that the rest is used
 	c.exhaust(usedUp, g1)

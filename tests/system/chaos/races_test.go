@@ -46,7 +46,8 @@ var raceRoutes = []string{
 
 // drawRace draws the same random numbers whatever the processes do.
 func (c *cluster) drawRace(random *rand.Rand) race {
-	nodes, redis := random.Perm(len(c.nodes)), redisInRace(random.IntN(3))
+	nodes := random.Perm(len(c.nodes))
+	redis := redisInRace(random.IntN(3))
 	changes := []keyChange{c.narrowScope, c.changeTeam, c.removeRole, c.expire}
 	switch random.IntN(3) {
 	case 0:
@@ -184,9 +185,11 @@ func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status i
 	body := fmt.Sprintf(`{"overlap_s": %d}`, overlap)
 	status, response := c.send("POST", m.admin+"/keys/"+key.name+"/rotate", adminToken, body)
 	subject := fmt.Sprint(key.name, ".secret-", len(key.secrets)+1)
-	if c.record(event{actor: m.name, action: "add", subject: subject, status: status}); status == 200 || status == 202 {
+	c.record(event{actor: m.name, action: "add", subject: subject, status: status})
+	switch status {
+	case 200, 202:
 		c.watchSecret(key, subject, response)
-	} else if status == 400 || status == 401 {
+	case 400, 401:
 		c.t.Fatalf("the gateway does not understand a rotation: %s", response)
 	}
 	return status
@@ -195,7 +198,8 @@ func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status i
 // Each of these races restored access that an administrator had taken away.
 func TestChangesToOneKeyInAPartition(t *testing.T) {
 	c := startCluster(t)
-	g1, g3 := c.nodes[0], c.nodes[2]
+	g1 := c.nodes[0]
+	g3 := c.nodes[2]
 	for _, r := range []race{
 		{g1, g3, [2]keyChange{c.narrowScope, c.changeTeam}, redisCutOff},
 		{g1, g3, [2]keyChange{c.expire, c.removeRole}, redisCutOff},

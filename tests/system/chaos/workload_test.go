@@ -46,7 +46,8 @@ func (c *cluster) startUpstream() {
 		_, isEdited := c.edited.Load(r.URL.Path)
 		fmt.Fprint(w, map[bool]int{true: 1}[isEdited])
 	})
-	c.upstream, c.client = upstream.URL, harness.Client{Timeout: patience, Transport: &http.Transport{}}
+	c.upstream = upstream.URL
+	c.client = harness.Client{Timeout: patience, Transport: &http.Transport{}}
 }
 
 func (c *cluster) routes() []string {
@@ -73,7 +74,8 @@ func (c *cluster) administer(m *machine, change event, request, body string) (is
 	change.actor = m.name
 	change.status, response = c.send(method, m.admin+path, adminToken, body)
 	c.record(change)
-	if isAcknowledged = change.status == 200 || change.status == 201; !isAcknowledged && response != "" {
+	isAcknowledged = change.status == 200 || change.status == 201
+	if !isAcknowledged && response != "" {
 		fmt.Fprintln(c.history, "  #", strings.Join(strings.Fields(response), " "))
 	}
 	if change.status == 400 || change.status == 401 {
@@ -112,7 +114,8 @@ func (c *cluster) deleteKey(m *machine) bool {
 }
 
 func (c *cluster) revoke(m *machine) bool {
-	id, expiry := c.newSubject("token"), time.Now().Add(12*time.Hour).Unix()
+	id := c.newSubject("token")
+	expiry := time.Now().Add(12 * time.Hour).Unix()
 	claims := map[string]any{"iss": "api-gateway", "sub": "ann", "jti": id, "iat": time.Now().Unix(), "exp": expiry}
 	p := probe{id, "/private", harness.SignToken(c.t, "HS256", harness.Secret, claims)}
 	if status, response := c.send("GET", m.addr+p.path, p.credential, ""); status == 401 {

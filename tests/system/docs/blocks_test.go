@@ -24,9 +24,12 @@ var (
 // parseSteps returns the steps of a page. README.md in this directory describes the notation.
 func parseSteps(page string) []step {
 	var steps []step
-	end, previousInfo := 0, ""
+	end := 0
+	previousInfo := ""
 	for _, m := range fencedBlock.FindAllStringSubmatchIndex(page, -1) {
-		prose, info, text := strings.TrimSpace(page[end:m[0]]), page[m[2]:m[3]], page[m[4]:m[5]]
+		prose := strings.TrimSpace(page[end:m[0]])
+		info := page[m[2]:m[3]]
+		text := page[m[4]:m[5]]
 		line := 1 + strings.Count(page[:m[0]], "\n")
 		switch title := blockTitle.FindStringSubmatch(info); {
 		case title != nil:
@@ -36,7 +39,8 @@ func parseSteps(page string) []step {
 		case info == "text" && previousInfo == "sh" && prose == "":
 			steps[len(steps)-1].output = text
 		}
-		end, previousInfo = m[1], info
+		end = m[1]
+		previousInfo = info
 	}
 	return steps
 }

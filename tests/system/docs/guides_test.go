@@ -76,7 +76,8 @@ func openTerminal(t *testing.T, binaries string) *terminal {
 		_ = input.Close() // ends the shell
 		_ = cmd.Wait()
 	})
-	term.input, term.statuses = input, statuses
+	term.input = input
+	term.statuses = statuses
 	return term
 }
 
@@ -115,7 +116,8 @@ func (term *terminal) run(s step) (output string, status int, err error) {
 
 // save replaces a file atomically, because a gateway may be watching it.
 func (term *terminal) save(name, text string) error {
-	path, next := filepath.Join(term.dir, name), filepath.Join(term.scripts, "next")
+	path := filepath.Join(term.dir, name)
+	next := filepath.Join(term.scripts, "next")
 	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(next, []byte(text), 0o600), os.Rename(next, path))
 }
 

@@ -116,11 +116,12 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 // Error messages, comments and alerts name pages too.
 func TestPagesNamedInCodeExist(t *testing.T) {
 	t.Parallel()
-	all, named := pages(t), regexp.MustCompile(`((?:tests/)?docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+	all := pages(t)
+	named := regexp.MustCompile(`((?:tests/)?docs/[\w/-]+\.md)(?:#([\w-]+))?`)
 	for _, suffix := range []string{".go", ".yaml", ".yml"} {
 		for file, text := range files(t, suffix) {
 			for _, m := range named.FindAllStringSubmatch(text, -1) {
-				if page, exists := all[m[1]]; !exists || m[2] != "" && !anchors(page)[m[2]] {
+				if page, exists := all[m[1]]; !exists || (m[2] != "" && !anchors(page)[m[2]]) {
 					t.Errorf("%s names %s, which does not exist", file, m[0])
 				}
 			}

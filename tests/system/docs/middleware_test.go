@@ -24,8 +24,10 @@ func TestMiddlewareGuide(t *testing.T) {
 	if len(commands) != 2 {
 		t.Fatalf("got %d blocks of commands, want one that starts the gateway and one with requests", len(commands))
 	}
-	dir, ports := t.TempDir(), testutil.Ports(t, 2)
-	gateway, upstream := testutil.Loopback(ports[0]), testutil.Loopback(ports[1])
+	dir := t.TempDir()
+	ports := testutil.Ports(t, 2)
+	gateway := testutil.Loopback(ports[0])
+	upstream := testutil.Loopback(ports[1])
 	adapt := strings.NewReplacer("=../gateway", "="+clone, "127.0.0.1:8080", gateway, "127.0.0.1:9001", upstream,
 		"routes:", fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\nadmin: off\nroutes:", ports[0])).Replace
 	for _, s := range parseSteps(read(t, guide)) {

@@ -47,7 +47,7 @@ func runScript(t *testing.T, script, gateway string, env ...string) (missed []st
 		want = 99 // as k6
 	}
 	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) || cmd.ProcessState.ExitCode() != want {
+	if (err != nil && !errors.As(err, &exit)) || cmd.ProcessState.ExitCode() != want {
 		t.Errorf("%s %v ended with %v, want exit code %d:\n%s", script, env, err, want, out)
 	}
 	return missed, string(out)
@@ -108,12 +108,13 @@ func TestThresholds(t *testing.T) {
 			t.Run(testutil.CaseName(filepath.Base(script), name), func(t *testing.T) {
 				permits <- struct{}{}
 				defer func() { <-permits }()
-				g.seen, g.admitted = map[bool]int{}, map[bool]int{}
+				g.seen = map[bool]int{}
+				g.admitted = map[bool]int{}
 				server := httptest.NewServer(g)
 				defer server.Close()
 				missed, output := runScript(t, script, server.URL, env...)
 				isMissed := func(threshold string) bool { return slices.Contains(missed, threshold) }
-				if len(want) == 0 && len(missed) > 0 || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
+				if (len(want) == 0 && len(missed) > 0) || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
 					t.Errorf("missed %q, want %q\n%s", missed, want, output)
 				}
 			})
@@ -161,9 +162,12 @@ func TestUnknownProfileIsAnError(t *testing.T) {
 func balance(t *testing.T, nodes []*harness.Node) string {
 	t.Helper()
 	var next atomic.Int64
-	server := httptest.NewServer(&httputil.ReverseProxy{Transport: testutil.Client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(&url.URL{Scheme: "http", Host: nodes[int(next.Add(1))%len(nodes)].Addr})
-	}})
+	server := httptest.NewServer(&httputil.ReverseProxy{
+		Transport: testutil.Client.Transport,
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.SetURL(&url.URL{Scheme: "http", Host: nodes[int(next.Add(1))%len(nodes)].Addr})
+		},
+	})
 	t.Cleanup(server.Close)
 	return server.URL
 }
@@ -183,7 +187,8 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	config := longTimeouts.Replace(string(text))
-	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
 	var nodes []*harness.Node
 	join := ""
 	for range 3 {

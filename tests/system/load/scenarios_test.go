@@ -48,7 +48,8 @@ func loadConfig(t *testing.T, path string) *config.Config {
 
 func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 	t.Parallel()
-	s, c := readScenarios(t), loadConfig(t, harness.Path("config.yaml"))
+	s := readScenarios(t)
+	c := loadConfig(t, harness.Path("config.yaml"))
 	want := map[string]config.RateLimit{"global": c.GlobalRateLimit[0]}
 	for _, target := range s.Scenarios["steady"].Targets {
 		for _, route := range c.Routes {

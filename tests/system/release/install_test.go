@@ -86,7 +86,8 @@ func TestInstallWithGo(t *testing.T) {
 	t.Parallel()
 	harness.RequireRelease(t)
 	harness.Require(t, "installation with Go", "bash", "git")
-	version, dir := newestVersion(t), t.TempDir()
+	version := newestVersion(t)
+	dir := t.TempDir()
 	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
 	env := strings.Fields(mustShell(t, harness.Path("."), "go env GOMODCACHE GOPROXY"))
 	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without
@@ -166,7 +167,9 @@ func TestInstallArchive(t *testing.T) {
 		t.Cleanup(server.Close)
 		return strings.NewReplacer("https://github.com", server.URL, newestVersion(t), version)
 	}
-	line, local, dir := installLine(t, "As an archive"), serve(""), t.TempDir()
+	line := installLine(t, "As an archive")
+	local := serve("")
+	dir := t.TempDir()
 	mustShell(t, dir, local.Replace(line))
 	checkInstalled(t, filepath.Join(dir, name, "gateway"), version, filepath.Join(dir, name, "config.yaml"))
 	mustShell(t, filepath.Join(dir, name), "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml "+

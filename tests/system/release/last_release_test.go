@@ -54,7 +54,8 @@ func buildLastRelease(t *testing.T) string {
 	const part = "upgrade from the last release"
 	harness.Require(t, part, "git", "tar")
 	root := harness.Path(".")
-	release, dir := lastRelease(root), t.TempDir()
+	release := lastRelease(root)
+	dir := t.TempDir()
 	if exec.Command("git", "cat-file", "-e", release+"^{commit}").Run() != nil {
 		harness.NotRun(t, part, "no git history with "+release)
 	}
@@ -69,7 +70,8 @@ func buildLastRelease(t *testing.T) string {
 		overlay[filepath.Join(root, file)] = filepath.Join(dir, file)
 	}
 	text, _ := json.Marshal(map[string]any{"Replace": overlay})
-	overlayFile, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "gateway")
+	overlayFile := filepath.Join(dir, "overlay.json")
+	program := filepath.Join(dir, "gateway")
 	if err := os.WriteFile(overlayFile, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +85,8 @@ func runIn(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Dir, cmd.Stderr = dir, &stderr
+	cmd.Dir = dir
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", cmd, err, &stderr)

@@ -100,10 +100,17 @@ type upgradeCluster struct {
 
 func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	t.Helper()
-	c := &upgradeCluster{t: t, upstream: harness.StartUpstream(t), slow: harness.StartUpstream(t), stopped: harness.StartUpstream(t)}
+	c := &upgradeCluster{
+		t:        t,
+		upstream: harness.StartUpstream(t),
+		slow:     harness.StartUpstream(t),
+		stopped:  harness.StartUpstream(t),
+	}
 	gossip := testutil.Addresses(testutil.Ports(t, 3))
 	config := harness.Config{
-		Redis: harness.StartRedis(t).Addr, Token: upgradeToken, Join: "${PEER_0:-},${PEER_1:-}",
+		Redis: harness.StartRedis(t).Addr,
+		Token: upgradeToken,
+		Join:  "${PEER_0:-},${PEER_1:-}",
 		Routes: []string{
 			fmt.Sprintf(`path: /load, upstream: %q, auth_required: true, timeout_ms: 60000,
 				rate_limit: {name: load, key_by: user, quota: 1000000, per: day, strict: true}`, c.upstream.URL),
@@ -144,9 +151,12 @@ func (c *upgradeCluster) start(program, file string, peers []*harness.Node) *har
 func (c *upgradeCluster) startLoadBalancer() {
 	var requests atomic.Int64
 	transport := &http.Transport{}
-	proxy := &httputil.ReverseProxy{Transport: transport, Rewrite: func(r *httputil.ProxyRequest) {
-		r.Out.URL.Scheme, r.Out.URL.Host = "http", c.targets[int(requests.Add(1))%len(c.targets)]
-	}}
+	proxy := &httputil.ReverseProxy{
+		Transport: transport,
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.Out.URL.Scheme, r.Out.URL.Host = "http", c.targets[int(requests.Add(1))%len(c.targets)]
+		},
+	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c.mu.RLock()
 		defer c.mu.RUnlock()
@@ -216,7 +226,8 @@ func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
 	held, release := context.WithCancel(t.Context())
 	defer release()
 	c.slow.Handle(func(http.ResponseWriter, *http.Request) { <-held.Done() })
-	before, result := c.slow.Count(), make(chan harness.Results, 1)
+	before := c.slow.Count()
+	result := make(chan harness.Results, 1)
 	go func() {
 		result <- harness.Load{Method: "POST", URLs: []string{n.URL("/slow")}, Count: 1, Rate: 1}.Run(t.Context())
 	}()

@@ -236,8 +236,12 @@ func (l load) requests(n int, nodes []string, duration time.Duration) harness.Lo
 		urls = append(urls, slices.Repeat([]string{"http://" + addr}, shares[i])...)
 	}
 	return harness.Load{
-		URLs: urls, Rate: l.rate, Count: int(float64(l.rate) * duration.Seconds()),
-		MaxInFlight: 64 * size, RandomGaps: true, Failover: true,
+		URLs:        urls,
+		Rate:        l.rate,
+		Count:       int(float64(l.rate) * duration.Seconds()),
+		MaxInFlight: 64 * size,
+		RandomGaps:  true,
+		Failover:    true,
 		Prepare: func(i int, req *http.Request) {
 			client := i % cmp.Or(l.clients, i+1)
 			req.URL.Path = path(n) + fmt.Sprint(client)

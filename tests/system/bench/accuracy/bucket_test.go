@@ -32,7 +32,8 @@ func (b *bucket) take(now time.Duration, n int) bool {
 
 // exactAdmissions returns how many requests that are sent at these times a full bucket admits.
 func exactAdmissions(sent []time.Duration, l limit) int {
-	b, n := newBucket(float64(l.rate), l.burst), 0
+	b := newBucket(float64(l.rate), l.burst)
+	n := 0
 	for _, at := range sent {
 		if b.take(at, l.tokens()) {
 			n++
@@ -50,7 +51,8 @@ func between(times []time.Duration, from, to time.Duration) []time.Duration {
 
 // excessOfSecond returns the largest excess over the rate in any second of the sorted times, or 0.
 func excessOfSecond(times []time.Duration, rate float64) float64 {
-	most, first := 0, 0
+	most := 0
+	first := 0
 	for last := range times {
 		for times[last]-times[first] >= time.Second {
 			first++
@@ -125,7 +127,8 @@ func TestExcess(t *testing.T) {
 	f := func(times []time.Duration, wantSecond, wantWindow float64) {
 		t.Helper()
 		t.Run(testutil.CaseName(len(times), "requests"), func(t *testing.T) {
-			second, window := excessOfSecond(times, 100), excessOfAnyWindow(times, 100)
+			second := excessOfSecond(times, 100)
+			window := excessOfAnyWindow(times, 100)
 			if second != wantSecond || window < wantWindow-1e-6 || window > wantWindow+1e-6 {
 				t.Errorf("%d times have %v beyond the rate in a second and %v in any window, want %v and %v", len(times), second, window, wantSecond, wantWindow)
 			}

@@ -55,8 +55,11 @@ func startDesign(c *benchenv.Cluster, s scenario) (addrs []string) {
 func newClient(tb testing.TB, addr string, defaults bool) *redis.Client {
 	options := &redis.Options{Addr: addr, MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}}
 	if !defaults {
-		options.MaxRetries, options.DialerRetries, options.ContextTimeoutEnabled = -1, 1, true
-		options.DialTimeout, options.PoolTimeout = redisTimeout, redisTimeout
+		options.MaxRetries = -1
+		options.DialerRetries = 1
+		options.ContextTimeoutEnabled = true
+		options.DialTimeout = redisTimeout
+		options.PoolTimeout = redisTimeout
 	}
 	client := redis.NewClient(options)
 	tb.Cleanup(func() { _ = client.Close() })
@@ -128,7 +131,8 @@ func failOpen(tb testing.TB, redisAddr string, l limit) limiter {
 // fixedShare uses a local bucket of R/N and B/N while Redis is unavailable. It is full at first.
 func fixedShare(tb testing.TB, redisAddr string, l limit) limiter {
 	var mu sync.Mutex
-	local, start := newBucket(float64(l.rate)/size, l.burst/size), time.Now()
+	local := newBucket(float64(l.rate)/size, l.burst/size)
+	start := time.Now()
 	return withFallback(tb, redisAddr, l, func() int {
 		mu.Lock()
 		defer mu.Unlock()

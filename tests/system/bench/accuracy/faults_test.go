@@ -75,7 +75,9 @@ func outageProducts() []product {
 	monthly := limitRoute("quota", "quota: 600, per: month")
 	return []product{
 		{
-			name: "a used-up quota, a rolling restart, then Redis is killed", load: "600 per month", routes: []string{monthly},
+			name:   "a used-up quota, a rolling restart, then Redis is killed",
+			load:   "600 per month",
+			routes: []string{monthly},
 			run: func(p *products) {
 				p.count("admitted before", p.send(quota+30, "/quota", "ann", 0), quota, quota)
 				for i := range size {
@@ -88,8 +90,10 @@ func outageProducts() []product {
 			},
 		},
 		{
-			name: "quotas while Redis is killed", load: "600 per month", isQuick: true,
-			routes: []string{monthly, limitRoute("closed", "quota: 600, per: month, on_redis_down: closed")},
+			name:    "quotas while Redis is killed",
+			load:    "600 per month",
+			isQuick: true,
+			routes:  []string{monthly, limitRoute("closed", "quota: 600, per: month, on_redis_down: closed")},
 			run: func(p *products) {
 				p.send(quota+30, "/quota", "used up", 0)
 				p.send(quota/2, "/quota", "known", 0, 1, 2)
@@ -104,7 +108,9 @@ func outageProducts() []product {
 			},
 		},
 		{
-			name: "a quota is used up on another node, then Redis is killed twice", load: "600 per month", routes: []string{monthly},
+			name:   "a quota is used up on another node, then Redis is killed twice",
+			load:   "600 per month",
+			routes: []string{monthly},
 			run: func(p *products) {
 				used := p.send(2, "/quota", "ann", 0, 1) + p.send(quota, "/quota", "ann", 2)
 				if err := p.Redis.Client.Save(p.TB.Context()).Err(); err != nil {
@@ -120,7 +126,9 @@ func outageProducts() []product {
 			},
 		},
 		{
-			name: "callers stay with one node for 45 s, then Redis is killed", load: "4/s, or with pauses of 4 to 42 s", run: stickyCallers,
+			name: "callers stay with one node for 45 s, then Redis is killed",
+			load: "4/s, or with pauses of 4 to 42 s",
+			run:  stickyCallers,
 			routes: []string{
 				monthly, limitRoute("rate", "rate: 600, per: minute"), limitRoute("six", "rate: 6, per: minute"),
 				limitRoute("hourly", "rate: 60, per: hour"), limitRoute("permits", "concurrency: 6"),
@@ -176,7 +184,10 @@ func dataLossProducts() []product {
 	small := limitRoute("quota", "quota: 20, per: month")
 	return []product{
 		{
-			name: "each master of a Redis Cluster loses its data in turn", load: "30 used-up quotas of 20", routes: []string{small}, masters: 3,
+			name:    "each master of a Redis Cluster loses its data in turn",
+			load:    "30 used-up quotas of 20",
+			routes:  []string{small},
+			masters: 3,
 			run: func(p *products) {
 				for i, master := range p.masters {
 					each := func(requests, node int) (admitted int) {
@@ -195,7 +206,10 @@ func dataLossProducts() []product {
 			},
 		},
 		{
-			name: "an operator refunds a quota, then FLUSHALL", load: "20 per month", routes: []string{small}, isQuick: true,
+			name:    "an operator refunds a quota, then FLUSHALL",
+			load:    "20 per month",
+			routes:  []string{small},
+			isQuick: true,
 			run: func(p *products) {
 				p.send(30, "/quota", "ann", 0, 1)
 				if resp := p.Nodes[2].AdminRequest("POST", "/limits/quota?key=ann", `{"return": 20}`); resp.Status != http.StatusOK {
@@ -208,8 +222,10 @@ func dataLossProducts() []product {
 			},
 		},
 		{
-			name: "FLUSHALL while all permits are in use", load: "4 open streams", isQuick: true,
-			routes: []string{limitRoute("permits", "concurrency: 4")},
+			name:    "FLUSHALL while all permits are in use",
+			load:    "4 open streams",
+			isQuick: true,
+			routes:  []string{limitRoute("permits", "concurrency: 4")},
 			run: func(p *products) {
 				end, _ := p.stream()
 				defer close(end)
@@ -223,8 +239,11 @@ func dataLossProducts() []product {
 			},
 		},
 		{
-			name: "replies with leases of a quota are lost", load: "100,000 per month, 5 callers", relays: true,
-			routes: []string{limitRoute("quota", "quota: 100000, per: month")}, run: lostLeases,
+			name:   "replies with leases of a quota are lost",
+			load:   "100,000 per month, 5 callers",
+			relays: true,
+			routes: []string{limitRoute("quota", "quota: 100000, per: month")},
+			run:    lostLeases,
 		},
 	}
 }

@@ -19,7 +19,8 @@ type bound struct {
 
 // shown removes the bounds.
 func shown(b bound) bound {
-	b.least, b.most = -inf, inf
+	b.least = -inf
+	b.most = inf
 	return b
 }
 
@@ -80,7 +81,8 @@ func admitted(n int, least, most float64) bound {
 // admittedBetween compares the admissions between two moments with the rate. The burst was used before.
 func admittedBetween(from, to string, least, most float64) bound {
 	return bound{fmt.Sprintf("admitted / (R·t), %s to %s", from, to), least, most, func(r *run) (float64, string) {
-		first, last := r.moments[from].at, r.moments[to].at
+		first := r.moments[from].at
+		last := r.moments[to].at
 		return ratio(float64(len(between(r.admitted, first, last))) / r.allowed(0, last-first))
 	}}
 }
@@ -123,7 +125,8 @@ func busiestClient(most float64) bound {
 
 func scriptsPerSecond(most float64) bound {
 	return bound{"scripts/s in Redis after the burst", -inf, most, func(r *run) (float64, string) {
-		from, to := r.moments[burstUsed], r.moments[end]
+		from := r.moments[burstUsed]
+		to := r.moments[end]
 		return number(float64(to.scripts-from.scripts) / (to.at - from.at).Seconds())
 	}}
 }
@@ -170,7 +173,8 @@ func slowChecks(from, to string) bound {
 // compared with what the limit allows until every node has noticed the loss.
 func excessWhenDown(most float64) bound {
 	return bound{"1 s excess when Redis fails / (B + R·t_detect)", -inf, most, func(r *run) (float64, string) {
-		down, detected := r.moments[redisDown].at, r.moments[limitsLocally].at
+		down := r.moments[redisDown].at
+		detected := r.moments[limitsLocally].at
 		excess := excessOfSecond(between(r.admitted, down-second, down+3*second), r.rate())
 		value, text := ratio(excess / r.allowed(1, detected-down))
 		return value, fmt.Sprintf("%s (%.0f, t_detect %s)", text, excess, (detected - down).Round(time.Millisecond))
@@ -182,7 +186,8 @@ func excessWhenDown(most float64) bound {
 func excessWhenUp(most float64) bound {
 	return bound{"1 s excess when Redis returns / B", -inf, most, func(r *run) (float64, string) {
 		const metric, toRedis = "gateway_limiter_mode_switches_total", `to="redis"`
-		up, last := r.moments[redisUp], r.moments[end]
+		up := r.moments[redisUp]
+		last := r.moments[end]
 		for i := range last.nodes {
 			if last.nodes[i].Sum(metric, toRedis) <= up.nodes[i].Sum(metric, toRedis) {
 				return math.NaN(), "not every node returned to Redis"
@@ -213,15 +218,21 @@ func evictedKeys() bound {
 }
 
 func switchesToLocal() bound {
-	return shown(bound{metric: "switches to local limits", measure: func(r *run) (float64, string) {
-		return number(r.sum(begin, end, "gateway_limiter_mode_switches_total", `to="local"`))
-	}})
+	return shown(bound{
+		metric: "switches to local limits",
+		measure: func(r *run) (float64, string) {
+			return number(r.sum(begin, end, "gateway_limiter_mode_switches_total", `to="local"`))
+		},
+	})
 }
 
 func slowestResponse() bound {
-	return shown(bound{metric: "slowest response", measure: func(r *run) (float64, string) {
-		return 0, r.results[0].Slowest().Took.Round(time.Millisecond).String()
-	}})
+	return shown(bound{
+		metric: "slowest response",
+		measure: func(r *run) (float64, string) {
+			return 0, r.results[0].Slowest().Took.Round(time.Millisecond).String()
+		},
+	})
 }
 
 func ratio(v float64) (value float64, text string)  { return v, fmt.Sprintf("%.4f", v) }
@@ -229,12 +240,13 @@ func number(v float64) (value float64, text string) { return v, fmt.Sprintf("%.0
 
 // problem returns why a run is invalid, or "" if it is valid.
 func (r *run) problem() string {
-	late, lost := 0, 0
+	late := 0
+	lost := 0
 	for _, result := range r.results[0] {
 		if result.Late > maxLate {
 			late++
 		}
-		if result.Status == 0 || result.Status/100 != 2 && result.Status < 500 && result.Status != 429 {
+		if result.Status == 0 || (result.Status/100 != 2 && result.Status < 500 && result.Status != 429) {
 			lost++
 		}
 	}

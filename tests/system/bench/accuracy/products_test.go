@@ -108,7 +108,12 @@ func (p *products) offer(perSecond int, duration time.Duration, caller string, n
 	for _, node := range nodes {
 		urls = append(urls, "http://"+p.addrs[node]+"/quota")
 	}
-	load := harness.Load{URLs: urls, Rate: perSecond, Count: int(float64(perSecond) * duration.Seconds()), MaxInFlight: 64 * size}
+	load := harness.Load{
+		URLs:        urls,
+		Rate:        perSecond,
+		Count:       int(float64(perSecond) * duration.Seconds()),
+		MaxInFlight: 64 * size,
+	}
 	load.Prepare = func(_ int, req *http.Request) {
 		req.Header.Set("X-Caller", caller)
 		req.Header.Set("X-Short", "1")
@@ -157,7 +162,9 @@ func quotaProducts() []product {
 	const route = `path: "/quota", rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month}]`
 	lossOf := func(name string, lose func(*products)) product {
 		return product{
-			name: "quota, " + name, load: "10,000 per month, 1500/s", routes: []string{route},
+			name:   "quota, " + name,
+			load:   "10,000 per month, 1500/s",
+			routes: []string{route},
 			run: func(p *products) {
 				passed := p.offer(quotaLoad, time.Second, "ann", 0, 1, 2)
 				if err := p.Redis.Client.Save(context.Background()).Err(); err != nil { // an old copy
@@ -194,7 +201,10 @@ func quotaProducts() []product {
 			p.Redis.Start()
 		}),
 		{
-			name: "quota, one node cut off from Redis", load: "10,000 per month, 1500/s", routes: []string{route}, relays: true,
+			name:   "quota, one node cut off from Redis",
+			load:   "10,000 per month, 1500/s",
+			routes: []string{route},
+			relays: true,
 			run: func(p *products) {
 				before := p.offer(quotaLoad, 3*time.Second, "ann", 0, 1, 2)
 				p.RedisRelays[size-1].SetFault(harness.Hang, 1)
@@ -205,12 +215,18 @@ func quotaProducts() []product {
 			},
 		},
 		{
-			name: "upgrade with a used quota", load: "30 a day, then 100 a day", routes: []string{`path: "/a", auth_required: true`}, isQuick: true,
-			plans: "plans: {default: [{quota: 30, per: day}], pro: [{quota: 100, per: day}]}",
+			name:    "upgrade with a used quota",
+			load:    "30 a day, then 100 a day",
+			routes:  []string{`path: "/a", auth_required: true`},
+			isQuick: true,
+			plans:   "plans: {default: [{quota: 30, per: day}], pro: [{quota: 100, per: day}]}",
 			run: func(p *products) {
 				count := func(plan string) (passed int) {
 					token := harness.SignToken(p.TB, "HS256", harness.Secret, map[string]any{
-						"iss": "api-gateway", "sub": "ann", "exp": time.Now().Add(time.Hour).Unix(), "plan": plan,
+						"iss":  "api-gateway",
+						"sub":  "ann",
+						"exp":  time.Now().Add(time.Hour).Unix(),
+						"plan": plan,
 					})
 					for i := range 150 {
 						if p.get(i, "/a", "", "Authorization", "Bearer "+token) == http.StatusOK {
@@ -256,7 +272,10 @@ func costProducts() []product {
 	}
 	return []product{
 		{
-			name: "50 requests at once, equal costs", load: "budget of 40,000 tokens, 700 each", routes: []string{route}, isQuick: true,
+			name:    "50 requests at once, equal costs",
+			load:    "budget of 40,000 tokens, 700 each",
+			routes:  []string{route},
+			isQuick: true,
 			run: func(p *products) {
 				p.respondWithCost()
 				used := spend(p, "ann", func() int { return 700 })
@@ -264,11 +283,14 @@ func costProducts() []product {
 			},
 		},
 		{
-			name: "50 requests at once, different costs", load: "budget of 40,000 tokens, 700 each, σ 0.5", routes: []string{route},
+			name:   "50 requests at once, different costs",
+			load:   "budget of 40,000 tokens, 700 each, σ 0.5",
+			routes: []string{route},
 			run: func(p *products) {
 				p.respondWithCost()
 				random := rand.New(rand.NewPCG(1, 2))
-				sum, worst := 0., 0.
+				sum := 0.
+				worst := 0.
 				const runs = 20
 				for i := range runs {
 					used := spend(p, fmt.Sprint("team", i), func() int { return int(700 * math.Exp(.5*random.NormFloat64()-.125)) })
@@ -280,7 +302,8 @@ func costProducts() []product {
 			},
 		},
 		{
-			name: "tokens per minute", load: "60,000 per minute, 50 each, 3 times as many",
+			name:   "tokens per minute",
+			load:   "60,000 per minute, 50 each, 3 times as many",
 			routes: []string{`path: "/quota", rate_limit: [{key_by: "header:X-Caller", rate: 60000, per: minute, burst: 2000, cost: 50, cost_from: "json:usage.total_tokens"}]`},
 			run: func(p *products) {
 				var used atomic.Int64
@@ -328,7 +351,10 @@ func parallelProducts() []product {
 	}
 	return []product{
 		{
-			name: "4 parallel requests", load: "12 clients that send all the time", routes: []string{four}, isQuick: true,
+			name:    "4 parallel requests",
+			load:    "12 clients that send all the time",
+			routes:  []string{four},
+			isQuick: true,
 			run: func(p *products) {
 				most := greedy(p)
 				p.addRow("most at once at the upstream", float64(most), 4, 4, "%d", most)
@@ -339,8 +365,10 @@ func parallelProducts() []product {
 			},
 		},
 		{
-			name: "one request after the other, limit 1", load: "1,000, each to the next node", isQuick: true,
-			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 1}]`},
+			name:    "one request after the other, limit 1",
+			load:    "1,000, each to the next node",
+			isQuick: true,
+			routes:  []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 1}]`},
 			run: func(p *products) {
 				rejected := 0
 				for i := range 1000 {
@@ -352,7 +380,9 @@ func parallelProducts() []product {
 			},
 		},
 		{
-			name: "a node is killed", load: "with 4 open streams", routes: []string{four},
+			name:   "a node is killed",
+			load:   "with 4 open streams",
+			routes: []string{four},
 			run: func(p *products) {
 				end, _ := p.stream()
 				defer close(end)
@@ -374,7 +404,9 @@ func parallelProducts() []product {
 			},
 		},
 		{
-			name: "a stream ends", load: "limit 4, on another node", routes: []string{four},
+			name:   "a stream ends",
+			load:   "limit 4, on another node",
+			routes: []string{four},
 			run: func(p *products) {
 				end, _ := p.stream()
 				defer close(end)
@@ -393,7 +425,9 @@ func parallelProducts() []product {
 			},
 		},
 		{
-			name: "requests beyond 4 parallel ones", load: "600/s", routes: []string{four, strings.Replace(four, "/a", "/quota", 1)},
+			name:   "requests beyond 4 parallel ones",
+			load:   "600/s",
+			routes: []string{four, strings.Replace(four, "/a", "/quota", 1)},
 			run: func(p *products) {
 				end, _ := p.stream()
 				defer close(end)
@@ -419,17 +453,21 @@ func provenProducts() []product {
 		if inModule, ok := strings.CutPrefix(dir, "tests/system/"); ok {
 			command = "go test -C tests/system -run " + test + " ./" + inModule
 		}
-		return product{name: name, load: "`" + command + "`", run: func(p *products) {
-			cmd := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$")
-			cmd.Dir = harness.Path(dir)
-			out, err := cmd.CombinedOutput()
-			passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented
-			if err != nil {
-				p.TB.Logf("%s", out)
-				passed = 0
-			}
-			p.addRow("passed tests", float64(passed), 1, inf, "%d", passed)
-		}}
+		return product{
+			name: name,
+			load: "`" + command + "`",
+			run: func(p *products) {
+				cmd := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$")
+				cmd.Dir = harness.Path(dir)
+				out, err := cmd.CombinedOutput()
+				passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented
+				if err != nil {
+					p.TB.Logf("%s", out)
+					passed = 0
+				}
+				p.addRow("passed tests", float64(passed), 1, inf, "%d", passed)
+			},
+		}
 	}
 	return []product{
 		proven("days with 23 and 25 hours, last second of a month", "limiter", "TestQuotaBeginsAgainAtMidnight"),

@@ -59,14 +59,37 @@ func scenarios() []scenario {
 func shortScenarios() []scenario {
 	small := []load{{limit: limit{keyBy: "global", rate: 100, burst: 50}, rate: 600, clients: 1}}
 	return []scenario{
-		{name: "short: healthy", loads: small, duration: 2 * second, events: afterBurst(), bounds: []bound{admitted(1, .5, 2), scriptsPerSecond(1000), serverErrors()}},
 		{
-			name: "short: Redis killed", loads: small, duration: 4 * second, relayRedis: true,
-			events: []event{{second, redisDown, killRedis}, {second, "", waitForLocalLimits}, {second, limitsLocally, nil}, {2 * second, redisUp, startRedis}},
-			bounds: []bound{admittedBetween(redisDown, redisUp, .5, 2), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(1), excessWhenUp(2)},
+			name:     "short: healthy",
+			loads:    small,
+			duration: 2 * second,
+			events:   afterBurst(),
+			bounds:   []bound{admitted(1, .5, 2), scriptsPerSecond(1000), serverErrors()},
 		},
-		{name: "short: fail open without Redis", loads: small, duration: second, noRedis: true, design: failOpen, bounds: []bound{admitted(1, 1.5, 50)}},
-		{name: "short: a share of the limit without Redis", loads: small, duration: second, noRedis: true, design: fixedShare, bounds: []bound{admitted(1, .5, 1.1)}},
+		{
+			name:       "short: Redis killed",
+			loads:      small,
+			duration:   4 * second,
+			relayRedis: true,
+			events:     []event{{second, redisDown, killRedis}, {second, "", waitForLocalLimits}, {second, limitsLocally, nil}, {2 * second, redisUp, startRedis}},
+			bounds:     []bound{admittedBetween(redisDown, redisUp, .5, 2), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(1), excessWhenUp(2)},
+		},
+		{
+			name:     "short: fail open without Redis",
+			loads:    small,
+			duration: second,
+			noRedis:  true,
+			design:   failOpen,
+			bounds:   []bound{admitted(1, 1.5, 50)},
+		},
+		{
+			name:     "short: a share of the limit without Redis",
+			loads:    small,
+			duration: second,
+			noRedis:  true,
+			design:   fixedShare,
+			bounds:   []bound{admitted(1, .5, 1.1)},
+		},
 	}
 }
 
@@ -82,32 +105,84 @@ func skewedOverload(l limit) []load {
 func afterBurst() []event { return []event{{second, burstUsed, nil}} }
 
 func healthyRedis() []scenario {
-	strict, global, byIP := sharedBucket(), sharedBucket(), sharedBucket()
-	strict.strict, global.global, byIP.keyBy = true, true, "ip"
+	strict := sharedBucket()
+	global := sharedBucket()
+	byIP := sharedBucket()
+	strict.strict = true
+	global.global = true
+	byIP.keyBy = "ip"
 	small := limit{keyBy: "ip", rate: 10, burst: 10}
 	leases := []bound{admitted(1, .985, 1.001), anyWindow(1), scriptsPerSecond(85), serverErrors()}
 	return []scenario{
 		{name: "leases, even", loads: overload(sharedBucket()), duration: 8 * second, events: afterBurst(), bounds: leases},
-		{name: "leases, skewed", loads: skewedOverload(sharedBucket()), duration: 8 * second, events: afterBurst(), bounds: leases},
-		{name: "leases, global limit", loads: overload(global), duration: 4 * second, events: afterBurst(), bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)}},
-		{name: "leases, one client address", loads: overload(byIP), duration: 4 * second, events: afterBurst(), bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)}},
-		{name: "strict, even", loads: overload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))}},
-		{name: "strict, skewed", loads: skewedOverload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))}},
-		{name: "new client addresses only", loads: []load{{limit: small, rate: 1000}}, duration: 4 * second, bounds: []bound{scriptsPerRequest(1.001), serverErrors()}},
-		{name: "sixty client addresses", loads: []load{{limit: small, rate: 1800, clients: 60}}, duration: 4 * second, bounds: []bound{admitted(1, .96, 1.001), busiestClient(1)}},
 		{
-			name: "burst of 1", loads: []load{{limit: limit{keyBy: "global", rate: 50, burst: 1}, rate: 150, clients: 1}}, duration: 5 * second,
-			bounds: []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
+			name:     "leases, skewed",
+			loads:    skewedOverload(sharedBucket()),
+			duration: 8 * second,
+			events:   afterBurst(),
+			bounds:   leases,
 		},
 		{
-			name: "cost near the burst", loads: overload(limit{keyBy: "global", rate: rate, burst: 10, cost: 9}), duration: 4 * second,
-			bounds: []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
+			name:     "leases, global limit",
+			loads:    overload(global),
+			duration: 4 * second,
+			events:   afterBurst(),
+			bounds:   []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)},
+		},
+		{
+			name:     "leases, one client address",
+			loads:    overload(byIP),
+			duration: 4 * second,
+			events:   afterBurst(),
+			bounds:   []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)},
+		},
+		{
+			name:     "strict, even",
+			loads:    overload(strict),
+			duration: 5 * second,
+			bounds:   []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))},
+		},
+		{
+			name:     "strict, skewed",
+			loads:    skewedOverload(strict),
+			duration: 5 * second,
+			bounds:   []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))},
+		},
+		{
+			name:     "new client addresses only",
+			loads:    []load{{limit: small, rate: 1000}},
+			duration: 4 * second,
+			bounds:   []bound{scriptsPerRequest(1.001), serverErrors()},
+		},
+		{
+			name:     "sixty client addresses",
+			loads:    []load{{limit: small, rate: 1800, clients: 60}},
+			duration: 4 * second,
+			bounds:   []bound{admitted(1, .96, 1.001), busiestClient(1)},
+		},
+		{
+			name:     "burst of 1",
+			loads:    []load{{limit: limit{keyBy: "global", rate: 50, burst: 1}, rate: 150, clients: 1}},
+			duration: 5 * second,
+			bounds:   []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
+		},
+		{
+			name:     "cost near the burst",
+			loads:    overload(limit{keyBy: "global", rate: rate, burst: 10, cost: 9}),
+			duration: 4 * second,
+			bounds:   []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
 		},
 		{
 			// This is the heaviest load. So a node is most likely to miss the Redis timeout and to
 			// limit locally for a moment, which costs some admissions.
-			name: "100 rejected client addresses beside a shared bucket", duration: 15 * second, events: afterBurst(),
-			loads:  append(overload(sharedBucket()), load{limit: limit{keyBy: "ip", rate: 1, per: "minute", burst: 1}, rate: 2000, clients: 100}),
+			name:     "100 rejected client addresses beside a shared bucket",
+			duration: 15 * second,
+			events:   afterBurst(),
+			loads: append(overload(sharedBucket()), load{
+				limit:   limit{keyBy: "ip", rate: 1, per: "minute", burst: 1},
+				rate:    2000,
+				clients: 100,
+			}),
 			bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85 + size*100), serverErrors(), switchesToLocal()},
 		},
 	}
@@ -119,9 +194,11 @@ func redisOutages() []scenario {
 	const down, up = 3 * second, 13 * second
 	outage := func(name string, loads []load, least float64, stop, start func(*benchenv.Cluster), afterwards ...bound) scenario {
 		return scenario{
-			name: name, loads: loads, duration: 20 * second,
-			events: []event{{down, redisDown, stop}, {down, "", waitForLocalLimits}, {down, limitsLocally, nil}, {up, redisUp, start}},
-			bounds: append([]bound{admittedBetween(redisDown, redisUp, least, 1.02), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(.05)}, afterwards...),
+			name:     name,
+			loads:    loads,
+			duration: 20 * second,
+			events:   []event{{down, redisDown, stop}, {down, "", waitForLocalLimits}, {down, limitsLocally, nil}, {up, redisUp, start}},
+			bounds:   append([]bound{admittedBetween(redisDown, redisUp, least, 1.02), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(.05)}, afterwards...),
 		}
 	}
 	return []scenario{
@@ -131,12 +208,17 @@ func redisOutages() []scenario {
 		outage("Redis killed, skewed", skewedOverload(sharedBucket()), .80, killRedis, startRedis, excessWhenUp(.7), anyWindow(1.25)),
 		outage("Redis paused, then it works off a backlog", overload(sharedBucket()), .95, pauseRedis, resumeRedis, excessWhenUp(.4)),
 		{
-			name: "start during an outage", loads: overload(sharedBucket()), duration: 6 * second, noRedis: true,
-			bounds: []bound{admitted(1, .95, 1.02), serverErrors()},
+			name:     "start during an outage",
+			loads:    overload(sharedBucket()),
+			duration: 6 * second,
+			noRedis:  true,
+			bounds:   []bound{admitted(1, .95, 1.02), serverErrors()},
 		},
 		{
-			name: "rolling restart during an outage", loads: overload(sharedBucket()), duration: 11500 * time.Millisecond,
-			events: []event{{2 * second, redisDown, killRedis}, {3 * second, "", restartNode(0)}, {5 * second, "", restartNode(1)}, {7 * second, "", restartNode(2)}, {11 * second, redisUp, nil}},
+			name:     "rolling restart during an outage",
+			loads:    overload(sharedBucket()),
+			duration: 11500 * time.Millisecond,
+			events:   []event{{2 * second, redisDown, killRedis}, {3 * second, "", restartNode(0)}, {5 * second, "", restartNode(1)}, {7 * second, "", restartNode(2)}, {11 * second, redisUp, nil}},
 			// Each restarted node begins with its share of the burst.
 			bounds: []bound{admitted(2, -inf, 1.02), admittedBetween(redisDown, redisUp, .80, 1.13), serverErrors()},
 		},
@@ -147,9 +229,12 @@ func redisOutages() []scenario {
 func slowRedis() []scenario {
 	faulty := func(name string, do func(*benchenv.Cluster), more ...bound) scenario {
 		return scenario{
-			name: name, loads: overload(sharedBucket()), duration: 5 * second, relayRedis: true,
-			events: []event{{second, faultBegins, do}},
-			bounds: append([]bound{admitted(1, .80, 1.1), serverErrors(), slowChecks(faultBegins, end)}, more...),
+			name:       name,
+			loads:      overload(sharedBucket()),
+			duration:   5 * second,
+			relayRedis: true,
+			events:     []event{{second, faultBegins, do}},
+			bounds:     append([]bound{admitted(1, .80, 1.1), serverErrors(), slowChecks(faultBegins, end)}, more...),
 		}
 	}
 	return []scenario{
@@ -170,8 +255,11 @@ func slowRedis() []scenario {
 func lostState() []scenario {
 	faulty := func(name string, do func(*benchenv.Cluster), bounds ...bound) scenario {
 		return scenario{
-			name: name, loads: overload(sharedBucket()), duration: 6 * second,
-			events: []event{{2 * second, faultBegins, do}}, bounds: append(bounds, serverErrors()),
+			name:     name,
+			loads:    overload(sharedBucket()),
+			duration: 6 * second,
+			events:   []event{{2 * second, faultBegins, do}},
+			bounds:   append(bounds, serverErrors()),
 		}
 	}
 	return []scenario{
@@ -186,8 +274,12 @@ func lostState() []scenario {
 func partitions() []scenario {
 	isolated := func(name string, do func(*benchenv.Cluster), most float64) scenario {
 		return scenario{
-			name: name, loads: overload(sharedBucket()), duration: 9 * second, relayRedis: true,
-			events: []event{{2 * second, faultBegins, do}}, bounds: []bound{admittedBetween(faultBegins, end, .95, most), serverErrors()},
+			name:       name,
+			loads:      overload(sharedBucket()),
+			duration:   9 * second,
+			relayRedis: true,
+			events:     []event{{2 * second, faultBegins, do}},
+			bounds:     []bound{admittedBetween(faultBegins, end, .95, most), serverErrors()},
 		}
 	}
 	fromRedis := func(c *benchenv.Cluster) { c.RedisRelays[size-1].SetFault(harness.Hang, 1) }
@@ -206,7 +298,14 @@ func otherDesigns() []scenario {
 		for i := range bounds {
 			bounds[i] = shown(bounds[i])
 		}
-		return scenario{name: "other design: " + name, loads: overload(sharedBucket()), duration: duration, design: d, events: events, bounds: bounds}
+		return scenario{
+			name:     "other design: " + name,
+			loads:    overload(sharedBucket()),
+			duration: duration,
+			design:   d,
+			events:   events,
+			bounds:   bounds,
+		}
 	}
 	healthy := func(name string, d design) scenario {
 		return measured(name, d, 4*second, afterBurst(), admitted(1, 0, 0), scriptsPerSecond(0), serverErrors(), slowestResponse())

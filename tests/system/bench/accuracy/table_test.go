@@ -149,7 +149,9 @@ func (t *table) String() string {
 func fiveSeconds(admitted []time.Duration, bounds ...bound) *run {
 	r := &run{
 		scenario: scenario{name: "a scenario", loads: overload(sharedBucket()), duration: 5 * second, bounds: bounds},
-		start:    time.Now(), results: make([]harness.Results, 1), admitted: admitted,
+		start:    time.Now(),
+		results:  make([]harness.Results, 1),
+		admitted: admitted,
 	}
 	for _, at := range every(0, time.Millisecond, 5001) {
 		r.results[0] = append(r.results[0], harness.Result{Sent: r.start.Add(at), Status: 200})

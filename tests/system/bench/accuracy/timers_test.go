@@ -15,7 +15,8 @@ const (
 //
 // A timer ends every millisecond. With fewer, a short stall could delay many requests and no timer.
 func watchTimers() (stop func() float64) {
-	ended, result := make(chan struct{}), make(chan float64)
+	ended := make(chan struct{})
+	result := make(chan float64)
 	go func() {
 		var late, all float64
 		for due := time.Now(); ; due = due.Add(time.Millisecond) {
@@ -25,7 +26,8 @@ func watchTimers() (stop func() float64) {
 				return
 			case <-time.After(time.Until(due)):
 			}
-			if all++; time.Since(due) > schedulerDelay {
+			all++
+			if time.Since(due) > schedulerDelay {
 				late++
 			}
 		}

@@ -16,7 +16,10 @@ func waitingProducts() []product {
 	const rate50 = `path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 50, burst: 10, wait_ms: 5000}]`
 	return []product{
 		{
-			name: "clients wait for a rate", load: "R=50 B=10, 40 clients that send all the time", routes: []string{rate50}, isQuick: true,
+			name:    "clients wait for a rate",
+			load:    "R=50 B=10, 40 clients that send all the time",
+			routes:  []string{rate50},
+			isQuick: true,
 			run: func(p *products) {
 				arrivals := p.sendAll(40, 10*time.Second, nil)
 				p.admittedWhileWaiting(arrivals, .985, 1.001)
@@ -25,7 +28,9 @@ func waitingProducts() []product {
 			},
 		},
 		{
-			name: "clients wait while Redis is killed", load: "R=50 B=10, 40 clients that send all the time", routes: []string{rate50},
+			name:   "clients wait while Redis is killed",
+			load:   "R=50 B=10, 40 clients that send all the time",
+			routes: []string{rate50},
 			run: func(p *products) {
 				arrivals := p.sendAll(40, 16*time.Second, func() {
 					time.Sleep(3 * time.Second)
@@ -54,11 +59,16 @@ func waitingProducts() []product {
 		leavingClientsOfSlowUpstream("all clients leave after 1 s, slow upstream", 4000, 0),
 		leavingClientsOfSlowUpstream("the same with a wait below the timeout of the clients", 300, .9),
 		{
-			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
-			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
+			name:    "a queue for 4 permits",
+			load:    "100 clients, requests of 100 ms",
+			isQuick: true,
+			run:     permitQueue,
+			routes:  []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 		{
-			name: "a node with waiting requests is killed", load: "60 clients for 4 permits, requests of 100 ms", run: permitQueueOfKilledNode,
+			name:   "a node with waiting requests is killed",
+			load:   "60 clients for 4 permits, requests of 100 ms",
+			run:    permitQueueOfKilledNode,
 			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 	}
@@ -101,7 +111,8 @@ func (p *products) admittedWhileWaiting(arrivals []time.Duration, least, most fl
 // be served at least this part of the rate.
 func leavingClients(name string, duration time.Duration, least float64, patience func(i int) time.Duration) product {
 	return product{
-		name: name, load: "R=20 B=1, 60/s, wait_ms 4000, upstream answers at once",
+		name:   name,
+		load:   "R=20 B=1, 60/s, wait_ms 4000, upstream answers at once",
 		routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
 		run: func(p *products) {
 			ratio := p.servedOfRate(duration, patience)

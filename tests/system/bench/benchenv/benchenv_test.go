@@ -53,7 +53,9 @@ func TestGatewayConfigIsValid(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(routes, userLimit), func(t *testing.T) {
 			c := e.EverythingOn(routes, userLimit)
-			c.Port, c.AdminPort, c.NoClusterKey = 1000, 1001, true
+			c.Port = 1000
+			c.AdminPort = 1001
+			c.NoClusterKey = true
 			cfg, err := config.Parse([]byte(c.YAML()), os.LookupEnv)
 			if err != nil {
 				t.Fatal(err)

@@ -66,7 +66,9 @@ const TraceRatio = 0.01
 func (e *Env) EverythingOn(routes, userLimit int) harness.Config {
 	const plenty = "rps: 100000, burst: 100000"
 	c := harness.Config{
-		Server: "max_connections_per_client: unlimited", Redis: e.Redis.Addr, Global: plenty,
+		Server: "max_connections_per_client: unlimited",
+		Redis:  e.Redis.Addr,
+		Global: plenty,
 		More: fmt.Sprintf(`otel: {endpoint: "127.0.0.1:1", sample_ratio: %g}
 cors: {allow_origins: ["https://app.example"]}`, TraceRatio),
 	}

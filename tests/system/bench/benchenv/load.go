@@ -132,7 +132,7 @@ func (s *sender) close() {
 func (s *sender) run(ctx context.Context) error {
 	for {
 		wait, err := s.sendDue()
-		if err != nil || len(s.idle) == len(s.conns) && wait < 0 {
+		if err != nil || (len(s.idle) == len(s.conns) && wait < 0) {
 			return err // all responses have arrived
 		}
 		if wait < 0 {
@@ -169,7 +169,7 @@ func (s *sender) sendDue() (wait time.Duration, err error) {
 		if s.Rate > 0 {
 			due = s.start.Add(time.Duration(float64(s.sent) / s.Rate * float64(time.Second)))
 		}
-		if s.Requests > 0 && s.sent == s.Requests || s.Duration > 0 && due.Sub(s.start) >= s.Duration {
+		if (s.Requests > 0 && s.sent == s.Requests) || (s.Duration > 0 && due.Sub(s.start) >= s.Duration) {
 			return -1, nil
 		}
 		if due.After(now) {
@@ -233,5 +233,11 @@ func latencyOf(took []time.Duration, elapsed time.Duration) Latency {
 	}
 	slices.Sort(took)
 	at := func(quantile float64) time.Duration { return took[int(quantile*float64(len(took)-1))] }
-	return Latency{Requests: len(took), PerSecond: float64(len(took)) / elapsed.Seconds(), P50: at(0.5), P99: at(0.99), Max: at(1)}
+	return Latency{
+		Requests:  len(took),
+		PerSecond: float64(len(took)) / elapsed.Seconds(),
+		P50:       at(0.5),
+		P99:       at(0.99),
+		Max:       at(1),
+	}
 }

@@ -40,9 +40,14 @@ func TestLoadSendsAllRequests(t *testing.T) {
 			_, _ = w.Write([]byte(large))
 		})
 		two, second := startServer(t, func(http.ResponseWriter, *http.Request) {})
-		got := Load{Addrs: []string{one, two}, Requests: 300, Rate: rate, Request: func(i int) []byte {
-			return fmt.Appendf(nil, "GET /%d HTTP/1.1\r\nHost: a\r\n\r\n", i)
-		}}.Run(t)
+		got := Load{
+			Addrs:    []string{one, two},
+			Requests: 300,
+			Rate:     rate,
+			Request: func(i int) []byte {
+				return fmt.Appendf(nil, "GET /%d HTTP/1.1\r\nHost: a\r\n\r\n", i)
+			},
+		}.Run(t)
 		if first.Load()+second.Load() != 300 || first.Load() == 0 || second.Load() == 0 || got.Requests != 300 {
 			t.Errorf("rate %v: %d and %d requests arrived, %d responses", rate, first.Load(), second.Load(), got.Requests)
 		}
@@ -118,7 +123,13 @@ func TestLatencyOf(t *testing.T) {
 	for i := range 1000 {
 		took = append(took, time.Duration(1000-i)*time.Millisecond)
 	}
-	want := Latency{Requests: 1000, PerSecond: 500, P50: 500 * time.Millisecond, P99: 990 * time.Millisecond, Max: time.Second}
+	want := Latency{
+		Requests:  1000,
+		PerSecond: 500,
+		P50:       500 * time.Millisecond,
+		P99:       990 * time.Millisecond,
+		Max:       time.Second,
+	}
 	if got := latencyOf(took, 2*time.Second); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -23,7 +23,8 @@ const (
 )
 
 func startUpstream(tb testing.TB) *httptest.Server {
-	mux, cached := http.NewServeMux(), make([]byte, cachedBytes)
+	mux := http.NewServeMux()
+	cached := make([]byte, cachedBytes)
 	mux.HandleFunc("/cached/", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(cachedBytes))
 		_, _ = w.Write(cached)
@@ -67,11 +68,15 @@ func (c *clients) close() {
 
 // next returns the connection for the next request.
 func (c *clients) next() *http.Transport {
-	if c.requests++; (c.requests-1)%c.protocol.streamsPerConn == 0 {
+	c.requests++
+	if (c.requests-1)%c.protocol.streamsPerConn == 0 {
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+len(c.transports)%addresses))}}
 		c.transports = append(c.transports, &http.Transport{
-			DialContext: dialer.DialContext, ForceAttemptHTTP2: c.protocol.isHTTP2, MaxConnsPerHost: 1,
-			TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ResponseHeaderTimeout: time.Minute,
+			DialContext:           dialer.DialContext,
+			ForceAttemptHTTP2:     c.protocol.isHTTP2,
+			MaxConnsPerHost:       1,
+			TLSClientConfig:       &tls.Config{InsecureSkipVerify: true},
+			ResponseHeaderTimeout: time.Minute,
 		})
 	}
 	return c.transports[len(c.transports)-1]
@@ -136,7 +141,8 @@ func (c *clients) beginUploads(n int) {
 	for range n {
 		begun.Add(1)
 		c.uploads.Add(1)
-		t, body := c.next(), &slowBody{left: uploadBytes / 4, onPause: sync.OnceFunc(begun.Done)}
+		t := c.next()
+		body := &slowBody{left: uploadBytes / 4, onPause: sync.OnceFunc(begun.Done)}
 		go func() {
 			defer body.onPause()
 			defer c.uploads.Add(-1)

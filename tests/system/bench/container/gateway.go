@@ -29,13 +29,25 @@ type container struct {
 }
 
 func startContainer(tb testing.TB, env *benchenv.Env, upstream string, isTLS bool) *container {
-	addr, admin := env.Addr(), env.Addr()
-	g := &container{tb: tb, url: "http://" + addr, admin: "http://" + admin, client: &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{
-		MaxIdleConnsPerHost: probers, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
-	}}}
-	certificate, serverTLS := env.Certificate(), "off"
+	addr := env.Addr()
+	admin := env.Addr()
+	g := &container{
+		tb:    tb,
+		url:   "http://" + addr,
+		admin: "http://" + admin,
+		client: &http.Client{
+			Timeout: 30 * time.Second,
+			Transport: &http.Transport{
+				MaxIdleConnsPerHost: probers,
+				TLSClientConfig:     &tls.Config{InsecureSkipVerify: true},
+			},
+		},
+	}
+	certificate := env.Certificate()
+	serverTLS := "off"
 	if isTLS {
-		g.url, serverTLS = "https://"+addr, "{cert_file: /cert.pem, key_file: /key.pem}"
+		g.url = "https://" + addr
+		serverTLS = "{cert_file: /cert.pem, key_file: /key.pem}"
 	}
 	port := func(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
 	config := env.File("container.yaml", fmt.Sprintf(`
@@ -139,7 +151,8 @@ func (g *container) probe(wantStatus int) (cpu float64, longest time.Duration) {
 	var all sync.WaitGroup
 	var mu sync.Mutex
 	var failure any
-	each, before := size(3000), g.number("/metrics", "process_cpu_seconds_total")
+	each := size(3000)
+	before := g.number("/metrics", "process_cpu_seconds_total")
 	for range probers {
 		all.Go(func() {
 			tick := time.NewTicker(probePause)
@@ -160,7 +173,8 @@ func (g *container) probe(wantStatus int) (cpu float64, longest time.Duration) {
 			}
 		})
 	}
-	if all.Wait(); failure != nil {
+	all.Wait()
+	if failure != nil {
 		g.fail(failure)
 	}
 	return (g.number("/metrics", "process_cpu_seconds_total") - before) * 1e6 / float64(probers*each), longest

@@ -95,7 +95,8 @@ func measure(tb testing.TB, env *benchenv.Env, p protocol) []string {
 	perStream := (g.allocated() - before) / float64(len(first))
 
 	c.fillCache(size(400) << 20)
-	uploads, streams := size(500), size(8000)
+	uploads := size(500)
+	streams := size(8000)
 	c.beginUploads(uploads)
 	accepted := len(first) + len(c.openStreams(streams-len(first)))
 	status := http.StatusServiceUnavailable

@@ -71,7 +71,8 @@ func faults() []fault {
 func shortFaults() []fault {
 	short := []fault{redisFaults()[0], upstreamFaults()[0]}
 	for i := range short {
-		short[i].rate, short[i].duration = 60, second
+		short[i].rate = 60
+		short[i].duration = second
 	}
 	return short
 }
@@ -82,34 +83,52 @@ func redisFaults() []fault {
 	}
 	return []fault{
 		{
-			name: "redis killed", duration: 6 * second, guarantee: unnoticedWithLostData(), tookEffect: allLimitLocally,
-			inject: func(t *testbed) { t.Redis.Stop() },
-			undo:   func(t *testbed) { t.Redis.Start() },
+			name:       "redis killed",
+			duration:   6 * second,
+			guarantee:  unnoticedWithLostData(),
+			tookEffect: allLimitLocally,
+			inject:     func(t *testbed) { t.Redis.Stop() },
+			undo:       func(t *testbed) { t.Redis.Start() },
 		},
 		{
-			name: "redis paused", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(t *testbed) { t.Redis.Signal(syscall.SIGSTOP) },
-			undo:   func(t *testbed) { t.Redis.Signal(syscall.SIGCONT) },
+			name:       "redis paused",
+			duration:   6 * second,
+			guarantee:  unnoticed(),
+			tookEffect: allLimitLocally,
+			inject:     func(t *testbed) { t.Redis.Signal(syscall.SIGSTOP) },
+			undo:       func(t *testbed) { t.Redis.Signal(syscall.SIGCONT) },
 		},
 		{
-			name: "redis slow", duration: 6 * second, guarantee: unnoticedWithLateRedis(), tookEffect: allLimitLocally,
-			inject: setFault(harness.Slow, 1),
-			undo:   setFault(harness.NoFault, 0),
+			name:       "redis slow",
+			duration:   6 * second,
+			guarantee:  unnoticedWithLateRedis(),
+			tookEffect: allLimitLocally,
+			inject:     setFault(harness.Slow, 1),
+			undo:       setFault(harness.NoFault, 0),
 		},
 		{
-			name: "redis refuses connections", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Close) },
-			undo:   func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Open) },
+			name:       "redis refuses connections",
+			duration:   6 * second,
+			guarantee:  unnoticed(),
+			tookEffect: allLimitLocally,
+			inject:     func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Close) },
+			undo:       func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Open) },
 		},
 		{
-			name: "redis out of memory", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(t *testbed) { t.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") },
-			undo:   func(t *testbed) { t.Redis.Configure("maxmemory", "0") },
+			name:       "redis out of memory",
+			duration:   6 * second,
+			guarantee:  unnoticed(),
+			tookEffect: allLimitLocally,
+			inject:     func(t *testbed) { t.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") },
+			undo:       func(t *testbed) { t.Redis.Configure("maxmemory", "0") },
 		},
 		{
 			// The fault ends when the sentinels have made the replica the master.
-			name: "redis fails over", needs: setup{sentinels: true}, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(t *testbed) { t.Redis.Stop() },
+			name:       "redis fails over",
+			needs:      setup{sentinels: true},
+			guarantee:  unnoticed(),
+			tookEffect: allLimitLocally,
+			inject:     func(t *testbed) { t.Redis.Stop() },
 		},
 	}
 }
@@ -117,27 +136,46 @@ func redisFaults() []fault {
 func nodeFaults() []fault {
 	return []fault{
 		{
-			name: "node killed", duration: 6 * second, guarantee: guarantee{onlyInFlight: true, stall: second, admitted: 1.02, fullBuckets: 1},
+			name:     "node killed",
+			duration: 6 * second,
+			guarantee: guarantee{
+				onlyInFlight: true,
+				stall:        second,
+				admitted:     1.02,
+				fullBuckets:  1,
+			},
 			inject: func(t *testbed) { t.Nodes[last].Kill() },
 			undo:   func(t *testbed) { t.StartNode(last) },
 		},
 		{
 			// nginx must not retry requests that the node has received. They wait, and get a 504 if
 			// their timeout is over when the node resumes.
-			name: "node paused for 10 s", duration: 10 * second, guarantee: guarantee{onlyInFlight: true, stall: 12 * second, admitted: 1.1, fullBuckets: 1},
+			name:     "node paused for 10 s",
+			duration: 10 * second,
+			guarantee: guarantee{
+				onlyInFlight: true,
+				stall:        12 * second,
+				admitted:     1.1,
+				fullBuckets:  1,
+			},
 			inject: func(t *testbed) { t.Nodes[last].Signal(syscall.SIGSTOP) },
 			undo:   func(t *testbed) { t.Nodes[last].Signal(syscall.SIGCONT) },
 		},
 		{
 			// New connections wait behind the slow requests, of which the node serves 64 at a time.
-			name: "node out of file descriptors", needs: setup{fewDescriptors: true}, duration: 8 * second,
+			name:       "node out of file descriptors",
+			needs:      setup{fewDescriptors: true},
+			duration:   8 * second,
 			guarantee:  guarantee{stall: 7 * second, admitted: 1.02, fullBuckets: 1},
 			inject:     (*testbed).exhaustDescriptors,
 			tookEffect: func(t *testbed) bool { _, responds := t.Status(last); return !responds },
 			undo:       func(t *testbed) { t.slowRequests.Wait() },
 		},
 		{
-			name: "disk full under a node's log", needs: setup{fullLogDisk: true}, duration: 6 * second, guarantee: unnoticed(),
+			name:       "disk full under a node's log",
+			needs:      setup{fullLogDisk: true},
+			duration:   6 * second,
+			guarantee:  unnoticed(),
 			inject:     func(*testbed) {}, // the disk is full from the start
 			tookEffect: func(t *testbed) bool { return t.Nodes[last].Metrics().Sum("gateway_log_dropped_total") > 0 },
 		},
@@ -153,12 +191,34 @@ func partitions() []fault {
 	}
 	isAlone := func(t *testbed) bool { s, ok := t.Status(last); return ok && s.Members == 1 }
 	return []fault{
-		{name: "node cut off from redis", duration: 8 * second, guarantee: unnoticed(), inject: fromRedis, tookEffect: oneLimitsLocally, undo: reconnect},
-		{name: "node cut off from its peers", duration: 15 * second, guarantee: unnoticed(), inject: fromPeers, tookEffect: isAlone, undo: reconnect},
+		{
+			name:       "node cut off from redis",
+			duration:   8 * second,
+			guarantee:  unnoticed(),
+			inject:     fromRedis,
+			tookEffect: oneLimitsLocally,
+			undo:       reconnect,
+		},
+		{
+			name:       "node cut off from its peers",
+			duration:   15 * second,
+			guarantee:  unnoticed(),
+			inject:     fromPeers,
+			tookEffect: isAlone,
+			undo:       reconnect,
+		},
 		{
 			// The others cannot know that this node admits its share too.
-			name: "node cut off from both", duration: 15 * second, guarantee: guarantee{stall: second, admitted: 1 + 1./size + .02, fullBuckets: 1},
-			inject: func(t *testbed) { fromRedis(t); fromPeers(t) }, tookEffect: isAlone, undo: reconnect,
+			name:     "node cut off from both",
+			duration: 15 * second,
+			guarantee: guarantee{
+				stall:       second,
+				admitted:    1 + 1./size + .02,
+				fullBuckets: 1,
+			},
+			inject:     func(t *testbed) { fromRedis(t); fromPeers(t) },
+			tookEffect: isAlone,
+			undo:       reconnect,
 		},
 	}
 }
@@ -178,10 +238,12 @@ func upstreamFaults() []fault {
 	)
 	failing := func(name, how string, more int) fault {
 		return fault{
-			name: "upstream " + name, duration: 6 * second, tookEffect: breakerOpens,
-			guarantee: guarantee{failed: opening + more, stall: stall, admitted: 1.02, fullBuckets: 1},
-			inject:    func(t *testbed) { t.Upstreams[0].Fail(how) },
-			undo:      func(t *testbed) { t.Upstreams[0].Heal() },
+			name:       "upstream " + name,
+			duration:   6 * second,
+			tookEffect: breakerOpens,
+			guarantee:  guarantee{failed: opening + more, stall: stall, admitted: 1.02, fullBuckets: 1},
+			inject:     func(t *testbed) { t.Upstreams[0].Fail(how) },
+			undo:       func(t *testbed) { t.Upstreams[0].Heal() },
 		}
 	}
 	delay := "delay_ms=" + strconv.Itoa(int(responseTime.Milliseconds()))
@@ -192,10 +254,12 @@ func upstreamFaults() []fault {
 	halfClosed.tookEffect = nil
 	return []fault{
 		{
-			name: "upstream refuses connections", duration: 6 * second, tookEffect: breakerOpens,
-			guarantee: guarantee{onlyInFlight: true, stall: stall, admitted: 1.02, fullBuckets: 1},
-			inject:    func(t *testbed) { t.Upstreams[0].Stop() },
-			undo:      func(t *testbed) { t.Upstreams[0].Start() },
+			name:       "upstream refuses connections",
+			duration:   6 * second,
+			tookEffect: breakerOpens,
+			guarantee:  guarantee{onlyInFlight: true, stall: stall, admitted: 1.02, fullBuckets: 1},
+			inject:     func(t *testbed) { t.Upstreams[0].Stop() },
+			undo:       func(t *testbed) { t.Upstreams[0].Start() },
 		},
 		failing("resets connections in the middle of responses", "reset=mid&"+delay, inFlight),
 		failing("sends malformed responses", "malformed=1&"+delay, posts),
@@ -212,7 +276,13 @@ func upstreamFaults() []fault {
 			undo:       func(t *testbed) { t.Upstreams[0].Heal() },
 		},
 		{
-			name: "upstream restarts each second", guarantee: guarantee{failed: restarts * posts, stall: stall, admitted: 1.02, fullBuckets: 1},
+			name: "upstream restarts each second",
+			guarantee: guarantee{
+				failed:      restarts * posts,
+				stall:       stall,
+				admitted:    1.02,
+				fullBuckets: 1,
+			},
 			inject: func(t *testbed) {
 				for range restarts {
 					t.Upstreams[0].Stop()
@@ -232,24 +302,43 @@ func otherFaults() []fault {
 	restore := func(t *testbed) { t.Nodes[last].Replace(t.Configs[last].YAML()) }
 	return []fault{
 		{
-			name: "trace collector refuses connections", needs: setup{traceCollector: true}, duration: 8 * second, guarantee: unnoticed(),
-			inject: func(t *testbed) { t.collector.Close() }, tookEffect: losesTraces, undo: func(t *testbed) { t.collector.Open() },
+			name:       "trace collector refuses connections",
+			needs:      setup{traceCollector: true},
+			duration:   8 * second,
+			guarantee:  unnoticed(),
+			inject:     func(t *testbed) { t.collector.Close() },
+			tookEffect: losesTraces,
+			undo:       func(t *testbed) { t.collector.Open() },
 		},
 		{
-			name: "trace collector does not respond", needs: setup{traceCollector: true}, duration: 8 * second, guarantee: unnoticed(),
-			inject: func(t *testbed) { t.collector.SetFault(harness.Hang, 1) }, tookEffect: losesTraces, undo: func(t *testbed) { t.collector.SetFault(harness.NoFault, 0) },
+			name:       "trace collector does not respond",
+			needs:      setup{traceCollector: true},
+			duration:   8 * second,
+			guarantee:  unnoticed(),
+			inject:     func(t *testbed) { t.collector.SetFault(harness.Hang, 1) },
+			tookEffect: losesTraces,
+			undo:       func(t *testbed) { t.collector.SetFault(harness.NoFault, 0) },
 		},
 		{
-			name: "configuration invalid", duration: 4 * second, guarantee: unnoticed(), tookEffect: isRejected, undo: restore,
-			inject: func(t *testbed) { t.Nodes[last].Replace("routes: [nonsense\n") },
+			name:       "configuration invalid",
+			duration:   4 * second,
+			guarantee:  unnoticed(),
+			tookEffect: isRejected,
+			undo:       restore,
+			inject:     func(t *testbed) { t.Nodes[last].Replace("routes: [nonsense\n") },
 		},
 		{
-			name: "configuration half-written", duration: 4 * second, guarantee: unnoticed(), tookEffect: isRejected,
-			inject: func(t *testbed) { text := t.changedConfig(last, 1); t.write(t.Nodes[last].File, text[:len(text)/2]) },
-			undo:   func(t *testbed) { t.write(t.Nodes[last].File, t.Configs[last].YAML()) },
+			name:       "configuration half-written",
+			duration:   4 * second,
+			guarantee:  unnoticed(),
+			tookEffect: isRejected,
+			inject:     func(t *testbed) { text := t.changedConfig(last, 1); t.write(t.Nodes[last].File, text[:len(text)/2]) },
+			undo:       func(t *testbed) { t.write(t.Nodes[last].File, t.Configs[last].YAML()) },
 		},
 		{
-			name: "configuration replaced by a symbolic link", duration: 4 * second, guarantee: unnoticed(),
+			name:       "configuration replaced by a symbolic link",
+			duration:   4 * second,
+			guarantee:  unnoticed(),
 			inject:     func(t *testbed) { t.link("..v1", t.Configs[last].YAML()); t.link("..v2", t.changedConfig(last, 1)) },
 			tookEffect: func(t *testbed) bool { return t.CountNodes(func(s benchenv.Status) bool { return s.Configs == 2 }) > 0 },
 			undo:       func(t *testbed) { t.link("..v3", t.Configs[last].YAML()) },
@@ -261,8 +350,11 @@ func clockFaults() []fault {
 	redis := func(name string, change time.Duration) fault {
 		return fault{
 			// A bucket is full again when the clock jumps ahead.
-			name: name, needs: setup{redisClock: true}, duration: 5 * second, guarantee: unnoticedWithLostData(),
-			inject: func(t *testbed) { t.redisClock.set(t.TB, change) },
+			name:      name,
+			needs:     setup{redisClock: true},
+			duration:  5 * second,
+			guarantee: unnoticedWithLostData(),
+			inject:    func(t *testbed) { t.redisClock.set(t.TB, change) },
 			tookEffect: func(t *testbed) bool {
 				now, err := t.Redis.Client.Time(context.Background()).Result()
 				return err == nil && time.Until(now).Round(time.Minute) == change
@@ -272,9 +364,12 @@ func clockFaults() []fault {
 	}
 	node := func(name string, change time.Duration) fault {
 		return fault{
-			name: name, needs: setup{nodeClock: true}, duration: 5 * second, guarantee: unnoticed(),
-			inject: func(t *testbed) { t.nodeClock.Store(int64(change)) },
-			undo:   func(t *testbed) { t.nodeClock.Store(0) },
+			name:      name,
+			needs:     setup{nodeClock: true},
+			duration:  5 * second,
+			guarantee: unnoticed(),
+			inject:    func(t *testbed) { t.nodeClock.Store(int64(change)) },
+			undo:      func(t *testbed) { t.nodeClock.Store(0) },
 		}
 	}
 	return []fault{
@@ -287,14 +382,23 @@ func clockFaults() []fault {
 func operations() []fault {
 	const rate, reloads = 1000, 40 // 20,000 requests in 20 s
 	return []fault{
-		{name: "rolling restart", rate: rate, duration: 20 * second, guarantee: unnoticed(), inject: func(t *testbed) {
-			for i := range size {
-				t.RestartNode(i)
-				t.WaitUntilHealthy()
-			}
-		}},
 		{
-			name: "forty reloads", rate: rate, duration: 20 * second, guarantee: unnoticed(),
+			name:      "rolling restart",
+			rate:      rate,
+			duration:  20 * second,
+			guarantee: unnoticed(),
+			inject: func(t *testbed) {
+				for i := range size {
+					t.RestartNode(i)
+					t.WaitUntilHealthy()
+				}
+			},
+		},
+		{
+			name:      "forty reloads",
+			rate:      rate,
+			duration:  20 * second,
+			guarantee: unnoticed(),
 			inject: func(t *testbed) {
 				for version := range reloads {
 					for i := range size {
@@ -309,23 +413,28 @@ func operations() []fault {
 				}
 			},
 		},
-		{name: "scale from 3 to 5 to 2", duration: 10 * second, guarantee: unnoticed(), inject: func(t *testbed) {
-			for i := size; i < maxSize; i++ {
-				t.StartNode(i)
-			}
-			t.Balancer.SetNodes(t.Addrs())
-			t.WaitUntilHealthy()
-			time.Sleep(3 * second)
-			leaving := t.Nodes[2:]
-			t.Nodes = t.Nodes[:2]
-			for _, n := range leaving {
-				n.Signal(syscall.SIGTERM)
-			}
-			for _, n := range leaving {
-				n.ExitCode()
-			}
-			t.Balancer.SetNodes(t.Addrs())
-		}},
+		{
+			name:      "scale from 3 to 5 to 2",
+			duration:  10 * second,
+			guarantee: unnoticed(),
+			inject: func(t *testbed) {
+				for i := size; i < maxSize; i++ {
+					t.StartNode(i)
+				}
+				t.Balancer.SetNodes(t.Addrs())
+				t.WaitUntilHealthy()
+				time.Sleep(3 * second)
+				leaving := t.Nodes[2:]
+				t.Nodes = t.Nodes[:2]
+				for _, n := range leaving {
+					n.Signal(syscall.SIGTERM)
+				}
+				for _, n := range leaving {
+					n.ExitCode()
+				}
+				t.Balancer.SetNodes(t.Addrs())
+			},
+		},
 	}
 }
 

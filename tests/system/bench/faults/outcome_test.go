@@ -44,7 +44,8 @@ type outcome struct {
 func evaluate(requests []request, began, injected time.Time, g guarantee) outcome {
 	o := outcome{requests: len(requests)}
 	users := map[string]float64{}
-	first, last := requests[0].Sent, requests[0].Sent
+	first := requests[0].Sent
+	last := requests[0].Sent
 	for _, r := range requests {
 		responded := r.Sent.Add(r.Took)
 		o.stall, o.late = max(o.stall, r.Took), max(o.late, r.Late)
@@ -52,7 +53,8 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 			last = responded
 		}
 		if r.failed() {
-			if o.failed++; o.failed == 1 {
+			o.failed++
+			if o.failed == 1 {
 				o.firstFailure = fmt.Sprintf("%s %s: status %d, %v", r.method, r.id, r.Status, r.Err)
 			}
 			if responded.After(o.lastFailure) {
@@ -71,7 +73,7 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 		if r.Status/100 == 2 {
 			o.succeeded++
 		}
-		if r.wrongResponse || r.Status/100 == 2 && r.arrivals == 0 {
+		if r.wrongResponse || (r.Status/100 == 2 && r.arrivals == 0) {
 			o.lost++
 		}
 		if r.method == http.MethodPost && r.arrivals > 1 {
@@ -206,8 +208,15 @@ func hundred(start time.Time) []request {
 	var requests []request
 	for i := range 100 {
 		requests = append(requests, request{
-			id: fmt.Sprint(i), method: http.MethodPost, user: "ann", arrivals: 1,
-			Result: harness.Result{Sent: start.Add(time.Duration(i) * 10 * time.Millisecond), Took: 5 * time.Millisecond, Status: 200},
+			id:       fmt.Sprint(i),
+			method:   http.MethodPost,
+			user:     "ann",
+			arrivals: 1,
+			Result: harness.Result{
+				Sent:   start.Add(time.Duration(i) * 10 * time.Millisecond),
+				Took:   5 * time.Millisecond,
+				Status: 200,
+			},
 		})
 	}
 	return requests
@@ -243,7 +252,8 @@ func TestEvaluateCountsProblems(t *testing.T) {
 func TestEvaluateMeasuresTimesAndAdmissions(t *testing.T) {
 	start := time.Now()
 	requests := hundred(start)
-	requests[40].Status, requests[60].Took = 503, 400*time.Millisecond
+	requests[40].Status = 503
+	requests[60].Took = 400 * time.Millisecond
 	// 60 + 40 · 0.995 = 99.8 are allowed
 	got := evaluate(requests, start, start, guarantee{fullBuckets: 1, admitted: .5})
 	if want := start.Add(405 * time.Millisecond); !got.lastFailure.Equal(want) || got.stall != 400*time.Millisecond {
@@ -262,7 +272,7 @@ func TestViolations(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(o.failed, want), func(t *testing.T) {
 			g.stall = second
-			if got := strings.Join(g.violations(o), "; "); !strings.HasPrefix(got, want) || want == "" && got != "" {
+			if got := strings.Join(g.violations(o), "; "); !strings.HasPrefix(got, want) || (want == "" && got != "") {
 				t.Errorf("%+v with %+v: got %q, want %q", g, o, got, want)
 			}
 		})
@@ -283,7 +293,11 @@ func TestViolations(t *testing.T) {
 func TestTable(t *testing.T) {
 	text := (&table{rows: []result{
 		{fault: fault{name: "one", guarantee: unnoticed()}, outcome: outcome{requests: 100, admitted: .98}},
-		{fault: fault{name: "two", guarantee: unnoticedWithLostData()}, outcome: outcome{requests: 90, failed: 4}, problems: []string{"a|b"}},
+		{
+			fault:    fault{name: "two", guarantee: unnoticedWithLostData()},
+			outcome:  outcome{requests: 90, failed: 4},
+			problems: []string{"a|b"},
+		},
 	}}).String()
 	for _, want := range []string{
 		"1 guarantees hold, 1 missed.", "| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s | 100 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",

@@ -125,7 +125,9 @@ func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 	tokens := map[string]string{"ann": harness.Token(t.TB, "ann"), "bob": harness.Token(t.TB, "bob")}
 	var wrong sync.Map // indexes of requests that got the response to another one
 	responses := harness.Load{
-		URLs: []string{"http://" + t.Balancer.Addr}, Rate: rate, MaxInFlight: 8000,
+		URLs:           []string{"http://" + t.Balancer.Addr},
+		Rate:           rate,
+		MaxInFlight:    8000,
 		NewConnections: true, // the client would retry when a keep-alive connection breaks
 		Prepare: func(i int, req *http.Request) {
 			r := newRequest(i)
@@ -139,13 +141,14 @@ func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 				req.URL.Path = "/limited/" + r.id
 				req.Header.Set("Authorization", "Bearer "+tokens[r.user])
 			}
-			if req.Method = r.method; r.method == http.MethodPost {
+			req.Method = r.method
+			if r.method == http.MethodPost {
 				req.Body, req.ContentLength = io.NopCloser(strings.NewReader("order")), int64(len("order"))
 			}
 		},
 		OnResponse: func(i int, resp *http.Response, body string) {
 			id := newRequest(i).id
-			if resp.StatusCode < 500 && resp.Header.Get("X-Request-Id") != id || resp.StatusCode < 300 && !strings.Contains(body, id) {
+			if (resp.StatusCode < 500 && resp.Header.Get("X-Request-Id") != id) || (resp.StatusCode < 300 && !strings.Contains(body, id)) {
 				wrong.Store(i, true)
 			}
 		},

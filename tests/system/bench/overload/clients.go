@@ -52,7 +52,8 @@ func (c *client) get(head string, deadline time.Time) (status int, err error) {
 			_, err = io.Copy(io.Discard, resp.Body)
 		}
 		if err != nil {
-			if conn.Close(); os.IsTimeout(err) {
+			conn.Close()
+			if os.IsTimeout(err) {
 				return 0, nil
 			}
 			continue // the node has closed the connection

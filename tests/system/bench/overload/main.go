@@ -58,7 +58,8 @@ func main() {
 			file = resultsFile
 		}
 		run := results.Begin(tb, file, command, "nginx", "haproxy", "redis-server")
-		trials, env := selectTrials(tb), benchenv.Start(tb)
+		trials := selectTrials(tb)
+		env := benchenv.Start(tb)
 		if *binary == "" {
 			*binary = env.Build("./cmd/gateway")
 		}

@@ -11,7 +11,8 @@ import (
 const ms = time.Millisecond
 
 func TestBackendQueuesWorkBeyondItsWorkers(t *testing.T) {
-	b, start := newBackend(2), time.Now()
+	b := newBackend(2)
+	start := time.Now()
 	for _, r := range []struct{ at, want time.Duration }{{0, 40}, {10, 50}, {20, 80}, {20, 90}, {500, 540}} {
 		if got := b.schedule(start.Add(r.at*ms), 40*ms).Sub(start); got != r.want*ms {
 			t.Errorf("the request at %v ends at %v, want %v", r.at*ms, got, r.want*ms)

@@ -67,7 +67,8 @@ func successRate(responses []*response) float64 {
 func percent(part, all int) float64 { return 100 * float64(part) / float64(all) }
 
 func p99(times []time.Duration) float64 {
-	if slices.Sort(times); len(times) == 0 {
+	slices.Sort(times)
+	if len(times) == 0 {
 		return math.NaN()
 	}
 	return benchenv.Milliseconds(times[len(times)*99/100])
@@ -76,7 +77,10 @@ func p99(times []time.Duration) float64 {
 // record passes the result to the benchmark report.
 func (t *trial) record(tb testing.TB) {
 	for metric, value := range map[string]float64{
-		"sent": t.rate, "capacity": capacity, "goodput": t.stats.goodput, "light": t.stats.light,
+		"sent":     t.rate,
+		"capacity": capacity,
+		"goodput":  t.stats.goodput,
+		"light":    t.stats.light,
 	} {
 		results.Record(tb, results.Key(t.name, t.setup.name, metric), value)
 	}
@@ -91,7 +95,8 @@ func (t *trial) verdict() (text string, isMet bool) {
 	isMet = true
 	for _, check := range t.checks {
 		if !check.isMet(t.stats) {
-			check.text, isMet = "**failed: "+check.text+"**", false
+			check.text = "**failed: " + check.text + "**"
+			isMet = false
 		}
 		texts = append(texts, check.text)
 	}
@@ -184,7 +189,9 @@ func timeline(responses []*response) string {
 		second := int(r.due / time.Second)
 		bySecond[second] = append(bySecond[second], r)
 	}
-	good, light, slowest := "  succeeded", "  light %  ", "  p99 ms   "
+	good := "  succeeded"
+	light := "  light %  "
+	slowest := "  p99 ms   "
 	for second := range len(bySecond) {
 		f := summarize(bySecond[second], nil, time.Second)
 		good += fmt.Sprintf("%4d", len(bySecond[second])-f.rejected-f.timeouts)

@@ -26,7 +26,8 @@ type scenario struct {
 func scenarios() []scenario {
 	all := []setup{protected, gatewayDefaults, nginxDefaults, haproxyDefaults, gatewayFixed, nginxFixed, haproxyFixed}
 	limited := []setup{protected, gatewayDefaults, gatewayFixed, nginxFixed, haproxyFixed}
-	balancers, alone := []setup{gatewayDefaults, nginxLeastConn, haproxyLeastConn}, []setup{protected}
+	balancers := []setup{gatewayDefaults, nginxLeastConn, haproxyLeastConn}
+	alone := []setup{protected}
 	served := []check{minGoodput(175), minLight(99), minAfterwards(99)}
 	load := func(factor float64, checks ...check) scenario {
 		name := fmt.Sprintf("%g × load", factor)
@@ -43,13 +44,22 @@ func scenarios() []scenario {
 		load(3, served...),
 		{name: "3 × load for 60 s", rate: 600, seconds: 60, setups: alone, checks: []check{minGoodput(190), minLight(99)}},
 		{
-			name: "3 × load, the coordinator is killed", rate: 600, seconds: 30, killsCoordinator: true,
-			setups: alone, checks: []check{minGoodput(180), minLight(99)},
+			name:             "3 × load, the coordinator is killed",
+			rate:             600,
+			seconds:          30,
+			killsCoordinator: true,
+			setups:           alone,
+			checks:           []check{minGoodput(180), minLight(99)},
 		},
 		{name: "3 × load from 1,000 users", rate: 600, seconds: 20, heavyUsers: 1000, setups: alone},
 		{
-			name: "3 × load from 1,000 users, light callers have high priority", rate: 600, seconds: 20, heavyUsers: 1000,
-			lightPath: "/checkout", setups: alone, checks: []check{minLight(99)},
+			name:       "3 × load from 1,000 users, light callers have high priority",
+			rate:       600,
+			seconds:    20,
+			heavyUsers: 1000,
+			lightPath:  "/checkout",
+			setups:     alone,
+			checks:     []check{minLight(99)},
 		},
 		attacked(0.8, slowUploads, noRejection(), minLight(99)),
 		attacked(0.8, slowDownloads, noRejection(), minLight(99)),
@@ -58,21 +68,40 @@ func scenarios() []scenario {
 		attacked(3, slowDownloads, served...),
 		attacked(3, slowEvents, served...),
 		{
-			name: "healthy, but 10 times slower; 300/s sent", rate: 300, seconds: 20, isRoomy: true, slowdown: 10,
-			setups: limited, checks: []check{noRejection(), minSuccess(99.8)},
+			name:     "healthy, but 10 times slower; 300/s sent",
+			rate:     300,
+			seconds:  20,
+			isRoomy:  true,
+			slowdown: 10,
+			setups:   limited,
+			checks:   []check{noRejection(), minSuccess(99.8)},
 		},
 		{
 			// Experiments with these slow requests take a second each, so a run of 20 s would vary too much.
-			name: "the capacity falls to 67/s; 160/s sent", rate: 160, lightRate: 30, seconds: 60, slowdown: 3,
-			setups: limited, checks: []check{minGoodput(60), minLight(95)},
+			name:      "the capacity falls to 67/s; 160/s sent",
+			rate:      160,
+			lightRate: 30,
+			seconds:   60,
+			slowdown:  3,
+			setups:    limited,
+			checks:    []check{minGoodput(60), minLight(95)},
 		},
 		{
-			name: "one backend responds with 500 at once", rate: 240, seconds: 20, isBalanced: true, fails: true,
-			setups: balancers, checks: []check{maxShare(10)},
+			name:       "one backend responds with 500 at once",
+			rate:       240,
+			seconds:    20,
+			isBalanced: true,
+			fails:      true,
+			setups:     balancers,
+			checks:     []check{maxShare(10)},
 		},
 		{
-			name: "one backend is 10 times slower", rate: 240, seconds: 60, isBalanced: true, slowdown: 10,
-			setups: balancers,
+			name:       "one backend is 10 times slower",
+			rate:       240,
+			seconds:    60,
+			isBalanced: true,
+			slowdown:   10,
+			setups:     balancers,
 		},
 	}
 }

@@ -44,8 +44,12 @@ var (
 
 func gateway(usesRedis bool, routes ...string) starter {
 	return func(tb testing.TB, env *benchenv.Env, backends []string) []*benchenv.Proxy {
-		config := harness.Config{Server: "trusted_proxies: [127.0.0.1]", Routes: routes, More: `log: {access: "off"}
-defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backends, `"}, {url: "http://`) + `"}]}`}
+		config := harness.Config{
+			Server: "trusted_proxies: [127.0.0.1]",
+			Routes: routes,
+			More: `log: {access: "off"}
+defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backends, `"}, {url: "http://`) + `"}]}`,
+		}
 		if usesRedis { // which all trials share
 			config.Redis, config.RedisMore = env.Redis.Addr, fmt.Sprint("key_prefix: t", testutil.Ports(tb, 1)[0])
 		}
@@ -53,7 +57,8 @@ defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backe
 
 		names := make([]string, nodes)
 		for i, p := range proxies {
-			if names[i] = p.Node.Cluster().Self; names[i] == "" {
+			names[i] = p.Node.Cluster().Self
+			if names[i] == "" {
 				tb.Fatalf("/cluster on %s does not name the node", p.Node.Admin)
 			}
 		}

@@ -99,7 +99,9 @@ func (t *trial) stop() {
 }
 
 func (t *trial) run(ctx context.Context) {
-	calmRate, first, length := capacity/2, t.backends[0], duration(t.seconds)
+	calmRate := capacity / 2
+	first := t.backends[0]
+	length := duration(t.seconds)
 	if t.isRoomy || t.isBalanced {
 		calmRate = t.rate
 	}
@@ -135,7 +137,8 @@ func (t *trial) run(ctx context.Context) {
 // send sends requests at random times, however many are in progress (an open loop). The responses are complete when
 // t.requests is done.
 func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []*response {
-	times, random := make([]time.Duration, int(rate*length.Seconds())), rand.New(rand.NewPCG(*seed, 0))
+	times := make([]time.Duration, int(rate*length.Seconds()))
+	random := rand.New(rand.NewPCG(*seed, 0))
 	for i := range times {
 		times[i] = time.Duration(random.Int64N(int64(length)))
 	}
@@ -147,8 +150,10 @@ func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []
 		if !harness.Sleep(ctx, due-time.Since(began)) {
 			break
 		}
-		r, users := &response{due: due}, t.heavy
-		if r.isLight = random.Float64() < cmp.Or(t.lightRate, 90)/rate; r.isLight {
+		r := &response{due: due}
+		users := t.heavy
+		r.isLight = random.Float64() < cmp.Or(t.lightRate, 90)/rate
+		if r.isLight {
 			users = t.light
 		}
 		responses = append(responses, r)

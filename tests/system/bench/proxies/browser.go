@@ -48,7 +48,8 @@ func browserScenarios(tb testing.TB, proxies []proxy) []scenario {
 	proxies = slices.DeleteFunc(slices.Clone(proxies), func(p proxy) bool {
 		return p.name != nameNginx && p.Node == nil // only gateways have a node
 	})
-	one, many := browserRequests(tb, 1), browserRequests(tb, manyUsers)
+	one := browserRequests(tb, 1)
+	many := browserRequests(tb, manyUsers)
 	return []scenario{
 		{"browser headers", speedMetrics, proxies, 15, func(p proxy) []float64 {
 			return p.measure(tb, one, duration(), 0)

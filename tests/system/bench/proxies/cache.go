@@ -84,8 +84,11 @@ func (b *cacheBench) config(cacheMiB int, timeout time.Duration, cert *benchenv.
 	const server = "max_cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]%s"
 	const route = `path: "/*", upstream: "http://%s", timeout_ms: %d, connections: {max: 2048}, cache: {stale_if_error_s: 3600}`
 	return harness.Config{
-		Server: fmt.Sprintf(server, cacheMiB<<20, tlsSetting(cert)), Token: cacheToken, Bind: "127.0.0.1:0",
-		More: noAccessLog, Routes: []string{fmt.Sprintf(route, b.env.Upstream, timeout.Milliseconds())},
+		Server: fmt.Sprintf(server, cacheMiB<<20, tlsSetting(cert)),
+		Token:  cacheToken,
+		Bind:   "127.0.0.1:0",
+		More:   noAccessLog,
+		Routes: []string{fmt.Sprintf(route, b.env.Upstream, timeout.Milliseconds())},
 	}
 }
 
@@ -143,7 +146,8 @@ func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.
 	defer n.Kill()
 	var urls atomic.Int64
 	path := func() string { return fmt.Sprintf("/invented/%d?bytes=2000", urls.Add(1)) }
-	large, inventURLs := "http://"+n.Addr+"/large?", func(d time.Duration) { b.load(n, d, 0, path) }
+	large := "http://" + n.Addr + "/large?"
+	inventURLs := func(d time.Duration) { b.load(n, d, 0, path) }
 	if cert != nil {
 		large, inventURLs = "https://"+n.Addr+"/large?chunked=true&", func(d time.Duration) { b.loadOverTLS(n, 2*d, path) }
 	}
@@ -155,7 +159,8 @@ func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.
 
 // loadOverTLS sends as many requests as possible, for bodies of 2,000 bytes.
 func (b *cacheBench) loadOverTLS(p *benchenv.Proxy, d time.Duration, path func() string) {
-	client, end := newClient(nil), time.Now().Add(d)
+	client := newClient(nil)
+	end := time.Now().Add(d)
 	var streams sync.WaitGroup
 	for range 16 {
 		streams.Go(func() {

@@ -29,7 +29,8 @@ const (
 
 // startContentServer starts the upstream for large bodies and event streams, and returns its address.
 func startContentServer(tb testing.TB) string {
-	mux, zeros := http.NewServeMux(), make([]byte, 256<<10)
+	mux := http.NewServeMux()
+	zeros := make([]byte, 256<<10)
 	mux.HandleFunc("/route/0/bytes/{n}", func(w http.ResponseWriter, r *http.Request) {
 		_, err := io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Length", r.PathValue("n"))
@@ -54,16 +55,20 @@ func startContentServer(tb testing.TB) string {
 // newClient returns a client that speaks HTTP/2 over TLS, and HTTP/1.1 without. network can slow its connections down,
 // or is nil.
 func newClient(network func(*net.TCPConn) net.Conn) *http.Client {
-	return &http.Client{Timeout: time.Minute, Transport: &http.Transport{
-		ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
-		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-			if err != nil || network == nil {
-				return conn, err
-			}
-			return network(conn.(*net.TCPConn)), nil
+	return &http.Client{
+		Timeout: time.Minute,
+		Transport: &http.Transport{
+			ForceAttemptHTTP2: true,
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
+			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
+				conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+				if err != nil || network == nil {
+					return conn, err
+				}
+				return network(conn.(*net.TCPConn)), nil
+			},
 		},
-	}}
+	}
 }
 
 func bytesURL(scheme string, p proxy, size int) string {
@@ -78,7 +83,7 @@ func get(client *http.Client, url string, size int) error {
 	}
 	defer resp.Body.Close()
 	n, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, resp.Body, make([]byte, min(size, 256<<10)))
-	if err == nil && (resp.StatusCode != http.StatusOK || int(n) != size || resp.TLS != nil && resp.ProtoMajor != 2) {
+	if err == nil && (resp.StatusCode != http.StatusOK || int(n) != size || (resp.TLS != nil && resp.ProtoMajor != 2)) {
 		return fmt.Errorf("%s: got %s %s with %d bytes, want %d", url, resp.Proto, resp.Status, n, size)
 	}
 	return err
@@ -136,7 +141,8 @@ func (c *byteCounter) Write(b []byte) (int, error) {
 
 // download returns the milliseconds of CPU per GiB.
 func download(tb testing.TB, p proxy) float64 {
-	client, gib := newClient(nil), duration().Seconds()
+	client := newClient(nil)
+	gib := duration().Seconds()
 	defer client.CloseIdleConnections()
 	size := int(gib * (1 << 30))
 	return benchenv.Milliseconds(p.cpuDuring(func() { check(tb, p, get(client, bytesURL("http", p, size), size)) })) / gib
@@ -170,7 +176,9 @@ func requestBesideDownload(tb testing.TB, p proxy) float64 {
 
 // uploadFromFarAway returns the time of an upload in milliseconds, on a connection that is open already.
 func uploadFromFarAway(tb testing.TB, p proxy) float64 {
-	client, url, size := newClient(newDistantConn), bytesURL("https", p, 1), 8<<20
+	client := newClient(newDistantConn)
+	url := bytesURL("https", p, 1)
+	size := 8 << 20
 	defer client.CloseIdleConnections()
 	if *quick {
 		size = 128 << 10

@@ -32,9 +32,13 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 	tb.Cleanup(upstream.Close)
 	env = env.WithUpstream(upstream.Listener.Addr().String())
 
-	gateway := proxy{name: "gateway", Proxy: env.StartGateway("", harness.Config{
-		More: noAccessLog, Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, compress: true`, upstream.URL)},
-	})}
+	gateway := proxy{
+		name: "gateway",
+		Proxy: env.StartGateway("", harness.Config{
+			More:   noAccessLog,
+			Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, compress: true`, upstream.URL)},
+		}),
+	}
 	var levels []proxy
 	for level := 1; level <= 9; level++ {
 		settings := fmt.Sprintf("gzip on; gzip_types application/json; gzip_comp_level %d; %s", level, largeBuffers)
@@ -49,7 +53,8 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 	for _, size := range []int{4 << 10, 32 << 10, 1 << 20} {
 		for _, coding := range []string{"gzip", "zstd"} {
 			ours := compressedLoad{gateway, coding, size}
-			theirs, output := compressedLoad{levels[0], "gzip", size}, ours.get(tb)
+			theirs := compressedLoad{levels[0], "gzip", size}
+			output := ours.get(tb)
 			distance := func(l compressedLoad) int64 { d := l.get(tb) - output; return max(d, -d) }
 			for _, p := range levels[1:] {
 				if other := (compressedLoad{p, "gzip", size}); distance(other) < distance(theirs) {
@@ -58,7 +63,8 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 			}
 			var ourCPU, theirCPU, ratios []float64
 			for range roundsOr(5) {
-				a, b := ours.cpu(tb), theirs.cpu(tb)
+				a := ours.cpu(tb)
+				b := theirs.cpu(tb)
 				ourCPU, theirCPU, ratios = append(ourCPU, a), append(theirCPU, b), append(ratios, a/b)
 			}
 			report.AddRow(

@@ -23,11 +23,13 @@ func http2Scenarios(tb testing.TB, env *benchenv.Env) []scenario {
 	}
 	load := func(name string, proxies []proxy, args ...string) scenario {
 		return scenario{name, []string{cpuPerRequest}, proxies, 5, func(p proxy) []float64 {
-			length, url := fmt.Sprint(duration().Milliseconds(), "ms"), "http://"+p.Addr+"/route/0/x"
+			length := fmt.Sprint(duration().Milliseconds(), "ms")
+			url := "http://" + p.Addr + "/route/0/x"
 			return []float64{measureHTTP2(tb, p.Proxy, append(args, "-D", length, url))}
 		}}
 	}
-	echo, message := env.StartEcho(), env.File("message", "\x00\x00\x00\x00\x07\n\x05hello")
+	echo := env.StartEcho()
+	message := env.File("message", "\x00\x00\x00\x00\x07\n\x05hello")
 	plain := start("http://"+env.Upstream, benchenv.NginxForwards)
 	grpc := start("h2c://"+echo, "location / { grpc_pass grpc://"+echo+"; }")
 	return []scenario{

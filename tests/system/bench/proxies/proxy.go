@@ -56,7 +56,8 @@ func startForwarders(tb testing.TB, env *benchenv.Env, cert *benchenv.Certificat
 		startIfInstalled(env, nameCaddy, caddy(env, cert)),
 		startIfInstalled(env, nameBareTraefik, traefik(env, cert, "")),
 	)
-	client, scheme := newClient(nil), "http"
+	client := newClient(nil)
+	scheme := "http"
 	defer client.CloseIdleConnections()
 	if cert != nil {
 		scheme = "https"
@@ -150,7 +151,8 @@ func traefik(env *benchenv.Env, cert *benchenv.Certificate, middleware string) c
 	return func(addr string) []string {
 		var options, rest string
 		if middleware != "" {
-			options, rest = ", middlewares: [limit]", "  middlewares: {limit: "+middleware+"}\n"
+			options = ", middlewares: [limit]"
+			rest = "  middlewares: {limit: " + middleware + "}\n"
 		}
 		if cert != nil {
 			options += ", tls: {}"
@@ -171,10 +173,14 @@ const noAccessLog = `log: {access: "off"}`
 
 // startBareGateway starts a gateway that only forwards.
 func startBareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) []proxy {
-	return []proxy{{name: nameBare, Proxy: env.StartGateway("", harness.Config{
-		Server: "drain_delay_ms: 0" + tlsSetting(cert), More: noAccessLog,
-		Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q, max_body_bytes: 16777216`, upstream)},
-	})}}
+	return []proxy{{
+		name: nameBare,
+		Proxy: env.StartGateway("", harness.Config{
+			Server: "drain_delay_ms: 0" + tlsSetting(cert),
+			More:   noAccessLog,
+			Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q, max_body_bytes: 16777216`, upstream)},
+		}),
+	}}
 }
 
 // tlsSetting returns what follows the other keys of the gateway's server section. It is empty without a certificate.

@@ -72,7 +72,9 @@ func protocols(tb testing.TB, env *benchenv.Env) []scenario {
 func transfers(tb testing.TB, env *benchenv.Env) []scenario {
 	content := env.WithUpstream(startContentServer(tb))
 	cert := env.Certificate()
-	plain, encrypted, small := startForwarders(tb, content, nil), startForwarders(tb, content, cert), startForwarders(tb, env, cert)
+	plain := startForwarders(tb, content, nil)
+	encrypted := startForwarders(tb, content, cert)
+	small := startForwarders(tb, env, cert)
 	plain = append(plain, startIfInstalled(content, nameTunedNginx, nginx(content, nil, largeBuffers))...)
 	encrypted = append(encrypted, startIfInstalled(content, nameTunedNginx, nginx(content, cert, largeBuffers))...)
 	one := func(measure func(testing.TB, proxy) float64) func(proxy) []float64 {

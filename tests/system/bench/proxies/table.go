@@ -14,7 +14,8 @@ type cell struct{ proxy, metric string }
 
 // run measures each proxy once per round.
 func (s scenario) run(tb testing.TB) map[cell][]float64 {
-	values, proxies := map[cell][]float64{}, slices.Clone(s.proxies)
+	values := map[cell][]float64{}
+	proxies := slices.Clone(s.proxies)
 	for range roundsOr(s.rounds) {
 		for _, p := range proxies {
 			for i, value := range s.measure(p) {

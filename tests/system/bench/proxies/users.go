@@ -187,16 +187,20 @@ func (b *usersBench) measure(name string, users int) []float64 {
 // load returns a load of browser requests from the users that nextUser selects.
 func (b *usersBench) load(p *benchenv.Proxy, nextUser func() int) benchenv.Load {
 	var request []byte
-	return benchenv.Load{Addrs: []string{p.Addr}, Request: func(int) []byte {
-		request = fmt.Appendf(request[:0], browserRequest, b.tokens[nextUser()])
-		return request
-	}}
+	return benchenv.Load{
+		Addrs: []string{p.Addr},
+		Request: func(int) []byte {
+			request = fmt.Appendf(request[:0], browserRequest, b.tokens[nextUser()])
+			return request
+		},
+	}
 }
 
 // checkRejectsForgery fails if a proxy does not verify signatures, because it would then do less work than the others.
 func (b *usersBench) checkRejectsForgery(name string, p *benchenv.Proxy) {
 	const signatureTail = 20 // characters
-	first, second := b.tokens[0], b.tokens[1]
+	first := b.tokens[0]
+	second := b.tokens[1]
 	forged := first[:len(first)-signatureTail] + second[len(second)-signatureTail:]
 
 	if status := b.statusFor(p, forged); status != http.StatusUnauthorized {

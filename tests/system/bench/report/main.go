@@ -200,7 +200,8 @@ func (p part) measure() (map[string][]float64, error) {
 	}
 	cmd := exec.Command(p.command[0], slices.Concat(p.command[1:], strings.Fields(mode))...)
 	cmd.Env = append(os.Environ(), results.FileVariable+"="+file.Name(), "CGO_ENABLED=0")
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	runErr := cmd.Run()
 	values := map[string][]float64{}
 	for decoder := json.NewDecoder(file); err == nil && decoder.More(); {

@@ -50,7 +50,8 @@ type bar struct {
 
 // bars draws horizontal bars with whiskers. Names are drawn to the left of the panel.
 func (p panel) bars(bars []bar) string {
-	svg, longest := p.heading(), 1.0
+	svg := p.heading()
+	longest := 1.0
 	for _, b := range bars {
 		if b.High > longest { // unlike max, this skips NaN
 			longest = b.High
@@ -124,7 +125,8 @@ func axis(values []float64) (end, step float64) {
 
 func legend(lines []line) (svg string) {
 	for i, l := range lines {
-		x, y := 16+168*float64(i), imageHeight-22
+		x := 16 + 168*float64(i)
+		y := imageHeight - 22
 		svg += rule(x, x+14, y, l.color, 5) + label(x+19, y+4, "start", l.name)
 	}
 	return svg

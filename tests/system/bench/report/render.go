@@ -56,8 +56,12 @@ func render(runs map[string]run) (map[string]string, error) {
 	for path, sections := range map[string]map[string]string{
 		"README.md": {"benchmarks": r.summary()},
 		"docs/concepts/benchmarks.md": {
-			"conditions": r.conditions(), "requests": r.requests() + "\n" + r.browsers(), "workloads": r.workloads(),
-			"accuracy": r.accuracy(), "faults": r.faults(), "overload": r.overload(),
+			"conditions": r.conditions(),
+			"requests":   r.requests() + "\n" + r.browsers(),
+			"workloads":  r.workloads(),
+			"accuracy":   r.accuracy(),
+			"faults":     r.faults(),
+			"overload":   r.overload(),
 		},
 	} {
 		var err error
@@ -65,7 +69,8 @@ func render(runs map[string]run) (map[string]string, error) {
 			return nil, err
 		}
 	}
-	if slices.Sort(r.missing); len(r.missing) > 0 {
+	slices.Sort(r.missing)
+	if len(r.missing) > 0 {
 		return nil, fmt.Errorf("%s lacks:\n%s", dataFile, strings.Join(slices.Compact(r.missing), "\n"))
 	}
 	return files, nil
@@ -339,7 +344,8 @@ func (r *report) accuracyPlot() string {
 		}
 		return l
 	}
-	even, limit := admitted("even", blue), r.median(outage+"even", "limit")
+	even := admitted("even", blue)
+	limit := r.median(outage+"even", "limit")
 	lines := []line{
 		{"limit", gray, []float64{0, float64(len(even.x))}, []float64{limit, limit}},
 		admitted("skewed", orange),

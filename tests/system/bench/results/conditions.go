@@ -26,7 +26,8 @@ func Commit() (string, error) {
 	if err != nil {
 		return "unknown", fmt.Errorf("cannot determine the commit: %w", err)
 	}
-	commit, status := strings.TrimSpace(string(head)), []string{"status", "--porcelain", "--", ":/"}
+	commit := strings.TrimSpace(string(head))
+	status := []string{"status", "--porcelain", "--", ":/"}
 	for _, path := range published {
 		status = append(status, ":(top,exclude)"+path)
 	}
@@ -44,8 +45,12 @@ func Commit() (string, error) {
 var oldest = map[string][]int{"caddy": {2, 11}, "traefik": {3, 7}}
 
 var versionArgument = map[string]string{
-	"nginx": "-v", "haproxy": "-v", "caddy": "version", "traefik": "version",
-	"redis-server": "--version", "h2load": "--version",
+	"nginx":        "-v",
+	"haproxy":      "-v",
+	"caddy":        "version",
+	"traefik":      "version",
+	"redis-server": "--version",
+	"h2load":       "--version",
 }
 
 // Version returns the version of a program, or "" if it is not installed or is outdated.
@@ -100,8 +105,12 @@ func Begin(tb testing.TB, file, command string, programs ...string) Run {
 			versions = append(versions, program+" "+version)
 		}
 	}
-	return Run{tb: tb, file: file, Conditions: fmt.Sprintf("Commit %s, %s, `%s`.\nMachine: %s; %s.\n",
-		commit, time.Now().UTC().Format("2006-01-02 15:04 UTC"), command, Machine(), strings.Join(versions, ", "))}
+	return Run{
+		tb:   tb,
+		file: file,
+		Conditions: fmt.Sprintf("Commit %s, %s, `%s`.\nMachine: %s; %s.\n",
+			commit, time.Now().UTC().Format("2006-01-02 15:04 UTC"), command, Machine(), strings.Join(versions, ", ")),
+	}
 }
 
 // Publish replaces the run's file. If the run has failed, it only prints the document.

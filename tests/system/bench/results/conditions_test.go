@@ -56,7 +56,8 @@ func (failedRun) Failed() bool { return true }
 
 func TestFailedRunPublishesNothing(t *testing.T) {
 	const old = "<!-- x -->\nold\n<!-- /x -->\n"
-	file, sections := filepath.Join(t.TempDir(), "RESULTS.md"), map[string]string{"x": "new\n"}
+	file := filepath.Join(t.TempDir(), "RESULTS.md")
+	sections := map[string]string{"x": "new\n"}
 	write(t, file, old)
 	Run{tb: failedRun{t}, file: file}.Publish("new")
 	Run{tb: failedRun{t}, file: file}.PublishSections(sections)

@@ -60,7 +60,8 @@ func SpreadOf[T any](measurements []T, metric func(T) float64) Spread {
 
 // Quartiles returns the median and the interquartile range. There must be at least one value.
 func Quartiles(values []float64) Spread {
-	sorted, n := slices.Sorted(slices.Values(values)), len(values)
+	sorted := slices.Sorted(slices.Values(values))
+	n := len(values)
 	return Spread{sorted[n/2], sorted[n/4], sorted[n-1-n/4]}
 }
 
@@ -86,7 +87,8 @@ func Number(value float64) string {
 
 // Replace replaces the text between the lines <!-- name --> and <!-- /name --> of a document.
 func Replace(document, name, text string) (string, error) {
-	begin, end := "<!-- "+name+" -->\n", "<!-- /"+name+" -->\n"
+	begin := "<!-- " + name + " -->\n"
+	end := "<!-- /" + name + " -->\n"
 	before, rest, _ := strings.Cut(document, begin)
 	_, after, found := strings.Cut(rest, end)
 	if !found {

@@ -15,7 +15,13 @@ func TestSpread(t *testing.T) {
 
 func TestNumber(t *testing.T) {
 	for want, value := range map[string]float64{
-		"0": 0, "0.123": 0.1234, "99.5": 99.46, "999": 999, "1,000": 999.6, "1,234,067": 1_234_067, "–": math.NaN(),
+		"0":         0,
+		"0.123":     0.1234,
+		"99.5":      99.46,
+		"999":       999,
+		"1,000":     999.6,
+		"1,234,067": 1_234_067,
+		"–":         math.NaN(),
 	} {
 		if got := Number(value); got != want {
 			t.Errorf("%v: got %q, want %q", value, got, want)

@@ -109,7 +109,9 @@ func measureSize(tb testing.TB, env *benchenv.Env, s size) cost {
 func (w *workload) measure() cost {
 	load := w.load()
 	load.Rate, load.Duration = w.size.rate, duration()/3
-	cpu, redisCPU, scripts := w.cpu(), w.redisCPU(), w.cluster.Redis.Scripts()
+	cpu := w.cpu()
+	redisCPU := w.redisCPU()
+	scripts := w.cluster.Redis.Scripts()
 	o := cost{Latency: load.Run(w.cluster.TB)}
 	requests := float64(o.Requests)
 	o.cpu = float64((w.cpu() - cpu).Microseconds()) / requests

@@ -48,7 +48,8 @@ func checkGrowth(samples []sample) (failed []string) {
 	most := func(part []sample) float64 {
 		return slices.MaxFunc(part, func(a, b sample) int { return int(a.mib*1000 - b.mib*1000) }).mib
 	}
-	before, after := most(samples[:half]), most(samples[half:])
+	before := most(samples[:half])
+	after := most(samples[half:])
 	if after > mostGrowth*before {
 		failed = append(failed, fmt.Sprintf("memory grows from %.1f to %.1f MiB, want ≤ 5 %%", before, after))
 	}

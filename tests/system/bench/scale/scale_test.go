@@ -28,7 +28,8 @@ func TestRoutesAndUsersAreUsedRoundRobin(t *testing.T) {
 func TestRowHasTheColumnsOfTheTable(t *testing.T) {
 	t.Parallel()
 	o := cost{cpu: 91.26, scripts: 0.0412, redisCPU: 3, mib: 30.7, page: 2_000_000, scrape: 12 * time.Millisecond}
-	o.P50, o.P99 = 200*time.Microsecond, 3*time.Millisecond
+	o.P50 = 200 * time.Microsecond
+	o.P99 = 3 * time.Millisecond
 
 	var report results.Report
 	measureSizes(t, nil, &report, nil, nil) // without numbers, it only adds the header
@@ -50,7 +51,7 @@ func TestChecks(t *testing.T) {
 	f := func(name string, failed []string, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(name), func(t *testing.T) {
-			if want == "" && len(failed) > 0 || want != "" && (len(failed) != 1 || !strings.Contains(failed[0], want)) {
+			if (want == "" && len(failed) > 0) || (want != "" && (len(failed) != 1 || !strings.Contains(failed[0], want))) {
 				t.Errorf("failed %q, want %q", failed, want)
 			}
 		})

@@ -65,16 +65,19 @@ func startWorkload(tb testing.TB, env *benchenv.Env, s size) *workload {
 // load returns a load on all nodes. It cycles through routes and users, and continues where the last load ended.
 func (w *workload) load() benchenv.Load {
 	var request []byte
-	return benchenv.Load{Addrs: w.cluster.Addrs(), Request: func(node int) []byte {
-		user := w.next % w.size.users
-		if w.size.chooseUser != nil {
-			user = w.size.chooseUser(node)
-		}
-		request = fmt.Appendf(request[:0], "GET /route/%d/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n",
-			w.next%w.size.routes, w.tokens[user])
-		w.next++
-		return request
-	}}
+	return benchenv.Load{
+		Addrs: w.cluster.Addrs(),
+		Request: func(node int) []byte {
+			user := w.next % w.size.users
+			if w.size.chooseUser != nil {
+				user = w.size.chooseUser(node)
+			}
+			request = fmt.Appendf(request[:0], "GET /route/%d/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n",
+				w.next%w.size.routes, w.tokens[user])
+			w.next++
+			return request
+		},
+	}
 }
 
 // warmUp sends at least one request for each user and each route, at full speed.

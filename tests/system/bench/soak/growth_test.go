@@ -36,7 +36,8 @@ type sample struct {
 // takeSample collects the garbage first.
 func takeSample(n *harness.Node, began time.Time) sample {
 	n.AdminRequest("GET", "/debug/pprof/heap?gc=1", "")
-	metrics, s := n.Metrics(), sample{at: time.Since(began)}
+	metrics := n.Metrics()
+	s := sample{at: time.Since(began)}
 	for _, res := range resources {
 		s.values = append(s.values, metrics.Sum(res.metric)/res.unit)
 	}

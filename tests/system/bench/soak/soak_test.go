@@ -137,18 +137,33 @@ func (r *run) newLoads() []*load {
 		return urls
 	}
 	return []*load{
-		{name: "users", Load: harness.Load{URLs: urls("/users/1"), Rate: *rate * 2 / 3, Prepare: func(i int, req *http.Request) {
-			user := i/(50*20)*50 + i%50 // 50 users send 20 requests each, then the next 50 do
-			req.Header.Set("Authorization", "Bearer "+harness.Token(r.cluster.TB, fmt.Sprintf("user-%d", user)))
-			fromNewAddress(i, req)
-		}}},
+		{
+			name: "users",
+			Load: harness.Load{
+				URLs: urls("/users/1"),
+				Rate: *rate * 2 / 3,
+				Prepare: func(i int, req *http.Request) {
+					user := i/(50*20)*50 + i%50 // 50 users send 20 requests each, then the next 50 do
+					req.Header.Set("Authorization", "Bearer "+harness.Token(r.cluster.TB, fmt.Sprintf("user-%d", user)))
+					fromNewAddress(i, req)
+				},
+			},
+		},
 		{name: "addresses", Load: harness.Load{URLs: urls("/public/items"), Rate: *rate / 3, Prepare: fromNewAddress}},
 		{name: "new connections", Load: harness.Load{URLs: urls("/public/visit"), Rate: 1, NewConnections: true}},
-		{name: "event streams", Load: harness.Load{URLs: urls("/streams/events?sse=5&every_ms=100"), Rate: 1, NewConnections: true, OnResponse: func(_ int, _ *http.Response, body string) {
-			if strings.Count(body, "data:") != 5 {
-				r.shortStreams.Add(1)
-			}
-		}}},
+		{
+			name: "event streams",
+			Load: harness.Load{
+				URLs:           urls("/streams/events?sse=5&every_ms=100"),
+				Rate:           1,
+				NewConnections: true,
+				OnResponse: func(_ int, _ *http.Response, body string) {
+					if strings.Count(body, "data:") != 5 {
+						r.shortStreams.Add(1)
+					}
+				},
+			},
+		},
 	}
 }
 
@@ -182,7 +197,12 @@ func converse(url, text string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	req.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Version": {"13"}, "Sec-Websocket-Key": {"dGhlIHNhbXBsZSBub25jZQ=="}}
+	req.Header = http.Header{
+		"Connection":            {"Upgrade"},
+		"Upgrade":               {"websocket"},
+		"Sec-Websocket-Version": {"13"},
+		"Sec-Websocket-Key":     {"dGhlIHNhbXBsZSBub25jZQ=="},
+	}
 	resp, err := testutil.Client.Transport.RoundTrip(req)
 	if err != nil {
 		return "", err
@@ -230,8 +250,11 @@ func soak(tb testing.TB) *run {
 		addresses = 100
 	}
 	harness.Load{
-		URLs: r.loads[1].URLs, Count: addresses, Rate: 20_000, MaxInFlight: 16,
-		Prepare: func(i int, req *http.Request) { fromNewAddress(i+1<<23, req) },
+		URLs:        r.loads[1].URLs,
+		Count:       addresses,
+		Rate:        20_000,
+		MaxInFlight: 16,
+		Prepare:     func(i int, req *http.Request) { fromNewAddress(i+1<<23, req) },
 	}.Run(tb.Context())
 
 	ctx, cancel := context.WithTimeout(tb.Context(), *duration)

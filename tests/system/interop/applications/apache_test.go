@@ -14,7 +14,8 @@ import (
 
 func webDAV() application {
 	return application{
-		name: "WebDAV (Apache)", programs: []string{"apache2", "cadaver"},
+		name:     "WebDAV (Apache)",
+		programs: []string{"apache2", "cadaver"},
 		start: func(t *testing.T, addr string) {
 			startApache(t, addr, "DavLockDB ${DIR}/locks\nAlias / ${DIR}/files/\n<Location />\nDav On\n</Location>", func(dir string) {
 				if err := os.Mkdir(filepath.Join(dir, "files"), 0o700); err != nil {
@@ -47,7 +48,8 @@ quit
 
 func subversion() application {
 	return application{
-		name: "Subversion (Apache)", programs: []string{"apache2", "svn", "svnadmin", "htpasswd"},
+		name:     "Subversion (Apache)",
+		programs: []string{"apache2", "svn", "svnadmin", "htpasswd"},
 		start: func(t *testing.T, addr string) {
 			startApache(t, addr, `<Location />
 DAV svn
@@ -86,7 +88,8 @@ Require valid-user
 
 func gitServer() application {
 	return application{
-		name: "Git (Apache)", programs: []string{"apache2", "git"},
+		name:     "Git (Apache)",
+		programs: []string{"apache2", "git"},
 		start: func(t *testing.T, addr string) {
 			program := strings.TrimSpace(run(t, t.TempDir(), "git", "--exec-path")) + "/git-http-backend"
 			startApache(t, addr, "SetEnv GIT_PROJECT_ROOT ${DIR}\nSetEnv GIT_HTTP_EXPORT_ALL 1\nScriptAlias / "+program+"/", func(dir string) {

@@ -15,7 +15,8 @@ const browserTimeout = 5 * time.Minute
 
 func django() application {
 	return application{
-		name: "Django", programs: []string{"django-admin", "chromium"},
+		name:     "Django",
+		programs: []string{"django-admin", "chromium"},
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
 			run(t, dir, "django-admin", "startproject", "shop", ".")
@@ -43,7 +44,8 @@ func django() application {
 
 func notebook() application {
 	return application{
-		name: "Jupyter Notebook", programs: []string{"jupyter-notebook", "chromium"},
+		name:     "Jupyter Notebook",
+		programs: []string{"jupyter-notebook", "chromium"},
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
 			writeFile(t, filepath.Join(dir, "sum.ipynb"), `{"nbformat": 4, "nbformat_minor": 2, "metadata": {"kernelspec": {"name": "python3", "display_name": "Python 3"}},

@@ -28,7 +28,8 @@ urlpatterns = [path("items/<int:id>", Item.as_view())]
 func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Django behind the gateway", "django-admin")
-	dir, addr := t.TempDir(), testutil.Loopback(testutil.Ports(t, 1)[0])
+	dir := t.TempDir()
+	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
 	writeFile(t, filepath.Join(dir, "items.py"), itemsApp)
 	start(t, dir, "django-admin", "runserver", "--noreload", "--pythonpath=.", "--settings=items", addr)
 	harness.WaitForServer(t, addr)

@@ -9,7 +9,8 @@ import (
 
 func registry() application {
 	return application{
-		name: "Container registry", programs: []string{"docker-registry", "skopeo", "tar"},
+		name:     "Container registry",
+		programs: []string{"docker-registry", "skopeo", "tar"},
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
 			config := filepath.Join(dir, "config.yml")

@@ -37,11 +37,15 @@ func TestForms(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
-	config := harness.Config{Token: adminToken, Redis: harness.StartRedis(t).Addr, Routes: []string{
-		`path: /a, auth_required: true, upstream: "` + upstream.URL + `"`,
-		`path: "/quota/*", auth_required: true, respond: {}, rate_limit: {quota: 1, per: month, key_by: user}`,
-		`path: /cached, cache: {ttl_s: 3600}, upstream: "` + upstream.URL + `"`,
-	}}.YAML()
+	config := harness.Config{
+		Token: adminToken,
+		Redis: harness.StartRedis(t).Addr,
+		Routes: []string{
+			`path: /a, auth_required: true, upstream: "` + upstream.URL + `"`,
+			`path: "/quota/*", auth_required: true, respond: {}, rate_limit: {quota: 1, per: month, key_by: user}`,
+			`path: /cached, cache: {ttl_s: 3600}, upstream: "` + upstream.URL + `"`,
+		},
+	}.YAML()
 	n := harness.Start(t, config)
 	n.Token = adminToken
 	harness.WaitForRedis(t, n)

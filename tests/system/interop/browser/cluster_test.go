@@ -27,7 +27,10 @@ func startCluster(t *testing.T) *cluster {
 	requireBrowser(t)
 	c := &cluster{t: t, redis: harness.StartRedis(t), users: harness.StartUpstream(t), catalog: harness.StartUpstream(t)}
 	c.nodes = harness.StartProcesses(t, 3, harness.Config{
-		Token: adminToken, Redis: c.redis.Addr, Global: "rps: 5000, burst: 6000", More: "plans: {default: [{quota: 5, per: month}]}",
+		Token:  adminToken,
+		Redis:  c.redis.Addr,
+		Global: "rps: 5000, burst: 6000",
+		More:   "plans: {default: [{quota: 5, per: month}]}",
 		Routes: []string{
 			`path: "/users/*", upstream: "` + c.users.URL + `", strip_prefix: "/users", methods: [GET, POST], breaker: {failures: 3, open_ms: 3600000}, retry: {attempts: 0}, rate_limit: [{rps: 400, burst: 600, key_by: ip}, {rate: 90000, per: hour, burst: 9000, key_by: ip, name: users-hourly}]`,
 			`path: "/catalog/*", upstream: "` + c.catalog.URL + `", strip_prefix: "/catalog", methods: [GET], rate_limit: {rate: 30, per: hour, burst: 30, key_by: ip}`,

@@ -27,8 +27,9 @@ func TestHTTP2AndGRPCWeb(t *testing.T) {
 	routes := []string{`path: "/*", upstream: "h2c://` + upstream.Addr + `"`}
 	other := harness.Start(t, harness.Config{Routes: routes}.YAML())
 	n := harness.Start(t, harness.Config{
-		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile), Routes: routes,
-		More: fmt.Sprintf(`cors: {allow_origins: [%q], allow_headers: [Content-Type, X-Grpc-Web]}`, other.URL("")),
+		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
+		Routes: routes,
+		More:   fmt.Sprintf(`cors: {allow_origins: [%q], allow_headers: [Content-Type, X-Grpc-Web]}`, other.URL("")),
 	}.YAML())
 
 	p := openPage(t, other.URL("/hello"))

@@ -127,7 +127,8 @@ func TestReadOnlyPage(t *testing.T) {
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
 	n := harness.Start(t, harness.Config{
-		Secret: "change-me-in-production", Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`},
+		Secret: "change-me-in-production",
+		Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`},
 	}.YAML())
 	n.Get("/a")
 	p := openPage(t, "http://"+n.Admin+"/")

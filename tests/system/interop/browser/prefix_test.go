@@ -23,12 +23,16 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	var next atomic.Int64
 	var requests [3]atomic.Int64 // by node
 	mux := http.NewServeMux()
-	mux.Handle("/admin/", http.StripPrefix("/admin", &httputil.ReverseProxy{Transport: testutil.Client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
-		i := next.Add(1) % 3
-		requests[i].Add(1)
-		r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[i].Admin})
-		r.Out.Host = r.In.Host
-	}, ErrorLog: log.New(io.Discard, "", 0)})) // the browser cancels requests when it leaves the page
+	mux.Handle("/admin/", http.StripPrefix("/admin", &httputil.ReverseProxy{
+		Transport: testutil.Client.Transport,
+		Rewrite: func(r *httputil.ProxyRequest) {
+			i := next.Add(1) % 3
+			requests[i].Add(1)
+			r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[i].Admin})
+			r.Out.Host = r.In.Host
+		},
+		ErrorLog: log.New(io.Discard, "", 0),
+	})) // the browser cancels requests when it leaves the page
 	var leaked atomic.Bool
 	mux.HandleFunc("/", func(_ http.ResponseWriter, r *http.Request) {
 		leaked.Store(leaked.Load() || len(r.Cookies()) > 0)

@@ -35,7 +35,8 @@ func TestPublicSuite(t *testing.T) {
 	results := s.run(t)
 
 	t.Log(summary(kinds, results))
-	expected, reasons := strings.Fields(read(t, passedFile)), read(t, page)
+	expected := strings.Fields(read(t, passedFile))
+	reasons := read(t, page)
 	for _, id := range expected {
 		if !results[id].passed {
 			t.Errorf("%s does not pass any more: %s", id, results[id].reason)
@@ -64,7 +65,8 @@ type result struct {
 
 // UnmarshalJSON reads what the suite writes: true, or the kind of an error and its text.
 func (r *result) UnmarshalJSON(text []byte) error {
-	if r.passed = string(text) == "true"; r.passed {
+	r.passed = string(text) == "true"
+	if r.passed {
 		return nil
 	}
 	var parts [2]string
@@ -144,7 +146,9 @@ func (s suite) command(t *testing.T, env []string, args ...string) *exec.Cmd {
 
 // summary counts the results. A case that could not run does not count as a failure.
 func summary(kinds map[string]string, results map[string]result) string {
-	all, passed, failed := map[string]int{}, map[string]int{}, 0
+	all := map[string]int{}
+	passed := map[string]int{}
+	failed := 0
 	for id, kind := range kinds {
 		all[kind]++
 		if r := results[id]; r.passed {

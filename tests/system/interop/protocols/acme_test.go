@@ -127,7 +127,8 @@ type acmeCluster struct {
 func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acmeCluster {
 	t.Helper()
 	ports := testutil.Ports(t, 8)
-	tlsAddrs, httpAddrs := testutil.Addresses(ports[:3]), testutil.Addresses(ports[3:6])
+	tlsAddrs := testutil.Addresses(ports[:3])
+	httpAddrs := testutil.Addresses(ports[3:6])
 	if overHTTP {
 		balance(t, ports[6], httpAddrs)
 	} else {
@@ -135,7 +136,11 @@ func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acme
 	}
 	pebble := startPebble(t, ports[6], ports[7], lifetime)
 	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
-	config := harness.Config{Redis: c.redis.Addr, Bind: "127.0.0.1:0", Routes: []string{`path: "/a", respond: {status: 200}`}}
+	config := harness.Config{
+		Redis:  c.redis.Addr,
+		Bind:   "127.0.0.1:0",
+		Routes: []string{`path: "/a", respond: {status: 200}`},
+	}
 	c.start = func(port, httpPort int) {
 		t.Helper()
 		config.Port, config.AdminPort = port, testutil.Ports(t, 1)[0]

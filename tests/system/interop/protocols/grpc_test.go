@@ -68,7 +68,8 @@ func TestGRPCInterop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	clear, secure := startServer(t), startServer(t, grpc.Creds(creds))
+	clear := startServer(t)
+	secure := startServer(t, grpc.Creds(creds))
 	gateway := harness.Start(t, harness.Config{
 		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2c://%s"`, clear)},
 		More:   "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
@@ -78,7 +79,9 @@ func TestGRPCInterop(t *testing.T) {
 		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
 	}.YAML())
 	for name, conn := range map[string]*grpc.ClientConn{
-		"direct": connect(t, clear, false), "clear text": connect(t, gateway.Addr, false), "TLS": connect(t, secureGateway.Addr, true),
+		"direct":     connect(t, clear, false),
+		"clear text": connect(t, gateway.Addr, false),
+		"TLS":        connect(t, secureGateway.Addr, true),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -89,15 +92,21 @@ func TestGRPCInterop(t *testing.T) {
 
 func runCases(t *testing.T, conn *grpc.ClientConn) {
 	t.Helper()
-	client, ctx := testpb.NewTestServiceClient(conn), t.Context()
+	client := testpb.NewTestServiceClient(conn)
+	ctx := t.Context()
 	for name, run := range map[string]func(context.Context, testpb.TestServiceClient, ...grpc.CallOption){
-		"empty_unary": grpcinterop.DoEmptyUnaryCall, "large_unary": grpcinterop.DoLargeUnaryCall,
-		"client_streaming": grpcinterop.DoClientStreaming, "server_streaming": grpcinterop.DoServerStreaming,
-		"ping_pong": grpcinterop.DoPingPong, "empty_stream": grpcinterop.DoEmptyStream,
-		"timeout_on_sleeping_server": grpcinterop.DoTimeoutOnSleepingServer,
-		"cancel_after_begin":         grpcinterop.DoCancelAfterBegin, "cancel_after_first_response": grpcinterop.DoCancelAfterFirstResponse,
-		"custom_metadata": grpcinterop.DoCustomMetadata, "status_code_and_message": grpcinterop.DoStatusCodeAndMessage,
-		"special_status_message": grpcinterop.DoSpecialStatusMessage,
+		"empty_unary":                 grpcinterop.DoEmptyUnaryCall,
+		"large_unary":                 grpcinterop.DoLargeUnaryCall,
+		"client_streaming":            grpcinterop.DoClientStreaming,
+		"server_streaming":            grpcinterop.DoServerStreaming,
+		"ping_pong":                   grpcinterop.DoPingPong,
+		"empty_stream":                grpcinterop.DoEmptyStream,
+		"timeout_on_sleeping_server":  grpcinterop.DoTimeoutOnSleepingServer,
+		"cancel_after_begin":          grpcinterop.DoCancelAfterBegin,
+		"cancel_after_first_response": grpcinterop.DoCancelAfterFirstResponse,
+		"custom_metadata":             grpcinterop.DoCustomMetadata,
+		"status_code_and_message":     grpcinterop.DoStatusCodeAndMessage,
+		"special_status_message":      grpcinterop.DoSpecialStatusMessage,
 	} {
 		t.Run(name, func(t *testing.T) { run(ctx, client) })
 	}
@@ -117,13 +126,17 @@ func runCases(t *testing.T, conn *grpc.ClientConn) {
 func TestGRPCErrors(t *testing.T) {
 	t.Parallel()
 	upstream := startServer(t)
-	gateway := harness.Start(t, harness.Config{Routes: []string{
-		`path: "/grpc.testing.TestService/EmptyCall", upstream: "h2c://` + upstream + `", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`,
-		`path: "/grpc.testing.TestService/UnaryCall", upstream: "h2c://` + upstream + `", auth_required: true`,
-		`path: "/grpc.testing.TestService/StreamingOutputCall", upstream: "h2c://127.0.0.1:1", breaker: {failures: 1}`,
-		`path: "/grpc.testing.TestService/FullDuplexCall", upstream: "h2c://` + upstream + `", timeout_ms: 100`,
-	}, More: "log: {access: all}"}.YAML())
-	client, ctx := testpb.NewTestServiceClient(connect(t, gateway.Addr, false)), t.Context()
+	gateway := harness.Start(t, harness.Config{
+		Routes: []string{
+			`path: "/grpc.testing.TestService/EmptyCall", upstream: "h2c://` + upstream + `", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`,
+			`path: "/grpc.testing.TestService/UnaryCall", upstream: "h2c://` + upstream + `", auth_required: true`,
+			`path: "/grpc.testing.TestService/StreamingOutputCall", upstream: "h2c://127.0.0.1:1", breaker: {failures: 1}`,
+			`path: "/grpc.testing.TestService/FullDuplexCall", upstream: "h2c://` + upstream + `", timeout_ms: 100`,
+		},
+		More: "log: {access: all}",
+	}.YAML())
+	client := testpb.NewTestServiceClient(connect(t, gateway.Addr, false))
+	ctx := t.Context()
 	expect := func(want codes.Code, httpStatus int, err error) *status.Status {
 		t.Helper()
 		got := status.Convert(err)

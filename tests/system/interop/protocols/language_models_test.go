@@ -34,7 +34,8 @@ var prompt = strings.Repeat("word ", 40_000) // 200 KB
 // provider responds as the API references of OpenAI, Anthropic and Gemini describe.
 func provider(w http.ResponseWriter, r *http.Request) {
 	raw, _ := io.ReadAll(r.Body)
-	body, headers := string(raw), fmt.Sprint(r.Header)
+	body := string(raw)
+	headers := fmt.Sprint(r.Header)
 	if !strings.Contains(body, prompt) || !strings.Contains(headers, "key-of-backup") || strings.Count(headers, "key-of") != 1 {
 		http.Error(w, "wrong prompt or keys: "+headers, http.StatusBadRequest)
 		return
@@ -134,7 +135,8 @@ func drain(stream interface {
 
 func TestOpenAISDK(t *testing.T) {
 	t.Parallel()
-	n, ctx := startGuide(t), t.Context()
+	n := startGuide(t)
+	ctx := t.Context()
 	client := openai.NewClient(option.WithBaseURL(n.URL("/v1")), option.WithAPIKey("key-of-ann"), option.WithMaxRetries(0))
 	chat := openai.ChatCompletionNewParams{Model: "m", Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)}}
 	withUsage := chat
@@ -163,7 +165,9 @@ func TestAnthropicSDK(t *testing.T) {
 	client := anthropic.NewClient(
 		anthropicoption.WithBaseURL(n.URL("")), anthropicoption.WithAPIKey("key-of-ann"), anthropicoption.WithMaxRetries(0))
 	message := anthropic.MessageNewParams{
-		Model: "m", MaxTokens: 1000, Messages: []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
+		Model:     "m",
+		MaxTokens: 1000,
+		Messages:  []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
 	}
 	_, err := client.Messages.New(t.Context(), message)
 	checkUsed(t, n, err, usage, usage)
@@ -182,7 +186,9 @@ func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
 	n := startGuide(t, `"/v1/*"`, `["/v1/models/*", "/v1beta/*"]`, `Authorization: "Bearer `, `X-Goog-Api-Key: "`)
 	client, err := genai.NewClient(t.Context(), &genai.ClientConfig{
-		APIKey: "key-of-ann", Backend: genai.BackendGeminiAPI, HTTPOptions: genai.HTTPOptions{BaseURL: n.URL("")},
+		APIKey:      "key-of-ann",
+		Backend:     genai.BackendGeminiAPI,
+		HTTPOptions: genai.HTTPOptions{BaseURL: n.URL("")},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -53,7 +53,8 @@ func TestComposeStack(t *testing.T) {
 
 func (s *stack) testMembers(t *testing.T) {
 	testutil.Eventually(t, "each of three gateways has three members, one configuration and Redis", func() bool {
-		members, versions := s.query(t, "gateway_cluster_nodes"), s.query(t, "gateway_cluster_config_versions")
+		members := s.query(t, "gateway_cluster_nodes")
+		versions := s.query(t, "gateway_cluster_config_versions")
 		return len(members) == 3 && sum(members) == 9 && sum(versions) == 3 && sum(s.query(t, `gateway_limiter_mode{mode="redis"}`)) == 3
 	})
 }

@@ -36,7 +36,9 @@ func (s *stack) testKill(t *testing.T) {
 
 // testNewAddress connects a gateway to its network again, with another address.
 func (s *stack) testNewAddress(t *testing.T) {
-	gateways, network, address := s.containers("gateway"), s.project+"_default", s.subnet+"254.1"
+	gateways := s.containers("gateway")
+	network := s.project + "_default"
+	address := s.subnet + "254.1"
 	docker(t, "network", "disconnect", network, gateways[0])
 	docker(t, "network", "connect", "--alias", "gateway", "--ip", address, network, gateways[0])
 	connected := time.Now()

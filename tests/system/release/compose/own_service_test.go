@@ -22,7 +22,8 @@ func (s *stack) testOwnService(t *testing.T) {
 	if len(blocks) != 2 {
 		t.Fatalf("got the commands %q, want a block that starts the service and one that sends a request", blocks)
 	}
-	start, request := blocks[0], strings.Replace(blocks[1], "http://127.0.0.1:8080", s.URL, 1)
+	start := blocks[0]
+	request := strings.Replace(blocks[1], "http://127.0.0.1:8080", s.URL, 1)
 
 	// The host's address is another variable, so that one rolling restart serves both cases.
 	hostURL := strings.Replace(documented(t, page, "SHOP_URL=http://host"), ":9000", ":"+serveOnHost(t, "from the host"), 1)
@@ -71,9 +72,12 @@ func serveOnHost(t *testing.T, body string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, body)
-	})}}
+	server := &httptest.Server{
+		Listener: listener,
+		Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, body)
+		})},
+	}
 	server.Start()
 	t.Cleanup(server.Close)
 	return server.URL[strings.LastIndex(server.URL, ":")+1:]

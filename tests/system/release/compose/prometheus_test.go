@@ -85,7 +85,8 @@ func (s *stack) failedRules(t *testing.T) (failed []string, total int) {
 	s.getPrometheus(t, "/api/v1/rules", &data)
 	for _, g := range data.Groups {
 		for _, r := range g.Rules {
-			if total++; r.Health != "ok" {
+			total++
+			if r.Health != "ok" {
 				failed = append(failed, fmt.Sprintf("%s is %s: %s", r.Name, r.Health, r.LastError))
 			}
 		}

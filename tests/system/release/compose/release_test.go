@@ -44,7 +44,8 @@ func TestRelease(t *testing.T) {
 // testInstallLine runs the Docker command of the installation guide, with this image instead of the published one.
 func testInstallLine(t *testing.T, image string) {
 	t.Helper()
-	name, addr := "installtest"+strconv.Itoa(os.Getpid()), testutil.Loopback(testutil.Ports(t, 1)[0])
+	name := "installtest" + strconv.Itoa(os.Getpid())
+	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
 	line := documented(t, "deploy/RELEASING.md", "docker run ")
 	line = regexp.MustCompile(`ghcr\.io/\S+`).ReplaceAllString(line, image)
 	line = strings.NewReplacer("--name gateway", "--name "+name, "127.0.0.1:8080", addr).Replace(line)

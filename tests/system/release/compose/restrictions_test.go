@@ -50,7 +50,8 @@ func (s *stack) testRestrictions(t *testing.T) {
 		t.Fatalf("%d containers run, want at least 8", len(containers))
 	}
 	for _, c := range containers {
-		name, host := c.Config.Labels["com.docker.compose.service"], c.HostConfig
+		name := c.Config.Labels["com.docker.compose.service"]
+		host := c.HostConfig
 		checkUser(t, name, c.Config.User)
 		if !host.ReadonlyRootfs || !slices.Contains(host.CapDrop, "ALL") || !slices.Contains(host.SecurityOpt, "no-new-privileges:true") {
 			t.Errorf("%s: want a read-only root, no capabilities and no new privileges, got %+v", name, host)

@@ -14,7 +14,8 @@ import (
 // testScaling replaces the two gateways that are left by a new version, and starts another one, while clients send
 // requests. Half of these are POST requests, which must not be sent twice. gRPC is called at the same time.
 func (s *stack) testScaling(t *testing.T) {
-	client, url := newGRPCClient(t), s.published("nginx", "81")
+	client := newGRPCClient(t)
+	url := s.published("nginx", "81")
 	var calls sync.WaitGroup
 	var ended atomic.Bool
 	calls.Go(func() {

@@ -55,7 +55,8 @@ func (s *stack) waitForNginx() {
 	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
 	// connect to the container, if its network is reachable from here.
 	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
-		s.URL, s.adminURL = direct, direct+":9901"
+		s.URL = direct
+		s.adminURL = direct + ":9901"
 	}
 }
 
@@ -92,7 +93,8 @@ func (s *stack) run(command string) string {
 		command += " redis users-service public-service gateway nginx prometheus"
 	}
 	cmd := exec.Command("sh", "-c", strings.Replace(command, "docker compose", strings.Join(composeCommand(), " "), 1))
-	cmd.Dir, cmd.Env = s.dir, s.env
+	cmd.Dir = s.dir
+	cmd.Env = s.env
 	var log strings.Builder
 	cmd.Stderr = &log
 	out, err := cmd.Output()
@@ -207,7 +209,8 @@ func (s *stack) compose(args ...string) string {
 	s.t.Helper()
 	command := append(slices.Clone(composeCommand()), args...)
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Dir, cmd.Env = s.dir, s.env
+	cmd.Dir = s.dir
+	cmd.Env = s.env
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		s.t.Fatalf("%s: %v\n%s", strings.Join(command, " "), err, out)

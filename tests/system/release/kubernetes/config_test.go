@@ -140,13 +140,18 @@ func TestGatewayRespondsToProbes(t *testing.T) {
 				}
 			}
 			_, c := o.pod(t)
-			for probe, path := range map[*corev1.Probe]string{c.StartupProbe: "/health", c.LivenessProbe: "/health", c.ReadinessProbe: "/ready"} {
+			for probe, path := range map[*corev1.Probe]string{
+				c.StartupProbe:   "/health",
+				c.LivenessProbe:  "/health",
+				c.ReadinessProbe: "/ready",
+			} {
 				if probe.HTTPGet.Path != path || probe.HTTPGet.Port.StrVal != "http" {
 					t.Errorf("got the probe %+v, want %s on the port http", probe.HTTPGet, path)
 				}
 				expect(string(probe.HTTPGet.Scheme)+"://"+data+path, "", 200)
 			}
-			data, admin = string(c.ReadinessProbe.HTTPGet.Scheme)+"://"+data, "http://"+admin
+			data = string(c.ReadinessProbe.HTTPGet.Scheme) + "://" + data
+			admin = "http://" + admin
 			expect(data+"/api/status", "", 200)
 			expect(data+"/metrics", "", 404)
 			expect(data+"/docs", "", 404)

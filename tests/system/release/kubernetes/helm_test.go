@@ -75,8 +75,10 @@ func TestChartLint(t *testing.T) {
 func TestChartValues(t *testing.T) {
 	t.Parallel()
 	o, err := renderChart(map[string]any{
-		"replicas": 5, "existingSecret": "mine", "redis": map[string]any{"enabled": false, "address": "redis.example:6380"},
-		"image": map[string]any{"repository": "registry.example/gateway", "tag": "2.0.0"},
+		"replicas":       5,
+		"existingSecret": "mine",
+		"redis":          map[string]any{"enabled": false, "address": "redis.example:6380"},
+		"image":          map[string]any{"repository": "registry.example/gateway", "tag": "2.0.0"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +156,9 @@ func TestChartHasRedis(t *testing.T) {
 	if len(o.secrets["gateway"].Data["REDIS_PASSWORD"]) == 0 {
 		t.Error("Redis has no password")
 	}
-	redis, service, policy := o.deployments[name], o.services[name], o.policies[name]
+	redis := o.deployments[name]
+	service := o.services[name]
+	policy := o.policies[name]
 	if redis == nil || service == nil || policy == nil {
 		t.Fatalf("a Deployment, a Service or a NetworkPolicy %s is missing", name)
 	}
@@ -188,7 +192,8 @@ func TestChartRedisKeepsItsData(t *testing.T) {
 	}
 	o, command := render(map[string]any{})
 	pod := o.deployments[name].Spec.Template.Spec
-	volume, mount := pod.Volumes[0], pod.Containers[0].VolumeMounts[0]
+	volume := pod.Volumes[0]
+	mount := pod.Containers[0].VolumeMounts[0]
 	if volume.PersistentVolumeClaim == nil || o.claims[volume.PersistentVolumeClaim.ClaimName] == nil || mount.Name != volume.Name {
 		t.Fatalf("Redis mounts %+v of %+v, want a claim of the chart", mount, volume)
 	}

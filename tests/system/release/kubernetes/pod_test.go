@@ -13,7 +13,8 @@ func TestPodHasMinimalRights(t *testing.T) {
 	t.Parallel()
 	o := build(t)
 	template, c := o.pod(t)
-	pod, own := template.Spec.SecurityContext, c.SecurityContext
+	pod := template.Spec.SecurityContext
+	own := c.SecurityContext
 	if pod == nil || own == nil {
 		t.Fatal("want security contexts on pod and container")
 	}
@@ -77,7 +78,8 @@ func TestConfigurationIsMountedAsDirectory(t *testing.T) {
 	if len(c.VolumeMounts) != 1 || len(template.Spec.Volumes) != 1 || template.Spec.Volumes[0].ConfigMap == nil {
 		t.Fatal("want one volume, the ConfigMap's")
 	}
-	m, v := c.VolumeMounts[0], template.Spec.Volumes[0]
+	m := c.VolumeMounts[0]
+	v := template.Spec.Volumes[0]
 	if m.Name != v.Name || m.SubPath != "" || !m.ReadOnly || v.ConfigMap.Name != "gateway" {
 		t.Errorf("mount %+v of %+v: want ConfigMap gateway, read-only, without subPath", m, v.ConfigMap)
 	}

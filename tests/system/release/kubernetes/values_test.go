@@ -159,7 +159,8 @@ func TestCombinationsOfValues(t *testing.T) {
 	}
 	for i, port := range ports {
 		for j, store := range stores {
-			other, podIP := others[(i+j)%len(others)], []string{"10.1.2.3", "fd00::7"}[(i/2+j)%2]
+			other := others[(i+j)%len(others)]
+			podIP := []string{"10.1.2.3", "fd00::7"}[(i/2+j)%2]
 			t.Run(strings.Join([]string{port.name, store.name, other.name, podIP}, ", "), func(t *testing.T) {
 				t.Parallel()
 				o := render(t, port.values, store.values, other.values)
@@ -186,7 +187,9 @@ func (o *objects) checkPorts(t *testing.T) {
 	if cfg.Server.HTTPPort != 0 {
 		want["http-plain"] = cfg.Server.HTTPPort
 	}
-	numbers, offered, allowed := map[string]int64{}, map[string]int64{}, map[string]int64{}
+	numbers := map[string]int64{}
+	offered := map[string]int64{}
+	allowed := map[string]int64{}
 	for _, p := range c.Ports {
 		numbers[p.Name] = int64(p.ContainerPort)
 	}

@@ -45,7 +45,8 @@ func TestThreeMachines(t *testing.T) {
 
 	// On a busy machine, the sentinels may have changed the roles already.
 	master, replicas := waitForMaster(t, d.machines...)
-	second, third := replicas[0], replicas[1]
+	second := replicas[0]
+	third := replicas[1]
 	for i := range 12 {
 		d.expect(200, d.machines[i%3], "ann")
 	}
@@ -246,12 +247,20 @@ func (d *deployment) get(m *machine, user string) harness.Response {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(m.site))
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(client)}}
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext, TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: domain}}
+	transport := &http.Transport{
+		DisableKeepAlives: true,
+		DialContext:       dialer.DialContext,
+		TLSClientConfig:   &tls.Config{RootCAs: roots, ServerName: domain},
+	}
 	req, err := http.NewRequestWithContext(d.t.Context(), "GET", "https://"+m.addr("443")+"/api/a", nil)
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	req.Header = http.Header{"Authorization": {m.bearer(user)}, "X-Forwarded-Host": {"forged"}, "X-Original-Url": {"/forged"}}
+	req.Header = http.Header{
+		"Authorization":    {m.bearer(user)},
+		"X-Forwarded-Host": {"forged"},
+		"X-Original-Url":   {"/forged"},
+	}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		d.t.Fatal(err)

@@ -17,7 +17,8 @@ func TestCutOffMasterStopsWriting(t *testing.T) {
 	s := newSetup(t, nil)
 	s.secrets = "export REDIS_PASSWORD=for-gateways\nexport REDIS_ADMIN_PASSWORD=for-operators\n"
 	machines := s.installMachines()
-	master, replicas := machines[0], machines[1:]
+	master := machines[0]
+	replicas := machines[1:]
 	signal := func(signal syscall.Signal) {
 		for _, m := range replicas {
 			if err := m.running["redis-server"].Process.Signal(signal); err != nil {

@@ -88,7 +88,8 @@ func lastLine(text string) string {
 }
 
 func (r *recovery) next() (block string) {
-	block, r.blocks = r.blocks[0], r.blocks[1:]
+	block = r.blocks[0]
+	r.blocks = r.blocks[1:]
 	return block
 }
 

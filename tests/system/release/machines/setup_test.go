@@ -48,7 +48,12 @@ func newSetup(t *testing.T, changes map[string][]string) *setup {
 // newMachine prepares the directory that the guide describes. Machine 1 has the address 127.0.0.1 instead of 10.0.0.11.
 func (s *setup) newMachine(number int) *machine {
 	s.t.Helper()
-	m := &machine{setup: s, root: s.t.TempDir(), address: fmt.Sprintf("127.0.0.%d", number), running: map[string]*exec.Cmd{}}
+	m := &machine{
+		setup:   s,
+		root:    s.t.TempDir(),
+		address: fmt.Sprintf("127.0.0.%d", number),
+		running: map[string]*exec.Cmd{},
+	}
 	files, _ := filepath.Glob(harness.Path("deploy/machines/*"))
 	for _, file := range append(files, unitFile, harness.Path("deploy/prometheus/rules.yml")) {
 		write(s.t, m.path(strings.TrimPrefix(file, harness.Path(".")+"/")), m.adapt(replace(s.t, read(s.t, file), s.changes[filepath.Base(file)]...)))
@@ -168,7 +173,8 @@ func (m *machine) start(services ...string) {
 		if service == "gateway" {
 			log = &m.gatewayLog
 		}
-		cmd.Stdout, cmd.Stderr = log, log
+		cmd.Stdout = log
+		cmd.Stderr = log
 		if err := cmd.Start(); err != nil {
 			m.t.Fatal(err)
 		}

@@ -54,11 +54,17 @@ type service struct {
 func TestUnitRuns(t *testing.T) {
 	t.Parallel()
 	require(t, "the systemd unit")
-	if _, err := os.Stat("/run/systemd/system"); err != nil || os.Geteuid() != 0 && os.Getenv("CI") != "true" {
+	if _, err := os.Stat("/run/systemd/system"); err != nil || (os.Geteuid() != 0 && os.Getenv("CI") != "true") {
 		t.Skip("it needs a running systemd and root rights; TestUnitIsValidAndHardened checks the unit without them")
 	}
 	const token = "a-token-for-the-admin-port"
-	c := harness.Config{Port: freePrivilegedPort(t), AdminPort: testutil.Ports(t, 1)[0], Token: token, Secret: "${JWT_SECRET}", Bind: "0.0.0.0:0"}
+	c := harness.Config{
+		Port:      freePrivilegedPort(t),
+		AdminPort: testutil.Ports(t, 1)[0],
+		Token:     token,
+		Secret:    "${JWT_SECRET}",
+		Bind:      "0.0.0.0:0",
+	}
 	version := func(body string) string {
 		c.Routes = []string{`path: "/version", respond: {status: 200, body: "` + body + `"}`}
 		return c.YAML()
