@@ -80,21 +80,26 @@ func (r *Reservation) settle() *Limiter {
 // Commit leaves the reserved tokens charged.
 func (r *Reservation) Commit() { r.settle() }
 
-// CommitCost replaces the reserved tokens with the real cost in tokens, see [Limit.CostFrom]. If the cost is unknown or
-// negative, the reserved tokens stay charged. The cost is capped at the limit's capacity, unless the limit is a quota
-// that only counts.
+// CommitCost replaces the reserved tokens with the real cost in tokens, see [Limit.CostFrom]. The cost is capped at the
+// limit's capacity, unless the limit is a quota that only counts.
+//
+// If the cost is unknown or negative, a rate keeps the reserved tokens. A quota charges BaseCost instead, because the
+// reservation is an average of other requests, which must not end up on a bill.
 func (r *Reservation) CommitCost(cost int, isKnown bool) {
 	l := r.settle()
 	if l == nil {
 		return
 	}
 
-	if !isKnown || cost < 0 {
-		l.metrics.unknownCosts.Inc()
+	if isKnown && cost >= 0 {
+		l.store.correct(r, tokens(min(cost, r.Limit.maxCost())), l.view())
 		return
 	}
 
-	l.store.correct(r, tokens(min(cost, r.Limit.maxCost())), l.view())
+	l.metrics.unknownCosts.Inc()
+	if r.Limit.Kind == Quota {
+		l.store.correct(r, tokens(max(r.BaseCost, 1)), l.view())
+	}
 }
 
 // Cost returns the tokens that were reserved or, after [Reservation.CommitCost], that were charged in the end.

@@ -137,7 +137,7 @@ type Charge struct {
 // Charges returns what [Reservations.Settle] has charged to the limits with cost_from.
 func (r *Reservations) Charges() []Charge { return r.charges }
 
-// settleCost commits the reservation of a forwarded request with its real cost, and records the charge.
+// settleCost commits the reservation of a request with its real cost, and records the charge.
 func (r *Reservations) settleCost(taken *limiter.Reservation, result *Result) {
 	isEstimate := r.commitRealCost(taken, result)
 
@@ -145,8 +145,8 @@ func (r *Reservations) settleCost(taken *limiter.Reservation, result *Result) {
 	r.charges = append(r.charges, charge)
 }
 
-// commitRealCost charges what a forwarded request has cost. If the response should report the cost but does not, the
-// cost is unknown, and the reserved tokens stay charged. For a language model, it is estimated instead. In both cases,
+// commitRealCost charges what a served request has cost. If the response should report the cost but does not, the
+// cost is unknown, see [limiter.Reservation.CommitCost]. For a language model, it is estimated instead. In both cases,
 // isEstimate is true.
 func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result) (isEstimate bool) {
 	// The gateway measures these two costs itself.

@@ -434,7 +434,7 @@ func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 }
 
 // A stored response costs nothing, because the upstream did no work for it.
-func TestCachedResponsesCostNothing(t *testing.T) {
+func TestCachedResponsesCostOnlyTheirBytes(t *testing.T) {
 	t.Parallel()
 	c := startCacheClient(t, `
 routes:
@@ -453,7 +453,7 @@ routes:
 	}
 	for _, limit := range []string{"bytes", "header"} {
 		size := len(c.n.Get("/" + limit).Body)
-		want := map[string]int{"bytes": size, "header": 7}[limit]
+		want := map[string]int{"bytes": 4 * size, "header": 7}[limit]
 		for range 3 {
 			c.n.Get("/" + limit)
 		}
