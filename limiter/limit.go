@@ -45,6 +45,10 @@ const (
 	ScopeClaim  = "claim"  // one for each value of a claim in the token
 )
 
+// IsCustomerScope reports whether each bucket of a scope belongs to one customer, because its key has a verified user
+// or claim. Strangers can invent the keys of the other scopes, or share them with a customer.
+func IsCustomerScope(scope string) bool { return scope == ScopeUser || scope == ScopeClaim }
+
 // These are the values of [Limit.OnRedisDown].
 const (
 	DownShare  = "share"  // the node enforces its share of the limit

@@ -35,10 +35,10 @@ type Period struct {
 // Bills are written for users and claims, so their usage is kept for the whole next period. Strangers can invent any
 // number of addresses and headers, so these are kept for only a day.
 func (l *Limit) retention() time.Duration {
-	if l.Scope == ScopeIP || l.Scope == ScopeHeader {
-		return shortRetention
+	if IsCustomerScope(l.Scope) || l.Scope == ScopeGlobal {
+		return l.longestWindow()
 	}
-	return l.longestWindow()
+	return shortRetention
 }
 
 // periodAt returns the period that contains t.

@@ -85,17 +85,21 @@ type KeyBy []string
 // String returns the keys as in "user+header:X-Tool".
 func (k KeyBy) String() string { return strings.Join(k, "+") }
 
-// Scope returns the kind of the first key: global, user, ip, claim or header. All other request values, such as cookies
-// and query parameters, count as header, because clients choose them freely too.
+// Scope returns user or claim if such a key is anywhere in the list, so that the order does not decide whether a bucket
+// belongs to a customer. Otherwise it returns the kind of the first key: global, ip or header. All other request values,
+// such as cookies and query parameters, count as header, because clients choose them freely too.
 func (k KeyBy) Scope() string {
-	if len(k) == 0 {
-		return ""
-	}
+	isClaim := func(key string) bool { return strings.HasPrefix(key, limiter.ScopeClaim+":") }
 
-	scope, _, _ := strings.Cut(k[0], ":")
-	switch scope {
-	case limiter.ScopeGlobal, limiter.ScopeUser, limiter.ScopeIP, limiter.ScopeClaim:
-		return scope
+	switch {
+	case len(k) == 0:
+		return ""
+	case slices.Contains(k, limiter.ScopeUser):
+		return limiter.ScopeUser
+	case slices.ContainsFunc(k, isClaim):
+		return limiter.ScopeClaim
+	case k[0] == limiter.ScopeGlobal || k[0] == limiter.ScopeIP:
+		return k[0]
 	}
 	return limiter.ScopeHeader
 }
@@ -140,6 +144,17 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		limit.Capacity = cmp.Or(l.Burst, max(limit.Rate, 1))
 	}
 	return limit
+}
+
+// OwnerInPlan returns the argument of [RateLimit.Limit] for a limit under plans. For the quotas and the concurrency of a
+// customer, it omits the plan's name, so all plans share these buckets. A customer who changes plans therefore keeps the
+// usage so far.
+func (l *RateLimit) OwnerInPlan(plan string) string {
+	isRate := l.Quota == 0 && l.Concurrency == 0
+	if isRate || !limiter.IsCustomerScope(l.KeyBy.Scope()) {
+		return "plan:" + plan
+	}
+	return "plan"
 }
 
 // location returns a time zone by its name. The empty name is UTC.

@@ -21,7 +21,7 @@ type Limit struct {
 
 	Config *config.RateLimit
 
-	// byIP is the fallback for requests that lack the user, header or claim in key_by. It is a copy of the limit that
+	// byIP is the fallback for anonymous requests, see [Limit.isAnonymousWithout]. It is a copy of the limit that
 	// counts them by their address. It has a separate ID, so that a user whose name looks like an address does not
 	// share that address's bucket.
 	byIP limiter.Limit
@@ -160,8 +160,13 @@ func (l *Limit) isPlainRatePerAddress() bool {
 
 // needsUser reports whether the limit can only find its bucket after authentication.
 func (l *Limit) needsUser() bool {
-	isIdentity := func(k key) bool { return k.scope == limiter.ScopeUser || k.scope == limiter.ScopeClaim }
-	return l.hasNumberFromClaim() || slices.ContainsFunc(l.keys, isIdentity)
+	return l.hasNumberFromClaim() || limiter.IsCustomerScope(l.Scope)
+}
+
+// isAnonymousWithout reports whether a request that lacks the value for a key is anonymous. A customer who omits a
+// header is not, or customers could remove themselves from a bill.
+func (l *Limit) isAnonymousWithout(k *key) bool {
+	return limiter.IsCustomerScope(k.scope) || !limiter.IsCustomerScope(l.Scope)
 }
 
 // owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
@@ -193,9 +198,9 @@ func (l *Limit) counter(isByIP bool) *limiter.Limit {
 // bucket returns the bucket of a limit that the request is charged to. isLimited is false if the limit ignores the
 // caller's plan, see [Limit.byPlan].
 func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
-	bucketKey, isIncomplete := r.bucketKey(l)
+	bucketKey, isAnonymous := r.bucketKey(l)
 
-	limit := r.callerLimit(l, isIncomplete)
+	limit := r.callerLimit(l, isAnonymous)
 	if limit == nil {
 		return limiter.Bucket{}, false
 	}
@@ -242,9 +247,8 @@ func (r *Reservations) claimedNumber(l *Limit) int {
 	return 0
 }
 
-// bucketKey returns the caller's values for key_by, separated by commas. isIncomplete means that the client address
-// replaces a missing value.
-func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
+// bucketKey returns the caller's values for key_by, separated by commas. The client address replaces a missing value.
+func (r *Reservations) bucketKey(l *Limit) (joined string, isAnonymous bool) {
 	if l.Scope == limiter.ScopeGlobal {
 		return "", false
 	}
@@ -253,7 +257,7 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 		part := l.shortenPart(&l.keys[i], r.keyValue(&l.keys[i]))
 		if part == "" {
 			part = r.ipKey()
-			isIncomplete = true
+			isAnonymous = isAnonymous || l.isAnonymousWithout(&l.keys[i])
 		}
 
 		// Escape the separator, so that different values never give the same key.
@@ -267,7 +271,7 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 			joined = joined + "," + part
 		}
 	}
-	return joined, isIncomplete
+	return joined, isAnonymous
 }
 
 // shortenPart hashes a long header value in a key that has several parts. The limiter would otherwise hash the whole

@@ -80,6 +80,8 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		switch {
 		case isAddress && (k.Kind == reqvalue.IP || isAnonymous):
 			parts[i] = address
+		case isAddress && !owner.isAnonymousWithout(&k):
+			// The address stands for a header that a customer has omitted.
 		case isAddress:
 			found.AnonymousID = owner.byIP.ID
 		case k.Kind == reqvalue.IP:

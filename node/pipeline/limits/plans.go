@@ -100,19 +100,7 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 
 		for i := range plans[name] {
 			c := &plans[name][i]
-
-			// The owner is part of the limit's ID. For the quotas and the concurrency of a user, or of a claim such as
-			// a team, it omits the plan's name, so all plans share these buckets. A user who changes plans therefore
-			// keeps the usage so far.
-			scope := c.KeyBy.Scope()
-			isByIdentity := scope == limiter.ScopeUser || scope == limiter.ScopeClaim
-			isRate := c.Quota == 0 && c.Concurrency == 0
-			owner := "plan"
-			if isRate || !isByIdentity {
-				owner += ":" + name
-			}
-
-			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
+			l := newLimit(c.OwnerInPlan(name), check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
 			s.Plans[name] = append(s.Plans[name], l)
 			s.ofPlans = append(s.ofPlans, l)
 			s.add(l)
@@ -148,16 +136,12 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 // the usage so far. That is only safe if a bucket belongs to one customer. Behind one address, for example, a customer
 // with a large plan would otherwise use up the bucket for a customer with a small one.
 func (l *Limit) isSharedByPlans() bool {
-	hasKey := func(scope string) bool {
-		return slices.ContainsFunc(l.keys, func(k key) bool { return k.scope == scope })
-	}
-
 	switch l.Kind {
 	case limiter.Quota:
-		return hasKey(limiter.ScopeUser) || hasKey(limiter.ScopeClaim)
+		return limiter.IsCustomerScope(l.Scope)
 	case limiter.Concurrency:
 		// A semaphore has one capacity for its whole queue, so the members of a team must not bring different ones.
-		return hasKey(limiter.ScopeUser)
+		return l.Scope == limiter.ScopeUser
 	default:
 		// A rate stores its usage as the time to refill it, so a shared bucket would stay empty after an upgrade.
 		return false

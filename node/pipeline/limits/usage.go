@@ -19,7 +19,7 @@ type UsageQuery struct {
 	Limit  string // the name or ID of the quota
 	Period string // see [limiter.Limiter.ListUsage]
 	Top    int    // how many callers to list at most
-	// SkipsAnonymous leaves out the callers who were counted by their address, because they lack a value in key_by.
+	// SkipsAnonymous leaves out the callers who were counted by their address, see [Limit.isAnonymousWithout].
 	SkipsAnonymous bool
 }
 
