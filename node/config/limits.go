@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -199,6 +200,41 @@ func (c *Config) validateLimitNames() error {
 			continue
 		}
 		first[name] = limit
+	}
+	return errors.Join(errs...)
+}
+
+// validatePlanQuotas rejects unnamed quotas that several plans share, but that would not add up to one bill.
+func (c *Config) validatePlanQuotas() error {
+	var errs []error
+	firstByID := map[string]limitAt{}
+	for _, plan := range slices.Sorted(maps.Keys(c.Plans)) {
+		for _, l := range c.Plans[plan].at("plans." + plan) {
+			if l.config.Quota == 0 || l.config.Name != "" {
+				continue
+			}
+
+			// The same keys in another order would make other buckets, so an upgrade would start the count again.
+			sorted := *l.config
+			sorted.KeyBy = slices.Sorted(slices.Values(sorted.KeyBy))
+			id := sorted.Limit(sorted.OwnerInPlan(plan)).ID
+
+			first, isShared := firstByID[id]
+			if !isShared {
+				firstByID[id] = l
+				continue
+			}
+
+			mustEqual := func(key, got, want string) error {
+				return check.If(got != want, l.path+"."+key, "must be %s as in %s, because plans share a customer's "+
+					"quota, got %s; to count separately, give each quota its own name", want, first.path, got)
+			}
+			errs = append(errs,
+				mustEqual("key_by", strings.Join(l.config.KeyBy, ", "), strings.Join(first.config.KeyBy, ", ")),
+				mustEqual("cost_from", cmp.Or(l.config.CostFrom, "none"), cmp.Or(first.config.CostFrom, "none")),
+				mustEqual("time_zone", cmp.Or(l.config.TimeZone, "UTC"), cmp.Or(first.config.TimeZone, "UTC")),
+			)
+		}
 	}
 	return errors.Join(errs...)
 }

@@ -201,3 +201,24 @@ func TestDiffOfPlans(t *testing.T) {
 	f("a new route with plans: off", "[{path: /*}]", "[{path: /*}, {path: /a, plans: off}]", "GET /a loses plans (route /a)")
 	f("plans are turned on", "[{path: /a, plans: off}]", "[{path: /a}]", "")
 }
+
+func TestQuotasThatPlansShareMustAgree(t *testing.T) {
+	t.Parallel()
+	f := func(inDefault, inPro, wantError string) {
+		t.Helper()
+		plans := "plans: {default: {quota: 5, per: day, " + inDefault + "}, pro: {quota: 8, per: day, " + inPro + "}}\n"
+
+		_, err := Parse([]byte(oneIssuer+plans+routeWithLimit("rps: 1")), env())
+		if (err == nil) != (wantError == "") || (err != nil && !strings.Contains(err.Error(), wantError)) {
+			t.Errorf("%sgot the error %v, want %q", plans, err, wantError)
+		}
+	}
+
+	f("", "time_zone: Asia/Tokyo", "plans.pro.time_zone: must be UTC as in plans.default")
+	f("cost_from: bytes", "", "plans.pro.cost_from: must be bytes as in plans.default")
+	f(`key_by: [user, "header:A"]`, `key_by: ["header:A", user]`, "plans.pro.key_by: must be user, header:A as in")
+
+	f("", "time_zone: UTC, cost: 2, strict: true, shadow: true", "")
+	f("name: calls", "name: traffic, cost_from: bytes", "")
+	f("key_by: ip", "key_by: ip, time_zone: Asia/Tokyo", "")
+}
