@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -259,4 +260,39 @@ func TestLeaseUsedWithoutRedisIsCharged(t *testing.T) {
 	}
 	f(5 * time.Second)
 	f(time.Minute) // the lease has expired
+}
+
+func TestOpenQuotaRefusesOnlyWhatIsKnownToBeUsedUp(t *testing.T) {
+	t.Parallel()
+	f := func(size, usedBefore int) {
+		t.Run(fmt.Sprintf("%d of %d", usedBefore, size), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 3 } })
+				b := Bucket{Limit: quota("q", size, Month), Key: "ann"}
+				b.Limit.OnRedisDown = DownOpen
+				admitted(t, l, usedBefore, b)
+
+				end := outage(l)
+				for left := size - usedBefore; left > 0; left-- {
+					if d := l.Check(t.Context(), []Bucket{b}, nil); !d.Allowed || d.Remaining != left-1 {
+						t.Fatalf("got %+v, want an admission that leaves %d", d, left-1)
+					}
+				}
+				if d := l.Check(t.Context(), []Bucket{b}, nil); d.Allowed || d.RetryAfter < time.Hour {
+					t.Errorf("got %+v, want a rejection until next month", d)
+				}
+
+				end()
+				if state, err := l.Refund(b, 0); err != nil || state.Used != size {
+					t.Errorf("got %+v and %v, want %d used", state, err, size)
+				}
+			})
+		})
+	}
+
+	f(25, 0)
+	f(25, 1)
+	f(25, 25)
+	f(10_000, 500) // the node has a lease
 }

@@ -53,7 +53,7 @@ func IsCustomerScope(scope string) bool { return scope == ScopeUser || scope == 
 const (
 	DownShare  = "share"  // the node enforces its share of the limit
 	DownClosed = "closed" // all requests are rejected
-	DownOpen   = "open"   // all requests are admitted
+	DownOpen   = "open"   // all requests are admitted, unless a quota is known to be used up
 )
 
 const (

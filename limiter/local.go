@@ -82,6 +82,12 @@ func (it *item) localResult(v view) result {
 		return result{allowed: true, isOverdrawn: it.isKnownToExceedQuota()}
 	}
 
+	isQuotaInOutage := limit.Kind == Quota && v.hasRedis
+	failsOpen := limit.OnRedisDown == DownOpen
+	if isQuotaInOutage && failsOpen {
+		return it.openQuotaResult(v.now)
+	}
+
 	interval, burstOffset := limit.share(1, nodes, it.cost)
 	cost := it.cost.toDebt(interval)
 	debtBefore := b.totalDebt(v.now)
@@ -89,13 +95,11 @@ func (it *item) localResult(v view) result {
 
 	// Only Redis knows how much of a quota is really left, so during an outage, lower the burst offset to a small
 	// allowance.
-	isQuotaInOutage := limit.Kind == Quota && v.hasRedis
 	if isQuotaInOutage {
 		b.local.noteOutage(v.outageStart)
 		burstOffset = min(burstOffset, b.quotaWithoutRedis(cost, v.now))
 	}
 
-	failsOpen := limit.OnRedisDown == DownOpen
 	failsClosed := limit.OnRedisDown == DownClosed
 	delay := debtAfter - burstOffset
 
@@ -129,10 +133,25 @@ func (it *item) localResult(v view) result {
 	return rejection
 }
 
-// isKnownToExceedQuota reports whether the last reply and this node's unsynced usage leave too few tokens for the item.
-func (it *item) isKnownToExceedQuota() bool {
-	return it.exceedsQuota(it.bucket.redis.tat.sub(quotaClock) + it.bucket.local.unsynced)
+// openQuotaResult decides a quota that fails open. It admits all that this node believes is left, so N nodes can admit
+// up to N times the quota.
+func (it *item) openQuotaResult(now instant) result {
+	left := (it.limit.burstOffset() - it.knownQuotaUsage()).toTokens(it.limit.interval())
+	resetAfter := it.bucket.timeToRefill(0, now)
+
+	if it.isKnownToExceedQuota() {
+		return result{remaining: left, resetAfter: resetAfter, retryAfter: resetAfter}
+	}
+	return result{allowed: true, remaining: max(left-it.cost, 0), resetAfter: resetAfter}
 }
+
+// knownQuotaUsage returns the debt of a quota according to the last reply and this node's unsynced usage.
+func (it *item) knownQuotaUsage() debt {
+	return it.bucket.redis.tat.sub(quotaClock) + it.bucket.local.unsynced
+}
+
+// isKnownToExceedQuota reports whether the known usage leaves too few tokens for the item.
+func (it *item) isKnownToExceedQuota() bool { return it.exceedsQuota(it.knownQuotaUsage()) }
 
 // exceedsQuota reports whether a quota with this debt has too few tokens for the item. The minimum cost is enough,
 // because [item.expectedCost] never reserves more than is left.
