@@ -42,6 +42,9 @@ func (c *Client) Advice(err error) string {
 	case has("noperm") && has("cluster|slots"):
 		return "set redis.mode to standalone; or, for a Redis Cluster, " +
 			"give the user the ACL permissions that docs/operate/redis.md lists"
+	case has("noperm") && has("cluster|nodes") && c.mode != ModeCluster:
+		return "the server is part of a Redis Cluster: set redis.mode to cluster, " +
+			"and give the user the ACL permissions that docs/operate/redis.md lists"
 	case has("noperm", "the user executing the script", "acl failure in script"):
 		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, " +
 			"for the keys of redis.key_prefix"

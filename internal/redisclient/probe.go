@@ -20,8 +20,9 @@ const (
 	// to another master if the server is part of a Redis Cluster.
 	redirectKeys = 32
 
-	// counterTTL is the time after which the counter of a stopped node expires.
-	counterTTL = time.Hour
+	// counterTTL is the time after which the counter of a stopped node expires. It must outlast any outage, because an
+	// expired counter looks like a data loss.
+	counterTTL = 7 * 24 * time.Hour
 	// probesPerExpire is the number of probes after which a running node renews the TTL of its counter.
 	probesPerExpire = 600
 )

@@ -25,7 +25,10 @@ const (
 	clusterSlots = 16384
 )
 
-var errResharding = errors.New("the Redis Cluster is moving hash slots between its servers; try again when it has finished")
+var (
+	errResharding = errors.New("the Redis Cluster is moving hash slots between its servers; try again when it has finished")
+	errOneShard   = errors.New("the server is only one shard of a Redis Cluster: set redis.mode to cluster")
+)
 
 // KeyScan describes the keys that [Client.ScanKeys] reads. Its functions are never called concurrently.
 type KeyScan struct {
@@ -48,10 +51,7 @@ func (c *Client) ScanKeys(ctx context.Context, scan KeyScan) error {
 	case *redis.ClusterClient:
 		err = c.scanCluster(ctx, client, scan)
 	case *redis.Client:
-		conn := c.dedicatedConn(client)
-		defer conn.Close()
-
-		err = c.scanServer(ctx, conn, scan)
+		err = c.scanOnlyServer(ctx, client, scan)
 	default:
 		panic(fmt.Sprintf("BUG: unknown type of client: %T", client))
 	}
@@ -66,6 +66,28 @@ func (c *Client) ScanKeys(ctx context.Context, scan KeyScan) error {
 // another server, on which the cursor has another meaning, and the scan would silently skip keys.
 func (c *Client) dedicatedConn(server *redis.Client) *redis.Conn {
 	return server.WithTimeout(max(c.SetupTimeout, minPageTimeout)).Conn()
+}
+
+// scanOnlyServer scans the server of a client that is not in cluster mode. If that server is a shard of a Redis Cluster
+// all the same, it must have all hash slots.
+func (c *Client) scanOnlyServer(ctx context.Context, server *redis.Client, scan KeyScan) error {
+	info, err := c.info(ctx, server)
+	if err != nil {
+		return err
+	}
+
+	if info.Item("Cluster", "cluster_enabled") != "1" {
+		conn := c.dedicatedConn(server)
+		defer conn.Close()
+
+		return c.scanServer(ctx, conn, scan)
+	}
+
+	slots, err := c.scanShard(ctx, server, scan)
+	if err == nil && len(slots) < clusterSlots {
+		return errOneShard
+	}
+	return err
 }
 
 // scanCluster scans one master after the other.
