@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/limiter/losses"
 )
 
 // These are the results of [Limiter.Mode].
@@ -69,6 +70,7 @@ type Limiter struct {
 	health    *redisclient.Health
 	script    redisclient.Script
 	batcher   *redisclient.Batcher[*query]
+	losses    lossTracking
 }
 
 // nodeClock is this node's clock.
@@ -92,8 +94,7 @@ type background struct {
 	running   sync.WaitGroup
 	listening sync.Once // subscribes to refund messages when the first request is queued
 
-	reconciling atomic.Bool               // set from the start of an outage until the local usage is sent to Redis
-	dataLostAt  atomic.Pointer[time.Time] // when this node last noticed that Redis had lost data, or nil
+	reconciling atomic.Bool // set from the start of an outage until the local usage is sent to Redis
 	onMode      func(mode string)
 	modeMu      sync.Mutex // held while onMode runs, so that its last call has the current mode
 }
@@ -137,6 +138,7 @@ func newLimiter(o Options) *Limiter {
 		l.prefix = o.Redis.Prefix
 		_, l.isCluster = o.Redis.UniversalClient.(*redis.ClusterClient)
 	}
+	l.losses.tracker = losses.New(o.Redis, l.store.node)
 	l.batcher = redisclient.NewBatcher(l.send)
 	l.health = redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
 		Now:                 func() int64 { return int64(l.now()) },
@@ -209,6 +211,7 @@ func (l *Limiter) Close() {
 		l.health.Close()
 	}
 
+	l.recordLastLosses()
 	if left := l.store.dirtyCount(); l.redis != nil && left > 0 {
 		l.log.Warn().Int("buckets", left).Msg("limiter: stopping before redis has all usage and refunds")
 	}

@@ -89,7 +89,7 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 	v := w.view()
 	switch {
 	case event == redisclient.DataLost:
-		w.dataLostAt.Store(new(w.wallTime(v.now)))
+		w.recordDataLoss()
 		w.store.updateAll(func(b *bucket) { b.noteDataLoss(v.now) })
 	case v.now.sub(w.leasesCheckedAt) >= leaseScanInterval:
 		w.leasesCheckedAt = v.now
@@ -100,6 +100,7 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 
 	if event == redisclient.Recovered && w.health.IsAvailable() {
 		w.reconciling.Store(false)
+		w.recordUnsent()
 		w.metrics.toRedis.Inc()
 		w.log.Info().Msg("limiter: redis available again")
 		w.reportMode()

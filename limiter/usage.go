@@ -24,6 +24,8 @@ type Usage struct {
 	// IsProvisional means that the numbers can still change. They then include the tokens that nodes have leased, and
 	// that running requests have reserved.
 	IsProvisional bool
+	// CountingSince is when the gateway began to use this Redis for quotas, or when it was last found empty.
+	CountingSince time.Time
 	// Warnings say why the numbers may be too low.
 	Warnings []string
 }
@@ -49,7 +51,7 @@ type UsageQuery struct {
 
 // ListUsage returns the callers that have used the most of a quota in a period.
 //
-// It scans Redis, and changes nothing there or on this node. The list is complete, or there is an error. That error is
+// It scans Redis, and changes no bucket. The list has all that Redis has, or there is an error. That error is
 // a check.FieldError if the period is not available.
 func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error) {
 	now := l.wallTime(l.now())
@@ -68,7 +70,18 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 		return Usage{}, fmt.Errorf("the usage is unknown, because not all of it could be read from Redis: %w", err)
 	}
 
-	usage := Usage{Period: period, Callers: heaviest.top(), IsProvisional: now.Before(period.End.Add(settleTime))}
+	// This comes after the scan, so that it also finds what was lost during it.
+	l.recordUnsent()
+	if err := l.losses.tracker.Sync(ctx); err != nil {
+		return Usage{}, fmt.Errorf("the usage is unknown, because Redis cannot say whether it has lost any: %w", err)
+	}
+
+	usage := Usage{
+		Period:        period,
+		Callers:       heaviest.top(),
+		IsProvisional: now.Before(period.End.Add(settleTime)),
+		CountingSince: l.losses.tracker.CountingSince(),
+	}
 	usage.HasMore = heaviest.hasDropped
 	l.addWarnings(&usage)
 	return usage, nil
@@ -129,7 +142,7 @@ func parseQuotaTokens(stored string) (int, error) {
 	return int(math.Round(seconds / time.Duration(tokenTime).Seconds())), nil
 }
 
-// addWarnings notes the faults that this node knows of, and that can have lowered the numbers.
+// addWarnings notes the faults that can have lowered the numbers.
 func (l *Limiter) addWarnings(usage *Usage) {
 	if nodes := l.Cluster().WithoutRedis; nodes > 0 {
 		usage.IsProvisional = true
@@ -137,11 +150,7 @@ func (l *Limiter) addWarnings(usage *Usage) {
 			"%d of the nodes cannot reach Redis, and will add what they admit when they reconnect", nodes))
 	}
 
-	if at := l.dataLostAt.Load(); at != nil && at.After(usage.Period.Start) {
-		usage.Warnings = append(usage.Warnings, fmt.Sprintf(
-			"Redis lost data at %s, and the nodes could only restore the usage that they knew",
-			at.UTC().Format(time.RFC3339)))
-	}
+	usage.Warnings = append(usage.Warnings, l.losses.tracker.Warnings(usage.Period.Name, usage.Period.Start)...)
 
 	// A bucket that has reached the maximum can be below it again, because reservations were refunded since.
 	if len(usage.Callers) > 0 && usage.Callers[0].Used >= MaxQuota/10*9 {

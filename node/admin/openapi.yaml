@@ -215,6 +215,7 @@ paths:
           description: The callers. CSV has only their columns `key`, `used` and `limit`.
           headers:
             X-Usage-Provisional: {description: "With CSV, the field `provisional`", schema: {type: boolean}}
+            X-Usage-Counting-Since: {description: "With CSV, the field `counting_since`", schema: {type: string}}
             X-Usage-Warning: {description: "With CSV, the field `warning` if there is one", schema: {type: string}}
           content:
             application/json: {schema: {$ref: "#/components/schemas/UsageList"}}

@@ -77,6 +77,7 @@ func (s *Server) listUsage(c fiber.Ctx) error {
 	if format == "csv" {
 		c.Set(fiber.HeaderContentType, "text/csv; charset=utf-8")
 		c.Set("X-Usage-Provisional", strconv.FormatBool(usage.Provisional))
+		c.Set("X-Usage-Counting-Since", usage.CountingSince.Format(time.RFC3339))
 		if usage.Warning != "" {
 			c.Set("X-Usage-Warning", usage.Warning)
 		}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -90,6 +91,7 @@ func (a *app) printUsage(usage *limits.Usage, response json.RawMessage, isCSV bo
 	}
 
 	fmt.Fprintln(a.stderr, describePeriod(usage))
+	fmt.Fprintln(a.stderr, "this Redis has been counting since", usage.CountingSince.Format(time.RFC3339))
 	if isCSV {
 		return admin.WriteUsageCSV(a.stdout, usage.Callers)
 	}

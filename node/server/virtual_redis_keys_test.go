@@ -47,7 +47,7 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 					time.Sleep(200 * time.Millisecond)
 					synctest.Wait()
 				}
-				got = slices.DeleteFunc(got, func(key string) bool { return strings.Contains(key, "probe") })
+				got = slices.DeleteFunc(got, regexp.MustCompile("probe|losses").MatchString) // package losses pins its own
 				for i, key := range got {
 					name, hasPrefix := strings.CutPrefix(key, "rate:test:") // the key_prefix of the fake Redis
 					if !hasPrefix {

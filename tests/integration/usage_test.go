@@ -23,6 +23,7 @@ import (
 type usageList struct {
 	Period, Warning   string
 	Provisional, More bool
+	CountingSince     time.Time `json:"counting_since"`
 	Callers           []struct {
 		Key, Limit string
 		Used       int

@@ -77,6 +77,7 @@ function showList(usage, path) {
   const summary = [
     usage.provisional ? `${usage.period}, provisional` : usage.period,
     usage.more ? `the heaviest ${callers}` : callers,
+    `counting since ${new Date(usage.counting_since).toLocaleString()}`,
     `read at ${clock(Date.now())}`,
   ];
 

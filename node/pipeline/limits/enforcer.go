@@ -3,6 +3,7 @@ package limits
 import (
 	"errors"
 	"hash/maphash"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -61,10 +62,14 @@ func NewEnforcer(l *limiter.Limiter, reg prometheus.Registerer, log zerolog.Logg
 // Mode says whether Redis or this node decides; see [limiter.Limiter.Mode].
 func (e *Enforcer) Mode() string { return e.limiter.Mode() }
 
-// Retain evicts the state of the limits that are not in s.
+// Retain evicts the state of the limits that are not in s. If s has a quota, it starts to watch for lost usage.
 func (e *Enforcer) Retain(s *Set) {
 	e.limiter.Retain(s.IDs())
 	e.shadows.retain(s.shadows)
+
+	if slices.ContainsFunc(s.All, func(l *Limit) bool { return l.Kind == limiter.Quota }) {
+		e.limiter.TrackLosses()
+	}
 }
 
 var errNotShared = errors.New("the usage is unknown and was not changed, because this cluster has no Redis, " +

@@ -25,14 +25,15 @@ type UsageQuery struct {
 
 // Usage is the response of GET /limits/NAME/usage: what the callers of a quota have used in one period.
 type Usage struct {
-	Limit       string        `json:"limit"`
-	Period      string        `json:"period"` // such as 2026-12-17, 2026-W51 or 2026-12
-	Start       time.Time     `json:"start"`
-	End         time.Time     `json:"end"`         // the start of the next period
-	Provisional bool          `json:"provisional"` // the numbers can still change
-	Warning     string        `json:"warning,omitempty"`
-	More        bool          `json:"more"`    // further callers were left out
-	Callers     []CallerUsage `json:"callers"` // largest first
+	Limit         string        `json:"limit"`
+	Period        string        `json:"period"` // such as 2026-12-17, 2026-W51 or 2026-12
+	Start         time.Time     `json:"start"`
+	End           time.Time     `json:"end"`            // the start of the next period
+	CountingSince time.Time     `json:"counting_since"` // this Redis may lack earlier usage
+	Provisional   bool          `json:"provisional"`    // the numbers can still change
+	Warning       string        `json:"warning,omitempty"`
+	More          bool          `json:"more"`    // further callers were left out
+	Callers       []CallerUsage `json:"callers"` // largest first
 }
 
 // CallerUsage is what one caller has used.
@@ -83,14 +84,15 @@ func (e *Enforcer) ListUsage(ctx context.Context, s *Set, query UsageQuery) (Usa
 	}
 
 	return Usage{
-		Limit:       quota.Label(),
-		Period:      listed.Period.Name,
-		Start:       listed.Period.Start,
-		End:         listed.Period.End,
-		Provisional: listed.IsProvisional,
-		Warning:     strings.Join(listed.Warnings, "; "),
-		More:        listed.HasMore,
-		Callers:     callers,
+		Limit:         quota.Label(),
+		Period:        listed.Period.Name,
+		Start:         listed.Period.Start,
+		End:           listed.Period.End,
+		CountingSince: listed.CountingSince,
+		Provisional:   listed.IsProvisional,
+		Warning:       strings.Join(listed.Warnings, "; "),
+		More:          listed.HasMore,
+		Callers:       callers,
 	}, nil
 }
 

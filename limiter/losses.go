@@ -1,0 +1,146 @@
+package limiter
+
+import (
+	"context"
+	"maps"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/limiter/losses"
+)
+
+const (
+	// unsentInterval is how often a node without Redis tells the others of its unsent usage.
+	unsentInterval = time.Second
+	// lastRecordTime is how long a stopping node tries to store the record of losses.
+	lastRecordTime = time.Second
+)
+
+// lossTracking connects the limiter to package losses.
+type lossTracking struct {
+	tracker *losses.Tracker
+	isOn    atomic.Bool // see [Limiter.TrackLosses]
+
+	mu     sync.Mutex      // held while unsent is computed and recorded, so that the last record is the current one
+	unsent map[string]bool // the periods for which this node has usage that Redis lacks
+}
+
+// Losses returns the record of lost usage, which the caller must share with the other nodes.
+func (l *Limiter) Losses() *losses.Tracker { return l.losses.tracker }
+
+// TrackLosses starts to watch for lost usage. Call it if a quota is configured; further calls do nothing.
+func (l *Limiter) TrackLosses() {
+	if l.redis != nil && l.losses.isOn.CompareAndSwap(false, true) {
+		l.running.Go(l.watchLosses)
+	}
+}
+
+// watchLosses keeps the record of losses current until the limiter is closed.
+func (l *Limiter) watchLosses() {
+	for {
+		l.recordUnsent()
+
+		if l.health.IsAvailable() && l.losses.tracker.NeedsSync() {
+			if err := l.losses.tracker.Sync(l.ctx); err != nil {
+				// The next round tries again. The breaker reports an outage, and a listing fails with this error.
+				l.log.Debug().Err(err).Msg("limiter: cannot store the record of lost usage")
+			}
+		}
+
+		if !deadline.Sleep(l.ctx, unsentInterval) {
+			return
+		}
+	}
+}
+
+// recordDataLoss records that a probe has found Redis with older data than before.
+func (l *Limiter) recordDataLoss() {
+	if l.losses.isOn.Load() {
+		l.losses.tracker.NoteDataLoss(l.wallTime(l.now()))
+	}
+}
+
+// recordUnsent records the periods whose usage would be lost if this node crashed during the current outage, or that
+// there are none any more.
+func (l *Limiter) recordUnsent() {
+	l.losses.mu.Lock()
+	defer l.losses.mu.Unlock()
+
+	periods := l.store.droppedPeriods()
+	if l.Mode() == ModeLocal {
+		maps.Copy(periods, l.store.unsentPeriods())
+		maps.Copy(periods, l.losses.unsent) // the store does not see the usage in a call that may still fail
+	}
+	l.setUnsentLocked(periods)
+}
+
+// recordLastLosses records what a stopping node could not send.
+func (l *Limiter) recordLastLosses() {
+	if !l.losses.isOn.Load() {
+		return
+	}
+
+	l.losses.mu.Lock()
+	defer l.losses.mu.Unlock()
+
+	periods := l.store.droppedPeriods()
+	maps.Copy(periods, l.store.unsentPeriods())
+	l.setUnsentLocked(periods)
+
+	// Try even if the breaker is open. Redis may just have returned, and there may be no other node to remember.
+	ctx, cancel := context.WithTimeout(context.Background(), lastRecordTime)
+	defer cancel()
+
+	if err := l.losses.tracker.Sync(ctx); err != nil {
+		l.log.Warn().Err(err).Msg("limiter: cannot store the record of lost usage")
+	}
+}
+
+func (l *Limiter) setUnsentLocked(periods map[string]bool) {
+	l.losses.unsent = periods
+	l.losses.tracker.SetUnsent(slices.Sorted(maps.Keys(periods)), l.wallTime(l.now()))
+}
+
+// droppedPeriods returns a copy of s.dropped.
+func (s *store) droppedPeriods() map[string]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return maps.Clone(s.dropped)
+}
+
+// unsentPeriods returns the periods of the quotas whose usage waits for a sync.
+func (s *store) unsentPeriods() map[string]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	periods := map[string]bool{}
+	visited := 0
+	for b := range s.dirty {
+		if b.hasUnsentUsage() {
+			periods[b.periodName()] = true
+		}
+
+		visited++
+		if visited%bucketsPerLock == 0 {
+			s.mu.Unlock()
+			runtime.Gosched() // as in updateAll
+			s.mu.Lock()
+		}
+	}
+	return periods
+}
+
+// hasUnsentUsage reports whether the bucket is a quota that Redis must still charge.
+func (b *bucket) hasUnsentUsage() bool { return b.limit.Kind == Quota && b.local.unsynced > 0 }
+
+// periodName returns the [Period.Name] of a quota's bucket, whose key is PREFIX{LIMIT_ID:CALLER:PERIOD}.
+func (b *bucket) periodName() string {
+	key := b.key()
+	return key[strings.LastIndexByte(key, ':')+1 : len(key)-1]
+}

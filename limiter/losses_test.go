@@ -1,0 +1,88 @@
+package limiter
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// warningsOf returns the warnings in a node's list of a quota.
+func warningsOf(t *testing.T, l *Limiter, limit *Limit, period string) string {
+	t.Helper()
+	usage, err := l.ListUsage(t.Context(), UsageQuery{
+		Quota:    limit,
+		Period:   period,
+		Top:      1,
+		Includes: func(string) bool { return true },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Join(usage.Warnings, "; ")
+}
+
+// The other node knows of the unsent usage before the first one has a chance to crash.
+func TestUnsentUsageIsAnnouncedDuringTheOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		witness := newWithoutProber(t, s, nil)
+		l := newWithoutProber(t, s, nil)
+		l.Losses().SetBroadcast(func(message []byte) { _ = witness.Losses().Merge(message) })
+		l.TrackLosses()
+		synctest.Wait()
+		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
+
+		end := outage(l)
+		admitted(t, l, 1, b)
+		wait(time.Second)
+		if got := warningsOf(t, witness, b.Limit, CurrentPeriod); !strings.Contains(got, "has not reported") {
+			t.Errorf("got %q during the outage, want a warning", got)
+		}
+
+		end()
+		if got := warningsOf(t, witness, b.Limit, CurrentPeriod); got != "" {
+			t.Errorf("got %q after the node has sent its usage, want no warning", got)
+		}
+	})
+}
+
+func TestDroppedUsageIsRecorded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newWithoutProber(t, NewFakeRedis(t), nil)
+		limit := quota("q", 1000, Month)
+
+		end := outage(l)
+		for i := range maxBuckets + 1 {
+			admitted(t, l, 1, Bucket{Limit: limit, Key: fmt.Sprint(i)})
+		}
+		clear(l.store.dirty) // sending the others would only take time
+		end()
+
+		if got := warningsOf(t, l, limit, CurrentPeriod); !strings.Contains(got, "has not reported") {
+			t.Errorf("got %q, want a warning", got)
+		}
+	})
+}
+
+func TestLongOutageIsNoDataLoss(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		l.TrackLosses()
+		synctest.Wait()
+		l.health.Recover(t.Context()) // creates the counter of the probes
+
+		end := outage(l)
+		s.FastForward(3 * 24 * time.Hour)
+		end()
+
+		if got := warningsOf(t, l, quota("q", 1, Month), CurrentPeriod); got != "" {
+			t.Errorf("got %q, want no warning", got)
+		}
+	})
+}
