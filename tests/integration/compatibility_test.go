@@ -29,9 +29,40 @@ import (
 
 const stableNamesFile = "testdata/stable-names.txt"
 
-// experimentalName matches the names that the page excludes from its promise: the settings, the metrics and the admin
-// API fields of overload protection.
-var experimentalName = regexp.MustCompile(`^(config|admin) .*\boverload\b|^metric gateway_overload_`)
+// diagnosticOutputs has the promised fields of each diagnostic output, by the prefix of its names. All other fields of
+// these outputs may change.
+var diagnosticOutputs = map[string][]string{
+	"admin GET /cluster response ": {
+		"self",
+		"members", "members.name", "members.address", "members.version", "members.uptime_s", "members.mode",
+		"members.health_score", "members.rps", "members.p99_ms", "members.draining", "members.drifted",
+		"members.config", "members.config.version", "members.config.hash", "members.config.loaded_at",
+		"members.config.result", "members.config.errors",
+		"breakers", "breakers.backend", "breakers.state", "breakers.by", "breakers.since", "breakers.next_probe",
+		"breakers.override", "breakers.override.state", "breakers.override.by", "breakers.override.until",
+	},
+	"json gateway breakers list: ": {
+		"backend", "state", "by", "since", "next_probe", "override", "override.state", "override.by", "override.until",
+	},
+
+	"admin POST /route response ": {"route", "status", "code", "upstream_url"},
+	"json gateway route: ":        {"route", "status", "code", "upstream_url"},
+	"json gateway test: ":         {"passed", "failed", "tests", "tests.line", "tests.request", "tests.failures"},
+	"json gateway limits list: ":  {"id", "name", "kind"},
+
+	"admin GET /refusals response ":       nil,
+	"admin GET /routes/{index} response ": nil,
+	"json gateway events: ":               nil,
+}
+
+func isPromised(name string) bool {
+	for prefix, promised := range diagnosticOutputs {
+		if field, ok := strings.CutPrefix(name, prefix); ok {
+			return slices.Contains(promised, field)
+		}
+	}
+	return true
+}
 
 var addNames = flag.Bool("add-names", false, "let TestStableNames add the new names to "+stableNamesFile)
 
@@ -52,7 +83,7 @@ func TestStableNames(t *testing.T) {
 	actual.addAccessLog(t, g)
 	actual.addFromSource(t)
 	actual.addLibrary(t)
-	maps.DeleteFunc(actual, func(name string, _ bool) bool { return experimentalName.MatchString(name) })
+	maps.DeleteFunc(actual, func(name string, _ bool) bool { return !isPromised(name) })
 
 	listed := names{}
 	for line := range strings.Lines(readFile(t, stableNamesFile)) {
