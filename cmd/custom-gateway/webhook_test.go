@@ -23,11 +23,13 @@ func TestSignatures(t *testing.T) {
 		body      = "Hello, World!"
 		signature = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17"
 	)
+
 	sign := func(prefix string) string {
 		mac := hmac.New(sha256.New, []byte(secret))
 		io.WriteString(mac, prefix+body)
 		return fmt.Sprintf("%x", mac.Sum(nil))
 	}
+
 	fromGitHub := http.Header{"X-Hub-Signature-256": {signature}}
 	fromSlack := func(at string) http.Header {
 		return http.Header{"X-Slack-Request-Timestamp": {at}, "X-Slack-Signature": {"v0=" + sign("v0:"+at+":")}}
@@ -35,25 +37,29 @@ func TestSignatures(t *testing.T) {
 	fromStripe := func(at string) http.Header {
 		return http.Header{"Stripe-Signature": {"t=" + at + ",v1=with-the-previous-secret,v1=" + sign(at+".")}}
 	}
+
 	now := fmt.Sprint(time.Now().Unix())
 	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix())
 
+	const refused = "401 Unauthorized"
 	for _, tt := range []struct {
 		name       string
 		middleware func(fiber.Ctx, settings) error
 		header     http.Header
 		body, want string
 	}{
-		{"github", github, fromGitHub, body, "200 github"},
-		{"github, changed body", github, fromGitHub, "changed", "401 Unauthorized"},
-		{"github, unsigned", github, http.Header{}, body, "401 Unauthorized"},
-		{"slack", slack, fromSlack(now), body, "200 slack"},
-		{"slack, changed body", slack, fromSlack(now), "changed", "401 Unauthorized"},
-		{"slack, replayed", slack, fromSlack(expired), body, "401 Unauthorized"},
-		{"stripe", stripe, fromStripe(now), body, "200 stripe"},
-		{"stripe, changed body", stripe, fromStripe(now), "changed", "401 Unauthorized"},
-		{"stripe, replayed", stripe, fromStripe(expired), body, "401 Unauthorized"},
-		{"stripe, unsigned", stripe, http.Header{}, body, "401 Unauthorized"},
+		{name: "github", middleware: github, header: fromGitHub, body: body, want: "200 github"},
+		{name: "github, changed body", middleware: github, header: fromGitHub, body: "changed", want: refused},
+		{name: "github, unsigned", middleware: github, header: http.Header{}, body: body, want: refused},
+
+		{name: "slack", middleware: slack, header: fromSlack(now), body: body, want: "200 slack"},
+		{name: "slack, changed body", middleware: slack, header: fromSlack(now), body: "changed", want: refused},
+		{name: "slack, replayed", middleware: slack, header: fromSlack(expired), body: body, want: refused},
+
+		{name: "stripe", middleware: stripe, header: fromStripe(now), body: body, want: "200 stripe"},
+		{name: "stripe, changed body", middleware: stripe, header: fromStripe(now), body: "changed", want: refused},
+		{name: "stripe, replayed", middleware: stripe, header: fromStripe(expired), body: body, want: refused},
+		{name: "stripe, unsigned", middleware: stripe, header: http.Header{}, body: body, want: refused},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			app := fiber.New()
@@ -67,6 +73,7 @@ func TestSignatures(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer resp.Body.Close()
+
 			text, err := io.ReadAll(resp.Body)
 			if got := fmt.Sprintf("%d %s", resp.StatusCode, text); err != nil || got != tt.want {
 				t.Errorf("got %q, %v, want %q", got, err, tt.want)
