@@ -21,21 +21,26 @@ func TestParse(t *testing.T) {
 			for _, key := range []string{"ECHO_ADDR", "ECHO_NAME", "ECHO_LOGIN_ADDR", "GATEWAY_ENV"} {
 				t.Setenv(key, env[key])
 			}
+
 			got, err := parse(strings.Fields(args), io.Discard)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if diff := cmp.Diff(want, got, cmp.AllowUnexported(options{})); diff != "" {
 				t.Errorf("%v %s: options differ (-want +got):\n%s", env, args, diff)
 			}
 		})
 	}
+
 	env := map[string]string{"ECHO_ADDR": "0.0.0.0:8080", "ECHO_NAME": "users"}
 	f(nil, "", options{addr: "127.0.0.1:9001", name: "echo"})
 	f(env, "", options{addr: "0.0.0.0:8080", name: "users"})
 	f(env, "-addr :1 -name a -healthcheck", options{addr: ":1", name: "a", healthcheck: true})
 	f(map[string]string{"ECHO_LOGIN_ADDR": ":2"}, "", options{addr: "127.0.0.1:9001", name: "echo", loginAddr: ":2"})
-	f(map[string]string{"ECHO_LOGIN_ADDR": ":2", "GATEWAY_ENV": "production"}, "", options{addr: "127.0.0.1:9001", name: "echo"})
+
+	production := map[string]string{"ECHO_LOGIN_ADDR": ":2", "GATEWAY_ENV": "production"}
+	f(production, "", options{addr: "127.0.0.1:9001", name: "echo"})
 }
 
 func TestParseErrors(t *testing.T) {
@@ -57,6 +62,7 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- serve(ctx, ln, "one") }()
@@ -73,14 +79,17 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	stop()
 	data, err := io.ReadAll(resp.Body)
 	if err != nil || bytes.Count(data, []byte("id: ")) != 2 {
 		t.Errorf("got %q, %v, want both events", data, err)
 	}
+
 	if err := <-ended; err != nil {
 		t.Errorf("serve: %v", err)
 	}
+
 	if err := checkHealth(t.Context(), ln.Addr().String()); err == nil {
 		t.Error("got no error from the health check of a stopped server")
 	}
@@ -93,6 +102,7 @@ func TestAddressInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	err = run(t.Context(), []string{"-addr", ln.Addr().String()}, io.Discard)
 	if err == nil || !strings.Contains(err.Error(), "-addr or ECHO_ADDR") {
 		t.Errorf("got %v, want an error that names the flag", err)
