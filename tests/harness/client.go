@@ -31,6 +31,7 @@ func (c *Client) Open(ctx context.Context, method, url, body string, headers ...
 	if err != nil {
 		return nil, err
 	}
+
 	for i := 0; i+1 < len(headers); i += 2 {
 		req.Header.Add(headers[i], headers[i+1])
 	}
@@ -50,6 +51,7 @@ func Request(tb testing.TB, method, url, body string, headers ...string) Respons
 		Transport:     &http.Transport{DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
+
 	resp, err := client.Send(tb.Context(), method, url, body, headers...)
 	if err != nil {
 		tb.Fatalf("%s %s: %v", method, url, err)
@@ -66,6 +68,7 @@ func RequestRaw(tb testing.TB, addr, request string) Response {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+
 	go func() { _, _ = io.WriteString(conn, request) }() // the response may come before all is sent
 	resp, err := read(http.ReadResponse(bufio.NewReader(conn), nil))
 	if err != nil {
@@ -103,15 +106,21 @@ func (r Response) CheckProblem(tb testing.TB, status int, code string) {
 		tb.Errorf("got status %d and %q, want %d %s as application/problem+json", r.Status, r.Body, status, code)
 		return
 	}
+
 	id := r.Header.Get("X-Request-Id")
-	if r.Status != status || fields["code"] != code || fields["status"] != float64(status) || id == "" || fields["request_id"] != id {
-		tb.Errorf("got status %d, request id %q and %s, want %d with code %s and the same id", r.Status, id, r.Body, status, code)
+	hasStatus := r.Status == status && fields["status"] == float64(status)
+	hasID := id != "" && fields["request_id"] == id
+	if !hasStatus || !hasID || fields["code"] != code {
+		tb.Errorf("got status %d, request id %q and %s, want %d with code %s and the same id",
+			r.Status, id, r.Body, status, code)
 	}
 	if got := r.Header.Get("Content-Type"); got != "application/problem+json" || len(fields) != 5 {
-		tb.Errorf("got %s as %s, want the fields type, title, status, code and request_id as application/problem+json", r.Body, got)
+		tb.Errorf("got %s as %s, want the fields type, title, status, code and request_id as application/problem+json",
+			r.Body, got)
 	}
 	if got := r.Header.Get("Cache-Control"); got != "no-store" {
-		tb.Errorf("%s has the header Cache-Control: %q, want no-store, or a cache could send the error to others", code, got)
+		tb.Errorf("%s has the header Cache-Control: %q, want no-store, or a cache could send the error to others",
+			code, got)
 	}
 }
 

@@ -34,6 +34,7 @@ func StartClusterWith(tb testing.TB, size int, c Config, start func(Config) *Nod
 		nodes = append(nodes, n)
 		c.Join = nodes[0].Cluster().Own().Address
 	}
+
 	WaitForMembers(tb, nodes)
 	return nodes
 }

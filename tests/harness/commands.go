@@ -17,6 +17,7 @@ func CommandBlocks(tb testing.TB, file, section string) []string {
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	text := string(raw)
 	if section != "" {
 		_, rest, found := strings.Cut(text, "\n## "+section+"\n")
@@ -25,6 +26,7 @@ func CommandBlocks(tb testing.TB, file, section string) []string {
 		}
 		text, _, _ = strings.Cut(rest, "\n## ")
 	}
+
 	var blocks []string
 	for _, match := range codeBlock.FindAllStringSubmatch(text, -1) {
 		if match[1] == "" {

@@ -10,10 +10,13 @@ import (
 func TestCommandBlocks(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "page.md")
-	text := "# Page\n```\none\n```\n## Setup\n```yaml\nkey: value\n```\nText\n   ```\n   two\n   three\n   ```\n## Use\n```\nfour\n```\n"
+	text := "# Page\n```\none\n```\n" +
+		"## Setup\n```yaml\nkey: value\n```\nText\n   ```\n   two\n   three\n   ```\n" +
+		"## Use\n```\nfour\n```\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for section, want := range map[string][]string{
 		"":      {"one\n", "   two\n   three\n", "four\n"},
 		"Setup": {"   two\n   three\n"},

@@ -48,6 +48,7 @@ func (c Config) WithFreePorts(tb testing.TB) Config {
 func (c Config) YAML() string {
 	var b strings.Builder
 	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+
 	server := cmp.Or(c.Server, "drain_delay_ms: 0")
 	if !strings.Contains(server, "builtin:") {
 		server = "builtin: {metrics: admin}, " + server // see Node.MetricsPage
@@ -55,15 +56,18 @@ func (c Config) YAML() string {
 	add(`server: {host: "127.0.0.1", port: %d, %s}`, c.Port, server)
 	add(`admin: {host: "127.0.0.1", port: %d, token: %q}`, c.AdminPort, c.Token)
 	add(`jwt: {%s}`, cmp.Or(c.JWT, fmt.Sprintf("secret: %q", cmp.Or(c.Secret, Secret))))
+
 	if c.Redis != "" {
 		add(`redis: {addrs: [%q], timeout_ms: %d, %s}`, c.Redis, cmp.Or(c.RedisTimeout, 1000), c.RedisMore)
 	}
+
 	key := `secret_key: "one-key-for-all-nodes"`
 	if c.NoClusterKey {
 		key = ""
 	}
 	add(`cluster: {bind: %q, advertise: %q, join: ["%s"], %s}`,
 		c.Bind, c.Advertise, strings.ReplaceAll(c.Join, ",", `", "`), key)
+
 	if c.Otel != "" {
 		add(`otel: {endpoint: %q, sample_ratio: 1}`, c.Otel)
 	}
@@ -73,6 +77,7 @@ func (c Config) YAML() string {
 	if c.More != "" {
 		add(`%s`, c.More)
 	}
+
 	add(`routes:`)
 	for _, route := range c.Routes {
 		add(`  - {%s}`, route)

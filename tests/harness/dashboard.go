@@ -20,6 +20,7 @@ func Dashboard(tb testing.TB, path string) (panels, variables []Panel) {
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	var dashboard struct {
 		Panels []struct {
 			Title   string
@@ -35,6 +36,7 @@ func Dashboard(tb testing.TB, path string) (panels, variables []Panel) {
 	if err := json.Unmarshal(text, &dashboard); err != nil {
 		tb.Fatalf("cannot read %s: %v", path, err)
 	}
+
 	for _, p := range dashboard.Panels {
 		panel := Panel{Title: p.Title}
 		for _, target := range p.Targets {
@@ -44,11 +46,13 @@ func Dashboard(tb testing.TB, path string) (panels, variables []Panel) {
 			panels = append(panels, panel)
 		}
 	}
+
 	for _, a := range dashboard.Annotations.List {
 		if a.Expr != "" {
 			panels = append(panels, Panel{Title: "annotation " + a.Name, Queries: []string{a.Expr}})
 		}
 	}
+
 	for _, v := range dashboard.Templating.List {
 		if v.Definition == "" { // it selects the Prometheus
 			continue

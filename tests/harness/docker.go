@@ -21,7 +21,8 @@ const (
 // ComposeImage returns the name of an image with the tag that docker-compose.yml gives it, or "" if the file has none.
 func ComposeImage(name string) string {
 	text, _ := os.ReadFile(Path("docker-compose.yml")) // a missing file has no images
-	return strings.TrimPrefix(regexp.MustCompile(`image: `+name+`:\S+`).FindString(string(text)), "image: ")
+	line := regexp.MustCompile(`image: ` + name + `:\S+`).FindString(string(text))
+	return strings.TrimPrefix(line, "image: ")
 }
 
 // MissingForContainers pulls the images that are not present. It returns why this machine cannot run them, as a reason
@@ -50,6 +51,7 @@ func findUnavailable(images []string, timeout time.Duration) string {
 		pulls.Go(func() { available[i] = dockerSucceeds("image", "inspect", image) || pull(image, timeout) })
 	}
 	pulls.Wait()
+
 	for i, image := range images {
 		if !available[i] {
 			return image
@@ -62,14 +64,17 @@ func findUnavailable(images []string, timeout time.Duration) string {
 func pull(image string, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, "docker", "pull", image)
 	output, err := cmd.StdoutPipe()
 	if err != nil || cmd.Start() != nil {
 		return false
 	}
+
 	unreachable := time.AfterFunc(timeout, cancel)
 	_, _ = bufio.NewReader(output).ReadString('\n') // printed when the registry has responded
 	unreachable.Stop()
+
 	_, _ = io.Copy(io.Discard, output)
 	return cmd.Wait() == nil
 }

@@ -18,11 +18,13 @@ func TestUnavailableImageIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
+
 	for _, image := range []string{"127.0.0.1:1/a:1", silent.Addr().String() + "/a:1"} {
 		if got := findUnavailable([]string{present, image}, time.Second); got != image {
 			t.Errorf("got %q, want %q", got, image)
 		}
 	}
+
 	if got, want := MissingForContainers("127.0.0.1:1/a:1"), "image 127.0.0.1:1/a:1 cannot be pulled"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

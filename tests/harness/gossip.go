@@ -31,7 +31,9 @@ func StartGossip(tb testing.TB, ports []int) *Gossip {
 	for i, port := range ports {
 		g.Binds = append(g.Binds, net.JoinHostPort(nodeIP(i), strconv.Itoa(port)))
 		g.Addrs = append(g.Addrs, testutil.Loopback(port))
-		g.relays = append(g.relays, startRelay(tb, port, g.Binds[i], func(ip string) bool { return g.allows(ip, i) }))
+
+		allows := func(ip string) bool { return g.allows(ip, i) }
+		g.relays = append(g.relays, startRelay(tb, port, g.Binds[i], allows))
 	}
 	return g
 }
@@ -43,6 +45,7 @@ func (g *Gossip) Isolate(i int) {
 	g.mu.Lock()
 	g.isolated = i
 	g.mu.Unlock()
+
 	for _, relay := range g.relays {
 		relay.closeConns()
 	}
@@ -52,7 +55,10 @@ func (g *Gossip) Isolate(i int) {
 func (g *Gossip) Cut(i, j int) (heal func()) {
 	healI := g.relays[i].cutClient(nodeIP(j))
 	healJ := g.relays[j].cutClient(nodeIP(i))
-	return func() { healI(); healJ() }
+	return func() {
+		healI()
+		healJ()
+	}
 }
 
 // allows reports whether a client may connect to node i.
@@ -74,7 +80,9 @@ func StartTopology(tb testing.TB, size int, c Config) *Topology {
 	tb.Helper()
 	t := &Topology{Gossip: StartGossip(tb, testutil.Ports(tb, size))}
 	for i := range size {
-		c.Bind, c.Advertise, c.Join = t.Gossip.Binds[i], t.Gossip.Addrs[i], strings.Join(t.Gossip.Addrs, ",")
+		c.Bind = t.Gossip.Binds[i]
+		c.Advertise = t.Gossip.Addrs[i]
+		c.Join = strings.Join(t.Gossip.Addrs, ",")
 		t.Configs = append(t.Configs, c.WithFreePorts(tb))
 	}
 	return t

@@ -24,6 +24,7 @@ h_bucket{le="0.1"} 8
 h_bucket{le="+Inf"} 10
 h_count 10
 `)
+
 	f := func(want float64, name string, labels ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(name, labels), func(t *testing.T) {
@@ -32,11 +33,13 @@ h_count 10
 			}
 		})
 	}
+
 	f(107, "x")
 	f(7, "x", `status="2xx"`)
 	f(3, "x", `status="2xx"`, `route="/a b/*"`)
 	f(0, "x", `status="3xx"`)
 	f(7, "plain")
+
 	if !m.Has("plain") || m.Has("y") {
 		t.Errorf("got plain %t, y %t; want true, false", m.Has("plain"), m.Has("y"))
 	}
@@ -49,11 +52,13 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 	up := echoserver.New("up")
 	web := httptest.NewServer(up)
 	defer web.Close()
+
 	got := Load{
 		URLs:  []string{web.URL + "/a", web.URL + "/b?status=503", web.URL + "/c?reset=1", web.URL + "/d?delay_ms=50"},
 		Count: 40,
 		Rate:  400,
 	}.Run(t.Context())
+
 	if len(got) != 40 || got.Count(http.StatusOK) != 20 || got.Count(503) != 10 || got.Count(0) != 10 {
 		t.Errorf("got %d outcomes, %d of 200, %d of 503, %d without response; want 40, 20, 10, 10",
 			len(got), got.Count(200), got.Count(503), got.Count(0))
@@ -72,6 +77,7 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
 	up := httptest.NewServer(echoserver.New("up"))
 	defer up.Close()
+
 	var own atomic.Int32
 	got := Load{
 		URLs:           []string{up.URL + "/a"},
@@ -86,6 +92,7 @@ func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
 			}
 		},
 	}.Run(t.Context())
+
 	if len(got) != 20 || own.Load() != 20 {
 		t.Errorf("got %d results and %d responses to the request that was sent, want 20", len(got), own.Load())
 	}
@@ -96,9 +103,11 @@ func TestLoadWithFailoverUsesNextURL(t *testing.T) {
 	defer up.Close()
 	closed := "http://" + testutil.Loopback(testutil.Ports(t, 1)[0])
 	load := Load{URLs: []string{closed, up.URL}, Count: 10, Rate: 1000}
+
 	if got := load.Run(t.Context()); got.Count(200) != 5 {
 		t.Errorf("%d of 10 requests succeeded without failover, want 5", got.Count(200))
 	}
+
 	load.Failover = true
 	if got := load.Run(t.Context()); got.Count(200) != 10 {
 		t.Errorf("%d of 10 requests succeeded with failover, want all", got.Count(200))
@@ -109,6 +118,7 @@ func TestLoadWithFailoverUsesNextURL(t *testing.T) {
 func TestLoadRecordsLateRequests(t *testing.T) {
 	up := httptest.NewServer(echoserver.New("up"))
 	defer up.Close()
+
 	got := Load{URLs: []string{up.URL + "?delay_ms=50"}, Count: 3, Rate: 1000, MaxInFlight: 1}.Run(t.Context())
 	if late := got[2].Late; late < 90*time.Millisecond {
 		t.Errorf("the third request was %s late, want at least 90ms: two others took 50ms each", late)
@@ -119,12 +129,15 @@ func TestLoadWithoutCountEndsWithContext(t *testing.T) {
 	up := echoserver.New("up")
 	web := httptest.NewServer(up)
 	defer web.Close()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		defer cancel()
 		testutil.Eventually(t, "some requests", func() bool { return up.Count() > 5 })
 	}()
-	if got := (Load{URLs: []string{web.URL}, Rate: 1000}).Run(ctx); len(got) != up.Count() || got.Count(200) != len(got) {
+
+	got := Load{URLs: []string{web.URL}, Rate: 1000}.Run(ctx)
+	if len(got) != up.Count() || got.Count(200) != len(got) {
 		t.Errorf("got %d results, %d with status 200; want %d", len(got), got.Count(200), up.Count())
 	}
 }

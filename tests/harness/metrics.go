@@ -26,8 +26,9 @@ func ParseMetrics(text string) Samples {
 		if !found || err != nil || strings.HasPrefix(series, "#") {
 			continue
 		}
+
 		name, labels, _ := strings.Cut(series, "{")
-		all = append(all, sample{name, labels, value})
+		all = append(all, sample{name: name, labels: labels, value: value})
 	}
 	return all
 }
@@ -64,7 +65,8 @@ func (s Samples) LateChecks() float64 {
 
 // FailedCalls returns how many Redis calls failed.
 func (s Samples) FailedCalls() float64 {
-	return s.Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) + s.Sum("gateway_limiter_redis_calls_total", `outcome="error"`)
+	const calls = "gateway_limiter_redis_calls_total"
+	return s.Sum(calls, `outcome="timeout"`) + s.Sum(calls, `outcome="error"`)
 }
 
 // Has reports whether there is a series of that name.

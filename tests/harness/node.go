@@ -68,17 +68,22 @@ func (n *Node) start(options node.Options) *Node {
 	if options.Lookup == nil {
 		options.Lookup = lookup(nil) // a REDIS_ADDR in the developer's shell must not reach the node
 	}
+
 	gateway, err := node.New(options)
 	if err != nil {
 		n.tb.Fatalf("cannot start a node: %v", err)
 	}
-	n.Gateway, n.Addr, n.Admin = gateway, gateway.Addr(), gateway.AdminAddr()
+	n.Gateway = gateway
+	n.Addr = gateway.Addr()
+	n.Admin = gateway.AdminAddr()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	stopped := make(chan struct{})
 	n.stop = func() {
 		cancel()
 		<-stopped
 	}
+
 	go func() {
 		defer close(stopped)
 		if err := gateway.Run(ctx); err != nil {

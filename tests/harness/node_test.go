@@ -11,7 +11,10 @@ func TestMain(m *testing.M) { Main(m) }
 
 // Nodes behave the same in the test process and in separate processes.
 func TestClusters(t *testing.T) {
-	for name, start := range map[string]func(testing.TB, int, Config) []*Node{"one process": StartCluster, "processes": StartProcesses} {
+	for name, start := range map[string]func(testing.TB, int, Config) []*Node{
+		"one process": StartCluster,
+		"processes":   StartProcesses,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			redis := StartRedis(t)
@@ -20,25 +23,32 @@ func TestClusters(t *testing.T) {
 				Redis: redis.Addr,
 				Token: "an-admin-token-of-the-tests",
 				Routes: []string{
-					`path: "/limited", upstream: "` + upstream.URL + `", rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}, auth_required: true`,
+					`path: "/limited", upstream: "` + upstream.URL + `", ` +
+						`rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}, auth_required: true`,
 				},
 			})
 			WaitForRedis(t, nodes...)
+
 			statuses := map[int]int{}
 			for i := range 6 {
-				statuses[nodes[i%2].Get("/limited", "Authorization", "Bearer "+Token(t, "ann")).Status]++
+				resp := nodes[i%2].Get("/limited", "Authorization", "Bearer "+Token(t, "ann"))
+				statuses[resp.Status]++
 			}
 			if statuses[200] != 3 || statuses[429] != 3 || upstream.Count() != 3 || redis.Scripts() == 0 {
-				t.Errorf("got statuses %v, %d requests at the upstream and %d scripts; want 3 × 200, 3 × 429, 3 requests, some scripts",
+				t.Errorf("got statuses %v, %d requests at the upstream and %d scripts; "+
+					"want 3 × 200, 3 × 429, 3 requests, some scripts",
 					statuses, upstream.Count(), redis.Scripts())
 			}
+
 			redis.Stop()
 			testutil.Eventually(t, "local limits", func() bool {
 				nodes[0].Get("/limited", "Authorization", "Bearer "+Token(t, "bob"))
 				return nodes[0].Ready().Limits == "local"
 			})
+
 			redis.Start()
 			WaitForRedis(t, nodes[0])
+
 			nodes[1].Stop()
 			WaitForMembers(t, nodes[:1])
 		})
@@ -52,11 +62,13 @@ func TestProcessEnds(t *testing.T) {
 	if code := n.ExitCode(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
+
 	n = StartProcess(t, Config{}.YAML()+"  []\n")
 	n.Kill()
 	if code := n.ExitCode(); code != -1 {
 		t.Errorf("exit code %d after SIGKILL, want -1", code)
 	}
+
 	if out := Run(t, nil, "-nope"); out.Code != 2 || out.Stderr == "" {
 		t.Errorf("got %+v, want exit code 2 and a message", out)
 	}
@@ -65,10 +77,12 @@ func TestProcessEnds(t *testing.T) {
 func TestUpstreamRestarts(t *testing.T) {
 	t.Parallel()
 	u := StartUpstream(t)
+
 	u.Fail("status=503")
 	if resp := Request(t, "GET", u.URL, ""); resp.Status != 503 {
 		t.Errorf("got status %d, want 503", resp.Status)
 	}
+
 	u.Heal()
 	u.Stop()
 	u.Start()

@@ -25,12 +25,14 @@ func Main(m interface{ Run() int }) {
 	if os.Getenv(runAsGateway) != "" {
 		os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, cli.Program{Version: "test", Commit: "0123456789ab"}))
 	}
+
 	if testing.CoverMode() != "" {
 		// Otherwise the processes print a warning. Their data is not used.
 		if dir, err := os.MkdirTemp("", "gatewaytest"); err == nil {
 			_ = os.Setenv("GOCOVERDIR", dir)
 		}
 	}
+
 	code := m.Run()
 	if dir := os.Getenv("GOCOVERDIR"); dir != "" {
 		_ = os.RemoveAll(dir)
@@ -46,7 +48,13 @@ func Command(env []string, args ...string) *exec.Cmd {
 
 func command(program string, env []string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
-	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "GOCOVERDIR=" + os.Getenv("GOCOVERDIR"), runAsGateway + "=1"}, env...)
+	cmd.Env = []string{
+		"PATH=" + os.Getenv("PATH"),
+		"HOME=" + os.Getenv("HOME"),
+		"GOCOVERDIR=" + os.Getenv("GOCOVERDIR"),
+		runAsGateway + "=1",
+	}
+	cmd.Env = append(cmd.Env, env...)
 	return cmd
 }
 
@@ -63,6 +71,7 @@ func Run(tb testing.TB, env []string, args ...string) Output {
 	cmd := Command(env, args...)
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
+
 	code := Spawn(tb, cmd).ExitCode()
 	if code < 0 {
 		tb.Fatalf("gateway %v did not exit by itself:\n%s", args, stderr.String())
@@ -92,6 +101,7 @@ func (n *Node) startAndWait(program string, env []string) *Node {
 	cmd.Stdout = n.Log
 	cmd.Stderr = n.Log
 	n.spawn(cmd)
+
 	testutil.Eventually(tb, "the node logs its addresses", func() bool {
 		var line struct{ Addr, Admin string }
 		_ = json.Unmarshal([]byte(n.Log.Line(`"message":"serving"`)), &line) // "" until it serves
@@ -119,8 +129,11 @@ func StartProcessWithLog(tb testing.TB, c Config, log *os.File) *Node {
 func StartCommand(tb testing.TB, cmd *exec.Cmd, path string, c Config) *Node {
 	tb.Helper()
 	n := newNodeWithFile(tb, path)
-	n.Addr, n.Admin, n.Token = testutil.Loopback(c.Port), testutil.Loopback(c.AdminPort), c.Token
+	n.Addr = testutil.Loopback(c.Port)
+	n.Admin = testutil.Loopback(c.AdminPort)
+	n.Token = c.Token
 	n.Replace(c.YAML())
+
 	n.spawn(cmd)
 	n.WaitForPort(tb, n.Addr)
 	n.WaitForPort(tb, n.Admin)
@@ -142,6 +155,7 @@ func StartServer(tb testing.TB, cmd *exec.Cmd) *Process {
 	cmd.Stdout = &log
 	cmd.Stderr = &log
 	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{}) // SIGKILL would orphan its children
+
 	p := Spawn(tb, cmd)
 	tb.Cleanup(func() {
 		p.Terminate()

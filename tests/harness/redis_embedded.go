@@ -47,6 +47,7 @@ func (e *embeddedRedis) start() {
 			defer e.paused.RUnlock()
 			return false
 		}
+
 		turn <- struct{}{}
 		hasTurn.Store(peer)
 		e.scripts.Add(1)

@@ -29,7 +29,13 @@ func StartRedisServer(tb testing.TB, port int, args ...string) *Redis {
 		configFile = args[:1]
 		args = args[1:]
 	}
-	defaults := []string{"--bind", "127.0.0.1", "--port", strconv.Itoa(port), "--save", "", "--appendonly", "no", "--dir", dir}
+	defaults := []string{
+		"--bind", "127.0.0.1",
+		"--port", strconv.Itoa(port),
+		"--save", "",
+		"--appendonly", "no",
+		"--dir", dir,
+	}
 
 	r := newRedis(tb, port)
 	r.server = &redisProcess{redis: r, args: slices.Concat(configFile, defaults, args)}
@@ -43,7 +49,8 @@ func StartRedisCluster(tb testing.TB, masters int) (servers []*Redis) {
 	const slots = 16384
 	ports := testutil.Ports(tb, 2*masters) // for clients and for the other servers
 	for i := range masters {
-		master := StartRedisServer(tb, ports[i], "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(ports[masters+i]))
+		clusterPort := strconv.Itoa(ports[masters+i])
+		master := StartRedisServer(tb, ports[i], "--cluster-enabled", "yes", "--cluster-port", clusterPort)
 		for _, command := range [][]any{
 			{"cluster", "addslotsrange", i * slots / masters, (i+1)*slots/masters - 1},
 			{"cluster", "meet", "127.0.0.1", ports[0], ports[masters]},
@@ -54,6 +61,7 @@ func StartRedisCluster(tb testing.TB, masters int) (servers []*Redis) {
 		}
 		servers = append(servers, master)
 	}
+
 	for _, master := range servers {
 		testutil.Eventually(tb, master.Addr+" sees the whole cluster", func() bool {
 			return strings.Contains(master.Client.ClusterInfo(tb.Context()).Val(), "cluster_state:ok")

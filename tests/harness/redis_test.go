@@ -19,6 +19,7 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			r.Pause()
 			_, _ = io.WriteString(conn, "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n")
 			_ = conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond)) // a write deadline could lose the request
@@ -26,8 +27,12 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 				t.Error("the paused server responded")
 			}
 			conn.Close()
+
 			r.Resume()
-			testutil.Eventually(t, "the request is handled", func() bool { return r.Client.Get(t.Context(), "key").Val() == "value" })
+			testutil.Eventually(t, "the request is handled", func() bool {
+				return r.Client.Get(t.Context(), "key").Val() == "value"
+			})
+
 			r.Pause()
 			r.Stop() // works as well
 		})

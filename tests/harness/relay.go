@@ -66,6 +66,7 @@ func startRelay(tb testing.TB, port int, target string, allowed func(clientIP st
 	}
 	r.SetTarget(target)
 	r.SetFault(NoFault, 0)
+
 	r.Open()
 	tb.Cleanup(func() {
 		r.Close()
@@ -75,7 +76,9 @@ func startRelay(tb testing.TB, port int, target string, allowed func(clientIP st
 }
 
 // SetFault applies a fault to a fraction of the replies, from 0 to 1. Hang affects everything.
-func (r *Relay) SetFault(fault Fault, ratio float64) { r.active.Store(&activeFault{fault, ratio}) }
+func (r *Relay) SetFault(fault Fault, ratio float64) {
+	r.active.Store(&activeFault{fault: fault, ratio: ratio})
+}
 
 // SetTarget redirects new connections, like a virtual IP address that moves to another server.
 func (r *Relay) SetTarget(addr string) { r.target.Store(&addr) }
@@ -107,9 +110,11 @@ func (r *Relay) Open() {
 	if err != nil {
 		r.tb.Fatalf("cannot listen for a relay: %v", err)
 	}
+
 	r.mu.Lock()
 	r.ln = ln
 	r.mu.Unlock()
+
 	r.running.Go(func() {
 		for {
 			client, err := ln.Accept()
@@ -148,15 +153,18 @@ func (r *Relay) forward(client net.Conn) {
 	if !r.allowed(ip) {
 		return
 	}
+
 	server, err := net.Dial("tcp", *r.target.Load())
 	if err != nil {
 		return
 	}
 	defer server.Close()
+
 	if !r.track(client, server) {
 		return
 	}
 	defer r.untrack(client, server)
+
 	r.running.Go(func() { r.copyChunks(ip, client, server, r.sendRequest) })
 	r.copyChunks(ip, server, client, r.sendReply)
 }
@@ -184,6 +192,7 @@ func (r *Relay) untrack(conns ...net.Conn) {
 func (r *Relay) copyChunks(clientIP string, from, to net.Conn, deliver func(io.Writer, []byte) bool) {
 	defer from.Close()
 	defer to.Close()
+
 	buf := make([]byte, relayBuffer)
 	for {
 		n, err := from.Read(buf)

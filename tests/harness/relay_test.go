@@ -20,6 +20,7 @@ func serveEcho(t *testing.T, addr string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
+
 	go func() {
 		for {
 			c, err := ln.Accept()
@@ -64,6 +65,7 @@ func sendLine(c net.Conn) (response string, err error) {
 
 func TestRelayInjectsFaults(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
+
 	expect := func(what, want string, failing bool) {
 		t.Helper()
 		timeout := testutil.Timeout
@@ -75,13 +77,18 @@ func TestRelayInjectsFaults(t *testing.T) {
 			t.Errorf("%s: got %q, %v; want %q, an error: %t", what, got, err, want, failing)
 		}
 	}
+
 	expect("no fault", "hello\n", false)
+
 	r.SetFault(MidReply, 1)
 	expect("incomplete reply", "hel", true)
+
 	r.SetFault(Hang, 1)
 	expect("hanging", "", true)
+
 	r.SetFault(NoFault, 0)
 	expect("no fault again", "hello\n", false)
+
 	r.Close()
 	expect("closed", "", true)
 }
@@ -89,6 +96,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 func TestRelayDelays(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
 	r.SetFault(Slow, 1)
+
 	start := time.Now()
 	if got, err := talk(t, r.Addr, testutil.Timeout); got != "hello\n" || err != nil {
 		t.Fatalf("got %q, %v", got, err)
@@ -105,11 +113,13 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	lines := bufio.NewReader(c)
 	_, _ = c.Write([]byte("hello\n"))
 	if got, err := lines.ReadString('\n'); err != nil {
 		t.Fatalf("got %q, %v", got, err)
 	}
+
 	r.Close()
 	if got, err := lines.ReadString('\n'); err == nil {
 		t.Errorf("got %q on a connection that should be broken", got)
@@ -123,6 +133,7 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	for _, addr := range g.Binds {
 		serveEcho(t, addr)
 	}
+
 	connect := func(from, to int) net.Conn {
 		t.Helper()
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(nodeIP(from))}}
@@ -133,17 +144,20 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
+
 	expect := func(want bool, from, to int) {
 		t.Helper()
 		if _, err := sendLine(connect(from, to)); (err == nil) != want {
 			t.Errorf("node %d reaches node %d: %t, want %t", from, to, err == nil, want)
 		}
 	}
+
 	expect(true, 0, 2)
 	open := connect(2, 0)
 	if _, err := sendLine(open); err != nil {
 		t.Fatal(err)
 	}
+
 	g.Isolate(2)
 	if _, err := sendLine(open); err == nil {
 		t.Error("an existing connection still works")
@@ -151,6 +165,7 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	expect(true, 0, 1)
 	expect(false, 0, 2)
 	expect(false, 2, 0)
+
 	g.Isolate(NoNode)
 	expect(true, 0, 2)
 
@@ -163,6 +178,7 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 			t.Errorf("got %v on a link that is cut, want a timeout", err)
 		}
 	}
+
 	heal()
 	expect(true, 0, 2)
 }

@@ -21,6 +21,7 @@ func Require(tb testing.TB, part string, programs ...string) {
 			missing = append(missing, program)
 		}
 	}
+
 	if len(missing) > 0 {
 		NotRun(tb, part, "no "+strings.Join(missing, ", no "))
 	}

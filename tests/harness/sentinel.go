@@ -22,20 +22,25 @@ func (r *Redis) StartSentinels() []string {
 	testutil.Eventually(r.tb, "the replica is up to date", func() bool {
 		return strings.Contains(r.Info("replication"), "state=online")
 	})
+
 	var all []*Redis
 	var addrs []string
 	for _, own := range testutil.Ports(r.tb, sentinels) {
 		file := filepath.Join(r.tb.TempDir(), "sentinel.conf")
-		config := fmt.Sprintf("bind 127.0.0.1\nport %d\nsentinel monitor main %s %s %d\n", own, host, port, sentinels/2+1) +
+		config := fmt.Sprintf("bind 127.0.0.1\nport %d\n", own) +
+			fmt.Sprintf("sentinel monitor main %s %s %d\n", host, port, sentinels/2+1) +
 			"sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 2000\n"
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			r.tb.Fatal(err)
 		}
+
 		sentinel := newRedis(r.tb, own)
 		sentinel.server = &redisProcess{redis: sentinel, args: []string{file, "--sentinel"}}
 		sentinel.Start()
-		all, addrs = append(all, sentinel), append(addrs, sentinel.Addr)
+		all = append(all, sentinel)
+		addrs = append(addrs, sentinel.Addr)
 	}
+
 	for _, sentinel := range all {
 		testutil.Eventually(r.tb, "the sentinel knows the replica and the other sentinels", func() bool {
 			return strings.Contains(sentinel.Info("sentinel"), fmt.Sprintf("slaves=1,sentinels=%d", sentinels))

@@ -26,6 +26,7 @@ func Spawn(tb testing.TB, cmd *exec.Cmd) *Process {
 	if err := cmd.Start(); err != nil {
 		tb.Fatalf("cannot start %s: %v", cmd.Args[0], err)
 	}
+
 	p := &Process{cmd: cmd, exited: make(chan struct{})}
 	go func() {
 		defer close(p.exited)
@@ -75,7 +76,9 @@ func (p *Process) HasExited() bool {
 // WaitForPort waits until addr accepts connections. It fails the test if the process exits instead.
 func (p *Process) WaitForPort(tb testing.TB, addr string) {
 	tb.Helper()
-	testutil.Eventually(tb, p.cmd.String()+" listens on "+addr, func() bool { return p.HasExited() || isListening(addr) })
+	testutil.Eventually(tb, p.cmd.String()+" listens on "+addr, func() bool {
+		return p.HasExited() || isListening(addr)
+	})
 	if p.HasExited() {
 		tb.Fatalf("%s exited with code %d", p.cmd, p.ExitCode())
 	}

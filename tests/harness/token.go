@@ -29,10 +29,12 @@ func SignToken(tb testing.TB, algorithm, secret string, claims map[string]any) s
 		}
 		return base64.RawURLEncoding.EncodeToString(text)
 	}
+
 	token := encode(map[string]string{"alg": algorithm, "typ": "JWT"}) + "." + encode(claims)
 	if algorithm == "none" {
 		return token + "."
 	}
+
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte(token))
 	return token + "." + base64.RawURLEncoding.EncodeToString(mac.Sum(nil))

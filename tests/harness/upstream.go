@@ -29,7 +29,11 @@ type Upstream struct {
 // StartUpstream runs an upstream until the test ends.
 func StartUpstream(tb testing.TB) *Upstream {
 	tb.Helper()
-	u := &Upstream{Server: echoserver.New("upstream"), Addr: testutil.Loopback(testutil.Ports(tb, 1)[0]), tb: tb}
+	u := &Upstream{
+		Server: echoserver.New("upstream"),
+		Addr:   testutil.Loopback(testutil.Ports(tb, 1)[0]),
+		tb:     tb,
+	}
 	u.URL = "http://" + u.Addr
 	u.Start()
 	tb.Cleanup(u.Stop)

@@ -56,6 +56,7 @@ func New(tb testing.TB) *Server {
 	// The clock of a bubble starts in 2000, before the epoch of redis_rate.
 	start := time.Date(2027, 1, 15, 8, 0, 0, 0, time.UTC)
 	r.StepClock(time.Until(start).Round(time.Microsecond))
+
 	tb.Cleanup(func() {
 		for _, client := range r.clients {
 			client.Close()
@@ -169,10 +170,12 @@ func (r *Server) dial(context.Context, string, string) (net.Conn, error) {
 	if r.refuses {
 		return nil, errors.New("connection refused")
 	}
+
 	server, err := r.Dial()
 	if err != nil {
 		return nil, err
 	}
+
 	client, relay := net.Pipe()
 	go transmit(server, relay, &r.requests, func(b []byte) {
 		r.scripts.Add(int64(bytes.Count(b, []byte("evalsha"))))
@@ -191,6 +194,7 @@ func WithFaults(t *testing.T, test func(*testing.T)) {
 		synctest.Test(t, test)
 		return
 	}
+
 	name := "^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"
 	process := exec.CommandContext(t.Context(), os.Args[0], "-test.run", name, "-test.v", "-test.timeout", "5m")
 	process.Env = append(os.Environ(), "FAKEREDIS_TEST="+t.Name())
@@ -215,6 +219,7 @@ func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byt
 			queue <- bytes.Clone(buf[:n])
 		}
 	}()
+
 	for b := range queue {
 		open := true
 		if f := fault.Load(); f != nil {
@@ -225,6 +230,7 @@ func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byt
 			break
 		}
 	}
+
 	to.Close()
 	from.Close()
 	for range queue { // until the other goroutine has ended

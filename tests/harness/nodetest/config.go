@@ -48,8 +48,10 @@ func ConfigFile(sections string, server ...string) string {
 			keys = key + ", " + keys
 		}
 	}
+
 	if !strings.Contains(sections, "jwt:") {
-		sections = fmt.Sprintf("jwt: {secret: %q, forward_claims: {sub: X-User-ID, tenant: X-Tenant}}\n", harness.Secret) + sections
+		jwt := fmt.Sprintf("jwt: {secret: %q, forward_claims: {sub: X-User-ID, tenant: X-Tenant}}\n", harness.Secret)
+		sections = jwt + sections
 	}
 	return "server: {host: 127.0.0.1, port: 0, " + keys + "}\nadmin: {port: 0}\n" + harness.QuotasAtNoon(sections)
 }

@@ -26,7 +26,8 @@ import (
 func Start(tb testing.TB, sections string, server ...string) (*harness.Node, *harness.Upstream) {
 	tb.Helper()
 	upstream := harness.StartUpstream(tb)
-	return harness.Start(tb, ConfigFile(sections, server...), "UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr), upstream
+	env := []string{"UPSTREAM=" + upstream.URL, "HTTP2_UPSTREAM=h2c://" + upstream.Addr}
+	return harness.Start(tb, ConfigFile(sections, server...), env...), upstream
 }
 
 // StartWithMiddleware starts a node whose upstream responds with the request headers that the query lists as echo. The
@@ -43,7 +44,9 @@ func StartWithMiddleware(t *testing.T, sections string, handlers middleware.Hand
 			fmt.Fprint(w, strings.Join(r.Header.Values(name), "|"))
 		}
 	})
-	return harness.StartWithMiddleware(t, ConfigFile(sections), handlers, "UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr)
+
+	env := []string{"UPSTREAM=" + upstream.URL, "HTTP2_UPSTREAM=h2c://" + upstream.Addr}
+	return harness.StartWithMiddleware(t, ConfigFile(sections), handlers, env...)
 }
 
 // Run runs a node without the harness, for tests of the log writer or the shutdown. The test must call stop, which
@@ -54,14 +57,23 @@ func Run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		tb.Fatal(err)
 	}
-	gateway, err := node.New(node.Options{Path: path, Log: log, Lookup: func(string) (string, bool) { return "", false }})
+
+	gateway, err := node.New(node.Options{
+		Path:   path,
+		Log:    log,
+		Lookup: func(string) (string, bool) { return "", false },
+	})
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	stopped := make(chan error, 1)
 	go func() { stopped <- gateway.Run(ctx) }()
-	return gateway, func() error { cancel(); return <-stopped }
+	return gateway, func() error {
+		cancel()
+		return <-stopped
+	}
 }
 
 // Reload replaces the configuration file with a valid one, and returns once it is in effect.
@@ -90,6 +102,7 @@ func ParseLogLine(t *testing.T, line string) (keys []string, values map[string]a
 	if err := json.Unmarshal([]byte(line), &values); err != nil {
 		t.Fatalf("%v in %s", err, line)
 	}
+
 	dec := json.NewDecoder(strings.NewReader(line))
 	_, _ = dec.Token() // {
 	for dec.More() {
@@ -103,7 +116,8 @@ func ParseLogLine(t *testing.T, line string) (keys []string, values map[string]a
 // OpenConns returns how many connections clients have open. The metrics must be on the admin port.
 func OpenConns(t *testing.T, n *harness.Node) float64 {
 	t.Helper()
-	return harness.ParseMetrics(n.AdminRequest("GET", "/metrics", "").Body).Sum("gateway_connections_open")
+	page := n.AdminRequest("GET", "/metrics", "")
+	return harness.ParseMetrics(page.Body).Sum("gateway_connections_open")
 }
 
 // LimitOf returns what a caller has used of a limit, according to the admin port.

@@ -26,6 +26,7 @@ func Received(tb testing.TB, resp harness.Response) echoserver.Answer {
 	if resp.Status != 200 {
 		tb.Fatalf("got status %d and %s, want the response of the upstream", resp.Status, resp.Body)
 	}
+
 	var request echoserver.Answer
 	resp.JSON(tb, &request)
 	return request
@@ -40,6 +41,7 @@ func Dial(tb testing.TB, n *harness.Node, text string) (net.Conn, *bufio.Reader)
 	}
 	tb.Cleanup(func() { _ = conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+
 	if _, err := io.WriteString(conn, text); err != nil {
 		tb.Fatal(err)
 	}
@@ -69,15 +71,18 @@ func HoldRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path
 	received := make(chan struct{})
 	released := make(chan struct{})
 	responses := make(chan harness.Response, 1)
+
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
 		upstream.Handle(nil) // for further requests
 		close(received)
 		<-released
 	})
+
 	release = sync.OnceValue(func() harness.Response {
 		close(released)
 		return <-responses
 	})
+
 	go func() {
 		defer close(responses) // Get does not return if it fails
 		responses <- n.Get(path, headers...)
@@ -106,11 +111,13 @@ func SendHTTP2(t *testing.T, c *http.Client, method, url string, body io.Reader,
 	for i := 0; i < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
 	}
+
 	resp, err := c.Do(req)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, url, err)
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, url, err)
@@ -126,6 +133,7 @@ func CallGRPC(t *testing.T, n *harness.Node, path, message string, headers ...st
 	t.Helper()
 	body := string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
 	headers = append([]string{"Content-Type", "application/grpc", "Te", "trailers"}, headers...)
+
 	resp := SendHTTP2(t, HTTP2Client(t, nil), "POST", n.URL(path), strings.NewReader(body), headers...)
 	if resp.Status != 200 || resp.Header.Get("Content-Type") != "application/grpc" {
 		t.Errorf("%s: got status %d and headers %v, want those of gRPC", path, resp.Status, resp.Header)

@@ -26,6 +26,7 @@ func BeginResponse(w http.ResponseWriter, r *http.Request) {
 	if query.Has("length") {
 		w.Header().Set("Content-Length", query.Get("length"))
 	}
+
 	size, _ := strconv.Atoi(query.Get("send"))
 	_, _ = w.Write(make([]byte, size))
 	w.(http.Flusher).Flush()

@@ -27,7 +27,7 @@ func (l *Listener) Dial(context.Context, string, string) (net.Conn, error) {
 // DialFrom connects to the listener, which sees a client with this ip:port.
 func (l *Listener) DialFrom(addr netip.AddrPort) (net.Conn, error) {
 	client, server := net.Pipe()
-	return l.connect(client, addressedConn{server, net.TCPAddrFromAddrPort(addr)})
+	return l.connect(client, addressedConn{Conn: server, remote: net.TCPAddrFromAddrPort(addr)})
 }
 
 type addressedConn struct {

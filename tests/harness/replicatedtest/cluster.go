@@ -23,12 +23,14 @@ type Cluster struct {
 func (c *Cluster) Add(now func() time.Time) *replicated.Group {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	self := strconv.Itoa(len(c.groups))
 	send := func(members []string, message []byte) {
 		for _, to := range members {
 			c.Send(self, to, func() { _ = c.group(to).Merge(message) })
 		}
 	}
+
 	g := replicated.NewGroup(replicated.Options{Self: self, Members: c.members, Send: send, Now: now})
 	c.groups = append(c.groups, g)
 	return g

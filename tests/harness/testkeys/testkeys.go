@@ -33,11 +33,13 @@ var Private = sync.OnceValue(func() (keys struct {
 			panic(err)
 		}
 	}
+
 	var err error
 	keys.RSA, err = rsa.GenerateKey(rand.Reader, 2048)
 	must(err)
 	keys.WeakRSA, err = rsa.GenerateKey(rand.Reader, 1024)
 	must(err)
+
 	for curve, key := range map[elliptic.Curve]**ecdsa.PrivateKey{
 		elliptic.P256(): &keys.P256,
 		elliptic.P384(): &keys.P384,
@@ -48,6 +50,7 @@ var Private = sync.OnceValue(func() (keys struct {
 	}
 	keys.OtherP256, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(err)
+
 	_, keys.Ed25519, err = ed25519.GenerateKey(rand.Reader)
 	must(err)
 	return keys
@@ -84,18 +87,25 @@ func JWK(tb testing.TB, public crypto.PublicKey, change ...any) map[string]any {
 	members := map[string]any{"use": "sig"}
 	switch k := public.(type) {
 	case *rsa.PublicKey:
-		members["kty"], members["n"], members["e"] = "RSA", encode(k.N.Bytes()), encode(big.NewInt(int64(k.E)).Bytes())
+		members["kty"] = "RSA"
+		members["n"] = encode(k.N.Bytes())
+		members["e"] = encode(big.NewInt(int64(k.E)).Bytes())
 	case *ecdsa.PublicKey:
 		point, err := k.Bytes()
 		if err != nil {
 			tb.Fatal(err)
 		}
 		half := (len(point) - 1) / 2
-		members["kty"], members["crv"] = "EC", k.Curve.Params().Name
-		members["x"], members["y"] = encode(point[1:1+half]), encode(point[1+half:])
+		members["kty"] = "EC"
+		members["crv"] = k.Curve.Params().Name
+		members["x"] = encode(point[1 : 1+half])
+		members["y"] = encode(point[1+half:])
 	case ed25519.PublicKey:
-		members["kty"], members["crv"], members["x"] = "OKP", "Ed25519", encode(k)
+		members["kty"] = "OKP"
+		members["crv"] = "Ed25519"
+		members["x"] = encode(k)
 	}
+
 	for i := 0; i < len(change); i += 2 {
 		members[change[i].(string)] = change[i+1]
 		if change[i+1] == nil {

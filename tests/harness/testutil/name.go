@@ -23,6 +23,7 @@ func CaseName(inputs ...any) string {
 		}
 		words = append(words, nameWord.FindAllString(fmt.Sprint(input), maxNameLength)...)
 	}
+
 	name := strings.Join(words, "_")
 	if len(name) > maxNameLength { // long inputs often differ only at their end
 		name = name[:maxNameLength/2] + ".." + name[len(name)-maxNameLength/2+2:]

@@ -15,21 +15,29 @@ func TestNetworkFaults(t *testing.T) {
 			t.Helper()
 			n := &Network{Rand: rand.New(rand.NewPCG(1, 1))}
 			inject(n)
+
 			var arrived []string
 			for _, link := range []string{"ab", "ba", "ac", "bc"} {
 				n.Send(link[:1], link[1:], func() { arrived = append(arrived, link) })
 			}
 			n.Deliver()
+
 			if got := strings.Join(arrived, " "); got != want || n.Sent() != 4 {
 				t.Errorf("got %q of %d messages, want %q of 4", got, n.Sent(), want)
 			}
 		})
 	}
+
 	f("none", "ab ba ac bc", func(*Network) {})
 	f("loss", "", func(n *Network) { n.SetLoss(1) })
-	f("filter", "ba ac bc", func(n *Network) { n.DropIf(func(_, to string) bool { return to == "b" }) })
+	f("filter", "ba ac bc", func(n *Network) {
+		n.DropIf(func(_, to string) bool { return to == "b" })
+	})
 	f("partition", "ab ba", func(n *Network) { n.Partition(map[string]int{"a": 1, "b": 1}) })
 	f("isolation", "bc", func(n *Network) { n.Isolate("a") })
-	f("reconnection", "ab ba ac bc", func(n *Network) { n.Isolate("a"); n.Reconnect("a") })
+	f("reconnection", "ab ba ac bc", func(n *Network) {
+		n.Isolate("a")
+		n.Reconnect("a")
+	})
 	f("broken link", "ac bc", func(n *Network) { n.BreakLink("a", "b") })
 }

@@ -31,10 +31,12 @@ func Ports(tb testing.TB, n int) []int {
 	tb.Helper()
 	block.Lock()
 	defer block.Unlock()
+
 	for {
 		if block.next+n > block.end && !claimBlock() {
 			tb.Fatalf("cannot claim a block of ports between %d and %d", firstBlock, firstBlock+blocks*blockSize)
 		}
+
 		var ports []int
 		for len(ports) < n && isClosed(Loopback(block.next+len(ports))) {
 			ports = append(ports, block.next+len(ports))

@@ -33,6 +33,7 @@ func Eventually(tb testing.TB, condition string, ok func() bool) {
 		// A check takes CPU time from what it waits for, so a slow one is repeated less often.
 		time.Sleep(max(pollInterval, 3*time.Since(checked)))
 	}
+
 	if took := time.Since(start); took > slowWait {
 		tb.Logf("waited %s until %s", took.Round(time.Second), condition)
 	}
