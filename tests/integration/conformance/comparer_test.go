@@ -42,6 +42,7 @@ func newComparer(t *testing.T) *comparer {
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(c.serve)
 	c.direct = upstream.Addr
+
 	for i, scheme := range []string{"http", "h2c"} {
 		r := &c.routes[i]
 		r.gateway = startGateway(t, scheme+"://"+upstream.Addr).Addr
@@ -63,7 +64,12 @@ type route struct {
 // the section server.
 func startGateway(t *testing.T, upstream string, moreServer ...string) *harness.Node {
 	t.Helper()
-	server := []string{"drain_delay_ms: 0", "max_header_bytes: 32768", "read_timeout_ms: 600000", "write_timeout_ms: 600000"}
+	server := []string{
+		"drain_delay_ms: 0",
+		"max_header_bytes: 32768",
+		"read_timeout_ms: 600000",
+		"write_timeout_ms: 600000",
+	}
 	return harness.Start(t, harness.Config{
 		Server: strings.Join(append(server, moreServer...), ", "),
 		More:   "log: {access: off}\ndefaults: {max_body_bytes: 16777216}",
@@ -79,10 +85,12 @@ func (c *comparer) serve(w http.ResponseWriter, r *http.Request) {
 	got := &message{line: r.Method + " " + r.RequestURI + " " + r.Host, header: r.Header, length: r.ContentLength}
 	got.body, got.err = readBody(r.Body)
 	got.trailer = r.Trailer
+
 	c.mu.Lock()
 	c.received = got
 	respond := c.respond
 	c.mu.Unlock()
+
 	respond(w, r)
 }
 
@@ -115,7 +123,9 @@ func (c *comparer) send(t *testing.T, client *http.Transport, req request, addr 
 	c.respond = req.respond
 	c.received = nil
 	c.mu.Unlock()
+
 	response = c.roundTrip(t, client, req, addr)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.received, response
@@ -131,17 +141,20 @@ func (c *comparer) roundTrip(t *testing.T, client *http.Transport, r request, ad
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req.Host = c.direct // the gateway sends the host of the upstream as well
 	add(req.Header, r.header)
 	if r.chunked {
 		req.ContentLength = -1
 		req.Body = io.NopCloser(strings.NewReader(r.body))
 	}
+
 	resp, err := client.RoundTrip(req)
 	if err != nil {
 		return &message{err: err.Error()}
 	}
 	defer resp.Body.Close()
+
 	got := &message{line: resp.Proto + " " + resp.Status, header: resp.Header, length: resp.ContentLength}
 	got.body, got.err = readBody(resp.Body)
 	got.trailer = resp.Trailer
@@ -167,6 +180,7 @@ func (c *comparer) compare(r request) {
 	if r.respond == nil {
 		r.respond = func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }
 	}
+
 	c.t.Run(r.name(), func(t *testing.T) {
 		t.Helper()
 		for _, route := range c.routes {
@@ -176,7 +190,10 @@ func (c *comparer) compare(r request) {
 				t.Errorf("%s: the upstream received no request; the client received %+v", r, gotResponse)
 				continue
 			}
-			for _, difference := range append(differences("request", wantRequest, gotRequest), differences("response", wantResponse, gotResponse)...) {
+
+			inRequest := differences("request", wantRequest, gotRequest)
+			inResponse := differences("response", wantResponse, gotResponse)
+			for _, difference := range append(inRequest, inResponse...) {
 				t.Errorf("%s: %s: %s", wantResponse.line, r, difference)
 			}
 		}
@@ -204,9 +221,11 @@ func (r request) String() string {
 func differences(kind string, want, got *message) (found []string) {
 	check := func(part string, want, got any) {
 		if fmt.Sprint(want) != fmt.Sprint(got) {
-			found = append(found, fmt.Sprintf("the %s's %s is %v through the gateway and %v without it", kind, part, got, want))
+			found = append(found, fmt.Sprintf("the %s's %s is %v through the gateway and %v without it",
+				kind, part, got, want))
 		}
 	}
+
 	check("first line", want.line, got.line)
 	check("error", want.err, got.err)
 	if want.err == "" { // "differences: broken answers": how much of one arrives
@@ -247,6 +266,7 @@ func headerLines(h http.Header) []string {
 			out = append(out, name+": "+value)
 		}
 	}
+
 	slices.SortStableFunc(out, func(a, b string) int {
 		nameA, _, _ := strings.Cut(a, ":")
 		nameB, _, _ := strings.Cut(b, ":")
@@ -258,5 +278,6 @@ func headerLines(h http.Header) []string {
 // gatewayAddedLength is "differences: framing": the gateway reads a small body completely and adds its
 // length if it had none.
 func gatewayAddedLength(want, got *message) bool {
-	return want.length == -1 && got.length >= 0 && (got.length == int64(len(got.body)) || strings.HasPrefix(got.body, fmt.Sprint(got.length, " bytes")))
+	matchesBody := got.length == int64(len(got.body)) || strings.HasPrefix(got.body, fmt.Sprint(got.length, " bytes"))
+	return want.length == -1 && got.length >= 0 && matchesBody
 }

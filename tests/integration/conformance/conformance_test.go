@@ -78,6 +78,7 @@ func TestRequestHeaders(t *testing.T) {
 	} {
 		c.compare(request{header: header})
 	}
+
 	var many []string
 	for i := range 100 {
 		many = append(many, fmt.Sprintf("X-Number-%d: %d", i, i))
@@ -95,13 +96,19 @@ func TestRequestBodies(t *testing.T) {
 			c.compare(request{method: method, body: body, chunked: true})
 		}
 	}
+
 	for _, method := range []string{"POST", "GET", "DELETE"} {
 		c.compare(request{method: method, chunked: true}) // an empty body
 	}
 	c.compare(request{method: "GET", chunked: true, body: "a body with GET"})
 	c.compare(request{method: "DELETE", chunked: true, body: "a body with DELETE"})
+
 	for _, kind := range []string{
-		"application/json", "application/x-www-form-urlencoded", "multipart/form-data; boundary=b", "application/octet-stream", "text/plain; charset=utf-8",
+		"application/json",
+		"application/x-www-form-urlencoded",
+		"multipart/form-data; boundary=b",
+		"application/octet-stream",
+		"text/plain; charset=utf-8",
 	} {
 		c.compare(request{
 			method: "POST",
@@ -109,6 +116,7 @@ func TestRequestBodies(t *testing.T) {
 			body:   "--b\r\nX-Part: 1\r\nContent-Disposition: form-data; name=a\r\n\r\nv\r\n--b--\r\n",
 		})
 	}
+
 	c.compare(request{method: "POST", header: []string{"Content-Encoding: gzip"}, body: "\x1f\x8bnot really"})
 	c.compare(request{method: "POST", header: []string{"Expect: 100-continue"}, body: "asked for"})
 	c.compare(request{method: "POST", header: []string{"Digest: sha-256=x"}, body: "\x00\x01\xff\r\n\r\n"})
@@ -120,7 +128,8 @@ func TestStatuses(t *testing.T) {
 	for _, status := range []int{
 		200, 201, 202, 203, 204, 205, 206, 207, 208, 226, 300, 301, 302, 303, 304, 305, 307, 308,
 		400, 401, 402, 403, 404, 405, 406, 407, 408, 409, 410, 411, 412, 413, 414, 415, 416, 417, 418,
-		421, 422, 423, 424, 425, 426, 428, 429, 431, 451, 499, 500, 501, 502, 503, 504, 505, 506, 507, 508, 510, 511, 599, 799,
+		421, 422, 423, 424, 425, 426, 428, 429, 431, 451, 499,
+		500, 501, 502, 503, 504, 505, 506, 507, 508, 510, 511, 599, 799,
 	} {
 		c.compare(request{
 			label: fmt.Sprint(status),
@@ -133,6 +142,7 @@ func TestStatuses(t *testing.T) {
 			},
 		})
 	}
+
 	for _, status := range []int{200, 204, 304, 404} {
 		c.compare(request{
 			method:  "HEAD",
@@ -217,6 +227,7 @@ func TestResponseBodies(t *testing.T) {
 			},
 		})
 	}
+
 	for _, size := range []int{10, 100_000} {
 		c.compare(request{
 			header: []string{"Te: trailers"},
@@ -238,6 +249,7 @@ func TestResponseBodies(t *testing.T) {
 			},
 		})
 	}
+
 	for _, pieces := range []int{1, 3, 50} {
 		c.compare(request{
 			label: fmt.Sprint("pieces ", pieces),
@@ -249,6 +261,7 @@ func TestResponseBodies(t *testing.T) {
 			},
 		})
 	}
+
 	// An incomplete body from the upstream must be incomplete for the client, too.
 	for _, length := range []string{"100000", ""} {
 		c.compare(request{
@@ -263,6 +276,7 @@ func TestResponseBodies(t *testing.T) {
 			},
 		})
 	}
+
 	c.compare(request{
 		label: "early hints",
 		respond: func(w http.ResponseWriter, _ *http.Request) {
@@ -283,6 +297,7 @@ func TestRangesAndConditions(t *testing.T) {
 		w.Header().Set("Content-Type", "text/plain")
 		http.ServeContent(w, r, "", modified, strings.NewReader(content))
 	}
+
 	for _, header := range [][]string{
 		nil,
 		{"Range: bytes=0-9"},
@@ -314,22 +329,38 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 		wantStatus int
 		wantBody   string
 	}{
-		{"HTTP/1.0 200 OK\r\n\r\nold", 200, "old"},
-		{"HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\nold", 200, "old"},
-		{"HTTP/1.1 200 OK\r\n\r\nuntil the end", 200, "until the end"},
-		{"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", 200, "ok"},
-		{"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok and more", 200, "ok"},
-		{"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, "ok"},
-		{"HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nok", 200, "ok"},
-		{"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", 200, "ok"},
-		{"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nok", 502, ""},
-		{"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 502, ""},
-		{"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort", 502, ""},
-		{"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 502, ""},
-		{"HTTP/1.1 101 Switching Protocols\r\n\r\n", 502, ""},
-		{"SSH-2.0-OpenSSH\r\n\r\n", 502, ""},
-		{"", 502, ""},
+		{response: "HTTP/1.0 200 OK\r\n\r\nold", wantStatus: 200, wantBody: "old"},
+		{response: "HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\nold", wantStatus: 200, wantBody: "old"},
+		{response: "HTTP/1.1 200 OK\r\n\r\nuntil the end", wantStatus: 200, wantBody: "until the end"},
+		{
+			response:   "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",
+			wantStatus: 200,
+			wantBody:   "ok",
+		},
+		{response: "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok and more", wantStatus: 200, wantBody: "ok"},
+		{
+			response: "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" +
+				"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
+			wantStatus: 200,
+			wantBody:   "ok",
+		},
+		{response: "HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nok", wantStatus: 200, wantBody: "ok"},
+		{
+			response: "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n" +
+				"2\r\nok\r\n0\r\n\r\n",
+			wantStatus: 200,
+			wantBody:   "ok",
+		},
+
+		{response: "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nok", wantStatus: 502},
+		{response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", wantStatus: 502},
+		{response: "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort", wantStatus: 502},
+		{response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", wantStatus: 502},
+		{response: "HTTP/1.1 101 Switching Protocols\r\n\r\n", wantStatus: 502},
+		{response: "SSH-2.0-OpenSSH\r\n\r\n", wantStatus: 502},
+		{response: "", wantStatus: 502},
 	}
+
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		i, _ := strconv.Atoi(r.URL.Path[1:])
@@ -341,9 +372,11 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 		_, _ = io.WriteString(conn, tests[i].response)
 		_ = conn.Close()
 	})
+
 	gateway := startGateway(t, upstream.URL)
 	client := &http.Transport{}
 	defer client.CloseIdleConnections()
+
 	for i, tt := range tests {
 		t.Run(testutil.CaseName(tt.response), func(t *testing.T) {
 			for range 2 { // the gateway keeps the connection to the client open
@@ -354,8 +387,11 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 				}
 				body, failure := readBody(resp.Body)
 				_ = resp.Body.Close()
-				if resp.Proto != "HTTP/1.1" || resp.StatusCode != tt.wantStatus || (tt.wantStatus == 200 && body != tt.wantBody) || failure != "" || resp.Close {
-					t.Errorf("%q: got %s %d %q, %s, close %t", tt.response, resp.Proto, resp.StatusCode, body, failure, resp.Close)
+
+				isExpected := resp.StatusCode == tt.wantStatus && (tt.wantStatus != 200 || body == tt.wantBody)
+				if !isExpected || resp.Proto != "HTTP/1.1" || failure != "" || resp.Close {
+					t.Errorf("%q: got %s %d %q, %s, close %t",
+						tt.response, resp.Proto, resp.StatusCode, body, failure, resp.Close)
 				}
 			}
 		})

@@ -103,6 +103,7 @@ func (c mixedClient) request(ctx context.Context, method, path, body string) err
 	if err != nil {
 		return err
 	}
+
 	resp, err := c.transport.RoundTrip(req)
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", method, path, err)
@@ -123,14 +124,20 @@ func (c mixedClient) sendRaw(request string) {
 
 // busyFunctions handle a connection of a client or an upstream. The idle workers of fasthttp do not count.
 var busyFunctions = []string{
-	"fasthttp.(*Server).serveConn", "server.(*listener).unpark", "server.(*listener).reject", "proxy.(*Tunnel)", "proxy.(*forwardCall)",
+	"fasthttp.(*Server).serveConn",
+	"server.(*listener).unpark",
+	"server.(*listener).reject",
+	"proxy.(*Tunnel)",
+	"proxy.(*forwardCall)",
 }
 
 // countGoroutines counts the goroutines that run one of these functions.
 func countGoroutines(functions ...string) int {
 	stacks := make([]byte, 4<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+
 	n := 0
-	for stack := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
+	for stack := range strings.SplitSeq(string(stacks), "\n\n") {
 		if slices.ContainsFunc(functions, func(function string) bool { return strings.Contains(stack, function) }) {
 			n++
 		}
@@ -144,10 +151,14 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	if err := client.request(ctx, "GET", "/", ""); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "a goroutine waits for the next request", func() bool { return countGoroutines("server.(*listener).unpark") > 0 })
+	testutil.Eventually(t, "a goroutine waits for the next request", func() bool {
+		return countGoroutines("server.(*listener).unpark") > 0
+	})
+
 	var hanging sync.WaitGroup
 	defer hanging.Wait()
 	defer cancel()
@@ -174,8 +185,9 @@ func TestFaultsLeakNothing(t *testing.T) {
 	defer upstream.Close()
 	gateway := startGateway(t, upstream.URL)
 
-	client := mixedClient{gateway.Addr, &http.Transport{MaxIdleConnsPerHost: 32}}
+	client := mixedClient{addr: gateway.Addr, transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	checkBusyFunctions(t, client)
+
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range 16 {
@@ -189,11 +201,18 @@ func TestFaultsLeakNothing(t *testing.T) {
 	}
 	workers.Wait()
 	client.transport.CloseIdleConnections()
-	testutil.Eventually(t, "all connections to the upstream are closed, the idle ones after some seconds", func() bool { return upstreamConns.Load() == 0 })
-	testutil.Eventually(t, "no goroutine handles a connection", func() bool { return countGoroutines(busyFunctions...) == 0 })
+
+	testutil.Eventually(t, "all connections to the upstream are closed, the idle ones after some seconds", func() bool {
+		return upstreamConns.Load() == 0
+	})
+	testutil.Eventually(t, "no goroutine handles a connection", func() bool {
+		return countGoroutines(busyFunctions...) == 0
+	})
 	testutil.Eventually(t, "the metrics count no request and no connection", func() bool {
 		m := gateway.Metrics()
-		return m.Sum("http_requests_in_flight") == 0 && m.Sum("gateway_connections_open") == 0 && m.Sum("gateway_websockets_active") == 0
+		return m.Sum("http_requests_in_flight") == 0 &&
+			m.Sum("gateway_connections_open") == 0 &&
+			m.Sum("gateway_websockets_active") == 0
 	})
 }
 
@@ -203,6 +222,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 	upstream := httptest.NewServer(http.HandlerFunc(faultyUpstream))
 	defer upstream.Close()
 	gateway := startGateway(t, upstream.URL, "idle_timeout_ms: 3600000", "max_connections_per_client: unlimited")
+
 	memory := func() int {
 		for range 3 { // each collection halves the unused part of a stack
 			runtime.GC()
@@ -211,6 +231,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int(m.HeapInuse + m.StackInuse)
 	}
+
 	r := bufio.NewReader(nil)
 	get := func(conn net.Conn) {
 		t.Helper()
@@ -222,6 +243,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		}
 		_ = resp.Body.Close()
 	}
+
 	before := memory()
 	conns := make([]net.Conn, *connections)
 	for i := range conns {
@@ -233,12 +255,14 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		get(conn)
 		conns[i] = conn
 	}
+
 	var each int
 	testutil.Eventually(t, fmt.Sprintf("each idle connection needs at most %d bytes", limit), func() bool {
 		each = (memory() - before) / len(conns)
 		return each <= limit
 	})
 	t.Logf("%d idle connections need %d bytes each", len(conns), each)
+
 	for i := 0; i < len(conns); i += 97 { // they still work
 		get(conns[i])
 	}
