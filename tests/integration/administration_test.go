@@ -37,7 +37,9 @@ func deleteKey(t *testing.T, n *harness.Node, name string) {
 func awaitKey(t *testing.T, key string, status int, nodes ...*harness.Node) {
 	t.Helper()
 	for i, n := range nodes {
-		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool { return n.Get("/private", "X-API-Key", key).Status == status })
+		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {
+			return n.Get("/private", "X-API-Key", key).Status == status
+		})
 	}
 }
 
@@ -46,21 +48,25 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	redis := harness.StartRedis(t)
 	config := revocationConfig(t, redis)
 	nodes := harness.StartCluster(t, 2, config)
+
 	stays := addKey(t, nodes[0], `{"name": "stays"}`)
 	leaks := addKey(t, nodes[1], `{"name": "leaks"}`)
 	awaitKey(t, leaks, 200, nodes...)
 	awaitKey(t, stays, 200, nodes...)
 
 	redis.Stop()
-	if resp := nodes[0].AdminRequest("DELETE", "/keys/leaks", ""); resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
+	resp := nodes[0].AdminRequest("DELETE", "/keys/leaks", "")
+	if resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
 		t.Errorf("a deletion without Redis: got %d %s, want 202", resp.Status, resp.Body)
 	}
 	awaitKey(t, leaks, 401, nodes...)
+
 	for path, body := range map[string]string{"/keys": `{"name": "late"}`, "/keys/stays/rotate": `{"overlap_s": 0}`} {
 		if resp := nodes[1].AdminRequest("POST", path, body); resp.Status != 503 {
 			t.Errorf("a new secret without Redis: got %d %s, want 503", resp.Status, resp.Body)
 		}
 	}
+
 	joining := config
 	joining.Join = nodes[0].Cluster().Own().Address
 	nodes = append(nodes, startNode(t, joining, joining.YAML()))
@@ -76,27 +82,33 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 		return nodes[1].AdminRequest("POST", "/auth/revocations", `{"jti": "unrelated"}`).Status == 200
 	})
 	late := addKey(t, nodes[1], `{"name": "late"}`)
+
 	for _, n := range nodes {
 		n.Stop()
 	}
 	n := startNode(t, config, config.YAML())
+
 	for key, want := range map[string]int{stays: 200, late: 200, leaks: 401} {
 		if got := n.Get("/private", "X-API-Key", key).Status; got != want {
 			t.Errorf("after a restart of all nodes: got status %d, want %d", got, want)
 		}
 	}
+
 	var page struct {
 		Keys []struct {
 			Name       string
 			LastUsedAt string `json:"last_used_at"`
 		}
 	}
-	resp := n.AdminRequest("GET", "/keys", "")
+	resp = n.AdminRequest("GET", "/keys", "")
 	resp.JSON(t, &page)
-	if list := page.Keys; len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
+	list := page.Keys
+	if len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
 		t.Errorf("got %s, want late and stays with their last use, and without hashes", resp.Body)
 	}
-	if cluster := n.AdminRequest("GET", "/cluster", "").Body; !strings.Contains(cluster, `"action": "delete_key"`) {
+
+	cluster := n.AdminRequest("GET", "/cluster", "").Body
+	if !strings.Contains(cluster, `"action": "delete_key"`) {
 		t.Errorf("the changes are lost: %s", cluster)
 	}
 }
@@ -107,21 +119,29 @@ func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	config.More = "plans: {default: [{quota: 5, per: month}], pro: [{quota: 777, per: month}]}"
 	config.Routes = []string{
-		fmt.Sprintf(`path: "/orders", upstream: %q, auth_required: true, issuers: [api_keys], require: {scope: orders}`, upstream.URL),
+		fmt.Sprintf(`path: "/orders", upstream: %q, auth_required: true, issuers: [api_keys], require: {scope: orders}`,
+			upstream.URL),
 		fmt.Sprintf(`path: "/public", upstream: %q`, upstream.URL),
 	}
 	n := startNode(t, config, strings.Replace(config.YAML(), harness.Secret, "", 1))
+
 	key := addKey(t, n, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`)
 	other := addKey(t, n, `{"name": "other"}`)
-	if resp := n.Get("/orders", "X-API-Key", key); resp.Status != 200 || !strings.Contains(resp.Header.Get("Ratelimit-Policy"), "q=777") {
+
+	resp := n.Get("/orders", "X-API-Key", key)
+	if resp.Status != 200 || !strings.Contains(resp.Header.Get("Ratelimit-Policy"), "q=777") {
 		t.Errorf("got status %d and %v, want the plan pro", resp.Status, resp.Header)
 	}
 	if got := n.Get("/orders", "X-API-Key", other).Status; got != 403 {
 		t.Errorf("a key without the scope: got status %d, want 403", got)
 	}
+
 	deleteKey(t, n, "other")
 	for _, headers := range [][]string{
-		{"X-API-Key", key}, {"Authorization", "Bearer " + key}, {"X-API-Key", key, "Authorization", "Bearer " + key}, {"X-API-Key", key, "X-API-Key", other},
+		{"X-API-Key", key},
+		{"Authorization", "Bearer " + key},
+		{"X-API-Key", key, "Authorization", "Bearer " + key},
+		{"X-API-Key", key, "X-API-Key", other},
 	} {
 		for _, path := range []string{"/orders", "/public"} {
 			if body := n.Get(path, headers...).Body; strings.Contains(body, key) || strings.Contains(body, other) {
@@ -129,12 +149,15 @@ func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 			}
 		}
 	}
+
 	var received echoserver.Answer
 	n.Get("/public", "X-API-Key", "of-the-upstream").JSON(t, &received)
 	if fmt.Sprint(received.Headers["X-Api-Key"]) != "[of-the-upstream]" {
 		t.Errorf("the upstream has not received its own key: %v", received.Headers)
 	}
-	if text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, key) {
+
+	text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body
+	if strings.Contains(text, key) {
 		t.Error("the log or the page contains the key")
 	}
 }
@@ -144,15 +167,19 @@ func TestKeyErrors(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("a")))
 	n := startNode(t, config, config.YAML())
+
 	f := func(method, path, body string, status int, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(method, path, body), func(t *testing.T) {
 			t.Helper()
-			if resp := n.For(t).AdminRequest(method, path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
-				t.Errorf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
+			resp := n.For(t).AdminRequest(method, path, body)
+			if resp.Status != status || !strings.Contains(resp.Body, want) {
+				t.Errorf("%s %s %s: got %d %s, want %d with %s",
+					method, path, body, resp.Status, resp.Body, status, want)
 			}
 		})
 	}
+
 	f("POST", "/keys", `{}`, 400, `"field":"name"`)
 	f("POST", "/keys", `{"name": "file"}`, 409, "already exists")
 	f("POST", "/keys", `{"name": "a", "scopes": "b"}`, 400, `unknown field \"scopes\"`)
@@ -177,6 +204,7 @@ func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
 			t.Errorf("%s %s: got %d %s, want 202 and not durable", method, path, resp.Status, resp.Body)
 		}
 	}
+
 	change("POST", "/keys", `{"name": "a"}`)
 	change("DELETE", "/keys/a", "")
 }
@@ -186,9 +214,12 @@ func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken})
 	addKey(t, nodes[0], `{"name": "shop"}`)
+
 	nodes[1].Kill()
 	harness.WaitForMembers(t, nodes[:1])
-	if resp := nodes[0].AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 202 || strings.Contains(resp.Body, `"alone"`) {
+
+	resp := nodes[0].AdminRequest("DELETE", "/keys/shop", "")
+	if resp.Status != 202 || strings.Contains(resp.Body, `"alone"`) {
 		t.Errorf("got %d %s, want 202 without alone", resp.Status, resp.Body)
 	}
 }
@@ -198,16 +229,22 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
 	config := revocationConfig(t, harness.StartRedis(t))
-	config.Routes = []string{fmt.Sprintf(`path: "/a", upstream: %q, timeout_ms: 5001, cache: {}, rate_limit: {name: daily, quota: 9, per: month, key_by: global}`, upstream.URL)}
+	config.Routes = []string{
+		fmt.Sprintf(`path: "/a", upstream: %q, timeout_ms: 5001, cache: {}, `+
+			`rate_limit: {name: daily, quota: 9, per: month, key_by: global}`, upstream.URL),
+	}
 	nodes := harness.StartCluster(t, 2, config)
 	n := nodes[0]
-	ann := fmt.Sprintf(`tokens: [{name: ann, hash: "sha256:%x", role: admin}], token:`, sha256.Sum256([]byte("token-of-ann")))
+
+	hash := sha256.Sum256([]byte("token-of-ann"))
+	ann := fmt.Sprintf(`tokens: [{name: ann, hash: "sha256:%x", role: admin}], token:`, hash)
 	edit(t, n, "token:", ann)
 	if err := n.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
 	n.Token = "token-of-ann"
 	n.Get("/a")
+
 	count := 0
 	change := func(method, path, body, want string) {
 		t.Helper()
@@ -215,19 +252,26 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
 		}
 		count++
+
 		for _, node := range nodes {
-			testutil.Eventually(t, "the node logs "+want, func() bool { return strings.Count(node.Log.String(), "changed by an administrator") == count })
+			testutil.Eventually(t, "the node logs "+want, func() bool {
+				return strings.Count(node.Log.String(), "changed by an administrator") == count
+			})
 			var page struct{ Changes []map[string]string }
 			node.AdminRequest("GET", "/cluster", "").JSON(t, &page)
 			c := page.Changes[0]
 			line := node.Log.Line(c["id"])
+
 			got := fmt.Sprintf("%s|%s|%s|%s", c["action"], c["subject"], c["old"], c["new"])
-			if len(page.Changes) != count || !regexp.MustCompile("^"+want).MatchString(got) || !strings.Contains(line, `"who":"ann","address":"127.0.0.1"`) {
+			matches := regexp.MustCompile("^" + want).MatchString(got)
+			if len(page.Changes) != count || !matches || !strings.Contains(line, `"who":"ann","address":"127.0.0.1"`) {
 				t.Errorf("got %s and the line %s, want %s", got, line, want)
 			}
 		}
 	}
-	change("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, `override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
+
+	change("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`,
+		`override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
 	change("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 refunded`)
 	change("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
 	change("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
@@ -242,11 +286,14 @@ func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	redis := harness.StartRedis(t)
 	config := revocationConfig(t, redis)
 	config.Routes = []string{
-		`path: "/private", auth_required: true, respond: {status: 200}, rate_limit: {name: a, key_by: "header:X-API-Key", quota: 1, per: month}`,
-		`path: "/bearer", auth_required: true, respond: {status: 200}, rate_limit: {key_by: [ip, "header:authorization"], quota: 1, per: month}`,
+		`path: "/private", auth_required: true, respond: {status: 200}, ` +
+			`rate_limit: {name: a, key_by: "header:X-API-Key", quota: 1, per: month}`,
+		`path: "/bearer", auth_required: true, respond: {status: 200}, ` +
+			`rate_limit: {key_by: [ip, "header:authorization"], quota: 1, per: month}`,
 	}
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
+
 	key := addKey(t, n, `{"name": "shop"}`)
 	other := addKey(t, n, `{"name": "other"}`)
 	for i, k := range []string{key, other, key} {
@@ -255,13 +302,16 @@ func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 		}
 		n.Get("/bearer", "Authorization", "Bearer "+k)
 	}
+
 	page := n.AdminRequest("GET", "/cluster", "").Body
 	names := fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val())
 	if strings.Contains(page, key) || strings.Contains(names, key) {
 		t.Errorf("the page or Redis contains the key: %s", names)
 	}
+
 	hash := fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(key)))
-	if used := n.AdminRequest("GET", "/limits/a?key="+hash, "").Body; !strings.Contains(used, `"used": 1`) {
+	used := n.AdminRequest("GET", "/limits/a?key="+hash, "").Body
+	if !strings.Contains(used, `"used": 1`) {
 		t.Errorf("an operator cannot find the bucket %s: %s", hash, used)
 	}
 }
@@ -272,12 +322,15 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	first := startNode(t, config, config.YAML())
 	key := addKey(t, first, `{"name": "shop"}`)
+
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join = gossip.Addr
 	config.RedisMore = "key_prefix: empty"
+
 	start := time.Now()
-	got := harness.Start(t, config.YAML()).Get("/private", "X-API-Key", key).Status
+	second := harness.Start(t, config.YAML())
+	got := second.Get("/private", "X-API-Key", key).Status
 	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 200", got)
 	}
@@ -290,6 +343,7 @@ func TestKeyLifeCycle(t *testing.T) {
 	config.More = "plans: {default: [{key_by: user, quota: 1, per: month}], pro: [{key_by: user, quota: 3, per: month}]}"
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
+
 	send := func(method, path, body string, status int, want string) (key string) {
 		t.Helper()
 		var answer struct{ Key string }
@@ -300,21 +354,26 @@ func TestKeyLifeCycle(t *testing.T) {
 		}
 		return answer.Key
 	}
+
 	expect := func(what, key string, status int) {
 		t.Helper()
 		if got := n.Get("/private", "X-API-Key", key).Status; got != status {
 			t.Errorf("%s: got status %d, want %d", what, got, status)
 		}
 	}
+
 	first := send("POST", "/keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201, `"durable": true`)
 	expect("the default plan", first, 200)
+
 	send("PATCH", "/keys/shop", `{"claims": {"plan": "por"}}`, 400, `must be one of default, pro, got \"por\"`)
 	send("PATCH", "/keys/shop", `{"claims": {"plan": "pro"}}`, 200, "2100-01-01")
 	send("PATCH", "/keys/shop", `{"expires_at": null}`, 200, "\"pro\"\n  },\n  \"created_at\"")
+
 	second := send("POST", "/keys/shop/rotate", `{"overlap_s": 3600}`, 200, `"name": "shop"`)
 	expect("the old secret during the overlap", first, 200)
 	expect("the new secret", second, 200)
 	expect("the fourth request of the name", second, 429)
+
 	third := send("POST", "/keys/shop/rotate", `{"overlap_s": 0}`, 200, "")
 	n.Stop()
 	n = startNode(t, config, config.YAML())
@@ -331,11 +390,14 @@ func TestDeletionSurvivesACrashRightAfterTheAnswer(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	n := harness.StartProcesses(t, 1, config)[0]
 	key := addKey(t, n, `{"name": "shop"}`)
+
 	deleteKey(t, n, "shop")
 	n.Kill()
+
 	n = startNode(t, config, config.YAML())
 	awaitKey(t, key, 401, n)
-	if cluster := n.AdminRequest("GET", "/cluster", "").Body; !strings.Contains(cluster, `"action": "delete_key"`) {
+	cluster := n.AdminRequest("GET", "/cluster", "").Body
+	if !strings.Contains(cluster, `"action": "delete_key"`) {
 		t.Errorf("the audit event is lost: %s", cluster)
 	}
 }
@@ -346,14 +408,19 @@ func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	config.Routes = []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)}
 	n := startNode(t, config, config.YAML())
+
 	for _, step := range []struct {
 		state  string
 		status int
-	}{{"open", 503}, {"auto", 200}} {
+	}{
+		{"open", 503},
+		{"auto", 200},
+	} {
 		body := fmt.Sprintf(`{"backend": %q, "state": %q, "for_s": 3600}`, upstream.Addr, step.state)
 		if resp := n.AdminRequest("POST", "/cluster/breakers", body); resp.Status != 200 {
 			t.Fatalf("%s: got %d %s, want a durable override", step.state, resp.Status, resp.Body)
 		}
+
 		n.Stop()
 		n = startNode(t, config, config.YAML())
 		if got := n.Get("/").Status; got != step.status {
@@ -365,8 +432,10 @@ func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
 func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
-	a, b := startNode(t, config, config.YAML()), startNode(t, config, config.YAML()) // they do not gossip
+	a := startNode(t, config, config.YAML())
+	b := startNode(t, config, config.YAML()) // they do not gossip
 	b.Get("/ready")
+
 	key := addKey(t, a, `{"name": "shop"}`)
 	deleteKey(t, b, "shop")
 	awaitKey(t, key, 401, a, b)
@@ -381,14 +450,17 @@ func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
 		Server: "drain_delay_ms: 300",
 		Routes: []string{`path: "/a", respond: {}`},
 	}.YAML())
+
 	conn, err := net.Dial("tcp", n.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
+
 	n.Stop()
-	if response, _ := io.ReadAll(conn); len(response) > 0 && n.Log.Line("no other node has answered") == "" {
+	response, _ := io.ReadAll(conn)
+	if len(response) > 0 && n.Log.Line("no other node has answered") == "" {
 		t.Errorf("got %s", response)
 	}
 }

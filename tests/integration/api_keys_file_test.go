@@ -33,6 +33,7 @@ func TestAPIKeysFile(t *testing.T) {
 		}
 		return path
 	}
+
 	first, firstLine := newKey(t, "first")
 	second, secondLine := newKey(t, "second")
 	write("keys.yaml", firstLine)
@@ -46,6 +47,7 @@ func TestAPIKeysFile(t *testing.T) {
 	if !accepts(alone, first)() || accepts(alone, second)() {
 		t.Error("the node does not accept the key in the file, or another one")
 	}
+
 	write("keys.yaml", firstLine+secondLine)
 	testutil.Eventually(t, "the node accepts the new key", accepts(alone, second))
 

@@ -36,6 +36,7 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 		}
 		return statuses
 	}
+
 	if got := sendFor(1); got[http.StatusOK] != requestsPerSecond {
 		t.Fatalf("before the outage, the users got %v, want only 200", got)
 	}

@@ -28,7 +28,8 @@ func startBreakers(t *testing.T, openMS int) (*harness.Upstream, []*harness.Node
 	return upstream, harness.StartCluster(t, 3, harness.Config{
 		Token: adminToken,
 		Routes: []string{
-			fmt.Sprintf(`path: "/*", upstream: %q, breaker: {failures: %d, open_ms: %d}`, upstream.URL, threshold, openMS),
+			fmt.Sprintf(`path: "/*", upstream: %q, breaker: {failures: %d, open_ms: %d}`,
+				upstream.URL, threshold, openMS),
 		},
 	})
 }
@@ -54,19 +55,23 @@ func checkStatus(t *testing.T, n *harness.Node, want int) {
 func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, forever)
+
 	upstream.Fail("status=503")
 	for range threshold {
 		checkStatus(t, nodes[0], http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "open", nodes[0])
 	waitForBreakers(t, upstream, "suspect", nodes[1:]...)
-	if by := nodes[1].Cluster().Breaker(upstream.Addr).By; !slices.Equal(by, []string{nodes[0].Cluster().Self}) {
+	by := nodes[1].Cluster().Breaker(upstream.Addr).By
+	if !slices.Equal(by, []string{nodes[0].Cluster().Self}) {
 		t.Errorf("opened by %v, want the first node", by)
 	}
+
 	for _, n := range nodes[1:] {
 		checkStatus(t, n, http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "open", nodes...)
+
 	for _, n := range nodes {
 		checkStatus(t, n, http.StatusServiceUnavailable)
 	}
@@ -82,16 +87,19 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 	upstream, nodes := startBreakers(t, forever)
 	isolated := nodes[2]
 	healthy := nodes[:2]
+
 	var failOnce atomic.Bool
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Forwarded-Host") == isolated.Addr || failOnce.Swap(false) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
+
 	for range threshold {
 		checkStatus(t, isolated, http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "suspect", healthy...)
+
 	for _, n := range healthy {
 		checkStatus(t, n, http.StatusOK)
 		failOnce.Store(true)
@@ -100,6 +108,7 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 			checkStatus(t, n, http.StatusOK)
 		}
 	}
+
 	checkStatus(t, isolated, http.StatusServiceUnavailable)
 	waitForBreakers(t, upstream, "open", isolated)
 }
@@ -109,11 +118,13 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, 200)
+
 	ctx, stop := context.WithCancel(t.Context())
 	load := harness.Load{Count: 50_000, Rate: 100} // more than the test needs
 	for _, n := range nodes {
 		load.URLs = append(load.URLs, n.URL("/"))
 	}
+
 	var results harness.Results
 	var running sync.WaitGroup
 	running.Go(func() { results = load.Run(ctx) })
@@ -122,12 +133,15 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 
 	opened := func(n *harness.Node) bool { return n.Log.Line("breaker changed", `"state":"open"`) != "" }
 	testutil.Eventually(t, "the upstream receives requests", func() bool { return upstream.Count() > 50 })
+
 	upstream.Fail("status=503")
 	testutil.Eventually(t, "all breakers have opened", func() bool {
 		return !slices.ContainsFunc(nodes, func(n *harness.Node) bool { return !opened(n) })
 	})
+
 	probed := upstream.Count()
 	testutil.Eventually(t, "the upstream is probed", func() bool { return upstream.Count() >= probed+3 })
+
 	upstream.Heal()
 	waitForBreakers(t, upstream, "closed", nodes...)
 
@@ -144,6 +158,7 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, 1000)
+
 	override := func(n *harness.Node, body string, status int) string {
 		t.Helper()
 		resp := n.AdminRequest("POST", "/cluster/breakers", body)
@@ -152,22 +167,30 @@ func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 		}
 		return resp.Body
 	}
+
 	waitForStatus := func(status int) {
 		t.Helper()
 		for _, n := range nodes {
-			testutil.Eventually(t, fmt.Sprintf("%s responds %d", n.Addr, status), func() bool { return n.Get("/").Status == status })
+			testutil.Eventually(t, fmt.Sprintf("%s responds %d", n.Addr, status), func() bool {
+				return n.Get("/").Status == status
+			})
 		}
 	}
+
 	override(nodes[0], fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 86400}`, upstream.Addr), http.StatusOK)
 	waitForStatus(http.StatusServiceUnavailable)
+
 	before := upstream.Count()
 	checkStatus(t, nodes[1], http.StatusServiceUnavailable)
 	if upstream.Count() != before {
 		t.Error("the upstream receives requests although its breaker is open")
 	}
+
 	override(nodes[1], fmt.Sprintf(`{"backend": %q, "state": "auto"}`, upstream.Addr), http.StatusOK)
 	waitForStatus(http.StatusOK)
-	if text := override(nodes[0], `{"backend": "unknown:80", "state": "open", "for_s": 1}`, http.StatusNotFound); !strings.Contains(text, `no backend \"unknown:80\"`) {
+
+	text := override(nodes[0], `{"backend": "unknown:80", "state": "open", "for_s": 1}`, http.StatusNotFound)
+	if !strings.Contains(text, `no backend \"unknown:80\"`) {
 		t.Errorf("got %s, want the name of the backend in it", text)
 	}
 }

@@ -14,10 +14,13 @@ func TestCrashOfAMemberMarksResponsesAsStale(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the failure detection")
 	}
+
 	route := `path: "/*", upstream: "` + harness.StartUpstream(t).URL + `", cache: {ttl_s: 3600}`
 	nodes := harness.StartProcesses(t, 2, harness.Config{Routes: []string{route}})
+
 	isHit := func() bool { return strings.Contains(nodes[0].Get("/a").Header.Get("Cache-Status"), "hit") }
 	testutil.Eventually(t, "the response is stored", isHit)
+
 	nodes[1].Kill()
 	testutil.Eventually(t, "the response is revalidated", func() bool { return !isHit() })
 }

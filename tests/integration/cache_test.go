@@ -23,12 +23,14 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 		w.Header().Set("Surrogate-Key", "all "+strings.TrimPrefix(r.URL.Path, "/"))
 		fmt.Fprint(w, r.URL.Path)
 	})
+
 	c := harness.Config{
 		Bind:   "127.0.0.1:0",
 		Token:  "a-token-for-the-admin-port",
 		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, cache: {}`, upstream.URL)},
 	}
 	c.Server = slowClients
+
 	for range 3 {
 		n := startNode(t, c, c.YAML())
 		c.Join = n.Cluster().Own().Address
@@ -42,16 +44,20 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 func TestChangesReachAllCaches(t *testing.T) {
 	t.Parallel()
 	nodes, _, requests := startCaches(t)
+
 	send := func(t *testing.T, n *harness.Node, method string) {
 		t.Helper()
-		harness.RequestRaw(t, n.Addr, method+" /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+		harness.RequestRaw(t, n.Addr,
+			method+" /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 	}
+
 	load := func(t *testing.T) {
 		t.Helper()
 		for _, n := range nodes {
 			send(t, n, "GET")
 		}
 	}
+
 	f := func(name string, remove func(*testing.T)) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
@@ -62,6 +68,7 @@ func TestChangesReachAllCaches(t *testing.T) {
 			if requests.Load() != before {
 				t.Error("the response is not stored")
 			}
+
 			remove(t)
 			before = requests.Load()
 			testutil.Eventually(t, "all nodes ask the upstream again", func() bool {
@@ -70,6 +77,7 @@ func TestChangesReachAllCaches(t *testing.T) {
 			})
 		})
 	}
+
 	purge := func(body string) func(*testing.T) {
 		return func(t *testing.T) {
 			t.Helper()
@@ -78,12 +86,21 @@ func TestChangesReachAllCaches(t *testing.T) {
 			}
 		}
 	}
+
 	f("path", purge(`{"path": "/items/*"}`))
 	f("tag", purge(`{"tag": "items/1"}`))
 	f("route", purge(`{"route": "/*"}`))
 	f("everything", purge(`{"all": true}`))
 	f("POST", func(t *testing.T) { send(t, nodes[2], "POST") })
-	for _, body := range []string{`{}`, `{"path": "items"}`, `{"path": "/a", "all": true}`, `{"route": "/unknown"}`, `{"paths": "/a"}`, `x`} {
+
+	for _, body := range []string{
+		`{}`,
+		`{"path": "items"}`,
+		`{"path": "/a", "all": true}`,
+		`{"route": "/unknown"}`,
+		`{"paths": "/a"}`,
+		`x`,
+	} {
 		t.Run(testutil.CaseName("invalid", body), func(t *testing.T) {
 			if resp := nodes[0].For(t).AdminRequest("POST", "/cache/purge", body); resp.Status != 400 {
 				t.Errorf("%s: got status %d and %s, want 400", body, resp.Status, resp.Body)
@@ -107,10 +124,12 @@ func TestCacheUnderLoad(t *testing.T) {
 		}
 		all.Wait()
 	}
+
 	loadAll("cold")
 	if requests.Load() > 3 {
 		t.Errorf("the upstream got %d requests, want one from each node", requests.Load())
 	}
+
 	upstream.Stop()
 	loadAll("upstream is down")
 }
@@ -128,9 +147,11 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 			if requests.Load() != before {
 				t.Errorf("%s: the upstream got a request for a stored response", path)
 			}
+
 			if resp := n.AdminRequest("POST", "/cache/purge", `{"path": "`+path+`"}`); resp.Status != 200 {
 				t.Errorf("%s: got status %d and %s", path, resp.Status, resp.Body)
 			}
+
 			n.Get("/caf%C3%A9/a/b")
 			if requests.Load() != before+1 {
 				t.Errorf("%s: the response is still stored", path)
@@ -148,12 +169,16 @@ func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
 		Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`},
 	}
 	n := startNode(t, c, c.YAML())
+
 	if resp := n.AdminRequest("POST", "/cache/purge", `{"all": true}`); resp.Status != 202 {
 		t.Errorf("alone: got %d %s, want 202", resp.Status, resp.Body)
 	}
+
 	c.Join = n.Cluster().Own().Address
 	c.Server = "drain_delay_ms: 0, max_cache_bytes: 0"
-	harness.WaitForMembers(t, []*harness.Node{n, startNode(t, c, c.YAML())})
+	withoutCache := startNode(t, c, c.YAML())
+	harness.WaitForMembers(t, []*harness.Node{n, withoutCache})
+
 	testutil.Eventually(t, "the purge is durable", func() bool {
 		return n.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
 	})

@@ -30,8 +30,10 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	config.Redis = relay.Addr
 	n = harness.StartWithClock(t, withClusterKeys(config, newClusterKey), clock.Now)
 	expectStatus(t, 503, n)
+
 	clock.Set(time.Now().Add(time.Hour))
-	if resp := n.Get("/ready"); resp.Status != 200 || strings.Contains(n.Log.String(), "different cluster.secret_key") {
+	resp := n.Get("/ready")
+	if resp.Status != 200 || strings.Contains(n.Log.String(), "different cluster.secret_key") {
 		t.Errorf("while Redis is down: got %d %s, want 200 and no word about the key", resp.Status, resp.Body)
 	}
 
@@ -46,7 +48,8 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 
 	n.Stop()
 	redis.Client.Del(t.Context(), record)
-	expectStatus(t, 200, startNode(t, config, withClusterKeys(config, newClusterKey)))
+	n = startNode(t, config, withClusterKeys(config, newClusterKey))
+	expectStatus(t, 200, n)
 }
 
 // The operator puts the right key behind a mistyped one, or skips the first step of a rotation on one node.
@@ -56,8 +59,11 @@ func TestNodeThatCannotJoinDoesNotChangeTheKeyInRedis(t *testing.T) {
 	config.Bind = "127.0.0.1:0"
 	healthy := startNode(t, config, withClusterKeys(config, oldClusterKey))
 	decide(t, healthy, "POST")
+
 	config.Join = healthy.Cluster().Own().Address
-	startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey)).Stop() // which compares with Redis
+	stranger := startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey))
+	stranger.Stop() // which compares with Redis
+
 	if resp := healthy.AdminRequest("POST", "/auth/revocations", `{"user": "bob"}`); resp.Status != 200 {
 		t.Errorf("a revocation: got %d %s, want 200", resp.Status, resp.Body)
 	}
@@ -68,6 +74,7 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 	config := revocationConfig(t, harness.StartRedis(t))
 	missed := startNode(t, config, config.YAML())
 	decide(t, missed, "POST")
+
 	rotated := startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey))
 	expectStatus(t, 401, rotated)
 	rotated.Stop()
@@ -86,5 +93,6 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 	}
 
 	missed.Stop() // it compares with Redis once more, and must not lock out the new key
-	expectStatus(t, 401, startNode(t, config, withClusterKeys(config, newClusterKey)))
+	rotated = startNode(t, config, withClusterKeys(config, newClusterKey))
+	expectStatus(t, 401, rotated)
 }

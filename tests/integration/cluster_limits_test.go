@@ -18,7 +18,8 @@ const burst = 32
 // limitedConfig has two routes with a limit each. The retries are for busy machines, on which a
 // connection to the upstream may take longer than the gateway waits.
 func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
-	route := fmt.Sprintf(`upstream: %q, retry: {attempts: 10}, rate_limit: {rate: 1, per: hour, burst: %d, key_by: ip}`, upstream.URL, burst)
+	route := fmt.Sprintf(`upstream: %q, retry: {attempts: 10}, rate_limit: {rate: 1, per: hour, burst: %d, key_by: ip}`,
+		upstream.URL, burst)
 	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
 }
 
@@ -27,7 +28,9 @@ func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
 func waitForDivisor(t *testing.T, nodes []*harness.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" divides its limits by all nodes", func() bool { return n.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes)) })
+		testutil.Eventually(t, n.Addr+" divides its limits by all nodes", func() bool {
+			return n.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes))
+		})
 	}
 }
 
@@ -41,6 +44,7 @@ func loseRedis(t *testing.T, nodes ...*harness.Node) {
 			}
 		}
 	}
+
 	harness.WaitForLocalLimits(t, nodes...)
 	testutil.Eventually(t, "/cluster says why", func() bool {
 		return strings.Contains(nodes[0].AdminRequest("GET", "/cluster", "").Body, `"redis_failure": "`)
@@ -97,6 +101,7 @@ func TestRateLimitIsSharedByCluster(t *testing.T) {
 	if scripts == 0 || scripts > len(nodes)*requestsEach+checks {
 		t.Errorf("Redis ran %d scripts, want some, and at most one for each request and %d checks", scripts, checks)
 	}
+
 	local := 0 // requests that Redis did not decide within a second: each may change the sum by one
 	for i, n := range nodes {
 		testutil.Eventually(t, n.Addr+" has counted its requests", func() bool {
@@ -122,11 +127,13 @@ func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 			return n.Metrics().Sum("gateway_limiter_divisor") == 3
 		})
 	}
+
 	redis.Stop()
 	loseRedis(t, nodes...)
 	if got, want := admit(t, nodes, 20), []int{burst / 3, burst / 3, burst / 3}; !slices.Equal(got, want) {
 		t.Errorf("the nodes admitted %v without Redis, want %v", got, want)
 	}
+
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
 }
@@ -139,10 +146,14 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	relay := harness.StartRelay(t, redis.Addr)
 	config := limitedConfig(redis.Addr, upstream)
 	peers := harness.StartCluster(t, 2, config)
-	config.Redis, config.Bind, config.Join = relay.Addr, "127.0.0.1:0", peers[0].Cluster().Own().Address
+
+	config.Redis = relay.Addr
+	config.Bind = "127.0.0.1:0"
+	config.Join = peers[0].Cluster().Own().Address
 	lost := harness.Start(t, config.YAML())
 	harness.WaitForMembers(t, append(peers, lost))
 	waitForDivisor(t, append(peers, lost))
+
 	waitForReserved := func(shares float64) {
 		t.Helper()
 		for _, n := range peers {
@@ -153,9 +164,11 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	}
 	harness.WaitForRedis(t, lost)
 	waitForReserved(0)
+
 	relay.Close()
 	loseRedis(t, lost)
 	waitForReserved(1)
+
 	relay.Open()
 	waitForReserved(0)
 }
@@ -169,10 +182,13 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	upstream := harness.StartUpstream(t)
 	relay := harness.StartRelay(t, redis.Addr)
 	gossip := harness.StartGossip(t, testutil.Ports(t, last+1))
+
 	var nodes []*harness.Node
 	for i, addr := range []string{redis.Addr, redis.Addr, relay.Addr} {
 		config := limitedConfig(addr, upstream)
-		config.Bind, config.Advertise, config.Join = gossip.Binds[i], gossip.Addrs[i], strings.Join(gossip.Addrs, ",")
+		config.Bind = gossip.Binds[i]
+		config.Advertise = gossip.Addrs[i]
+		config.Join = strings.Join(gossip.Addrs, ",")
 		nodes = append(nodes, harness.Start(t, config.YAML()))
 	}
 	harness.WaitForMembers(t, nodes)
@@ -186,6 +202,7 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	loseRedis(t, isolated...)
 	harness.WaitForMembers(t, isolated)
 	harness.WaitForMembers(t, others)
+
 	if got := admit(t, isolated, burst)[0]; got != burst/3 {
 		t.Errorf("the isolated node admitted %d requests, want %d", got, burst/3)
 	}

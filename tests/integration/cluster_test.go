@@ -30,6 +30,7 @@ func edit(t *testing.T, n *harness.Node, old, replacement string) {
 func TestClusterShowsConfigOfEachNode(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartCluster(t, 3, harness.Config{Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}})
+
 	waitForConfigs := func(count int) {
 		t.Helper()
 		testutil.Eventually(t, fmt.Sprintf("every node sees %d configurations", count), func() bool {
@@ -42,6 +43,7 @@ func TestClusterShowsConfigOfEachNode(t *testing.T) {
 			})
 		})
 	}
+
 	waitForLog := func(message string) {
 		t.Helper()
 		testutil.Eventually(t, "the log says: "+message, func() bool { return nodes[0].Log.Line(message) != "" })
@@ -51,6 +53,7 @@ func TestClusterShowsConfigOfEachNode(t *testing.T) {
 	edit(t, nodes[1], `path: "/*"`, `path: "/changed"`)
 	waitForConfigs(2)
 	waitForLog("nodes run different configurations")
+
 	edit(t, nodes[1], `path: "/changed"`, `path: "/*"`)
 	waitForConfigs(1)
 	waitForLog("all nodes run the same configuration")
@@ -74,24 +77,28 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 		Redis:  redis.Addr,
 		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)},
 	})
+
 	name := nodes[1].Cluster().Self
 	var got map[string]any
 	testutil.Eventually(t, "one node shows the requests and the mode of the other", func() bool {
 		nodes[1].Get("/")
+
 		var cluster struct{ Members []map[string]any }
 		nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &cluster)
 		i := slices.IndexFunc(cluster.Members, func(m map[string]any) bool { return m["name"] == name })
 		if i < 0 {
 			return false
 		}
+
 		got = cluster.Members[i]
 		rps, _ := got["rps"].(float64) // null if the status has not arrived in time
 		p99, _ := got["p99_ms"].(float64)
 		return rps > 0 && p99 > 0 && got["mode"] == "redis"
 	})
+
 	want := []string{
-		"address", "responses_4xx", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms", "rps",
-		"uptime_s", "version",
+		"address", "responses_4xx", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode",
+		"name", "p99_ms", "rps", "uptime_s", "version",
 	}
 	for _, key := range want {
 		if _, found := got[key]; !found {
@@ -101,12 +108,16 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 	if len(got) != len(want) || got["version"] != "test" {
 		t.Errorf("got %v, want the keys %v and version test", got, want)
 	}
+
 	config, _ := got["config"].(map[string]any)
 	loaded, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
-	if config["version"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || err != nil || loaded.Before(start) || loaded.After(time.Now()) {
+	loadedAtStart := err == nil && !loaded.Before(start) && !loaded.After(time.Now())
+	if config["version"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || !loadedAtStart {
 		t.Errorf("got config %v, want version 1, a hash, result ok, and the time of the start", config)
 	}
-	if info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `version="1"`); info != 1 {
+
+	info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `version="1"`)
+	if info != 1 {
 		t.Errorf("gateway_config_info of hash %s is %v, want 1", config["hash"], info)
 	}
 }
@@ -117,24 +128,38 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	t.Parallel()
 	const next = "the-second-key-for-all-nodes"
 	nodes := harness.StartCluster(t, 3, harness.Config{})
-	steps := []string{`"one-key-for-all-nodes"`, `["one-key-for-all-nodes", "` + next + `"]`, `["` + next + `", "one-key-for-all-nodes"]`, `["` + next + `"]`}
+
+	steps := []string{
+		`"one-key-for-all-nodes"`,
+		`["one-key-for-all-nodes", "` + next + `"]`,
+		`["` + next + `", "one-key-for-all-nodes"]`,
+		`["` + next + `"]`,
+	}
 	for i := range steps[1:] {
 		for _, n := range nodes {
 			edit(t, n, steps[i], steps[i+1])
-			testutil.Eventually(t, n.Addr+" uses the keys", func() bool { return n.Log.Count("gossip keys replaced") == i+1 })
+			testutil.Eventually(t, n.Addr+" uses the keys", func() bool {
+				return n.Log.Count("gossip keys replaced") == i+1
+			})
 		}
+
 		// Once the new versions have arrived, so have all messages that were encrypted with the previous key.
+		isBehind := func(m harness.Member) bool { return m.Config.Version != i+2 }
 		testutil.Eventually(t, "all nodes know that all use the keys", func() bool {
 			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
-				return slices.ContainsFunc(n.Cluster().Members, func(m harness.Member) bool { return m.Config.Version != i+2 })
+				return slices.ContainsFunc(n.Cluster().Members, isBehind)
 			})
 		})
 	}
+
 	nodes[2].Stop()
 	nodes = nodes[:2]
 	harness.WaitForMembers(t, nodes)
+
 	for _, n := range nodes {
-		testutil.Eventually(t, "the metric counts two members", func() bool { return n.Metrics().Sum("gateway_cluster_nodes") == 2 })
+		testutil.Eventually(t, "the metric counts two members", func() bool {
+			return n.Metrics().Sum("gateway_cluster_nodes") == 2
+		})
 		if rejected := n.Metrics().Sum("gateway_cluster_rejected_total", `reason="key"`); rejected != 0 {
 			t.Errorf("%s rejected %v messages because of their key", n.Addr, rejected)
 		}

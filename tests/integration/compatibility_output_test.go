@@ -70,21 +70,28 @@ func (n names) addResponseHeaders(t *testing.T) {
 		headers      []string
 		status       int
 	}{
-		{"GET", "/limited", []string{"Origin", origin}, 200},
-		{"GET", "/limited", nil, 429},
-		{"POST", "/grpc", []string{"Content-Type", "application/grpc-web"}, 200}, // a 429, in gRPC's headers
-		{"OPTIONS", "/limited", []string{"Origin", origin, "Access-Control-Request-Method", "PUT"}, 204},
-		{"GET", "/private", []string{"Accept", "text/html"}, 401},
-		{"PUT", "/private", nil, 405},
-		{"GET", "/moved", nil, 308},
-		{"GET", "/cached", []string{"Range", "bytes=0-9"}, 206},
-		{"GET", "/compressed", []string{"Accept-Encoding", "gzip"}, 200},
-		{"GET", "/health", nil, 200},
+		{method: "GET", path: "/limited", headers: []string{"Origin", origin}, status: 200},
+		{method: "GET", path: "/limited", status: 429},
+		// a 429, in gRPC's headers
+		{method: "POST", path: "/grpc", headers: []string{"Content-Type", "application/grpc-web"}, status: 200},
+		{
+			method:  "OPTIONS",
+			path:    "/limited",
+			headers: []string{"Origin", origin, "Access-Control-Request-Method", "PUT"},
+			status:  204,
+		},
+		{method: "GET", path: "/private", headers: []string{"Accept", "text/html"}, status: 401},
+		{method: "PUT", path: "/private", status: 405},
+		{method: "GET", path: "/moved", status: 308},
+		{method: "GET", path: "/cached", headers: []string{"Range", "bytes=0-9"}, status: 206},
+		{method: "GET", path: "/compressed", headers: []string{"Accept-Encoding", "gzip"}, status: 200},
+		{method: "GET", path: "/health", status: 200},
 	} {
 		resp := harness.Request(t, request.method, node.URL(request.path), "", request.headers...)
 		if resp.Status != request.status {
 			t.Fatalf("%v: got status %d and %s", request, resp.Status, resp.Body)
 		}
+
 		for name := range resp.Header {
 			if !slices.Contains(framing, name) {
 				n.addf("header %s", name)
@@ -173,6 +180,7 @@ redis: {addrs: [%q], timeout_ms: 1000}
 			t.Errorf("gateway %s has --json, so it needs a sample in addJSONOutput", command)
 		}
 	}
+
 	for _, sample := range samples {
 		sample.node = cmp.Or(sample.node, standalone)
 		n.addSample(t, sample)

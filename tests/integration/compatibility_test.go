@@ -72,6 +72,7 @@ func TestStableNames(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t)
 	g.updateAllMetrics(t)
+
 	actual := names{}
 	actual.addSettings(t)
 	actual.addCommand(t, nil)
@@ -96,6 +97,7 @@ func TestStableNames(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, name := range listed.sorted() {
 		if !actual[name] {
 			t.Errorf("%q was removed or changed, which needs a new major version; see %s", name, stableNamesFile)
@@ -121,8 +123,10 @@ func (n names) addSettings(t *testing.T) {
 	t.Helper()
 	schema := parseObject(t, config.Schema)
 	n.addProperties("config ", schema, schema)
+
 	schema = parseObject(t, readFile(t, "../../deploy/helm/values.schema.json"))
 	n.addProperties("helm ", schema, schema)
+
 	for _, path := range config.Default().Server.Builtin.DataPaths() {
 		n.addf("endpoint %s", path)
 	}
@@ -138,12 +142,15 @@ func (n names) addCommand(t *testing.T, words []string) {
 		}
 		return stdout.String()
 	}
+
 	command := strings.Join(slices.Concat([]string{"gateway"}, words), " ")
 	n.addf("command %s", command)
 	if command == "gateway help" { // it completes to all other commands
 		return
 	}
-	_, flags, _ := strings.Cut(run(slices.Concat(words, []string{"--help"})...), "\nFlags:\n")
+
+	help := run(slices.Concat(words, []string{"--help"})...)
+	_, flags, _ := strings.Cut(help, "\nFlags:\n")
 	for _, spellings := range captures(`(?m)^ {2,6}((?:-\w, )?--[\w-]+)`, flags) {
 		if spellings == "-h, --help" { // cobra adds it to every command
 			continue
@@ -152,7 +159,9 @@ func (n names) addCommand(t *testing.T, words []string) {
 			n.addf("command %s %s", command, name)
 		}
 	}
-	for _, sub := range captures(`(?m)^(\w[\w-]*)\t`, run(slices.Concat([]string{"__complete"}, words, []string{""})...)) {
+
+	completions := run(slices.Concat([]string{"__complete"}, words, []string{""})...)
+	for _, sub := range captures(`(?m)^(\w[\w-]*)\t`, completions) {
 		n.addCommand(t, slices.Concat(words, []string{sub}))
 	}
 }
@@ -169,6 +178,7 @@ func (n names) addAdminAPI(t *testing.T) {
 			for _, parameter := range slices.Concat(item.list("parameters"), operation.list("parameters")) {
 				n.addf("%s parameter %s", endpoint, api.resolve(parameter)["name"])
 			}
+
 			addBody := func(kind string, body object) {
 				for _, content := range api.resolve(body).child("content").children() {
 					n.addProperties(endpoint+" "+kind+" ", api, content.child("schema"))
@@ -182,6 +192,7 @@ func (n names) addAdminAPI(t *testing.T) {
 			}
 		}
 	}
+
 	n.addProperties("admin error ", api, api.child("components").child("schemas").child("Errors"))
 }
 
@@ -204,12 +215,14 @@ server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, tls: {cert_file: %q, key_f
 admin: {port: 0}
 routes: [{path: /a, respond: {}, middleware: [next]}]
 `, cert, key), map[string]fiber.Handler{"next": func(c fiber.Ctx) error { return c.Next() }})
+
 	for _, page := range []string{g.metricsPage(t), other.AdminRequest("GET", "/metrics", "").Body} {
 		textParser := expfmt.NewTextParser(model.UTF8Validation)
 		families, err := textParser.TextToMetricFamilies(strings.NewReader(page))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for name, family := range families {
 			if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") {
 				continue
@@ -237,15 +250,15 @@ func (n names) addFromSource(t *testing.T) {
 	const logField = `\b(?:Str|Bytes|Bool|Int|Int64|RawJSON|Dict)\("(\w+)",`
 	const variable = `(?:(?:Getenv|LookupEnv|lookup|variable)\(|reloadSocket += )"([A-Z_]+)"`
 	for _, source := range []struct{ kind, files, pattern string }{
-		{"access-log", "node/pipeline/access_log.go", logField},
-		{"audit-log", "node/admin/audit/audit.go", logField},
-		{"audit-action", "node/admin/*.go", `(?:Action: +|changeRevocations\()"(\w+)"`},
-		{"error", "node/pipeline/middleware/*.go", `Code: +"([\w-]+)"`},
-		{"exit-code", "node/cli/*.go", `\bexit[A-Z]\w+ += (\d+)`},
-		{"variable", "node/*/*.go", variable},
-		{"variable", "node/config/environment.go", `variable: "([A-Z_]+)"`},
-		{"variable", "internal/term/*.go", `"(NO_COLOR)"`},
-		{"variable", "telemetry/*.go", variable},
+		{kind: "access-log", files: "node/pipeline/access_log.go", pattern: logField},
+		{kind: "audit-log", files: "node/admin/audit/audit.go", pattern: logField},
+		{kind: "audit-action", files: "node/admin/*.go", pattern: `(?:Action: +|changeRevocations\()"(\w+)"`},
+		{kind: "error", files: "node/pipeline/middleware/*.go", pattern: `Code: +"([\w-]+)"`},
+		{kind: "exit-code", files: "node/cli/*.go", pattern: `\bexit[A-Z]\w+ += (\d+)`},
+		{kind: "variable", files: "node/*/*.go", pattern: variable},
+		{kind: "variable", files: "node/config/environment.go", pattern: `variable: "([A-Z_]+)"`},
+		{kind: "variable", files: "internal/term/*.go", pattern: `"(NO_COLOR)"`},
+		{kind: "variable", files: "telemetry/*.go", pattern: variable},
 	} {
 		for _, text := range readSources(t, source.files) {
 			for _, name := range captures(source.pattern, text) {
@@ -263,9 +276,11 @@ func (n names) addLibrary(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, path := range captures(`"(github.com/gofiber/fiber/v\d+)"`, text) {
 			n.addf("go import %s", path)
 		}
+
 		ast.FileExports(file)
 		ast.Inspect(file, func(node ast.Node) bool {
 			switch node := node.(type) {
@@ -297,6 +312,7 @@ func (n names) addProperties(prefix string, document, schema object) {
 		}
 		n.addProperties(prefix+name+".", document, property)
 	}
+
 	if values := schema.child("additionalProperties"); values != nil {
 		n.addProperties(prefix+"*.", document, values)
 	}

@@ -36,25 +36,31 @@ func TestChangeThreeMachines(t *testing.T) {
 	file := func(route string) string {
 		return harness.Config{Token: adminToken, Bind: "127.0.0.1:0", Join: "${JOIN}", Routes: []string{route}}.YAML()
 	}
+
 	machines := 0
 	nodes := harness.StartClusterWith(t, 3, harness.Config{Token: adminToken}, func(c harness.Config) *harness.Node {
 		machines++
 		name := fmt.Sprint("gw", machines)
-		n := harness.StartProcess(t, file(`path: /a, respond: {}, auth_required: true`), "JOIN="+c.Join, "RELOAD_SOCKET="+filepath.Join(sockets, name))
+		n := harness.StartProcess(t, file(`path: /a, respond: {}, auth_required: true`),
+			"JOIN="+c.Join, "RELOAD_SOCKET="+filepath.Join(sockets, name))
 		env = append(env, name+"="+filepath.Dir(n.File))
 		return n
 	})
+
 	blocks := harness.CommandBlocks(t, "../../docs/operate/config-changes.md", "Change three machines")
 	diff := blocks[0]
 	copyAndReload := blocks[1]
 	status := strings.ReplaceAll(blocks[2], "gw1:9901", nodes[0].Admin)
+
 	prints := func(commands, pattern string) bool {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", machineCommands+commands)
-		cmd.Dir, cmd.Env = work, harness.Command(env).Env
+		cmd.Dir = work
+		cmd.Env = harness.Command(env).Env
 		out, _ := cmd.CombinedOutput() // the pattern tells a failure
 		t.Logf("%s", out)
 		return regexp.MustCompile(pattern).Match(out)
 	}
+
 	deploy := func(text, pattern string, statuses ...int) {
 		t.Helper()
 		if err := os.WriteFile(filepath.Join(work, "config.yaml"), []byte(text), 0o600); err != nil {
@@ -63,6 +69,7 @@ func TestChangeThreeMachines(t *testing.T) {
 		if !prints(diff+copyAndReload, pattern) {
 			t.Fatalf("the commands do not print %s", pattern)
 		}
+
 		for i, n := range nodes {
 			if got := n.Get("/a").Status; got != statuses[i] {
 				t.Errorf("node %d: got status %d, want %d", i+1, got, statuses[i])
@@ -74,7 +81,9 @@ func TestChangeThreeMachines(t *testing.T) {
 	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
 	deploy(file(`path: /a, respond: {}, colour: red`), `unknown key`, 200, 200, 200)
-	testutil.Eventually(t, "the first node is named", func() bool { return prints(status, `reload has failed on node `+nodes[0].Cluster().Self) })
+	testutil.Eventually(t, "the first node is named", func() bool {
+		return prints(status, `reload has failed on node `+nodes[0].Cluster().Self)
+	})
 	if second := readFile(t, nodes[1].File); strings.Contains(second, "colour") {
 		t.Error("the loop has gone on after a rejection")
 	}

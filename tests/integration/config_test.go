@@ -17,6 +17,7 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	if err := os.WriteFile(path, []byte("server: {port: -1}\nlog: {level: loud}\nroutes: []\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	f := func(path string, want ...string) {
 		t.Helper()
 		t.Run(filepath.Base(path), func(t *testing.T) {
@@ -33,7 +34,10 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 			}
 		})
 	}
-	f(path, "server.port: must be between 0 and 65535, got -1", `log.level: must be one of debug, info, warn, error, got "loud"`)
+
+	f(path,
+		"server.port: must be between 0 and 65535, got -1",
+		`log.level: must be one of debug, info, warn, error, got "loud"`)
 	f(path+".missing", path+".missing")
 }
 
@@ -50,6 +54,7 @@ func TestShippedConfigNeedsStrongSecretInProduction(t *testing.T) {
 			}
 		})
 	}
+
 	f(0, "")
 	f(0, "", "GATEWAY_ENV=production", "JWT_SECRET="+harness.Secret)
 	f(1, "jwt.secret: must be strong when GATEWAY_ENV=production: is the public default", "GATEWAY_ENV=production")

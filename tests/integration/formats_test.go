@@ -62,10 +62,12 @@ func startFormatsNode(t *testing.T, redisAddr, upstream string, after time.Durat
 			`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
 		},
 	}
+
 	clock := testutil.NewRunningClock()
 	clock.Set(recordedAt.Add(-time.Hour)) // a node ignores purges from before its start
 	n := harness.StartWithClock(t, config.YAML(), clock.Now)
 	n.Token = config.Token
+
 	testutil.Eventually(t, "the node is ready", func() bool { return n.Get("/ready").Status == 200 })
 	clock.Set(recordedAt.Add(after))
 	return n
@@ -84,6 +86,7 @@ func makeChanges(t *testing.T, n *harness.Node) map[string]string {
 		}
 		return result.Key
 	}
+
 	secrets := map[string]string{
 		"patched": admin("POST", "/keys", `{"name": "patched", "scope": "read write", "claims": {"plan": "gold"}}`),
 		"expired": admin("POST", "/keys", `{"name": "expired", "expires_at": "2027-01-15T13:00:00Z"}`),
@@ -94,10 +97,12 @@ func makeChanges(t *testing.T, n *harness.Node) map[string]string {
 	admin("DELETE", "/keys/deleted", "")
 	secrets["overlapping"] = admin("POST", "/keys/rotated/rotate", `{"overlap_s": 0}`)
 	secrets["current"] = admin("POST", "/keys/rotated/rotate", `{"overlap_s": 86400}`)
+
 	admin("POST", "/auth/revocations", `{"jti": "stolen"}`)
 	admin("POST", "/auth/revocations", `{"user": "mallory"}`)
 	admin("POST", "/cluster/breakers", `{"backend": "`+stoppedBackend+`", "state": "open", "for_s": 86400}`)
 	admin("POST", "/cache/purge", `{"path": "/items/purged"}`)
+
 	awaitKey(t, secrets["patched"], 200, n) // a use is stored too
 	return secrets
 }
@@ -111,6 +116,7 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 	if got := strings.Count(n.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != 12 {
 		t.Errorf("the audit log has %d events, want 12", got)
 	}
+
 	for name, want := range map[string]int{
 		"patched":     200,
 		"expired":     401,
@@ -123,14 +129,20 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 			t.Errorf("the %s secret: got %d, want %d", name, got, want)
 		}
 	}
+
 	keys := n.AdminRequest("GET", "/keys", "").Body
 	if !strings.Contains(keys, `"scope": "read"`) || !strings.Contains(keys, `"plan": "gold"`) {
 		t.Errorf("the patched key lacks its scope or its claim: %s", keys)
 	}
+
 	for _, c := range []struct {
 		user, jti string
 		want      int
-	}{{"alice", "valid", 200}, {"alice", "stolen", 401}, {"mallory", "valid", 401}} {
+	}{
+		{user: "alice", jti: "valid", want: 200},
+		{user: "alice", jti: "stolen", want: 401},
+		{user: "mallory", jti: "valid", want: 401},
+	} {
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
 			"iss": "api-gateway",
 			"sub": c.user,
@@ -142,6 +154,7 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 			t.Errorf("the token %s of %s: got %d, want %d", c.jti, c.user, got, c.want)
 		}
 	}
+
 	if got := n.Cluster().Breaker(stoppedBackend); got.Override == nil || got.State != "open" {
 		t.Errorf("the stopped backend: got %+v, want an override", got)
 	}
@@ -157,6 +170,7 @@ func forEachRecording(t *testing.T, test func(*testing.T, recording)) {
 	if !slices.Contains(files, filepath.FromSlash(recordingFile)) {
 		t.Fatalf("%s is missing; run TestRecordFormats with -record", recordingFile)
 	}
+
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			var r recording
@@ -167,6 +181,7 @@ func forEachRecording(t *testing.T, test func(*testing.T, recording)) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			test(t, r)
 		})
 	}
@@ -193,7 +208,9 @@ func TestRecordedRedisEntries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		expectChanges(t, startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 2*time.Hour), r.Secrets)
+
+		n := startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 2*time.Hour)
+		expectChanges(t, n, r.Secrets)
 	})
 }
 
@@ -226,15 +243,18 @@ func TestPeerFromTheFuture(t *testing.T) {
 			encode(2, "breakers", encode(2, encode(99, "a later kind"))),
 			encode(2, "maps", encode(2, kindChanges, r.Name, unknownCommit, "a later map", entry)),
 		}
+
 		for _, message := range slices.Concat(r.Messages, r.Sync) {
 			messages = append(messages, fromTheFuture(message))
 		}
+
 		meta := strings.Replace(r.Meta, `"protocol":`, `"zone":{"a":1},"protocol":2`, 1)
 		_, peer := replay(t, r, meta, messages)
 
 		if peer.find(kindConfirm, string(encode(unknownCommit))) != nil {
 			t.Error("the node has confirmed a change of a map that it does not have")
 		}
+
 		peer.pull("revocations")
 		peer.await(t, "the node has passed on the later field", kindPage, laterField)
 	})
@@ -245,10 +265,12 @@ func replay(t *testing.T, r recording, meta string, messages [][]byte) (*harness
 	t.Helper()
 	n := startFormatsNode(t, "", harness.StartUpstream(t).URL, 2*time.Hour)
 	peer := startRawPeer(t, n, r.Name, meta)
+
 	members := n.Cluster().Members
 	if !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Name == r.Name && m.Version == "test" }) {
 		t.Errorf("the node has not understood the metadata %s: got %+v", meta, members)
 	}
+
 	for i, message := range messages {
 		// Messages can overtake each other. But the node handles them one at a time, so it has handled this message
 		// when it confirms an empty commit that is attached to it.
@@ -256,13 +278,16 @@ func replay(t *testing.T, r recording, meta string, messages [][]byte) (*harness
 		peer.send(slices.Concat(message, encode("maps", encode(1, kindChanges, r.Name, commit))))
 		peer.await(t, "the node has handled a message", kindConfirm, string(encode(commit)))
 	}
+
 	expectChanges(t, n, r.Secrets)
 	return n, peer
 }
 
 func TestNodeMetadataHasAProtocolLevel(t *testing.T) {
 	t.Parallel()
-	peer := startRawPeer(t, startFormatsNode(t, "", harness.StartUpstream(t).URL, 0), "peer", "{}")
+	n := startFormatsNode(t, "", harness.StartUpstream(t).URL, 0)
+	peer := startRawPeer(t, n, "peer", "{}")
+
 	var meta struct{ Protocol int }
 	if err := json.Unmarshal(peer.node.Meta, &meta); err != nil || meta.Protocol != 1 {
 		t.Errorf("got %s and %v, want protocol level 1", peer.node.Meta, err)
@@ -321,6 +346,7 @@ func TestRecordFormats(t *testing.T) {
 	if !*record { // otherwise, it must end before the other tests read the file
 		t.Parallel()
 	}
+
 	server := harness.StartRedis(t)
 	n := startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 0)
 	peer := startRawPeer(t, n, "recorder", "{}")
@@ -332,12 +358,14 @@ func TestRecordFormats(t *testing.T) {
 		Hashes:     map[string]map[string][]byte{},
 		SortedSets: map[string][]redis.Z{},
 	}
+
 	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/failed").Status == 503 })
 	harness.Request(t, "POST", n.URL("/items/changed"), "") // an invalidation
 	peer.send(encode(1, "node_status", `{"from":"recorder"}`))
 	for _, topic := range []string{"breakers", "cache", "node_status"} {
+		hasTopic := func(m []byte) bool { return bytes.HasPrefix(m, encode(1, topic)) }
 		testutil.Eventually(t, "a message about "+topic, func() bool {
-			return slices.ContainsFunc(peer.received(), func(m []byte) bool { return bytes.HasPrefix(m, encode(1, topic)) })
+			return slices.ContainsFunc(peer.received(), hasTopic)
 		})
 	}
 	r.Messages = peer.received()
@@ -347,6 +375,7 @@ func TestRecordFormats(t *testing.T) {
 		peer.pull(name)
 		r.Sync = append(r.Sync, peer.await(t, "a page of "+name, kindPage, string(encode(name))))
 	}
+
 	peer.send(encode(1, "maps", encode(1, kindDigests, "recorder", "audit", encode(0, 1))))
 	peer.send(encode(1, "maps", encode(1, kindChanges, "recorder", 1)))
 	r.Sync = append(r.Sync, peer.await(t, "a pull", kindPull, ""), peer.await(t, "a confirmation", kindConfirm, ""))
@@ -367,6 +396,7 @@ func TestRecordFormats(t *testing.T) {
 			t.Errorf("cannot record the type of %s", key)
 		}
 	}
+
 	if *record && !t.Failed() {
 		text, _ := json.MarshalIndent(r, "", "  ") // cannot fail
 		if err := os.WriteFile(recordingFile, append(text, '\n'), 0o600); err != nil {

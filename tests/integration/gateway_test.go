@@ -23,7 +23,8 @@ func startWithRedis(t *testing.T) (*harness.Node, *harness.Redis, *harness.Upstr
 		RedisMore: `key_prefix: "rate:gateway"`,
 		Global:    "rate: 1, per: hour, burst: 20",
 		Routes: []string{
-			fmt.Sprintf(`path: "/users/*", upstream: %q, auth_required: true, rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}`, upstream.URL),
+			fmt.Sprintf(`path: "/users/*", upstream: %q, auth_required: true, `+
+				`rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}`, upstream.URL),
 			fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL),
 		},
 	}.YAML())
@@ -52,34 +53,44 @@ func TestUserRateLimitInRedis(t *testing.T) {
 		Redis:     redis.Addr,
 		RedisMore: `key_prefix: "rate:gateway"`,
 		Routes: []string{
-			fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
+			fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, `+
+				`rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
 		},
 	}.YAML())
+
 	get := func(user string) int {
 		return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, user)).Status
 	}
+
 	take := func(user string, tokens int) (left int) {
 		key := "gateway:{/users/*|user/hour:" + user + "}" // prefix, limit, user
-		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, redis_rate.Limit{
-			Rate:   20,
-			Burst:  burst,
-			Period: time.Hour,
-		}, tokens)
+		limit := redis_rate.Limit{Rate: 20, Burst: burst, Period: time.Hour}
+		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, limit, tokens)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return got.Remaining
 	}
+
 	take("ada", burst)
-	testutil.Eventually(t, "the node sees that redis_rate has emptied the bucket", func() bool { return get("ada") == 429 })
-	testutil.Eventually(t, "redis_rate sees the requests of another user", func() bool { return get("eve") == 200 && take("eve", 0) < burst-1 })
+	testutil.Eventually(t, "the node sees that redis_rate has emptied the bucket", func() bool {
+		return get("ada") == 429
+	})
+	testutil.Eventually(t, "redis_rate sees the requests of another user", func() bool {
+		return get("eve") == 200 && take("eve", 0) < burst-1
+	})
 }
 
 func TestHeadersOfAUserRateLimit(t *testing.T) {
 	t.Parallel()
 	n, _, _ := startWithRedis(t)
 	get := func() harness.Response { return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "ada")) }
-	first, _, _, denied := get(), get(), get(), get()
+
+	first := get()
+	get()
+	get()
+	denied := get()
+
 	if first.Status != 200 {
 		t.Errorf("got status %d, want 200", first.Status)
 	}
@@ -91,12 +102,14 @@ func TestHeadersOfAUserRateLimit(t *testing.T) {
 		"Ratelimit":             `^"user-hour";r=2;t=3\d{3}$`,
 		"Retry-After":           "^$",
 	})
+
 	denied.CheckProblem(t, 429, "rate-limited")
 	checkHeaders(t, denied, map[string]string{
 		"Retry-After":           anHour,
 		"X-Ratelimit-Limit":     "^3$",
 		"X-Ratelimit-Remaining": "^0$",
 	})
+
 	if got := n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "eve")).Status; got != 200 {
 		t.Errorf("another user got status %d, want 200", got)
 	}
@@ -106,11 +119,13 @@ func TestHeadersOfAUserRateLimit(t *testing.T) {
 func TestGlobalRateLimitInRedis(t *testing.T) {
 	t.Parallel()
 	n, _, upstream := startWithRedis(t)
+
 	var denied harness.Response
 	testutil.Eventually(t, "the limit is reached", func() bool {
 		denied = n.Get("/free/x")
 		return denied.Status != 200
 	})
+
 	denied.CheckProblem(t, 429, "rate-limited")
 	checkHeaders(t, denied, map[string]string{
 		"Retry-After":           anHour,
@@ -120,6 +135,7 @@ func TestGlobalRateLimitInRedis(t *testing.T) {
 		"Ratelimit-Policy":      "^$",
 		"Ratelimit":             "^$",
 	})
+
 	if got := upstream.Count(); got != 20 && n.Metrics().LateChecks() == 0 {
 		t.Errorf("the upstream received %d requests, want 20", got)
 	}
@@ -131,24 +147,30 @@ func TestGlobalRateLimitInRedis(t *testing.T) {
 func TestInvalidRequestIDIsReplaced(t *testing.T) {
 	t.Parallel()
 	n, _, _ := startWithRedis(t)
+
 	resp := n.Get("/free/x", "X-Request-ID", "no spaces")
 	var received echoserver.Answer
 	resp.JSON(t, &received)
+
 	id := resp.Header.Get("X-Request-Id")
-	if !regexp.MustCompile(`^[0-9a-f]{32}$`).MatchString(id) || fmt.Sprint(received.Headers["X-Request-Id"]) != "["+id+"]" {
-		t.Errorf("the client received request id %q and the upstream %v, want the same new one", id, received.Headers["X-Request-Id"])
+	forwarded := received.Headers["X-Request-Id"]
+	if !regexp.MustCompile(`^[0-9a-f]{32}$`).MatchString(id) || fmt.Sprint(forwarded) != "["+id+"]" {
+		t.Errorf("the client received request id %q and the upstream %v, want the same new one", id, forwarded)
 	}
 }
 
 func TestMissingAndInvalidTokens(t *testing.T) {
 	t.Parallel()
 	n, _, upstream := startWithRedis(t)
+
 	resp := n.Get("/users/7")
 	resp.CheckProblem(t, 401, "token-missing")
 	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway"$`})
+
 	resp = n.Get("/users/7", "Authorization", "Bearer invalid")
 	resp.CheckProblem(t, 401, "token-invalid")
 	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway", error="invalid_token"$`})
+
 	if got := upstream.Count(); got != 0 {
 		t.Errorf("the upstream received %d of these requests, want none", got)
 	}

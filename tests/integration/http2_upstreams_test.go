@@ -56,6 +56,7 @@ server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, trusted_proxies: [127.0.0.
 admin: {port: 0}
 routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 5000}]
 `, start(t)))
+
 			ctx, stop := context.WithCancel(t.Context())
 			var attack sync.WaitGroup
 			defer attack.Wait()
@@ -71,17 +72,21 @@ routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 50
 					}
 				})
 			}
+
 			for i := range 100 {
 				method := "GET"
 				path := "/"
 				body := ""
 				if i%2 == 0 {
-					method, body = "POST", strings.Repeat("x", 1000*i)
+					method = "POST"
+					body = strings.Repeat("x", 1000*i)
 				}
 				if i%25 == 0 {
 					path = "/slow"
 				}
-				if resp := harness.Request(t, method, node.URL(path), body, "X-Forwarded-For", "192.0.2.2"); resp.Status != http.StatusOK {
+
+				resp := harness.Request(t, method, node.URL(path), body, "X-Forwarded-For", "192.0.2.2")
+				if resp.Status != http.StatusOK {
 					t.Log("first upstream errors:", node.Log.Line(`"status":502`), node.Log.Line(`"status":504`))
 					t.Fatalf("%s %s, request %d: got %d %s, want 200", method, path, i, resp.Status, resp.Body)
 				}
@@ -100,6 +105,7 @@ func sendAs(ctx context.Context, node *harness.Node, method, path, body string, 
 	for _, field := range fields {
 		req.Header.Set(field, "x")
 	}
+
 	if resp, err := testutil.Client.Do(req); err == nil {
 		_, _ = io.Copy(io.Discard, resp.Body)
 		_ = resp.Body.Close()

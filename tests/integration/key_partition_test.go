@@ -14,12 +14,15 @@ func TestDeletionSays404OnlyIfRedisLacksTheKey(t *testing.T) {
 	cutOff := config
 	relay := harness.StartRelay(t, config.Redis)
 	cutOff.Redis = relay.Addr
-	first, second := startNode(t, config, config.YAML()), startNode(t, cutOff, cutOff.YAML()) // they share only Redis
+	first := startNode(t, config, config.YAML())
+	second := startNode(t, cutOff, cutOff.YAML()) // they share only Redis
 	harness.WaitForRedis(t, first, second)
 	addKey(t, second, `{"name": "loaded"}`)
+
 	if resp := second.AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 404 {
 		t.Errorf("with Redis: got %d %s, want 404", resp.Status, resp.Body)
 	}
+
 	relay.Close()
 	addKey(t, first, `{"name": "shop"}`)
 	if resp := second.AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 503 {
@@ -36,8 +39,10 @@ func TestRotationFollowsOneThatOnlyRedisHas(t *testing.T) {
 	ahead.Token = config.Token
 	harness.WaitForRedis(t, ahead)
 	first := addKey(t, ahead, `{"name": "shop"}`)
+
 	other := startNode(t, config, config.YAML()) // they share only Redis
 	awaitKey(t, first, 200, other)
+
 	rotate := func(n *harness.Node) string {
 		t.Helper()
 		var rotated struct{ Key string }
@@ -48,6 +53,7 @@ func TestRotationFollowsOneThatOnlyRedisHas(t *testing.T) {
 		}
 		return rotated.Key
 	}
+
 	second := rotate(ahead)
 	third := rotate(other)
 	awaitKey(t, second, 401, ahead, other)

@@ -48,6 +48,7 @@ func startLimiter(t *testing.T, c redisclient.Config, now func() time.Time) *tes
 	if err != nil {
 		t.Fatalf("cannot use Redis: %v", err)
 	}
+
 	l := &testLimiter{t: t, registry: prometheus.NewRegistry()}
 	l.Limiter = limiter.New(limiter.Options{Redis: client, Registerer: l.registry, Log: zerolog.New(&l.log), Now: now})
 	t.Cleanup(func() {
@@ -75,7 +76,8 @@ func (l *testLimiter) waitForRedis() {
 	l.t.Helper()
 	b := limiter.Bucket{Limit: hourly("wait-for-redis", 10_000)}
 	testutil.Eventually(l.t, "Redis decides", func() bool {
-		return l.Check(l.t.Context(), []limiter.Bucket{b}, nil).Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
+		d := l.Check(l.t.Context(), []limiter.Bucket{b}, nil)
+		return d.Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
 	})
 }
 
@@ -90,6 +92,7 @@ func (l *testLimiter) waitForOutage(b ...limiter.Bucket) (sent int) {
 		sent++
 		return l.Metrics().Sum("gateway_limiter_breaker_state") != 0 // cannot close while Redis is unavailable
 	})
+
 	if l.Mode() != limiter.ModeLocal {
 		l.t.Errorf("mode is %s without Redis, want local", l.Mode())
 	}
@@ -103,6 +106,7 @@ func (l *testLimiter) Metrics() harness.Samples {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	var text strings.Builder
 	for _, family := range families {
 		if _, err := expfmt.MetricFamilyToText(&text, family); err != nil {
@@ -148,6 +152,7 @@ func tokensLeft(t *testing.T, server *harness.Redis, b limiter.Bucket) int {
 	if err != nil {
 		t.Fatalf("cannot read bucket %s: %v", bucketKey(b), err)
 	}
+
 	// Refunded tokens have a separate key, see limiter/gcra.lua.
 	refunded, err := server.Client.Get(t.Context(), "rate:"+bucketKey(b)+":refunded").Float64()
 	if err != nil && !errors.Is(err, redis.Nil) {
@@ -171,10 +176,12 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 	t.Helper()
 	const checks = 20
 	before, charged := l.decide(checks, b...)
+
 	o.begin()
 	unknown := l.waitForOutage(b...)
 	during := l.allow(checks, b...)
 	failed := l.Metrics().FailedCalls()
+
 	o.end()
 	testutil.Eventually(t, "Redis decides again", func() bool {
 		if m := l.Metrics(); m.Sum("gateway_limiter_breaker_state") != 0 {
@@ -183,9 +190,12 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 		return l.Mode() == limiter.ModeRedis
 	})
 	after, chargedAfter := l.decide(checks, b...)
+
 	if before != checks || during != checks || after != checks {
-		t.Errorf("before, during and after the outage %d, %d and %d of %d passed, want all", before, during, after, checks)
+		t.Errorf("before, during and after the outage %d, %d and %d of %d passed, want all",
+			before, during, after, checks)
 	}
+
 	// Redis was charged for what was admitted without it. Less than one token is never charged, and a call that
 	// failed is not repeated.
 	charged += during + chargedAfter - 1
@@ -200,6 +210,7 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 			t.Errorf("bucket %s was charged %d times for %d requests", bucketKey(bucket), got, passed)
 		}
 	}
+
 	for _, line := range []string{"limiter: redis unavailable", "limiter: redis available again"} {
 		// The limiter logs a change of mode after it has taken effect.
 		testutil.Eventually(t, "the log says "+line, func() bool { return l.log.Count(line) > 0 })

@@ -25,19 +25,24 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 			t.Parallel()
 			harness.Require(t, "choosing the node by user with "+program, program)
 			b := startBalancedNodes(t)
+
 			config := documentedExample(t, "operate/load-balancer.md", heading, program)
 			replace := []string{"listen 80;", "listen " + b.addr + ";", "bind :80", "bind " + b.addr}
 			for i, n := range b.nodes {
 				replace = append(replace, fmt.Sprintf("10.0.0.1%d:8080", i+1), n.Addr)
 			}
-			startProxy(t, b.addr, wrap(strings.NewReplacer(replace...).Replace(config)), program, args...)
+			config = strings.NewReplacer(replace...).Replace(config)
+			startProxy(t, b.addr, wrap(config), program, args...)
+
 			checkLargeHeaders(t, b.addr)
 			b.check()
 		})
 	}
+
 	f("nginx", "nginx", nginxConfig, nginxArgs()...)
 	// Another thread may still count the last request as in progress. Then hash-balance-factor can choose another node.
-	f("haproxy", "HAProxy", func(config string) string { return "global\n    nbthread 1\n" + config }, "-db", "-f", "config")
+	withOneThread := func(config string) string { return "global\n    nbthread 1\n" + config }
+	f("haproxy", "HAProxy", withOneThread, "-db", "-f", "config")
 }
 
 // balancedNodes are three gateways and the address of the load balancer in front of them.
@@ -57,28 +62,38 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 	t.Helper()
 	const perKind = 80 // enough that each node has some of each kind, although the hashes differ in each run
 	b := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
+
 	keys := ""
 	for i := range perKind {
 		key := fmt.Sprintf("key-%d-of-the-tests", i)
 		keys += fmt.Sprintf("  - {name: partner-%d, hash: \"sha256:%x\"}\n", i, sha256.Sum256([]byte(key)))
+		token := harness.Token(t, fmt.Sprintf("user-%d", i))
+		session := harness.Token(t, fmt.Sprintf("browser-%d", i))
+		ip := fmt.Sprintf("127.0.1.%d", i+1)
 		b.callers = append(b.callers,
-			caller{fmt.Sprintf("user %d", i), "Authorization", "Bearer " + harness.Token(t, fmt.Sprintf("user-%d", i)), ""},
-			caller{fmt.Sprintf("browser %d", i), "Cookie", "theme=dark; session=" + harness.Token(t, fmt.Sprintf("browser-%d", i)), ""},
-			caller{fmt.Sprintf("partner %d", i), "X-API-Key", key, ""},
-			caller{fmt.Sprintf("address %d", i), "Accept", "*/*", fmt.Sprintf("127.0.1.%d", i+1)})
+			caller{name: fmt.Sprintf("user %d", i), header: "Authorization", value: "Bearer " + token},
+			caller{name: fmt.Sprintf("browser %d", i), header: "Cookie", value: "theme=dark; session=" + session},
+			caller{name: fmt.Sprintf("partner %d", i), header: "X-API-Key", value: key},
+			caller{name: fmt.Sprintf("address %d", i), header: "Accept", value: "*/*", address: ip})
 	}
+
 	upstream := harness.StartUpstream(t)
-	server := strings.NewReplacer("server: {", `server: {host: 127.0.0.1, port: "${NODE_PORT}", drain_delay_ms: 0, `, "10.0.0.5", "127.0.0.1").
-		Replace(documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml"))
+	example := documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml")
+	server := strings.NewReplacer(
+		"server: {", `server: {host: 127.0.0.1, port: "${NODE_PORT}", drain_delay_ms: 0, `,
+		"10.0.0.5", "127.0.0.1",
+	).Replace(example)
+
 	for i, port := range testutil.Ports(t, 3) { // no other test may get the port of the node that stops
-		b.nodes = append(b.nodes, harness.Start(t, fmt.Sprintf(`%sadmin: off
+		config := fmt.Sprintf(`%sadmin: off
 jwt: {secret: %q}
 jwt_cookie: session
 api_keys:
 %sroutes:
   - {path: "/*", upstream: %q, response_headers: {set: {X-Node: "%d"}}}
   - {path: "/login", upstream: %q}
-`, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t)), fmt.Sprint("NODE_PORT=", port)))
+`, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t))
+		b.nodes = append(b.nodes, harness.Start(t, config, fmt.Sprint("NODE_PORT=", port)))
 	}
 	return b
 }
@@ -91,6 +106,7 @@ func (b *balancedNodes) check() {
 			b.t.Errorf("%s has moved from node %s to node %s", name, before[name], node)
 		}
 	}
+
 	used := map[string]bool{}
 	for name, node := range before {
 		kind, _, _ := strings.Cut(name, " ")
@@ -134,21 +150,30 @@ func (b *balancedNodes) request(c caller) (node string) {
 	}
 	req.Header.Set(c.header, c.value)
 	req.Header.Set("X-Forwarded-For", "203.0.113.9")
-	for _, name := range []string{"X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Forwarded-Ssl", "X-Original-Host", "X-Host", "X-Url-Scheme", "X-Original-Url", "X-Rewrite-Url", "X-Script-Name", "SCRIPT_NAME"} {
+	for _, name := range []string{
+		"X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Forwarded-Ssl", "X-Original-Host", "X-Host",
+		"X-Url-Scheme", "X-Original-Url", "X-Rewrite-Url", "X-Script-Name", "SCRIPT_NAME",
+	} {
 		req.Header[name] = []string{"/forged"}
 	}
+
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
-	client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}
+	client := http.Client{
+		Timeout:   testutil.Timeout,
+		Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext},
+	}
 	resp, err := client.Do(req)
 	if err != nil {
 		b.t.Fatalf("%s: %v", c.name, err)
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(resp.Body)
 	var seen echoserver.Answer
 	if err != nil || resp.StatusCode != http.StatusOK || json.Unmarshal(body, &seen) != nil {
 		b.t.Fatalf("%s: got status %d and %q, %v", c.name, resp.StatusCode, body, err)
 	}
+
 	if got := seen.Headers["X-Real-Ip"]; !slices.Equal(got, []string{c.address}) {
 		b.t.Errorf("%s: the upstream learns the address %v, want %s", c.name, got, c.address)
 	}

@@ -36,8 +36,11 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	start := time.Now()
-	health := redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})
+	health := redisclient.NewHealth(client, redisclient.HealthOptions{
+		Now: func() int64 { return int64(time.Since(start)) },
+	})
 	l := &testLockout{}
 	l.Lockout = lockout.New(lockout.Options{
 		Redis:   client,
@@ -85,9 +88,12 @@ func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) 
 			t.Fatalf("failure %d of %s: got %+v", i+1, key, d)
 		}
 	}
-	if d := second.login(key, lockout.Succeeded); d.Allowed || d.RetryAfter < 14*time.Minute || d.RetryAfter > 15*time.Minute {
+
+	d := second.login(key, lockout.Succeeded)
+	if d.Allowed || d.RetryAfter < 14*time.Minute || d.RetryAfter > 15*time.Minute {
 		t.Errorf("the other node got %+v, want a lockout of 15 minutes", d)
 	}
+
 	testutil.Must(second.Refund(failuresOf(key), 2))
 	// A read that overlaps with the refresh in the background does not lower the debt.
 	testutil.Eventually(t, "the first node sees the refund of 2", func() bool { return first.used(key) == 4 })
@@ -95,12 +101,15 @@ func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) 
 
 func testLockoutInCluster(t *testing.T, c *redisCluster) {
 	config := redisclient.DefaultConfig()
-	config.Mode, config.Addrs = redisclient.ModeCluster, testutil.Addresses(c.ports[:2])
+	config.Mode = redisclient.ModeCluster
+	config.Addrs = testutil.Addresses(c.ports[:2])
 	config.Username = "gateway"
 	config.Password = "secret"
 	config.TimeoutMS = noTimeout
+
 	first := startLockout(t, config, nil)
 	second := startLockout(t, config, nil)
+
 	for i := range 10 { // on all masters
 		checkLockoutIsShared(t, first, second, strconv.Itoa(i))
 	}
@@ -110,9 +119,12 @@ func TestLockoutKeysHaveThePrefixAndExpire(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	c := reliableRedisAt(server.Addr)
+
 	checkLockoutIsShared(t, startLockout(t, c, nil), startLockout(t, c, nil), "ann")
+
 	const want = "rate:test:rate:{login:ann}600000"
-	if got := server.Client.Keys(t.Context(), "*").Val(); !slices.Equal(got, []string{want}) || server.Client.TTL(t.Context(), want).Val() <= 0 {
+	got := server.Client.Keys(t.Context(), "*").Val()
+	if !slices.Equal(got, []string{want}) || server.Client.TTL(t.Context(), want).Val() <= 0 {
 		t.Errorf("Redis has the keys %q, want %s with an expiry", got, want)
 	}
 }
@@ -126,14 +138,18 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	cutOff := startLockout(t, c, nil)
 	other := startLockout(t, c, nil)
 	other.login("ann", lockout.Failed)
+
 	cutOff.isLocal.Store(true)
 	for i := range 3 {
 		if d := cutOff.login("ann", lockout.Failed); d.Allowed != (i < 2) {
 			t.Errorf("failure %d got %+v, want that a third of 6 is allowed", i+1, d)
 		}
 	}
+
 	cutOff.isLocal.Store(false)
-	testutil.Eventually(t, "both nodes know of three failures", func() bool { return other.used("ann") == 3 && cutOff.used("ann") == 3 })
+	testutil.Eventually(t, "both nodes know of three failures", func() bool {
+		return other.used("ann") == 3 && cutOff.used("ann") == 3
+	})
 }
 
 func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
@@ -145,12 +161,14 @@ func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	for range 5 {
 		other.login("ann", lockout.Failed)
 	}
+
 	cutOff.isLocal.Store(true)
 	cutOff.login("ann", lockout.Failed)
 	_, err := cutOff.Refund(failuresOf("ann"), 6)
 	if !errors.Is(err, limiter.ErrUsageUnknown) {
 		t.Errorf("got %v, want %v", err, limiter.ErrUsageUnknown)
 	}
+
 	cutOff.isLocal.Store(false)
 	testutil.Eventually(t, "both nodes know of six failures", func() bool {
 		return cutOff.used("ann") == 6 && other.used("ann") == 6
@@ -162,6 +180,7 @@ func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	l := startLockout(t, reliableRedisAt(server.Addr), nil)
+
 	l.isLocal.Store(true)
 	for i := range 40_000 {
 		l.Charge(failuresOf("flood "+strconv.Itoa(i)), 6)
@@ -169,8 +188,11 @@ func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
 	for i := range 250 {
 		l.login(strconv.Itoa(i), lockout.Failed)
 	}
+
 	l.isLocal.Store(false)
-	testutil.Eventually(t, "Redis knows of all failures", func() bool { return server.Client.DBSize(t.Context()).Val() == 250 })
+	testutil.Eventually(t, "Redis knows of all failures", func() bool {
+		return server.Client.DBSize(t.Context()).Val() == 250
+	})
 }
 
 func TestRefundSurvivesARestartOfRedis(t *testing.T) {
@@ -182,15 +204,18 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	for range 6 {
 		first.login("ann", lockout.Failed)
 	}
+
 	testutil.Must(second.Refund(failuresOf("ann"), 6))
 	testutil.Eventually(t, "a node without requests learns of the refund", func() bool {
 		_, isLockedOut := first.Peek(func() lockout.Bucket { return failuresOf("ann") })
 		return !isLockedOut
 	})
+
 	server.Stop()
 	if d := first.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
 		t.Errorf("during the restart: got %+v", d)
 	}
+
 	server.Start() // without data and scripts
 	testutil.Eventually(t, "Redis admits the caller", func() bool {
 		d := first.login("ann", lockout.Succeeded)
@@ -203,6 +228,7 @@ func TestLockoutWithAWrongPasswordForRedisCountsLocally(t *testing.T) {
 	c := redisAt(harness.StartRedis(t).Addr)
 	c.Username = "nobody"
 	c.Password = "wrong"
+
 	if d := startLockout(t, c, nil).login("ann", lockout.Failed); !d.Allowed || d.Source != limiter.SourceLocal {
 		t.Errorf("got %+v", d)
 	}
@@ -224,10 +250,12 @@ func (c distantConn) Write(b []byte) (int, error) {
 // the longest redis.timeout_ms. The test is not parallel, so that the logins start together.
 func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 	var roundTrips atomic.Int64
-	l := startLockout(t, reliableRedisAt(harness.StartRedis(t).Addr), func(ctx context.Context, network, addr string) (net.Conn, error) {
+	c := reliableRedisAt(harness.StartRedis(t).Addr)
+	l := startLockout(t, c, func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
-		return distantConn{conn, &roundTrips}, err
+		return distantConn{Conn: conn, roundTrips: &roundTrips}, err
 	})
+
 	var all sync.WaitGroup
 	for i := range 500 {
 		all.Go(func() {
@@ -237,6 +265,7 @@ func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 		})
 	}
 	all.Wait()
+
 	if got := roundTrips.Load(); got > 100 {
 		t.Errorf("500 logins took %d round trips, want at most 100", got)
 	}

@@ -19,6 +19,7 @@ func startWithPipe(t *testing.T) (n *harness.Node, reader *os.File) {
 	defer writer.Close()
 	t.Cleanup(func() { _ = reader.Close() })
 	fill(writer)
+
 	ports := testutil.Ports(t, 2)
 	return harness.StartProcessWithLog(t, harness.Config{
 		Port:      ports[0],
@@ -42,6 +43,7 @@ func fill(pipe *os.File) {
 func TestNodeSurvivesEndOfLogReader(t *testing.T) {
 	t.Parallel()
 	n, reader := startWithPipe(t)
+
 	_ = reader.Close()
 	testutil.Eventually(t, "log lines are dropped and counted", func() bool {
 		n.Get("/")
@@ -55,6 +57,7 @@ func TestNodeSurvivesEndOfLogReader(t *testing.T) {
 func TestFullLogPipeDoesNotPreventStop(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithPipe(t)
+
 	n.Stop()
 	if code := n.ExitCode(); code != 0 {
 		t.Errorf("got exit code %d, want 0; below 0, the node did not stop and had to be killed", code)

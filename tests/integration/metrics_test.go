@@ -18,6 +18,7 @@ func TestMetricsFollowPrometheusConventions(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t)
 	g.updateAllMetrics(t)
+
 	problems, err := promlint.New(strings.NewReader(g.metricsPage(t))).Lint()
 	if err != nil {
 		t.Fatal(err)
@@ -38,6 +39,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t)
 	g.updateAllMetrics(t)
+
 	text, err := os.ReadFile("../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
@@ -49,8 +51,11 @@ func TestMetricsAreDocumented(t *testing.T) {
 			documented[name[1]] = true
 		}
 	}
+
 	existing := metricNames(g.metricsPage(t))
-	existing[onlyWithTLS], existing[onlyWithMiddleware] = true, true
+	existing[onlyWithTLS] = true
+	existing[onlyWithMiddleware] = true
+
 	for name := range existing {
 		if !documented[name] && !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
 			t.Errorf("%s is not documented", name)
@@ -78,6 +83,7 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 	const clients = 20
 	g := startGateway(t)
 	g.updateAllMetrics(t)
+
 	// countSeries sends the requests of some new clients first.
 	countSeries := func(round int) int {
 		t.Helper()
@@ -88,7 +94,8 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 			g.Get("/users/"+id, "Authorization", bearer(t, id), "X-Tenant", id)
 			g.Get("/users/"+id, "X-API-Key", id)
 			g.Get("/users/"+id, "Authorization", id)
-			harness.Request(t, "OPTIONS", g.URL("/"+id), "", "Origin", "https://"+id, "Access-Control-Request-Method", strings.ToUpper(id))
+			harness.Request(t, "OPTIONS", g.URL("/"+id), "",
+				"Origin", "https://"+id, "Access-Control-Request-Method", strings.ToUpper(id))
 			harness.RequestRaw(t, g.Addr, strings.ToUpper(id)+" /open/1 HTTP/1.1\r\nHost: a\r\n\r\n")
 			harness.RequestRaw(t, g.Addr, "GET /open/1 HTTP/1.1\r\nHost: "+id+".example\r\nConnection: close\r\n\r\n")
 			harness.RequestRaw(t, g.Addr, "GET http://"+id+"/open/1 HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -96,6 +103,7 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 		}
 		return len(harness.ParseMetrics(g.metricsPage(t)))
 	}
+
 	g.metricsPage(t) // creates the series of /metrics itself
 	before := countSeries(1)
 	// A busy machine may add a few series, such as one for status 5xx.
@@ -113,9 +121,19 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	g := startGateway(t)
 	g.updateAllMetrics(t)
 	g.Get("/health")
-	deleted := []string{`="/dead"`, `="127.0.0.1:1"`, `="/checked"`, `="/stored"`, `="` + g.checked + `"`, `source="jwks"`}
+
+	deleted := []string{
+		`="/dead"`,
+		`="127.0.0.1:1"`,
+		`="/checked"`,
+		`="/stored"`,
+		`="` + g.checked + `"`,
+		`source="jwks"`,
+	}
 	for _, label := range deleted {
-		testutil.Eventually(t, "there is a series with "+label, func() bool { return strings.Contains(g.metricsPage(t), label) })
+		testutil.Eventually(t, "there is a series with "+label, func() bool {
+			return strings.Contains(g.metricsPage(t), label)
+		})
 	}
 	before := g.Metrics()
 
@@ -125,6 +143,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	testutil.Eventually(t, "the node has reloaded", func() bool {
 		return g.Metrics().Sum("gateway_config_info", `version="2"`) == 1
 	})
+
 	for line := range strings.Lines(g.metricsPage(t)) {
 		for _, label := range deleted {
 			if strings.Contains(line, label) {
@@ -132,9 +151,12 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 			}
 		}
 	}
+
 	after := g.Metrics()
 	for _, label := range []string{`route="/users/*"`, `route="/health"`, `route="unmatched"`, `route="preflight"`} {
-		if got, want := after.Sum("http_requests_total", label), before.Sum("http_requests_total", label); got < want || want == 0 {
+		got := after.Sum("http_requests_total", label)
+		want := before.Sum("http_requests_total", label)
+		if got < want || want == 0 {
 			t.Errorf("got http_requests_total{%s} %g after the reload, and %g before", label, got, want)
 		}
 	}

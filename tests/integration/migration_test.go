@@ -35,11 +35,14 @@ func TestMigrationFromKong(t *testing.T) {
 
 	e.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1") // a retry
 	e.get("/catalog/b?fail=1").hasStatus(503)                                          // no retry
-	e.get("/catalog", "Origin: https://shop.example.com").reaches("catalog", "/catalog").
+	e.get("/catalog", "Origin: https://shop.example.com").
+		reaches("catalog", "/catalog").
 		clientGets("Access-Control-Allow-Origin", "https://shop.example.com")
-	e.send("OPTIONS", "/catalog", 0, "Origin: https://shop.example.com", "Access-Control-Request-Method: GET").hasStatus(204)
+	e.send("OPTIONS", "/catalog", 0, "Origin: https://shop.example.com", "Access-Control-Request-Method: GET").
+		hasStatus(204)
 	e.get("/catalog", "X-Consumer-Username: acme", "X-Consumer-ID: 1").
-		upstreamGets("X-Consumer-Username", "").upstreamGets("X-Consumer-ID", "1")
+		upstreamGets("X-Consumer-Username", "").
+		upstreamGets("X-Consumer-ID", "1")
 	e.get("/catalogue").hasStatus(404)
 	e.send("POST", "/catalog", 0).hasStatus(405)
 	e.get("/catalog/../orders").hasStatus(400)
@@ -52,14 +55,20 @@ func TestMigrationFromKong(t *testing.T) {
 	e.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
 
 	// Both keys of the consumer share five requests.
-	e.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").reaches("orders", "/v1/7").
-		upstreamGets("X-Consumer-Username", "acme").upstreamGets("X-Consumer-Groups", "").upstreamGets("X-API-Key", "").
-		clientGets("X-RateLimit-Remaining", "4").clientGets("X-RateLimit-Remaining-Minute", "").clientGets("RateLimit-Remaining", "")
+	e.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").
+		reaches("orders", "/v1/7").
+		upstreamGets("X-Consumer-Username", "acme").
+		upstreamGets("X-Consumer-Groups", "").
+		upstreamGets("X-API-Key", "").
+		clientGets("X-RateLimit-Remaining", "4").
+		clientGets("X-RateLimit-Remaining-Minute", "").
+		clientGets("RateLimit-Remaining", "")
 	e.get("/orders/7", "Authorization: Bearer example-key-of-acme").reaches("orders", "/v1/7")
 	e.send("POST", "/orders/7", mebibyte, acmeKey).reaches("orders", "/v1/7")
 	e.get("/orders", secondAcmeKey).reaches("orders", "/v1/")
 	e.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
 	e.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12")
+
 	e.clock.Advance(12 * time.Second)
 	e.get("/orders/7", acmeKey).hasStatus(200)
 	e.get("/orders/7", acmeKey).hasStatus(429)
@@ -76,13 +85,16 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	// Editors can omit the last line break.
 	write("keys.txt", strings.TrimSpace(documentedExample(t, "migrate/kong.md", "API keys", "text")))
-	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(harness.CommandBlocks(t, "../../docs/migrate/kong.md", "API keys"), ""))
+	commands := harness.CommandBlocks(t, "../../docs/migrate/kong.md", "API keys")
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(commands, ""))
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("cannot convert the keys: %v\n%s", err, out)
 	}
+
 	after := documentedExample(t, "migrate/kong.md", "After", "yaml")
 	withFile := regexp.MustCompile(`(?m)^api_keys:\n( .*\n)+`).ReplaceAllString(after, "api_keys_file: keys.yaml\n")
 	if withFile == after {
@@ -91,8 +103,10 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 	write("config.yaml", e.localGateway(withFile+documentedExample(t, "migrate/kong.md", "API keys", "yaml")))
 	e.addr = harness.StartFile(t, filepath.Join(dir, "config.yaml")).Addr
 
-	e.get("/orders/7", "apikey: example-key-of-acme").reaches("orders", "/v1/7").
-		upstreamGets("X-Consumer-Username", "acme").upstreamGets("apikey", "")
+	e.get("/orders/7", "apikey: example-key-of-acme").
+		reaches("orders", "/v1/7").
+		upstreamGets("X-Consumer-Username", "acme").
+		upstreamGets("apikey", "")
 	e.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
 	e.get("/orders/7", guestKey).hasStatus(403)
 	e.get("/orders/7?apikey=example-key-of-acme").reaches("orders", "/v1/7")
@@ -105,8 +119,12 @@ func TestMigrationFromTraefik(t *testing.T) {
 	e := newMigrationExample(t)
 	e.startGateway(documentedExample(t, "migrate/traefik.md", "After", "yaml"))
 
-	e.get("/basket", "X-Debug: 1", "X-User: root").reaches("shop", "/basket").upstreamGets("Host", "shop.example.com").
-		upstreamGets("X-Debug", "").upstreamGets("X-User", "").clientGets("X-Frame-Options", "DENY")
+	e.get("/basket", "X-Debug: 1", "X-User: root").
+		reaches("shop", "/basket").
+		upstreamGets("Host", "shop.example.com").
+		upstreamGets("X-Debug", "").
+		upstreamGets("X-User", "").
+		clientGets("X-Frame-Options", "DENY")
 	e.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload")
 	e.get("/apiary").reaches("shop", "/apiary")
 	e.get("/internal/users").hasStatus(403)
@@ -116,23 +134,29 @@ func TestMigrationFromTraefik(t *testing.T) {
 	e.get("/metrics", "Host: other.example.com").hasStatus(404)
 
 	e.checkShares("/api/users", map[string]int{"api-1": 3, "api-2": 1}, session)
-	e.get("/api/users", session, "X-User: root", "X-Tenant: acme").reaches("api", "/users").
-		upstreamGets("X-User", "ann").upstreamGets("X-Forwarded-Prefix", "/api")
+	e.get("/api/users", session, "X-User: root", "X-Tenant: acme").
+		reaches("api", "/users").
+		upstreamGets("X-User", "ann").
+		upstreamGets("X-Forwarded-Prefix", "/api")
 	if got := *e.loginHeader.Load(); got.Get("X-Forwarded-Uri") != "/api/users" || got.Get("X-Tenant") != "" {
 		t.Errorf("the login service received %v, want the path with its prefix, and no X-Tenant", got)
 	}
+
 	e.get("/api/a?status=503", session).hasStatus(503)
 	if got := e.upstreams["api-1"].CountPath("/a") + e.upstreams["api-2"].CountPath("/a"); got != 1 {
 		t.Errorf("a request with status 503 was sent %d times, want once", got)
 	}
+
 	e.upstreams["api-1"].Stop()
 	for range 4 { // the rest of the burst
 		e.get("/api/users", session).reaches("api-2", "/users")
 	}
 	e.get("/api/limited", session).hasStatus(429)
 	if e.upstreams["login"].Count() != 11 {
-		t.Errorf("the login service received %d requests, want 11, with the one above the limit", e.upstreams["login"].Count())
+		t.Errorf("the login service received %d requests, want 11, with the one above the limit",
+			e.upstreams["login"].Count())
 	}
+
 	e.clock.Advance(2 * time.Second)
 	e.get("/api/users").hasStatus(401)
 	e.get("/api/users", session).hasStatus(200)
@@ -172,20 +196,30 @@ func TestMigrationFromNginx(t *testing.T) {
 		e.get("/a/../basket").hasStatus(400)
 		e.get("/basket", "Host: other.example.com").hasStatus(404)
 		e.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "1").upstreamGets("X-User", "")
-		e.get("/account/me", "Cookie: session=expired").hasStatus(302).clientGets("Location", "https://login.example.com/")
+		e.get("/account/me", "Cookie: session=expired").
+			hasStatus(302).
+			clientGets("Location", "https://login.example.com/")
 		checkSameAsNginx(e)
 	})
 }
 
 func checkSameAsNginx(e *migrationExample) {
-	e.get("/basket?a=1", "X-Forwarded-For: 10.0.0.1").reaches("shop", "/basket?a=1").clientGets("X-Frame-Options", "DENY").
-		upstreamGets("Host", "shop.example.com").upstreamGets("X-Forwarded-For", "127.0.0.1")
+	e.get("/basket?a=1", "X-Forwarded-For: 10.0.0.1").
+		reaches("shop", "/basket?a=1").
+		clientGets("X-Frame-Options", "DENY").
+		upstreamGets("Host", "shop.example.com").
+		upstreamGets("X-Forwarded-For", "127.0.0.1")
 	e.get("/metrics").reaches("shop", "/metrics")
-	e.get("/jobs").hasStatus(301).clientGets("Location", "https://jobs.example.com/").clientGets("X-Frame-Options", "DENY")
+	e.get("/jobs").
+		hasStatus(301).
+		clientGets("Location", "https://jobs.example.com/").
+		clientGets("X-Frame-Options", "DENY")
 	e.get("/internal/users", "X-Forwarded-For: 10.0.0.1").hasStatus(403).clientGets("X-Frame-Options", "DENY")
 	e.get("/account/me").hasStatus(401)
-	e.get("/account/me", session, "X-User: root").reaches("shop", "/account/me").
-		upstreamGets("X-User", "ann").upstreamGets("Host", "shop.example.com")
+	e.get("/account/me", session, "X-User: root").
+		reaches("shop", "/account/me").
+		upstreamGets("X-User", "ann").
+		upstreamGets("Host", "shop.example.com")
 
 	for range 5 {
 		e.send("POST", "/login", 10).reaches("shop", "/login")
@@ -215,6 +249,7 @@ func TestMigrationFromIngressNginx(t *testing.T) {
 	e.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
 	e.get("/orders").reaches("orders", "/").upstreamGets("Host", "shop.example.com")
 	e.get("/orders/").reaches("orders", "/")
+
 	for range 9 {
 		e.get("/orders/7").reaches("orders", "/7")
 	}
@@ -264,7 +299,8 @@ func (e *migrationExample) serveLogin(w http.ResponseWriter, r *http.Request) {
 
 // localGateway returns a configuration that listens on free ports of 127.0.0.1. Its login service may be slow.
 func (e *migrationExample) localGateway(config string) string {
-	config = regexp.MustCompile(`(?m)^  port: \d+$`).ReplaceAllString(config, "  host: 127.0.0.1\n  port: 0\n  drain_delay_ms: 0")
+	port := regexp.MustCompile(`(?m)^  port: \d+$`)
+	config = port.ReplaceAllString(config, "  host: 127.0.0.1\n  port: 0\n  drain_delay_ms: 0")
 	config = strings.ReplaceAll(config, "forward_auth: {", "forward_auth: {timeout_ms: 60000, ")
 	return e.withUpstreams(config) + "admin: {port: 0}\n"
 }
@@ -293,8 +329,11 @@ func (e *migrationExample) send(method, path string, bodyBytes int, headers ...s
 	if len(headers) == 0 || !strings.HasPrefix(headers[0], "Host:") {
 		headers = append([]string{"Host: shop.example.com"}, headers...)
 	}
-	head := fmt.Sprintf("%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n", method, path, strings.Join(headers, "\r\n"), bodyBytes)
-	return exchange{e.t, method + " " + path, harness.RequestRaw(e.t, e.addr, head+strings.Repeat("x", bodyBytes))}
+
+	head := fmt.Sprintf("%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n",
+		method, path, strings.Join(headers, "\r\n"), bodyBytes)
+	resp := harness.RequestRaw(e.t, e.addr, head+strings.Repeat("x", bodyBytes))
+	return exchange{t: e.t, request: method + " " + path, resp: resp}
 }
 
 // checkShares sends four requests, and compares how many each upstream has got.

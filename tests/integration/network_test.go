@@ -57,6 +57,7 @@ func (n *network) attach(addr string) *port {
 		packets: make(chan *memberlist.Packet, 1024),
 		streams: make(chan net.Conn, 64),
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.ports[addr] = p
@@ -67,7 +68,8 @@ func (n *network) attach(addr string) *port {
 func (n *network) stall(peer int, d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.stalled, n.stalledUntil = address(peer), time.Now().Add(d)
+	n.stalled = address(peer)
+	n.stalledUntil = time.Now().Add(d)
 }
 
 // delay returns how long a stall still holds back the traffic between two addresses.
@@ -99,8 +101,9 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 	if dst := p.net.reach(p.addr.String(), to); dst != nil {
 		buf := bytes.Clone(b)
 		p.net.Send(p.addr.String(), to, func() {
+			packet := &memberlist.Packet{Buf: buf, From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}
 			select {
-			case dst.packets <- &memberlist.Packet{Buf: buf, From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}:
+			case dst.packets <- packet:
 			default: // lost, as when a socket buffer is full
 			}
 		})
@@ -114,9 +117,10 @@ func (p *port) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 		time.Sleep(timeout)
 		return nil, fmt.Errorf("cannot connect to %s within %s", to, timeout)
 	}
+
 	here, there := net.Pipe()
-	dst.accept(&countedConn{there, p.net})
-	return &countedConn{here, p.net}, nil
+	dst.accept(&countedConn{Conn: there, net: p.net})
+	return &countedConn{Conn: here, net: p.net}, nil
 }
 
 // accept closes a connection if the peer has stopped.
@@ -168,6 +172,7 @@ func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i i
 	for _, peer := range peers {
 		join = append(join, address(peer))
 	}
+
 	o := cluster.Options{
 		Config: cluster.Config{
 			Bind:      address(i),
@@ -181,6 +186,7 @@ func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i i
 		Transport: n.attach(address(i)),
 	}
 	change(&o)
+
 	p, err := cluster.New(o)
 	if err != nil {
 		t.Fatal(err)

@@ -90,18 +90,26 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		thisBreakers.SetBroadcast(this.AddState("breakers", thisBreakers))
 
 		conf := memberlist.DefaultLANConfig()
-		conf.Name, conf.Label, conf.Transport, conf.Delegate = "next", "test", net.attach(address(2)), next
+		conf.Name = "next"
+		conf.Label = "test"
+		conf.Transport = net.attach(address(2))
+		conf.Delegate = next
 		conf.Logger = log.New(io.Discard, "", 0)
+
 		var err error
 		if next.list, err = memberlist.Create(conf); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { next.list.Shutdown() })
+
 		if _, err := next.list.Join([]string{address(1)}); err != nil {
 			t.Fatal(err)
 		}
 		nextBreakers.SetBroadcast(next.broadcast("breakers"))
-		waitWithin(t, convergence, "both see two members", func() bool { return this.Size() == 2 && len(next.names()) == 2 })
+
+		waitWithin(t, convergence, "both see two members", func() bool {
+			return this.Size() == 2 && len(next.names()) == 2
+		})
 		if got := this.Members()[0]; got.Name != "next" || got.Version != "v2" || !got.WithoutRedis {
 			t.Errorf("got %+v, want version v2 without Redis", got)
 		}
@@ -116,6 +124,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		fail(thisBreakers, "a")
 		fail(nextBreakers, "b")
 		synctest.Wait()
+
 		openedBy := func(g *breaker.Group) (by []string) {
 			for _, s := range g.Status() {
 				by = append(by, s.By...)

@@ -84,6 +84,7 @@ func (g gateway) updateAllMetrics(t *testing.T) {
 			t.Errorf("got status %d for %s, want %d", got, path, want)
 		}
 	}
+
 	expect(200, "/users/1?fail=1", "Authorization", bearer(t, "u")) // the upstream fails once, and the gateway retries
 	expect(401, "/users/1")
 	expect(401, "/users/1", "X-API-Key", "unknown")
@@ -96,7 +97,9 @@ func (g gateway) updateAllMetrics(t *testing.T) {
 	expect(502, "/dead")
 	expect(503, "/dead") // the breaker is open
 	expect(404, "/unknown")
-	resp := harness.Request(t, "OPTIONS", g.URL("/open/1"), "", "Origin", "https://a", "Access-Control-Request-Method", "GET")
+
+	resp := harness.Request(t, "OPTIONS", g.URL("/open/1"), "",
+		"Origin", "https://a", "Access-Control-Request-Method", "GET")
 	if resp.Status != http.StatusNoContent {
 		t.Errorf("got status %d for a preflight request, want 204", resp.Status)
 	}

@@ -18,6 +18,7 @@ func documentedExample(t *testing.T, page, heading, language string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	match := regexp.MustCompile("(?ms)^```" + language + "(?: title=\\S+)?\n(.*?)^```").FindStringSubmatch(section)
@@ -38,7 +39,8 @@ func nginxConfig(http string) string {
 		http = module + "_temp_path " + module + ";\n" + http
 	}
 
-	return "daemon off;\nmaster_process off;\npid pid;\nerror_log stderr;\nevents {}\nhttp {\naccess_log off;\n" + http + "}\n"
+	return "daemon off;\nmaster_process off;\npid pid;\nerror_log stderr;\nevents {}\n" +
+		"http {\naccess_log off;\n" + http + "}\n"
 }
 
 func nginxArgs() []string { return []string{"-p", ".", "-c", "config", "-e", "stderr"} }
@@ -51,8 +53,10 @@ func startProxy(t *testing.T, addr, config, program string, args ...string) {
 	if err := os.WriteFile(filepath.Join(dir, "config"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "HOME="+dir)
 	harness.StartServer(t, cmd)
 	harness.WaitForServer(t, addr)
 }

@@ -26,7 +26,8 @@ func checkConvergence(t *testing.T, times []time.Duration) {
 	t.Helper()
 	slices.Sort(times)
 	if len(times) > 1 && times[len(times)-2] > usualConvergence { // -run may select a single cluster
-		t.Errorf("the clusters needed %v to agree on their members, want at most %s for all but one", times, usualConvergence)
+		t.Errorf("the clusters needed %v to agree on their members, want at most %s for all but one",
+			times, usualConvergence)
 	}
 }
 
@@ -71,7 +72,8 @@ func TestPeersFormClusterInAnyOrder(t *testing.T) {
 	for range 3 {
 		synctest.Test(t, func(t *testing.T) {
 			peers := startPeers(t, newNetwork(t), 9)
-			times = append(times, waitWithin(t, convergence, "every peer sees nine members", func() bool { return allSee(peers, 9) }))
+			took := waitWithin(t, convergence, "every peer sees nine members", func() bool { return allSee(peers, 9) })
+			times = append(times, took)
 		})
 	}
 	checkConvergence(t, times)
@@ -101,8 +103,10 @@ func checkPartition(t *testing.T, duration time.Duration) time.Duration {
 			return slices.Equal(sizes(peers), []int{6, 6, 6, 6, 6, 6, 3, 3, 3})
 		})
 	}
+
 	net.Partition(nil)
 	took := waitWithin(t, convergence, "every peer sees nine members again", func() bool { return allSee(peers, 9) })
+
 	// For some seconds a peer may still remove another that it suspected during the partition.
 	time.Sleep(2 * time.Minute)
 	if !allSee(peers, 9) {
@@ -119,12 +123,15 @@ func TestClusterMergesWithoutSeed(t *testing.T) {
 		seed := net.startPeer(t, 1)
 		pair := []*cluster.Peer{net.startPeer(t, 2, 1), net.startPeer(t, 3, 1)}
 		waitWithin(t, usualConvergence, "both see three members", func() bool { return allSee(pair, 3) })
+
 		if err := seed.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		net.Partition(map[string]int{address(3): 1})
 		waitWithin(t, 30*time.Second, "each sees only itself", func() bool { return allSee(pair, 1) })
 		time.Sleep(10 * time.Minute)
+
 		net.Partition(nil)
 		took := waitWithin(t, usualConvergence, "both see two members again", func() bool { return allSee(pair, 2) })
 		t.Logf("the cluster merged after %s", took)
@@ -138,11 +145,18 @@ func TestPeersNoticeLeave(t *testing.T) {
 		net := newNetwork(t)
 		others := []*cluster.Peer{net.startPeer(t, 1), net.startPeer(t, 2, 1)}
 		leaver := net.startPeer(t, 3, 1)
-		waitWithin(t, usualConvergence, "each peer sees three members", func() bool { return allSee(others, 3) && leaver.Size() == 3 })
+		waitWithin(t, usualConvergence, "each peer sees three members", func() bool {
+			return allSee(others, 3) && leaver.Size() == 3
+		})
+
 		received := make(chan string, 2)
-		others[0].Handle("notes", func(message []byte) error { received <- string(message); return nil })
+		others[0].Handle("notes", func(message []byte) error {
+			received <- string(message)
+			return nil
+		})
 		send := leaver.Handle("notes", func([]byte) error { return nil })
 		send([]byte("the last"))
+
 		for range 2 {
 			if err := leaver.Leave(t.Context()); err != nil {
 				t.Fatal(err)
@@ -152,13 +166,15 @@ func TestPeersNoticeLeave(t *testing.T) {
 		if len(received) != 1 || <-received != "the last" {
 			t.Error("the last message of the peer that left is lost")
 		}
+
 		leaver.Join(t.Context())
 		send([]byte("after leaving")) // must do nothing
 
 		next := net.startPeer(t, 3)
 		time.Sleep(10 * time.Minute)
 		if next.Size() != 1 || !allSee(others, 2) {
-			t.Errorf("the others joined the next peer at the address: it sees %d members, they see %v", next.Size(), sizes(others))
+			t.Errorf("the others joined the next peer at the address: it sees %d members, they see %v",
+				next.Size(), sizes(others))
 		}
 	})
 }
@@ -172,6 +188,7 @@ func TestPeersThatLeftAreNotExpected(t *testing.T) {
 		for i := range 5 {
 			peers = append(peers, net.startPeer(t, i+1, 1, 2, 3, 4, 5))
 		}
+
 		expect := func(want int, when string) {
 			t.Helper()
 			waitWithin(t, convergence, "every peer sees all others", func() bool { return allSee(peers, len(peers)) })
@@ -182,7 +199,9 @@ func TestPeersThatLeftAreNotExpected(t *testing.T) {
 				}
 			}
 		}
+
 		expect(5, "at first")
+
 		for _, p := range peers[3:] {
 			if err := p.Leave(t.Context()); err != nil {
 				t.Fatal(err)
@@ -190,8 +209,10 @@ func TestPeersThatLeftAreNotExpected(t *testing.T) {
 		}
 		peers = peers[:3]
 		expect(3, "after two have left")
+
 		peers = append(peers, net.startPeer(t, 4, 1))
 		expect(4, "after one has come back")
+
 		net.Partition(map[string]int{address(4): 1})
 		peers = peers[:3]
 		expect(4, "while it is isolated")
@@ -206,11 +227,14 @@ func TestIdleGossipTraffic(t *testing.T) {
 		peers := startPeers(t, net, n)
 		waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
 		time.Sleep(time.Minute) // until the messages about joining have ended
+
 		bytes := net.bytes.Load()
 		packets := net.Sent()
 		time.Sleep(duration)
+
 		perSecond := func(sent int64) float64 { return float64(sent) / duration.Seconds() / n }
-		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s", perSecond(net.bytes.Load()-bytes), perSecond(int64(net.Sent()-packets)))
+		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s",
+			perSecond(net.bytes.Load()-bytes), perSecond(int64(net.Sent()-packets)))
 		if got := perSecond(net.bytes.Load() - bytes); got > 2_000 {
 			t.Errorf("a peer sends %.0f bytes/s, want at most 2,000", got)
 		}

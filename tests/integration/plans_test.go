@@ -60,8 +60,9 @@ func startPlanCluster(t *testing.T) *planCluster {
 		More:   planTable,
 	}
 	for path, limit := range planRoutes {
-		config.Routes = append(config.Routes,
-			fmt.Sprintf("path: %s, upstream: %q, auth_required: true, rate_limit: {key_by: user, %s}", path, c.upstream.URL, limit))
+		route := fmt.Sprintf("path: %s, upstream: %q, auth_required: true, rate_limit: {key_by: user, %s}",
+			path, c.upstream.URL, limit)
+		config.Routes = append(config.Routes, route)
 	}
 
 	c.nodes = harness.StartCluster(t, 3, config)

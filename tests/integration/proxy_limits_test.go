@@ -72,7 +72,10 @@ func checkLimitOfTwoRequests(t *testing.T, start func(gateway string) string) {
 	}
 	testutil.Eventually(t, "both requests reach the gateway", func() bool { return arrived.Load() == 2 })
 
-	client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DialContext: attacker.DialContext, DisableKeepAlives: true}}
+	client := http.Client{
+		Timeout:   testutil.Timeout,
+		Transport: &http.Transport{DialContext: attacker.DialContext, DisableKeepAlives: true},
+	}
 	resp, err := client.Get("http://" + addr)
 	if err != nil {
 		t.Fatal(err)

@@ -46,6 +46,7 @@ func TestOutageUsesNoQuota(t *testing.T) {
 
 			observer := harness.Start(t, config.YAML())
 			harness.WaitForRedis(t, observer)
+
 			var state struct{ Used int }
 			observer.AdminRequest(http.MethodGet, "/limits/monthly", "").JSON(t, &state)
 			if served == 0 || state.Used != served {

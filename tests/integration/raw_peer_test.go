@@ -63,17 +63,20 @@ func fromTheFuture(message []byte) []byte {
 		data := envelopes.bytes()
 		d := decoder(data[1:])
 		next := encode(2)
+
 		switch topic {
 		case "maps":
 			kind := d.number()
 			next = append(next, encode(kind, d.bytes())...)
 			switch kind {
 			case kindChanges:
-				for next = append(next, encode(d.number())...); len(d) > 0; {
+				next = append(next, encode(d.number())...)
+				for len(d) > 0 {
 					next = append(next, encode(d.bytes(), extend(d.bytes()))...)
 				}
 			case kindPage:
-				for next = append(next, encode(d.bytes(), d.number(), d.bytes(), d.number())...); len(d) > 0; {
+				next = append(next, encode(d.bytes(), d.number(), d.bytes(), d.number())...)
+				for len(d) > 0 {
 					next = append(next, encode(extend(d.bytes()))...)
 				}
 			case kindDigests:
@@ -111,12 +114,16 @@ func startRawPeer(t *testing.T, n *harness.Node, name, meta string) *rawPeer {
 	p := &rawPeer{name: name, meta: meta}
 	conf := memberlist.DefaultLANConfig()
 	keys := new(transport.Keyring)
-	conf.Name, conf.Label, conf.Delegate, conf.Logger = name, "gateway", p, log.New(io.Discard, "", 0)
+	conf.Name = name
+	conf.Label = "gateway"
+	conf.Delegate = p
+	conf.Logger = log.New(io.Discard, "", 0)
 	conf.BindAddr = "127.0.0.1"
 	conf.AdvertiseAddr = "127.0.0.1"
 	conf.BindPort = 0
 	conf.EnableCompression = false
 	conf.ProbeInterval = 0 // a busy machine must not make it suspect the node
+
 	_, err := keys.Replace(transport.Keys{"one-key-for-all-nodes"})
 	if err == nil {
 		conf.Transport, err = transport.Listen(conf, keys, func(_, _ string) {}, func() {})
@@ -131,8 +138,10 @@ func startRawPeer(t *testing.T, n *harness.Node, name, meta string) *rawPeer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	members := p.list.Members()
-	p.node = *members[slices.IndexFunc(members, func(m *memberlist.Node) bool { return m.Name != name })]
+	other := slices.IndexFunc(members, func(m *memberlist.Node) bool { return m.Name != name })
+	p.node = *members[other]
 	testutil.Eventually(t, "the node has two members", func() bool { return len(n.Cluster().Members) == 2 })
 	return p
 }
@@ -184,6 +193,7 @@ func openMapsMessage(message []byte) (kind int, rest decoder) {
 	if string(envelope.bytes()) != "maps" {
 		return 0, nil
 	}
+
 	rest = envelope.bytes()[1:]
 	kind = rest.number()
 	rest.bytes()
@@ -194,6 +204,7 @@ func (p *rawPeer) NotifyMsg(message []byte) {
 	p.mu.Lock()
 	p.messages = append(p.messages, bytes.Clone(message))
 	p.mu.Unlock()
+
 	if kind, rest := openMapsMessage(message); kind == kindChanges {
 		p.send(encode(1, "maps", encode(1, kindConfirm, p.name, rest.number())))
 	}

@@ -45,6 +45,7 @@ func requireRedisSetting(t *testing.T, part, setting string) {
 func startRedisCluster(t *testing.T) *redisCluster {
 	t.Helper()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
+
 	c := &redisCluster{t: t}
 	for range masters + 1 {
 		ports := testutil.Ports(t, 2) // for clients and for the other servers
@@ -54,6 +55,7 @@ func startRedisCluster(t *testing.T) *redisCluster {
 			"--cluster-node-timeout", "600000", // only the test starts a failover
 			"--repl-diskless-sync-delay", "0"))
 	}
+
 	c.form()
 	for _, server := range c.servers {
 		addRedisUser(t, server, testRights(t)+" "+documentedRights(t, rightsInCluster))
@@ -73,10 +75,12 @@ func (c *redisCluster) form() {
 			c.do(i, "cluster", "meet", "127.0.0.1", c.ports[0], c.ports[0]+1)
 		}
 	}
+
 	first := c.id(0)
 	testutil.Eventually(c.t, "the replica knows its master", func() bool {
 		return c.servers[masters].Client.ClusterReplicate(c.t.Context(), first).Err() == nil
 	})
+
 	for _, server := range c.servers {
 		testutil.Eventually(c.t, server.Addr+" sees the whole cluster", func() bool {
 			info, err := server.Client.ClusterInfo(c.t.Context()).Result()
@@ -125,9 +129,12 @@ func (c *redisCluster) bucketOn(master int, limit *limiter.Limit) limiter.Bucket
 func (c *redisCluster) startLimiter(t *testing.T, now func() time.Time) *testLimiter {
 	t.Helper()
 	config := redisclient.DefaultConfig()
-	config.Mode, config.Addrs, config.TimeoutMS = redisclient.ModeCluster, testutil.Addresses(c.ports[:2]), noTimeout
+	config.Mode = redisclient.ModeCluster
+	config.Addrs = testutil.Addresses(c.ports[:2])
+	config.TimeoutMS = noTimeout
 	config.Username = "gateway"
 	config.Password = "secret"
+
 	l := startLimiter(t, config, now)
 	l.waitForRedis()
 	return l
@@ -140,13 +147,13 @@ func TestRedisCluster(t *testing.T) {
 		name string
 		run  func(t *testing.T, c *redisCluster)
 	}{
-		{"DenialIsChargedNowhere", testDenialIsChargedNowhere},
-		{"TwoLimitersAdmitExactly", testTwoLimitersAdmitExactly},
-		{"MissingScriptIsSentAgain", testMissingScriptIsSentAgain},
-		{"LeasesSaveRoundTrips", testLeasesSaveRoundTrips},
-		{"Lockout", testLockoutInCluster},
-		{"SlotMoves", testSlotMoves},
-		{"MasterIsKilled", testMasterIsKilled}, // last: the master stays dead
+		{name: "DenialIsChargedNowhere", run: testDenialIsChargedNowhere},
+		{name: "TwoLimitersAdmitExactly", run: testTwoLimitersAdmitExactly},
+		{name: "MissingScriptIsSentAgain", run: testMissingScriptIsSentAgain},
+		{name: "LeasesSaveRoundTrips", run: testLeasesSaveRoundTrips},
+		{name: "Lockout", run: testLockoutInCluster},
+		{name: "SlotMoves", run: testSlotMoves},
+		{name: "MasterIsKilled", run: testMasterIsKilled}, // last: the master stays dead
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			own := *c
@@ -162,6 +169,7 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 	const burst = 5
 	l := c.startLimiter(t, nil)
 	other := c.startLimiter(t, nil)
+
 	for empty := range 1 << masters { // one bit for each master
 		var buckets []limiter.Bucket
 		for i := range masters {
@@ -171,9 +179,11 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 			}
 			buckets = append(buckets, b)
 		}
+
 		if d := l.Check(t.Context(), buckets, nil); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
 			t.Fatalf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, d, empty == 0)
 		}
+
 		for i, b := range buckets {
 			want := burst
 			if empty&(1<<i) != 0 {
@@ -192,21 +202,26 @@ func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
 	const small, large, workers, each = 50, 1000, 8, 20
 	limiters := []*testLimiter{c.startLimiter(t, nil), c.startLimiter(t, nil)}
 	b := []limiter.Bucket{c.bucketOn(0, hourly("small", small)), c.bucketOn(1, hourly("large", large))}
+
 	var allowed atomic.Int64
 	var all sync.WaitGroup
 	for i := range workers {
 		all.Go(func() { allowed.Add(int64(limiters[i%2].allow(each, b...))) })
 	}
 	all.Wait()
+
 	if allowed.Load() != small {
 		t.Fatalf("%d of %d requests passed, want %d", allowed.Load(), workers*each, small)
 	}
-	testutil.Eventually(t, "the tokens are refunded", func() bool { return tokensLeft(t, c.servers[1], b[1]) == large-small })
+	testutil.Eventually(t, "the tokens are refunded", func() bool {
+		return tokensLeft(t, c.servers[1], b[1]) == large-small
+	})
 }
 
 func testMissingScriptIsSentAgain(t *testing.T, c *redisCluster) {
 	l := c.startLimiter(t, nil)
 	b := []limiter.Bucket{c.bucketOn(0, hourly("script", 5)), c.bucketOn(2, hourly("script", 5))}
+
 	for want := 4; want >= 0; want-- {
 		for i := range masters {
 			c.do(i, "script", "flush")
@@ -230,6 +245,7 @@ func testLeasesSaveRoundTrips(t *testing.T, c *redisCluster) {
 		Capacity: 10 * checks,
 		Period:   time.Second,
 	})
+
 	before := c.servers[1].Scripts()
 	if got := l.allow(checks, b); got != checks {
 		t.Errorf("%d of %d requests passed, want all", got, checks)
@@ -246,6 +262,7 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 	l := c.startLimiter(t, nil)
 	b := c.bucketOn(1, hourly("moving", burst))
 	passed, byRedis := l.decide(1, b) // creates the bucket
+
 	checks := 1
 	moved := make(chan struct{})
 	stopped := make(chan struct{})
@@ -258,14 +275,16 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 			default:
 			}
 			allowed, decided := l.decide(1, b)
-			passed = passed + allowed
-			byRedis = byRedis + decided
+			passed += allowed
+			byRedis += decided
 		}
 	}()
+
 	c.move("rate:"+bucketKey(b), 1, 2)
 	c.move("rate:"+bucketKey(b), 2, 1)
 	close(moved)
 	<-stopped
+
 	charged := burst - tokensLeft(t, c.servers[1], b)
 	if charged < byRedis || charged > passed || passed != checks {
 		t.Errorf("%d of %d requests passed, %d of them by Redis, and %d were charged", passed, checks, byRedis, charged)
@@ -287,6 +306,7 @@ func (c *redisCluster) move(key string, from, to int) {
 func testMasterIsKilled(t *testing.T, c *redisCluster) {
 	l := c.startLimiter(t, nil)
 	b := []limiter.Bucket{c.bucketOn(0, hourly("killed", 1000)), c.bucketOn(1, hourly("alive", 1000))}
+
 	checkOutage(t, l, outage{
 		begin: func() {
 			waitForReplica(t, c.servers[0], "rate:"+bucketKey(b[0])+":replicated") // braces: in the same slot
@@ -304,6 +324,7 @@ func testMasterIsKilled(t *testing.T, c *redisCluster) {
 			if l.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`) != returns {
 				t.Error("the limiter used Redis again while a master was missing")
 			}
+
 			c.do(masters, "cluster", "failover", "takeover")
 		},
 		servers: []*harness.Redis{c.servers[masters], c.servers[1]},

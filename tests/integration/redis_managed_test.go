@@ -42,26 +42,35 @@ func newRedisClient(t *testing.T, c redisclient.Config) *redisclient.Client {
 func TestRedisURL(t *testing.T) {
 	t.Parallel()
 	server, addr, certificate := startRedisWithTLS(t)
-	if err := server.Client.Do(t.Context(), "acl", "setuser", "gateway", "on", ">planted/@%", "~*", "&*", "+@all").Err(); err != nil {
+	err := server.Client.Do(t.Context(), "acl", "setuser", "gateway", "on", ">planted/@%", "~*", "&*", "+@all").Err()
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := harness.Config{
 		Token:  "a-token-for-the-admin-port",
 		Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
-		More:   fmt.Sprintf(`redis: {url: "rediss://gateway:planted%%2F%%40%%25@%s/3", tls: {ca_file: %q}, timeout_ms: 1000}`, addr, certificate),
+		More: fmt.Sprintf(`redis: {url: "rediss://gateway:planted%%2F%%40%%25@%s/3", tls: {ca_file: %q}, timeout_ms: 1000}`,
+			addr, certificate),
 	}
 	n := startNode(t, c, c.YAML())
 	testutil.Eventually(t, "the quota is in database 3", func() bool {
 		n.Get("/a")
-		return strings.Contains(server.Info("keyspace"), "db3:") && strings.Contains(server.Client.ClientList(t.Context()).Val(), "user=gateway")
+		return strings.Contains(server.Info("keyspace"), "db3:") &&
+			strings.Contains(server.Client.ClientList(t.Context()).Val(), "user=gateway")
 	})
+
 	n.Replace(strings.Replace(c.YAML(), "planted", "planted-too", 1))
-	testutil.Eventually(t, "the log says that redis.url needs a restart", func() bool { return n.Log.Line("redis.url") != "" })
+	testutil.Eventually(t, "the log says that redis.url needs a restart", func() bool {
+		return n.Log.Line("redis.url") != ""
+	})
+
 	server.Stop()
 	testutil.Eventually(t, "the node is degraded without its Redis", func() bool {
 		n.Get("/a")
 		return n.Ready().Status == "degraded"
 	})
+
 	shown := n.AdminRequest("GET", "/config", "").Body + n.AdminRequest("GET", "/cluster", "").Body + n.Log.String()
 	if strings.Contains(shown, "planted") || strings.Contains(shown, "the quota resets") {
 		t.Errorf("the node shows the password, or warns that it has no Redis:\n%s", shown)
@@ -77,17 +86,24 @@ func TestIdleTLSConnectionsThatRedisHasClosed(t *testing.T) {
 	c.URL = secret.String("rediss://" + addr)
 	c.TLS.CAFile = certificate
 	client := newRedisClient(t, c)
+
 	connections := func() int { return strings.Count(server.Client.ClientList(t.Context()).Val(), "laddr="+addr) }
-	testutil.Eventually(t, "the spare connections are open", func() bool { return connections() == redisclient.MinConns })
+	testutil.Eventually(t, "the spare connections are open", func() bool {
+		return connections() == redisclient.MinConns
+	})
 	if err := client.Ping(t.Context()).Err(); err != nil { // one of them is used, the others have only session tickets
 		t.Fatal(err)
 	}
+
 	if err := server.Client.ConfigSet(t.Context(), "timeout", "1").Err(); err != nil {
 		t.Fatal(err)
 	}
 	testutil.Eventually(t, "Redis closes all connections", func() bool {
-		return server.Client.Ping(t.Context()).Err() == nil && connections() == 0 && server.Client.ConfigSet(t.Context(), "timeout", "0").Err() == nil
+		return server.Client.Ping(t.Context()).Err() == nil &&
+			connections() == 0 &&
+			server.Client.ConfigSet(t.Context(), "timeout", "0").Err() == nil
 	})
+
 	for range 2 * redisclient.MinConns {
 		if err := client.Ping(t.Context()).Err(); err != nil {
 			t.Errorf("a call after the pause has failed: %v", err)
@@ -103,8 +119,12 @@ func TestSpareTLSConnectionsAreUsed(t *testing.T) {
 	c.URL = secret.String("rediss://" + addr)
 	c.TLS.CAFile = certificate
 	client := newRedisClient(t, c)
-	testutil.Eventually(t, "the spare connections are open", func() bool { return client.PoolStats().TotalConns == redisclient.MinConns })
+
+	testutil.Eventually(t, "the spare connections are open", func() bool {
+		return client.PoolStats().TotalConns == redisclient.MinConns
+	})
 	server.Info("server") // Redis does one thing at a time, so it has ended the handshakes and sent the tickets
+
 	if err := client.Ping(t.Context()).Err(); err != nil || client.PoolStats().Misses > 0 {
 		t.Errorf("the first call got %v, and opened %d connections", err, client.PoolStats().Misses)
 	}
@@ -118,6 +138,7 @@ func startClosingProxy(t *testing.T) (addr string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = listener.Close() })
+
 	go func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			go func() {
@@ -132,7 +153,8 @@ func startClosingProxy(t *testing.T) (addr string) {
 func startSentinel(t *testing.T, master *harness.Redis) *harness.Redis {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "sentinel.conf")
-	if err := os.WriteFile(file, []byte("sentinel monitor main "+strings.Replace(master.Addr, ":", " ", 1)+" 2\n"), 0o600); err != nil {
+	config := "sentinel monitor main " + strings.Replace(master.Addr, ":", " ", 1) + " 2\n"
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return harness.StartRedisServer(t, testutil.Ports(t, 1)[0], file, "--sentinel")
@@ -143,12 +165,15 @@ func TestRedisAdvice(t *testing.T) {
 	standalone, tlsAddr, _ := startRedisWithTLS(t)
 	cluster := startRedisCluster(t).servers[0].Addr
 	ports := testutil.Ports(t, 3) // nothing listens on the first
+
 	sentinel := startSentinel(t, standalone).Addr
 	locked := startSentinel(t, standalone)
 	if err := locked.Client.Do(t.Context(), "acl", "setuser", "default", ">secret").Err(); err != nil {
 		t.Fatal(err)
 	}
+
 	replica := harness.StartRedisServer(t, ports[1], "--replicaof", "127.0.0.1", strconv.Itoa(ports[0])).Addr
+
 	restricted := harness.StartRedisServer(t, ports[2], "--rename-command", "time", "")
 	for _, user := range []string{"all +@all", "no-scripts +@all -eval", "no-set +@all -set", "default off"} {
 		name, rights, _ := strings.Cut(user, " ")
@@ -160,33 +185,73 @@ func TestRedisAdvice(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	const script = "redis.call('set', KEYS[1], 1) return redis.call('time')"
 	for name, test := range map[string]struct{ mode, addr, login, master, want string }{
-		"all is right":                  {"standalone", standalone.Addr, "", "", ""},
-		"Redis is down":                 {"standalone", testutil.Loopback(ports[0]), "", "", ""},
-		"the sentinels are down":        {"sentinel", testutil.Loopback(ports[0]), "", "main", ""},
-		"standalone for a cluster":      {"standalone", cluster, "", "", "set redis.mode to cluster"},
-		"standalone for a sentinel":     {"standalone", sentinel, "", "", "set redis.mode to sentinel"},
-		"standalone for a replica":      {"standalone", replica, "", "", "the address of the master"},
-		"cluster for a single server":   {"cluster", standalone.Addr, "", "", "set redis.mode to standalone"},
-		"cluster for a sentinel":        {"cluster", sentinel, "", "", "set redis.mode to sentinel"},
-		"sentinel for a single server":  {"sentinel", standalone.Addr, "", "main", "redis.addrs are not sentinels"},
-		"sentinel for a cluster":        {"sentinel", cluster, "", "main", "redis.addrs are not sentinels"},
-		"sentinel without its password": {"sentinel", locked.Addr, "", "main", "redis.sentinel_password"},
-		"unknown master":                {"sentinel", sentinel, "", "other", "redis.master_name"},
-		"no password":                   {"standalone", restricted.Addr, "", "", "redis.password"},
-		"wrong password":                {"standalone", restricted.Addr, "all:wrong", "", "redis.password"},
-		"no right for a command":        {"standalone", restricted.Addr, "no-scripts:secret", "", "ACL permissions"},
-		"no right in a script":          {"standalone", restricted.Addr, "no-set:secret", "", "ACL permissions"},
-		"no TIME in a script":           {"standalone", restricted.Addr, "all:secret", "", "lacks a command"},
-		"a proxy closes connections":    {"standalone", startClosingProxy(t), "", "", "twemproxy"},
-		"plain text for TLS":            {"standalone", tlsAddr, "", "", "needs TLS"},
+		"all is right":           {mode: "standalone", addr: standalone.Addr},
+		"Redis is down":          {mode: "standalone", addr: testutil.Loopback(ports[0])},
+		"the sentinels are down": {mode: "sentinel", addr: testutil.Loopback(ports[0]), master: "main"},
+
+		"standalone for a cluster":    {mode: "standalone", addr: cluster, want: "set redis.mode to cluster"},
+		"standalone for a sentinel":   {mode: "standalone", addr: sentinel, want: "set redis.mode to sentinel"},
+		"standalone for a replica":    {mode: "standalone", addr: replica, want: "the address of the master"},
+		"cluster for a single server": {mode: "cluster", addr: standalone.Addr, want: "set redis.mode to standalone"},
+		"cluster for a sentinel":      {mode: "cluster", addr: sentinel, want: "set redis.mode to sentinel"},
+
+		"sentinel for a single server": {
+			mode:   "sentinel",
+			addr:   standalone.Addr,
+			master: "main",
+			want:   "redis.addrs are not sentinels",
+		},
+		"sentinel for a cluster": {
+			mode:   "sentinel",
+			addr:   cluster,
+			master: "main",
+			want:   "redis.addrs are not sentinels",
+		},
+		"sentinel without its password": {
+			mode:   "sentinel",
+			addr:   locked.Addr,
+			master: "main",
+			want:   "redis.sentinel_password",
+		},
+		"unknown master": {mode: "sentinel", addr: sentinel, master: "other", want: "redis.master_name"},
+
+		"no password":    {mode: "standalone", addr: restricted.Addr, want: "redis.password"},
+		"wrong password": {mode: "standalone", addr: restricted.Addr, login: "all:wrong", want: "redis.password"},
+		"no right for a command": {
+			mode:  "standalone",
+			addr:  restricted.Addr,
+			login: "no-scripts:secret",
+			want:  "ACL permissions",
+		},
+		"no right in a script": {
+			mode:  "standalone",
+			addr:  restricted.Addr,
+			login: "no-set:secret",
+			want:  "ACL permissions",
+		},
+		"no TIME in a script": {
+			mode:  "standalone",
+			addr:  restricted.Addr,
+			login: "all:secret",
+			want:  "lacks a command",
+		},
+
+		"a proxy closes connections": {mode: "standalone", addr: startClosingProxy(t), want: "twemproxy"},
+		"plain text for TLS":         {mode: "standalone", addr: tlsAddr, want: "needs TLS"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := redisclient.DefaultConfig()
 			username, password, _ := strings.Cut(test.login, ":")
-			c.Mode, c.Addrs, c.MasterName, c.Username, c.Password = test.mode, []string{test.addr}, test.master, username, secret.String(password)
+			c.Mode = test.mode
+			c.Addrs = []string{test.addr}
+			c.MasterName = test.master
+			c.Username = username
+			c.Password = secret.String(password)
 			client := newRedisClient(t, c)
+
 			err := client.Eval(t.Context(), script, []string{"a"}).Err() // the last master of a cluster has this key
 			if got := client.Advice(err); !strings.Contains(got, test.want) || (test.want == "" && got != "") {
 				t.Errorf("got the advice %q for the error %v, want %q", got, err, test.want)
@@ -201,8 +266,10 @@ func TestStandaloneModeNeverReturnsToARedisCluster(t *testing.T) {
 	c := redisclient.DefaultConfig()
 	c.Addrs = []string{startRedisCluster(t).servers[0].Addr}
 	client := newRedisClient(t, c)
+
 	for range 50 {
-		if redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return 0 }}).Recover(t.Context()) {
+		health := redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return 0 }})
+		if health.Recover(t.Context()) {
 			t.Fatal("Redis counts as available")
 		}
 	}
@@ -217,6 +284,7 @@ func TestLogSaysThatRedisHasNoTLS(t *testing.T) {
 		More:   fmt.Sprintf(`redis: {url: "rediss://%s"}`, harness.StartRedis(t).Addr),
 	}
 	n := startNode(t, c, c.YAML())
+
 	testutil.Eventually(t, "the log says what to change", func() bool {
 		n.Get("/a")
 		return n.Log.Line("this port has no TLS") != ""

@@ -18,17 +18,20 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 		redis := harness.StartRedis(t)
 		checkGatewayOutage(t, redis, longTimeout, redis.Stop, redis.Start)
 	})
+
 	t.Run("Hanging", func(t *testing.T) {
 		t.Parallel()
 		redis := harness.StartRedis(t)
 		checkGatewayOutage(t, redis, shortTimeout, redis.Pause, redis.Resume)
 	})
+
 	t.Run("OutOfMemory", func(t *testing.T) {
 		t.Parallel()
 		harness.RequireRealRedis(t, "Redis out of memory")
 		redis := harness.StartRedis(t)
-		checkGatewayOutage(t, redis, longTimeout,
-			func() { setRedis(t, redis, "maxmemory", "1") }, func() { setRedis(t, redis, "maxmemory", "0") })
+		begin := func() { setRedis(t, redis, "maxmemory", "1") }
+		end := func() { setRedis(t, redis, "maxmemory", "0") }
+		checkGatewayOutage(t, redis, longTimeout, begin, end)
 	})
 }
 
@@ -37,15 +40,18 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	const burst, load = 40, 150
 	upstream := harness.StartUpstream(t)
 	// On a busy machine it may take seconds to connect to the upstream. That must not fail a request.
-	common := fmt.Sprintf(`upstream: %q, timeout_ms: 60000, retry: {attempts: 5}, breaker: {failures: 1000}`, upstream.URL)
+	common := fmt.Sprintf(`upstream: %q, timeout_ms: 60000, retry: {attempts: 5}, breaker: {failures: 1000}`,
+		upstream.URL)
 	nodes := harness.StartCluster(t, 2, harness.Config{
 		Redis:        redis.Addr,
 		RedisTimeout: timeout,
 		Routes: []string{
-			fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`, common, burst),
+			fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`,
+				common, burst),
 			fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000}`, common),
 		},
 	})
+
 	for _, n := range nodes {
 		testutil.Eventually(t, "the local limit is half of the limit", func() bool {
 			return n.Metrics().Sum("gateway_limiter_divisor") == 2
@@ -63,6 +69,7 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 		})
 	}
 	testutil.Eventually(t, "the load has started", func() bool { return upstream.CountPath("/busy") > 0 })
+
 	begin()
 	for _, n := range nodes {
 		testutil.Eventually(t, "the node limits locally", func() bool {
@@ -70,15 +77,19 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 			return n.Ready() == harness.Ready{Status: "degraded", Limits: "local"}
 		})
 	}
+
 	during := countAdmitted(t, nodes, "/limited", 2*burst)
 	if before != 10 || before+during > burst || during < burst/2 {
-		t.Errorf("%d requests were admitted before and %d during the outage, want 10 and about %d", before, during, burst-10)
+		t.Errorf("%d requests were admitted before and %d during the outage, want 10 and about %d",
+			before, during, burst-10)
 	}
+
 	end()
 	failedCalls := func() float64 { return nodes[0].Metrics().FailedCalls() + nodes[1].Metrics().FailedCalls() }
 	failedBefore := failedCalls()
 	harness.WaitForRedis(t, nodes...)
 	clients.Wait()
+
 	// Redis may have lost what was admitted before the outage, but it learns what was admitted during it, unless the
 	// call that says so fails. Each node forgives less than one token.
 	after := countAdmitted(t, nodes, "/limited", 2*burst)

@@ -81,6 +81,7 @@ func TestLimiterScript(t *testing.T) {
 		t.Parallel()
 		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "receipts.lua", "gcra.lua"))
 	})
+
 	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
@@ -100,6 +101,7 @@ func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunne
 			}
 			return nil
 		}
+
 		result, err := redis.Client.Eval(t.Context(), script, keys, args...).Int64Slice()
 		if err != nil {
 			t.Fatal(err)
@@ -114,6 +116,7 @@ func runInLua(t *testing.T) scriptRunner {
 	if err := os.WriteFile(script, []byte(readScript(t, "leases.lua", "receipts.lua", "gcra.lua")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.CommandContext(t.Context(), "lua5.4", "testdata/redis.lua", script)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
@@ -127,7 +130,11 @@ func runInLua(t *testing.T) scriptRunner {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = in.Close(); _ = cmd.Wait() })
+	t.Cleanup(func() {
+		_ = in.Close()
+		_ = cmd.Wait()
+	})
+
 	lines := bufio.NewScanner(out)
 	return func(t *testing.T, keys []string, args []any) (result []int64) {
 		t.Helper()
@@ -135,11 +142,13 @@ func runInLua(t *testing.T) scriptRunner {
 			fmt.Fprintln(in)
 			return nil
 		}
+
 		fields := append([]string{fmt.Sprint(len(keys))}, keys...)
 		for _, arg := range args {
 			fields = append(fields, fmt.Sprint(arg))
 		}
 		fmt.Fprintln(in, strings.Join(fields, "\t"))
+
 		if !lines.Scan() {
 			t.Fatal("the script has failed")
 		}
@@ -164,6 +173,7 @@ func compareScript(t *testing.T, run scriptRunner) {
 			if rng.IntN(20) == 0 {
 				run(t, nil, nil)
 			}
+
 			var keys []string
 			var args []any
 			var items []scriptItem
@@ -176,17 +186,20 @@ func compareScript(t *testing.T, run scriptRunner) {
 				if rng.IntN(5) == 0 {
 					it.debt = rng.IntN(9) - 4
 				}
+
 				var keep time.Duration
 				switch b.kind {
 				case 0:
 					it.extra = rng.IntN(10) * min(it.need, 1)
 					if b.wait > 0 {
-						it.want, it.extra = it.need, 0 // such limits have no leases
+						it.want = it.need
+						it.extra = 0 // such limits have no leases
 					}
 				case 1:
 					keep = 24 * time.Hour
 				}
 				items = append(items, it)
+
 				key := fmt.Sprintf("rate:model:%d:%d", seed, i)
 				keys = append(keys, key, "{"+key+"}:refunded", "{"+key+"}:leases")
 				interval := int64(tokenInterval)
@@ -216,16 +229,19 @@ func compareScript(t *testing.T, run scriptRunner) {
 						"Extra":     it.extra,
 					}))
 			}
+
 			before := fmt.Sprintf("%+v", buckets)
 			want := expectedResult(buckets, items, burst)
 			got := run(t, keys, args)
+
 			for i, it := range items {
 				taken := int(got[1+4*i])
 				untilFull := time.Duration(got[2+4*i]) * time.Microsecond
 				buckets[i].leased = max(taken-it.need, 0)
 				buckets[i].renewedAt = got[0]
 				if taken != want[i] || (untilFull-time.Duration(buckets[i].used)*tokenInterval).Abs() > time.Hour {
-					t.Fatalf("seed %d, step %d, burst %d, bucket %d of %s, %+v: the script took %d tokens and the bucket is full in %s; want %d, and %d tokens used",
+					t.Fatalf("seed %d, step %d, burst %d, bucket %d of %s, %+v: "+
+						"the script took %d tokens and the bucket is full in %s; want %d, and %d tokens used",
 						seed, step, burst, i, before, it, taken, untilFull, want[i], buckets[i].used)
 				}
 			}
@@ -241,6 +257,7 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 		refunded := min(max(-it.debt, 0), b.used)
 		b.used = min(b.used+max(it.debt, 0), burst+b.wait) - refunded
 		b.refunded += refunded
+
 		left := burst - b.used
 		taken = append(taken, 0)
 		if it.need > 0 && it.need <= left+b.wait {
@@ -250,6 +267,7 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 			rejected = true
 		}
 	}
+
 	for i := range items {
 		if rejected && taken[i] > 0 {
 			taken[i] = -1
@@ -265,6 +283,7 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	run := runInRedis(t, server, "leases.lua", "receipts.lua", "gcra.lua")
+
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
 	args := []any{scriptArg(t,
@@ -278,25 +297,32 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
 		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
 		argGroup{"RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
+
 	for _, key := range keys {
 		// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
-		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
+		values := []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"}
+		for _, value := range values {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
 				if value == "inf" {
 					harness.RequireRealRedis(t, "infinite numbers in Redis")
 				}
+
 				run(t, nil, nil)
 				if value == "" {
 					server.Client.RPush(t.Context(), key, "x")
 				} else {
 					server.Client.Set(t.Context(), key, value, 0)
 				}
+
 				first := run(t, keys, args)
 				second := run(t, keys, args)
-				if isFull := key == keys[0] && slices.Contains([]string{"inf", "1.0e300", "1.0e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
-					t.Errorf("%s is %q: the first call took %d tokens, the second one %d", key, value, first[1], second[1])
+				isFull := key == keys[0] && slices.Contains([]string{"inf", "1.0e300", "1.0e18"}, value)
+				if (first[1] == 1) == isFull || second[1] != 0 {
+					t.Errorf("%s is %q: the first call took %d tokens, the second one %d",
+						key, value, first[1], second[1])
 				}
-				if untilFull := time.Duration(second[2]) * time.Microsecond; (untilFull - tokenInterval).Abs() > time.Hour {
+				untilFull := time.Duration(second[2]) * time.Microsecond
+				if (untilFull - tokenInterval).Abs() > time.Hour {
 					t.Errorf("%s is %q: the bucket is full in %s, want %s", key, value, untilFull, tokenInterval)
 				}
 			})
@@ -319,19 +345,27 @@ func TestLimiterScriptRollsBackCalls(t *testing.T) {
 		take, unsynced int
 		wantUsed       int64
 	}{
-		{"a charge", `"ID": 1, "KeepFrom": 1`, 10, 0, 10},
-		{"a lease whose reply is lost", `"ID": 2, "KeepFrom": 2`, 4, 0, 14},
-		{"its rollback", `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, 0, 1, 11},
-		{"that reply is lost too", `"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]`, 0, 1, 11},
-		{"a refund", `"ID": 5, "KeepFrom": 5`, 0, -3, 8},
-		{"the refund again", `"ID": 6, "KeepFrom": 5, "RollBack": [5]`, 0, -3, 8},
-		{"a rollback that overtakes its call", `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, 0, 0, 8},
-		{"another call", `"ID": 9, "KeepFrom": 9`, 1, 0, 9},
-		{"the overtaken call", `"ID": 7, "KeepFrom": 7`, 5, 0, ignored},
-		{"a rollback after a long outage", `"ID": 9e7, "KeepFrom": 10, "RollBack": [10]`, 0, 0, 9},
-		{"a second later", `"ID": 9.1e7, "KeepFrom": 9.1e7`, 1, 0, 10},
-		{"the call from before the outage", `"ID": 10, "KeepFrom": 10`, 5, 0, ignored},
-		{"much later", `"ID": 2e8, "KeepFrom": 2e8`, 1, 0, 11},
+		{about: "a charge", receipt: `"ID": 1, "KeepFrom": 1`, take: 10, wantUsed: 10},
+		{about: "a lease whose reply is lost", receipt: `"ID": 2, "KeepFrom": 2`, take: 4, wantUsed: 14},
+		{about: "its rollback", receipt: `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, unsynced: 1, wantUsed: 11},
+		{
+			about:    "that reply is lost too",
+			receipt:  `"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]`,
+			unsynced: 1,
+			wantUsed: 11,
+		},
+
+		{about: "a refund", receipt: `"ID": 5, "KeepFrom": 5`, unsynced: -3, wantUsed: 8},
+		{about: "the refund again", receipt: `"ID": 6, "KeepFrom": 5, "RollBack": [5]`, unsynced: -3, wantUsed: 8},
+
+		{about: "a rollback that overtakes its call", receipt: `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, wantUsed: 8},
+		{about: "another call", receipt: `"ID": 9, "KeepFrom": 9`, take: 1, wantUsed: 9},
+		{about: "the overtaken call", receipt: `"ID": 7, "KeepFrom": 7`, take: 5, wantUsed: ignored},
+
+		{about: "a rollback after a long outage", receipt: `"ID": 9e7, "KeepFrom": 10, "RollBack": [10]`, wantUsed: 9},
+		{about: "a second later", receipt: `"ID": 9.1e7, "KeepFrom": 9.1e7`, take: 1, wantUsed: 10},
+		{about: "the call from before the outage", receipt: `"ID": 10, "KeepFrom": 10`, take: 5, wantUsed: ignored},
+		{about: "much later", receipt: `"ID": 2e8, "KeepFrom": 2e8`, take: 1, wantUsed: 11},
 	} {
 		result := run(t, keys, []any{fmt.Sprintf(`{
 			"Limit": {"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": 1e13},
@@ -385,6 +419,7 @@ func TestSemaphoreAfterManipulation(t *testing.T) {
 	server := harness.StartRedis(t)
 	run := runInRedis(t, server, "semaphore/semaphore.lua")
 	keys := []string{"rate:permits", "rate:permits:queue", "rate:permits:nodes"}
+
 	for _, key := range keys {
 		for _, value := range []string{"", "x"} {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
@@ -394,6 +429,7 @@ func TestSemaphoreAfterManipulation(t *testing.T) {
 				} else {
 					server.Client.Set(t.Context(), key, value, 0)
 				}
+
 				for i := range int64(3) {
 					got := run(t, keys, []any{"node", 1, 5, 3, 0, 0, 0, fmt.Sprint("node:", i)})
 					if want := []int64{0, 1, i, min(i+1, 2)}; !slices.Equal(got, want) {

@@ -29,15 +29,18 @@ func startSentinels(t *testing.T) *sentinelSetup {
 		replica: harness.StartRedisServer(t, ports[1], "--replicaof", "127.0.0.1", fmt.Sprint(ports[0])),
 	}
 	waitForReplica(t, s.master, "replicated") // a sentinel looks for replicas only every 10 seconds
+
 	for _, port := range ports[2:] {
 		config := filepath.Join(t.TempDir(), "sentinel.conf")
 		// Only the test starts a failover, however slowly the master responds.
-		text := fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1\nsentinel down-after-milliseconds main 600000\n", ports[0])
+		text := fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1\nsentinel down-after-milliseconds main 600000\n",
+			ports[0])
 		if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		s.sentinels = append(s.sentinels, harness.StartRedisServer(t, port, config, "--sentinel"))
 	}
+
 	for _, sentinel := range s.sentinels {
 		testutil.Eventually(t, "the sentinel knows the replica and the other sentinel", func() bool {
 			return strings.Contains(sentinel.Info("sentinel"), "slaves=1,sentinels=2")
@@ -58,17 +61,20 @@ func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.R
 	c.Password = "secret"
 	c.SentinelUsername = "gateway"
 	c.SentinelPassword = "secret"
+
 	for _, server := range []*harness.Redis{s.master, s.replica} {
 		addRedisUser(s.t, server, testRights(s.t))
 	}
 	for _, sentinel := range s.sentinels {
 		addRedisUser(s.t, sentinel, documentedRights(s.t, rightsOfSentinel))
 	}
+
 	l = startLimiter(s.t, c, nil)
 	l.waitForRedis()
 	testutil.Eventually(s.t, "the limiter listens to a sentinel", func() bool {
 		for i, sentinel := range s.sentinels {
-			if list, err := sentinel.Client.Do(s.t.Context(), "client", "list", "type", "pubsub").Text(); err == nil && list != "" {
+			list, err := sentinel.Client.Do(s.t.Context(), "client", "list", "type", "pubsub").Text()
+			if err == nil && list != "" {
 				first = sentinel
 				second = s.sentinels[1-i]
 			}
@@ -90,10 +96,12 @@ func TestLimiterFollowsSentinelFailover(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Redis Sentinel", "redis-server")
 	b := limiter.Bucket{Limit: hourly("failover", 1000), Key: "ann"}
+
 	t.Run("MasterIsKilled", func(t *testing.T) {
 		t.Parallel()
 		s := startSentinels(t)
 		l, _, sentinel := s.startLimiter()
+
 		checkOutage(t, l, outage{
 			begin: func() {
 				waitForReplica(t, s.master, "replicated")
@@ -103,12 +111,14 @@ func TestLimiterFollowsSentinelFailover(t *testing.T) {
 			servers: []*harness.Redis{s.replica},
 		}, b)
 	})
+
 	// Connections to a machine that hangs stay open. The limiter has to leave the old master and its
 	// sentinel by itself.
 	t.Run("MasterAndSentinelHang", func(t *testing.T) {
 		t.Parallel()
 		s := startSentinels(t)
 		l, hanging, sentinel := s.startLimiter()
+
 		checkOutage(t, l, outage{
 			begin: func() {
 				waitForReplica(t, s.master, "replicated")
@@ -118,6 +128,7 @@ func TestLimiterFollowsSentinelFailover(t *testing.T) {
 			end:     func() { s.failOver(sentinel) },
 			servers: []*harness.Redis{s.replica},
 		}, b)
+
 		before := tokensLeft(t, s.replica, b)
 		hanging.Resume()
 		s.master.Resume() // it still acts as the master

@@ -12,9 +12,11 @@ import (
 func TestRejectedReloadIsReported(t *testing.T) {
 	t.Parallel()
 	config := func(rate string) string {
-		return harness.Config{Routes: []string{`path: "/a", upstream: "http://127.0.0.1:1", rate_limit: {rps: ` + rate + `}`}}.YAML()
+		route := `path: "/a", upstream: "http://127.0.0.1:1", rate_limit: {rps: ` + rate + `}`
+		return harness.Config{Routes: []string{route}}.YAML()
 	}
 	n := harness.Start(t, config("5"))
+
 	check := func(rate, result string, version int, rejected, success float64) {
 		t.Helper()
 		n.Replace(config(rate))
@@ -22,15 +24,21 @@ func TestRejectedReloadIsReported(t *testing.T) {
 			own := n.Cluster().Own().Config
 			return own.Result == result && own.Version == version
 		})
+
 		m := n.Metrics()
-		if m.Sum("gateway_config_reload_failures_total") != rejected || m.Sum("gateway_config_last_reload_success") != success {
+		gotRejected := m.Sum("gateway_config_reload_failures_total")
+		gotSuccess := m.Sum("gateway_config_last_reload_success")
+		if gotRejected != rejected || gotSuccess != success {
 			t.Errorf("got %v rejected reloads and last success %v, want %v and %v",
-				m.Sum("gateway_config_reload_failures_total"), m.Sum("gateway_config_last_reload_success"), rejected, success)
+				gotRejected, gotSuccess, rejected, success)
 		}
 	}
+
 	check("-1", "rejected", 1, 1, 0)
 	testutil.Eventually(t, "the log names the file, the value and the line", func() bool {
-		return n.Log.Line(`"level":"error"`, "routes[0].rate_limit.rps: must be at least 1, got -1 (line 6)", n.File) != ""
+		const want = "routes[0].rate_limit.rps: must be at least 1, got -1 (line 6)"
+		return n.Log.Line(`"level":"error"`, want, n.File) != ""
 	})
+
 	check("6", "ok", 2, 1, 1)
 }

@@ -36,10 +36,15 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t)
 	g.updateAllMetrics(t)
+
 	existing := map[string]bool{"up": true, onlyWithTLS: true}
 	for name := range metricNames(g.metricsPage(t)) {
-		existing[name], existing[name+"_bucket"], existing[name+"_count"], existing[name+"_sum"] = true, true, true, true
+		existing[name] = true
+		existing[name+"_bucket"] = true
+		existing[name+"_count"] = true
+		existing[name+"_sum"] = true
 	}
+
 	var file ruleFile
 	readYAML(t, "../../deploy/prometheus/rules.yml", &file)
 	queries := map[string]string{} // by the name of the rule or panel
@@ -49,6 +54,7 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 			queries[r.Record+r.Alert] = r.Expr
 		}
 	}
+
 	panels, variables := harness.Dashboard(t, "../../deploy/grafana/dashboards/gateway.json")
 	for _, p := range append(panels, variables...) {
 		queries[p.Title] = strings.Join(p.Queries, " + ")
@@ -56,6 +62,7 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	if len(queries) < 40 {
 		t.Fatalf("found only %d rules and panels", len(queries))
 	}
+
 	for title, query := range queries {
 		names := selectedMetrics(query)
 		if len(names) == 0 {
@@ -71,9 +78,16 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 
 // selectedMetrics returns the names of the metrics in a PromQL expression.
 func selectedMetrics(expr string) []string {
-	for _, noise := range []string{`"[^"]*"`, `\{[^}]*\}`, `\[[^\]]*\]`, `\b(by|without|on|ignoring)\s*\([^)]*\)`, `, *(instance|route)\)`} {
+	for _, noise := range []string{
+		`"[^"]*"`,
+		`\{[^}]*\}`,
+		`\[[^\]]*\]`,
+		`\b(by|without|on|ignoring)\s*\([^)]*\)`,
+		`, *(instance|route)\)`,
+	} {
 		expr = regexp.MustCompile(noise).ReplaceAllString(expr, " ")
 	}
+
 	var names []string
 	for _, word := range regexp.MustCompile(`\b[a-zA-Z_:][\w:]*(\s*\()?`).FindAllString(expr, -1) {
 		if !strings.HasSuffix(word, "(") && !slices.Contains([]string{"or", "and", "unless", "bool", "offset"}, word) {
@@ -94,6 +108,7 @@ func TestSelectedMetrics(t *testing.T) {
 			}
 		})
 	}
+
 	f(`sum by (a, b) (rate(x_total{job="gateway", c=~"$c"}[5m])) / (sum (y) > 1) or vector(0)`, "x_total", "y")
 	f(`histogram_quantile(0.99, sum by (le) (rate(a_bucket[1m]))) > 1e3 and on (x) b:c:d`, "a_bucket", "b:c:d")
 	f(`label_values(up{job="gateway"}, instance)`, "up")
@@ -107,6 +122,7 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file ruleFile
 	readYAML(t, "../../deploy/prometheus/rules.yml", &file)
 	var cases struct {
@@ -119,6 +135,7 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 		}
 	}
 	readYAML(t, "../../deploy/prometheus/rules_test.yml", &cases)
+
 	fires := map[string]bool{}
 	silent := map[string]bool{"": true}
 	for _, c := range cases.Tests {
@@ -134,13 +151,15 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 			fires[recorded] = true
 		}
 	}
+
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
 			if !strings.Contains(string(runbook), r.Alert) {
 				t.Errorf("%s is not in docs/operate/alerts.md", r.Alert)
 			}
 			if !fires[r.Alert+r.Record] || !silent[r.Alert] {
-				t.Errorf("%s: a case in which it fires: %t, one in which it does not: %t", r.Alert+r.Record, fires[r.Alert+r.Record], silent[r.Alert])
+				t.Errorf("%s: a case in which it fires: %t, one in which it does not: %t",
+					r.Alert+r.Record, fires[r.Alert+r.Record], silent[r.Alert])
 			}
 		}
 	}

@@ -56,11 +56,11 @@ type staleCase struct {
 
 func staleCases() []staleCase {
 	return []staleCase{
-		{"delete-replaced", "replace", "DELETE", "", 202, 401},
-		{"patch-replaced", "replace", "PATCH", readOnly, 202, 403},
-		{"delete-added", "add", "DELETE", "", 503, 401},
-		{"patch-added", "add", "PATCH", readOnly, 503, 403},
-		{"patch-patched", "patch", "PATCH", readOnly, 202, 403},
+		{name: "delete-replaced", missed: "replace", method: "DELETE", inSplit: 202, effect: 401},
+		{name: "patch-replaced", missed: "replace", method: "PATCH", body: readOnly, inSplit: 202, effect: 403},
+		{name: "delete-added", missed: "add", method: "DELETE", inSplit: 503, effect: 401},
+		{name: "patch-added", missed: "add", method: "PATCH", body: readOnly, inSplit: 503, effect: 403},
+		{name: "patch-patched", missed: "patch", method: "PATCH", body: readOnly, inSplit: 202, effect: 403},
 	}
 }
 

@@ -58,6 +58,7 @@ func (c *strictClient) useConnection() error {
 		return err
 	}
 	defer conn.Close()
+
 	reader := bufio.NewReader(conn)
 	previous := time.Now()
 	for n := 1; ; n++ {
@@ -72,12 +73,14 @@ func (c *strictClient) useConnection() error {
 		if err != nil {
 			return fmt.Errorf("no response to request %d of a connection: %w", n, err)
 		}
+
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil {
 			return fmt.Errorf("incomplete response to request %d of a connection: %w", n, err)
 		}
 		if resp.StatusCode != http.StatusOK {
 			return fmt.Errorf("request %d of a connection: status %d", n, resp.StatusCode)
 		}
+
 		c.responses.Add(1)
 		if resp.Close {
 			return nil
@@ -101,6 +104,7 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 		Server: fmt.Sprintf("drain_delay_ms: %d, drain_timeout_ms: 60000", drainDelay.Milliseconds()),
 		Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)},
 	}.WithFreePorts(t).YAML()) // no other test may get the port once it is closed
+
 	client := strictClient{addr: n.Addr, path: "/free/x?delay_ms=20"}
 	var clients sync.WaitGroup
 	for range 8 {
@@ -111,10 +115,12 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 		})
 	}
 	testutil.Eventually(t, "clients receive responses", func() bool { return client.responses.Load() > 50 })
+
 	n.Signal(syscall.SIGTERM)
 	if code := n.ExitCode(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
+
 	clients.Wait()
 	if got := int(client.responses.Load()); got != upstream.Count() {
 		t.Errorf("clients received %d responses, but the upstream %d requests", got, upstream.Count())
@@ -125,12 +131,16 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 func TestKilledNodeIsRemovedFromCluster(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	nodes := harness.StartProcesses(t, 2, harness.Config{Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)}})
+	nodes := harness.StartProcesses(t, 2, harness.Config{
+		Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)},
+	})
+
 	nodes[1].Kill()
 	harness.WaitForMembers(t, nodes[:1])
 	testutil.Eventually(t, "gateway_cluster_nodes is 1", func() bool {
 		return nodes[0].Metrics().Sum("gateway_cluster_nodes") == 1
 	})
+
 	if got := nodes[0].Get("/free/x").Status; got != http.StatusOK {
 		t.Errorf("the other node returned status %d, want 200", got)
 	}

@@ -40,6 +40,7 @@ func startCollector(t *testing.T) *collector {
 		if err := proto.Unmarshal(body, &request); err != nil {
 			t.Errorf("the collector cannot decode %q: %v", body, err)
 		}
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		for _, resource := range request.GetResourceSpans() {
@@ -105,6 +106,7 @@ func traceID(t *testing.T, n *harness.Node, requestID string) string {
 		text = n.Log.Line(`"request_id":"`+requestID+`"`, `"bytes_in"`)
 		return text != ""
 	})
+
 	var line struct {
 		TraceID string `json:"trace_id"`
 	}
@@ -126,10 +128,12 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 			`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true, retry: {attempts: 2, backoff_ms: 1}`,
 		},
 	}.YAML())
+
 	resp := n.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
 	if resp.Status != http.StatusOK {
 		t.Fatalf("got status %d, want 200", resp.Status)
 	}
+
 	id := traceID(t, n, "traced")
 	want := []string{
 		"client GET 503 503",
@@ -140,10 +144,14 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 	if diff := cmp.Diff(want, c.waitForTrace(t, id)); diff != "" {
 		t.Errorf("spans differ (-want +got):\n%s", diff)
 	}
-	exemplar := regexp.MustCompile(`http_request_duration_seconds_bucket\{route="/users/\*",le="[^"]+"\} 1 # \{trace_id="` + id + `"\}`)
-	if page := n.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body; !exemplar.MatchString(page) {
+
+	exemplar := regexp.MustCompile(
+		`http_request_duration_seconds_bucket\{route="/users/\*",le="[^"]+"\} 1 # \{trace_id="` + id + `"\}`)
+	page := n.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body
+	if !exemplar.MatchString(page) {
 		t.Errorf("no exemplar has the trace id %s", id)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, span := range c.spans {
@@ -169,29 +177,59 @@ func TestTraceShowsFailedStep(t *testing.T) {
 	local := harness.Start(t, config.YAML())
 	config.Redis = "127.0.0.1:1"
 	withoutRedis := harness.Start(t, config.YAML())
+
 	tests := []struct {
 		requestID string
 		node      *harness.Node
 		path      string
 		want      []string
 	}{
-		{"ok", local, "/open/1", []string{"client GET 200", "server GET /open/* /open/* 200"}},
-		{"no-token", local, "/users/1", []string{"internal auth token-missing", "server GET /users/* /users/* 401"}},
-		{"no-route", local, "/unknown", []string{"server GET 404"}},
-		{"connect-failed", local, "/dead", []string{"client GET connect_failed", "server GET /dead /dead 502 upstream-failed"}},
-		{"redis-down", withoutRedis, "/open/1", []string{"internal limiter redis_down", "client GET 200", "server GET /open/* /open/* 200"}},
+		{
+			requestID: "ok",
+			node:      local,
+			path:      "/open/1",
+			want:      []string{"client GET 200", "server GET /open/* /open/* 200"},
+		},
+		{
+			requestID: "no-token",
+			node:      local,
+			path:      "/users/1",
+			want:      []string{"internal auth token-missing", "server GET /users/* /users/* 401"},
+		},
+		{
+			requestID: "no-route",
+			node:      local,
+			path:      "/unknown",
+			want:      []string{"server GET 404"},
+		},
+		{
+			requestID: "connect-failed",
+			node:      local,
+			path:      "/dead",
+			want:      []string{"client GET connect_failed", "server GET /dead /dead 502 upstream-failed"},
+		},
+		{
+			requestID: "redis-down",
+			node:      withoutRedis,
+			path:      "/open/1",
+			want:      []string{"internal limiter redis_down", "client GET 200", "server GET /open/* /open/* 200"},
+		},
 	}
+
 	local.Get("/health")
 	for _, tt := range tests { // before the subtests, so that one export has all traces
 		tt.node.Get(tt.path, "X-Request-ID", tt.requestID)
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.requestID, func(t *testing.T) {
-			if diff := cmp.Diff(tt.want, c.waitForTrace(t, traceID(t, tt.node, tt.requestID))); diff != "" {
+			id := traceID(t, tt.node, tt.requestID)
+			if diff := cmp.Diff(tt.want, c.waitForTrace(t, id)); diff != "" {
 				t.Errorf("spans differ (-want +got):\n%s", diff)
 			}
 		})
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, span := range c.spans {

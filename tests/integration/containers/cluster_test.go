@@ -71,6 +71,7 @@ func (s *stack) testDrift(t *testing.T) {
 			})
 		}
 	}
+
 	changeFile := func(gateway testcontainers.Container) {
 		t.Helper()
 		changed := config + "  - {path: /new, respond: {status: 200}}\n"
