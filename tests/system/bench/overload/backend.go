@@ -3,14 +3,10 @@
 package main
 
 import (
-	"io"
 	"math"
 	"math/rand/v2"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,8 +23,7 @@ const (
 // backend has an unbounded queue, and also does the work of requests whose clients have left. It only keeps a timetable
 // of its workers, so a busy machine does not lower its capacity.
 type backend struct {
-	requests atomic.Int64 // of the heavy and the light callers
-	attacks  atomic.Int64 // requests of the slow client; they need no worker, so only a proxy can let them block others
+	requests atomic.Int64
 	fails    atomic.Bool
 	work     atomic.Int64 // mean of a request, in nanoseconds
 
@@ -42,27 +37,7 @@ func newBackend(workers int) *backend {
 	return b
 }
 
-func (b *backend) serve() *httptest.Server {
-	server := httptest.NewUnstartedServer(b)
-	server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
-		if state == http.StateNew {
-			_ = conn.(*net.TCPConn).SetWriteBuffer(128 << 10) // or each slow reader would cost megabytes
-		}
-	}
-	server.Start()
-	return server
-}
-
 func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path == attackPath {
-		b.attacks.Add(1)
-		_, err := io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", r.Header.Get("Accept"))
-		for event := []byte("data: " + strings.Repeat("x", 1<<16) + "\n\n"); err == nil; {
-			_, err = w.Write(event)
-		}
-		return
-	}
 	number := b.requests.Add(1)
 	if b.fails.Load() {
 		w.WriteHeader(http.StatusInternalServerError)

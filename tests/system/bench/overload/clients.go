@@ -4,14 +4,11 @@ package main
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -22,9 +19,9 @@ import (
 const patience = time.Second
 
 // requestHead returns a request of a user with an address of its own, without the empty line at its end.
-func requestHead(tb testing.TB, method, path string, user int) string {
-	return fmt.Sprintf("%s %s HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 10.0.%d.%d\r\nAuthorization: Bearer %s\r\n",
-		method, path, user/256, user%256, harness.Token(tb, fmt.Sprint("user-", user)))
+func requestHead(tb testing.TB, path string, user int) string {
+	return fmt.Sprintf("GET %s HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 10.0.%d.%d\r\nAuthorization: Bearer %s\r\n",
+		path, user/256, user%256, harness.Token(tb, fmt.Sprint("user-", user)))
 }
 
 // client sends requests to one node, over as many connections as it takes. benchenv.Load cannot overload an upstream:
@@ -34,15 +31,17 @@ type client struct {
 	idle chan net.Conn
 }
 
-// get returns the status of the response, or 0 if there is none by the deadline. An error means that the node is down.
-func (c *client) get(head string, deadline time.Time) (status int, err error) {
+// get returns the status of the response, or 0 if there is none by the deadline.
+func (c *client) get(head string, deadline time.Time) (status int) {
 	for {
 		var conn net.Conn
 		select {
 		case conn = <-c.idle:
 		default:
-			if conn, err = net.DialTimeout("tcp", c.addr, patience); err != nil {
-				return 0, err
+			var err error
+			conn, err = net.DialTimeout("tcp", c.addr, patience)
+			if err != nil {
+				return 0
 			}
 		}
 		_ = conn.SetDeadline(deadline)
@@ -54,7 +53,7 @@ func (c *client) get(head string, deadline time.Time) (status int, err error) {
 		if err != nil {
 			conn.Close()
 			if os.IsTimeout(err) {
-				return 0, nil
+				return 0
 			}
 			continue // the node has closed the connection
 		}
@@ -63,56 +62,12 @@ func (c *client) get(head string, deadline time.Time) (status int, err error) {
 		default:
 			conn.Close()
 		}
-		return resp.StatusCode, nil
+		return resp.StatusCode
 	}
 }
 
 func (c *client) close() {
 	for len(c.idle) > 0 {
 		(<-c.idle).Close()
-	}
-}
-
-// The slow client has 40 requests in progress, which is more than twice the limit that the upstream needs.
-const (
-	attackPath     = "/api/slow"
-	attackInterval = 100 * time.Millisecond
-	attackLength   = 4 * time.Second // of a request; below the timeouts of the gateway
-)
-
-// attack is the request of a slow client.
-type attack struct {
-	name, method string
-	tail         string                              // follows the common headers
-	transfer     func(net.Conn, []byte) (int, error) // continues with 4 KiB/s
-}
-
-var (
-	slowUploads = attack{
-		"slow uploads", http.MethodPost, "Content-Length: 1000000\r\n\r\n" + strings.Repeat("x", 20_000), net.Conn.Write,
-	}
-	slowDownloads = attack{"slow downloads", http.MethodGet, "Accept: video/mp4\r\n\r\n", net.Conn.Read}
-	slowEvents    = attack{
-		"slow readers of events", http.MethodPost, "Accept: text/event-stream\r\nContent-Length: 0\r\n\r\n", net.Conn.Read,
-	}
-)
-
-func (a *attack) send(ctx context.Context, addr, head string) {
-	// With the large segments of loopback, the kernel would buffer megabytes, and filling them takes all of the CPU.
-	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) {
-			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, 1400)
-			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096)
-		})
-	}}
-	conn, err := dialer.DialContext(ctx, "tcp", addr)
-	if err != nil {
-		return
-	}
-	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(attackLength))
-	_, err = io.WriteString(conn, head+a.tail)
-	for part := make([]byte, 1024); err == nil && harness.Sleep(ctx, time.Second/4); {
-		_, err = a.transfer(conn, part)
 	}
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Command overload measures overload protection and load balancing, compared with nginx and haproxy.
+// Command overload measures concurrency limits under overload, and load balancing, compared with nginx and haproxy.
 //
 //	go run -C tests/system ./bench/overload [-only REGEXP] [-v] [-write]
 //
@@ -135,9 +135,6 @@ func runBatch(tb testing.TB, env *benchenv.Env, batch []*trial) {
 		tb.Logf("%s: %.0f/s, sent %.0f ms late", t, t.stats.goodput, t.stats.lag)
 		if *verbose {
 			tb.Logf("%s", timeline(t.responses))
-		}
-		if t.attack != nil && t.backends[0].attacks.Load() == 0 && !*quick {
-			tb.Errorf("%s: no request of the slow client has reached the upstream", t)
 		}
 	}
 }

@@ -12,61 +12,41 @@ type scenario struct {
 	setups  []setup
 	checks  []check // for the first setup
 
-	isRoomy          bool    // the upstream has a worker for every request
-	isBalanced       bool    // the upstream has three backends instead of one
-	slowdown         float64 // of the first backend; 0: none
-	fails            bool    // the first backend responds with 500 at once
-	lightRate        float64 // of all light callers together; 0: 90
-	heavyUsers       int     // the heavy caller poses as this many users; 0: one
-	lightPath        string  // empty: the path of the heavy caller
-	killsCoordinator bool    // after half of the time
-	attack           *attack // by one more caller
+	isRoomy    bool    // the upstream has a worker for every request
+	isBalanced bool    // the upstream has three backends instead of one
+	slowdown   float64 // of the first backend; 0: none
+	fails      bool    // the first backend responds with 500 at once
+	lightRate  float64 // of all light callers together; 0: 90
+	heavyUsers int     // the heavy caller poses as this many users; 0: one
+	lightPath  string  // empty: the path of the heavy caller
 }
 
 func scenarios() []scenario {
-	all := []setup{protected, gatewayDefaults, nginxDefaults, haproxyDefaults, gatewayFixed, nginxFixed, haproxyFixed}
-	limited := []setup{protected, gatewayDefaults, gatewayFixed, nginxFixed, haproxyFixed}
+	all := []setup{gatewayFixed, gatewayDefaults, nginxDefaults, haproxyDefaults, nginxFixed, haproxyFixed}
+	limited := []setup{gatewayFixed, gatewayDefaults, nginxFixed, haproxyFixed}
 	balancers := []setup{gatewayDefaults, nginxLeastConn, haproxyLeastConn}
-	alone := []setup{protected}
+	alone := []setup{gatewayFixed}
 	served := []check{minGoodput(175), minLight(99), minAfterwards(99)}
 	load := func(factor float64, checks ...check) scenario {
 		name := fmt.Sprintf("%g × load", factor)
 		return scenario{name: name, rate: factor * capacity, seconds: 20, setups: all, checks: checks}
 	}
-	attacked := func(factor float64, a attack, checks ...check) scenario {
-		name := fmt.Sprintf("%g × load and %s", factor, a.name)
-		return scenario{name: name, rate: factor * capacity, seconds: 20, setups: alone, checks: checks, attack: &a}
-	}
 	return []scenario{
-		load(0.8, noRejection()),
+		load(0.8, minSuccess(99)),
 		load(1.1),
 		load(1.5, served...),
 		load(3, served...),
-		{name: "3 × load for 60 s", rate: 600, seconds: 60, setups: alone, checks: []check{minGoodput(190), minLight(99)}},
-		{
-			name:             "3 × load, the coordinator is killed",
-			rate:             600,
-			seconds:          30,
-			killsCoordinator: true,
-			setups:           alone,
-			checks:           []check{minGoodput(180), minLight(99)},
-		},
 		{name: "3 × load from 1,000 users", rate: 600, seconds: 20, heavyUsers: 1000, setups: alone},
 		{
-			name:       "3 × load from 1,000 users, light callers have high priority",
+			name:       "3 × load from 1,000 users, light callers use checkout",
 			rate:       600,
 			seconds:    20,
 			heavyUsers: 1000,
+			lightRate:  30,
 			lightPath:  "/checkout",
 			setups:     alone,
-			checks:     []check{minLight(99)},
+			checks:     []check{minGoodput(175), minLight(99)},
 		},
-		attacked(0.8, slowUploads, noRejection(), minLight(99)),
-		attacked(0.8, slowDownloads, noRejection(), minLight(99)),
-		attacked(0.8, slowEvents, noRejection(), minLight(99)),
-		attacked(3, slowUploads, served...),
-		attacked(3, slowDownloads, served...),
-		attacked(3, slowEvents, served...),
 		{
 			name:     "healthy, but 10 times slower; 300/s sent",
 			rate:     300,
@@ -74,10 +54,8 @@ func scenarios() []scenario {
 			isRoomy:  true,
 			slowdown: 10,
 			setups:   limited,
-			checks:   []check{noRejection(), minSuccess(99.8)},
 		},
 		{
-			// Experiments with these slow requests take a second each, so a run of 20 s would vary too much.
 			name:      "the capacity falls to 67/s; 160/s sent",
 			rate:      160,
 			lightRate: 30,
@@ -130,8 +108,4 @@ func minAfterwards(percent float64) check {
 
 func maxShare(percent float64) check {
 	return check{fmt.Sprintf("share ≤ %g %%", percent), func(s stats) bool { return s.share <= percent }}
-}
-
-func noRejection() check {
-	return check{"no rejection", func(s stats) bool { return s.rejected == 0 }}
 }

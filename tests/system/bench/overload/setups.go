@@ -4,11 +4,9 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
@@ -22,16 +20,15 @@ type setup struct {
 	start starter
 }
 
-// starter starts all nodes in front of the backends. If one of them is the coordinator, it comes first.
+// starter starts all nodes in front of the backends.
 type starter func(tb testing.TB, env *benchenv.Env, backends []string) []*benchenv.Proxy
 
 // The fixed limits are the right ones for 8 workers. The gateway's limits follow the recipe in docs/guides/overload.md.
 var (
-	protected = setup{"gateway, `overload`", gateway(false,
-		`path: "/api/*", overload: {}`, `path: /checkout, overload: {priority: high}`)}
 	gatewayDefaults = setup{"gateway, defaults", gateway(false, `path: "/api/*"`)}
 	gatewayFixed    = setup{"gateway, fixed limits", gateway(true,
-		`path: "/api/*", rate_limit: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]`)}
+		`path: "/api/*", rate_limit: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]`,
+		`path: /checkout, rate_limit: [{key_by: user, concurrency: 4}, {key_by: global, concurrency: 8, wait_ms: 500}]`)}
 
 	nginxDefaults  = setup{"nginx, defaults", nginx("", "")}
 	nginxFixed     = setup{"nginx, `max_conns=5`", nginx("", "max_conns=5")}
@@ -53,18 +50,7 @@ defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backe
 		if usesRedis { // which all trials share
 			config.Redis, config.RedisMore = env.Redis.Addr, fmt.Sprint("key_prefix: t", testutil.Ports(tb, 1)[0])
 		}
-		proxies := env.StartCluster(nodes, *binary, config).Proxies()
-
-		names := make([]string, nodes)
-		for i, p := range proxies {
-			names[i] = p.Node.Cluster().Self
-			if names[i] == "" {
-				tb.Fatalf("/cluster on %s does not name the node", p.Node.Admin)
-			}
-		}
-		i := slices.Index(names, overload.Coordinator(backends[0], names))
-		proxies[0], proxies[i] = proxies[i], proxies[0]
-		return proxies
+		return env.StartCluster(nodes, *binary, config).Proxies()
 	}
 }
 

@@ -35,7 +35,6 @@ type trial struct {
 	clients  []*client // of the proxies
 
 	light, heavy []string // a request of each user
-	slow         string   // a request of the slow client
 	requests     sync.WaitGroup
 
 	responses []*response // during the scenario
@@ -56,13 +55,10 @@ func (t *trial) String() string { return t.name + ": " + t.setup.name }
 // start returns when each proxy has forwarded a request.
 func (t *trial) start(tb testing.TB, env *benchenv.Env) {
 	for user := range lightCallers {
-		t.light = append(t.light, requestHead(tb, http.MethodGet, cmp.Or(t.lightPath, "/api/x"), 1+user))
+		t.light = append(t.light, requestHead(tb, cmp.Or(t.lightPath, "/api/x"), 1+user))
 	}
 	for user := range max(t.heavyUsers, 1) {
-		t.heavy = append(t.heavy, requestHead(tb, http.MethodGet, "/api/x", 1+lightCallers+user))
-	}
-	if t.attack != nil {
-		t.slow = requestHead(tb, t.attack.method, attackPath, 0)
+		t.heavy = append(t.heavy, requestHead(tb, "/api/x", 1+lightCallers+user))
 	}
 	switch {
 	case t.isBalanced:
@@ -74,7 +70,7 @@ func (t *trial) start(tb testing.TB, env *benchenv.Env) {
 	}
 	var addrs []string
 	for _, b := range t.backends {
-		server := b.serve()
+		server := httptest.NewServer(b)
 		t.servers, addrs = append(t.servers, server), append(addrs, server.Listener.Addr().String())
 	}
 	t.proxies = t.setup.start(tb, env, addrs)
@@ -82,8 +78,7 @@ func (t *trial) start(tb testing.TB, env *benchenv.Env) {
 		c := &client{addr: p.Addr, idle: make(chan net.Conn, 100)}
 		t.clients = append(t.clients, c)
 		testutil.Eventually(tb, t.String()+" forwards a request", func() bool {
-			status, _ := c.get(t.light[0], time.Now().Add(patience))
-			return status == http.StatusOK
+			return c.get(t.light[0], time.Now().Add(patience)) == http.StatusOK
 		})
 	}
 }
@@ -110,22 +105,9 @@ func (t *trial) run(ctx context.Context) {
 	first.requests.Store(0)
 	first.work.Store(int64(float64(meanWork) * max(t.slowdown, 1)))
 	first.fails.Store(t.fails)
-	if t.killsCoordinator {
-		t.requests.Go(func() {
-			harness.Sleep(ctx, length/2)
-			t.proxies[0].Kill()
-		})
-	}
-	attacking, endAttack := context.WithCancel(ctx)
-	t.requests.Go(func() {
-		for i := 0; t.attack != nil && harness.Sleep(attacking, attackInterval); i++ {
-			t.requests.Go(func() { t.attack.send(attacking, t.proxies[i%nodes].Addr, t.slow) })
-		}
-	})
 	t.responses = t.send(ctx, t.rate, length)
 	toFirst := int(first.requests.Load())
 
-	endAttack()
 	first.work.Store(int64(meanWork))
 	first.fails.Store(false)
 	afterwards := t.send(ctx, calmRate, duration(calmSeconds))
@@ -160,11 +142,9 @@ func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []
 		head := users[random.IntN(len(users))]
 		t.requests.Go(func() {
 			sent := time.Now()
-			status, err := t.clients[i%nodes].get(head, sent.Add(patience))
-			if err != nil { // as a load balancer does
-				status, _ = t.clients[(i+1+rand.IntN(nodes-1))%nodes].get(head, sent.Add(patience))
-			}
-			r.status, r.lag, r.took = status, sent.Sub(began)-due, time.Since(sent)
+			r.status = t.clients[i%nodes].get(head, sent.Add(patience))
+			r.lag = sent.Sub(began) - due
+			r.took = time.Since(sent)
 		})
 	}
 	return responses

@@ -43,8 +43,8 @@ var parts = []part{
 	{"requests", goRun("proxies", "requests"), "-write", "-quick"},
 	{"accuracy", goTest("accuracy", "Accuracy/^(leases|Redis_killed),_(even|skewed)"), "", "-attempts=1"},
 	{"faults", goTest("faults", "Faults/^(rolling_restart|forty_reloads|node_killed)$"), "", "-rate=60"},
-	// With five trials at once, each batch has every setup once. A batch of gateways alone can saturate the machine.
-	{"overload", goRun("overload", "^([0-9.]+ × load|the capacity.*|healthy.*): (gateway|.*max)"), "-parallel=5", "-quick"},
+	// With four trials at once, each batch has every setup once. A batch of gateways alone can saturate the machine.
+	{"overload", goRun("overload", "^([0-9.]+ × load|the capacity.*|healthy.*): (gateway|.*max)"), "-parallel=4", "-quick"},
 	{"protocols", goRun("proxies", "protocols"), "-write", "-quick"},
 	{"transfers", goRun("proxies", "transfers"), "-write", "-quick"},
 }

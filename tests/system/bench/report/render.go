@@ -24,7 +24,7 @@ const (
 	healthy, outage = "leases, ", "Redis killed, " // followed by "even" or "skewed"
 
 	tripleLoad             = "3 × load"
-	protected, unprotected = "gateway, `overload`", "gateway, defaults"
+	protected, unprotected = "gateway, fixed limits", "gateway, defaults"
 )
 
 var (
@@ -37,7 +37,6 @@ var (
 		{name: unprotected, color: gray},
 		{name: "nginx, `max_conns=5`", color: green},
 		{name: "haproxy, `maxconn 5`", color: orange},
-		{name: "gateway, fixed limits", color: skyBlue},
 		{name: protected, color: blue},
 	}
 )
