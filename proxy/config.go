@@ -75,8 +75,8 @@ type WeightedURL struct {
 
 func (w WeightedURL) weight() int { return *cmp.Or(w.Weight, new(1)) }
 
-// IsPrimary reports whether the upstream gets requests in normal operation: it is no backup, and its weight is not 0.
-func (w WeightedURL) IsPrimary() bool { return !w.Backup && w.weight() > 0 }
+// isPrimary reports whether the upstream gets requests in normal operation: it is no backup, and its weight is not 0.
+func (w WeightedURL) isPrimary() bool { return !w.Backup && w.weight() > 0 }
 
 // RetryConfig limits retries.
 type RetryConfig struct {
@@ -194,7 +194,7 @@ func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
 	}
 	needsCheck := func(upstream WeightedURL) bool {
 		parsed, err := parseURL(upstream.URL)
-		return err == nil && upstream.IsPrimary() && !isChecked[parsed.Address]
+		return err == nil && upstream.isPrimary() && !isChecked[parsed.Address]
 	}
 
 	defaultTimeoutMS := DefaultUpstreamConfig().TimeoutMS
@@ -287,7 +287,7 @@ func (c UpstreamConfig) checkURLs() error {
 	areAllBackups := !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup })
 	if areAllBackups {
 		errs = append(errs, check.Errorf("upstreams[0].backup", "must be false for at least one of the upstreams"))
-	} else if !slices.ContainsFunc(c.Upstreams, WeightedURL.IsPrimary) {
+	} else if !slices.ContainsFunc(c.Upstreams, WeightedURL.isPrimary) {
 		errs = append(errs, check.Errorf("upstreams",
 			"must have a weight above 0 for an upstream that is no backup, got only 0"))
 	}

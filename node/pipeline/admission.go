@@ -78,10 +78,6 @@ func explainCapacity(c *config.Config) error {
 	return setting.Errorf("%s is %d", key, c.Server.MaxInFlight)
 }
 
-// maxQueued returns how many requests can wait in all queues together: half the capacity. The other half stays free for
-// requests that do not have to wait.
-func maxQueued(c *config.Server) int { return capacity(c) / 2 }
-
 // WaitForRequests waits until the requests to routes are finished and logged, or until the timeout has passed.
 func (p *Pipeline) WaitForRequests(timeout time.Duration) {
 	start := time.Now()
@@ -178,7 +174,8 @@ func (a *admission) releaseInflight() {
 // enterQueue counts the request as queued, or returns an error if too many requests are queued already. If it returns
 // nil, the caller must call leaveQueue.
 func (a *admission) enterQueue() error {
-	most := maxQueued(&a.config.Server)
+	// The other half stays free for requests that do not have to wait.
+	most := capacity(&a.config.Server) / 2
 
 	queued := a.budgets.queued.Add(1)
 	if queued > int64(most) {

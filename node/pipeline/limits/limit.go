@@ -87,7 +87,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 
 	for _, text := range c.KeyBy {
 		name, _ := reqvalue.ParseName(text) // "global" gives the zero Name
-		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: IsSecret(name)})
+		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: isSecret(name)})
 	}
 
 	if l.Shadow {
@@ -316,9 +316,9 @@ func (r *Reservations) RemoveRepeatedKeys() {
 	}
 }
 
-// IsSecret reports whether a request value can contain credentials. It does not know which headers and parameters
+// isSecret reports whether a request value can contain credentials. It does not know which headers and parameters
 // are configured for API keys.
-func IsSecret(name reqvalue.Name) bool {
+func isSecret(name reqvalue.Name) bool {
 	return name.Kind == reqvalue.Cookie || name.Kind == reqvalue.URI ||
 		(name.Kind != reqvalue.Claim && header.IsCredential(name.Field))
 }
