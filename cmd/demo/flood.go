@@ -8,18 +8,19 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
 
 // During a flood, the upstream is slowed down to floodWorkers/floodWork, or 66 requests a second. That is below one
-// user's rate limit, so it takes overload protection, not the rate limit, to stop the flood.
+// user's rate limit, so it takes the concurrency limits, not the rate limit, to stop the flood.
 const (
 	floodWorkers = 4
 	floodWork    = 60 * time.Millisecond // how long each request takes
-	floodClients = 40                    // how many concurrent requests mallory sends
+	floodClients = 40                    // how many clients mallory runs
 
-	floodWarmUp  = 40              // requests before the flood, from which the nodes learn the normal latency
-	floodReports = 2 * time.Second // time between two progress reports
+	floodBaseline = 10              // requests that bob sends before the flood, to show the normal latency
+	floodReports  = 2 * time.Second // time between two progress reports
 )
 
 // flood overloads the upstream "users" with requests from the user mallory, while the user bob sends one request at a
@@ -59,7 +60,7 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 		}
 	}
 	running.Go(func() {
-		for i := 0; i < floodWarmUp && ctx.Err() == nil; i++ {
+		for i := 0; i < floodBaseline && ctx.Err() == nil; i++ {
 			bob.send(ctx)
 		}
 		d.printf("%s %s, alone", d.style.Warn("flood   "), bob.report())
@@ -108,7 +109,7 @@ func (c *floodCaller) send(ctx context.Context) {
 	c.mu.Unlock()
 
 	if !isServed {
-		time.Sleep(floodWork) // errors come at once, so without a pause the flood would use all of the CPU
+		deadline.Sleep(ctx, time.Second) // errors come at once, so without a pause the flood would use all of the CPU
 	}
 }
 

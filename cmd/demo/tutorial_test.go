@@ -38,7 +38,7 @@ func TestTutorial(t *testing.T) {
 			result:  "upstream public responds with 503",
 			want:    []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`},
 		},
-		{command: "flood users", result: "mallory floods it", want: []string{`^gateway_overload_limit\S+ [1-9]`}},
+		{command: "flood users", result: "mallory floods it", want: []string{`status="4xx"\S+ [1-9]`}},
 		{command: "fail users", result: "upstream users responds with 503", want: breakerOpen, run: d.tripBreaker},
 		{command: "heal users", result: "upstream users works again", want: []string{`^gateway_cluster_config_versions 2`}},
 		{want: []string{"X-Greeting: Hello alice"}},
