@@ -90,14 +90,6 @@ groups:
           summary: "the cache serves stale responses for {{ $labels.route }}, whose upstream is failing"
           description: Clients get stale responses, and errors for everything that is not cached.
 
-      - alert: GatewayUpstreamOverloaded
-        expr: sum by (upstream) (gateway_overload_waiting) > 0 or sum by (upstream) (rate(gateway_overload_rejected_total[1m])) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.upstream }} is overloaded, and requests wait or are rejected"
-          description: The cluster page names the heaviest callers. Limit them, or add capacity.
-
       - alert: GatewayRetryBudgetSpent
         expr: sum by (upstream) (rate(gateway_upstream_retry_budget_exhausted_total[1m])) > 0
         for: 1m

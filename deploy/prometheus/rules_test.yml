@@ -181,38 +181,6 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: GatewayRespondsFromCache, exp_alerts: []}
       - {eval_time: 8m, alertname: GatewayRespondsFromCache, exp_alerts: []}
-  - name: GatewayUpstreamOverloaded fires
-    interval: 15s
-    input_series:
-      - {series: 'gateway_overload_rejected_total{instance="a", upstream="x:80"}', values: '0+10x40'}
-    alert_rule_test:
-      - {eval_time: 4m, alertname: GatewayUpstreamOverloaded, exp_alerts: []}
-      - eval_time: 8m
-        alertname: GatewayUpstreamOverloaded
-        exp_alerts:
-          - exp_labels: {severity: "warning", upstream: "x:80"}
-            exp_annotations:
-              summary: "x:80 is overloaded, and requests wait or are rejected"
-              description: "The cluster page names the heaviest callers. Limit them, or add capacity."
-  - name: GatewayUpstreamOverloaded fires if the queue never drains
-    interval: 15s
-    input_series:
-      - {series: 'gateway_overload_waiting{instance="a", upstream="x:80"}', values: '30x40'}
-    alert_rule_test:
-      - eval_time: 8m
-        alertname: GatewayUpstreamOverloaded
-        exp_alerts:
-          - exp_labels: {severity: "warning", upstream: "x:80"}
-            exp_annotations:
-              summary: "x:80 is overloaded, and requests wait or are rejected"
-              description: "The cluster page names the heaviest callers. Limit them, or add capacity."
-  - name: GatewayUpstreamOverloaded keeps quiet after a short burst, and while the queue drains
-    interval: 15s
-    input_series:
-      - {series: 'gateway_overload_rejected_total{instance="a", upstream="x:80"}', values: '0+10x8 80x32'}
-      - {series: 'gateway_overload_queued_total{instance="a", upstream="x:80"}', values: '0+10x40'}
-    alert_rule_test:
-      - {eval_time: 8m, alertname: GatewayUpstreamOverloaded, exp_alerts: []}
   - name: GatewayRetryBudgetSpent fires
     interval: 15s
     input_series:

@@ -3,13 +3,11 @@ package integration
 import (
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // allFeatures is a configuration that uses every feature that has metrics of its own.
@@ -28,7 +26,7 @@ routes:
      rate_limit: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
   - {path: "/open/*", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, rate: 100000, per: day}]}
   - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: hour, burst: 1}, {rate: 1, per: day, shadow: true}]}
-  - {path: "/checked", upstream: "${CHECKED}", overload: {}, health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
+  - {path: "/checked", upstream: "${CHECKED}", health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 60000}}
 `
@@ -51,11 +49,7 @@ func startGateway(t *testing.T) gateway {
 	n := harness.Start(t, allFeatures, "REDIS="+harness.StartRedis(t).Addr, "COLLECTOR="+startCollector(t).URL,
 		"SECRET="+harness.Secret, "KEYS="+keys.URL, "UPSTREAM="+harness.StartUpstream(t).URL, "CHECKED="+checked.URL)
 	harness.WaitForRedis(t, n)
-	g := gateway{n, checked.Addr}
-	testutil.Eventually(t, "the first tick of overload protection has published its metrics", func() bool {
-		return strings.Contains(g.metricsPage(t), "gateway_overload_rejected_total{")
-	})
-	return g
+	return gateway{n, checked.Addr}
 }
 
 // metricsPage returns the metrics in Prometheus' text format.

@@ -3,7 +3,6 @@ package browser
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"sync"
 	"testing"
 	"time"
@@ -21,7 +20,6 @@ func startShop(t *testing.T) (*cluster, map[string]*harness.Upstream) {
 	settings := map[string]string{
 		"payments": `health_check: {path: /health, interval_ms: 2000, timeout_ms: 2000}`,
 		"users":    `breaker: {failures: 3, open_ms: 3600000}, retry: {attempts: 0}`,
-		"reports":  `overload: {}, timeout_ms: 600000`,
 		"orders": `auth_required: true, require: {scope: orders}, allow: [127.0.0.0/8], ` +
 			`rate_limit: {rps: 100, key_by: user}`,
 		"search":  `methods: [GET], rate_limit: {rate: 600, per: minute, burst: 600}`,
@@ -131,14 +129,6 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.redis.Stop()
 	p.findOnFirstScreen("No Redis on 2 nodes", c.redis.Addr)
 
-	for range 20 {
-		c.nodes[0].Get("/reports/1")
-	}
-	services["reports"].Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	c.send(20, "", "/reports/1")
-	defer services["reports"].Stop()
-	p.findOnFirstScreen(services["reports"].Addr, "overloaded")
-	p.waitFor("the limit", has("#overload", services["reports"].Addr))
 	p.waitFor("the route behind the open breaker, but not as another problem",
 		has("#routes .down", "/users/*")+" && !"+has("#problems", "Route /users/*"))
 	p.screenshots("all-incidents")
