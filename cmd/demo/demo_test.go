@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -46,22 +47,38 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 	in, input := io.Pipe()
 	d := &demoSession{t: t, input: input, stop: stop, exitCode: make(chan int, 1), dir: t.TempDir()}
 	d.config = filepath.Join(d.dir, "config.yaml")
+
 	// On a busy machine Redis may take longer than 50 ms.
 	changes = append(changes, "timeout_ms: 50 ", "timeout_ms: 1000 ")
 	d.write(d.config, harness.QuotasAtNoon(strings.NewReplacer(changes...).Replace(d.read("config.yaml"))))
+
 	ports := testutil.Ports(t, 14)
-	args := strings.Fields(fmt.Sprintf("-node-port %d -admin-port %d -gossip-port %d -redis-port %d -port %d -upstream-port %d -config %s -dir %s",
-		ports[0], ports[3], ports[6], ports[9], ports[10], ports[11], d.config, d.dir))
+	args := []string{
+		"-node-port", strconv.Itoa(ports[0]),
+		"-admin-port", strconv.Itoa(ports[3]),
+		"-gossip-port", strconv.Itoa(ports[6]),
+		"-redis-port", strconv.Itoa(ports[9]),
+		"-port", strconv.Itoa(ports[10]),
+		"-upstream-port", strconv.Itoa(ports[11]),
+		"-config", d.config,
+		"-dir", d.dir,
+	}
 	lookupEnv := func(name string) (string, bool) {
 		if name == "ADMIN_TOKEN" {
 			return adminToken, true
 		}
 		return "", false
 	}
+
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
-		d.exitCode <- run(ctx, args, terminal{in, &d.output, &d.output, lookupEnv})
+		d.exitCode <- run(ctx, args, terminal{
+			in:        in,
+			out:       &d.output,
+			err:       &d.output,
+			lookupEnv: lookupEnv,
+		})
 		_ = in.Close() // or typing a command would block forever
 	}()
 	t.Cleanup(func() {
@@ -72,6 +89,7 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 			t.Logf("output of the demo:\n%s\nend of its log:\n%s", d.output.String(), log[max(len(log)-20_000, 0):])
 		}
 	})
+
 	testutil.Eventually(t, "the demo has started or ended", func() bool {
 		return d.output.Line("Type here") != "" || len(d.exitCode) > 0
 	})
@@ -109,7 +127,9 @@ func (d *demoSession) find(pattern string) string {
 // waitFor waits until the demo has printed a line that contains all parts.
 func (d *demoSession) waitFor(parts ...string) {
 	d.t.Helper()
-	testutil.Eventually(d.t, fmt.Sprintf("the demo prints %q", parts), func() bool { return d.output.Line(parts...) != "" })
+	testutil.Eventually(d.t, fmt.Sprintf("the demo prints %q", parts), func() bool {
+		return d.output.Line(parts...) != ""
+	})
 }
 
 // waitForExit waits until the demo has ended, and returns its exit code.
@@ -157,8 +177,10 @@ func (d *demoSession) expectNodes(want ...string) {
 		}
 		got = append(got, node)
 	}
+
 	slices.Sort(got)
-	if got = slices.Compact(got); !slices.Equal(got, want) {
+	got = slices.Compact(got)
+	if !slices.Equal(got, want) {
 		d.t.Errorf("got responses from nodes %v, want %v", got, want)
 	}
 }
@@ -167,6 +189,7 @@ func TestDemo(t *testing.T) {
 	t.Parallel()
 	const burst = 30
 	d := startDemo(t, "", "rps: 200, burst: 250", fmt.Sprint("rate: 1, per: hour, burst: ", burst))
+
 	for _, command := range []string{
 		"curl -i " + d.gateway + "/api/public/hello",
 		"curl -i " + d.gateway + "/api/users/42",
@@ -177,6 +200,7 @@ func TestDemo(t *testing.T) {
 			t.Errorf("the demo does not print the command %s", command)
 		}
 	}
+
 	expectRateLimit := func() {
 		t.Helper()
 		for range burst + 1 {
@@ -200,22 +224,28 @@ func TestDemo(t *testing.T) {
 	testutil.Eventually(t, "all nodes use Redis", func() bool {
 		var view status.View
 		resp := harness.Request(t, http.MethodGet, d.find(`cluster page (http://\S+)`)+"cluster", "")
-		return json.Unmarshal([]byte(resp.Body), &view) == nil && len(view.Members) == 3 && view.Redis.LocalMembers == 0
+		err := json.Unmarshal([]byte(resp.Body), &view)
+		return err == nil && len(view.Members) == 3 && view.Redis.LocalMembers == 0
 	})
+
 	d.enter("redis stop", "redis is stopped")
 	d.expectNodes("1", "2", "3")
 	d.waitFor("redis ", "node", "Redis unavailable, using local limits")
 	expectRateLimit()
+
 	d.enter("redis start", "redis is running again")
 	d.waitFor("redis ", "node", "Redis available again")
 	d.expectNodes("1", "2", "3")
 
 	d.enter("kill 2", "node-2 was killed: the load balancer skips it, 2 left")
-	testutil.Eventually(t, "the demo prints that node-2 has failed", func() bool { return d.output.Count("node-2: failed") > 0 })
+	testutil.Eventually(t, "the demo prints that node-2 has failed", func() bool {
+		return d.output.Count("node-2: failed") > 0
+	})
 	if line := d.output.Line("node-2: is draining"); line != "" {
 		t.Errorf("got %s, want a crash without notice", line)
 	}
 	d.expectNodes("1", "3")
+
 	d.enter("start 2", "the cluster has 3")
 	d.waitFor("node-2.2: joined the cluster")
 	d.expectNodes("1", "2", "3")
@@ -228,9 +258,11 @@ func TestDemo(t *testing.T) {
 			return status == want && d.output.Line(event) != ""
 		})
 	}
+
 	d.enter("fail users", "upstream users responds with 503")
 	waitForStatus(503, "breaker opened")
 	d.enter("status", "failing")
+
 	d.enter("heal users", "upstream users works again")
 	waitForStatus(200, "breaker closed")
 
@@ -242,6 +274,7 @@ func TestDemo(t *testing.T) {
 		status, _ := d.get("/api/users/42", d.token)
 		return status == 200
 	})
+
 	d.stop()
 	if code := d.waitForExit(); code != 0 {
 		t.Errorf("got exit code %d, want 0", code)
@@ -256,27 +289,36 @@ func TestDemo(t *testing.T) {
 func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
-	p := eventPrinter{demo: &demo{out: &out, users: &upstream{url: "http://a:1"}, public: &upstream{url: "http://b:1"}}, printed: map[string]printedEvent{}}
+	p := eventPrinter{
+		demo:    &demo{out: &out, users: &upstream{url: "http://a:1"}, public: &upstream{url: "http://b:1"}},
+		printed: map[string]printedEvent{},
+	}
 	joined := status.Event{Kind: "node", Severity: "ok", Subject: "node-3", Text: "joined the cluster"}
-	report := func(node int, after time.Duration, want int) {
-		t.Helper()
-		e := joined
-		e.At = time.Unix(1000, 0).Add(after)
-		p.print(e, node)
-		if out.Count("node-3: joined the cluster") != want {
-			t.Errorf("node %d, after %v: got\n%swant %d lines", node, after, out.String(), want)
+
+	for _, report := range []struct {
+		node      int
+		after     time.Duration
+		wantLines int
+	}{
+		{node: 1, after: 0, wantLines: 1},
+		{node: 1, after: time.Second, wantLines: 2},
+		{node: 2, after: 1100 * time.Millisecond, wantLines: 2},
+		{node: 2, after: time.Minute, wantLines: 3},
+	} {
+		joined.At = time.Unix(1000, 0).Add(report.after)
+		p.print(joined, report.node)
+
+		if out.Count("node-3: joined the cluster") != report.wantLines {
+			t.Errorf("%+v: got\n%s", report, out.String())
 		}
 	}
-	report(1, 0, 1)
-	report(1, time.Second, 2)
-	report(2, 1100*time.Millisecond, 2)
-	report(2, time.Minute, 3)
 }
 
 // The demo reports when the configuration of one node or of all nodes changes.
 func TestConfigChangesAreReported(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, "")
+
 	// change writes a file and waits until the demo has reported the event for all these subjects.
 	change := func(path, text, event string, subjects ...string) {
 		t.Helper()
@@ -284,18 +326,24 @@ func TestConfigChangesAreReported(t *testing.T) {
 		d.write(path, text)
 		testutil.Eventually(t, fmt.Sprintf("the demo prints %q for %v", event, subjects), func() bool {
 			output := d.output.String()[before:]
-			return !slices.ContainsFunc(subjects, func(subject string) bool { return !strings.Contains(output, subject+": "+event) })
+			return !slices.ContainsFunc(subjects, func(subject string) bool {
+				return !strings.Contains(output, subject+": "+event)
+			})
 		})
 	}
+
 	lower := func(text string) string { return strings.Replace(text, "rps: 200", "rps: 20", 1) }
 	ownFile := filepath.Join(d.dir, "node-2.yaml")
 	own := d.read(ownFile)
 	original := d.read(d.config)
 	allNodes := []string{"node-1", "node-2", "node-3"}
+
 	change(ownFile, lower(own), "loaded configuration", "node-2")
 	d.waitFor("config ", "cluster: nodes run 2 different configurations")
 	change(ownFile, own, "all nodes run the same configuration", "cluster")
+
 	change(d.config, lower(original), "loaded configuration", allNodes...)
+
 	change(d.config, strings.Replace(original, "rps: 200", "rps: 0", 1), "rejected a changed file", allNodes...)
 	d.waitFor(".rps: must be above 0, got 0; for no limit, write off instead of the section (line ")
 }
@@ -303,6 +351,7 @@ func TestConfigChangesAreReported(t *testing.T) {
 func TestBannerAndInvalidCommands(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, "")
+
 	banner := d.find(`(?s)^(.*What happens in the cluster:)`) // events with longer lines may follow
 	for line := range strings.Lines(strings.ReplaceAll(banner, d.dir, "bin/demo")) {
 		if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > 80 {
@@ -319,6 +368,7 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 	d.enter("redis", `must be stop or start, got ""`)
 	d.enter("redis start", "redis is already running")
 	d.enter("fail us", `must be users or public, got "us"`)
+
 	d.enter("quit", "stopping")
 	if code := d.waitForExit(); code != 0 {
 		t.Errorf("got exit code %d after quit, want 0", code)
@@ -330,7 +380,12 @@ func runDemo(t *testing.T, args string) (exitCode int, output string) {
 	t.Helper()
 	var out bytes.Buffer
 	noEnv := func(string) (string, bool) { return "", false }
-	code := run(t.Context(), strings.Fields(args), terminal{strings.NewReader(""), io.Discard, &out, noEnv})
+	code := run(t.Context(), strings.Fields(args), terminal{
+		in:        strings.NewReader(""),
+		out:       io.Discard,
+		err:       &out,
+		lookupEnv: noEnv,
+	})
 	return code, out.String()
 }
 
@@ -341,13 +396,16 @@ func TestPortsInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	addr := l.Addr().String()
-	code, out := runDemo(t, "-config config.yaml -node-port 0 -gossip-port 0 -upstream-port 0 -redis-port 0 -port "+port(addr)+" -admin-port "+port(addr))
+	code, out := runDemo(t, "-config config.yaml -node-port 0 -gossip-port 0 -upstream-port 0 -redis-port 0"+
+		" -port "+port(addr)+" -admin-port "+port(addr))
 	if code != 1 {
 		t.Errorf("got exit code %d, want 1", code)
 	}
 	for _, flag := range []string{"-port", "-admin-port"} {
-		if want := addr + " is taken; choose another with go run ./cmd/demo " + flag + " PORT\n"; !strings.Contains(out, want) {
+		want := addr + " is taken; choose another with go run ./cmd/demo " + flag + " PORT\n"
+		if !strings.Contains(out, want) {
 			t.Errorf("got %q, want %q in it", out, want)
 		}
 	}
@@ -355,27 +413,32 @@ func TestPortsInUse(t *testing.T) {
 
 func TestInvalidFlags(t *testing.T) {
 	t.Parallel()
-	f := func(args string, wantCode int, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(args), func(t *testing.T) {
-			t.Helper()
-			if code, out := runDemo(t, args); code != wantCode || !strings.Contains(out, want) {
-				t.Errorf("%s: got exit code %d and %q, want %d and %q", args, code, out, wantCode, want)
+	for _, test := range []struct {
+		args       string
+		wantCode   int
+		wantOutput string
+	}{
+		{args: "-help", wantCode: 0, wantOutput: "-node-port"},
+		{args: "-nope", wantCode: 2, wantOutput: "-nope"},
+		{args: "argument", wantCode: 2, wantOutput: `"argument"`},
+		{args: "-nodes 0", wantCode: 2, wantOutput: "-nodes: must be from 1 to 9, got 0"},
+		{args: "-port 70000", wantCode: 2, wantOutput: "-port: must be from 0 to 65535, got 70000"},
+		{args: "-config missing.yaml", wantCode: 1, wantOutput: "cannot find missing.yaml"},
+	} {
+		t.Run(testutil.CaseName(test.args), func(t *testing.T) {
+			code, out := runDemo(t, test.args)
+			if code != test.wantCode || !strings.Contains(out, test.wantOutput) {
+				t.Errorf("got exit code %d and %q, want %d and %q", code, out, test.wantCode, test.wantOutput)
 			}
 		})
 	}
-	f("-help", 0, "-node-port")
-	f("-nope", 2, "-nope")
-	f("argument", 2, `"argument"`)
-	f("-nodes 0", 2, "-nodes: must be from 1 to 9, got 0")
-	f("-port 70000", 2, "-port: must be from 0 to 65535, got 70000")
-	f("-config missing.yaml", 1, "cannot find missing.yaml")
 }
 
 func TestAdminTokenAllowsChanges(t *testing.T) {
 	t.Parallel()
 	const token = "play-with-the-cluster"
 	url := startDemo(t, token).find(`cluster page (http://[^/\s]+)`) + "/cache/purge"
+
 	resp := harness.Request(t, http.MethodPost, url, `{"all": true}`, "Authorization", "Bearer "+token)
 	if resp.Status != http.StatusOK && resp.Status != http.StatusAccepted {
 		t.Errorf("got %d and %s, want a purge", resp.Status, resp.Body)

@@ -27,6 +27,7 @@ type step struct {
 func TestTutorial(t *testing.T) {
 	requireCurl(t)
 	d := startDemo(t, "", "open_ms: 5000", "open_ms: 3600000") // the breaker stays open however long the commands take
+
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
 	steps := []step{
@@ -38,18 +39,39 @@ func TestTutorial(t *testing.T) {
 			result:  "upstream public responds with 503",
 			want:    []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`},
 		},
-		{command: "flood users", result: "mallory floods it", want: []string{`status="4xx"\S+ [1-9]`}},
-		{command: "fail users", result: "upstream users responds with 503", want: breakerOpen, run: d.tripBreaker},
-		{command: "heal users", result: "upstream users works again", want: []string{`^gateway_cluster_config_versions 2`}},
+		{
+			command: "flood users",
+			result:  "mallory floods it",
+			want:    []string{`status="4xx"\S+ [1-9]`},
+		},
+		{
+			command: "fail users",
+			result:  "upstream users responds with 503",
+			want:    breakerOpen,
+			run:     d.tripBreaker,
+		},
+		{
+			command: "heal users",
+			result:  "upstream users works again",
+			want:    []string{`^gateway_cluster_config_versions 2`},
+		},
 		{want: []string{"X-Greeting: Hello alice"}},
 	}
+
 	blocks := harness.CommandBlocks(t, "../../docs/start/tutorial.md", "")
 	if len(blocks) != len(steps) {
 		t.Fatalf("the tutorial has %d blocks of commands, but this test knows %d", len(blocks), len(steps))
 	}
+
 	// The first block stays within the burst: unlike a reader, the test would not leave the bucket time to refill.
-	adapt := strings.NewReplacer("http://127.0.0.1:8080", d.gateway, "http://127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
-		"http://127.0.0.1:9901/", d.find(`cluster page (http://\S+)`), "[1-1000]", "[1-100]", " bin/demo/", " "+d.dir+"/")
+	adapt := strings.NewReplacer(
+		"http://127.0.0.1:8080", d.gateway,
+		"http://127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
+		"http://127.0.0.1:9901/", d.find(`cluster page (http://\S+)`),
+		"[1-1000]", "[1-100]",
+		" bin/demo/", " "+d.dir+"/",
+	)
+
 	exports := "" // from earlier blocks: the reader runs all of them in one terminal
 	for i, block := range blocks {
 		script := adapt.Replace(block)
@@ -63,10 +85,12 @@ func requireCurl(t *testing.T) {
 	t.Helper()
 	const part = "tutorials of the documentation"
 	harness.Require(t, part, "bash", "curl")
+
 	out, err := exec.Command("curl", "--version").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var major, minor int
 	if _, err := fmt.Sscanf(string(out), "curl %d.%d", &major, &minor); err != nil {
 		t.Fatalf("cannot read the version of curl in %q: %v", out, err)
@@ -83,12 +107,14 @@ func (d *demoSession) runStep(s step, exports, script string) {
 	if s.command != "" {
 		d.enter(s.command, s.result)
 	}
+
 	output := ""
 	d.t.Cleanup(func() {
 		if d.t.Failed() {
 			d.t.Logf("these commands printed:\n%s\n%s", script, output)
 		}
 	})
+
 	if s.run == nil {
 		s.run = d.runShell
 	}
@@ -98,6 +124,7 @@ func (d *demoSession) runStep(s step, exports, script string) {
 			return !regexp.MustCompile(`(?m)` + want).MatchString(output)
 		})
 	}
+
 	before, rest, sleeps := strings.Cut(script, "sleep 5\n")
 	if !sleeps {
 		if !prints(script) {
@@ -105,6 +132,7 @@ func (d *demoSession) runStep(s step, exports, script string) {
 		}
 		return
 	}
+
 	query, after, _ := strings.Cut(rest, "\n")
 	d.runShell(exports + before)
 	testutil.Eventually(d.t, fmt.Sprintf("the command prints %q", s.want), func() bool { return prints(query) })
@@ -118,6 +146,7 @@ func (d *demoSession) tripBreaker(script string) string {
 	d.waitForMetric("gateway_upstream_connections", 0, `state="in_use"`)
 	requests, last, _ := strings.Cut(script, "curl -i ")
 	output := d.runShell(requests)
+
 	d.waitForMetric("gateway_breaker_state", 3, `backend="`+d.find(`users +http://([\d.:]+)`)+`"`) // open
 	return output + d.runShell("TOKEN="+d.token+"\ncurl -i "+last)
 }
@@ -142,6 +171,7 @@ func (d *demoSession) runShell(script string) string {
 	cmd := exec.CommandContext(ctx, "bash", "-c", script)
 	cmd.WaitDelay = testutil.Timeout   // a child of the killed shell can keep the output open
 	cmd.Env = harness.Command(nil).Env // without variables such as HTTP_PROXY
+
 	output, err := cmd.CombinedOutput()
 	if cmd.ProcessState == nil {
 		d.t.Fatal(err)
