@@ -31,11 +31,6 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	}
 
 	req.limits.RemoveRepeatedKeys()
-	remove := req.snapshot.IdentityHeaders
-	if req.hasKeyInAuthorization() {
-		const removesToken = true
-		remove = req.headersToRemove(nil, removesToken)
-	}
 
 	question := forwardauth.Question{
 		Header:   &req.http.Request.Header,
@@ -43,7 +38,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		URI:      req.Path + req.Query,
 		Client:   req.proxyClient(),
 		Identity: req.principal.Headers,
-		Remove:   remove,
+		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
 		OnStart: func(exchange *proxy.Exchange) {
 			tracing := req.pipeline.options.Tracing
 			exchange.RequestID = req.id

@@ -131,10 +131,10 @@ func (req *request) redirect() bool {
 	route := req.route
 
 	if to := route.Redirect.For(req.Path); to != nil {
-		// An API key was removed from the query earlier. Put it back only if the redirect stays on this host, or if
-		// keys are forwarded anyway.
-		targetMaySeeKey := !to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward
-		query := req.queryWithKeyIf(targetMaySeeKey)
+		query := req.queryWithKey()
+		if to.LeavesHost {
+			query = req.credentials.queryToForward(req.Query)
+		}
 
 		resp.SetStatusCode(route.Config.Redirect.Status)
 		resp.Header.Set(fasthttp.HeaderLocation, to.Location(req.Client.Prefix, req.Path, query, req))
@@ -238,3 +238,5 @@ func (req *request) respondToACMEChallenge(host string) error {
 	req.response.target.SetBodyString(answer)
 	return nil
 }
+
+func (req *request) queryWithKey() string { return req.credentials.restoreKey(req.Query) }

@@ -83,10 +83,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 	case reqvalue.Claim:
 		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
 	case reqvalue.Query:
-		if name.Field == req.snapshot.Config.APIKeyAuth.Query {
-			return req.sent.keyParameter // takeQueryKey may have removed it from the query
-		}
-		return reqvalue.Parameter(req.Query, name.Field)
+		return req.credentials.parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
 		value, _ := firstCookie(&req.http.Request.Header, name.Field)
 		return string(value)
@@ -98,7 +95,6 @@ func (req *request) readValue(name reqvalue.Name) string {
 // removes the others from the request. Otherwise, the limit could count one value while the upstream reads another.
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 	h := &req.http.Request.Header
-	keyAuth := &req.snapshot.Config.APIKeyAuth
 	value = req.readValue(name)
 
 	switch name.Kind {
@@ -112,13 +108,11 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 			header.Del(h, name.Field)
 			header.Add(h, []byte(name.Field), []byte(value))
 		}
-		return value, header.IsOneOf([]byte(name.Field), keyAuth.Headers)
 
 	case reqvalue.Query:
 		if others, count := reqvalue.WithoutParameter(req.Query, name.Field); count > 1 || value == "" {
 			req.Query = reqvalue.WithParameter(others, name.Field, value)
 		}
-		return value, name.Field == keyAuth.Query
 
 	case reqvalue.Cookie:
 		if _, count := firstCookie(h, name.Field); count > 1 {
@@ -128,8 +122,11 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 			header.Add(h, []byte(fasthttp.HeaderCookie), bytes.TrimSuffix(line, []byte("; ")))
 		}
 	}
-	return value, false
+	return value, req.credentials.isForAPIKeys(name)
 }
+
+// APIKeys implements [limits.Values].
+func (req *request) APIKeys() []byte { return req.credentials.encodeAPIKeys() }
 
 // hashForwardedValues returns a hash of the request values, such as {user}, that the route's rewrite and header rules
 // send to the upstream. The response can depend on them, so the hash is part of the cache key. The values themselves

@@ -15,8 +15,8 @@ jwt: {secret: a-secret-that-only-the-tests-use-0123456}
 jwt_cookie: session
 routes: [{path: /, auth_required: true, respond: {}}]`)
 
-	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], http: &fasthttp.RequestCtx{}}
-	h := &req.http.Request.Header
+	route := p.Snapshot().Routes[0]
+	h := &fasthttp.RequestHeader{}
 	raw := "GET / HTTP/1.1\r\n" +
 		"Host: a\r\n" +
 		"Authorization: Bearer x.y.z\r\n" +
@@ -28,7 +28,10 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 		t.Fatal(err)
 	}
 
-	got, err := req.readCredentials()
+	var c credentials
+	c.begin(h, p.Snapshot(), "")
+
+	got, err := c.read(route)
 	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
 		string(got.APIKey) == "the-key" &&
 		string(got.Cookie) == "token"
@@ -36,7 +39,7 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 		t.Fatalf("got %q, %q, %q, %v", got.Authorization, got.APIKey, got.Cookie, err)
 	}
 
-	if n := testing.AllocsPerRun(100, func() { _, _ = req.readCredentials() }); n > 0 {
+	if n := testing.AllocsPerRun(100, func() { _, _ = c.read(route) }); n > 0 {
 		t.Errorf("%g allocations", n)
 	}
 }

@@ -1,0 +1,306 @@
+package pipeline
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// credentials knows where the client has put its secrets, and who may see them.
+type credentials struct {
+	header   *fasthttp.RequestHeader
+	snapshot *routes.Snapshot
+
+	// These fields record what the client has sent, because the gateway and middleware change the request.
+	keyParameter        string // the value of the query parameter that api_key_auth.query names
+	queryKey            string // the same value, but only if it is a key of the gateway
+	hasUnverifiedCookie bool   // see [auth.Credentials.HasUnverifiedCookie]
+}
+
+// begin takes an API key out of the query, and returns the rest. That keeps the key out of cache keys and the {uri}
+// placeholder, and hides it from middleware and the authorization service.
+//
+// A value that is not a key of the gateway stays in the query, because applications use names such as "key" too, for
+// example in links that reset a password.
+func (c *credentials) begin(h *fasthttp.RequestHeader, s *routes.Snapshot, query string) (safeQuery string) {
+	c.header = h
+	c.snapshot = s
+
+	name := s.Config.APIKeyAuth.Query
+	if name == "" || query == "" {
+		return query
+	}
+
+	c.keyParameter = reqvalue.Parameter(query, name)
+	for value := range reqvalue.Readings(query, name) {
+		if s.Verifier.IsAPIKey([]byte(value)) {
+			c.keyParameter = value
+			c.queryKey = value
+			safeQuery, _ = reqvalue.WithoutParameter(query, name)
+			return safeQuery
+		}
+	}
+	return query
+}
+
+// restoreKey returns the query with the API key that begin has taken out, for routing and redirects to the same host.
+func (c *credentials) restoreKey(query string) string {
+	return reqvalue.WithParameter(query, c.snapshot.Config.APIKeyAuth.Query, c.queryKey)
+}
+
+// queryToForward returns the query for an upstream or another host. It has the API key only with api_key_auth.forward.
+func (c *credentials) queryToForward(query string) string {
+	if !c.snapshot.Config.APIKeyAuth.Forward {
+		return query
+	}
+	return c.restoreKey(query)
+}
+
+// dropQueryKey discards the API key that begin has taken out, so that it neither authenticates nor is restored.
+func (c *credentials) dropQueryKey() { c.queryKey = "" }
+
+// parameter returns the first value of a query parameter, even if begin has taken it out of the query.
+func (c *credentials) parameter(query, name string) string {
+	if name == c.snapshot.Config.APIKeyAuth.Query {
+		return c.keyParameter
+	}
+	return reqvalue.Parameter(query, name)
+}
+
+// isForAPIKeys reports whether api_key_auth names this header or query parameter.
+func (c *credentials) isForAPIKeys(name reqvalue.Name) bool {
+	keyAuth := &c.snapshot.Config.APIKeyAuth
+
+	switch name.Kind {
+	case reqvalue.Header:
+		return header.IsOneOf([]byte(name.Field), keyAuth.Headers)
+	case reqvalue.Query:
+		return name.Field == keyAuth.Query
+	}
+	return false
+}
+
+// read collects the credentials in the header and the query. It rejects a request with two credentials of
+// the same kind, because the upstream might read the one that the gateway has not checked.
+func (c *credentials) read(route *routes.Route) (sent auth.Credentials, err error) {
+	cfg := c.snapshot.Config
+	verifier := c.snapshot.Verifier
+
+	sent.Authorization, err = onlyValue(c.header.PeekAll(fasthttp.HeaderAuthorization))
+	if err != nil {
+		return auth.Credentials{}, err
+	}
+
+	// A client may send its API key in several headers and in the query, as long as it is the same key everywhere.
+	hasDifferentKeys := false
+	addKey := func(key []byte) {
+		if len(key) == 0 {
+			return
+		}
+		if sent.APIKey != nil && !bytes.Equal(key, sent.APIKey) {
+			hasDifferentKeys = true
+		}
+		sent.APIKey = key
+	}
+	for _, name := range cfg.APIKeyAuth.Headers {
+		key, err := onlyValue(c.header.PeekAll(name))
+		if err != nil {
+			return auth.Credentials{}, err
+		}
+		addKey(key)
+	}
+	addKey([]byte(c.queryKey))
+
+	// A request with an API key may also have a password or token in Authorization that is meant for the upstream, as
+	// Supabase clients send it. So next to a key, a Basic password only counts if it is an API key too. A bearer token
+	// that is no API key is ignored if the route accepts only keys.
+	if acceptsBasic(cfg, route) {
+		name, password := auth.CutBasic(sent.Authorization)
+		if len(password) > 0 && (sent.APIKey == nil || verifier.IsAPIKey(password)) {
+			sent.KeyName = name
+			addKey(password)
+		}
+	}
+	if sent.APIKey != nil {
+		_, acceptsOnlyKeys := route.AcceptsKeys()
+		if acceptsOnlyKeys && !verifier.IsBearerAPIKey(sent.Authorization) {
+			sent.Authorization = nil
+		}
+	}
+
+	cookies := 0
+	if name := cfg.JWTCookie; name != "" {
+		sent.Cookie, cookies = firstCookie(c.header, name)
+	}
+
+	if hasDifferentKeys || cookies > 1 || sent.AreAmbiguous() {
+		return auth.Credentials{}, problem.AmbiguousCredentials
+	}
+
+	if !route.Access.Auth.Optional {
+		sent.Parameter = []byte(c.keyParameter)
+	}
+	c.hasUnverifiedCookie = sent.HasUnverifiedCookie()
+	return sent, nil
+}
+
+// acceptsBasic reports whether a route accepts API keys by Basic authentication. route can be nil.
+func acceptsBasic(cfg *config.Config, route *routes.Route) bool {
+	if !cfg.APIKeyAuth.Basic || route == nil {
+		return false
+	}
+	accepts, _ := route.AcceptsKeys()
+	return accepts
+}
+
+// mayHaveAPIKey reports whether the query had a key of the gateway, or a header for API keys has any value.
+func (c *credentials) mayHaveAPIKey() bool {
+	isSet := func(value []byte) bool { return len(value) > 0 }
+	for _, name := range c.snapshot.Config.APIKeyAuth.Headers {
+		if slices.ContainsFunc(c.header.PeekAll(name), isSet) {
+			return true
+		}
+	}
+	return c.queryKey != ""
+}
+
+// encodeAPIKeys encodes everything that the client has sent where API keys can be, whether or not the values are valid
+// keys. For example, ?key=a and the header X-Api-Key: b give ?"a"X-Api-Key"b".
+func (c *credentials) encodeAPIKeys() (encoded []byte) {
+	add := func(source, value string) {
+		if value != "" {
+			encoded = strconv.AppendQuote(append(encoded, source...), value)
+		}
+	}
+
+	add("?", c.keyParameter)
+	for _, name := range c.snapshot.Config.APIKeyAuth.Headers {
+		for _, value := range c.header.PeekAll(name) {
+			add(name, string(value))
+		}
+	}
+	return encoded
+}
+
+// headersToRemove appends to names the headers that must be removed from the client's request before it is forwarded:
+//
+//   - The identity headers, which only the gateway may set.
+//   - Every header with an API key of the gateway, even on routes without authentication, unless api_key_auth.forward
+//     is true.
+//   - Authorization, if the route authenticates and forward_jwt is false.
+func (c *credentials) headersToRemove(names []string, route *routes.Route, user *auth.Principal) []string {
+	s := c.snapshot
+	names = append(names, s.IdentityHeaders...)
+
+	removesKeys := !s.Config.APIKeyAuth.Forward && s.Verifier.HasAPIKeys()
+	for _, name := range s.Config.APIKeyAuth.Headers {
+		if removesKeys && c.mayHaveGatewayKey(name, route) {
+			names = append(names, name)
+		}
+	}
+
+	if c.removesToken(route) || (removesKeys && c.hasKeyInAuthorization(user)) {
+		names = append(names, fasthttp.HeaderAuthorization)
+	}
+	return names
+}
+
+// headersToHideFromService returns the client's headers that the authorization service must not get.
+func (c *credentials) headersToHideFromService(route *routes.Route, user *auth.Principal) []string {
+	if !c.hasKeyInAuthorization(user) {
+		return c.snapshot.IdentityHeaders
+	}
+	return c.headersToRemove([]string{fasthttp.HeaderAuthorization}, route, user)
+}
+
+// cookieToRemove returns the name of the cookie that the upstream must not get, or "".
+func (c *credentials) cookieToRemove(route *routes.Route) string {
+	if c.removesToken(route) || c.hasUnverifiedCookie {
+		return c.snapshot.Config.JWTCookie
+	}
+	return ""
+}
+
+func (c *credentials) removesToken(route *routes.Route) bool {
+	return route.Access.Auth.Verifier != nil && !c.snapshot.Config.ForwardJWT
+}
+
+// mayHaveGatewayKey reports whether the named header, one of api_key_auth.headers, may contain an API key of the
+// gateway, and so must not be forwarded. If it returns false, the value is meant for the upstream, which may use the
+// same header for its own keys.
+func (c *credentials) mayHaveGatewayKey(name string, route *routes.Route) bool {
+	cfg := c.snapshot.Config
+	verifier := c.snapshot.Verifier
+
+	// If the configuration has no keys, all keys come from the store, which also remembers deleted keys. So IsAPIKey
+	// recognizes every key of the gateway, and all other values can be forwarded. Otherwise, creating the first key
+	// with POST /keys would break upstreams that read this header.
+	if len(cfg.APIKeys) == 0 {
+		return slices.ContainsFunc(c.header.PeekAll(name), verifier.IsAPIKey)
+	}
+
+	// On a route with authentication, the header is for the gateway. It is also removed if the configuration has an
+	// invalid key that was skipped at loading, because the verifier would not recognize that key.
+	mayBeForUpstream := !route.Config.Authenticates() && len(c.header.Peek(name)) > 0
+	if !mayBeForUpstream || cfg.HasIgnoredAPIKeys() {
+		return true
+	}
+
+	// Check all spellings of the name that a server may treat alike, such as X_Api_Key for X-Api-Key.
+	for spelling, value := range header.Fields(c.header) {
+		if header.Same(spelling, name) && verifier.MayContainAPIKey(value) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
+func (c *credentials) hasKeyInAuthorization(user *auth.Principal) bool {
+	verifier := c.snapshot.Verifier
+	if !verifier.HasAPIKeys() {
+		return false
+	}
+
+	hasKey := func(value []byte) bool {
+		if c.snapshot.Config.APIKeyAuth.Basic || user.Issuer == auth.APIKeyIssuer {
+			return verifier.HasAPIKey(value)
+		}
+		return verifier.IsBearerAPIKey(value) // cheaper than HasAPIKey, which would hash every JWT
+	}
+	return slices.ContainsFunc(c.header.PeekAll(fasthttp.HeaderAuthorization), hasKey)
+}
+
+// onlyValue returns the value of a header that may be sent only once, or nil if the header is absent. If it is
+// repeated, the error is [problem.AmbiguousCredentials].
+func onlyValue(values [][]byte) ([]byte, error) {
+	switch len(values) {
+	case 0:
+		return nil, nil
+	case 1:
+		return values[0], nil
+	}
+	return nil, problem.AmbiguousCredentials
+}
+
+// firstCookie returns the value of the first cookie with a name, and how many cookies have that name.
+func firstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count int) {
+	for pair := range bytes.SplitSeq(header.Cookies(h), []byte(";")) {
+		if value, ok := header.CookieValue(pair, name); ok {
+			count++
+			if count == 1 {
+				first = value
+			}
+		}
+	}
+	return first, count
+}
