@@ -91,38 +91,43 @@ func (req *request) readValue(name reqvalue.Name) string {
 	return ""
 }
 
-// LimitKey implements [limits.Values]. If the header, parameter or cookie is repeated, it returns the first value and
-// removes the others from the request. Otherwise, the limit could count one value while the upstream reads another.
+// LimitKey implements [limits.Values].
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
-	h := &req.http.Request.Header
 	value = req.readValue(name)
-
-	switch name.Kind {
-	case reqvalue.Host:
+	if name.Kind == reqvalue.Host {
 		// Like the router, ignore the port and a trailing dot.
 		host, _ := header.SplitHost(value)
-		return strings.TrimSuffix(host, "."), false
+		value = strings.TrimSuffix(host, ".")
+	}
+	return value, req.credentials.isForAPIKeys(name)
+}
 
+// RemoveRepeated implements [limits.Values].
+func (req *request) RemoveRepeated(name reqvalue.Name) {
+	h := &req.http.Request.Header
+
+	switch name.Kind {
 	case reqvalue.Header:
 		if len(h.PeekAll(name.Field)) > 1 && !header.Same(name.Field, fasthttp.HeaderCookie) {
+			value := req.readValue(name)
 			header.Del(h, name.Field)
 			header.Add(h, []byte(name.Field), []byte(value))
 		}
 
 	case reqvalue.Query:
+		value := req.readValue(name)
 		if others, count := reqvalue.WithoutParameter(req.Query, name.Field); count > 1 || value == "" {
 			req.Query = reqvalue.WithParameter(others, name.Field, value)
 		}
 
 	case reqvalue.Cookie:
-		if _, count := firstCookie(h, name.Field); count > 1 {
+		if value, count := firstCookie(h, name.Field); count > 1 {
 			others := header.WithoutCookie(header.Cookies(h), name.Field)
-			line := []byte(name.Field + "=" + value + "; " + string(others))
+			line := []byte(name.Field + "=" + string(value) + "; " + string(others))
 			header.Del(h, fasthttp.HeaderCookie)
 			header.Add(h, []byte(fasthttp.HeaderCookie), bytes.TrimSuffix(line, []byte("; ")))
 		}
 	}
-	return value, req.credentials.isForAPIKeys(name)
 }
 
 // APIKeys implements [limits.Values].

@@ -56,10 +56,11 @@ type key struct {
 type Values interface {
 	// LimitKey returns the request value with this name, or "" if there is none. isAPIKey reports whether it comes from
 	// a header or query parameter that is configured for API keys.
-	//
-	// If the request has several values with the name, LimitKey removes all but the one that it returns. Otherwise, a
-	// client could be counted as one tenant, while the upstream reads the other value and serves it as another tenant.
 	LimitKey(reqvalue.Name) (value string, isAPIKey bool)
+
+	// RemoveRepeated removes all values with this name from the request, except the one that LimitKey returns.
+	// Otherwise, a client could be counted as one tenant, while the upstream serves it as another.
+	RemoveRepeated(reqvalue.Name)
 
 	// APIKeys encodes all values of the headers and the query parameter for API keys, each with the place where it was
 	// found. The result is used to fingerprint the request's credentials. It is empty if there are no such values.
@@ -291,15 +292,17 @@ func (l *Limit) shortenPart(k *key, part string) string {
 	return part
 }
 
-// keyValue returns the caller's value for a key, or "" if it has none.
+// keyValue returns the caller's value for a key, or "" if it has none, and removes its repetitions from the request.
 func (r *Reservations) keyValue(k *key) string {
 	if k.Kind == reqvalue.IP {
 		return r.ipKey()
 	}
 
+	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
+	r.caller.Values.RemoveRepeated(k.Name)
+
 	// Secrets are hashed, because bucket keys appear on the admin port, in the audit log and in Redis. So is a header
 	// that imitates a hash, or a client could appear on a bill under the hash of another client's value.
-	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
 	imitatesHash := k.scope == limiter.ScopeHeader && strings.HasPrefix(value, secret.HashPrefix)
 	if (k.isSecret || isAPIKey || imitatesHash) && value != "" {
 		return secret.Hash(value)
@@ -308,11 +311,11 @@ func (r *Reservations) keyValue(k *key) string {
 }
 
 // RemoveRepeatedKeys removes all but the first value of each header or other request value that a limit uses as a key.
-// Call it before a middleware or an authorization service sees the request. [Values.LimitKey] removes these values
+// Call it before a middleware or an authorization service sees the request. Checking a limit removes these values
 // anyway, but later, so the middleware could authorize the last of two values while the upstream gets only the first.
 func (r *Reservations) RemoveRepeatedKeys() {
 	for _, name := range r.route.clientKeys {
-		r.caller.Values.LimitKey(name)
+		r.caller.Values.RemoveRepeated(name)
 	}
 }
 
