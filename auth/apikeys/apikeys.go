@@ -16,6 +16,9 @@ import (
 // GeneratedLength is the length of a secret from [Generate], in base32 characters.
 const GeneratedLength = 52
 
+// PlanClaim is the claim that names the plan of a key.
+const PlanClaim = "plan"
+
 // maxNameLength is the length limit for a key's name, in bytes.
 const maxNameLength = 64
 

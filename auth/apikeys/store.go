@@ -110,6 +110,7 @@ type Store struct {
 	secrets    map[secretHash]secretHash // the ID of the key, for each secret from a rotation
 	changes    map[secretHash][]change   // by ID of the key; sorted
 	names      map[string][]*Key         // without deleted keys
+	plans      map[string]map[*Key]bool  // by PlanClaim; without deleted keys
 	deletedAt  map[string]time.Time      // time of the latest nameDeletion, by name
 	configured map[string]Info           // the keys of the configuration, by name
 	generation uint64
@@ -124,6 +125,7 @@ func New(group *replicated.Group, uses UseStore) *Store {
 		keys:      map[secretHash]*Key{},
 		secrets:   map[secretHash]secretHash{},
 		names:     map[string][]*Key{},
+		plans:     map[string]map[*Key]bool{},
 		changes:   map[secretHash][]change{},
 		deletedAt: map[string]time.Time{},
 	}
@@ -198,6 +200,13 @@ func (s *Store) addLocked(k Key) {
 	if !k.IsDeleted {
 		s.names[k.Name] = append(s.names[k.Name], &k)
 	}
+
+	if plan := k.Claims[PlanClaim]; plan != "" && !k.IsDeleted {
+		if s.plans[plan] == nil {
+			s.plans[plan] = map[*Key]bool{}
+		}
+		s.plans[plan][&k] = true
+	}
 }
 
 func (s *Store) removeLocked(id secretHash) {
@@ -210,6 +219,12 @@ func (s *Store) removeLocked(id secretHash) {
 	s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old })
 	if len(s.names[old.Name]) == 0 {
 		delete(s.names, old.Name)
+	}
+
+	plan := old.Claims[PlanClaim]
+	delete(s.plans[plan], old)
+	if len(s.plans[plan]) == 0 {
+		delete(s.plans, plan)
 	}
 }
 

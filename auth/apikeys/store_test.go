@@ -3,6 +3,7 @@ package apikeys
 import (
 	"context"
 	"errors"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -134,5 +135,24 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 	addKey(t, first, Info{Name: "shop", CreatedAt: at.Now().Add(time.Hour)})
 	if got := lastUse(); !got.IsZero() {
 		t.Errorf("a new key with the same name was used at %v", got)
+	}
+}
+
+func TestUnknownPlansCountOnlyValidStoredKeys(t *testing.T) {
+	t.Parallel()
+	at := newClock()
+	store := newStore(at)
+	pro := map[string]string{"plan": "pro"}
+
+	store.SetConfigured([]Info{{Name: "file", Claims: pro}})
+	addKey(t, store, Info{Name: "shop", Claims: pro})
+	addKey(t, store, Info{Name: "trial", Claims: pro, ExpiresAt: at.Now().Add(time.Hour)})
+	addKey(t, store, Info{Name: "expired", Claims: pro, ExpiresAt: at.Now().Add(time.Second)})
+	addKey(t, store, Info{Name: "without"})
+	at.Advance(time.Minute)
+
+	want := map[string]int{"pro": 2}
+	if got := store.CountUnknownPlans(func(string) bool { return false }); !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

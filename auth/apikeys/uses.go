@@ -260,3 +260,25 @@ func (s *Store) Recent(n int) (keys []Listed, total int) {
 	}
 	return s.firstN(n, func(*Listed) bool { return true }, latestFirst)
 }
+
+// CountUnknownPlans returns how many unexpired stored keys name each unknown plan. It does not visit the keys of known
+// plans, so it can be called often. isKnown must not use the store.
+func (s *Store) CountUnknownPlans(isKnown func(plan string) bool) map[string]int {
+	now := s.now()
+
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	counts := map[string]int{}
+	for plan, keys := range s.plans {
+		if isKnown(plan) {
+			continue
+		}
+		for k := range keys {
+			if k.ExpiresAt.IsZero() || k.ExpiresAt.After(now) {
+				counts[plan]++
+			}
+		}
+	}
+	return counts
+}

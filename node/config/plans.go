@@ -10,13 +10,14 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
 // PlanClaim is the claim that selects a plan.
-const PlanClaim = "plan"
+const PlanClaim = apikeys.PlanClaim
 
 // DefaultPlan is the plan of users for whom neither their claim nor a [PlanRule] selects one.
 const DefaultPlan = "default"
@@ -196,6 +197,19 @@ func (c *Config) checkPlanIsDeclared(path, plan string) error {
 		strings.Join(slices.Sorted(maps.Keys(c.Plans)), ", "), plan)
 }
 
+// KnowsPlanOfKey reports whether this value of the claim plan selects a plan for every API key that has it: by its
+// name, or through a rule that maps a former name to a plan.
+func (c *Config) KnowsPlanOfKey(claim string) bool {
+	mapsClaim := func(rule PlanRule) bool {
+		acceptsKeys := len(rule.Issuers) == 0 || slices.Contains(rule.Issuers, auth.APIKeyIssuer)
+		hasOtherConditions := len(rule.Claims) > 1 || len(rule.Addresses) > 0
+		return acceptsKeys && !hasOtherConditions && slices.Contains(rule.Claims[PlanClaim], claim)
+	}
+
+	_, isDeclared := c.Plans[claim]
+	return isDeclared || slices.ContainsFunc(c.PlanRules, mapsClaim)
+}
+
 // CanHavePlan reports whether a caller on the route can have a plan.
 func (c *Config) CanHavePlan(r *Route) bool {
 	matchesAnonymous := func(rule PlanRule) bool { return !rule.NeedsUser() }
@@ -206,7 +220,7 @@ func (c *Config) CanHavePlan(r *Route) bool {
 func (c *Config) planWarnings() (warnings []string) {
 	for _, key := range c.APIKeys {
 		plan := key.Claims[PlanClaim]
-		if _, isDeclared := c.Plans[plan]; !isDeclared && plan != "" && len(c.Plans) > 0 {
+		if !c.KnowsPlanOfKey(plan) && plan != "" && len(c.Plans) > 0 {
 			warnings = append(warnings, fmt.Sprintf("the API key %s has the plan %q, which is ignored, because it is "+
 				"not in plans.", key.Name, plan))
 		}
