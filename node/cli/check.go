@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // checkResult is the output of `gateway check --json`.
@@ -121,7 +122,7 @@ func (a *app) diffCommand() *cobra.Command {
 			configs = append(configs, cfg)
 		}
 
-		difference := configs[0].Diff(configs[1])
+		difference := routes.Diff(configs[0], configs[1])
 		return a.print(difference, describeDifference(difference)...)
 	})
 }
@@ -143,6 +144,9 @@ func describeDifference(d config.Difference) (lines []string) {
 
 	for _, warning := range d.OpensAccess {
 		lines = append(lines, "warning: may open access: "+sanitize(warning))
+	}
+	for _, warning := range d.AffectsCustomers {
+		lines = append(lines, "warning: affects customers: "+sanitize(warning))
 	}
 	for _, key := range d.NeedsRestart {
 		lines = append(lines, "warning: needs a restart: "+key)

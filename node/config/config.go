@@ -30,6 +30,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"errors"
 	"os"
@@ -291,6 +292,9 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 	source.Root = nil // the YAML nodes are large, and no longer needed
 	return &cfg, nil
 }
+
+// RedisKeyPrefix returns redis.key_prefix. It defaults to the cluster's label, so that clusters can share one Redis.
+func (c *Config) RedisKeyPrefix() string { return cmp.Or(c.Redis.KeyPrefix, c.Cluster.Label) }
 
 func decoderOptions(lookup strictyaml.Lookup) strictyaml.Options {
 	return strictyaml.Options{

@@ -121,3 +121,24 @@ routes: [{path: /a}]`,
 		"{plan|user/quota-month:ann:2027-01}",
 		"{plan|user/quota-month:ann:2027-01}:refunded:leases:NODE")
 }
+
+func TestRenamingAQuotaBackRestoresItsCount(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(http.ResponseWriter, *http.Request) {}, func(b *bubble) {
+		b.withRedis()
+		expectUsedAfterRequest := func(name string, want int) {
+			g := b.start(`routes: [{path: /a, respond: {}, ` +
+				`rate_limit: {name: ` + name + `, key_by: global, quota: 9, per: month, strict: true}}]`)
+			time.Sleep(time.Second)
+
+			g.get("/a")
+			if got := g.used(name, ""); got != want {
+				b.Errorf("%s: used %d, want %d", name, got, want)
+			}
+		}
+
+		expectUsedAfterRequest("calls", 1)
+		expectUsedAfterRequest("renamed", 1)
+		expectUsedAfterRequest("calls", 2)
+	})
+}
