@@ -5,7 +5,6 @@ import (
 	"errors"
 	"reflect"
 	"slices"
-	"strings"
 
 	"github.com/valyala/fasthttp"
 
@@ -145,7 +144,7 @@ func (r *Route) hasAccessRules(other *Route) bool {
 		needed.Auth.Verifier = own.Auth.Verifier
 		needed.Auth.Optional = own.Auth.Optional
 	}
-	if r.hasRequirements(other) {
+	if r.Config.HasRequirements(other.Config) {
 		needed.Auth.Require = own.Auth.Require
 	}
 	needed.AuthService = cmp.Or(needed.AuthService, own.AuthService)
@@ -153,29 +152,4 @@ func (r *Route) hasAccessRules(other *Route) bool {
 	needed.addresses = cmp.Or(needed.addresses, own.addresses)
 
 	return own == needed
-}
-
-// hasRequirements reports whether r demands the issuers, claims and scopes that another route demands, and maybe more.
-func (r *Route) hasRequirements(other *Route) bool {
-	if len(other.Config.Issuers) > 0 && !slices.Equal(r.Config.Issuers, other.Config.Issuers) {
-		return false
-	}
-
-	own := r.Config.Require
-	needed := other.Config.Require
-	if own == nil || needed == nil {
-		return needed == nil
-	}
-
-	for claim, values := range needed.Claims {
-		if !slices.Equal(own.Claims[claim], values) {
-			return false
-		}
-	}
-	for scope := range strings.FieldsSeq(needed.Scope) {
-		if !slices.Contains(strings.Fields(own.Scope), scope) {
-			return false
-		}
-	}
-	return true
 }
