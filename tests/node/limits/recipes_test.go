@@ -1,0 +1,76 @@
+package limits
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+)
+
+// startRecipe runs the first routes below a heading of a guide. The clock stands still, so no rate refills.
+func startRecipe(t *testing.T, guide, heading, sections string) *harness.Node {
+	t.Helper()
+	page, err := os.ReadFile(harness.Path(guide))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	routes := regexp.MustCompile("(?s)# " + heading + ".*?\n(routes:.*?)```").FindStringSubmatch(string(page))[1]
+	routes = regexp.MustCompile(`http://\w+:8080`).ReplaceAllString(routes, harness.StartUpstream(t).URL)
+
+	now := time.Now()
+	return harness.StartWithClock(t, nodetest.ConfigFile(routes+sections), func() time.Time { return now })
+}
+
+func TestRecipeForPreflightsUsesNoQuota(t *testing.T) {
+	t.Parallel()
+	n := startRecipe(t, "docs/guides/headers-and-cors.md", "If the upstream does its own CORS", `
+plans: {default: [], pro: []}
+defaults: {rate_limit: {name: calls, key_by: user, quota: 10, per: month, by_plan: {pro: 100000}}}`)
+	token := nodetest.TokenWith(t, map[string]any{"plan": "pro"})
+
+	const calls = 30
+	for i := range calls {
+		preflight := harness.Request(t, http.MethodOptions, n.URL("/api/a"), "",
+			"Origin", "https://app.example.com", "Access-Control-Request-Method", http.MethodGet)
+		call := n.Get("/api/a", "Authorization", token)
+		if preflight.Status != http.StatusOK || call.Status != http.StatusOK {
+			t.Fatalf("call %d: got status %d, and %d for its preflight", i+1, call.Status, preflight.Status)
+		}
+	}
+
+	if got := nodetest.LimitOf(n, t, "calls", "ann").Used; got != calls {
+		t.Errorf("%d calls are billed, want %d", got, calls)
+	}
+}
+
+func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
+	t.Parallel()
+	n := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
+	const body = `{"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "search"}}`
+
+	for user, headersOf := range map[string]func(call int) []string{
+		"true-name":      func(int) []string { return []string{"Mcp-Name", "search"} },
+		"invented-names": func(call int) []string { return []string{"Mcp-Name", fmt.Sprint("tool", call)} },
+		"older-client":   func(int) []string { return nil },
+	} {
+		token := nodetest.TokenWith(t, map[string]any{"sub": user})
+
+		served := 0
+		for call := range 60 {
+			headers := append(headersOf(call), "Authorization", token)
+			if harness.Request(t, http.MethodPost, n.URL("/mcp"), body, headers...).Status == http.StatusOK {
+				served++
+			}
+		}
+
+		if served != 20 {
+			t.Errorf("%s: %d calls are served, want 20", user, served)
+		}
+	}
+}
