@@ -20,7 +20,8 @@ type Reservation struct {
 	Remaining  int
 	ResetAfter time.Duration
 
-	// BaseCost is [Bucket.Cost]. With [Limit.CostFrom], more may be reserved.
+	// BaseCost is [Bucket.Cost]. With [Limit.CostFrom], more may be reserved, but a quota charges BaseCost if the real
+	// cost stays unknown.
 	BaseCost int
 
 	limiter *Limiter // nil once the reservation is settled
@@ -93,6 +94,7 @@ func (r *Reservation) CommitCost(cost int, isKnown bool) {
 
 	if isKnown && cost >= 0 {
 		l.store.correct(r, tokens(min(cost, r.Limit.maxCost())), l.view())
+		l.store.noteCost(r)
 		return
 	}
 
@@ -140,8 +142,15 @@ func (s *store) correct(r *Reservation, cost tokens, v view) {
 	b.addUnsynced(max(difference, -maxRefund), v)
 	s.noteDirtyLocked(b)
 
-	b.local.noteCost(cost)
 	r.cost = cost
+}
+
+// noteCost adds the real cost of a request to the average of its bucket.
+func (s *store) noteCost(r *Reservation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	r.bucket.local.noteCost(r.cost)
 }
 
 // refund puts back the tokens of a reservation. If other nodes must learn of the refund at once, it returns the call

@@ -259,3 +259,22 @@ func TestLowerCostRefundsNoRefilledTokens(t *testing.T) {
 		}
 	})
 }
+
+// A client submits a job, polls for its result, and then submits many jobs at once.
+func TestUnknownCostsDoNotLowerTheReservation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newTest(t, NewFakeRedis(t).Use)
+		b := Bucket{Limit: quota("q", 30_000, Month), Key: "ann", Cost: 1}
+		b.Limit.CostFrom = "header:X-Cost"
+
+		reserve(t.Context(), l, []Bucket{b}).list[0].CommitCost(5000, true)
+		for range 25 {
+			reserve(t.Context(), l, []Bucket{b}).list[0].CommitCost(0, false)
+		}
+
+		if got := admitted(t, l, 40, b); got != 5 {
+			t.Errorf("admitted %d parallel jobs, want 5", got)
+		}
+	})
+}

@@ -433,7 +433,7 @@ func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 	}
 }
 
-// A stored response costs nothing, because the upstream did no work for it.
+// The upstream does no work for a stored response, but the client gets its bytes.
 func TestCachedResponsesCostOnlyTheirBytes(t *testing.T) {
 	t.Parallel()
 	c := startCacheClient(t, `
