@@ -138,7 +138,7 @@ func newLimiter(o Options) *Limiter {
 		l.prefix = o.Redis.Prefix
 		_, l.isCluster = o.Redis.UniversalClient.(*redis.ClusterClient)
 	}
-	l.losses.tracker = losses.New(o.Redis, l.store.node)
+	l.losses.tracker = losses.New(o.Redis, l.store.node, l.resendQuotas)
 	l.batcher = redisclient.NewBatcher(l.send)
 	l.health = redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
 		Now:                 func() int64 { return int64(l.now()) },
@@ -198,6 +198,7 @@ func (l *Limiter) Close() {
 		l.drop(q)
 	}
 
+	l.reconnectForUnsentUsage()
 	if l.health.IsAvailable() {
 		l.syncDirty(context.Background())
 
@@ -220,8 +221,6 @@ func (l *Limiter) Close() {
 // syncLastTime sends the dirty buckets at shutdown, and repeats failed calls for up to leaseRefundTime. There is no
 // later sync, so if the refund of a quota's lease were lost, its unused tokens would stay charged.
 func (l *Limiter) syncLastTime() {
-	const retryPause = 50 * time.Millisecond
-
 	ctx, cancel := context.WithTimeout(context.Background(), leaseRefundTime)
 	defer cancel()
 

@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"runtime"
 	"slices"
@@ -15,9 +16,14 @@ import (
 )
 
 const (
-	// unsentInterval is how often a node without Redis tells the others of its unsent usage.
-	unsentInterval = time.Second
-	// lastRecordTime is how long a stopping node tries to store the record of losses.
+	// lossInterval is how often a node looks for losses, or tells the others of its unsent usage during an outage.
+	lossInterval = time.Second
+	// patientTime is how long a listing or a stopping node keeps trying to reach Redis. go-redis repeats the error of
+	// a failed dial for a second.
+	patientTime = 1500 * time.Millisecond
+	// retryPause is the time between two such attempts.
+	retryPause = 50 * time.Millisecond
+	// lastRecordTime is how long a stopping node waits for the record of losses to be stored.
 	lastRecordTime = time.Second
 )
 
@@ -45,14 +51,60 @@ func (l *Limiter) watchLosses() {
 	for {
 		l.recordUnsent()
 
-		if l.health.IsAvailable() && l.losses.tracker.NeedsSync() {
+		if l.health.IsAvailable() {
 			if err := l.losses.tracker.Sync(l.ctx); err != nil {
 				// The next round tries again. The breaker reports an outage, and a listing fails with this error.
 				l.log.Debug().Err(err).Msg("limiter: cannot store the record of lost usage")
 			}
 		}
 
-		if !deadline.Sleep(l.ctx, unsentInterval) {
+		if !deadline.Sleep(l.ctx, lossInterval) {
+			return
+		}
+	}
+}
+
+// refreshLosses brings the record up to date for a listing. Its calls have the short timeout of a request, so it tries
+// again rather than let one late reply waste a whole scan.
+func (l *Limiter) refreshLosses(ctx context.Context) error {
+	l.recordUnsent()
+
+	start := time.Now()
+	for {
+		err := l.losses.tracker.Sync(ctx)
+		if advice := l.redis.Advice(err); advice != "" {
+			err = fmt.Errorf("%w; %s", err, advice)
+		}
+
+		if err == nil || time.Since(start) > patientTime || !deadline.Sleep(ctx, retryPause) {
+			return err
+		}
+	}
+}
+
+// resendQuotas makes the next sync send what this node knows of each quota.
+func (l *Limiter) resendQuotas() {
+	now := l.now()
+	l.store.updateAll(func(b *bucket) {
+		if b.limit.Kind == Quota {
+			b.noteDataLoss(now)
+		}
+	})
+}
+
+// reconnectForUnsentUsage gives a stopping node a last chance to reach Redis, which can have returned during the
+// breaker's backoff.
+func (l *Limiter) reconnectForUnsentUsage() {
+	if !l.losses.isOn.Load() || l.health.IsAvailable() || len(l.store.unsentPeriods()) == 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), patientTime)
+	defer cancel()
+
+	for {
+		hasRecovered := l.health.Recover(ctx)
+		if hasRecovered || !deadline.Sleep(ctx, retryPause) {
 			return
 		}
 	}
@@ -92,7 +144,6 @@ func (l *Limiter) recordLastLosses() {
 	maps.Copy(periods, l.store.unsentPeriods())
 	l.setUnsentLocked(periods)
 
-	// Try even if the breaker is open. Redis may just have returned, and there may be no other node to remember.
 	ctx, cancel := context.WithTimeout(context.Background(), lastRecordTime)
 	defer cancel()
 

@@ -1,11 +1,15 @@
 package limiter
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
 // warningsOf returns the warnings in a node's list of a quota.
@@ -23,7 +27,7 @@ func warningsOf(t *testing.T, l *Limiter, limit *Limit, period string) string {
 	return strings.Join(usage.Warnings, "; ")
 }
 
-// The other node knows of the unsent usage before the first one has a chance to crash.
+// After a second, the other node would remember the unsent usage if the first one crashed.
 func TestUnsentUsageIsAnnouncedDuringTheOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -80,6 +84,47 @@ func TestLongOutageIsNoDataLoss(t *testing.T) {
 		end := outage(l)
 		s.FastForward(3 * 24 * time.Hour)
 		end()
+
+		if got := warningsOf(t, l, quota("q", 1, Month), CurrentPeriod); got != "" {
+			t.Errorf("got %q, want no warning", got)
+		}
+	})
+}
+
+func TestStoppingNodeSendsItsUsageIfRedisHasReturned(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		l.TrackLosses()
+		synctest.Wait()
+		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
+
+		loseRedis(l)
+		admitted(t, l, 30, b)
+		wait(time.Second)
+		l.Close()
+
+		next := newWithoutProber(t, s, nil)
+		state, _ := next.Refund(b, 0)
+		if warnings := warningsOf(t, next, b.Limit, CurrentPeriod); state.Used != 30 || warnings != "" {
+			t.Errorf("got %d used and %q, want 30 and no warning", state.Used, warnings)
+		}
+	})
+}
+
+func TestListingSurvivesALateReply(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+
+		var hasStalled atomic.Bool
+		s.Requests(func(b []byte) ([]byte, bool) {
+			if bytes.Contains(b, []byte("losses")) && !hasStalled.Swap(true) {
+				time.Sleep(250 * time.Millisecond)
+			}
+			return b, true
+		})
 
 		if got := warningsOf(t, l, quota("q", 1, Month), CurrentPeriod); got != "" {
 			t.Errorf("got %q, want no warning", got)

@@ -15,48 +15,60 @@ import (
 // shard of a Redis Cluster has some, and they move with their hash slots.
 const markers = 32
 
-// nextGenerationScript raises the counter KEYS[1] above both its own value and ARGV[1], and returns its previous value.
-// A value that is not a number up to ARGV[2] counts as 0.
+// generationKey holds the generation, after the prefix of all keys.
+const generationKey = "losses:generation"
+
+// nextGenerationScript raises the counter KEYS[1] above both its own value and ARGV[1], and returns it. A value that is
+// not a number below ARGV[2] counts as 0.
 const nextGenerationScript = `
 local stored = tonumber(redis.call("MGET", KEYS[1])[1] or 0) or 0
 if not (stored >= 0 and stored < tonumber(ARGV[2])) then
   stored = 0
 end
-redis.call("SET", KEYS[1], math.max(stored, tonumber(ARGV[1])) + 1)
-return stored`
+local generation = math.floor(math.max(stored, tonumber(ARGV[1]))) + 1
+redis.call("SET", KEYS[1], string.format("%.0f", generation))
+return generation`
 
 // observation is what Redis has shown about itself at one time.
 type observation struct {
 	at            time.Time
-	countingSince time.Time
+	countingSince time.Time        // zero if the markers were not read
 	evictions     map[string]int64 // see [redisclient.Client.Evictions]
-	generation    int64
-	wasBehind     bool // the generation was lower than a node has seen before
+	isBehind      bool             // the generation is lower than a node has seen before
 }
 
-// observe reads the state of Redis, and advances its generation. knownGeneration must have been in Redis before the
-// call.
-func observe(ctx context.Context, client *redisclient.Client, knownGeneration int64) (o observation, err error) {
+// observe reads the state of Redis. knownGeneration must have been in Redis before the call. The markers take many
+// commands, so they are only read if needsMarkers is set, or if Redis is behind.
+func observe(ctx context.Context, client *redisclient.Client, knownGeneration int64, needsMarkers bool) (observation, error) {
+	var o observation
+	var err error
 	if o.at, err = client.Time(ctx).Result(); err != nil {
-		return observation{}, err
-	}
-	if o.countingSince, err = readMarkers(ctx, client, o.at); err != nil {
 		return observation{}, err
 	}
 	if o.evictions, err = client.Evictions(ctx); err != nil {
 		return observation{}, err
 	}
 
-	key := client.Prefix + "losses:generation"
-	stored, err := client.Eval(ctx, nextGenerationScript, []string{key}, knownGeneration, maxGeneration).Int64()
-	if err != nil {
-		return observation{}, err
+	read := client.MGet(ctx, client.Prefix+generationKey)
+	if read.Err() != nil {
+		return observation{}, read.Err()
 	}
+	generation, _ := strconv.ParseInt(textOf(read), 10, 64)
+	o.isBehind = generation < knownGeneration
 
-	o.generation = max(stored, knownGeneration) + 1
-	o.wasBehind = stored < knownGeneration
-	return o, nil
+	if needsMarkers || o.isBehind {
+		o.countingSince, err = readMarkers(ctx, client, o.at)
+	}
+	return o, err
 }
+
+// nextGeneration raises the generation in Redis above its own value and known, and returns it.
+func nextGeneration(ctx context.Context, client *redisclient.Client, known int64) (int64, error) {
+	return client.Eval(ctx, nextGenerationScript, []string{client.Prefix + generationKey}, known, maxGeneration).Int64()
+}
+
+// textOf returns the result of an MGET with one key. Unlike GET, that command does not fail for a key of another type.
+func textOf(read *redis.SliceCmd) string { return fmt.Sprint(read.Val()...) }
 
 // readMarkers sets the missing markers to now, and returns the latest of all. They never expire.
 func readMarkers(ctx context.Context, client *redisclient.Client, now time.Time) (since time.Time, err error) {
@@ -66,17 +78,15 @@ func readMarkers(ctx context.Context, client *redisclient.Client, now time.Time)
 	for i := range markers {
 		key := client.Prefix + "losses:since:" + strconv.Itoa(i)
 		pipe.SetNX(ctx, key, now.UTC(), 0)
-		reads = append(reads, pipe.MGet(ctx, key)) // GET would fail for a key of another type
+		reads = append(reads, pipe.MGet(ctx, key))
 	}
 	if _, err := pipe.Exec(ctx); err != nil {
 		return time.Time{}, err
 	}
 
 	for _, read := range reads {
-		for _, value := range read.Val() {
-			marker, _ := time.Parse(time.RFC3339Nano, fmt.Sprint(value)) // a foreign value is ignored
-			since = latest(since, marker)
-		}
+		marker, _ := time.Parse(time.RFC3339Nano, textOf(read)) // a foreign value is ignored
+		since = latest(since, marker)
 	}
 	return since, nil
 }

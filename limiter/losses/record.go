@@ -13,10 +13,12 @@ const (
 	retention = 65 * 24 * time.Hour
 	// tombstoneTime is how long the entry of a node that has sent its usage is kept, to replace older copies.
 	tombstoneTime = 24 * time.Hour
+	// firstStartTime is how long after the markers were set a missing record still means a first start.
+	firstStartTime = 10 * time.Second
 
 	// maxRecordBytes bounds the encoded record. It has room for about 5,000 nodes.
 	maxRecordBytes = 512 << 10
-	// maxGeneration keeps the generation among the numbers that Lua writes without an exponent.
+	// maxGeneration keeps the generation among the numbers that Lua represents exactly.
 	maxGeneration = 1e13
 )
 
@@ -82,7 +84,7 @@ func (r *record) merge(other record) {
 // observe compares what Redis shows now with what was known before.
 func (r *record) observe(o observation) {
 	// What a server has evicted before the gateway began to use it was not usage.
-	isFirstStart := r.CountingSince.IsZero() && o.at.Sub(o.countingSince) < syncInterval
+	isFirstStart := r.CountingSince.IsZero() && o.at.Sub(o.countingSince) < firstStartTime
 
 	for server, count := range o.evictions {
 		// The count can also be lower than before, after CONFIG RESETSTAT.
@@ -92,10 +94,10 @@ func (r *record) observe(o observation) {
 		r.Evictions[server] = evictions{Count: count, At: o.at}
 	}
 
-	if o.wasBehind {
+	if o.isBehind {
 		r.LostAt = latest(r.LostAt, o.at)
 	}
-	r.merge(record{CountingSince: o.countingSince, Generation: o.generation})
+	r.merge(record{CountingSince: o.countingSince})
 }
 
 // expire deletes the entries that no longer concern a period that can be listed.

@@ -16,8 +16,9 @@
 //
 // # Trade-offs
 //
-// The record does not know how much is missing, which may be nothing. And a loss needs a witness: if all nodes stop
-// during an outage, or Redis is restored while none runs, that looks like a cluster that was switched off.
+// The record does not know how much is missing, which may be nothing. It misses a loss of only what has happened since
+// the last sync. And a loss needs a witness: if all nodes stop during an outage, or Redis is restored while none runs,
+// that looks like a cluster that was switched off.
 //
 // It is not a map of package replicated, because these are only stored with a cluster key, which a bill does not need.
 package losses
@@ -25,7 +26,6 @@ package losses
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -33,31 +33,34 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-const (
-	// syncInterval is the time between two syncs while nothing happens.
-	syncInterval = 10 * time.Second
-	// valueName is the name of the record among the [redisclient.Values].
-	valueName = "losses"
-)
+// valueName is the name of the record among the [redisclient.Values].
+const valueName = "losses"
 
 // Tracker is one node's copy of the record. It implements cluster.State, and is safe for concurrent use.
 type Tracker struct {
-	redis *redisclient.Client
-	node  string
+	redis       *redisclient.Client
+	node        string
+	onNewServer func()
 
-	mu        sync.Mutex // guards the fields below
-	record    record
-	syncDue   time.Time // on this node's clock; zero if this node has news for Redis
-	broadcast func([]byte)
+	mu            sync.Mutex // guards the fields below
+	record        record
+	servers       map[string]bool // the Redis processes that this node has seen
+	markersReadAt time.Time
+	broadcast     func([]byte)
 }
 
 // New returns an empty tracker. node must be unique for each process.
-func New(client *redisclient.Client, node string) *Tracker {
+//
+// [Tracker.Sync] calls onNewServer after a restart or a failover of Redis. That can lose the writes since the last sync
+// without a trace, so the node should send again what it knows.
+func New(client *redisclient.Client, node string, onNewServer func()) *Tracker {
 	return &Tracker{
-		redis:     client,
-		node:      node,
-		record:    record{Unsent: map[string]unsent{}, Evictions: map[string]evictions{}},
-		broadcast: func([]byte) {},
+		redis:       client,
+		node:        node,
+		onNewServer: onNewServer,
+		record:      record{Unsent: map[string]unsent{}, Evictions: map[string]evictions{}},
+		servers:     map[string]bool{},
+		broadcast:   func([]byte) {},
 	}
 }
 
@@ -116,44 +119,14 @@ func (t *Tracker) SetUnsent(periods []string, now time.Time) {
 // announceLocked merges this node's news, and sends them to the other nodes.
 func (t *Tracker) announceLocked(news record) {
 	t.record.merge(news)
-	t.syncDue = time.Time{}
 
 	message, _ := json.Marshal(news) // cannot fail
 	t.broadcast(message)
 }
 
-// NeedsSync reports whether [Tracker.Sync] is due.
-func (t *Tracker) NeedsSync() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	return !time.Now().Before(t.syncDue)
-}
-
 // Sync merges the record in Redis, looks for new losses, and writes the result to Redis and to the other nodes. Two
-// nodes can overwrite each other's write, which their next sync repairs. Errors include the [redisclient.Client.Advice].
+// nodes can overwrite each other's write, which their next sync repairs.
 func (t *Tracker) Sync(ctx context.Context) error {
-	t.setSyncDue(time.Now().Add(syncInterval))
-
-	err := t.sync(ctx)
-	if err != nil {
-		t.setSyncDue(time.Time{})
-	}
-
-	if advice := t.redis.Advice(err); advice != "" {
-		return fmt.Errorf("%w; %s", err, advice)
-	}
-	return err
-}
-
-func (t *Tracker) setSyncDue(due time.Time) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.syncDue = due
-}
-
-func (t *Tracker) sync(ctx context.Context) error {
 	values := redisclient.Values{Client: t.redis}
 	stored, err := values.Get(ctx, valueName)
 	if err != nil {
@@ -162,10 +135,11 @@ func (t *Tracker) sync(ctx context.Context) error {
 	isUnreadable := stored != nil && t.Merge(stored) != nil
 
 	t.mu.Lock()
-	knownGeneration := t.record.Generation
+	generation := t.record.Generation
+	needsMarkers := !t.markersReadAt.After(latest(t.record.LostAt, t.record.EvictedAt))
 	t.mu.Unlock()
 
-	seen, err := observe(ctx, t.redis, knownGeneration)
+	seen, err := observe(ctx, t.redis, generation, needsMarkers)
 	if err != nil {
 		return err
 	}
@@ -173,28 +147,49 @@ func (t *Tracker) sync(ctx context.Context) error {
 		t.NoteDataLoss(seen.at) // it may have held a warning
 	}
 
-	updated, err := t.update(seen)
+	hasNewServer := t.apply(seen)
+	if hasNewServer {
+		t.onNewServer()
+	}
+
+	// This erases the evidence of a loss, so it comes after that is recorded.
+	generation, err = nextGeneration(ctx, t.redis, generation)
+	if err != nil {
+		return err
+	}
+	t.announceGeneration(generation)
+
+	updated, err := t.MarshalBinary()
 	if err != nil {
 		return err
 	}
 	return values.Put(ctx, valueName, updated)
 }
 
-// update applies an observation. It sends the resulting record to the other nodes, and returns it.
-func (t *Tracker) update(seen observation) ([]byte, error) {
+// apply adds an observation to the record, and reports whether a Redis process has appeared since the first one.
+func (t *Tracker) apply(seen observation) (hasNewServer bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	t.record.observe(seen)
 	t.record.expire(seen.at)
-
-	data, err := json.Marshal(t.record)
-	if err != nil {
-		return nil, err
+	if !seen.countingSince.IsZero() {
+		t.markersReadAt = seen.at
 	}
 
-	t.broadcast(data)
-	return data, nil
+	serversBefore := len(t.servers)
+	for server := range seen.evictions {
+		t.servers[server] = true
+	}
+	return serversBefore > 0 && len(t.servers) > serversBefore
+}
+
+// announceGeneration tells the other nodes of a new generation. If they use another Redis, they learn it only this way.
+func (t *Tracker) announceGeneration(generation int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.announceLocked(record{Generation: generation, LostAt: t.record.LostAt})
 }
 
 // CountingSince returns when a node first found this Redis, or one of its shards, empty. It is zero before a sync.

@@ -209,6 +209,22 @@ func TestExportWarnsOfARestoredBackup(t *testing.T) {
 	s.expectLastingBill(60, lostData)
 }
 
+// Redis comes back without the last requests, but with all counters that could reveal it.
+func TestNodesRestoreWhatARestartHasLostUnnoticed(t *testing.T) {
+	t.Parallel()
+	s := startSeller(t, startRedisProcess(t))
+
+	s.cutOffRedis()
+	s.redis.Client.Del(t.Context(), s.redis.Client.Keys(t.Context(), "*customer*").Val()...)
+	s.redis.Client.Save(t.Context())
+	s.redis.Stop()
+	s.redis.Start()
+	s.relay.Open()
+
+	testutil.Eventually(t, "all customers are back", func() bool { return len(s.list(s.nodes[0], "current").Callers) == 60 })
+	s.expectBill(60, noWarning)
+}
+
 func TestExportWarnsOfADeploymentInAnOutage(t *testing.T) {
 	t.Parallel()
 	s := startSeller(t, harness.StartRedis(t))
