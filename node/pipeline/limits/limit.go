@@ -292,14 +292,13 @@ func (l *Limit) shortenPart(k *key, part string) string {
 	return part
 }
 
-// keyValue returns the caller's value for a key, or "" if it has none, and removes its repetitions from the request.
+// keyValue returns the caller's value for a key, or "" if it has none.
 func (r *Reservations) keyValue(k *key) string {
 	if k.Kind == reqvalue.IP {
 		return r.ipKey()
 	}
 
 	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
-	r.caller.Values.RemoveRepeated(k.Name)
 
 	// Secrets are hashed, because bucket keys appear on the admin port, in the audit log and in Redis. So is a header
 	// that imitates a hash, or a client could appear on a bill under the hash of another client's value.
@@ -316,6 +315,15 @@ func (r *Reservations) keyValue(k *key) string {
 func (r *Reservations) RemoveRepeatedKeys() {
 	for _, name := range r.route.clientKeys {
 		r.caller.Values.RemoveRepeated(name)
+	}
+}
+
+// removeRepeatedKeysOf is like [Reservations.RemoveRepeatedKeys] for one limit that counts the request.
+func (r *Reservations) removeRepeatedKeysOf(l *Limit) {
+	for i := range l.keys {
+		if k := &l.keys[i]; k.scope == limiter.ScopeHeader {
+			r.caller.Values.RemoveRepeated(k.Name)
+		}
 	}
 }
 

@@ -116,6 +116,7 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 // some of them to finish.
 func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
+	r.removeRepeatedKeysOf(l)
 	bucket, _ := r.bucket(l) // limits for failed logins have no by_plan, so they limit every caller
 	if r.caller.IsDryRun {
 		r.recordDryRun(bucket)
