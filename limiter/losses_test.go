@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/alicebob/miniredis/v2/server"
+
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
@@ -128,6 +130,31 @@ func TestListingSurvivesALateReply(t *testing.T) {
 
 		if got := warningsOf(t, l, quota("q", 1, Month), CurrentPeriod); got != "" {
 			t.Errorf("got %q, want no warning", got)
+		}
+	})
+}
+
+// In a failover, one call can reach the former master, and the next one its successor.
+func TestRefusedProbeIsNoDataLoss(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		l.TrackLosses()
+		wait(3 * time.Second)
+
+		var hasRefused atomic.Bool
+		s.Miniredis.Server().SetPreHook(func(client *server.Peer, command string, _ ...string) bool {
+			refuses := command == "INCR" && !hasRefused.Swap(true)
+			if refuses {
+				client.WriteError("READONLY You can't write against a read only replica.")
+			}
+			return refuses
+		})
+		wait(3 * time.Second)
+
+		if got := warningsOf(t, l, quota("q", 1, Month), CurrentPeriod); got != "" || !hasRefused.Load() {
+			t.Errorf("got %q, want no warning after a refused probe", got)
 		}
 	})
 }

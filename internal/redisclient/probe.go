@@ -137,9 +137,9 @@ func (p *prober) increment(ctx context.Context, key string) (count int64, err er
 	for range 2 {
 		start := time.Now()
 		count, err = p.client.Incr(ctx, key).Result()
-		if isReply(err) {
-			// Redis has rejected INCR, perhaps because the key holds something other than a number. Reset the counter,
-			// or all later probes would fail too.
+		if isNoCounter(err) {
+			// Reset the counter, or all later probes would fail too. After any other error, such as READONLY, the reset
+			// could reach a new master, and look like a data loss there.
 			err = p.client.Set(ctx, key, 1, 0).Err()
 			if err == nil {
 				count = 1
@@ -157,4 +157,11 @@ func (p *prober) increment(ctx context.Context, key string) (count int64, err er
 	}
 
 	return count, ErrLate
+}
+
+// isNoCounter reports whether INCR has failed because another program has written its key.
+func isNoCounter(err error) bool {
+	return redis.HasErrorPrefix(err, "WRONGTYPE") ||
+		redis.HasErrorPrefix(err, "value is not an integer") ||
+		redis.HasErrorPrefix(err, "increment or decrement would overflow")
 }
