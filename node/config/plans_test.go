@@ -222,3 +222,25 @@ func TestQuotasThatPlansShareMustAgree(t *testing.T) {
 	f("name: calls", "name: traffic, cost_from: bytes", "")
 	f("key_by: ip", "key_by: ip, time_zone: Asia/Tokyo", "")
 }
+
+func TestDiffWarnsWhenThePlanOfAClaimIsGone(t *testing.T) {
+	t.Parallel()
+	parse := func(plans string) *Config {
+		t.Helper()
+		c, err := Parse([]byte(oneIssuer+plans+routeWithLimit("rps: 1")), env())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+
+	const renamed = "plans: {default: [], business: []}\n"
+	mapped := parse(renamed + "plan_rules: [{plan: business, claims: {plan: pro}}]\n")
+
+	if got := parse(twoPlans).Diff(mapped).AffectsCustomers; len(got) != 0 {
+		t.Errorf("got %q although a rule maps the old name, want nothing", got)
+	}
+	if got := mapped.Diff(parse(renamed)).AffectsCustomers; len(got) != 1 || !strings.Contains(got[0], "plan pro") {
+		t.Errorf("got %q after that rule was removed, want a warning about pro", got)
+	}
+}
