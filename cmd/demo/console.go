@@ -143,7 +143,7 @@ func (d *demo) setFailing(name string, failing bool) (string, error) {
 			const effect = "after five seconds, a few requests open its breaker"
 			return "upstream " + name + " responds with 503: " + effect, u.fail()
 		}
-		const effect = "after about five seconds, the next request closes its breaker"
+		const effect = "after about five seconds, the next request closes an open breaker"
 		return "upstream " + name + " works again: " + effect, u.heal()
 	}
 	return "", fmt.Errorf("upstream: must be users or public, got %q", name)
