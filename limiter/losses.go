@@ -23,8 +23,6 @@ const (
 	patientTime = 1500 * time.Millisecond
 	// retryPause is the time between two such attempts.
 	retryPause = 50 * time.Millisecond
-	// lastRecordTime is how long a stopping node waits for the record of losses to be stored.
-	lastRecordTime = time.Second
 )
 
 // lossTracking connects the limiter to package losses.
@@ -64,11 +62,9 @@ func (l *Limiter) watchLosses() {
 	}
 }
 
-// refreshLosses brings the record up to date for a listing. Its calls have the short timeout of a request, so it tries
-// again rather than let one late reply waste a whole scan.
-func (l *Limiter) refreshLosses(ctx context.Context) error {
-	l.recordUnsent()
-
+// syncLossesPatiently repeats a sync for which there is no next round. Its calls have the short timeout of a request,
+// and one late reply must neither waste a whole scan nor lose what a stopping node knows.
+func (l *Limiter) syncLossesPatiently(ctx context.Context) error {
 	start := time.Now()
 	for {
 		err := l.losses.tracker.Sync(ctx)
@@ -144,10 +140,10 @@ func (l *Limiter) recordLastLosses() {
 	maps.Copy(periods, l.store.unsentPeriods())
 	l.setUnsentLocked(periods)
 
-	ctx, cancel := context.WithTimeout(context.Background(), lastRecordTime)
+	ctx, cancel := context.WithTimeout(context.Background(), patientTime)
 	defer cancel()
 
-	if err := l.losses.tracker.Sync(ctx); err != nil {
+	if err := l.syncLossesPatiently(ctx); err != nil {
 		l.log.Warn().Err(err).Msg("limiter: cannot store the record of lost usage")
 	}
 }

@@ -158,3 +158,25 @@ func TestRefusedProbeIsNoDataLoss(t *testing.T) {
 		}
 	})
 }
+
+// The last node that knows of a loss stops just as Redis returns.
+func TestStoppingNodeKeepsTryingToStoreTheRecord(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		l.TrackLosses()
+		synctest.Wait()
+
+		s.SetError("ERR not yet")
+		time.AfterFunc(time.Second, func() { s.SetError("") })
+		l.recordDataLoss()
+		l.Close()
+		wait(time.Second)
+
+		next := newWithoutProber(t, s, nil)
+		if got := warningsOf(t, next, quota("q", 1, Month), CurrentPeriod); !strings.Contains(got, "lost data") {
+			t.Errorf("got %q, want a warning", got)
+		}
+	})
+}

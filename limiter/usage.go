@@ -71,7 +71,8 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 	}
 
 	// This comes after the scan, so that it also finds what was lost during it.
-	if err := l.refreshLosses(ctx); err != nil {
+	l.recordUnsent()
+	if err := l.syncLossesPatiently(ctx); err != nil {
 		return Usage{}, fmt.Errorf("the usage is unknown, because Redis cannot say whether it has lost any: %w", err)
 	}
 

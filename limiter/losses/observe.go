@@ -39,9 +39,9 @@ type observation struct {
 
 // observe reads the state of Redis. knownGeneration must have been in Redis before the call. The markers take many
 // commands, so they are only read if needsMarkers is set, or if Redis is behind.
-func observe(ctx context.Context, client *redisclient.Client, knownGeneration int64, needsMarkers bool) (observation, error) {
-	var o observation
-	var err error
+func observe(
+	ctx context.Context, client *redisclient.Client, knownGeneration int64, needsMarkers bool,
+) (o observation, err error) {
 	if o.at, err = client.Time(ctx).Result(); err != nil {
 		return observation{}, err
 	}

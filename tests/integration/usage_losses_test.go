@@ -142,7 +142,14 @@ func (s *seller) expectBill(wantRequests int, wantWarning string) {
 // expectLastingBill restarts all nodes at once, so that only Redis can remember, and then checks the bill.
 func (s *seller) expectLastingBill(wantRequests int, wantWarning string) {
 	s.t.Helper()
-	harness.WaitForRedis(s.t, s.nodes...)
+
+	// The mode does not show that an outage is over, because a new node may never have noticed it.
+	for _, n := range s.nodes {
+		testutil.Eventually(s.t, "the node reaches Redis", func() bool {
+			return n.AdminRequest(http.MethodGet, "/limits/calls?key=nobody", "").Status == http.StatusOK
+		})
+	}
+
 	s.stop()
 	s.start()
 	s.expectBill(wantRequests, wantWarning)
@@ -158,8 +165,8 @@ func TestExportRaisesNoFalseAlarm(t *testing.T) {
 	s.serve()
 	harness.WaitForLocalLimits(t, s.nodes...)
 	s.relay.Open()
+	since := s.list(s.nodes[1], "current").CountingSince
 	s.expectBill(60, noWarning)
-	since := s.list(s.nodes[0], "current").CountingSince
 
 	// A deployment loses nothing, and neither does one in an outage without requests.
 	s.deploy()
