@@ -300,7 +300,7 @@ func TestTable(t *testing.T) {
 		},
 	}}).String()
 	for _, want := range []string{
-		"1 guarantees hold, 1 missed.", "| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s | 100 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",
+		"1 guarantees hold, 1 missed.", "| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s | 100 | 0 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",
 		"≤ 1.02 of 2 B + R·T", `MISSED: a\|b |`,
 	} {
 		if !strings.Contains(text, want) {
