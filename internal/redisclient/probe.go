@@ -16,7 +16,7 @@ const (
 	// search must be bounded, because it can be futile: a hash tag in the key prefix puts all keys, and so all limits,
 	// on one master.
 	maxProbeKeys = 4096
-	// redirectKeys is how many keys [prober.checkRedirects] reads. With that many, some are all but certain to belong
+	// redirectKeys is how many keys [findRedirect] reads. With that many, some are all but certain to belong
 	// to another master if the server is part of a Redis Cluster.
 	redirectKeys = 32
 
@@ -111,7 +111,19 @@ func (p *prober) checkRedirects(ctx context.Context, name string) error {
 		return nil
 	}
 
-	pipe := p.client.Pipeline()
+	err := findRedirect(ctx, p.client.Pipeline(), name)
+	if redis.HasErrorPrefix(err, "MOVED") {
+		return err
+	}
+
+	// The probe reports any other error.
+	p.hasAllKeys.Store(err == nil)
+	return nil
+}
+
+// findRedirect reads several keys that begin with name and do not exist. It returns the MOVED error if one of them
+// belongs to another server, and nil if this server has replied for them.
+func findRedirect(ctx context.Context, pipe redis.Pipeliner, name string) error {
 	for i := range redirectKeys {
 		pipe.Get(ctx, name+":"+strconv.Itoa(i))
 	}
@@ -123,9 +135,10 @@ func (p *prober) checkRedirects(ctx context.Context, name string) error {
 		}
 	}
 
-	// The keys do not exist, so redis.Nil means that the server has replied. The probe reports any other error.
-	p.hasAllKeys.Store(errors.Is(err, redis.Nil))
-	return nil
+	if errors.Is(err, redis.Nil) {
+		return nil
+	}
+	return err
 }
 
 // increment increments a counter and returns its new value, or 0 if Redis has not replied. It returns [ErrLate] if

@@ -80,6 +80,10 @@ func (c *Client) scanOnlyServer(ctx context.Context, server *redis.Client, scan 
 		conn := c.dedicatedConn(server)
 		defer conn.Close()
 
+		// If INFO is forbidden, only a redirect reveals other shards.
+		if err := findRedirect(ctx, conn.Pipeline(), c.Prefix+"probes"); err != nil {
+			return err
+		}
 		return c.scanServer(ctx, conn, scan)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -346,6 +347,27 @@ func TestOneShardIsNotTakenForAllOfRedis(t *testing.T) {
 
 	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "redis.mode") {
 		t.Errorf("got %s, want the setting", got)
+	}
+}
+
+func TestOneShardIsRecognizedWithoutInfo(t *testing.T) {
+	t.Parallel()
+	requireRedisSetting(t, "Redis Cluster", "cluster-port")
+	shard := harness.StartRedisCluster(t, 2)[0]
+	shard.Client.Do(t.Context(), "acl", "setuser", "default", "-info")
+
+	config := redisclient.DefaultConfig()
+	config.Addrs = []string{shard.Addr}
+	config.TimeoutMS = 10_000
+	client, err := redisclient.New(config, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	err = client.ScanKeys(t.Context(), redisclient.KeyScan{})
+	if err == nil || !strings.Contains(err.Error(), "redis.mode") {
+		t.Errorf("got %v, want an error that names the setting", err)
 	}
 }
 
