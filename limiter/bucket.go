@@ -179,6 +179,13 @@ func (it *item) availableAt(n tokens) bucketTime {
 // expectedTAT estimates the TAT of the item's bucket after the calls in progress.
 func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
 
+// hasReplyWithin reports whether the last reply for the item's bucket is younger than maxAge. A reply does not count if
+// a reload or the caller's plan has changed the size of the bucket since.
+func (it *item) hasReplyWithin(maxAge time.Duration, now instant) bool {
+	last := &it.bucket.redis.reply
+	return last.at != 0 && now.sub(last.at) < maxAge && last.burstOffset == it.limit.burstOffset()
+}
+
 // knownShortfall implements the deny cache. It returns the debt that must still be refilled before the bucket can admit
 // the item, judging by the last reply. A positive result rejects the request without a call, which is safe because
 // other nodes can only have taken more tokens since. It returns 0 if there is no recent reply, or if the bucket may
@@ -187,8 +194,7 @@ func (it *item) knownShortfall(now instant) debt {
 	b := it.bucket
 	last := &b.redis.reply
 
-	isRecent := last.at != 0 && now.sub(last.at) < denyCacheTime
-	if !isRecent || last.burstOffset != it.limit.burstOffset() {
+	if !it.hasReplyWithin(denyCacheTime, now) {
 		return 0
 	}
 

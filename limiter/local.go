@@ -136,7 +136,7 @@ func (it *item) localResult(v view) result {
 // openQuotaResult decides a quota that fails open. It admits all that this node believes is left, so N nodes can admit
 // up to N times the quota.
 func (it *item) openQuotaResult(now instant) result {
-	left := (it.limit.burstOffset() - it.knownQuotaUsage()).toTokens(it.limit.interval())
+	left := (it.limit.burstOffset() - it.bucket.knownQuotaUsage()).toTokens(it.limit.interval())
 	resetAfter := it.bucket.timeToRefill(0, now)
 
 	if it.isKnownToExceedQuota() {
@@ -146,12 +146,10 @@ func (it *item) openQuotaResult(now instant) result {
 }
 
 // knownQuotaUsage returns the debt of a quota according to the last reply and this node's unsynced usage.
-func (it *item) knownQuotaUsage() debt {
-	return it.bucket.redis.tat.sub(quotaClock) + it.bucket.local.unsynced
-}
+func (b *bucket) knownQuotaUsage() debt { return b.redis.tat.sub(quotaClock) + b.local.unsynced }
 
 // isKnownToExceedQuota reports whether the known usage leaves too few tokens for the item.
-func (it *item) isKnownToExceedQuota() bool { return it.exceedsQuota(it.knownQuotaUsage()) }
+func (it *item) isKnownToExceedQuota() bool { return it.exceedsQuota(it.bucket.knownQuotaUsage()) }
 
 // exceedsQuota reports whether a quota with this debt has too few tokens for the item. The minimum cost is enough,
 // because [item.expectedCost] never reserves more than is left.
