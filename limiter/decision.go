@@ -17,20 +17,21 @@ type Source uint8
 
 // These are the sources of a decision.
 const (
-	SourceNone   Source = iota // there was no limit
-	SourceRedis                // a Redis call
-	SourceLease                // tokens that this node has leased
-	SourceDeny                 // the deny cache: an earlier reply shows that the bucket is still empty
-	SourceLocal                // this node's share of the limit
-	SourceOpen                 // on_redis_down: open
-	SourceClosed               // on_redis_down: closed
+	SourceNone        Source = iota // there was no limit
+	SourceRedis                     // a Redis call
+	SourceLease                     // tokens that this node has leased
+	SourceWriteBehind               // an earlier reply shows that a quota has plenty left; leases have admitted any rates
+	SourceDeny                      // the deny cache: an earlier reply shows that the bucket is still empty
+	SourceLocal                     // this node's share of the limit
+	SourceOpen                      // on_redis_down: open
+	SourceClosed                    // on_redis_down: closed
 )
 
 const sourceCount = int(SourceClosed) + 1
 
 // String returns the name of the source in logs and metrics.
 func (s Source) String() string {
-	return [sourceCount]string{"none", "redis", "lease", "deny_cache", "local", "open", "closed"}[s]
+	return [sourceCount]string{"none", "redis", "lease", "write_behind", "deny_cache", "local", "open", "closed"}[s]
 }
 
 // Fallback reports whether the decision was made without Redis.

@@ -20,7 +20,8 @@
 //     buckets, or from none (check.go, gcra.lua).
 //  2. Most requests need no call to Redis, because their node has leased tokens: it has taken them before it needed
 //     them, and can use them for 20 seconds (lease.go, leases.lua). A node also remembers for up to a second that a
-//     bucket is empty. This is the deny cache.
+//     bucket is empty. This is the deny cache. A quota is a bill, so it uses write-behind instead of leases: while
+//     plenty is left, a node admits requests, and reports them once a second (write_behind.go).
 //  3. An admitted request gets a [Reservation] for each bucket, which it commits, corrects or refunds (reservation.go).
 //  4. With [Limit.Wait], a request overdraws the bucket and waits until its tokens are refilled. So the bucket itself
 //     is the queue for the whole cluster. If a request leaves, a message moves up the requests behind it (queue.go).
@@ -43,6 +44,7 @@
 // # Trade-offs
 //
 // Leases save most calls, but a caller who switches nodes can be rejected while another node holds some of the tokens.
-// [Limit.Strict] turns them off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit,
-// and a node that is cut off on its own can let a caller exceed it by its share. DESIGN.md has a table of all faults.
+// With write-behind, such a caller can exceed a quota by 1/64, and a crash loses a second of its usage. [Limit.Strict]
+// turns both off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit, and a node that
+// is cut off on its own can let a caller exceed it by its share. DESIGN.md has a table of all faults.
 package limiter

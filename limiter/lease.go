@@ -35,11 +35,11 @@ const (
 	quotaLeaseDivisor = 64
 )
 
-// canLease reports whether nodes may take tokens before they need them. A limit with a queue has no leases, because
-// requests with leased tokens would jump the queue. A limit that is not enforced has none, because it exists to measure,
-// and leases would count as used.
+// canLease reports whether nodes may take tokens before they need them. Only rates have leases, because a quota must
+// not bill what was not served. A limit with a queue has none, because requests with leased tokens would jump the
+// queue. A shadow limit has none, because it exists to measure, and leases would count as used.
 func (l *Limit) canLease() bool {
-	return !l.Strict && l.IsEnforced() && l.Wait == 0 && l.CostFrom == ""
+	return l.Kind == TokenBucket && !l.Strict && !l.Shadow && l.Wait == 0 && l.CostFrom == ""
 }
 
 // isPerCallerRate reports whether the limit is a rate with a separate bucket for each caller.

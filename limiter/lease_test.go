@@ -213,29 +213,24 @@ func TestLateTokensAreUsedByNextRequests(t *testing.T) {
 // A stopping node refunds its leases. Otherwise the other nodes could not use these tokens for up to 40 seconds.
 func TestCloseRefundsLeases(t *testing.T) {
 	t.Parallel()
-	f := func(limit *Limit) {
-		t.Helper()
-		t.Run(limit.ID, func(t *testing.T) {
-			t.Helper()
-			synctest.Test(t, func(t *testing.T) {
-				s := NewFakeRedis(t)
-				l := newTest(t, s.Use)
-				b := Bucket{Limit: limit, Key: "ann"}
-				used := 0
-				leased := 0
-				for used < 20 || leased == 0 {
-					used += admitted(t, l, 1, b)
-					leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens)
-				}
-				l.Close()
-				if left := s.tokensIn(t, b); left != limit.Capacity-used {
-					t.Errorf("%s: %d left after %d requests, want %d", limit.ID, left, used, limit.Capacity-used)
-				}
-			})
-		})
-	}
-	f(&Limit{ID: "rate", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour})
-	f(quota("quota", 1000, Day))
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		limit := &Limit{ID: "rate", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}
+		b := Bucket{Limit: limit, Key: "ann"}
+
+		used := 0
+		leased := 0
+		for used < 20 || leased == 0 {
+			used += admitted(t, l, 1, b)
+			leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens)
+		}
+		l.Close()
+
+		if left := s.tokensIn(t, b); left != limit.Capacity-used {
+			t.Errorf("%d left after %d requests, want %d", left, used, limit.Capacity-used)
+		}
+	})
 }
 
 // A client that is always rejected after the check, for example by middleware, must not cause a Redis call per request.

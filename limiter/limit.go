@@ -99,8 +99,8 @@ type Limit struct {
 
 	// Wait is how long a request may wait in a queue instead of being rejected. Quotas do not support it.
 	Wait time.Duration
-	// Strict turns off leases, so that each request takes its tokens from Redis. Otherwise, nodes take tokens in
-	// advance to save calls.
+	// Strict makes each request take its tokens from Redis. Otherwise nodes save calls: they lease the tokens of a rate
+	// in advance, and report the usage of a quota afterwards.
 	Strict bool
 	// Shadow makes the limit report the requests that it would reject, but admit them. See [Decision.Shadows]. A quota
 	// also charges these requests, so that it shows by how much it was exceeded.

@@ -71,10 +71,11 @@ type item struct {
 type decider uint8
 
 const (
-	undecided   decider = iota
-	byRedis             // a call to Redis
-	byLease             // tokens that this node has leased
-	byDenyCache         // an earlier reply, which shows that the bucket is still empty
+	undecided     decider = iota
+	byRedis               // a call to Redis
+	byLease               // tokens that this node has leased
+	byWriteBehind         // an earlier reply, which shows that the quota has plenty left
+	byDenyCache           // an earlier reply, which shows that the bucket is still empty
 )
 
 // result is the decision for one bucket. [Decision] explains the fields.

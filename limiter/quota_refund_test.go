@@ -176,7 +176,7 @@ func serveEveryOther(t *testing.T, nodes []*Limiter, b Bucket) int {
 	return int(served.Load())
 }
 
-// strictQuota returns a bucket of 100 tokens without leases.
+// strictQuota returns a bucket of 100 tokens that asks Redis for each request.
 func strictQuota() Bucket {
 	limit := quota("q", 100, Month)
 	limit.Strict = true
@@ -341,7 +341,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 	})
 }
 
-func TestLeaseIsRefundedAtShutdownAfterAFailedCall(t *testing.T) {
+func TestUsageIsReportedAtShutdownAfterAFailedCall(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		node := newTest(t, s.Use)

@@ -65,7 +65,7 @@ func TestQuotaBeginsAgainAtMidnight(t *testing.T) {
 	f("2027-01-04 00:00", Week, 7*24*time.Hour)
 }
 
-// A client that floods a limit with keys evicts other clients' buckets. They must not lose their leased quota tokens.
+// A client that floods a limit with keys evicts other clients' buckets. Their usage must stay exact.
 func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 	})
 }
 
-// A reload can remove a quota, and the next one can bring it back. The leased tokens must not stay charged.
+// A reload can remove a quota, and the next one can bring it back. Its usage must stay exact.
 func TestRemovedQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -156,7 +156,7 @@ func TestQuotaSurvivesLossOfData(t *testing.T) {
 					passed += admitted(t, nodes[i%3], 1, b)
 					wait(time.Millisecond)
 				}
-				// Nodes do not know what others have leased since their last call, which is less than a tenth.
+				// Nodes do not know what others have admitted since their last call, which is less than a tenth.
 				if passed < 1000 || passed > 1100 {
 					t.Errorf("admitted %d of a quota of 1000", passed)
 				}
@@ -176,7 +176,7 @@ func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 		other := newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
 		admitted(t, known, 600, b)
-		wait(2 * leaseTime) // unused tokens have been refunded
+		wait(2 * time.Second) // the usage has been reported
 		s.FlushAll()
 		wait(2 * time.Second)
 		if got := admitted(t, other, 1000, b); got != 400 {
@@ -205,7 +205,7 @@ func TestQuotaWithoutRedis(t *testing.T) {
 	})
 }
 
-// Unused leased tokens are refunded to a quota.
+// Another node sees exactly what was used.
 func TestQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -218,7 +218,7 @@ func TestQuotaLosesNoTokens(t *testing.T) {
 			used += admitted(t, a, 1, q)
 			wait(time.Millisecond)
 		}
-		wait(2 * leaseTime) // unused tokens have been refunded
+		wait(2 * time.Second) // the usage has been reported
 		if state := testutil.Must(b.Refund(q, 0)); state.Used != used || state.Remaining != 10_000-used {
 			t.Errorf("got %+v after %d requests", state, used)
 		}

@@ -183,8 +183,8 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	switch {
 	case !wasInQueue:
 		// Until Redis knows of the refund, other nodes reject the requests that need these tokens. With a quota, that
-		// could last until next month.
-		isUrgent := r.Limit.Kind == Quota || r.Limit.Strict
+		// could last until next month. But Redis need not know of a refund that only cancels unsynced usage.
+		isUrgent := r.Limit.Strict || (r.Limit.Kind == Quota && b.local.unsynced < 0)
 		if amount > 0 && !v.Local && isUrgent {
 			call = syncQuery(v, b)
 		}

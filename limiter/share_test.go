@@ -59,7 +59,7 @@ func TestQuotaUsedUpJustBeforeOutage(t *testing.T) {
 	}
 }
 
-// Whatever the nodes have read and leased, and however often they lose Redis, a quota is exceeded by at most 5 %.
+// Whatever the nodes have read and reported, and however often they lose Redis, a quota is exceeded by at most 5 %.
 func TestQuotaIsExceededByFivePercentAtMost(t *testing.T) {
 	t.Parallel()
 	for seed := range testutil.Size[uint64](1, 6) {
@@ -90,16 +90,19 @@ func TestQuotaIsExceededByFivePercentAtMost(t *testing.T) {
 	}
 }
 
-// A node refunds a lease, and the reply is lost. Other nodes may have used the tokens, so this one must not.
-func TestRefundedLeaseIsNotUsedWithoutRedis(t *testing.T) {
+// A node refunds a request, and the reply is lost. Other nodes may have used the tokens, so this one must not.
+func TestRefundedTokensAreNotUsedWithoutRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newWithoutProber(t, s, ofThree)
 		b := Bucket{Limit: quota("q", 6000, Month), Key: "ann"}
 		used := admitted(t, l, 20, b)
-		wait(leaseTime)
+		request := reserve(t.Context(), l, []Bucket{{Limit: b.Limit, Key: b.Key, Cost: 10}})
+		l.syncDirty(t.Context())
+
 		s.Replies(fakeredis.Lose)
-		(&watcher{Limiter: l}).Sync(t.Context(), redisclient.Tick)
+		request.refund()
+		wait(time.Second)
 		s.Replies(nil)
 		end := outage(l)
 		alone := admitted(t, l, 1000, b)

@@ -21,8 +21,8 @@ type Usage struct {
 	Callers []CallerUsage // largest first; without callers who have used nothing
 	HasMore bool          // further callers were left out
 
-	// IsProvisional means that the numbers can still change. They then include the tokens that nodes have leased, and
-	// that running requests have reserved.
+	// IsProvisional means that the numbers can still change. They then include the tokens that running requests have
+	// reserved, and lack what nodes have admitted since their last sync.
 	IsProvisional bool
 	// CountingSince is when the gateway began to use this Redis for quotas, or when it was last found empty.
 	CountingSince time.Time
