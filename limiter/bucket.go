@@ -30,7 +30,7 @@ type bucket struct {
 
 	redis redisState // what Redis has charged
 	local localState // what this node has admitted or refunded, but not sent to Redis yet
-	lease lease      // what Redis has charged, but this node has not used yet
+	lease lease      // what Redis has charged, but this node has not used yet; always empty for a quota
 
 	receipts receipts // used only for quotas
 }
@@ -215,8 +215,7 @@ func (it *item) knownShortfall(now instant) debt {
 // and that is busy: it gets enough requests for a lease even when it is nearly empty, see [bucket.leaseSize].
 func (it *item) wasEmptyAndBusy() bool {
 	b := it.bucket
-	isBusyRate := it.leaseSize > 0 && b.limit.Kind == TokenBucket
-	return isBusyRate && it.availableAt(it.cost) > b.limit.clock(b.redis.reply.at)
+	return it.leaseSize > 0 && it.availableAt(it.cost) > b.limit.clock(b.redis.reply.at)
 }
 
 // emptyBackoff returns how long to wait before asking Redis again about the item's empty bucket. A small bucket gets

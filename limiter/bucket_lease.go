@@ -66,8 +66,8 @@ func (l *lease) startRenewal() {
 
 // failRenewal records that the renewal has failed.
 //
-// If only the reply was lost, Redis has charged tokens that this node never received. For a rate, Redis stops counting
-// them as leased within 40 seconds. For a quota, the next call rolls them back.
+// If only the reply was lost, Redis has charged tokens that this node never received. It stops counting them as leased
+// within 40 seconds.
 func (l *lease) failRenewal() { l.isRenewing = false }
 
 // confirmRenewal records a successful renewal. sent is when this node sent the call, and executed is when Redis ran it.

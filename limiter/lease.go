@@ -11,8 +11,6 @@ const (
 	// keepAliveTime is how long before its expiry a lease is renewed, so that Redis keeps counting this node as a user
 	// of the bucket. See [item.shouldRenewEarly].
 	keepAliveTime = 5 * time.Second
-	// leaseRefundTime is how long a node spends refunding leases at shutdown. The remaining leases expire.
-	leaseRefundTime = time.Second
 	// firstLease is the number of tokens that a node leases when it has used none yet. It is small, because users who
 	// switch nodes leave their unused tokens behind.
 	firstLease = 4
@@ -31,8 +29,6 @@ const (
 
 	// busyLeaseDivisor limits the leases on a busy rate: all nodes together hold at most a quarter of the burst.
 	busyLeaseDivisor = 4
-	// quotaLeaseDivisor limits the leases on a quota: all nodes together hold at most 1/64 of what is left.
-	quotaLeaseDivisor = 64
 )
 
 // canLease reports whether nodes may take tokens before they need them. Only rates have leases, because a quota must
@@ -126,8 +122,8 @@ func (b *bucket) refundLease(v view) {
 }
 
 // expireLease drops leased tokens that were not used in time, or that were leased before a reload changed the limit. If
-// time refills the tokens soon, they are simply discarded. The tokens of a quota or a slow rate are refunded, because
-// the caller would lack them for a long time.
+// time refills the tokens soon, they are simply discarded. The tokens of a slow rate are refunded, because the caller
+// would lack them for a long time.
 func (b *bucket) expireLease(v view) {
 	if b.lease.tokens == 0 {
 		return
@@ -139,11 +135,11 @@ func (b *bucket) expireLease(v view) {
 		return
 	}
 
-	if b.limit.Kind == Quota || !b.limit.canLease() {
+	if !b.limit.canLease() {
 		b.refundLease(v)
 	} else if isSameLimit {
-		// Refund the tokens of a rate only if refilling them would take longer than leaseTime. Their refill has begun
-		// when the lease expired.
+		// Refund the tokens only if refilling them would take longer than leaseTime. Their refill has begun when the
+		// lease expired.
 		refilled := debt(max(v.now.sub(b.lease.expiresAt), 0))
 		missing := b.leasedDebt() - refilled
 		if missing > debt(leaseTime) {
@@ -158,32 +154,22 @@ func (b *bucket) expireLease(v view) {
 // rate per caller gets such a lease only if it is busy, see busyDemand. Otherwise its leases come from spare_tokens in
 // leases.lua, which grants them only while more than half of the bucket is left.
 //
-// The size is capped so that all nodes together hold at most a quarter of a rate's burst, or 1/64 of what is left of a
-// quota.
+// The size is capped so that all nodes together hold at most a quarter of the burst.
 func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	demand := b.lease.demand.estimate()
 	if !limit.canLease() || (limit.isPerCallerRate() && demand < busyDemand) {
 		return 0
 	}
 
-	var size, maxSize tokens
-	if limit.Kind == Quota {
-		// Lease only a small part of what is left, so that the last tokens of a quota are not stuck on a node that the
-		// caller does not use. It also limits the error if Redis loses its data, and the leases with it.
-		left := tokens(max(limit.burstOffset()-b.redis.tat.sub(quotaClock), 0) / tokenTime)
-		size = b.lease.nextSize(cost)
-		maxSize = left / tokens(quotaLeaseDivisor*nodes)
-	} else {
-		shareOfBurst := tokens(limit.Capacity / (busyLeaseDivisor * nodes))
-		refilledInBusyTime := tokens(debt(busyTime) / limit.interval())
-		size = tokens(math.Ceil(demand))
-		maxSize = min(shareOfBurst, refilledInBusyTime)
-	}
-
+	shareOfBurst := tokens(limit.Capacity / (busyLeaseDivisor * nodes))
+	refilledInBusyTime := tokens(debt(busyTime) / limit.interval())
+	maxSize := min(shareOfBurst, refilledInBusyTime)
 	if maxSize < 2*cost {
 		return 0 // the lease would not cover a second request
 	}
-	return min(max(size, cost), maxSize)
+
+	size := max(tokens(math.Ceil(demand)), cost)
+	return min(size, maxSize)
 }
 
 // shouldRenewEarly reports whether to renew the item's lease in the background, although it still has tokens.

@@ -5,8 +5,6 @@
 -- keep a client from using a full burst plus the leases, each call raises the bucket's debt to at least the sum of all
 -- leases. Redis does not track single leases. It divides time into periods, and keeps the sum of the leases for this
 -- period and for the one before.
---
--- The leased tokens of a quota are simply charged, and the node refunds what it has not used.
 local max, min, floor, ceil = math.max, math.min, math.floor, math.ceil
 
 local nanos_per_second = 1000000000

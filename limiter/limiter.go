@@ -184,7 +184,7 @@ func (l *Limiter) reportMode() {
 }
 
 // Retain evicts the buckets of the limits whose ID is not in ids.
-func (l *Limiter) Retain(ids map[string]bool) { l.store.retain(ids, l.view()) }
+func (l *Limiter) Retain(ids map[string]bool) { l.store.retain(ids) }
 
 // Close stops the background work, tells Redis what this node has admitted, and refunds its leases. Later checks are
 // decided locally.
@@ -207,7 +207,7 @@ func (l *Limiter) Close() {
 			b.expireLease(v)
 			b.refundLease(v)
 		})
-		l.syncLastTime()
+		l.syncWithRetries()
 
 		l.health.Close()
 	}
@@ -218,10 +218,9 @@ func (l *Limiter) Close() {
 	}
 }
 
-// syncLastTime sends the dirty buckets at shutdown, and repeats failed calls for up to leaseRefundTime. There is no
-// later sync, so if the refund of a quota's lease were lost, its unused tokens would stay charged.
-func (l *Limiter) syncLastTime() {
-	ctx, cancel := context.WithTimeout(context.Background(), leaseRefundTime)
+// syncWithRetries sends the dirty buckets at shutdown. It repeats failed calls, because there is no later sync.
+func (l *Limiter) syncWithRetries() {
+	ctx, cancel := context.WithTimeout(context.Background(), lastSyncTime)
 	defer cancel()
 
 	for {
@@ -263,12 +262,6 @@ var (
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	q := l.newQuery([]Bucket{b}, l.now())
 	bucket := l.store.find(q, l.now())
-
-	// Every call renews the lease. A quota's leased tokens would then count as used for as long as somebody keeps
-	// looking; see TestUsageIsExact.
-	if b.Limit.Kind == Quota {
-		l.store.refundLease(bucket, l.view())
-	}
 
 	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
 	if !isCurrent {

@@ -19,8 +19,8 @@ type callID int64
 // bill. So Redis keeps a receipt with what each call has charged. The node treats a failed call as if it had not run,
 // and its next call makes that true by rolling it back:
 //
-//	call 1: take 4 tokens            Redis charges 4, but the reply is lost. The node admits 1 request locally.
-//	call 2: roll back 1, charge 1    Redis finds the receipt, and refunds 3. Without a receipt, it would charge 1.
+//	call 1: charge 4                 Redis charges 4, but the reply is lost. The node admits 1 more request.
+//	call 2: roll back 1, charge 5    Redis finds the receipt, and charges 1. Without a receipt, it would charge 5.
 //
 // receipts.lua implements the Redis side.
 type receipts struct {

@@ -80,7 +80,6 @@ func (it *item) startCall(need, want tokens, v view) {
 	limit := it.limit
 
 	unsynced := b.takeUnsynced(v)
-	renewal := it.startRenewal(want, v.now)
 	b.redis.startCall(want, it.interval, unsynced)
 
 	it.args = scriptArgs{
@@ -97,12 +96,13 @@ func (it *item) startCall(need, want tokens, v view) {
 			Refunded: b.knownRefunds(v.now),
 			Unsynced: unsynced,
 		},
-		Lease: renewal,
 	}
 
 	if limit.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + limit.retention() + expiryMargin
 		it.args.Receipt = b.receipts.startCall(v.now)
+	} else {
+		it.args.Lease = it.startRenewal(want, v.now)
 	}
 }
 

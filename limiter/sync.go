@@ -14,6 +14,8 @@ const (
 	// syncPause is the time between two queries that sync buckets. Without it, tens of thousands of dirty buckets would
 	// delay the checks of requests.
 	syncPause = 5 * time.Millisecond
+	// lastSyncTime is how long a stopping node spends in [Limiter.syncWithRetries].
+	lastSyncTime = time.Second
 	// leaseScanInterval is the time between two searches for expired leases.
 	leaseScanInterval = leaseTime / 2
 )
