@@ -108,35 +108,31 @@ func TestCallerOfOneNodeKeepsLargeBucket(t *testing.T) {
 	}
 }
 
-// Redis leases tokens of a quota, and the reply is lost, even several times in a row. The caller pays only for
-// requests.
-func TestLostLeaseIsRefunded(t *testing.T) {
+// A call reports hundreds of requests, and it or its reply is lost, even several times in a row.
+func TestLostReportIsChargedOnce(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 100_000, Month), Key: "ann"}
 		used := 0
-		local := 0
 		for round := range 6 {
 			used += admitted(t, l, 200, b)
 			lose := s.Replies
 			if round%3 == 2 {
-				lose = s.Requests // an earlier lease, which was used, must not be refunded instead
+				lose = s.Requests // an earlier report must not be rolled back instead
 			}
 			lose(fakeredis.Lose)
 			for failed := 0; failed <= round%2; used++ {
 				if l.Check(t.Context(), []Bucket{b}, nil).Source == SourceLocal {
 					failed++
-					local++
 					wait(200 * time.Millisecond)
 				}
 			}
 			lose(nil)
 			wait(6 * time.Second)
 		}
-		wait(time.Minute) // the last lease is refunded
-		// A request whose call has failed may stay uncharged. A lease has hundreds of tokens.
-		if got := testutil.Must(newTest(t, s.Use).Refund(b, 0)).Used; got < used-local || got > used+2 {
+
+		if got := testutil.Must(newTest(t, s.Use).Refund(b, 0)).Used; got != used {
 			t.Errorf("%d tokens are charged for %d requests", got, used)
 		}
 	})
