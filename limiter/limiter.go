@@ -198,10 +198,12 @@ func (l *Limiter) Close() {
 		l.drop(q)
 	}
 
+	// The usage comes first, however long it takes to send. These calls can be the first to find Redis down.
+	l.syncDirty(context.Background())
+	l.syncWithRetries()
 	l.reconnectForUnsentUsage()
-	if l.health.IsAvailable() {
-		l.syncDirty(context.Background())
 
+	if l.health.IsAvailable() {
 		v := l.view()
 		l.store.updateAll(func(b *bucket) {
 			b.expireLease(v)

@@ -313,3 +313,24 @@ func TestLookupCountsUnreportedUsageOnce(t *testing.T) {
 		}
 	})
 }
+
+// Requests that need no call do not tell the node that Redis has just gone away. It finds out while it stops.
+func TestStoppingNodeWaitsForARedisThatHasJustFailed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		l.TrackLosses()
+		synctest.Wait()
+		b := largeQuota()
+		admitted(t, l, 100, b)
+
+		s.SetError("ERR restarting")
+		time.AfterFunc(time.Second, func() { s.SetError("") })
+		l.Close()
+
+		if got := billed(t, s, b.Limit, CurrentPeriod); got != 100 {
+			t.Errorf("billed %d, want 100", got)
+		}
+	})
+}
