@@ -136,7 +136,7 @@ func (s *store) correct(r *Reservation, cost tokens, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	b := r.bucket
+	b := s.currentLocked(r.bucket)
 	difference := r.Limit.debtOf(cost - r.cost)
 	maxRefund := r.refundable(r.Limit.debtOf(r.cost), v.now)
 	b.addUnsynced(max(difference, -maxRefund), v)
@@ -159,7 +159,7 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	b := r.bucket
+	b := s.currentLocked(r.bucket)
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
 	amount := r.refundable(r.cost.toDebt(interval), v.now)
 

@@ -2,6 +2,8 @@ package limiter
 
 import (
 	"math/rand/v2"
+	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -331,6 +333,85 @@ func TestStoppingNodeWaitsForARedisThatHasJustFailed(t *testing.T) {
 
 		if got := billed(t, s, b.Limit, CurrentPeriod); got != 100 {
 			t.Errorf("billed %d, want 100", got)
+		}
+	})
+}
+
+// Redis runs a report, but its reply is lost. Meanwhile, other callers evict the bucket, and the caller returns.
+func TestEvictedQuotaIsBilledOnceAfterALostReply(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		l.store.max = 1
+		ann := largeQuota()
+		bob := Bucket{Limit: ann.Limit, Key: "bob"}
+
+		served := admitted(t, l, 100, ann)
+		report := l.store.takeDirty(l.view())
+		l.redis.Run(t.Context(), l.script, l.appendCalls(t.Context(), nil, report))
+
+		wait(time.Millisecond)
+		served += admitted(t, l, 10, bob)
+		served += admitted(t, l, 10, ann)
+
+		var lost reply
+		lost.add(1, nil, os.ErrDeadlineExceeded)
+		l.store.complete(report, lost, l.view())
+		l.syncDirty(t.Context())
+
+		if got := billed(t, s, ann.Limit, CurrentPeriod); got != served {
+			t.Errorf("billed %d for %d requests", got, served)
+		}
+	})
+}
+
+func TestQuotasHoldWithMoreCallersThanBuckets(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const callers, size = 5, 300
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		l.store.max = 2
+		limit := quota("q", size, Month)
+
+		served := 0
+		for i := range callers * size / 2 {
+			served += admitted(t, l, 3, Bucket{Limit: limit, Key: strconv.Itoa(i % callers)})
+		}
+		wait(2 * time.Second)
+
+		if bill := billed(t, s, limit, CurrentPeriod); served != callers*size || bill != served {
+			t.Errorf("admitted %d and billed %d, want %d", served, bill, callers*size)
+		}
+		if kept := len(l.store.evicted); kept > 0 {
+			t.Errorf("%d evicted buckets are kept after their sync", kept)
+		}
+	})
+}
+
+// A request outlasts its bucket, and ends after the caller's next request has created another one.
+func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		b := largeQuota()
+		b.Limit.CostFrom = "bytes"
+
+		var running []Reservation
+		for range 3 {
+			l.Check(t.Context(), []Bucket{b}, &running)
+			l.Retain(nil)
+			wait(time.Millisecond)
+		}
+		for i := range running {
+			running[i].CommitCost(100, true)
+		}
+		wait(2 * time.Second)
+
+		if got := billed(t, s, b.Limit, CurrentPeriod); got != 300 {
+			t.Errorf("billed %d, want 300", got)
 		}
 	})
 }
