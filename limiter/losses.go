@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -163,23 +162,12 @@ func (s *store) droppedPeriods() map[string]bool {
 
 // unsentPeriods returns the periods of the quotas whose usage waits for a sync.
 func (s *store) unsentPeriods() map[string]bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
 	periods := map[string]bool{}
-	visited := 0
-	for b := range s.dirty {
+	s.eachDirty(func(b *bucket) {
 		if b.hasUnsentUsage() {
 			periods[b.periodName()] = true
 		}
-
-		visited++
-		if visited%bucketsPerLock == 0 {
-			s.mu.Unlock()
-			runtime.Gosched() // as in updateAll
-			s.mu.Lock()
-		}
-	}
+	})
 	return periods
 }
 

@@ -246,7 +246,7 @@ func TestRefundWaitsForItsCharge(t *testing.T) {
 		request := reserve(t.Context(), node, []Bucket{b})
 		s.SetError("")
 
-		delayedCharge := node.store.takeDirty(node.view())
+		delayedCharge := node.store.takeDirty(node.store.dirtyBuckets(), node.view())
 		request.refund()
 		synctest.Wait()
 		node.send([]*query{delayedCharge})
@@ -326,7 +326,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 		sendWave(maxLostCalls + 10)
 		sendWave(5)
 		for range 3 {
-			loseReply(node.store.takeDirty(node.view()))
+			loseReply(node.store.takeDirty(node.store.dirtyBuckets(), node.view()))
 		}
 		wait(2 * leaseTime)
 

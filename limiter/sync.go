@@ -111,14 +111,19 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 
 // syncDirty sends the buckets that are dirty now, unless Redis is down. If a call fails, its buckets stay dirty.
 func (l *Limiter) syncDirty(ctx context.Context) {
-	for left := l.store.dirtyCount(); left > 0 && l.health.IsAvailable(); left -= bucketsPerSync {
-		q := l.store.takeDirty(l.view())
+	// Take a snapshot, so that buckets which become dirty during the sync cannot overtake the older ones.
+	left := l.store.dirtyBuckets()
+
+	for len(left) > 0 && l.health.IsAvailable() {
+		batch := left[:min(len(left), bucketsPerSync)]
+		left = left[len(batch):]
+
+		q := l.store.takeDirty(batch, l.view())
 		if len(q.items) > 0 {
 			l.send([]*query{q})
 		}
 
-		hasMore := left > bucketsPerSync
-		if hasMore && !deadline.Sleep(ctx, syncPause) {
+		if len(left) > 0 && !deadline.Sleep(ctx, syncPause) {
 			return
 		}
 	}

@@ -191,7 +191,7 @@ func TestReportInProgressStillCountsAsUnreported(t *testing.T) {
 		b := Bucket{Limit: quota("q", 641, Month), Key: "ann"}
 		admitted(t, l, 10, b)
 
-		report := l.store.takeDirty(l.view())
+		report := l.store.takeDirty(l.store.dirtyBuckets(), l.view())
 		defer l.send([]*query{report})
 
 		if got := l.Check(t.Context(), []Bucket{b}, nil); got.Source != SourceWriteBehind || got.Remaining != 630 {
@@ -348,7 +348,7 @@ func TestEvictedQuotaIsBilledOnceAfterALostReply(t *testing.T) {
 		bob := Bucket{Limit: ann.Limit, Key: "bob"}
 
 		served := admitted(t, l, 100, ann)
-		report := l.store.takeDirty(l.view())
+		report := l.store.takeDirty(l.store.dirtyBuckets(), l.view())
 		l.redis.Run(t.Context(), l.script, l.appendCalls(t.Context(), nil, report))
 
 		wait(time.Millisecond)
@@ -412,6 +412,34 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 
 		if got := billed(t, s, b.Limit, CurrentPeriod); got != 300 {
 			t.Errorf("billed %d, want 300", got)
+		}
+	})
+}
+
+// Each request makes its bucket dirty again, and that must not push other callers' usage to a later sync.
+func TestSyncReportsAllThatWasUsedBeforeItBegan(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 2 * bucketsPerSync
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		serveEachTwice := func(limit *Limit) {
+			for i := range callers {
+				admitted(t, l, 2, Bucket{Limit: limit, Key: strconv.Itoa(i)})
+			}
+		}
+
+		early := quota("early", 1000, Month)
+		serveEachTwice(early)
+
+		var syncing sync.WaitGroup
+		syncing.Go(func() { l.syncDirty(t.Context()) })
+		synctest.Wait() // it pauses after the first batch
+		serveEachTwice(quota("late", 1000, Month))
+		syncing.Wait()
+
+		if got := billed(t, s, early, CurrentPeriod); got != 2*callers {
+			t.Errorf("billed %d, want %d", got, 2*callers)
 		}
 	})
 }
