@@ -8,6 +8,9 @@ const (
 	// unreportedDivisor bounds by how much a quota can be exceeded: all nodes together admit at most 1/64 of what is
 	// left before they report it. DESIGN.md has the proof.
 	unreportedDivisor = 64
+	// maxWriteBehind is how many buckets one sync can send in less than a second, with its pauses. If more are waiting,
+	// further callers ask Redis. Otherwise the reports would fall behind, and a crash would lose many seconds of usage.
+	maxWriteBehind = 100 * bucketsPerSync
 )
 
 // allowsWriteBehind reports whether the limit is a quota whose requests a node may admit first, and report to Redis
@@ -16,13 +19,16 @@ func (l *Limit) allowsWriteBehind() bool {
 	return l.Kind == Quota && !l.Strict && l.CostFrom == "" && l.OnRedisDown != DownClosed
 }
 
-// canWriteBehind reports whether the item's quota can be decided without a call, because a recent reply shows that
+// canWriteBehindLocked reports whether the item's quota can be decided without a call, because a recent reply shows that
 // plenty is left.
-func (it *item) canWriteBehind(now instant, nodes int) bool {
+func (s *store) canWriteBehindLocked(it *item, v view) bool {
 	b := it.bucket
 	limit := it.limit
 
-	if !limit.allowsWriteBehind() || !it.hasReplyWithin(recentReplyTime, now) {
+	if !limit.allowsWriteBehind() || !it.hasReplyWithin(recentReplyTime, v.now) {
+		return false
+	}
+	if !b.inDirtyList && len(s.dirty) >= maxWriteBehind {
 		return false
 	}
 
@@ -31,9 +37,9 @@ func (it *item) canWriteBehind(now instant, nodes int) bool {
 		return true
 	}
 
-	left := limit.burstOffset() - b.redisDebt(now) - limit.debtOf(b.redis.pending)
+	left := limit.burstOffset() - b.redisDebt(v.now) - limit.debtOf(b.redis.pending)
 	unreported := max(b.local.unsynced, 0) + b.redis.pendingCharge + limit.debtOf(it.cost)
-	return unreported <= left/debt(unreportedDivisor*nodes)
+	return unreported <= left/debt(unreportedDivisor*v.Members)
 }
 
 // writeBehind admits an item, and leaves its charge to the next call for the bucket.

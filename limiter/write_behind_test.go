@@ -443,3 +443,29 @@ func TestSyncReportsAllThatWasUsedBeforeItBegan(t *testing.T) {
 		}
 	})
 }
+
+func TestFurtherCallersAskRedisWhileTheNextSyncIsFull(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newWithoutProber(t, NewFakeRedis(t), nil)
+		ann := largeQuota()
+		bob := Bucket{Limit: ann.Limit, Key: "bob"}
+		expectSource := func(b Bucket, want Source) {
+			t.Helper()
+			if got := l.Check(t.Context(), []Bucket{b}, nil).Source; got != want {
+				t.Errorf("%s: the source is %s, want %s", b.Key, got, want)
+			}
+		}
+
+		admitted(t, l, 2, ann)
+		admitted(t, l, 1, bob)
+		for range 6400 {
+			l.store.dirty[l.store.newBucket(nil, ann.Limit)] = struct{}{} // real callers would only take time
+		}
+		expectSource(ann, SourceWriteBehind)
+		expectSource(bob, SourceRedis)
+
+		l.syncDirty(t.Context())
+		expectSource(bob, SourceWriteBehind)
+	})
+}
