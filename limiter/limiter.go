@@ -92,7 +92,8 @@ type background struct {
 	ctx       context.Context
 	stop      context.CancelFunc
 	running   sync.WaitGroup
-	listening sync.Once // subscribes to refund messages when the first request is queued
+	listening sync.Once     // subscribes to refund messages when the first request is queued
+	syncing   chan struct{} // holds a value while [Limiter.syncDirty] runs
 
 	reconciling atomic.Bool // set from the start of an outage until the local usage is sent to Redis
 	onMode      func(mode string)
@@ -132,6 +133,7 @@ func newLimiter(o Options) *Limiter {
 	l.epoch.Store(l.created.UnixNano())
 
 	l.onMode = o.OnMode
+	l.syncing = make(chan struct{}, 1)
 	l.ctx, l.stop = context.WithCancel(context.Background())
 
 	if o.Redis != nil {

@@ -111,6 +111,14 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 
 // syncDirty sends the buckets that are dirty now, unless Redis is down. If a call fails, its buckets stay dirty.
 func (l *Limiter) syncDirty(ctx context.Context) {
+	// Wait for a sync in progress, whose buckets are no longer dirty, but not yet in Redis.
+	select {
+	case l.syncing <- struct{}{}:
+		defer func() { <-l.syncing }()
+	case <-ctx.Done():
+		return
+	}
+
 	// Take a snapshot, so that buckets which become dirty during the sync cannot overtake the older ones.
 	left := l.store.dirtyBuckets()
 

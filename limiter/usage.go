@@ -22,7 +22,7 @@ type Usage struct {
 	HasMore bool          // further callers were left out
 
 	// IsProvisional means that the numbers can still change. They then include the tokens that running requests have
-	// reserved, and lack what nodes have admitted since their last sync.
+	// reserved, and lack what other nodes have admitted since their last sync.
 	IsProvisional bool
 	// CountingSince is when the gateway began to use this Redis for quotas, or when it was last found empty.
 	CountingSince time.Time
@@ -51,8 +51,8 @@ type UsageQuery struct {
 
 // ListUsage returns the callers that have used the most of a quota in a period.
 //
-// It scans Redis, and changes no bucket. The list has all that Redis has, or there is an error. That error is
-// a check.FieldError if the period is not available.
+// It reports this node's usage, and then scans Redis. The list has all that Redis has, or there is an error. That error
+// is a check.FieldError if the period is not available.
 func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error) {
 	now := l.wallTime(l.now())
 	period, err := query.Quota.findPeriod(query.Period, now)
@@ -64,6 +64,8 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 	case l.Mode() != ModeRedis:
 		return Usage{}, fmt.Errorf("the usage is unknown, because Redis is unavailable: %s", l.Failure())
 	}
+
+	l.syncDirty(ctx)
 
 	heaviest := ranking{size: query.Top, used: map[caller]int{}}
 	if err := l.redis.ScanKeys(ctx, l.usageScan(query.Includes, period, heaviest.add)); err != nil {
