@@ -301,6 +301,32 @@ func TestUsageIsReportedToThePeriodOfItsRequests(t *testing.T) {
 	})
 }
 
+func TestOutageAcrossTheEndOfAMonthLosesNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		b := largeQuota()
+		s.StepClock(b.Limit.WindowEnd(s.Now()).Sub(s.Now()) - time.Minute)
+		l := newTest(t, s.Use)
+
+		admitted(t, l, 30, b)
+		s.SetError("ERR down")
+		wait(time.Second / 2)
+		for range 150 {
+			admitted(t, l, 1, b)
+			wait(time.Second)
+		}
+		s.SetError("")
+		wait(10 * time.Second)
+
+		previous := billed(t, s, b.Limit, PreviousPeriod)
+		current := billed(t, s, b.Limit, CurrentPeriod)
+		if previous != 30+60 || current != 90 {
+			t.Errorf("billed %d and %d, want 90 for each month", previous, current)
+		}
+	})
+}
+
 // A busy caller sends further requests while an operator's lookup waits for Redis.
 func TestLookupCountsUnreportedUsageOnce(t *testing.T) {
 	t.Parallel()

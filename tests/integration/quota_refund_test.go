@@ -13,7 +13,7 @@ import (
 func TestOutageUsesNoQuota(t *testing.T) {
 	t.Parallel()
 	const clients, failuresEach = 6, 25
-	for _, limit := range []string{"quota: 100, strict: true", "quota: 100", "quota: 100000"} { // the last has leases
+	for _, limit := range []string{"quota: 100, strict: true", "quota: 100", "quota: 100000"} { // the last uses write-behind
 		t.Run(limit, func(t *testing.T) {
 			config := harness.Config{
 				Redis:  harness.StartRedis(t).Addr,
@@ -41,7 +41,7 @@ func TestOutageUsesNoQuota(t *testing.T) {
 				if n.Get("/up").Status == http.StatusOK {
 					served++
 				}
-				n.Stop() // returns its leases
+				n.Stop() // reports its usage
 			}
 
 			observer := harness.Start(t, config.YAML())

@@ -346,7 +346,7 @@ func TestLimiterScriptRollsBackCalls(t *testing.T) {
 		wantUsed       int64
 	}{
 		{about: "a charge", receipt: `"ID": 1, "KeepFrom": 1`, take: 10, wantUsed: 10},
-		{about: "a lease whose reply is lost", receipt: `"ID": 2, "KeepFrom": 2`, take: 4, wantUsed: 14},
+		{about: "a charge whose reply is lost", receipt: `"ID": 2, "KeepFrom": 2`, take: 4, wantUsed: 14},
 		{about: "its rollback", receipt: `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, unsynced: 1, wantUsed: 11},
 		{
 			about:    "that reply is lost too",

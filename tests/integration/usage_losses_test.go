@@ -118,6 +118,10 @@ func (s *seller) list(n *harness.Node, period string) (list usageList) {
 func (s *seller) expectBill(wantRequests int, wantWarning string) {
 	s.t.Helper()
 	for _, n := range s.nodes {
+		s.list(n, "current") // makes the node report its usage now
+	}
+
+	for _, n := range s.nodes {
 		list := s.list(n, "current")
 
 		requests := 0

@@ -184,8 +184,8 @@ func (c *billedCluster) sendDuringRestart(users []string) {
 	c.replaceOldest()
 }
 
-// The usage is exactly what the sender has counted, although nodes lease tokens, all of them are replaced, and the day
-// ends. An operator keeps looking, which must not keep the leases alive.
+// The usage is exactly what the sender has counted, although nodes report it late, all of them are replaced, and the
+// day ends. An operator keeps looking, which must change nothing.
 func TestUsageIsExact(t *testing.T) {
 	t.Parallel()
 
@@ -303,6 +303,7 @@ func TestShadowQuotaCountsTheOverage(t *testing.T) {
 	callAs(t, nodes[1], "ann", "", 25)
 	callAs(t, nodes[1], "bob", "", 20)
 
+	listUsage(t, nodes[1], "") // makes that node report its usage now
 	if got, want := listUsage(t, nodes[0], "").String(), "ann 50, bob 20"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
