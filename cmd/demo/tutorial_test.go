@@ -125,7 +125,7 @@ func (d *demoSession) runStep(s step, exports, script string) {
 		})
 	}
 
-	before, rest, sleeps := strings.Cut(script, "sleep 5\n")
+	before, rest, sleeps := strings.Cut(script, "sleep ")
 	if !sleeps {
 		if !prints(script) {
 			d.t.Fatalf("the commands do not print %q", s.want)
@@ -133,6 +133,7 @@ func (d *demoSession) runStep(s step, exports, script string) {
 		return
 	}
 
+	_, rest, _ = strings.Cut(rest, "\n") // skip the duration
 	query, after, _ := strings.Cut(rest, "\n")
 	d.runShell(exports + before)
 	testutil.Eventually(d.t, fmt.Sprintf("the command prints %q", s.want), func() bool { return prints(query) })
