@@ -43,14 +43,15 @@ func StartRedisServer(tb testing.TB, port int, args ...string) *Redis {
 	return r
 }
 
-// StartRedisCluster runs a Redis Cluster without replicas.
-func StartRedisCluster(tb testing.TB, masters int) (servers []*Redis) {
+// StartRedisCluster runs a Redis Cluster without replicas. Each server gets the further arguments.
+func StartRedisCluster(tb testing.TB, masters int, args ...string) (servers []*Redis) {
 	tb.Helper()
 	const slots = 16384
 	ports := testutil.Ports(tb, 2*masters) // for clients and for the other servers
 	for i := range masters {
 		clusterPort := strconv.Itoa(ports[masters+i])
-		master := StartRedisServer(tb, ports[i], "--cluster-enabled", "yes", "--cluster-port", clusterPort)
+		clusterArgs := []string{"--cluster-enabled", "yes", "--cluster-port", clusterPort}
+		master := StartRedisServer(tb, ports[i], slices.Concat(clusterArgs, args)...)
 		for _, command := range [][]any{
 			{"cluster", "addslotsrange", i * slots / masters, (i+1)*slots/masters - 1},
 			{"cluster", "meet", "127.0.0.1", ports[0], ports[masters]},

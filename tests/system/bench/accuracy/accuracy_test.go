@@ -45,7 +45,9 @@ func BenchmarkAccuracy(b *testing.B) {
 			return r.rows()
 		})
 	}
-	for _, p := range slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(), outageProducts(), dataLossProducts(), provenProducts()) {
+	allProducts := slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(),
+		outageProducts(), dataLossProducts(), billProducts(), provenProducts())
+	for _, p := range allProducts {
 		if !testing.Short() || p.isQuick {
 			t.add(b, p.name, func(b *testing.B) []row { return measureProduct(b, p) })
 		}
@@ -111,7 +113,7 @@ func startNodes(c *benchenv.Cluster, config harness.Config, relayRedis bool) {
 	c.TB.Helper()
 	config.Server = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`
 	config.More = "log: {access: \"off\"}\n" + config.More
-	config.Redis = c.Redis.Addr
+	config.Redis = cmp.Or(config.Redis, c.Redis.Addr)
 	config.RedisTimeout = int(redisTimeout.Milliseconds())
 
 	c.ConfigureWithRelays(size, config)

@@ -170,7 +170,7 @@ func stickyCallers(p *products) {
 	p.count("60 per hour, a request every 42 s: admitted", p.send(90, "/hourly", "slow", 0), 55, 60)
 	// A node does not know what the others have admitted since its last call.
 	p.count("60 per hour, round robin: admitted by all nodes", p.send(180, "/hourly", "round robin", 0, 1, 2), 50, 63)
-	p.count("quota of 600: admitted, a third of 5 % and a lease", p.send(60, "/quota", "steady", 0), 10, 13)
+	p.count("quota of 600: admitted, a third of 5 % less what was unreported", p.send(60, "/quota", "steady", 0), 8, 10)
 	endOfHeld, _ := p.stream()
 	defer close(endOfHeld)
 	p.count("concurrency of 6: admitted", p.holdStreams(6, "/permits", "steady", 0), 2, 2)
@@ -179,7 +179,7 @@ func stickyCallers(p *products) {
 // timeToRestore is how long nodes may need to notice an empty Redis, which they probe each second, and to restore it.
 const timeToRestore = 3 * time.Second
 
-// dataLossProducts measure what survives when Redis loses data or replies.
+// dataLossProducts measure what survives when Redis loses data.
 func dataLossProducts() []product {
 	small := limitRoute("quota", "quota: 20, per: month")
 	return []product{
@@ -238,38 +238,5 @@ func dataLossProducts() []product {
 				p.count("admitted by another node after 1.5 s", p.holdStreams(4, "/permits", "bob", 1), 0, 0)
 			},
 		},
-		{
-			name:   "replies with leases of a quota are lost",
-			load:   "100,000 per month, 5 callers",
-			relays: true,
-			routes: []string{limitRoute("quota", "quota: 100000, per: month")},
-			run:    lostLeases,
-		},
 	}
-}
-
-func lostLeases(p *products) {
-	const callers = 5
-	admitted := 0
-	for i := range callers {
-		admitted += p.send(50, "/quota", strconv.Itoa(i), 0)
-		p.RedisRelays[0].SetFault(harness.MidReply, 1)
-		admitted += p.send(200, "/quota", strconv.Itoa(i), 0) // more than the lease
-		p.RedisRelays[0].SetFault(harness.NoFault, 0)
-		harness.WaitForRedis(p.TB, p.Nodes[0])
-	}
-	for range 9 { // longer than any lease
-		time.Sleep(5 * time.Second)
-		for i := range callers {
-			admitted += p.send(1, "/quota", strconv.Itoa(i), 0)
-		}
-	}
-	p.Nodes[0].Stop() // it refunds the leases that it knows
-	charged := 0
-	for i := range callers {
-		var usage struct{ Used int }
-		p.Nodes[1].AdminRequest("GET", "/limits/quota?key="+strconv.Itoa(i), "").JSON(p.TB, &usage)
-		charged += usage.Used
-	}
-	p.addRow("charged / admitted", float64(charged)/float64(admitted), .99, 1.01, "%d of %d", charged, admitted)
 }

@@ -15,20 +15,23 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
 )
 
 // product is an experiment with the limits of paid APIs: quotas, concurrency, actual costs and plans. The
 // requests are counted at the upstream, or by their statuses.
 type product struct {
-	name    string
-	load    string // in words
-	routes  []string
-	plans   string
-	relays  bool // nodes reach Redis through relays, which can inject faults
-	masters int  // of a Redis Cluster; 0: a single Redis
-	isQuick bool // also runs with -short
-	run     func(*products)
+	name      string
+	load      string // in words
+	routes    []string
+	plans     string
+	relays    bool     // nodes reach Redis through relays, which can inject faults
+	masters   int      // of a Redis Cluster; 0: a single Redis
+	sentinels bool     // Redis has a replica, and nodes find the master through sentinels
+	redisArgs []string // further arguments of each redis-server
+	isQuick   bool     // also runs with -short
+	run       func(*products)
 }
 
 // products are the nodes of one experiment, and its metrics.
@@ -55,9 +58,16 @@ func measureProduct(tb testing.TB, e product) []row {
 	}
 	if e.masters > 0 {
 		c.Redis.Stop()
-		p.masters = harness.StartRedisCluster(tb, e.masters)
+		p.masters = harness.StartRedisCluster(tb, e.masters, e.redisArgs...)
 		c.Redis = p.masters[0]
 		config.RedisMore = "mode: cluster"
+	} else if len(e.redisArgs) > 0 {
+		c.Redis.Stop()
+		c.Redis = harness.StartRedisServer(tb, testutil.Ports(tb, 1)[0], e.redisArgs...)
+	}
+	if e.sentinels {
+		config.Redis = c.Redis.StartSentinels()[0]
+		config.RedisMore = "mode: sentinel, master_name: main"
 	}
 
 	startNodes(c, config, e.relays)
