@@ -47,6 +47,7 @@ func tables() []table {
 		{"simulation", measureSimulation},
 		{"routes", measureRoutes},
 		{"users", measureUsers},
+		{"quotas", measureQuotas},
 		{"idle", measureIdle},
 		{"memory", measureMemory},
 	}

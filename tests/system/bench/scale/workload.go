@@ -17,6 +17,7 @@ type size struct {
 
 	rate      float64 // requests per second, on all nodes together
 	userLimit int     // see [benchenv.Env.EverythingOn]
+	quota     string  // the keys of a quota that all users have; empty: none
 	// chooseUser returns the user of the next request to a node. nil: round robin.
 	chooseUser func(node int) int
 }
@@ -51,7 +52,12 @@ func startWorkload(tb testing.TB, env *benchenv.Env, s size) *workload {
 		w.tokens = append(w.tokens, harness.Token(tb, fmt.Sprintf("user-%d", i)))
 	}
 
-	w.cluster = env.StartCluster(s.nodes, "", env.EverythingOn(s.routes, s.userLimit))
+	config := env.EverythingOn(s.routes, s.userLimit)
+	if s.quota != "" {
+		config.More += "\nplans: {default: {" + s.quota + "}}"
+	}
+
+	w.cluster = env.StartCluster(s.nodes, "", config)
 	w.cluster.WaitForRedis()
 	for _, n := range w.cluster.Nodes {
 		n.Metrics() // the measured memory includes a scrape
