@@ -89,7 +89,7 @@ func (n *Node) Ready() Ready {
 type Member struct {
 	Name, Address, Mode, Version string
 	Config                       struct {
-		Version      int
+		Loads        int
 		Hash, Result string
 		LoadedAt     time.Time `json:"loaded_at"`
 	}

@@ -58,11 +58,11 @@ func TestClusterShowsConfigOfEachNode(t *testing.T) {
 	waitForConfigs(1)
 	waitForLog("all nodes run the same configuration")
 
-	version := nodes[1].Cluster().Own().Config.Version
+	loads := nodes[1].Cluster().Own().Config.Loads
 	edit(t, nodes[1], `path: "/*"`, `path: [broken`)
 	testutil.Eventually(t, "another node sees that the file was rejected", func() bool {
 		return slices.ContainsFunc(nodes[0].Cluster().Members, func(m harness.Member) bool {
-			return m.Name == nodes[1].Cluster().Self && m.Config.Result == "rejected" && m.Config.Version == version
+			return m.Name == nodes[1].Cluster().Self && m.Config.Result == "rejected" && m.Config.Loads == loads
 		})
 	})
 }
@@ -112,11 +112,11 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 	config, _ := got["config"].(map[string]any)
 	loaded, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
 	loadedAtStart := err == nil && !loaded.Before(start) && !loaded.After(time.Now())
-	if config["version"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || !loadedAtStart {
-		t.Errorf("got config %v, want version 1, a hash, result ok, and the time of the start", config)
+	if config["loads"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || !loadedAtStart {
+		t.Errorf("got config %v, want 1 load, a hash, result ok, and the time of the start", config)
 	}
 
-	info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `version="1"`)
+	info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `loads="1"`)
 	if info != 1 {
 		t.Errorf("gateway_config_info of hash %s is %v, want 1", config["hash"], info)
 	}
@@ -144,7 +144,7 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 		}
 
 		// Once the new versions have arrived, so have all messages that were encrypted with the previous key.
-		isBehind := func(m harness.Member) bool { return m.Config.Version != i+2 }
+		isBehind := func(m harness.Member) bool { return m.Config.Loads != i+2 }
 		testutil.Eventually(t, "all nodes know that all use the keys", func() bool {
 			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
 				return slices.ContainsFunc(n.Cluster().Members, isBehind)

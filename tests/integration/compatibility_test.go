@@ -36,7 +36,7 @@ var diagnosticOutputs = map[string][]string{
 		"self",
 		"members", "members.name", "members.address", "members.version", "members.uptime_s", "members.mode",
 		"members.health_score", "members.rps", "members.p99_ms", "members.draining", "members.drifted",
-		"members.config", "members.config.version", "members.config.hash", "members.config.loaded_at",
+		"members.config", "members.config.loads", "members.config.hash", "members.config.loaded_at",
 		"members.config.result", "members.config.errors",
 		"breakers", "breakers.backend", "breakers.state", "breakers.by", "breakers.since", "breakers.next_probe",
 		"breakers.override", "breakers.override.state", "breakers.override.by", "breakers.override.until",

@@ -141,7 +141,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	text, _, _ = strings.Cut(text, `  - {path: "/checked"`)
 	g.Replace(text)
 	testutil.Eventually(t, "the node has reloaded", func() bool {
-		return g.Metrics().Sum("gateway_config_info", `version="2"`) == 1
+		return g.Metrics().Sum("gateway_config_info", `loads="2"`) == 1
 	})
 
 	for line := range strings.Lines(g.metricsPage(t)) {

@@ -17,12 +17,12 @@ func TestRejectedReloadIsReported(t *testing.T) {
 	}
 	n := harness.Start(t, config("5"))
 
-	check := func(rate, result string, version int, rejected, success float64) {
+	check := func(rate, result string, loads int, rejected, success float64) {
 		t.Helper()
 		n.Replace(config(rate))
 		testutil.Eventually(t, "the reload with rate "+rate+" is "+result, func() bool {
 			own := n.Cluster().Own().Config
-			return own.Result == result && own.Version == version
+			return own.Result == result && own.Loads == loads
 		})
 
 		m := n.Metrics()

@@ -1,9 +1,11 @@
 package status
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -143,8 +145,26 @@ func TestMissingStatus(t *testing.T) {
 		c.network.DropIf(func(_, to string) bool { return to == b.name }) // like a node that hangs
 		time.Sleep(time.Minute)
 		expect(maxWait, "a", "c")
-		if row := newMember(cluster.Member{Name: "b"}, a.statuses.current()["b"]); row.RPS != nil || row.Config.Version != nil {
+		if row := newMember(cluster.Member{Name: "b"}, a.statuses.current()["b"]); row.RPS != nil || row.Config.Loads != nil {
 			t.Errorf("got %+v, want no metrics", row)
 		}
 	})
+}
+
+func TestLoadsAreExchangedWithOlderNodes(t *testing.T) {
+	t.Parallel()
+	const fromOlderNode = `{"config": {"version": 3, "hash": "", "loaded_at": "2026-01-02T03:04:05Z", "result": ""}}`
+	var status Status
+	if err := json.Unmarshal([]byte(fromOlderNode), &status); err != nil {
+		t.Fatal(err)
+	}
+
+	shown, err := json.Marshal(newMember(cluster.Member{}, status).Config)
+	if err != nil || !strings.Contains(string(shown), `"loads":3`) {
+		t.Errorf("the node shows %s, %v, want 3 loads", shown, err)
+	}
+	sent, err := json.Marshal(status.Config)
+	if err != nil || !strings.Contains(string(sent), `"version":3`) {
+		t.Errorf("the node sends %s, %v, want the name that older nodes know", sent, err)
+	}
 }

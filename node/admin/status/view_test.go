@@ -22,7 +22,7 @@ func TestMajorityHash(t *testing.T) {
 			statuses := map[string]Status{}
 			for i, hash := range hashes {
 				members = append(members, cluster.Member{Name: fmt.Sprint(i), Meta: cluster.Meta{ConfigHash: hash}})
-				statuses[fmt.Sprint(i)] = Status{Config: ConfigStatus{LoadedAt: new(time.Unix(int64(1000+i), 0))}}
+				statuses[fmt.Sprint(i)] = Status{Config: loadStatus{LoadedAt: new(time.Unix(int64(1000+i), 0))}}
 			}
 			for range 20 { // the order of a map is random
 				if got := majorityHash(members, statuses); got != want {

@@ -47,7 +47,7 @@ func TestChangedFileIsReloaded(t *testing.T) {
 	}
 	testutil.Eventually(t, "the reload is in the metrics", func() bool {
 		metrics := n.Metrics()
-		return metrics.Sum("gateway_config_info", `version="2"`) == 1 &&
+		return metrics.Sum("gateway_config_info", `loads="2"`) == 1 &&
 			metrics.Sum("gateway_config_last_reload_success") == 1
 	})
 }
@@ -110,7 +110,7 @@ func TestInvalidFileChangesNothing(t *testing.T) {
 				metrics := n.For(t).Metrics()
 				return metrics.Has("gateway_config_last_reload_success") && metrics.Sum("gateway_config_last_reload_success") == 0
 			})
-			if n.For(t).Metrics().Sum("gateway_config_info", `version="1"`) != 1 || n.For(t).Get("/v1").Status != 200 {
+			if n.For(t).Metrics().Sum("gateway_config_info", `loads="1"`) != 1 || n.For(t).Get("/v1").Status != 200 {
 				t.Errorf("%q changed something", text)
 			}
 		})
@@ -180,8 +180,8 @@ func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 	if got := int64(upstream.Count()); got != sent.Load() {
 		t.Errorf("the upstream received %d of %d requests", got, sent.Load())
 	}
-	if n.Metrics().Sum("gateway_config_info", `version="10"`) != 1 {
-		t.Error("want version 10: the first, and nine valid changes")
+	if n.Metrics().Sum("gateway_config_info", `loads="10"`) != 1 {
+		t.Error("want 10 loads: the first, and nine valid changes")
 	}
 }
 
@@ -197,7 +197,7 @@ func TestReloadLogsTheDifference(t *testing.T) {
 		`"key":"jwt[0].secret","old":"***","new":"***"`,
 		`"key":"routes[/a].auth_required","old":"true","new":"false"`,
 	} {
-		testutil.Eventually(t, "the log has "+want, func() bool { return n.Log.Count(`"version":2`, want) == 1 })
+		testutil.Eventually(t, "the log has "+want, func() bool { return n.Log.Count(`"loads":2`, want) == 1 })
 	}
 	if strings.Contains(n.Log.String(), "hunter") {
 		t.Errorf("the log has a secret:\n%s", n.Log)

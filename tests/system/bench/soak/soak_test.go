@@ -98,13 +98,13 @@ func (r *run) reload() {
 	c.TB.Helper()
 	r.reloads++
 
-	version := fmt.Sprintf(`version="%d"`, r.reloads+1) // each node counts its configurations from 1
+	loads := fmt.Sprintf(`loads="%d"`, r.reloads+1) // each node counts its configurations from 1
 	for i, n := range c.Nodes {
 		next := c.Configs[i]
 		next.Routes = append(slices.Clone(next.Routes), fmt.Sprintf(`path: "/%d", upstream: %q`, r.reloads, c.Upstreams[0].URL))
 		n.Replace(next.YAML())
 		testutil.Eventually(c.TB, n.Addr+" uses the next configuration", func() bool {
-			return n.Metrics().Sum("gateway_config_info", version) == 1
+			return n.Metrics().Sum("gateway_config_info", loads) == 1
 		})
 	}
 }

@@ -165,7 +165,7 @@ func (s *stack) testReload(t *testing.T) {
 	s.replace("config.yaml", "auth_required: true\n", "auth_required: true\n    response_headers: {set: {X-Edition: '2'}}\n")
 	testutil.Eventually(t, "all gateways have loaded the new configuration", func() bool {
 		members := s.cluster(t).Members
-		return len(members) == 3 && !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Config.Version != 2 })
+		return len(members) == 3 && !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Config.Loads != 2 })
 	})
 	if got := harness.Request(t, "GET", s.URL+"/api/users/x", "").Header.Get("X-Edition"); got != "2" {
 		t.Errorf("the response has X-Edition %q, want 2 as in the new configuration", got)
