@@ -93,13 +93,13 @@ type Config struct {
 	routeWarnings func() []string
 }
 
-// Server configures the data port. Most settings need a restart; see [RestartRequired].
+// Server configures the data port. Some settings need a restart; see [RestartRequired].
 type Server struct {
 	Host           string `yaml:"host" is:"runtime"`
 	Port           int    `yaml:"port" is:"runtime"` // 0 picks a free port
-	ReadTimeoutMS  int    `yaml:"read_timeout_ms" is:"unlimited runtime"`
-	WriteTimeoutMS int    `yaml:"write_timeout_ms" is:"unlimited runtime"`
-	IdleTimeoutMS  int    `yaml:"idle_timeout_ms" is:"unlimited runtime"`
+	ReadTimeoutMS  int    `yaml:"read_timeout_ms" is:"unlimited runtime reloadable"`
+	WriteTimeoutMS int    `yaml:"write_timeout_ms" is:"unlimited runtime reloadable"`
+	IdleTimeoutMS  int    `yaml:"idle_timeout_ms" is:"unlimited runtime reloadable"`
 
 	// DrainDelayMS is how long the port stays open during a shutdown, after /ready has begun to fail.
 	DrainDelayMS int `yaml:"drain_delay_ms" is:"runtime reloadable"`

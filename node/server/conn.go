@@ -115,6 +115,7 @@ type tlsConn struct{ *Conn }
 // that tells it to use https.
 func (c tlsConn) Handshake() error {
 	err := c.Conn.Conn.(*tls.Conn).Handshake()
+	c.startReadTimeout() // the first request gets the full time, however long the handshake took
 
 	notTLS, ok := errors.AsType[tls.RecordHeaderError](err)
 	if ok && notTLS.Conn != nil && looksLikeHTTP(notTLS.RecordHeader) {
@@ -208,31 +209,42 @@ func (c *Conn) carrier() *Conn {
 // too many streams. See [h2.Stream.IsBlocked].
 func (c *Conn) IsBlocked() bool { return c.stream != nil && c.stream.IsBlocked() }
 
-// onState is fasthttp's ConnState hook. It tracks whether the connection is between two requests.
+// onState is fasthttp's ConnState hook. It tracks whether the connection is between two requests, and starts the read
+// and idle timeouts.
 func (c *Conn) onState(state fasthttp.ConnState) {
 	switch state {
+	case fasthttp.StateNew:
+		c.startReadTimeout()
 	case fasthttp.StateIdle:
 		c.idle = true
+		c.startIdleTimeout()
 		c.bodyUnread.Store(false) // fasthttp has skipped the rest of the body
 
 		// Assume that the next request is pipelined, and so already in fasthttp's buffer. If it is not, fasthttp calls
 		// Read, which clears the flag.
 		c.isPipelined = true
 	case fasthttp.StateActive:
-		c.idle = false
+		// The timeout of a connection's first request is already running.
+		if c.idle {
+			c.idle = false
+			c.startReadTimeout()
+		}
 	}
 }
 
-// SetReadDeadline implements [net.Conn]. While the connection is idle, t is when the idle timeout expires. The socket
-// then gets a deadline of at most parkAfter, so that Read wakes up to park the connection.
-func (c *Conn) SetReadDeadline(t time.Time) error {
-	if c.idle {
-		c.idleDeadline = t
-		if parkAt := time.Now().Add(parkAfter); parkAt.Before(t) {
-			t = parkAt
-		}
-	}
-	return c.Conn.SetReadDeadline(t)
+// startReadTimeout sets the deadline for reading a request.
+func (c *Conn) startReadTimeout() {
+	_ = c.SetReadDeadline(time.Now().Add(c.listener.timeouts().Read)) // if the connection is closed, Read fails too
+}
+
+// startIdleTimeout sets the deadline for the next request to begin. The socket gets a deadline of at most parkAfter, so
+// that Read wakes up to park the connection.
+func (c *Conn) startIdleTimeout() {
+	now := time.Now()
+	timeout := c.listener.timeouts().Idle
+
+	c.idleDeadline = now.Add(timeout)
+	_ = c.SetReadDeadline(now.Add(min(timeout, parkAfter))) // if the connection is closed, Read fails too
 }
 
 // Read reads from the client.
@@ -269,7 +281,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 	if isTimeout(err) {
 		if c.idle && time.Now().Before(c.idleDeadline) {
-			// Only the early deadline from SetReadDeadline has expired, not the idle timeout.
+			// Only the early deadline from startIdleTimeout has expired, not the idle timeout.
 			c.closeAction.Store(parkConn)
 			return 0, io.EOF
 		}
@@ -392,7 +404,7 @@ func (c *Conn) Close() error {
 	}
 	c.waitUntilSent()
 
-	setAckTimeout(c.socket, c.listener.writeTimeout)
+	setAckTimeout(c.socket, c.timed.timeout)
 	return c.Conn.Close()
 }
 

@@ -22,9 +22,9 @@
 //     same connection can then be passed to ServeConn again. This is how an idle connection gives up its memory, and
 //     how an HTTP/2 connection gets to package h2: [Conn.Read] returns a false io.EOF, and [Conn.Close] leaves the
 //     socket open. Tests: TestIdleConnectionsAreParked, TestShutdownAnswersLateHTTP2Connection.
-//   - fasthttp reports StateIdle before it sets the read deadline for the idle timeout. That is how
-//     [Conn.SetReadDeadline] recognizes this deadline, and can shorten it to park the connection.
-//     Test: TestIdleConnectionsAreParked.
+//   - Without timeouts of its own, fasthttp leaves the read deadline alone. It reports StateNew before the TLS
+//     handshake, StateIdle before it waits for the next request, and StateActive at that request's first byte. So
+//     Conn.onState can set the deadlines. Tests: TestChangedTimeoutsApply and TestIdleConnectionsAreParked.
 //   - Between StateIdle and StateActive, fasthttp calls Read only if it has buffered no byte of the next request. So a
 //     missing Read reveals a pipelined request. The previous response may then be unsent, and [Conn.SendInterim] must
 //     not write. Test: TestInterimResponsesAreNotSentInsideOthers.

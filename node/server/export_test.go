@@ -15,7 +15,7 @@ func (s *Server) ServePipe(pipe net.Conn, socket *net.TCPConn) {
 		Conn:     pipe,
 		tcp:      socket,
 		openedAt: time.Now(),
-		timeout:  l.writeTimeout,
+		timeout:  l.timeouts().Write,
 		progress: receivedBytes,
 	}
 	conn.Conn = &conn.timed

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -23,6 +24,13 @@ import (
 // timeout only ends tests that would hang.
 const timeout = testutil.Timeout
 
+// fixed returns timeouts that never change. Omitted ones are too long for a test to reach.
+func fixed(t Timeouts) func() Timeouts {
+	return func() Timeouts {
+		return Timeouts{Read: cmp.Or(t.Read, timeout), Write: cmp.Or(t.Write, timeout), Idle: cmp.Or(t.Idle, timeout)}
+	}
+}
+
 // testServer responds to every request with 200.
 type testServer struct {
 	*Server
@@ -36,9 +44,7 @@ func newServer(tb testing.TB, change func(*Options)) *testServer {
 	s := &testServer{}
 	o := Options{
 		Addr:           "127.0.0.1:0",
-		ReadTimeout:    timeout,
-		WriteTimeout:   timeout,
-		IdleTimeout:    timeout,
+		Timeouts:       fixed(Timeouts{}),
 		MaxHeaderBytes: 4096,
 		MaxWindowBytes: 64 << 20,
 		LimitAddr:      func(client netip.Addr) netip.Addr { return client },

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"time"
 
 	"github.com/valyala/fasthttp"
 
@@ -56,9 +55,6 @@ func (c http2Conn) Read(b []byte) (int, error) {
 	}
 	return c.Conn.Conn.Read(b)
 }
-
-// SetReadDeadline implements [net.Conn].
-func (c http2Conn) SetReadDeadline(t time.Time) error { return c.Conn.Conn.SetReadDeadline(t) }
 
 // serveStream handles one HTTP/2 request. Until its response is sent, the stream counts as one connection toward
 // max_connections_per_client. Otherwise, a client that does not read could keep any number of responses in memory.

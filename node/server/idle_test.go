@@ -48,7 +48,7 @@ func TestIdleTLSConnectionsAreParked(t *testing.T) {
 func TestParkedConnectionsAreClosedAfterTheIdleTimeout(t *testing.T) {
 	t.Parallel()
 	const idleTimeout = 1500 * time.Millisecond
-	s := startServer(t, func(o *Options) { o.IdleTimeout = idleTimeout })
+	s := startServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Idle: idleTimeout}) })
 	start := time.Now()
 	conn := dial(t, s.Addr())
 	r := bufio.NewReader(conn)

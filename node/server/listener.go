@@ -54,8 +54,7 @@ type listener struct {
 	mainPort int     // the number of the first port
 
 	log                zerolog.Logger
-	readTimeout        time.Duration
-	writeTimeout       time.Duration
+	timeouts           func() Timeouts
 	limits             connLimits
 	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; may be nil
 	rejects            rejects
@@ -154,7 +153,7 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 		Conn:     rawsock.Wrap(socket),
 		tcp:      socket,
 		openedAt: time.Now(),
-		timeout:  l.writeTimeout,
+		timeout:  l.timeouts().Write,
 		progress: receivedBytes,
 	}
 	conn.Conn = &conn.timed
@@ -338,7 +337,7 @@ func (l *listener) evictIdleConn() bool {
 }
 
 // interruptRead makes a pending read return at once, by setting a deadline in the past.
-func interruptRead(conn *Conn) { _ = conn.Conn.SetReadDeadline(time.Unix(1, 0)) }
+func interruptRead(conn *Conn) { _ = conn.SetReadDeadline(time.Unix(1, 0)) }
 
 func (l *listener) openConns() int {
 	l.mu.Lock()
@@ -355,7 +354,7 @@ func (l *listener) park(conn *Conn) bool {
 	if l.closingIdle {
 		return false
 	}
-	if conn.Conn.SetReadDeadline(conn.idleDeadline) != nil {
+	if conn.SetReadDeadline(conn.idleDeadline) != nil {
 		return false
 	}
 

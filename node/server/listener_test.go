@@ -79,7 +79,7 @@ func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
 	f := func(name string, connect func(t *testing.T, addr string)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newServer(t, func(o *Options) { o.IdleTimeout = time.Hour })
+			s := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Idle: time.Hour}) })
 			s.listener.limits.total = func() int { return 10 }
 			s.run(t)
 			for range 11 {

@@ -52,9 +52,8 @@ type Options struct {
 	// PlainAddr is the host:port of an optional second port, which never uses TLS.
 	PlainAddr string
 
-	ReadTimeout  time.Duration // for reading a request
-	WriteTimeout time.Duration // for a client that does not read its response, see [timedSocket]
-	IdleTimeout  time.Duration // between two requests
+	// Timeouts returns the current timeouts. An open connection keeps its write timeout, and with HTTP/2 all three.
+	Timeouts func() Timeouts
 
 	MaxHeaderBytes int
 	MaxWindowBytes int // how much all HTTP/2 flow-control windows can grow together, see [h2.NewWindows]
@@ -87,6 +86,13 @@ type Options struct {
 
 	Log        zerolog.Logger
 	Registerer prometheus.Registerer
+}
+
+// Timeouts limit how long the server waits for a client. All must be positive.
+type Timeouts struct {
+	Read  time.Duration // for the TLS handshake, and for reading a request
+	Write time.Duration // for a client that does not read its response, see [timedSocket]
+	Idle  time.Duration // between two requests
 }
 
 // Server serves one port, or two that share all limits.
@@ -122,6 +128,8 @@ func Listen(opts Options) (*Server, error) {
 }
 
 // newHTTP1Server configures fasthttp. HTTP/2 requests use its Handler too.
+//
+// fasthttp gets no timeouts, because its fields must not change while it serves. [Conn.onState] sets the deadlines.
 func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
 	noLog := zerolog.Nop() // fasthttp's messages quote requests, which may contain secrets
 	server := &fasthttp.Server{
@@ -130,8 +138,6 @@ func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
 		NoDefaultContentType:         true,
 		DisablePreParseMultipartForm: true,
 
-		ReadTimeout:        opts.ReadTimeout,
-		IdleTimeout:        opts.IdleTimeout,
 		ReadBufferSize:     opts.MaxHeaderBytes,
 		WriteBufferSize:    writeBufferSize,
 		StreamRequestBody:  true,
@@ -192,18 +198,24 @@ func (s *Server) newHTTP2Server(opts Options) *h2.Server {
 		return cmp.Or(opts.LimitAddr(ip), ip) // LimitAddr returns an invalid address for a trusted proxy
 	}
 
+	windows := h2.NewWindows(opts.MaxWindowBytes)
+	limits := func() h2.Limits {
+		timeouts := opts.Timeouts()
+		return h2.Limits{
+			MaxHeaderBytes: opts.MaxHeaderBytes,
+			ReadTimeout:    timeouts.Read,
+			WriteTimeout:   timeouts.Write,
+			IdleTimeout:    timeouts.Idle,
+			Windows:        windows,
+		}
+	}
+
 	return &h2.Server{
 		Handler:    s.serveStream,
 		MaxStreams: opts.MaxConns,
 		ClientOf:   clientBehindProxy,
 		Log:        opts.Log,
-		Limits: h2.Limits{
-			MaxHeaderBytes: opts.MaxHeaderBytes,
-			ReadTimeout:    opts.ReadTimeout,
-			WriteTimeout:   opts.WriteTimeout,
-			IdleTimeout:    opts.IdleTimeout,
-			Windows:        h2.NewWindows(opts.MaxWindowBytes),
-		},
+		Limits:     limits,
 	}
 }
 
@@ -213,9 +225,8 @@ func (s *Server) newListener(opts Options) *listener {
 	perClient := budget.Limit{PerClient: opts.MaxConnsPerClient}
 
 	return &listener{
-		log:          opts.Log,
-		readTimeout:  opts.ReadTimeout,
-		writeTimeout: opts.WriteTimeout,
+		log:      opts.Log,
+		timeouts: opts.Timeouts,
 		limits: connLimits{
 			total:     func() int { return min(opts.MaxConns(), allowedByFDs) },
 			addr:      opts.LimitAddr,
@@ -226,12 +237,18 @@ func (s *Server) newListener(opts Options) *listener {
 			sem: make(chan struct{}, maxRejecting),
 			log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second}),
 		},
-		serveConn:      func(conn net.Conn) { _ = s.http.ServeConn(conn) }, // errors go to ErrorHandler
+		serveConn:      s.serveConn,
 		serveHTTP2:     s.serveHTTP2,
 		closeIdleHTTP2: s.http2.CloseIdle,
 		open:           map[*Conn]struct{}{},
 		parked:         map[*Conn]struct{}{},
 	}
+}
+
+// serveConn passes a connection to fasthttp that does not come from a port's Accept.
+func (s *Server) serveConn(conn net.Conn) {
+	unwrap(conn).startReadTimeout() // unlike Serve, ServeConn does not report StateNew
+	_ = s.http.ServeConn(conn)      // errors go to ErrorHandler
 }
 
 // respondInvalid responds to a request that could not be read.

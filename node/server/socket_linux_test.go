@@ -20,7 +20,7 @@ import (
 // A client that requests large responses and does not read them must not use up the memory of the kernel.
 func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.WriteTimeout = 100 * time.Millisecond }).listener.ports[0]
+	l := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Write: 100 * time.Millisecond}) }).listener.ports[0]
 	client := dial(t, l.Addr().String())
 	conn, err := l.Accept()
 	if err != nil {
@@ -91,7 +91,7 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 func TestCloseWaitsForASlowClient(t *testing.T) {
 	t.Parallel()
 	const size = 100_000
-	l := newServer(t, func(o *Options) { o.WriteTimeout = time.Minute }).listener.ports[0]
+	l := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Write: time.Minute}) }).listener.ports[0]
 	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
 		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
 	}}

@@ -284,7 +284,7 @@ func TestClientRejectsInvalidResponses(t *testing.T) {
 func TestIdleClientConnectionEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{Limits: testLimits, Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.SetBodyString("ok") }}
+		s := &Server{Limits: fixed(testLimits), Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.SetBodyString("ok") }}
 		here, there := net.Pipe()
 		go func() { _ = s.ServeConn(there, netip.Addr{}) }() // the test checks what the client sees
 		limits := testLimits

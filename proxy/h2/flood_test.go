@@ -26,7 +26,7 @@ func dialAsProxy(t *testing.T) *proxyConn {
 	limits := testLimits
 	limits.MaxHeaderBytes = 1 << 10
 	s := &Server{
-		Limits: limits,
+		Limits: fixed(limits),
 		ClientOf: func(_ net.Conn, h *fasthttp.RequestHeader) netip.Addr {
 			return netip.MustParseAddr(string(h.Peek("X-Forwarded-For")))
 		},

@@ -31,7 +31,8 @@ const (
 type Server struct {
 	// Handler responds to a request. It may run for many streams of a connection at the same time.
 	Handler func(*Stream, *fasthttp.RequestCtx)
-	Limits  Limits
+	// Limits returns the limits for a new connection.
+	Limits func() Limits
 	// MaxStreams returns how many streams all connections can have together. Further streams are rejected before their
 	// bodies take memory. If it is nil, there is no limit.
 	MaxStreams func() int
@@ -55,12 +56,13 @@ type Server struct {
 // client is the peer's address. When the flow-control window of a request body grows, the memory counts toward that
 // address's share of [Limits.Windows]. If the peer is a trusted proxy, the address from ClientOf is used instead.
 func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
+	limits := s.Limits()
 	c := &serverConn{
 		server: s,
-		fields: requestFields{maxSize: s.Limits.MaxHeaderBytes},
+		fields: requestFields{maxSize: limits.MaxHeaderBytes},
 		direct: floodGuard{addr: client},
 	}
-	c.conn = newConn(nc, s.Limits, c.fields.add)
+	c.conn = newConn(nc, limits, c.fields.add)
 	c.appendSettings(settingMaxStreams, maxStreams) // must precede a GOAWAY
 
 	s.mu.Lock()
@@ -116,7 +118,7 @@ func (s *Server) CloseIdle(expiresBefore time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// All connections have the same idle timeout, so the one that expires first has been idle longest.
+	// Unless the idle timeout has changed, the connection that expires first has been idle longest.
 	var oldest *serverConn
 	earliestExpiry := expiresBefore
 	compared := 0

@@ -16,7 +16,7 @@ import (
 // servePipe serves a connection without a buffer until the test ends.
 func servePipe(t *testing.T, handler func(*Stream, *fasthttp.RequestCtx)) *rawConn {
 	t.Helper()
-	s := &Server{Limits: testLimits, Handler: handler}
+	s := &Server{Limits: fixed(testLimits), Handler: handler}
 	client, server := net.Pipe()
 	go func() { _ = s.ServeConn(server, netip.Addr{}) }() // tests check what the client sees
 	t.Cleanup(func() {

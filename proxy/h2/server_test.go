@@ -51,7 +51,7 @@ func start(t *testing.T, handler func(*fasthttp.RequestCtx), limits ...Limits) *
 		url: "http://" + listener.Addr().String(),
 		Server: &Server{
 			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { handler(ctx) },
-			Limits:  append(limits, testLimits)[0],
+			Limits:  fixed(append(limits, testLimits)[0]),
 		},
 	}
 	var serving sync.WaitGroup
@@ -242,7 +242,7 @@ func TestDrainLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	for _, isLate := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &Server{Limits: testLimits, Handler: func(*Stream, *fasthttp.RequestCtx) { time.Sleep(time.Second) }}
+			s := &Server{Limits: fixed(testLimits), Handler: func(*Stream, *fasthttp.RequestCtx) { time.Sleep(time.Second) }}
 			if isLate {
 				s.Drain()
 			}
@@ -274,7 +274,7 @@ func TestIdleTimeoutBeginsWithTheLastRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{
-			Limits:  testLimits,
+			Limits:  fixed(testLimits),
 			Handler: func(*Stream, *fasthttp.RequestCtx) { time.Sleep(2 * testLimits.IdleTimeout) },
 		}
 		client, server := net.Pipe()
@@ -305,7 +305,7 @@ func TestIdleTimeoutBeginsWithTheLastRequest(t *testing.T) {
 func TestCloseIdle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{Limits: testLimits}
+		s := &Server{Limits: fixed(testLimits)}
 		var open [4]bool
 		var serving sync.WaitGroup
 		for i := range open {
@@ -352,7 +352,7 @@ func TestCloseIdle(t *testing.T) {
 // A client that reads nothing does not block the drain.
 func TestDrainDoesNotWaitForSlowClient(t *testing.T) {
 	t.Parallel()
-	s := &Server{Limits: testLimits}
+	s := &Server{Limits: fixed(testLimits)}
 	client, server := net.Pipe()
 	served := make(chan struct{})
 	go func() {
@@ -721,7 +721,7 @@ func TestFloods(t *testing.T) {
 func testFlood(t *testing.T, send func(c *rawConn, i uint32) error) {
 	const maxFrames = 500_000
 	var handlers atomic.Int64
-	s := &Server{Limits: testLimits}
+	s := &Server{Limits: fixed(testLimits)}
 	s.Handler = func(*Stream, *fasthttp.RequestCtx) {
 		handlers.Add(1)
 		time.Sleep(10 * time.Millisecond)
@@ -768,7 +768,7 @@ func FuzzServer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		s := &Server{
 			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.Response.SetBody(ctx.Request.Body()) },
-			Limits:  testLimits,
+			Limits:  fixed(testLimits),
 		}
 		client, server := net.Pipe()
 		served := make(chan struct{})
@@ -819,7 +819,7 @@ func TestMaxStreamsCountsAllConnections(t *testing.T) {
 		released := make(chan struct{})
 		s := &Server{
 			Handler:    func(*Stream, *fasthttp.RequestCtx) { <-released },
-			Limits:     testLimits,
+			Limits:     fixed(testLimits),
 			MaxStreams: func() int { return 1 },
 		}
 		connect := func() *rawConn {
@@ -847,4 +847,9 @@ func TestMaxStreamsCountsAllConnections(t *testing.T) {
 			t.Errorf("after the other stream: got %s, want 200", got)
 		}
 	})
+}
+
+// fixed gives all connections of a server the same limits.
+func fixed(limits Limits) func() Limits {
+	return func() Limits { return limits }
 }

@@ -72,7 +72,7 @@ func TestLargeBodiesOverLongDistances(t *testing.T) {
 		limits.Windows = NewWindows(maxWindows)
 		body := make([]byte, 8<<20)
 		s := &Server{
-			Limits: limits,
+			Limits: fixed(limits),
 			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
 				n, err := io.Copy(io.Discard, ctx.RequestBodyStream())
 				if err != nil || n != int64(len(body)) {
@@ -154,7 +154,7 @@ func TestWindowGrowsWithReadsOfAnySize(t *testing.T) {
 			limits := testLimits
 			limits.Windows = NewWindows(maxWindows)
 			s := &Server{
-				Limits: limits,
+				Limits: fixed(limits),
 				Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
 					_, _ = io.CopyBuffer(slowWriter{}, struct{ io.Reader }{ctx.RequestBodyStream()}, make([]byte, size))
 				},
