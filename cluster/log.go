@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	logBurst            = 20 // lines per logPeriod
+	logBurst            = 20 // lines per level and logPeriod
 	logPeriod           = 10 * time.Second
 	rejectedLogInterval = time.Minute // between two lines about rejected peers, see [rejections]
 )
@@ -21,8 +21,15 @@ const (
 )
 
 // rateLimitedLogger returns a logger for events that other nodes can cause, so that those nodes cannot fill the disk.
+// Each level has its own limit, so that debug lines, which are usually discarded later, do not crowd out warnings.
 func rateLimitedLogger(log zerolog.Logger) zerolog.Logger {
-	return log.Sample(&zerolog.BurstSampler{Burst: logBurst, Period: logPeriod})
+	limit := func() zerolog.Sampler { return &zerolog.BurstSampler{Burst: logBurst, Period: logPeriod} }
+	return log.Sample(zerolog.LevelSampler{
+		DebugSampler: limit(),
+		InfoSampler:  limit(),
+		WarnSampler:  limit(),
+		ErrorSampler: limit(),
+	})
 }
 
 // rejections counts rejected gossip by reason, and logs it at a limited rate: per rejectedLogInterval, one line for a

@@ -53,6 +53,20 @@ func TestLogWriterLimitsLines(t *testing.T) {
 	})
 }
 
+func TestDebugLinesDoNotCrowdOutWarnings(t *testing.T) {
+	t.Parallel()
+	var out bytes.Buffer
+	w := newWriter(&out, newMetrics(nil))
+	for range logBurst {
+		fmt.Fprintln(w, "[DEBUG] memberlist: routine")
+	}
+
+	fmt.Fprintln(w, "[WARN] memberlist: trouble")
+	if !strings.Contains(out.String(), "trouble") {
+		t.Errorf("the warning is missing:\n%s", &out)
+	}
+}
+
 // Every rejected message is counted, but only the first is logged.
 func TestLogWriterCountsRejectedPeers(t *testing.T) {
 	t.Parallel()

@@ -2,40 +2,67 @@ package telemetry
 
 import (
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/rs/zerolog"
 )
 
-// NewLogger returns a logger that writes one JSON object per line. Timestamps are RFC 3339 in UTC
-// with milliseconds. An invalid level is treated as info.
-func NewLogger(w io.Writer, c LogConfig) zerolog.Logger {
-	return newLogger(w, c, time.Now)
+// LogLevel is the minimum level of a node's loggers. It can change while they are in use. zerolog's own levels cannot
+// do that: a logger's level is copied with the logger, and the global one applies to all nodes of a process.
+type LogLevel struct {
+	minimum atomic.Int32
 }
 
-func newLogger(w io.Writer, c LogConfig, now func() time.Time) zerolog.Logger {
-	level, _ := c.level()
-	timestamp := zerolog.HookFunc(func(e *zerolog.Event, _ zerolog.Level, _ string) { addTime(e, now()) })
-	return zerolog.New(w).Level(level).Hook(timestamp)
+// NewLogLevel returns the level of a configuration.
+func NewLogLevel(c LogConfig) *LogLevel {
+	level := &LogLevel{}
+	level.Set(c)
+	return level
+}
+
+// Set changes the level. An invalid level is treated as info.
+func (l *LogLevel) Set(c LogConfig) {
+	minimum, _ := c.level()
+	l.minimum.Store(int32(minimum))
+}
+
+func (l *LogLevel) allows(level zerolog.Level) bool { return int32(level) >= l.minimum.Load() }
+
+// NewLogger returns a logger that writes one JSON object per line. Timestamps are RFC 3339 in UTC with milliseconds.
+//
+// Lines below the level are discarded only after they have been sampled and built. So do not log at debug level for
+// each request, and do not let debug lines share a sampler with others.
+func NewLogger(w io.Writer, level *LogLevel) zerolog.Logger {
+	return newLogger(w, level, time.Now)
+}
+
+func newLogger(w io.Writer, level *LogLevel, now func() time.Time) zerolog.Logger {
+	finishLine := func(e *zerolog.Event, lineLevel zerolog.Level, _ string) {
+		if !level.allows(lineLevel) {
+			e.Discard()
+			return
+		}
+		addTime(e, now())
+	}
+	return zerolog.New(w).Hook(zerolog.HookFunc(finishLine))
 }
 
 // AccessLog writes access log lines with the time, the level and the fields added by the caller.
 type AccessLog struct {
-	log     zerolog.Logger
-	enabled bool
+	log   zerolog.Logger
+	level *LogLevel
 }
 
-// NewAccessLog returns an access log. Its lines have level info and are omitted if the configured
-// level is higher.
-func NewAccessLog(w io.Writer, c LogConfig) AccessLog {
-	level, _ := c.level()
-	return AccessLog{log: zerolog.New(w), enabled: level <= zerolog.InfoLevel}
+// NewAccessLog returns an access log. Its lines have level info and are omitted while level is higher.
+func NewAccessLog(w io.Writer, level *LogLevel) AccessLog {
+	return AccessLog{log: zerolog.New(w), level: level}
 }
 
 // Line starts a line. The caller adds fields and sends it. If the log is disabled, it returns nil.
 // The methods of a nil event do nothing.
 func (a AccessLog) Line(at time.Time) *zerolog.Event {
-	if !a.enabled {
+	if !a.level.allows(zerolog.InfoLevel) {
 		return nil
 	}
 	return addTime(a.log.Log(), at).Str(zerolog.LevelFieldName, zerolog.LevelInfoValue)

@@ -23,7 +23,7 @@ func TestLogger(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	at := time.Date(2026, 1, 2, 4, 4, 5, 67_000_000, time.FixedZone("CET", 3600))
-	log := newLogger(&out, LogConfig{Level: "info"}, func() time.Time { return at })
+	log := newLogger(&out, NewLogLevel(LogConfig{Level: "info"}), func() time.Time { return at })
 	log.Debug().Msg("unseen")
 	log.Info().Str("key", "value").Msg("seen")
 	var line map[string]string
@@ -44,7 +44,7 @@ func TestAccessLog(t *testing.T) {
 		t.Run(testutil.CaseName(level), func(t *testing.T) {
 			t.Helper()
 			var out bytes.Buffer
-			log := NewAccessLog(&out, LogConfig{Level: level})
+			log := NewAccessLog(&out, NewLogLevel(LogConfig{Level: level}))
 			log.Line(at).Str("request_id", "7").Send()
 			if out.String() != want {
 				t.Errorf("%s: got %q", level, out.String())
@@ -83,7 +83,7 @@ func TestSanitize(t *testing.T) {
 }
 
 func TestLoggerAllocs(t *testing.T) {
-	log := NewLogger(io.Discard, DefaultLogConfig())
+	log := NewLogger(io.Discard, NewLogLevel(DefaultLogConfig()))
 	if n := testing.AllocsPerRun(100, func() { log.Info().Str("key", "value").Msg("") }); n > 0 {
 		t.Errorf("%g allocations per line", n)
 	}

@@ -31,8 +31,8 @@ func TestUnitReportsWhatTheNodeDid(t *testing.T) {
 	}
 	defer systemd.Close()
 	env := []string{"NOTIFY_SOCKET=" + filepath.Join(dir, "n"), "RELOAD_SOCKET=" + filepath.Join(dir, "r")}
-	file := func(level, body string) string {
-		return "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nlog: {level: " + level + "}\n" +
+	file := func(port, body string) string {
+		return "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: " + port + "}\n" +
 			"routes: [{path: /x, respond: {status: 200, body: " + body + "}}]\n"
 	}
 	reload := func(wantCode int, wantError string) {
@@ -41,7 +41,7 @@ func TestUnitReportsWhatTheNodeDid(t *testing.T) {
 			t.Errorf("got %+v, want exit code %d and %q", out, wantCode, wantError)
 		}
 	}
-	harness.StartProcess(t, file("info", "first"), env...).Kill() // it leaves its socket behind
+	harness.StartProcess(t, file("0", "first"), env...).Kill() // it leaves its socket behind
 	reload(1, "cannot reach the node")
 	message := make([]byte, 64)
 	_ = systemd.SetReadDeadline(time.Now().Add(testutil.Timeout))
@@ -49,11 +49,11 @@ func TestUnitReportsWhatTheNodeDid(t *testing.T) {
 		t.Errorf("got %q, %v, want READY=1", message, err)
 	}
 
-	n := harness.StartProcess(t, file("info", "first"), env...)
-	n.Replace(file("debug", "second")) // valid, but only for a restart
-	reload(1, "log.level: cannot change")
-	reload(1, "log.level: cannot change")
-	n.Replace(file("info", "third"))
+	n := harness.StartProcess(t, file("0", "first"), env...)
+	n.Replace(file("9901", "second")) // valid, but only for a restart
+	reload(1, "admin.port: cannot change")
+	reload(1, "admin.port: cannot change")
+	n.Replace(file("0", "third"))
 	reload(0, "")
 	if got := n.Get("/x").Body; got != "third" {
 		t.Errorf("got %q after the reload, want third", got)

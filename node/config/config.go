@@ -13,7 +13,7 @@
 //	grant         A change can admit more requests, which [Config.Diff] points out.
 //	limit         It has or selects rate limits, so its removal is something that [Config.Diff] points out.
 //	local         It is a section that may differ between nodes, and that a node reads only when it starts.
-//	reloadable    It is in a local section, but can change without a restart.
+//	reloadable    It is a local section or is in one, but can change without a restart.
 //	nullable*     It can be written without a value, because that grants nothing. So can a whole local section.
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
@@ -57,7 +57,7 @@ type Config struct {
 	Admin           Admin                 `yaml:"admin" is:"off local runtime"`
 	Redis           redisclient.Config    `yaml:"redis" is:"off local runtime" required:"url or addrs"`
 	Cluster         cluster.Config        `yaml:"cluster" is:"off local runtime" required:"bind"`
-	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime"`
+	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime reloadable"`
 	Otel            telemetry.TraceConfig `yaml:"otel" is:"off local runtime" required:"endpoint"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"off single grant" required:"secret, public_key_file or jwks_url"`
 	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT

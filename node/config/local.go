@@ -32,6 +32,9 @@ func RestartRequired(running, next *Config) []string {
 
 	nextSections := next.localSections()
 	for i, section := range running.localSections() {
+		if section.Is("reloadable") {
+			continue
+		}
 		if running.source.IsOff(section.Name) != next.source.IsOff(section.Name) {
 			changed = append(changed, section.Name)
 		}

@@ -30,7 +30,7 @@ func benchmarkRequest(b *testing.B) *request {
 	}
 
 	req := &request{
-		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
+		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, telemetry.NewLogLevel(cfg.Log))}},
 		snapshot: &routes.Snapshot{Config: &cfg},
 		http:     &fasthttp.RequestCtx{},
 		span:     tracing.Start(&fasthttp.RequestHeader{}, false),

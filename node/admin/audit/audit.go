@@ -60,7 +60,7 @@ func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
 	l := &Log{
 		self:      self,
 		now:       group.Now,
-		log:       log.Level(zerolog.WarnLevel),
+		log:       log,
 		startedAt: group.Now(),
 		events:    map[string]Event{},
 	}
@@ -116,7 +116,9 @@ func (e Event) shortened() Event {
 }
 
 func (l *Log) write(e Event) {
-	l.log.Warn().
+	// Unlike Warn, Log writes its line at every log.level.
+	l.log.Log().
+		Str(zerolog.LevelFieldName, zerolog.LevelWarnValue).
 		Str("change", e.ID).
 		Str("who", e.Who).
 		Str("address", e.Address).

@@ -6,8 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rs/zerolog"
-
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -18,7 +17,8 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	network := replicatedtest.Cluster{}
 	start := func(name string) (*Log, *testutil.Buffer) {
 		lines := &testutil.Buffer{}
-		return New(network.Add(clock.Now), name, zerolog.New(lines).Level(zerolog.ErrorLevel)), lines
+		log := telemetry.NewLogger(lines, telemetry.NewLogLevel(telemetry.LogConfig{Level: "error"}))
+		return New(network.Add(clock.Now), name, log), lines
 	}
 	first, firstLines := start("first")
 	second, secondLines := start("second")

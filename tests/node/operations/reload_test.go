@@ -203,3 +203,24 @@ func TestReloadLogsTheDifference(t *testing.T) {
 		t.Errorf("the log has a secret:\n%s", n.Log)
 	}
 }
+
+func TestLogSettingsAreReloaded(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, "log: {level: error}")
+	reloadAndGet := func(settings, path string) {
+		t.Helper()
+		nodetest.Reload(t, n, nodetest.ConfigFile("log: {"+settings+"}"))
+		n.Get(path)
+	}
+
+	reloadAndGet("level: warn", "/hidden-by-level")
+	reloadAndGet("access: off", "/hidden-by-access")
+	reloadAndGet("level: debug", "/logged")
+	nodetest.Dial(t, n, "PRI is not followed by the rest of the preface")
+
+	nodetest.WaitForLog(t, n, `"level":"debug"`, "http/2 connection ended with an error")
+	nodetest.WaitForLog(t, n, `"path":"/logged"`)
+	if line := n.Log.Line("/hidden"); line != "" {
+		t.Errorf("the log has the line %s", line)
+	}
+}
