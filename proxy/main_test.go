@@ -210,7 +210,7 @@ func newProxy(o pool.Options) *Proxy {
 			return source.Float64()
 		}
 	}
-	return New(o, nil)
+	return New(o)
 }
 
 func isTimeout(err error) bool {

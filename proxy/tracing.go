@@ -23,8 +23,8 @@ func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
 	h := &f.out.Header
 
 	ids := f.ex.Trace
-	if f.tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
-		_, span = f.tracer.Start(f.ctx, string(h.Method()),
+	if f.ex.Tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
+		_, span = f.ex.Tracer.Start(f.ctx, string(h.Method()),
 			trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(f.spanAttributes(c)...))
 		ids = span.SpanContext()
 	}

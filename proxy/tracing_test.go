@@ -70,10 +70,11 @@ func TestEachAttemptHasASpan(t *testing.T) {
 	tr := &tracer{}
 	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
 	p := newTestProxy(t, pool.Options{})
-	p.tracer = tr
 	u := p.Forwarder("", configFor(up.url, attempts(2)))
 	ctx := trace.ContextWithSpan(t.Context(), &span{})
-	if _, err := u.Forward(ctx, newExchange(t, get("/", "Traceparent: 00-old"))); err != nil {
+	ex := newExchange(t, get("/", "Traceparent: 00-old"))
+	ex.Tracer = tr
+	if _, err := u.Forward(ctx, ex); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{
@@ -102,10 +103,10 @@ func TestSpanHasUpstreamOfAttempt(t *testing.T) {
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
 	p := newTestProxy(t, pool.Options{})
-	p.tracer = tr
 	u := p.Forwarder("", configFor(up.url))
 	ex := newExchange(t, get("/a/b?token=secret"))
 	ex.Path = "/a/b"
+	ex.Tracer = tr
 	if _, err := u.Forward(trace.ContextWithSpan(t.Context(), &span{}), ex); err != nil {
 		t.Fatal(err)
 	}
@@ -133,9 +134,10 @@ func TestNoSpanWithoutRecordingParent(t *testing.T) {
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
 	p := newTestProxy(t, pool.Options{})
-	p.tracer = tr
 	u := p.Forwarder("", configFor(up.url))
-	forward(t, u, newExchange(t, get("/")))
+	ex := newExchange(t, get("/"))
+	ex.Tracer = tr
+	forward(t, u, ex)
 	if len(tr.spans) != 0 {
 		t.Errorf("got %d spans", len(tr.spans))
 	}

@@ -42,6 +42,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		OnStart: func(exchange *proxy.Exchange) {
 			tracing := req.pipeline.options.Tracing
 			exchange.RequestID = req.id
+			exchange.Tracer = tracing.Tracer()
 			exchange.Trace = tracing.Propagated(req.span)
 			exchange.Injector = tracing.Injector()
 		},

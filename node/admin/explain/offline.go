@@ -48,7 +48,7 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 	log := zerolog.Nop()
 	registry := prometheus.NewRegistry()
 	noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.ErrUnsupported }
-	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Resolve: noDNS}, nil)
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Resolve: noDNS})
 	defer backends.Close()
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
 	defer jwtKeys.Close()

@@ -73,7 +73,7 @@ func newTestCompiler(t *testing.T) *Compiler {
 	t.Helper()
 	registry := prometheus.NewRegistry()
 	jwtKeys := keys.New(keys.Options{Registerer: registry})
-	backends := proxy.New(pool.Options{Registerer: registry}, nil)
+	backends := proxy.New(pool.Options{Registerer: registry})
 	t.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()
