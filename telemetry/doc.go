@@ -2,7 +2,7 @@
 //
 // It never delays requests. [LogWriter] writes log lines in the background from a bounded buffer.
 // [Requests] looks up a metric series once per route, method and status class, and then only uses
-// atomic counters. [Tracing] exports sampled spans in the background over OTLP/HTTP. For requests
+// atomic counters. [Traces] exports sampled spans in the background over OTLP/HTTP. For requests
 // that are not sampled, it only creates a trace ID and a span ID.
 //
 // Trade-off: under overload, log lines and spans are dropped. They are counted in

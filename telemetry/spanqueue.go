@@ -2,6 +2,8 @@ package telemetry
 
 import (
 	"context"
+	"maps"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,32 +20,76 @@ const (
 	batchDelay     = 2 * time.Second
 )
 
+// destination is the exporter for one collector.
+type destination struct {
+	sdktrace.SpanExporter
+
+	config TraceConfig
+}
+
+func (d *destination) equals(other *destination) bool {
+	return d.config.Endpoint == other.config.Endpoint && maps.Equal(d.config.Headers, other.config.Headers)
+}
+
+// stop cancels the running export, and all later ones.
+func (d *destination) stop() {
+	_ = d.Shutdown(context.Background()) // fails only if the context is done
+}
+
 // spanQueue wraps the SDK's batch processor in order to count dropped spans. The processor drops spans silently when
 // its queue is full, so spanQueue enforces the same limit first, and counts the spans that exceed it.
 type spanQueue struct {
-	batchProcessor sdktrace.SpanProcessor
-	exporter       sdktrace.SpanExporter
-	log            zerolog.Logger // at most one line per minute
-	dropped        prometheus.Counter
-	queued         atomic.Int64 // spans that were not exported yet
-	closed         atomic.Bool
-	stopped        chan struct{} // closed when the batch processor has stopped
+	mu             sync.Mutex             // keeps sendTo from starting the batch processor during or after Shutdown
+	batchProcessor sdktrace.SpanProcessor // nil until the first sendTo, which precedes the first span
+	destination    atomic.Pointer[destination]
+
+	log     zerolog.Logger // at most one line per minute
+	dropped prometheus.Counter
+	queued  atomic.Int64 // spans that were not exported yet
+	closed  atomic.Bool
+	stopped chan struct{} // closed when the batch processor has stopped
 }
 
-func newSpanQueue(exporter sdktrace.SpanExporter, log zerolog.Logger, dropped prometheus.Counter) *spanQueue {
-	q := &spanQueue{
-		exporter: exporter,
-		log:      log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute}),
-		dropped:  dropped,
-		stopped:  make(chan struct{}),
+func newSpanQueue(log zerolog.Logger, dropped prometheus.Counter) *spanQueue {
+	return &spanQueue{
+		log:     log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute}),
+		dropped: dropped,
+		stopped: make(chan struct{}),
+	}
+}
+
+// sendTo sets the destination of all spans that have not been exported yet.
+func (q *spanQueue) sendTo(next *destination) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if q.closed.Load() {
+		return
 	}
 
-	q.batchProcessor = sdktrace.NewBatchSpanProcessor(spanExporter{q},
-		sdktrace.WithMaxQueueSize(maxQueuedSpans),
-		sdktrace.WithMaxExportBatchSize(maxBatchSpans),
-		sdktrace.WithBatchTimeout(batchDelay),
-	)
-	return q
+	switch previous := q.destination.Load(); {
+	case previous == nil:
+		q.destination.Store(next)
+		q.batchProcessor = sdktrace.NewBatchSpanProcessor(spanExporter{q},
+			sdktrace.WithMaxQueueSize(maxQueuedSpans),
+			sdktrace.WithMaxExportBatchSize(maxBatchSpans),
+			sdktrace.WithBatchTimeout(batchDelay),
+		)
+	case !previous.equals(next):
+		q.destination.Store(next)
+		previous.stop() // otherwise, a collector that hangs would hold up the spans for its replacement
+	}
+}
+
+// export sends a batch. If sendTo interrupts that, it sends the batch again, to the new destination.
+func (q *spanQueue) export(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
+	for {
+		used := q.destination.Load()
+		err := used.ExportSpans(ctx, spans)
+		if err == nil || q.destination.Load() == used {
+			return err
+		}
+	}
 }
 
 // OnStart implements [sdktrace.SpanProcessor].
@@ -72,10 +118,16 @@ func (q *spanQueue) ForceFlush(ctx context.Context) error { return q.batchProces
 // Shutdown implements [sdktrace.SpanProcessor]. It exports the queued spans until ctx is done. The
 // remaining ones are dropped and counted.
 func (q *spanQueue) Shutdown(ctx context.Context) error {
+	q.mu.Lock()
 	q.closed.Store(true)
+	q.mu.Unlock()
+
+	if q.batchProcessor == nil {
+		return nil
+	}
 
 	err := q.batchProcessor.Shutdown(ctx)
-	_ = q.exporter.Shutdown(context.WithoutCancel(ctx)) // cancels the running export, and cannot fail
+	q.destination.Load().stop()
 	<-q.stopped
 
 	// Count the spans that were queued but never exported. The batch processor may have dropped spans that finished
@@ -95,7 +147,7 @@ type spanExporter struct {
 func (s spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	s.queue.queued.Add(-int64(len(spans)))
 
-	if err := s.queue.exporter.ExportSpans(ctx, spans); err != nil {
+	if err := s.queue.export(ctx, spans); err != nil {
 		s.queue.dropped.Add(float64(len(spans)))
 
 		err = certfile.WithAdvice(err, "the environment variable OTEL_EXPORTER_OTLP_CERTIFICATE")

@@ -3,6 +3,7 @@ package telemetry
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/rs/zerolog"
 	"go.uber.org/goleak"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -145,4 +148,86 @@ func TestInvalidTextDoesNotCostTheBatch(t *testing.T) {
 	if err := tracing.Close(t.Context()); err != nil || len(c.spans()) != 1 {
 		t.Errorf("got %v and %d spans, want 1", err, len(c.spans()))
 	}
+}
+
+// expectExported closes the traces, and checks that the collector has received all spans once.
+func expectExported(t *testing.T, traces *Traces, c *collector, want int) {
+	t.Helper()
+	if err := traces.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if got, dropped := len(c.spans()), value(t, traces.spans.dropped); got != want || dropped != 0 {
+		t.Errorf("%d spans were exported and %d dropped, want %d and 0", got, dropped, want)
+	}
+}
+
+func TestNewCollectorGetsTheSpansOfOneThatHangs(t *testing.T) {
+	t.Parallel()
+	hanging, reached := newHangingCollector(t)
+	old := newTestTracing(t, hanging.URL, 1)
+	for range maxBatchSpans {
+		old.Start(headers{}, false).End(SpanEnd{})
+	}
+	testutil.Receive(t, "the export begins", reached)
+	old.Start(headers{}, false).End(SpanEnd{}) // stays in the queue
+	inProgress := old.Start(headers{}, false)
+
+	c := newCollector(t)
+	configure(t, old.Traces, TraceConfig{Endpoint: c.URL})
+	inProgress.End(SpanEnd{})
+
+	expectExported(t, old.Traces, c, maxBatchSpans+2)
+}
+
+func TestSwitchingTracingOnAndOffLosesNoSpan(t *testing.T) {
+	t.Parallel()
+	c := newCollector(t)
+	traces := newTestTracing(t, "", 1).Traces
+	if traces.spans.batchProcessor != nil {
+		t.Error("the queue runs although tracing has never been on")
+	}
+
+	const reloads = 50
+	for range reloads {
+		on := configure(t, traces, TraceConfig{Endpoint: c.URL, SampleRatio: new(1.0)})
+		inProgress := on.Start(headers{}, false)
+
+		off := configure(t, traces, TraceConfig{IsOff: true})
+		off.Start(headers{}, false).End(SpanEnd{})
+		inProgress.End(SpanEnd{})
+	}
+
+	expectExported(t, traces, c, reloads)
+}
+
+func TestRejectedConfigurationGetsNoSpans(t *testing.T) {
+	t.Parallel()
+	c := newCollector(t)
+	tracing := newTestTracing(t, c.URL, 1)
+	if _, err := tracing.Compile(TraceConfig{Endpoint: "127.0.0.1:1"}); err != nil {
+		t.Fatal(err)
+	}
+
+	tracing.Start(headers{}, false).End(SpanEnd{})
+	expectExported(t, tracing.Traces, c, 1)
+}
+
+// This test is not parallel, because it looks at all goroutines. Each connection has some, so it finds those too.
+func TestChangingTheEndpointLeaksNothing(t *testing.T) {
+	c := newCollector(t)
+	traces := newTestTracing(t, "", 1).Traces
+	reloadAndExport := func(i int) {
+		tracing := configure(t, traces, TraceConfig{Endpoint: fmt.Sprint(c.URL, "/", i), SampleRatio: new(1.0)})
+		tracing.Start(headers{}, false).End(SpanEnd{})
+		if err := traces.spans.ForceFlush(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	reloadAndExport(0)
+	before := goleak.IgnoreCurrent()
+	for i := range 50 {
+		reloadAndExport(i + 1)
+	}
+	testutil.Eventually(t, "no further goroutine is left", func() bool { return goleak.Find(before) == nil })
 }

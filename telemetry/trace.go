@@ -27,14 +27,23 @@ const (
 	maxAttributeLen = 2048 // bytes; paths can be as long as the header limit
 )
 
-// Tracing creates request spans and exports the sampled ones. It is safe for concurrent use.
+// Traces exports the spans of a node. It survives reloads: all configurations share its queue, so a reload neither
+// waits for a collector nor loses the spans of requests in progress. It is safe for concurrent use.
+type Traces struct {
+	service Service
+	log     zerolog.Logger
+	spans   *spanQueue
+}
+
+// Tracing creates the request spans of one configuration. With the zero value, tracing is off. It is safe for
+// concurrent use.
 type Tracing struct {
 	tracer      trace.Tracer
 	propagator  propagation.TextMapPropagator // nil for the default, W3C Trace Context
 	sdkSamples  bool                          // the SDK samples by OTEL_TRACES_SAMPLER; sampleRatio is unused
 	sampleRatio float64
 	rand        func() float64 // returns a random number in [0, 1)
-	spans       *spanQueue     // nil if tracing is off
+	destination *destination   // nil if tracing is off
 }
 
 // Service is the process that creates the spans.
@@ -43,35 +52,40 @@ type Service struct {
 	Version  string
 }
 
-// NewTracing returns the tracing for a valid TraceConfig. If an endpoint is configured, it starts
-// the exporter, which must be closed. The collector need not be available. NewTracing panics if its
-// metric is already registered.
-func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg prometheus.Registerer) (*Tracing, error) {
+// NewTraces returns a Traces, which must be closed. It starts nothing until a configuration turns tracing on. It panics
+// if its metric is already registered.
+func NewTraces(service Service, log zerolog.Logger, reg prometheus.Registerer) *Traces {
+	dropped := metric.Counter(reg, "gateway_trace_spans_dropped_total", "Recorded spans that could not be exported.")
+	return &Traces{service: service, log: log, spans: newSpanQueue(log, dropped)}
+}
+
+// Compile returns the tracing for a configuration. It opens no connection and starts no goroutine, so the result can
+// simply be discarded. Pass it to [Traces.Use] before it creates spans.
+func (t *Traces) Compile(c TraceConfig) (*Tracing, error) {
 	if err := c.Validate(); err != nil {
 		return nil, fmt.Errorf("invalid tracing configuration: %w", err)
 	}
 
-	dropped := metric.Counter(reg, "gateway_trace_spans_dropped_total", "Recorded spans that could not be exported.")
 	if !c.isEnabled() {
 		return &Tracing{tracer: noop.NewTracerProvider().Tracer(tracerName)}, nil
 	}
 
-	logSDKProblems(log)
-	exporter, err := newExporter(c, log)
+	logSDKProblems(t.log)
+	exporter, err := newExporter(c, t.log)
 	if err != nil {
 		return nil, err
 	}
 
-	t := &Tracing{
-		propagator:  newPropagator(log),
+	tracing := &Tracing{
+		propagator:  newPropagator(t.log),
 		sampleRatio: defaultSampleRatio,
 		rand:        rand.Float64,
-		spans:       newSpanQueue(exporter, log, dropped),
+		destination: &destination{SpanExporter: exporter, config: c},
 	}
 	if c.SampleRatio != nil {
-		t.sampleRatio = *c.SampleRatio
+		tracing.sampleRatio = *c.SampleRatio
 	} else {
-		t.sdkSamples = hasSamplerVariable(log)
+		tracing.sdkSamples = hasSamplerVariable(t.log)
 	}
 
 	limits := sdktrace.NewSpanLimits()
@@ -81,15 +95,23 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 	options := []sdktrace.TracerProviderOption{
 		sdktrace.WithSpanProcessor(t.spans),
 		sdktrace.WithRawSpanLimits(limits),
-		sdktrace.WithResource(newResource(c.ServiceName, service)),
+		sdktrace.WithResource(newResource(c.ServiceName, t.service)),
 	}
-	if !t.sdkSamples {
+	if !tracing.sdkSamples {
 		// Start makes the sampling decision, so the SDK must record every span that reaches it.
 		options = append(options, sdktrace.WithSampler(sdktrace.AlwaysSample()))
 	}
 
-	t.tracer = sdktrace.NewTracerProvider(options...).Tracer(tracerName)
-	return t, nil
+	tracing.tracer = sdktrace.NewTracerProvider(options...).Tracer(tracerName)
+	return tracing, nil
+}
+
+// Use sends all spans to the collector of tracing from now on, including the queued ones. If tracing is off, the
+// remaining spans still go to the previous collector. Use never waits for a collector.
+func (t *Traces) Use(tracing *Tracing) {
+	if tracing.Enabled() {
+		t.spans.sendTo(tracing.destination)
+	}
 }
 
 // hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler that the SDK knows. For any other name, it
@@ -129,7 +151,7 @@ func newResource(name string, service Service) *resource.Resource {
 }
 
 // Enabled reports whether spans are exported.
-func (t *Tracing) Enabled() bool { return t.spans != nil }
+func (t *Tracing) Enabled() bool { return t.destination != nil }
 
 // Propagated returns the span context to send to upstreams in traceparent. If tracing is off, it returns an invalid
 // one, and the client's header passes unchanged. A header from the gateway would then always say "not sampled", and
@@ -141,7 +163,7 @@ func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	return s.SpanContext()
 }
 
-// Tracer returns the tracer for children of the [Span] in a context. It is never nil.
+// Tracer returns the tracer for children of the [Span] in a context.
 func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 
 // Start creates the span of a request from its trace headers. Without valid headers, it starts a
@@ -198,11 +220,7 @@ func newSpanContext() trace.SpanContext {
 }
 
 // Close exports the remaining spans and stops. If ctx is done first, they are dropped and counted.
-func (t *Tracing) Close(ctx context.Context) error {
-	if !t.Enabled() {
-		return nil
-	}
-
+func (t *Traces) Close(ctx context.Context) error {
 	// Shut down the queue directly, because the provider's Shutdown does nothing if ctx is already done.
 	if err := t.spans.Shutdown(ctx); err != nil {
 		return fmt.Errorf("cannot flush traces: %w", err)

@@ -87,20 +87,34 @@ func (c *collector) spans() []*tracepb.Span {
 	return spans
 }
 
-func newTestTracing(tb testing.TB, endpoint string, share float64) *Tracing {
+func newTestTracing(tb testing.TB, endpoint string, share float64) testTracing {
 	tb.Helper()
 	return newLoggedTracing(tb, endpoint, share, zerolog.Nop())
 }
 
-func newLoggedTracing(tb testing.TB, endpoint string, share float64, log zerolog.Logger) *Tracing {
+func newLoggedTracing(tb testing.TB, endpoint string, share float64, log zerolog.Logger) testTracing {
 	tb.Helper()
 	c := TraceConfig{Endpoint: endpoint, ServiceName: "test-gateway", SampleRatio: &share}
-	tracing, err := NewTracing(c, Service{Instance: "node-1", Version: "v1"}, log, prometheus.NewRegistry())
+	traces := NewTraces(Service{Instance: "node-1", Version: "v1"}, log, prometheus.NewRegistry())
+	tb.Cleanup(func() { _ = traces.Close(context.Background()) })
+	return configure(tb, traces, c)
+}
+
+// testTracing is the traces of a node with one of its configurations.
+type testTracing struct {
+	*Traces
+	*Tracing
+}
+
+// configure does what a node does when it loads a configuration.
+func configure(tb testing.TB, traces *Traces, c TraceConfig) testTracing {
+	tb.Helper()
+	tracing, err := traces.Compile(c)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	tb.Cleanup(func() { _ = tracing.Close(context.Background()) })
-	return tracing
+	traces.Use(tracing)
+	return testTracing{traces, tracing}
 }
 
 // attributes renders a span's attributes as key=value.
@@ -445,7 +459,7 @@ func TestStep(t *testing.T) {
 
 func TestTracingRejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
-	_, err := NewTracing(TraceConfig{Endpoint: "x"}, Service{}, zerolog.Nop(), prometheus.NewRegistry())
+	_, err := NewTraces(Service{}, zerolog.Nop(), prometheus.NewRegistry()).Compile(TraceConfig{Endpoint: "x"})
 	if err == nil {
 		t.Error("accepted")
 	}

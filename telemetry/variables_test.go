@@ -25,10 +25,7 @@ func traceWithVariables(t *testing.T, c TraceConfig, h headers, variables ...str
 		t.Setenv(name, value)
 	}
 	var log bytes.Buffer
-	tracing, err := NewTracing(c, Service{}, zerolog.New(&log), prometheus.NewRegistry())
-	if err != nil {
-		t.Fatal(err)
-	}
+	tracing := configure(t, NewTraces(Service{}, zerolog.New(&log), prometheus.NewRegistry()), c)
 	tracing.Start(h, false).End(SpanEnd{Method: "GET", Status: 200})
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -147,7 +144,7 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 	}
 
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")
-	_, err := NewTracing(TraceConfig{}, Service{}, zerolog.Nop(), prometheus.NewRegistry())
+	_, err := NewTraces(Service{}, zerolog.Nop(), prometheus.NewRegistry()).Compile(TraceConfig{})
 	want := `OTEL_EXPORTER_OTLP_ENDPOINT must be host:port or an http(s) URL, got "collector"`
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)

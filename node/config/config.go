@@ -58,7 +58,7 @@ type Config struct {
 	Redis           redisclient.Config    `yaml:"redis" is:"off local runtime" required:"url or addrs"`
 	Cluster         cluster.Config        `yaml:"cluster" is:"off local runtime" required:"bind"`
 	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime reloadable"`
-	Otel            telemetry.TraceConfig `yaml:"otel" is:"off local runtime" required:"endpoint"`
+	Otel            telemetry.TraceConfig `yaml:"otel" is:"off local runtime reloadable" required:"endpoint"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"off single grant" required:"secret, public_key_file or jwks_url"`
 	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT
 	ForwardJWT      bool                  `yaml:"forward_jwt"` // whether upstreams receive the JWT

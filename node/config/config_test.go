@@ -451,6 +451,8 @@ func TestSettingsThatNeedARestart(t *testing.T) {
 	f("server: {trusted_proxies: [10.0.0.0/8], drain_delay_ms: 5, ipv6_prefix: 56}")
 	f("redis: {addrs: [\"r:6379\"]}\nlog: {level: debug}", "redis.addrs")
 	f("server: {read_timeout_ms: 1, write_timeout_ms: 1, idle_timeout_ms: 1}")
+	f(`otel: {endpoint: "jaeger:4318", service_name: other}`)
+	f("otel: off")
 	f("jwt: {issuer: other}")
 	f("cluster: {secret_key: a-key-of-many-bytes}", "cluster.secret_key")
 }

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -22,18 +20,14 @@ import (
 )
 
 // benchmarkRequest returns a request after its response.
-func benchmarkRequest(b *testing.B) *request {
+func benchmarkRequest() *request {
 	cfg := config.Default()
-	tracing, err := telemetry.NewTracing(cfg.Otel, telemetry.Service{}, zerolog.Nop(), prometheus.NewRegistry())
-	if err != nil {
-		b.Fatal(err)
-	}
 
 	req := &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, telemetry.NewLogLevel(cfg.Log))}},
 		snapshot: &routes.Snapshot{Config: &cfg},
 		http:     &fasthttp.RequestCtx{},
-		span:     tracing.Start(&fasthttp.RequestHeader{}, false),
+		span:     new(telemetry.Tracing).Start(&fasthttp.RequestHeader{}, false),
 		id:       newRequestID(),
 		start:    time.Now(),
 		label:    "/api/users/*",
@@ -67,7 +61,7 @@ func benchmarkRequest(b *testing.B) *request {
 
 // BenchmarkAccessLine formats one line of the access log.
 func BenchmarkAccessLine(b *testing.B) {
-	req := benchmarkRequest(b)
+	req := benchmarkRequest()
 	b.ReportAllocs()
 	for b.Loop() {
 		req.writeAccessLog(time.Millisecond)
@@ -76,7 +70,7 @@ func BenchmarkAccessLine(b *testing.B) {
 
 // BenchmarkResponseHeaders sets the headers of the gateway on a response of an upstream.
 func BenchmarkResponseHeaders(b *testing.B) {
-	req := benchmarkRequest(b)
+	req := benchmarkRequest()
 	cors := routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
 	h := &req.http.Response.Header
 	b.ReportAllocs()

@@ -40,7 +40,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		Identity: req.principal.Headers,
 		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
 		OnStart: func(exchange *proxy.Exchange) {
-			tracing := req.pipeline.options.Tracing
+			tracing := req.snapshot.Tracing
 			exchange.RequestID = req.id
 			exchange.Tracer = tracing.Tracer()
 			exchange.Trace = tracing.Propagated(req.span)

@@ -62,7 +62,6 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 			Keys:     jwtKeys,
 		},
 		Log:        log,
-		Tracing:    &telemetry.Tracing{},
 		Middleware: handlers,
 	}, cfg)
 
