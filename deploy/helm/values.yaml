@@ -16,8 +16,8 @@ autoscaling:                       # by CPU; replaces replicas
 
 # The configuration of the gateway. docs/reference/configuration.md lists all keys. The chart adds what its pods need, such as
 # ports and the address of Redis, and no rate limits. Without jwt, tokens of the issuer api-gateway are verified with JWT_SECRET.
-# Without routes, there is one that answers /api/status. Running nodes reload a change, except for server, admin, redis, cluster,
-# log and otel, which replaces the pods.
+# Without routes, there is one that answers /api/status. Running nodes reload a change, except for server, admin, redis
+# and cluster, which replaces the pods.
 config: {}
 
 # Networks of the ingress controller, which may set X-Forwarded-For.

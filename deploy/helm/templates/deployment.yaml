@@ -23,8 +23,8 @@ spec:
     metadata:
       labels: {{- merge (dict) .Values.podLabels (include "gateway.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
-        # These settings cannot be reloaded, so changing them restarts the pods.
-        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
+        # Most of these settings cannot be reloaded, so changing them restarts the pods.
+        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster") | toJson | sha256sum | trunc 8 | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "gateway.podSpec" . | nindent 6 }}
