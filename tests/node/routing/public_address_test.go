@@ -96,3 +96,27 @@ func TestWildcardOrigins(t *testing.T) {
 		})
 	}
 }
+
+func TestOriginsOfAppsAndExtensions(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `
+cors:
+  allow_origins: ["capacitor://localhost", "tauri://localhost:80", "chrome-extension://abcdefgh", "app://."]
+  allow_credentials: true`)
+
+	for origin, want := range map[string]string{
+		"capacitor://localhost":       "capacitor://localhost",
+		"tauri://localhost:80":        "tauri://localhost:80",
+		"chrome-extension://abcdefgh": "chrome-extension://abcdefgh",
+		"app://.":                     "app://.",
+		"http://localhost":            "",
+		"tauri://localhost":           "",
+		"chrome-extension://another":  "",
+		"null":                        "",
+	} {
+		got := n.Get("/health", "Origin", origin).Header.Get("Access-Control-Allow-Origin")
+		if got != want {
+			t.Errorf("%s: the allowed origin is %q, want %q", origin, got, want)
+		}
+	}
+}
