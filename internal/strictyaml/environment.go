@@ -45,7 +45,7 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 }
 
 // DecodeDefault makes an environment variable the default of the key at path, whose value dst points to. It leaves dst
-// unchanged if the key is written, if its section is off, or if the variable is unset or empty.
+// unchanged if the key is written, if its section is off, or if the variable is unset, empty or a service link.
 //
 // [Document.IsSet] stays false for the key, and [Document.Locate] names the variable in its errors.
 func (d *Document) DecodeDefault(path, variable string, dst any, options Options) error {
@@ -60,7 +60,7 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 		return check.Section(path, err)
 	}
 
-	if !isSet || value == "" {
+	if !isSet || value == "" || isServiceLink(variable, value) {
 		if options.AllowsUnset {
 			// The file is being checked without its environment, and the real environment may set this variable. Record
 			// HasVariable, so that [Document.Ignored] does not report the keys that need this one.
@@ -73,4 +73,11 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 	node := &yaml.Node{Kind: yaml.ScalarNode, Value: "${" + variable + "}"}
 	decoder.decodeValue(node, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(decoder.errs...)
+}
+
+// isServiceLink reports whether a variable holds the address of another program. For a Service named admin, Kubernetes
+// sets ADMIN_PORT=tcp://10.96.0.7:80 in all pods of the namespace, and Docker does so for a linked container. Their
+// other variables, such as ADMIN_SERVICE_HOST, have names that no default uses (TestServiceLinksAreIgnored).
+func isServiceLink(variable, value string) bool {
+	return strings.HasSuffix(variable, "_PORT") && strings.Contains(value, "://")
 }

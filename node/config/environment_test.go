@@ -94,7 +94,7 @@ func TestErrorInDefaultNamesItsVariable(t *testing.T) {
 	t.Parallel()
 
 	for name, value := range map[string]string{
-		"ADMIN_PORT":         "tcp://10.0.0.1:80",
+		"ADMIN_PORT":         "10.0.0.1:80",
 		"ADMIN_TOKEN":        "hidden",
 		"CLUSTER_SECRET_KEY": "hidden",
 		"LOG_LEVEL":          "loud",
@@ -162,5 +162,60 @@ func TestEnvironmentDefaultsAreDocumentedAndPassedOn(t *testing.T) {
 	for _, setting := range cfg.environmentDefaults() {
 		expect("docs/reference/environment.md", fmt.Sprintf("| `%s` | `%s` |", setting.variable, setting.key))
 		expect("docker-compose.yml", "  "+setting.variable+":")
+	}
+}
+
+// linkVariables returns the names and values that Kubernetes defines for a Service, and Docker for a linked container.
+func linkVariables(service, protocol string) []string {
+	address := protocol + "://10.96.0.7:80"
+	port := service + "_PORT_80_" + strings.ToUpper(protocol)
+	return []string{
+		service + "_SERVICE_HOST", "10.96.0.7",
+		service + "_SERVICE_PORT", "80",
+		service + "_SERVICE_PORT_HTTP", "80",
+		service + "_NAME", "/gateway/link",
+		service + "_ENV_FILE", "/missing",
+		service + "_PORT", address,
+		port, address,
+		port + "_PROTO", protocol,
+		port + "_PORT", "80",
+		port + "_ADDR", "10.96.0.7",
+	}
+}
+
+func TestServiceLinksAreIgnored(t *testing.T) {
+	t.Parallel()
+
+	// Each prefix of a variable could be the name of a Service.
+	var services []string
+	empty := Config{source: new(strictyaml.Document)}
+	for _, setting := range empty.environmentDefaults() {
+		words := strings.Split(setting.variable, "_")
+		for i := range words {
+			services = append(services, strings.Join(words[:i+1], "_"))
+		}
+	}
+
+	for _, protocol := range []string{"tcp", "udp", "sctp"} {
+		var variables []string
+		for _, service := range services {
+			variables = append(variables, linkVariables(service, protocol)...)
+		}
+
+		cfg, err := Load("../../config.yaml", env(variables...))
+		if err != nil {
+			t.Fatalf("%s: %v", protocol, err)
+		}
+		if used := cfg.FromEnvironment(); len(used) > 0 {
+			t.Errorf("%s: got settings from %v, want none", protocol, used)
+		}
+	}
+
+	cfg, err := Load("../../config.yaml", env("ADMIN_PORT", "1234"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if cfg.Admin.Port != 1234 {
+		t.Errorf("got the admin port %d, want 1234", cfg.Admin.Port)
 	}
 }
