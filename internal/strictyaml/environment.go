@@ -44,6 +44,16 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 	return value, true, nil
 }
 
+// only returns a Lookup in which all other variables are unset.
+func (lookup Lookup) only(variable string) Lookup {
+	return func(name string) (string, bool) {
+		if name != variable {
+			return "", false
+		}
+		return lookup(name)
+	}
+}
+
 // DecodeDefault makes an environment variable the default of the key at path, whose value dst points to. It leaves dst
 // unchanged if the key is written, if its section is off, or if the variable is unset, empty or a service link.
 //
@@ -55,6 +65,13 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 	}
 
 	decoder := newDecoder(newDocument(nil), options)
+	target := reflect.ValueOf(dst).Elem()
+
+	// Only a secret can come from a file. A variable such as LOG_ACCESS_FILE probably belongs to another program.
+	if !isSecret(target.Type()) {
+		decoder.options.Lookup = decoder.options.Lookup.only(variable)
+	}
+
 	value, isSet, err := decoder.options.Lookup.Read(variable)
 	if err != nil {
 		return check.Section(path, err)
@@ -71,7 +88,7 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 
 	d.Positions[path] = Position{IsEmpty: true, HasVariable: true, Variable: variable}
 	node := &yaml.Node{Kind: yaml.ScalarNode, Value: "${" + variable + "}"}
-	decoder.decodeValue(node, reflect.ValueOf(dst).Elem(), path)
+	decoder.decodeValue(node, target, path)
 	return errors.Join(decoder.errs...)
 }
 

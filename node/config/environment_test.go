@@ -219,3 +219,37 @@ func TestServiceLinksAreIgnored(t *testing.T) {
 		t.Errorf("got the admin port %d, want 1234", cfg.Admin.Port)
 	}
 }
+
+func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
+	t.Parallel()
+
+	const hidden = "hidden-in-a-secret-file"
+	path := writeTempFile(t, hidden)
+
+	variables := []string{"ADMIN_TOKEN", "", "REDIS_PASSWORD", "", "CLUSTER_SECRET_KEY", "", "LOG_LEVEL", "warn"}
+	empty := Config{source: new(strictyaml.Document)}
+	for _, setting := range empty.environmentDefaults() {
+		variables = append(variables, setting.variable+"_FILE", path)
+	}
+	variables = append(variables, "LOG_LEVEL_FILE", "debug")
+
+	cfg, err := Parse([]byte("routes: []"), deployment(variables...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if cfg.Admin.Token != hidden || cfg.Redis.Password != hidden || cfg.Cluster.SecretKey[0] != hidden {
+		t.Error("a secret was not read from its file")
+	}
+	if cfg.Log.Level != "warn" {
+		t.Errorf("got the log level %q, want warn", cfg.Log.Level)
+	}
+
+	// A variable that the configuration names can always come from a file.
+	cfg, err = Parse([]byte(`log: {level: "${LOG_LEVEL}"}`), env("LOG_LEVEL_FILE", writeTempFile(t, "debug")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if cfg.Log.Level != "debug" {
+		t.Errorf("got the log level %q, want debug", cfg.Log.Level)
+	}
+}
