@@ -2,7 +2,11 @@ package config
 
 import (
 	"errors"
+	"net/netip"
+	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
@@ -64,6 +68,23 @@ func (c *Config) applyEnvironment(options strictyaml.Options) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// validateDefaultProxies rejects a /0 in TRUSTED_PROXIES. Applications behind a proxy often have that value, and may
+// share their environment with the gateway, whose clients could then forge their addresses.
+func (c *Config) validateDefaultProxies() error {
+	const key = "server.trusted_proxies"
+
+	isDefault := c.source.Position(key).Variable != ""
+	return check.If(isDefault && slices.ContainsFunc(c.Server.TrustedProxies, isAnyAddress), key,
+		"must list only your proxies, got %q; with a /0, any client can forge its address. "+
+			"If the variable is for another program, write this key in the file", c.Server.TrustedProxies)
+}
+
+// isAnyAddress reports whether a network has all addresses of IPv4 or of IPv6.
+func isAnyAddress(network string) bool {
+	parsed, _ := clientip.ParseNetworks("", []string{network}) // the section that has the network reports the error
+	return slices.ContainsFunc(parsed, func(prefix netip.Prefix) bool { return prefix.Bits() == 0 })
 }
 
 // FromEnvironment maps each omitted key whose value came from the environment to the name of its variable.

@@ -253,3 +253,38 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 		t.Errorf("got the log level %q, want debug", cfg.Log.Level)
 	}
 }
+
+func TestTrustingEveryAddress(t *testing.T) {
+	t.Parallel()
+	f := func(name, text, variable, want string) {
+		t.Run(name, func(t *testing.T) {
+			cfg, err := Parse([]byte(text), deployment("TRUSTED_PROXIES", variable))
+
+			got := fmt.Sprint("error: ", err)
+			if err == nil {
+				got = fmt.Sprint("warnings: ", cfg.Warnings())
+			}
+			if !strings.HasPrefix(got, want) {
+				t.Errorf("got %s, want %s", got, want)
+			}
+			if err != nil && !strings.Contains(got, "from the environment variable TRUSTED_PROXIES") {
+				t.Errorf("the error does not name the variable: %v", err)
+			}
+		})
+	}
+	const (
+		omitted  = "routes: []"
+		refused  = "error: server.trusted_proxies: must list only your proxies"
+		warned   = "warnings: [server.trusted_proxies has a /0"
+		accepted = "warnings: []"
+	)
+
+	f("default", omitted, "0.0.0.0/0", refused)
+	f("default with IPv6", omitted, "10.0.0.1, ::/0", refused)
+	f("default with mapped IPv4", omitted, "::ffff:0.0.0.0/96", refused)
+	f("default with a private network", omitted, "10.0.0.0/8", accepted)
+	f("unused default", "server: {trusted_proxies: []}", "0.0.0.0/0", accepted)
+	f("written", "server: {trusted_proxies: [0.0.0.0/0]}", "", warned)
+	f("written variable", `server: {trusted_proxies: "${TRUSTED_PROXIES}"}`, "0.0.0.0/0", warned)
+	f("admin port", "admin: {trusted_proxies: [0.0.0.0/0]}", "", "warnings: [admin.trusted_proxies has a /0")
+}

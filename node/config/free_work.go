@@ -117,7 +117,6 @@ func (c *Config) limitsOfPlans() RateLimits {
 // avoidedPlanWarnings warns of routes on which customers escape the limits under plans by omitting their credentials.
 func (c *Config) avoidedPlanWarnings() (warnings []string) {
 	matchesEverybody := func(rule PlanRule) bool {
-		isAnyAddress := func(network string) bool { return strings.HasSuffix(network, "/0") }
 		return !rule.NeedsUser() && slices.ContainsFunc(rule.Addresses, isAnyAddress)
 	}
 	if !slices.ContainsFunc(c.limitsOfPlans(), isAllowance) || slices.ContainsFunc(c.PlanRules, matchesEverybody) {
