@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -24,7 +23,7 @@ func (c *Config) avoidedQuotaWarnings() (warnings []string) {
 		i := request.route
 		path := request.path + suffix
 		j, err := c.router.Match(method, request.host, path)
-		if err != nil || c.isMetered(j) || !c.Routes[j].SharesUpstream(&c.Routes[i]) || c.isGuardedFrom(i, j) {
+		if err != nil || c.isMetered(j) || !c.Routes[j].sharesUpstream(&c.Routes[i]) || c.isGuardedFrom(i, j) {
 			return false
 		}
 
@@ -71,7 +70,7 @@ func (c *Config) methodsServedLikeGET(request sampleRequest) []string {
 	for _, method := range methods {
 		j, err := c.router.Match(method, request.host, request.path)
 		hasOwnRoute := err == nil && j != request.route && slices.Contains(c.Routes[j].Path, request.pattern)
-		if hasOwnRoute && c.Routes[j].SharesUpstream(&c.Routes[request.route]) {
+		if hasOwnRoute && c.Routes[j].sharesUpstream(&c.Routes[request.route]) {
 			return nil
 		}
 	}
@@ -93,21 +92,6 @@ func (c *Config) isMetered(i int) bool {
 		}
 	}
 	return len(c.Plans) > 0 && r.Plans && r.canNameUser()
-}
-
-// isGuardedFrom reports whether near misses of route i are refused instead of taking route j to the same upstream.
-// Package routes decides that for each request, and TestWarningAboutNearMissesOfQuotas checks that both agree.
-func (c *Config) isGuardedFrom(i, j int) bool {
-	guard := &c.Routes[i]
-	broader := &c.Routes[j]
-
-	missing := without(missingKeys(c.accessRules(guard), c.accessRules(broader)), []string{"issuers", "require"})
-	lacksPlans := guard.Plans && !broader.Plans && len(c.limitsOfPlans()) > 0
-	lacksLockout := slices.ContainsFunc(guard.RateLimits, func(l RateLimit) bool {
-		isEqual := func(other RateLimit) bool { return reflect.DeepEqual(l, other) }
-		return l.FailureCodes() != nil && !l.Shadow && !slices.ContainsFunc(broader.RateLimits, isEqual)
-	})
-	return len(missing) > 0 || !broader.HasRequirements(guard) || lacksPlans || lacksLockout
 }
 
 func (c *Config) limitsOfPlans() RateLimits {

@@ -40,7 +40,7 @@ func (r *Route) otherUpstreams(base *Route) (others []proxy.WeightedURL) {
 
 	for _, upstream := range append([]proxy.WeightedURL{{URL: r.URL}}, r.Upstreams...) {
 		alone := Route{UpstreamConfig: proxy.UpstreamConfig{URL: upstream.URL}}
-		if upstream.URL != "" && !alone.SharesUpstream(base) {
+		if upstream.URL != "" && !alone.sharesUpstream(base) {
 			others = append(others, upstream)
 		}
 	}
@@ -71,7 +71,7 @@ func (c *Config) inheritableHeaders(i, b int) (rewrite.Rules[secret.String], err
 			receives := func(upstream proxy.WeightedURL) bool { return !replacesHeader(upstream.RequestHeaders, name) }
 			switch {
 			case replacesHeader(variant.RequestHeaders, name):
-				if !variant.SharesUpstream(base) {
+				if !variant.sharesUpstream(base) {
 					delete(kept, name)
 				}
 			case !c.source.IsSet(path):
@@ -119,7 +119,7 @@ func (c *Config) inheritableRewrite(i, b int) (string, error) {
 			// The parameter is inherited.
 		case mentions == 0: // the variant's own rewrite says nothing about this parameter
 			errs = append(errs, check.Errorf("rewrite", undecidedCredential, name, b, "?"+name+"= to remove it"))
-		case !variant.SharesUpstream(base):
+		case !variant.sharesUpstream(base):
 			continue // the variant replaces or removes the credential
 		}
 		kept = append(kept, pair)

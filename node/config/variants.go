@@ -198,7 +198,7 @@ func (c *Config) inheritBases() error {
 		for _, j := range c.byScope[r.Scope()] {
 			other := &c.Routes[j]
 			isAlternative := j == bases[i] || other.IsVariant()
-			if len(errs) > 0 || !isAlternative || !r.SharesUpstream(other) {
+			if len(errs) > 0 || !isAlternative || !r.sharesUpstream(other) {
 				continue
 			}
 

@@ -19,9 +19,6 @@ import (
 )
 
 // Access decides who may use a route. The zero value admits everybody.
-//
-// [Route.hasAccessRules] compares these structs with ==, so a field that is added later is compared automatically, or
-// fails to compile. Because == compares the pointers, routes with equal settings must share the same pointers.
 type Access struct {
 	Auth        auth.Policy
 	AuthService *forwardauth.Service // is nil if the route has no forward_auth
@@ -88,11 +85,13 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		return err
 	}
 
-	// Access values are compared with ==, so give routes with equal settings the same pointers.
+	// Routes with equal settings share the compiled values, which can be large.
 	services := shared[*forwardauth.Service]{}
 	addresses := shared[*addressRules]{}
 	var chains []*middleware.Chain
 	for i, r := range s.Routes {
+		r.rules = cfg.RulesOf(i, settings[i])
+
 		if r.Config.Authenticates() {
 			r.Access.Auth.Verifier = s.Verifier
 			r.Access.Auth.Optional = r.Config.AuthOptional

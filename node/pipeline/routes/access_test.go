@@ -54,6 +54,13 @@ func TestAccessRulesAreCompared(t *testing.T) {
 			if got := r.Access == other.Access; got != want {
 				t.Errorf("%s and %s: equal is %t, want %t", r.Label, other.Label, got, want)
 			}
+
+			isOpen := other.Label == "/public" || other.Config.AuthOptional
+			onlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")
+			wantAsStrict := want || isOpen || (onlyNeedsLogin && r.Config.AuthRequired)
+			if got := r.rules.IsAsStrictAs(other.rules); got != wantAsStrict {
+				t.Errorf("%s is as strict as %s: got %t, want %t", r.Label, other.Label, got, wantAsStrict)
+			}
 		}
 	}
 }

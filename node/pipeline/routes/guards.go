@@ -1,15 +1,9 @@
 package routes
 
 import (
-	"cmp"
 	"errors"
-	"reflect"
-	"slices"
-
-	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -60,17 +54,13 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 
 		switch {
 		case miss.By == router.ByMethod:
-			// Allow the request if the matched route names this method, and its pattern is at least as specific as the
-			// guard's. The operator has then written it for such requests. This happens if the guard has hosts and the
-			// matched route has none.
-			isIntended := slices.Contains(base.Config.Methods, method) && miss.Covers(pattern)
-			if !isIntended && route.avoidsGuard(other) {
+			if !base.Config.IsWrittenFor(method, pattern, miss) && route.rules.AvoidsGuard(other.rules) {
 				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
 		case allowsAmbiguousPath:
 			return nil // with allow_ambiguous_path, only the method is checked
 		case miss.By == router.ByPathInfo: // the path continues after a file name, as in /admin.php/x
-			if route.avoidsGuard(other) {
+			if route.rules.AvoidsGuard(other.rules) {
 				return router.ErrAmbiguous
 			}
 		default:
@@ -79,7 +69,7 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 			// matched route must be at least as strict as the other one.
 			isExpected := router.SameLocation(pattern, miss.Pattern) ||
 				(base.hasTwin && !router.HasSecondReading(path))
-			if !isExpected || !route.hasAllRules(other) {
+			if !isExpected || !route.rules.IsAsStrictAs(other.rules) {
 				return router.ErrAmbiguous
 			}
 		}
@@ -99,57 +89,4 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 // errAmbiguousPath returns the error for an ambiguous path, with the setting that would allow it.
 func (r *Route) errAmbiguousPath() error {
 	return problem.AmbiguousPath.Because("%s is false", r.Setting("allow_ambiguous_path"))
-}
-
-// avoidsGuard reports whether a request would bypass the protection of guard by taking r. There are two cases:
-//
-//   - guard has a fixed error response, and r forwards the request to any upstream.
-//   - guard has access rules, login lockouts or the limits of plans, which r lacks, and both routes share an upstream.
-func (r *Route) avoidsGuard(guard *Route) bool {
-	if response := guard.Config.Respond; response != nil {
-		return response.Status >= fasthttp.StatusBadRequest && r.Upstream != nil
-	}
-
-	isLockout := func(l *limits.Limit) bool { return len(l.Config.FailureCodes()) > 0 }
-	lacksPlans := len(r.Limits.OfPlans) < len(guard.Limits.OfPlans)
-	lacksRules := !r.hasAccessRules(guard) || lacksPlans || slices.ContainsFunc(r.missingLimits(guard), isLockout)
-	return lacksRules && r.Config.SharesUpstream(guard.Config)
-}
-
-// hasAllRules reports whether r is at least as strict as another route, also in its rate limits.
-func (r *Route) hasAllRules(other *Route) bool {
-	avoidsLimit := len(r.missingLimits(other)) > 0 && r.Config.SharesUpstream(other.Config)
-	return r.hasAccessRules(other) && !r.avoidsGuard(other) && !avoidsLimit
-}
-
-// missingLimits returns the limits that another route enforces, and for which r has none with the same settings.
-func (r *Route) missingLimits(other *Route) (missing []*limits.Limit) {
-	for _, limit := range other.Limits.All {
-		isEqual := func(own *limits.Limit) bool { return reflect.DeepEqual(own.Config, limit.Config) }
-		if !limit.Shadow && !slices.ContainsFunc(r.Limits.All, isEqual) {
-			missing = append(missing, limit)
-		}
-	}
-	return missing
-}
-
-// hasAccessRules reports whether r has each access rule of another route.
-func (r *Route) hasAccessRules(other *Route) bool {
-	own := r.Access
-	needed := other.Access
-
-	// The final comparison demands equal rules. But where the other route has no rule, r may have any, so copy r's rule
-	// into needed. Fields that are not handled here, including ones added later, must be equal.
-	if needed.Auth.Verifier == nil || needed.Auth.Optional {
-		needed.Auth.Verifier = own.Auth.Verifier
-		needed.Auth.Optional = own.Auth.Optional
-	}
-	if r.Config.HasRequirements(other.Config) {
-		needed.Auth.Require = own.Auth.Require
-	}
-	needed.AuthService = cmp.Or(needed.AuthService, own.AuthService)
-	needed.Middleware = cmp.Or(needed.Middleware, own.Middleware)
-	needed.addresses = cmp.Or(needed.addresses, own.addresses)
-
-	return own == needed
 }

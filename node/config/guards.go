@@ -1,0 +1,112 @@
+package config
+
+import (
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"unique"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// RouteRules are the rules of a route, prepared for comparison with those of another route. They decide whether a near
+// miss is refused, both for requests and for the check of a configuration. They never change.
+//
+// A guard is a route whose rules a request must not avoid by taking a broader route; see [router.LenientRouter].
+type RouteRules struct {
+	route    *Route
+	access   map[string]any // the access rules that another route must repeat exactly
+	limits   []limitAt      // all limits except those under plans
+	hasPlans bool           // there are limits under plans, and they apply
+}
+
+// RulesOf returns the rules of route i. middlewareSettings are its part of [Config.DecodeMiddlewareSettings].
+func (c *Config) RulesOf(i int, middlewareSettings []any) *RouteRules {
+	r := &c.Routes[i]
+
+	// Keys that are not handled here, including ones added later, must be equal.
+	access := c.accessRules(r)
+	delete(access, "respond") // see AvoidsGuard
+	delete(access, "issuers") // see hasRequirements
+	delete(access, "require")
+
+	if r.ForwardAuth != nil {
+		access["forward_auth"] = r.ForwardAuth // the whole section instead of its URL
+	}
+	if len(r.Middleware) > 0 {
+		access["middleware_settings"] = middlewareSettings
+	}
+	if len(r.Allow)+len(r.Deny) > 0 {
+		// A network can be written in several ways. validateAccess has reported the errors.
+		allow, _ := clientip.ParseNetworks("allow", r.Allow)
+		deny, _ := clientip.ParseNetworks("deny", r.Deny)
+
+		// Intern the lists, because all routes may have the same long ones from defaults.
+		access["allow"] = unique.Make(fmt.Sprint(allow))
+		access["deny"] = unique.Make(fmt.Sprint(deny))
+	}
+
+	return &RouteRules{
+		route:    r,
+		access:   access,
+		limits:   c.commonLimits(i),
+		hasPlans: r.Plans && len(c.limitsOfPlans()) > 0,
+	}
+}
+
+// AvoidsGuard reports whether a request would bypass the protection of guard by taking r. There are two cases:
+//
+//   - guard has a fixed error response, and r forwards the request to any upstream.
+//   - guard has access rules, login lockouts or the limits of plans, which r lacks, and both routes share an upstream.
+func (r *RouteRules) AvoidsGuard(guard *RouteRules) bool {
+	if response := guard.route.Respond; response != nil {
+		forwards := r.route.Respond == nil && r.route.Redirect == nil
+		return response.Status >= http.StatusBadRequest && forwards
+	}
+
+	isLockout := func(l *RateLimit) bool { return len(l.FailureCodes()) > 0 }
+	lacksPlans := guard.hasPlans && !r.hasPlans
+	lacksRules := !r.hasAccessRules(guard) || lacksPlans || slices.ContainsFunc(r.missingLimits(guard), isLockout)
+	return lacksRules && r.route.sharesUpstream(guard.route)
+}
+
+// IsAsStrictAs reports whether r is at least as strict as another route, also in its rate limits.
+func (r *RouteRules) IsAsStrictAs(other *RouteRules) bool {
+	avoidsLimit := len(r.missingLimits(other)) > 0 && r.route.sharesUpstream(other.route)
+	return r.hasAccessRules(other) && !r.AvoidsGuard(other) && !avoidsLimit
+}
+
+// missingLimits returns the limits that another route enforces, and for which r has none with the same settings.
+func (r *RouteRules) missingLimits(other *RouteRules) (missing []*RateLimit) {
+	for _, limit := range other.limits {
+		isEqual := func(own limitAt) bool { return reflect.DeepEqual(own.config, limit.config) }
+		if !limit.config.Shadow && !slices.ContainsFunc(r.limits, isEqual) {
+			missing = append(missing, limit.config)
+		}
+	}
+	return missing
+}
+
+// hasAccessRules reports whether r has each access rule of another route. Where the other has no rule, r may have any.
+func (r *RouteRules) hasAccessRules(other *RouteRules) bool {
+	for key, needed := range other.access {
+		if !reflect.DeepEqual(r.access[key], needed) {
+			return false
+		}
+	}
+	return r.route.hasRequirements(other.route)
+}
+
+// IsWrittenFor reports whether the route is meant for a request that misses a guard by its method. That is so if the
+// route names the method, and if its pattern that matched is at least as specific as the guard's. This happens if the
+// guard has hosts and the route has none.
+func (r *Route) IsWrittenFor(method, pattern string, miss router.NearMiss) bool {
+	return slices.Contains(r.Methods, method) && miss.Covers(pattern)
+}
+
+// isGuardedFrom reports whether near misses of route i are refused instead of taking route j.
+func (c *Config) isGuardedFrom(i, j int) bool {
+	return c.RulesOf(j, nil).AvoidsGuard(c.RulesOf(i, nil))
+}
