@@ -8,6 +8,7 @@ import (
 	"unique"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -20,6 +21,7 @@ type RouteRules struct {
 	access   map[string]any // the access rules that another route must repeat exactly
 	limits   []limitAt      // all limits except those under plans
 	hasPlans bool           // there are limits under plans, and they apply
+	settings map[string]any // the values of all keys that are set and not harmless; see [isHarmlessKey]
 }
 
 // RulesOf returns the rules of route i. middlewareSettings are its part of [Config.DecodeMiddlewareSettings].
@@ -48,12 +50,51 @@ func (c *Config) RulesOf(i int, middlewareSettings []any) *RouteRules {
 		access["deny"] = unique.Make(fmt.Sprint(deny))
 	}
 
+	settings := map[string]any{}
+	for key, value := range strictyaml.FieldsOf(reflect.ValueOf(r)) {
+		if hasValue(value) && !isHarmlessKey(key) {
+			settings[key] = value.Interface()
+		}
+	}
+	settings["middleware_settings"] = middlewareSettings // they cannot be compared until they are decoded
+
 	return &RouteRules{
 		route:    r,
 		access:   access,
 		limits:   c.commonLimits(i),
 		hasPlans: r.Plans && len(c.limitsOfPlans()) > 0,
+		settings: settings,
 	}
+}
+
+// isHarmlessKey reports whether a client gains nothing by avoiding a key of a route. All other keys count as rules,
+// including ones added later. Even the upstream does, because it may be a firewall in front of the same application.
+func isHarmlessKey(key string) bool {
+	switch key {
+	case "path", "methods", "hosts", "headers", "query", "trailing_slash", "allow_ambiguous_path":
+		return true // they decide which requests the route gets
+	case "name", "openapi", "resource_metadata":
+		return true // they describe the route
+	case "timeout_ms", "idle_timeout_ms", "retry", "balance", "hash_by", "breaker", "connections", "health_check",
+		"stream_requests", "compress":
+		return true // they decide how messages are delivered
+	}
+	return false
+}
+
+// CanReplace reports whether r can serve the requests of another route without skipping any of its rules.
+func (r *RouteRules) CanReplace(other *RouteRules) bool {
+	// What a rewrite does depends on the route's pattern, so equal texts are not equal rules.
+	if r.route.Rewrite != "" {
+		return false
+	}
+
+	// Avoiding compression is harmless, but adding it can reveal the secrets in a page (BREACH).
+	if r.route.Compress && !other.route.Compress {
+		return false
+	}
+
+	return reflect.DeepEqual(r.settings, other.settings)
 }
 
 // AvoidsGuard reports whether a request would bypass the protection of guard by taking r. There are two cases:

@@ -175,6 +175,11 @@ const (
 // [LenientRouter.Check].
 var ErrAmbiguous = errors.New("ambiguous path")
 
+// ErrSkipRoute is what the function passed to [LenientRouter.Check] returns to accept a near miss, but to be asked
+// about the less specific routes too. A server may ignore only some of the differences. For example, //admin/LOGO is a
+// near miss of a public /admin/logo, but if the server respects case, the path belongs to /admin/*.
+var ErrSkipRoute = errors.New("skip this route")
+
 // Check calls check for each route whose resource the upstream may serve for the request, including the route that the
 // request matches. To find them, it looks up each reading of the path, which is one way in which a server may decode
 // and clean it. The path must be canonical.
@@ -229,7 +234,7 @@ func (l *LenientRouter) CheckAsWritten(method, host, path string, check func(Nea
 // checkReading looks up one reading of a path (one way in which a server may interpret it), ignoring case and a
 // trailing slash. It visits the matching patterns, the most specific first, and calls check for their routes. It stops
 // after the first pattern with a route that accepts the request, and reports whether there was one. The routes before
-// that are the ones that the request misses by [ByMethod] or [ByPathInfo].
+// that are the ones that the request misses by [ByMethod] or [ByPathInfo], or for which check returns [ErrSkipRoute].
 func (l *LenientRouter) checkReading(
 	method, host, reading string, check func(NearMiss) error,
 ) (hasRoute bool, err error) {
@@ -244,22 +249,35 @@ func (l *LenientRouter) checkReading(
 
 	l.tree.search(hostName, normalized, func(table *methodTable) bool {
 		entries := l.entries[table]
-		hasRoute = slices.ContainsFunc(entries, isMatch)
+		hasRoute = hasRoute || slices.ContainsFunc(entries, isMatch)
 
 		// If /faq and /FAQ both have a route, the upstream evidently tells them apart. So if the request matches one of
 		// them exactly, check only that one.
 		if len(entries) > 1 {
 			if i := slices.IndexFunc(entries, isExactMatch); i >= 0 {
-				entries = entries[i : i+1]
+				if result := check(entries[i].NearMiss); !errors.Is(result, ErrSkipRoute) {
+					err = result
+					return true
+				}
 			}
 		}
 
+		isAccepted := false
 		for _, e := range entries {
-			if miss, ok := e.nearMiss(method, normalized); ok && err == nil {
-				err = check(miss)
+			miss, ok := e.nearMiss(method, normalized)
+			if !ok {
+				continue
+			}
+
+			switch result := check(miss); {
+			case result == nil:
+				isAccepted = isAccepted || isMatch(e)
+			case !errors.Is(result, ErrSkipRoute):
+				err = result
+				return true
 			}
 		}
-		return hasRoute || err != nil
+		return isAccepted
 	})
 	return hasRoute, err
 }
@@ -389,4 +407,14 @@ func lowerCase(path string) string {
 func HasSecondReading(path string) bool {
 	decoded := reqvalue.DecodeEscapes(path)
 	return !IsPlainPath(path) || strings.Contains(decoded, ";") || reqvalue.DecodeEscapes(decoded) != decoded
+}
+
+// MayTraverse reports whether some servers may find a ".." segment in a canonical path, as in /a/%252e%252e/b.
+func MayTraverse(path string) bool {
+	for _, decoded := range decodings(path) {
+		if strings.Contains(decoded, "/..") || strings.Contains(decoded, `\..`) {
+			return true
+		}
+	}
+	return false
 }

@@ -54,6 +54,9 @@ func TestAccessRulesAreCompared(t *testing.T) {
 			if got := r.Access == other.Access; got != want {
 				t.Errorf("%s and %s: equal is %t, want %t", r.Label, other.Label, got, want)
 			}
+			if got := r.rules.CanReplace(other.rules); got != want {
+				t.Errorf("%s can replace %s: got %t, want %t", r.Label, other.Label, got, want)
+			}
 
 			isOpen := other.Label == "/public" || other.Config.AuthOptional
 			onlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")

@@ -46,10 +46,11 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 	}
 
 	check := func(miss router.NearMiss) error {
-		if s.Routes[miss.Route] == base || route.Redirect != nil {
+		otherBase := s.Routes[miss.Route]
+		if otherBase == base || route.Redirect != nil {
 			return nil
 		}
-		other := variantOf(s.Routes[miss.Route])
+		other := variantOf(otherBase)
 		pattern := base.patterns.For(path)
 
 		switch {
@@ -69,9 +70,18 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 			// matched route must be at least as strict as the other one.
 			isExpected := router.SameLocation(pattern, miss.Pattern) ||
 				(base.hasTwin && !router.HasSecondReading(path))
-			if !isExpected || !route.rules.IsAsStrictAs(other.rules) {
-				return router.ErrAmbiguous
+			if isExpected && route.rules.IsAsStrictAs(other.rules) {
+				return nil
 			}
+
+			// Any other spelling is harmless if both routes have the same rules. The base routes count too, because
+			// their limits and CORS rules apply to their variants. But with "..", a client could reach one resource
+			// through every such route, and use the rate limit of each.
+			avoidsNothing := base.rules.CanReplace(otherBase.rules) && route.rules.CanReplace(other.rules)
+			if avoidsNothing && !router.MayTraverse(path) {
+				return router.ErrSkipRoute
+			}
+			return router.ErrAmbiguous
 		}
 		return nil
 	}

@@ -1,0 +1,91 @@
+package routing
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+)
+
+func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
+	t.Parallel()
+	type statuses map[string]int // by path
+	f := func(name, routes string, want statuses) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, _ := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}"}`+"\nroutes: ["+routes+"]")
+
+			for path, status := range want {
+				if got := n.Get(path).Status; got != status {
+					t.Errorf("%s: got %d, want %d", path, got, status)
+				}
+			}
+		})
+	}
+
+	// Each case has the keys in which /reports differs from /*.
+	for keys, status := range map[string]int{
+		`timeout_ms: 60000`: 200,
+		`name: reports, methods: [GET], hosts: [127.0.0.1]`: 200,
+		`retry: {attempts: 2}, balance: round_robin`:        200,
+		`stream_requests: true, idle_timeout_ms: 60000`:     200,
+		`breaker: {failures: 9}, connections: {max: 99}`:    200,
+		`compress: true, trailing_slash: remove`:            200,
+		`deny: [], rate_limit: off, request_headers: off`:   200,
+
+		`auth_required: true`:                       400,
+		`auth_optional: true`:                       400,
+		`allow: [10.0.0.0/8]`:                       400,
+		`forward_auth: {url: "http://127.0.0.1:1"}`: 400,
+		`rate_limit: {rps: 9}`:                      400,
+		`max_body_bytes: 100`:                       400,
+		`cache: {ttl_s: 60}`:                        400,
+		`cors: {allow_origins: ["*"]}`:              400,
+		`request_headers: {remove: [X-Role]}`:       400,
+		`response_headers: {remove: [X-Debug]}`:     400,
+		`rewrite: "?public=true"`:                   400,
+		`upstream_host: public.example`:             400,
+		`upstream: "http://127.0.0.1:1"`:            400,
+		`respond: {status: 404}`:                    400,
+		`redirect: /login`:                          400,
+	} {
+		name, _, _ := strings.Cut(keys, ":")
+		f(name, `{path: /*}, {path: /reports, `+keys+`}`,
+			statuses{"/reports/": status, "/Reports": status, "//reports": status, "/reports;a=b": status})
+	}
+
+	f("a parameter",
+		`{path: /users/me}, {path: "/users/:name"}, {path: /*}`,
+		statuses{"/users/Me": 200, "/users/ann/": 200, "/users/a%2Fb": 200})
+	f("equal rules",
+		`&all {path: /*, auth_required: true, rate_limit: {rps: 9}, request_headers: {set: {X-A: b}}},
+		{<<: *all, path: /reports, timeout_ms: 60000}, {<<: *all, path: /admin, require: {scope: admin}}`,
+		statuses{"/reports/": 401, "/admin/": 400})
+	f("a guard around both routes",
+		`{path: /*, auth_required: true}, {path: /public/*}, {path: /public/reports}`,
+		statuses{"/public/reports/": 200})
+	f("a guard between both routes",
+		`{path: /*}, {path: /admin/*, auth_required: true}, {path: [/admin, /admin/public/*]}`,
+		statuses{"/admin/public/x": 200, "/ADMIN/": 400, "//admin/PUBLIC/x": 400, "/admin%2FPUBLIC/x": 400})
+	f("a guard that differs by a slash",
+		`{path: /*}, {path: /a/}, {path: /a, auth_required: true}`,
+		statuses{"/a/": 200, "/a%2F": 400, "/A/": 400})
+	f("a guard in another reading",
+		`{path: /*}, {path: /reports/*}, {path: /admin, auth_required: true}`,
+		statuses{"//reports/x": 200, "//reports/admin": 400})
+	f("a variant with a rule",
+		`{path: /*}, {path: /reports}, {path: /reports, query: {all: "*"}, rate_limit: {rps: 9}}`,
+		statuses{"/reports/": 200, "/reports/?all=1": 400})
+	f("a variant of a route with a rule",
+		`{path: /*}, {path: /reports, cors: {allow_origins: ["*"]}}, {path: /reports, query: {all: "*"}}`,
+		statuses{"/reports/?all=1": 400})
+	f("a page that must not be compressed",
+		`{path: /*, compress: true}, {path: /account}`,
+		statuses{"/account/": 400})
+	f("one rewrite for different patterns",
+		`{path: "/v/:id", rewrite: "/users/:id"}, {path: "/v/:id/:slug", rewrite: "/users/:id"}`,
+		statuses{"/v/7/ann": 200, "/v/7%2Fpassword": 400})
+	f("the bucket of an unrelated route",
+		`{path: /a/*, rate_limit: {rps: 9}}, {path: /b/*, rate_limit: {rps: 9}}`,
+		statuses{"/a/%252e%252e/b/x": 400})
+}
