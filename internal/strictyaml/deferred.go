@@ -21,6 +21,17 @@ type Deferred struct {
 // MarshalText masks the value in JSON and YAML.
 func (Deferred) MarshalText() ([]byte, error) { return []byte(secret.Mask), nil }
 
+// Canonical returns the value as YAML without comments and aliases, for comparisons. The result can contain secrets.
+func (v Deferred) Canonical() string {
+	var value any
+	if v.node != nil {
+		_ = v.node.Decode(&value) // the decoder has visited it
+	}
+
+	text, _ := yaml.Marshal(value)
+	return string(text)
+}
+
 // Decode decodes the value into what dst points to, after calling dst's SetDefaults method if it has one. The path of
 // each problem begins with path.
 func (v Deferred) Decode(dst any, path string) error {

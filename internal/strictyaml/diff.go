@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -201,13 +199,8 @@ func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 		}
 		return v.String(), d.AsWritten(v.String())
 	case reflect.Struct:
-		// Decoding and encoding the node again removes comments and aliases.
-		var value any
-		if deferred, _ := reflect.TypeAssert[Deferred](v); deferred.node != nil {
-			_ = deferred.node.Decode(&value) // the decoder has visited it
-		}
-		text, _ := yaml.Marshal(value)
-		return string(text), secret.Mask
+		deferred, _ := reflect.TypeAssert[Deferred](v)
+		return deferred.Canonical(), secret.Mask
 	case reflect.Slice:
 		exacts := make([]string, v.Len())
 		texts := make([]string, v.Len())
