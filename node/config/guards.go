@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"reflect"
 	"slices"
+	"sync"
 	"unique"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -149,5 +150,63 @@ func (r *Route) IsWrittenFor(method, pattern string, miss router.NearMiss) bool 
 
 // isGuardedFrom reports whether near misses of route i are refused instead of taking route j.
 func (c *Config) isGuardedFrom(i, j int) bool {
-	return c.RulesOf(j, nil).AvoidsGuard(c.RulesOf(i, nil))
+	// The types of the middleware's settings are not known here, so compare the settings as they are written.
+	rulesOf := func(route int) *RouteRules {
+		var settings []any
+		for _, name := range c.Routes[route].Middleware {
+			settings = append(settings, c.Routes[route].MiddlewareSettings[name].Canonical())
+		}
+		return c.RulesOf(route, settings)
+	}
+	return rulesOf(j).AvoidsGuard(rulesOf(i))
+}
+
+// guardNotes points out guards that respond with 405 to methods which a broader route seems to accept.
+func (c *Config) guardNotes() (notes []string) {
+	if c.routerErr != nil {
+		return nil // some paths or hosts are placeholders
+	}
+
+	// Try the usual methods, and those that a route names. Preflights are not refused, so OPTIONS would mislead.
+	methods := []string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}
+	for i := range c.Routes {
+		methods = union(methods, without(c.Routes[i].Methods, []string{http.MethodOptions}))
+	}
+
+	lenient := sync.OnceValue(func() *router.LenientRouter { return router.NewLenient(c.Matches()) })
+
+	// missesByMethod reports whether a request with another method is a near miss that route j is not meant for.
+	missesByMethod := func(request sampleRequest, method string, j int) (misses bool) {
+		_ = lenient().CheckAsWritten(method, request.host, request.path, func(miss router.NearMiss) error {
+			if miss.Route == request.route && miss.By == router.ByMethod {
+				pattern := router.NewPatterns(c.Routes[j].Path).For(request.path)
+				misses = misses || !c.Routes[j].IsWrittenFor(method, pattern, miss)
+			}
+			return nil
+		})
+		return misses
+	}
+
+	compared := map[routePair]bool{}
+	for request := range c.sampleRequests() {
+		i := request.route
+		if request.method != http.MethodGet || len(c.Routes[i].Methods) == 0 {
+			continue
+		}
+
+		for _, method := range without(methods, c.Routes[i].Methods) {
+			j, err := c.router.Match(method, request.host, request.path)
+			if err != nil || compared[routePair{i, j}] || !missesByMethod(request, method, j) {
+				continue
+			}
+			compared[routePair{i, j}] = true
+
+			if c.isGuardedFrom(i, j) {
+				notes = append(notes, fmt.Sprintf("routes[%d] guards %s, so methods such as %s get a 405 instead of "+
+					"taking routes[%d]. To allow one, add it to routes[%[1]d].methods, "+
+					"or write a route for this path and method.", i, c.source.AsWritten(request.pattern), method, j))
+			}
+		}
+	}
+	return notes
 }
