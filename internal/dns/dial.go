@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"time"
@@ -16,7 +17,8 @@ const attemptDelay = 250 * time.Millisecond
 // DialFunc opens a connection.
 type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// Dialer returns a function that looks up the host of a host:port, and calls dial with its IP addresses.
+// Dialer returns a function that looks up the host of a host:port, and calls dial with its IP addresses. While DNS is
+// down, it uses the last known addresses.
 func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(addr)
@@ -25,15 +27,20 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 			return dial(ctx, network, addr)
 		}
 
-		ips, err := r.Lookup(ctx, host)
-		if err != nil {
+		ips, lookupErr := r.Lookup(ctx, host)
+		if lookupErr != nil && len(ips) == 0 {
 			// Wrap the error as package net does. Callers recognize a dial error, and then know that nothing was sent.
-			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+			return nil, &net.OpError{Op: "dial", Net: network, Err: lookupErr}
 		}
 
-		return dialAny(ctx, ips, func(ctx context.Context, ip netip.Addr) (net.Conn, error) {
+		conn, err := dialAny(ctx, ips, func(ctx context.Context, ip netip.Addr) (net.Conn, error) {
 			return dial(ctx, network, net.JoinHostPort(ip.Unmap().String(), port))
 		})
+		if err != nil && lookupErr != nil {
+			// The server may have moved, so name both errors. Callers classify the failure by the dial error alone.
+			return nil, fmt.Errorf("%w (last known address; %s)", err, lookupErr.Error())
+		}
+		return conn, err
 	}
 }
 

@@ -48,8 +48,10 @@ func TestResolver(t *testing.T) {
 			}
 		}
 
-		// A late answer serves the next callers, who share one lookup.
+		// A late error or answer serves the next callers, who share one lookup.
 		expect("no answer yet", timeout)
+		answers <- "no such host"
+		expect("[] no such host", timeout)
 		answers <- "10.0.0.1"
 		expect("10.0.0.1", staleDelay)
 		expect("10.0.0.1", 0)
@@ -59,10 +61,10 @@ func TestResolver(t *testing.T) {
 		answers <- "10.0.0.2"
 		expect("10.0.0.2", 0)
 
-		// A late error is reported too.
+		// A late error is reported too, together with the last known addresses.
 		expect("10.0.0.2", staleDelay)
 		answers <- "no such host"
-		expect("no such host", timeout)
+		expect("[10.0.0.2] no such host", staleDelay)
 
 		r.Close()
 		expect("closed", 0)
@@ -91,6 +93,49 @@ func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
 			t.Errorf("got %v and %v, want the new address", got, err)
 		}
 	})
+}
+
+func TestDialerWhileDNSIsDown(t *testing.T) {
+	t.Parallel()
+	const staleDelay = 50 * time.Millisecond
+
+	for name, failsAfter := range map[string]time.Duration{"fails": 0, "hangs": 20 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				downAt := time.Now().Add(time.Minute)
+				upAt := downAt.Add(time.Hour)
+				movedAt := upAt.Add(time.Minute + time.Second) // between two background lookups
+				r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+					switch now := time.Now(); {
+					case now.After(downAt) && now.Before(upAt):
+						deadline.Sleep(ctx, failsAfter)
+						return nil, errors.New("server misbehaving")
+					case now.Before(movedAt):
+						return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
+					}
+					return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
+				}, staleDelay)
+				defer r.Close()
+
+				dial := r.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
+					return nil, errors.New("dialed " + addr)
+				})
+				expectAt := func(at time.Time, want string) {
+					t.Helper()
+					time.Sleep(time.Until(at))
+
+					_, err := dial(t.Context(), "tcp", "redis:1")
+					if fmt.Sprint(err) != want || time.Since(at) > staleDelay {
+						t.Errorf("got %q after %s, want %q within %s", err, time.Since(at), want, staleDelay)
+					}
+				}
+
+				expectAt(time.Now(), "dialed 10.0.0.1:1")
+				expectAt(upAt.Add(-time.Minute), "dialed 10.0.0.1:1 (last known address; server misbehaving)")
+				expectAt(movedAt, "dialed 10.0.0.2:1")
+			})
+		})
+	}
 }
 
 func TestDialerTriesEveryAddress(t *testing.T) {

@@ -5,6 +5,9 @@
 // finishes lookups in the background. While a lookup is slow, callers get the previous answer, as with the client
 // response timer of RFC 8767.
 //
+// A failed lookup keeps the last known addresses. That includes "no such host", which a resolver with search domains
+// can also report during an outage.
+//
 // It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a cache with that TTL.
 // Freshness matters because connections are long-lived: one that is opened to an outdated address could stay in use for
 // weeks.
@@ -47,7 +50,7 @@ type Resolver struct {
 }
 
 type answer struct {
-	addrs []netip.Addr
+	addrs []netip.Addr // from the last successful lookup, even if err is set
 	err   error
 }
 
@@ -84,7 +87,7 @@ func (r *Resolver) Prefetch(host string) {
 }
 
 // Lookup returns the addresses of a host name, which the caller must not modify. If ctx is done first, the lookup
-// continues for the next caller.
+// continues for the next caller. If the lookup fails, it returns the error and the last known addresses, if any.
 func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	current := r.startOrJoin(host)
 	if current == nil {
@@ -100,7 +103,7 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	case <-current.done:
 		return current.answer.addrs, current.answer.err
 	case <-late:
-		return current.previous.addrs, nil
+		return current.previous.addrs, current.previous.err
 	case <-ctx.Done():
 	}
 
@@ -137,6 +140,9 @@ func (r *Resolver) startOrJoin(host string) *lookup {
 	r.latest[host] = next
 	r.running.Go(func() {
 		next.answer.addrs, next.answer.err = r.resolve(r.ctx, host)
+		if next.answer.err != nil {
+			next.answer.addrs = previous.addrs
+		}
 		close(next.done)
 	})
 	return next
