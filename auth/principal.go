@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math/big"
 	"slices"
 	"strconv"
 	"strings"
@@ -180,11 +181,36 @@ func scalarText(claim any) (text string, ok bool) {
 	case string:
 		return v, true
 	case json.Number:
-		return v.String(), true
+		return numberText(v), true
 	case bool:
 		return strconv.FormatBool(v), true
 	}
 	return "", false
+}
+
+// numberText writes a whole number as an integer, because some issuers encode 20 as 20.0 or 2e1. Other numbers keep
+// their spelling. It uses exact arithmetic, because a float64 would give two large IDs the same text.
+func numberText(number json.Number) string {
+	// maxDigits bounds the length and the exponent, so that 1e999999999 is never expanded. A 128-bit ID has 39 digits.
+	const maxDigits = 64
+
+	text := number.String()
+	if len(text) > maxDigits || !strings.ContainsAny(text, ".eE") {
+		return text
+	}
+
+	if i := strings.IndexAny(text, "eE"); i >= 0 {
+		exponent, err := strconv.Atoi(text[i+1:])
+		if err != nil || exponent < -maxDigits || exponent > maxDigits {
+			return text
+		}
+	}
+
+	value, ok := new(big.Rat).SetString(text)
+	if !ok || !value.IsInt() {
+		return text
+	}
+	return value.Num().String()
 }
 
 // Identify returns the principal for a user that another service has authenticated. The claims are treated like those

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -80,6 +81,40 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 
 	if got := (Principal{}).Claim(0) + (Principal{}).Claim(-1); got != "" {
 		t.Errorf("got claim %q of no user", got)
+	}
+}
+
+func TestNumbersInClaims(t *testing.T) {
+	t.Parallel()
+	f := func(number json.Number, want string) {
+		t.Helper()
+		if got := forwardedText(number); got != want {
+			t.Errorf("%s: got %.200q, want %q", number, got, want)
+		}
+		for _, accepted := range []string{want, number.String()} {
+			if !claimContains(number, []string{accepted}) {
+				t.Errorf("%s does not meet the requirement %s", number, accepted)
+			}
+		}
+	}
+	f("20.0", "20")
+	f("2e1", "20")
+	f("2.0E+1", "20")
+	f("200e-1", "20")
+	f("-3.00", "-3")
+	f("0.0", "0")
+	f("9007199254740993.0", "9007199254740993")
+	f("1.8446744073709551617e19", "18446744073709551617")
+
+	for _, unchanged := range []string{
+		"20", "9007199254740993", "1.10", "20.000000000000000000001",
+		"1e999999", "1e999999999", "1e-999999999", "1e99999999999999999999", "1." + strings.Repeat("0", 1000),
+	} {
+		f(json.Number(unchanged), unchanged)
+	}
+
+	if got := forwardedText("20.0"); got != "20.0" {
+		t.Errorf("the string 20.0 has become %q", got)
 	}
 }
 

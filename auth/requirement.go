@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"encoding/json"
 	"errors"
 	"maps"
 	"reflect"
@@ -83,6 +84,11 @@ func claimContains(claim any, accepted []string) bool {
 		list = []any{claim}
 	}
 	return slices.ContainsFunc(list, func(element any) bool {
+		// The configuration may spell a number as the token does, such as the version 2.0.
+		if number, isNumber := element.(json.Number); isNumber && slices.Contains(accepted, number.String()) {
+			return true
+		}
+
 		text, ok := scalarText(element)
 		return ok && slices.Contains(accepted, text)
 	})

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -54,9 +55,11 @@ routes:
 	}
 	expectAdmitted("/except", 10, "ann", nil)
 	expectAdmitted("/other", 1, "ann", nil)
-	for _, invalid := range []any{nil, 0, -3, 1.5, "many"} {
+	for _, invalid := range []any{nil, 0, -3, 1.5, "many", json.Number("1e999999999")} {
 		expectAdmitted("/quota", 1, fmt.Sprint("user", invalid), invalid)
 	}
+	expectAdmitted("/quota", 10, "cem", json.Number("20.0"))
+	expectAdmitted("/quota", 10, "dan", json.Number("2e1"))
 	expectAdmitted("/quota", 3, "bob", 6)
 	expectAdmitted("/quota", 4, "bob", "14") // 4 of 7 are left
 	expectAdmitted("/quota", 1, "eve", 1)    // the cost is above the quota
