@@ -80,6 +80,6 @@ func BenchmarkResponseHeaders(b *testing.B) {
 		h.Set("Cache-Control", "no-store")
 		deleteOwnHeaders(h, true, true)
 		cors.Apply(originOf(&req.http.Request.Header), h, false)
-		req.limits.SetHeaders(h)
+		req.limits.SetHeaders(h, req.limits.IsUpstreamTighter(h))
 	}
 }

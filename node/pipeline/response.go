@@ -218,17 +218,19 @@ func (r *response) setServiceRejection(answer *fasthttp.Response, cause error) e
 }
 
 // setOwnHeaders sets the request ID, the CORS headers, the rate limit headers and Retry-After, and replaces the
-// upstream's values for them. It also adds cookies, which are the Set-Cookie values of the authorization service.
+// upstream's values for them, except for the headers of a tighter rate limit. It also adds cookies, which are the
+// Set-Cookie values of the authorization service.
 func (r *response) setOwnHeaders(reservations *limits.Reservations, cookies []string, isPreflight bool) {
 	h := r.header()
-	deleteOwnHeaders(h, r.cors.IsEnabled(), reservations.HasHeaders())
+	isUpstreamTighter := reservations.IsUpstreamTighter(h)
+	deleteOwnHeaders(h, r.cors.IsEnabled(), reservations.HasHeaders() && !isUpstreamTighter)
 
 	h.SetCanonical([]byte("X-Request-Id"), []byte(r.requestID))
 	r.cors.Apply(r.origin, h, isPreflight)
 	for _, cookie := range cookies {
 		h.Add(fasthttp.HeaderSetCookie, cookie)
 	}
-	reservations.SetHeaders(h)
+	reservations.SetHeaders(h, isUpstreamTighter)
 	setRetryAfter(h, r.err)
 
 	// The retry information in a gRPC error is derived from the headers above, so it is added last. gRPC-Web also needs

@@ -1,8 +1,10 @@
 package limits
 
 import (
+	"bytes"
 	"cmp"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -30,10 +32,47 @@ func (r *Reservations) HasHeaders() bool {
 	return d.Source != limiter.SourceNone && d.Limit != nil && d.Limit.Scope != limiter.ScopeGlobal
 }
 
+// IsUpstreamTighter reports whether the upstream's response header describes a limit that matters more to the client
+// than the gateway's: one that has fewer tokens left, or that has rejected the request. It compares tokens instead of
+// fractions, because an upstream need not tell the size of its limit.
+func (r *Reservations) IsUpstreamTighter(h *fasthttp.ResponseHeader) bool {
+	if !r.HasHeaders() || !r.Decision.Allowed {
+		return false
+	}
+
+	hasRejected := h.StatusCode() == fasthttp.StatusTooManyRequests
+	isTighter := func(value []byte) bool {
+		remaining, err := strconv.ParseFloat(string(value), 64)
+		isCount := err == nil && remaining >= 0 // some servers send -1 for no limit
+		return isCount && (hasRejected || remaining < float64(r.Decision.Remaining))
+	}
+
+	for _, name := range []string{"X-Ratelimit-Remaining", "Ratelimit-Remaining"} {
+		if slices.ContainsFunc(h.PeekAll(name), isTighter) {
+			return true
+		}
+	}
+
+	// RateLimit is a list such as "day";r=5;t=30. In draft 7, it is limit=10, remaining=5, reset=30.
+	isSeparator := func(c rune) bool { return c == ',' || c == ';' || c == ' ' }
+	for _, line := range h.PeekAll("Ratelimit") {
+		for _, param := range bytes.FieldsFunc(line, isSeparator) {
+			name, value, _ := bytes.Cut(param, []byte("="))
+			if (string(name) == "r" || string(name) == "remaining") && isTighter(value) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // SetHeaders describes the limits of an admitted request, or the limit that has rejected it, in RateLimit and
 // RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers). The X-RateLimit-* headers have room for only one limit, so
 // they describe the one that is nearest to empty. A rejected request also gets Retry-After.
-func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
+//
+// If isUpstreamTighter is true, the upstream's headers stay as they are. SetHeaders then adds only RateLimit and
+// RateLimit-Policy, and only if the upstream has sent neither.
+func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter bool) {
 	d := &r.Decision
 	if d.Source == limiter.SourceNone {
 		return
@@ -49,6 +88,9 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 		}
 	}
 	if !r.HasHeaders() {
+		return
+	}
+	if isUpstreamTighter && (len(h.Peek("Ratelimit")) > 0 || len(h.Peek("Ratelimit-Policy")) > 0) {
 		return
 	}
 
@@ -89,6 +131,10 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 
 	h.SetCanonical([]byte("Ratelimit-Policy"), policy)
 	h.SetCanonical([]byte("Ratelimit"), state)
+	if isUpstreamTighter {
+		return
+	}
+
 	setNumber(h, "X-Ratelimit-Limit", int64(d.Limit.Capacity))
 	setNumber(h, "X-Ratelimit-Remaining", int64(d.Remaining))
 	setNumber(h, "X-Ratelimit-Reset", reset)

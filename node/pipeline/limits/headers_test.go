@@ -33,7 +33,7 @@ func TestRateLimitHeaders(t *testing.T) {
 				Decision: d,
 				list:     []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}},
 			}
-			r.SetHeaders(&h)
+			r.SetHeaders(&h, false)
 
 			policy := parameters(t, h.Peek("RateLimit-Policy"))
 			state := parameters(t, h.Peek("RateLimit"))
@@ -133,7 +133,7 @@ func TestSDKsAreToldNotToWaitLong(t *testing.T) {
 		t.Run(wait.String(), func(t *testing.T) {
 			var h fasthttp.ResponseHeader
 			r := Reservations{Decision: limiter.Decision{Source: limiter.SourceRedis, RetryAfter: wait}}
-			r.SetHeaders(&h)
+			r.SetHeaders(&h, false)
 			if got := string(h.Peek("X-Should-Retry")); got != want {
 				t.Errorf("for a wait of %v, X-Should-Retry is %q, want %q", wait, got, want)
 			}
