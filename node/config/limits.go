@@ -33,6 +33,17 @@ func (c *Config) LimitClaims() []string {
 	return names
 }
 
+// LimitNames returns the set of the names that the configuration gives to limits.
+func (c *Config) LimitNames() map[string]bool {
+	names := map[string]bool{}
+	for _, l := range c.allLimits() {
+		if l.config.Name != "" {
+			names[l.config.Name] = true
+		}
+	}
+	return names
+}
+
 // CheckClaims returns an error for a claim value that rate limits cannot use: an unknown plan, or a number_from claim
 // that is not a positive integer. A user with such a claim would silently get another plan or the configured number.
 // The error is a [check.FieldError].

@@ -100,6 +100,18 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	return l
 }
 
+// rename sets the name that response headers and logs use for the limit and its copies.
+func (l *Limit) rename(name string) {
+	l.Name = name
+	l.byIP.Name = name
+
+	for _, own := range l.byPlan {
+		if own != nil {
+			own.rename(name)
+		}
+	}
+}
+
 // Label returns what operators call the limit: its name or, if it has none, its ID. [Set.Find] accepts both.
 func (l *Limit) Label() string {
 	if l.Config.Name != "" && l.plan == "" {

@@ -101,6 +101,7 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 		for i := range plans[name] {
 			c := &plans[name][i]
 			l := newLimit(c.OwnerInPlan(name), check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
+			s.makeNameUnique(l, s.Plans[name])
 			s.Plans[name] = append(s.Plans[name], l)
 			s.ofPlans = append(s.ofPlans, l)
 			s.add(l)

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -27,6 +28,7 @@ type Set struct {
 	planRules []planRule
 	planClaim int               // the index in Claims of the claim that names the plan
 	byID      map[string]*Limit // the limits in All
+	names     map[string]bool   // see [config.Config.LimitNames]
 	addresses *clientip.Resolver
 	hasRedis  bool
 }
@@ -56,6 +58,7 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 	s := &Set{
 		Claims:    cfg.LimitClaims(),
 		byID:      map[string]*Limit{},
+		names:     cfg.LimitNames(),
 		addresses: addresses,
 		hasRedis:  cfg.Redis.Enabled(),
 	}
@@ -100,6 +103,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	for i := range c.RateLimits {
 		path := check.Element(setting+".rate_limit", i, len(c.RateLimits))
 		l := newLimit(id, path, &c.RateLimits[i], s.Claims)
+		s.makeNameUnique(l, slices.Concat(r.All, r.OfPlans))
 		r.All = append(r.All, l)
 
 		if base == nil && l.isPlainRatePerAddress() {
@@ -128,6 +132,22 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	r.countsFailures = slices.ContainsFunc(possible, (*Limit).countsFailures)
 	r.clientKeys = clientKeys(possible)
 	return r
+}
+
+// makeNameUnique adds a number to the default name of a limit, as in user-2, if that name is taken: by the
+// configuration, or by one of the others, which can be in the same RateLimit header. The limit keeps its ID, and so its
+// buckets.
+func (s *Set) makeNameUnique(l *Limit, others []*Limit) {
+	if l.Config.Name != "" || l.Scope == limiter.ScopeGlobal {
+		return
+	}
+
+	name := l.Name
+	hasName := func(other *Limit) bool { return other.Name == name && !other.Shadow }
+	for number := 2; s.names[name] || slices.ContainsFunc(others, hasName); number++ {
+		name = fmt.Sprintf("%s-%d", l.Name, number)
+	}
+	l.rename(name)
 }
 
 // clientKeys returns the client-controlled request values that these limits use as keys.
