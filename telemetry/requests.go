@@ -157,6 +157,10 @@ func (route *Route) createSeries(method, class int) *routeSeries {
 		return nil
 	}
 
+	// Start the errors at 0. Otherwise, a query for the error rate would be empty until the first error, and rate()
+	// would miss that error.
+	route.requests.total.WithLabelValues(route.label, methods[method], "5xx")
+
 	//nolint:forcetypeassert // a vector of histograms has histograms
 	series := &routeSeries{
 		total:    route.requests.total.WithLabelValues(route.label, methods[method], classes[class]),

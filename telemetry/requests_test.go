@@ -39,7 +39,9 @@ func TestRequestsCount(t *testing.T) {
 			t.Helper()
 			reg := prometheus.NewRegistry()
 			NewRequests(reg).Route("/users/{id}").Observe(method, status, 3*time.Millisecond, "")
-			got := series(t, reg, "http_requests_total")
+			got := slices.DeleteFunc(series(t, reg, "http_requests_total"), func(line string) bool {
+				return strings.HasSuffix(line, `status="5xx"} 0`)
+			})
 			if len(got) != 1 || got[0] != `http_requests_total{method="`+want+` 1` {
 				t.Errorf("got %q", got)
 			}
@@ -56,6 +58,24 @@ func TestRequestsCount(t *testing.T) {
 	f("TRACE", 405, `TRACE",route="/users/{id}",status="4xx"}`)
 	f("BREW", 405, `OTHER",route="/users/{id}",status="4xx"}`)
 	f("get", 200, `OTHER",route="/users/{id}",status="2xx"}`)
+}
+
+func TestErrorsAreZeroBeforeTheFirst(t *testing.T) {
+	t.Parallel()
+	reg := prometheus.NewRegistry()
+	route := NewRequests(reg).Route("/a")
+	expectAfter := func(status int, want string) {
+		t.Helper()
+		route.Observe("GET", status, time.Millisecond, "")
+
+		got := series(t, reg, `http_requests_total{method="GET",route="/a",status="5xx"}`)
+		if len(got) != 1 || !strings.HasSuffix(got[0], " "+want) {
+			t.Errorf("after a %d: got %q, want %s", status, got, want)
+		}
+	}
+	expectAfter(200, "0")
+	expectAfter(502, "1")
+	expectAfter(404, "1")
 }
 
 func TestRequestsDuration(t *testing.T) {
@@ -106,7 +126,11 @@ func TestRetain(t *testing.T) {
 	gone.Observe("GET", 500, time.Millisecond, "")
 	unused.Observe("GET", 200, time.Millisecond, "")
 	kept.Observe("GET", 200, time.Millisecond, "")
-	if got := series(t, reg, "http_requests_total"); len(got) != 1 || !strings.HasSuffix(got[0], ` 2`) {
+	want := []string{
+		`http_requests_total{method="GET",route="/kept",status="2xx"} 2`,
+		`http_requests_total{method="GET",route="/kept",status="5xx"} 0`,
+	}
+	if got := series(t, reg, "http_requests_total"); !slices.Equal(got, want) {
 		t.Errorf("got %q", got)
 	}
 	if got := series(t, reg, "http_request_duration_seconds_count"); len(got) != 1 {
