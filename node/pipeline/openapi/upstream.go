@@ -33,8 +33,8 @@ type translation struct {
 	result    object // the document for clients, which shares its nested values with source
 	isSwagger bool   // both are Swagger 2.0 instead of OpenAPI 3
 
-	publicPaths map[string]string // maps a path in source to its path in result
-	usedTags    map[string]bool   // the tags of the operations in result
+	publicPaths map[pathField]string // maps a part of a path item in source to its path in result
+	usedTags    map[string]bool      // the tags of the operations in result
 }
 
 // Translate returns a JSON document with the operations that the route serves, under their public paths and with the
@@ -50,12 +50,15 @@ func (u *Upstream) Translate(text []byte) ([]byte, error) {
 		return nil, err
 	}
 	removeExternalRefs(source)
+	if err := inlinePathItems(source); err != nil {
+		return nil, err
+	}
 
 	t := &translation{
 		upstream:    u,
 		source:      source,
 		result:      pick(source, "info", "externalDocs", "security"),
-		publicPaths: map[string]string{},
+		publicPaths: map[pathField]string{},
 		usedTags:    map[string]bool{},
 	}
 	if err := t.copyTopLevel(); err != nil {
@@ -154,22 +157,28 @@ func (t *translation) securitySchemes(original any) object {
 
 // copyPaths copies the operations that the route serves, each under its public path.
 func (t *translation) copyPaths() error {
-	base := t.upstream.serverPath(t.source)
+	documentBase := t.upstream.serverPath(t.source)
 	items := as[object](t.source["paths"])
-	// base is prepended to every path, so a long base could multiply the size of the document.
-	if len(base)*len(items) > MaxBytes {
-		return errTooComplex
-	}
+	addedBytes := 0
 
 	paths := map[string]object{}
 	for _, path := range slices.Sorted(maps.Keys(items)) {
 		item := as[object](items[path])
+		itemBase := t.upstream.ownServerPath(item, documentBase)
 
 		for _, method := range []string{"get", "put", "post", "delete", "options", "head", "patch", "trace"} {
 			op := as[object](item[method])
 			if op == nil {
 				continue
 			}
+
+			// base is prepended to every path, so a long base could multiply the size of the document.
+			base := t.upstream.ownServerPath(op, itemBase)
+			addedBytes += len(base)
+			if addedBytes > MaxBytes {
+				return errTooComplex
+			}
+
 			public := t.upstream.publicPath(strings.ToUpper(method), base+path)
 			if public == "" {
 				continue
@@ -179,12 +188,14 @@ func (t *translation) copyPaths() error {
 				paths[public] = t.copyPathItem(item, path, public)
 			}
 			paths[public][method] = t.copyOperation(op)
-			t.publicPaths[path] = public
+			t.publicPaths[pathField{path: path}] = public
+			t.publicPaths[pathField{path: path, field: method}] = public
 		}
 	}
 
 	if len(paths) == 0 {
-		return fmt.Errorf("the route serves none of the %d paths of the document below %q", len(items), base+"/")
+		return fmt.Errorf("the route serves none of the %d paths of the document below %q",
+			len(items), documentBase+"/")
 	}
 	t.result["paths"] = paths
 	return nil

@@ -22,7 +22,7 @@ const (
 )
 
 var errTooComplex = fmt.Errorf("the document must have at most %d keys and values, %d levels and %d bytes, "+
-	"also with its aliases expanded", maxTokens, maxDepth, MaxBytes)
+	"also with its aliases and references expanded", maxTokens, maxDepth, MaxBytes)
 
 // object is a decoded JSON object or YAML mapping.
 type object = map[string]any
@@ -47,13 +47,8 @@ func pick(value any, keys ...string) object {
 
 // decode decodes an untrusted document in JSON or YAML.
 func decode(text []byte) (object, error) {
-	// The parsers have no limit on tokens, and cannot be stopped halfway. So estimate the number of tokens beforehand,
-	// by counting the punctuation that can introduce one.
-	tokens := 0
-	for _, indicator := range []byte("{[,:-?") {
-		tokens += bytes.Count(text, []byte{indicator})
-	}
-	if tokens > maxTokens {
+	// The parsers have no limit on tokens, and cannot be stopped halfway.
+	if estimateTokens(text) > maxTokens {
 		return nil, errTooComplex
 	}
 
@@ -61,6 +56,14 @@ func decode(text []byte) (object, error) {
 		return decodeJSON(text)
 	}
 	return decodeYAML(text)
+}
+
+// estimateTokens counts the punctuation that can introduce a key or a value in JSON or YAML.
+func estimateTokens(text []byte) (tokens int) {
+	for _, indicator := range []byte("{[,:-?") {
+		tokens += bytes.Count(text, []byte{indicator})
+	}
+	return tokens
 }
 
 func decodeJSON(text []byte) (object, error) {

@@ -50,6 +50,14 @@ func (u *Upstream) serverPath(source object) string {
 	return strings.TrimSuffix(path, "/")
 }
 
+// ownServerPath is like serverPath for a path item or an operation. It returns inherited if owner has no servers.
+func (u *Upstream) ownServerPath(owner object, inherited string) string {
+	if len(as[[]any](owner["servers"])) == 0 {
+		return inherited
+	}
+	return u.serverPath(owner)
+}
+
 // serverAddress returns the URL of the document's first server, with the default values of its variables. A Swagger
 // 2.0 document has a basePath instead.
 func serverAddress(source object) string {
@@ -62,9 +70,16 @@ func serverAddress(source object) string {
 
 	first := as[object](list[0])
 	variables := as[object](first["variables"])
+	addedBytes := 0
 	address := variable.ReplaceAllStringFunc(truncate(first["url"]), func(name string) string {
+		if addedBytes > maxPathBytes {
+			return "" // the address is too long already, and a document can have thousands of servers
+		}
+
 		definition := as[object](variables[strings.Trim(name, "{}")])
-		return truncate(definition["default"])
+		value := truncate(definition["default"])
+		addedBytes += len(value)
+		return value
 	})
 	return truncate(address)
 }

@@ -118,6 +118,39 @@ func TestPublicPaths(t *testing.T) {
 	})
 }
 
+func TestPathItemsKeepTheirMeaning(t *testing.T) {
+	t.Parallel()
+	const head = `
+openapi: 3.1.0
+info: {title: Shop, version: "1"}
+components:
+  pathItems:
+    B: {get: &ok {responses: {200: {description: OK}}}}
+    V: {$ref: "#/components/pathItems/B", servers: [{url: /v1}]}
+paths:
+  `
+	f := func(name, paths, want string) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			n := harness.Start(t, configure(t, serve(head+paths), "name: s, path: /s/*, strip_prefix: /s").YAML())
+			if got := operations(t, n, "s"); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
+	}
+
+	f("server of a path", `{/items: {servers: [{url: /v1}], get: *ok}, /a: {get: *ok}}`, "GET /s/a, GET /s/v1/items")
+	f("server of an operation", `/items:
+    servers: [{url: /v1}]
+    get: *ok
+    post: {servers: [{url: /v2}], responses: {200: {$ref: "#/paths/~1items/get/responses/200"}}}`,
+		"GET /s/v1/items, POST /s/v2/items")
+	f("reference", `/b: {$ref: "#/components/pathItems/B"}`, "GET /s/b")
+	f("chain of references", `/b: {$ref: "#/components/pathItems/V", put: *ok}`, "GET /s/v1/b, PUT /s/v1/b")
+	f("reference to a path", `{/a: {$ref: "#/paths/~1b"}, /b: {get: *ok}}`, "GET /s/a, GET /s/b")
+	f("cycle", `{/a: {$ref: "#/paths/~1a"}, /b: {get: *ok}}`, "GET /s/b")
+}
+
 func TestRoutesWithoutADocumentAreListedByHost(t *testing.T) {
 	t.Parallel()
 	n := harness.Start(t, configure(t, serve(shop),
@@ -233,6 +266,10 @@ func TestBadDocumentCostsOnlyItsEntry(t *testing.T) {
 	for i := range 40 {
 		laughs += fmt.Sprintf("a%d: &a%[1]d [*a%d, *a%[2]d]\n", i+1, i)
 	}
+	references := shop
+	for i := range 100 {
+		references += fmt.Sprintf("  /%d: {$ref: '#/item'}\n", i)
+	}
 	for name, c := range map[string]struct {
 		spec  http.HandlerFunc
 		cause string
@@ -251,6 +288,8 @@ func TestBadDocumentCostsOnlyItsEntry(t *testing.T) {
 		"long alias":  {serve("[&a " + strings.Repeat("a", 5000) + strings.Repeat(", *a", 1000) + "]"), "aliases"},
 		"long tags":   {serve("%TAG ! long\n---" + shop), "TAG directive"},
 		"cycle":       {serve(shop + "a: &a [*a]"), "aliases"},
+		"long item":   {serve(references + "item: {a: " + strings.Repeat("a", 50_000) + "}"), "references"},
+		"large item":  {serve(references + "item: {a: [" + strings.Repeat("1,", 5000) + "]}"), "references"},
 		"endless": {func(w http.ResponseWriter, r *http.Request) {
 			for io.WriteString(w, shop); r.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
 				io.WriteString(w, " ")

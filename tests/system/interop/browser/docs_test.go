@@ -73,7 +73,7 @@ info:
     ![](/hostile/trap) <img src="/hostile/trap" onerror="fetch('/hostile/trap')">
     <script>fetch('/hostile/trap')</script> <video src="/hostile/trap"></video> <iframe src="/hostile/trap"></iframe>
     <link rel="stylesheet" href="/hostile/trap"> <style>@import "/hostile/trap";</style>
-paths: {/items: {get: {servers: [{url: /hostile/trap}], responses: {200: {$ref: /hostile/trap}}}}}`,
+paths: {/items: {get: {servers: [{url: //trap.localhost}], responses: {200: {$ref: /hostile/trap}}}}}`,
 	}
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
