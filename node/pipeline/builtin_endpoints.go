@@ -31,7 +31,6 @@ func (p *Pipeline) builtinHandlers(roots []string) map[string]fiber.Handler {
 	for _, asset := range openapi.Assets() {
 		all[asset.Path] = serveAsset(asset)
 	}
-	all["/docs/"] = all["/docs"] // a common way to type it
 
 	selected := map[string]fiber.Handler{}
 	for path, handler := range all {

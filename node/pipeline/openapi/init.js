@@ -7,8 +7,12 @@ const say = (text) => { element("message").textContent = text; };
 const fail = (error) => say(`Cannot load the description of this API. ${error.message}`);
 const queryOf = (api) => "?" + new URLSearchParams({ api });
 
+// A proxy may publish the gateway below a prefix, such as /api. Without one, prefix is "".
+const prefix = new URL("..", document.currentScript.src).pathname.slice(0, -1);
+const root = location.origin + prefix;
+
 async function start() {
-  const index = await readJSON(await fetch("/openapi.json?index"));
+  const index = await readJSON(await fetch(root + "/openapi.json?index"));
   const api = new URLSearchParams(location.search).get("api");
   if (!api) {
     return index.apis.length ? location.replace(queryOf(index.apis[0]) + location.hash) : say("There are no APIs.");
@@ -30,11 +34,21 @@ async function readJSON(response) {
   throw new Error((problem.title ?? `The status is ${response.status}.`) + id);
 }
 
+// completeServers adds the port and the prefix of this page to the servers of a document. The gateway knows neither.
+function completeServers(spec) {
+  const port = location.port ? ":" + location.port : "";
+  if (spec.host) spec.host += port;
+  if (spec.swagger && prefix) spec.basePath = prefix;
+  for (const server of spec.servers ?? []) {
+    server.url = server.url.startsWith("//") ? server.url + port + prefix : root;
+  }
+}
+
 // show loads the OpenAPI document of an API and renders it. If the document needs credentials, it shows the login form
 // instead. token is what the reader has entered there, or "".
 async function show(api, index, token) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
-  const response = await fetch("/openapi.json" + queryOf(api), { headers, redirect: "manual" });
+  const response = await fetch(root + "/openapi.json" + queryOf(api), { headers, redirect: "manual" });
   if (response.type === "opaqueredirect") return say("Log in to this application, and then reload the page.");
   if (response.status === 401) {
     element("login").hidden = false;
@@ -43,14 +57,7 @@ async function show(api, index, token) {
   const spec = await readJSON(response);
   element("login").hidden = true;
   say(index.try_it_out ? "" : "This is the admin port, so the page cannot send requests to the API.");
-  // The document names hosts without a port, because the gateway does not know its public port. Add the port from
-  // which this page was loaded.
-  if (index.try_it_out && location.port) {
-    if (spec.host) spec.host += ":" + location.port;
-    for (const server of spec.servers ?? []) {
-      if (server.url.startsWith("//")) server.url += ":" + location.port;
-    }
-  }
+  if (index.try_it_out) completeServers(spec);
   const ui = SwaggerUIBundle({
     spec, dom_id: "#swagger-ui", deepLinking: true, validatorUrl: null,
     ...(index.try_it_out ? {} : { supportedSubmitMethods: [] }),

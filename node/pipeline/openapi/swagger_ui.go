@@ -1,6 +1,7 @@
 package openapi
 
 import (
+	"bytes"
 	_ "embed"
 	"strings"
 
@@ -50,8 +51,12 @@ func Assets() []Asset {
 	bundle := readAsset("swagger-ui-bundle.js.gz")
 	styles := readAsset("swagger-ui.css.gz")
 
+	// The page has relative links, so that it works below a prefix. They differ if the reader types a trailing slash.
+	indexWithSlash := bytes.ReplaceAll(index, []byte(`="docs/`), []byte(`="`))
+
 	return []Asset{
 		{Path: "/docs", ContentType: html, Body: index},
+		{Path: "/docs/", ContentType: html, Body: indexWithSlash},
 		{Path: "/docs/init.js", ContentType: js, Body: initScript},
 		{Path: "/docs/swagger-ui-bundle.js", ContentType: js, Encoding: "gzip", Body: bundle},
 		{Path: "/docs/swagger-ui.css", ContentType: css, Encoding: "gzip", Body: styles},
