@@ -20,7 +20,7 @@ const (
 	SourceNone        Source = iota // there was no limit
 	SourceRedis                     // a Redis call
 	SourceLease                     // tokens that this node has leased
-	SourceWriteBehind               // an earlier reply shows that a quota has plenty left; leases have admitted any rates
+	SourceWriteBehind               // an earlier reply shows that a quota has plenty left
 	SourceDeny                      // the deny cache: an earlier reply shows that the bucket is still empty
 	SourceLocal                     // this node's share of the limit
 	SourceOpen                      // on_redis_down: open

@@ -200,12 +200,13 @@ func (l *Limiter) Close() {
 		l.drop(q)
 	}
 
-	// The usage comes first, however long it takes to send. These calls can be the first to find Redis down.
-	l.syncDirty(context.Background())
+	// Report the usage first. These calls can be the first to find that Redis is down.
 	l.syncWithRetries()
 	l.reconnectForUnsentUsage()
 
 	if l.health.IsAvailable() {
+		l.syncDirty(context.Background()) // the rest of the usage, however long it takes
+
 		v := l.view()
 		l.store.updateAll(func(b *bucket) {
 			b.expireLease(v)

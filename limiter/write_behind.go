@@ -19,8 +19,8 @@ func (l *Limit) allowsWriteBehind() bool {
 	return l.Kind == Quota && !l.Strict && l.CostFrom == "" && l.OnRedisDown != DownClosed
 }
 
-// canWriteBehindLocked reports whether the item's quota can be decided without a call, because a recent reply shows that
-// plenty is left.
+// canWriteBehindLocked reports whether the item's quota can be decided without a call, because a recent reply shows
+// that plenty is left.
 func (s *store) canWriteBehindLocked(it *item, v view) bool {
 	b := it.bucket
 	limit := it.limit

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -359,6 +360,36 @@ func TestStoppingNodeWaitsForARedisThatHasJustFailed(t *testing.T) {
 
 		if got := billed(t, s, b.Limit, CurrentPeriod); got != 100 {
 			t.Errorf("billed %d, want 100", got)
+		}
+	})
+}
+
+// Sending the usage of an outage takes longer than a stopping node spends on retries.
+func TestStoppingNodeSendsAllUsageOfAnOutage(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		const callers = 45 * bucketsPerSync
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		l.TrackLosses()
+		synctest.Wait()
+
+		loseRedis(l)
+		limit := quota("q", 1000, Month)
+		for i := range callers {
+			admitted(t, l, 1, Bucket{Limit: limit, Key: strconv.Itoa(i)})
+		}
+
+		s.Replies(func(data []byte) ([]byte, bool) {
+			if isReplyToSync := len(data) > 1000; isReplyToSync {
+				time.Sleep(80 * time.Millisecond)
+			}
+			return data, true
+		})
+		l.Close()
+		s.Replies(nil)
+
+		if got := billed(t, s, limit, CurrentPeriod); got != callers {
+			t.Errorf("billed %d, want %d", got, callers)
 		}
 	})
 }
