@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"reflect"
 	"slices"
@@ -57,7 +58,7 @@ func (c *Config) RulesOf(i int, middlewareSettings []any) *RouteRules {
 			settings[key] = value.Interface()
 		}
 	}
-	settings["middleware_settings"] = middlewareSettings // they cannot be compared until they are decoded
+	maps.Copy(settings, access) // these forms are quicker to compare
 
 	return &RouteRules{
 		route:    r,
@@ -85,8 +86,14 @@ func isHarmlessKey(key string) bool {
 
 // CanReplace reports whether r can serve the requests of another route without skipping any of its rules.
 func (r *RouteRules) CanReplace(other *RouteRules) bool {
-	// What a rewrite does depends on the route's pattern, so equal texts are not equal rules.
-	if r.route.Rewrite != "" {
+	// What these do depends on the route's pattern or on the spelling of the path, so equal keys are not equal rules.
+	if r.route.Rewrite != "" || r.route.ForwardAuth != nil || len(r.route.Middleware) > 0 {
+		return false
+	}
+
+	// Without a name, each route counts separately. A client would get a second quota, or more guesses at a password.
+	isSeparateBudget := func(l RateLimit) bool { return l.Name == "" && (l.Quota != 0 || len(l.FailureCodes()) > 0) }
+	if slices.ContainsFunc(r.route.RateLimits, isSeparateBudget) {
 		return false
 	}
 

@@ -54,8 +54,10 @@ func TestAccessRulesAreCompared(t *testing.T) {
 			if got := r.Access == other.Access; got != want {
 				t.Errorf("%s and %s: equal is %t, want %t", r.Label, other.Label, got, want)
 			}
-			if got := r.rules.CanReplace(other.rules); got != want {
-				t.Errorf("%s can replace %s: got %t, want %t", r.Label, other.Label, got, want)
+
+			wantReplaces := want && r.Access.Middleware == nil && r.Access.AuthService == nil
+			if got := r.rules.CanReplace(other.rules); got != wantReplaces {
+				t.Errorf("%s can replace %s: got %t, want %t", r.Label, other.Label, got, wantReplaces)
 			}
 
 			isOpen := other.Label == "/public" || other.Config.AuthOptional

@@ -61,6 +61,16 @@ func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 		`&all {path: /*, auth_required: true, rate_limit: {rps: 9}, request_headers: {set: {X-A: b}}},
 		{<<: *all, path: /reports, timeout_ms: 60000}, {<<: *all, path: /admin, require: {scope: admin}}`,
 		statuses{"/reports/": 401, "/admin/": 400})
+	for keys, status := range map[string]int{
+		`rate_limit: {name: calls, quota: 9, per: month}`:           200,
+		`rate_limit: {quota: 9, per: month}`:                        400,
+		`rate_limit: {rate: 9, per: hour, cost_from: "status:401"}`: 400,
+		`forward_auth: {url: "http://127.0.0.1:1"}`:                 400,
+	} {
+		f("equal keys",
+			`&all {path: /*, `+keys+`}, {<<: *all, path: /reports}`,
+			statuses{"/reports/": status, "/REPORTS": status})
+	}
 	f("a guard around both routes",
 		`{path: /*, auth_required: true}, {path: /public/*}, {path: /public/reports}`,
 		statuses{"/public/reports/": 200})
