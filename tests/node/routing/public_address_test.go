@@ -101,13 +101,15 @@ func TestOriginsOfAppsAndExtensions(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, `
 cors:
-  allow_origins: ["capacitor://localhost", "tauri://localhost:80", "chrome-extension://abcdefgh", "app://."]
+  allow_origins: ["capacitor://localhost", "tauri://localhost:80", "chrome-extension://abcdefgh", "app://.",
+    "safari-web-extension://AB-1"]
   allow_credentials: true`)
 
 	for origin, want := range map[string]string{
 		"capacitor://localhost":       "capacitor://localhost",
 		"tauri://localhost:80":        "tauri://localhost:80",
 		"chrome-extension://abcdefgh": "chrome-extension://abcdefgh",
+		"safari-web-extension://AB-1": "safari-web-extension://AB-1",
 		"app://.":                     "app://.",
 		"http://localhost":            "",
 		"tauri://localhost":           "",
