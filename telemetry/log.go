@@ -27,6 +27,13 @@ func (l *LogLevel) Set(c LogConfig) {
 	l.minimum.Store(int32(minimum))
 }
 
+// LowerTo is like [LogLevel.Set], but keeps a level that already logs more.
+func (l *LogLevel) LowerTo(c LogConfig) {
+	if minimum, _ := c.level(); !l.allows(minimum) {
+		l.Set(c)
+	}
+}
+
 func (l *LogLevel) allows(level zerolog.Level) bool { return int32(level) >= l.minimum.Load() }
 
 // NewLogger returns a logger that writes one JSON object per line. Timestamps are RFC 3339 in UTC with milliseconds.

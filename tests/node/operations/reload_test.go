@@ -224,3 +224,12 @@ func TestLogSettingsAreReloaded(t *testing.T) {
 		t.Errorf("the log has the line %s", line)
 	}
 }
+
+func TestReloadThatRaisesTheLogLevelIsStillLogged(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, "routes: [{path: /a, respond: {}, auth_required: true}]")
+
+	nodetest.Reload(t, n, nodetest.ConfigFile("log: {level: error}\nroutes: [{path: /a, respond: {}}]"))
+
+	nodetest.WaitForLog(t, n, "config change may open access")
+}
