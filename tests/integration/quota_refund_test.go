@@ -13,7 +13,8 @@ import (
 func TestOutageUsesNoQuota(t *testing.T) {
 	t.Parallel()
 	const clients, failuresEach = 6, 25
-	for _, limit := range []string{"quota: 100, strict: true", "quota: 100", "quota: 100000"} { // the last uses write-behind
+	// The last quota uses write-behind.
+	for _, limit := range []string{"quota: 100, strict: true", "quota: 100", "quota: 100000"} {
 		t.Run(limit, func(t *testing.T) {
 			config := harness.Config{
 				Redis:  harness.StartRedis(t).Addr,

@@ -23,7 +23,7 @@ var guide = harness.Path("docs/operate/systemd.md")
 const (
 	domain = "api.example.com"
 	client = "127.0.0.99" // not a trusted proxy
-	quota  = 240          // without Redis, each gateway admits a third of 5 %: 4 requests
+	quota  = 180          // small enough to be exact. Without Redis, each gateway admits a third of 5 %: 3
 )
 
 // deployment is the running setup of the guide.
@@ -57,7 +57,7 @@ func TestThreeMachines(t *testing.T) {
 	earlierAlerts := len(d.alerts.String()) // Prometheus has started before the gateways
 	master.kill("haproxy", "gateway", "redis-server", "redis-sentinel")
 	failedAt := time.Now()
-	const duringFailover = 4
+	const duringFailover = 3
 	for range duringFailover {
 		d.expect(200, third, "ann")
 	}
@@ -116,7 +116,7 @@ func deploy(t *testing.T, config ...string) *deployment {
 	changes := map[string][]string{ // for a busy machine, a short test and a user without root privileges
 		"config.yaml": {
 			"http://10.0.0.30:9000", harness.StartUpstream(t).URL, "timeout_ms: 50", "timeout_ms: 1000",
-			"quota: 10000, per: day", harness.QuotasAtNoon("quota: 240, per: month"), "rps: 100,", "rps: 1000,",
+			"quota: 10000, per: day", harness.QuotasAtNoon("quota: 180, per: month"), "rps: 100,", "rps: 1000,",
 			"auth_required: true", "auth_required: true\n    timeout_ms: 60000",
 		},
 		"haproxy.cfg":      {"user haproxy", "nbthread 1", "group haproxy", "maxconn 100", "timeout check 5s", "timeout check 60s"},
