@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
@@ -14,6 +15,9 @@ const (
 	// syncPause is the time between two queries that sync buckets. Without it, tens of thousands of dirty buckets would
 	// delay the checks of requests.
 	syncPause = 5 * time.Millisecond
+	// parallelSyncs is how many of these queries can wait for their replies, so that a distant Redis does not slow the
+	// sync down. It leaves one of the spare connections for other calls, see [redisclient.MaxConns].
+	parallelSyncs = redisclient.MinConns - 1
 	// lastSyncTime is how long a stopping node spends in [Limiter.syncWithRetries].
 	lastSyncTime = time.Second
 	// leaseScanInterval is the time between two searches for expired leases.
@@ -122,14 +126,23 @@ func (l *Limiter) syncDirty(ctx context.Context) {
 	// Take a snapshot, so that buckets which become dirty during the sync cannot overtake the older ones.
 	left := l.store.dirtyBuckets()
 
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	permits := make(chan struct{}, parallelSyncs)
+
 	for len(left) > 0 && l.health.IsAvailable() {
 		batch := left[:min(len(left), bucketsPerSync)]
 		left = left[len(batch):]
 
-		q := l.store.takeDirty(batch, l.view())
-		if len(q.items) > 0 {
-			l.send([]*query{q})
-		}
+		permits <- struct{}{}
+		calls.Go(func() {
+			defer func() { <-permits }()
+
+			q := l.store.takeDirty(batch, l.view())
+			if len(q.items) > 0 {
+				l.send([]*query{q})
+			}
+		})
 
 		if len(left) > 0 && !deadline.Sleep(ctx, syncPause) {
 			return

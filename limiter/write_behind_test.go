@@ -366,8 +366,9 @@ func TestStoppingNodeWaitsForARedisThatHasJustFailed(t *testing.T) {
 
 // Sending the usage of an outage takes longer than a stopping node spends on retries.
 func TestStoppingNodeSendsAllUsageOfAnOutage(t *testing.T) {
-	fakeredis.WithFaults(t, func(t *testing.T) {
-		const callers = 45 * bucketsPerSync
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 100
 		s := NewFakeRedis(t)
 		l := newWithoutProber(t, s, nil)
 		l.TrackLosses()
@@ -378,18 +379,46 @@ func TestStoppingNodeSendsAllUsageOfAnOutage(t *testing.T) {
 		for i := range callers {
 			admitted(t, l, 1, Bucket{Limit: limit, Key: strconv.Itoa(i)})
 		}
-
-		s.Replies(func(data []byte) ([]byte, bool) {
-			if isReplyToSync := len(data) > 1000; isReplyToSync {
-				time.Sleep(80 * time.Millisecond)
-			}
-			return data, true
-		})
+		padNextSync(l, 60_000)
 		l.Close()
-		s.Replies(nil)
 
 		if got := billed(t, s, limit, CurrentPeriod); got != callers {
 			t.Errorf("billed %d, want %d", got, callers)
+		}
+	})
+}
+
+// padNextSync adds buckets that fill a sync like further callers, but that cost the test no scripts.
+func padNextSync(l *Limiter, buckets int) {
+	l.store.mu.Lock()
+	defer l.store.mu.Unlock()
+
+	limit := quota("padding", 1, Month)
+	for range buckets {
+		l.store.dirty[l.store.newBucket(nil, limit)] = struct{}{}
+	}
+}
+
+func TestSyncKeepsUpWithADistantRedis(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, nil)
+		limit := quota("q", 1000, Month)
+		for i := range maxWriteBehind / 10 {
+			admitted(t, l, 2, Bucket{Limit: limit, Key: strconv.Itoa(i)})
+		}
+
+		s.Replies(func(data []byte) ([]byte, bool) {
+			time.Sleep(20 * time.Millisecond)
+			return data, true
+		})
+		start := time.Now()
+		l.syncDirty(t.Context())
+		took := time.Since(start)
+		s.Replies(nil)
+
+		if took > time.Second/10 {
+			t.Errorf("a tenth of a full sync took %s of virtual time, want at most a tenth of a second", took)
 		}
 	})
 }
@@ -516,9 +545,7 @@ func TestFurtherCallersAskRedisWhileTheNextSyncIsFull(t *testing.T) {
 
 		admitted(t, l, 2, ann)
 		admitted(t, l, 1, bob)
-		for range 6400 {
-			l.store.dirty[l.store.newBucket(nil, ann.Limit)] = struct{}{} // real callers would only take time
-		}
+		padNextSync(l, 6400)
 		expectSource(ann, SourceWriteBehind)
 		expectSource(bob, SourceRedis)
 
