@@ -142,19 +142,23 @@ func show[T any](a *app, path string, format func(T) []string) error {
 	return a.print(response, format(result)...)
 }
 
-// noMessage is the message for [app.change] of a command that prints a new API key instead.
-const noMessage = ""
-
-// change sends a request that changes the cluster. On success it prints the message done or, if the response has a new
-// API key, only that key, so that scripts can capture it. Warnings go to standard error.
+// change sends a request that changes the cluster, and prints the message done on success.
 func (a *app) change(method, path string, body any, done string) error {
-	var result struct {
-		Key string
-		replicated.Receipt
-	}
+	return changeAndShow(a, method, path, body, func(struct{}) string { return done })
+}
+
+// changeAndShow sends a request that changes the cluster, and prints what format returns for the response. Warnings go
+// to standard error.
+func changeAndShow[T any](a *app, method, path string, body any, format func(T) string) error {
+	var result replicated.Receipt
 	response, err := a.call(method, path, body, &result)
 	if err != nil {
 		return err
+	}
+
+	var changed T
+	if err := json.Unmarshal(response, &changed); err != nil {
+		return noResponse(err)
 	}
 
 	if len(result.Unconfirmed) > 0 {
@@ -168,7 +172,7 @@ func (a *app) change(method, path string, body any, done string) error {
 	}
 	a.warn(result.Warning)
 
-	if err := a.print(response, cmp.Or(result.Key, done)); err != nil {
+	if err := a.print(response, format(changed)); err != nil {
 		return err
 	}
 

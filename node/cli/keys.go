@@ -37,7 +37,7 @@ func (a *app) addKeyCommand() *cobra.Command {
 	cmd := a.command("add NAME", "Add a key to the cluster and print it", apiFlags, func(args []string) error {
 		key.Name = args[0]
 		key.Scope = strings.Join(scopes, " ")
-		return a.change(http.MethodPost, "/keys", key, noMessage)
+		return changeAndShow(a, http.MethodPost, "/keys", key, onlySecret)
 	})
 
 	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 30d"
@@ -86,7 +86,7 @@ func (a *app) rotateKeyCommand() *cobra.Command {
 	const short = "Replace the secret of a key and print the new one"
 	cmd := a.command("rotate NAME", short, apiFlags, func(args []string) error {
 		body := map[string]any{"overlap_s": overlap / time.Second}
-		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", body, noMessage)
+		return changeAndShow(a, http.MethodPost, keyPath(args[0])+"/rotate", body, onlySecret)
 	})
 
 	cmd.Flags().Var((*durationFlag)(&overlap), "overlap", "how long the old secret stays valid")
@@ -218,3 +218,6 @@ func parseExpiry(text string) (time.Time, error) {
 	return time.Time{}, errors.New(
 		"must be a duration such as 30d, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
 }
+
+// onlySecret is the output for a new API key. It has nothing but the secret, so that scripts can capture it.
+func onlySecret(response struct{ Key string }) string { return response.Key }
