@@ -114,11 +114,11 @@ func (g *Group) Merge(message []byte) error {
 		g.compareDigests(from, r)
 
 	case kindPull:
-		m := g.findMap(r.Bytes())
+		name := r.Bytes()
 		at := readCursor(r)
 		theirs := readDigests(r)
-		if m != nil && r.Err() == nil {
-			g.options.Send([]string{from}, g.encodePage(m, at, &theirs))
+		if r.Err() == nil {
+			g.options.Send([]string{from}, g.encodePage(name, at, &theirs))
 		}
 
 	case kindPage:
@@ -248,7 +248,16 @@ func (g *Group) resumePulls() (incomplete map[*Map]bool) {
 
 // encodePage returns the response to a pull: up to pageSize bytes of entries, starting at the cursor, and the cursor of
 // the next page. It skips the ranges whose digests match theirs, the digests of the requesting node.
-func (g *Group) encodePage(m *Map, at cursor, theirs *[ranges]uint32) []byte {
+func (g *Group) encodePage(name []byte, at cursor, theirs *[ranges]uint32) []byte {
+	message := wire.AppendBytes(g.newMessage(kindPage), name)
+
+	// A map of a later release is empty and not loaded here. Without an answer, each [Group.Refresh] on an upgraded node
+	// would time out.
+	m := g.findMap(name)
+	if m == nil {
+		return appendCursor(message, cursor{rangeIndex: ranges})
+	}
+
 	at.wasLoaded = at.wasLoaded && m.IsLoaded()
 	own := m.currentDigests()
 
@@ -275,7 +284,6 @@ fill:
 		at.after = ""
 	}
 
-	message := wire.AppendBytes(g.newMessage(kindPage), m.options.Name)
 	message = appendCursor(message, at)
 	return append(message, entries...)
 }

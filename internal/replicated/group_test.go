@@ -453,6 +453,21 @@ func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 	})
 }
 
+func TestStaleReplicaCannotUndoAShorterExpiry(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 2})
+		n := c.nodes[0]
+		stale, _ := n.Set("a", []byte("month"), time.Now().Add(30*24*time.Hour))
+		_, _ = n.Set("a", []byte("hour"), time.Now().Add(time.Hour))
+
+		time.Sleep(3 * time.Hour)
+		n.dropExpired(time.Now())
+		n.merge(stale.entry)
+
+		c.expect("after the merge", 0, "a:hour")
+	})
+}
+
 // All nodes can restart after any of the three documented steps.
 func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -772,7 +787,7 @@ func FuzzMerge(f *testing.F) {
 	digests, _ := g.MarshalBinary()
 	f.Add(digests)
 	f.Add(g.encodeChanges(1, []Change{change}))
-	f.Add(g.encodePage(m, cursor{}, &[ranges]uint32{}))
+	f.Add(g.encodePage([]byte(m.options.Name), cursor{}, &[ranges]uint32{}))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		if _ = g.Merge(message); m.size > 20 {
 			t.Errorf("the map has %d entries", m.size)
