@@ -1,0 +1,62 @@
+package exceptions
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/wire"
+)
+
+// encodeSubject returns a key of the replicated map. Each field is separate, so a user called 192.0.2.1 is no address.
+func encodeSubject(s Subject) string {
+	network, _ := s.Network.MarshalText() // never fails, and is empty if there is no network
+
+	out := wire.AppendBytes([]byte{wire.Version}, network)
+	out = wire.AppendBytes(out, s.User)
+	out = wire.AppendBytes(out, s.Limit)
+	out = wire.AppendBytes(out, s.Key)
+	return string(out)
+}
+
+// decodeSubject reads what [encodeSubject] has written. It rejects a key with further fields: a later release would
+// add them to narrow the subject, so without them, the exception would apply too widely.
+func decodeSubject(key string) (s Subject, ok bool) {
+	r := wire.Open([]byte(key))
+	err := s.Network.UnmarshalText(r.Bytes())
+	s.User = string(r.Bytes())
+	s.Limit = string(r.Bytes())
+	s.Key = string(r.Bytes())
+
+	return s, err == nil && r.Err() == nil && !r.More()
+}
+
+// encodeTerms returns a value of the replicated map.
+func encodeTerms(t Terms) []byte {
+	var unlimited uint64
+	if t.IsUnlimited {
+		unlimited = 1
+	}
+
+	out := binary.AppendUvarint([]byte{wire.Version}, uint64(t.Number))
+	out = binary.AppendUvarint(out, unlimited)
+	out = binary.AppendUvarint(out, uint64(t.Unit))
+	out = binary.AppendUvarint(out, uint64(t.Until.Unix()))
+	return wire.AppendBytes(out, t.By)
+}
+
+// decodeTerms reads what [encodeTerms] has written, and ignores further fields. It returns nil for a tombstone.
+func decodeTerms(value []byte) *Terms {
+	r := wire.Open(value)
+
+	t := &Terms{}
+	t.Number = int(r.Uvarint())
+	t.IsUnlimited = r.Uvarint() == 1
+	t.Unit = uint32(r.Uvarint())
+	t.Until = time.Unix(int64(r.Uvarint()), 0).UTC()
+	t.By = string(r.Bytes())
+
+	if r.Err() != nil {
+		return nil
+	}
+	return t
+}
