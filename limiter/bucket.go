@@ -180,10 +180,10 @@ func (it *item) availableAt(n tokens) bucketTime {
 func (it *item) expectedTAT() bucketTime { return it.bucket.redis.expectedTAT(it.interval) }
 
 // hasReplyWithin reports whether the last reply for the item's bucket is younger than maxAge. A reply does not count if
-// a reload or the caller's plan has changed the size of the bucket since.
+// a reload, the caller's plan or an override has changed the limit since.
 func (it *item) hasReplyWithin(maxAge time.Duration, now instant) bool {
 	last := &it.bucket.redis.reply
-	return last.at != 0 && now.sub(last.at) < maxAge && last.burstOffset == it.limit.burstOffset()
+	return last.at != 0 && now.sub(last.at) < maxAge && last.isFor(it.limit)
 }
 
 // knownShortfall implements the deny cache. It returns the debt that must still be refilled before the bucket can admit

@@ -25,9 +25,14 @@ type lastReply struct {
 	tat   bucketTime // the TAT that Redis reported
 	nodes int        // how many nodes had recently renewed a lease, or 0 if the limit has no leases
 
-	// The limit had these values at the time of the call. If it has others now, a reload has changed it.
+	// The limit had these values at the time of the call.
 	interval    debt
 	burstOffset debt
+}
+
+// isFor reports whether the call was made with the numbers that a limit has now.
+func (r *lastReply) isFor(limit *Limit) bool {
+	return r.interval == limit.interval() && r.burstOffset == limit.burstOffset()
 }
 
 // expectedTAT estimates the TAT after the calls in progress. The caller passes the emission interval.

@@ -129,8 +129,7 @@ func (b *bucket) expireLease(v view) {
 		return
 	}
 
-	last := &b.redis.reply
-	isSameLimit := last.interval == b.limit.interval() && last.burstOffset == b.limit.burstOffset()
+	isSameLimit := b.redis.reply.isFor(b.limit)
 	if v.now < b.lease.expiresAt && isSameLimit && b.limit.canLease() {
 		return
 	}

@@ -84,6 +84,9 @@ type Limit struct {
 	// A token bucket is refilled with Rate tokens in each Period. Rate must be at least 1, and Period at least 1 ms.
 	Rate   int
 	Period time.Duration
+	// HasOwnRates means that a request can bring another Rate for its caller, see [Limit.WithNumber]. Redis stores the
+	// usage as the time to refill it, so only a node that has served the caller can convert that to tokens.
+	HasOwnRates bool
 
 	// A quota is reset after each Window: a day, week or month. Days begin at midnight in TimeZone, or in UTC if
 	// TimeZone is nil.
@@ -202,6 +205,7 @@ func (l *Limit) WithNumber(n int) *Limit {
 	if own.Kind == TokenBucket {
 		burst := math.Round(float64(l.Capacity) * float64(n) / float64(l.Rate))
 		own.Rate = n
+		own.HasOwnRates = false
 		own.Capacity = max(int(burst), 1)
 	} else {
 		own.Capacity = n

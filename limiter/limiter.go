@@ -267,6 +267,9 @@ var (
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	q := l.newQuery([]Bucket{b}, l.now())
 	bucket := l.store.find(q, l.now())
+	if b.Limit.Kind == TokenBucket && !b.Limit.HasOwnRates {
+		l.store.updateRate(bucket, b.Limit, l.view())
+	}
 
 	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
 	if !isCurrent {

@@ -141,6 +141,7 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 	default:
 		limit.Rate = cmp.Or(l.RPS, l.Rate)
 		limit.Period = l.period()
+		limit.HasOwnRates = l.NumberFrom != ""
 		limit.Capacity = cmp.Or(l.Burst, max(limit.Rate, 1))
 	}
 	return limit
