@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -22,7 +24,7 @@ const testSecret = "a-secret-that-is-long-enough-for-a-test"
 // BenchmarkChain sends requests through a whole node with all features except Redis, over loopback. The client and the
 // upstream do not allocate, so all reported allocations come from the node.
 func BenchmarkChain(b *testing.B) {
-	conn := benchmarkNode(b)
+	_, conn := benchmarkNode(b)
 	token := benchmarkToken(b)
 	f := func(name, request string) {
 		b.Run(name, func(b *testing.B) {
@@ -37,6 +39,52 @@ func BenchmarkChain(b *testing.B) {
 	f("get", "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAccept: */*\r\nAuthorization: Bearer "+token+"\r\n\r\n")
 	f("post", "POST /api/1 HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAuthorization: Bearer "+token+
 		"\r\nContent-Type: text/plain\r\nContent-Length: 16\r\n\r\n0123456789abcdef")
+}
+
+// BenchmarkExceptions compares a node that has a full list of blocks and overrides with a node that has none. The nodes
+// take turns, so that a busy machine slows both alike. Run it with -cpu 1, so that the ratio is one of CPU time.
+func BenchmarkExceptions(b *testing.B) {
+	const requestsPerTurn = 100
+
+	_, emptyConn := benchmarkNode(b)
+	full, fullConn := benchmarkNode(b)
+	fillExceptions(full.shared.exceptions)
+
+	request := "GET /api/1 HTTP/1.1\r\nHost: a.example\r\nAuthorization: Bearer " + benchmarkToken(b) + "\r\n\r\n"
+	clients := []*rawClient{newRawClient(emptyConn, request), newRawClient(fullConn, request)}
+
+	var took [2]time.Duration
+	for b.Loop() {
+		for i, client := range clients {
+			start := time.Now()
+			for range requestsPerTurn {
+				client.run(b)
+			}
+			took[i] += time.Since(start)
+		}
+	}
+	b.ReportMetric(took[1].Seconds()/took[0].Seconds(), "full/empty")
+}
+
+// fillExceptions adds entries of all kinds until the list is full. The networks have every length from /8 to /32, which
+// is the worst case for an IPv4 client.
+func fillExceptions(list *exceptions.List) {
+	terms := exceptions.Terms{Until: time.Now().Add(time.Hour)}
+
+	for i := 0; ; i++ {
+		ip := netip.AddrFrom4([4]byte{10, byte(i), byte(i >> 8), 0})
+		name := fmt.Sprint("user-", i)
+
+		for _, subject := range []exceptions.Subject{
+			{Network: testutil.Must(ip.Prefix(8 + i%25))},
+			{User: name},
+			{Limit: "calls", Key: name},
+		} {
+			if _, err := list.Set(exceptions.Exception{Subject: subject, Terms: terms}); err != nil {
+				return
+			}
+		}
+	}
 }
 
 // BenchmarkReload adds a route to 3,000 others. That includes the warnings and the diff.
@@ -87,8 +135,8 @@ func benchmarkToken(b *testing.B) string {
 	return token
 }
 
-// benchmarkNode returns a connection to a node with all features except Redis.
-func benchmarkNode(b *testing.B) net.Conn {
+// benchmarkNode returns a node with all features except Redis, and a connection to it.
+func benchmarkNode(b *testing.B) (*Node, net.Conn) {
 	up, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
@@ -100,12 +148,13 @@ func benchmarkNode(b *testing.B) net.Conn {
 		"global_rate_limit: {rps: 100000, burst: 100000000, key_by: global}\n" +
 		"routes: [{path: /api/*, upstream: \"http://" + up.Addr().String() + "\", auth_required: true, strip_prefix: /api,\n" +
 		"  rate_limit: [{rps: 100000, burst: 100000000, key_by: user}, {rps: 100000, burst: 100000000, key_by: ip}]}]\n"
-	conn, err := net.Dial("tcp", runNode(b, text).Addr())
+	n := runNode(b, text)
+	conn, err := net.Dial("tcp", n.Addr())
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { _ = conn.Close() })
-	return conn
+	return n, conn
 }
 
 // runNode runs a node until the benchmark ends.

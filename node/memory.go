@@ -6,6 +6,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -19,7 +20,7 @@ const (
 
 	// The memory limit is divided by each of these numbers to get the default of a setting. The defaults leave about a
 	// quarter of the limit free, because with less, the garbage collector would run all the time. If both caches are
-	// full too, they leave a tenth.
+	// full too, they leave a tenth, most of which a full list of blocks would take.
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
 	tokenCacheShare = 8         // for the cache of verified tokens, which has no setting
@@ -95,7 +96,7 @@ func (n *Node) logMemoryBudget(snapshot *routes.Snapshot) {
 
 	cfg := &snapshot.Config.Server
 	requests := min(cfg.MaxInFlight, math.MaxInt32) // an unlimited max_in_flight would overflow below
-	needed := baseBytes + limiter.MaxBucketBytes + cfg.MaxBufferedBytes + requests*requestBytes
+	needed := baseBytes + limiter.MaxBucketBytes + exceptions.MaxBytes + cfg.MaxBufferedBytes + requests*requestBytes
 	if snapshot.HasCache {
 		needed += cfg.MaxCacheBytes
 	}

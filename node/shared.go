@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
@@ -25,6 +26,7 @@ type sharedState struct {
 	keys        cluster.Keys      // the keys that keyring uses
 	revocations *revocation.List
 	apiKeys     *apikeys.Store
+	exceptions  *exceptions.List
 	audit       *audit.Log
 }
 
@@ -55,6 +57,7 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 	})
 	s.revocations = revocation.New(s.group)
 	s.apiKeys = apikeys.New(s.group, uses)
+	s.exceptions = exceptions.New(s.group)
 	s.audit = audit.New(s.group, n.cluster.Name(), n.log)
 
 	// Write the maps to Redis one last time at shutdown. This step runs after the admin port has closed, so no admin
@@ -89,9 +92,10 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	return nil
 }
 
-// isLoaded reports whether the revocations and the API keys have been loaded, which the node needs to verify
-// credentials.
-func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() }
+// isLoaded reports whether the node has loaded the maps that decide who may send requests.
+func (s *sharedState) isLoaded() bool {
+	return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() && s.exceptions.IsLoaded()
+}
 
 // isAlone reports whether the node is meant to run alone: it stores nothing in Redis, expects no other node, and has
 // seen none fail. A change then has nowhere to be replicated to.

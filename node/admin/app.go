@@ -82,6 +82,8 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/limits", viewer, s.limitResponses, s.callerLimits)
 	app.Get("/limits/:name", viewer, s.limit)
 	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
+	app.Get("/blocks", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Exceptions.Blocks))
+	app.Get("/overrides", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.ListOverrides))
 	app.Post("/route", viewer, s.explainRoute)
 	app.Get("/keys", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, s.listKeys)
 	for path, handler := range s.opts.Builtin {
@@ -93,6 +95,10 @@ func (s *Server) newApp() *fiber.App {
 	app.Post("/cluster/breakers", operator, s.override)
 	app.Post("/limits/:name", operator, s.limit)
 	app.Get("/limits/:name/usage", operator, s.oneListingAtATime, s.listUsage)
+	app.Post("/blocks", operator, s.waitForStart, s.addBlock)
+	app.Delete("/blocks", operator, s.waitForStart, s.requireLoaded, s.deleteBlock)
+	app.Post("/overrides", operator, s.waitForStart, s.requireLoaded, s.setOverride)
+	app.Delete("/overrides", operator, s.waitForStart, s.requireLoaded, s.deleteOverride)
 	app.Post("/cache/purge", operator, s.purge)
 	app.Post("/auth/revocations", operator, s.waitForStart, s.revoke)
 	app.Delete("/auth/revocations", operator, s.waitForStart, s.requireLoaded, s.deleteRevocation)
@@ -193,10 +199,10 @@ func (s *Server) waitForStart(c fiber.Ctx) error {
 	}
 }
 
-// requireLoaded is the middleware that responds with 503 until the node has loaded the stored API keys and revocations.
-// Otherwise, the handler would act as if there were none.
+// requireLoaded is the middleware that responds with 503 until the node has loaded the stored API keys, revocations,
+// blocks and overrides. Otherwise, the handler would act as if there were none.
 func (s *Server) requireLoaded(c fiber.Ctx) error {
-	if !s.opts.Keys.IsLoaded() || !s.opts.Revoked.IsLoaded() {
+	if !s.opts.Keys.IsLoaded() || !s.opts.Revoked.IsLoaded() || !s.opts.Exceptions.IsLoaded() {
 		return withStatus(fiber.StatusServiceUnavailable, auth.ErrNotLoaded)
 	}
 

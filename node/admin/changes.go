@@ -18,7 +18,7 @@ import (
 func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Change) replicated.Receipt {
 	event.Who = userOf(c).Name
 	event.Address = s.auth.accounts().clientIP(credentialsOf(c)).String()
-	changes = append(changes, s.opts.Audit.Record(event))
+	changes = append(changes, s.opts.Audit.Record(event)...)
 
 	receipt := s.opts.Shared.Commit(context.WithoutCancel(c.Context()), changes...)
 	receipt.IsAlone = !receipt.Durable && s.opts.IsAlone()

@@ -22,6 +22,9 @@ func withStatus(status int, cause error) error { return &statusError{status: sta
 // Error implements the error interface.
 func (e *statusError) Error() string { return e.cause.Error() }
 
+// Unwrap returns the cause.
+func (e *statusError) Unwrap() error { return e.cause }
+
 // errorResponse is the body of every error response on the admin port.
 type errorResponse struct {
 	Errors []*check.FieldError `json:"errors"`

@@ -20,6 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -126,6 +127,8 @@ func withDefaults(o Options) Options {
 	}
 	o.Keys = apikeys.New(o.Shared, nil)
 	o.Audit = audit.New(o.Shared, "me", o.Log)
+	o.Exceptions = exceptions.New(o.Shared)
+	o.ListOverrides = func() []limits.Override { return nil }
 	o.Revoked = revocation.New(o.Shared)
 
 	return o

@@ -11,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
@@ -27,6 +28,8 @@ type usageResponse struct {
 	Shadow       bool   `json:"shadow,omitempty"`
 	Used         int    `json:"used"`
 	Warning      string `json:"warning,omitempty"`
+
+	Override *exceptions.Terms `json:"override,omitempty"`
 }
 
 // limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
@@ -48,14 +51,11 @@ func (s *Server) limit(c fiber.Ctx) error {
 		return err
 	}
 
-	key := c.Query("key")
-	found, err := s.opts.FindLimit(name, key)
-	switch {
-	case errors.Is(err, limits.ErrUnknownLimit):
-		return withStatus(fiber.StatusNotFound, err)
-	case err != nil:
-		return withStatus(fiber.StatusBadRequest, err)
-	case request.Return > 0 && found.Bucket.Limit.Kind == limiter.Concurrency:
+	found, err := s.findBucket(name, c.Query("key"))
+	if err != nil {
+		return err
+	}
+	if request.Return > 0 && found.Bucket.Limit.Kind == limiter.Concurrency {
 		return withStatus(fiber.StatusBadRequest,
 			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
 	}
@@ -80,7 +80,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 		tokens := min(request.Return, state.Used)
 		event := audit.Event{
 			Action:  "return_tokens",
-			Subject: strings.TrimSpace(name + " " + key),
+			Subject: strings.TrimSpace(name + " " + found.Bucket.Key),
 			Old:     fmt.Sprint(state.Used, " used"),
 		}
 
@@ -99,13 +99,39 @@ func (s *Server) limit(c fiber.Ctx) error {
 			event.New += fmt.Sprintf(", as shares of %d", state.Capacity)
 		}
 		s.record(c, event)
+
+		if tokens > 0 && found.Bucket.Limit.Kind == limiter.Quota {
+			warning = fmt.Sprintf("this has lowered the caller's bill by %d; "+
+				"to give a caller more and still bill all of it, use gateway limits set", tokens)
+		}
 	}
 
 	usage := describeUsage(found, state)
-	usage.Key = key
 	usage.Warning = warning
 
 	return sendJSON(c, fiber.StatusOK, usage)
+}
+
+// findBucket returns the bucket that an operator has named, or an error with a status. If the limit counts by a claim,
+// the user of an API key, such as key:shop, stands for that key's claim.
+func (s *Server) findBucket(name, key string) (limits.Lookup, error) {
+	found, err := s.opts.FindLimit(name, key)
+
+	keyName, isAPIKey := strings.CutPrefix(key, revocation.APIKeyUser)
+	if err == nil && isAPIKey && found.Claim != "" {
+		apiKey, _ := s.opts.Keys.Describe(keyName)
+		if value := apiKey.Claims[found.Claim]; value != "" {
+			found, err = s.opts.FindLimit(name, value)
+		}
+	}
+
+	switch {
+	case errors.Is(err, limits.ErrUnknownLimit):
+		return limits.Lookup{}, withStatus(fiber.StatusNotFound, err)
+	case err != nil:
+		return limits.Lookup{}, withStatus(fiber.StatusBadRequest, err)
+	}
+	return found, nil
 }
 
 // describeUsage returns the response for a bucket, without a warning.
@@ -117,6 +143,8 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 		Shadow: found.Bucket.Limit.Shadow,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
+
+		Override: found.Override,
 	}
 
 	limit := found.Bucket.Limit
@@ -126,7 +154,7 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 		if state.IsCallersCapacity {
 			usage.LastCapacity = &state.Capacity
 		}
-	case limit.IsUnlimited:
+	case limit.IsUnlimited, found.Override != nil && found.Override.IsUnlimited:
 	case limit.Kind == limiter.Quota:
 		// The bucket keeps the capacity of its last request, but a reload may have changed the quota since.
 		usage.Capacity = &limit.Capacity
@@ -145,7 +173,7 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 // node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know the
 // rate, and may have converted that time to tokens with the configured one.
 func mayBeScaled(found limits.Lookup, state limiter.BucketState) bool {
-	return found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
+	return found.Bucket.Limit.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 }
 
 func scaledWarning(state limiter.BucketState) string {
@@ -200,8 +228,31 @@ func (s *Server) wrongBucketHint(found limits.Lookup) string {
 		return "if the list of the usage has hashed or quoted this key, look up the value that the caller has sent"
 	}
 
+	if found.Claim != "" {
+		return s.wrongClaimHint(found.Claim, found.Bucket.Key)
+	}
+	return s.wrongUserHint(found.User)
+}
+
+// wrongClaimHint returns a hint if the administrator has probably named an API key instead of the value of a claim.
+func (s *Server) wrongClaimHint(claim, value string) string {
+	keyName, isKey := strings.CutPrefix(value, revocation.APIKeyUser)
+	apiKey, _ := s.opts.Keys.Describe(keyName)
+
+	switch counted := apiKey.Claims[claim]; {
+	case isKey && counted == "":
+		return fmt.Sprintf("this node knows no API key %q with the claim %s", keyName, claim)
+	case counted != "" && counted != value:
+		return fmt.Sprintf("the API key %q is counted under its claim %s, which is %q", keyName, claim, counted)
+	}
+
+	return ""
+}
+
+// wrongUserHint returns a hint if probably no caller has this user name.
+func (s *Server) wrongUserHint(user string) string {
 	issuers := s.opts.Running().JWT
-	keyName, isKey := strings.CutPrefix(found.User, revocation.APIKeyUser)
+	keyName, isKey := strings.CutPrefix(user, revocation.APIKeyUser)
 	exists := s.opts.Keys.Has(keyName)
 
 	switch {
@@ -209,7 +260,7 @@ func (s *Server) wrongBucketHint(found limits.Lookup) string {
 		return fmt.Sprintf("this node knows no API key %q", keyName)
 	case !isKey && exists:
 		return fmt.Sprintf("the API key %q is counted as the user %s", keyName, revocation.APIKeyUser+keyName)
-	case issuers.VerifiesTokens() && lacksPrefix(found.User, issuers):
+	case issuers.VerifiesTokens() && lacksPrefix(user, issuers):
 		return fmt.Sprintf("users with a JWT begin with one of %q", issuers.UserPrefixes())
 	}
 

@@ -172,6 +172,7 @@ paths:
       operationId: refundTokens
       tags: [Limits]
       summary: Refund tokens to a caller
+      description: For a quota, this lowers the bill. `POST /overrides` gives a caller more without that.
       x-role: operator
       requestBody:
         required: true
@@ -227,6 +228,131 @@ paths:
         "404": {description: There is no such limit, content: *errors}
         "503": {description: "Redis or one of its shards is unavailable, or the list is too long", content: *errors}
         <<: *access
+
+  /overrides:
+    get:
+      operationId: listOverrides
+      tags: [Limits]
+      summary: List the numbers that are set for single callers
+      x-role: viewer
+      responses:
+        "200":
+          description: All overrides that have not expired
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LimitOverride"}}}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    post:
+      operationId: setOverride
+      tags: [Limits]
+      summary: Give one caller another number for a while
+      description: A quota keeps its usage, and counts even if it is unlimited. A rate whose number changes is refilled.
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              description: Has either `number` or `unlimited`
+              required: [limit, key]
+              properties:
+                <<: &bucket
+                  limit: {type: string, description: "The `name` or `id` of a limit in `GET /cluster`"}
+                  key: {type: string, description: "The user, address or value that is limited"}
+                number: &number {type: integer, format: int64, description: "Replaces the rate, quota or concurrency"}
+                unlimited: {type: boolean}
+                for_s:
+                  type: integer
+                  minimum: 1
+                  maximum: 31622400
+                  description: Required, except for a quota, where the default is the rest of its period
+            example: {limit: calls, key: acme, number: 50000}
+      responses:
+        <<: &limitOverrideResponses
+          "200":
+            description: The override
+            content: &limitOverride
+              application/json:
+                schema: {allOf: [{$ref: "#/components/schemas/LimitOverride"}, {$ref: "#/components/schemas/Receipt"}]}
+          "202": {description: *notDurable, content: *limitOverride}
+          "400": {$ref: "#/components/responses/Invalid"}
+          "503": {$ref: "#/components/responses/Unavailable"}
+          <<: *access
+        "404": {description: There is no such limit, content: *errors}
+        "409": &tooManyExceptions {description: There are too many blocks and overrides, content: *errors}
+    delete:
+      operationId: deleteOverride
+      tags: [Limits]
+      summary: End an override
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, required: [limit, key], properties: *bucket}
+            example: {limit: calls, key: acme}
+      responses:
+        <<: *limitOverrideResponses
+        "404": {description: There is no such override, content: *errors}
+
+  /blocks:
+    get:
+      operationId: listBlocks
+      tags: [Blocks]
+      summary: List the blocked users and addresses
+      x-role: viewer
+      responses:
+        "200":
+          description: All blocks that have not expired, users first
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Block"}}}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    post:
+      operationId: addBlock
+      tags: [Blocks]
+      summary: Block a user or an address on all routes for a while
+      description: Replaces an earlier block of the same user or network, even a longer one.
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              description: &addressOrUser Has either `address` or `user`
+              required: [for_s]
+              properties:
+                <<: &blocked
+                  address: {type: string, description: An address or a CIDR}
+                  user: {type: string, description: "The API key shop is the user `key:shop`"}
+                for_s: {type: integer, minimum: 1, maximum: 31622400}
+            example: {address: 203.0.113.0/24, for_s: 3600}
+      responses:
+        <<: &blockResponses
+          "200":
+            description: The block
+            content: &block
+              application/json:
+                schema: {allOf: [{$ref: "#/components/schemas/Block"}, {$ref: "#/components/schemas/Receipt"}]}
+          "202": {description: *notDurable, content: *block}
+          "400": {$ref: "#/components/responses/Invalid"}
+          "503": {$ref: "#/components/responses/Unavailable"}
+          <<: *access
+        "409": *tooManyExceptions
+    delete:
+      operationId: deleteBlock
+      tags: [Blocks]
+      summary: End a block
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, description: *addressOrUser, properties: *blocked}
+            example: {address: 203.0.113.0/24}
+      responses:
+        <<: *blockResponses
+        "404": {description: There is no such block, content: *errors}
 
   /route:
     post:
@@ -536,6 +662,24 @@ components:
         backend: {type: string, description: "A `backend` of the breakers in `GET /cluster`"}
         state: {type: string, enum: [open, closed, auto], description: "`auto` ends an override"}
         for_s: {type: integer, description: How long the override lasts. Required unless the state is `auto`.}
+    Block:
+      type: object
+      description: *addressOrUser
+      required: [until, by]
+      properties:
+        <<: *blocked
+        until: &until {type: string, format: date-time}
+        by: &by {type: string, description: The administrator who has set it}
+    LimitOverride:
+      type: object
+      required: [limit, key, until, by]
+      properties:
+        <<: *bucket
+        number: *number
+        unlimited: {type: boolean}
+        until: *until
+        by: *by
+        unused: {type: boolean, description: "The limit is gone, or has another kind, period, `key_by` or `cost_from`"}
     Usage:
       type: object
       required: [limit, key, used, reset_s]
@@ -556,3 +700,7 @@ components:
         reset_s: {type: integer, description: Seconds until the bucket is full again}
         shadow: {type: boolean, description: The limit rejects nothing}
         warning: {type: string, description: Why the bucket or its numbers may not be what was meant}
+        override:
+          type: object
+          required: [until, by]
+          properties: {number: *number, unlimited: {type: boolean}, until: *until, by: *by}

@@ -163,7 +163,7 @@ func changeAndShow[T any](a *app, method, path string, body any, format func(T) 
 
 	if len(result.Unconfirmed) > 0 {
 		fmt.Fprintln(a.stderr,
-			"warning: these nodes have not confirmed the change, and will receive it once they are reachable:",
+			"warning: these nodes have not confirmed the change, and will receive it once they are reachable or upgraded:",
 			strings.Join(result.Unconfirmed, ", "))
 	}
 	if !result.Durable {
@@ -172,7 +172,7 @@ func changeAndShow[T any](a *app, method, path string, body any, format func(T) 
 	}
 	a.warn(result.Warning)
 
-	if err := a.print(response, format(changed)); err != nil {
+	if err := a.print(response, sanitize(format(changed))); err != nil {
 		return err
 	}
 

@@ -170,7 +170,13 @@ func (c claimsFlag) Set(pair string) error {
 // durationFlag is a duration that can also be a number of days, such as 30d.
 type durationFlag time.Duration
 
-func (d *durationFlag) String() string { return time.Duration(*d).String() }
+// String returns the default for the help, or "" if there is none.
+func (d *durationFlag) String() string {
+	if *d == 0 {
+		return ""
+	}
+	return time.Duration(*d).String()
+}
 
 // Type returns the name of the value in the help.
 func (*durationFlag) Type() string { return "DURATION" }

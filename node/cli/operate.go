@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -25,6 +26,7 @@ type bucketState struct {
 	Capacity, Remaining json.Number   // empty if they depend on the plan or a claim
 	ResetS              time.Duration `json:"reset_s"`
 	Warning             string
+	Override            *exceptions.Terms
 }
 
 // describeBucket returns the lines of a table that shows the usage of a bucket. If the response has a warning, it
@@ -32,10 +34,14 @@ type bucketState struct {
 func (a *app) describeBucket(b bucketState) []string {
 	a.warn(b.Warning)
 
-	return []string{
+	lines := []string{
 		"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN",
 		row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second),
 	}
+	if b.Override != nil {
+		lines = append(lines, "", row("override: "+b.Override.String()))
+	}
+	return lines
 }
 
 // bucketPath returns the admin API path of the bucket that the arguments NAME [KEY] select: /limits/NAME?key=KEY.
@@ -48,13 +54,17 @@ func bucketPath(args []string) string {
 const bucketArgumentsHelp = `.
 
 NAME is the first column of gateway limits list; put it in quotes. KEY is the
-user, address or value that is limited. The API key shop is the user key:shop.`
+user, address or value that is limited. The API key shop is the user key:shop.
+In a limit by a claim, key:shop stands for that claim of the key.`
 
 func (a *app) limitsCommand() *cobra.Command {
-	return group("limits", "Look up, list and reset the usage of limits",
+	return group("limits", "Look up the usage of limits, and change them for one caller",
 		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits),
 		a.showLimitCommand(),
 		a.usageCommand(),
+		a.setLimitCommand(),
+		a.unsetLimitCommand(),
+		a.listOverridesCommand(),
 		a.resetLimitCommand(),
 	)
 }
@@ -72,7 +82,7 @@ func (a *app) showLimitCommand() *cobra.Command {
 func (a *app) resetLimitCommand() *cobra.Command {
 	var tokens uint
 	var cmd *cobra.Command
-	const short = "Refund what a caller has used of a limit"
+	const short = "Refund what a caller has used, which lowers the bill"
 	cmd = a.command("reset NAME [KEY]", short, apiFlags, func(args []string) error {
 		if tokens == 0 && cmd.Flags().Changed("tokens") {
 			return usageError("--tokens: must be positive, got 0; leave it out to refund everything")
@@ -95,7 +105,10 @@ func (a *app) resetLimitCommand() *cobra.Command {
 		return a.print(response, a.describeBucket(state)...)
 	})
 
-	cmd.Long = short + bucketArgumentsHelp
+	cmd.Long = short + bucketArgumentsHelp + `
+
+A refund cannot be undone. To give a caller more and still bill all of it, use
+gateway limits set.`
 	cmd.Flags().UintVar(&tokens, "tokens", 0, "refund only `N` tokens")
 	return cmd
 }

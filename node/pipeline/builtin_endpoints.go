@@ -124,7 +124,7 @@ func health(c fiber.Ctx) error { return c.JSON(fiber.Map{"status": "ok"}, fiber.
 const maxLoadingTime = 30 * time.Second
 
 // ready responds with 503 while the node is starting or draining. Starting includes waiting for the public keys of its
-// JWT issuers, and for the API keys and revocations.
+// JWT issuers, and for the API keys, revocations, blocks and overrides.
 //
 // During a Redis outage, the status is "degraded", but still 200. Otherwise, the load balancer would remove all nodes
 // at once.
@@ -143,7 +143,7 @@ func (p *Pipeline) ready(c fiber.Ctx) error {
 		return notReady("starting")
 	}
 
-	isLoaded := p.options.Revocations.IsLoaded() && p.options.APIKeys.IsLoaded()
+	isLoaded := p.options.Revocations.IsLoaded() && p.options.APIKeys.IsLoaded() && p.options.Exceptions.IsLoaded()
 	mustLoad := p.options.Now().Sub(p.started) < maxLoadingTime || p.options.Store.HasWrongKey()
 	if !p.options.Keys.IsReady() || (!isLoaded && mustLoad) {
 		return notReady("starting")

@@ -94,6 +94,10 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 		if err != nil {
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
+		if err := req.checkUserBlock(); err != nil {
+			req.outcome.hasFailed = true
+			return err
+		}
 	}
 
 	requestCtx := req.ctx

@@ -63,6 +63,7 @@ var (
 	TokenInvalid         = define(401, "token-invalid", "The credentials are invalid.")
 	Forbidden            = define(403, "forbidden", "Insufficient permissions.")
 	AddressDenied        = define(403, "address-denied", "Access from this IP address is not allowed.")
+	Blocked              = define(403, "blocked", "Access is blocked.")
 	NoRoute              = define(404, "no-route", "No route matches this path.").causedBy(setting.Path("routes"))
 	MethodNotAllowed     = define(405, "method-not-allowed", "The method is not allowed for this path.")
 	RequestTimeout       = define(408, "request-timeout", "The request did not arrive in time.")

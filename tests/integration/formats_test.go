@@ -57,6 +57,7 @@ func startFormatsNode(t *testing.T, redisAddr, upstream string, after time.Durat
 		Bind:  "127.0.0.1:0",
 		Routes: []string{
 			`path: /private, auth_required: true, respond: {}`,
+			`path: /limited, respond: {}, rate_limit: {name: calls, rate: 1, per: day}`,
 			`path: /failed, upstream: "http://` + failedBackend + `"`,
 			`path: /stopped, upstream: "http://` + stoppedBackend + `"`,
 			`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
@@ -100,6 +101,9 @@ func makeChanges(t *testing.T, n *harness.Node) map[string]string {
 
 	admin("POST", "/auth/revocations", `{"jti": "stolen"}`)
 	admin("POST", "/auth/revocations", `{"user": "mallory"}`)
+	admin("POST", "/blocks", `{"user": "trudy", "for_s": 86400}`)
+	admin("POST", "/blocks", `{"address": "203.0.113.0/24", "for_s": 86400}`)
+	admin("POST", "/overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 500, "for_s": 86400}`)
 	admin("POST", "/cluster/breakers", `{"backend": "`+stoppedBackend+`", "state": "open", "for_s": 86400}`)
 	admin("POST", "/cache/purge", `{"path": "/items/purged"}`)
 
@@ -113,8 +117,8 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 	if got := n.Metrics().Sum("gateway_cache_purges_total"); got != 1 {
 		t.Errorf("the node has applied %v purges, want 1", got)
 	}
-	if got := strings.Count(n.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != 12 {
-		t.Errorf("the audit log has %d events, want 12", got)
+	if got := strings.Count(n.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != 14 {
+		t.Errorf("the audit log has %d events, want 14", got)
 	}
 
 	for name, want := range map[string]int{
@@ -142,6 +146,7 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 		{user: "alice", jti: "valid", want: 200},
 		{user: "alice", jti: "stolen", want: 401},
 		{user: "mallory", jti: "valid", want: 401},
+		{user: "trudy", jti: "valid", want: 403},
 	} {
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
 			"iss": "api-gateway",
@@ -153,6 +158,13 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 		if got := n.Get("/private", "Authorization", "Bearer "+token).Status; got != c.want {
 			t.Errorf("the token %s of %s: got %d, want %d", c.jti, c.user, got, c.want)
 		}
+	}
+
+	if blocks := n.AdminRequest("GET", "/blocks", "").Body; !strings.Contains(blocks, "203.0.113.0/24") {
+		t.Errorf("the network is not blocked: %s", blocks)
+	}
+	if got := n.Get("/limited").Header.Get("X-RateLimit-Limit"); got != "500" {
+		t.Errorf("the limit is %s, want the override of 500", got)
 	}
 
 	if got := n.Cluster().Breaker(stoppedBackend); got.Override == nil || got.State != "open" {
@@ -257,6 +269,9 @@ func TestPeerFromTheFuture(t *testing.T) {
 
 		peer.pull("revocations")
 		peer.await(t, "the node has passed on the later field", kindPage, laterField)
+
+		peer.pull("a later map")
+		peer.await(t, "the node has answered that it has no such entries", kindPage, "a later map")
 	})
 }
 
@@ -318,6 +333,7 @@ func TestNamesOfRedisKeys(t *testing.T) {
 	want := []string{
 		"gateway:map:api_keys:" + fingerprint,
 		"gateway:map:audit:" + fingerprint,
+		"gateway:map:exceptions:" + fingerprint,
 		"gateway:map:jwks:" + fingerprint,
 		"gateway:map:overrides:" + fingerprint,
 		"gateway:map:purges:" + fingerprint,
@@ -371,7 +387,7 @@ func TestRecordFormats(t *testing.T) {
 	r.Messages = peer.received()
 
 	r.Sync = [][]byte{peer.join(t)}
-	for _, name := range []string{"api_keys", "revocations", "overrides", "purges", "audit"} {
+	for _, name := range []string{"api_keys", "revocations", "exceptions", "overrides", "purges", "audit"} {
 		peer.pull(name)
 		r.Sync = append(r.Sync, peer.await(t, "a page of "+name, kindPage, string(encode(name))))
 	}

@@ -92,6 +92,7 @@ func fromTheFuture(message []byte) []byte {
 			next = extend(append(next, d...))
 		default: // JSON
 			next = bytes.Replace(data, []byte("{"), []byte(`{"later":[1],`), 1)
+			next = bytes.Replace(next, []byte("[1],}"), []byte("[1]}"), 1) // the object was empty
 		}
 		out = append(out, encode(topic, next)...)
 	}

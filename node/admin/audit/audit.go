@@ -38,6 +38,9 @@ type Event struct {
 	Subject string    `json:"subject"` // what was changed, such as the name of the key
 	Old     string    `json:"old"`
 	New     string    `json:"new"`
+
+	// IsLocal keeps the event out of the shared list, so only the node that has handled the admin request logs it.
+	IsLocal bool `json:"-"`
 }
 
 // Log holds the latest changes made in the whole cluster. It is an index over a replicated map, and is safe for
@@ -73,18 +76,22 @@ func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
 	return l
 }
 
-// Record fills in the event's ID, At and Through, and logs it. The caller must commit the returned change so that the
+// Record fills in the event's ID, At and Through, and logs it. The caller must commit the returned changes so that the
 // event reaches the other nodes.
-func (l *Log) Record(e Event) replicated.Change {
+func (l *Log) Record(e Event) []replicated.Change {
 	e.ID = rand.Text()
 	e.At = l.now().UTC()
 	e.Through = l.self
 	l.write(e)
 
+	if e.IsLocal {
+		return nil
+	}
+
 	// Set cannot fail: a shortened event fits into an entry, and a full map evicts its oldest one.
 	value, _ := json.Marshal(e.shortened())
 	change, _ := l.shared.Set(e.ID, value, time.Time{})
-	return change
+	return []replicated.Change{change}
 }
 
 // index is called for each change of the replicated map. It updates l.events, and logs the events that other nodes

@@ -73,6 +73,9 @@ func (r *Result) Text() string {
 		if limit.Key != "" {
 			line += "; counted as " + limit.Key
 		}
+		if limit.Override != nil {
+			line += "; the caller's override is " + limit.Override.String()
+		}
 		limits = append(limits, line)
 	}
 	section("limits", limits...)

@@ -2,6 +2,7 @@ package limits
 
 import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 )
 
 // Check is a limit that applies to the request of a dry run.
@@ -11,6 +12,8 @@ type Check struct {
 	IsShadow  bool   `json:"shadow,omitempty"`
 	IsReached bool   `json:"reached"`       // the request gets as far as this limit
 	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
+
+	Override *exceptions.Terms `json:"override,omitempty"` // replaces the number in About
 }
 
 // recordDryRun notes that a dry run has reached these buckets, without charging them.
@@ -29,6 +32,9 @@ func (r *Reservations) Checks() (checks []Check) {
 	plan := r.Plan()
 	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
 		check := Check{Setting: string(l.setting), About: l.aboutPlan(plan.Name), IsShadow: l.Shadow}
+
+		bucketKey, isAnonymous := r.bucketKey(l)
+		check.Override = r.route.set.findOverride(l, bucketKey, isAnonymous)
 
 		for _, taken := range r.list {
 			if l.find(taken.Limit) != nil {

@@ -41,6 +41,7 @@ type Limit struct {
 	variesByCaller bool         // see [Set.Find]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
 	errExceeded    error        // built once, because clients cause it all the time
+	unit           uint32       // see [unitOf]
 	shadowName     string       // see [Limit.ShadowName]
 }
 
@@ -95,6 +96,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 		l.shadowName = strings.Join([]string{l.ID, c.Settings(), c.DescribeByPlan()}, " ")
 	}
 
+	l.unit = unitOf(l)
 	l.errExceeded = l.problem().Because("%w", l.describe())
 	l.compileByPlan(owner, claims)
 	return l
@@ -200,6 +202,9 @@ func (l *Limit) find(limit *limiter.Limit) *Limit {
 	return nil
 }
 
+// isByIP reports whether a bucket belongs to the limit's byIP fallback.
+func (l *Limit) isByIP(b limiter.Bucket) bool { return b.Limit.ID == l.byIP.ID }
+
 // counter returns the limit that counts a request: l itself, or its byIP fallback.
 func (l *Limit) counter(isByIP bool) *limiter.Limit {
 	if isByIP {
@@ -208,12 +213,12 @@ func (l *Limit) counter(isByIP bool) *limiter.Limit {
 	return &l.Limit
 }
 
-// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the limit ignores the
-// caller's plan, see [Limit.byPlan].
+// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller is exempt,
+// see [Reservations.callerLimit].
 func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 	bucketKey, isAnonymous := r.bucketKey(l)
 
-	limit := r.callerLimit(l, isAnonymous)
+	limit := r.callerLimit(l, bucketKey, isAnonymous)
 	if limit == nil {
 		return limiter.Bucket{}, false
 	}
@@ -222,10 +227,14 @@ func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 
 // callerLimit decides the caller's number, and returns the limit with that number. The number is the first of these:
 //
-//  1. The caller's claim in number_from.
-//  2. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
-//  3. The limit's own number. So nobody is unlimited because a plan was left out.
-func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
+//  1. An operator's override for the bucket. The result can be nil, see [withOverride].
+//  2. The caller's claim in number_from.
+//  3. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
+//  4. The limit's own number. So nobody is unlimited because a plan was left out.
+func (r *Reservations) callerLimit(l *Limit, bucketKey string, isByIP bool) *limiter.Limit {
+	if override := r.route.set.findOverride(l, bucketKey, isByIP); override != nil {
+		return withOverride(l.counter(isByIP), override)
+	}
 	if number := r.claimedNumber(l); number > 0 {
 		return l.counter(isByIP).WithNumber(number)
 	}

@@ -117,7 +117,7 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
 	r.removeRepeatedKeysOf(l)
-	bucket, _ := r.bucket(l) // limits for failed logins have no by_plan, so they limit every caller
+	bucket, _ := r.bucket(l) // limits for failed logins have neither by_plan nor overrides, so they limit every caller
 	if r.caller.IsDryRun {
 		r.recordDryRun(bucket)
 		return nil

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 )
 
 // ErrUnknownLimit is wrapped by the error of [Set.LookUp] if no limit has the name.
@@ -35,23 +37,25 @@ type Lookup struct {
 	MayBeStandIn bool
 	// PlanIDs lists the IDs under which the limit counts the callers of some plans, see [Limit.PlanIDs].
 	PlanIDs []string
-	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the usage as the time to refill it, and
-	// converting that to tokens needs the caller's rate. Only a node that has served the caller knows that rate.
-	HasOwnRates bool
+	// Claim is the name of the claim that is the limit's only key, or "".
+	Claim string
+	// Override is what an operator has set for the bucket, or nil. If it has a number, so does the limit in Bucket.
+	Override *exceptions.Terms
+
+	owner *Limit
 }
 
 // LookUp returns the bucket for the name or ID of a limit and a key. A key that no request can have would always show
 // an unused bucket, so it is rejected with a [check.FieldError]. Any other error wraps [ErrUnknownLimit].
 func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	limit, variesByCaller := s.Find(name)
-	if limit == nil {
+	if limit == nil || name == "" { // the empty name would match a limit that has none
 		return Lookup{}, fmt.Errorf("%w %q; see gateway limits list", ErrUnknownLimit, name)
 	}
 
-	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, Name: name, VariesByCaller: variesByCaller}
 	owner := s.ownerOf(limit)
+	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, Name: name, VariesByCaller: variesByCaller, owner: owner}
 	found.About = owner.About()
-	found.HasOwnRates = limit.Kind == limiter.TokenBucket && owner.Config.NumberFrom != ""
 	found.PlanIDs = slices.Sorted(maps.Values(owner.PlanIDs()))
 
 	isGlobal := limit.Scope == limiter.ScopeGlobal
@@ -98,6 +102,17 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 
 	found.Bucket.Key = strings.Join(parts, ",")
 	found.MayBeStandIn = standIn.MatchString(bucketKey)
+	if len(owner.keys) == 1 && owner.keys[0].Kind == reqvalue.Claim {
+		found.Claim = owner.keys[0].Field
+	}
+
+	// With an override, the caller's plan and claims no longer matter.
+	found.Override = s.findOverride(owner, found.Bucket.Key, isAnonymous)
+	if found.Override != nil {
+		found.Bucket.Limit = cmp.Or(withOverride(limit, found.Override), limit)
+		found.VariesByCaller = false
+		found.PlanIDs = nil
+	}
 
 	return found, nil
 }

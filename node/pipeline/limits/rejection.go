@@ -34,12 +34,15 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 		r.rejection.reason = "limit cannot be checked without Redis"
 	}
 
+	override := r.route.set.findOverride(l, b.Key, l.isByIP(b))
 	switch {
 	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
 		return visible.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
 		return visible.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w",
 			l.describe())
+	case override != nil:
+		return fmt.Errorf("%w: the caller's override is %s", l.errExceeded, override)
 	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [limiter.Limit.WithNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
@@ -64,7 +67,7 @@ func (l *Limit) reason() string {
 }
 
 // configured returns the limit of the configuration that one of the request's buckets belongs to. The bucket's limit
-// can be a copy of it: the byIP fallback, or a copy with the number from the caller's claim or plan.
+// can be a copy of it: the byIP fallback, or a copy with the number from the caller's override, claim or plan.
 func (r *Reservations) configured(limit *limiter.Limit) *Limit {
 	var stack [8]*Limit
 	applicable := r.appendApplicable(stack[:0], r.route.All, r.route.planLimits(r.plan))

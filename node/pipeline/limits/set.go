@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -31,6 +32,8 @@ type Set struct {
 	names     map[string]bool   // see [config.Config.LimitNames]
 	addresses *clientip.Resolver
 	hasRedis  bool
+
+	exceptions *exceptions.List // has the overrides; can be nil
 }
 
 // Route has the limits of one route.
@@ -53,14 +56,16 @@ type Route struct {
 	countsFailures bool           // a limit of the route or of a plan counts failed logins
 }
 
-// NewSet compiles the global limits and the plans. addresses decides which addresses count as one client.
-func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
+// NewSet compiles the global limits and the plans. addresses decides which addresses count as one client. overrides
+// can be nil.
+func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *exceptions.List) *Set {
 	s := &Set{
-		Claims:    cfg.LimitClaims(),
-		byID:      map[string]*Limit{},
-		names:     cfg.LimitNames(),
-		addresses: addresses,
-		hasRedis:  cfg.Redis.Enabled(),
+		Claims:     cfg.LimitClaims(),
+		byID:       map[string]*Limit{},
+		names:      cfg.LimitNames(),
+		addresses:  addresses,
+		hasRedis:   cfg.Redis.Enabled(),
+		exceptions: overrides,
 	}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
 

@@ -9,7 +9,7 @@ import (
 // A route without a per-IP limit has one for failed authentications.
 func TestDefaultLimitOfFailedAuth(t *testing.T) {
 	t.Parallel()
-	set := NewSet(&config.Config{}, nil)
+	set := NewSet(&config.Config{}, nil, nil)
 	limit := set.AddRoute(&config.Route{Path: []string{"/x"}}, "/x", "routes[0]", nil).failedAuth
 
 	hasDefaultRate := limit.Rate == failedAuthRPS && limit.Capacity == failedAuthRPS && limit.Period.Seconds() == 1

@@ -17,7 +17,7 @@ func Diff(old, next *config.Config) config.Difference {
 
 // quotasOf compiles only the limits, so it needs neither a node nor the configuration's secrets.
 func quotasOf(cfg *config.Config) *limits.Quotas {
-	set := limits.NewSet(cfg, nil)
+	set := limits.NewSet(cfg, nil, nil)
 	byRoute := map[string]*limits.Route{}
 	for i := range cfg.Routes {
 		route := &cfg.Routes[i]

@@ -1,0 +1,115 @@
+package admin
+
+import (
+	"errors"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+)
+
+// OverrideRequest is the body of POST /overrides.
+type OverrideRequest struct {
+	Limit       string `json:"limit"`
+	Key         string `json:"key"`
+	Number      int    `json:"number"`
+	IsUnlimited bool   `json:"unlimited"`
+	ForS        *int   `json:"for_s,omitempty"` // for a quota, nil stands for the rest of its period
+}
+
+// setOverride responds to POST /overrides.
+func (s *Server) setOverride(c fiber.Ctx) error {
+	var request OverrideRequest
+	if err := readJSON(c, &request, `{"limit": "calls", "key": "alice", "number": 500, "for_s": 3600}`); err != nil {
+		return err
+	}
+	if err := s.checkCallerName("key", request.Key); err != nil {
+		return withStatus(fiber.StatusBadRequest, err)
+	}
+
+	found, err := s.findBucket(request.Limit, request.Key)
+	if err != nil {
+		return err
+	}
+
+	override, numberErr := found.NewOverride(request.Number, request.IsUnlimited)
+
+	var expiryErr error
+	switch limit := found.Bucket.Limit; {
+	case request.ForS != nil:
+		override.Until, expiryErr = s.expiryAfter(*request.ForS)
+	case limit.Kind == limiter.Quota:
+		override.Until = limit.WindowEnd(s.opts.Now()).UTC()
+	default:
+		expiryErr = check.Errorf("for_s", "must be set, because a %s limit has no period that could end the override",
+			limit.Kind)
+	}
+
+	if err := errors.Join(numberErr, expiryErr); err != nil {
+		return withStatus(fiber.StatusBadRequest, err)
+	}
+
+	response, old, err := s.setException(c, "set_override", override)
+	if err != nil {
+		return err
+	}
+
+	// Repeating a command must not give the caller more.
+	if old == nil || old.Number != override.Number || old.Unit != override.Unit {
+		response.warn(s.refillRate(found))
+	}
+	response.warn(s.wrongBucketHint(found))
+	return response.send(c)
+}
+
+// deleteOverride responds to DELETE /overrides.
+func (s *Server) deleteOverride(c fiber.Ctx) error {
+	var request struct {
+		Limit string `json:"limit"`
+		Key   string `json:"key"`
+	}
+	if err := readJSON(c, &request, `{"limit": "calls", "key": "alice"}`); err != nil {
+		return err
+	}
+	if err := s.checkCallerName("key", request.Key); err != nil {
+		return withStatus(fiber.StatusBadRequest, err)
+	}
+
+	// An override can always be deleted under the names that GET /overrides shows, even if its limit is gone. Other
+	// spellings, such as the limit's ID, need a lookup.
+	subject := exceptions.Subject{Limit: request.Limit, Key: request.Key}
+	found, lookupErr := s.findBucket(request.Limit, request.Key)
+	if lookupErr == nil && s.opts.Exceptions.Find(subject) == nil {
+		subject = found.Subject()
+	}
+
+	response, err := s.deleteException(c, "delete_override", subject)
+	if err != nil {
+		return err
+	}
+
+	if found.Override != nil {
+		response.warn(s.refillRate(found))
+	}
+	return response.send(c)
+}
+
+// refillRate fills the bucket of a rate whose number has changed, and returns a warning if that fails. A rate stores
+// its usage as a share of the bucket, so an empty bucket would stay empty with any number. Other limits are left alone.
+func (s *Server) refillRate(found limits.Lookup) (warning string) {
+	if found.Bucket.Limit.Kind != limiter.TokenBucket {
+		return ""
+	}
+
+	state, err := s.opts.Refund(found.Bucket, 0)
+	if err == nil {
+		_, err = s.opts.Refund(found.Bucket, state.Used)
+	}
+	if err != nil {
+		return "the new rate applies, but the caller's bucket may not be refilled: " + err.Error()
+	}
+	return ""
+}

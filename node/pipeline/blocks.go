@@ -1,0 +1,25 @@
+package pipeline
+
+import (
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// checkAddressBlock rejects a client whose address an operator has blocked.
+func (req *request) checkAddressBlock() error {
+	block, isBlocked := req.pipeline.options.Exceptions.FindAddress(req.Client.IP)
+	if isBlocked {
+		return problem.Blocked.Because("%s is %s", block.Subject, block.Terms)
+	}
+	return nil
+}
+
+// checkUserBlock rejects a user whom an operator has blocked. It must follow each step that can name the user, because
+// the next such step can replace the name.
+func (req *request) checkUserBlock() error {
+	user := exceptions.Subject{User: req.principal.User}
+	if terms := req.pipeline.options.Exceptions.Find(user); terms != nil {
+		return problem.Blocked.Because("%s is %s", user, terms)
+	}
+	return nil
+}

@@ -1,0 +1,236 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	library "github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// administer sends a request such as "POST /blocks" to the admin port. It must succeed, and reach all nodes.
+func administer(t *testing.T, n *harness.Node, request, body string) string {
+	t.Helper()
+	method, path, _ := strings.Cut(request, " ")
+
+	resp := n.AdminRequest(method, path, body)
+	if resp.Status != http.StatusOK || strings.Contains(resp.Body, "unconfirmed") {
+		t.Fatalf("%s %s: got %d %s", request, body, resp.Status, resp.Body)
+	}
+	return resp.Body
+}
+
+// expectServed sends 30 requests for a user to the nodes in turn, and checks how many are served.
+func expectServed(t *testing.T, nodes []*harness.Node, user, plan string, want int) {
+	t.Helper()
+
+	served := 0
+	for i := range 30 {
+		if callAs(t, nodes[i%len(nodes)], user, plan, 1).Status == http.StatusOK {
+			served++
+		}
+	}
+	if served != want {
+		t.Errorf("%s: %d requests were served, want %d", user, served, want)
+	}
+}
+
+// Nothing here waits, because a change must hold on all nodes when its request returns.
+func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
+	t.Parallel()
+	const limit = "key_by: user, quota: 3, per: month, by_plan: {pro: 5}"
+
+	run := func(t *testing.T, config harness.Config) {
+		nodes := harness.StartCluster(t, 3, config)
+		harness.WaitForRedis(t, nodes...)
+		expectServed(t, nodes, "ann", "pro", 5)
+
+		administer(t, nodes[0], "POST /overrides", `{"limit": "calls", "key": "ann", "number": 12}`)
+		expectServed(t, nodes, "ann", "pro", 7)
+		expectServed(t, nodes, "bob", "pro", 5)
+
+		administer(t, nodes[1], "POST /overrides", `{"limit": "calls", "key": "ann", "unlimited": true}`)
+		expectServed(t, nodes, "ann", "pro", 30)
+
+		administer(t, nodes[2], "POST /blocks", `{"user": "ann", "for_s": 3600}`)
+		administer(t, nodes[2], "POST /blocks", `{"address": "203.0.113.0/24", "for_s": 3600}`)
+		expectServed(t, nodes, "ann", "pro", 0)
+
+		// Only Redis keeps the entries while no node runs.
+		for _, n := range nodes {
+			n.Get("/a", "X-Forwarded-For", "203.0.113.9").CheckProblem(t, 403, "blocked")
+			n.Stop()
+		}
+		nodes = harness.StartCluster(t, 2, config)
+		harness.WaitForRedis(t, nodes...)
+
+		callAs(t, nodes[0], "ann", "pro", 1).CheckProblem(t, 403, "blocked")
+		if got := listUsage(t, nodes[0], "").String(); got != "ann 42, bob 5" {
+			t.Errorf("got the bill %s, want the exempt requests but not the blocked ones", got)
+		}
+
+		administer(t, nodes[0], "DELETE /blocks", `{"user": "ann"}`)
+		expectServed(t, nodes, "ann", "pro", 30)
+		administer(t, nodes[1], "DELETE /overrides", `{"limit": "calls", "key": "ann"}`)
+		expectServed(t, nodes, "ann", "pro", 0)
+	}
+
+	t.Run("one Redis", func(t *testing.T) {
+		t.Parallel()
+		run(t, callsConfig(harness.StartRedis(t).Addr, limit))
+	})
+	t.Run("Redis Cluster", func(t *testing.T) {
+		t.Parallel()
+		config := callsConfig(startRedisCluster(t).servers[0].Addr, limit)
+		config.RedisMore = inRedisCluster
+		run(t, config)
+	})
+}
+
+func TestChangedRateIsRefilledOnce(t *testing.T) {
+	t.Parallel()
+	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, rate: 5, per: day, by_plan: {pro: 8}, strict: true")
+	nodes := harness.StartCluster(t, 3, config)
+	harness.WaitForRedis(t, nodes...)
+
+	for user, plan := range map[string]string{"ann": "default", "bob": "pro"} {
+		f := func(number string, want int) {
+			t.Helper()
+			body := fmt.Sprintf(`{"limit": "calls", "key": %q, %s, "for_s": 3600}`, user, number)
+			administer(t, nodes[0], "POST /overrides", body)
+			expectServed(t, nodes, user, plan, want)
+		}
+
+		callAs(t, nodes[1], user, plan, 10)
+		f(`"number": 20`, 20)
+		f(`"number": 20`, 0)
+		f(`"number": 2`, 2)
+		f(`"unlimited": true`, 30)
+	}
+}
+
+func TestOverrideOfConcurrency(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := callsConfig(harness.StartRedis(t).Addr, "")
+	config.Routes = []string{`path: /a, upstream: "` + upstream.URL + `", rate_limit: {name: calls, concurrency: 1}`}
+	n := startCalls(t, config)
+
+	defer nodetest.HoldRequest(t, n, upstream, "/a")()
+	upstream.Handle(func(http.ResponseWriter, *http.Request) {})
+	n.Get("/a").CheckProblem(t, 429, "concurrency-exceeded")
+
+	administer(t, n, "POST /overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 2, "for_s": 3600}`)
+	if got := n.Get("/a").Status; got != 200 {
+		t.Errorf("got %d, want a second permit", got)
+	}
+}
+
+func TestOverrideOfAQuotaEndsWithItsPeriod(t *testing.T) {
+	t.Parallel()
+	clock := testutil.NewClock(time.Date(2027, 1, 31, 22, 0, 0, 0, time.UTC))
+	config := callsConfig("", "key_by: ip, quota: 3, per: month, time_zone: Europe/Berlin")
+	n := harness.StartWithClock(t, config.YAML(), clock.Now)
+	n.Token = config.Token
+
+	n.AdminRequest("POST", "/overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 9}`)
+	for _, want := range []string{"9", "3"} {
+		clock.Advance(30 * time.Minute)
+		if got := n.Get("/a").Header.Get("X-RateLimit-Limit"); got != want {
+			t.Errorf("at %s: got the quota %s, want %s", clock.Now(), got, want)
+		}
+	}
+}
+
+func TestOverrideIsIgnoredIfItsLimitCountsSomethingElse(t *testing.T) {
+	t.Parallel()
+	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, rate: 5, per: day")
+	config.Routes[0] = strings.Replace(config.Routes[0], "respond: {}", "upstream: "+harness.StartUpstream(t).URL, 1)
+	n := startCalls(t, config)
+	administer(t, n, "POST /overrides", `{"limit": "calls", "key": "ann", "number": 1000, "for_s": 3600}`)
+
+	f := func(from, to string, wantUnused bool) {
+		t.Helper()
+		nodetest.Reload(t, n, strings.Replace(config.YAML(), from, to, 1))
+
+		isApplied := callAs(t, n, "ann", "default", 1).Header.Get("X-RateLimit-Limit") == "1000"
+		isMarked := strings.Contains(administer(t, n, "GET /overrides", ""), `"unused": true`)
+		if isApplied == wantUnused || isMarked != wantUnused {
+			t.Errorf("%s: applied is %t, and marked as unused is %t", to, isApplied, isMarked)
+		}
+	}
+	f("per: day", "per: hour", true)
+	f("rate: 5", "quota: 5", true)
+	f("key_by: user", `key_by: "claim:sub"`, true)
+	f("rate: 5", "rate: 5, cost_from: bytes", true)
+	f("rate: 5", "rate: 7", false)
+	f("name: calls", "name: other", true)
+
+	administer(t, n, "DELETE /overrides", `{"limit": "calls", "key": "ann"}`)
+}
+
+func TestWhomABlockHits(t *testing.T) {
+	t.Parallel()
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-User", r.Header.Get("Cookie"))
+	})
+	handlers := library.Middleware{
+		"responds": func(c fiber.Ctx) error { return c.SendString("served") },
+		"names": func(c fiber.Ctx) error {
+			library.SetUser(c, c.Get("Cookie"), nil)
+			return c.Next()
+		},
+	}
+
+	config := callsConfig(harness.StartRedis(t).Addr, "")
+	config.More = "defaults: {auth_optional: true, rate_limit: {name: calls, key_by: ip, quota: 100, per: month}}"
+	config.Routes = []string{
+		`path: /a, respond: {}`,
+		`path: /responds, respond: {}, middleware: [responds]`,
+		`path: /names, respond: {}, middleware: [names]`,
+		`path: /service, respond: {}, forward_auth: {url: "` + service + `", user_header: X-User, timeout_ms: 60000}`,
+	}
+	n := harness.StartWithMiddleware(t, config.YAML(), handlers)
+	n.Token = config.Token
+	harness.WaitForRedis(t, n)
+
+	for _, caller := range []string{
+		`"user": "ann"`, `"user": "192.0.2.1"`, `"address": "203.0.113.77/24"`, `"address": "2001:db8::1"`,
+	} {
+		administer(t, n, "POST /blocks", `{`+caller+`, "for_s": 3600}`)
+	}
+
+	f := func(want int, path string, headers ...string) {
+		t.Helper()
+		if got := n.Get(path, headers...); got.Status != want {
+			t.Errorf("%s %.20q: got %d %s, want %d", path, headers, got.Status, got.Body, want)
+		}
+	}
+	for user, want := range map[string]int{"ann": 403, "bob": 200} {
+		token := "Bearer " + harness.Token(t, user)
+		f(want, "/a", "Authorization", token)
+		f(want, "/responds", "Authorization", token)
+		for _, path := range []string{"/names", "/service"} {
+			f(want, path, "Cookie", user)
+			f(want, path, "Cookie", "another", "Authorization", token)
+		}
+	}
+	if got := listUsage(t, n, "").String(); got != "127.0.0.1 6" {
+		t.Errorf("got the bill %s, want only bob's 6 requests", got)
+	}
+
+	for address, want := range map[string]int{
+		"203.0.113.0": 403, "203.0.113.255": 403, "::ffff:203.0.113.1": 403, "2001:db8::2": 403,
+		"203.0.112.255": 200, "203.0.114.0": 200, "192.0.2.1": 200, "2001:db8:1::1": 200,
+	} {
+		f(want, "/a", "X-Forwarded-For", address)
+		f(200, "/health", "X-Forwarded-For", address)
+	}
+}
