@@ -32,7 +32,9 @@ type bucket struct {
 	local localState // what this node has admitted or refunded, but not sent to Redis yet
 	lease lease      // what Redis has charged, but this node has not used yet; always empty for a quota
 
-	receipts receipts // used only for quotas
+	// These are used only for quotas.
+	receipts    receipts
+	lastRequest lastRequest
 }
 
 // totalDebt returns the bucket's debt as far as this node can tell: the debt in Redis plus the local debt.
@@ -169,6 +171,7 @@ func (b *bucket) noteDataLoss(now instant) {
 		b.redis.markStale()
 	}
 	b.lease.awaitRecount(now)
+	b.lastRequest.resend()
 }
 
 // availableAt returns when Redis will have n tokens for the item, unless other nodes take them.

@@ -6,8 +6,8 @@
 -- subtracted from it. So both numbers only grow, and after a data loss, the highest values that any node has seen can
 -- restore them. Time does not refill a quota, so its clock always shows 0.
 --
--- Each bucket has three keys and one argument. The script returns the Unix time in microseconds, followed by four
--- numbers for each bucket:
+-- Each bucket has one argument and three keys, or four if the argument has terms. The script returns the Unix time in
+-- microseconds, followed by four numbers for each bucket:
 --
 --   1. the tokens taken or, if none were, too_few or too_few_in_another
 --   2. the time until the bucket is full, in microseconds
@@ -19,21 +19,21 @@ local too_few_in_another = -1
 local tolerance = 0.000001 -- stored times are rounded to 60 ns, so a bucket of ten would sometimes have nine tokens
 local max_refunded = 1000000000 -- in seconds; larger values lose precision and overflow Go's integers
 
--- Reads the keys and the argument of bucket i. The argument is scriptArgs in redis.go, as JSON. It omits
--- most values that are zero.
+-- Reads the argument of bucket i, and its keys from first_key on. The argument is scriptArgs in redis.go, as JSON. It
+-- omits most values that are zero.
 --
 -- From here on, times are in seconds. Amounts are debts (the time it takes to refill them), unless they are called
 -- tokens.
-local function read_bucket(i)
+local function read_bucket(i, first_key)
   local args = cjson.decode(ARGV[i])
   local limit = args.Limit
   local request = args.Request
   local known = args.Known or {}
 
   return {
-    key = KEYS[3 * i - 2],
-    refunded_key = KEYS[3 * i - 1],
-    lease_key = KEYS[3 * i], -- holds the leases of a rate, or the receipts of a quota
+    key = KEYS[first_key],
+    refunded_key = KEYS[first_key + 1],
+    lease_key = KEYS[first_key + 2], -- holds the leases of a rate, or the receipts of a quota
 
     interval = limit.Interval / nanos_per_second, -- the emission interval: the debt of one token
     burst_offset = limit.BurstOffset / nanos_per_second, -- the debt of an empty bucket
@@ -53,6 +53,8 @@ local function read_bucket(i)
 
     lease = args.Lease and read_lease(args.Lease), -- nil unless the node renews its lease
     receipt = args.Receipt, -- nil unless the bucket is a quota
+    terms = args.Terms, -- nil unless a quota has had a request since its last call
+    terms_key = args.Terms and KEYS[first_key + 3],
     taken = too_few,
   }
 end
@@ -100,6 +102,22 @@ local function load_bucket(bucket)
   end
 end
 
+-- Stores the plan and the quota of a node's last request as "AT QUOTA PLAN", unless Redis knows a later request. Nodes
+-- report late, by a second or by a whole outage, so the order of their calls says nothing.
+local function store_terms(bucket)
+  local terms = bucket.terms
+  local stored = redis.call("MGET", bucket.terms_key)[1] or ""
+
+  -- A time in the future would hold off later requests, so it is neither stored nor believed.
+  local at = min(terms.At, unix_micros)
+  local stored_at = parse(string.match(stored, "^%d+"), unix_micros) or 0
+
+  if at >= stored_at then
+    local value = string.format("%.0f %.0f ", at, terms.Quota) .. (terms.Plan or "")
+    redis.call("SET", bucket.terms_key, value, "EX", bucket.quota_ttl)
+  end
+end
+
 -- Charges the tokens taken, stores the bucket, and returns the time until it is full.
 local function store_bucket(bucket)
   local charge = max(bucket.taken, 0) * bucket.interval
@@ -128,6 +146,10 @@ local function store_bucket(bucket)
     end
   end
 
+  if needs_key and bucket.terms then
+    store_terms(bucket)
+  end
+
   local leased_tokens = max(bucket.taken - bucket.need, 0)
   store_lease(bucket, leased_tokens * bucket.interval)
 
@@ -136,8 +158,11 @@ end
 
 -- Read the arguments. A call that the node has already rolled back must have no effect.
 local buckets = {}
-for i = 1, #KEYS / 3 do
-  buckets[i] = read_bucket(i)
+local next_key = 1
+for i = 1, #ARGV do
+  buckets[i] = read_bucket(i, next_key)
+  next_key = next_key + (buckets[i].terms and 4 or 3)
+
   if buckets[i].receipt and is_rolled_back(buckets[i]) then
     return {} -- nobody waits for the reply
   end

@@ -87,6 +87,9 @@ func (c *nodeClock) now() instant { return max(instant(c.clock().Sub(c.created))
 // this node's, so that all nodes reset a quota at the same moment.
 func (c *nodeClock) wallTime(now instant) time.Time { return time.Unix(0, c.epoch.Load()+int64(now)) }
 
+// redisTime converts an instant to the Redis clock. The result is too late by the time that a call takes to reach Redis.
+func (c *nodeClock) redisTime(t instant) unixMicros { return unixMicros(c.wallTime(t).UnixMicro()) }
+
 // background is the state of the limiter's background goroutines.
 type background struct {
 	ctx       context.Context

@@ -46,6 +46,7 @@ type query struct {
 // item is the part of a query that checks one bucket.
 type item struct {
 	limit     *Limit
+	plan      string // see [Bucket.Plan]
 	bucket    *bucket
 	cost      tokens
 	minCost   tokens  // [Bucket.Cost]; with [Limit.CostFrom], cost can be higher
@@ -118,7 +119,7 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 // add appends an item for the bucket. The wall time selects the day, week or month of a quota.
 func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
 	cost := tokens(max(b.Cost, 1))
-	it := item{limit: b.Limit, cost: cost, minCost: cost}
+	it := item{limit: b.Limit, plan: b.Plan, cost: cost, minCost: cost}
 	switch {
 	case b.Limit.onlyCounts():
 		it.maxDelay = b.Limit.maxOffset() // the request may overdraw the bucket without bound, and does not wait

@@ -30,7 +30,11 @@ type scriptArgs struct {
 	Known   knownArgs   `json:",omitzero"`
 	Lease   leaseArgs   `json:",omitzero"` // omitted unless the call renews the lease
 	Receipt receiptArgs `json:",omitzero"` // omitted unless the limit is a quota
+	Terms   termsArgs   `json:",omitzero"` // omitted unless a quota has had a request since its last call
 }
+
+// hasTerms reports whether the call reports the terms of a request, and so needs their key.
+func (a *scriptArgs) hasTerms() bool { return a.Terms.at != 0 }
 
 // limitArgs describes the limit.
 type limitArgs struct {
@@ -101,6 +105,7 @@ func (it *item) startCall(need, want tokens, v view) {
 	if limit.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + limit.retention() + expiryMargin
 		it.args.Receipt = b.receipts.startCall(v.now)
+		it.args.Terms = b.lastRequest.startCall()
 	} else {
 		it.args.Lease = it.startRenewal(want, v.now)
 	}
@@ -210,7 +215,7 @@ func (l *Limiter) appendCalls(ctx context.Context, calls []redisclient.Call, q *
 //
 //	evalsha DIGEST NUMKEYS KEY... ARG...
 //
-// Each item has three keys and one argument.
+// Each item has one argument and three keys, or four if it reports terms.
 func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclient.Call {
 	start := len(q.args)
 	q.args = append(q.args, "evalsha", l.script.Digest, 0)
@@ -220,6 +225,9 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 		if it := &items[i]; it.decidedBy == byRedis {
 			keys := &it.bucket.keys
 			q.args = append(q.args, &keys[0], &keys[1], &keys[2])
+			if it.args.hasTerms() {
+				q.args = append(q.args, &keys[3])
+			}
 		}
 	}
 	q.args[firstKey-1] = len(q.args) - firstKey // NUMKEYS
@@ -231,6 +239,10 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 				// call is in transit, so subtract the timeout, within which the call should arrive.
 				known := &it.args.Known
 				known.Offset = max(known.Offset-debt(l.redis.Timeout), 0)
+			}
+			if it.args.hasTerms() {
+				// Convert the time only now, because a node that starts during an outage learns the Redis clock late.
+				it.args.Terms.At = l.redisTime(it.args.Terms.at)
 			}
 			q.args = append(q.args, &it.args)
 		}

@@ -105,6 +105,9 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 
 		b.redis.finishCall(it.args.Request.Want, unsynced)
 		it.finishRenewal(r.sent, answer)
+		if answer.err != nil && it.args.hasTerms() {
+			b.lastRequest.resend()
+		}
 
 		switch {
 		case answer.err == nil:

@@ -35,6 +35,7 @@ type CallerUsage struct {
 	LimitID string
 	Key     string // as in [Bucket], but hashed if it is long; see [AppendKey]
 	Used    int    // in tokens
+	Terms   Terms  // of the caller's last request in the period
 }
 
 var errNoRedis = errors.New("only Redis knows the usage of all callers, and none is configured; set redis.url")
@@ -67,7 +68,7 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 
 	l.syncDirty(ctx)
 
-	heaviest := ranking{size: query.Top, used: map[caller]int{}}
+	heaviest := ranking{size: query.Top, used: map[caller]tally{}}
 	if err := l.redis.ScanKeys(ctx, l.usageScan(query.Includes, period, heaviest.add)); err != nil {
 		return Usage{}, fmt.Errorf("the usage is unknown, because not all of it could be read from Redis: %w", err)
 	}
@@ -90,7 +91,7 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 }
 
 // usageScan returns the scan that passes the usage of each bucket to add.
-func (l *Limiter) usageScan(includes func(limitID string) bool, period Period, add func(caller, int)) redisclient.KeyScan {
+func (l *Limiter) usageScan(includes func(id string) bool, period Period, add func(caller, tally)) redisclient.KeyScan {
 	// A key is PREFIX{LIMIT_ID:CALLER:PERIOD}. The caller can contain any character, but [AppendKey] has escaped the
 	// colons in the ID.
 	prefix := l.prefix + "{"
@@ -111,7 +112,7 @@ func (l *Limiter) usageScan(includes func(limitID string) bool, period Period, a
 			if _, isListed := callerOf(key); !isListed {
 				return nil
 			}
-			return []string{key, key + refundedSuffix}
+			return []string{key, key + refundedSuffix, key + termsSuffix}
 		},
 		Visit: func(keys, values []string) error {
 			charged, chargedErr := parseQuotaTokens(values[0])
@@ -121,7 +122,8 @@ func (l *Limiter) usageScan(includes func(limitID string) bool, period Period, a
 			}
 
 			if c, _ := callerOf(keys[0]); charged > refunded {
-				add(c, charged-refunded)
+				terms, _ := parseTerms(values[2])
+				add(c, tally{used: charged - refunded, terms: terms})
 			}
 			return nil
 		},
@@ -167,18 +169,24 @@ type caller struct {
 	key     string
 }
 
+// tally is what Redis has stored about a caller.
+type tally struct {
+	used  int // in tokens
+	terms Terms
+}
+
 // ranking finds the callers that have used the most. Its memory depends only on its size, because clients can create
 // any number of buckets.
 type ranking struct {
-	size       int            // how many callers to find
-	used       map[caller]int // the candidates; a map, because SCAN can return a key twice
-	hasDropped bool           // there are more than size callers
+	size       int              // how many callers to find
+	used       map[caller]tally // the candidates; a map, because SCAN can return a key twice
+	hasDropped bool             // there are more than size callers
 }
 
 // add records what a caller has used.
-func (r *ranking) add(c caller, used int) {
+func (r *ranking) add(c caller, t tally) {
 	c.key = strings.Clone(c.key) // otherwise the whole Redis key would stay in memory
-	r.used[c] = used
+	r.used[c] = t
 
 	// Sorting is expensive, so let some candidates accumulate first.
 	if len(r.used) > r.size+r.size/4 {
@@ -189,8 +197,8 @@ func (r *ranking) add(c caller, used int) {
 // top returns the heaviest callers so far, largest first, and forgets the others.
 func (r *ranking) top() []CallerUsage {
 	all := make([]CallerUsage, 0, len(r.used))
-	for c, used := range r.used {
-		all = append(all, CallerUsage{LimitID: c.limitID, Key: c.key, Used: used})
+	for c, t := range r.used {
+		all = append(all, CallerUsage{LimitID: c.limitID, Key: c.key, Used: t.used, Terms: t.terms})
 	}
 	slices.SortFunc(all, func(a, b CallerUsage) int {
 		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Key, b.Key), cmp.Compare(a.LimitID, b.LimitID))

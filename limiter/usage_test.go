@@ -60,11 +60,11 @@ func TestRankingKeepsTheHeaviest(t *testing.T) {
 	t.Parallel()
 	const callers, size = 1000, 20
 
-	r := ranking{size: size, used: map[caller]int{}}
+	r := ranking{size: size, used: map[caller]tally{}}
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, i := range random.Perm(2 * callers) {
 		used := i % callers
-		r.add(caller{key: fmt.Sprint(used)}, used)
+		r.add(caller{key: fmt.Sprint(used)}, tally{used: used})
 
 		if len(r.used) > 2*size {
 			t.Fatalf("the ranking holds %d callers, want at most %d", len(r.used), 2*size)

@@ -31,7 +31,7 @@ func BenchmarkListUsage(b *testing.B) {
 	n.Token = config.Token
 	harness.WaitForRedis(b, n)
 
-	// Each caller has a UUID, usage in two months, a refund, and the receipts of three nodes.
+	// Each caller has a UUID, usage in two months, a refund, a plan, and the receipts of three nodes.
 	months := []string{listUsage(b, n, "period=previous").Period, listUsage(b, n, "").Period}
 	_, err := server.Client.Pipelined(b.Context(), func(pipe redis.Pipeliner) error {
 		for i := range callers {
@@ -41,8 +41,9 @@ func BenchmarkListUsage(b *testing.B) {
 				pipe.Set(b.Context(), key, float64(2+i%5000)/1000, time.Hour)
 			}
 			pipe.Set(b.Context(), key+":refunded", 0.001, time.Hour)
+			pipe.Set(b.Context(), key+":refunded:terms", "1800000000000000 50000 pro", time.Hour)
 			for node := range 3 {
-				pipe.ZAdd(b.Context(), fmt.Sprint(key, ":refunded:leases:", node), redis.Z{Member: "1 1000"})
+				pipe.ZAdd(b.Context(), fmt.Sprint(key, ":refunded:terms:", node), redis.Z{Member: "1 1000"})
 			}
 
 			if i%1000 == 0 {

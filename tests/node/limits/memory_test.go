@@ -41,8 +41,8 @@ func TestMemoryBudget(t *testing.T) {
 
 	const authenticated = ", auth_required: true"
 	f("defaults leave room for both caches", 512<<20, "", cache+authenticated, "info", 2048, 64, 64)
-	f("a token cache that no route uses", 512<<20, "max_in_flight=3600", "", "info", 3600, 64, 64)
-	f("no room for the token cache", 512<<20, "max_in_flight=3600", authenticated, "warn", 3600, 64, 64)
+	f("a token cache that no route uses", 512<<20, "max_in_flight=3300", "", "info", 3300, 64, 64)
+	f("no room for the token cache", 512<<20, "max_in_flight=3300", authenticated, "warn", 3300, 64, 64)
 }
 
 // The configuration is checked against the default size of the cache, before the memory limit lowers it.
