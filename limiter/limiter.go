@@ -250,9 +250,8 @@ type BucketState struct {
 	Remaining  int           // what is left of Capacity
 	ResetAfter time.Duration // see [Decision.ResetAfter]
 
-	// IsCallersCapacity means that Capacity is from the caller's last request on this node, and so reflects the plan and
-	// the claims of that request.
-	IsCallersCapacity bool
+	// Terms are not set by [Limiter.Refund], because reading them takes another call; see [Limiter.LastTerms].
+	Terms Terms
 }
 
 // All kinds of limits return these errors when an operator looks up or refunds the usage.

@@ -65,8 +65,8 @@ func (o *Options) tokenCacheBytes() int {
 	return min(auth.DefaultCacheBytes, o.MemoryLimit/tokenCacheShare)
 }
 
-// maxListedCallers returns how many callers a list of the usage can have. With short keys, such a list needs about an
-// eighth of the memory limit for a few seconds.
+// maxListedCallers returns how many callers a list of the usage can have. With short keys, such a list needs about a
+// sixth of the memory limit for a few seconds.
 func (o *Options) maxListedCallers() int {
 	const (
 		withoutMemoryLimit = 2_000_000

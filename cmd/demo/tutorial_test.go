@@ -32,7 +32,8 @@ func TestTutorial(t *testing.T) {
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
 	steps := []step{
 		{want: allNodes},
-		{want: []string{`^key,used,limit\nacme,180,searches\nglobex,110,searches\ninitech,50,searches\nhooli,21,`}},
+		{want: []string{`^key,used,limit,plan,quota\nacme,180,searches,pro,1000\nglobex,110,searches,pro,1000\n` +
+			`initech,50,searches,default,50\nhooli,21,`}},
 		{want: []string{`200\n200\n200`}},
 		{
 			command: "fail public",

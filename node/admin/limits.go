@@ -18,16 +18,17 @@ import (
 
 // usageResponse is the response of GET and POST /limits/NAME.
 type usageResponse struct {
-	About        string `json:"about"`
-	Capacity     *int   `json:"capacity,omitempty"`      // nil if it depends on the caller, or is unlimited
-	LastCapacity *int   `json:"last_capacity,omitempty"` // see [limiter.BucketState.IsCallersCapacity]; only if Capacity is nil
-	Key          string `json:"key"`
-	Limit        string `json:"limit"`
-	Remaining    *int   `json:"remaining,omitempty"`
-	ResetS       int    `json:"reset_s"`
-	Shadow       bool   `json:"shadow,omitempty"`
-	Used         int    `json:"used"`
-	Warning      string `json:"warning,omitempty"`
+	About     string `json:"about"`
+	Capacity  *int   `json:"capacity,omitempty"` // nil if it is unlimited or unknown
+	Key       string `json:"key"`
+	Limit     string `json:"limit"`
+	Plan      string `json:"plan,omitempty"` // of the last request for a quota
+	Remaining *int   `json:"remaining,omitempty"`
+	ResetS    int    `json:"reset_s"`
+	Shadow    bool   `json:"shadow,omitempty"`
+	Unlimited bool   `json:"unlimited,omitempty"`
+	Used      int    `json:"used"`
+	Warning   string `json:"warning,omitempty"`
 
 	Override *exceptions.Terms `json:"override,omitempty"`
 }
@@ -140,6 +141,7 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 		Limit:  found.Name,
 		About:  found.About,
 		Key:    found.Bucket.Key,
+		Plan:   state.Terms.Plan,
 		Shadow: found.Bucket.Limit.Shadow,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
@@ -150,11 +152,15 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 	limit := found.Bucket.Limit
 	switch {
 	case found.VariesByCaller:
-		// The caller's plan and claims are in the caller's token, which this request does not have.
-		if state.IsCallersCapacity {
-			usage.LastCapacity = &state.Capacity
+		// This request lacks the caller's plan and claims, but a quota has recorded the number of its last request.
+		quota := state.Terms.Quota
+		usage.Unlimited = quota == limiter.Unlimited
+		if quota > 0 {
+			usage.Capacity = &quota
+			usage.Remaining = new(max(quota-state.Used, 0))
 		}
 	case limit.IsUnlimited, found.Override != nil && found.Override.IsUnlimited:
+		usage.Unlimited = true
 	case limit.Kind == limiter.Quota:
 		// The bucket keeps the capacity of its last request, but a reload may have changed the quota since.
 		usage.Capacity = &limit.Capacity

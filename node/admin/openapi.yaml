@@ -216,7 +216,7 @@ paths:
           schema: {type: string, enum: [json, csv], default: json}
       responses:
         "200":
-          description: The callers. CSV has only their columns `key`, `used` and `limit`.
+          description: The callers. CSV has only their columns `key`, `used`, `limit`, `plan` and `quota`.
           headers:
             X-Usage-Provisional: {description: "With CSV, the field `provisional`", schema: {type: boolean}}
             X-Usage-Counting-Since: {description: "With CSV, the field `counting_since`", schema: {type: string}}
@@ -690,11 +690,11 @@ components:
         capacity:
           type: integer
           format: int64
-          description: The burst, quota or concurrency. Omitted if it is unlimited or depends on a plan or claim.
-        last_capacity:
-          type: integer
-          format: int64
-          description: If `capacity` depends on a plan or claim, its value in the caller's last request on this node
+          description: >-
+            The burst, quota or concurrency. If it depends on a plan or claim, only a quota has it, from the caller's
+            last request. Omitted if it is unlimited or unknown.
+        unlimited: {type: boolean, description: The quota only counts this caller's requests}
+        plan: {type: string, description: "For a quota, the plan of the caller's last request"}
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}

@@ -142,10 +142,11 @@ func WriteUsageCSV(w io.Writer, callers []limits.CallerUsage) error {
 	table := csv.NewWriter(w)
 
 	// The writer keeps the first error, and Error returns it.
-	_ = table.Write([]string{"key", "used", "limit"})
+	_ = table.Write([]string{"key", "used", "limit", "plan", "quota"})
 	for _, caller := range callers {
 		key := formulaStart.ReplaceAllString(caller.Key, "$1'$2")
-		_ = table.Write([]string{key, strconv.Itoa(caller.Used), caller.Limit})
+		plan := formulaStart.ReplaceAllString(caller.Plan, "$1'$2")
+		_ = table.Write([]string{key, strconv.Itoa(caller.Used), caller.Limit, plan, caller.QuotaText()})
 	}
 
 	table.Flush()

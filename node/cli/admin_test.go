@@ -116,13 +116,14 @@ func TestLimits(t *testing.T) {
 	o.run("limits show slow", 1, `key: must be`)
 }
 
-func TestLimitWithUnknownCapacity(t *testing.T) {
+func TestCapacityIsUnknownUntilTheFirstRequest(t *testing.T) {
 	t.Parallel()
 	o := startOperator(t, `path: /a, auth_required: true, respond: {}, `+
 		`rate_limit: {name: own, key_by: user, quota: 3, per: month, strict: true, number_from: "claim:n"}`)
+	o.run("limits show own ann", 0, `\nown +ann +0 +- +- `)
 	o.expectStatus(200, harness.Token(t, "ann"))
-	o.run("limits show own ann", 0, `\nown +ann +1 +- +- `)
-	o.run("limits reset own ann", 0, `\nown +ann +0 +- +- `)
+	o.run("limits show own ann", 0, `\nown +ann +1 +3 +2 `)
+	o.run("limits reset own ann", 0, `\nown +ann +0 +3 +3 `)
 }
 
 func TestBreakers(t *testing.T) {

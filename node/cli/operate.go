@@ -21,9 +21,10 @@ import (
 
 // bucketState is the response of /limits/NAME.
 type bucketState struct {
-	Limit, Key          string
+	Limit, Key, Plan    string
 	Used                int
-	Capacity, Remaining json.Number   // empty if they depend on the plan or a claim
+	Capacity, Remaining json.Number // empty if they are unlimited or unknown
+	Unlimited           bool
 	ResetS              time.Duration `json:"reset_s"`
 	Warning             string
 	Override            *exceptions.Terms
@@ -34,9 +35,14 @@ type bucketState struct {
 func (a *app) describeBucket(b bucketState) []string {
 	a.warn(b.Warning)
 
+	capacity := b.Capacity.String()
+	if b.Unlimited {
+		capacity = "unlimited"
+	}
+
 	lines := []string{
-		"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN",
-		row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second),
+		"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN\tPLAN",
+		row(b.Limit, b.Key, b.Used, capacity, b.Remaining, b.ResetS*time.Second, b.Plan),
 	}
 	if b.Override != nil {
 		lines = append(lines, "", row("override: "+b.Override.String()))

@@ -96,9 +96,9 @@ func (a *app) printUsage(usage *limits.Usage, response json.RawMessage, isCSV bo
 		return admin.WriteUsageCSV(a.stdout, usage.Callers)
 	}
 
-	lines := []string{"KEY\tUSED\tLIMIT"}
+	lines := []string{"KEY\tUSED\tLIMIT\tPLAN\tQUOTA"}
 	for _, caller := range usage.Callers {
-		lines = append(lines, row(caller.Key, caller.Used, caller.Limit))
+		lines = append(lines, row(caller.Key, caller.Used, caller.Limit, caller.Plan, caller.QuotaText()))
 	}
 	return a.print(response, lines...)
 }

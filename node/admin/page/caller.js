@@ -51,13 +51,12 @@ function describeCaller(key, buckets) {
 }
 
 function createRow(key, bucket) {
-  const capacity = bucket.capacity ?? bucket.last_capacity;
+  const capacity = bucket.capacity;
   const amount = capacity ? `${count(bucket.used)} of ${count(capacity)}` : `${count(bucket.used)} used`;
 
   const remarks = [allowance(bucket)];
   if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (bucket.key !== key) remarks.push(`counted as ${bucket.key}`);
-  if (bucket.last_capacity) remarks.push(`${count(capacity)} applied to the caller's last request on this node`);
   if (bucket.used > 0 && bucket.reset_s > 0) remarks.push(`resets in ${duration(bucket.reset_s)}`);
   if (bucket.warning) remarks.push(`▲ ${bucket.warning}`);
 

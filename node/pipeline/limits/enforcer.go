@@ -91,7 +91,19 @@ func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketS
 	if needsPermit(b) {
 		return e.semaphores.State(b)
 	}
-	return e.limiter.Refund(b, tokens)
+	if b.Limit.Kind != limiter.Quota {
+		return e.limiter.Refund(b, tokens)
+	}
+
+	// Read the terms first, so that their error cannot hide a refund that has succeeded.
+	terms, err := e.limiter.LastTerms(b)
+	if err != nil {
+		return limiter.BucketState{}, err
+	}
+
+	state, err := e.limiter.Refund(b, tokens)
+	state.Terms = terms
+	return state, err
 }
 
 // EndWaits rejects all queued requests that cannot start within the given time. The node calls it when it shuts down.

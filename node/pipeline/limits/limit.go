@@ -222,7 +222,7 @@ func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 	if limit == nil {
 		return limiter.Bucket{}, false
 	}
-	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}, true
+	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity), Plan: r.plan.Name}, true
 }
 
 // callerLimit decides the caller's number, and returns the limit with that number. The number is the first of these:

@@ -44,6 +44,22 @@ type CallerUsage struct {
 	// callers of a plan that has buckets of its own.
 	Limit     string `json:"limit"`
 	Anonymous bool   `json:"anonymous,omitempty"` // see [UsageQuery.SkipsAnonymous]
+
+	// These are from the caller's last request in the period.
+	Unlimited bool   `json:"unlimited,omitempty"`
+	Plan      string `json:"plan,omitempty"`
+	Quota     *int   `json:"quota"` // nil if it is unlimited or unknown
+}
+
+// QuotaText returns the caller's quota for a table: a number, "unlimited", or "" if it is unknown.
+func (c *CallerUsage) QuotaText() string {
+	switch {
+	case c.Unlimited:
+		return "unlimited"
+	case c.Quota == nil:
+		return ""
+	}
+	return strconv.Itoa(*c.Quota)
 }
 
 // ListUsage lists the callers of a quota in s. If the query is wrong, the error wraps [ErrUnknownLimit] or is a
@@ -77,6 +93,11 @@ func (e *Enforcer) ListUsage(ctx context.Context, s *Set, query UsageQuery) (Usa
 			Used:      caller.Used,
 			Limit:     caller.LimitID,
 			Anonymous: isAnonymous(caller.LimitID),
+			Unlimited: caller.Terms.Quota == limiter.Unlimited,
+			Plan:      caller.Terms.Plan,
+		}
+		if caller.Terms.Quota > 0 {
+			callers[i].Quota = new(caller.Terms.Quota)
 		}
 		if caller.LimitID == quota.ID {
 			callers[i].Limit = quota.Label()

@@ -248,8 +248,8 @@ routes:
 	expectStatuses(t, n, "/search", 4, paul, "3×200 1×429")
 	expectStatuses(t, n, "/lookup", 4, paul, "3×200 1×429")
 
-	if got := nodetest.LimitOf(n, t, "credits", "paul"); got.Used != 33 || got.Capacity != 0 {
-		t.Errorf("got %+v, want 33 used and an unknown capacity", got)
+	if got := nodetest.LimitOf(n, t, "credits", "paul"); got.Used != 33 || got.Capacity != 33 {
+		t.Errorf("got %+v, want 33 of 33 used", got)
 	}
 }
 

@@ -114,8 +114,8 @@ func TestKeyLists(t *testing.T) {
 	expect("2×200 1×429", "ann", "search,x")
 }
 
-// A lookup has no token, so it knows neither the plan nor the claims of the caller.
-func TestLookupOmitsCapacityOfPlanOrClaim(t *testing.T) {
+// A lookup has no token, so it knows the caller's number only from the last request.
+func TestLookupOfCapacityByPlanOrClaim(t *testing.T) {
 	t.Parallel()
 	n, _ := nodetest.Start(t, `
 plans:
@@ -137,8 +137,8 @@ routes:
 			t.Errorf("%s of %s: got used, capacity and remaining %s, want %s", limit, user, got, want)
 		}
 	}
-	f("plan|user/quota-month", "paul", "1 <nil> <nil>") // he may have changed his plan since
-	f("plan|user/quota-month", "served-by-another-node", "0 <nil> <nil>")
+	f("plan|user/quota-month", "paul", "1 1000 999")
+	f("plan|user/quota-month", "never-served", "0 <nil> <nil>")
 	f("plan|user/concurrency", "served-by-another-node", "0 <nil> <nil>")
 	f("own", "paul", "0 <nil> <nil>")
 	f("plan|user/quota-day", "paul", "1 7 6") // all plans agree

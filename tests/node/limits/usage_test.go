@@ -156,13 +156,13 @@ routes:
 		var buckets []struct {
 			Limit, Key     string
 			Used, Capacity int
-			LastCapacity   int `json:"last_capacity"`
+			Plan           string
 		}
 		n.AdminRequest(http.MethodGet, "/limits?key="+key, "").JSON(t, &buckets)
 
 		var got []string
 		for _, b := range buckets {
-			if b.Used > 0 || b.LastCapacity > 0 {
+			if b.Used > 0 || b.Plan != "" || (b.Limit == "org" && b.Capacity > 0) {
 				got = append(got, fmt.Sprint(b))
 			}
 		}
@@ -170,10 +170,10 @@ routes:
 			t.Errorf("%s: got %q, want %q", key, got, want)
 		}
 	}
-	f("shop", "{org acme 2 0 2}", "{user key:shop 2 50 0}")
-	f("key:shop", "{org acme 2 0 2}", "{user key:shop 2 50 0}")
-	f("acme", "{org acme 2 0 2}")
-	f("127.0.0.1", "{ip:name:org 127.0.0.1 1 0 1}", "{ip:name:user 127.0.0.1 1 50 0}", "{address 127.0.0.1 3 0 0}")
+	f("shop", "{org acme 2 2 pro}", "{user key:shop 2 50 pro}")
+	f("key:shop", "{org acme 2 2 pro}", "{user key:shop 2 50 pro}")
+	f("acme", "{org acme 2 2 pro}")
+	f("127.0.0.1", "{ip:name:org 127.0.0.1 1 1 }", "{ip:name:user 127.0.0.1 1 50 }", "{address 127.0.0.1 3 0 }")
 	f("nobody")
 	f("nobody") // the first lookup has created buckets, but they say nothing about the caller's plan
 

@@ -57,8 +57,9 @@ func TestPageShowsCustomers(t *testing.T) {
 
 	link := eval[string](p, `document.querySelector("#usage-footer a").href`)
 	file := n.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
-	if want := "key,used,limit\nacme,40,searches\n'<b>initech</b>,5,searches\n"; file != want {
-		t.Errorf("the download is %q, want %q", file, want)
+	const wantFile = "key,used,limit,plan,quota\nacme,40,searches,pro,100\n'<b>initech</b>,5,searches,default,5\n"
+	if file != wantFile {
+		t.Errorf("the download is %q, want %q", file, wantFile)
 	}
 
 	p.click("#usage button")
