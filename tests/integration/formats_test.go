@@ -57,7 +57,7 @@ func startFormatsNode(t *testing.T, redisAddr, upstream string, after time.Durat
 		Bind:  "127.0.0.1:0",
 		Routes: []string{
 			`path: /private, auth_required: true, respond: {}`,
-			`path: /limited, respond: {}, rate_limit: {name: calls, rate: 1, per: day}`,
+			`path: /limited, rate_limit: {name: calls, concurrency: 1}, upstream: "` + upstream + `"`,
 			`path: /failed, upstream: "http://` + failedBackend + `"`,
 			`path: /stopped, upstream: "http://` + stoppedBackend + `"`,
 			`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
