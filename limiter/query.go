@@ -23,6 +23,7 @@ const (
 	decided                     // the request is decided, and the query can be reused
 	decidedLocally              // the reply was late, and the call may still be in progress
 	inBackground                // no request waits for the query
+	reading                     // [Limiter.ReadQuotas] waits for the reply, which decides nothing
 )
 
 // query holds the state of one [Limiter.Check], from the lookup of the buckets to the decision. A background query has

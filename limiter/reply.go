@@ -81,7 +81,7 @@ func (s *store) complete(q *query, r reply, v view) (wasNeeded bool) {
 	}
 	s.noteQueryLocked(q)
 
-	if state == waiting {
+	if state == waiting || state == reading {
 		q.state.Store(decided)
 		q.replied <- struct{}{} // from now on, the caller may reuse the query
 	}
