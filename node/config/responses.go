@@ -19,6 +19,8 @@ type Respond struct {
 	Status  int               `yaml:"status"`
 	Body    string            `yaml:"body" is:"template runtime"`
 	Headers map[string]string `yaml:"headers" is:"template header placeholder"`
+	// Usage names the quotas whose usage the caller gets as JSON, instead of a fixed response.
+	Usage []string `yaml:"usage" is:"grant"`
 }
 
 // SetDefaults sets the defaults of a new section.

@@ -62,6 +62,7 @@ func (req *request) startWebSocket() {
 func (req *request) setResponseHeaders() {
 	req.response.setOwnHeaders(&req.limits, req.service.Cookies, req.label == labelPreflight)
 	req.response.applyHeaderRules(req.service.Denial != nil, req)
+	req.keepUsagePrivate() // the rules can come from defaults
 
 	hasUnreadUpload := req.body.preventsKeepAlive()
 	mustReconnect := req.pipeline.IsDraining() && req.exchange.Tunnel == nil // a 101 needs Connection: Upgrade

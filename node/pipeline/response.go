@@ -271,6 +271,7 @@ func setRetryAfter(h *fasthttp.ResponseHeader, err error) {
 	}
 
 	isTemporary := errors.Is(err, problem.Overloaded) ||
+		errors.Is(err, problem.UsageUnavailable) ||
 		errors.Is(err, proxy.ErrNoBackend) ||
 		errors.Is(err, problem.TooManyConnections) ||
 		errors.Is(err, proxy.ErrClientLimit)

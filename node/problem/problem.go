@@ -80,6 +80,7 @@ var (
 	UpstreamFailed       = define(502, "upstream-failed", "The upstream could not be reached or sent an invalid response.").causedBy(setting.OfRoute("upstream"))
 	KeysUnavailable      = define(503, "keys-unavailable", "Credentials cannot be verified at the moment.")
 	AuthUnavailable      = define(503, "auth-unavailable", "Requests cannot be authorized at the moment.")
+	UsageUnavailable     = define(503, "usage-unavailable", "The usage cannot be read at the moment.")
 	Overloaded           = define(503, "overloaded", "Too many concurrent requests.")
 	NoUpstream           = define(503, "no-upstream", "No upstream is available.").causedBy(setting.OfRoute("upstream"))
 	CircuitOpen          = define(503, "circuit-open", "The upstream is unavailable (circuit breaker open).").causedBy(setting.OfRoute("breaker"))

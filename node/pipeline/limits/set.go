@@ -29,6 +29,7 @@ type Set struct {
 	planRules []planRule
 	planClaim int               // the index in Claims of the claim that names the plan
 	byID      map[string]*Limit // the limits in All
+	ofRoutes  map[string]*Limit // the named limits of routes, by their names
 	names     map[string]bool   // see [config.Config.LimitNames]
 	addresses *clientip.Resolver
 	hasRedis  bool
@@ -62,6 +63,7 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *excepti
 	s := &Set{
 		Claims:     cfg.LimitClaims(),
 		byID:       map[string]*Limit{},
+		ofRoutes:   map[string]*Limit{},
 		names:      cfg.LimitNames(),
 		addresses:  addresses,
 		hasRedis:   cfg.Redis.Enabled(),
@@ -110,6 +112,9 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		l := newLimit(id, path, &c.RateLimits[i], s.Claims)
 		s.makeNameUnique(l, slices.Concat(r.All, r.OfPlans))
 		r.All = append(r.All, l)
+		if l.Config.Name != "" {
+			s.ofRoutes[l.Name] = l
+		}
 
 		if base == nil && l.isPlainRatePerAddress() {
 			r.failedAuth = &l.Limit

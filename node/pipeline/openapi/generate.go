@@ -164,6 +164,9 @@ func routeOperation(cfg *config.Config, route *config.Route) operation {
 		Security:    securityRequirements(cfg, route),
 		Responses:   map[string]any{"default": ref("responses", upstreamResponseName(limited))},
 	}
+	if route.ShowsUsage() {
+		op.Responses["200"] = usageResponse(limited)
+	}
 	if len(route.Middleware) > 0 {
 		return op // list no errors, because middleware can respond with any status and code
 	}

@@ -171,3 +171,33 @@ func headerComponents() map[string]any {
 			"Seconds until the bucket is full, or until it allows the next request if it is empty"),
 	}
 }
+
+// usageResponse describes the response of a route with respond.usage. The document is public, so it names no quotas.
+func usageResponse(limited bool) response {
+	numberOrNull := map[string]any{"type": "integer", "nullable": true, "description": "null if the quota is unlimited"}
+	quota := map[string]any{
+		"type":     "object",
+		"required": []string{"name", "used", "limit", "remaining", "resets_at"},
+		"properties": map[string]any{
+			"name":      map[string]any{"type": "string"},
+			"used":      map[string]any{"type": "integer"},
+			"limit":     numberOrNull,
+			"remaining": numberOrNull,
+			"resets_at": map[string]any{"type": "string", "format": "date-time"},
+		},
+	}
+	schema := map[string]any{
+		"type":     "object",
+		"required": []string{"quotas"},
+		"properties": map[string]any{
+			"plan":   map[string]any{"type": "string"},
+			"quotas": map[string]any{"type": "array", "items": quota},
+		},
+	}
+
+	return response{
+		Description: "What you have used of your quotas in the current period",
+		Headers:     headerRefs(limited),
+		Content:     map[string]content{"application/json": {Schema: schema}},
+	}
+}

@@ -174,7 +174,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	for _, e := range problem.All() {
 		// These need a slow or faulty client, a key server or another service that is down, many connections,
 		// middleware or a bug.
-		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
+		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "usage-unavailable", "quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
 		if !c.seen[e.Code] && !slices.Contains(others, e.Code) {
 			t.Errorf("%d %s did not occur", e.Status, e.Code)
 		}
@@ -229,4 +229,17 @@ func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
 			t.Errorf("a 429 does not have %s, which is documented", name)
 		}
 	}
+}
+
+func TestOwnUsageMatchesOpenAPI(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `
+plans: {default: [{name: a, key_by: user, quota: 5, per: day}, {name: b, key_by: user, quota: unlimited, per: day}]}
+routes: [{path: /usage, auth_required: true, plans: off, respond: {usage: [a, b]}}]
+`)
+	c := newOpenAPIChecker(t, n)
+	if c.doc.Paths.Find("/usage").Get.Responses.Status(200) == nil {
+		t.Fatal("the response is not documented")
+	}
+	c.check(n.Get("/usage", "Authorization", "Bearer "+harness.Token(t, "alice")), "GET", "/usage", 200)
 }
