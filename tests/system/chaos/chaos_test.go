@@ -26,8 +26,11 @@ func TestRandomFaults(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			c := startCluster(t)
 			random := rand.New(rand.NewPCG(seed, 0))
-			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke)
-			changes := []func(*machine) bool{c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge}
+			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
+			changes := []func(*machine) bool{
+				c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge,
+				c.blockUser, c.blockAddress, c.override, c.deleteException, c.deleteException,
+			}
 			var repairs []func()
 			for range *steps {
 				switch dice := random.IntN(10); {
@@ -139,7 +142,7 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 
 func TestGatewaysStartBeforeRedis(t *testing.T) {
 	c := startCluster(t)
-	c.insist(c.nodes[0], c.addKey, c.revoke)
+	c.insist(c.nodes[0], c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
 	c.settle()
 	c.stop(syscall.SIGTERM, c.nodes...)
 	c.stop(syscall.SIGTERM, c.redis)

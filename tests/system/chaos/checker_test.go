@@ -11,9 +11,9 @@ import (
 type event struct {
 	actor   string // a node, "redis" or "test"
 	action  string // see [checker.apply]
-	subject string // "key-N", "key-N.FIELD", "key-N.secret-N", "token-N", "page-N", "ready", or the end of a link
+	subject string // "KIND-N" such as "token-3", "key-N.FIELD", "key-N.secret-N", "ready", or the end of a link
 	status  int    // of the HTTP response; 0: there was none
-	version int    // of a page; later versions are higher
+	version int    // of a page, where later versions are higher; or the number of the caller's limit
 }
 
 func (e event) String() string {
@@ -27,6 +27,12 @@ func (e event) isAnswer() bool { return e.status == 200 || e.status == 401 || e.
 func (e event) endsSecret() bool {
 	return e.action == "delete" || e.action == "expire" || e.action == "rotate-out"
 }
+
+// overriddenRate is the number that each override sets.
+const overriddenRate = 2000
+
+// showsException reports whether an observation shows a block or an override.
+func (e event) showsException() bool { return e.status == 403 || e.version == overriddenRate }
 
 // knowledge is what the history proves about one replica and one change.
 type knowledge int
@@ -46,9 +52,14 @@ type promise struct {
 
 // isKeptBy reports whether an answer shows the change.
 func (p *promise) isKeptBy(seen event) bool {
-	if p.endsSecret() || p.action == "revoke" {
+	switch {
+	case p.action == "set":
+		return seen.showsException()
+	case p.action == "unset":
+		return seen.status == 200 && !seen.showsException()
+	case p.endsSecret() || p.action == "revoke":
 		return seen.status == 401
-	} else if p.action == "restrict" {
+	case p.action == "restrict":
 		return seen.status == 401 || seen.status == 403
 	}
 	return seen.status == 200 && seen.version >= p.version
@@ -62,15 +73,20 @@ type checker struct {
 
 	running  map[string]map[string]event // the last observation of each running node, by subject
 	accepted map[string]map[string]bool  // the subjects for which each running node has answered 200
+	excepted map[string]map[string]bool  // the subjects for which each running node has shown an exception
 }
 
 func newChecker() *checker {
-	return &checker{running: map[string]map[string]event{}, accepted: map[string]map[string]bool{}}
+	return &checker{
+		running:  map[string]map[string]event{},
+		accepted: map[string]map[string]bool{},
+		excepted: map[string]map[string]bool{},
+	}
 }
 
 func (c *checker) apply(e event) {
 	switch e.action {
-	case "add", "delete", "revoke", "purge", "restrict", "expire", "rotate-out":
+	case "add", "delete", "revoke", "purge", "restrict", "expire", "rotate-out", "set", "unset":
 		c.change(e)
 	case "sees":
 		c.observe(e)
@@ -94,12 +110,12 @@ func (c *checker) violate(format string, args ...any) {
 
 // change applies rule 1.
 func (c *checker) change(e event) {
-	isAddition := func(p *promise) bool { return p.subject == e.subject && p.action == "add" }
-	if e.endsSecret() && e.status != 404 { // even a deletion without an answer may take effect
+	isAddition := func(p *promise) bool { return p.subject == e.subject && (p.action == "add" || p.action == "set") }
+	if (e.endsSecret() || e.action == "unset") && e.status != 404 { // even a deletion without an answer may take effect
 		c.promises = slices.DeleteFunc(c.promises, isAddition)
 	}
 	i := slices.IndexFunc(c.promises, isAddition)
-	if e.action == "delete" && i >= 0 && c.promises[i].replicas["redis"] == hasCopy {
+	if (e.action == "delete" || e.action == "unset") && i >= 0 && c.promises[i].replicas["redis"] == hasCopy {
 		c.violate("%q, but Redis has %q", e, c.promises[i].event)
 	}
 	if e.status != 200 && e.status != 201 {
@@ -131,12 +147,16 @@ func (c *checker) observe(seen event) {
 		case p.action == "purge": // a node also loads the new page if it has never stored the old one
 		case p.action == "restrict" && seen.status == 401: // the key is unknown or has expired
 		case p.endsSecret() && known == mayLack && !c.accepted[node][p.subject]: // it may never have had the key
+		case p.action == "unset" && known == mayLack && !c.excepted[node][p.subject]: // or the exception
 		default:
 			p.replicas[node] = hasCopy
 		}
 	}
 	if seen.status == 200 {
 		c.accepted[node][seen.subject] = true
+	}
+	if seen.showsException() {
+		c.excepted[node][seen.subject] = true
 	}
 }
 
@@ -156,6 +176,7 @@ func (c *checker) start(node string) {
 		}
 	}
 	c.running[node], c.accepted[node] = map[string]event{}, map[string]bool{}
+	c.excepted[node] = map[string]bool{}
 }
 
 // excuseStartingNodes is for a source that may have gone or fallen behind before these nodes have loaded the change.

@@ -1,17 +1,21 @@
 // Package chaos tests that a cluster never loses what it has acknowledged, in the manner of Jepsen. Three gateway
-// processes and a Redis server run under overlapping faults while a client changes API keys, revocations and cached
-// responses over HTTP. Every fault, change and observation is an event of a history, which a checker reads.
+// processes and a Redis server run under overlapping faults while a client changes API keys, revocations, blocks,
+// overrides and cached responses over HTTP. Every fault, change and observation is an event of a history, which a
+// checker reads.
 //
 // The checker shares no code with the gateway and has no clock. Its rules:
 //
 //  1. A change that was answered with 200 or 201 is a promise. Any other answer promises nothing, but a
-//     deletion must not get a 404 while Redis has the key.
+//     deletion must not get a 404 while Redis has the key, block or override.
 //  2. A promise holds while one known copy survives. Redis and the node that answered have one, and so has each node
 //     that is seen to apply the change. A copy ends with its process, or when Redis loses its data.
 //  3. A node that has a copy never shows the old state again.
 //  4. A node that starts never shows the old state, unless it could have loaded it from a replica that is behind. It
 //     may answer 503 instead.
-//  5. After the last fault, all nodes are ready, keep all promises, and agree on keys and tokens.
+//  5. After the last fault, all nodes are ready, keep all promises, and agree on everything but pages.
+//
+// Blocks and overrides are observed with a token, even for an address. Rule 4 does not hold on public routes, which a
+// node serves before it has loaded anything.
 //
 // Some steps are races: two nodes on different sides of a partition patch different fields of one key, or both rotate
 // it. The same rules apply to each field and each secret. A rotation without overlap promises the end of all secrets

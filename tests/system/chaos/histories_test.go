@@ -15,6 +15,9 @@ func TestChecker(t *testing.T) {
 		deleted   = "g1 add key-1 201; g1 delete key-1 200; "
 		narrowed  = "g1 add key-1 201; g1 restrict key-1.scope 200; "
 		rotated   = "g1 add key-1 201; g1 add secret-2 200; g1 rotate-out key-1 200; "
+		blocked   = "g1 set user-1 200; "
+		unblocked = blocked + "g1 unset user-1 200; "
+		raised    = "g1 set override-1 200; "
 		onlyOnG1  = "g1 add key-1 201; redis loses-disk; "
 		coldStart = "g1 stops; g2 stops; redis stops; g1 starts; "
 		settled   = "; test settled"
@@ -51,6 +54,15 @@ func TestChecker(t *testing.T) {
 		"start with empty Redis":   {revoked + "g2 stops; g2 starts; redis loses-disk; g2 sees token-1 200", ""},
 		"a purge is lost":          {"g1 purge page-1 200 1; g2 sees page-1 200 0" + settled, lost},
 		"a cache miss is no copy":  {"g1 purge page-1 200 1; g2 sees page-1 200 1; g1 stops; redis loses-disk; g3 starts; g3 sees page-1 200 0" + settled, ""},
+
+		"a block spreads":            {blocked + "g2 sees user-1 200; g2 sees user-1 403" + settled, ""},
+		"a block is lost":            {blocked + "g2 sees user-1 200" + settled, lost},
+		"cold start without a block": {blocked + coldStart + "g1 sees user-1 200", notLoaded},
+		"404 for a block in Redis":   {blocked + "g2 unset user-1 404", "Redis has"},
+		"a block comes back":         {unblocked + "g2 sees user-1 403; g2 sees user-1 200; g2 sees user-1 403", cameBack},
+		"a block arrives late":       {unblocked + "g2 sees user-1 200; g2 sees user-1 200; g2 sees user-1 403", ""},
+		"an override is undone":      {raised + "g2 sees override-1 200 2000; g2 sees override-1 200 1000", cameBack},
+		"an override stays":          {raised + "g1 unset override-1 200; g2 sees override-1 200 2000" + settled, lost},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checker := newChecker()

@@ -137,7 +137,7 @@ func (c *cluster) replace(m *machine, key *racedKey) {
 func (c *cluster) watchSecret(key *racedKey, subject, response string) string {
 	var issued struct{ Key string }
 	c.must(json.Unmarshal([]byte(response), &issued))
-	c.probes, key.secrets = append(c.probes, probe{subject, "/private", issued.Key}), append(key.secrets, subject)
+	c.probes, key.secrets = append(c.probes, probe{subject: subject, path: "/private", credential: issued.Key}), append(key.secrets, subject)
 	return issued.Key
 }
 
@@ -156,7 +156,7 @@ func (c *cluster) removeRole(m *machine, key *racedKey) {
 // restrict takes away what the route of a field needs.
 func (c *cluster) restrict(m *machine, key *racedKey, field, patch string) {
 	subject := key.subject + "." + field
-	c.probes = append(c.probes, probe{subject, "/" + field, key.firstSecret})
+	c.probes = append(c.probes, probe{subject: subject, path: "/" + field, credential: key.firstSecret})
 	c.administer(m, event{action: "restrict", subject: subject}, "PATCH /keys/"+key.name, patch)
 }
 

@@ -3,6 +3,7 @@
 package chaos
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -18,22 +19,27 @@ import (
 
 const adminToken = "a-secret-for-the-chaos-tests-0123456789"
 
-// workload is what the client has created. Each key, token and page is used for one change, and a key also for its
-// deletion, so the expected state never depends on the order of two changes. Only a [race] changes a key twice.
+// workload is what the client has created. Each key, token and page is used for one change, and a key or an
+// exception also for its deletion, so the expected state never depends on the order of two changes. Only a [race]
+// changes a key twice.
 type workload struct {
 	client   harness.Client
 	upstream string
 	edited   sync.Map // the paths of the pages that have version 1 instead of 0
 
-	serial int     // the last number in a subject
-	probes []probe // what is observed
-	keys   []string
+	serial     int     // the last number in a subject
+	probes     []probe // what is observed
+	keys       []string
+	exceptions []exception
 
 	callers []*caller // of the limits
 }
 
 // probe is the request that observes a subject.
-type probe struct{ subject, path, credential string }
+type probe struct {
+	subject, path, credential string
+	address                   string // of the client; random if it is empty
+}
 
 func (c *cluster) startUpstream() {
 	upstream := harness.StartUpstream(c.t)
@@ -53,19 +59,27 @@ func (c *cluster) startUpstream() {
 func (c *cluster) routes() []string {
 	return slices.Concat([]string{
 		`path: /private, auth_required: true, respond: {body: "0"}`,
+		overrideRoute,
 		fmt.Sprintf(`path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}`, c.upstream),
 	}, raceRoutes, c.limitRoutes())
 }
 
 // send returns the status and the body of the response, or 0 if there is none.
 func (c *cluster) send(method, url, credential, body string) (int, string) {
+	response := c.sendFrom("", method, url, credential, body)
+	return response.Status, response.Body
+}
+
+// sendFrom sends a request for a client with this address or, if it is empty, with a random one.
+func (c *cluster) sendFrom(address, method, url, credential, body string) harness.Response {
 	// Many failed attempts from one address would get a 429, which hides whether a key is valid.
-	headers := []string{"X-Forwarded-For", fmt.Sprintf("10.0.%d.%d", rand.IntN(256), rand.IntN(256))}
+	random := fmt.Sprintf("10.0.%d.%d", rand.IntN(256), rand.IntN(256))
+	headers := []string{"X-Forwarded-For", cmp.Or(address, random)}
 	if credential != "" {
 		headers = append(headers, "Authorization", "Bearer "+credential)
 	}
 	response, _ := c.client.Send(c.t.Context(), method, "http://"+url, body, headers...)
-	return response.Status, response.Body
+	return response
 }
 
 // administer sends a request such as "POST /keys" to the admin port, and records the change with the status.
@@ -97,7 +111,7 @@ func (c *cluster) addKey(m *machine) bool {
 	if ok {
 		var created struct{ Key string }
 		c.must(json.Unmarshal([]byte(response), &created))
-		c.probes, c.keys = append(c.probes, probe{name, "/private", created.Key}), append(c.keys, name)
+		c.probes, c.keys = append(c.probes, probe{subject: name, path: "/private", credential: created.Key}), append(c.keys, name)
 	}
 	return ok
 }
@@ -117,7 +131,7 @@ func (c *cluster) revoke(m *machine) bool {
 	id := c.newSubject("token")
 	expiry := time.Now().Add(12 * time.Hour).Unix()
 	claims := map[string]any{"iss": "api-gateway", "sub": "ann", "jti": id, "iat": time.Now().Unix(), "exp": expiry}
-	p := probe{id, "/private", harness.SignToken(c.t, "HS256", harness.Secret, claims)}
+	p := probe{subject: id, path: "/private", credential: harness.SignToken(c.t, "HS256", harness.Secret, claims)}
 	if status, response := c.send("GET", m.addr+p.path, p.credential, ""); status == 401 {
 		c.t.Fatalf("%s refuses a token that was never revoked: %s", m.name, response)
 	}
@@ -130,7 +144,7 @@ func (c *cluster) revoke(m *machine) bool {
 func (c *cluster) purge(m *machine) bool {
 	name := c.newSubject("page")
 	path := "/pages/" + name
-	c.probes = append(c.probes, probe{name, path, ""})
+	c.probes = append(c.probes, probe{subject: name, path: path})
 	c.observe()
 	c.edited.Store(path, true)
 	ok, _ := c.administer(m, event{action: "purge", subject: name, version: 1}, "POST /cache/purge", fmt.Sprintf(`{"path": %q}`, path))
@@ -155,11 +169,11 @@ func (c *cluster) observe() {
 			c.t.FailNow() // the cleanup names the process
 		}
 		see := func(p probe) {
-			status, body := c.send("GET", m.addr+p.path, p.credential, "")
-			version, _ := strconv.Atoi(body) // 0 for an error
-			c.record(event{m.name, "sees", p.subject, status, version})
+			response := c.sendFrom(p.address, "GET", m.addr+p.path, p.credential, "")
+			version, _ := strconv.Atoi(cmp.Or(response.Header.Get("X-RateLimit-Limit"), response.Body)) // 0 for an error
+			c.record(event{m.name, "sees", p.subject, response.Status, version})
 		}
-		see(probe{"ready", "/ready", ""})
+		see(probe{subject: "ready", path: "/ready"})
 		for _, p := range c.probes {
 			see(p)
 		}
