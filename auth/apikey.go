@@ -226,7 +226,7 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 	switch {
 	// Do not accept any key until all entries are loaded. A key and its rotations are separate entries, so a secret
 	// could look valid only because the rotation that replaced it has not arrived yet.
-	case !v.storedKeys.IsLoaded():
+	case !v.storedKeys.IsLoaded(), !v.areBlocksLoaded():
 		return Principal{}, ErrNotLoaded
 	case k == nil:
 		return Principal{}, errUnknownKey

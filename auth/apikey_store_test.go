@@ -287,6 +287,32 @@ func TestNotLoadedIsNotEmpty(t *testing.T) {
 	}
 }
 
+func TestCredentialsWaitForTheBlocks(t *testing.T) {
+	t.Parallel()
+	at := newClock()
+	areLoaded := false
+	v, err := NewVerifier(Issuers{testConfig()}, Options{
+		Now:             at.Now,
+		Keys:            newTestKeyring(t, nil),
+		APIKeys:         []APIKey{{Name: "file", Hash: hashOf("the-key")}},
+		AreBlocksLoaded: func() bool { return areLoaded },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	policy := Policy{Verifier: v}
+	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
+	valid := Credentials{Authorization: []byte("Bearer " + token)}
+	generated, _ := NewAPIKey("a")
+
+	expectKey(t, "a token", policy, valid, keyResult{err: ErrNotLoaded})
+	expectKey(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, keyResult{})
+	expectKey(t, "another key", policy, Credentials{APIKey: []byte(generated)}, keyResult{err: ErrNotLoaded})
+
+	areLoaded = true
+	expectKey(t, "a token afterwards", policy, valid, keyResult{})
+}
+
 func TestDryRunDoesNotGuessTheClaimsOfAKeyThatIsNotLoaded(t *testing.T) {
 	t.Parallel()
 	at := newClock()

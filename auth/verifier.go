@@ -52,7 +52,10 @@ type Options struct {
 	Keys *keys.Keyring
 	// Revocations lists the tokens to reject. It can be nil.
 	Revocations *revocation.List
-	// FailsOpen accepts valid tokens while the revocations are not loaded.
+	// AreBlocksLoaded reports whether the node knows which users are blocked. Until then, tokens and stored keys get
+	// [ErrNotLoaded], because a fault can interrupt the loading after the revocations. It can be nil.
+	AreBlocksLoaded func() bool
+	// FailsOpen accepts valid tokens while the revocations or the blocks are not loaded.
 	FailsOpen bool
 	// APIKeys are accepted in addition to tokens.
 	APIKeys []APIKey
@@ -84,6 +87,7 @@ type Verifier struct {
 	cache           *Cache
 	settingsVersion uint64 // see [Cache.versionOf]
 	revocations     *revocation.List
+	areBlocksLoaded func() bool
 	failsOpen       bool
 	decisions       *Decisions
 	dryRun          *DryRun // only set in the copy that a dry run makes
@@ -96,6 +100,9 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		return nil, fmt.Errorf("cannot verify tokens: %w", err)
 	}
 
+	if opts.AreBlocksLoaded == nil {
+		opts.AreBlocksLoaded = func() bool { return true }
+	}
 	if opts.Cache == nil {
 		opts.Cache = NewCache(DefaultCacheBytes)
 	}
@@ -110,6 +117,8 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		revocations:  opts.Revocations,
 		failsOpen:    opts.FailsOpen,
 		decisions:    opts.Decisions,
+
+		areBlocksLoaded: opts.AreBlocksLoaded,
 	}
 
 	for i, c := range issuers {
@@ -169,7 +178,7 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 		return Principal{}, err
 	case v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt):
 		return Principal{}, errRevoked
-	case !v.failsOpen && !v.revocations.IsLoaded():
+	case !v.failsOpen && (!v.revocations.IsLoaded() || !v.areBlocksLoaded()):
 		return Principal{}, errRevocationsNotLoaded
 	}
 	return p, nil

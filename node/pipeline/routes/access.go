@@ -75,6 +75,8 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		Decisions:      c.decisions,
 		FailsOpen:      cfg.Redis.OnRevocationsMissing == "open",
 		KeepsAllClaims: slices.ContainsFunc(s.Routes, func(r *Route) bool { return len(r.Config.Middleware) > 0 }),
+
+		AreBlocksLoaded: o.Exceptions.IsLoaded,
 	})
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)
