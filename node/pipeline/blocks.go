@@ -16,8 +16,8 @@ func (req *request) checkAddressBlock() error {
 
 // checkUserBlock rejects a user whom an operator has blocked. It must follow each step that can name the user, because
 // the next such step can replace the name.
-func (req *request) checkUserBlock() error {
-	user := exceptions.Subject{User: req.principal.User}
+func (req *request) checkUserBlock(name string) error {
+	user := exceptions.Subject{User: name}
 	if terms := req.pipeline.options.Exceptions.Find(user); terms != nil {
 		return problem.Blocked.Because("%s is %s", user, terms)
 	}

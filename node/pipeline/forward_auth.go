@@ -73,7 +73,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	if req.service.User.User != "" {
 		req.principal = req.service.User
 	}
-	return false, req.checkUserBlock()
+	return false, req.checkUserBlock(req.principal.User)
 }
 
 // rejectWithAnswer passes the answer of the authorization service on to the client. A 401 or 403 counts as a failed

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
@@ -94,10 +95,6 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 		if err != nil {
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
-		if err := req.checkUserBlock(); err != nil {
-			req.outcome.hasFailed = true
-			return err
-		}
 	}
 
 	requestCtx := req.ctx
@@ -114,6 +111,16 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 	}()
 
 	return req.limitAndForward()
+}
+
+// CheckUser implements [middleware.Gateway].
+func (req *request) CheckUser(name string) error {
+	err := req.checkUserBlock(name)
+	if err != nil {
+		req.principal = auth.Principal{User: name} // for the access log
+		req.outcome.hasFailed = true
+	}
+	return err
 }
 
 // ReadBody implements [middleware.Gateway].

@@ -49,6 +49,8 @@ type Gateway interface {
 	StopBody()
 	// ReserveResponse reserves memory for bytes of the response that a handler has read.
 	ReserveResponse(bytes int) error
+	// CheckUser returns an error if a user whom a middleware has set is blocked.
+	CheckUser(name string) error
 	// Next runs the steps after the middleware. It uses the deadline of ctx but ignores its cancellation, because a
 	// handler cancels its context when it returns, and the response may still be streaming then.
 	Next(ctx context.Context, h *Handoff) error
@@ -143,6 +145,11 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		req.Gateway.StopBody()
 	}
 
+	// A middleware may have set a user, and then responded itself.
+	if !call.isAbandoned() && call.err == nil {
+		call.err = call.checkUser()
+	}
+
 	call.mu.Lock()
 	call.hasReturned = true
 	call.timeLimit.timer.Stop()
@@ -232,8 +239,30 @@ func (call *Call) catchPanic(f func() error) error {
 	return panics.Catch(&call.registry.Log, call.req.ID, f)
 }
 
+// checkUser returns an error if a middleware has set a blocked user, and the request has not been forwarded.
+func (call *Call) checkUser() error {
+	identity, isSet := call.view.UserValue(identityKey{}).(*Identity)
+	if !isSet {
+		return nil
+	}
+
+	return call.whileRunning(func() error {
+		if call.progress != notForwarded {
+			return nil
+		}
+		if err := call.req.Gateway.CheckUser(identity.User); err != nil {
+			return &gatewayError{err, call.registry.ProblemOf(err)}
+		}
+		return nil
+	})
+}
+
 // next runs when the last middleware calls c.Next.
 func (call *Call) next(c fiber.Ctx) error {
+	if err := call.checkUser(); err != nil {
+		return err
+	}
+
 	return call.whileRunning(func() error {
 		if call.progress != notForwarded {
 			return errors.New("c.Next was called a second time")

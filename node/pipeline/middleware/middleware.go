@@ -86,7 +86,7 @@ func (r *Registry) Chain(names []string, settings []any) *Chain {
 		return c.Next()
 	})
 	for i, name := range names {
-		app.Use(r.measure(name, r.Handlers.bind(name, settings[i])))
+		app.Use(unlessBlocked(r.measure(name, r.Handlers.bind(name, settings[i]))))
 	}
 
 	// next hands the request back to the gateway. It is registered twice, because each c.Next advances to the following
@@ -95,6 +95,16 @@ func (r *Registry) Chain(names []string, settings []any) *Chain {
 	app.Use(next, next)
 
 	return &Chain{Names: names, Settings: settings, registry: r, handler: app.Handler()}
+}
+
+// unlessBlocked wraps a middleware, so that it does not run if an earlier one has set a blocked user.
+func unlessBlocked(handler fiber.Handler) fiber.Handler {
+	return func(c fiber.Ctx) error {
+		if err := callOf(c).checkUser(); err != nil {
+			return err
+		}
+		return handler(c)
+	}
 }
 
 // measure wraps a middleware to record its duration and its span, and to find out which middleware an error comes from.
