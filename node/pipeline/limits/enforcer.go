@@ -103,6 +103,7 @@ func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketS
 
 	state, err := e.limiter.Refund(b, tokens)
 	state.Terms = terms
+	state.Terms.Quota = s.currentQuota(b.Limit, state.Terms)
 	return state, err
 }
 

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,8 +30,9 @@ type Limit struct {
 	// byPlan has a limit with another number for each plan in by_plan. It is nil for a plan that is unlimited,
 	// except in a quota, which still counts the requests of that plan.
 	byPlan map[string]*Limit
-	// plan is the name under which this limit is in the byPlan of another, or "".
-	plan string
+	// If this limit is in the byPlan of another, parent is that limit, and plan is its key there.
+	parent *Limit
+	plan   string
 
 	keys            []key
 	cost            int               // of one request, in tokens
@@ -39,6 +41,7 @@ type Limit struct {
 	failureStatuses []int             // the statuses of failed logins, or nil if the limit counts all requests
 
 	variesByCaller bool         // see [Set.Find]
+	maxCost        int          // the highest cost among the limits with this ID; only set in [Set.All]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
 	errExceeded    error        // built once, because clients cause it all the time
 	unit           uint32       // see [unitOf]
@@ -187,11 +190,14 @@ func (l *Limit) isAnonymousWithout(k *key) bool {
 // owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
 func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
 
-// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil. The limits by plan can
-// have the ID of l, so they are recognized by their pointers.
+// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil. A limit by plan that has
+// the ID of l is recognized by its pointer.
 func (l *Limit) find(limit *limiter.Limit) *Limit {
 	for _, own := range l.byPlan {
-		if own != nil && (limit == &own.Limit || limit == &own.byIP) {
+		if own == nil {
+			continue
+		}
+		if limit == &own.Limit || limit == &own.byIP || (own.ID != l.ID && own.owns(limit)) {
 			return own
 		}
 	}
@@ -213,28 +219,29 @@ func (l *Limit) counter(isByIP bool) *limiter.Limit {
 	return &l.Limit
 }
 
-// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller is exempt,
-// see [Reservations.callerLimit].
+// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller's plan or
+// override is unlimited, except in a quota.
 func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
 	bucketKey, isAnonymous := r.bucketKey(l)
 
-	limit := r.callerLimit(l, bucketKey, isAnonymous)
+	limit := r.callerLimit(l, isAnonymous)
+	if override := r.route.set.findOverride(l, bucketKey, isAnonymous); override != nil {
+		// An override changes the number, but not the bucket, so the usage stays. A plan that the limit ignores has none.
+		limit = r.route.set.withOverride(l, cmp.Or(limit, l.counter(isAnonymous)), override)
+	}
+
 	if limit == nil {
 		return limiter.Bucket{}, false
 	}
 	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity), Plan: r.plan.Name}, true
 }
 
-// callerLimit decides the caller's number, and returns the limit with that number. The number is the first of these:
+// callerLimit returns the limit with the number that the configuration gives the caller, which is the first of these:
 //
-//  1. An operator's override for the bucket. The result can be nil, see [withOverride].
-//  2. The caller's claim in number_from.
-//  3. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
-//  4. The limit's own number. So nobody is unlimited because a plan was left out.
-func (r *Reservations) callerLimit(l *Limit, bucketKey string, isByIP bool) *limiter.Limit {
-	if override := r.route.set.findOverride(l, bucketKey, isByIP); override != nil {
-		return withOverride(l.counter(isByIP), override)
-	}
+//  1. The caller's claim in number_from.
+//  2. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
+//  3. The limit's own number. So nobody is unlimited because a plan was left out.
+func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
 	if number := r.claimedNumber(l); number > 0 {
 		return l.counter(isByIP).WithNumber(number)
 	}

@@ -106,15 +106,49 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		found.Claim = owner.keys[0].Field
 	}
 
-	// With an override, the caller's plan and claims no longer matter.
+	// With an override, the number no longer depends on the caller's plan or claims.
 	found.Override = s.findOverride(owner, found.Bucket.Key, isAnonymous)
 	if found.Override != nil {
-		found.Bucket.Limit = cmp.Or(withOverride(limit, found.Override), limit)
+		found.Bucket.Limit = cmp.Or(s.withOverride(owner, limit, found.Override), limit)
 		found.VariesByCaller = false
-		found.PlanIDs = nil
 	}
 
 	return found, nil
+}
+
+// InAllPlans returns the caller's bucket, followed by its buckets in the plans that have their own.
+func (found Lookup) InAllPlans() []limiter.Bucket {
+	l := found.owner
+
+	buckets := []limiter.Bucket{found.Bucket}
+	for plan := range l.PlanIDs() {
+		limit := l.byPlan[plan].counter(l.isByIP(found.Bucket))
+		buckets = append(buckets, limiter.Bucket{Limit: limit, Key: found.Bucket.Key})
+	}
+	return buckets
+}
+
+// currentQuota returns what a quota now allows the plan of a caller's last request. The quota of that request may have
+// come from an override that has ended. It is still the result if the plan does not determine the number.
+func (s *Set) currentQuota(limit *limiter.Limit, last limiter.Terms) int {
+	l := s.ownerOf(limit)
+	ofPlan, isDeclared := s.Plans[last.Plan]
+	if l == nil || !isDeclared {
+		return last.Quota
+	}
+
+	if i := slices.IndexFunc(ofPlan, func(own *Limit) bool { return own.ID == l.ID }); i >= 0 {
+		l = ofPlan[i]
+	}
+
+	switch own := cmp.Or(l.byPlan[last.Plan], l); {
+	case l.hasNumberFromClaim():
+		return last.Quota
+	case own.IsUnlimited:
+		return limiter.Unlimited
+	default:
+		return own.Capacity
+	}
 }
 
 // Identity is a caller that an operator has named.

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"cmp"
 	"fmt"
 	"hash/crc32"
 
@@ -40,11 +41,11 @@ func (l *Limit) checkOverride(number int, isUnlimited bool) error {
 		return check.If(number != 0, "number", "must not be used together with unlimited, got %d", number)
 	case number == 0:
 		return check.Errorf("number", "must be unlimited or from %d to %d, got 0; "+
-			"to keep a caller out, run gateway blocks add", l.cost, l.MaxNumber())
+			"to keep a caller out, run gateway blocks add", l.maxCost, l.MaxNumber())
 	}
 
-	isInRange := l.cost <= number && number <= l.MaxNumber()
-	return check.If(!isInRange, "number", "must be unlimited or from %d to %d, got %d", l.cost, l.MaxNumber(), number)
+	isInRange := l.maxCost <= number && number <= l.MaxNumber()
+	return check.If(!isInRange, "number", "must be unlimited or from %d to %d, got %d", l.maxCost, l.MaxNumber(), number)
 }
 
 // Subject returns the subject of the bucket's override.
@@ -52,8 +53,9 @@ func (found Lookup) Subject() exceptions.Subject {
 	return found.owner.subject(found.Bucket.Key, found.owner.isByIP(found.Bucket))
 }
 
-// subject names one of the limit's buckets as an operator does.
+// subject names one of the limit's buckets as an operator does. One override holds for the buckets of all plans.
 func (l *Limit) subject(bucketKey string, isByIP bool) exceptions.Subject {
+	l = cmp.Or(l.parent, l)
 	if isByIP {
 		return exceptions.Subject{Limit: l.byIP.ID, Key: bucketKey}
 	}
@@ -76,12 +78,15 @@ func (s *Set) findOverride(l *Limit, bucketKey string, isByIP bool) *exceptions.
 	return override
 }
 
-// withOverride returns a copy of a limit with the number of an override. It returns nil if the caller is exempt from a
-// rate or a concurrency limit. A quota keeps counting an exempt caller, for the bill.
-func withOverride(limit *limiter.Limit, override *exceptions.Terms) *limiter.Limit {
+// withOverride returns a copy of limit, which belongs to l, with the number of an override. It returns nil if the caller
+// is exempt from a rate or a concurrency limit. A quota keeps counting an exempt caller, for the bill.
+func (s *Set) withOverride(l *Limit, limit *limiter.Limit, override *exceptions.Terms) *limiter.Limit {
 	switch {
 	case !override.IsUnlimited:
-		return limit.WithNumber(override.Number)
+		// A request costs at most the capacity, so a smaller one would make requests cheaper instead of rarer.
+		own := limit.WithNumber(override.Number)
+		own.Capacity = max(own.Capacity, s.byID[l.ID].maxCost)
+		return own
 	case limit.Kind != limiter.Quota:
 		return nil
 	}

@@ -123,6 +123,7 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 		}
 
 		own := newLimit(owner, string(l.setting), l.Config.ForPlan(plan), claims)
+		own.parent = l
 		own.plan = plan
 		own.errExceeded = own.problem().Because("%w", own.describe())
 		if !l.isSharedByPlans() {

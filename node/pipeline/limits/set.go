@@ -185,6 +185,8 @@ func (s *Set) add(l *Limit) {
 	}
 
 	first := s.byID[l.ID]
+	first.maxCost = max(first.maxCost, l.cost)
+
 	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()
 	if l.hasNumberFromClaim() || hasNumberFromPlan || l.Capacity != first.Capacity || l.IsUnlimited != first.IsUnlimited {
 		first.variesByCaller = true
