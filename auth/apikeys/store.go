@@ -45,7 +45,7 @@ var (
 	ErrNotFound  = errors.New("there is no key with this name")
 	ErrInConfig  = errors.New("this key is in the configuration, change it there")
 	ErrExpired   = errors.New("this key has expired, change its expires_at first")
-	ErrNotLoaded = errors.New("API keys and revocations are not loaded yet")
+	ErrNotLoaded = errors.New("API keys, revocations and blocks are not loaded yet")
 	ErrTooMany   = fmt.Errorf("keys and their changes have %d entries, which is the limit", maxKeyEntries)
 )
 

@@ -61,7 +61,8 @@ func (s Subject) String() string {
 	return s.Limit + " " + s.Key
 }
 
-// Terms say what holds for a [Subject]. An override has either Number or IsUnlimited, and a block has neither.
+// Terms are an exception's number, expiry and author. An override has either Number or IsUnlimited, and a block has
+// neither.
 type Terms struct {
 	Number      int  `json:"number,omitempty"` // replaces the rate, quota or concurrency
 	IsUnlimited bool `json:"unlimited,omitempty"`

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/gofiber/fiber/v3"
 
@@ -116,6 +117,25 @@ func (s *Server) checkBlockable(network netip.Prefix) error {
 	proxies, _ := clientip.ParseNetworks("", s.opts.Running().Server.TrustedProxies) // package config has checked them
 	return check.If(slices.ContainsFunc(proxies, network.Overlaps), "address",
 		"must not overlap server.trusted_proxies, got %s; block the client's own address", network)
+}
+
+// findBlock returns the block of a caller that an operator has looked up, or nil. isClaim says that the name is the
+// value of a claim, unless it names an API key.
+func (s *Server) findBlock(name string, isClaim bool) *exceptions.Exception {
+	if isClaim && !strings.HasPrefix(name, revocation.APIKeyUser) {
+		return nil
+	}
+
+	user := exceptions.Subject{User: name}
+	if terms := s.opts.Exceptions.Find(user); terms != nil {
+		return &exceptions.Exception{Subject: user, Terms: *terms}
+	}
+
+	ip, _ := netip.ParseAddr(name) // no block covers an invalid address
+	if block, isBlocked := s.opts.Exceptions.FindAddress(ip.Unmap()); isBlocked {
+		return &block
+	}
+	return nil
 }
 
 // widerBlockHint names another block that covers a network, or returns "". network can be the zero value.

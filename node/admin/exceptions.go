@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -48,8 +49,11 @@ func (s *Server) setException(c fiber.Ctx, action string, e exceptions.Exception
 		return nil, nil, withStatus(fiber.StatusConflict, err)
 	}
 
-	receipt := warnIfStale(s.record(c, event, change), stale)
-	return &exceptionResponse{Exception: e, Receipt: receipt}, old, nil
+	response := &exceptionResponse{Exception: e, Receipt: warnIfStale(s.record(c, event, change), stale)}
+	if old != nil && old.Until.After(e.Until) {
+		response.warn(fmt.Sprintf("this replaces %q, which will not apply again", old))
+	}
+	return response, old, nil
 }
 
 // deleteException ends a block or an override, and commits that.

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -30,7 +31,8 @@ type usageResponse struct {
 	Used      int    `json:"used"`
 	Warning   string `json:"warning,omitempty"`
 
-	Override *exceptions.Terms `json:"override,omitempty"`
+	Override *exceptions.Terms     `json:"override,omitempty"`
+	Block    *exceptions.Exception `json:"block,omitempty"`
 }
 
 // limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
@@ -108,6 +110,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 	}
 
 	usage := describeUsage(found, state)
+	usage.Block = s.findBlock(cmp.Or(found.User, c.Query("key")), found.Claim != "")
 	usage.Warning = warning
 
 	return sendJSON(c, fiber.StatusOK, usage)
@@ -152,7 +155,7 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 	limit := found.Bucket.Limit
 	switch {
 	case found.VariesByCaller:
-		// This request lacks the caller's plan and claims, but a quota has recorded the number of its last request.
+		// This request lacks the caller's plan and claims, but a quota knows them from its last request.
 		quota := state.Terms.Quota
 		usage.Unlimited = quota == limiter.Unlimited
 		if quota > 0 {

@@ -244,7 +244,7 @@ paths:
     post:
       operationId: setOverride
       tags: [Limits]
-      summary: Give one caller another number for a while
+      summary: Override one caller's limit for a while
       description: A quota keeps its usage, and counts even if it is unlimited. A rate whose number changes is refilled.
       x-role: operator
       requestBody:
@@ -700,6 +700,7 @@ components:
         reset_s: {type: integer, description: Seconds until the bucket is full again}
         shadow: {type: boolean, description: The limit rejects nothing}
         warning: {type: string, description: Why the bucket or its numbers may not be what was meant}
+        block: {$ref: "#/components/schemas/Block"}
         override:
           type: object
           required: [until, by]

@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 
 	"github.com/gofiber/fiber/v3"
 
@@ -61,7 +63,7 @@ func (s *Server) setOverride(c fiber.Ctx) error {
 	if old == nil || old.Number != override.Number || old.Unit != override.Unit {
 		response.warn(s.refillRate(found))
 	}
-	response.warn(s.wrongBucketHint(found))
+	response.warn(cmp.Or(s.wrongBucketHint(found), s.unusedQuotaHint(found)))
 	return response.send(c)
 }
 
@@ -104,12 +106,30 @@ func (s *Server) refillRate(found limits.Lookup) (warning string) {
 		return ""
 	}
 
-	state, err := s.opts.Refund(found.Bucket, 0)
-	if err == nil {
-		_, err = s.opts.Refund(found.Bucket, state.Used)
-	}
-	if err != nil {
-		return "the new rate applies, but the caller's bucket may not be refilled: " + err.Error()
+	for _, bucket := range found.InAllPlans() {
+		state, err := s.opts.Refund(bucket, 0)
+		if err == nil && state.Used > 0 {
+			_, err = s.opts.Refund(bucket, state.Used)
+		}
+		if err != nil {
+			return "the new rate applies, but the caller's bucket cannot be refilled without Redis; " +
+				"run gateway limits reset later, because repeating this change refills nothing"
+		}
 	}
 	return ""
+}
+
+// unusedQuotaHint returns a hint if a caller has used nothing of a quota, which suggests a typo, and otherwise "".
+func (s *Server) unusedQuotaHint(found limits.Lookup) string {
+	if found.Bucket.Limit.Kind != limiter.Quota {
+		return ""
+	}
+
+	for _, bucket := range found.InAllPlans() {
+		state, err := s.opts.Refund(bucket, 0)
+		if err != nil || state.Used > 0 {
+			return ""
+		}
+	}
+	return fmt.Sprintf("%q has used nothing in this period; gateway limits usage lists the callers", found.Bucket.Key)
 }

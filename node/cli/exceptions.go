@@ -67,7 +67,7 @@ func describeException(e exceptions.Exception) string {
 func (a *app) setLimitCommand() *cobra.Command {
 	var hold time.Duration
 	var cmd *cobra.Command
-	const short = "Give one caller another number for a while"
+	const short = "Override one caller's limit for a while"
 	cmd = a.command("set NAME KEY NUMBER", short, apiFlags, func(args []string) error {
 		request := admin.OverrideRequest{Limit: args[0], Key: args[1], IsUnlimited: args[2] == "unlimited"}
 		if !request.IsUnlimited {

@@ -47,7 +47,7 @@ func TestOverrides(t *testing.T) {
 
 	o.run("limits set search key:shop 20 --for 2h", 0, `^search key:shop: 20`+untilAndBy+`\n$`)
 	o.run("limits show search key:shop", 0, `\nsearch +key:shop +0 +20 +20 `)
-	o.run("limits set search key:shop unlimited --for 2h", 0, `unlimited`+untilAndBy)
+	o.run("limits set search key:shop unlimited --for 1h", 0, `warning: this replaces "20`+untilAndBy)
 	o.run("limits overrides", 0, `\ncalls +acme +4 +\S+ +admin.token +in effect\nsearch +key:shop +unlimited `)
 	o.run("route GET /a --admin "+o.Admin+" -H X-API-Key:"+key, 0,
 		`override is 4`+untilAndBy+`\n.*override is unlimited`+untilAndBy)
@@ -65,10 +65,12 @@ func TestBlocks(t *testing.T) {
 
 	o.run("blocks add --user key:shop --for 7d", 0, `^user key:shop: blocked`+untilAndBy+`\n$`)
 	o.expectStatus(403, key)
+	o.run("limits show calls key:shop", 0, `\nuser key:shop: blocked`+untilAndBy)
 	o.await("refusals", 0, `user key:shop is blocked`+untilAndBy)
 
 	o.run("blocks add --address 203.0.113.0/24 --for 1h", 0, `^address 203.0.113.0/24: blocked`+untilAndBy+`\n$`)
 	o.run("route GET /a --ip 203.0.113.9 --admin "+o.Admin, 0, `address 203.0.113.0/24 is blocked`+untilAndBy)
+	o.run("limits show login 203.0.113.9", 0, `\naddress 203.0.113.0/24: blocked`+untilAndBy)
 	o.run("blocks list", 0, `\nkey:shop +- +\S+ +admin.token\n- +203.0.113.0/24 +\S+ +admin.token\n$`)
 
 	const wider = `the wider network 203.0.113.0/24 is still blocked`
@@ -118,4 +120,6 @@ func TestMistakesInBlocksAndOverrides(t *testing.T) {
 	o.run("limits set calls "+key+" 5", 1, `got an API key`)
 	o.run("limits unset calls acme", 1, `nothing is set for calls acme`)
 	o.run("limits overrides --json", 0, `^\[\]\n$`)
+
+	o.run("limits set calls acmee 5", 0, `warning: "acmee" has used nothing`)
 }

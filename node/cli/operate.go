@@ -28,6 +28,7 @@ type bucketState struct {
 	ResetS              time.Duration `json:"reset_s"`
 	Warning             string
 	Override            *exceptions.Terms
+	Block               *exceptions.Exception
 }
 
 // describeBucket returns the lines of a table that shows the usage of a bucket. If the response has a warning, it
@@ -46,6 +47,9 @@ func (a *app) describeBucket(b bucketState) []string {
 	}
 	if b.Override != nil {
 		lines = append(lines, "", row("override: "+b.Override.String()))
+	}
+	if b.Block != nil {
+		lines = append(lines, "", row(describeException(*b.Block)))
 	}
 	return lines
 }

@@ -79,6 +79,9 @@ func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 		administer(t, nodes[0], "DELETE /blocks", `{"user": "ann"}`)
 		expectServed(t, nodes, "ann", "pro", 30)
 		administer(t, nodes[1], "DELETE /overrides", `{"limit": "calls", "key": "ann"}`)
+		if got := administer(t, nodes[0], "GET /limits/calls?key=ann", ""); !strings.Contains(got, `"capacity": 5,`) {
+			t.Errorf("got %s, want the plan's quota again, although the last request had the override", got)
+		}
 		expectServed(t, nodes, "ann", "pro", 0)
 	}
 
@@ -113,6 +116,40 @@ func TestChangedRateIsRefilledOnce(t *testing.T) {
 		f(`"number": 20`, 0)
 		f(`"number": 2`, 2)
 		f(`"unlimited": true`, 30)
+	}
+
+	administer(t, nodes[2], "DELETE /overrides", `{"limit": "calls", "key": "bob"}`)
+	expectServed(t, nodes, "bob", "pro", 8)
+}
+
+// In a quota by address, each plan has buckets of its own.
+func TestOverrideKeepsTheUsageInTheBucketOfAPlan(t *testing.T) {
+	t.Parallel()
+	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: ip, quota: 3, per: month, by_plan: {pro: 10}"))
+	nodes := []*harness.Node{n}
+	expectServed(t, nodes, "ann", "pro", 10)
+
+	administer(t, n, "POST /overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 12}`)
+	expectServed(t, nodes, "ann", "pro", 2)
+	nodetest.WaitForLog(t, n, "override is 12 until")
+}
+
+func TestOverrideNeverLowersTheCostOfARequest(t *testing.T) {
+	t.Parallel()
+	const limit = "key_by: user, rate: 100, per: day, burst: 10"
+	config := callsConfig(harness.StartRedis(t).Addr, limit+", cost: 10")
+	config.Routes = []string{`path: /cheap, respond: {}, auth_required: true, rate_limit: {name: calls, ` + limit + `}`,
+		config.Routes[0]}
+	n := startCalls(t, config)
+
+	resp := n.AdminRequest("POST", "/overrides", `{"limit": "calls", "key": "ann", "number": 9, "for_s": 3600}`)
+	if !strings.Contains(resp.Body, "from 10 to") {
+		t.Errorf("got %d %s, want an error that names the highest cost", resp.Status, resp.Body)
+	}
+
+	administer(t, n, "POST /overrides", `{"limit": "calls", "key": "ann", "number": 10, "for_s": 3600}`)
+	if got := callAs(t, n, "ann", "default", 1).Header.Get("RateLimit-Policy"); got != `"calls";q=10;w=86400` {
+		t.Errorf("got %s, want one request of 10 tokens a day", got)
 	}
 }
 
@@ -182,7 +219,16 @@ func TestWhomABlockHits(t *testing.T) {
 		w.Header().Set("X-User", r.Header.Get("Cookie"))
 	})
 	handlers := library.Middleware{
-		"responds": func(c fiber.Ctx) error { return c.SendString("served") },
+		"responds": func(c fiber.Ctx) error {
+			if library.User(c) == "ann" {
+				t.Error("a middleware has run for a blocked user")
+			}
+			return c.SendString("served")
+		},
+		"does_both": func(c fiber.Ctx) error {
+			library.SetUser(c, c.Get("Cookie"), nil)
+			return c.SendString("served")
+		},
 		"names": func(c fiber.Ctx) error {
 			library.SetUser(c, c.Get("Cookie"), nil)
 			return c.Next()
@@ -195,6 +241,8 @@ func TestWhomABlockHits(t *testing.T) {
 		`path: /a, respond: {}`,
 		`path: /responds, respond: {}, middleware: [responds]`,
 		`path: /names, respond: {}, middleware: [names]`,
+		`path: /chain, respond: {}, middleware: [names, responds]`,
+		`path: /both, respond: {}, middleware: [does_both]`,
 		`path: /service, respond: {}, forward_auth: {url: "` + service + `", user_header: X-User, timeout_ms: 60000}`,
 	}
 	n := harness.StartWithMiddleware(t, config.YAML(), handlers)
@@ -217,13 +265,13 @@ func TestWhomABlockHits(t *testing.T) {
 		token := "Bearer " + harness.Token(t, user)
 		f(want, "/a", "Authorization", token)
 		f(want, "/responds", "Authorization", token)
-		for _, path := range []string{"/names", "/service"} {
+		for _, path := range []string{"/names", "/chain", "/both", "/service"} {
 			f(want, path, "Cookie", user)
 			f(want, path, "Cookie", "another", "Authorization", token)
 		}
 	}
-	if got := listUsage(t, n, "").String(); got != "127.0.0.1 6" {
-		t.Errorf("got the bill %s, want only bob's 6 requests", got)
+	if got := listUsage(t, n, "").String(); got != "127.0.0.1 10" {
+		t.Errorf("got the bill %s, want only bob's 10 requests", got)
 	}
 
 	for address, want := range map[string]int{
