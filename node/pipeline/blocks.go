@@ -1,6 +1,8 @@
 package pipeline
 
 import (
+	"cmp"
+
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -22,4 +24,12 @@ func (req *request) checkUserBlock(name string) error {
 		return problem.Blocked.Because("%s is %s", user, terms)
 	}
 	return nil
+}
+
+// checkBlocksAfterQueue rejects a request whose caller was blocked while it was queued, which can take minutes.
+func (req *request) checkBlocksAfterQueue() error {
+	if req.outcome.waited == 0 {
+		return nil
+	}
+	return cmp.Or(req.checkAddressBlock(), req.checkUserBlock(req.principal.User))
 }

@@ -138,8 +138,10 @@ func TestOverrideNeverLowersTheCostOfARequest(t *testing.T) {
 	t.Parallel()
 	const limit = "key_by: user, rate: 100, per: day, burst: 10"
 	config := callsConfig(harness.StartRedis(t).Addr, limit+", cost: 10")
-	config.Routes = []string{`path: /cheap, respond: {}, auth_required: true, rate_limit: {name: calls, ` + limit + `}`,
-		config.Routes[0]}
+	config.Routes = []string{
+		`path: /cheap, respond: {}, auth_required: true, rate_limit: {name: calls, ` + limit + `}`,
+		config.Routes[0],
+	}
 	n := startCalls(t, config)
 
 	resp := n.AdminRequest("POST", "/overrides", `{"limit": "calls", "key": "ann", "number": 9, "for_s": 3600}`)
@@ -211,6 +213,28 @@ func TestOverrideIsIgnoredIfItsLimitCountsSomethingElse(t *testing.T) {
 	f("name: calls", "name: other", true)
 
 	administer(t, n, "DELETE /overrides", `{"limit": "calls", "key": "ann"}`)
+}
+
+func TestBlockHitsQueuedRequests(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := callsConfig(harness.StartRedis(t).Addr, "")
+	config.Routes = []string{`path: /a, upstream: "` + upstream.URL + `", auth_optional: true, rate_limit: [
+		{key_by: global, concurrency: 1, wait_ms: 600000}, {name: calls, key_by: user, quota: 9, per: month}]`}
+	n := startCalls(t, config)
+
+	release := nodetest.HoldRequest(t, n, upstream, "/a")
+	queued := make(chan harness.Response)
+	go func() { queued <- callAs(t, n, "ann", "default", 1) }()
+	testutil.Eventually(t, "the request is queued", nodetest.IsWaiting(n, 1))
+
+	administer(t, n, "POST /blocks", `{"user": "ann", "for_s": 3600}`)
+	release()
+
+	(<-queued).CheckProblem(t, 403, "blocked")
+	if got := listUsage(t, n, "").counts()["ann"]; got != 0 {
+		t.Errorf("the blocked user is billed for %d requests", got)
+	}
 }
 
 func TestWhomABlockHits(t *testing.T) {
