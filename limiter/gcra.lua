@@ -63,10 +63,13 @@ end
 -- usage and rollbacks.
 local function load_bucket(bucket)
   -- For a key of another type, such as a quota's sorted set of receipts, MGET returns nil where GET would fail.
-  local stored = redis.call("MGET", bucket.key, bucket.refunded_key, bucket.lease_key)
+  local stored = redis.call("MGET", bucket.key, bucket.refunded_key, bucket.terms_key or bucket.lease_key)
   bucket.stored_tat = parse(stored[1], math.huge)
   bucket.stored_refunded = parse(stored[2], max_refunded) or 0
-  local lease_record = stored[3]
+
+  -- Only a quota has terms, and only a rate has leases.
+  bucket.stored_terms = bucket.terms and stored[3]
+  local lease_record = not bucket.terms and stored[3]
 
   -- Take the higher of the stored value and the node's value. The node's is higher if Redis has lost data or missed a
   -- call.
@@ -106,7 +109,7 @@ end
 -- report late, by a second or by a whole outage, so the order of their calls says nothing.
 local function store_terms(bucket)
   local terms = bucket.terms
-  local stored = redis.call("MGET", bucket.terms_key)[1] or ""
+  local stored = bucket.stored_terms or ""
 
   -- A time in the future would hold off later requests, so it is neither stored nor believed.
   local at = min(terms.At, unix_micros)
