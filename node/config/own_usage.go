@@ -24,8 +24,7 @@ func (c *Config) validateUsageRoute(i int) error {
 	r := &c.Routes[i]
 	names := r.Respond.Usage
 
-	serviceNamesUser := r.authService() != "" && r.ForwardAuth.UserHeader != ""
-	hasUser := r.AuthRequired || serviceNamesUser || len(r.Middleware) > 0
+	hasUser := r.AuthRequired || r.serviceNamesUser() || len(r.Middleware) > 0
 	hasFixedResponse := r.Respond.Status != http.StatusOK || r.Respond.Body != "" || len(r.Respond.Headers) > 0
 	hasPeers := slices.ContainsFunc(c.Cluster.Join, func(peer string) bool { return peer != "" })
 
@@ -76,25 +75,39 @@ func (c *Config) validateShownQuota(i int, name string) error {
 	}
 
 	if quotas[0].config.KeyBy.Scope() == limiter.ScopeClaim {
-		return c.validateUsageIssuers(i, name, quotas)
+		return c.validateClaimSources(i, name, quotas)
 	}
 	return nil
 }
 
-// validateUsageIssuers checks that route i, which shows a quota by claim, trusts no more issuers than the routes that
-// charge it. Claims have no prefix as users do, so another issuer could name any customer in its tokens.
-func (c *Config) validateUsageIssuers(i int, name string, quotas []limitAt) error {
-	var trusted []string
+// validateClaimSources checks route i, which shows a quota by claim. Claims have no prefix as users do, so each issuer
+// and authorization service of the route can name any customer. If the routes that charge the quota do not trust one of
+// them, it must be written in the route itself. That allows a portal with its own login, but no leak through a default.
+func (c *Config) validateClaimSources(i int, name string, quotas []limitAt) error {
+	var issuers, services []string
 	for j := range c.Routes {
 		if c.chargesAny(j, quotas) {
-			trusted = union(trusted, c.acceptedIssuers(j))
+			issuers = union(issuers, c.acceptedIssuers(j))
+			services = append(services, c.Routes[j].authService())
 		}
 	}
 
-	others := without(c.acceptedIssuers(i), trusted)
-	return check.If(len(trusted) > 0 && len(others) > 0, "issuers",
-		"must list only issuers that the routes with the quota %q accept, because others could read any customer's "+
-			"usage, got %s; allowed: %s", name, strings.Join(others, ", "), strings.Join(trusted, ", "))
+	r := &c.Routes[i]
+	isWritten := func(key string) bool { return c.source.IsSet(fmt.Sprintf("routes[%d].%s", i, key)) }
+	otherIssuers := without(c.acceptedIssuers(i), issuers)
+	hasOtherService := r.serviceNamesUser() && !slices.Contains(services, r.authService())
+
+	const text = "must be written in this route, because it would let %s read any customer's usage of %q, " +
+		"although the quota's routes do not accept that"
+	return errors.Join(
+		check.If(len(otherIssuers) > 0 && !isWritten("issuers"), "issuers", text, strings.Join(otherIssuers, ", "), name),
+		check.If(hasOtherService && !isWritten("forward_auth"), "forward_auth", text, "the authorization service", name),
+	)
+}
+
+// serviceNamesUser reports whether the route has an authorization service that can name the user.
+func (r *Route) serviceNamesUser() bool {
+	return r.authService() != "" && r.ForwardAuth.UserHeader != ""
 }
 
 // acceptedIssuers returns the names of the issuers whose credentials route i accepts.
@@ -129,16 +142,34 @@ func (c *Config) chargesAny(i int, limits []limitAt) bool {
 	return slices.ContainsFunc(applied, func(l limitAt) bool { return slices.Contains(limits, l) })
 }
 
-// usageWarnings warns of routes with respond.usage on which a caller can cause any number of calls to Redis.
+// usageWarnings warns of routes with respond.usage on which a caller can cause any number of calls to Redis, or uses up
+// a quota of the plan.
 func (c *Config) usageWarnings() (warnings []string) {
 	isRate := func(l limitAt) bool { return isAllowance(*l.config) && l.config.Quota == 0 && l.config.CostFrom == "" }
 	lacksRate := func(limits []limitAt) bool { return !slices.ContainsFunc(limits, isRate) }
 
 	for i := range c.Routes {
-		if c.Routes[i].ShowsUsage() && slices.ContainsFunc(c.limitsByCaller(i), lacksRate) {
+		if !c.Routes[i].ShowsUsage() {
+			continue
+		}
+
+		if c.Routes[i].Plans && c.hasQuotaInPlans() {
+			warnings = append(warnings, fmt.Sprintf("routes[%d] has respond.usage, but is charged to the quotas under "+
+				"plans, so checking the usage is not free. Add plans: off.", i))
+		}
+		if slices.ContainsFunc(c.limitsByCaller(i), lacksRate) {
 			warnings = append(warnings, fmt.Sprintf("routes[%d] has respond.usage, which calls Redis for each request, "+
 				"but no rate for each caller. Add rate_limit: {key_by: user, rps: 2, burst: 10}.", i))
 		}
 	}
 	return warnings
+}
+
+func (c *Config) hasQuotaInPlans() bool {
+	for _, limits := range c.Plans {
+		if slices.ContainsFunc(limits, func(l RateLimit) bool { return l.Quota != 0 }) {
+			return true
+		}
+	}
+	return false
 }

@@ -57,8 +57,18 @@ func TestUsageRoutes(t *testing.T) {
 	f("auth_optional: true, respond: {usage: [calls]}", "", "needs auth_required")
 	f("respond: {usage: [calls]}", "defaults: {auth_required: true}", valid)
 	f("respond: {usage: [calls]}", `forward_auth: {url: "http://a"}`, "with user_header")
-	f(showing("team"), "", "routes[0].issuers: must list only")
+	f(showing("team"), "", "routes[0].issuers: must be written")
 	f(showing("team")+", issuers: [own]", "", valid)
+	f(showing("team")+", issuers: [api_keys]", "", valid)
+	f(showing("team"), "defaults: {issuers: [own, api_keys]}", "issuers: must be written")
+
+	const (
+		service = `forward_auth: {url: "http://a", user_header: X-User}`
+		byOrg   = `  - {path: /b, respond: {}, rate_limit: {name: org, key_by: "claim:org", quota: 5, per: day}, `
+	)
+	f(showing("org"), byOrg+service+"}", "issuers: must be written")
+	f("respond: {usage: [org]}", byOrg+"auth_required: true, forward_auth: off}\n"+service, "forward_auth: must be written")
+	f("respond: {usage: [org]}, "+service, byOrg+"auth_required: true}", valid)
 
 	f(showing("calls"), "defaults: {rate_limit: "+calls+"}", charged)
 	f(showing("calls")+", query: {a: b}", "  - {path: /usage, respond: {}, rate_limit: "+calls+"}", charged)
@@ -83,6 +93,16 @@ func TestUsageRouteShouldHaveARate(t *testing.T) {
 		}
 		if got := fmt.Sprint(c.Warnings()); strings.Contains(got, "respond.usage") != wantsWarning {
 			t.Errorf("%s: got %s, want a warning: %v", limit, got, wantsWarning)
+		}
+	}
+}
+
+func TestUsageRouteShouldBeFree(t *testing.T) {
+	t.Parallel()
+	for keys, wantsWarning := range map[string]bool{"": true, ", plans: off": false} {
+		c := testutil.Must(Parse([]byte(usageFile(showing("calls")+keys, "plans: {default: {quota: 5, per: day}}")), env()))
+		if got := fmt.Sprint(c.Warnings()); strings.Contains(got, "is not free") != wantsWarning {
+			t.Errorf("%q: got %s, want a warning: %v", keys, got, wantsWarning)
 		}
 	}
 }
