@@ -14,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// RouteRules are the rules of a route, prepared for comparison with those of another route. They decide whether a near
+// RouteRules are the rules of a route, prepared for comparison with another route. They decide whether a near
 // miss is refused, both for requests and for the check of a configuration. They never change.
 //
 // A guard is a route whose rules a request must not avoid by taking a broader route; see [router.LenientRouter].
@@ -91,7 +91,7 @@ func (r *RouteRules) CanReplace(other *RouteRules) bool {
 		return false
 	}
 
-	// Without a name, each route counts separately. A client would get a second quota, or more guesses at a password.
+	// Without a name, each route counts separately. A client would get a second quota, or more login attempts.
 	isSeparateBudget := func(l RateLimit) bool { return l.Name == "" && (l.Quota != 0 || len(l.FailureCodes()) > 0) }
 	if slices.ContainsFunc(r.route.RateLimits, isSeparateBudget) {
 		return false

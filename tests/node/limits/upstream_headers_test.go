@@ -67,7 +67,7 @@ routes:
 		headers{"RateLimit-Remaining": "5", "RateLimit-Policy": "10;w=60", "RateLimit": ""})
 }
 
-// The upstream's numbers would be outdated in a stored response, and could be those of another client.
+// The upstream's numbers would be outdated in a stored response, and could belong to another client.
 func TestCacheHitHasOnlyOwnLimitHeaders(t *testing.T) {
 	t.Parallel()
 	n, upstream := nodetest.Start(t, `
