@@ -17,6 +17,7 @@ import (
 type Counts struct {
 	Requests     uint64
 	ClientErrors uint64 // responses with 4xx
+	Limited      uint64 // responses with 429, which are among the ClientErrors
 	Errors       uint64 // responses with 5xx
 	Micros       uint64 // the total duration of the requests, in microseconds
 }
@@ -30,8 +31,8 @@ type reading struct {
 }
 
 // Sample returns the counts of the requests since its last call, by route label, and the 99th percentile of their
-// durations. Routes without new requests are left out. It derives the counts from the Prometheus metrics, so the
-// request path needs no additional counters. Only one goroutine may call it.
+// durations. Routes without new requests are left out. It derives the counts from the Prometheus metrics, so a
+// request that is served needs no additional counters. Only one goroutine may call it.
 func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	r.mu.Lock()
 	routes := slices.Collect(maps.Values(r.routes))
@@ -55,9 +56,14 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 		histogram := snapshot.GetHistogram()
 		current.Micros = uint64(math.Round(histogram.GetSampleSum() * 1e6))
 
+		// The counters are not read at the same instant. A 429 that is not yet among the 4xx is left for a later sample.
+		clientErrors := current.ClientErrors - last.counts.ClientErrors
+		current.Limited = min(route.limited.Load(), last.counts.Limited+clientErrors)
+
 		byRoute[route.label] = Counts{
 			Requests:     current.Requests - last.counts.Requests,
-			ClientErrors: current.ClientErrors - last.counts.ClientErrors,
+			ClientErrors: clientErrors,
+			Limited:      current.Limited - last.counts.Limited,
 			Errors:       current.Errors - last.counts.Errors,
 			Micros:       current.Micros - last.counts.Micros,
 		}
@@ -76,8 +82,8 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	return byRoute, time.Duration(seconds * float64(time.Second))
 }
 
-// counts returns the route's totals since it was created, except for Micros, which the caller takes from the returned
-// duration histogram. The histogram is nil before the first request.
+// counts returns the route's totals since it was created, except for Limited and Micros. The caller takes Micros from
+// the returned duration histogram. The histogram is nil before the first request.
 func (route *Route) counts() (counts Counts, duration prometheus.Histogram) {
 	for method := range route.series {
 		for class := range route.series[method] {

@@ -25,10 +25,11 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	route.Observe("POST", 503, time.Millisecond, "")
 	route.Observe("POST", 429, time.Millisecond, "")
 	route.Observe("BREW", 599, time.Millisecond, "")
-	expect(map[string]Counts{"/a": {Requests: 4, ClientErrors: 1, Errors: 2, Micros: 4000}})
+	expect(map[string]Counts{"/a": {Requests: 4, ClientErrors: 1, Limited: 1, Errors: 2, Micros: 4000}})
 	expect(nil)
 	route.Observe("POST", 429, time.Millisecond, "")
-	expect(map[string]Counts{"/a": {Requests: 1, ClientErrors: 1, Micros: 1000}})
+	route.Observe("POST", 404, time.Millisecond, "")
+	expect(map[string]Counts{"/a": {Requests: 2, ClientErrors: 2, Limited: 1, Micros: 2000}})
 
 	r.Retain(nil)
 	r.Route("/a").Observe("GET", 200, time.Millisecond, "") // a route that is added again starts at zero

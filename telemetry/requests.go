@@ -48,6 +48,8 @@ type Route struct {
 	sampled  reading // only for [Requests.Sample]
 
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
+	// limited counts the responses with 429, which the series cannot tell from other 4xx.
+	limited atomic.Uint64
 }
 
 // routeSeries holds the metrics for a route's requests with one method and one status class.
@@ -145,6 +147,9 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 	// Increment the counter after observing the duration. [Requests.Sample] reads the histogram only when a counter has
 	// changed, so in the other order, it could miss this duration until the route's next request.
 	series.total.Inc()
+	if status == http.StatusTooManyRequests {
+		route.limited.Add(1)
+	}
 }
 
 // createSeries creates the series for a method and a status class, given by their indexes. It returns

@@ -19,6 +19,7 @@ type Event struct {
 	Severity string    `json:"severity"`
 	Subject  string    `json:"subject"`
 	Text     string    `json:"text"`
+	Mark     string    `json:"mark"` // its label in the chart, such as "Redis down"
 }
 
 // The severities of an event.
@@ -59,14 +60,14 @@ func (c *Collector) clusterState() clusterState {
 }
 
 // emitFunc records an event.
-type emitFunc func(kind, severity, subject, format string, args ...any)
+type emitFunc func(kind, severity, mark, subject, format string, args ...any)
 
 // diffStates returns the events that describe what has changed between two snapshots, in a deterministic order.
 func diffStates(before, after clusterState) []Event {
 	var events []Event
-	emit := func(kind, severity, subject, format string, args ...any) {
+	emit := func(kind, severity, mark, subject, format string, args ...any) {
 		text := fmt.Sprintf(format, args...)
-		events = append(events, Event{Kind: kind, Severity: severity, Subject: subject, Text: text})
+		events = append(events, Event{Kind: kind, Severity: severity, Subject: subject, Text: text, Mark: mark})
 	}
 
 	diffMembers(before.members, after.members, emit)
@@ -74,7 +75,8 @@ func diffStates(before, after clusterState) []Event {
 	diffBreakers(before.breakers, after.breakers, emit)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
 		if _, known := before.purges[id]; !known {
-			emit("cache", severityInfo, "cache", "purged through %s: %s", after.purges[id].By, after.purges[id].Purge)
+			emit("cache", severityInfo, "cache purged",
+				"cache", "purged through %s: %s", after.purges[id].By, after.purges[id].Purge)
 		}
 	}
 
@@ -89,9 +91,9 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 			continue
 		}
 		if before[name].Draining {
-			emit("node", severityInfo, name, "left the cluster")
+			emit("node", severityInfo, "node left", name, "left the cluster")
 		} else {
-			emit("node", severityError, name, "failed")
+			emit("node", severityError, "node lost", name, "failed")
 		}
 	}
 
@@ -99,17 +101,17 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 		now := after[name]
 		was, known := before[name]
 		if !known {
-			emit("node", severityOK, name, "joined the cluster%s", withPrefix(" at ", now.Address))
+			emit("node", severityOK, "node joined", name, "joined the cluster%s", withPrefix(" at ", now.Address))
 		}
 		if now.Draining && !was.Draining {
-			emit("node", severityInfo, name, "is draining")
+			emit("node", severityInfo, "node draining", name, "is draining")
 		}
 
 		if known && was.WithoutRedis != now.WithoutRedis {
 			if now.WithoutRedis {
-				emit("redis", severityError, name, "Redis unavailable, using local limits")
+				emit("redis", severityError, "Redis down", name, "Redis unavailable, using local limits")
 			} else {
-				emit("redis", severityOK, name, "Redis available again")
+				emit("redis", severityOK, "Redis back", name, "Redis available again")
 			}
 		}
 	}
@@ -126,10 +128,11 @@ func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 		}
 
 		if was.ConfigHash != now.ConfigHash {
-			emit("config", severityInfo, name, "loaded configuration %s", shortHash(now.ConfigHash))
+			emit("config", severityInfo, "reloaded", name, "loaded configuration %s", shortHash(now.ConfigHash))
 		}
 		if now.Rejected && !was.Rejected {
-			emit("config", severityError, name, "rejected a changed file, keeping the current configuration")
+			emit("config", severityError, "reload failed",
+				name, "rejected a changed file, keeping the current configuration")
 		}
 	}
 
@@ -137,9 +140,9 @@ func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 	versionsAfter := countConfigs(after)
 	switch {
 	case versionsAfter > 1 && versionsBefore <= 1:
-		emit("config", severityError, "cluster", "nodes run %d different configurations", versionsAfter)
+		emit("config", severityError, "drift", "cluster", "nodes run %d different configurations", versionsAfter)
 	case versionsAfter == 1 && versionsBefore > 1:
-		emit("config", severityOK, "cluster", "all nodes run the same configuration")
+		emit("config", severityOK, "drift ended", "cluster", "all nodes run the same configuration")
 	}
 }
 
@@ -163,24 +166,25 @@ func diffBreakers(before, after map[string]Breaker, emit emitFunc) {
 
 		switch {
 		case now.isOpen() && !was.isOpen():
-			emit("breaker", severityError, backend, "breaker opened%s", withPrefix(", by ", strings.Join(now.By, ", ")))
+			emit("breaker", severityError, "breaker opened",
+				backend, "breaker opened%s", withPrefix(", by ", strings.Join(now.By, ", ")))
 		case !now.isOpen() && was.isOpen():
-			emit("breaker", severityOK, backend, "breaker closed")
+			emit("breaker", severityOK, "breaker closed", backend, "breaker closed")
 		}
 
 		switch {
 		case now.Override != nil && (was.Override == nil || *was.Override != *now.Override):
 			until := now.Override.Until.UTC().Format("15:04:05 UTC")
-			emit("breaker", severityInfo, backend, "forced %s through %s until %s",
+			emit("breaker", severityInfo, "breaker overridden", backend, "forced %s through %s until %s",
 				now.Override.State, now.Override.By, until)
 		case now.Override == nil && was.Override != nil:
-			emit("breaker", severityInfo, backend, "no longer forced %s", was.Override.State)
+			emit("breaker", severityInfo, "override ended", backend, "no longer forced %s", was.Override.State)
 		}
 	}
 
 	for _, backend := range slices.Sorted(maps.Keys(before)) {
 		if _, used := after[backend]; !used && before[backend].isOpen() {
-			emit("breaker", severityInfo, backend, "no longer in use, its breaker was open")
+			emit("breaker", severityInfo, "backend removed", backend, "no longer in use, its breaker was open")
 		}
 	}
 }

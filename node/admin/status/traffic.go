@@ -3,7 +3,7 @@ package status
 import "slices"
 
 const (
-	// chartSeconds is how long a node remembers the requests of a route.
+	// chartSeconds is how long a node remembers the requests of a route, and of the cluster.
 	chartSeconds = 300
 	// chartStep is how many seconds each point of a chart covers.
 	chartStep = 5
@@ -90,7 +90,7 @@ func (t traffic) recent(second uint32) (sum Responses) {
 
 // chart returns one point for every chartStep seconds up to the given second, newest last.
 func (t traffic) chart(second uint32) []Responses {
-	points := make([]Responses, chartSeconds/chartStep)
+	points := make([]Responses, chartPoints)
 	for _, s := range t {
 		stepsAgo := int(second-s.second) / chartStep
 		points[len(points)-1-stepsAgo].add(s.responses())

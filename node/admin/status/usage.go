@@ -12,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // How many routes and backends fit into the status of a member in a small cluster.
@@ -66,6 +67,7 @@ func (r sharedRoute) recent() Responses {
 // sample is what this node counted in one second.
 type sample struct {
 	total     Responses // the sum over all routes and built-in paths
+	limited   uint64    // the responses with 429 among total.ClientErrors
 	p99       time.Duration
 	snapshot  *routes.Snapshot
 	routes    []routeUsage         // parallel to snapshot.Routes
@@ -125,7 +127,8 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 		traffic:  make(map[string]traffic, len(m.traffic)),
 	}
 	for _, counts := range byRoute {
-		s.total.add(Responses(counts))
+		s.total.add(responsesOf(counts))
+		s.limited += counts.Limited
 	}
 
 	// record adds this second to the traffic of a route or a backend, and returns its usage.
@@ -136,11 +139,11 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 	}
 
 	for _, route := range s.snapshot.Routes {
-		usage := record(route.Label, Responses(byRoute[route.Label]))
+		usage := record(route.Label, responsesOf(byRoute[route.Label]))
 		usage.fromCache = m.delta(route.Label, route.Cache.Served())
 		s.routes = append(s.routes, usage)
 	}
-	s.unmatched = record(pipeline.LabelUnmatched, Responses(byRoute[pipeline.LabelUnmatched]))
+	s.unmatched = record(pipeline.LabelUnmatched, responsesOf(byRoute[pipeline.LabelUnmatched]))
 
 	for _, b := range backends {
 		label := backendPrefix + b.Backend
@@ -156,6 +159,10 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 	s.openSince = m.openSince
 
 	return s
+}
+
+func responsesOf(c telemetry.Counts) Responses {
+	return Responses{Requests: c.Requests, ClientErrors: c.ClientErrors, Errors: c.Errors, Micros: c.Micros}
 }
 
 // openSince returns the time at which each open breaker first opened, by backend. before is the result of the previous
