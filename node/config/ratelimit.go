@@ -177,17 +177,21 @@ func (l *RateLimit) canReject() bool { return !l.Shadow && !l.isUnlimitedForAll(
 // Tokens returns the cost of a request.
 func (l *RateLimit) Tokens() int { return max(l.Cost, 1) }
 
+// Counted returns what the limit counts: "requests", "failed requests" or "tokens".
+func (l *RateLimit) Counted() string {
+	switch {
+	case l.FailureCodes() != nil:
+		return "failed requests"
+	case l.CostFrom != "":
+		return "tokens"
+	}
+	return "requests"
+}
+
 // String describes the limit, as in "60 requests per minute for each user".
 func (l *RateLimit) String() string {
 	limit := l.Limit("")
-
-	what := "requests"
-	if l.CostFrom != "" {
-		what = "tokens"
-	}
-	if l.FailureCodes() != nil {
-		what = "failed requests"
-	}
+	what := l.Counted()
 
 	keys := slices.Clone(l.KeyBy)
 	if i := slices.Index(keys, limiter.ScopeIP); i >= 0 {

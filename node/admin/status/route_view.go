@@ -99,6 +99,11 @@ type Limit struct {
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"`
 
+	Unit       string `json:"unit"` // what it counts, see [config.RateLimit.Counted]
+	NumberFrom string `json:"number_from,omitempty"`
+	// ByPlan has the rate, quota or concurrency of each plan in by_plan, or 0 if the plan is unlimited.
+	ByPlan map[string]int `json:"by_plan,omitempty"`
+
 	// PlanIDs has the ID for each plan in by_plan whose callers have buckets of their own.
 	PlanIDs map[string]string `json:"plan_ids,omitempty"`
 	// ShadowResult is the sum over the running nodes. It is nil unless the limit is a shadow limit.
@@ -206,6 +211,15 @@ func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 			Shadow:  l.Shadow,
 			Strict:  l.Strict,
 			PlanIDs: l.PlanIDs(),
+
+			Unit:       l.Config.Counted(),
+			NumberFrom: l.Config.NumberFrom,
+			ByPlan:     maps.Clone(l.Config.ByPlan),
+		}
+		for plan := range l.Config.ByPlan {
+			if l.Config.IsUnlimitedFor(plan) {
+				views[i].ByPlan[plan] = 0
+			}
 		}
 		if l.IsUnlimited {
 			views[i].Burst = 0
