@@ -75,7 +75,7 @@ func examples(gateway, admin, tokenPath string) []example {
 			},
 		},
 		{
-			result: "what five customers have used; the cluster page shows it under Usage",
+			result: "what five customers have used; the cluster page shows it under Customers",
 			lines: []string{
 				`curl -H "Authorization: Bearer $ADMIN_TOKEN" \`,
 				"  '" + admin + "/limits/searches/usage?format=csv'",

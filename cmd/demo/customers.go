@@ -25,7 +25,7 @@ type customer struct {
 func (d *demo) sendCustomerTraffic(ctx context.Context) error {
 	customers := []customer{
 		{name: "acme", plan: "pro", searches: 180},
-		{name: "globex", plan: "pro", searches: 110},
+		{name: "globex", plan: "enterprise", searches: 110},
 		{name: "initech", plan: config.DefaultPlan, searches: 53},
 		{name: "hooli", plan: config.DefaultPlan, searches: 21},
 		{name: "umbrella", plan: config.DefaultPlan, searches: 6},
@@ -39,7 +39,7 @@ func (d *demo) sendCustomerTraffic(ctx context.Context) error {
 		}
 
 		for range c.searches {
-			status, err := d.search(ctx, token)
+			status, err := d.get(ctx, "http://"+d.addrs.gateway+searchPath, token)
 			if err != nil {
 				return fmt.Errorf("cannot send a request for %s: %w", c.name, err)
 			}
@@ -51,9 +51,9 @@ func (d *demo) sendCustomerTraffic(ctx context.Context) error {
 	return nil
 }
 
-// search sends one request through the load balancer, and returns its status.
-func (d *demo) search(ctx context.Context, token string) (status int, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+d.addrs.gateway+searchPath, nil)
+// get sends one request with a token, and returns its status.
+func (d *demo) get(ctx context.Context, url, token string) (status int, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return 0, err
 	}

@@ -109,7 +109,10 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if err := d.startLoadBalancer(); err != nil {
 		return err
 	}
-	return d.sendCustomerTraffic(ctx)
+	if err := d.sendCustomerTraffic(ctx); err != nil {
+		return err
+	}
+	return d.startVisitors(ctx)
 }
 
 func (d *demo) openLog(stderr io.Writer) error {

@@ -285,6 +285,21 @@ func TestDemo(t *testing.T) {
 	}
 }
 
+// The chart shows a failing upstream although the user sends no requests.
+func TestChartShowsAFailure(t *testing.T) {
+	t.Parallel()
+	d := startDemo(t, "")
+	d.enter("fail users", "upstream users responds with 503")
+
+	hasFailures := func(p status.ChartPoint) bool { return p.Failed > 0 }
+	isMark := func(e status.Event) bool { return e.Mark == "breaker opened" }
+	testutil.Eventually(t, "the chart has failed requests and a mark", func() bool {
+		var view status.View
+		harness.Request(t, http.MethodGet, d.find(`cluster page (http://\S+)`)+"cluster", "").JSON(t, &view)
+		return slices.ContainsFunc(view.Chart.Points, hasFailures) && slices.ContainsFunc(view.Events, isMark)
+	})
+}
+
 // A node that restarts quickly is reported as joining twice, but another node's report of the same event is suppressed.
 func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()

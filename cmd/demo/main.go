@@ -80,10 +80,11 @@ func run(ctx context.Context, args []string, t terminal) int {
 type options struct {
 	port, nodePort, adminPort, gossipPort, upstreamPort, redisPort int
 
-	nodes   int
-	config  string
-	dir     string
-	verbose bool
+	nodes    int
+	config   string
+	dir      string
+	verbose  bool
+	visitors bool
 }
 
 const (
@@ -106,6 +107,7 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.StringVar(&o.config, "config", "cmd/demo/config.yaml", "configuration `file` of all nodes")
 	flags.StringVar(&o.dir, "dir", "bin/demo",
 		"`directory` for the nodes' own files, the log and a token; one for each demo that runs")
+	flags.BoolVar(&o.visitors, "visitors", true, "send a few requests each second, for the chart of the cluster page")
 	flags.BoolVar(&o.verbose, "v", false, "write the nodes' logs to standard error, not to a file")
 
 	if err := flags.Parse(args); err != nil {

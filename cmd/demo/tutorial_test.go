@@ -32,7 +32,7 @@ func TestTutorial(t *testing.T) {
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
 	steps := []step{
 		{want: allNodes},
-		{want: []string{`^key,used,limit,plan,quota\nacme,180,searches,pro,1000\nglobex,110,searches,pro,1000\n` +
+		{want: []string{`^key,used,limit,plan,quota\nacme,180,searches,pro,200\nglobex,110,searches,enterprise,unlimited\n` +
 			`initech,50,searches,default,50\nhooli,21,`}},
 		{want: []string{`200\n200\n200`}},
 		{
