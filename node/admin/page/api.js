@@ -12,6 +12,18 @@ export function may(me, role) {
   return mayRead(me, role);
 }
 
+/** Returns the roles whose actions the user `me` may perform. */
+export const allowedRoles = (me) => roles.filter((role) => may(me, role));
+
+/** Waits for a promise, and returns {value}. If it is rejected, it returns the fallback as the value, and the error. */
+export async function attempt(promise, fallback) {
+  try {
+    return { value: await promise };
+  } catch (error) {
+    return { value: fallback, error };
+  }
+}
+
 /** Sends a request. It returns the JSON of the response, or throws an error with a human-readable message. */
 export async function call(method, path, body) {
   const response = await fetch(path, {

@@ -1,87 +1,217 @@
-// The dialog that shows what one caller has used of all limits.
-import { call, may } from "./api.js";
-import { bar, button, byId, el } from "./dom.js";
-import { allowance, count, duration, plural } from "./format.js";
+// The dialog for one caller: its limits, API keys and refusals, and what an operator can do about them.
+import { attempt, call } from "./api.js";
+import { blockCaller, endOverride, raiseLimit, resetUsage, unblock } from "./caller-actions.js";
+import { current } from "./current.js";
+import { button, byId, el, listRow, notice, tag, text } from "./dom.js";
+import { actionButton } from "./form.js";
+import { ago, count, describeEnd, duration, plural } from "./format.js";
+import { blockID, blockTargets, describeBlocked, isKeyOf, loadKeys, userOf } from "./identity.js";
+import { keyButtons } from "./key-actions.js";
+import * as limits from "./limits.js";
+import { amount, meter } from "./meter.js";
 
-const form = byId("caller-form");
-let mayReset = false;
+const maxKeys = 20;
+const maxRefusals = 5;
+
+const dialog = byId("caller");
+let opened = null; // the arguments of openCaller
 let latestRequest = 0; // the number of the request whose response is to be shown
 
-/** Tells the dialog who is using the page. */
-export function setViewer(me) {
-  mayReset = may(me, "operator");
+/** Opens the dialog. `kind` is what the caller is counted by, see identity.js. It is undefined for a typed name. */
+export function openCaller(name, kind) {
+  opened = { name, kind };
+  text(byId("caller-title"), name);
+  byId("caller-result").replaceChildren(el("p", { class: "hint" }, "Loading…"));
+  dialog.showModal();
+  load();
 }
 
-/** Opens the dialog. If key is not empty, it looks that caller up at once. */
-export function openCaller(key) {
-  latestRequest++;
-  form.elements.key.value = key;
-  byId("caller-result").replaceChildren();
-  byId("caller").showModal();
-  if (key) lookUp(key);
+/** Creates a caller's name as a button that opens the dialog. */
+export function callerLink(name, kind, label = name) {
+  return button(label, { onclick: () => openCaller(name, kind), className: "plain" });
 }
 
-/** Shows the limits of a caller. If change is given, it is awaited first. */
-async function lookUp(key, change) {
+async function load() {
   const request = ++latestRequest;
-  byId("caller-result").replaceChildren("…");
+  const { name, kind } = opened;
 
-  let result;
-  try {
-    await change?.();
-    result = describeCaller(key, await call("GET", `limits?key=${encodeURIComponent(key)}`));
-  } catch (error) {
-    result = [el("pre", { class: "error" }, `▲ ${error.message}`)];
+  // Each part can fail by itself. Without Redis, for example, the usage is unknown, but blocking still works.
+  const [usage, keys, blocks] = await Promise.all([
+    attempt(call("GET", `limits?key=${encodeURIComponent(name)}`), []),
+    attempt(loadKeys(name.replace(/^key:/, "")), []),
+    attempt(call("GET", "blocks"), []),
+  ]);
+  if (request !== latestRequest) return;
+
+  const buckets = usage.value.map(withConfig).filter((bucket) => bucket.config);
+  const kinds = kind ? [kind] : inferKinds(name, buckets, keys.value, blocks.value);
+  const namesake = keys.value.find((apiKey) => apiKey.name === name);
+  if (kinds.length === 0 && namesake && dialog.open) {
+    openCaller(userOf(namesake), "user");
+    return;
   }
-  if (request === latestRequest) byId("caller-result").replaceChildren(...result);
+
+  const caller = { name, kinds };
+  caller.keys = keys.value.filter((apiKey) => kinds.some((each) => isKeyOf(apiKey, name, each)));
+  caller.plan = buckets.find((bucket) => bucket.plan && belongsTo(bucket, caller))?.plan;
+  caller.buckets = buckets.filter((bucket) => belongsTo(bucket, caller)).sort(byImportance);
+
+  byId("caller-result").replaceChildren(
+    ...createOverview(caller, blocks.value),
+    blocks.error ? notice("error", `The blocks are unknown: ${blocks.error.message}`) : "",
+    el("h3", {}, "Limits"),
+    ...(usage.error ? [notice("error", usage.error.message)] : createLimits(caller)),
+    ...(keys.error ? [notice("error", `The API keys are unknown: ${keys.error.message}`)] : createKeys(caller)),
+    ...createRefusals(caller),
+  );
 }
 
-/** Returns the elements for the buckets of a caller. Most are unused, so those are collapsed. */
-function describeCaller(key, buckets) {
-  const list = (some) => el("ul", { class: "buckets" }, ...some.map((bucket) => createRow(key, bucket)));
-  // Quotas come first, because they take longest to reset.
-  const used = buckets.filter((bucket) => bucket.used > 0).sort((a, b) => b.reset_s - a.reset_s);
-  const unused = buckets.filter((bucket) => bucket.used === 0);
+/** Adds the configured limit to a bucket as `config`, and its capacity as `allowed`. */
+function withConfig(bucket) {
+  const config = limits.findLimit(bucket.limit, bucket.plan);
+  const recorded = bucket.unlimited ? Infinity : (bucket.capacity ?? null);
+  const allowed = config?.kind === "quota" ? limits.currentQuota(config, { ...bucket, recorded }) : recorded;
+  return { ...bucket, config, allowed };
+}
 
-  const elements = [used.length > 0 ? list(used) : el("p", {}, `Nothing is used under the name ${key} right now.`)];
-  if (unused.length > 0) {
-    elements.push(el("details", {}, el("summary", {}, plural(unused.length, "unused limit")), list(unused)));
+const isActive = (bucket) => bucket.used > 0 || Boolean(bucket.override);
+
+/** Puts the active buckets first, and among them the quotas, because they take longest to reset. */
+const byImportance = (a, b) => isActive(b) - isActive(a) || b.reset_s - a.reset_s;
+
+/** Returns the kinds for which there is evidence that they count somebody under a typed name. */
+function inferKinds(name, buckets, keys, blocks) {
+  const own = buckets.filter((bucket) => bucket.key === name);
+  const configured = new Set(["user", ...current.state.limits.map(limits.countedBy)]);
+
+  const kinds = new Set(own.filter(isActive).map((bucket) => limits.countedBy(bucket.config)));
+  for (const kind of configured) {
+    if (keys.some((apiKey) => isKeyOf(apiKey, name, kind))) kinds.add(kind);
+  }
+  // The node returns a bucket by address only if the name is an address.
+  if (buckets.some((bucket) => limits.countedBy(bucket.config) === "ip")) kinds.add("ip");
+  if (kinds.size > 0) return [...kinds];
+
+  const isUser = [...current.state.refusals, ...blocks].some((entry) => entry.user === name);
+  return isUser ? ["user"] : [];
+}
+
+/** Reports whether a bucket counts the caller. The node tries the name on every limit, whatever it counts by. */
+function belongsTo(bucket, { name, kinds, keys, plan }) {
+  const { config } = bucket;
+  const plans = [plan, ...keys.map((apiKey) => apiKey.claims?.plan)];
+  if (plan && config.plan && !plans.includes(config.plan) && bucket.used === 0) return false;
+
+  const kind = limits.countedBy(config);
+  const isThroughClaim = keys.some((apiKey) => userOf(apiKey) === name && isKeyOf(apiKey, bucket.key, kind));
+  const hasName = bucket.key === name || kind === "ip"; // the node normalizes addresses
+  return kinds.length === 0 || isThroughClaim || (kinds.includes(kind) && hasName);
+}
+
+/** Creates the top of the dialog: who the caller is, the main buttons, and whether it is blocked. */
+function createOverview(caller, allBlocks) {
+  const { name, kinds, plan, keys } = caller;
+  const { targets, coverage } = blockTargets(caller, keys);
+  const ids = new Set(targets.map(blockID));
+  const blocks = allBlocks.filter((block) => ids.has(blockID(block)));
+  const blockedIDs = new Set(blocks.map(blockID));
+  const unblocked = targets.filter((target) => !blockedIDs.has(blockID(target))); // a running block keeps its end
+  const buckets = raisable(caller.buckets);
+
+  const tags = kinds.map((kind) => tag("info", limits.kindInWords(kind)));
+  if (plan) tags.push(tag("info", `plan ${plan}`));
+
+  const elements = [
+    el("div", { class: "overview" },
+      el("p", {}, ...tags),
+      buckets.length > 0 ? actionButton(raiseLimit, { name, buckets }) : "",
+      unblocked.length > 0 ? actionButton(blockCaller, { name, targets: unblocked, coverage }) : "",
+      blocks.length > 0 ? actionButton(unblock, { name, targets: blocks }) : "",
+    ),
+  ];
+  if (blocks.length > 0) {
+    const firstToEnd = blocks.reduce((a, b) => (Date.parse(a.until) <= Date.parse(b.until) ? a : b));
+    elements.push(notice("error", `${describeBlocked(name, targets, blocks)} ${describeEnd(firstToEnd)}`));
+  }
+  if (targets.length === 0) {
+    elements.push(el("p", { class: "hint", "data-role": "operator" },
+      "A block needs a user, an API key or an address, and none is known for this name. Name one under Blocks.",
+    ));
   }
   return elements;
 }
 
-function createRow(key, bucket) {
-  const capacity = bucket.capacity;
-  const amount = capacity ? `${count(bucket.used)} of ${count(capacity)}` : `${count(bucket.used)} used`;
+/** Returns one bucket for each override that would allow the caller more. The plans in by_plan share an override. */
+function raisable(buckets) {
+  const enforced = buckets.filter(({ config }) => !config.shadow && config.unit !== "failed requests");
+  const byOverride = Map.groupBy(enforced, ({ config, key }) => JSON.stringify([limits.overrideName(config), key]));
+  return [...byOverride.values()].map(([first]) => first);
+}
 
-  const remarks = [allowance(bucket)];
+/** Creates the list of limits. Most are unused, so those are collapsed. */
+function createLimits({ name, buckets }) {
+  const list = (some) => el("ul", { class: "buckets" }, ...some.map((bucket) => createBucketRow(name, bucket)));
+  const active = buckets.filter(isActive);
+  const unused = buckets.filter((bucket) => !isActive(bucket));
+
+  return [
+    active.length > 0 ? list(active) : el("p", { class: "hint" }, `Nothing is used under the name ${name} right now.`),
+    unused.length > 0 ? el("details", {}, el("summary", {}, plural(unused.length, "unused limit")), list(unused)) : "",
+  ];
+}
+
+function createBucketRow(name, bucket) {
+  const { config, key, override } = bucket;
+  // Requests in progress cannot be refunded. Their limits are the only ones without a reset time.
+  const canReset = bucket.used > 0 && bucket.reset_s > 0;
+
+  const remarks = [];
   if (bucket.shadow) remarks.push("shadow, denies nothing");
-  if (bucket.key !== key) remarks.push(`counted as ${bucket.key}`);
-  if (bucket.used > 0 && bucket.reset_s > 0) remarks.push(`resets in ${duration(bucket.reset_s)}`);
+  if (config.plan) remarks.push(`plan ${config.plan}`);
+  if (key !== name) remarks.push(`counted as ${key}`);
+  if (canReset) remarks.push(`resets in ${duration(bucket.reset_s)}`);
+  if (override) remarks.push(`override ${describeEnd(override)}`);
   if (bucket.warning) remarks.push(`▲ ${bucket.warning}`);
 
-  // Requests in progress cannot be refunded. Their limits are the only ones without a reset time.
-  const canReset = mayReset && bucket.used > 0 && bucket.reset_s > 0;
-
   return el("li", {},
-    el("b", {}, bucket.limit),
-    capacity ? bar(bucket.used / capacity) : el("span"),
-    el("span", { class: "number" }, amount),
-    canReset ? button("Reset", { onclick: () => reset(key, bucket) }) : el("span"),
+    el("p", {}, el("b", {}, limits.titleOf(config)), " ", el("small", {}, limits.describeUnit(config))),
+    amount(bucket),
+    meter(bucket),
     el("small", {}, remarks.join(" · ")),
+    el("div", { class: "row-actions" },
+      override ? actionButton(endOverride, { limit: limits.overrideName(config), key }) : "",
+      canReset ? actionButton(resetUsage, bucket) : "",
+    ),
   );
 }
 
-/** Refunds what a bucket has used. That changes the caller's bill, so it asks first. */
-function reset(key, bucket) {
-  if (!confirm(`Refund ${count(bucket.used)} of the limit ${bucket.limit} to ${bucket.key}?`)) return;
+function createKeys({ keys }) {
+  if (keys.length === 0) return [];
 
-  const path = `limits/${encodeURIComponent(bucket.limit)}?key=${encodeURIComponent(bucket.key)}`;
-  lookUp(key, () => call("POST", path, { return: bucket.used }));
+  const rows = keys.slice(0, maxKeys).map((apiKey) => {
+    const plan = apiKey.claims?.plan ? `plan ${apiKey.claims.plan} · ` : "";
+    const lastUse = apiKey.last_used_at ? `used ${ago(apiKey.last_used_at, current.state.now)}` : "never used";
+    return listRow([callerLink(userOf(apiKey), "user", apiKey.name)], plan + lastUse, keyButtons(apiKey));
+  });
+  const title = keys.length > maxKeys ? `${maxKeys} of ${count(keys.length)} API keys` : "API keys";
+  return [el("h3", {}, title), el("ul", { class: "rows" }, ...rows)];
 }
 
-form.onsubmit = (event) => {
-  event.preventDefault();
-  lookUp(form.elements.key.value.trim());
-};
-byId("caller-button").onclick = () => openCaller("");
+function createRefusals({ name, keys }) {
+  const { refusals, now } = current.state;
+  const names = new Set([name, ...keys.map(userOf)]);
+  const isOwn = (refusal) => [refusal.limit_key, refusal.user, refusal.client_ip].some((each) => names.has(each));
+
+  const rows = refusals.filter(isOwn).slice(0, maxRefusals).map((refusal) => {
+    const detail = `${refusal.method} ${refusal.path} · ${refusal.user ?? refusal.client_ip} · ${ago(refusal.at, now)}`;
+    return listRow([tag("warn", refusal.status), ` ${refusal.reason}`], detail);
+  });
+  return [
+    el("h3", {}, "Latest refusals"),
+    rows.length > 0 ? el("ul", { class: "rows" }, ...rows) : el("p", { class: "hint" }, "None among the latest."),
+  ];
+}
+
+document.addEventListener("changed", () => {
+  if (dialog.open) load();
+});

@@ -3,10 +3,16 @@
 
 export const byId = (id) => document.getElementById(id);
 
-/** Creates an element. The children are nodes or strings. */
-export function el(name, attributes = {}, ...children) {
-  const node = document.createElement(name);
-  for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
+/** Creates an element. The children are nodes or strings. A string is always text, so it is safe for any name. */
+export const el = (name, attributes, ...children) => fill(document.createElement(name), attributes, children);
+
+/** Creates an SVG element, as `el` does. */
+export function svg(name, attributes, ...children) {
+  return fill(document.createElementNS("http://www.w3.org/2000/svg", name), attributes, children);
+}
+
+function fill(node, attributes, children) {
+  for (const [key, value] of Object.entries(attributes ?? {})) node.setAttribute(key, value);
   node.append(...children);
   return node;
 }
@@ -85,26 +91,28 @@ export function badge(node, { severity, symbol, label }) {
   text(node, `${symbol} ${label}`);
 }
 
-/** Creates a horizontal bar that is filled to a ratio from 0 to 1. It only illustrates a number beside it. */
-export function bar(ratio) {
-  const node = el("span", { class: "bar", "aria-hidden": "true" });
-  node.style.setProperty("--bar", `${100 * Math.min(ratio, 1)}%`);
-  return node;
+/** Creates a short label on a tinted ground. The severity is ok, warn, error, info or accent. */
+export const tag = (severity, label) => el("span", { class: `tag ${severity}` }, label);
+
+/** Creates a box with a warning or an error. */
+export const notice = (severity, ...children) => el("p", { class: `notice ${severity}` }, "▲ ", ...children);
+
+/** Creates an item for a list of the class "rows". title and buttons are lists of children. */
+export function listRow(title, detail, buttons = []) {
+  return el("li", {},
+    el("div", {}, el("p", {}, ...title), el("small", {}, detail)),
+    el("div", { class: "row-actions" }, ...buttons),
+  );
 }
 
-const svgNamespace = "http://www.w3.org/2000/svg";
 const sparklineWidth = 64;
 const sparklineHeight = 16;
 const sparklinePoints = 60; // one for each second
 
 /** Creates an empty chart of the last minute. */
 export function sparkline() {
-  const root = document.createElementNS(svgNamespace, "svg");
-  root.setAttribute("class", "spark");
-  root.setAttribute("viewBox", `0 0 ${sparklineWidth} ${sparklineHeight}`);
-  root.setAttribute("aria-hidden", "true");
-  root.append(document.createElementNS(svgNamespace, "polyline"));
-  return root;
+  const viewBox = `0 0 ${sparklineWidth} ${sparklineHeight}`;
+  return svg("svg", { class: "spark", viewBox, "aria-hidden": "true" }, svg("polyline"));
 }
 
 /** Draws values as a line, with the newest at the right edge. The vertical axis begins at zero. */

@@ -56,5 +56,17 @@ export function ago(at, now) {
 /** Formats a count with its noun, such as "2 nodes". */
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
-/** Returns a limit's description (`about`), with thousands separators added to its large numbers. */
-export const allowance = (limit) => limit.about.replace(/(?<=^| )\d{4,}\b/g, (digits) => count(Number(digits)));
+/** Formats the local date, such as 2030-01-31. */
+export const date = (at) => new Date(at).toLocaleDateString("en-CA");
+
+/** Formats the local date and time, such as "31 Jan 2030, 14:05". */
+export const dateTime = (at) => new Date(at).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
+
+/** Says when an override or a block ends, and who has set it. */
+export const describeEnd = ({ until, by }) => `until ${dateTime(until)}, by ${by}`;
+
+/** Joins the first ten names, and counts the others. */
+export function shortList(names) {
+  const first = names.slice(0, 10).join(", ");
+  return names.length > 10 ? `${first} and ${count(names.length - 10)} more` : first;
+}

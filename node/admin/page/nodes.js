@@ -45,7 +45,7 @@ function createRow(member) {
   };
 
   const element = el("tr", { role: "row", "data-name": member.name },
-    rowHeader("Node", parts.name, " ", parts.self, parts.address),
+    rowHeader("Node", parts.name, " ", parts.self, " ", parts.address),
     cell("State", "", parts.state, parts.health),
     cell("Configuration", "config", parts.config, parts.drift),
     cell("Requests/s", "number lined", parts.rpsLine, parts.rps),
@@ -82,9 +82,8 @@ function updateRow(row, member, state) {
 function stateBadge(member, redis) {
   if (member.uptime_s === null) return { severity: "error", symbol: "✕", label: "no status" };
   if (member.draining) return { severity: "warn", symbol: "◐", label: "draining" };
-  if (member.mode !== "local") return { severity: "ok", symbol: "●", label: "with Redis" };
-  if (redis.configured) return { severity: "warn", symbol: "▲", label: "without Redis" };
-  return { severity: "ok", symbol: "●", label: "local limits" };
+  if (redis.configured && member.mode === "local") return { severity: "warn", symbol: "▲", label: "without Redis" };
+  return { severity: "ok", symbol: "●", label: "healthy" };
 }
 
 function updateDrift(element, member) {

@@ -1,48 +1,53 @@
-// The plans with their limits, and the results of shadow limits.
+// The table of plans and limits, and the results of shadow limits.
 import { byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
-import { allowance, count } from "./format.js";
+import { count } from "./format.js";
+import { describeUnit, formatNumber, numberFor, titleOf } from "./limits.js";
 import { visible } from "./lists.js";
 
-/**
- * Returns the limits of all routes and plans, with two more fields. `owner` says where a limit is configured, and
- * `label` is its name in the admin API.
- */
-export function allLimits(state) {
-  const of = (owner, limits) => limits.map((limit) => ({ ...limit, owner, label: limit.name || limit.id }));
-  return [
-    ...state.routes.flatMap((route) => of(route.route, route.limits)),
-    ...state.plans.flatMap((plan) => of("plans", plan.limits)),
-    ...of("all routes", state.global_rate_limit),
-  ];
-}
-
+/** Shows a column for each plan, and a row for each limit that depends on the plan. */
 export function showPlans(state) {
-  byId("plans-section").hidden = state.plans.length === 0;
+  // The limits of different plans share a row if they count the same thing. So do routes that share a named limit.
+  const rowKey = (limit) => (limit.plan ? `${limit.name} ${describeRow(limit)}` : limit.id);
+  const groups = Map.groupBy(state.limits.filter((limit) => limit.plan || limit.by_plan), rowKey);
 
-  syncChildren(byId("plans"), visible("plans", state.plans, { searchTexts: ({ plan }) => ["plan", plan] }), {
-    key: ({ plan }) => plan,
-    create: ({ plan }) => {
-      const limits = el("dd");
-      return { element: el("div", {}, el("dt", {}, plan), limits), limits };
+  // As on a price list, the smallest plan comes first.
+  const [firstGroup = []] = groups.values();
+  const plans = state.plans.map(({ plan }) => plan);
+  plans.sort((a, b) => numberInGroup(firstGroup, a) - numberInGroup(firstGroup, b));
+  byId("plans-section").hidden = plans.length === 0;
+
+  syncChildren(byId("plans-head"), [null, ...plans], {
+    key: (plan) => plan,
+    create: (plan) => ({ element: el("th", { scope: "col" }, plan ?? "Limit") }),
+  });
+
+  const rows = [...groups].map(([id, limits]) => ({
+    id,
+    title: titleOf(limits[0]),
+    about: describeRow(limits[0]),
+    numbers: plans.map((plan) => formatNumber(numberInGroup(limits, plan))),
+  }));
+
+  syncChildren(byId("plans"), visible("plans", rows, { searchTexts: (row) => [row.title, row.about, plans] }), {
+    key: (row) => JSON.stringify(row),
+    create: ({ title, about, numbers }) => {
+      const header = rowHeader("Limit", el("b", {}, title), el("small", {}, about));
+      return { element: el("tr", {}, header, ...numbers.map((number) => el("td", {}, number))) };
     },
-    update: (row, { limits }) => text(row.limits, limits.map(describeLimit).join("\n") || "only the limits of the routes"),
   });
 }
 
-/** Describes what a limit allows, with its name and its mode. */
-export function describeLimit(limit) {
-  const remarks = [];
-  if (limit.strict) remarks.push("strict");
-  if (limit.shadow) remarks.push("shadow, denies nothing");
-  if (limit.name) remarks.push(limit.name);
+const describeRow = (limit) => describeUnit(limit) + (limit.shadow ? " (shadow, denies nothing)" : "");
 
-  return remarks.length > 0 ? `${allowance(limit)} (${remarks.join(", ")})` : allowance(limit);
+function numberInGroup(limits, plan) {
+  const limit = limits.find((each) => each.plan === plan || !each.plan);
+  return limit ? numberFor(limit, plan) : Infinity;
 }
 
 export function showShadows(state) {
   // A limit that several routes share has one result.
   const key = (limit) => `${limit.id} ${limit.about}`;
-  const found = allLimits(state).filter((limit) => limit.shadow_result);
+  const found = state.limits.filter((limit) => limit.shadow_result);
   const shadows = [...new Map(found.map((limit) => [key(limit), limit])).values()];
   byId("shadows-section").hidden = shadows.length === 0;
 
@@ -60,6 +65,7 @@ export function showShadows(state) {
 function createShadowRow(limit) {
   const rejected = cell("Would have rejected", "number");
   const callers = cell("Latest callers");
-  const name = rowHeader("Limit", el("b", {}, limit.label), el("small", {}, `${limit.owner} · ${allowance(limit)}`));
+  const about = `${limit.owner} · ${formatNumber(numberFor(limit))} ${describeUnit(limit)}`;
+  const name = rowHeader("Limit", el("b", {}, titleOf(limit)), el("small", {}, about));
   return { element: el("tr", { role: "row" }, name, rejected, callers), rejected, callers };
 }

@@ -1,8 +1,10 @@
 // The latest requests that the nodes have rejected.
-import { openAction } from "./actions.js";
+import { explain } from "./actions.js";
 import { openCaller } from "./caller.js";
 import { button, byId, el, syncChildren, text } from "./dom.js";
+import { openAction } from "./form.js";
 import { ago, count } from "./format.js";
+import { countedBy, findLimit } from "./limits.js";
 import { visible } from "./lists.js";
 
 const ongoingAge = 5000; // ms; a refusal up to this age counts as ongoing
@@ -30,16 +32,17 @@ function createRow(refusal) {
   const status = el("b", { class: refusal.status >= 500 ? "status error" : "status warn" }, String(refusal.status));
   const request = el("small");
   const details = el("small");
-  const explain = button("Explain");
+  const explainButton = button("Explain");
 
   // The node masks a limit key that may be secret, and truncates a long one. Looking up such a key would find an unused
   // bucket instead of the caller's, so offer Explain instead.
   const canLookUp = refusal.limit && refusal.limit_key && !/hidden:|…$/.test(refusal.limit_key);
-  const lookUp = () => openCaller(refusal.limit_key);
+  const limit = findLimit(refusal.limit);
+  const lookUp = () => openCaller(refusal.limit_key, limit && countedBy(limit));
 
   const element = el("li", {},
     el("p", {}, el("b", {}, refusal.caller), `: ${refusal.reason}`),
-    canLookUp ? button("Look up", { onclick: lookUp }) : explain,
+    canLookUp ? button("Look up", { onclick: lookUp }) : explainButton,
     el("div", {},
       el("p", {}, el("small", {}, status), " ", request),
       details,
@@ -49,7 +52,7 @@ function createRow(refusal) {
       ),
     ),
   );
-  return { element, request, details, explain };
+  return { element, request, details, explainButton };
 }
 
 function updateRow(row, refusal, now) {
@@ -61,7 +64,7 @@ function updateRow(row, refusal, now) {
   text(row.request, `${refusal.method} ${refusal.host}${refusal.path}`);
   row.request.title = `request ${refusal.request_id} on ${refusal.node}`;
 
-  row.explain.onclick = () => openAction("explain", {
+  row.explainButton.onclick = () => openAction(explain, {
     method: refusal.method,
     url: `https://${refusal.host}${refusal.path}`,
     ip: refusal.client_ip,

@@ -1,19 +1,30 @@
 // The detail view of a route: its traffic, and everything that applies to it.
-import { openAction } from "./actions.js";
+import { explain } from "./actions.js";
 import { call } from "./api.js";
+import { redraw } from "./current.js";
 import { attribute, byId, el, syncChildren, text } from "./dom.js";
-import { ago, allowance, count, latency, measure, plural } from "./format.js";
-import { redraw } from "./lists.js";
+import { openAction } from "./form.js";
+import { ago, count, latency, measure, plural } from "./format.js";
+import { describeLimit } from "./limits.js";
 import { healthOf, upstreamNames } from "./upstreams.js";
 
 const refreshInterval = 5000; // ms; the time that one bar of the chart covers
 const maxRefusals = 5;
 const authLabels = { required: "with token", optional: "token optional" };
+const accessLabels = {
+  allow: "only some addresses",
+  deny: "some addresses denied",
+  forward_auth: "authorization service",
+  require: "required claims",
+};
 
 let opened = null; // the index and the label of the open route, and when its details were last requested
 
 /** Returns short names for the rules that decide who may use a route. */
-export const accessRules = (route) => [authLabels[route.auth], ...(route.access ?? [])].filter(Boolean);
+export function accessRules(route) {
+  const rules = (route.access ?? []).map((setting) => accessLabels[setting] ?? setting);
+  return [authLabels[route.auth], ...rules].filter(Boolean);
+}
 
 /** Opens the dialog for the route at the given position in the configuration. */
 export function openRoute(index) {
@@ -41,7 +52,7 @@ export function showOpenRoute(state) {
 
   text(byId("route-title"), route.route);
   text(byId("route-key"), `routes[${opened.index}]`);
-  byId("route-explain").onclick = () => openAction("explain", { method: route.methods[0], url: exampleURL(route) });
+  byId("route-explain").onclick = () => openAction(explain, { method: route.methods[0], url: exampleURL(route) });
 
   const sections = describeRoute(route, state).filter((section) => section.lines.length > 0);
   syncChildren(byId("route-facts"), sections, {
@@ -98,8 +109,7 @@ function describeMatch(route) {
 
 /** Returns a line for each limit that can apply to a request on the route. */
 function describeLimits(route, state) {
-  const describe = (prefix, limits) =>
-    limits.map((limit) => `${prefix}${allowance(limit)}${limit.shadow ? " (shadow)" : ""}`);
+  const describe = (prefix, limits) => limits.map((limit) => prefix + describeLimit(limit));
 
   const lines = [...describe("", route.limits), ...describe("all routes, ", state.global_rate_limit)];
 

@@ -1,8 +1,8 @@
 // The table of routes with their limits.
 import { attribute, button, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
 import { percent } from "./format.js";
+import { describeLimit } from "./limits.js";
 import { updateLoad, visibleByLoad } from "./load.js";
-import { describeLimit } from "./plans.js";
 import { accessRules, openRoute } from "./route.js";
 import { isDown, upstreamNames } from "./upstreams.js";
 
@@ -69,11 +69,11 @@ function createRow(route) {
     limits: cell("Limits", "limits"),
   };
   const name = isPseudoRoute(route)
-    ? route.route
+    ? el("span", {}, route.route)
     : button(route.route, { onclick: () => openRoute(route.index), className: "plain" });
 
   const element = el("tr", { role: "row", "data-route": route.route },
-    rowHeader("Route", name, " ", parts.warning, parts.about),
+    rowHeader("Route", name, " ", parts.warning, " ", parts.about),
     parts.rps,
     parts.mean,
     parts.clientErrors,

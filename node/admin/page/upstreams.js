@@ -1,6 +1,7 @@
 // The table of backends with their health, their circuit breakers, and the buttons that override the breakers.
 import { call, may } from "./api.js";
 import { attribute, badge, byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
+import { ask } from "./form.js";
 import { ago, between, count, duration } from "./format.js";
 import { updateLoad, visibleByLoad } from "./load.js";
 
@@ -77,7 +78,7 @@ export function showBackends(state, me) {
   const readOnlyReason = me.method === "open"
     ? "Read-only: set admin.token to override breakers from here."
     : "Overrides need the role operator.";
-  byId("hold").hidden = !mayOverride;
+  byId("breakers-section").hidden = state.backends.length === 0;
   byId("read-only").hidden = mayOverride;
   text(byId("read-only"), readOnlyReason);
 
@@ -90,7 +91,7 @@ export function showBackends(state, me) {
     create: createRow,
     update: (row, backend) => {
       updateRow(row, backend, state);
-      updateOverride(row, backend, { now: state.now, mayOverride });
+      updateOverride(row, backend, state.now);
     },
   });
 }
@@ -106,10 +107,14 @@ function createRow({ backend: name }) {
   const buttons = new Map(); // by mode
   for (const [mode, { label, title }] of Object.entries(overrides)) {
     const button = el("button", { type: "button", "data-mode": mode, title, "aria-label": `${label} ${name}` }, label);
-    button.addEventListener("click", () => overrideBreaker(name, mode));
+    button.addEventListener("click", () => {
+      if (mode === "open") askToBlock(name);
+      else overrideBreaker(name, mode);
+    });
     buttons.set(mode, button);
   }
   const buttonGroup = el("div", { class: "buttons", role: "group", "aria-label": `Override the breaker of ${name}` });
+  buttonGroup.dataset.role = "operator";
   buttonGroup.append(...buttons.values());
 
   const parts = {
@@ -126,14 +131,14 @@ function createRow({ backend: name }) {
   };
 
   const element = el("tr", { role: "row", "data-backend": name },
-    rowHeader("Backend", name, parts.routes),
+    rowHeader("Backend", el("b", {}, name), " ", parts.routes),
     parts.rps,
     parts.mean,
     cell("", "health-cell", parts.health, " ", parts.downOn, parts.error),
-    cell("Breaker", "breaker", parts.breaker, parts.since, parts.probe),
-    cell("Override", "override", buttonGroup, parts.override),
+    cell("Breaker", "breaker", parts.breaker, parts.since, parts.probe, parts.override),
+    cell("", "actions-cell", buttonGroup),
   );
-  return { element, buttons, ...parts };
+  return { element, buttons, buttonGroup, ...parts };
 }
 
 function updateRow(row, backend, state) {
@@ -150,12 +155,11 @@ function updateRow(row, backend, state) {
   text(row.probe, describeNextProbe(backend, state.now));
 }
 
-function updateOverride(row, backend, { now, mayOverride }) {
+function updateOverride(row, backend, now) {
   const currentMode = backend.override?.state ?? "auto";
-  const hasBreaker = Boolean(backend.state);
+  row.buttonGroup.hidden = !backend.state; // the backend has no breaker
   for (const [mode, button] of row.buttons) {
     attribute(button, "aria-pressed", mode === currentMode ? "true" : "false");
-    button.disabled = !mayOverride || !hasBreaker;
   }
 
   text(row.override, describeOverride(backend.override, now));
@@ -192,6 +196,16 @@ function describeOverride(override, now) {
 
   const effect = override.state === "open" ? "blocked" : "forced";
   return `${effect} for ${duration(between(now, override.until))} more, by ${override.by}`;
+}
+
+function askToBlock(backend) {
+  const howLong = byId("hold-for").selectedOptions[0].text;
+  ask({
+    title: `Block the backend ${backend}?`,
+    about: `It gets no requests for ${howLong}. Routes without another backend answer with 503.`,
+    label: "Block",
+    onConfirm: () => overrideBreaker(backend, "open"),
+  });
 }
 
 /** Overrides the breaker of the named backend, and shows the result. */

@@ -1,9 +1,15 @@
-// The heaviest callers of a quota. Each list scans Redis, so it is loaded only on a click, and never on a timer.
-import { call, mayRead } from "./api.js";
-import { openCaller } from "./caller.js";
-import { attribute, bar, button, byId, el, syncChildren, text } from "./dom.js";
-import { allowance, clock, count, plural } from "./format.js";
-import { allLimits } from "./plans.js";
+// The callers of a quota, with what they have used of their allowance.
+import { attempt, call, mayRead } from "./api.js";
+import { callerLink } from "./caller.js";
+import { current } from "./current.js";
+import { attribute, button, byId, cell, el, notice, rowHeader, syncChildren, tag, text } from "./dom.js";
+import { clock, count, dateTime, plural } from "./format.js";
+import { blockID, blockTargets, describeBlocked, loadKeys } from "./identity.js";
+import { claimOf, countedBy, currentQuota, describeUnit, findLimit, overrideName, titleOf } from "./limits.js";
+import { visible } from "./lists.js";
+import { amount, isNear, isUsedUp, meter, shareOf } from "./meter.js";
+
+const firstRows = 10;
 
 const periodLabels = {
   day: { current: "Today", previous: "Yesterday" },
@@ -11,73 +17,127 @@ const periodLabels = {
   month: { current: "This month", previous: "Last month" },
 };
 
-const periodButtons = document.querySelectorAll("#usage-choice [data-period]");
-let quotas = new Map(); // by name
+const orders = {
+  share: (a, b) => shareOf(b) - shareOf(a) || b.used - a.used,
+  used: (a, b) => b.used - a.used,
+};
+
+let top = 10000; // how many callers to load, until the user asks for all
+let callers = null; // the rows of the table, or null if there is no list
 let latestRequest = 0; // the number of the request whose response is to be shown
 
-export function showUsage(state, me) {
-  // Quotas with the same name share their buckets, so each name is listed once.
-  const found = allLimits(state).filter((limit) => limit.kind === "quota");
-  quotas = new Map(found.map((quota) => [quota.label, quota]));
+const selectedQuota = () => findLimit(byId("usage-quota").value);
 
-  byId("usage-section").hidden = quotas.size === 0;
-  byId("usage-link").hidden = quotas.size === 0;
-  byId("usage-choice").hidden = !mayRead(me, "operator");
-  byId("usage-denied").hidden = mayRead(me, "operator");
+/** Says what the user has to do to get a list, or returns "" if nothing is missing. */
+function findObstacle(state, me) {
+  if (!state.limits.some((limit) => limit.kind === "quota")) {
+    return "To see what each customer uses, give a route a quota, such as " +
+      "rate_limit: {name: calls, key_by: user, quota: 1000, per: month}.";
+  }
+  if (!state.redis.configured) return "Set redis.url to list all callers, or look up one caller above.";
+  if (!mayRead(me, "operator")) return "The list of callers needs the role operator, but you can look up one above.";
+  return "";
+}
 
-  syncChildren(byId("usage-quota"), [...quotas.values()], {
+/** Updates the choice of quotas and periods. */
+export function showQuotas(state, me) {
+  const obstacle = findObstacle(state, me);
+  text(byId("usage-obstacle"), obstacle);
+  byId("usage-controls").hidden = Boolean(obstacle);
+  byId("usage-result").hidden = Boolean(obstacle);
+
+  // Quotas with the same name share their buckets, so each name is listed once. The first is selected at the start.
+  const isSecondary = (quota) => Boolean(quota.shadow) || quota.key_by === "global";
+  const found = state.limits.filter((limit) => limit.kind === "quota").sort((a, b) => isSecondary(a) - isSecondary(b));
+  const quotas = [...new Map(found.map((quota) => [quota.label, quota])).values()];
+  syncChildren(byId("usage-quota"), quotas, {
     key: (quota) => quota.label,
     create: (quota) => ({ element: el("option", { value: quota.label }) }),
-    update: (row, quota) => {
-      text(row.element, quota.name || `${quota.owner}: ${quota.key_by} per ${quota.per}`);
-      attribute(row.element, "title", allowance(quota));
-    },
+    update: (row, quota) => text(row.element, quota.name || `${quota.owner}: ${describeUnit(quota)}`),
   });
-  labelPeriods();
+  byId("usage-quota").hidden = quotas.length < 2;
+
+  const quota = selectedQuota();
+  text(byId("usage-about"), quota ? describeQuota(quota) : "");
+  for (const option of byId("usage-period").options) text(option, periodLabels[quota?.per ?? "month"][option.value]);
 }
 
-function labelPeriods() {
-  const labels = periodLabels[quotas.get(byId("usage-quota").value)?.per] ?? periodLabels.month;
-  for (const periodButton of periodButtons) text(periodButton, labels[periodButton.dataset.period]);
+function describeQuota(quota) {
+  const description = `${titleOf(quota)}: ${describeUnit(quota)}`;
+  return quota.shadow ? `${description} (shadow, denies nothing)` : description;
 }
 
-/** Removes the list, and marks the button of a period as pressed. A response that is still to come is ignored. */
-function reset(period) {
-  latestRequest++;
-  byId("usage").replaceChildren();
-  byId("usage-footer").hidden = true;
-  for (const periodButton of periodButtons) {
-    attribute(periodButton, "aria-pressed", periodButton.dataset.period === period);
+/** Loads the selected list. `entries` has the running overrides and blocks, which are shown in its rows. */
+export async function loadUsage(entries) {
+  if (findObstacle(current.state, current.me)) return;
+
+  const request = ++latestRequest;
+  const quota = selectedQuota();
+  const period = byId("usage-period").value;
+  const path = `limits/${encodeURIComponent(quota.label)}/usage`;
+  attribute(byId("usage-result"), "aria-busy", true);
+
+  const [{ value: usage, error }, keys] = await Promise.all([
+    attempt(call("GET", `${path}?period=${period}&top=${top}`), null),
+    attempt(loadKeysByCaller(quota, entries.blocks.value), new Map()),
+  ]);
+  if (request !== latestRequest) return;
+
+  callers = usage && usage.callers.map(toRow);
+  if (callers && period === "current") addEntries(callers, entries, keys.value);
+
+  const notices = [];
+  if (error) notices.push(notice("error", error.message));
+  if (usage?.warning) notices.push(notice("warn", usage.warning));
+  if (usage?.more) {
+    const loadAll = button("Load all");
+    loadAll.onclick = () => {
+      top = "all";
+      loadUsage(entries);
+    };
+    notices.push(notice("warn", `These are only the heaviest ${plural(callers.length, "caller")}. `, loadAll));
+  }
+
+  attribute(byId("usage-result"), "aria-busy", null);
+  byId("usage-notices").replaceChildren(...notices);
+  byId("usage-footer").replaceChildren(...(usage ? createFooter(usage, path) : []));
+  showUsage();
+}
+
+/** Returns the API keys of each caller. They are only needed to see whose keys are blocked, if a claim is counted. */
+async function loadKeysByCaller(quota, blocks) {
+  const claim = claimOf(countedBy(quota));
+  if (!claim || !blocks.some((block) => block.user?.startsWith("key:"))) return new Map();
+  return Map.groupBy(await loadKeys(""), (apiKey) => apiKey.claims?.[claim]);
+}
+
+function toRow(caller) {
+  const limit = findLimit(caller.limit, caller.plan);
+  return { ...caller, kind: limit && countedBy(limit), allowed: caller.unlimited ? Infinity : (caller.quota ?? null) };
+}
+
+/** Adds what has happened since each caller's last request to its row: an override or its end, and blocks. */
+function addEntries(rows, { overrides, blocks }, keysByCaller) {
+  const overridesByKey = Map.groupBy(overrides.value.filter((entry) => !entry.unused), (entry) => entry.key);
+  const blocked = new Set(blocks.value.map(blockID));
+
+  for (const row of rows) {
+    const limit = findLimit(row.limit, row.plan);
+    if (limit && !overrides.error) {
+      row.override = overridesByKey.get(row.key)?.find((entry) => entry.limit === overrideName(limit));
+      row.allowed = currentQuota(limit, { plan: row.plan, recorded: row.allowed, override: row.override });
+    }
+
+    const { targets } = blockTargets({ name: row.key, kinds: [row.kind] }, keysByCaller.get(row.key) ?? []);
+    row.blocked = describeBlocked(row.key, targets, targets.filter((target) => blocked.has(blockID(target))));
   }
 }
 
-async function load(period) {
-  reset(period);
-  showFooter("Reading from Redis…");
-
-  const request = latestRequest;
-  const path = `limits/${encodeURIComponent(byId("usage-quota").value)}/usage`;
-  try {
-    const usage = await call("GET", `${path}?period=${period}&top=10`);
-    if (request === latestRequest) showList(usage, path);
-  } catch (error) {
-    if (request === latestRequest) showFooter(el("span", { class: "status error" }, `▲ ${error.message}`));
-  }
-}
-
-function showFooter(...children) {
-  byId("usage-footer").replaceChildren(...children);
-  byId("usage-footer").hidden = false;
-}
-
-function showList(usage, path) {
-  byId("usage").replaceChildren(...usage.callers.map((caller) => createRow(caller, usage.callers[0].used)));
-
-  const callers = plural(usage.callers.length, "caller");
+function createFooter(usage, path) {
   const summary = [
     usage.provisional ? `${usage.period}, provisional` : usage.period,
-    usage.more ? `the heaviest ${callers}` : callers,
-    `counting since ${new Date(usage.counting_since).toLocaleString()}`,
+    plural(usage.callers.length, "caller"),
+    `counting since ${dateTime(usage.counting_since)}`,
     `read at ${clock(Date.now())}`,
   ];
 
@@ -87,25 +147,59 @@ function showList(usage, path) {
     download: `usage-${usage.limit}-${usage.period}${usage.provisional ? "-provisional" : ""}.csv`,
   }, "Download all as CSV");
 
-  const warning = usage.warning ? el("span", { class: "status warn" }, `▲ ${usage.warning}`) : "";
-  showFooter(el("span", {}, summary.join(" · ")), download, warning);
+  return [el("span", {}, summary.join(" · ")), download];
 }
 
-function createRow(caller, highest) {
+/** Draws the list that was loaded. */
+export function showUsage() {
+  const all = callers ?? [];
+  byId("usage-list").hidden = callers === null;
+  byId("usage-list").classList.toggle("without-plans", !all.some((caller) => caller.plan));
+
+  const atLeast = all.some((caller) => caller.allowed === null) ? "≥ " : "";
+  showFigure("callers", all.length);
+  showFigure("used-up", all.filter(isUsedUp).length, atLeast);
+  showFigure("near", all.filter(isNear).length, atLeast);
+  showFigure("total", all.reduce((sum, caller) => sum + caller.used, 0));
+
+  all.sort(orders[byId("usage-order").value]);
+  const searchTexts = (caller) => [caller.key, caller.plan];
+  syncChildren(byId("usage"), visible("usage", all, { searchTexts, rows: firstRows }), {
+    key: (caller) => JSON.stringify([caller.limit, caller.key]),
+    create: createRow,
+    update: updateRow,
+  });
+}
+
+function showFigure(name, value, prefix = "") {
+  text(byId(`figure-${name}`), prefix + count(value));
+  attribute(byId(`figure-${name}`), "class", value > 0 ? null : "zero");
+}
+
+function createRow({ key, kind }) {
   // A key that the node has hashed or quoted is not the name of a bucket, so a lookup would find nothing.
-  const canLookUp = !/^"|(^|,)(hash|sha256):/.test(caller.key);
-  const name = caller.key || "all callers together";
-  const label = canLookUp && caller.key ? button(name, { onclick: () => openCaller(name), className: "plain" }) : name;
+  const canLookUp = key && !/^"|(^|,)(hash|sha256):/.test(key);
+  const name = canLookUp ? callerLink(key, kind) : key || "all callers together";
 
-  return el("li", {},
-    el("span", {}, label, caller.anonymous ? el("small", {}, " anonymous") : ""),
-    bar(caller.used / highest),
-    el("span", { class: "number" }, count(caller.used)),
-  );
+  const parts = {
+    tags: el("span", { class: "tags" }),
+    plan: cell("", "plan"),
+    meter: cell("", "meter-cell"),
+    amount: cell("", "number"),
+  };
+  const header = rowHeader("Caller", name, parts.tags);
+  return { element: el("tr", { role: "row" }, header, parts.plan, parts.meter, parts.amount), ...parts };
 }
 
-for (const periodButton of periodButtons) periodButton.onclick = () => load(periodButton.dataset.period);
-byId("usage-quota").onchange = () => {
-  labelPeriods();
-  reset(null);
-};
+function updateRow(row, caller) {
+  row.tags.replaceChildren(
+    caller.anonymous ? tag("info", "anonymous") : "",
+    caller.override ? tag("accent", "override") : "",
+    caller.blocked ? tag("error", caller.blocked) : "",
+  );
+  text(row.plan, caller.plan ?? "");
+  row.meter.replaceChildren(meter(caller));
+  row.amount.replaceChildren(amount(caller));
+}
+
+byId("usage-order").onchange = showUsage;

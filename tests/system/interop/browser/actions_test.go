@@ -13,9 +13,22 @@ import (
 // submit opens a form, fills in pairs of names and values, waits for a result with a text, and returns its last word.
 func (p *page) submit(action, want string, fields ...string) string {
 	p.t.Helper()
-	p.click(fmt.Sprintf("[data-action=%q]", action))
+	p.openForm(action)
+	return p.confirm(want, fields...)
+}
+
+// openForm clicks the button of an action: in the caller's dialog if that is open, and otherwise on the page.
+func (p *page) openForm(action string) {
+	p.t.Helper()
+	p.click(fmt.Sprintf(":is(#caller[open], main:not(:has(~ #caller[open]))) [data-action=%q]", action))
+}
+
+// confirm is like submit for the form that is open.
+func (p *page) confirm(want string, fields ...string) string {
+	p.t.Helper()
+	action := eval[string](p, `document.querySelector("#action").dataset.form`)
 	for i := 0; i < len(fields); i += 2 {
-		eval[string](p, fmt.Sprintf(`document.querySelector("#action [name=%s]").value = %q`, fields[i], fields[i+1]))
+		p.fill("#action [name="+fields[i]+"]", fields[i+1])
 	}
 	p.click(".submit button")
 	p.waitFor("the result of "+action, has("#result", want))
@@ -61,6 +74,7 @@ func TestForms(t *testing.T) {
 	p.submit("explain", "routes[0].auth_required", "url", "https://example.com/a")
 	p.submit("explain", upstream.URL+"/a", "url", "https://example.com/a", "claims", "sub=ann", "headers", "X-A: b")
 
+	p.click("#customers-tab")
 	first := p.submit("addKey", "Copy the key", "name", "shop", "claims", "team=a", "expires", "2099-01-31")
 	expect(200, "/a", first)
 	second := p.submit("rotateKey", "Copy the key", "overlap", "0")
@@ -72,21 +86,26 @@ func TestForms(t *testing.T) {
 	ann := harness.Token(t, "ann")
 	expect(200, "/quota/1", ann)
 	expect(429, "/quota/1", ann)
+	p.click("#health-tab")
 	p.click("#filter")
 	p.press("429 /quota/") // the filter also searches request IDs, which can contain any number
 	p.waitFor("the setting", has("#refusals li:only-child code", "routes[1].rate_limit"))
 	p.click("#refusals button")
 	p.waitFor("the used quota", has("#caller-result", "1 of 1"))
-	eval[bool](p, `(window.confirm = () => true, true)`)
-	p.click("#caller-result button")
+	p.openForm("resetUsage")
+	p.waitFor("the consequence", has("#action", "lowers the bill by 1"))
+	p.confirm("Refunded 1 to ann")
 	p.waitFor("the refund", has("#caller-result", "Nothing is used"))
 	p.press(kb.Escape)
 	expect(200, "/quota/1", ann)
 
+	p.click("#customers-tab")
 	p.submit("revoke", "Revoked ann", "value", "ann")
 	expect(401, "/a", ann)
 	n.Get("/cached")
+	p.click("#health-tab")
 	p.submit("purge", "URLs on this node: 1", "value", "/cached")
 	p.expectNoProblems()
+	p.click("#customers-tab")
 	p.submit("addKey", "▲ name ", "name", "no spaces!")
 }

@@ -30,13 +30,14 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	c.addKey()
-	p.waitFor("the claim as text", has("#keys", "team=<b>pro</b>"))
+	p.click("#customers-tab")
+	p.waitFor("the claim as text", has("#keys", "team: <b>pro</b>"))
 	p.waitFor("the last use", has("#keys", " ago"))
 	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
 	p.waitFor("the change on another node", has("#changes li", "admin.token: delete key shop"))
 	p.click("#changes summary")
 	p.waitFor("the details", has("#changes li", "Before: scope orders:read; team=<b>pro</b>; never expires\nAfter: none\nFrom 127.0.0.1"))
-	p.waitFor("no keys", `document.querySelector("#keys-section").hidden`)
+	p.waitFor("no keys", lacks("#keys tr")+" && "+has("#keys-more", "creates the first key"))
 	p.expectNoProblems()
 }
 
@@ -52,9 +53,14 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	section := regexp.MustCompile("(?s)```yaml\nadmin:\n(.*?)```").FindSubmatch(guide)[1]
 	section = regexp.MustCompile(`10\.0\.0\.\d+`).ReplaceAll(section, []byte("127.0.0.1"))
 	upstream := harness.StartUpstream(t)
-	text := harness.Config{Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`}}.YAML()
+	text := harness.Config{Routes: []string{
+		`path: "/a", cache: {ttl_s: 1}, upstream: "` + upstream.URL + `"`,
+		`path: "/b", auth_required: true, respond: {}, rate_limit: {key_by: user, quota: 5, per: month}`,
+	}, Redis: harness.StartRedis(t).Addr}.YAML()
 	n := harness.Start(t, strings.Replace(text, regexp.MustCompile(`admin: .*`).FindString(text), "admin:\n  port: 0\n"+string(section), 1))
+	harness.WaitForRedis(t, n)
 	n.Get("/a")
+	n.Get("/b", "Authorization", "Bearer "+harness.Token(t, "ann"))
 	openAs := func(email string) *page {
 		forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.Admin})
 		forward.Transport = testutil.Client.Transport
@@ -69,13 +75,23 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	bob.waitFor("his name", has("#self", "bob@example.com (operator)"))
 	bob.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	bob.run("open a breaker", chromedp.Click(`#breakers button[data-mode="open"]`, chromedp.ByQuery))
+	bob.waitFor("the consequence", has("#action", "no requests for 10 minutes"))
+	bob.click(".submit .danger")
 	bob.waitFor("the result", has("#message", "is blocked"))
 	eve := openAs("eve@example.com")
 	eve.waitFor("the change", has("#changes", "bob@example.com"))
-	eve.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
+	eve.waitFor("no buttons", lacks("#breakers button"))
 	eve.waitFor("the reason", has("#read-only", "role operator"))
-	bob.waitFor("the forms of an operator", hasActions("explain,revoke,purge"))
+	bob.waitFor("the forms of an operator", hasActions("explain,purge"))
 	eve.waitFor("the forms of a viewer", hasActions("explain"))
+
+	bob.click("#customers-tab")
+	bob.waitFor("the forms of an operator", hasActions("revoke,addBlock"))
+	eve.click("#customers-tab")
+	eve.waitFor("why there is no list", has("#usage-obstacle", "role operator"))
+	eve.fill("#search", "ann")
+	eve.click("#search-form button")
+	eve.waitFor("one caller, and no forms", has("#caller-result", "1 of 5")+" && "+hasActions(""))
 	bob.expectNoProblems()
 	eve.expectNoProblems()
 }

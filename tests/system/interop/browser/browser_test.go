@@ -138,11 +138,11 @@ func eval[T any](p *page, expression string) (v T) {
 }
 
 // waitFor waits until a JavaScript expression is true.
-func (p *page) waitFor(what, expression string) {
+func (p *page) waitFor(what, expression string, options ...chromedp.EvaluateOption) {
 	p.t.Helper()
 	testutil.Eventually(p.t, "the page shows "+what, func() bool {
 		var ok bool
-		err := chromedp.Run(p.ctx, chromedp.Evaluate("Boolean("+expression+")", &ok))
+		err := chromedp.Run(p.ctx, chromedp.Evaluate("Boolean("+expression+")", &ok, options...))
 		return err == nil && ok // it fails while the browser loads another page
 	})
 }
@@ -150,6 +150,11 @@ func (p *page) waitFor(what, expression string) {
 // has returns an expression that is true if the element contains the text.
 func has(selector, text string) string {
 	return fmt.Sprintf("(document.querySelector(%q)?.innerText ?? '').includes(%q)", selector, text)
+}
+
+// lacks returns an expression that is true if no visible element matches the selector.
+func lacks(selector string) string {
+	return fmt.Sprintf("![...document.querySelectorAll(%q)].some((e) => e.checkVisibility())", selector)
 }
 
 // press sends keys to the element that has the focus.
@@ -169,8 +174,22 @@ func (p *page) resize(scheme string, width, height int64) {
 // click waits for an element and clicks it. It uses no coordinates, because an update can move the element.
 func (p *page) click(selector string) {
 	p.t.Helper()
+	// Escape closes all dialogs at once if they were opened without a gesture.
+	asGesture := func(params *runtime.EvaluateParams) *runtime.EvaluateParams { return params.WithUserGesture(true) }
 	p.waitFor(selector, fmt.Sprintf(
-		`((e) => e?.checkVisibility() && !e.disabled && (e.focus(), e.click(), true))(document.querySelector(%q))`, selector))
+		`((e) => e?.checkVisibility() && !e.disabled && (e.focus(), e.click(), true))(document.querySelector(%q))`, selector),
+		asGesture)
+}
+
+// fill sets the value of an input or a select, as a user would.
+func (p *page) fill(selector, value string) {
+	p.t.Helper()
+	p.waitFor(selector+" with the value "+value, fmt.Sprintf(`((input, value) => {
+		if (!input?.checkVisibility()) return false;
+		input.value = value;
+		for (const type of ["input", "change"]) input.dispatchEvent(new Event(type, {bubbles: true}));
+		return input.value === value;
+	})(document.querySelector(%q), %q)`, selector, value))
 }
 
 // screenshot saves the first screen and the whole page if the flag asks for it.

@@ -67,7 +67,7 @@ func (p *page) findOnFirstScreen(text, cause string) {
 	for _, size := range [][2]int64{{360, 640}, {1280, 720}} {
 		p.resize("light", size[0], size[1])
 		p.waitFor(fmt.Sprintf("%q and %q on the first screen of %v", text, cause, size), fmt.Sprintf(
-			`[...document.querySelectorAll("#health h2, #health li")].some((e) => {
+			`[...document.querySelectorAll("#verdict h2, #verdict li")].some((e) => {
 				const box = e.getBoundingClientRect();
 				return e.innerText.includes(%q) && e.innerText.includes(%q) && box.height > 0 &&
 					box.bottom + scrollY <= %d && document.documentElement.scrollWidth <= %d;
@@ -113,10 +113,10 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.nodes[2].Kill()
 	p.findOnFirstScreen(lost+" is lost", "")
 	p.waitFor("a red node", has("#nodes .down", lost))
-	p.screenshots("incidents") // docs/images/cluster-page.png
+	p.screenshots("incidents")
 
 	p.click(`#problems [data-kind="note"] button`)
-	p.waitFor("what applies to the route", has("#route-facts", "with token, allow, require")+" && "+
+	p.waitFor("what applies to the route", has("#route-facts", "with token, only some addresses, required claims")+" && "+
 		has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
 	p.waitFor("4xx in the chart", `document.querySelector("#route-chart").children[1].getBBox().height > 0`)
 	p.screenshots("route")

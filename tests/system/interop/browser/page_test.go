@@ -21,17 +21,22 @@ func TestClusterPage(t *testing.T) {
 	p.logIn()
 	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	p.waitFor("that it is connected", has("#link", "live"))
-	p.waitFor("that limits are in Redis", has("#summary", "Redis"))
+	p.waitFor("that limits are in Redis", has("#summary", "Redis\nconnected"))
 
-	p.waitFor("the quota", has("#plans", "5 requests in each calendar month for each user"))
+	p.waitFor("no purge without a cache", hasActions("explain"))
+
+	p.click("#customers-tab")
+	p.waitFor("the quota", has("#plans", "requests a month per user\n\t5"))
+	p.click("#health-tab")
 	c.openBreaker()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open")+" && "+has("#events", "breaker opened"))
+	p.waitForMark("breaker opened")
 	c.overrideBreakerByKeyboard(p)
 	c.users.Heal()
 	c.restartRedis(p)
 	c.changeConfig()
 	row := fmt.Sprintf(`[data-name="%s"]`, c.nodes[1].Cluster().Self)
-	p.waitFor("the node with another configuration", has(row, "drift")+" && "+has("#summary", "2, drift"))
+	p.waitFor("the node with another configuration", has(row, "drift")+" && "+has("#summary", "2 versions"))
 	c.killNode(p)
 	p.expectNoProblems()
 
@@ -39,6 +44,32 @@ func TestClusterPage(t *testing.T) {
 	p.waitFor("that it is disconnected", has("#link", "disconnected")+` && document.title.includes("disconnected")`)
 	c.nodes[0].Signal(syscall.SIGCONT)
 	p.waitFor("that it is connected again", has("#link", "live")+` && !document.title.includes("disconnected")`)
+}
+
+func (p *page) waitForMark(label string) {
+	p.t.Helper()
+	p.waitFor("the mark "+label,
+		fmt.Sprintf(`[...document.querySelectorAll("#chart .mark text")].some((e) => e.textContent === %q)`, label))
+}
+
+// The chart has the requests that another node handled before the page was opened.
+func TestChartShowsThePast(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	testutil.Eventually(t, "the limit is exhausted", func() bool { return c.nodes[1].Get("/catalog/7").Status == 429 })
+	c.users.Fail("status=503")
+	c.nodes[1].Get("/users/1")
+
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	for _, series := range []string{"served", "rate_limited", "failed"} {
+		p.waitFor("a bar for "+series, "!"+lacks("#chart rect[data-series="+series+"]"))
+	}
+
+	p.run("focus the chart", chromedp.Focus("#chart", chromedp.ByQuery))
+	p.press(kb.ArrowLeft)
+	p.waitFor("the time of the selected bar", has("#chart-time", "at "))
+	p.expectNoProblems()
 }
 
 // logIn types a wrong token and then the right one.
@@ -106,7 +137,8 @@ func (c *cluster) restartRedis(p *page) {
 			return n.Ready().Limits == "local"
 		})
 	}
-	p.waitFor("the nodes without Redis", has("#summary", "local limits on 3")+" && "+has("#problems", "No Redis on 3 nodes")+" && "+has("#events", "Redis unavailable"))
+	p.waitFor("the nodes without Redis", has("#summary", "down for 3 nodes")+" && "+has("#problems", "No Redis on 3 nodes")+" && "+has("#events", "Redis unavailable"))
+	p.waitForMark("Redis down")
 	c.redis.Start()
 	p.waitFor("that all nodes use Redis again", "!"+has("#problems", "No Redis")+" && "+has("#events", "Redis available again"))
 }
@@ -118,6 +150,7 @@ func (c *cluster) killNode(p *page) {
 	c.nodes[2].Kill()
 	p.waitFor("that the node sends no status", has(row, "no status")+" && "+has("#summary", "1 without status"))
 	p.waitFor("that the node is lost", has(row, "lost")+" && "+has("#events", name+" failed"))
+	p.waitForMark("node lost")
 }
 
 // Without an admin token the page is read-only and says why. It also warns of settings that production
@@ -133,11 +166,13 @@ func TestReadOnlyPage(t *testing.T) {
 	n.Get("/a")
 	p := openPage(t, "http://"+n.Admin+"/")
 	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
-	p.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
+	p.waitFor("no buttons", lacks("#breakers button"))
 	p.waitFor("the reason", has("#read-only", "admin.token"))
 	p.waitFor("only forms that change nothing", hasActions("explain"))
 	p.waitFor("the warning", has("#warnings", "jwt.secret"))
 	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
+	p.click("#customers-tab")
+	p.waitFor("how to fill the view", has("#usage-obstacle", "give a route a quota")+" && "+hasActions(""))
 	if status := postOverride(t, n, upstream.Addr); status != 403 {
 		t.Errorf("got status %d for an override without admin.token, want 403", status)
 	}
@@ -155,14 +190,17 @@ func TestPageFitsEveryWindow(t *testing.T) {
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open"))
-	p.waitFor("the key", has("#keys", "shop"))
-	p.waitFor("two configurations", has("#summary", "2, drift"))
+	p.waitFor("two configurations", has("#summary", "2 versions"))
 	p.waitFor("the refusals of an exhausted limit", has("#refusals", "429"))
 	checkWindow := func(name, scheme string, width, height int64) {
 		t.Helper()
 		p.resize(scheme, width, height)
-		p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
-		p.screenshot(name)
+		for view, content := range map[string]string{"health": has("#refusals", "429"), "customers": has("#keys", "shop")} {
+			p.click("#" + view + "-tab")
+			p.waitFor("the view "+view, "!"+lacks("#"+view+"-view")+" && "+content)
+			p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
+			p.screenshot(view + "-" + name)
+		}
 	}
 	checkWindow("light", "light", 1280, 800)
 	checkWindow("dark", "dark", 1280, 800)

@@ -40,12 +40,25 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	balancer := httptest.NewServer(mux)
 	t.Cleanup(balancer.Close)
 
-	p := openPage(t, balancer.URL+"/admin/")
+	p := openPage(t, balancer.URL+"/admin/#customers")
 	p.logIn()
+	showsCustomers := lacks("#health-view") + " && " + has("#usage-footer", "0 callers")
+	p.waitFor("the view in the URL", showsCustomers)
+	p.run("reload", chromedp.Reload())
+	p.waitFor("the same view", showsCustomers)
+	p.click("#health-tab")
+	p.waitFor("the other view", lacks("#customers-view"))
+	p.run("go back", chromedp.Evaluate("history.back()", nil))
+	p.waitFor("the previous view", showsCustomers)
+
+	p.click("#health-tab")
 	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	for range 3 { // at each node
 		mode := eval[string](p, `document.querySelector('#breakers [aria-pressed="false"]').dataset.mode`)
 		p.run("override", chromedp.Click(`#breakers [data-mode="`+mode+`"]`))
+		if mode == "open" {
+			p.click(".submit .danger")
+		}
 		p.waitFor("the result", `document.querySelector("#message").className === "message ok"`)
 		p.waitFor("the override", `document.querySelector('#breakers [data-mode="`+mode+`"]').ariaPressed === "true"`)
 		p.run("reload", chromedp.Reload())

@@ -39,21 +39,33 @@ func TestPageShowsCustomers(t *testing.T) {
 	p := openPage(t, "http://"+n.Admin+"/")
 	p.logIn()
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
-	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
-	p.waitFor("the plans", has("#plans", "500 requests per second"))
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
 
 	const listings = `performance.getEntriesByType("resource").filter((r) => r.name.includes("/usage?")).length`
 	if got := eval[int](p, listings); got != 0 {
-		t.Errorf("the page has listed the usage %d times without a click", got)
+		t.Errorf("the page has listed the usage %d times before Customers was opened", got)
 	}
 
-	p.click(`[data-period="previous"]`)
+	p.click("#customers-tab")
+	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
+	p.waitFor("the plans", has("#plans", "requests a second per user\n\t500\tunlimited")+" && "+has("#plans", "\t5\t100"))
+	p.fill("#usage-period", "previous")
 	p.waitFor("nobody in the last month", has("#usage-footer", "0 callers"))
-	p.click(`[data-period="current"]`)
-	p.waitFor("the heaviest caller", has("#usage li", "acme\n40"))
+	p.fill("#usage-period", "current")
+	p.waitFor("the used-up caller first", hasFirstCaller("<b>initech</b>", "5 of 5", "100%"))
+	p.fill("#usage-order", "used")
+	p.waitFor("the heaviest caller", hasFirstCaller("acme", "40 of 100", "40%"))
 	p.waitFor("that the month is not over", has("#usage-footer", "provisional"))
 	p.screenshots("usage")
+
+	before := eval[int](p, listings)
+	for _, name := range []string{"first", "second"} {
+		n.AdminRequest(http.MethodPost, "/keys", `{"name": "`+name+`"}`)
+		p.waitFor("another state", has("#keys", name))
+	}
+	if got := eval[int](p, listings); got != before {
+		t.Errorf("the page has listed the usage %d times by itself", got-before)
+	}
 
 	link := eval[string](p, `document.querySelector("#usage-footer a").href`)
 	file := n.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
@@ -69,8 +81,8 @@ func TestPageShowsCustomers(t *testing.T) {
 	p.expectNoProblems()
 
 	redis.Stop()
-	p.click(`[data-period="current"]`)
-	p.waitFor("an error instead of the old list", has("#usage-footer", "▲ the usage is unknown")+` && !document.querySelector("#usage li")`)
+	p.click("#refresh")
+	p.waitFor("an error instead of the old list", has("#usage-notices", "▲ the usage is unknown")+` && !document.querySelector("#usage tr")`)
 }
 
 // The state that the page receives has only 50 keys.
@@ -85,12 +97,13 @@ func TestFilterFindsEveryKey(t *testing.T) {
 
 	p := openPage(t, "http://"+n.Admin+"/")
 	p.logIn()
+	p.click("#customers-tab")
 	p.waitFor("a short audit log", `document.querySelectorAll("#changes li").length === 5`)
 
 	// Keys of the same second are ordered by name, so at least one of these two is not among the recent ones.
 	for _, number := range []string{"00", "64"} {
-		eval[bool](p, `(document.querySelector("#filter").value = "", true)`)
-		p.click("#filter")
+		eval[bool](p, `(document.querySelector("#search").value = "", true)`)
+		p.click("#search")
 		p.press("shop org" + number)
 		p.waitFor("the key", has("#keys tr:only-child", "shop"+number))
 	}

@@ -1,12 +1,12 @@
-// The API keys, and the changes that administrators have made.
+// The table of API keys.
 import { call } from "./api.js";
-import { openCaller } from "./caller.js";
-import { button, byId, cell, el, syncChildren, text } from "./dom.js";
-import { between, clock, count, duration } from "./format.js";
-import { redraw, visible } from "./lists.js";
-
-/** Formats the local date, such as 2030-01-31. */
-const day = (at) => new Date(at).toLocaleDateString("en-CA");
+import { callerLink } from "./caller.js";
+import { redraw } from "./current.js";
+import { byId, cell, el, rowHeader, syncChildren, text } from "./dom.js";
+import { between, count, date, duration } from "./format.js";
+import { userOf } from "./identity.js";
+import { keyButtons } from "./key-actions.js";
+import { visible } from "./lists.js";
 
 /** Creates a cell for the named column with a value, and optionally a smaller text below it. */
 function valueCell(column, value, detail) {
@@ -43,7 +43,7 @@ function searchAllKeys(words, state) {
 /** Returns the keys that the table can show, and a text that says which ones these are. */
 function selectKeys(state) {
   const { total, recent } = state.keys;
-  const words = byId("filter").value.trim();
+  const words = byId("search").value.trim();
   if (total === recent.length) return { keys: recent, about: "JSON" };
 
   const all = `all ${count(total)} as JSON`;
@@ -56,8 +56,8 @@ function selectKeys(state) {
 }
 
 export function showKeys(state) {
-  byId("keys-section").hidden = state.keys.total === 0;
-  byId("keys-link").hidden = state.keys.total === 0;
+  byId("keys-section").classList.toggle("without-plans", state.plans.length === 0);
+  byId("all-keys").hidden = state.keys.total === 0;
 
   const { keys, about } = selectKeys(state);
   text(byId("all-keys"), about);
@@ -68,8 +68,8 @@ export function showKeys(state) {
   syncChildren(byId("keys"), shown, {
     // update only refreshes the two cells with times. So the key includes all fields except last_used_at, and any other
     // change replaces the row.
-    key: (apiKey) => JSON.stringify({ ...apiKey, last_used_at: null }),
-    create: createKeyRow,
+    key: (apiKey) => JSON.stringify({ ...apiKey, last_used_at: null, plans: state.plans.length }),
+    create: (apiKey) => createKeyRow(apiKey, state.plans.length > 0),
     update: (row, apiKey) => {
       text(row.expires, describeExpiry(apiKey, state.now));
       text(row.lastUsed, apiKey.last_used_at ? `${duration(between(apiKey.last_used_at, state.now))} ago` : "never");
@@ -77,30 +77,23 @@ export function showKeys(state) {
   });
 }
 
-function createKeyRow(apiKey) {
-  const claims = Object.entries(apiKey.claims ?? {}).map(([name, value]) => `${name}=${value}`);
+function createKeyRow(apiKey, hasPlans) {
+  const claims = Object.entries(apiKey.claims ?? {})
+    .filter(([name]) => name !== "plan" || !hasPlans)
+    .map(([name, value]) => `${name}: ${value}`);
   const expires = valueCell("Expires");
   const lastUsed = valueCell("Last used");
 
   const element = el("tr", { role: "row" },
-    valueCell("Name", apiKey.name),
-    valueCell("Scope and claims", apiKey.scope, claims.join(", ")),
-    valueCell("Added by", apiKey.created_by ?? "the configuration", apiKey.created_at && day(apiKey.created_at)),
+    rowHeader("Name", callerLink(userOf(apiKey), "user", apiKey.name)),
+    cell("Plan", "plan", apiKey.claims?.plan ?? "–"),
+    valueCell("", claims.join(", "), apiKey.scope && `scope ${apiKey.scope}`),
+    valueCell("Added by", apiKey.created_by ?? "the configuration", apiKey.created_at && date(apiKey.created_at)),
     expires,
     lastUsed,
-    valueCell("", createKeyButtons(apiKey)),
+    cell("", "actions-cell", el("div", { class: "row-actions" }, ...keyButtons(apiKey))),
   );
   return { element, expires, lastUsed };
-}
-
-/** Creates the buttons for a key. A key from the configuration file can only be changed there. */
-function createKeyButtons({ name, source }) {
-  const formButton = (action, label) =>
-    el("button", { type: "button", "data-action": action, "data-key": name, "aria-label": `${label} ${name}` }, label);
-
-  const buttons = el("div", { class: "row-actions" }, button("Usage", { onclick: () => openCaller(`key:${name}`) }));
-  if (source === "admin") buttons.append(" ", formButton("rotateKey", "Rotate"), " ", formButton("deleteKey", "Delete"));
-  return buttons;
 }
 
 function describeExpiry(apiKey, now) {
@@ -108,28 +101,4 @@ function describeExpiry(apiKey, now) {
 
   const secondsLeft = between(now, apiKey.expires_at);
   return secondsLeft > 0 ? `in ${duration(secondsLeft)}` : "▲ expired";
-}
-
-export function showChanges(state) {
-  byId("changes-section").hidden = state.changes.length === 0;
-
-  const searchTexts = (change) => [change.who, change.action.replaceAll("_", " "), change.subject];
-  const shown = visible("changes", state.changes, { searchTexts });
-  syncChildren(byId("changes"), shown, { key: (change) => change.id, create: createChangeRow });
-}
-
-/** Creates one line for a change, which expands to its details. */
-function createChangeRow(change) {
-  const summary = el("summary", {},
-    el("time", { datetime: change.at }, `${day(change.at)} ${clock(change.at)}`),
-    " ",
-    el("b", {}, change.who),
-    `: ${change.action.replaceAll("_", " ")} ${change.subject}`,
-  );
-  const details = [
-    `Before: ${change.old || "–"}`,
-    `After: ${change.new || "–"}`,
-    `From ${change.address}, through ${change.through}`,
-  ];
-  return { element: el("li", {}, el("details", {}, summary, el("p", {}, details.join("\n")))) };
 }

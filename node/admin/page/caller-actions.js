@@ -1,0 +1,160 @@
+// The actions on one caller: overrides, blocks and resets. form.js describes their fields.
+import { call } from "./api.js";
+import { endOptions, outcome } from "./form.js";
+import { count, dateTime, shortList } from "./format.js";
+import { blockedName } from "./identity.js";
+import { describeUnit, formatNumber, overrideName, overrideNumber, titleOf } from "./limits.js";
+
+export const raiseLimit = {
+  name: "raiseLimit",
+  label: "Raise a limit",
+  role: "operator",
+  style: "primary",
+  form: ({ name, buckets }) => ({
+    title: `Raise a limit for ${name}`,
+    about: "The new number replaces the plan's number until it ends. The usage so far stays on the bill.",
+    fields: [
+      { name: "bucket", label: "Limit", options: buckets.map((bucket, i) => [i, describeBucket(bucket, name)]) },
+      {
+        name: "number",
+        label: "New number, or “unlimited”",
+        pattern: "[0-9]{1,15}|unlimited",
+        required: "",
+        autofocus: "",
+      },
+      { name: "end", label: "Ends", options: [["", "with the quota's period"], ...endOptions] },
+    ],
+    update: ({ bucket, number, end }) => {
+      const { config, allowed } = buckets[bucket.value];
+      const isQuota = config.kind === "quota";
+      number.placeholder = isQuota && allowed ? `now ${formatNumber(allowed)}` : "";
+      end.options[0].hidden = !isQuota;
+      if (!isQuota && !end.value) end.selectedIndex = 1;
+    },
+    buttons: [{ label: "Set the limit", run: (values) => setOverride(buckets[values.bucket], values) }],
+  }),
+};
+
+function describeBucket({ config, key }, callerName) {
+  const description = `${titleOf(config)}: ${describeUnit(config)}`;
+  const ofPlan = config.plan && !config.by_plan ? `, plan ${config.plan}` : "";
+  return key === callerName ? description + ofPlan : `${description}${ofPlan}, for ${key}`;
+}
+
+async function setOverride({ config, key }, { number, end }) {
+  const request = { limit: overrideName(config), key };
+  if (number === "unlimited") request.unlimited = true;
+  else request.number = Number(number);
+  if (end) request.for_s = Number(end);
+
+  const result = await call("POST", "overrides", request);
+  const allowed = formatNumber(overrideNumber(result));
+  return outcome(`The limit of ${key} is ${allowed} until ${dateTime(result.until)}.`, result);
+}
+
+export const endOverride = {
+  name: "endOverride",
+  label: "End override",
+  role: "operator",
+  style: "danger",
+  form: ({ limit, key }) => ({
+    title: `End the override for ${key}?`,
+    about: `The normal limit applies again at once. If ${key} has used more than that, its requests get a 429.`,
+    buttons: [{ label: "End the override", run: () => deleteOverride(limit, key) }],
+  }),
+};
+
+async function deleteOverride(limit, key) {
+  return outcome(`The override for ${key} has ended.`, await call("DELETE", "overrides", { limit, key }));
+}
+
+export const resetUsage = {
+  name: "resetUsage",
+  label: "Reset",
+  role: "operator",
+  style: "danger",
+  form: (bucket) => ({
+    title: `Reset ${titleOf(bucket.config)} for ${bucket.key}?`,
+    about: describeReset(bucket),
+    once: true,
+    buttons: [{ label: "Reset", run: () => refund(bucket) }],
+  }),
+};
+
+function describeReset({ config, used }) {
+  if (config.kind !== "quota") return `The caller gets ${count(used)} ${config.unit} back, and can use them at once.`;
+  return `This lowers the bill by ${count(used)} ${config.unit}, and cannot be undone. ` +
+    "To allow more and keep the bill, raise the limit instead.";
+}
+
+async function refund({ limit, key, used }) {
+  const path = `limits/${encodeURIComponent(limit)}?key=${encodeURIComponent(key)}`;
+  return outcome(`Refunded ${count(used)} to ${key}.`, await call("POST", path, { return: used }));
+}
+
+const blockEffect = "All nodes answer with 403 until the block ends, and charge nothing.";
+const blockEndField = { name: "end", label: "Ends", options: endOptions };
+
+/** Blocks a caller from its dialog. `targets` and `coverage` come from blockTargets in identity.js. */
+export const blockCaller = {
+  name: "blockCaller",
+  label: "Block",
+  role: "operator",
+  style: "danger",
+  form: ({ name, targets, coverage }) => ({
+    title: `Block ${name}?`,
+    about: `${coverage} ${blockEffect}`,
+    fields: [blockEndField],
+    buttons: [{ label: "Block", run: ({ end }) => addBlocks(targets, end) }],
+  }),
+};
+
+export const addBlock = {
+  name: "addBlock",
+  label: "Block a caller",
+  role: "operator",
+  style: "danger",
+  form: () => ({
+    title: "Block an address or a user?",
+    about: `${blockEffect} An API key is the user key:NAME. A user can still reach routes without authentication.`,
+    fields: [
+      { name: "by", label: "Block", options: [["address", "an address or a network"], ["user", "a user"]] },
+      { name: "value", label: "Address or user", placeholder: "203.0.113.0/24", required: "", autofocus: "" },
+      blockEndField,
+    ],
+    buttons: [{ label: "Block", run: ({ by, value, end }) => addBlocks([{ [by]: value }], end) }],
+  }),
+};
+
+export const unblock = {
+  name: "unblock",
+  label: "Unblock",
+  role: "operator",
+  form: ({ name, targets }) => ({
+    title: `Unblock ${name}?`,
+    about: `This ends the block of ${namesOf(targets)} on all nodes.`,
+    buttons: [{ label: "Unblock", run: () => deleteBlocks(targets) }],
+  }),
+};
+
+const namesOf = (targets) => shortList(targets.map(blockedName));
+
+async function addBlocks(targets, end) {
+  const results = await changeBlocks("POST", targets, { for_s: Number(end) });
+  return outcome(`Blocked ${namesOf(results)} until ${dateTime(results[0].until)}.`, ...results);
+}
+
+async function deleteBlocks(targets) {
+  return outcome(`Unblocked ${namesOf(targets)}.`, ...(await changeBlocks("DELETE", targets)));
+}
+
+/** Sends one request for each target. It stops at the first error, which then names the targets that are left. */
+async function changeBlocks(method, targets, fields) {
+  const results = [];
+  try {
+    for (const { user, address } of targets) results.push(await call(method, "blocks", { user, address, ...fields }));
+  } catch (error) {
+    throw new Error(`Not done for ${namesOf(targets.slice(results.length))}: ${error.message}`);
+  }
+  return results;
+}

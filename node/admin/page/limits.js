@@ -1,0 +1,95 @@
+// The configured limits: how to find them, what they allow, and how to say that in words. A number is a rate, a quota
+// or a concurrency. It is Infinity if it is unlimited, and null if it is unknown.
+import { current } from "./current.js";
+import { count } from "./format.js";
+
+/**
+ * Adds `limits` to a state: the limits of all routes and plans, with more fields. `label` is a limit's name in the
+ * admin API, `owner` says where it is configured, and `plan` is set if it belongs to a plan.
+ *
+ * It also adds `limitsByName`, which has the limits for each name that the admin API can give to their buckets.
+ */
+export function linkLimits(state) {
+  const of = (owner, limits, plan) => limits.map((limit) => ({ ...limit, owner, plan, label: limit.name || limit.id }));
+  state.limits = [
+    ...state.routes.flatMap((route) => of(route.route, route.limits)),
+    ...state.plans.flatMap(({ plan, limits }) => of("All routes", limits, plan)),
+    ...of("All routes", state.global_rate_limit),
+  ];
+
+  const variants = [];
+  for (const limit of state.limits) {
+    variants.push({ ...limit, apiName: limit.label }, { ...limit, apiName: `ip:${limit.id}`, isAnonymous: true });
+    for (const [plan, id] of Object.entries(limit.plan_ids ?? {})) {
+      variants.push({ ...limit, plan, apiName: id }, { ...limit, plan, apiName: `ip:${id}`, isAnonymous: true });
+    }
+  }
+  state.limitsByName = Map.groupBy(variants, (limit) => limit.apiName);
+}
+
+/** Returns the limit with a name from the admin API, or undefined. Plans can share a name, so `plan` selects one. */
+export function findLimit(name, plan) {
+  const limits = current.state.limitsByName.get(name) ?? [];
+  return limits.find((limit) => limit.plan === plan) ?? limits[0];
+}
+
+/** Returns the name under which the overrides of a limit are stored. All plans share it. */
+export const overrideName = (limit) => (limit.isAnonymous ? `ip:${limit.id}` : limit.label);
+
+/** Returns what a limit counts its callers by, such as "user" or "claim:org". */
+export const countedBy = (limit) => (limit.isAnonymous && !limit.key_by.includes("+") ? "ip" : limit.key_by);
+
+/** Returns the name of the claim in a result of countedBy, or undefined if that is not a single claim. */
+export const claimOf = (key) => /^claim:([^+]+)$/.exec(key)?.[1];
+
+/** Returns the number that the configuration gives to the callers of a plan. */
+export function numberFor(limit, plan) {
+  const number = Object.hasOwn(limit.by_plan ?? {}, plan) ? limit.by_plan[plan] : limit.rate || limit.burst;
+  return number || Infinity;
+}
+
+export const overrideNumber = (override) => (override.unlimited ? Infinity : override.number);
+
+/**
+ * Returns the quota for a caller's next request. `recorded` is the quota of the last request, which is outdated after a
+ * reload or the end of an override. So it is only used if the configuration does not determine the number.
+ */
+export function currentQuota(limit, { plan, recorded, override }) {
+  if (override) return overrideNumber(override);
+  if (recorded === null || limit.number_from) return recorded;
+
+  const isOfAnotherPlan = limit.plan && limit.plan !== plan;
+  return isOfAnotherPlan ? recorded : numberFor(limit, plan);
+}
+
+export const formatNumber = (number) => (number === Infinity ? "unlimited" : count(number));
+
+/** Returns what people call a limit: its name, or else where it applies. */
+export const titleOf = (limit) => limit.name || limit.owner;
+
+/** Turns key_by into words, such as "org and address" for claim:org+ip. */
+export function kindInWords(keyBy) {
+  const words = keyBy.split("+").map((key) => (key === "ip" ? "address" : key.replace(/^\w+:/, "")));
+  return words.join(" and ");
+}
+
+/** Says what the number of a limit means, as in "requests a month per org". */
+export function describeUnit({ kind, per, unit = "requests", key_by: keyBy }) {
+  const article = per === "hour" ? "an" : "a";
+  const period = kind === "concurrency" ? "at once" : `${article} ${per}`;
+  const scope = keyBy === "global" ? "in total" : `per ${kindInWords(keyBy)}`;
+  return `${unit} ${period} ${scope}`;
+}
+
+/** Describes a limit, as in "50 requests a month per org (calls, varies by plan)". */
+export function describeLimit(limit) {
+  const remarks = [];
+  if (limit.name) remarks.push(limit.name);
+  if (limit.rate && limit.burst !== limit.rate) remarks.push(`burst ${count(limit.burst)}`);
+  if (limit.by_plan) remarks.push("varies by plan");
+  if (limit.strict) remarks.push("strict");
+  if (limit.shadow) remarks.push("shadow, denies nothing");
+
+  const allowance = `${formatNumber(numberFor(limit))} ${describeUnit(limit)}`;
+  return remarks.length > 0 ? `${allowance} (${remarks.join(", ")})` : allowance;
+}

@@ -1,0 +1,183 @@
+package browser
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// paidAPI is a node with a monthly quota of 5, or more on some plans.
+type paidAPI struct {
+	t     *testing.T
+	node  *harness.Node
+	redis *harness.Redis
+}
+
+func startPaidAPI(t *testing.T, keyBy string) *paidAPI {
+	t.Helper()
+	requireBrowser(t)
+	redis := harness.StartRedis(t)
+	n := harness.Start(t, harness.Config{
+		Token: adminToken,
+		Redis: redis.Addr,
+		More:  "plans: {default: [], pro: [], enterprise: []}",
+		Routes: []string{`path: /a, respond: {}, auth_required: true, rate_limit: {name: calls, key_by: "` + keyBy +
+			`", quota: 5, per: month, by_plan: {pro: 100, enterprise: unlimited}, strict: true}`},
+	}.YAML())
+	n.Token = adminToken
+	harness.WaitForRedis(t, n)
+	return &paidAPI{t: t, node: n, redis: redis}
+}
+
+// token returns a JWT whose user and org both have the name.
+func (a *paidAPI) token(name, plan string) string {
+	expiry := time.Now().Add(time.Hour).Unix()
+	claims := map[string]any{"iss": "api-gateway", "sub": name, "org": name, "plan": plan, "exp": expiry}
+	return harness.SignToken(a.t, "HS256", harness.Secret, claims)
+}
+
+func (a *paidAPI) addKey(name, org string) string {
+	a.t.Helper()
+	var added struct{ Key string }
+	body := fmt.Sprintf(`{"name": %q, "claims": {"org": %q}}`, name, org)
+	a.node.AdminRequest(http.MethodPost, "/keys", body).JSON(a.t, &added)
+	return added.Key
+}
+
+// expect sends requests with a JWT or an API key, and checks their status.
+func (a *paidAPI) expect(requests int, token string, want int) {
+	a.t.Helper()
+	for range requests {
+		if got := a.node.Get("/a", "Authorization", "Bearer "+token).Status; got != want {
+			a.t.Fatalf("got status %d, want %d", got, want)
+		}
+	}
+}
+
+func (a *paidAPI) openCustomers() *page {
+	a.t.Helper()
+	p := openPage(a.t, "http://"+a.node.Admin+"/#customers")
+	p.logIn()
+	return p
+}
+
+// hasFirstCaller returns an expression that checks the first row of the usage, including how full its bar is.
+func hasFirstCaller(name, amount, bar string) string {
+	return fmt.Sprintf(`%s && %s && document.querySelector("#usage .bar").style.getPropertyValue("--bar") === %q`,
+		has("#usage th", name), has("#usage .amount", amount), bar)
+}
+
+// An operator finds a small customer who is used up, raises the quota, blocks the customer, and undoes both.
+func TestRaiseAndBlockACustomer(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "user")
+	for i := range 30 {
+		api.expect(6, api.token(fmt.Sprint("larger", i), "pro"), 200)
+	}
+	api.expect(4, api.token("almost", "default"), 200)
+	api.expect(7, api.token("giant", "enterprise"), 200)
+
+	const name = `<img src=x>&key=a#"`
+	customer := api.token(name, "default")
+	api.expect(5, customer, 200)
+	api.expect(1, customer, 429)
+
+	p := api.openCustomers()
+	p.waitFor("the customer first", hasFirstCaller(name, "5 of 5", "100%")+" && "+has("#usage tr", "used up"))
+	p.waitFor("a mark from 80 %", has("#usage tr:nth-child(2) .warn", "80 %"))
+	p.fill("#search", "giant")
+	p.waitFor("no bar without a limit", has("#usage tr:only-child", "unlimited")+" && "+lacks("#usage .bar"))
+	p.fill("#search", "img")
+	p.click("#usage button")
+	p.waitFor("the refusal", has("#caller-result", "monthly quota used up"))
+
+	p.submit("raiseLimit", "is 20 until", "number", "20")
+	p.waitFor("the allowance before another request", hasFirstCaller(name, "5 of 20", "25%"))
+	api.expect(1, customer, 200)
+
+	p.submit("blockCaller", "Blocked "+name, "end", "86400")
+	p.waitFor("the block", has("#usage tr", "blocked")+" && "+has("#blocks", name))
+	api.expect(1, customer, 403)
+	p.click("#caller .heading button")
+
+	p.submit("unblock", "Unblocked "+name)
+	api.expect(1, customer, 200)
+	p.submit("endOverride", "has ended")
+	p.waitFor("the plan's allowance, and the whole bill", hasFirstCaller(name, "7 of 5", "100%"))
+	p.waitFor("empty lists", lacks("#overrides li, #blocks li"))
+	api.expect(1, customer, 429)
+	p.expectNoProblems()
+}
+
+// A block cannot name an org, so the page blocks its API keys, and nobody else.
+func TestCustomerWithSeveralKeys(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "claim:org")
+	web := api.addKey("web", "acme")
+	app := api.addKey("app", "acme")
+	stranger := api.addKey("acme", "acme-east")
+	api.expect(3, web, 200)
+	api.expect(1, api.token("keyless", "default"), 200)
+
+	p := api.openCustomers()
+	p.waitFor("words", has("#usage-about", "requests a month per org"))
+	p.click("#usage tr:nth-child(2) button")
+	p.waitFor("no block without keys", has("#caller-result", "A block needs")+" && "+lacks("[data-action=blockCaller]"))
+	p.press(kb.Escape)
+
+	p.click("#usage button")
+	p.openForm("blockCaller")
+	p.waitFor("what it covers", has("#action", "2 API keys of the org acme: app, web. It does not block users with a JWT"))
+	p.confirm("Blocked key:app, key:web")
+	p.waitFor("the blocks", has("#usage tr", "2 of 2 keys blocked"))
+	api.expect(1, web, 403)
+	api.expect(1, app, 403)
+	api.expect(1, stranger, 200)
+
+	p.submit("unblock", "Unblocked")
+	p.submit("changePlan", "app is now on the plan pro", "plan", "pro")
+	api.expect(47, app, 200)
+	p.click("#caller .heading button")
+	p.click("#refresh")
+	p.waitFor("that the key has kept its org", hasFirstCaller("acme", "50 of 100", "50%"))
+	p.expectNoProblems()
+
+	api.redis.Stop()
+	p.click("#usage button")
+	p.submit("blockCaller", "not durable")
+	api.expect(1, web, 403)
+}
+
+// Without Redis there is no list, but an operator can still act on a caller.
+func TestAnonymousCallerWithoutRedis(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	n := harness.Start(t, harness.Config{
+		Token: adminToken,
+		Routes: []string{
+			`path: /a, respond: {}, rate_limit: {key_by: "header:X-Team", rate: 1, per: day}`,
+			`path: /b, respond: {}, rate_limit: {key_by: ip, quota: 1, per: month}`,
+		},
+	}.YAML())
+	api := &paidAPI{t: t, node: n}
+	api.expect(1, "none", 200)
+	api.expect(1, "none", 429)
+
+	p := api.openCustomers()
+	p.waitFor("why there is no list", has("#usage-obstacle", "redis.url"))
+	p.fill("#search", "127.0.0.1")
+	p.click("#search-form button")
+	p.submit("raiseLimit", "is unlimited until", "number", "unlimited")
+	api.expect(3, "none", 200)
+
+	p.submit("blockCaller", "Blocked 127.0.0.1 until")
+	api.expect(1, "none", 403)
+	p.submit("unblock", "Unblocked")
+	api.expect(1, "none", 200)
+	p.expectNoProblems()
+}
