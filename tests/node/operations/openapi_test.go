@@ -171,6 +171,11 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	upstream.Fail("delay_ms=600000")
 	get("/slow", 504)
 
+	n.Token = "a-token-for-the-admin-port"
+	nodetest.Reload(t, n, strings.Replace(nodetest.ConfigFile(errorRoutes), "admin: {", "admin: {token: "+n.Token+", ", 1))
+	n.AdminRequest("POST", "/blocks", `{"address": "127.0.0.1", "for_s": 3600}`)
+	get("/far", 403)
+
 	for _, e := range problem.All() {
 		// These need a slow or faulty client, a key server or another service that is down, many connections,
 		// middleware or a bug.

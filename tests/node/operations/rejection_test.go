@@ -543,7 +543,7 @@ func TestAccessLogNamesTheSettingOfEachRefusal(t *testing.T) {
 	covered := map[*problem.Problem]bool{}
 	for _, p := range []*problem.Problem{ // no setting causes these
 		problem.BadPath, problem.Trailers, problem.AmbiguousCredentials, problem.NoRoute, problem.ClientClosedRequest, problem.Internal,
-		problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked,
+		problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked, problem.UsageUnavailable,
 	} {
 		covered[p] = true
 	}
