@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
 
 // These are the prefix lengths of the widest networks that can be blocked. A shorter one is probably a typo.
@@ -119,10 +120,9 @@ func (s *Server) checkBlockable(network netip.Prefix) error {
 		"must not overlap server.trusted_proxies, got %s; block the client's own address", network)
 }
 
-// findBlock returns the block of a caller that an operator has looked up, or nil. isClaim says that the name is the
-// value of a claim, unless it names an API key.
-func (s *Server) findBlock(name string, isClaim bool) *exceptions.Exception {
-	if isClaim && !strings.HasPrefix(name, revocation.APIKeyUser) {
+// findBlock returns the block of the caller under whose name an operator has found a bucket, or nil.
+func (s *Server) findBlock(name string, found limits.Lookup) *exceptions.Exception {
+	if found.Claim != "" && !strings.HasPrefix(name, revocation.APIKeyUser) { // a claim is neither a user nor an address
 		return nil
 	}
 
@@ -131,7 +131,8 @@ func (s *Server) findBlock(name string, isClaim bool) *exceptions.Exception {
 		return &exceptions.Exception{Subject: user, Terms: *terms}
 	}
 
-	ip, _ := netip.ParseAddr(name) // no block covers an invalid address
+	host, _, _ := strings.Cut(name, "/") // limits write an IPv6 client as its network
+	ip, _ := netip.ParseAddr(host)       // no block covers an invalid address
 	if block, isBlocked := s.opts.Exceptions.FindAddress(ip.Unmap()); isBlocked {
 		return &block
 	}
@@ -162,6 +163,22 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 				return fmt.Sprintf("API keys whose claim %s is %q are not blocked; block each of them, such as %s",
 					claim, name, revocation.APIKeyUser+key.Name)
 			}
+		}
+	}
+
+	// The claims of JWTs are only known from their usage.
+	for _, found := range s.opts.Pipeline.Snapshot().Limits.LookUpAll(limits.Identity{Name: name}) {
+		if found.Claim == "" {
+			continue
+		}
+
+		state, err := s.opts.Refund(found.Bucket, 0)
+		if err != nil {
+			break
+		}
+		if state.Used > 0 {
+			return fmt.Sprintf("this blocks only a user with that name, not everybody whose claim %s is %q",
+				found.Claim, name)
 		}
 	}
 	return ""

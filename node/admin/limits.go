@@ -55,6 +55,9 @@ func (s *Server) limit(c fiber.Ctx) error {
 	}
 
 	found, err := s.findBucket(name, c.Query("key"))
+	if err == nil && request.Return == 0 {
+		found, err = s.followAPIKey(found)
+	}
 	if err != nil {
 		return err
 	}
@@ -110,25 +113,15 @@ func (s *Server) limit(c fiber.Ctx) error {
 	}
 
 	usage := describeUsage(found, state)
-	usage.Block = s.findBlock(cmp.Or(found.User, c.Query("key")), found.Claim != "")
+	usage.Block = s.findBlock(cmp.Or(found.User, c.Query("key")), found)
 	usage.Warning = warning
 
 	return sendJSON(c, fiber.StatusOK, usage)
 }
 
-// findBucket returns the bucket that an operator has named, or an error with a status. If the limit counts by a claim,
-// the user of an API key, such as key:shop, stands for that key's claim.
+// findBucket returns the bucket that an operator has named, or an error with a status.
 func (s *Server) findBucket(name, key string) (limits.Lookup, error) {
 	found, err := s.opts.FindLimit(name, key)
-
-	keyName, isAPIKey := strings.CutPrefix(key, revocation.APIKeyUser)
-	if err == nil && isAPIKey && found.Claim != "" {
-		apiKey, _ := s.opts.Keys.Describe(keyName)
-		if value := apiKey.Claims[found.Claim]; value != "" {
-			found, err = s.opts.FindLimit(name, value)
-		}
-	}
-
 	switch {
 	case errors.Is(err, limits.ErrUnknownLimit):
 		return limits.Lookup{}, withStatus(fiber.StatusNotFound, err)
@@ -136,6 +129,19 @@ func (s *Server) findBucket(name, key string) (limits.Lookup, error) {
 		return limits.Lookup{}, withStatus(fiber.StatusBadRequest, err)
 	}
 	return found, nil
+}
+
+// followAPIKey returns the bucket that counts an API key, if an operator has looked up key:NAME in a limit by a claim.
+// Changes must not use it, or a customer whose claim is key:NAME could direct a refund at another customer's bill.
+func (s *Server) followAPIKey(found limits.Lookup) (limits.Lookup, error) {
+	keyName, isAPIKey := strings.CutPrefix(found.Bucket.Key, revocation.APIKeyUser)
+	apiKey, _ := s.opts.Keys.Describe(keyName)
+
+	value := apiKey.Claims[found.Claim]
+	if !isAPIKey || value == "" {
+		return found, nil
+	}
+	return s.findBucket(found.Name, value)
 }
 
 // describeUsage returns the response for a bucket, without a warning.
@@ -216,6 +222,7 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 		}
 
 		usage := describeUsage(found, state)
+		usage.Block = s.findBlock(cmp.Or(found.User, caller.Name), found)
 		if state.Used > 0 && mayBeScaled(found, state) {
 			usage.Warning = scaledWarning(state)
 		}

@@ -56,7 +56,7 @@ func TestOverrides(t *testing.T) {
 	o.run("limits show search key:shop", 0, `\nsearch +key:shop +0 +10 +10 `)
 	o.run("limits unset name:calls key:shop", 0, `^ended the override of calls acme\n$`)
 	o.run("audit", 0, `(?s)delete_override +calls acme.*set_override +calls acme`)
-	o.run("limits reset calls acme", 0, `warning: this has lowered the caller's bill by 4; .* gateway limits set`)
+	o.run("limits reset calls key:shop", 0, `warning: this has lowered the caller's bill by 4; .* gateway limits set`)
 }
 
 func TestBlocks(t *testing.T) {

@@ -106,7 +106,7 @@ func (a *app) resetLimitCommand() *cobra.Command {
 
 		if state.Used > 0 {
 			body := map[string]uint{"return": cmp.Or(tokens, uint(state.Used))}
-			response, err = a.call(http.MethodPost, bucketPath(args), body, &state)
+			response, err = a.call(http.MethodPost, bucketPath([]string{args[0], state.Key}), body, &state)
 			if err != nil {
 				return err
 			}

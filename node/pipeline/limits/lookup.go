@@ -102,7 +102,7 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 
 	found.Bucket.Key = strings.Join(parts, ",")
 	found.MayBeStandIn = standIn.MatchString(bucketKey)
-	if len(owner.keys) == 1 && owner.keys[0].Kind == reqvalue.Claim {
+	if len(owner.keys) == 1 && owner.keys[0].Kind == reqvalue.Claim && !isAnonymous {
 		found.Claim = owner.keys[0].Field
 	}
 
