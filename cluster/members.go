@@ -384,6 +384,15 @@ func (p *Peer) Failed() []Member {
 	return p.table.failedLocked()
 }
 
+// IsLost reports whether a former member has disappeared without shutting down, even if a new one has replaced it.
+func (p *Peer) IsLost(name string) bool {
+	p.table.mu.Lock()
+	defer p.table.mu.Unlock()
+
+	lost, isLost := p.table.lost[name]
+	return isLost && !lost.wasDraining
+}
+
 // failedLocked implements [Peer.Failed]. It leaves out lost members that were shutting down, or whose address a live
 // member now uses.
 func (t *memberTable) failedLocked() []Member {

@@ -34,6 +34,9 @@ type clusterState struct {
 	members  map[string]cluster.Member
 	breakers map[string]Breaker
 	purges   map[string]cache.KnownPurge
+
+	// isLost tells a failed member from one that has left. A short drain can begin and end between two snapshots.
+	isLost func(name string) bool
 }
 
 func (c *Collector) clusterState() clusterState {
@@ -42,6 +45,7 @@ func (c *Collector) clusterState() clusterState {
 		members:  map[string]cluster.Member{},
 		breakers: map[string]Breaker{},
 		purges:   map[string]cache.KnownPurge{},
+		isLost:   opts.Cluster.IsLost,
 	}
 
 	for _, m := range opts.Cluster.Members() {
@@ -70,7 +74,7 @@ func diffStates(before, after clusterState) []Event {
 		events = append(events, Event{Kind: kind, Severity: severity, Subject: subject, Text: text, Mark: mark})
 	}
 
-	diffMembers(before.members, after.members, emit)
+	diffMembers(before.members, after.members, after.isLost, emit)
 	diffConfigs(before.members, after.members, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
@@ -85,15 +89,15 @@ func diffStates(before, after clusterState) []Event {
 
 // diffMembers emits events for the members that have left, failed, joined or begun to drain, and for those that have
 // lost or regained Redis.
-func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
+func diffMembers(before, after map[string]cluster.Member, isLost func(name string) bool, emit emitFunc) {
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		if _, isMember := after[name]; isMember {
 			continue
 		}
-		if before[name].Draining {
-			emit("node", severityInfo, "node left", name, "left the cluster")
-		} else {
+		if isLost(name) {
 			emit("node", severityError, "node lost", name, "failed")
+		} else {
+			emit("node", severityInfo, "node left", name, "left the cluster")
 		}
 	}
 

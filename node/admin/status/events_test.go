@@ -22,6 +22,7 @@ func TestEvents(t *testing.T) {
 		return clusterState{
 			members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
 			breakers: map[string]Breaker{"up:80": {State: "closed", By: []string{}}},
+			isLost:   func(name string) bool { return name == "b" },
 		}
 	}
 	f := func(name string, change func(s *clusterState), want ...string) {
@@ -45,6 +46,7 @@ func TestEvents(t *testing.T) {
 	f("nothing", func(*clusterState) {})
 	f("a new member", func(s *clusterState) { s.members["c"] = cluster.Member{Address: "10.0.0.3:7946"} }, "node ok: c joined the cluster at 10.0.0.3:7946")
 	f("a failed member", func(s *clusterState) { delete(s.members, "b") }, "node error: b failed")
+	f("a member that drains between two snapshots", func(s *clusterState) { delete(s.members, "a") }, "node info: a left the cluster")
 	f("a drain", func(s *clusterState) { m := s.members["b"]; m.Draining = true; s.members["b"] = m }, "node info: b is draining")
 	f("a member without Redis", func(s *clusterState) { m := s.members["b"]; m.WithoutRedis = true; s.members["b"] = m }, "redis error: b Redis unavailable, using local limits")
 	f("a member of an earlier release", func(s *clusterState) { s.members["b"] = cluster.Member{} })
@@ -80,6 +82,7 @@ func TestEventsOfRecovery(t *testing.T) {
 	after := clusterState{
 		members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
 		breakers: map[string]Breaker{"up:80": {State: "closed"}},
+		isLost:   func(string) bool { return false },
 	}
 	var got []string
 	for _, e := range diffStates(before, after) {

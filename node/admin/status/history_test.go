@@ -14,8 +14,9 @@ func TestHistoryIsBounded(t *testing.T) {
 	t.Parallel()
 	h := &history{}
 	now := time.Unix(1_800_000_000, 0)
+	isLost := func(string) bool { return true }
 	for i := range 1000 {
-		h.recordEvents(clusterState{members: map[string]cluster.Member{fmt.Sprint(i): {}}}, now.Add(time.Duration(i)*time.Second))
+		h.recordEvents(clusterState{isLost: isLost, members: map[string]cluster.Member{fmt.Sprint(i): {}}}, now.Add(time.Duration(i)*time.Second))
 		h.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(i)), P99MS: new(2.0)}}, fmt.Sprint(i): {}})
 	}
 	_, members, events := h.snapshot()
