@@ -43,6 +43,11 @@ type demoSession struct {
 // child process holds a copy of the old socket: see [testutil.WaitUntilClosed].
 func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession {
 	t.Helper()
+	return startDemoWithFlags(t, []string{"-visitors=false"}, adminToken, changes...) // only the test sends requests
+}
+
+func startDemoWithFlags(t *testing.T, flags []string, adminToken string, changes ...string) *demoSession {
+	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
 	in, input := io.Pipe()
 	d := &demoSession{t: t, input: input, stop: stop, exitCode: make(chan int, 1), dir: t.TempDir()}
@@ -63,6 +68,7 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 		"-config", d.config,
 		"-dir", d.dir,
 	}
+	args = append(args, flags...)
 	lookupEnv := func(name string) (string, bool) {
 		if name == "ADMIN_TOKEN" {
 			return adminToken, true
@@ -288,7 +294,7 @@ func TestDemo(t *testing.T) {
 // The chart shows a failing upstream although the user sends no requests.
 func TestChartShowsAFailure(t *testing.T) {
 	t.Parallel()
-	d := startDemo(t, "")
+	d := startDemoWithFlags(t, nil, "")
 	d.enter("fail users", "upstream users responds with 503")
 
 	hasFailures := func(p status.ChartPoint) bool { return p.Failed > 0 }

@@ -11,8 +11,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
 
-// visitorPause is the time between two requests to one node. Each request adds a line to the log, so there are few.
-const visitorPause = 200 * time.Millisecond
+// Each request adds a line to the log, so there are few, and they end after a while.
+const (
+	visitorPause = 200 * time.Millisecond // between two requests of one visitor
+	visitorTime  = 4 * time.Hour
+)
 
 // startVisitors keeps sending requests to the upstream "users", so that the chart of the cluster page shows the effect
 // of each command. They bypass the load balancer, so that the user's own requests still reach the nodes in turn.
@@ -21,15 +24,15 @@ func (d *demo) startVisitors(ctx context.Context) error {
 		return nil
 	}
 
-	token, err := cli.Token{User: "visitor", TTL: 24 * time.Hour}.Sign(d.opts.config, d.environment(d.members[0]))
+	token, err := cli.Token{User: "visitor", TTL: visitorTime}.Sign(d.opts.config, d.environment(d.members[0]))
 	if err != nil {
 		return fmt.Errorf("cannot create a token: %w", err)
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	var visitors sync.WaitGroup
-	for _, node := range d.addrs.nodes {
-		visitors.Go(func() { d.visit(ctx, "http://"+node.data+"/api/users/1", token) })
+	for i := range d.addrs.nodes {
+		visitors.Go(func() { d.visit(ctx, i, token) })
 	}
 	d.onClose(func() {
 		cancel()
@@ -38,16 +41,28 @@ func (d *demo) startVisitors(ctx context.Context) error {
 	return nil
 }
 
-// visit requests a URL until ctx is canceled, the token has expired, or the configuration lacks the route.
-func (d *demo) visit(ctx context.Context, url, token string) {
+// visit sends requests to a node until ctx is canceled, the token has expired, or the configuration lacks the route.
+func (d *demo) visit(ctx context.Context, node int, token string) {
 	for deadline.Sleep(ctx, visitorPause) {
 		if d.users.isSlow.Load() {
 			continue // a flood compares two users, so stay out of it
 		}
 
-		status, _ := d.get(ctx, url, token) // fails while the node is killed
+		status := d.getWithFailover(ctx, node, token)
 		if status == http.StatusUnauthorized || status == http.StatusNotFound {
 			return
 		}
 	}
+}
+
+// getWithFailover tries the next node if one was killed, as the load balancer does. It returns 0 if no node responds.
+func (d *demo) getWithFailover(ctx context.Context, first int, token string) (status int) {
+	nodes := d.addrs.nodes
+	for i := range nodes {
+		node := nodes[(first+i)%len(nodes)]
+		if status, err := d.get(ctx, "http://"+node.data+"/api/users/1", token); err == nil {
+			return status
+		}
+	}
+	return 0
 }
