@@ -24,7 +24,7 @@ export async function attempt(promise, fallback) {
   }
 }
 
-/** Sends a request. It returns the JSON of the response, or throws an error with a human-readable message. */
+/** Sends a request. It returns the JSON of the response, or throws a readable error whose cause is the response. */
 export async function call(method, path, body) {
   const response = await fetch(path, {
     method,
@@ -33,7 +33,7 @@ export async function call(method, path, body) {
   });
 
   if (response.ok && response.headers.get("Content-Type") === "application/json") return response.json();
-  throw new Error(await errorText(response));
+  throw new Error(await errorText(response), { cause: response });
 }
 
 async function errorText(response) {

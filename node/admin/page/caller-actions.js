@@ -3,7 +3,7 @@ import { call } from "./api.js";
 import { endOptions, outcome } from "./form.js";
 import { count, dateTime, shortList } from "./format.js";
 import { blockedName } from "./identity.js";
-import { describeUnit, formatNumber, overrideName, overrideNumber, titleOf } from "./limits.js";
+import { currentNumber, describeUnit, formatNumber, overrideName, overrideNumber, titleOf } from "./limits.js";
 
 export const raiseLimit = {
   name: "raiseLimit",
@@ -17,7 +17,7 @@ export const raiseLimit = {
       { name: "bucket", label: "Limit", options: buckets.map((bucket, i) => [i, describeBucket(bucket, name)]) },
       {
         name: "number",
-        label: "New number, or “unlimited”",
+        label: "New total, or “unlimited”",
         pattern: "[0-9]{1,15}|unlimited",
         required: "",
         autofocus: "",
@@ -25,9 +25,14 @@ export const raiseLimit = {
       { name: "end", label: "Ends", options: [["", "with the quota's period"], ...endOptions] },
     ],
     update: ({ bucket, number, end }) => {
-      const { config, allowed } = buckets[bucket.value];
-      const isQuota = config.kind === "quota";
-      number.placeholder = isQuota && allowed ? `now ${formatNumber(allowed)}` : "";
+      const now = currentNumber(buckets[bucket.value]);
+      number.placeholder = now ? `now ${formatNumber(now)}` : "";
+
+      // Somebody who means "50 more" would otherwise cut the customer off.
+      const isLower = Number(number.value) < now;
+      number.setCustomValidity(isLower ? `This is the new total, and the limit is already ${formatNumber(now)}.` : "");
+
+      const isQuota = buckets[bucket.value].config.kind === "quota";
       end.options[0].hidden = !isQuota;
       if (!isQuota && !end.value) end.selectedIndex = 1;
     },
@@ -70,20 +75,21 @@ async function deleteOverride(limit, key) {
 
 export const resetUsage = {
   name: "resetUsage",
-  label: "Reset",
+  label: "Reset usage",
   role: "operator",
   style: "danger",
   form: (bucket) => ({
     title: `Reset ${titleOf(bucket.config)} for ${bucket.key}?`,
     about: describeReset(bucket),
     once: true,
+    noRetry: true,
     buttons: [{ label: "Reset", run: () => refund(bucket) }],
   }),
 };
 
 function describeReset({ config, used }) {
   if (config.kind !== "quota") return `The caller gets ${count(used)} ${config.unit} back, and can use them at once.`;
-  return `This lowers the bill by ${count(used)} ${config.unit}, and cannot be undone. ` +
+  return `This lowers the bill by ${count(used)} ${config.unit} in the current ${config.per}, and cannot be undone. ` +
     "To allow more and keep the bill, raise the limit instead.";
 }
 
@@ -116,7 +122,7 @@ export const addBlock = {
   style: "danger",
   form: () => ({
     title: "Block an address or a user?",
-    about: `${blockEffect} An API key is the user key:NAME. A user can still reach routes without authentication.`,
+    about: `${blockEffect} An API key is the user key:NAME, and an organization is not a user.`,
     fields: [
       { name: "by", label: "Block", options: [["address", "an address or a network"], ["user", "a user"]] },
       { name: "value", label: "Address or user", placeholder: "203.0.113.0/24", required: "", autofocus: "" },
@@ -151,10 +157,13 @@ async function deleteBlocks(targets) {
 /** Sends one request for each target. It stops at the first error, which then names the targets that are left. */
 async function changeBlocks(method, targets, fields) {
   const results = [];
-  try {
-    for (const { user, address } of targets) results.push(await call(method, "blocks", { user, address, ...fields }));
-  } catch (error) {
-    throw new Error(`Not done for ${namesOf(targets.slice(results.length))}: ${error.message}`);
+  for (const [i, { user, address }] of targets.entries()) {
+    try {
+      results.push(await call(method, "blocks", { user, address, ...fields }));
+    } catch (error) {
+      const hasEnded = method === "DELETE" && error.cause?.status === 404; // for example, in an earlier attempt
+      if (!hasEnded) throw new Error(`Failed for ${namesOf(targets.slice(i))}: ${error.message}`);
+    }
   }
   return results;
 }

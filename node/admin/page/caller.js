@@ -21,7 +21,6 @@ let latestRequest = 0; // the number of the request whose response is to be show
 export function openCaller(name, kind) {
   opened = { name, kind };
   text(byId("caller-title"), name);
-  byId("caller-result").replaceChildren(el("p", { class: "hint" }, "Loading…"));
   dialog.showModal();
   load();
 }
@@ -35,6 +34,9 @@ async function load() {
   const request = ++latestRequest;
   const { name, kind } = opened;
 
+  // Remove the old buttons at once, or a second reset could erase new usage.
+  byId("caller-result").replaceChildren(el("p", { class: "hint" }, "Loading…"));
+
   // Each part can fail by itself. Without Redis, for example, the usage is unknown, but blocking still works.
   const [usage, keys, blocks] = await Promise.all([
     attempt(call("GET", `limits?key=${encodeURIComponent(name)}`), []),
@@ -46,8 +48,13 @@ async function load() {
   const buckets = usage.value.map(withConfig).filter((bucket) => bucket.config);
   const kinds = kind ? [kind] : inferKinds(name, buckets, keys.value, blocks.value);
   const namesake = keys.value.find((apiKey) => apiKey.name === name);
-  if (kinds.length === 0 && namesake && dialog.open) {
+  if (kinds.length === 0 && namesake && !usage.error && dialog.open) {
     openCaller(userOf(namesake), "user");
+    return;
+  }
+
+  if (kinds.length > 1) {
+    byId("caller-result").replaceChildren(...createChoice(name, kinds));
     return;
   }
 
@@ -66,11 +73,16 @@ async function load() {
   );
 }
 
+/** Asks whom a typed name stands for. A user and an org with the same name can be different customers. */
+function createChoice(name, kinds) {
+  const rows = kinds.map((kind) => listRow([callerLink(name, kind, `the ${limits.kindInWords(kind)} ${name}`)], ""));
+  return [el("h3", {}, "Whom do you mean?"), el("ul", { class: "rows" }, ...rows)];
+}
+
 /** Adds the configured limit to a bucket as `config`, and its capacity as `allowed`. */
 function withConfig(bucket) {
   const config = limits.findLimit(bucket.limit, bucket.plan);
-  const recorded = bucket.unlimited ? Infinity : (bucket.capacity ?? null);
-  const allowed = config?.kind === "quota" ? limits.currentQuota(config, { ...bucket, recorded }) : recorded;
+  const allowed = bucket.unlimited ? Infinity : (bucket.capacity ?? null);
   return { ...bucket, config, allowed };
 }
 
@@ -112,14 +124,16 @@ function belongsTo(bucket, { name, kinds, keys, plan }) {
 function createOverview(caller, allBlocks) {
   const { name, kinds, plan, keys } = caller;
   const { targets, coverage } = blockTargets(caller, keys);
-  const ids = new Set(targets.map(blockID));
+  // Only the node can tell which blocked network contains an address.
+  const networks = caller.buckets.map((bucket) => bucket.block).filter((block) => block?.address);
+  const ids = new Set([...targets, ...networks].map(blockID));
   const blocks = allBlocks.filter((block) => ids.has(blockID(block)));
   const blockedIDs = new Set(blocks.map(blockID));
   const unblocked = targets.filter((target) => !blockedIDs.has(blockID(target))); // a running block keeps its end
   const buckets = raisable(caller.buckets);
 
   const tags = kinds.map((kind) => tag("info", limits.kindInWords(kind)));
-  if (plan) tags.push(tag("info", `plan ${plan}`));
+  if (plan) tags.push(tag("info", `last seen on plan ${plan}`));
 
   const elements = [
     el("div", { class: "overview" },
@@ -133,10 +147,16 @@ function createOverview(caller, allBlocks) {
     const firstToEnd = blocks.reduce((a, b) => (Date.parse(a.until) <= Date.parse(b.until) ? a : b));
     elements.push(notice("error", `${describeBlocked(name, targets, blocks)} ${describeEnd(firstToEnd)}`));
   }
+  if (plan && keys.some((apiKey) => (apiKey.claims?.plan ?? plan) !== plan)) {
+    elements.push(el("p", { class: "hint" }, "A key has another plan. Its numbers appear here with its next request."));
+  }
   if (targets.length === 0) {
     elements.push(el("p", { class: "hint", "data-role": "operator" },
-      "A block needs a user, an API key or an address, and none is known for this name. Name one under Blocks.",
+      "A block needs a user, an API key or an address. Click a user in the refusals, or use Block a caller.",
     ));
+  }
+  if (current.me.method === "open") {
+    elements.push(el("p", { class: "hint" }, "Read-only: set admin.token to raise a limit or block this caller."));
   }
   return elements;
 }
@@ -166,6 +186,11 @@ function createBucketRow(name, bucket) {
   const canReset = bucket.used > 0 && bucket.reset_s > 0;
 
   const remarks = [];
+  const number = limits.currentNumber(bucket);
+  if (config.kind === "rate" && number && number !== bucket.allowed) {
+    remarks.push(`the bar shows the burst of a rate of ${limits.formatNumber(number)}`);
+  }
+  if (config.kind === "quota" && config.number_from && !override) remarks.push("allowance of the last request");
   if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (config.plan) remarks.push(`plan ${config.plan}`);
   if (key !== name) remarks.push(`counted as ${key}`);
@@ -189,9 +214,10 @@ function createKeys({ keys }) {
   if (keys.length === 0) return [];
 
   const rows = keys.slice(0, maxKeys).map((apiKey) => {
-    const plan = apiKey.claims?.plan ? `plan ${apiKey.claims.plan} · ` : "";
+    const claims = Object.entries(apiKey.claims ?? {}).map(([claim, value]) => `${claim} ${value}`);
     const lastUse = apiKey.last_used_at ? `used ${ago(apiKey.last_used_at, current.state.now)}` : "never used";
-    return listRow([callerLink(userOf(apiKey), "user", apiKey.name)], plan + lastUse, keyButtons(apiKey));
+    const detail = [...claims, lastUse].join(" · ");
+    return listRow([callerLink(userOf(apiKey), "user", apiKey.name)], detail, keyButtons(apiKey));
   });
   const title = keys.length > maxKeys ? `${maxKeys} of ${count(keys.length)} API keys` : "API keys";
   return [el("h3", {}, title), el("ul", { class: "rows" }, ...rows)];
@@ -203,12 +229,13 @@ function createRefusals({ name, keys }) {
   const isOwn = (refusal) => [refusal.limit_key, refusal.user, refusal.client_ip].some((each) => names.has(each));
 
   const rows = refusals.filter(isOwn).slice(0, maxRefusals).map((refusal) => {
-    const detail = `${refusal.method} ${refusal.path} · ${refusal.user ?? refusal.client_ip} · ${ago(refusal.at, now)}`;
-    return listRow([tag("warn", refusal.status), ` ${refusal.reason}`], detail);
+    const sender = refusal.user ? callerLink(refusal.user, "user") : callerLink(refusal.client_ip, "ip");
+    const detail = `${refusal.method} ${refusal.path} · ${ago(refusal.at, now)}`;
+    return listRow([tag("warn", refusal.status), ` ${refusal.reason} · `, sender], detail);
   });
   return [
     el("h3", {}, "Latest refusals"),
-    rows.length > 0 ? el("ul", { class: "rows" }, ...rows) : el("p", { class: "hint" }, "None among the latest."),
+    rows.length > 0 ? el("ul", { class: "rows" }, ...rows) : el("p", { class: "hint" }, "No recent refusals."),
   ];
 }
 

@@ -1,5 +1,5 @@
 // The chart of the whole cluster: stacked bars for the responses, a line for the p99, and marks for the events. The
-// figures above it are its legend. They show the newest point, or the one that the pointer or the arrow keys select.
+// numbers above it are its legend. They show the newest point, or the one that the pointer or the arrow keys select.
 import { current } from "./current.js";
 import { attribute, byId, svg, text } from "./dom.js";
 import { clock, latency, measure } from "./format.js";
@@ -31,7 +31,7 @@ export function showChart({ chart, events, now }) {
   const axis = timeAxis(chart, now);
   const selected = points.find((point) => point.at === selectedAt);
 
-  showFigures(selected ?? points.at(-1));
+  showLegend(selected ?? points.at(-1));
   text(byId("chart-time"), selected ? `at ${clock(selected.at)}` : `last ${axis.minutes} minutes`);
   text(byId("chart-note"), describeGaps(points));
 
@@ -71,7 +71,7 @@ function timeAxis(chart, now) {
 
 const total = (point) => series.reduce((sum, name) => sum + point[name], 0);
 
-function showFigures(point) {
+function showLegend(point) {
   for (const name of series) {
     const figure = byId(`figure-${name}`);
     const rate = point ? Math.round(point[name] * 10) / 10 : null;
@@ -198,7 +198,7 @@ function drawMarks(events, axis) {
   for (const mark of findMarks(events, axis).sort((a, b) => isError(b) - isError(a))) {
     const x = axis.x(mark.at);
     const width = mark.label.length * letterWidth + 12;
-    const left = x - width < axisWidth ? x : x - width;
+    const left = Math.min(x, axis.right - width); // if it fits, above the time after the event
     const right = left + width;
     const lane = taken.findIndex((labels) => labels.every((other) => other.left > right || other.right < left));
     const y = lane < 0 ? bars.top : lane * laneHeight;

@@ -1,4 +1,4 @@
-// The view Customers. Listing the usage scans Redis, and there can be 100,000 blocks. So these lists are loaded when
+// The Customers view. Listing the usage scans Redis, and there can be 100,000 blocks. So these lists are loaded when
 // the view is opened and after an action, but never on a timer. The keys and plans come with each state.
 import { revoke } from "./actions.js";
 import { attempt, call } from "./api.js";
@@ -13,7 +13,7 @@ import { showKeys } from "./keys.js";
 import { countedBy, describeUnit, findLimit, formatNumber, overrideNumber, titleOf } from "./limits.js";
 import { visible } from "./lists.js";
 import { showPlans, showShadows } from "./plans.js";
-import { loadUsage, showQuotas, showUsage } from "./usage.js";
+import { clearUsage, loadUsage, showQuotas, showUsage } from "./usage.js";
 
 const revokeButton = actionButton(revoke);
 byId("blocks-actions").append(revokeButton, actionButton(addBlock));
@@ -84,14 +84,17 @@ function createBlockRow(block) {
   return listRow([link], detail, [actionButton(unblock, { name, targets: [block] })]);
 }
 
-// A new state is no redraw, so these long lists are only filtered when the user does something.
+// A new state does not fire this event, so these long lists are only filtered when the user does something.
 document.addEventListener("redraw", () => {
   if (!loaded || byId("customers-view").hidden) return;
   showLists();
   showUsage();
 });
 byId("refresh").onclick = loadCustomers;
-byId("usage-choice").onchange = loadCustomers;
+byId("usage-choice").onchange = () => {
+  clearUsage();
+  loadCustomers();
+};
 byId("search-form").onsubmit = (event) => {
   event.preventDefault();
   openCaller(byId("search").value.trim());

@@ -91,7 +91,7 @@ export function badge(node, { severity, symbol, label }) {
   text(node, `${symbol} ${label}`);
 }
 
-/** Creates a short label on a tinted ground. The severity is ok, warn, error, info or accent. */
+/** Creates a short label on a tinted background. The severity is ok, warn, error, info or accent. */
 export const tag = (severity, label) => el("span", { class: `tag ${severity}` }, label);
 
 /** Creates a box with a warning or an error. */

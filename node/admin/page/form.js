@@ -10,8 +10,10 @@
 //   outcome: {message, warnings}.
 // - update(inputs), optionally, which adapts the inputs to each other at the start and after each change.
 // - once, if a success must not be repeated by a second click, which could replace a new secret.
+// - noRetry, if the action must not be repeated after an error either, because it may have taken effect.
 import { announceChange } from "./current.js";
 import { attribute, button, byId, el, text } from "./dom.js";
+import { searchBox } from "./lists.js";
 
 const dialog = byId("action");
 
@@ -25,7 +27,7 @@ export function actionButton(action, subject) {
 }
 
 export function openAction(action, subject) {
-  const { title, about, fields = [], buttons, update, once } = action.form(subject);
+  const { title, about, fields = [], buttons, update, once, noRetry } = action.form(subject);
 
   const handlers = new Map(); // the run function of each button element
   for (const { label, run } of buttons) {
@@ -42,16 +44,18 @@ export function openAction(action, subject) {
     el("div", { class: "submit" }, ...handlers.keys(), close),
   );
 
+  let isPending = false;
   const showResult = (severity, message, { disabled }) => {
     attribute(result, "class", severity);
     text(result, message);
     for (const submit of handlers.keys()) submit.disabled = disabled;
   };
-  form.onchange = () => update?.(form.elements);
+  form.oninput = () => update?.(form.elements);
   form.onsubmit = async (event) => {
     event.preventDefault();
     showResult(null, "…", { disabled: true });
     text(close, "Close");
+    isPending = true;
     try {
       const run = handlers.get(event.submitter);
       const { message, warnings = [] } = await run(Object.fromEntries(new FormData(form)));
@@ -59,8 +63,9 @@ export function openAction(action, subject) {
       showResult(warnings.length > 0 ? "warn" : "ok", paragraphs.join("\n\n"), { disabled: Boolean(once) });
       close.focus();
     } catch (error) {
-      showResult("error", `▲ ${error.message}`, { disabled: false });
+      showResult("error", `▲ ${error.message}`, { disabled: Boolean(noRetry) });
     }
+    isPending = false;
     announceChange(); // also after an error, because a part of the change may have been made
   };
 
@@ -68,8 +73,15 @@ export function openAction(action, subject) {
   byId("action-form").replaceChildren(form);
   dialog.dataset.form = action.name;
   dialog.onclose = () => {
-    // The form may be showing a new API key, so it must not stay in the page.
-    if (!dialog.open) form.remove();
+    if (dialog.open) return; // the next form has opened already
+
+    // The result can be the only copy of a new secret. So it must be shown, and must not stay in the page afterwards.
+    if (isPending) {
+      dialog.showModal();
+    } else {
+      form.remove();
+      restoreFocus();
+    }
   };
   update?.(form.elements);
   dialog.showModal();
@@ -77,6 +89,15 @@ export function openAction(action, subject) {
   // A plain question starts on Cancel, so that pressing Enter twice destroys nothing.
   const first = form.querySelector("[autofocus]") ?? form.querySelector("input, select") ?? close;
   first.focus();
+}
+
+/** Keeps the keyboard nearby if the action has removed the button that had the focus. */
+function restoreFocus() {
+  const { activeElement, body } = document;
+  if (activeElement === body || dialog.contains(activeElement)) {
+    const nearby = document.querySelector("dialog[open] button") ?? searchBox();
+    nearby.focus({ preventScroll: true });
+  }
 }
 
 /** Asks before a destructive action that shows its result elsewhere. */
@@ -107,10 +128,11 @@ function createField({ label, options, value, ...attributes }) {
 /** Returns the outcome of a change, with the warnings from its receipts. */
 export function outcome(message, ...receipts) {
   const warnings = new Set();
-  for (const { durable, warning, unconfirmed } of receipts) {
+  for (const { durable, alone, warning, unconfirmed } of receipts) {
     if (durable === false) {
       warnings.add("The change is in effect, but not durable: it is lost if the nodes that have it restart.");
     }
+    if (alone) warnings.add("To keep changes, set both redis.url and cluster.secret_key.");
     if (warning) warnings.add(`Warning: ${warning}.`);
     if (unconfirmed?.length > 0) warnings.add(`Not yet confirmed by ${unconfirmed.join(", ")}.`);
   }

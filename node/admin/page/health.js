@@ -1,4 +1,4 @@
-// The view Health: the verdict, the chart, and then the nodes, routes, backends, refusals and events.
+// The Health view: the verdict, the chart, and then the nodes, routes, backends, refusals and events.
 import { explain, purge } from "./actions.js";
 import { showChart } from "./chart.js";
 import { attribute, byId, el, syncChildren, text } from "./dom.js";

@@ -39,7 +39,8 @@ export function blockTargets({ name, kinds }, keys) {
     const own = keys.filter((apiKey) => isKeyOf(apiKey, name, kind));
     if (kind === "ip") {
       targets.push({ address: name });
-      sentences.push(`This blocks everybody at the address ${name}, on all routes.`);
+      const place = name.includes(":") ? "in the IPv6 network of" : "at the address";
+      sentences.push(`This blocks everybody ${place} ${name}, on all routes.`);
     } else if (kind === "user") {
       targets.push({ user: name });
       sentences.push(`This blocks the user ${name}, on all routes with authentication.`);

@@ -62,6 +62,13 @@ export function currentQuota(limit, { plan, recorded, override }) {
   return isOfAnotherPlan ? recorded : numberFor(limit, plan);
 }
 
+/** Returns the number for a caller's bucket. For a rate, that differs from `allowed`, which is the burst. */
+export function currentNumber({ config, allowed, override }) {
+  if (override) return overrideNumber(override);
+  if (config.kind !== "rate") return allowed;
+  return config.number_from ? null : numberFor(config, config.plan);
+}
+
 export const formatNumber = (number) => (number === Infinity ? "unlimited" : count(number));
 
 /** Returns what people call a limit: its name, or else where it applies. */

@@ -25,7 +25,7 @@ export function showPlans(state) {
     id,
     title: titleOf(limits[0]),
     about: describeRow(limits[0]),
-    numbers: plans.map((plan) => formatNumber(numberInGroup(limits, plan))),
+    numbers: plans.map((plan) => describeNumber(limits, plan)),
   }));
 
   syncChildren(byId("plans"), visible("plans", rows, { searchTexts: (row) => [row.title, row.about, plans] }), {
@@ -38,6 +38,12 @@ export function showPlans(state) {
 }
 
 const describeRow = (limit) => describeUnit(limit) + (limit.shadow ? " (shadow, denies nothing)" : "");
+
+function describeNumber(limits, plan) {
+  const number = formatNumber(numberInGroup(limits, plan));
+  const { rate, burst } = limits.find((limit) => limit.plan === plan) ?? {};
+  return rate && burst !== rate ? `${number} (burst ${count(burst)})` : number;
+}
 
 function numberInGroup(limits, plan) {
   const limit = limits.find((each) => each.plan === plan || !each.plan);

@@ -24,6 +24,7 @@ const orders = {
 
 let top = 10000; // how many callers to load, until the user asks for all
 let callers = null; // the rows of the table, or null if there is no list
+let isPartial = false; // the list lacks the lighter callers
 let latestRequest = 0; // the number of the request whose response is to be shown
 
 const selectedQuota = () => findLimit(byId("usage-quota").value);
@@ -31,7 +32,7 @@ const selectedQuota = () => findLimit(byId("usage-quota").value);
 /** Says what the user has to do to get a list, or returns "" if nothing is missing. */
 function findObstacle(state, me) {
   if (!state.limits.some((limit) => limit.kind === "quota")) {
-    return "To see what each customer uses, give a route a quota, such as " +
+    return "To see what each customer uses, set redis.url, and give a route with authentication a quota, such as " +
       "rate_limit: {name: calls, key_by: user, quota: 1000, per: month}.";
   }
   if (!state.redis.configured) return "Set redis.url to list all callers, or look up one caller above.";
@@ -64,7 +65,17 @@ export function showQuotas(state, me) {
 
 function describeQuota(quota) {
   const description = `${titleOf(quota)}: ${describeUnit(quota)}`;
-  return quota.shadow ? `${description} (shadow, denies nothing)` : description;
+  if (quota.shadow) return `${description} (shadow, denies nothing)`;
+  return quota.number_from ? `${description}, as allowed at each caller's last request` : description;
+}
+
+/** Removes the list, so that it is not mistaken for the quota or the period that was just selected. */
+export function clearUsage() {
+  latestRequest++;
+  callers = null;
+  byId("usage-notices").replaceChildren();
+  byId("usage-footer").replaceChildren("Loading…");
+  showUsage();
 }
 
 /** Loads the selected list. `entries` has the running overrides and blocks, which are shown in its rows. */
@@ -84,10 +95,12 @@ export async function loadUsage(entries) {
   if (request !== latestRequest) return;
 
   callers = usage && usage.callers.map(toRow);
+  isPartial = Boolean(usage?.more);
   if (callers && period === "current") addEntries(callers, entries, keys.value);
 
   const notices = [];
   if (error) notices.push(notice("error", error.message));
+  if (keys.error) notices.push(notice("error", `Blocked API keys are not marked: ${keys.error.message}`));
   if (usage?.warning) notices.push(notice("warn", usage.warning));
   if (usage?.more) {
     const loadAll = button("Load all");
@@ -156,11 +169,11 @@ export function showUsage() {
   byId("usage-list").hidden = callers === null;
   byId("usage-list").classList.toggle("without-plans", !all.some((caller) => caller.plan));
 
-  const atLeast = all.some((caller) => caller.allowed === null) ? "≥ " : "";
-  showFigure("callers", all.length);
-  showFigure("used-up", all.filter(isUsedUp).length, atLeast);
-  showFigure("near", all.filter(isNear).length, atLeast);
-  showFigure("total", all.reduce((sum, caller) => sum + caller.used, 0));
+  const lacksShares = isPartial || all.some((caller) => caller.allowed === null);
+  showStatistic("callers", all.length, isPartial);
+  showStatistic("used-up", all.filter(isUsedUp).length, lacksShares);
+  showStatistic("near", all.filter(isNear).length, lacksShares);
+  showStatistic("total", all.reduce((sum, caller) => sum + caller.used, 0), isPartial);
 
   all.sort(orders[byId("usage-order").value]);
   const searchTexts = (caller) => [caller.key, caller.plan];
@@ -171,7 +184,8 @@ export function showUsage() {
   });
 }
 
-function showFigure(name, value, prefix = "") {
+function showStatistic(name, value, isLowerBound) {
+  const prefix = isLowerBound ? "≥ " : "";
   text(byId(`figure-${name}`), prefix + count(value));
   attribute(byId(`figure-${name}`), "class", value > 0 ? null : "zero");
 }

@@ -96,11 +96,22 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.click("#usage button")
 	p.waitFor("the refusal", has("#caller-result", "monthly quota used up"))
 
-	p.submit("raiseLimit", "is 20 until", "number", "20")
+	p.openForm("raiseLimit")
+	p.fill("#action [name=number]", "2")
+	p.waitFor("that a lower number is refused", `document.querySelector("#action [name=number]:invalid")`)
+	p.confirm("is 20 until", "number", "20")
+	p.waitFor("the focus in the caller's dialog", `document.activeElement.closest("#caller")`)
 	p.waitFor("the allowance before another request", hasFirstCaller(name, "5 of 20", "25%"))
 	api.expect(1, customer, 200)
 
+	earliestEnd := time.Now().Add(24 * time.Hour)
 	p.submit("blockCaller", "Blocked "+name, "end", "86400")
+
+	var blocks []struct{ Until time.Time }
+	api.node.AdminRequest(http.MethodGet, "/blocks", "").JSON(t, &blocks)
+	if until := blocks[0].Until; until.Before(earliestEnd) || time.Until(until) > 25*time.Hour {
+		t.Errorf("the block ends at %s, want in a day", until)
+	}
 	p.waitFor("the block", has("#usage tr", "blocked")+" && "+has("#blocks", name))
 	api.expect(1, customer, 403)
 	p.click("#caller .heading button")
@@ -153,6 +164,63 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	api.expect(1, web, 403)
 }
 
+// Customers can choose the name of their org.
+func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "claim:org")
+	victim := api.addKey("web", "victim")
+	claims := map[string]any{"iss": "api-gateway", "sub": "eve", "org": "key:web", "exp": time.Now().Add(time.Hour).Unix()}
+	imitator := harness.SignToken(t, "HS256", harness.Secret, claims)
+	api.expect(4, victim, 200)
+	api.expect(5, imitator, 200)
+
+	p := api.openCustomers()
+	p.click("#usage button")
+	p.submit("raiseLimit", "is 20 until", "number", "20")
+	p.submit("resetUsage", "Refunded 5")
+	p.waitFor("the other bill, unchanged", hasFirstCaller("victim", "4 of 5", "80%"))
+	api.expect(20, imitator, 200)
+}
+
+func TestBlockingAnOrgAsAUserWarns(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "claim:org")
+	api.expect(1, api.token("acme", "default"), 200)
+
+	api.openCustomers().submit("addBlock", "not everybody whose claim org is", "by", "user", "value", "acme")
+}
+
+// holdResponses delays the responses to the page's requests until release is called.
+func (p *page) holdResponses() (release func()) {
+	p.t.Helper()
+	eval[bool](p, `((send) => {
+		const released = new Promise((resolve) => { window.release = resolve; });
+		window.fetch = (...request) => send(...request).finally(() => released);
+		return true;
+	})(window.fetch)`)
+	return func() { eval[bool](p, `(release(), true)`) }
+}
+
+func TestSlowResponses(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "claim:org")
+	api.expect(1, api.addKey("web", "acme"), 200)
+	p := api.openCustomers()
+	p.waitFor("this month", has("#usage", "acme"))
+
+	release := p.holdResponses()
+	p.fill("#usage-period", "previous")
+	p.waitFor("no numbers of the wrong month", lacks("#usage tr"))
+
+	p.openForm("rotateKey")
+	p.click(".submit button")
+	eval[bool](p, `(document.querySelector("#action").addEventListener("close", () => { window.wasClosed = true; }), true)`)
+	p.click(".submit button:last-child")
+	p.waitFor("that the user has tried to close the form", "window.wasClosed")
+	release()
+	p.waitFor("the new secret", has("#action[open]", "Copy the key now"))
+}
+
 // Without Redis there is no list, but an operator can still act on a caller.
 func TestAnonymousCallerWithoutRedis(t *testing.T) {
 	t.Parallel()
@@ -179,5 +247,10 @@ func TestAnonymousCallerWithoutRedis(t *testing.T) {
 	api.expect(1, "none", 403)
 	p.submit("unblock", "Unblocked")
 	api.expect(1, "none", 200)
+
+	p.click("#caller .heading button")
+	p.submit("addBlock", "Blocked", "value", "127.0.0.0/24")
+	p.click("#search-form button")
+	p.submit("unblock", "Unblocked 127.0.0.0/24")
 	p.expectNoProblems()
 }

@@ -172,7 +172,7 @@ func TestReadOnlyPage(t *testing.T) {
 	p.waitFor("the warning", has("#warnings", "jwt.secret"))
 	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	p.click("#customers-tab")
-	p.waitFor("how to fill the view", has("#usage-obstacle", "give a route a quota")+" && "+hasActions(""))
+	p.waitFor("how to fill the view", has("#usage-obstacle", "give a route with authentication a quota")+" && "+hasActions(""))
 	if status := postOverride(t, n, upstream.Addr); status != 403 {
 		t.Errorf("got status %d for an override without admin.token, want 403", status)
 	}
@@ -195,9 +195,10 @@ func TestPageFitsEveryWindow(t *testing.T) {
 	checkWindow := func(name, scheme string, width, height int64) {
 		t.Helper()
 		p.resize(scheme, width, height)
-		for view, content := range map[string]string{"health": has("#refusals", "429"), "customers": has("#keys", "shop")} {
+		contents := map[string]string{"health": has("#refusals", "429"), "customers": has("#keys", "shop")}
+		for _, view := range []string{"health", "customers"} {
 			p.click("#" + view + "-tab")
-			p.waitFor("the view "+view, "!"+lacks("#"+view+"-view")+" && "+content)
+			p.waitFor("the view "+view, "!"+lacks("#"+view+"-view")+" && "+contents[view])
 			p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
 			p.screenshot(view + "-" + name)
 		}
