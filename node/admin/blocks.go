@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
 
@@ -46,7 +47,7 @@ func (s *Server) addBlock(c fiber.Ctx) error {
 	}
 
 	block := exceptions.Exception{Subject: subject, Terms: exceptions.Terms{Until: until}}
-	response, _, err := s.setException(c, "add_block", block)
+	response, _, err := s.setException(c, audit.Event{Action: "add_block"}, block)
 	if err != nil {
 		return err
 	}
@@ -69,7 +70,7 @@ func (s *Server) deleteBlock(c fiber.Ctx) error {
 		return withStatus(fiber.StatusBadRequest, err)
 	}
 
-	response, err := s.deleteException(c, "delete_block", subject)
+	response, err := s.deleteException(c, audit.Event{Action: "delete_block"}, subject)
 	hint := s.widerBlockHint(subject.Network)
 	switch {
 	case errors.Is(err, exceptions.ErrNotSet) && hint != "":

@@ -32,12 +32,14 @@ func (r *exceptionResponse) send(c fiber.Ctx) error {
 }
 
 // setException sets a block or an override in the name of the request's user, and commits it. It also returns the terms
-// that it has replaced, or nil.
-func (s *Server) setException(c fiber.Ctx, action string, e exceptions.Exception) (*exceptionResponse, *exceptions.Terms, error) {
+// that it has replaced, or nil. event needs only its Action.
+func (s *Server) setException(c fiber.Ctx, event audit.Event, e exceptions.Exception) (*exceptionResponse, *exceptions.Terms, error) {
 	stale := s.refresh(c)
 
 	e.By = userOf(c).Name
-	event := audit.Event{Action: action, Subject: e.Subject.String(), New: e.Terms.String(), IsLocal: isBulk(e.Subject)}
+	event.Subject = e.Subject.String()
+	event.New = e.Terms.String()
+	event.IsLocal = isBulk(e.Subject)
 
 	old := s.opts.Exceptions.Find(e.Subject)
 	if old != nil {
@@ -56,8 +58,8 @@ func (s *Server) setException(c fiber.Ctx, action string, e exceptions.Exception
 	return response, old, nil
 }
 
-// deleteException ends a block or an override, and commits that.
-func (s *Server) deleteException(c fiber.Ctx, action string, subject exceptions.Subject) (*exceptionResponse, error) {
+// deleteException ends a block or an override, and commits that. event needs only its Action.
+func (s *Server) deleteException(c fiber.Ctx, event audit.Event, subject exceptions.Subject) (*exceptionResponse, error) {
 	stale := s.refresh(c)
 
 	old, change, err := s.opts.Exceptions.Delete(subject)
@@ -68,7 +70,10 @@ func (s *Server) deleteException(c fiber.Ctx, action string, subject exceptions.
 		return nil, withStatus(fiber.StatusNotFound, err)
 	}
 
-	event := audit.Event{Action: action, Subject: subject.String(), Old: old.Terms.String(), IsLocal: isBulk(subject)}
+	event.Subject = subject.String()
+	event.Old = old.Terms.String()
+	event.IsLocal = isBulk(subject)
+
 	receipt := warnIfStale(s.record(c, event, change), stale)
 	return &exceptionResponse{Exception: old, Receipt: receipt}, nil
 }

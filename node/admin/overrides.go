@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
 
@@ -54,7 +55,7 @@ func (s *Server) setOverride(c fiber.Ctx) error {
 		return withStatus(fiber.StatusBadRequest, err)
 	}
 
-	response, old, err := s.setException(c, "set_override", override)
+	response, old, err := s.setException(c, audit.Event{Action: "set_override"}, override)
 	if err != nil {
 		return err
 	}
@@ -88,7 +89,7 @@ func (s *Server) deleteOverride(c fiber.Ctx) error {
 		subject = found.Subject()
 	}
 
-	response, err := s.deleteException(c, "delete_override", subject)
+	response, err := s.deleteException(c, audit.Event{Action: "delete_override"}, subject)
 	if err != nil {
 		return err
 	}
