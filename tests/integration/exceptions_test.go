@@ -163,7 +163,6 @@ func TestOverrideOfConcurrency(t *testing.T) {
 	n := startCalls(t, config)
 
 	defer nodetest.HoldRequest(t, n, upstream, "/a")()
-	upstream.Handle(func(http.ResponseWriter, *http.Request) {})
 	n.Get("/a").CheckProblem(t, 429, "concurrency-exceeded")
 
 	administer(t, n, "POST /overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 2, "for_s": 3600}`)
