@@ -231,9 +231,9 @@ func TestBlockHitsQueuedRequests(t *testing.T) {
 	release()
 
 	(<-queued).CheckProblem(t, 403, "blocked")
-	if got := listUsage(t, n, "").counts()["ann"]; got != 0 {
-		t.Errorf("the blocked user is billed for %d requests", got)
-	}
+
+	// A refund is sent in the background, so it can reach Redis after the response.
+	testutil.Eventually(t, "the request is refunded", func() bool { return listUsage(t, n, "").counts()["ann"] == 0 })
 }
 
 func TestWhomABlockHits(t *testing.T) {
@@ -293,9 +293,9 @@ func TestWhomABlockHits(t *testing.T) {
 			f(want, path, "Cookie", "another", "Authorization", token)
 		}
 	}
-	if got := listUsage(t, n, "").String(); got != "127.0.0.1 10" {
-		t.Errorf("got the bill %s, want only bob's 10 requests", got)
-	}
+	testutil.Eventually(t, "all but bob's 10 requests are refunded", func() bool {
+		return listUsage(t, n, "").String() == "127.0.0.1 10"
+	})
 
 	for address, want := range map[string]int{
 		"203.0.113.0": 403, "203.0.113.255": 403, "::ffff:203.0.113.1": 403, "2001:db8::2": 403,
