@@ -29,9 +29,10 @@
 //
 // # Retries
 //
-// A request whose method is in retry.methods is retried if the connection fails, the attempt times out or the response
-// has a status in retry.statuses. Other requests are retried only if no byte was written. The backoff is exponential
-// with full jitter. All routes of an upstream share one retry budget.
+// A request whose method is in retry.methods is retried if the connection fails, retry.try_timeout_ms expires, or the
+// response is malformed or has a status in retry.statuses. Other requests are retried only if no byte was written. The
+// backoff is exponential with full jitter. All routes of an upstream share one retry budget, which a retry after a
+// failure to connect does not need.
 //
 // # Trade-offs
 //

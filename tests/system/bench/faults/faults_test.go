@@ -233,7 +233,7 @@ func upstreamFaults() []fault {
 		stall    = 1500 * time.Millisecond
 		inFlight = int(defaultRate / 3 * (responseTime + signalTime) / second)
 		posts    = (inFlight + 3) / 4
-		slowPost = defaultRate / 3 / 4 // in the second that the route waits for a response
+		waiting  = defaultRate / 3 // in the second that the route waits for a response
 		restarts = 6
 	)
 	failing := func(name, how string, more int) fault {
@@ -262,8 +262,8 @@ func upstreamFaults() []fault {
 			undo:       func(t *testbed) { t.Upstreams[0].Start() },
 		},
 		failing("resets connections in the middle of responses", "reset=mid&"+delay, inFlight),
-		failing("sends malformed responses", "malformed=1&"+delay, inFlight), // never retried, see TestRetry
-		failing("is slow", "delay_ms=3000", slowPost),                        // the route waits for 1 s
+		failing("sends malformed responses", "malformed=1&"+delay, posts),
+		failing("is slow", "delay_ms=3000", waiting), // without try_timeout_ms, no time is left for a retry
 		failing("half-closes connections instead of responding", "half_close=1&"+delay, posts),
 		halfClosed,
 		{
