@@ -116,7 +116,7 @@ func (b *Breaker) startProbeLocked(upload bool, now time.Time) {
 	if b.state != HalfOpen {
 		b.setStateLocked(HalfOpen, CauseProbe, "", now)
 	} else {
-		b.epochs.advance(true) // ignore the result of the probe that this one replaces
+		b.epochs.advance(true) // ignore a failure of the probe that this one replaces
 	}
 
 	b.publishLocked(reportProbing, now)

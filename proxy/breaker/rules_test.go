@@ -396,6 +396,37 @@ func TestUploadDoesNotBlockProbes(t *testing.T) {
 	l.want("closed")
 }
 
+// A response may take longer than open_ms, during which further probes start.
+func TestSlowSuccessClosesBreaker(t *testing.T) {
+	t.Parallel()
+	for name, admit := range map[string]func(*Breaker) (Ticket, bool){
+		"probe": (*Breaker).Admit,
+		"trial": (*Breaker).AdmitTrial,
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newTestCluster(t, "a")
+			a := l.nodes[0]
+			a.play("fff")
+			l.advance(2 * time.Second)
+			slow, ok := admit(a.Breaker)
+			if !ok {
+				t.Fatal("the request is not admitted")
+			}
+
+			l.advance(2 * time.Second)
+			next, ok := a.Admit()
+			if !ok {
+				t.Fatal("no further probe starts")
+			}
+
+			a.Done(slow, Success)
+			l.want("closed")
+			a.Done(next, Failure) // it started during the outage
+			l.want("closed")
+		})
+	}
+}
+
 // Each attempt has its own order, so that a broken node is not always the first.
 func TestProbeOrderChangesWithEachAttempt(t *testing.T) {
 	t.Parallel()
