@@ -73,7 +73,13 @@ func (p *Pool) newTransport(b *Backend, c *connector) transport.Transport {
 	options.Scheme = p.Address.Scheme()
 	options.DialTimeout = p.env.DialTimeout
 	options.MaxIdle = p.env.MaxIdle
-	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) { return p.dial(b, c, timeout) }
+	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
+		conn, socket, err := p.dial(b, c, timeout)
+		if err == nil {
+			b.evidence.addConnection()
+		}
+		return conn, socket, err
+	}
 
 	if p.Address.HTTP2 {
 		return transport.NewHTTP2(options)
