@@ -432,7 +432,7 @@ func TestPanicInFetchIsAnError(t *testing.T) {
 				Policy:  &cache.Policy{MaxBody: 1 << 20},
 				MaxWait: time.Minute,
 			}
-			req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response) cache.Fetcher {
+			req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response, _ bool) cache.Fetcher {
 				return panicFetch{func() {
 					if !isInBody {
 						panic("before the response")
