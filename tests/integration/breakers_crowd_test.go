@@ -13,7 +13,7 @@ import (
 
 // With the shipped config.yaml, an upstream that fails for everybody stops getting the requests of its many users, on
 // all nodes. The nodes' clock moves only with the requests, so the speed of the machine does not change the counts.
-// TestBreakerWithACrowd in package proxy has more faults, and the attacks.
+// TestBreakerWithACrowd in tests/resilience has more faults, and the attacks.
 func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 	t.Parallel()
 	const requestsPerSecond = 30

@@ -1,0 +1,252 @@
+package resilience
+
+import (
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+var seeds = flag.Int("seeds", testutil.Size(20, 1000), "`number` of random scenarios")
+
+// Each seed draws a route, its callers, a response time and up to two temporary faults. The same requests are then sent
+// with and without retries, the breaker and p2c. Backends have unlimited capacity and nobody attacks, so these features
+// must do no harm.
+//
+// To replay seed 341:
+//
+//	go test -v ./tests/resilience -run 'TestRandomScenarios/^341$' -seeds 1000
+func TestRandomScenarios(t *testing.T) {
+	t.Parallel()
+
+	for seed := range uint64(*seeds) {
+		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
+			t.Parallel()
+
+			s := drawScenario(seed)
+			t.Log(s)
+			with := s.run(t)
+			without := s.withoutFeatures().run(t)
+
+			s.checkBeforeFaults(t, with, without)
+			s.checkRecovery(t, with)
+			s.checkTotal(t, with, without)
+		})
+	}
+}
+
+// checkBeforeFaults is invariant 1: until the first fault, whatever is served without the features is served with them,
+// and reaches a backend once.
+func (s randomScenario) checkBeforeFaults(t *testing.T, with, without []outcome) {
+	for i, r := range s.requests {
+		if len(s.faults) > 0 && r.at+connectTime >= s.faults[0].from {
+			return
+		}
+		if without[i].isServed && (!with[i].isServed || with[i].attempts != 1) {
+			t.Errorf("before any fault, the request at %v has the outcome %+v", r.at, with[i])
+			return
+		}
+	}
+}
+
+// checkRecovery is invariant 2: from one grace period after the last fault, every request is served.
+func (s randomScenario) checkRecovery(t *testing.T, with []outcome) {
+	healedAt := s.healedAt()
+	for i, r := range slices.Backward(s.requests) {
+		if r.at > healedAt+s.grace() && !with[i].isServed {
+			t.Errorf("%v after the last fault, a request has the outcome %+v; the grace period is %v",
+				r.at-healedAt, with[i], s.grace())
+			return
+		}
+	}
+}
+
+// checkTotal is invariant 3: for each fault, the features lose at most the requests of one grace period.
+func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
+	lost := 0
+	for i := range s.requests {
+		if without[i].isServed {
+			lost++
+		}
+		if with[i].isServed {
+			lost--
+		}
+	}
+
+	allowed := float64(len(s.faults)) * s.grace().Seconds() * s.rate
+	if float64(lost) > allowed {
+		t.Errorf("%d requests fewer are served than without the features, want at most %.0f", lost, allowed)
+	}
+}
+
+// grace returns how long the gateway may need to notice that a fault is over.
+func (s randomScenario) grace() time.Duration {
+	// It learns only from responses, and on a quiet route it may need a few of them.
+	fiveRequests := time.Duration(5 / s.rate * float64(time.Second))
+	grace := s.slowest + 3*time.Second + fiveRequests
+
+	// There are no trials with failure_ratio, nor for clients that have just failed at a reachable backend. They wait
+	// for a probe, and the probe that is running when the fault ends may still fail.
+	hasRatio := s.route.Breaker.FailureRatio > 0
+	onlyRefuses := !slices.ContainsFunc(s.faults, func(f fault) bool { return f.outage != stopped })
+	if hasRatio || (s.addresses < 100 && !onlyRefuses) {
+		grace += 2 * milliseconds(s.route.Breaker.OpenMS)
+	}
+
+	// failure_ratio also counts the late timeouts of a fault that is over, and they can open the breaker again.
+	if hasRatio {
+		grace += milliseconds(s.route.TimeoutMS) + s.slowest
+	}
+	return grace
+}
+
+// randomScenario is a scenario with the parameters from which its requests are drawn.
+type randomScenario struct {
+	scenario
+
+	rate      float64 // requests per second
+	addresses int
+	isOneURL  bool
+	postShare float64
+	slowest   time.Duration // the longest response of a healthy backend
+	slowShare float64       // the share of responses that take about that long; the others take 5 ms
+}
+
+func drawScenario(seed uint64) randomScenario {
+	d := dice{rand.New(rand.NewPCG(seed, 1))}
+	s := randomScenario{scenario: scenario{seed: seed}}
+
+	// The route.
+	primaries := oneOf(d, 1, 1, 1, 2, 2, 3, 3, 4, 5, 6)
+	hasBackup := oneOf(d, false, false, true)
+	s.route = newRoute(primaries, hasBackup)
+	s.route.Connections = &pool.ConnectionsConfig{Max: 100_000, MaxPerClient: 100_000}
+	s.route.Balance = oneOf(d, "p2c", "p2c", "round_robin", "hash")
+	s.route.Retry.Attempts = oneOf(d, 0, 3)
+
+	timeout := oneOf(d, 5*time.Second, 120*time.Second, d.seconds(1, 120), d.seconds(1, 120))
+	openFor := oneOf(d, 5*time.Second, 5*time.Second, d.seconds(0.5, 30))
+	s.route.TimeoutMS = int(timeout.Milliseconds())
+	s.route.Breaker.OpenMS = int(openFor.Milliseconds())
+	s.route.Breaker.FailureRatio = oneOf(d, 0, 0, 0, 0, 0, 0, 0, 0, 0.2, 0.5)
+
+	// The callers and the response time.
+	s.rate = d.between(0.5, 100)
+	s.addresses = oneOf(d, 1, 5, 5000)
+	s.isOneURL = oneOf(d, false, true)
+	s.postShare = oneOf(d, 0, 0, 0.3, 1)
+	s.slowShare = oneOf(d, 1, 1, 0.5, 0.1)
+	longest := 0.6 * timeout.Seconds()
+	s.slowest = oneOf(d, d.seconds(0.005, longest), d.seconds(0.005, longest), d.seconds(longest/2, longest))
+
+	if hasWeights := d.IntN(5) == 0; hasWeights {
+		for i := range primaries {
+			s.route.Upstreams[i].Weight = new(1 + d.IntN(5))
+		}
+	}
+
+	// Go on for long enough that a breaker which stays open breaks invariant 2.
+	s.faults = s.drawFaults(d, primaries)
+	s.requests = s.drawRequests(d, s.healedAt()+max(timeout+2*s.slowest+openFor, s.grace())+30*time.Second)
+	return s
+}
+
+// drawFaults returns up to two faults, which may overlap. Each hits one backend, all primaries, or all backends.
+func (s randomScenario) drawFaults(d dice, primaries int) (faults []fault) {
+	backends := len(s.route.Upstreams)
+	from := s.slowest + d.seconds(2, 60)
+
+	for range oneOf(d, 0, 1, 1, 1, 1, 2, 2, 2) {
+		length := oneOf(d, d.seconds(0.5, 60), d.seconds(5, 60))
+		effect := oneOf(d, refuses, blackhole, responds(503), responds(500), hangs, slower(10))
+		one := d.IntN(backends)
+
+		f := oneOf(d, fault{first: one, last: one}, fault{last: primaries - 1}, fault{last: backends - 1})
+		f.effect = effect
+		f.from = from
+		f.to = from + length
+		faults = append(faults, f)
+
+		from += d.seconds(1, 60)
+	}
+	return faults
+}
+
+func (s randomScenario) drawRequests(d dice, length time.Duration) (requests []request) {
+	for at := time.Duration(0); at < length; at += poissonGap(d.Rand, s.rate) {
+		r := request{
+			at:     at,
+			client: clientAddress(0, d.IntN(s.addresses)),
+			method: "GET",
+			path:   "/items/",
+			reply:  reply{status: 200, takes: 5 * time.Millisecond},
+		}
+		if d.Float64() < s.slowShare {
+			r.reply.takes = time.Duration(d.between(0.7, 1) * float64(s.slowest))
+		}
+		if d.Float64() < s.postShare {
+			r.method = "POST"
+		}
+		if !s.isOneURL {
+			r.path += strconv.Itoa(len(requests))
+		}
+		requests = append(requests, r)
+	}
+	return requests
+}
+
+// healedAt returns when the last fault ends, or 0 if there is none.
+func (s randomScenario) healedAt() (at time.Duration) {
+	for _, f := range s.faults {
+		at = max(at, f.to)
+	}
+	return at
+}
+
+// withoutFeatures returns the scenario without retries, the breaker and p2c. Weights and hashing stay, because they say
+// where the operator wants the requests.
+func (s randomScenario) withoutFeatures() scenario {
+	plain := s.withoutBreaker()
+	plain.route.Retry.Attempts = 0
+	if plain.route.Balance == "p2c" {
+		plain.route.Balance = "round_robin"
+	}
+	return plain
+}
+
+func (s randomScenario) String() string {
+	route := s.route
+	hasBackup := route.Upstreams[len(route.Upstreams)-1].Backup
+	hasWeights := route.Upstreams[0].Weight != nil
+
+	text := fmt.Sprintf("%d backends, backup: %t, weights: %t, balance: %s, attempts: %d, timeout_ms: %d, breaker: %+v\n",
+		len(route.Upstreams), hasBackup, hasWeights, route.Balance, route.Retry.Attempts, route.TimeoutMS, *route.Breaker)
+	text += fmt.Sprintf("%.1f requests/s from %d addresses, one URL: %t, %g %% POSTs, %g %% take up to %v",
+		s.rate, s.addresses, s.isOneURL, 100*s.postShare, 100*s.slowShare, s.slowest)
+	for _, f := range s.faults {
+		text += fmt.Sprintf("\nbackends %d to %d from %v to %v: %s", f.first, f.last, f.from, f.to, f.name)
+	}
+	return text
+}
+
+// dice draws the parameters of a scenario.
+type dice struct{ *rand.Rand }
+
+// between returns a number for which every order of magnitude is equally likely.
+func (d dice) between(low, high float64) float64 { return low * math.Pow(high/low, d.Float64()) }
+
+// seconds is like between, in whole milliseconds.
+func (d dice) seconds(low, high float64) time.Duration {
+	return milliseconds(int(1000 * d.between(low, high)))
+}
+
+func oneOf[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
+
+func milliseconds(n int) time.Duration { return time.Duration(n) * time.Millisecond }

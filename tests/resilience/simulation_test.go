@@ -1,0 +1,232 @@
+// Package resilience tests timeouts, retries, load balancing and the circuit breaker together, because each can defeat
+// the others. Three nodes forward planned requests to simulated backends, in virtual time. A seed always gives the same
+// result.
+//
+// [TestRandomScenarios] checks that these features do no harm. [TestBreakerWithACrowd] checks that they do their job.
+package resilience
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+)
+
+const (
+	clusterSize = 3
+	gossipDelay = 2 * time.Millisecond
+
+	// indexHeader tells a backend which of the scenario's requests it has received.
+	indexHeader = "X-Index"
+)
+
+// scenario is everything that happens in one run. All times are measured from its start.
+type scenario struct {
+	seed      uint64               // for the random numbers of nodes and backends
+	route     proxy.UpstreamConfig // from newRoute
+	capacity  capacity             // of each primary backend
+	idleNodes int                  // how many nodes the load balancer leaves out
+	faults    []fault
+	requests  []request // in the order of their times
+}
+
+// request is what a client sends.
+type request struct {
+	at     time.Duration
+	client netip.Addr
+	method string
+	path   string
+	reply  reply // from a backend without a fault
+}
+
+// outcome is what has become of a request.
+type outcome struct {
+	isServed  bool // with a 200
+	isRefused bool // by the circuit breakers
+	took      time.Duration
+
+	attempts       int // that have reached a backend
+	backupAttempts int // the part of attempts that has reached the backup
+}
+
+// newRoute returns a route with the default settings. Its backends are numbered from 0, and the backup comes last.
+func newRoute(primaries int, hasBackup bool) proxy.UpstreamConfig {
+	route := proxy.DefaultUpstreamConfig()
+	route.Breaker = new(breaker.DefaultConfig())
+
+	for number := range primaries {
+		route.Upstreams = append(route.Upstreams, proxy.WeightedURL{URL: "http://" + addressOf(number)})
+	}
+	if hasBackup {
+		route.Upstreams = append(route.Upstreams, proxy.WeightedURL{URL: "http://" + addressOf(primaries), Backup: true})
+	}
+	return route
+}
+
+func addressOf(backend int) string { return fmt.Sprintf("192.0.2.%d:80", backend+1) }
+
+// withoutBreaker returns the scenario with breaker: off.
+func (s scenario) withoutBreaker() scenario {
+	s.route.Breaker = new(*s.route.Breaker)
+	s.route.Breaker.IsOff = true
+	return s
+}
+
+// run plays the scenario, and returns the outcome of each request.
+func (s scenario) run(t *testing.T) []outcome {
+	outcomes := make([]outcome, len(s.requests))
+
+	synctest.Test(t, func(t *testing.T) {
+		sim := &simulation{scenario: s, t: t, start: time.Now(), outcomes: outcomes}
+		sim.startBackends()
+		routes := sim.startNodes()[s.idleNodes:]
+
+		// All clients share one round robin, as they do behind nginx. So strangers can leave a node without users for
+		// several seconds.
+		var clients sync.WaitGroup
+		for index, r := range s.requests {
+			time.Sleep(r.at - sim.elapsed())
+			clients.Go(func() { sim.send(routes[index%len(routes)], index) })
+		}
+		clients.Wait()
+	})
+	return outcomes
+}
+
+// simulation is one run of a scenario.
+type simulation struct {
+	scenario
+
+	t        *testing.T
+	start    time.Time
+	backends map[string]*backend // by address
+
+	mu       sync.Mutex // guards outcomes, and the state of the backends
+	outcomes []outcome
+}
+
+func (s *simulation) elapsed() time.Duration { return time.Since(s.start) }
+
+// startNodes starts a cluster, and returns the route of each node.
+func (s *simulation) startNodes() (routes []*proxy.Forwarder) {
+	var names []string
+	for i := range clusterSize {
+		names = append(names, fmt.Sprint("node", i))
+	}
+
+	var nodes []*proxy.Proxy
+	for i, name := range names {
+		node := proxy.New(pool.Options{
+			Self:    name,
+			Members: func() []string { return names },
+			Rand:    newSharedRandom(s.seed, uint64(i)),
+			Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
+				return s.backends[address].dial(ctx)
+			},
+		})
+		s.t.Cleanup(func() {
+			node.Close()
+			time.Sleep(time.Minute) // until fasthttp's cleaner of connections has ended
+		})
+
+		route := node.Forwarder("", s.route)
+		node.Retain([]*proxy.Forwarder{route})
+		nodes = append(nodes, node)
+		routes = append(routes, route)
+
+		// If the timers of two nodes fired at the same instant, Go's scheduler would decide the result.
+		time.Sleep(time.Microsecond)
+	}
+
+	s.startGossip(nodes)
+	return routes
+}
+
+// startGossip delivers each message of a node to all nodes, in order, after gossipDelay.
+func (s *simulation) startGossip(nodes []*proxy.Proxy) {
+	var mu sync.Mutex
+	var queue [][]byte
+
+	deliverOldest := func() {
+		mu.Lock()
+		message := queue[0]
+		queue = queue[1:]
+		mu.Unlock()
+
+		for _, node := range nodes {
+			if err := node.Merge(message); err != nil {
+				s.t.Error(err)
+			}
+		}
+	}
+
+	for _, node := range nodes {
+		node.SetBroadcast(func(message []byte) {
+			mu.Lock()
+			defer mu.Unlock()
+
+			queue = append(queue, message)
+			time.AfterFunc(gossipDelay+time.Duration(len(queue)), deliverOldest) // never two at the same instant
+		})
+	}
+}
+
+// send forwards one of the scenario's requests, and records its outcome.
+func (s *simulation) send(route *proxy.Forwarder, index int) {
+	r := s.requests[index]
+	exchange := &proxy.Exchange{
+		Request:  &fasthttp.Request{},
+		Response: &fasthttp.Response{},
+		Path:     r.path,
+	}
+	exchange.Request.Header.SetMethod(r.method)
+	exchange.Request.Header.Set(indexHeader, strconv.Itoa(index))
+	exchange.Client.IP = r.client
+	exchange.Client.LimitAddr = r.client
+
+	began := time.Now()
+	result, err := route.Forward(s.t.Context(), exchange)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	outcome := &s.outcomes[index]
+	outcome.isServed = err == nil && result.Status == fasthttp.StatusOK
+	outcome.isRefused = errors.Is(err, proxy.ErrCircuitOpen)
+	outcome.took = time.Since(began)
+}
+
+// newSharedRandom returns a source of numbers in [0, 1) that is safe for concurrent use.
+func newSharedRandom(seed, stream uint64) func() float64 {
+	var mu sync.Mutex
+	random := rand.New(rand.NewPCG(seed, 100+stream))
+
+	return func() float64 {
+		mu.Lock()
+		defer mu.Unlock()
+		return random.Float64()
+	}
+}
+
+// clientAddress returns one of the 65,536 addresses of a group of clients.
+func clientAddress(group, number int) netip.Addr {
+	return netip.AddrFrom4([4]byte{10, byte(group), byte(number >> 8), byte(number)})
+}
+
+// poissonGap returns the time until the next request of independent clients.
+func poissonGap(random *rand.Rand, perSecond float64) time.Duration {
+	return time.Duration(random.ExpFloat64() / perSecond * float64(time.Second))
+}

@@ -1,0 +1,334 @@
+package resilience
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+)
+
+// The table has what random scenarios cannot judge: relief in an outage, overload, and attackers. The breaker must
+// relieve a backend that fails its users, and must not let strangers cut off one that works. Either is easy to get at
+// the cost of the other, so they share one table. go test -v prints the results.
+func TestBreakerWithACrowd(t *testing.T) {
+	t.Parallel()
+
+	for name, addRows := range map[string]func(table){
+		"relief":    reliefRows,
+		"failover":  failoverRows,
+		"restart":   restartRows,
+		"overload":  overloadRows,
+		"partial":   partialFaultRows,
+		"strangers": strangerRows,
+	} {
+		addRows(func(rowName string, r row, checks ...check) {
+			t.Run(name+"/"+rowName, func(t *testing.T) {
+				t.Parallel()
+
+				got := r.measure(t)
+				t.Log(got)
+				for _, check := range checks {
+					check(t, r, got)
+				}
+			})
+		})
+	}
+}
+
+// table adds a row with its requirements.
+type table func(name string, r row, checks ...check)
+
+// Backends that fail for everybody get few requests, and few users wait for them.
+func reliefRows(f table) {
+	f("503", row{faults: all(responds(503))}, loadAtMost(20))
+	f("500", row{faults: all(responds(500))}, loadAtMost(20))
+	f("503, only one node has traffic", row{faults: all(responds(503)), idleNodes: 2}, loadAtMost(30))
+	f("503, retries", row{faults: all(responds(503)), route: retries()}, loadAtMost(25))
+	f("503, retries, the first 5 s",
+		row{faults: all(responds(503)), route: retries(), length: 5 * second}, loadAtMost(154))
+	f("blackhole, retries", row{faults: all(blackhole), route: retries()}, waitedAtMost(20))
+
+	f("hangs", row{faults: all(hangs)}, waitedAtMost(20))
+	f("hangs, users at 10 rps", row{faults: all(hangs), users: traffic{rate: 10}, warmUp: 30 * second}, waitedAtMost(37))
+	f("three hang", row{faults: all(hangs), primaries: 3}, waitedAtMost(26))
+	f("six hang", row{faults: all(hangs), primaries: 6}, waitedAtMost(43))
+	f("hangs 20 s after a restart", row{
+		faults:    []fault{{effect: refuses, to: 3 * second}, {effect: hangs, from: 23 * second}},
+		countFrom: 23 * second,
+		length:    83 * second,
+	}, waitedAtMost(34))
+
+	// Without relief, the backend would be busy with abandoned requests for minutes.
+	f("recovers from a backlog", row{
+		capacity:  capacity{workers: 1},
+		users:     traffic{reply: reply{status: 200, takes: 30 * time.Millisecond}},
+		faults:    []fault{{effect: stalls, to: 15 * second}},
+		countFrom: 25 * second,
+	}, servedAtLeast(100))
+
+	// These faults need one of the remedies on the concepts page.
+	f("hangs except for a monitor, failure_ratio", row{
+		route:  []setting{failureRatio},
+		users:  traffic{to: time.Millisecond},
+		surge:  traffic{rate: 30, reply: noReply},
+		others: []traffic{{rate: 3, addresses: 1, isOneURL: true}},
+	}, waitedAtMost(25))
+	for name, remedy := range map[string]setting{"failure_ratio": failureRatio, "health check": healthCheck} {
+		f("idle, hangs, then a flood, "+name, row{
+			route:  []setting{remedy},
+			users:  traffic{rate: 0.1},
+			surge:  traffic{rate: 30},
+			faults: all(hangs),
+			warmUp: 15 * time.Minute,
+		}, waitedAtMost(30))
+	}
+}
+
+// Requests go to the backends that work.
+func failoverRows(f table) {
+	f("500, backup", row{faults: first(responds(500)), hasBackup: true}, servedAtLeast(85))
+	f("503, backup, users at 2 rps",
+		row{faults: first(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute}, servedAtLeast(78))
+	f("97 % 503, backup", row{faults: first(flaky(503, 97)), hasBackup: true}, servedAtLeast(88))
+	f("97 % 503, backup, users at 300 rps",
+		row{faults: first(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second}, servedAtLeast(80))
+
+	f("hangs, backup, retries", row{faults: first(hangs), hasBackup: true, route: retries()}, servedAtLeast(89))
+	f("hangs, backup, try_timeout_ms",
+		row{faults: first(hangs), hasBackup: true, route: retries(tryTimeout)}, servedAtLeast(100))
+
+	f("one of three hangs", row{faults: first(hangs), primaries: 3, route: retries()}, servedAtLeast(97))
+	f("one of three is malformed", row{faults: first(malformed), primaries: 3, route: retries()}, servedAtLeast(99.5))
+	f("one of three responds 500", row{faults: first(responds(500)), primaries: 3}, servedAtLeast(96))
+	f("one of three responds 503, round robin",
+		row{faults: first(responds(503)), primaries: 3, route: []setting{roundRobin}}, servedAtLeast(97))
+
+	// p2c only reduces the share of a slow backend, so the p99 is still its response time.
+	staysSlow := row{
+		primaries: 3,
+		route:     retries(),
+		users:     traffic{rate: 120},
+		faults:    first(slower(20)),
+		countFrom: 40 * second,
+		length:    80 * second,
+	}
+	f("one of three stays slow", staysSlow, servedAtLeast(99.5), p99AtMost(1200*time.Millisecond))
+
+	staysSlow.capacity = capacity{workers: 5}
+	staysSlow.faults = append(first(slower(20)), fault{effect: refuses, first: 1, last: 1, from: 45 * second})
+	f("one of three stays slow, and another one dies", staysSlow, servedAtLeast(99.5))
+}
+
+// A restart costs no more than the time that it takes.
+func restartRows(f table) {
+	// The random scenarios would allow one response time more. An unreachable backend is tried each second, and without a
+	// breaker, retries bridge up to the last 0.7 s.
+	noSlower := servedAsWithoutBreaker(1700 * time.Millisecond)
+	report := reply{status: 200, takes: 8 * second}
+	slowService := func(users traffic, faults []fault, more ...setting) row {
+		users.reply = report
+		return row{
+			route:  append(retries(longTimeout), more...),
+			users:  users,
+			faults: faults,
+			warmUp: 20 * second,
+			length: 40 * second,
+		}
+	}
+	downFor := func(downtime time.Duration) []fault { return []fault{{effect: crashes, to: downtime}} }
+	oneURL := traffic{addresses: 1, isOneURL: true}
+
+	f("responses take 8 s, down for 2 s", slowService(traffic{}, downFor(2*second)), servedAsWithoutBreaker(0))
+	f("responses take 8 s, down for 2 s, one client with one URL", slowService(oneURL, downFor(2*second)), noSlower)
+	f("responses take 8 s, down for 12 s", slowService(traffic{}, downFor(12*second)), noSlower)
+	f("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck), noSlower)
+
+	behindProxy := append(downFor(time.Millisecond), fault{effect: responds(503), to: 2 * second})
+	f("responses take 8 s, 503 for 2 s", slowService(traffic{}, behindProxy), servedAsWithoutBreaker(0))
+
+	f("long backoff bridges 3 s", row{
+		route:  retries(longBackoff),
+		faults: []fault{{effect: refuses, to: 3 * second}},
+		length: 10 * second,
+	}, servedAtLeast(94))
+	f("cold afterwards", row{
+		route:    retries(),
+		capacity: capacity{workers: 8},
+		users:    traffic{rate: 150},
+		faults:   []fault{{effect: refuses, to: 3 * second}, {effect: cold, from: 3 * second}},
+		length:   30 * second,
+	}, servedAtLeast(88))
+
+	// The strangers use up the retry budget.
+	deployment := row{
+		primaries: 3,
+		route:     retries(),
+		users:     traffic{postShare: 0.2},
+		others:    strangers(200, errorReply(503)),
+		length:    17 * second,
+	}
+	for i := range 3 {
+		from := time.Duration(i) * 4 * second
+		deployment.faults = append(deployment.faults,
+			fault{effect: refuses, first: i, last: i, from: from, to: from + 3*second})
+	}
+	f("rolling deployment, 200 strangers", deployment, servedAtLeast(99.5))
+}
+
+// An overloaded backend keeps the users that it can serve, and retries do not multiply its load.
+func overloadRows(f table) {
+	sheds := capacity{workers: 4, queue: 8} // 100 requests per second
+	surgeTo := func(rate float64) traffic { return traffic{rate: rate - 30} }
+
+	f("three times the capacity",
+		row{capacity: sheds, surge: surgeTo(300), length: 20 * second}, servedAsWithoutBreaker(0))
+	f("three times the capacity, failure_ratio",
+		row{capacity: sheds, surge: surgeTo(300), length: 20 * second, route: []setting{failureRatio}}, servedAtLeast(24))
+	f("1.5 times the capacity, retries",
+		row{capacity: sheds, surge: surgeTo(150), length: 20 * second, route: retries()}, servedAtLeast(57), loadAtMost(127))
+	f("twice the capacity for 10 s, three queue, retries", row{
+		primaries: 3,
+		capacity:  capacity{workers: 1},
+		route:     retries(),
+		users:     traffic{rate: 55},
+		surge:     traffic{rate: 95, to: 10 * second},
+	}, servedAtLeast(52))
+	f("one of three is small and sheds", row{
+		primaries: 3,
+		capacity:  capacity{workers: 4, queue: 4},
+		users:     traffic{rate: 180},
+		faults:    first(slower(3)),
+		length:    30 * second,
+	}, servedAtLeast(95))
+}
+
+// A backend that serves some requests keeps them.
+func partialFaultRows(f table) {
+	f("67 % 503", row{faults: all(flaky(503, 67))}, servedAsWithoutBreaker(0))
+	f("10 % 503, retries", row{faults: all(flaky(503, 10)), route: retries()}, servedAtLeast(99.5), loadAtMost(115))
+	f("30 % 503, retries, users at 300 rps",
+		row{faults: all(flaky(503, 30)), route: retries(), users: traffic{rate: 300}, length: 20 * second},
+		servedAtLeast(82), loadAtMost(125))
+
+	// After the warm-up, an endpoint breaks that gets the given share of all requests.
+	broken := func(percent, rate float64) row {
+		share := rate * percent / 100
+		return row{
+			users: traffic{rate: rate - share},
+			others: []traffic{
+				{rate: share, from: -defaultWarmUp, to: time.Millisecond},
+				{rate: share, reply: errorReply(500)},
+			},
+		}
+	}
+	f("30 % broken", broken(30, 30), servedAtLeast(100))
+
+	withBackup := broken(30, 30)
+	withBackup.hasBackup = true
+	f("30 % broken, backup", withBackup, servedAtLeast(100), staysOnPrimary)
+
+	quiet := broken(95, 5)
+	quiet.warmUp = 5 * time.Minute
+	quiet.length = 10 * time.Minute
+	f("95 % broken, 5 rps", quiet, servedAtLeast(95))
+
+	// This is a price: the backup takes over, and only a health check would show that it is broken too.
+	badBackup := broken(87, 30)
+	badBackup.hasBackup = true
+	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1}}
+	f("87 % broken, backup responds 401", badBackup, servedAtLeast(14))
+
+	badBackup.route = []setting{healthCheck}
+	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1, from: -defaultWarmUp}}
+	f("87 % broken, backup responds 401, health check", badBackup, servedAtLeast(100))
+}
+
+// Strangers cannot cut off a backend that works.
+func strangerRows(f table) {
+	for attack, reply := range map[string]reply{"500": errorReply(500), "hang": noReply} {
+		for _, addresses := range []int{3, 200} {
+			for _, rate := range []float64{30, 2, 0.1} {
+				f(fmt.Sprintf("%d, %s, users at %g rps", addresses, attack, rate), row{
+					users:  traffic{rate: rate},
+					others: strangers(addresses, reply),
+					warmUp: time.Duration(90 / rate * float64(second)),
+				}, servedAtLeast(99.5))
+			}
+		}
+	}
+
+	few := strangers(3, errorReply(500))
+	many := strangers(200, errorReply(500))
+	quiet := traffic{rate: 2}
+
+	f("200, users in bursts",
+		row{users: traffic{rate: 2, burst: 12}, others: many, warmUp: 2 * time.Minute}, servedAtLeast(99.5))
+
+	looksBusy := traffic{rate: 1000, addresses: 200, from: -second, to: time.Millisecond}
+	f("200 who first make the service look busy",
+		row{users: quiet, others: append([]traffic{looksBusy}, many...), warmUp: time.Minute}, servedAtLeast(99.5))
+
+	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
+	f("200, backup, users at 2 rps", row{users: quiet, others: many, hasBackup: true}, servedAtLeast(99))
+	f("200, backup", row{others: many, hasBackup: true}, staysOnPrimary)
+	f("2, failure_ratio",
+		row{users: traffic{rate: 10}, others: strangers(2, errorReply(500)), route: []setting{failureRatio}},
+		servedAtLeast(99.5))
+	f("200 use up the retry budget, 10 % 503",
+		row{others: strangers(200, errorReply(503)), faults: all(flaky(503, 10)), route: retries()},
+		servedAtLeast(90), loadAtMost(108))
+
+	// These are prices: the node has not seen the service work.
+	afterOutage := row{
+		users:     quiet,
+		others:    few,
+		faults:    []fault{{effect: refuses, to: time.Minute}},
+		warmUp:    time.Minute,
+		countFrom: time.Minute,
+		length:    2 * time.Minute,
+	}
+	f("3 after an outage", afterOutage, servedAtLeast(98))
+
+	afterOutage.others = many
+	f("200 after an outage", afterOutage, servedAtLeast(58))
+	f("200 on a new node", row{users: quiet, others: many, warmUp: time.Millisecond}, servedAtLeast(59))
+}
+
+// strangers send 40 requests per second for which the backend has a bad reply.
+func strangers(addresses int, bad reply) []traffic {
+	return []traffic{{rate: 40, addresses: addresses, reply: bad}}
+}
+
+// first gives the first backend a fault for the whole row.
+func first(e effect) []fault { return []fault{{effect: e}} }
+
+// all gives every backend a fault for the whole row.
+func all(e effect) []fault { return []fault{{effect: e, last: 99}} }
+
+// retries returns the settings of the first route in config.yaml, followed by more.
+func retries(more ...setting) []setting {
+	shipped := func(c *proxy.UpstreamConfig) {
+		c.TimeoutMS = 5000
+		c.Retry.Attempts = 3
+		c.Retry.BackoffMS = 100
+	}
+	return append([]setting{shipped}, more...)
+}
+
+func longBackoff(c *proxy.UpstreamConfig) {
+	c.Retry.Attempts = 10
+	c.Retry.BackoffMS = 1000
+}
+
+func healthCheck(c *proxy.UpstreamConfig) {
+	c.HealthCheck = &pool.HealthCheckConfig{}
+	c.HealthCheck.SetDefaults()
+	c.HealthCheck.Path = "/health"
+}
+
+func longTimeout(c *proxy.UpstreamConfig)  { c.TimeoutMS = 120_000 }
+func tryTimeout(c *proxy.UpstreamConfig)   { c.Retry.TryTimeoutMS = 1000 }
+func failureRatio(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = 0.5 }
+func roundRobin(c *proxy.UpstreamConfig)   { c.Balance = "round_robin" }
