@@ -40,8 +40,8 @@
 //
 // # Failures
 //
-//   - A backend that fails repeatedly is skipped until a probe succeeds. If all breakers of a route are open, the error
-//     is [ErrCircuitOpen].
+//   - A backend that fails repeatedly is skipped until a probe succeeds. If all breakers of a route are open, the
+//     request passes as a trial, see [pool.Backend.AdmitTrial]. If no backend allows that, the error is [ErrCircuitOpen].
 //   - If a name has no address yet, requests wait for the lookup. If it fails, the error is [ErrNoBackend].
 //   - If an upstream does not respond before the deadline, the error is [ErrTimeout].
 //   - All other upstream failures are [ErrUpstream].

@@ -24,7 +24,8 @@
 //  5. Recovery: if a peer reports success, a breaker that was opened only by reports
 //     closes. A breaker opened by own results sends one probe first. If that fails, the
 //     node probes on its own, with exponential backoff up to 8 times open_ms. After an
-//     outage, traffic returns gradually (slow start).
+//     outage, traffic returns gradually (slow start). A successful probe closes the breaker
+//     however long it took.
 //  6. Isolation: if requests to at least two upstreams fail, none succeeds and a peer
 //     reports success, this node's own network is probably broken. It retracts its
 //     negative reports and sends none for 10 s. It continues to probe.

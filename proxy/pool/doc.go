@@ -15,8 +15,8 @@
 //  4. Health: two consecutive checks with the same result change the health of a backend. If all backends are
 //     unhealthy, the checks are more likely wrong than the backends, and they are ignored (panic mode in Envoy).
 //  5. Breakers: a failure that a client may have provoked does not open the breaker while the backend serves other
-//     requests, see evidence.go. A few requests may bypass an open breaker, see trials.go. The nodes of a cluster share
-//     their breakers, see package breaker.
+//     requests, see evidence.go. A request with nowhere else to go bypasses an open breaker unless the backend is
+//     silent, see trials.go. The nodes of a cluster share their breakers, see package breaker.
 //  6. Limits: each backend has a connection limit with a queue. One client gets only a share of the connections.
 //
 // # Trade-offs
