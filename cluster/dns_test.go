@@ -18,12 +18,12 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 
 		p := newPeer(options("a", "b.test:1", "c.test:2", "d.test:3"))
 		p.instance.Store(&instance{})
-		p.joiner.resolver = dns.NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		p.joiner.resolver = dns.NewResolver(dns.Options{StaleDelay: staleDNSDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			if !deadline.Sleep(ctx, delay) {
 				return nil, ctx.Err()
 			}
 			return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
-		}, staleDNSDelay)
+		}})
 		defer p.joiner.resolver.Close()
 
 		start := time.Now()

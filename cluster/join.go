@@ -124,7 +124,7 @@ func newJoiner(p *Peer) *joiner {
 		tried:    make(chan struct{}),
 		synced:   make(chan struct{}),
 		failing:  make(map[string]bool),
-		resolver: dns.NewResolver(dns.System, staleDNSDelay),
+		resolver: dns.NewResolver(dns.Options{Lookup: dns.System, StaleDelay: staleDNSDelay}),
 	}
 	j.setSynced = sync.OnceFunc(func() { close(j.synced) })
 	return j

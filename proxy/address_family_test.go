@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -59,7 +60,7 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 			if got := addrsOf(u); got != tc.want {
 				t.Errorf("a server on %s: %s is in use", tc.listening, got)
 			}
-			time.Sleep(2 * pool.ResolveInterval) // the next lookups do not change it
+			time.Sleep(2 * dns.RefreshInterval) // the next lookups do not change it
 		}
 
 		check(step{listening: loopback6, silent: loopback4, want: loopback6, wantTries: 2})

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -294,7 +295,7 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 					t.Errorf("later requests waited %v for a lookup", took-3*time.Second)
 				}
 				n.set(nil, "192.0.2.1")
-				time.Sleep(pool.ResolveInterval + 2*time.Second)
+				time.Sleep(dns.RefreshInterval + 2*time.Second)
 				if got := sentTo(t, u); got != backendA {
 					t.Errorf("in the end requests go to %s", got)
 				}

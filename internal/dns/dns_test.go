@@ -22,7 +22,7 @@ func TestResolver(t *testing.T) {
 		const timeout = 200 * time.Millisecond
 
 		answers := make(chan string, 1)
-		r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		r := NewResolver(Options{StaleDelay: staleDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			select {
 			case text := <-answers:
 				ip, err := netip.ParseAddr(text)
@@ -33,7 +33,7 @@ func TestResolver(t *testing.T) {
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
-		}, staleDelay)
+		}})
 
 		expect := func(want string, wantWait time.Duration) {
 			t.Helper()
@@ -76,13 +76,13 @@ func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		movedAt := time.Now().Add(time.Minute)
-		r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		r := NewResolver(Options{StaleDelay: 50 * time.Millisecond, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			deadline.Sleep(ctx, 60*time.Millisecond)
 			if time.Now().Before(movedAt) {
 				return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
 			}
 			return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
-		}, 50*time.Millisecond)
+		}})
 		defer r.Close()
 
 		r.Prefetch("redis")
@@ -105,7 +105,7 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 				downAt := time.Now().Add(time.Minute)
 				upAt := downAt.Add(time.Hour)
 				movedAt := upAt.Add(time.Minute + time.Second) // between two background lookups
-				r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				r := NewResolver(Options{StaleDelay: staleDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 					switch now := time.Now(); {
 					case now.After(downAt) && now.Before(upAt):
 						deadline.Sleep(ctx, failsAfter)
@@ -114,7 +114,7 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 						return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
 					}
 					return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
-				}, staleDelay)
+				}})
 				defer r.Close()
 
 				dial := r.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
@@ -141,13 +141,13 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 func TestDialerTriesEveryAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewResolver(func(context.Context, string) ([]netip.Addr, error) {
+		r := NewResolver(Options{StaleDelay: time.Second, Lookup: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{
 				netip.IPv6Loopback(),
 				netip.MustParseAddr("10.0.0.1"),
 				netip.MustParseAddr("::ffff:10.0.0.2"),
 			}, nil
-		}, time.Second)
+		}})
 		defer r.Close()
 
 		dial := r.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {

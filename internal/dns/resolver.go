@@ -1,18 +1,17 @@
-// Package dns resolves host names for callers whose deadlines are shorter than a DNS lookup can take.
+// Package dns keeps the addresses of host names current, for callers whose deadlines are shorter than a DNS lookup can
+// take.
 //
 // A successful lookup can take a long time: a resolver asks its second name server only after 5 s, and repeats that for
-// each search domain. If the caller's deadline canceled the lookup, no attempt would ever get that far. So a [Resolver]
+// each search domain. If the caller's deadline canceled the lookup, no attempt would ever get that far. So a [Name]
 // finishes lookups in the background. While a lookup is slow, callers get the previous answer, as with the client
 // response timer of RFC 8767.
-//
-// A failed lookup keeps the last known addresses. That includes "no such host", which a resolver with search domains
-// can also report during an outage.
 //
 // It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a cache with that TTL.
 // Freshness matters because connections are long-lived: one that is opened to an outdated address could stay in use for
 // weeks.
 //
-// Names are never evicted, so do not use it for names that clients choose.
+// A failed lookup keeps the last known addresses. That includes "no such host", which a resolver with search domains
+// can also report during an outage.
 package dns
 
 import (
@@ -21,12 +20,11 @@ import (
 	"net/netip"
 	"sync"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
-// refreshInterval is the time between the background lookups of a name.
-const refreshInterval = 5 * time.Second
+// maxLookups limits the concurrent lookups of a resolver. Each lookup sends two queries (A and AAAA), and dnsmasq
+// forwards at most 150 queries at a time.
+const maxLookups = 64
 
 // LookupFunc returns the addresses of a host name.
 type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -36,121 +34,106 @@ func System(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
 
-// Resolver runs at most one lookup per name at a time. It is safe for concurrent use.
+// Options configure a [Resolver].
+type Options struct {
+	// Lookup asks DNS for the addresses of a name.
+	Lookup LookupFunc
+	// StaleDelay is how long [Resolver.Lookup] waits for DNS before it returns the previous addresses.
+	StaleDelay time.Duration
+}
+
+// Resolver runs the lookups of a group of names. It is safe for concurrent use.
 type Resolver struct {
-	resolve    LookupFunc
-	staleDelay time.Duration
+	options Options
+	lookups chan struct{} // has a value for each running lookup
 
 	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
-	running sync.WaitGroup
+	spawnMu sync.Mutex // keeps spawn from racing with the cancellation of ctx
+	spawned sync.WaitGroup
 
 	mu     sync.Mutex
-	latest map[string]*lookup // by host name
+	shared map[string]*Name // the names that Lookup and Prefetch have been asked for
 }
 
-type answer struct {
-	addrs []netip.Addr // from the last successful lookup, even if err is set
-	err   error
-}
-
-type lookup struct {
-	previous answer    // zero for the first lookup of a name
-	lateAt   time.Time // when callers stop waiting for this lookup, and use the previous addresses
-
-	done   chan struct{}
-	answer answer // valid once done is closed
-}
-
-// NewResolver returns a resolver that must be closed. staleDelay is how long a lookup may take before callers get the
-// addresses of the previous one.
-func NewResolver(resolve LookupFunc, staleDelay time.Duration) *Resolver {
-	r := &Resolver{resolve: resolve, staleDelay: staleDelay, latest: map[string]*lookup{}}
+// NewResolver returns a resolver that must be closed.
+func NewResolver(o Options) *Resolver {
+	r := &Resolver{
+		options: o,
+		lookups: make(chan struct{}, maxLookups),
+		shared:  map[string]*Name{},
+	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
 }
 
 // Close cancels the running lookups and waits for them.
 func (r *Resolver) Close() {
-	r.mu.Lock()
+	r.spawnMu.Lock()
 	r.cancel()
-	r.mu.Unlock()
+	r.spawnMu.Unlock()
 
-	r.running.Wait()
+	r.spawned.Wait()
+}
+
+// spawn runs f in a goroutine that Close waits for. It returns false after Close.
+func (r *Resolver) spawn(f func()) bool {
+	r.spawnMu.Lock()
+	defer r.spawnMu.Unlock()
+
+	if r.ctx.Err() != nil {
+		return false
+	}
+	r.spawned.Go(f)
+	return true
+}
+
+// sharedName returns the name that all callers of Lookup share for a host.
+func (r *Resolver) sharedName(host string) *Name {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.shared[host] == nil {
+		r.shared[host] = r.Watch(host, func() {})
+	}
+	return r.shared[host]
 }
 
 // Prefetch starts a lookup, so that the first caller of [Resolver.Lookup] need not wait for a slow one.
 func (r *Resolver) Prefetch(host string) {
 	if net.ParseIP(host) == nil {
-		r.startOrJoin(host)
+		r.sharedName(host).Refresh()
 	}
 }
 
 // Lookup returns the addresses of a host name, which the caller must not modify. If ctx is done first, the lookup
 // continues for the next caller. If the lookup fails, it returns the error and the last known addresses, if any.
+//
+// The resolver keeps the name until it is closed, so do not use Lookup for names that clients choose.
 func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
-	current := r.startOrJoin(host)
-	if current == nil {
+	name := r.sharedName(host)
+	done := name.Refresh()
+	if done == nil {
 		return nil, net.ErrClosed
 	}
 
 	var late <-chan time.Time
-	if len(current.previous.addrs) > 0 {
-		late = time.After(time.Until(current.lateAt))
+	if previous := name.State(); len(previous.Addrs) > 0 {
+		late = time.After(time.Until(previous.StartedAt.Add(r.options.StaleDelay)))
 	}
 
 	select {
-	case <-current.done:
-		return current.answer.addrs, current.answer.err
+	case <-done:
 	case <-late:
-		return current.previous.addrs, current.previous.err
 	case <-ctx.Done():
-	}
-
-	// The caller has given up. If the previous lookup failed, return its error instead of a timeout. Otherwise, with
-	// slow DNS, callers would only ever see timeouts, and never learn that the name does not exist.
-	if current.previous.err != nil {
-		return nil, current.previous.err
-	}
-	return nil, &net.DNSError{Name: host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
-}
-
-// startOrJoin returns the running lookup of a name, and starts one if there is none. After Close, it returns nil.
-func (r *Resolver) startOrJoin(host string) *lookup {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	if r.ctx.Err() != nil {
-		return nil
-	}
-
-	var previous answer
-	if latest := r.latest[host]; latest != nil {
-		select {
-		case <-latest.done:
-			previous = latest.answer
-		default:
-			return latest
+		// The caller has given up. If the previous lookup failed, return its error instead of a timeout. Otherwise,
+		// with slow DNS, callers would only ever see timeouts, and never learn that the name does not exist.
+		if err := name.State().Err; err != nil {
+			return nil, err
 		}
-	} else {
-		r.running.Go(func() { r.refresh(host) })
+		return nil, &net.DNSError{Name: host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
 	}
 
-	next := &lookup{previous: previous, lateAt: time.Now().Add(r.staleDelay), done: make(chan struct{})}
-	r.latest[host] = next
-	r.running.Go(func() {
-		next.answer.addrs, next.answer.err = r.resolve(r.ctx, host)
-		if next.answer.err != nil {
-			next.answer.addrs = previous.addrs
-		}
-		close(next.done)
-	})
-	return next
-}
-
-// refresh looks up a name periodically, until Close.
-func (r *Resolver) refresh(host string) {
-	for deadline.Sleep(r.ctx, refreshInterval) {
-		r.startOrJoin(host)
-	}
+	state := name.State()
+	return state.Addrs, state.Err
 }

@@ -88,7 +88,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 
 	logging.Disable() // go-redis would write a line to stderr for each failed connection
 
-	resolver := dns.NewResolver(lookUp, staleDNSDelay)
+	resolver := dns.NewResolver(dns.Options{Lookup: lookUp, StaleDelay: staleDNSDelay})
 	client, err := connect(cfg, dial, resolver)
 	if err != nil {
 		resolver.Close()

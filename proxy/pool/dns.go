@@ -3,7 +3,6 @@ package pool
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net"
 	"net/netip"
 	"time"
@@ -12,11 +11,6 @@ import (
 )
 
 const (
-	// ResolveInterval is the time between the lookups of a name.
-	ResolveInterval = 5 * time.Second
-	// maxConcurrentLookups limits the concurrent DNS lookups of all pools together. Each lookup sends two queries (A
-	// and AAAA), and dnsmasq forwards at most 150 queries at a time.
-	maxConcurrentLookups = 64
 	// lookupBackoff is the minimum time between a failed lookup and the next one that a request triggers.
 	lookupBackoff = 500 * time.Millisecond
 	// slowLookup is how long a lookup may run before requests with an alternative stop waiting for it, see
@@ -24,63 +18,31 @@ const (
 	slowLookup = 2 * time.Second
 )
 
-// dnsState is what a pool knows about its host name.
+// dnsState is what a pool knows about its host.
 type dnsState struct {
-	isStatic  bool         // the host is an IP address, or a proxy resolves it
 	addresses []netip.Addr // both IPv4 and IPv6
+	isFailing bool         // the latest update had an error
 
 	// preferIPv6 selects the address family if the name has both. It starts as false, because servers often do not
 	// listen on the IPv6 addresses of their name. checkFamily switches it.
 	preferIPv6 bool
-
-	running    chan struct{} // closed when the current lookup finishes; nil if none is running
-	dueAt      time.Time     // the start of the latest lookup plus slowLookup
-	err        error         // the error of the last lookup
-	finishedAt time.Time     // when the last lookup finished
 }
 
-// lookUpLocked starts a lookup in the background, unless one is running or none is needed.
-func (p *Pool) lookUpLocked() {
-	if p.dns.isStatic || p.dns.running != nil {
-		return
-	}
-
-	hasStarted := p.env.spawn(p.lookUp)
-	if hasStarted {
-		p.dns.running = make(chan struct{})
-		p.dns.dueAt = time.Now().Add(slowLookup)
-	}
-}
-
-// lookUp resolves the pool's host and updates its backends. If the lookup fails, the previous addresses stay in use.
-func (p *Pool) lookUp() {
-	env := p.env
-
-	// The lookup gets no timeout of its own, because that could cut off the resolver's retries. For example, the
-	// resolver only asks its second name server after 5 s.
-	env.lookups <- struct{}{}
-	ips, err := env.Resolve(env.ctx, p.Address.Host)
-	<-env.lookups
-	if err == nil && len(ips) == 0 {
-		err = errors.New("no addresses found")
-	}
-
+// applyLookup updates the backends after DNS has answered or failed.
+func (p *Pool) applyLookup() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if err == nil {
-		p.dns.addresses = ips
-		p.updateBackendsLocked()
-	} else if p.dns.err == nil && env.ctx.Err() == nil {
-		// Only the first failure in a row is logged, and none during shutdown.
-		env.Log.Warn().Err(err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
+	state := p.hostName.State()
+	p.dns.addresses = state.Addrs
+	p.updateBackendsLocked()
+
+	// Only the first failure in a row is logged.
+	if state.Err != nil && !p.dns.isFailing {
+		p.env.Log.Warn().Err(state.Err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
 			Msg("cannot resolve upstream, keeping last known addresses")
 	}
-
-	close(p.dns.running)
-	p.dns.running = nil
-	p.dns.err = err
-	p.dns.finishedAt = time.Now()
+	p.dns.isFailing = state.Err != nil
 }
 
 // resolveHost asks the system's resolver. For localhost it adds ::1, as curl and browsers do, because /etc/hosts often
@@ -93,20 +55,20 @@ func resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	return ips, err
 }
 
-// LookupError returns the error of the last lookup. It is nil until the first lookup has finished.
-func (p *Pool) LookupError() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.dns.err
+// lookupState returns the state of the pool's host name, or the zero value if the pool needs no DNS.
+func (p *Pool) lookupState() dns.State {
+	if p.hostName == nil {
+		return dns.State{}
+	}
+	return p.hostName.State()
 }
+
+// LookupError returns the error of the last lookup. It is nil until the first lookup has finished.
+func (p *Pool) LookupError() error { return p.lookupState().Err }
 
 // LookupDueAt returns the time at which the latest DNS lookup counts as overdue. A request that could go to a backup
 // should stop waiting for the lookup then, because the resolver can take minutes to give up if DNS is down.
-func (p *Pool) LookupDueAt() time.Time {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.dns.dueAt
-}
+func (p *Pool) LookupDueAt() time.Time { return p.lookupState().StartedAt.Add(slowLookup) }
 
 // WaitResolved returns nil as soon as the pool has a backend. If it has none, WaitResolved starts a lookup or joins the
 // one that is running, and waits for it until ctx is done.
@@ -114,18 +76,20 @@ func (p *Pool) LookupDueAt() time.Time {
 // If the previous lookup has failed, callers wait less. For lookupBackoff after the failure, they get its error at
 // once. After that they wait for a new lookup, but only until [Pool.LookupDueAt], and then get the previous error.
 func (p *Pool) WaitResolved(ctx context.Context) error {
-	var running chan struct{}
-	var overdue <-chan time.Time
+	if len(*p.Backends()) > 0 {
+		return nil
+	}
 
-	p.mu.Lock()
-	if len(*p.Backends()) == 0 && time.Since(p.dns.finishedAt) >= lookupBackoff {
-		p.lookUpLocked()
-		running = p.dns.running
+	previous := p.lookupState()
+	var running <-chan struct{}
+	if previous.Err == nil || time.Since(previous.UpdatedAt) >= lookupBackoff {
+		running = p.hostName.Refresh()
 	}
-	if p.dns.err != nil {
-		overdue = time.After(time.Until(p.dns.dueAt))
+
+	var overdue <-chan time.Time
+	if previous.Err != nil {
+		overdue = time.After(time.Until(p.LookupDueAt()))
 	}
-	p.mu.Unlock()
 
 	if running != nil {
 		select {

@@ -67,7 +67,7 @@ func (e *environment) prefetchProxy() {
 	if err != nil {
 		return // dialThroughProxy reports the error
 	}
-	e.proxyDNS.Prefetch(proxy.Hostname())
+	e.resolver.Prefetch(proxy.Hostname())
 }
 
 // dialThroughProxy opens a tunnel to host:port (RFC 9110, section 9.3.6). The proxy resolves the name.
@@ -78,7 +78,7 @@ func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (n
 	}
 
 	addr := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80"))
-	conn, err := e.proxyDNS.Dialer(e.Dial)(ctx, "tcp", addr)
+	conn, err := e.resolver.Dialer(e.Dial)(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("HTTPS_PROXY %s: %w", addr, err)
 	}

@@ -93,9 +93,8 @@ type environment struct {
 	metrics   *metrics
 	breakers  *breaker.Group
 	transport transport.Options // the fields that all transports share; newTransport adds the rest
-	lookups   chan struct{}     // limits concurrent DNS lookups
 	checks    chan struct{}     // limits concurrent health checks
-	proxyDNS  *dns.Resolver     // for the name in HTTPS_PROXY
+	resolver  *dns.Resolver     // for the names of upstreams, and the name in HTTPS_PROXY
 
 	ctx     context.Context // canceled when the manager is closed
 	spawnMu sync.Mutex      // keeps spawn from racing with the cancellation of ctx
@@ -139,9 +138,8 @@ func NewManager(o Options) *Manager {
 			Members: o.Members,
 			Shared:  o.Shared,
 		}),
-		lookups:  make(chan struct{}, maxConcurrentLookups),
 		checks:   make(chan struct{}, maxConcurrentChecks),
-		proxyDNS: dns.NewResolver(o.Resolve, staleDNSDelay),
+		resolver: dns.NewResolver(dns.Options{Lookup: o.Resolve, StaleDelay: staleDNSDelay}),
 		ctx:      ctx,
 	}
 	env.transport = transport.SharedOptions(&env.Log, o.Registerer, o.MaxWindowBytes)
@@ -161,10 +159,8 @@ func NewManager(o Options) *Manager {
 	return m
 }
 
-// run periodically ticks the breakers and resolves the host names of all pools again, until the manager is closed.
+// run periodically ticks the breakers, until the manager is closed.
 func (m *Manager) run() {
-	lookups := time.NewTicker(ResolveInterval)
-	defer lookups.Stop()
 	breakers := time.NewTicker(breakerTickInterval)
 	defer breakers.Stop()
 
@@ -174,12 +170,6 @@ func (m *Manager) run() {
 			return
 		case <-breakers.C:
 			m.env.breakers.Tick()
-		case <-lookups.C:
-			for _, p := range m.listPools() {
-				p.mu.Lock()
-				p.lookUpLocked()
-				p.mu.Unlock()
-			}
 		}
 	}
 }
@@ -237,7 +227,7 @@ func (m *Manager) Close() {
 	m.env.spawnMu.Unlock()
 	m.env.spawned.Wait()
 
-	m.env.proxyDNS.Close()
+	m.env.resolver.Close()
 	m.Retain(nil)
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -27,6 +28,7 @@ type Pool struct {
 	Retries *RetryBudget
 
 	env         *environment
+	hostName    *dns.Name                  // nil if the host is an IP address, or a proxy resolves it
 	current     atomic.Pointer[[]*Backend] // replaced, never modified
 	familyCheck familyCheck
 	newBackends chan struct{} // wakes up the health checks; its capacity is 1
@@ -92,11 +94,13 @@ func newPool(env *environment, c Config) *Pool {
 	// gives the pool a single backend without an IP address.
 	ip, err := netip.ParseAddr(c.Address.Host)
 	if err == nil || c.Address.isProxied {
-		p.dns = dnsState{isStatic: true, addresses: []netip.Addr{ip}}
+		p.dns.addresses = []netip.Addr{ip}
 		p.updateBackendsLocked()
+		return p
 	}
 
-	p.lookUpLocked()
+	p.hostName = env.resolver.Watch(c.Address.Host, p.applyLookup)
+	p.hostName.Refresh()
 	return p
 }
 
@@ -238,12 +242,15 @@ func (p *Pool) configure(users []*Upstream) {
 	p.settings = merged
 }
 
-// close stops the health checks, closes all backends and deletes the pool's metrics.
+// close stops the lookups and health checks, closes all backends and deletes the pool's metrics.
 func (p *Pool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	p.closed = true
+	if p.hostName != nil {
+		p.hostName.Close()
+	}
 	if p.stopChecks != nil {
 		p.stopChecks()
 	}

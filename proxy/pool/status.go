@@ -64,13 +64,13 @@ func (m *Manager) Statuses() []BackendStatus {
 		backends := *p.Backends()
 
 		// A name that has never resolved has no backends, so the pool itself is listed.
-		if len(backends) == 0 && p.dns.err != nil {
+		if lookup := p.lookupState(); len(backends) == 0 && lookup.Err != nil {
 			all = append(all, BackendStatus{
 				Backend:     p.Name,
 				Upstream:    p.Name,
 				Health:      Unresolved,
-				LastError:   p.dns.err.Error(),
-				LastErrorAt: p.dns.finishedAt.UTC(),
+				LastError:   lookup.Err.Error(),
+				LastErrorAt: lookup.UpdatedAt.UTC(),
 			})
 		}
 
