@@ -13,8 +13,8 @@
 //
 // # Load balancing
 //
-// The first attempt and each retry select a backend in the same way. Unhealthy backends and backends with an open
-// breaker are skipped. The other candidates are ranked, best first:
+// The first attempt and each retry select a backend in the same way. Unhealthy backends are skipped, and so are
+// backends with an open breaker unless no other is left. The candidates are ranked, best first:
 //
 //  1. Backends that have a free connection.
 //  2. Backends whose connections are all in use.
@@ -41,7 +41,8 @@
 // # Failures
 //
 //   - A backend that fails repeatedly is skipped until a probe succeeds. If all breakers of a route are open, the
-//     request passes as a trial, see [pool.Backend.AdmitTrial]. If no backend allows that, the error is [ErrCircuitOpen].
+//     request passes as a trial, see [pool.Backend.AdmitTrial]. If no backend allows that, the error is
+//     [ErrCircuitOpen].
 //   - If a name has no address yet, requests wait for the lookup. If it fails, the error is [ErrNoBackend].
 //   - If an upstream does not respond before the deadline, the error is [ErrTimeout].
 //   - All other upstream failures are [ErrUpstream].

@@ -23,6 +23,19 @@ const connectTime = 200 * time.Microsecond
 type reply struct {
 	status int // 0: something that is not HTTP
 	takes  time.Duration
+	isLast bool // the backend closes the connection afterwards
+}
+
+func (r reply) encode() []byte {
+	if r.status == 0 {
+		return []byte("nonsense\r\n\r\n")
+	}
+
+	connection := "keep-alive"
+	if r.isLast {
+		connection = "close"
+	}
+	return fmt.Appendf(nil, "HTTP/1.1 %d Status\r\nConnection: %s\r\nContent-Length: 0\r\n\r\n", r.status, connection)
 }
 
 // errorReply is the quick answer of a backend that does not work on the request.
@@ -75,6 +88,8 @@ var (
 	blackhole = effect{name: "blackhole", outage: partitioned}
 	hangs     = effect{name: "hangs", change: func(j *job) { j.reply = noReply }}
 	malformed = effect{name: "malformed", change: func(j *job) { j.reply = errorReply(0) }}
+
+	closesConnections = effect{name: "closes connections", change: func(j *job) { j.isLast = true }}
 
 	// stalls freezes a backend. Afterwards, it works off its backlog.
 	stalls = effect{name: "stalls", change: func(j *job) { j.wait = j.faultLeft }}
@@ -197,11 +212,8 @@ func (b *backend) serve(conn net.Conn) {
 			return
 		}
 
-		response := fmt.Sprintf("HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n", reply.status)
-		if reply.status == 0 {
-			response = "nonsense\r\n\r\n"
-		}
-		if _, err := conn.Write([]byte(response)); err != nil || b.currentOutage() == stopped {
+		_, err := conn.Write(reply.encode())
+		if err != nil || reply.isLast || b.currentOutage() == stopped {
 			return
 		}
 		b.setIdle(conn, true)
@@ -273,5 +285,7 @@ func (b *backend) enqueue(j job, now time.Duration) reply {
 	finishesAt := beginsAt + j.takes
 	b.freeAt[worker] = finishesAt
 	b.finishedAt = append(b.finishedAt, finishesAt)
-	return reply{status: j.status, takes: finishesAt - now}
+
+	j.takes = finishesAt - now
+	return j.reply
 }

@@ -88,7 +88,8 @@ func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
 
 // grace returns how long the gateway may need to notice that a fault is over.
 func (s randomScenario) grace() time.Duration {
-	// It learns only from responses, and on a quiet route it may need a few of them.
+	// It learns only from responses, and on a quiet route it may need a few of them. Before that, a failing attempt to
+	// connect may still take 2 s, and the next trial 1 s.
 	fiveRequests := time.Duration(5 / s.rate * float64(time.Second))
 	grace := s.slowest + 3*time.Second + fiveRequests
 

@@ -49,6 +49,7 @@ func reliefRows(f table) {
 	f("503, retries, the first 5 s",
 		row{faults: all(responds(503)), route: retries(), length: 5 * second}, loadAtMost(154))
 	f("blackhole, retries", row{faults: all(blackhole), route: retries()}, waitedAtMost(20))
+	f("six blackholes, retries", row{faults: all(blackhole), primaries: 6, route: retries()}, waitedAtMost(43))
 
 	f("hangs", row{faults: all(hangs)}, waitedAtMost(20))
 	f("hangs, users at 10 rps", row{faults: all(hangs), users: traffic{rate: 10}, warmUp: 30 * second}, waitedAtMost(37))
@@ -59,6 +60,25 @@ func reliefRows(f table) {
 		countFrom: 23 * second,
 		length:    83 * second,
 	}, waitedAtMost(34))
+
+	f("three hang, 20 s after a long outage", row{
+		primaries: 3,
+		faults:    []fault{{effect: responds(503), last: 2, to: 60 * second}, {effect: hangs, last: 2, from: 80 * second}},
+		countFrom: 80 * second,
+		length:    140 * second,
+	}, waitedAtMost(26))
+	f("hangs twice, 5 clients", row{
+		users:     traffic{addresses: 5},
+		faults:    []fault{{effect: hangs, to: 60 * second}, {effect: hangs, from: 120 * second}},
+		countFrom: 120 * second,
+		length:    180 * second,
+	}, waitedAtMost(40))
+
+	f("recovers from 500s", row{
+		faults:    []fault{{effect: responds(500), to: 60 * second}},
+		countFrom: 62 * second,
+		length:    70 * second,
+	}, servedAtLeast(100))
 
 	// Without relief, the backend would be busy with abandoned requests for minutes.
 	f("recovers from a backlog", row{
@@ -93,7 +113,19 @@ func failoverRows(f table) {
 		row{faults: first(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute}, servedAtLeast(78))
 	f("97 % 503, backup", row{faults: first(flaky(503, 97)), hasBackup: true}, servedAtLeast(88))
 	f("97 % 503, backup, users at 300 rps",
-		row{faults: first(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second}, servedAtLeast(80))
+		row{faults: first(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second},
+		servedAtLeast(80))
+
+	// The primary is asked first, but must not take all trials. The next probe is far away.
+	for _, primaryFault := range []effect{refuses, hangs} {
+		f(primaryFault.name+", backup recovers", row{
+			hasBackup: true,
+			route:     []setting{rareProbes},
+			faults:    append(first(primaryFault), fault{effect: responds(503), first: 1, last: 1, to: 20 * second}),
+			countFrom: 23 * second,
+			length:    33 * second,
+		}, servedAtLeast(98))
+	}
 
 	f("hangs, backup, retries", row{faults: first(hangs), hasBackup: true, route: retries()}, servedAtLeast(89))
 	f("hangs, backup, try_timeout_ms",
@@ -144,6 +176,11 @@ func restartRows(f table) {
 	f("responses take 8 s, down for 2 s, one client with one URL", slowService(oneURL, downFor(2*second)), noSlower)
 	f("responses take 8 s, down for 12 s", slowService(traffic{}, downFor(12*second)), noSlower)
 	f("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck), noSlower)
+
+	// The requests in progress break before a node sees a refused connection. On reused connections, that would not count.
+	withoutKeepAlive := append(downFor(2*second), fault{effect: closesConnections, from: -20 * second})
+	f("responses take 8 s, down for 2 s, one client with one URL, no keep-alive",
+		slowService(oneURL, withoutKeepAlive), noSlower)
 
 	behindProxy := append(downFor(time.Millisecond), fault{effect: responds(503), to: 2 * second})
 	f("responses take 8 s, 503 for 2 s", slowService(traffic{}, behindProxy), servedAsWithoutBreaker(0))
@@ -270,6 +307,11 @@ func strangerRows(f table) {
 	f("200 who first make the service look busy",
 		row{users: quiet, others: append([]traffic{looksBusy}, many...), warmUp: time.Minute}, servedAtLeast(99.5))
 
+	for _, primaries := range []int{1, 8} {
+		f(fmt.Sprintf("3 on a new node, %d backends, users at 0.1 rps", primaries),
+			row{primaries: primaries, users: traffic{rate: 0.1}, others: few, warmUp: time.Millisecond}, servedAtLeast(100))
+	}
+
 	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
 	f("200, backup, users at 2 rps", row{users: quiet, others: many, hasBackup: true}, servedAtLeast(99))
 	f("200, backup", row{others: many, hasBackup: true}, staysOnPrimary)
@@ -331,4 +373,5 @@ func healthCheck(c *proxy.UpstreamConfig) {
 func longTimeout(c *proxy.UpstreamConfig)  { c.TimeoutMS = 120_000 }
 func tryTimeout(c *proxy.UpstreamConfig)   { c.Retry.TryTimeoutMS = 1000 }
 func failureRatio(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = 0.5 }
+func rareProbes(c *proxy.UpstreamConfig)   { c.Breaker.OpenMS = 60_000 }
 func roundRobin(c *proxy.UpstreamConfig)   { c.Balance = "round_robin" }
