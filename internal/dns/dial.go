@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"syscall"
 	"time"
 )
 
@@ -21,8 +22,7 @@ type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error
 // down, it uses the last known addresses.
 func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
-		host, port, err := net.SplitHostPort(addr)
-		isName := err == nil && host != "" && net.ParseIP(host) == nil
+		host, port, isName := splitName(addr)
 		if !isName {
 			return dial(ctx, network, addr)
 		}
@@ -36,12 +36,63 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 		conn, err := dialAny(ctx, ips, func(ctx context.Context, ip netip.Addr) (net.Conn, error) {
 			return dial(ctx, network, net.JoinHostPort(ip.Unmap().String(), port))
 		})
+		if r.options.IsStrict && mayHaveMoved(err) && ctx.Err() == nil {
+			r.sharedName(host).markSuspect()
+		}
 		if err != nil && lookupErr != nil {
 			// The server may have moved, so name both errors. Callers classify the failure by the dial error alone.
 			return nil, fmt.Errorf("%w (last known address; %s)", err, lookupErr.Error())
 		}
 		return conn, err
 	}
+}
+
+// splitName splits a host:port, and reports whether the host is a name and not an IP address.
+func splitName(addr string) (host, port string, isName bool) {
+	host, port, err := net.SplitHostPort(addr)
+	return host, port, err == nil && host != "" && net.ParseIP(host) == nil
+}
+
+// mayHaveMoved reports whether the error of a dial can mean that the server has given up its address. It cannot if this
+// process has run out of file descriptors or ports.
+func mayHaveMoved(err error) bool {
+	isLocal := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
+	return err != nil && !isLocal
+}
+
+// CloseWhenGone returns conn, which [Resolver.Dialer] has opened to a host:port, as a connection that is closed if the
+// host's addresses are removed. Otherwise, a long-lived connection that has reached a new owner would stay there.
+// Closing conn must not block.
+func (r *Resolver) CloseWhenGone(addr string, conn net.Conn) net.Conn {
+	host, _, _ := splitName(addr)
+
+	r.mu.Lock()
+	name := r.shared[host]
+	r.mu.Unlock()
+	if name == nil {
+		return conn // the host is an IP address
+	}
+
+	name.mu.Lock()
+	defer name.mu.Unlock()
+
+	name.conns[conn] = struct{}{}
+	return &namedConn{Conn: conn, name: name}
+}
+
+// namedConn is a connection that its [Name] knows.
+type namedConn struct {
+	net.Conn
+	name *Name
+}
+
+// Close implements [net.Conn].
+func (c *namedConn) Close() error {
+	c.name.mu.Lock()
+	delete(c.name.conns, c.Conn)
+	c.name.mu.Unlock()
+
+	return c.Conn.Close()
 }
 
 type dialIPFunc func(context.Context, netip.Addr) (net.Conn, error)

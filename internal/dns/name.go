@@ -3,13 +3,20 @@ package dns
 import (
 	"context"
 	"errors"
+	"maps"
+	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 )
 
-// RefreshInterval is the time between the background lookups of a name.
-const RefreshInterval = 5 * time.Second
+const (
+	// RefreshInterval is the time between the background lookups of a name.
+	RefreshInterval = 5 * time.Second
+	// overdueLookup is how long a background lookup may run before the owners of the addresses are checked.
+	overdueLookup = time.Second
+)
 
 // Name is a host name whose addresses are kept current. It runs one lookup at a time, and is safe for concurrent use.
 type Name struct {
@@ -23,11 +30,18 @@ type Name struct {
 	mu      sync.Mutex // guards the fields below
 	state   State
 	running chan struct{} // closed when the current lookup finishes; nil if none is running
+
+	successes int                  // counts the successful lookups
+	owners    map[netip.Addr]owner // of state.Addrs
+
+	usedAt time.Time             // see [Resolver.Unresolved]
+	conns  map[net.Conn]struct{} // see [Resolver.CloseWhenGone]
 }
 
 // State is what is known about a [Name].
 type State struct {
-	// Addrs are from the last successful lookup, even if Err is set. They must not be modified.
+	// Addrs are from the last successful lookup, even if Err is set, unless the name is gone. They must not be
+	// modified.
 	Addrs []netip.Addr
 	// Err says why the name does not resolve. It is nil until the first lookup has finished.
 	Err error
@@ -35,12 +49,20 @@ type State struct {
 	UpdatedAt time.Time
 	// StartedAt is when the latest lookup began, which may still be running.
 	StartedAt time.Time
+
+	isSuspect bool // connecting has failed since the last successful lookup, see [Options.IsStrict]
 }
 
 // Watch looks up a host name every [RefreshInterval], until [Name.Close] or [Resolver.Close]. For an earlier lookup,
 // call [Name.Refresh]. onUpdate is called without a lock after each update of the state.
 func (r *Resolver) Watch(host string, onUpdate func()) *Name {
-	n := &Name{resolver: r, host: host, onUpdate: onUpdate}
+	n := &Name{
+		resolver: r,
+		host:     host,
+		onUpdate: onUpdate,
+		owners:   map[netip.Addr]owner{},
+		conns:    map[net.Conn]struct{}{},
+	}
 	n.ctx, n.cancel = context.WithCancel(r.ctx)
 
 	r.spawn(n.run)
@@ -85,7 +107,19 @@ func (n *Name) run() {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
-			n.Refresh()
+		}
+
+		isConfirmed := false
+		select {
+		case <-n.ctx.Done():
+			return
+		case <-n.Refresh():
+			isConfirmed = n.State().Err == nil
+		case <-time.After(overdueLookup):
+		}
+
+		if !isConfirmed {
+			n.checkOwners()
 		}
 	}
 }
@@ -106,6 +140,10 @@ func (n *Name) lookUp() {
 		n.onUpdate()
 	}
 	close(done)
+
+	if err == nil {
+		n.learnOwners()
+	}
 }
 
 // finish records the result of the running lookup, and returns the channel on which its callers wait.
@@ -113,8 +151,14 @@ func (n *Name) finish(addrs []netip.Addr, err error) (done chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if err == nil {
+	switch {
+	case err == nil:
+		n.successes++
 		n.state.Addrs = addrs
+		n.state.isSuspect = false
+		maps.DeleteFunc(n.owners, func(addr netip.Addr, _ owner) bool { return !slices.Contains(addrs, addr) })
+	case isNotFound(err) && isNotFound(n.state.Err):
+		n.removeAddrsLocked()
 	}
 	n.state.Err = err
 	n.state.UpdatedAt = time.Now()
@@ -122,4 +166,34 @@ func (n *Name) finish(addrs []netip.Addr, err error) (done chan struct{}) {
 	done = n.running
 	n.running = nil
 	return done
+}
+
+// removeAddrsLocked is called when the name is gone.
+func (n *Name) removeAddrsLocked() {
+	n.state.Addrs = nil
+	clear(n.owners)
+
+	for conn := range n.conns {
+		_ = conn.Close()
+	}
+	clear(n.conns)
+}
+
+// markSuspect records that no address has accepted a connection, see [Options.IsStrict].
+func (n *Name) markSuspect() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.state.isSuspect = true
+}
+
+func (n *Name) markUsed() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.usedAt = time.Now()
+}
+
+func (n *Name) isInUse() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.conns) > 0 || time.Since(n.usedAt) < recentUse
 }

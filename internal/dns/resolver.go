@@ -10,42 +10,88 @@
 // Freshness matters because connections are long-lived: one that is opened to an outdated address could stay in use for
 // weeks.
 //
-// A failed lookup keeps the last known addresses. That includes "no such host", which a resolver with search domains
-// can also report during an outage.
+// # Old addresses
+//
+// A failed lookup keeps the last known addresses, so that an outage of DNS loses nothing. But the name may instead be
+// gone, and its addresses given to another service. They are removed in two cases:
+//
+//  1. DNS has answered "no such host" twice in a row.
+//  2. Lookups fail in another way or hang, and the reverse name of an address has changed. Docker passes the query for
+//     a stopped container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which
+//     container has an address now.
+//
+// # Trade-offs
+//
+// A new owner can be reached for some seconds, and for as long as DNS answers nothing at all. Dropping an address when
+// a connection fails would not prevent that, because the owner can change between two requests. It would also cut off a
+// server that restarts during an outage of DNS. See [Options.IsStrict] for callers that accept this.
 package dns
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"net"
 	"net/netip"
 	"sync"
 	"time"
 )
 
-// maxLookups limits the concurrent lookups of a resolver. Each lookup sends two queries (A and AAAA), and dnsmasq
-// forwards at most 150 queries at a time.
-const maxLookups = 64
+// These constants limit the concurrent lookups of a resolver. A lookup sends two queries (A and AAAA) and a reverse
+// lookup one, and dnsmasq forwards at most 150 queries at a time.
+const (
+	maxLookups        = 64
+	maxReverseLookups = 16
+)
+
+// recentUse is how long after a call of [Resolver.Lookup] its name counts as in use.
+const recentUse = time.Minute
 
 // LookupFunc returns the addresses of a host name.
 type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
 
+// ReverseFunc returns the names of an IP address.
+type ReverseFunc func(ctx context.Context, ip string) ([]string, error)
+
 // System asks the machine's resolver, whose own timeouts limit the lookup.
 func System(ctx context.Context, host string) ([]netip.Addr, error) {
-	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if isNotFound(err) {
+		// With search domains, "no such host" can hide a timeout for one of the names. StrictErrors reveals it, but
+		// would also fail lookups that can succeed, so it is only used to confirm the answer.
+		strict := &net.Resolver{StrictErrors: true}
+		return strict.LookupNetIP(ctx, "ip", host)
+	}
+	return addrs, err
+}
+
+// isNotFound reports whether DNS has answered that a name has no address.
+func isNotFound(err error) bool {
+	dnsErr, ok := errors.AsType[*net.DNSError](err)
+	return ok && dnsErr.IsNotFound
 }
 
 // Options configure a [Resolver].
 type Options struct {
 	// Lookup asks DNS for the addresses of a name.
 	Lookup LookupFunc
+	// Reverse asks DNS for the names of an address. If it is nil, new owners are not noticed.
+	Reverse ReverseFunc
 	// StaleDelay is how long [Resolver.Lookup] waits for DNS before it returns the previous addresses.
 	StaleDelay time.Duration
+	// IsStrict makes [Resolver.Dialer] stop using the previous addresses once connecting to them has failed, until a
+	// lookup succeeds. It is for a client that reconnects at once and begins with its password, so that a new owner
+	// would get that before it is noticed.
+	IsStrict bool
 }
 
 // Resolver runs the lookups of a group of names. It is safe for concurrent use.
 type Resolver struct {
 	options Options
-	lookups chan struct{} // has a value for each running lookup
+
+	// These channels have a value for each running lookup.
+	lookups        chan struct{}
+	reverseLookups chan struct{}
 
 	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
@@ -59,9 +105,10 @@ type Resolver struct {
 // NewResolver returns a resolver that must be closed.
 func NewResolver(o Options) *Resolver {
 	r := &Resolver{
-		options: o,
-		lookups: make(chan struct{}, maxLookups),
-		shared:  map[string]*Name{},
+		options:        o,
+		lookups:        make(chan struct{}, maxLookups),
+		reverseLookups: make(chan struct{}, maxReverseLookups),
+		shared:         map[string]*Name{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
@@ -112,13 +159,14 @@ func (r *Resolver) Prefetch(host string) {
 // The resolver keeps the name until it is closed, so do not use Lookup for names that clients choose.
 func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	name := r.sharedName(host)
+	name.markUsed()
 	done := name.Refresh()
 	if done == nil {
 		return nil, net.ErrClosed
 	}
 
 	var late <-chan time.Time
-	if previous := name.State(); len(previous.Addrs) > 0 {
+	if previous := name.State(); len(previous.Addrs) > 0 && !previous.isSuspect {
 		late = time.After(time.Until(previous.StartedAt.Add(r.options.StaleDelay)))
 	}
 
@@ -135,5 +183,24 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	}
 
 	state := name.State()
+	if state.isSuspect && state.Err != nil {
+		return nil, state.Err
+	}
 	return state.Addrs, state.Err
+}
+
+// Unresolved returns the state of each name that does not resolve, by host. It has only the names that
+// [Resolver.Lookup] was recently asked for, or that have a connection from [Resolver.CloseWhenGone].
+func (r *Resolver) Unresolved() map[string]State {
+	r.mu.Lock()
+	names := maps.Clone(r.shared)
+	r.mu.Unlock()
+
+	unresolved := map[string]State{}
+	for host, name := range names {
+		if state := name.State(); state.Err != nil && name.isInUse() {
+			unresolved[host] = state
+		}
+	}
+	return unresolved
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -73,10 +74,10 @@ type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 // New returns a client, or nil if the configuration has no address. It does not wait for Redis. If dial is nil, the
 // client opens ordinary TCP connections. The caller must call [Client.Close].
 func New(cfg Config, dial DialFunc) (*Client, error) {
-	return newClient(cfg, dial, dns.System)
+	return newClient(cfg, dial, dns.System, net.DefaultResolver.LookupAddr)
 }
 
-func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error) {
+func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.ReverseFunc) (*Client, error) {
 	if !cfg.Enabled() {
 		return nil, nil //nolint:nilnil // there is no Redis
 	}
@@ -88,7 +89,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 
 	logging.Disable() // go-redis would write a line to stderr for each failed connection
 
-	resolver := dns.NewResolver(dns.Options{Lookup: lookUp, StaleDelay: staleDNSDelay})
+	resolver := dns.NewResolver(dns.Options{Lookup: lookUp, Reverse: reverse, StaleDelay: staleDNSDelay, IsStrict: true})
 	client, err := connect(cfg, dial, resolver)
 	if err != nil {
 		resolver.Close()
@@ -110,6 +111,21 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 func (c *Client) Close() error {
 	defer c.resolver.Close()
 	return c.UniversalClient.Close()
+}
+
+// LookupFailure says why a host name that the client uses does not resolve, although its last known addresses may still
+// work. It returns "" if all names resolve, or if c is nil.
+func (c *Client) LookupFailure() string {
+	if c == nil {
+		return ""
+	}
+
+	var failures []string
+	for _, state := range c.resolver.Unresolved() {
+		failures = append(failures, state.Err.Error())
+	}
+	slices.Sort(failures)
+	return strings.Join(failures, "; ")
 }
 
 // dialTimeout returns the timeout for each step of opening a connection. It is at least redis.timeout_ms, so that
@@ -140,7 +156,7 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		Password:                 string(cfg.Password),
 		SentinelUsername:         cfg.SentinelUsername,
 		SentinelPassword:         string(cfg.SentinelPassword),
-		Dialer:                   safeDialer(dial, encryption, timeout),
+		Dialer:                   safeDialer(dial, resolver, encryption, timeout),
 		TLSConfig:                encryption,
 		MaxRetries:               -1,
 		DialerRetries:            1,
@@ -177,8 +193,9 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 	}
 }
 
-// safeDialer wraps dial. Its connections use TLS if encryption is not nil, and reject replies that are too large.
-func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) DialFunc {
+// safeDialer wraps dial. Its connections use TLS if encryption is not nil, reject replies that are too large, and are
+// closed when their host name is gone.
+func safeDialer(dial DialFunc, resolver *dns.Resolver, encryption *tls.Config, timeout time.Duration) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, network, addr)
 		if err != nil {
@@ -187,7 +204,7 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 
 		discardUnsentOnClose(conn)
 		socket, isSocket := conn.(syscall.Conn)
-		conn = rawsock.Wrap(conn)
+		conn = resolver.CloseWhenGone(addr, rawsock.Wrap(conn))
 
 		if encryption != nil {
 			conn, err = startTLS(ctx, conn, addr, encryption, timeout)

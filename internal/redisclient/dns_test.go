@@ -41,7 +41,7 @@ func TestClientWithSlowDNS(t *testing.T) {
 				cfg.Addrs = []string{strings.Replace(listen(t, s.serve), "127.0.0.1", "sentinel.test", 1)}
 			}
 
-			client, err := newClient(cfg, nil, lookUp)
+			client, err := newClient(cfg, nil, lookUp, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -68,7 +68,7 @@ func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 					return nil, &net.DNSError{Name: host, Err: "server misbehaving"}
 				}
 				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
-			})
+			}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -20,7 +21,9 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	}
 	defer listener.Close()
 
-	dial := safeDialer(new(net.Dialer).DialContext, nil, testutil.Timeout)
+	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
+	defer resolver.Close()
+	dial := safeDialer(new(net.Dialer).DialContext, resolver, nil, testutil.Timeout)
 	client, err := dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)

@@ -51,6 +51,8 @@ type Options struct {
 	Rand func() float64
 	// Resolve looks up the addresses of a host name.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
+	// Reverse looks up the names of an IP address. It has a default only if Resolve is not set either.
+	Reverse func(ctx context.Context, ip string) ([]string, error)
 	// Dial opens a connection to an ip:port.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Proxy holds the values of HTTPS_PROXY and NO_PROXY. By default, they come from the environment.
@@ -75,6 +77,7 @@ func (o Options) WithDefaults() Options {
 	}
 	if o.Resolve == nil {
 		o.Resolve = resolveHost
+		o.Reverse = net.DefaultResolver.LookupAddr
 	}
 	if o.Dial == nil {
 		o.Dial = (&net.Dialer{KeepAlive: tcpKeepAlive}).DialContext
@@ -139,7 +142,7 @@ func NewManager(o Options) *Manager {
 			Shared:  o.Shared,
 		}),
 		checks:   make(chan struct{}, maxConcurrentChecks),
-		resolver: dns.NewResolver(dns.Options{Lookup: o.Resolve, StaleDelay: staleDNSDelay}),
+		resolver: dns.NewResolver(dns.Options{Lookup: o.Resolve, Reverse: o.Reverse, StaleDelay: staleDNSDelay}),
 		ctx:      ctx,
 	}
 	env.transport = transport.SharedOptions(&env.Log, o.Registerer, o.MaxWindowBytes)

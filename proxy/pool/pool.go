@@ -172,7 +172,7 @@ func (p *Pool) updateBackendsLocked() {
 		}
 
 		p.env.Log.Info().Str("upstream", p.Name).Int("was", len(old)).Int("backends", len(list)).
-			Bool("ipv6", ips[0].Is6()).Msg("upstream addresses changed")
+			Bool("ipv6", len(ips) > 0 && ips[0].Is6()).Msg("upstream addresses changed")
 	}
 
 	for ip, b := range p.all {

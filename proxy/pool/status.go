@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 // Health summarizes the state of a backend for status displays. Load balancing does not use it.
@@ -15,7 +17,7 @@ const (
 	Healthy     Health = "healthy"     // it passes its health check, or has answered its latest request
 	Unreachable Health = "unreachable" // the latest request could not connect
 	Unhealthy   Health = "unhealthy"   // it fails its health check
-	Unresolved  Health = "unresolved"  // the upstream's host name has no address, so there is no backend
+	Unresolved  Health = "unresolved"  // the last lookup of a host name has failed
 )
 
 // IsDown reports whether the backend is known not to work.
@@ -63,15 +65,9 @@ func (m *Manager) Statuses() []BackendStatus {
 		p.mu.Lock()
 		backends := *p.Backends()
 
-		// A name that has never resolved has no backends, so the pool itself is listed.
-		if lookup := p.lookupState(); len(backends) == 0 && lookup.Err != nil {
-			all = append(all, BackendStatus{
-				Backend:     p.Name,
-				Upstream:    p.Name,
-				Health:      Unresolved,
-				LastError:   lookup.Err.Error(),
-				LastErrorAt: lookup.UpdatedAt.UTC(),
-			})
+		// If the name does not resolve, the pool itself is listed, beside any backends that it has kept.
+		if lookup := p.lookupState(); lookup.Err != nil {
+			all = append(all, unresolvedStatus(p.Name, lookup))
 		}
 
 		for _, b := range backends {
@@ -79,7 +75,21 @@ func (m *Manager) Statuses() []BackendStatus {
 		}
 		p.mu.Unlock()
 	}
+
+	for host, lookup := range m.env.resolver.Unresolved() {
+		all = append(all, unresolvedStatus("HTTPS_PROXY "+host, lookup))
+	}
 	return all
+}
+
+func unresolvedStatus(name string, lookup dns.State) BackendStatus {
+	return BackendStatus{
+		Backend:     name,
+		Upstream:    name,
+		Health:      Unresolved,
+		LastError:   lookup.Err.Error(),
+		LastErrorAt: lookup.UpdatedAt.UTC(),
+	}
 }
 
 // status describes the backend for display. isChecked says whether its pool has health checks.

@@ -10,7 +10,7 @@ const healthBadges = {
   unknown: { severity: "info", symbol: "○", label: "not checked" },
   unhealthy: { severity: "error", symbol: "✕", label: "unhealthy" },
   unreachable: { severity: "error", symbol: "✕", label: "unreachable" },
-  unresolved: { severity: "error", symbol: "✕", label: "no address" },
+  unresolved: { severity: "error", symbol: "✕", label: "not resolved" },
 };
 
 const breakerBadges = {
