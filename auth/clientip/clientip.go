@@ -3,10 +3,10 @@
 package clientip
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -66,29 +66,32 @@ func (r *Resolver) IsTrustedProxy(addr netip.Addr) bool {
 // forwardedFor has the X-Forwarded-For lines of the request. The addresses are read from right to
 // left, and the first one that is not a trusted proxy is the client. If an entry is invalid, the
 // address to its right is used.
-func (r *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) netip.Addr {
-	client := normalizeAddr(peer)
-	for _, line := range slices.Backward(forwardedFor) {
-		for rest := string(line); rest != ""; {
-			if !r.trusted.Contains(client) {
-				return client
-			}
-
-			comma := strings.LastIndexByte(rest, ',')
-			entry := strings.Trim(rest[comma+1:], " \t")
-			rest = rest[:max(comma, 0)]
-			if entry == "" {
-				continue
-			}
-
-			addr, ok := parseForwarded(entry)
-			if !ok {
-				return client
-			}
-			client = addr
-		}
+//
+// chain is the part of X-Forwarded-For from the client's entry on, which trusted proxies have written. Everything before
+// it may be forged. chain is empty if the peer is the client.
+func (r *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) (client netip.Addr, chain string) {
+	client = normalizeAddr(peer)
+	if !r.trusted.Contains(client) {
+		return client, ""
 	}
-	return client
+
+	all := string(bytes.Join(forwardedFor, []byte(", ")))
+	for rest := all; rest != "" && r.trusted.Contains(client); {
+		comma := strings.LastIndexByte(rest, ',')
+		entry := strings.Trim(rest[comma+1:], " \t")
+		rest = rest[:max(comma, 0)]
+		if entry == "" {
+			continue
+		}
+
+		addr, ok := parseForwarded(entry)
+		if !ok {
+			break
+		}
+		client = addr
+		chain = strings.Trim(all[comma+1:], ", \t")
+	}
+	return client, chain
 }
 
 // parseForwarded parses an address, optionally with brackets, port or zone.

@@ -34,7 +34,7 @@ func TestClientIP(t *testing.T) {
 			for _, line := range tc.forwardedFor {
 				header = append(header, []byte(line))
 			}
-			if got := a.ClientIP(netip.MustParseAddr(tc.peer), header); got.String() != tc.want {
+			if got, _ := a.ClientIP(netip.MustParseAddr(tc.peer), header); got.String() != tc.want {
 				t.Errorf("got %s, want %s", got, tc.want)
 			}
 		})
@@ -195,14 +195,15 @@ func FuzzClientIP(f *testing.F) {
 	f.Add("a,b,,", "%")
 	f.Add("[", "]:")
 	f.Fuzz(func(t *testing.T, first, second string) {
-		got := a.ClientIP(peer, [][]byte{[]byte(first), []byte(second)})
+		got, _ := a.ClientIP(peer, [][]byte{[]byte(first), []byte(second)})
 		if !got.IsValid() || got.Zone() != "" || got.Is4In6() {
 			t.Fatalf("got %v", got)
 		}
 		// The entry that a trusted proxy appends decides, whatever the client sends.
-		for _, own := range []string{second + ",1.2.3.4", second + ", [1.2.3.4]:5, 10.9.9.9"} {
-			if got := a.ClientIP(peer, [][]byte{[]byte(first), []byte(own)}); got.String() != "1.2.3.4" {
-				t.Fatalf("%q, %q: got %v", first, own, got)
+		for _, appended := range []string{"1.2.3.4", "[1.2.3.4]:5, 10.9.9.9"} {
+			got, chain := a.ClientIP(peer, [][]byte{[]byte(first), []byte(second + "," + appended)})
+			if got.String() != "1.2.3.4" || chain != appended {
+				t.Fatalf("%q, %q: got %v and the chain %q", first, second, got, chain)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 type Forwarded struct {
 	IP    netip.Addr // client address
 	Peer  netip.Addr // remote address of the connection, which can be a proxy
-	Chain string     // the X-Forwarded-For that a trusted proxy has sent
+	Chain string     // the X-Forwarded-For that a trusted proxy has sent, from the entry of IP on
 
 	Scheme string // http or https
 	Host   string // can have a port

@@ -117,5 +117,6 @@ func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
 
 // clientIP returns the client's address for the logs. If the peer is a trusted proxy, it comes from X-Forwarded-For.
 func (a *accounts) clientIP(sent credentials) netip.Addr {
-	return a.proxies.ClientIP(sent.conn.peer.Addr(), sent.header.PeekAll(fiber.HeaderXForwardedFor))
+	ip, _ := a.proxies.ClientIP(sent.conn.peer.Addr(), sent.header.PeekAll(fiber.HeaderXForwardedFor))
+	return ip
 }

@@ -89,8 +89,9 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	if ctx.IsTLS() {
 		req.Client.Scheme = "https"
 	}
-	req.Client.IP, req.IsProxied = findClient(conn, h, proxies)
+	req.Client.IP, req.Client.Chain, req.IsProxied = findClient(conn, h, proxies)
 	if req.IsProxied {
+		replaceChain(h, req.Client.Chain)
 		readForwarded(h, &req.Client)
 	}
 	if req.Client.Port == "" {
@@ -185,25 +186,45 @@ func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 }
 
 // findClient returns the client's address, and whether the connection comes from a trusted proxy. Only then does it use
-// X-Forwarded-For.
-func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver) (ip netip.Addr, isProxied bool) {
-	if conn.carrier().hasUnknownClient || !proxies.IsTrustedProxy(conn.ip) {
-		return proxies.ClientIP(conn.ip, nil), false
+// X-Forwarded-For. For chain, see [clientip.Resolver.ClientIP].
+func findClient(
+	conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver,
+) (ip netip.Addr, chain string, isProxied bool) {
+	isProxied = !conn.carrier().hasUnknownClient && proxies.IsTrustedProxy(conn.ip)
+
+	var forwardedFor [][]byte
+	if isProxied {
+		forwardedFor = h.PeekAll("X-Forwarded-For")
 	}
-	return proxies.ClientIP(conn.ip, h.PeekAll("X-Forwarded-For")), true
+
+	ip, chain = proxies.ClientIP(conn.ip, forwardedFor)
+	return ip, chain, isProxied
 }
 
-// readForwarded fills in client from the X-Forwarded-* headers of a trusted proxy: the chain of addresses, and the
-// scheme, host, port and path prefix that the client used. It ignores invalid values, because many proxies pass on what
-// the client has sent.
+// replaceChain makes X-Forwarded-For consist of chain, so that no later step, such as a header rule that copies it, sees
+// the addresses that the client has chosen.
+func replaceChain(h *fasthttp.RequestHeader, chain string) {
+	const name = "X-Forwarded-For"
+
+	lines := h.PeekAll(name)
+	if len(lines) == 0 || (len(lines) == 1 && string(lines[0]) == chain) {
+		return
+	}
+
+	header.Del(h, name)
+	if chain != "" {
+		h.Set(name, chain)
+	}
+}
+
+// readForwarded fills in client from the X-Forwarded-* headers of a trusted proxy: the scheme, host, port and path
+// prefix that the client used. It ignores invalid values, because many proxies pass on what the client has sent.
 func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
 	// In a chain of proxies, the first value comes from the proxy that saw the client.
 	first := func(name string) []byte {
 		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
 		return bytes.TrimSpace(value)
 	}
-
-	client.Chain = string(bytes.Join(h.PeekAll("X-Forwarded-For"), []byte(", ")))
 
 	switch scheme := first("X-Forwarded-Proto"); {
 	case header.Same(scheme, "https"), header.Same(scheme, "wss"): // Traefik sends ws or wss for a WebSocket

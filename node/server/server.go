@@ -191,7 +191,7 @@ func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
 
 func (s *Server) newHTTP2Server(opts Options) *h2.Server {
 	clientBehindProxy := func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
-		ip, isProxied := findClient(conn.(http2Conn).Conn, h, opts.Proxies())
+		ip, _, isProxied := findClient(conn.(http2Conn).Conn, h, opts.Proxies())
 		if !isProxied {
 			return netip.Addr{}
 		}

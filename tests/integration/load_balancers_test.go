@@ -177,6 +177,9 @@ func (b *balancedNodes) request(c caller) (node string) {
 	if got := seen.Headers["X-Real-Ip"]; !slices.Equal(got, []string{c.address}) {
 		b.t.Errorf("%s: the upstream learns the address %v, want %s", c.name, got, c.address)
 	}
+	if got := seen.Headers["X-Forwarded-For"]; len(got) != 1 || strings.Split(got[0], ",")[0] != c.address {
+		b.t.Errorf("%s: the upstream learns the chain %v, want it to begin with %s", c.name, got, c.address)
+	}
 	for name, values := range seen.Headers {
 		if slices.Contains(values, "/forged") {
 			b.t.Errorf("%s: the upstream receives %s from the client", c.name, name)

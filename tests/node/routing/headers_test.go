@@ -48,7 +48,7 @@ func TestForwardedHeaders(t *testing.T) {
 	}
 	const unchanged = "127.0.0.1|127.0.0.1|http|shop.example|80|"
 	f(direct, unchanged, all...)
-	f(proxied, "192.0.2.2|192.0.2.1, 192.0.2.2, 127.0.0.1|https|public.example|443|/eu/de", all...)
+	f(proxied, "192.0.2.2|192.0.2.2, 127.0.0.1|https|public.example|443|/eu/de", all...)
 	f(proxied, "192.0.2.1|192.0.2.1, 127.0.0.1|https|shop.example|8443|",
 		"X-Forwarded-For: 192.0.2.1", "X-Forwarded-Proto: WSS", "X-Forwarded-Port: 8443", "Connection: X-Forwarded-For, X-Forwarded-Proto")
 	// Many proxies pass on what the client has sent. It must not lead others to another host.
@@ -56,6 +56,40 @@ func TestForwardedHeaders(t *testing.T) {
 		f(proxied, unchanged, "X-Forwarded-Prefix: "+prefix)
 	}
 	f(proxied, unchanged, "X-Forwarded-Host: a@evil.example/", "X-Forwarded-Proto: javascript", "X-Forwarded-Port: 1/x")
+}
+
+// Many servers, such as uvicorn, take the first address in X-Forwarded-For for the client.
+func TestClientCannotForgeItsAddressForTheUpstream(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `routes:
+  - {path: /plain, upstream: "${UPSTREAM}"}
+  - {path: /cached, upstream: "${UPSTREAM}", cache: {}}
+  - {path: /copied, upstream: "${UPSTREAM}", request_headers: {set: {X-Copy: "{header:X-Forwarded-For}"}}}
+  - {path: /guarded, upstream: "${UPSTREAM}", forward_auth: {url: "${UPSTREAM}/check"}}`,
+		"trusted_proxies: [127.0.0.1, 198.51.100.0/24]")
+
+	received := make(chan http.Header, 2)
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { received <- r.Header })
+
+	for sent, want := range map[string]string{
+		"6.6.6.6, 192.0.2.1":               "192.0.2.1, 127.0.0.1",
+		"6.6.6.6, 192.0.2.1, 198.51.100.7": "192.0.2.1, 198.51.100.7, 127.0.0.1", // through a CDN
+		"6.6.6.6, 198.51.100.9, 192.0.2.1": "192.0.2.1, 127.0.0.1",               // the client names a trusted address
+		"6.6.6.6, unknown":                 "127.0.0.1",
+	} {
+		for path, requests := range map[string]int{"/plain": 1, "/cached": 1, "/copied": 1, "/guarded": 2} {
+			if got := n.Get(path, "X-Forwarded-For", sent).Status; got != 200 {
+				t.Fatalf("%s: got status %d", path, got)
+			}
+
+			for range requests {
+				h := <-received
+				if h.Get("X-Forwarded-For") != want || strings.Contains(fmt.Sprint(h), "6.6.6.6") {
+					t.Errorf("%s with %q: the upstream got %v, want %s", path, sent, h, want)
+				}
+			}
+		}
+	}
 }
 
 // Frameworks use these headers instead of the request line, so a client could reach another route or poison a cache.
