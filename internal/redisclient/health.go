@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
@@ -83,7 +85,8 @@ type HealthOptions struct {
 // Health is the circuit breaker that decides whether requests call Redis. All methods are safe for concurrent use.
 //
 //  1. It opens after [FailuresToOpen] failed calls in a row. A short stall of Redis or of this machine delays all calls
-//     in progress, so at most one timeout per redis.timeout_ms counts as a failure.
+//     in progress, so at most one timeout per redis.timeout_ms counts as a failure. An error about one key does
+//     not count, so only that key's callers are decided locally.
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once.
@@ -94,6 +97,8 @@ type Health struct {
 	client  *Client
 	timeout int64 // the timeout of a call, in nanoseconds
 	probe   func(ctx context.Context) (lostData bool, err error)
+
+	keyErrorLog zerolog.Logger // writes at most one line a minute
 
 	state    atomic.Int32
 	openedAt atomic.Int64  // when the breaker last opened after it was closed
@@ -133,6 +138,7 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 	h := &Health{
 		HealthOptions: o,
 		client:        client,
+		keyErrorLog:   o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute}),
 		opened:        make(chan struct{}, 1),
 		failures:      failures{backoff: minBackoff},
 	}
@@ -235,6 +241,33 @@ func (h *Health) Replied() { h.repliedAt.Store(h.Now()) }
 // Report counts the result of a call. err is nil if Redis has replied in time. If the breaker opens, Report tells the
 // watchers.
 func (h *Health) Report(err error) {
+	if h.isAboutOneKey(err) {
+		h.keyErrorLog.Warn().Err(err).Msg("redis: a key is unavailable, using local limits for its callers")
+		return
+	}
+	h.report(err)
+}
+
+// isAboutOneKey reports whether Redis has refused a call because of its keys or their hash slot. If that happens to all
+// keys, the probes fail too.
+func (h *Health) isAboutOneKey(err error) bool {
+	if err == nil || !isReply(err) {
+		return false
+	}
+
+	// Redis 6 wraps an error inside a script in a text of its own.
+	isForeignKey := strings.Contains(err.Error(), "WRONGTYPE")
+
+	// These are the replies for a slot that is half moved, or has no master. In the other modes, they mean that
+	// redis.mode is wrong.
+	isSlotError := func(prefix string) bool { return redis.HasErrorPrefix(err, prefix) }
+	slotErrors := []string{"TRYAGAIN", "ASK ", "MOVED ", "CLUSTERDOWN Hash slot not served"}
+
+	return isForeignKey || (h.client.mode == ModeCluster && slices.ContainsFunc(slotErrors, isSlotError))
+}
+
+// report is like Report, but counts every error.
+func (h *Health) report(err error) {
 	if errors.Is(err, ErrLate) {
 		h.lateAt.Store(h.Now())
 	}
@@ -333,7 +366,7 @@ func (h *Health) Run(ctx context.Context) {
 
 				err := h.probeOnce(ctx)
 				if err != nil && ctx.Err() == nil {
-					h.Report(err)
+					h.report(err)
 				}
 			}
 
@@ -419,10 +452,10 @@ func (h *Health) probeOnce(ctx context.Context) error {
 	return err
 }
 
-// prepare calls [Watcher.Prepare] on all watchers, and stops at the first error.
+// prepare calls [Watcher.Prepare] on all watchers, and stops at the first error that is not about one key.
 func (h *Health) prepare(ctx context.Context) error {
 	for _, w := range h.allWatchers() {
-		if err := w.Prepare(ctx); err != nil {
+		if err := w.Prepare(ctx); err != nil && !h.isAboutOneKey(err) {
 			return err
 		}
 	}

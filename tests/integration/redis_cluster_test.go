@@ -153,6 +153,7 @@ func TestRedisCluster(t *testing.T) {
 		{name: "LeasesSaveRoundTrips", run: testLeasesSaveRoundTrips},
 		{name: "Lockout", run: testLockoutInCluster},
 		{name: "SlotMoves", run: testSlotMoves},
+		{name: "SlotIsHalfMoved", run: testSlotIsHalfMoved},
 		{name: "MasterIsKilled", run: testMasterIsKilled}, // last: the master stays dead
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -288,6 +289,29 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 	charged := burst - tokensLeft(t, c.servers[1], b)
 	if charged < byRedis || charged > passed || passed != checks {
 		t.Errorf("%d of %d requests passed, %d of them by Redis, and %d were charged", passed, checks, byRedis, charged)
+	}
+}
+
+// An interrupted resharding leaves a slot on two masters. Only the callers of that slot are decided locally.
+func testSlotIsHalfMoved(t *testing.T, c *redisCluster) {
+	l := c.startLimiter(t, nil)
+	stuck := c.bucketOn(1, hourly("half-moved", 1000))
+	other := c.bucketOn(1, hourly("beside-half-moved", 1000))
+
+	slot := c.slot("rate:" + bucketKey(stuck))
+	c.do(2, "cluster", "setslot", slot, "importing", c.id(1))
+	c.do(1, "cluster", "setslot", slot, "migrating", c.id(2))
+	defer c.do(2, "cluster", "setslot", slot, "stable")
+	defer c.do(1, "cluster", "setslot", slot, "stable")
+
+	if _, byRedis := l.decide(4*redisclient.FailuresToOpen, stuck); byRedis > 0 {
+		t.Fatalf("Redis has decided %d requests, so the slot causes no errors", byRedis)
+	}
+	if allowed, byRedis := l.decide(1, other); allowed != 1 || byRedis != 1 {
+		t.Errorf("of another caller's request, %d passed and Redis decided %d, want 1 and 1", allowed, byRedis)
+	}
+	if log := l.log.String(); strings.Contains(log, "redis unavailable") || strings.Count(log, "TRYAGAIN") != 1 {
+		t.Errorf("got the log %s, want one line about the key and none about an outage", log)
 	}
 }
 
