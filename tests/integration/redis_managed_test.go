@@ -166,6 +166,8 @@ func TestRedisAdvice(t *testing.T) {
 	cluster := startRedisCluster(t).servers[0].Addr
 	ports := testutil.Ports(t, 3) // nothing listens on the first
 
+	withoutEndpoints := harness.StartRedisCluster(t, 1, "--cluster-preferred-endpoint-type", "unknown-endpoint")[0].Addr
+
 	sentinel := startSentinel(t, standalone).Addr
 	locked := startSentinel(t, standalone)
 	if err := locked.Client.Do(t.Context(), "acl", "setuser", "default", ">secret").Err(); err != nil {
@@ -196,6 +198,7 @@ func TestRedisAdvice(t *testing.T) {
 		"standalone for a sentinel":   {mode: "standalone", addr: sentinel, want: "set redis.mode to sentinel"},
 		"standalone for a replica":    {mode: "standalone", addr: replica, want: "the address of the master"},
 		"cluster for a single server": {mode: "cluster", addr: standalone.Addr, want: "set redis.mode to standalone"},
+		"cluster without endpoints":   {mode: "cluster", addr: withoutEndpoints, want: "cluster-preferred-endpoint-type"},
 		"cluster for a sentinel":      {mode: "cluster", addr: sentinel, want: "set redis.mode to sentinel"},
 
 		"sentinel for a single server": {
