@@ -31,7 +31,8 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "gateway.selector" . | nindent 4 }}
   ports:
-    - {name: gossip, port: 7946, targetPort: gossip}
+    # A service mesh such as Istio would otherwise try to detect the protocol.
+    - {name: gossip, port: 7946, targetPort: gossip, appProtocol: tcp}
 {{- if .Values.adminService.enabled }}
 ---
 apiVersion: v1

@@ -245,6 +245,8 @@ func TestValuesReachService(t *testing.T) {
 	const fields = `type: LoadBalancer, externalTrafficPolicy: Cluster, loadBalancerClass: a, loadBalancerSourceRanges: [10.0.0.0/8], ipFamilyPolicy: PreferDualStack`
 	expectYAML(t, "with a load balancer", spec(`service: {port: 81, `+fields+`}`),
 		`{ports: [{name: http, port: 81, targetPort: http, appProtocol: http}], `+fields+`}`)
+	expectYAML(t, "for gossip", render(t).services["gateway-gossip"].Spec.Ports,
+		`[{name: gossip, port: 7946, targetPort: gossip, appProtocol: tcp}]`)
 }
 
 // Helm merges mappings. A default burst would multiply the user's limit, and a default secret would sign tokens for the
