@@ -13,12 +13,17 @@ const maxClockOffset = 5 * time.Second
 
 // AckPayload implements [memberlist.PingDelegate]. It returns this node's time in Unix milliseconds, which memberlist
 // adds to the response to a probe, so that the prober can detect clock skew.
-func (d delegate) AckPayload() []byte { return binary.AppendVarint(nil, d.p.table.now().UnixMilli()) }
+func (d delegate) AckPayload() []byte {
+	d.p.wasReached.Store(true)
+	return binary.AppendVarint(nil, d.p.table.now().UnixMilli())
+}
 
 // NotifyPingComplete implements [memberlist.PingDelegate]. It estimates a member's clock offset from the time in its
 // response to a probe, and logs when skew appears or disappears. As in NTP, the estimate is off by at most half of the
 // round trip.
 func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, payload []byte) {
+	d.p.wasReached.Store(true)
+
 	theirMillis, size := binary.Varint(payload)
 	if size <= 0 {
 		return

@@ -58,6 +58,7 @@ func (p *Peer) open() error {
 
 	p.workers.Go(p.receive)
 	p.workers.Go(p.logChanges)
+	p.workers.Go(p.watchReachability)
 	return nil
 }
 

@@ -175,7 +175,7 @@ func TestMeta(t *testing.T) {
 	want := wireMeta{
 		Started: 1234567890123456789,
 		Version: "v1.2.3",
-		Meta:    Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true},
+		Meta:    Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true, Unreachable: true},
 	}
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)

@@ -6,7 +6,7 @@ import (
 )
 
 // Meta is the node metadata that other members act on, for example to compute their share of a limit. It is sent when
-// it changes, and costs nothing otherwise. Its encoding has at most 100 bytes.
+// it changes, and costs nothing otherwise. Its encoding has at most 120 bytes.
 type Meta struct {
 	// WithoutRedis means that the node cannot use Redis at the moment, so it enforces its share of the rate limits
 	// locally.
@@ -17,6 +17,8 @@ type Meta struct {
 	ConfigHash string `json:"config,omitempty"`
 	// Rejected means that the node's configuration file is invalid, so it runs an earlier configuration.
 	Rejected bool `json:"rejected,omitempty"`
+	// Unreachable means that the node has other members, but receives no gossip from them. The Peer sets it.
+	Unreachable bool `json:"deaf,omitempty"` // short, because memberlist allows 512 bytes for all metadata
 }
 
 // protocolLevel is the version of the cluster protocol that this node advertises to the other members. A release that

@@ -70,6 +70,7 @@ type Peer struct {
 	// needsRebind is true while there is no running instance: rebind has closed the old one, and the new one has not
 	// started yet or has failed to start.
 	needsRebind atomic.Bool
+	wasReached  atomic.Bool // a probe or its response has arrived since the last check, see watchReachability
 	keys        transport.Keyring
 	table       *memberTable
 	topics      topics

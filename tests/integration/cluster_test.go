@@ -177,3 +177,54 @@ func readFile(t *testing.T, path string) string {
 	}
 	return string(text)
 }
+
+// A node whose gossip port is closed is dropped by the others, and then rejoins by itself, again and again.
+func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
+	t.Parallel()
+	ports := testutil.Ports(t, 4)
+	addrs := testutil.Addresses(ports)
+	closedPort := addrs[3]
+
+	var nodes []*harness.Node
+	for i, advertised := range []string{addrs[0], addrs[1], closedPort} {
+		config := harness.Config{
+			Bind:      addrs[i],
+			Advertise: advertised,
+			Join:      addrs[0],
+			Routes:    []string{`path: "/", respond: {body: ok}`},
+		}
+		nodes = append(nodes, harness.Start(t, config.YAML()))
+	}
+
+	// problemsOf returns what a node's status says about the closed port.
+	problemsOf := func(n *harness.Node) (texts string) {
+		var view struct {
+			Problems []struct{ Text, Cause string }
+		}
+		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		for _, p := range view.Problems {
+			if strings.Contains(p.Cause, closedPort) {
+				texts += p.Text
+			}
+		}
+		return texts
+	}
+
+	testutil.Eventually(t, "the node reports its own port", func() bool {
+		return strings.HasSuffix(problemsOf(nodes[2]), "receives no gossip")
+	})
+	testutil.Eventually(t, "the first node reports the port", func() bool { return problemsOf(nodes[0]) != "" })
+
+	// The log shows each phase, however short it is.
+	isDegradedAnd := func(event string, times int) func() bool {
+		return func() bool {
+			hasHappened := strings.Count(nodes[0].Log.String(), `"message":"`+event+`"`) >= times
+			if problemsOf(nodes[0]) == "" {
+				t.Fatal("the status of the first node does not show the closed port")
+			}
+			return hasHappened
+		}
+	}
+	testutil.Eventually(t, "the first node drops the third", isDegradedAnd("node lost", 1))
+	testutil.Eventually(t, "the third node rejoins", isDegradedAnd("node joined", 3))
+}
