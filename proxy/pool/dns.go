@@ -40,7 +40,7 @@ func (p *Pool) applyLookup() {
 	// Only the first failure in a row is logged.
 	if state.Err != nil && !p.dns.isFailing {
 		p.env.Log.Warn().Err(state.Err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
-			Msg("cannot resolve upstream, keeping last known addresses")
+			Msg("cannot resolve upstream")
 	}
 	p.dns.isFailing = state.Err != nil
 }

@@ -95,10 +95,12 @@ var prepareContainers = sync.OnceValue(func() error {
 	return nil
 })
 
-// Docker runs a command of the docker program, which must succeed.
-func Docker(tb testing.TB, args ...string) {
+// Docker runs a command of the docker program, which must succeed, and returns its output.
+func Docker(tb testing.TB, args ...string) string {
 	tb.Helper()
-	if out, err := exec.Command("docker", args...).CombinedOutput(); err != nil {
+	out, err := exec.Command("docker", args...).CombinedOutput()
+	if err != nil {
 		tb.Fatalf("docker %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
+	return strings.TrimSpace(string(out))
 }

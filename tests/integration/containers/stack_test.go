@@ -31,20 +31,26 @@ type stack struct {
 	nodes      []*harness.Node // are the same gateways, for requests that bypass nginx
 }
 
-// startStack returns when the gateways have formed a cluster and use Redis.
-func startStack(t *testing.T, config string) *stack {
+// newStack returns a network without containers.
+func newStack(t *testing.T) *stack {
 	t.Helper()
 	harness.RequireContainers(t)
-	gatewayImage := buildImage(t, "gateway")
-	echoImage := buildImage(t, "echo")
 
 	private, err := network.New(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	testcontainers.CleanupNetwork(t, private)
+	return &stack{t: t, network: private}
+}
 
-	s := &stack{t: t, network: private}
+// startStack returns when the gateways have formed a cluster and use Redis.
+func startStack(t *testing.T, config string) *stack {
+	t.Helper()
+	s := newStack(t)
+	gatewayImage := buildImage(t, "gateway")
+	echoImage := buildImage(t, "echo")
+
 	s.startRedis()
 	s.startUpstream(echoImage)
 	for range 3 {
@@ -84,12 +90,17 @@ func (s *stack) startUpstream(image string) {
 	upstream := s.start("upstream", image,
 		harness.WithPort("8080/tcp", testutil.Ports(s.t, 1)[0]),
 		testcontainers.WithWaitStrategy(wait.ForHTTP("/health").WithPort("8080/tcp")))
+	s.upstreamIP = s.addressOf(upstream)
+}
 
-	ip, err := upstream.ContainerIP(s.t.Context())
+// addressOf returns the IP address of a container in the network.
+func (s *stack) addressOf(container testcontainers.Container) string {
+	s.t.Helper()
+	ip, err := container.ContainerIP(s.t.Context())
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.upstreamIP = ip
+	return ip
 }
 
 // startGateway wires a gateway with the variables that docker-compose.yml uses.
