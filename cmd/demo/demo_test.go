@@ -276,7 +276,7 @@ func TestDemo(t *testing.T) {
 	if err := d.input.Close(); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "all requests pass again", func() bool { // the breaker ramps traffic up slowly
+	testutil.Eventually(t, "all requests pass again", func() bool { // the other nodes close their breakers later
 		status, _ := d.get("/api/users/42", d.token)
 		return status == 200
 	})

@@ -28,7 +28,7 @@ routes:
   - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: hour, burst: 1}, {rate: 1, per: day, shadow: true}]}
   - {path: "/checked", upstream: "${CHECKED}", health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 60000}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, failure_ratio: 1, open_ms: 60000}} # failure_ratio allows no trials
 `
 
 // gateway is a node with [allFeatures].

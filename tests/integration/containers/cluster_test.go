@@ -5,6 +5,7 @@ package containers
 import (
 	"fmt"
 	"maps"
+	"strings"
 	"testing"
 
 	"github.com/testcontainers/testcontainers-go"
@@ -130,5 +131,10 @@ func (s *stack) testBreaker(t *testing.T) {
 		node.Get("/failing")
 	}
 	waitForBreakers("open", nodes...)
-	harness.Request(t, "GET", s.nginx+"/failing", "").CheckProblem(t, 503, "circuit-open")
+
+	// nginx is a new client, so each node gives it a trial, and then one each second.
+	testutil.Eventually(t, "the breaker refuses a request", func() bool {
+		got := harness.Request(t, "GET", s.nginx+"/failing", "")
+		return got.Status == 503 && strings.Contains(got.Body, "circuit-open")
+	})
 }

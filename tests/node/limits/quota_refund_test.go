@@ -75,7 +75,7 @@ func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 	f("refused", deadUpstream, "2×502", 0)
 	f("refused with HTTP2", `upstream: "h2c://127.0.0.1:1"`, "2×502", 0)
 	f("refused twice", deadUpstream+", retry: {attempts: 1, backoff_ms: 0}", "2×502", 0)
-	f("open breaker", deadUpstream+", breaker: {failures: 1, open_ms: 600000}", "1×502 1×503", 0)
+	f("open breaker", deadUpstream+", breaker: {failures: 1, failure_ratio: 1, open_ms: 600000}", "1×502 1×503", 0)
 	f("failed handshake", `upstream: "https://${ADDR}"`, "2×502", 0)
 	f("WebSocket", deadUpstream, "2×502", 0, "Connection", "Upgrade", "Upgrade", "websocket",
 		"Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ==")

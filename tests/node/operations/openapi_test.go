@@ -122,7 +122,7 @@ routes:
   - {path: "/daily", upstream: "${UPSTREAM}", rate_limit: [{quota: 1, per: day}]}
   - {path: "/single/*", upstream: "${UPSTREAM}", rate_limit: [{concurrency: 1}]}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, open_ms: 600000}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, failure_ratio: 1, open_ms: 600000}} # failure_ratio allows no trials
 `
 
 func TestErrorResponsesMatchOpenAPI(t *testing.T) {

@@ -475,7 +475,7 @@ func boundCases() []refusalCase {
 		{
 			name:    "breaker",
 			problem: problem.CircuitOpen,
-			route:   `upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 600000}`,
+			route:   `upstream: "http://127.0.0.1:1", breaker: {failures: 2, failure_ratio: 1, open_ms: 600000}`, // no trials
 			provoke: gets(3),
 			want:    "breaker.failures is 2, breaker.open_ms is 600000",
 		},

@@ -8,7 +8,8 @@ import (
 
 func TestBreakerCanBeSwitchedOff(t *testing.T) {
 	t.Parallel()
-	const on = `routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: {failures: 1, open_ms: 3600000}}]`
+	// Without failure_ratio, a request that comes a second late would be a trial.
+	const on = `routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: {failures: 1, failure_ratio: 1, open_ms: 3600000}}]`
 	for name, off := range map[string]string{
 		"in the route":     `routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: off}]`,
 		"in another route": `routes: [{path: "/*", upstream: "${UPSTREAM}"}, {path: /a, upstream: "${UPSTREAM}", breaker: off}]`,
