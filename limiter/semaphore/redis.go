@@ -13,7 +13,6 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
@@ -29,8 +28,8 @@ const (
 	queueTTL     = 3 * time.Second
 	queueRenewal = time.Second
 
-	// syncBackoff is the pause after a failed sync. It is short, because other requests may be waiting for the permits
-	// that the sync releases.
+	// syncBackoff is how long a semaphore is left out of syncs after one has failed for it. It is short, because other
+	// requests may be waiting for the permits that the sync releases.
 	syncBackoff = 20 * time.Millisecond
 	// failuresToGrant is the number of consecutive failed syncs after which a node grants permits to its queue from its
 	// own share. Waiting for the circuit breaker to open is not enough: while one master of a Redis Cluster is down,
@@ -293,8 +292,28 @@ func (s *Set) renewLocked(sem *semaphore) {
 
 // syncSoonLocked schedules a sync that includes the semaphore.
 func (s *Set) syncSoonLocked(sem *semaphore) {
+	if sem.isBackingOff {
+		return // backOffLocked has scheduled it
+	}
+
 	s.dirty[sem] = struct{}{}
 	s.wakeSync()
+}
+
+// backOffLocked postpones the next sync of a semaphore by syncBackoff. Other semaphores do not wait, because the error
+// may concern only this one's keys. Their next requests would be rejected for permits that are already free.
+func (s *Set) backOffLocked(sem *semaphore) {
+	sem.isBackingOff = true
+
+	time.AfterFunc(syncBackoff, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+
+		sem.isBackingOff = false
+		if sem.renew || len(sem.released) > 0 {
+			s.syncSoonLocked(sem)
+		}
+	})
 }
 
 // wakeSync tells [Set.run] that a sync is due. It does not block.
@@ -355,7 +374,6 @@ func (s *Set) run() {
 			err := s.sync(s.ctx, withGrants)
 			if err != nil && s.ctx.Err() == nil {
 				s.health.Report(err)
-				deadline.Sleep(s.ctx, syncBackoff)
 			}
 		}
 	}
@@ -433,6 +451,8 @@ func (s *Set) applySync(c *call) {
 	s.noteReplyLocked(c)
 
 	if c.err != nil {
+		s.backOffLocked(sem)
+
 		for _, p := range c.released {
 			hasExpired := time.Since(p.since) >= permitTTL
 			if !hasExpired {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -343,6 +344,31 @@ func TestShadowLimit(t *testing.T) {
 		if len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
 			t.Errorf("%d semaphores, %d pending permits and %d changes are left",
 				len(s.active), len(s.pending), len(s.dirty))
+		}
+	})
+}
+
+// Redis refuses the calls for one key, as for a hash slot that is half moved. Other callers' releases must not wait.
+func TestErrorAboutOneKeyDoesNotAffectOtherCallers(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		node := newTest(t, use(r))
+		limit := parallel("c", 1)
+
+		held := acquire(t.Context(), node, limiter.Bucket{Limit: limit, Key: "stuck"})
+		keyCount := regexp.MustCompile(`3(\r\n\$\d+\r\nrate:test:\{c:stuck)`)
+		r.Requests(func(b []byte) ([]byte, bool) { // with too few keys, the script fails
+			return keyCount.ReplaceAll(b, []byte("0$1")), true
+		})
+		held.release()
+
+		for i := range 200 {
+			d := acquire(t.Context(), node, limiter.Bucket{Limit: limit, Key: "ann"})
+			if !d.Allowed || d.Source != limiter.SourceRedis {
+				t.Fatalf("request %d: got %+v", i, d)
+			}
+			d.release()
+			wait(time.Millisecond)
 		}
 	})
 }
