@@ -56,7 +56,7 @@ func (d *containerDNS) reverse(ctx context.Context, _ string) ([]string, error) 
 const containerAddr = "172.18.0.2:80"
 
 // Old addresses are kept, so that an outage of DNS loses nothing, but must not lead to the service that gets them next.
-// The lookup fails with the same error in both cases. Either is easy to get at the cost of the other.
+// The lookup fails with the same error in both cases, so one test has both.
 func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 	t.Parallel()
 

@@ -27,7 +27,8 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 			return dial(ctx, network, addr)
 		}
 
-		ips, lookupErr := r.Lookup(ctx, host)
+		name := r.sharedName(host)
+		ips, lookupErr := r.lookUp(ctx, name, !name.isDistrusted(port))
 		if lookupErr != nil && len(ips) == 0 {
 			// Wrap the error as package net does. Callers recognize a dial error, and then know that nothing was sent.
 			return nil, &net.OpError{Op: "dial", Net: network, Err: lookupErr}
@@ -36,8 +37,8 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 		conn, err := dialAny(ctx, ips, func(ctx context.Context, ip netip.Addr) (net.Conn, error) {
 			return dial(ctx, network, net.JoinHostPort(ip.Unmap().String(), port))
 		})
-		if r.options.IsStrict && mayHaveMoved(err) && ctx.Err() == nil {
-			r.sharedName(host).markSuspect()
+		if r.options.DistrustAfterDialError && mayHaveMoved(err) {
+			name.distrust(port)
 		}
 		if err != nil && lookupErr != nil {
 			// The server may have moved, so name both errors. Callers classify the failure by the dial error alone.
@@ -54,14 +55,14 @@ func splitName(addr string) (host, port string, isName bool) {
 }
 
 // mayHaveMoved reports whether the error of a dial can mean that the server has given up its address. It cannot if this
-// process has run out of file descriptors or ports.
+// process has canceled the dial, or has run out of file descriptors or ports.
 func mayHaveMoved(err error) bool {
 	isLocal := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
-	return err != nil && !isLocal
+	return err != nil && !isLocal && !errors.Is(err, context.Canceled)
 }
 
-// CloseWhenGone returns conn, which [Resolver.Dialer] has opened to a host:port, as a connection that is closed if the
-// host's addresses are removed. Otherwise, a long-lived connection that has reached a new owner would stay there.
+// CloseWhenGone returns conn, which [Resolver.Dialer] has opened to a host:port, as a connection that is closed if its
+// address is removed. Otherwise, a long-lived connection that has reached a new owner would stay there.
 // Closing conn must not block.
 func (r *Resolver) CloseWhenGone(addr string, conn net.Conn) net.Conn {
 	host, _, _ := splitName(addr)
@@ -69,14 +70,19 @@ func (r *Resolver) CloseWhenGone(addr string, conn net.Conn) net.Conn {
 	r.mu.Lock()
 	name := r.shared[host]
 	r.mu.Unlock()
-	if name == nil {
-		return conn // the host is an IP address
+
+	remote, isTCP := conn.RemoteAddr().(*net.TCPAddr)
+	if name == nil || !isTCP {
+		return conn // it does not come from a lookup
 	}
 
 	name.mu.Lock()
 	defer name.mu.Unlock()
 
-	name.conns[conn] = struct{}{}
+	name.conns[conn] = remote.AddrPort().Addr().Unmap()
+	if name.state.Err != nil {
+		name.closeStrayConnsLocked() // the address may have been removed during the dial
+	}
 	return &namedConn{Conn: conn, name: name}
 }
 

@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -14,8 +15,11 @@ import (
 const (
 	// RefreshInterval is the time between the background lookups of a name.
 	RefreshInterval = 5 * time.Second
-	// overdueLookup is how long a background lookup may run before the owners of the addresses are checked.
+	// overdueLookup is how long a lookup may run before the previous addresses count as unconfirmed.
 	overdueLookup = time.Second
+	// minNotFoundGap is the least time between the two answers "no such host" that remove the addresses. Callers can
+	// start lookups at any time, and a brief mistake of DNS must not close their connections.
+	minNotFoundGap = RefreshInterval / 2
 )
 
 // Name is a host name whose addresses are kept current. It runs one lookup at a time, and is safe for concurrent use.
@@ -31,26 +35,32 @@ type Name struct {
 	state   State
 	running chan struct{} // closed when the current lookup finishes; nil if none is running
 
-	successes int                  // counts the successful lookups
 	owners    map[netip.Addr]owner // of state.Addrs
+	successes int                  // counts the successful lookups
+	doubts    doubts
 
-	usedAt time.Time             // see [Resolver.Unresolved]
-	conns  map[net.Conn]struct{} // see [Resolver.CloseWhenGone]
+	usedAt time.Time               // see [Resolver.Unresolved]
+	conns  map[net.Conn]netip.Addr // with their remote addresses, see [Resolver.CloseWhenGone]
+}
+
+// doubts is what has spoken against the addresses of a name since its last successful lookup.
+type doubts struct {
+	notFoundSince time.Time // the first of the latest answers "no such host" in a row
+	reassigned    error     // names an address that has a new owner
+	failedPorts   []string  // see [Options.DistrustAfterDialError]
 }
 
 // State is what is known about a [Name].
 type State struct {
-	// Addrs are from the last successful lookup, even if Err is set, unless the name is gone. They must not be
+	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. They must not be
 	// modified.
 	Addrs []netip.Addr
-	// Err says why the name does not resolve. It is nil until the first lookup has finished.
+	// Err says why the name does not resolve. It is nil after a successful lookup, and before the first has finished.
 	Err error
 	// UpdatedAt is when Addrs or Err were last set.
 	UpdatedAt time.Time
 	// StartedAt is when the latest lookup began, which may still be running.
 	StartedAt time.Time
-
-	isSuspect bool // connecting has failed since the last successful lookup, see [Options.IsStrict]
 }
 
 // Watch looks up a host name every [RefreshInterval], until [Name.Close] or [Resolver.Close]. For an earlier lookup,
@@ -61,7 +71,7 @@ func (r *Resolver) Watch(host string, onUpdate func()) *Name {
 		host:     host,
 		onUpdate: onUpdate,
 		owners:   map[netip.Addr]owner{},
-		conns:    map[net.Conn]struct{}{},
+		conns:    map[net.Conn]netip.Addr{},
 	}
 	n.ctx, n.cancel = context.WithCancel(r.ctx)
 
@@ -79,13 +89,14 @@ func (n *Name) State() State {
 	return n.state
 }
 
-// Refresh starts a lookup unless one is running. The channel is closed when that lookup has updated the state, and
-// onUpdate has returned. It is nil if the resolver is closed.
-func (n *Name) Refresh() (done <-chan struct{}) {
+// Refresh returns the running lookup. If there is none, it starts one, unless the state is younger than maxAge or the
+// resolver is closed; it then returns nil. The channel is closed when the lookup has updated the state, and onUpdate
+// has returned.
+func (n *Name) Refresh(maxAge time.Duration) (done <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if n.running != nil {
+	if n.running != nil || time.Since(n.state.UpdatedAt) < maxAge {
 		return n.running
 	}
 
@@ -97,7 +108,7 @@ func (n *Name) Refresh() (done <-chan struct{}) {
 	return n.running
 }
 
-// run refreshes the name until it is closed.
+// run refreshes the name until it is closed. If DNS does not confirm the addresses in time, it checks their owners.
 func (n *Name) run() {
 	ticker := time.NewTicker(RefreshInterval)
 	defer ticker.Stop()
@@ -113,7 +124,7 @@ func (n *Name) run() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-n.Refresh():
+		case <-n.Refresh(0):
 			isConfirmed = n.State().Err == nil
 		case <-time.After(overdueLookup):
 		}
@@ -135,55 +146,96 @@ func (n *Name) lookUp() {
 		err = errors.New("no addresses found")
 	}
 
-	done := n.finish(addrs, err)
+	if err == nil {
+		n.recordSuccess(addrs)
+	} else {
+		n.recordFailure(err)
+	}
 	if n.ctx.Err() == nil {
 		n.onUpdate()
 	}
-	close(done)
+
+	n.mu.Lock()
+	close(n.running)
+	n.running = nil
+	n.mu.Unlock()
 
 	if err == nil {
 		n.learnOwners()
 	}
 }
 
-// finish records the result of the running lookup, and returns the channel on which its callers wait.
-func (n *Name) finish(addrs []netip.Addr, err error) (done chan struct{}) {
+func (n *Name) recordSuccess(addrs []netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	switch {
-	case err == nil:
-		n.successes++
-		n.state.Addrs = addrs
-		n.state.isSuspect = false
-		maps.DeleteFunc(n.owners, func(addr netip.Addr, _ owner) bool { return !slices.Contains(addrs, addr) })
-	case isNotFound(err) && isNotFound(n.state.Err):
-		n.removeAddrsLocked()
+	// While the old addresses were unconfirmed, a connection may have reached a new owner. At other times, connections
+	// stay open, because some name servers return a different subset of the addresses each time.
+	wasUnconfirmed := n.state.Err != nil || time.Since(n.state.StartedAt) >= overdueLookup
+
+	n.setAddrsLocked(addrs, nil)
+	n.successes++
+	n.doubts = doubts{}
+
+	if wasUnconfirmed {
+		n.closeStrayConnsLocked()
 	}
+}
+
+func (n *Name) recordFailure(err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	addrs := n.state.Addrs
+	switch {
+	case !isNotFound(err):
+		n.doubts.notFoundSince = time.Time{}
+	case n.doubts.notFoundSince.IsZero():
+		n.doubts.notFoundSince = time.Now()
+	case time.Since(n.doubts.notFoundSince) >= minNotFoundGap:
+		addrs = nil
+	}
+
+	n.setAddrsLocked(addrs, cmp.Or(n.doubts.reassigned, err)) // a new owner says more than a timeout
+	if len(addrs) == 0 {
+		n.closeStrayConnsLocked()
+	}
+}
+
+// setAddrsLocked updates the state, and forgets the owners of other addresses.
+func (n *Name) setAddrsLocked(addrs []netip.Addr, err error) {
+	n.state.Addrs = addrs
 	n.state.Err = err
 	n.state.UpdatedAt = time.Now()
 
-	done = n.running
-	n.running = nil
-	return done
+	maps.DeleteFunc(n.owners, func(addr netip.Addr, _ owner) bool { return !slices.Contains(addrs, addr) })
 }
 
-// removeAddrsLocked is called when the name is gone.
-func (n *Name) removeAddrsLocked() {
-	n.state.Addrs = nil
-	clear(n.owners)
-
-	for conn := range n.conns {
-		_ = conn.Close()
+// closeStrayConnsLocked closes the connections to addresses that the name no longer has.
+func (n *Name) closeStrayConnsLocked() {
+	for conn, remote := range n.conns {
+		isRemote := func(addr netip.Addr) bool { return addr.Unmap() == remote }
+		if !slices.ContainsFunc(n.state.Addrs, isRemote) {
+			_ = conn.Close()
+			delete(n.conns, conn)
+		}
 	}
-	clear(n.conns)
 }
 
-// markSuspect records that no address has accepted a connection, see [Options.IsStrict].
-func (n *Name) markSuspect() {
+// distrust records that no address has accepted a connection on a port, see [Options.DistrustAfterDialError].
+func (n *Name) distrust(port string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.state.isSuspect = true
+
+	if !slices.Contains(n.doubts.failedPorts, port) {
+		n.doubts.failedPorts = append(n.doubts.failedPorts, port)
+	}
+}
+
+func (n *Name) isDistrusted(port string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Contains(n.doubts.failedPorts, port)
 }
 
 func (n *Name) markUsed() {

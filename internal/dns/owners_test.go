@@ -1,8 +1,10 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -38,10 +40,10 @@ func (h *fakeHost) get() hostState {
 
 var errServerFailure = errors.New("server misbehaving")
 
-func (h *fakeHost) newResolver(isStrict bool) *Resolver {
+func (h *fakeHost) newResolver(distrusts bool) *Resolver {
 	return NewResolver(Options{
-		IsStrict:   isStrict,
-		StaleDelay: 50 * time.Millisecond,
+		DistrustAfterDialError: distrusts,
+		StaleDelay:             50 * time.Millisecond,
 		Lookup: func(_ context.Context, host string) ([]netip.Addr, error) {
 			if state := h.get(); state.isDNSDown || state.container != host {
 				return nil, errServerFailure
@@ -62,21 +64,32 @@ func (h *fakeHost) dial(context.Context, string, string) (net.Conn, error) {
 	if h.get().container == "" {
 		return nil, syscall.ECONNREFUSED
 	}
-	conn, _ := net.Pipe()
-	return conn, nil
+	return newFakeConn("172.18.0.2"), nil
 }
+
+type fakeConn struct {
+	net.Conn
+	remote net.Addr
+}
+
+func newFakeConn(ip string) net.Conn {
+	conn, _ := net.Pipe()
+	return fakeConn{Conn: conn, remote: &net.TCPAddr{IP: net.ParseIP(ip)}}
+}
+
+func (c fakeConn) RemoteAddr() net.Addr { return c.remote }
 
 func isOpen(conn net.Conn) bool { return conn.SetDeadline(time.Time{}) == nil }
 
-// The connections to HTTPS_PROXY and, with IsStrict, to Redis survive an outage of DNS, but do not reach a new owner.
+// The connections to HTTPS_PROXY and, with DistrustAfterDialError, to Redis survive an outage of DNS, but do not reach a new owner.
 // TestOldAddressServesOnlyItsOwnService in package proxy checks the same for upstreams.
 func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 	t.Parallel()
-	for name, isStrict := range map[string]bool{"default": false, "strict": true} {
+	for name, distrusts := range map[string]bool{"default": false, "distrusts": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				host := &fakeHost{}
-				r := host.newResolver(isStrict)
+				r := host.newResolver(distrusts)
 				defer r.Close()
 
 				// step changes the host, waits, and then connects.
@@ -100,7 +113,11 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 				}
 
 				step("during a restart", hostState{isDNSDown: true}, 0, false)
-				step("after a restart while DNS is down", hostState{container: "redis", isDNSDown: true}, 0, !isStrict)
+				step("after a restart while DNS is down", hostState{container: "redis", isDNSDown: true}, 0, !distrusts)
+				if _, err := r.Dialer(host.dial)(t.Context(), "tcp", "redis:26379"); err != nil {
+					t.Errorf("the restart has affected another port: %v", err)
+				}
+
 				step("after the outage", hostState{container: "redis"}, 0, true)
 				if len(r.Unresolved()) != 0 {
 					t.Errorf("after the outage, got unresolved: %v", r.Unresolved())
@@ -113,7 +130,7 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 				step("when the service is back", hostState{container: "redis"}, 0, true)
 
 				step("after a stop", hostState{}, 0, false)
-				step("before a new owner is noticed", hostState{container: "stranger"}, 0, !isStrict)
+				step("before a new owner is noticed", hostState{container: "stranger"}, 0, !distrusts)
 			})
 		})
 	}
@@ -129,7 +146,7 @@ func TestLostReverseLookupIsRepeated(t *testing.T) {
 		time.Sleep(RefreshInterval + time.Second)
 
 		host.set(hostState{container: "web"})
-		time.Sleep(ownerTTL)
+		time.Sleep(RefreshInterval)
 		host.set(hostState{container: "billing"})
 		time.Sleep(RefreshInterval)
 
@@ -156,4 +173,129 @@ func TestUnusedNameIsNotReported(t *testing.T) {
 			t.Errorf("got %v, want no name", got)
 		}
 	})
+}
+
+// scriptedDNS answers with the values that a test has set last.
+type scriptedDNS struct {
+	mu     sync.Mutex
+	addrs  []netip.Addr
+	err    error
+	owners map[string]string // by address; the default is "redis"
+}
+
+func (d *scriptedDNS) set(err error, owners map[string]string, addrs ...string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	d.err = err
+	d.owners = owners
+	d.addrs = nil
+	for _, addr := range addrs {
+		d.addrs = append(d.addrs, netip.MustParseAddr(addr))
+	}
+}
+
+func (d *scriptedDNS) newResolver() *Resolver {
+	return NewResolver(Options{
+		StaleDelay: time.Second,
+		Lookup: func(context.Context, string) ([]netip.Addr, error) {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			return d.addrs, d.err
+		},
+		Reverse: func(_ context.Context, ip string) ([]string, error) {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			return []string{cmp.Or(d.owners[ip], "redis")}, nil
+		},
+	})
+}
+
+// The name has the addresses 10.0.0.1 and 10.0.0.2, with a connection to each.
+func TestWhichAddressesAndConnectionsStay(t *testing.T) {
+	t.Parallel()
+	notFound := &net.DNSError{Err: "no such host", IsNotFound: true}
+
+	f := func(name string, play func(d *scriptedDNS, lookUp func()), want string) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d := &scriptedDNS{}
+				d.set(nil, nil, "10.0.0.1", "10.0.0.2")
+				r := d.newResolver()
+				defer r.Close()
+
+				lookUp := func() {
+					_, _ = r.Lookup(t.Context(), "redis")
+					synctest.Wait()
+				}
+				lookUp()
+				first := r.CloseWhenGone("redis:1", newFakeConn("10.0.0.1"))
+				second := r.CloseWhenGone("redis:1", newFakeConn("10.0.0.2"))
+
+				play(d, lookUp)
+
+				addrs, err := r.Lookup(t.Context(), "redis")
+				if got := fmt.Sprint(addrs, isOpen(first), isOpen(second), err); got != want {
+					t.Errorf("got the addresses, open connections and error %q, want %q", got, want)
+				}
+			})
+		})
+	}
+
+	f("one address has a new owner", func(d *scriptedDNS, _ func()) {
+		d.set(errServerFailure, map[string]string{"10.0.0.1": "billing"})
+		time.Sleep(time.Minute)
+	}, "[10.0.0.2] false true lookup redis: no answer, and its address 10.0.0.1 now belongs to billing")
+
+	f("the name moves before a new owner is noticed", func(d *scriptedDNS, lookUp func()) {
+		d.set(errServerFailure, nil)
+		lookUp()
+		d.set(nil, nil, "10.0.0.2", "10.0.0.3")
+	}, "[10.0.0.2 10.0.0.3] false true <nil>")
+
+	f("DNS returns another subset", func(d *scriptedDNS, _ func()) {
+		d.set(nil, nil, "10.0.0.3")
+	}, "[10.0.0.3] true true <nil>")
+
+	f("no such host for a moment", func(d *scriptedDNS, lookUp func()) {
+		d.set(notFound, nil)
+		lookUp()
+	}, "[10.0.0.1 10.0.0.2] true true lookup : no such host")
+
+	f("no such host for some seconds", func(d *scriptedDNS, lookUp func()) {
+		d.set(notFound, nil)
+		lookUp()
+		time.Sleep(3 * time.Second)
+	}, "[] false false lookup : no such host")
+}
+
+// Go's resolver would go on to the next search domain after REFUSED, and report its "no such host".
+func TestRefusalCountsAsServerFailure(t *testing.T) {
+	t.Parallel()
+	server, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+
+	go func() {
+		message := make([]byte, 1500)
+		for {
+			n, client, err := server.ReadFrom(message)
+			if err != nil {
+				return
+			}
+			message[2] |= 0x80    // a response
+			message[3] = 0x80 | 5 // recursion is available; REFUSED
+			_, _ = server.WriteTo(message[:n], client)
+		}
+	}()
+
+	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return dialNameServer(ctx, "udp", server.LocalAddr().String())
+	}}
+	_, err = resolver.LookupNetIP(t.Context(), "ip4", "web.test.")
+	if dnsErr, ok := errors.AsType[*net.DNSError](err); !ok || !dnsErr.IsTemporary {
+		t.Errorf("got %#v, want a temporary error, which StrictErrors reports", err)
+	}
 }

@@ -15,21 +15,20 @@
 // A failed lookup keeps the last known addresses, so that an outage of DNS loses nothing. But the name may instead be
 // gone, and its addresses given to another service. They are removed in two cases:
 //
-//  1. DNS has answered "no such host" twice in a row.
-//  2. Lookups fail in another way or hang, and the reverse name of an address has changed. Docker passes the query for
-//     a stopped container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which
-//     container has an address now.
+//  1. All of them, if DNS has answered "no such host" twice in a row, some seconds apart.
+//  2. A private address, if lookups fail or hang and its reverse name has changed. Docker passes the query for a stopped
+//     container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which container
+//     has an address now.
 //
 // # Trade-offs
 //
-// A new owner can be reached for some seconds, and for as long as DNS answers nothing at all. Dropping an address when
-// a connection fails would not prevent that, because the owner can change between two requests. It would also cut off a
-// server that restarts during an outage of DNS. See [Options.IsStrict] for callers that accept this.
+// A new owner can be reached for some seconds, and for as long as lookups fail and no reverse lookup names it. Dropping
+// an address when a connection fails would not prevent that, because the owner can change between two requests. It
+// would also cut off a server that restarts during an outage of DNS. [Options.DistrustAfterDialError] accepts that.
 package dns
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"net"
 	"net/netip"
@@ -53,24 +52,6 @@ type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
 // ReverseFunc returns the names of an IP address.
 type ReverseFunc func(ctx context.Context, ip string) ([]string, error)
 
-// System asks the machine's resolver, whose own timeouts limit the lookup.
-func System(ctx context.Context, host string) ([]netip.Addr, error) {
-	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	if isNotFound(err) {
-		// With search domains, "no such host" can hide a timeout for one of the names. StrictErrors reveals it, but
-		// would also fail lookups that can succeed, so it is only used to confirm the answer.
-		strict := &net.Resolver{StrictErrors: true}
-		return strict.LookupNetIP(ctx, "ip", host)
-	}
-	return addrs, err
-}
-
-// isNotFound reports whether DNS has answered that a name has no address.
-func isNotFound(err error) bool {
-	dnsErr, ok := errors.AsType[*net.DNSError](err)
-	return ok && dnsErr.IsNotFound
-}
-
 // Options configure a [Resolver].
 type Options struct {
 	// Lookup asks DNS for the addresses of a name.
@@ -79,10 +60,10 @@ type Options struct {
 	Reverse ReverseFunc
 	// StaleDelay is how long [Resolver.Lookup] waits for DNS before it returns the previous addresses.
 	StaleDelay time.Duration
-	// IsStrict makes [Resolver.Dialer] stop using the previous addresses once connecting to them has failed, until a
-	// lookup succeeds. It is for a client that reconnects at once and begins with its password, so that a new owner
-	// would get that before it is noticed.
-	IsStrict bool
+	// DistrustAfterDialError makes [Resolver.Dialer] stop using the previous addresses for a port once connecting to it
+	// has failed, until a lookup succeeds. It is for a client that reconnects at once and begins with its password, so
+	// that a new owner would get the password before it is noticed.
+	DistrustAfterDialError bool
 }
 
 // Resolver runs the lookups of a group of names. It is safe for concurrent use.
@@ -149,7 +130,7 @@ func (r *Resolver) sharedName(host string) *Name {
 // Prefetch starts a lookup, so that the first caller of [Resolver.Lookup] need not wait for a slow one.
 func (r *Resolver) Prefetch(host string) {
 	if net.ParseIP(host) == nil {
-		r.sharedName(host).Refresh()
+		r.sharedName(host).Refresh(0)
 	}
 }
 
@@ -158,15 +139,20 @@ func (r *Resolver) Prefetch(host string) {
 //
 // The resolver keeps the name until it is closed, so do not use Lookup for names that clients choose.
 func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
-	name := r.sharedName(host)
+	const mayUsePrevious = true
+	return r.lookUp(ctx, r.sharedName(host), mayUsePrevious)
+}
+
+// lookUp implements Lookup. Unless mayUsePrevious is set, it returns addresses only after a successful lookup.
+func (r *Resolver) lookUp(ctx context.Context, name *Name, mayUsePrevious bool) ([]netip.Addr, error) {
 	name.markUsed()
-	done := name.Refresh()
+	done := name.Refresh(0)
 	if done == nil {
 		return nil, net.ErrClosed
 	}
 
 	var late <-chan time.Time
-	if previous := name.State(); len(previous.Addrs) > 0 && !previous.isSuspect {
+	if previous := name.State(); len(previous.Addrs) > 0 && mayUsePrevious {
 		late = time.After(time.Until(previous.StartedAt.Add(r.options.StaleDelay)))
 	}
 
@@ -179,11 +165,11 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 		if err := name.State().Err; err != nil {
 			return nil, err
 		}
-		return nil, &net.DNSError{Name: host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
+		return nil, &net.DNSError{Name: name.host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
 	}
 
 	state := name.State()
-	if state.isSuspect && state.Err != nil {
+	if state.Err != nil && !mayUsePrevious {
 		return nil, state.Err
 	}
 	return state.Addrs, state.Err

@@ -89,7 +89,12 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 
 	logging.Disable() // go-redis would write a line to stderr for each failed connection
 
-	resolver := dns.NewResolver(dns.Options{Lookup: lookUp, Reverse: reverse, StaleDelay: staleDNSDelay, IsStrict: true})
+	resolver := dns.NewResolver(dns.Options{
+		Lookup:                 lookUp,
+		Reverse:                reverse,
+		StaleDelay:             staleDNSDelay,
+		DistrustAfterDialError: true,
+	})
 	client, err := connect(cfg, dial, resolver)
 	if err != nil {
 		resolver.Close()

@@ -248,8 +248,8 @@ func (h *Health) Report(err error) {
 	h.report(err)
 }
 
-// isAboutOneKey reports whether Redis has refused a call because of its keys or their hash slot. If that happens to all
-// keys, the probes fail too.
+// isAboutOneKey reports whether Redis has refused a call because of its keys or their hash slot. If the whole cluster
+// is down, the probes fail too, and they always count.
 func (h *Health) isAboutOneKey(err error) bool {
 	if err == nil || !isReply(err) {
 		return false

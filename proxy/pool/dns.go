@@ -34,11 +34,12 @@ func (p *Pool) applyLookup() {
 	defer p.mu.Unlock()
 
 	state := p.hostName.State()
+	hasLostAddresses := len(state.Addrs) < len(p.dns.addresses)
 	p.dns.addresses = state.Addrs
 	p.updateBackendsLocked()
 
-	// Only the first failure in a row is logged.
-	if state.Err != nil && !p.dns.isFailing {
+	// Of several failures in a row, log only the first, and those that remove addresses.
+	if state.Err != nil && (!p.dns.isFailing || hasLostAddresses) {
 		p.env.Log.Warn().Err(state.Err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
 			Msg("cannot resolve upstream")
 	}
@@ -80,14 +81,10 @@ func (p *Pool) WaitResolved(ctx context.Context) error {
 		return nil
 	}
 
-	previous := p.lookupState()
-	var running <-chan struct{}
-	if previous.Err == nil || time.Since(previous.UpdatedAt) >= lookupBackoff {
-		running = p.hostName.Refresh()
-	}
+	running := p.hostName.Refresh(lookupBackoff)
 
 	var overdue <-chan time.Time
-	if previous.Err != nil {
+	if p.LookupError() != nil {
 		overdue = time.After(time.Until(p.LookupDueAt()))
 	}
 

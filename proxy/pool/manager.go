@@ -104,16 +104,14 @@ type environment struct {
 	spawned sync.WaitGroup
 }
 
-// spawn runs f in a goroutine that [Manager.Close] waits for. It returns false after Close.
-func (e *environment) spawn(f func()) bool {
+// spawn runs f in a goroutine that [Manager.Close] waits for. It does nothing after Close.
+func (e *environment) spawn(f func()) {
 	e.spawnMu.Lock()
 	defer e.spawnMu.Unlock()
 
-	if e.ctx.Err() != nil {
-		return false
+	if e.ctx.Err() == nil {
+		e.spawned.Go(f)
 	}
-	e.spawned.Go(f)
-	return true
 }
 
 // Manager holds the pools of all upstreams across configuration reloads. It is safe for concurrent use.

@@ -100,7 +100,7 @@ func newPool(env *environment, c Config) *Pool {
 	}
 
 	p.hostName = env.resolver.Watch(c.Address.Host, p.applyLookup)
-	p.hostName.Refresh()
+	p.hostName.Refresh(0)
 	return p
 }
 
@@ -131,8 +131,8 @@ func (p *Pool) newUpstream(route string, c Config) *Upstream {
 	}
 }
 
-// Backends returns the current backends, sorted by address. The list is empty until the name is resolved. It must not
-// be modified. The pointer changes whenever the list does.
+// Backends returns the current backends, sorted by address. The list is empty until the name is resolved, and after
+// it is gone. It must not be modified. The pointer changes whenever the list does.
 func (p *Pool) Backends() *[]*Backend { return p.current.Load() }
 
 // BreakerConfig returns the settings of the circuit breakers.

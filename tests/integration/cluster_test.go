@@ -219,8 +219,11 @@ func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 	isDegradedAnd := func(event string, times int) func() bool {
 		return func() bool {
 			hasHappened := strings.Count(nodes[0].Log.String(), `"message":"`+event+`"`) >= times
-			if problemsOf(nodes[0]) == "" {
-				t.Fatal("the status of the first node does not show the closed port")
+
+			var view struct{ Problems []any }
+			nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &view)
+			if len(view.Problems) == 0 {
+				t.Fatal("the status of the first node is ok")
 			}
 			return hasHappened
 		}

@@ -44,7 +44,7 @@ func TestFindProblems(t *testing.T) {
 	}, "no Redis on 2 nodes, so limits are local: redis:6379: EOF")
 	f(View{
 		Redis:   Redis{Configured: true},
-		Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisLookupError: "lookup redis: timeout"}}},
+		Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisLookupFailure: "lookup redis: timeout"}}},
 	}, "the name of Redis does not resolve on node a: lookup redis: timeout")
 	rejected := func(name string, errs ...string) Member {
 		return Member{Name: name, Drifted: true, Config: ConfigStatus{Result: ResultRejected, Errors: errs}}

@@ -43,7 +43,7 @@ func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 		testutil.Eventually(t, path+" works", func() bool { return node.Get(path).Status == 200 })
 	}
 
-	// No request is sent until the new owners run, so no failure tells the gateway about the change.
+	// No request is sent until the new owners run, so no failed request tells the gateway that web has stopped.
 	s.replace(web, "billing", echoImage)
 	stranger := s.replace(s.redis, "other-redis", redisImage, redisCommand)
 	time.Sleep(10 * time.Second)
