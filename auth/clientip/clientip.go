@@ -67,8 +67,8 @@ func (r *Resolver) IsTrustedProxy(addr netip.Addr) bool {
 // left, and the first one that is not a trusted proxy is the client. If an entry is invalid, the
 // address to its right is used.
 //
-// chain is the part of X-Forwarded-For from the client's entry on, which trusted proxies have written. Everything before
-// it may be forged. chain is empty if the peer is the client.
+// chain is the part of X-Forwarded-For from the client's entry on, which trusted proxies have written. Everything
+// before it may be forged. chain is empty if the peer is the client.
 func (r *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) (client netip.Addr, chain string) {
 	client = normalizeAddr(peer)
 	if !r.trusted.Contains(client) {

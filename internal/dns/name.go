@@ -52,8 +52,8 @@ type doubts struct {
 
 // State is what is known about a [Name].
 type State struct {
-	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. They must not be
-	// modified.
+	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. They must not
+	// be modified.
 	Addrs []netip.Addr
 	// Err says why the name does not resolve. It is nil after a successful lookup, and before the first has finished.
 	Err error

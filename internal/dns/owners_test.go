@@ -81,8 +81,8 @@ func (c fakeConn) RemoteAddr() net.Addr { return c.remote }
 
 func isOpen(conn net.Conn) bool { return conn.SetDeadline(time.Time{}) == nil }
 
-// The connections to HTTPS_PROXY and, with DistrustAfterDialError, to Redis survive an outage of DNS, but do not reach a new owner.
-// TestOldAddressServesOnlyItsOwnService in package proxy checks the same for upstreams.
+// The connections to HTTPS_PROXY and, with DistrustAfterDialError, to Redis survive an outage of DNS, but do not reach
+// a new owner. TestOldAddressServesOnlyItsOwnService in package proxy checks the same for upstreams.
 func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 	t.Parallel()
 	for name, distrusts := range map[string]bool{"default": false, "distrusts": true} {

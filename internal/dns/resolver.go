@@ -16,9 +16,9 @@
 // gone, and its addresses given to another service. They are removed in two cases:
 //
 //  1. All of them, if DNS has answered "no such host" twice in a row, some seconds apart.
-//  2. A private address, if lookups fail or hang and its reverse name has changed. Docker passes the query for a stopped
-//     container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which container
-//     has an address now.
+//  2. A private address, if lookups fail or hang and its reverse name has changed. Docker passes the query for a
+//     stopped container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which
+//     container has an address now.
 //
 // # Trade-offs
 //

@@ -201,8 +201,8 @@ func findClient(
 	return ip, chain, isProxied
 }
 
-// replaceChain makes X-Forwarded-For consist of chain, so that no later step, such as a header rule that copies it, sees
-// the addresses that the client has chosen.
+// replaceChain makes X-Forwarded-For consist of chain, so that no later step, such as a header rule that copies it,
+// sees the addresses that the client has chosen.
 func replaceChain(h *fasthttp.RequestHeader, chain string) {
 	const name = "X-Forwarded-For"
 

@@ -227,8 +227,10 @@ func (s randomScenario) String() string {
 	hasBackup := route.Upstreams[len(route.Upstreams)-1].Backup
 	hasWeights := route.Upstreams[0].Weight != nil
 
-	text := fmt.Sprintf("%d backends, backup: %t, weights: %t, balance: %s, attempts: %d, timeout_ms: %d, breaker: %+v\n",
-		len(route.Upstreams), hasBackup, hasWeights, route.Balance, route.Retry.Attempts, route.TimeoutMS, *route.Breaker)
+	text := fmt.Sprintf("%d backends, backup: %t, weights: %t, balance: %s\n",
+		len(route.Upstreams), hasBackup, hasWeights, route.Balance)
+	text += fmt.Sprintf("attempts: %d, timeout_ms: %d, breaker: %+v\n",
+		route.Retry.Attempts, route.TimeoutMS, *route.Breaker)
 	text += fmt.Sprintf("%.1f requests/s from %d addresses, one URL: %t, %g %% POSTs, %g %% take up to %v",
 		s.rate, s.addresses, s.isOneURL, 100*s.postShare, 100*s.slowShare, s.slowest)
 	for _, f := range s.faults {

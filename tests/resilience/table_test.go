@@ -63,7 +63,10 @@ func reliefRows(f table) {
 
 	f("three hang, 20 s after a long outage", row{
 		primaries: 3,
-		faults:    []fault{{effect: responds(503), last: 2, to: 60 * second}, {effect: hangs, last: 2, from: 80 * second}},
+		faults: []fault{
+			{effect: responds(503), last: 2, to: 60 * second},
+			{effect: hangs, last: 2, from: 80 * second},
+		},
 		countFrom: 80 * second,
 		length:    140 * second,
 	}, waitedAtMost(26))
@@ -110,7 +113,8 @@ func reliefRows(f table) {
 func failoverRows(f table) {
 	f("500, backup", row{faults: first(responds(500)), hasBackup: true}, servedAtLeast(85))
 	f("503, backup, users at 2 rps",
-		row{faults: first(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute}, servedAtLeast(78))
+		row{faults: first(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute},
+		servedAtLeast(78))
 	f("97 % 503, backup", row{faults: first(flaky(503, 97)), hasBackup: true}, servedAtLeast(88))
 	f("97 % 503, backup, users at 300 rps",
 		row{faults: first(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second},
@@ -155,8 +159,8 @@ func failoverRows(f table) {
 
 // A restart costs no more than the time that it takes.
 func restartRows(f table) {
-	// The random scenarios would allow one response time more. An unreachable backend is tried each second, and without a
-	// breaker, retries bridge up to the last 0.7 s.
+	// The random scenarios would allow one response time more. An unreachable backend is tried each second, and without
+	// a breaker, retries bridge up to the last 0.7 s.
 	noSlower := servedAsWithoutBreaker(1700 * time.Millisecond)
 	report := reply{status: 200, takes: 8 * second}
 	slowService := func(users traffic, faults []fault, more ...setting) row {
@@ -175,9 +179,11 @@ func restartRows(f table) {
 	f("responses take 8 s, down for 2 s", slowService(traffic{}, downFor(2*second)), servedAsWithoutBreaker(0))
 	f("responses take 8 s, down for 2 s, one client with one URL", slowService(oneURL, downFor(2*second)), noSlower)
 	f("responses take 8 s, down for 12 s", slowService(traffic{}, downFor(12*second)), noSlower)
-	f("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck), noSlower)
+	f("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck),
+		noSlower)
 
-	// The requests in progress break before a node sees a refused connection. On reused connections, that would not count.
+	// The requests in progress break before a node sees a refused connection. On reused connections, that would not
+	// count.
 	withoutKeepAlive := append(downFor(2*second), fault{effect: closesConnections, from: -20 * second})
 	f("responses take 8 s, down for 2 s, one client with one URL, no keep-alive",
 		slowService(oneURL, withoutKeepAlive), noSlower)
@@ -222,9 +228,11 @@ func overloadRows(f table) {
 	f("three times the capacity",
 		row{capacity: sheds, surge: surgeTo(300), length: 20 * second}, servedAsWithoutBreaker(0))
 	f("three times the capacity, failure_ratio",
-		row{capacity: sheds, surge: surgeTo(300), length: 20 * second, route: []setting{failureRatio}}, servedAtLeast(24))
+		row{capacity: sheds, surge: surgeTo(300), length: 20 * second, route: []setting{failureRatio}},
+		servedAtLeast(24))
 	f("1.5 times the capacity, retries",
-		row{capacity: sheds, surge: surgeTo(150), length: 20 * second, route: retries()}, servedAtLeast(57), loadAtMost(127))
+		row{capacity: sheds, surge: surgeTo(150), length: 20 * second, route: retries()},
+		servedAtLeast(57), loadAtMost(127))
 	f("twice the capacity for 10 s, three queue, retries", row{
 		primaries: 3,
 		capacity:  capacity{workers: 1},
@@ -309,7 +317,8 @@ func strangerRows(f table) {
 
 	for _, primaries := range []int{1, 8} {
 		f(fmt.Sprintf("3 on a new node, %d backends, users at 0.1 rps", primaries),
-			row{primaries: primaries, users: traffic{rate: 0.1}, others: few, warmUp: time.Millisecond}, servedAtLeast(100))
+			row{primaries: primaries, users: traffic{rate: 0.1}, others: few, warmUp: time.Millisecond},
+			servedAtLeast(100))
 	}
 
 	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))

@@ -63,7 +63,8 @@ func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 
 	testutil.Eventually(t, "the status names both problems", func() bool {
 		status := node.AdminRequest("GET", "/cluster", "").Body
-		return strings.Contains(status, "backend web:8080 does not resolve") && strings.Contains(status, "no Redis on node")
+		return strings.Contains(status, "backend web:8080 does not resolve") &&
+			strings.Contains(status, "no Redis on node")
 	})
 }
 
