@@ -50,7 +50,7 @@ func TestReadWaitsForTheSyncThatItOvertakes(t *testing.T) {
 			}
 			return request, true
 		})
-		go l.syncDirty(t.Context())
+		go l.syncer.Sync(t.Context())
 		synctest.Wait()
 
 		expectRead(t, l, b, 10)

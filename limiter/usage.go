@@ -66,7 +66,7 @@ func (l *Limiter) ListUsage(ctx context.Context, query UsageQuery) (Usage, error
 		return Usage{}, fmt.Errorf("the usage is unknown, because Redis is unavailable: %s", l.Failure())
 	}
 
-	l.syncDirty(ctx)
+	l.syncer.Sync(ctx)
 
 	heaviest := ranking{size: query.Top, used: map[caller]tally{}}
 	if err := l.redis.ScanKeys(ctx, l.usageScan(query.Includes, period, heaviest.add)); err != nil {

@@ -1,6 +1,10 @@
 package limiter
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+)
 
 const (
 	// recentReplyTime is how long a reply from Redis lets a node admit requests for a quota without asking again.
@@ -10,7 +14,7 @@ const (
 	unreportedDivisor = 64
 	// maxWriteBehind is how many buckets one sync can send in less than a second, with its pauses. If more are waiting,
 	// further callers ask Redis. Otherwise the reports would fall behind, and a crash would lose many seconds of usage.
-	maxWriteBehind = 100 * bucketsPerSync
+	maxWriteBehind = 100 * redisclient.ItemsPerSync
 )
 
 // allowsWriteBehind reports whether the limit is a quota whose requests a node may admit first, and report to Redis
