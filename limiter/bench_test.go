@@ -47,7 +47,7 @@ func BenchmarkCheck(b *testing.B) {
 		want: SourceLease,
 		prepare: func(l *Limiter, buckets []Bucket) {
 			admitted(b, l, 50, buckets...)
-			for _, bucket := range l.store.buckets {
+			for bucket := range l.store.buckets.All() {
 				bucket.lease.tokens = 1 << 40
 			}
 		},

@@ -37,7 +37,7 @@ func (r *reference) take(now time.Time, cost int) bool {
 // may take.
 func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 	t.Helper()
-	b := l.store.buckets[key]
+	b := l.stored(key)
 	if b == nil {
 		return
 	}

@@ -250,7 +250,7 @@ func (s *store) receiveRefund(message string, now instant) {
 	isBehind := func(t ticket) bool { return t.position > leaverPosition && t.refunded < refunded }
 	s.moveUpLocked(key, amount, now, isBehind)
 
-	if b := s.buckets[key]; b != nil {
+	if b := s.buckets.Get([]byte(key)); b != nil {
 		b.applyRefundMessage(refunded)
 	}
 }

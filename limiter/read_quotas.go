@@ -64,7 +64,7 @@ func (s *store) startRead(lookup *query, v view) (found []*bucket, call *query) 
 
 	for i := range lookup.items {
 		key := lookup.key(i)
-		b := cmp.Or(s.buckets[string(key)], s.evicted[string(key)])
+		b := cmp.Or(s.buckets.Get(key), s.evicted[string(key)])
 		if b == nil {
 			b = s.newBucket(key, lookup.items[i].limit)
 			b.windowEnd = lookup.items[i].windowEnd

@@ -67,8 +67,8 @@ func TestReadLeavesNoTrace(t *testing.T) {
 		keys := len(s.Keys())
 
 		expectRead(t, l, Bucket{Limit: b.Limit, Key: "idle"}, 0)
-		if len(s.Keys()) != keys || len(l.store.buckets) != 1 {
-			t.Errorf("got %d buckets and the keys %q, want none for the idle caller", len(l.store.buckets), s.Keys())
+		if len(s.Keys()) != keys || l.store.buckets.Len() != 1 {
+			t.Errorf("got %d buckets and the keys %q, want none for the idle caller", l.store.buckets.Len(), s.Keys())
 		}
 
 		expectRead(t, l, Bucket{Limit: b.Limit.WithNumber(3), Key: b.Key}, 10)

@@ -116,7 +116,7 @@ func (s *store) lastRequest(key string) lastRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if b := s.buckets[key]; b != nil {
+	if b := s.buckets.Get([]byte(key)); b != nil {
 		return b.lastRequest
 	}
 	return lastRequest{}
