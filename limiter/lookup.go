@@ -12,7 +12,7 @@ type BucketState struct {
 	Remaining  int           // what is left of Capacity
 	ResetAfter time.Duration // see [Decision.ResetAfter]
 
-	// Terms are not set by [Limiter.Refund], because reading them takes another call; see [Limiter.LastTerms].
+	// Terms are not set by [Limiter.State], because reading them takes another call; see [Limiter.LastTerms].
 	Terms Terms
 }
 
@@ -23,60 +23,80 @@ var (
 		"look up the usage before you repeat it")
 )
 
-// Refund puts n tokens back into a bucket for an operator, and returns the bucket's state afterwards. If n is 0, it
-// only reads the state.
+// State returns what a caller has used. It stores nothing about an unknown caller, on this node or in Redis, so lookups
+// evict no bucket.
+//
+// If Redis is configured, State waits for it, and returns [ErrUsageUnknown] if it gets no reply.
+func (l *Limiter) State(b Bucket) (BucketState, error) {
+	bucket, isStored := l.store.find(l.newQuery([]Bucket{b}, l.now()), l.view())
+
+	isCurrent := l.syncNow(bucket, isStored)
+	if !isCurrent {
+		return BucketState{}, ErrUsageUnknown
+	}
+	return l.store.state(bucket, l.now()), nil
+}
+
+// Refund puts up to n tokens back into a bucket for an operator, and returns the bucket's state afterwards.
 //
 // If Redis is configured, Refund waits for it. It returns [ErrUsageUnknown] if it could not read the bucket, and
 // [ErrRefundUnconfirmed] if Redis has not confirmed the refund.
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
-	q := l.newQuery([]Bucket{b}, l.now())
-	bucket := l.store.find(q, l.now())
-	if b.Limit.Kind == TokenBucket && !b.Limit.HasOwnRates {
-		l.store.updateRate(bucket, b.Limit, l.view())
-	}
+	// Store the bucket, so that this node can restore the refund if Redis loses data.
+	bucket := l.store.findOrAdd(l.newQuery([]Bucket{b}, l.now()), l.view())
 
-	isCurrent := l.syncNow(bucket) // read the current usage first, because it caps the refund
+	isCurrent := l.syncNow(bucket, true) // read the current usage first, because it caps the refund
 	if !isCurrent {
 		return BucketState{}, ErrUsageUnknown
 	}
 
-	if n > 0 {
-		isConfirmed := l.refundOnce(bucket, tokens(n))
-		if !isConfirmed {
-			return BucketState{}, ErrRefundUnconfirmed
-		}
+	isConfirmed := l.refundOnce(bucket, tokens(n))
+	if !isConfirmed {
+		return BucketState{}, ErrRefundUnconfirmed
 	}
-
 	return l.store.state(bucket, l.now()), nil
 }
 
-// find returns the bucket for a query with one item. Unlike with [store.findLocked], an existing bucket keeps its
-// limit, because a request may have set the limit of the user's plan, which an operator's lookup does not know.
-func (s *store) find(q *query, now instant) *bucket {
+// find returns the bucket for a query with one item. If there is none, it returns a new one that is not in the store.
+func (s *store) find(q *query, v view) (b *bucket, isStored bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if b := s.buckets.Get(q.key(0)); b != nil {
+	it := &q.items[0]
+	b = s.buckets.Get(q.key(0))
+	if b == nil {
+		b = s.evicted[string(q.key(0))]
+	}
+	if b == nil {
+		b = s.newBucket(q.key(0), it.limit)
+		b.windowEnd = it.windowEnd
+		return b, false
+	}
+
+	// Give the bucket its current rate, as its next request would. Otherwise, a lookup would count in the rate from
+	// before a reload or an override. But only a request knows the rate in a caller's claim.
+	if it.limit.Kind == TokenBucket && !it.limit.HasOwnRates {
+		b.limit = it.limit
+		b.expireLease(v)
+		s.noteDirtyLocked(b)
+	}
+	return b, true
+}
+
+// findOrAdd is like [store.find], but adds a new bucket to the store.
+func (s *store) findOrAdd(q *query, v view) *bucket {
+	if b, isStored := s.find(q, v); isStored {
 		return b
 	}
 
-	it := &q.items[0]
-	return s.findLocked(q.key(0), it.limit, it.windowEnd, now)
-}
-
-// updateRate gives a bucket its current rate, as its next request would. Otherwise, a lookup would count in the rate
-// from before a reload or an override.
-func (s *store) updateRate(b *bucket, limit *Limit, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	b.limit = limit
-	b.expireLease(v)
-	s.noteDirtyLocked(b)
+	return s.findLocked(q.key(0), q.items[0].limit, q.items[0].windowEnd, v.now)
 }
 
 // syncNow sends one bucket and waits for the reply. It returns false if Redis is configured but has not replied.
-func (l *Limiter) syncNow(b *bucket) bool {
+func (l *Limiter) syncNow(b *bucket, isStored bool) bool {
 	if !l.health.IsAvailable() {
 		return l.redis == nil
 	}
@@ -86,8 +106,13 @@ func (l *Limiter) syncNow(b *bucket) bool {
 	q := syncQuery(v, b)
 	l.store.mu.Unlock()
 
-	l.send([]*query{q})
+	if !isStored {
+		// With a renewal, Redis would count each lookup as one more node that uses the bucket.
+		q.items[0].args.Lease = leaseArgs{}
+		q.isAtMostOnce = true
+	}
 
+	l.send([]*query{q})
 	return !q.hasFailed
 }
 

@@ -108,7 +108,7 @@ func TestStoppingNodeSendsItsUsageIfRedisHasReturned(t *testing.T) {
 		l.Close()
 
 		next := newWithoutProber(t, s, nil)
-		state, _ := next.Refund(b, 0)
+		state, _ := next.State(b)
 		if warnings := warningsOf(t, next, b.Limit, CurrentPeriod); state.Used != 30 || warnings != "" {
 			t.Errorf("got %d used and %q, want 30 and no warning", state.Used, warnings)
 		}

@@ -42,7 +42,7 @@ func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 		return
 	}
 	r.take(time.Now(), 0)
-	l.syncNow(b)
+	l.syncNow(b, true)
 	left := float64(r.limit.Capacity) - float64(b.redisDebt(l.now()))/float64(r.limit.interval())
 	most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate)
 	if left < r.tokens-1e-3 || left > most+1e-3 {

@@ -62,7 +62,7 @@ func TestOverlappingAttemptsCountOnce(t *testing.T) {
 				b := tenPerHour("ann")
 				_, _ = login(t, l, b, "known", 0, Succeeded)
 				parallel(t, l, 1000, always(tc.password), tc.takes, tc.outcome)
-				if got := testutil.Must(l.Refund(b, 0)).Used; got != tc.wantFailures {
+				if got := testutil.Must(l.State(b)).Used; got != tc.wantFailures {
 					t.Errorf("%q with outcome %d: got %d failures, want %d",
 						tc.password, tc.outcome, got, tc.wantFailures)
 				}
@@ -107,7 +107,7 @@ func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 				for i := range 20 {
 					_, _ = login(t, l, b, strconv.Itoa(i), 0, Succeeded)
 				}
-				if got := testutil.Must(l.Refund(b, 0)).Used; got != want {
+				if got := testutil.Must(l.State(b)).Used; got != want {
 					t.Errorf("left after %s: got %d failures, want %d", takes, got, want)
 				}
 			})

@@ -230,6 +230,17 @@ func TestRefundForgivesFailures(t *testing.T) {
 	})
 }
 
+func TestLookupStoresNoCaller(t *testing.T) {
+	t.Parallel()
+	l := oneOf(1)
+
+	state := testutil.Must(l.State(tenPerHour("unknown")))
+
+	if state.Remaining != 10 || len(l.callers) != 0 {
+		t.Errorf("got %+v and %d stored callers, want 10 remaining and none", state, len(l.callers))
+	}
+}
+
 func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

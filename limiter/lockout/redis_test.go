@@ -58,8 +58,8 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 				a.End(Failed)
 				repair(server)
 				time.Sleep(10 * refreshInterval) // the pool drops one broken connection per call
-				own := testutil.Must(n.Refund(b, 0)).Used
-				others := testutil.Must(startRedisNode(t, server).Refund(b, 0)).Used
+				own := testutil.Must(n.State(b)).Used
+				others := testutil.Must(startRedisNode(t, server).State(b)).Used
 				if own != 1 || others != 1 {
 					t.Errorf("the nodes know of %d and %d failures, want one", own, others)
 				}

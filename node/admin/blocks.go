@@ -173,7 +173,7 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 			continue
 		}
 
-		state, err := s.opts.Refund(found.Bucket, 0)
+		state, err := s.opts.Limits.State(found)
 		if err != nil {
 			break
 		}

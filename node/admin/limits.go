@@ -67,8 +67,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
 	}
 
-	// A refund of no tokens only reads the bucket.
-	state, err := s.opts.Refund(found.Bucket, 0)
+	state, err := s.opts.Limits.State(found)
 	if err != nil {
 		return withStatus(fiber.StatusServiceUnavailable, err)
 	}
@@ -91,7 +90,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 			Old:     fmt.Sprint(state.Used, " used"),
 		}
 
-		state, err = s.opts.Refund(found.Bucket, tokens)
+		state, err = s.opts.Limits.Refund(found, tokens)
 		if errors.Is(err, limiter.ErrRefundUnconfirmed) {
 			// The refund may have been applied, so it belongs in the audit log although the request fails.
 			event.New = fmt.Sprintf("unknown, a refund of %d was not confirmed", tokens)
@@ -172,9 +171,9 @@ func (s *Server) claimOfAPIKey(found limits.Lookup) string {
 		return ""
 	}
 
-	for _, bucket := range found.InAllPlans() {
+	for _, inPlan := range found.InAllPlans() {
 		// If the usage is unknown, the name counts as the API key's, so that a change is refused.
-		if state, err := s.opts.Refund(bucket, 0); err == nil && state.Used > 0 {
+		if state, err := s.opts.Limits.State(inPlan); err == nil && state.Used > 0 {
 			return ""
 		}
 	}
@@ -253,7 +252,7 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 			return fiber.ErrServiceUnavailable // the client has disconnected
 		}
 
-		state, err := s.opts.Refund(found.Bucket, 0)
+		state, err := s.opts.Limits.State(found)
 		if err != nil {
 			return withStatus(fiber.StatusServiceUnavailable, err)
 		}

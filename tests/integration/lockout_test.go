@@ -129,7 +129,7 @@ func TestLockoutKeysHaveThePrefixAndExpire(t *testing.T) {
 	}
 }
 
-func (l *testLockout) used(key string) int { return testutil.Must(l.Refund(failuresOf(key), 0)).Used }
+func (l *testLockout) used(key string) int { return testutil.Must(l.State(failuresOf(key))).Used }
 
 func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	t.Parallel()

@@ -42,6 +42,7 @@ type Lookup struct {
 	// Override is what an operator has set for the bucket, or nil. If it has a number, so does the limit in Bucket.
 	Override *exceptions.Terms
 
+	set   *Set
 	owner *Limit
 }
 
@@ -54,9 +55,15 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	}
 
 	owner := s.ownerOf(limit)
-	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, Name: name, VariesByCaller: variesByCaller, owner: owner}
-	found.About = owner.About()
-	found.PlanIDs = slices.Sorted(maps.Values(owner.PlanIDs()))
+	found := Lookup{
+		Bucket:         limiter.Bucket{Limit: limit},
+		Name:           name,
+		About:          owner.About(),
+		VariesByCaller: variesByCaller,
+		PlanIDs:        slices.Sorted(maps.Values(owner.PlanIDs())),
+		set:            s,
+		owner:          owner,
+	}
 
 	isGlobal := limit.Scope == limiter.ScopeGlobal
 	switch {
@@ -117,15 +124,16 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 }
 
 // InAllPlans returns the caller's bucket, followed by its buckets in the plans that have their own.
-func (found Lookup) InAllPlans() []limiter.Bucket {
+func (found Lookup) InAllPlans() []Lookup {
 	l := found.owner
 
-	buckets := []limiter.Bucket{found.Bucket}
+	all := []Lookup{found}
 	for plan := range l.PlanIDs() {
-		limit := l.byPlan[plan].counter(l.isByIP(found.Bucket))
-		buckets = append(buckets, limiter.Bucket{Limit: limit, Key: found.Bucket.Key})
+		inPlan := found
+		inPlan.Bucket.Limit = l.byPlan[plan].counter(l.isByIP(found.Bucket))
+		all = append(all, inPlan)
 	}
-	return buckets
+	return all
 }
 
 // currentQuota returns what a quota now allows the plan of a caller's last request. The quota of that request may have
