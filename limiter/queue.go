@@ -67,9 +67,13 @@ type queued struct {
 
 // waiter implements [Waiter] for rates.
 type waiter struct {
-	limiter  *Limiter
-	query    *query
-	reserved []Reservation // the query's reservations
+	limiter *Limiter
+	query   *query
+
+	// The query's reservations are (*reserved)[first:end]. A slice would not do: the request can make further
+	// reservations before it waits, which may move the list.
+	reserved   *[]Reservation
+	first, end int
 }
 
 // Wait implements [Waiter]. The request already has its tokens, and sleeps on q.timer until they are refilled. Other
@@ -108,8 +112,8 @@ func (w *waiter) Wait(ctx context.Context) (err error) {
 func (w *waiter) Leave() {
 	// Refund before dequeuing. The refund uses this request's ticket to find the requests behind it, and the ticket is
 	// kept up to date only while the request is in the queue.
-	for i := range w.reserved {
-		w.reserved[i].Refund()
+	for i := w.first; i < w.end; i++ {
+		(*w.reserved)[i].Refund()
 	}
 
 	s := w.limiter.store

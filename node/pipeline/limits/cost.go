@@ -140,6 +140,9 @@ func (r *Reservations) Charges() []Charge { return r.charges }
 // settleCost commits the reservation of a request with its real cost, and records the charge.
 func (r *Reservations) settleCost(taken *limiter.Reservation, result *Result) {
 	isEstimate := r.commitRealCost(taken, result)
+	if isEstimate {
+		r.enforcer.limiter.CountUnknownCost()
+	}
 
 	charge := Charge{Limit: r.configured(taken.Limit).Label(), Tokens: taken.Cost(), IsEstimate: isEstimate}
 	r.charges = append(r.charges, charge)
@@ -172,11 +175,7 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 	hasGivenUp := errors.Is(result.Err, context.Canceled) || hasTimedOut
 	if from == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
 		tokens, isEstimate := c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp)
-		if isEstimate {
-			taken.CommitEstimate(tokens)
-		} else {
-			taken.CommitCost(tokens, true)
-		}
+		taken.CommitCost(tokens, true)
 		return isEstimate
 	}
 
