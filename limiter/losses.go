@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
-	"github.com/go-api-gateway-pro/gateway/limiter/losses"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/losses"
 )
 
 const (
