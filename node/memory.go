@@ -7,6 +7,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -97,6 +98,9 @@ func (n *Node) logMemoryBudget(snapshot *routes.Snapshot) {
 	cfg := &snapshot.Config.Server
 	requests := min(cfg.MaxInFlight, math.MaxInt32) // an unlimited max_in_flight would overflow below
 	needed := baseBytes + limiter.MaxBucketBytes + exceptions.MaxBytes + cfg.MaxBufferedBytes + requests*requestBytes
+	if snapshot.Limits.HasQuota() {
+		needed += quota.MaxBytes
+	}
 	if snapshot.HasCache {
 		needed += cfg.MaxCacheBytes
 	}

@@ -100,9 +100,10 @@ type Health struct {
 
 	keyErrorLog zerolog.Logger // writes at most one line a minute
 
-	state    atomic.Int32
-	openedAt atomic.Int64  // when the breaker last opened after it was closed
-	opened   chan struct{} // receives a value when the breaker opens
+	state     atomic.Int32
+	openedAt  atomic.Int64  // when the breaker last opened after it was closed
+	opened    chan struct{} // receives a value when the breaker opens
+	isHurried atomic.Bool   // see [Health.EndBackoff]
 
 	// IsStalled uses these fields.
 	repliedAt atomic.Int64 // when Redis last replied, in time or not
@@ -439,6 +440,10 @@ func (h *Health) noteFailedRecovery(ctx context.Context, err error) (shouldLog b
 	return true
 }
 
+// EndBackoff makes [Health.Run] try to recover as often as at the start of an outage, from now on. It is for a node that
+// is about to stop, and still has something to send.
+func (h *Health) EndBackoff() { h.isHurried.Store(true) }
+
 // Close opens the breaker for good. [Health.Run] must have returned.
 func (h *Health) Close() { h.state.Store(open) }
 
@@ -487,7 +492,7 @@ func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
 	}
 
 	previous := h.MembersWithoutRedis()
-	for rest := d - minBackoff; rest > 0; rest -= peerInterval {
+	for rest := d - minBackoff; rest > 0 && !h.isHurried.Load(); rest -= peerInterval {
 		if !deadline.Sleep(ctx, min(rest, peerInterval)) {
 			return false
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
@@ -181,7 +182,7 @@ func (s *Server) claimOfAPIKey(found limits.Lookup) string {
 }
 
 // describeUsage returns the response for a bucket, without a warning.
-func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse {
+func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 	usage := usageResponse{
 		Limit:  found.Name,
 		About:  found.About,
@@ -198,11 +199,11 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 	switch {
 	case found.VariesByCaller:
 		// This request lacks the caller's plan and claims, but a quota knows them from its last request.
-		quota := state.Terms.Quota
-		usage.Unlimited = quota == limiter.Unlimited
-		if quota > 0 {
-			usage.Capacity = &quota
-			usage.Remaining = new(max(quota-state.Used, 0))
+		number := state.Terms.Quota
+		usage.Unlimited = number == quota.Unlimited
+		if number > 0 {
+			usage.Capacity = &number
+			usage.Remaining = new(max(number-state.Used, 0))
 		}
 	case limit.IsUnlimited, found.Override != nil && found.Override.IsUnlimited:
 		usage.Unlimited = true
@@ -223,11 +224,11 @@ func describeUsage(found limits.Lookup, state limiter.BucketState) usageResponse
 // With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and only a
 // node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know the
 // rate, and may have converted that time to tokens with the configured one.
-func mayBeScaled(found limits.Lookup, state limiter.BucketState) bool {
+func mayBeScaled(found limits.Lookup, state limits.State) bool {
 	return found.Bucket.Limit.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 }
 
-func scaledWarning(state limiter.BucketState) string {
+func scaledWarning(state limits.State) string {
 	return fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
 		"if number_from gives this caller another one, each stands for more or fewer requests", state.Capacity)
 }

@@ -1,7 +1,9 @@
 package server_test
 
 import (
+	"math"
 	"net/http"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -81,5 +83,132 @@ func TestQuotaChargesStaleResponse(t *testing.T) {
 		g.get("/a")
 		g.expectLog(`"cache":"stale"`)
 		g.expectQuotaUsed(2)
+	})
+}
+
+// routeWithSharedRate returns a route with a rate for all callers, and a quota for each value of X-Team.
+func routeWithSharedRate(rate, quota string) string {
+	return `routes: [{path: "/*", upstream: "${UPSTREAM}", timeout_ms: 600000, rate_limit: [
+  {name: calls, key_by: "header:X-Team", per: month, ` + quota + `},
+  {name: shared, key_by: global, ` + rate + `}]}]`
+}
+
+func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
+	t.Parallel()
+	for _, quota := range []string{"quota: 1000000", "quota: 1000000, strict: true"} {
+		inBubble(t, nil, func(b *bubble) {
+			redis := b.withRedis()
+			g := b.start(routeWithSharedRate("rate: 5, per: hour", quota))
+			for range 6 {
+				g.get("/a", "X-Team", "ann")
+			}
+
+			before := redis.Scripts()
+			for range 30 {
+				g.get("/a", "X-Team", "ann")
+			}
+			scripts := redis.Scripts() - before
+
+			if used := g.used("calls", "ann"); used != 5 || scripts != 0 {
+				b.Errorf("%s: billed %d, and rejected requests cost %d scripts; want 5 and 0", quota, used, scripts)
+			}
+		})
+	}
+}
+
+// The second node learns only from Redis that the quota is used up, after it has checked the rate.
+func TestRateIsNotChargedForWhatAQuotaRejects(t *testing.T) {
+	t.Parallel()
+	for _, rate := range []string{"rate: 10, per: hour", "rate: 10, per: hour, strict: true"} {
+		inBubble(t, nil, func(b *bubble) {
+			b.withRedis()
+			nodes := []*gateway{
+				b.start(routeWithSharedRate(rate, "quota: 2")),
+				b.start(routeWithSharedRate(rate, "quota: 2")),
+			}
+
+			for _, g := range nodes {
+				for range 15 {
+					g.get("/a", "X-Team", "ann")
+					time.Sleep(300 * time.Millisecond)
+				}
+			}
+			for i := range 10 {
+				nodes[i%2].get("/a", "X-Team", strconv.Itoa(i))
+			}
+
+			if got := b.received.Load(); got != 10 {
+				b.Errorf("%s: served %d requests, want Ann's 2 and the 8 that the rate has left", rate, got)
+			}
+		})
+	}
+}
+
+func TestUsedUpQuotaTakesNoPlaceInTheQueueOfARate(t *testing.T) {
+	t.Parallel()
+	inBubble(t, nil, func(b *bubble) {
+		redis := b.withRedis()
+		config := routeWithSharedRate("rate: 1, per: minute, burst: 1, wait_ms: 90000", "quota: 1")
+		informed := b.start(config)
+		uninformed := b.start(config)
+		start := time.Now()
+		informed.get("/a", "X-Team", "ann") // uses up her quota, and the burst
+		time.Sleep(2 * time.Second)         // the deny cache has expired
+
+		// The queue has room for one request.
+		for _, g := range []*gateway{informed, uninformed, informed, uninformed} {
+			if got := g.get("/a", "X-Team", "ann"); got != http.StatusTooManyRequests {
+				b.Errorf("got %d, want 429", got)
+			}
+			g.expectLog("quota-exceeded")
+		}
+		if waited := time.Since(start); waited != 2*time.Second {
+			b.Errorf("Ann has waited for %s, want no wait", waited-2*time.Second)
+		}
+
+		// Only the node that did not know has touched the rate, and only once.
+		refunded, _ := redis.Get("rate:test:{name%3Ashared:}:refunded")
+		if seconds, _ := strconv.ParseFloat(refunded, 64); math.Round(seconds) != 60 {
+			b.Errorf("the rate has refunds of %q seconds, want one token of 60", refunded)
+		}
+
+		status := informed.get("/a", "X-Team", "bob")
+		if waited := time.Since(start).Round(time.Second); status != http.StatusOK || waited != time.Minute {
+			b.Errorf("Bob got %d after %s, want 200 after a minute", status, waited)
+		}
+	})
+}
+
+func TestLeavingTheQueueRefundsTheRateAndTheQuotaOnce(t *testing.T) {
+	t.Parallel()
+	inBubble(t, nil, func(b *bubble) {
+		b.withRedis()
+		g := b.start(routeWithSharedRate("rate: 1, per: minute, burst: 1, wait_ms: 300000", "quota: 100"))
+		start := time.Now()
+		g.get("/a", "X-Team", "ann")
+
+		const request = "GET /a HTTP/1.1\r\nHost: a\r\nX-Team: ann\r\n\r\n"
+		_, staying := g.dial(request)
+		leaving, _ := g.dial(request)
+		b.must(leaving.Close())
+		g.readResponse(staying, http.StatusOK)
+		g.get("/a", "X-Team", "ann")
+
+		if used, took := g.used("calls", "ann"), time.Since(start).Round(time.Second); used != 3 || took != 2*time.Minute {
+			b.Errorf("billed %d, and the requests took %s; want 3 in two minutes", used, took)
+		}
+	})
+}
+
+func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
+	t.Parallel()
+	inBubble(t, nil, func(b *bubble) {
+		b.withRedis()
+		g := b.start(routeWithSharedRate("rps: 100, strict: true", "quota: 1000000"))
+
+		g.get("/first", "X-Team", "ann")
+		g.get("/second", "X-Team", "ann")
+
+		g.expectLog(`"path":"/second"`, `"limit_source":"redis"`)
 	})
 }

@@ -53,7 +53,7 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 					if !hasPrefix {
 						b.Errorf("the key %s lacks the prefix", key)
 					}
-					got[i] = regexp.MustCompile(`:terms:.+`).ReplaceAllString(name, ":terms:NODE")
+					got[i] = regexp.MustCompile(`:count:.+`).ReplaceAllString(name, ":count:NODE")
 				}
 				slices.Sort(got)
 				if diff := cmp.Diff(want, slices.Compact(got)); diff != "" {
@@ -73,20 +73,15 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 		"{route%3Aorders|user:ann}:refunded:leases")
 	f("quotas", orders(`{key_by: user, quota: 9, per: day}, {key_by: user, quota: 9, per: week},
 		{key_by: user, quota: 1000000, per: month}`),
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}",
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}:refunded:terms",
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}:refunded:terms:NODE",
-		"{route%3Aorders|user/quota-month:ann:2027-01}",
-		"{route%3Aorders|user/quota-month:ann:2027-01}:refunded:terms",
-		"{route%3Aorders|user/quota-month:ann:2027-01}:refunded:terms:NODE",
-		"{route%3Aorders|user/quota-week:ann:2027-W02}",
-		"{route%3Aorders|user/quota-week:ann:2027-W02}:refunded:terms",
-		"{route%3Aorders|user/quota-week:ann:2027-W02}:refunded:terms:NODE")
+		"{route%3Aorders|user/quota-day:ann:2027-01-15}:count",
+		"{route%3Aorders|user/quota-day:ann:2027-01-15}:count:NODE",
+		"{route%3Aorders|user/quota-month:ann:2027-01}:count",
+		"{route%3Aorders|user/quota-month:ann:2027-01}:count:NODE",
+		"{route%3Aorders|user/quota-week:ann:2027-W02}:count",
+		"{route%3Aorders|user/quota-week:ann:2027-W02}:count:NODE")
 	f("refunds", orders(`{key_by: user, quota: 9, per: day, cost_from: "header:X-Cost"}`),
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}",
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}:refunded",
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}:refunded:terms",
-		"{route%3Aorders|user/quota-day:ann:2027-01-15}:refunded:terms:NODE")
+		"{route%3Aorders|user/quota-day:ann:2027-01-15}:count",
+		"{route%3Aorders|user/quota-day:ann:2027-01-15}:count:NODE")
 	f("concurrency", orders(`{key_by: user, concurrency: 1, wait_ms: 1000}`),
 		"{route%3Aorders|user/concurrency:ann:permits}",
 		"{route%3Aorders|user/concurrency:ann:permits}:nodes",
@@ -95,45 +90,35 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 		"rate:{route%3Aorders|ip/hour:127.0.0.1}720000")
 	f("callers", orders(`{key_by: "claim:team", `+quota+`}, {key_by: [user, "header:X-Tool"], `+quota+`},
 		{key_by: "header:X-Key", `+quota+`}, {key_by: "header:X-Long", `+quota+`}, {key_by: "header:X-No", `+quota+`}`),
-		"{ip%3Aroute%3Aorders|header%3AX-No/quota-month:127.0.0.1:2027-01}",
-		"{ip%3Aroute%3Aorders|header%3AX-No/quota-month:127.0.0.1:2027-01}:refunded:terms",
-		"{ip%3Aroute%3Aorders|header%3AX-No/quota-month:127.0.0.1:2027-01}:refunded:terms:NODE",
-		"{route%3Aorders|claim%3Ateam/quota-month:red:2027-01}",
-		"{route%3Aorders|claim%3Ateam/quota-month:red:2027-01}:refunded:terms",
-		"{route%3Aorders|claim%3Ateam/quota-month:red:2027-01}:refunded:terms:NODE",
-		"{route%3Aorders|header%3AX-Key/quota-month:hash:2bb80d537b1da3e38bd30361aa855686:2027-01}",
-		"{route%3Aorders|header%3AX-Key/quota-month:hash:2bb80d537b1da3e38bd30361aa855686:2027-01}:refunded:terms",
-		"{route%3Aorders|header%3AX-Key/quota-month:hash:2bb80d537b1da3e38bd30361aa855686:2027-01}:refunded:terms:NODE",
-		"{route%3Aorders|header%3AX-Long/quota-month:sha256:wSywJKLlVRzKDgj86PHF4xRVXMP-9jKe6ZSj23UhZq4:2027-01}",
-		"{route%3Aorders|header%3AX-Long/quota-month:sha256:wSywJKLlVRzKDgj86PHF4xRVXMP-9jKe6ZSj23UhZq4:2027-01}:refunded:terms",
-		"{route%3Aorders|header%3AX-Long/quota-month:sha256:wSywJKLlVRzKDgj86PHF4xRVXMP-9jKe6ZSj23UhZq4:2027-01}:refunded:terms:NODE",
-		"{route%3Aorders|user+header%3AX-Tool/quota-month:ann,a%2Cb:2027-01}",
-		"{route%3Aorders|user+header%3AX-Tool/quota-month:ann,a%2Cb:2027-01}:refunded:terms",
-		"{route%3Aorders|user+header%3AX-Tool/quota-month:ann,a%2Cb:2027-01}:refunded:terms:NODE")
+		"{ip%3Aroute%3Aorders|header%3AX-No/quota-month:127.0.0.1:2027-01}:count",
+		"{ip%3Aroute%3Aorders|header%3AX-No/quota-month:127.0.0.1:2027-01}:count:NODE",
+		"{route%3Aorders|claim%3Ateam/quota-month:red:2027-01}:count",
+		"{route%3Aorders|claim%3Ateam/quota-month:red:2027-01}:count:NODE",
+		"{route%3Aorders|header%3AX-Key/quota-month:hash:2bb80d537b1da3e38bd30361aa855686:2027-01}:count",
+		"{route%3Aorders|header%3AX-Key/quota-month:hash:2bb80d537b1da3e38bd30361aa855686:2027-01}:count:NODE",
+		"{route%3Aorders|header%3AX-Long/quota-month:sha256:wSywJKLlVRzKDgj86PHF4xRVXMP-9jKe6ZSj23UhZq4:2027-01}:count",
+		"{route%3Aorders|header%3AX-Long/quota-month:sha256:wSywJKLlVRzKDgj86PHF4xRVXMP-9jKe6ZSj23UhZq4:2027-01}:count:NODE",
+		"{route%3Aorders|user+header%3AX-Tool/quota-month:ann,a%2Cb:2027-01}:count",
+		"{route%3Aorders|user+header%3AX-Tool/quota-month:ann,a%2Cb:2027-01}:count:NODE")
 	f("named limit", orders(`{name: monthly, key_by: user, `+quota+`}`),
-		"{name%3Amonthly:ann:2027-01}",
-		"{name%3Amonthly:ann:2027-01}:refunded:terms",
-		"{name%3Amonthly:ann:2027-01}:refunded:terms:NODE")
+		"{name%3Amonthly:ann:2027-01}:count",
+		"{name%3Amonthly:ann:2027-01}:count:NODE")
 	f("route without a name",
 		`routes: [{path: [/b, /a], methods: [POST, GET], hosts: [b, A], rate_limit: {key_by: user, `+quota+`}}]`,
-		"{GET,POST a,b/a /b|user/quota-month:ann:2027-01}",
-		"{GET,POST a,b/a /b|user/quota-month:ann:2027-01}:refunded:terms",
-		"{GET,POST a,b/a /b|user/quota-month:ann:2027-01}:refunded:terms:NODE")
+		"{GET,POST a,b/a /b|user/quota-month:ann:2027-01}:count",
+		"{GET,POST a,b/a /b|user/quota-month:ann:2027-01}:count:NODE")
 	f("variant without a name", `routes: [{path: /a}, {path: /a, query: {v: "2"}, rate_limit: {`+quota+`}}]`,
-		"{/a hash%3A903353b639be1c8187b4944c35972d6f|ip/quota-month:127.0.0.1:2027-01}",
-		"{/a hash%3A903353b639be1c8187b4944c35972d6f|ip/quota-month:127.0.0.1:2027-01}:refunded:terms",
-		"{/a hash%3A903353b639be1c8187b4944c35972d6f|ip/quota-month:127.0.0.1:2027-01}:refunded:terms:NODE")
+		"{/a hash%3A903353b639be1c8187b4944c35972d6f|ip/quota-month:127.0.0.1:2027-01}:count",
+		"{/a hash%3A903353b639be1c8187b4944c35972d6f|ip/quota-month:127.0.0.1:2027-01}:count:NODE")
 	f("global limit and plan", `global_rate_limit: {`+quota+`}
 plans: {default: [{rps: 3}, {`+quota+`}]}
 routes: [{path: /a}]`,
-		"{global|global/quota-month::2027-01}",
-		"{global|global/quota-month::2027-01}:refunded:terms",
-		"{global|global/quota-month::2027-01}:refunded:terms:NODE",
+		"{global|global/quota-month::2027-01}:count",
+		"{global|global/quota-month::2027-01}:count:NODE",
 		"{plan%3Adefault|user:ann}",
 		"{plan%3Adefault|user:ann}:refunded:leases",
-		"{plan|user/quota-month:ann:2027-01}",
-		"{plan|user/quota-month:ann:2027-01}:refunded:terms",
-		"{plan|user/quota-month:ann:2027-01}:refunded:terms:NODE")
+		"{plan|user/quota-month:ann:2027-01}:count",
+		"{plan|user/quota-month:ann:2027-01}:count:NODE")
 }
 
 func TestRenamingAQuotaBackRestoresItsCount(t *testing.T) {

@@ -36,7 +36,6 @@ func readScript(t *testing.T, files ...string) (script string) {
 
 // scriptBucket is a bucket as a node remembers it, in tokens.
 type scriptBucket struct {
-	kind           int // 0: token bucket, 1: quota
 	wait           int // tokens for which a request can wait
 	used, refunded int
 	leased         int   // the lease of this node. It is used up when the next call renews it
@@ -53,18 +52,11 @@ type scriptItem struct {
 // argGroup is a group of scriptArgs in limiter/redis.go.
 type argGroup map[string]any
 
-// scriptArg returns the argument of the script for one bucket. A quota has a receipt instead of the lease.
+// scriptArg returns the argument of the script for one bucket.
 func scriptArg(t *testing.T, limit, request, known, lease argGroup) string {
 	t.Helper()
 
-	groups := map[string]argGroup{"Limit": limit, "Request": request, "Known": known}
-	if quotaTTL, _ := limit["QuotaTTL"].(time.Duration); quotaTTL > 0 {
-		groups["Receipt"] = argGroup{"ID": 1, "KeepFrom": 1}
-	} else {
-		groups["Lease"] = lease
-	}
-
-	text, err := json.Marshal(groups)
+	text, err := json.Marshal(map[string]argGroup{"Limit": limit, "Request": request, "Known": known, "Lease": lease})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +78,7 @@ func TestLimiterScript(t *testing.T) {
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "limiter script in Lua 5.4", "lua5.4")
-		compareScript(t, runInLua(t))
+		compareScript(t, runInLua(t, "leases.lua", "receipts.lua", "gcra.lua"))
 	})
 }
 
@@ -110,10 +102,10 @@ func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunne
 	}
 }
 
-func runInLua(t *testing.T) scriptRunner {
+func runInLua(t *testing.T, files ...string) scriptRunner {
 	t.Helper()
 	script := filepath.Join(t.TempDir(), "script.lua")
-	if err := os.WriteFile(script, []byte(readScript(t, "leases.lua", "receipts.lua", "gcra.lua")), 0o600); err != nil {
+	if err := os.WriteFile(script, []byte(readScript(t, files...)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -168,7 +160,7 @@ func compareScript(t *testing.T, run scriptRunner) {
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		burst := 1 + rng.IntN(30)
-		buckets := []scriptBucket{{kind: 0}, {kind: 1}, {kind: 0, wait: 2}}
+		buckets := []scriptBucket{{}, {}, {wait: 2}}
 		for step := range 80 {
 			if rng.IntN(20) == 0 {
 				run(t, nil, nil)
@@ -187,16 +179,10 @@ func compareScript(t *testing.T, run scriptRunner) {
 					it.debt = rng.IntN(9) - 4
 				}
 
-				var keep time.Duration
-				switch b.kind {
-				case 0:
-					it.extra = rng.IntN(10) * min(it.need, 1)
-					if b.wait > 0 {
-						it.want = it.need
-						it.extra = 0 // such limits have no leases
-					}
-				case 1:
-					keep = 24 * time.Hour
+				it.extra = rng.IntN(10) * min(it.need, 1)
+				if b.wait > 0 {
+					it.want = it.need
+					it.extra = 0 // such limits have no leases
 				}
 				items = append(items, it)
 
@@ -211,7 +197,6 @@ func compareScript(t *testing.T, run scriptRunner) {
 						"BurstOffset": fill,
 						"MaxOffset":   fill + wait,
 						"IdleTimeout": 20 * time.Second,
-						"QuotaTTL":    keep,
 						"IsShadow":    !it.required && b.wait == 0,
 					},
 					argGroup{"Need": it.need, "Want": it.want, "MaxDelay": wait},
@@ -292,7 +277,6 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 			"BurstOffset": interval,
 			"MaxOffset":   interval,
 			"IdleTimeout": 20 * time.Second,
-			"QuotaTTL":    0,
 		},
 		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
 		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
@@ -327,88 +311,6 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 				}
 			})
 		}
-	}
-}
-
-func TestLimiterScriptRollsBackCalls(t *testing.T) {
-	t.Parallel()
-
-	server := harness.StartRedis(t)
-	run := runInRedis(t, server, "leases.lua", "receipts.lua", "gcra.lua")
-	keys := []string{"quota", "quota:refunded", "quota:receipts"}
-	server.Client.Set(t.Context(), keys[2], "written by somebody else", 0)
-
-	const ignored = -1
-	for _, call := range []struct {
-		about          string
-		receipt        string
-		take, unsynced int
-		wantUsed       int64
-	}{
-		{about: "a charge", receipt: `"ID": 1, "KeepFrom": 1`, take: 10, wantUsed: 10},
-		{about: "a charge whose reply is lost", receipt: `"ID": 2, "KeepFrom": 2`, take: 4, wantUsed: 14},
-		{about: "its rollback", receipt: `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, unsynced: 1, wantUsed: 11},
-		{
-			about:    "that reply is lost too",
-			receipt:  `"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]`,
-			unsynced: 1,
-			wantUsed: 11,
-		},
-
-		{about: "a refund", receipt: `"ID": 5, "KeepFrom": 5`, unsynced: -3, wantUsed: 8},
-		{about: "the refund again", receipt: `"ID": 6, "KeepFrom": 5, "RollBack": [5]`, unsynced: -3, wantUsed: 8},
-
-		{about: "a rollback that overtakes its call", receipt: `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, wantUsed: 8},
-		{about: "another call", receipt: `"ID": 9, "KeepFrom": 9`, take: 1, wantUsed: 9},
-		{about: "the overtaken call", receipt: `"ID": 7, "KeepFrom": 7`, take: 5, wantUsed: ignored},
-
-		{about: "a rollback after a long outage", receipt: `"ID": 9e7, "KeepFrom": 10, "RollBack": [10]`, wantUsed: 9},
-		{about: "a second later", receipt: `"ID": 9.1e7, "KeepFrom": 9.1e7`, take: 1, wantUsed: 10},
-		{about: "the call from before the outage", receipt: `"ID": 10, "KeepFrom": 10`, take: 5, wantUsed: ignored},
-		{about: "much later", receipt: `"ID": 2e8, "KeepFrom": 2e8`, take: 1, wantUsed: 11},
-	} {
-		result := run(t, keys, []any{fmt.Sprintf(`{
-			"Limit": {"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": 1e13},
-			"Request": {"Need": 0, "Want": %d, "MaxDelay": 0},
-			"Known": {"Offset": 0, "Refunded": 0, "Unsynced": %de6, "Position": "0"},
-			"Receipt": {%s}}`, call.take, call.unsynced, call.receipt)})
-
-		used := int64(ignored)
-		if len(result) > 0 {
-			used = result[2] / 1000
-		}
-		if used != call.wantUsed {
-			t.Errorf("%s: %d tokens are used, want %d", call.about, used, call.wantUsed)
-		}
-	}
-
-	if kept := server.Client.ZCard(t.Context(), keys[2]).Val(); kept != 1 {
-		t.Errorf("Redis keeps %d receipts and tombstones, want only the last receipt", kept)
-	}
-}
-
-// A node repeats the charges of a call that ends with an error, so such a call must not have charged anything.
-func TestLimiterScriptChargesNothingWithoutReceipt(t *testing.T) {
-	t.Parallel()
-	harness.RequireRealRedis(t, "rights in Redis")
-
-	client := harness.StartRedis(t).Client
-	err := client.Do(t.Context(), "ACL", "SETUSER", "default", "-zadd").Err()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	script := readScript(t, "leases.lua", "receipts.lua", "gcra.lua")
-	arg := scriptArg(t,
-		argGroup{"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": time.Hour},
-		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
-		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
-		nil)
-	err = client.Eval(t.Context(), script, []string{"quota", "quota:refunded", "quota:receipts"}, arg).Err()
-
-	charged := client.Get(t.Context(), "quota").Val()
-	if err == nil || charged != "" {
-		t.Errorf("got the error %v and the charge %q, want an error and no charge", err, charged)
 	}
 }
 

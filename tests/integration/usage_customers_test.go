@@ -47,7 +47,7 @@ func TestOrderOfKeysChangesNoQuota(t *testing.T) {
 			t.Errorf("admitted %d requests before and after an upgrade, want 8", admitted)
 		}
 
-		buckets := redis.Client.Keys(t.Context(), "*ann*}").Val()
+		buckets := redis.Client.Keys(t.Context(), "*ann*:count").Val()
 		if len(buckets) != 1 {
 			t.Fatalf("got the buckets %q, want one", buckets)
 		}

@@ -346,7 +346,7 @@ func TestOneShardIsNotTakenForAllOfRedis(t *testing.T) {
 	}
 
 	// Take away the slot of ann's bucket, which no other call needs.
-	bucket := shard.Client.Keys(t.Context(), "*ann*}").Val()[0]
+	bucket := shard.Client.Keys(t.Context(), "*ann*:count").Val()[0]
 	shard.Client.ClusterDelSlots(t.Context(), int(shard.Client.ClusterKeySlot(t.Context(), bucket).Val()))
 
 	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "redis.mode") {

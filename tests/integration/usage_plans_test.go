@@ -37,16 +37,9 @@ func TestUsageHasPlanAndQuotaAfterADeployment(t *testing.T) {
 		old.Stop()
 
 		for _, server := range servers {
-			for _, key := range server.Keys(t.Context(), "*:terms").Val() {
-				counter := strings.TrimSuffix(key, ":refunded:terms")
-				ttl := server.TTL(t.Context(), key).Val()
-				if want := server.TTL(t.Context(), counter).Val(); (ttl - want).Abs() > time.Hour {
-					t.Errorf("%s expires in %s, but its usage in %s", key, ttl, want)
-				}
-
-				if strings.Contains(key, ":earlier:") {
-					server.Del(t.Context(), key) // an earlier release has stored only the counters
-				}
+			// A node can restore a count without knowing the terms of the caller's last request.
+			for _, key := range server.Keys(t.Context(), "*:earlier:*:count").Val() {
+				server.Set(t.Context(), key, "3 0", time.Hour)
 			}
 		}
 

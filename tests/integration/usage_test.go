@@ -364,7 +364,7 @@ func TestUsageQueries(t *testing.T) {
 	}
 
 	// The previous month can be listed until this one ends, and this one until the next one ends.
-	key := "g[a-z]*:{name%3Acalls:ann:" + current.Period + "}"
+	key := "g[a-z]*:{name%3Acalls:ann:" + current.Period + "}:count"
 	if ttl := redis.Client.TTL(t.Context(), key).Val(); ttl < 31*24*time.Hour {
 		t.Errorf("%s expires in %s, want more than 31 days", key, ttl)
 	}

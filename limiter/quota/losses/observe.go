@@ -15,6 +15,10 @@ import (
 // shard of a Redis Cluster has some, and they move with their hash slots.
 const markers = 32
 
+// markerKey begins the keys of the markers, after the prefix of all keys. Rename it whenever the keys of the counts are
+// renamed, so that the counts which then start again at 0 come with a warning.
+const markerKey = "losses:counting-since:"
+
 // generationKey holds the generation, after the prefix of all keys.
 const generationKey = "losses:generation"
 
@@ -76,7 +80,7 @@ func readMarkers(ctx context.Context, client *redisclient.Client, now time.Time)
 
 	pipe := client.Pipeline()
 	for i := range markers {
-		key := client.Prefix + "losses:since:" + strconv.Itoa(i)
+		key := client.Prefix + markerKey + strconv.Itoa(i)
 		pipe.SetNX(ctx, key, now.UTC(), 0)
 		reads = append(reads, pipe.MGet(ctx, key))
 	}

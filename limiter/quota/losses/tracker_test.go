@@ -110,6 +110,6 @@ func TestStoredFormat(t *testing.T) {
 			t.Errorf("got %q, want three warnings", got)
 		}
 		redis.CheckGet(t, "rate:test:losses:generation", "1")
-		redis.CheckGet(t, "rate:test:losses:since:31", "2027-01-15T08:00:00Z")
+		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z")
 	})
 }

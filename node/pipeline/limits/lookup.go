@@ -15,6 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 )
 
 // ErrUnknownLimit is wrapped by the error of [Set.LookUp] if no limit has the name.
@@ -138,7 +139,7 @@ func (found Lookup) InAllPlans() []Lookup {
 
 // currentQuota returns what a quota now allows the plan of a caller's last request. The quota of that request may have
 // come from an override that has ended. It is still the result if the plan does not determine the number.
-func (s *Set) currentQuota(limit *limiter.Limit, last limiter.Terms) int {
+func (s *Set) currentQuota(limit *limiter.Limit, last quota.Terms) int {
 	l := s.ownerOf(limit)
 	ofPlan, isDeclared := s.Plans[last.Plan]
 	if l == nil || !isDeclared {
@@ -153,7 +154,7 @@ func (s *Set) currentQuota(limit *limiter.Limit, last limiter.Terms) int {
 	case l.hasNumberFromClaim():
 		return last.Quota
 	case own.IsUnlimited:
-		return limiter.Unlimited
+		return quota.Unlimited
 	default:
 		return own.Capacity
 	}

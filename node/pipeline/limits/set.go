@@ -212,6 +212,11 @@ func (s *Set) Find(name string) (limit *limiter.Limit, variesByCaller bool) {
 	return nil, false
 }
 
+// HasQuota reports whether any of the limits is a quota.
+func (s *Set) HasQuota() bool {
+	return slices.ContainsFunc(s.All, func(l *Limit) bool { return l.Kind == limiter.Quota })
+}
+
 // IDs returns the IDs of the limits whose buckets the limiter must keep.
 func (s *Set) IDs() map[string]bool {
 	ids := map[string]bool{failedAuthID: true}

@@ -86,12 +86,12 @@ routes:
 	expect("6×200", "/b") // without a user, there is no plan
 
 	resp := n.Get("/a", userOf(t, "dan", "pro")...)
-	policy := `"user-quota-day";q=5;w=86400, "user-day";q=4;w=345600`
-	state := `"user-quota-day";r=4;t=`
+	policy := `"user-day";q=4;w=345600, "user-quota-day";q=5;w=86400`
+	state := `"user-day";r=3;t=`
 	if got := resp.Header.Get("Ratelimit-Policy"); got != policy {
 		t.Errorf("RateLimit-Policy: got %s, want %s", got, policy)
 	}
-	if got := resp.Header.Get("Ratelimit"); !strings.HasPrefix(got, state) || !strings.Contains(got, `, "user-day";r=3;t=`) {
+	if got := resp.Header.Get("Ratelimit"); !strings.HasPrefix(got, state) || !strings.Contains(got, `, "user-quota-day";r=4;t=`) {
 		t.Errorf("RateLimit: got %s, want it to begin with %s, and both limits", got, state)
 	}
 	n.Get("/a", userOf(t, "bob", "")...).CheckProblem(t, 429, "quota-exceeded")

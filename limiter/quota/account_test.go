@@ -1,0 +1,180 @@
+package quota
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// The estimated cost is reserved, and replaced by the real one when the request ends.
+func TestRealCostReplacesEstimate(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
+		b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann", Cost: 100}
+		b.Limit.CostFrom = "bytes"
+
+		used := 0
+		for _, step := range []struct {
+			cost        int
+			isKnown     bool
+			wantCharged int
+		}{
+			{isKnown: false, wantCharged: 100},
+			{cost: -5, isKnown: true, wantCharged: 100},
+			{cost: 40, isKnown: true, wantCharged: 40},
+			{cost: 300, isKnown: true, wantCharged: 300},
+			{cost: 0, isKnown: true, wantCharged: 0},
+			{cost: 5000, isKnown: true, wantCharged: 1000},
+		} {
+			reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(step.cost, step.isKnown)
+
+			used += step.wantCharged
+			if got := testutil.Must(l.State(b)); got.Used != used {
+				t.Errorf("%d used after a request of %d, want %d", got.Used, step.cost, used)
+			}
+		}
+	})
+}
+
+// After an expensive request, the rest of a quota is still there for cheap ones.
+func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
+		limit := quota("q", 1000, limiter.Month)
+		limit.CostFrom = "json:usage"
+		b := []limiter.Bucket{{Limit: limit, Key: "team"}}
+
+		reserve(t.Context(), l, b).commitCost(600)
+		for i := range 400 {
+			d := reserve(t.Context(), l, b)
+			if !d.Allowed {
+				t.Fatalf("rejected after %d of the remaining 400 tokens", i)
+			}
+			d.commitCost(1)
+		}
+
+		if reserve(t.Context(), l, b).Allowed {
+			t.Error("admitted more than the quota")
+		}
+	})
+}
+
+// Concurrent requests are admitted only as far as the remaining budget covers them.
+func TestParallelRequestsCannotAllPass(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := threeNodes(t, fakeredis.New(t))
+		limit := quota("q", 40_000, limiter.Month)
+		limit.CostFrom = "json:usage"
+		b := []limiter.Bucket{{Limit: limit, Key: "team", Cost: 700}}
+		for i := range 42 {
+			reserve(t.Context(), nodes[i%3], b).commitCost(700)
+		}
+		wait(time.Second)
+		var passed atomic.Int64
+		var all sync.WaitGroup
+		for i := range 50 {
+			all.Go(func() {
+				if d := reserve(t.Context(), nodes[i%3], b); d.Allowed {
+					passed.Add(1)
+					time.Sleep(time.Second)
+					d.commitCost(700)
+				}
+			})
+		}
+		all.Wait()
+		if passed.Load() != 15 {
+			t.Errorf("%d requests of 700 tokens passed with 10,600 tokens left, want 15", passed.Load())
+		}
+	})
+}
+
+// A client submits a job, polls for its result, and then submits many jobs at once.
+func TestUnknownCostsDoNotLowerTheReservation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newTest(t, fakeredis.New(t), 1)
+		b := limiter.Bucket{Limit: quota("q", 30_000, limiter.Month), Key: "ann", Cost: 1}
+		b.Limit.CostFrom = "header:X-Cost"
+
+		reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(5000, true)
+		for range 25 {
+			reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(0, false)
+		}
+
+		if got := admitted(t, l, 40, b); got != 5 {
+			t.Errorf("admitted %d parallel jobs, want 5", got)
+		}
+	})
+}
+
+func TestReservationIsSettledOnce(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
+		b := []limiter.Bucket{{Limit: quota("q", 10, limiter.Day), Key: "ann"}}
+		served := reserve(t.Context(), l, b)
+		served.list[0].Commit()
+		served.refund()
+
+		var rejected []*reserved
+		for range 5 {
+			rejected = append(rejected, reserve(t.Context(), l, b))
+		}
+		wait(time.Millisecond)
+		for _, r := range slices.Backward(rejected) {
+			r.refund()
+			r.refund()
+			r.commitCost(3)
+		}
+		wait(time.Second)
+
+		if got := admitted(t, l, 20, b...); got != 9 {
+			t.Errorf("%d more requests were admitted, want 9", got)
+		}
+	})
+}
+
+// Another limit rejects a request that has taken the last token of a quota. The next request goes to another node.
+func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := fakeredis.New(t)
+		first := newWithoutProber(t, s, 1)
+		second := newWithoutProber(t, s, 1)
+		b := limiter.Bucket{Limit: quota("q", 1, limiter.Month), Key: "ann"}
+		reserve(t.Context(), first, []limiter.Bucket{b}).refund()
+		synctest.Wait()
+		if admitted(t, second, 2, b) != 1 {
+			t.Error("the other node does not admit exactly one request")
+		}
+	})
+}
+
+// An upstream that is down must not cause a call to Redis for each request.
+func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := fakeredis.New(t)
+		l := newTest(t, s, 1)
+		b := largeQuota()
+		admitted(t, l, 1, b)
+
+		before := s.Scripts()
+		for range 100 {
+			reserve(t.Context(), l, []limiter.Bucket{b}).refund()
+		}
+		wait(2 * time.Second)
+		scripts := s.Scripts() - before
+
+		if bill := billed(t, s, b.Limit, CurrentPeriod); scripts != 0 || bill != 1 {
+			t.Errorf("Redis ran %d scripts and billed %d, want 0 and 1", scripts, bill)
+		}
+	})
+}
