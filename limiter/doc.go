@@ -1,5 +1,6 @@
-// Package limiter enforces rates and quotas for a whole cluster, whichever node receives a request. It also defines the
-// types that its subpackages share: package semaphore limits concurrency, and package lockout limits failed logins.
+// Package limiter enforces rates for a whole cluster, whichever node receives a request: GCRA in Redis, with a local
+// fallback. It also defines the types that its subpackages share, in limit.go, decision.go and reservation.go. Package
+// quota counts usage for bills, package semaphore limits concurrency, and package lockout limits failed logins.
 //
 // # GCRA
 //
@@ -11,27 +12,20 @@
 // This package expresses most amounts of tokens as debts: the time it takes to refill them. At 10 tokens per second,
 // 3 missing tokens are a debt of 300 ms. units.go defines the units, and bucket.go what a node knows about a bucket.
 //
-// A quota is the same arithmetic with a clock that always shows 0, and a new bucket for each day, week or month. Its
-// buckets are also the record of what each caller has used (usage.go).
-//
 // # Rules
 //
 //  1. Redis stores the buckets, in the format of redis_rate. One script takes the tokens of a request from all of its
 //     buckets, or from none (check.go, gcra.lua).
 //  2. Most requests need no call to Redis, because their node has leased tokens: it has taken them before it needed
 //     them, and can use them for 20 seconds (lease.go, leases.lua). A node also remembers for up to a second that a
-//     bucket is empty. This is the deny cache. A quota is a bill, so it uses write-behind instead of leases: while
-//     plenty is left, a node admits requests, and reports them once a second (write_behind.go).
+//     bucket is empty. This is the deny cache.
 //  3. An admitted request gets a [Reservation] for each bucket, which it commits, corrects or refunds (reservation.go).
 //  4. With [Limit.Wait], a request overdraws the bucket and waits until its tokens are refilled. So the bucket itself
 //     is the queue for the whole cluster. If a request leaves, a message moves up the requests behind it (queue.go).
 //  5. If Redis does not reply in time, the node decides locally. It admits 1/N of what was left, where N is the number
-//     of nodes that use the bucket. It admits only a small part of a quota, because other nodes may have used it up
-//     (local.go).
+//     of nodes that use the bucket (local.go).
 //  6. What a node has admitted locally is unsynced usage, which its next call charges. Each call also says how full the
 //     bucket is as far as the node knows, so a Redis that has lost data gives nobody a second burst (sync.go).
-//  7. If a call for a quota fails, the next one rolls it back, so that a timeout does not change the usage
-//     (receipts.go).
 //
 // Example for rule 2: Ann may send 100 requests per second, and 100 at once.
 //
@@ -44,7 +38,7 @@
 // # Trade-offs
 //
 // Leases save most calls, but a caller who switches nodes can be rejected while another node holds some of the tokens.
-// With write-behind, such a caller can exceed a quota by 1/64, and a crash loses a second of its usage. [Limit.Strict]
-// turns both off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit, and a node that
-// is cut off on its own can let a caller exceed it by its share. DESIGN.md has a table of all faults.
+// [Limit.Strict] turns them off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit, and
+// a node that is cut off on its own can let a caller exceed it by its share. A rate may forget and estimate, because time
+// soon refills any error. DESIGN.md has a table of all faults.
 package limiter

@@ -1,7 +1,7 @@
 -- This file accounts for leases: tokens that nodes take before they need them. It is the first part of the script, so
--- it also defines what receipts.lua and gcra.lua have in common.
+-- it also defines what gcra.lua has in common with it.
 --
--- The leased tokens of a rate are charged at once, but a node may use them later, when the bucket is full again. To
+-- Leased tokens are charged at once, but a node may use them later, when the bucket is full again. To
 -- keep a client from using a full burst plus the leases, each call raises the bucket's debt to at least the sum of all
 -- leases. Redis does not track single leases. It divides time into periods, and keeps the sum of the leases for this
 -- period and for the one before.
@@ -77,7 +77,7 @@ end
 --                                          t1           t2
 --
 -- At t1, both sums are missing, so TAT >= t1 + leased + old_leased. At t2, leased still is, so TAT >= t2 + leased.
-local function load_rate_leases(bucket, record)
+local function load_leases(bucket, record)
   local leases = {nodes = 0, leased = 0, recent_nodes = 0, old_leased = 0, record = record}
   local tat = 0
 
@@ -133,7 +133,7 @@ local function load_rate_leases(bucket, record)
   return tat
 end
 
--- Returns how many tokens of a rate the node can lease, given what is left in the bucket.
+-- Returns how many tokens the node can lease, given what is left in the bucket.
 --
 -- Leases must leave half of the burst in the bucket, or three quarters if several nodes use it. The node gets half of
 -- what is above that, so that the other nodes get something too.

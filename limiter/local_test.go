@@ -28,6 +28,14 @@ func perSecond(id, scope string, rate, burst int) *Limit {
 	return &Limit{ID: id, Scope: scope, Rate: rate, Capacity: burst, Period: time.Second}
 }
 
+// slowInterval is the emission interval of [slowRate].
+const slowInterval = debt(time.Hour)
+
+// slowRate returns a token bucket that refills no token during a test.
+func slowRate(id string, burst int) *Limit {
+	return &Limit{ID: id, Scope: ScopeUser, Rate: 1, Capacity: burst, Period: time.Duration(slowInterval)}
+}
+
 func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_800_000_000, 0)) }
 
 // newTest returns a limiter that is closed when the test ends.

@@ -11,9 +11,6 @@ type BucketState struct {
 	Used       int           // the tokens used or, for a concurrency limit, the requests in progress
 	Remaining  int           // what is left of Capacity
 	ResetAfter time.Duration // see [Decision.ResetAfter]
-
-	// Terms are not set by [Limiter.State], because reading them takes another call; see [Limiter.LastTerms].
-	Terms Terms
 }
 
 // All kinds of limits return these errors when an operator looks up or refunds the usage.
@@ -28,7 +25,7 @@ var (
 //
 // If Redis is configured, State waits for it, and returns [ErrUsageUnknown] if it gets no reply.
 func (l *Limiter) State(b Bucket) (BucketState, error) {
-	bucket, isStored := l.store.find(l.newQuery([]Bucket{b}, l.now()), l.view())
+	bucket, isStored := l.store.find(l.newQuery([]Bucket{b}), l.view())
 
 	isCurrent := l.syncNow(bucket, isStored)
 	if !isCurrent {
@@ -43,7 +40,7 @@ func (l *Limiter) State(b Bucket) (BucketState, error) {
 // [ErrRefundUnconfirmed] if Redis has not confirmed the refund.
 func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	// Store the bucket, so that this node can restore the refund if Redis loses data.
-	bucket := l.store.findOrAdd(l.newQuery([]Bucket{b}, l.now()), l.view())
+	bucket := l.store.findOrAdd(l.newQuery([]Bucket{b}), l.view())
 
 	isCurrent := l.syncNow(bucket, true) // read the current usage first, because it caps the refund
 	if !isCurrent {
@@ -65,17 +62,12 @@ func (s *store) find(q *query, v view) (b *bucket, isStored bool) {
 	it := &q.items[0]
 	b = s.buckets.Get(q.key(0))
 	if b == nil {
-		b = s.evicted[string(q.key(0))]
-	}
-	if b == nil {
-		b = s.newBucket(q.key(0), it.limit)
-		b.windowEnd = it.windowEnd
-		return b, false
+		return newBucket(q.key(0), it.limit), false
 	}
 
 	// Give the bucket its current rate, as its next request would. Otherwise, a lookup would count in the rate from
 	// before a reload or an override. But only a request knows the rate in a caller's claim.
-	if it.limit.Kind == TokenBucket && !it.limit.HasOwnRates {
+	if !it.limit.HasOwnRates {
 		b.limit = it.limit
 		b.expireLease(v)
 		s.noteDirtyLocked(b)
@@ -92,7 +84,7 @@ func (s *store) findOrAdd(q *query, v view) *bucket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return s.findLocked(q.key(0), q.items[0].limit, q.items[0].windowEnd, v.now)
+	return s.findLocked(q.key(0), q.items[0].limit, v.now)
 }
 
 // syncNow sends one bucket and waits for the reply. It returns false if Redis is configured but has not replied.
@@ -116,8 +108,8 @@ func (l *Limiter) syncNow(b *bucket, isStored bool) bool {
 	return !q.hasFailed
 }
 
-// refundOnce refunds tokens for an operator, and reports whether the refund is confirmed. A failed call is neither
-// repeated nor rolled back: by then, the operator may have looked up the usage on another node, and acted on it.
+// refundOnce refunds tokens for an operator, and reports whether the refund is confirmed. A failed call is not
+// repeated: by then, the operator may have looked up the usage on another node, and acted on it.
 func (l *Limiter) refundOnce(b *bucket, n tokens) bool {
 	v := l.view()
 	if l.redis == nil {
@@ -164,10 +156,6 @@ func (s *store) state(b *bucket, now instant) BucketState {
 	defer s.mu.Unlock()
 
 	usedDebt := b.usedDebt(now)
-	if b.limit.Kind == Quota {
-		usedDebt = max(b.knownQuotaUsage(), 0) // without the estimate of what other nodes have not reported yet
-	}
-
 	interval := b.limit.interval()
 	capacity := b.limit.Capacity
 
@@ -180,6 +168,6 @@ func (s *store) state(b *bucket, now instant) BucketState {
 		Capacity:   capacity,
 		Used:       used,
 		Remaining:  max(capacity-used, 0),
-		ResetAfter: b.timeToRefill(usedDebt, now),
+		ResetAfter: time.Duration(usedDebt),
 	}
 }

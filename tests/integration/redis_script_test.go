@@ -71,14 +71,14 @@ func TestLimiterScript(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
-		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "receipts.lua", "gcra.lua"))
+		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "gcra.lua"))
 	})
 
 	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "limiter script in Lua 5.4", "lua5.4")
-		compareScript(t, runInLua(t, "leases.lua", "receipts.lua", "gcra.lua"))
+		compareScript(t, runInLua(t, "leases.lua", "gcra.lua"))
 	})
 }
 
@@ -267,7 +267,7 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 func TestLimiterScriptAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server, "leases.lua", "receipts.lua", "gcra.lua")
+	run := runInRedis(t, server, "leases.lua", "gcra.lua")
 
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
