@@ -38,7 +38,7 @@
 // # Trade-offs
 //
 // Leases save most calls, but a caller who switches nodes can be rejected while another node holds some of the tokens.
-// [Limit.Strict] turns them off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit, and
-// a node that is cut off on its own can let a caller exceed it by its share. A rate may forget and estimate, because time
-// soon refills any error. DESIGN.md has a table of all faults.
+// [Limit.Strict] turns them off. During a Redis outage, a caller who uses the nodes unevenly gets less than the limit,
+// and a node that is cut off on its own can let a caller exceed it by its share. A rate may forget and estimate,
+// because time soon refills any error. DESIGN.md has a table of all faults.
 package limiter

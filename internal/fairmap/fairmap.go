@@ -1,6 +1,6 @@
 // Package fairmap is a map for state that clients can create, such as the buckets of rate limits. Each value belongs to
-// a group, and values are evicted from the group that has the most. So a client that floods one group with new keys does
-// not affect the others.
+// a group, and values are evicted from the group that has the most. So a client that floods one group with new keys
+// does not affect the others.
 //
 // Within a group, it evicts with the CLOCK algorithm (Corbató, "A Paging Experiment with the Multics System", 1968): a
 // hand passes over the values, and spares those that were used since its last pass. That approximates LRU, and a use

@@ -28,8 +28,8 @@ const (
 	// MinConns is how many connections stay open, even when they are not used.
 	MinConns = 4
 	// MaxConns is the size of the connection pool. The gateway has four [Batcher]s (for rates, quotas, permits and
-	// lockouts) with MinConns workers each, and every worker needs a connection. If all workers are busy, a call that is
-	// not batched waits for a connection, but no longer than the timeout.
+	// lockouts) with MinConns workers each, and every worker needs a connection. If all workers are busy, a call that
+	// is not batched waits for a connection, but no longer than the timeout.
 	MaxConns = 4 * MinConns
 
 	// minDialTimeout is the least time that a new connection gets, however short the timeout of a call is.

@@ -440,8 +440,8 @@ func (h *Health) noteFailedRecovery(ctx context.Context, err error) (shouldLog b
 	return true
 }
 
-// EndBackoff makes [Health.Run] try to recover as often as at the start of an outage, from now on. It is for a node that
-// is about to stop, and still has something to send.
+// EndBackoff makes [Health.Run] try to recover as often as at the start of an outage, from now on. It is for a node
+// that is about to stop, and still has something to send.
 func (h *Health) EndBackoff() { h.isHurried.Store(true) }
 
 // Close opens the breaker for good. [Health.Run] must have returned.

@@ -6,8 +6,8 @@ import "github.com/go-api-gateway-pro/gateway/limiter"
 
 // CommitCost implements [limiter.Account]. One request costs at most the whole quota, unless the quota rejects nothing.
 //
-// An unknown cost is charged as the base cost. The reservation is an average of other requests, which must not end up on
-// a bill.
+// An unknown cost is charged as the base cost. The reservation is an average of other requests, which must not end up
+// on a bill.
 func (c *counter) CommitCost(r *limiter.Reservation, cost int, isKnown bool) (charged int) {
 	switch {
 	case !isKnown:

@@ -193,7 +193,8 @@ func TestReportInProgressStillCountsAsUnreported(t *testing.T) {
 		report := startSync(l)
 		defer l.send([]*call{report})
 
-		if got := l.Check(t.Context(), []limiter.Bucket{b}, nil); got.Source != limiter.SourceWriteBehind || got.Remaining != 630 {
+		got := l.Check(t.Context(), []limiter.Bucket{b}, nil)
+		if got.Source != limiter.SourceWriteBehind || got.Remaining != 630 {
 			t.Errorf("got %+v for the tenth unreported request, want write-behind and 630 left", got)
 		}
 		if got := l.Check(t.Context(), []limiter.Bucket{b}, nil); got.Source != limiter.SourceRedis {

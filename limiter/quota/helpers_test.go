@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 const settleWait = 40 * time.Second
 
 func quota(id string, tokens int, window string) *limiter.Limit {
-	return &limiter.Limit{ID: id, Name: id, Scope: limiter.ScopeUser, Kind: limiter.Quota, Capacity: tokens, Window: window}
+	return &limiter.Limit{ID: id, Scope: limiter.ScopeUser, Kind: limiter.Quota, Capacity: tokens, Window: window}
 }
 
 func largeQuota() limiter.Bucket {
@@ -57,7 +57,9 @@ func testOptions(server *fakeredis.Server, members int) Options {
 	})
 
 	o.Health = health
-	o.Cluster = func() limiter.ClusterView { return limiter.ClusterView{Members: members, Local: !health.IsAvailable()} }
+	o.Cluster = func() limiter.ClusterView {
+		return limiter.ClusterView{Members: members, Local: !health.IsAvailable()}
+	}
 	return o
 }
 
@@ -227,8 +229,8 @@ func padNextSync(s *Set, counters int) {
 	}
 }
 
-// startCheck returns the call for a request, which the test must send or complete. It returns nil if the node has decided
-// without a call.
+// startCheck returns the call for a request, which the test must send or complete. It returns nil if the node has
+// decided without a call.
 func startCheck(s *Set, buckets ...limiter.Bucket) *call {
 	c := newCall()
 	if isDecided := s.decideWithoutCall(c, buckets, s.view()); isDecided {

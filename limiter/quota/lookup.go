@@ -17,8 +17,8 @@ type Reading struct {
 	ResetsAt time.Time
 }
 
-// Read returns the usage of each bucket, or [limiter.ErrUsageUnknown] if Redis is configured but does not reply in time.
-// The buckets must belong to different quotas.
+// Read returns the usage of each bucket, or [limiter.ErrUsageUnknown] if Redis is configured but does not reply in
+// time. The buckets must belong to different quotas.
 //
 // It reports what this node has admitted, and returns only what Redis has confirmed. So a later read is not lower,
 // on whichever node, unless tokens were refunded.

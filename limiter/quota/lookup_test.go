@@ -79,7 +79,8 @@ func TestReadLeavesNoTrace(t *testing.T) {
 		expectRead(t, l, limiter.Bucket{Limit: b.Limit.WithNumber(3), Key: b.Key}, 10)
 		before := s.Scripts()
 		if got := admitted(t, l, 10, b); got != 10 || s.Scripts() != before {
-			t.Errorf("admitted %d with %d calls after a read with another number, want 10 with 0", got, s.Scripts()-before)
+			t.Errorf("admitted %d with %d calls after a read with another number, want 10 with 0",
+				got, s.Scripts()-before)
 		}
 	})
 }

@@ -104,7 +104,8 @@ func TestFindPeriod(t *testing.T) {
 
 			limit := &limiter.Limit{Kind: limiter.Quota, Scope: scope, Window: window, TimeZone: location}
 			period, err := findPeriod(limit, name, at.UTC())
-			got := fmt.Sprint(period.Name, " from ", period.Start.Format("01-02 15:04"), " for ", period.End.Sub(period.Start).Hours())
+			got := fmt.Sprint(period.Name, " from ", period.Start.Format("01-02 15:04"), " for ",
+				period.End.Sub(period.Start).Hours())
 			if err != nil {
 				got = err.Error()
 			}
@@ -118,16 +119,20 @@ func TestFindPeriod(t *testing.T) {
 	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-01 00:00", "current", "2027-01 from 01-01 00:00 for 744")
 	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-01 00:00", "previous", "2026-12 from 12-01 00:00 for 744")
 	f(berlin, limiter.ScopeUser, limiter.Month, "2027-03-31 23:59", "2027-02", "2027-02 from 02-01 00:00 for 672")
-	f(berlin, limiter.ScopeClaim, limiter.Month, "2026-10-31 23:59", "previous", "2026-09 from") // October has 31 days and an hour
+	f(berlin, limiter.ScopeClaim, limiter.Month, "2026-10-31 23:59", "previous", "2026-09 from") // 31 days and an hour
 	f(berlin, limiter.ScopeUser, limiter.Week, "2027-01-04 00:00", "previous", "2026-W53 from 12-28 00:00 for 168")
 	f(berlin, limiter.ScopeUser, limiter.Week, "2027-01-03 23:59", "previous", "2026-W52 from 12-21 00:00 for 168")
 	f(berlin, limiter.ScopeUser, limiter.Day, "2026-03-30 00:30", "previous", "2026-03-29 from 03-29 00:00 for 23")
 	f(berlin, limiter.ScopeIP, limiter.Day, "2026-10-25 23:59", "previous", "2026-10-24 from")
-	f("America/Santiago", limiter.ScopeUser, limiter.Day, "2026-09-07 12:00", "previous", "2026-09-06 from 09-06 01:00 for 23")
+	f("America/Santiago", limiter.ScopeUser, limiter.Day, "2026-09-07 12:00", "previous",
+		"2026-09-06 from 09-06 01:00 for 23")
 
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2026-11", `must be 2027-01 (current) or 2026-12 (previous), got "2026-11"`)
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-02", "must be 2027-01 (current) or 2026-12 (previous)")
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-01-15", "must be 2027-01 (current) or 2026-12 (previous)")
+	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2026-11",
+		`must be 2027-01 (current) or 2026-12 (previous), got "2026-11"`)
+	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-02",
+		"must be 2027-01 (current) or 2026-12 (previous)")
+	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-01-15",
+		"must be 2027-01 (current) or 2026-12 (previous)")
 	f(berlin, limiter.ScopeIP, limiter.Month, "2027-01-01 23:00", "previous", "2026-12 from")
 	f(berlin, limiter.ScopeHeader, limiter.Month, "2027-01-03 00:00", "previous", "2026-12 has expired")
 }

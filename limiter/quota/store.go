@@ -71,8 +71,8 @@ func (s *Set) keyLocked(b limiter.Bucket, period *Period) []byte {
 	return s.key
 }
 
-// useLocked returns the counter of a bucket in the current period, and adds it if it is new. Call [Set.trimLocked] after
-// changing it, because until then it may count as one that can be evicted.
+// useLocked returns the counter of a bucket in the current period, and adds it if it is new. Call [Set.trimLocked]
+// after changing it, because until then it may count as one that can be evicted.
 func (s *Set) useLocked(b limiter.Bucket, v view) *counter {
 	period := s.periodLocked(b.Limit, v.date)
 	key := s.keyLocked(b, period)

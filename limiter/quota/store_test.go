@@ -194,7 +194,8 @@ func TestStoreIsBoundedInAnOutage(t *testing.T) {
 		}
 
 		if l.counters.Len() != maxCountersInOutage || len(l.dirty) != maxCountersInOutage {
-			t.Errorf("got %d counters, of which %d are dirty; want %d", l.counters.Len(), len(l.dirty), maxCountersInOutage)
+			t.Errorf("got %d counters, of which %d are dirty; want %d",
+				l.counters.Len(), len(l.dirty), maxCountersInOutage)
 		}
 	})
 }

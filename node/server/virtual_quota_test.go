@@ -194,7 +194,8 @@ func TestLeavingTheQueueRefundsTheRateAndTheQuotaOnce(t *testing.T) {
 		g.readResponse(staying, http.StatusOK)
 		g.get("/a", "X-Team", "ann")
 
-		if used, took := g.used("calls", "ann"), time.Since(start).Round(time.Second); used != 3 || took != 2*time.Minute {
+		took := time.Since(start).Round(time.Second)
+		if used := g.used("calls", "ann"); used != 3 || took != 2*time.Minute {
 			b.Errorf("billed %d, and the requests took %s; want 3 in two minutes", used, took)
 		}
 	})

@@ -60,8 +60,9 @@ func compareQuotaScript(t *testing.T, run scriptRunner) {
 
 				key := fmt.Sprintf("{quota:%d:%d}", seed, i)
 				keys = append(keys, key, key+":receipts")
-				args = append(args, fmt.Sprintf(`{"Quota": %d, "OnlyCounts": %t, "TTL": 3600, "Need": %d, "Report": %d, `+
-					`"Taken": %d, "Refunded": %d, "Receipt": {"ID": %d, "KeepFrom": 1}, "Terms": {"At": 1, "Quota": %[1]d}}`,
+				args = append(args, fmt.Sprintf(`{"Quota": %d, "OnlyCounts": %t, "TTL": 3600, `+
+					`"Need": %d, "Report": %d, "Taken": %d, "Refunded": %d, `+
+					`"Receipt": {"ID": %d, "KeepFrom": 1}, "Terms": {"At": 1, "Quota": %[1]d}}`,
 					q.size, q.onlyCounts, need, report,
 					q.taken*asNumber[hasLostData], q.refunded*asNumber[hasLostData], 1+step))
 

@@ -91,7 +91,8 @@ routes:
 	if got := resp.Header.Get("Ratelimit-Policy"); got != policy {
 		t.Errorf("RateLimit-Policy: got %s, want %s", got, policy)
 	}
-	if got := resp.Header.Get("Ratelimit"); !strings.HasPrefix(got, state) || !strings.Contains(got, `, "user-quota-day";r=4;t=`) {
+	got := resp.Header.Get("Ratelimit")
+	if !strings.HasPrefix(got, state) || !strings.Contains(got, `, "user-quota-day";r=4;t=`) {
 		t.Errorf("RateLimit: got %s, want it to begin with %s, and both limits", got, state)
 	}
 	n.Get("/a", userOf(t, "bob", "")...).CheckProblem(t, 429, "quota-exceeded")
