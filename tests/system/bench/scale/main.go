@@ -3,7 +3,7 @@
 // Command scale measures how the cost of a request grows with the number of nodes, routes, users and
 // idle connections. It also measures the memory of a node over time.
 //
-//	go run -C tests/system ./bench/scale [-seconds 6] [-only nodes] [-write FILE]
+//	go run -C tests/system ./bench/scale [-seconds 6] [-only nodes] [-write FILE] [-against BINARY]
 //
 // It prints a table for each and fails if memory or Redis load grows too much. With -quick it measures for a
 // moment, leaves out the largest numbers and fails only if something does not work. It needs the programs
@@ -31,6 +31,7 @@ var (
 	seconds = flag.Float64("seconds", 6, "`duration` of one measurement")
 	quick   = flag.Bool("quick", false, "run briefly, to check that the benchmark works")
 	only    = flag.String("only", "", "measure one `table`: "+strings.Join(names(), ", "))
+	against = flag.String("against", "", "compare the cost of limits with another `binary`, instead of the tables")
 	write   = flag.String("write", "", "`file` in which to replace the tables")
 )
 
@@ -66,8 +67,8 @@ func main() {
 		*seconds = 0.3
 	}
 	benchenv.Main(func(tb testing.TB) {
-		if *write != "" && (*only != "" || *quick) {
-			tb.Fatal("-write replaces all tables: leave out -only and -quick")
+		if *write != "" && (*only != "" || *quick || *against != "") {
+			tb.Fatal("-write replaces all tables: leave out -only, -quick and -against")
 		}
 		if *only != "" && !slices.Contains(names(), *only) {
 			tb.Fatalf("-only must be one of %s, got %q", strings.Join(names(), ", "), *only)
@@ -79,6 +80,10 @@ func main() {
 		report.AddParagraph("%s%s requests/s for %g s. Unless a table says otherwise: "+
 			"1 node, %d routes, %d users, traces of %g%% of the requests.",
 			run.Conditions, grouped(defaultRate), *seconds, defaultRoutes, defaultUsers, 100*benchenv.TraceRatio)
+		if *against != "" {
+			compareLimits(tb, env, report)
+			return
+		}
 		for _, t := range tables() {
 			if *only != "" && *only != t.name {
 				continue

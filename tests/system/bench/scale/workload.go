@@ -18,6 +18,7 @@ type size struct {
 	rate      float64 // requests per second, on all nodes together
 	userLimit int     // see [benchenv.Env.EverythingOn]
 	quota     string  // the keys of a quota that all users have; empty: none
+	binary    string  // another build of the gateway; empty: this one
 	// chooseUser returns the user of the next request to a node. nil: round robin.
 	chooseUser func(node int) int
 }
@@ -57,7 +58,7 @@ func startWorkload(tb testing.TB, env *benchenv.Env, s size) *workload {
 		config.More += "\nplans: {default: {" + s.quota + "}}"
 	}
 
-	w.cluster = env.StartCluster(s.nodes, "", config)
+	w.cluster = env.StartCluster(s.nodes, s.binary, config)
 	w.cluster.WaitForRedis()
 	for _, n := range w.cluster.Nodes {
 		n.Metrics() // the measured memory includes a scrape
