@@ -13,7 +13,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
-	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
@@ -32,8 +31,9 @@ type usageResponse struct {
 	Used      int    `json:"used"`
 	Warning   string `json:"warning,omitempty"`
 
-	Override *exceptions.Terms     `json:"override,omitempty"`
-	Block    *exceptions.Exception `json:"block,omitempty"`
+	Allowance *limits.Number        `json:"allowance,omitempty"` // nil if it is unknown
+	Override  *exceptions.Terms     `json:"override,omitempty"`
+	Block     *exceptions.Exception `json:"block,omitempty"`
 }
 
 // limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
@@ -187,35 +187,21 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 		Limit:  found.Name,
 		About:  found.About,
 		Key:    found.Bucket.Key,
-		Plan:   state.Terms.Plan,
+		Plan:   state.Plan,
 		Shadow: found.Bucket.Limit.Shadow,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
 
-		Override: found.Override,
+		Allowance: state.Number,
+		Override:  found.Override,
 	}
 
-	limit := found.Bucket.Limit
-	switch {
-	case found.VariesByCaller:
-		// This request lacks the caller's plan and claims, but a quota knows them from its last request.
-		number := state.Terms.Quota
-		usage.Unlimited = number == quota.Unlimited
-		if number > 0 {
-			usage.Capacity = &number
-			usage.Remaining = new(max(number-state.Used, 0))
-		}
-	case limit.IsUnlimited, found.Override != nil && found.Override.IsUnlimited:
+	if state.Number != nil && state.Number.IsUnlimited {
 		usage.Unlimited = true
-	case limit.Kind == limiter.Quota:
-		// The bucket keeps the capacity of its last request, but a reload may have changed the quota since.
-		usage.Capacity = &limit.Capacity
-		usage.Remaining = new(max(limit.Capacity-state.Used, 0))
-	default:
+	} else if state.Number != nil {
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}
-
 	return usage
 }
 

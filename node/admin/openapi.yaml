@@ -680,6 +680,18 @@ components:
         until: *until
         by: *by
         unused: {type: boolean, description: "The limit is gone, or has another kind, period, `key_by` or `cost_from`"}
+    Allowance:
+      type: object
+      description: >-
+        The rate, quota or concurrency for the caller's next request. If that depends on a plan or claim, only a quota
+        knows them, from the caller's last request in the current period. Omitted if it is unknown.
+      required: [source]
+      properties:
+        number: {type: integer, format: int64, description: Omitted if it is unlimited}
+        unlimited: {type: boolean}
+        source: {type: string, enum: [limit, plan, claim, override], description: Where the number comes from}
+        until: {type: string, format: date-time, description: When the override ends}
+
     Usage:
       type: object
       required: [limit, key, used, reset_s]
@@ -691,9 +703,9 @@ components:
           type: integer
           format: int64
           description: >-
-            The burst, quota or concurrency. If it depends on a plan or claim, only a quota has it, from the caller's
-            last request. Omitted if it is unlimited or unknown.
-        unlimited: {type: boolean, description: The quota only counts this caller's requests}
+            The burst, quota or concurrency that results from `allowance`. Omitted if it is unlimited or unknown.
+        unlimited: {type: boolean, description: The limit rejects none of this caller's requests}
+        allowance: {$ref: "#/components/schemas/Allowance"}
         plan: {type: string, description: "For a quota, the plan of the caller's last request"}
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -153,6 +154,60 @@ func TestOverrideNeverLowersTheCostOfARequest(t *testing.T) {
 	if got := callAs(t, n, "ann", "default", 1).Header.Get("RateLimit-Policy"); got != `"calls";q=10;w=86400` {
 		t.Errorf("got %s, want one request of 10 tokens a day", got)
 	}
+}
+
+// The last request was checked against the override, so Redis still has its number.
+func TestLookupShowsNoOverrideThatHasEnded(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t).Addr
+
+	f := func(limit, name, key string, claims map[string]any, wantSource string) {
+		t.Helper()
+		config := callsConfig(redis, "per: month, "+limit)
+		config.RedisMore = "key_prefix: " + wantSource
+		n := startCalls(t, config)
+
+		var header []string
+		if claims != nil {
+			maps.Copy(claims, map[string]any{"iss": "api-gateway", "sub": key, "exp": time.Now().Add(time.Hour).Unix()})
+			header = []string{"Authorization", "Bearer " + harness.SignToken(t, "HS256", harness.Secret, claims)}
+		}
+
+		bucket := fmt.Sprintf(`"limit": %q, "key": %q`, name, key)
+		administer(t, n, "POST /overrides", `{`+bucket+`, "number": 50}`)
+		for range 5 {
+			n.Get("/a", header...)
+		}
+		administer(t, n, "DELETE /overrides", `{`+bucket+`}`)
+
+		type allowance struct {
+			Number int
+			Source string
+		}
+		want := allowance{Number: 3, Source: wantSource}
+
+		var list struct {
+			Callers []struct{ Allowance allowance }
+		}
+		n.AdminRequest("GET", "/limits/calls/usage", "").JSON(t, &list)
+		if len(list.Callers) != 1 || list.Callers[0].Allowance != want {
+			t.Errorf("%s: listed %+v, want %+v", limit, list, want)
+		}
+
+		var shown struct {
+			Capacity, Remaining int
+			Allowance           allowance
+		}
+		n.AdminRequest("GET", "/limits/"+name+"?key="+key, "").JSON(t, &shown)
+		if shown.Capacity != 3 || shown.Remaining != 0 || shown.Allowance != want {
+			t.Errorf("%s: shown as %+v, want 0 of %+v", limit, shown, want)
+		}
+		n.Get("/a", header...).CheckProblem(t, 429, "quota-exceeded")
+	}
+
+	f("key_by: user, quota: 3, by_plan: {pro: 5}", "ip:name:calls", "127.0.0.1", nil, "limit")
+	f("key_by: user, quota: 9, by_plan: {pro: 3}", "calls", "ann", map[string]any{"plan": "pro"}, "plan")
+	f(`key_by: user, quota: 9, number_from: "claim:quota"`, "calls", "ann", map[string]any{"quota": 3}, "claim")
 }
 
 func TestOverrideOfConcurrency(t *testing.T) {

@@ -38,7 +38,7 @@ func BenchmarkListUsage(b *testing.B) {
 			var key string
 			for _, month := range months {
 				key = fmt.Sprintf("gateway:{name%%3Acalls:%08x-0000-4000-8000-000000000000:%s}:count", i, month)
-				pipe.Set(b.Context(), key, fmt.Sprint(2+i%5000, " 1 1800000000000000 50000 pro"), time.Hour)
+				pipe.Set(b.Context(), key, fmt.Sprint(2+i%5000, " 1 1800000000000000 50000 0 pro"), time.Hour)
 			}
 			for node := range 3 {
 				pipe.ZAdd(b.Context(), fmt.Sprint(key, ":", node), redis.Z{Member: "1 1"})

@@ -77,8 +77,10 @@ unlisted,2,calls,'=trial,2
 own,1,calls,default,77
 `)
 		expect("/limits/calls/usage",
-			`{"key":"ann","used":6,"limit":"calls","plan":"pro","quota":5000}`,
-			`{"key":"bob","used":5,"limit":"calls","unlimited":true,"plan":"vip","quota":null}`,
+			`{"key":"ann","used":6,"limit":"calls","plan":"pro","quota":5000,`+
+				`"allowance":{"number":5000,"source":"plan"}}`,
+			`{"key":"bob","used":5,"limit":"calls","unlimited":true,"plan":"vip","quota":null,`+
+				`"allowance":{"unlimited":true,"source":"plan"}}`,
 			`{"key":"earlier","used":3,"limit":"calls","quota":null}`)
 		expect("/limits/daily/usage?format=csv", "ann,6,daily,pro,70\n")
 	}

@@ -41,14 +41,14 @@ type costMeter struct {
 
 // HasCost reports whether a limit learns the cost of the request from the response.
 func (r *Reservations) HasCost() bool {
-	return slices.ContainsFunc(r.list, func(taken limiter.Reservation) bool { return taken.Limit.CostFrom != "" })
+	return slices.ContainsFunc(r.allowances, func(a Allowance) bool { return a.rule.CostFrom != "" })
 }
 
 // HasCostInBody reports whether a limit finds the cost in the body of the response. That body must be complete and
 // uncompressed.
 func (r *Reservations) HasCostInBody() bool {
-	return slices.ContainsFunc(r.list, func(taken limiter.Reservation) bool {
-		return taken.Limit.CostFrom == config.LLMTokens || strings.HasPrefix(taken.Limit.CostFrom, "json:")
+	return slices.ContainsFunc(r.allowances, func(a Allowance) bool {
+		return a.rule.CostFrom == config.LLMTokens || strings.HasPrefix(a.rule.CostFrom, "json:")
 	})
 }
 
@@ -144,7 +144,7 @@ func (r *Reservations) settleCost(taken *limiter.Reservation, result *Result) {
 		r.enforcer.limiter.CountUnknownCost()
 	}
 
-	charge := Charge{Limit: r.configured(taken.Limit).Label(), Tokens: taken.Cost(), IsEstimate: isEstimate}
+	charge := Charge{Limit: r.allowanceOf(taken.Limit).rule.Label(), Tokens: taken.Cost(), IsEstimate: isEstimate}
 	r.charges = append(r.charges, charge)
 }
 

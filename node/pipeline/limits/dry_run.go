@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 )
 
@@ -16,13 +15,6 @@ type Check struct {
 	Override *exceptions.Terms `json:"override,omitempty"` // replaces the number in About
 }
 
-// recordDryRun notes that a dry run has reached these buckets, without charging them.
-func (r *Reservations) recordDryRun(buckets ...limiter.Bucket) {
-	for _, b := range buckets {
-		r.list = append(r.list, limiter.Reservation{Limit: b.Limit, Key: b.Key})
-	}
-}
-
 // Checks returns the limits of the route and of the caller's plan after a dry run, unless they exempt the caller.
 func (r *Reservations) Checks() (checks []Check) {
 	if r.route == nil {
@@ -31,15 +23,17 @@ func (r *Reservations) Checks() (checks []Check) {
 
 	plan := r.Plan()
 	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
-		check := Check{Setting: string(l.setting), About: l.aboutPlan(plan.Name), IsShadow: l.Shadow}
+		check := Check{
+			Setting:  string(l.setting),
+			About:    l.aboutPlan(plan.Name),
+			IsShadow: l.Shadow,
+			Override: r.allowance(l).Override,
+		}
 
-		bucketKey, isAnonymous := r.bucketKey(l)
-		check.Override = r.route.set.findOverride(l, bucketKey, isAnonymous)
-
-		for _, taken := range r.list {
-			if l.find(taken.Limit) != nil {
+		for _, reached := range r.allowances {
+			if reached.rule.ID == l.ID {
 				check.IsReached = true
-				check.Key = taken.Key
+				check.Key = reached.Bucket.Key
 			}
 		}
 

@@ -1,9 +1,7 @@
 package limits
 
 import (
-	"cmp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -40,7 +38,7 @@ type Limit struct {
 	except          clientip.Networks // the clients that are exempt
 	failureStatuses []int             // the statuses of failed logins, or nil if the limit counts all requests
 
-	variesByCaller bool         // see [Set.Find]
+	variesByCaller bool         // the number depends on the caller's plan or claims
 	maxCost        int          // the highest cost among the limits with this ID; only set in [Set.All]
 	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
 	errExceeded    error        // built once, because clients cause it all the time
@@ -117,7 +115,7 @@ func (l *Limit) rename(name string) {
 	}
 }
 
-// Label returns what operators call the limit: its name or, if it has none, its ID. [Set.Find] accepts both.
+// Label returns what operators call the limit: its name or, if it has none, its ID. [Set.LookUp] accepts both.
 func (l *Limit) Label() string {
 	if l.Config.Name != "" && l.plan == "" {
 		return l.Config.Name
@@ -187,93 +185,12 @@ func (l *Limit) isAnonymousWithout(k *key) bool {
 	return limiter.IsCustomerScope(k.scope) || !limiter.IsCustomerScope(l.Scope)
 }
 
-// owns reports whether limit is l or a copy of it: its byIP fallback, or a copy from [limiter.Limit.WithNumber].
-func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
-
-// find returns the limit that owns a bucket's limit: l, one of its limits by plan, or nil. A limit by plan that has
-// the ID of l is recognized by its pointer.
-func (l *Limit) find(limit *limiter.Limit) *Limit {
-	for _, own := range l.byPlan {
-		if own == nil {
-			continue
-		}
-		if limit == &own.Limit || limit == &own.byIP || (own.ID != l.ID && own.owns(limit)) {
-			return own
-		}
-	}
-
-	if l.owns(limit) {
-		return l
-	}
-	return nil
-}
-
-// isByIP reports whether a bucket belongs to the limit's byIP fallback.
-func (l *Limit) isByIP(b limiter.Bucket) bool { return b.Limit.ID == l.byIP.ID }
-
 // counter returns the limit that counts a request: l itself, or its byIP fallback.
-func (l *Limit) counter(isByIP bool) *limiter.Limit {
-	if isByIP {
+func (l *Limit) counter(isAnonymous bool) *limiter.Limit {
+	if isAnonymous {
 		return &l.byIP
 	}
 	return &l.Limit
-}
-
-// bucket returns the bucket of a limit that the request is charged to. isLimited is false if the caller's plan or
-// override is unlimited, except in a quota.
-func (r *Reservations) bucket(l *Limit) (_ limiter.Bucket, isLimited bool) {
-	bucketKey, isAnonymous := r.bucketKey(l)
-
-	limit := r.callerLimit(l, isAnonymous)
-	if override := r.route.set.findOverride(l, bucketKey, isAnonymous); override != nil {
-		// An override changes the number, but not the bucket, so the usage stays. A plan that the limit ignores has none.
-		limit = r.route.set.withOverride(l, cmp.Or(limit, l.counter(isAnonymous)), override)
-	}
-
-	if limit == nil {
-		return limiter.Bucket{}, false
-	}
-	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity), Plan: r.plan.Name}, true
-}
-
-// callerLimit returns the limit with the number that the configuration gives the caller, which is the first of these:
-//
-//  1. The caller's claim in number_from.
-//  2. The entry for the caller's plan in by_plan. If the limit ignores that plan, the result is nil.
-//  3. The limit's own number. So nobody is unlimited because a plan was left out.
-func (r *Reservations) callerLimit(l *Limit, isByIP bool) *limiter.Limit {
-	if number := r.claimedNumber(l); number > 0 {
-		return l.counter(isByIP).WithNumber(number)
-	}
-
-	own, isListed := l.byPlan[r.plan.Name]
-	switch {
-	case !isListed:
-		return l.counter(isByIP)
-	case own == nil:
-		return nil
-	}
-	return own.counter(isByIP)
-}
-
-// claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
-// there is no such claim, or if it is not a positive integer.
-func (r *Reservations) claimedNumber(l *Limit) int {
-	claim := r.caller.Principal.Claim(l.numberClaim)
-	if claim == "" { // return early, because Atoi would allocate an error
-		return 0
-	}
-
-	// The error can be ignored: Atoi returns 0 if the claim is not a number, and the largest int if it is too large.
-	number, _ := strconv.Atoi(claim)
-	if number > 0 {
-		return min(number, l.MaxNumber())
-	}
-
-	if !r.caller.IsDryRun {
-		r.enforcer.limiter.CountInvalidClaim()
-	}
-	return 0
 }
 
 // bucketKey returns the caller's values for key_by, separated by commas. The client address replaces a missing value.

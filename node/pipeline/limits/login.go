@@ -117,9 +117,10 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 func (r *Reservations) beginAttempt(l *Limit) error {
 	e := r.enforcer
 	r.removeRepeatedKeysOf(l)
-	bucket, _ := r.bucket(l) // limits for failed logins have neither by_plan nor overrides, so they limit every caller
+	allowance := r.allowance(l) // limits for failed logins have neither by_plan nor overrides, so nobody is exempt
+	bucket := allowance.Bucket
+	r.allowances = append(r.allowances, allowance)
 	if r.caller.IsDryRun {
-		r.recordDryRun(bucket)
 		return nil
 	}
 
@@ -151,10 +152,10 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 	r.login.attempts[len(r.login.attempts)-1].decision = decision
 	r.recordLockoutDecision(decision)
 	if l.Shadow && !decision.Allowed {
-		r.noteShadowRejection(bucket)
+		r.noteShadowRejection(&allowance)
 	}
 	if !r.Decision.Allowed {
-		return r.reject(bucket)
+		return r.reject(&allowance)
 	}
 	return nil
 }

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,7 +13,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 )
 
@@ -26,11 +24,12 @@ var standIn = regexp.MustCompile(`^"|(^|,)(` + secret.HashPrefix + `|` + limiter
 
 // Lookup is the bucket that an operator has named.
 type Lookup struct {
-	Bucket         limiter.Bucket
-	Name           string // the name or ID under which [Set.LookUp] finds the bucket's limit
-	About          string // what the limit allows, in words
-	VariesByCaller bool   // see [Set.Find]
-	User           string // the user in the key, or "" if there is none
+	// Allowance lacks what only the caller's last request tells; see [State.Number].
+	Allowance
+
+	Name  string // the name or ID under which [Set.LookUp] finds the bucket's limit
+	About string // what the limit allows, in words
+	User  string // the user in the key, or "" if there is none
 	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
 	// value. Requests without that value are counted by address under a separate limit, and AnonymousID is its ID.
 	AnonymousID string
@@ -40,124 +39,91 @@ type Lookup struct {
 	PlanIDs []string
 	// Claim is the name of the claim that is the limit's only key, or "".
 	Claim string
-	// Override is what an operator has set for the bucket, or nil. If it has a number, so does the limit in Bucket.
-	Override *exceptions.Terms
 
-	set   *Set
-	owner *Limit
+	set    *Set
+	named  *Limit // see [Set.find]
+	holder holder
 }
 
 // LookUp returns the bucket for the name or ID of a limit and a key. A key that no request can have would always show
 // an unused bucket, so it is rejected with a [check.FieldError]. Any other error wraps [ErrUnknownLimit].
 func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
-	limit, variesByCaller := s.Find(name)
-	if limit == nil || name == "" { // the empty name would match a limit that has none
+	l, isAnonymous := s.find(name)
+	if l == nil {
 		return Lookup{}, fmt.Errorf("%w %q; see gateway limits list", ErrUnknownLimit, name)
 	}
 
-	owner := s.ownerOf(limit)
 	found := Lookup{
-		Bucket:         limiter.Bucket{Limit: limit},
-		Name:           name,
-		About:          owner.About(),
-		VariesByCaller: variesByCaller,
-		PlanIDs:        slices.Sorted(maps.Values(owner.PlanIDs())),
-		set:            s,
-		owner:          owner,
+		Name:    name,
+		About:   l.About(),
+		PlanIDs: slices.Sorted(maps.Values(l.PlanIDs())),
+		set:     s,
+		holder:  holder{isAnonymous: isAnonymous},
 	}
 
-	isGlobal := limit.Scope == limiter.ScopeGlobal
+	isGlobal := l.Scope == limiter.ScopeGlobal
 	switch {
 	case isGlobal && bucketKey != "":
 		return Lookup{}, check.Errorf("key", "must be empty, because all callers share this limit, got %q", bucketKey)
 	case isGlobal:
-		return found, nil
+		return found.in(l), nil
 	case bucketKey == "":
 		return Lookup{}, check.Errorf("key", "must be the user, address or value that is limited, got nothing")
 	}
 
 	parts := []string{bucketKey}
-	if len(owner.keys) > 1 {
+	if len(l.keys) > 1 {
 		parts = strings.Split(bucketKey, ",")
 	}
-	if len(parts) != len(owner.keys) {
+	if len(parts) != len(l.keys) {
 		return Lookup{}, check.Errorf("key", "must have %d values, for %s, got %d",
-			len(owner.keys), strings.Join(owner.Config.KeyBy, ","), len(parts))
+			len(l.keys), strings.Join(l.Config.KeyBy, ","), len(parts))
 	}
 
 	// Check each part of the key, and normalize addresses to the form that bucket keys use.
-	isAnonymous := limit.ID == owner.byIP.ID
-	for i, k := range owner.keys {
+	for i, k := range l.keys {
 		address, isAddress := s.parseAddress(parts[i])
 		switch {
 		case isAddress && (k.Kind == reqvalue.IP || isAnonymous):
 			parts[i] = address
-		case isAddress && !owner.isAnonymousWithout(&k):
+		case isAddress && !l.isAnonymousWithout(&k):
 			// The address stands for a header that a customer has omitted.
 		case isAddress:
-			found.AnonymousID = owner.byIP.ID
+			found.AnonymousID = l.byIP.ID
 		case k.Kind == reqvalue.IP:
 			return Lookup{}, check.Errorf("key", "must be an IP address for this limit, got %q", parts[i])
 		case k.isSecret && !strings.HasPrefix(parts[i], secret.HashPrefix):
 			return Lookup{}, check.Errorf("key", "must be %s and the first 32 digits of the SHA-256 of %s",
-				secret.HashPrefix, owner.Config.KeyBy[i])
+				secret.HashPrefix, l.Config.KeyBy[i])
 		case k.scope == limiter.ScopeUser:
 			found.User = parts[i]
 		default:
-			parts[i] = owner.shortenPart(&k, parts[i])
+			parts[i] = l.shortenPart(&k, parts[i])
 		}
 	}
 
-	found.Bucket.Key = strings.Join(parts, ",")
+	found.holder.key = strings.Join(parts, ",")
 	found.MayBeStandIn = standIn.MatchString(bucketKey)
-	if len(owner.keys) == 1 && owner.keys[0].Kind == reqvalue.Claim && !isAnonymous {
-		found.Claim = owner.keys[0].Field
+	if len(l.keys) == 1 && l.keys[0].Kind == reqvalue.Claim && !isAnonymous {
+		found.Claim = l.keys[0].Field
 	}
+	return found.in(l), nil
+}
 
-	// With an override, the number no longer depends on the caller's plan or claims.
-	found.Override = s.findOverride(owner, found.Bucket.Key, isAnonymous)
-	if found.Override != nil {
-		found.Bucket.Limit = cmp.Or(s.withOverride(owner, limit, found.Override), limit)
-		found.VariesByCaller = false
-	}
-
-	return found, nil
+// in returns the lookup of the same caller in a limit.
+func (found Lookup) in(named *Limit) Lookup {
+	found.named = named
+	found.Allowance, _ = found.set.resolveByName(named, found.holder, quota.Terms{})
+	return found
 }
 
 // InAllPlans returns the caller's bucket, followed by its buckets in the plans that have their own.
 func (found Lookup) InAllPlans() []Lookup {
-	l := found.owner
-
 	all := []Lookup{found}
-	for plan := range l.PlanIDs() {
-		inPlan := found
-		inPlan.Bucket.Limit = l.byPlan[plan].counter(l.isByIP(found.Bucket))
-		all = append(all, inPlan)
+	for plan := range found.named.PlanIDs() {
+		all = append(all, found.in(found.named.byPlan[plan]))
 	}
 	return all
-}
-
-// currentQuota returns what a quota now allows the plan of a caller's last request. The quota of that request may have
-// come from an override that has ended. It is still the result if the plan does not determine the number.
-func (s *Set) currentQuota(limit *limiter.Limit, last quota.Terms) int {
-	l := s.ownerOf(limit)
-	ofPlan, isDeclared := s.Plans[last.Plan]
-	if l == nil || !isDeclared {
-		return last.Quota
-	}
-
-	if i := slices.IndexFunc(ofPlan, func(own *Limit) bool { return own.ID == l.ID }); i >= 0 {
-		l = ofPlan[i]
-	}
-
-	switch own := cmp.Or(l.byPlan[last.Plan], l); {
-	case l.hasNumberFromClaim():
-		return last.Quota
-	case own.IsUnlimited:
-		return quota.Unlimited
-	default:
-		return own.Capacity
-	}
 }
 
 // Identity is a caller that an operator has named.
@@ -192,17 +158,6 @@ func (s *Set) LookUpAll(caller Identity) (all []Lookup) {
 		}
 	}
 	return all
-}
-
-// ownerOf returns the compiled limit for a result of [Set.Find].
-func (s *Set) ownerOf(limit *limiter.Limit) *Limit {
-	for _, l := range s.All {
-		if l.byIP.ID == limit.ID {
-			return l
-		}
-	}
-
-	return s.byID[limit.ID]
 }
 
 // parseAddress returns the bucket key of an address. An IPv6 address is counted with its network, so text can also be

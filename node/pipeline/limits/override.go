@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"cmp"
 	"fmt"
 	"hash/crc32"
 
@@ -16,13 +15,13 @@ import (
 // NewOverride returns an override for a bucket, without its expiry and author. Either number or isUnlimited must be set.
 // The error is a [check.FieldError].
 func (found Lookup) NewOverride(number int, isUnlimited bool) (exceptions.Exception, error) {
-	if err := found.owner.checkOverride(number, isUnlimited); err != nil {
+	if err := found.named.checkOverride(number, isUnlimited); err != nil {
 		return exceptions.Exception{}, err
 	}
 
 	return exceptions.Exception{
 		Subject: found.Subject(),
-		Terms:   exceptions.Terms{Number: number, IsUnlimited: isUnlimited, Unit: found.owner.unit},
+		Terms:   exceptions.Terms{Number: number, IsUnlimited: isUnlimited, Unit: found.rule.unit},
 	}, nil
 }
 
@@ -49,17 +48,14 @@ func (l *Limit) checkOverride(number int, isUnlimited bool) error {
 }
 
 // Subject returns the subject of the bucket's override.
-func (found Lookup) Subject() exceptions.Subject {
-	return found.owner.subject(found.Bucket.Key, found.owner.isByIP(found.Bucket))
-}
+func (found Lookup) Subject() exceptions.Subject { return found.rule.subject(found.holder) }
 
 // subject names one of the limit's buckets as an operator does. One override holds for the buckets of all plans.
-func (l *Limit) subject(bucketKey string, isByIP bool) exceptions.Subject {
-	l = cmp.Or(l.parent, l)
-	if isByIP {
-		return exceptions.Subject{Limit: l.byIP.ID, Key: bucketKey}
+func (l *Limit) subject(h holder) exceptions.Subject {
+	if h.isAnonymous {
+		return exceptions.Subject{Limit: l.byIP.ID, Key: h.key}
 	}
-	return exceptions.Subject{Limit: l.Label(), Key: bucketKey}
+	return exceptions.Subject{Limit: l.Label(), Key: h.key}
 }
 
 // unitOf returns a checksum of the settings that give a limit's number its meaning, for [exceptions.Terms.Unit]. The
@@ -67,33 +63,6 @@ func (l *Limit) subject(bucketKey string, isByIP bool) exceptions.Subject {
 func unitOf(l *Limit) uint32 {
 	settings := fmt.Appendln(nil, l.Kind, l.Period, l.Window, l.Config.KeyBy.String(), l.CostFrom)
 	return crc32.ChecksumIEEE(settings)
-}
-
-// findOverride returns the override that applies to one of a limit's buckets, or nil.
-func (s *Set) findOverride(l *Limit, bucketKey string, isByIP bool) *exceptions.Terms {
-	override := s.exceptions.Find(l.subject(bucketKey, isByIP))
-	if override == nil || override.Unit != l.unit {
-		return nil
-	}
-	return override
-}
-
-// withOverride returns a copy of limit, which belongs to l, with the number of an override. It returns nil if the caller
-// is exempt from a rate or a concurrency limit. A quota keeps counting an exempt caller, for the bill.
-func (s *Set) withOverride(l *Limit, limit *limiter.Limit, override *exceptions.Terms) *limiter.Limit {
-	switch {
-	case !override.IsUnlimited:
-		// A request costs at most the capacity, so a smaller one would make requests cheaper instead of rarer.
-		own := limit.WithNumber(override.Number)
-		own.Capacity = max(own.Capacity, s.byID[l.ID].maxCost)
-		return own
-	case limit.Kind != limiter.Quota:
-		return nil
-	}
-
-	counter := limit.WithNumber(limiter.MaxQuota)
-	counter.IsUnlimited = true
-	return counter
 }
 
 // Override is an element of the response of GET /overrides.

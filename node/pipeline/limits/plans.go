@@ -13,7 +13,7 @@ import (
 )
 
 // A plan affects a request in two ways. The limits under plans apply to it, on all routes together. And a limit with
-// by_plan has another number for it; see [Reservations.callerLimit].
+// by_plan has another number for it; see [Set.resolve].
 
 // Plan is the plan of a request. The zero value means that the request has none.
 type Plan struct {

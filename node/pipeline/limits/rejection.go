@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 
 // rejection is the bucket that has rejected a request. The zero value means that none has.
 type rejection struct {
-	id   string // the ID of the limit, for [Set.Find]
+	id   string // the ID of the limit, for [Set.LookUp]
 	name string // the name of the limit, as in the RateLimit-Policy header
 	key  string // the key of the bucket, which can contain secrets
 	keys []key  // the elements of key_by, one for each comma-separated part of key
@@ -22,8 +21,9 @@ type rejection struct {
 }
 
 // reject records for the access log which bucket has rejected the request, and returns the error for the client.
-func (r *Reservations) reject(b limiter.Bucket) error {
-	l := r.configured(b.Limit).find(b.Limit) // with by_plan, the limit for the caller's plan
+func (r *Reservations) reject(a *Allowance) error {
+	l := a.entry
+	b := a.Bucket
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys, reason: l.reason()}
 
 	visible := l.problem()
@@ -34,17 +34,16 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 		r.rejection.reason = "limit cannot be checked without Redis"
 	}
 
-	override := r.route.set.findOverride(l, b.Key, l.isByIP(b))
 	switch {
 	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
 		return visible.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
 		return visible.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w",
 			l.describe())
-	case override != nil:
-		return fmt.Errorf("%w: the caller's override is %s", l.errExceeded, override)
-	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [limiter.Limit.WithNumber]
-		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
+	case a.Number.Source == FromOverride:
+		return fmt.Errorf("%w: the caller's override is %s", l.errExceeded, a.Override)
+	case a.Number.Source == FromClaim:
+		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, b.Claimed)
 	}
 	return l.errExceeded
 }
@@ -64,16 +63,6 @@ func (l *Limit) reason() string {
 		return "weekly quota used up"
 	}
 	return "monthly quota used up"
-}
-
-// configured returns the limit of the configuration that one of the request's buckets belongs to. The bucket's limit
-// can be a copy of it: the byIP fallback, or a copy with the number from the caller's override, claim or plan.
-func (r *Reservations) configured(limit *limiter.Limit) *Limit {
-	var stack [8]*Limit
-	applicable := r.appendApplicable(stack[:0], r.route.All, r.route.planLimits(r.plan))
-
-	i := slices.IndexFunc(applicable, func(l *Limit) bool { return l.find(limit) != nil })
-	return applicable[i]
 }
 
 // rejectAddress notes for the access log that the address of the client has too many failed authentications.

@@ -28,7 +28,7 @@ type Set struct {
 	shadows   []*Limit // all shadow limits, including those with the same ID
 	planRules []planRule
 	planClaim int               // the index in Claims of the claim that names the plan
-	byID      map[string]*Limit // the limits in All
+	byName    map[string]*Limit // the limits in All, by their labels and IDs, and by the IDs of their byIP fallbacks
 	ofRoutes  map[string]*Limit // the named limits of routes, by their names
 	names     map[string]bool   // see [config.Config.LimitNames]
 	addresses *clientip.Resolver
@@ -62,7 +62,7 @@ type Route struct {
 func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *exceptions.List) *Set {
 	s := &Set{
 		Claims:     cfg.LimitClaims(),
-		byID:       map[string]*Limit{},
+		byName:     map[string]*Limit{},
 		ofRoutes:   map[string]*Limit{},
 		names:      cfg.LimitNames(),
 		addresses:  addresses,
@@ -175,8 +175,10 @@ func clientKeys(limits []*Limit) (names []reqvalue.Name) {
 // add lists a limit in s.All, unless one with the same ID is there. Lookups by that ID find the first limit, so add
 // marks it as variesByCaller if l has another capacity, or takes its number from a claim or a plan.
 func (s *Set) add(l *Limit) {
-	if s.byID[l.ID] == nil {
-		s.byID[l.ID] = l
+	if s.byName[l.ID] == nil {
+		s.byName[l.ID] = l
+		s.byName[l.byIP.ID] = l
+		s.byName[l.Label()] = l
 		s.All = append(s.All, l)
 	}
 
@@ -184,7 +186,7 @@ func (s *Set) add(l *Limit) {
 		s.shadows = append(s.shadows, l)
 	}
 
-	first := s.byID[l.ID]
+	first := s.byName[l.ID]
 	first.maxCost = max(first.maxCost, l.cost)
 
 	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()
@@ -199,17 +201,10 @@ func (s *Set) add(l *Limit) {
 	}
 }
 
-// Find returns the limit with this name or ID, or nil, and whether its capacity depends on the caller's plan or claim.
-func (s *Set) Find(name string) (limit *limiter.Limit, variesByCaller bool) {
-	for _, l := range s.All {
-		switch name {
-		case l.Config.Name, l.ID:
-			return &l.Limit, l.variesByCaller
-		case l.byIP.ID:
-			return &l.byIP, l.variesByCaller
-		}
-	}
-	return nil, false
+// find returns the limit with this name or ID, or nil. isAnonymous means that the ID is that of its byIP fallback.
+func (s *Set) find(name string) (_ *Limit, isAnonymous bool) {
+	l := s.byName[name]
+	return l, l != nil && name == l.byIP.ID
 }
 
 // HasQuota reports whether any of the limits is a quota.

@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -38,13 +37,12 @@ type shadowRejection struct {
 	bucketKey string
 }
 
-// noteShadowRejection records that the shadow limit of a bucket would have rejected the request.
-func (r *Reservations) noteShadowRejection(b limiter.Bucket) {
+// noteShadowRejection records that a shadow limit would have rejected the request.
+func (r *Reservations) noteShadowRejection(a *Allowance) {
 	// A limit is checked twice if the caller's plan adds to its cost.
-	l := r.configured(b.Limit)
-	isNoted := slices.ContainsFunc(r.shadows, func(s shadowRejection) bool { return s.limit.ID == l.ID })
+	isNoted := slices.ContainsFunc(r.shadows, func(s shadowRejection) bool { return s.limit.ID == a.rule.ID })
 	if !isNoted {
-		r.shadows = append(r.shadows, shadowRejection{limit: l, bucketKey: b.Key})
+		r.shadows = append(r.shadows, shadowRejection{limit: a.rule, bucketKey: a.Bucket.Key})
 	}
 }
 

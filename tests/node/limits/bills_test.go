@@ -120,3 +120,19 @@ routes:
 		t.Errorf("got %d beyond the quota, want 429", got)
 	}
 }
+
+func TestClaimBelowTheCostMakesNoRequestCheaper(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `
+routes:
+  - path: /a
+    respond: {}
+    auth_required: true
+    rate_limit: {name: calls, key_by: user, quota: 100, per: month, cost: 10, number_from: "claim:quota", shadow: true}
+`)
+
+	for user, claim := range map[string]int{"ann": 1, "bob": 20} {
+		statuses(n, "/a", 5, bearer(t, claims{"sub": user, "quota": claim})...)
+		expectBill(t, n, 5, user, 50)
+	}
+}

@@ -1,0 +1,169 @@
+package limits
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+)
+
+// Source says where a caller's number comes from.
+type Source string
+
+// These are the sources of a number. Each takes precedence over the ones before it.
+const (
+	FromLimit    Source = "limit"    // the limit's own number, so nobody is unlimited because a plan was left out
+	FromPlan     Source = "plan"     // the entry for the caller's plan in by_plan
+	FromClaim    Source = "claim"    // the caller's claim in number_from
+	FromOverride Source = "override" // an operator's override
+)
+
+// Number is the rate, quota or concurrency of one caller.
+type Number struct {
+	Value       int       `json:"number,omitempty"` // 0 if it is unlimited
+	IsUnlimited bool      `json:"unlimited,omitempty"`
+	Source      Source    `json:"source"`
+	Until       time.Time `json:"until,omitzero"` // when an override ends
+}
+
+// Allowance is what one limit allows one caller now. Only [Set.resolve] works it out, so the check, the headers, the
+// refusal and the lookups cannot disagree.
+type Allowance struct {
+	Bucket   limiter.Bucket // what a request is charged to; its limit has the caller's number
+	Number   Number
+	Override *exceptions.Terms // nil unless the number comes from it
+
+	rule  *Limit // the limit in the configuration
+	entry *Limit // rule, or its entry for the caller's plan in by_plan
+}
+
+// holder is what an allowance depends on, besides the limit.
+type holder struct {
+	key         string // see [Reservations.bucketKey]
+	isAnonymous bool   // see [Limit.isAnonymousWithout]
+	plan        string
+	claimed     int // the caller's claim in number_from, or 0
+}
+
+// resolve returns what a limit allows a caller.
+func (s *Set) resolve(rule *Limit, h holder) Allowance {
+	a := Allowance{rule: rule, entry: rule, Number: Number{Source: FromLimit}}
+	limit := rule.counter(h.isAnonymous)
+
+	entry, isListed := rule.byPlan[h.plan]
+	switch {
+	case h.claimed > 0 && rule.hasNumberFromClaim():
+		a.Number.Source = FromClaim
+		limit = s.withNumber(rule, limit, h.claimed)
+	case isListed && entry == nil:
+		a.Number = Number{Source: FromPlan, IsUnlimited: true}
+	case isListed:
+		a.Number.Source = FromPlan
+		a.entry = entry
+		limit = entry.counter(h.isAnonymous)
+	}
+	a.Number.IsUnlimited = a.Number.IsUnlimited || limit.IsUnlimited
+
+	// An override changes the number, but not the bucket, so the usage stays.
+	if override := s.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
+		a.Override = override
+		a.Number = Number{Source: FromOverride, IsUnlimited: override.IsUnlimited, Until: override.Until}
+
+		if !override.IsUnlimited {
+			limit = s.withNumber(rule, limit, override.Number)
+		} else if limit.Kind == limiter.Quota {
+			limit = limit.WithNumber(limiter.MaxQuota)
+			limit.IsUnlimited = true
+		}
+	}
+
+	if !a.Number.IsUnlimited {
+		a.Number.Value = numberOf(limit)
+	}
+	a.Bucket = limiter.Bucket{Limit: limit, Key: h.key, Cost: rule.cost, Plan: h.plan, Claimed: h.claimed}
+	return a
+}
+
+// withNumber returns a copy of limit, which belongs to rule, with a number that the configuration has not checked.
+func (s *Set) withNumber(rule *Limit, limit *limiter.Limit, number int) *limiter.Limit {
+	own := limit.WithNumber(number)
+
+	// A request costs at most the capacity, so a smaller one would make requests cheaper instead of rarer.
+	own.Capacity = max(own.Capacity, s.byName[rule.ID].maxCost)
+	return own
+}
+
+// numberOf returns the rate, quota or concurrency of a limit.
+func numberOf(limit *limiter.Limit) int { return cmp.Or(limit.Rate, limit.Capacity) }
+
+// isExempt reports whether the caller's requests skip the limit. A quota still counts an unlimited caller, for the
+// bill.
+func (a *Allowance) isExempt() bool { return a.Number.IsUnlimited && a.rule.Kind != limiter.Quota }
+
+// allowance returns what a limit allows the request's caller.
+func (r *Reservations) allowance(rule *Limit) Allowance {
+	h := holder{plan: r.plan.Name, claimed: r.claimedNumber(rule)}
+	h.key, h.isAnonymous = r.bucketKey(rule)
+	return r.route.set.resolve(rule, h)
+}
+
+// claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
+// there is no such claim, or if it is not a positive integer.
+func (r *Reservations) claimedNumber(l *Limit) int {
+	claim := r.caller.Principal.Claim(l.numberClaim)
+	if claim == "" { // return early, because Atoi would allocate an error
+		return 0
+	}
+
+	// The error can be ignored: Atoi returns 0 if the claim is not a number, and the largest int if it is too large.
+	number, _ := strconv.Atoi(claim)
+	if number > 0 {
+		return min(number, l.MaxNumber())
+	}
+
+	if !r.caller.IsDryRun {
+		r.enforcer.limiter.CountInvalidClaim()
+	}
+	return 0
+}
+
+// allowanceOf returns the allowance with which the request has been checked against a bucket's limit.
+func (r *Reservations) allowanceOf(limit *limiter.Limit) *Allowance {
+	i := slices.IndexFunc(r.allowances, func(a Allowance) bool { return a.Bucket.Limit == limit })
+	return &r.allowances[i]
+}
+
+// resolveByName returns the allowance for a bucket that an operator has named. named is a result of [Set.find].
+//
+// An operator has neither the caller's plan nor its claims. If the number depends on them, they are taken from the last
+// request for a quota. Without such a request, isKnown is false, and only the bucket is valid.
+func (s *Set) resolveByName(named *Limit, h holder, last quota.Terms) (_ Allowance, isKnown bool) {
+	rule := cmp.Or(named.parent, named)
+	h.plan = named.plan
+
+	byName := s.resolve(rule, h)
+	if byName.Override != nil || !named.variesByCaller {
+		return byName, true
+	}
+
+	ofPlan, isDeclared := s.Plans[last.Plan]
+	isPlanGone := !isDeclared && last.Plan != "" && last.Plan != config.DefaultPlan
+	if last == (quota.Terms{}) || isPlanGone {
+		return byName, false
+	}
+
+	// Plans can have different numbers under one name.
+	if i := slices.IndexFunc(ofPlan, func(l *Limit) bool { return l.ID == rule.ID }); i >= 0 {
+		rule = ofPlan[i]
+	}
+	h.plan = last.Plan
+	h.claimed = last.Claimed
+
+	next := s.resolve(rule, h)
+	return next, next.Bucket.Limit.ID == byName.Bucket.Limit.ID // a reload may have given the plan buckets of its own
+}
