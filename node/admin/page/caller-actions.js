@@ -3,7 +3,7 @@ import { call } from "./api.js";
 import { endOptions, outcome } from "./form.js";
 import { count, dateTime, shortList } from "./format.js";
 import { blockedName } from "./identity.js";
-import { currentNumber, describeUnit, formatNumber, overrideName, overrideNumber, titleOf } from "./limits.js";
+import { describeUnit, formatNumber, numberOf, overrideName, titleOf } from "./limits.js";
 
 export const raiseLimit = {
   name: "raiseLimit",
@@ -25,7 +25,7 @@ export const raiseLimit = {
       { name: "end", label: "Ends", options: [["", "with the quota's period"], ...endOptions] },
     ],
     update: ({ bucket, number, end }) => {
-      const now = currentNumber(buckets[bucket.value]);
+      const now = numberOf(buckets[bucket.value].allowance);
       number.placeholder = now ? `now ${formatNumber(now)}` : "";
 
       // Somebody who means "50 more" would otherwise cut the customer off.
@@ -53,7 +53,7 @@ async function setOverride({ config, key }, { number, end }) {
   if (end) request.for_s = Number(end);
 
   const result = await call("POST", "overrides", request);
-  const allowed = formatNumber(overrideNumber(result));
+  const allowed = formatNumber(numberOf(result));
   return outcome(`The limit of ${key} is ${allowed} until ${dateTime(result.until)}.`, result);
 }
 

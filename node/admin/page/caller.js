@@ -186,11 +186,11 @@ function createBucketRow(name, bucket) {
   const canReset = bucket.used > 0 && bucket.reset_s > 0;
 
   const remarks = [];
-  const number = limits.currentNumber(bucket);
+  const number = limits.numberOf(bucket.allowance);
   if (config.kind === "rate" && number && number !== bucket.allowed) {
     remarks.push(`the bar shows the burst of a rate of ${limits.formatNumber(number)}`);
   }
-  if (config.kind === "quota" && config.number_from && !override) remarks.push("allowance of the last request");
+  if (bucket.allowance?.source === "claim") remarks.push("allowance of the last request");
   if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (config.plan) remarks.push(`plan ${config.plan}`);
   if (key !== name) remarks.push(`counted as ${key}`);

@@ -10,7 +10,7 @@ import { describeEnd } from "./format.js";
 import { blockedName } from "./identity.js";
 import { addKey } from "./key-actions.js";
 import { showKeys } from "./keys.js";
-import { countedBy, describeUnit, findLimit, formatNumber, overrideNumber, titleOf } from "./limits.js";
+import { countedBy, describeUnit, findLimit, formatNumber, numberOf, titleOf } from "./limits.js";
 import { visible } from "./lists.js";
 import { showPlans, showShadows } from "./plans.js";
 import { clearUsage, loadUsage, showQuotas, showUsage } from "./usage.js";
@@ -68,7 +68,7 @@ function showList(id, { value: entries, error }, createRow) {
 function createOverrideRow(override) {
   const { key } = override;
   const limit = override.unused ? undefined : findLimit(override.limit);
-  const number = formatNumber(overrideNumber(override));
+  const number = formatNumber(numberOf(override));
 
   const title = limit
     ? [callerLink(key, countedBy(limit)), `: ${number} ${describeUnit(limit)}`]

@@ -42,32 +42,14 @@ export const countedBy = (limit) => (limit.isAnonymous && !limit.key_by.includes
 /** Returns the name of the claim in a result of countedBy, or undefined if that is not a single claim. */
 export const claimOf = (key) => /^claim:([^+]+)$/.exec(key)?.[1];
 
-/** Returns the number that the configuration gives to the callers of a plan. */
+/** Returns the number that the configuration lists for a plan. What a single caller gets, only the node can say. */
 export function numberFor(limit, plan) {
   const number = Object.hasOwn(limit.by_plan ?? {}, plan) ? limit.by_plan[plan] : limit.rate || limit.burst;
   return number || Infinity;
 }
 
-export const overrideNumber = (override) => (override.unlimited ? Infinity : override.number);
-
-/**
- * Returns the quota for a caller's next request. `recorded` is the quota of the last request, which is outdated after a
- * reload or the end of an override. So it is only used if the configuration does not determine the number.
- */
-export function currentQuota(limit, { plan, recorded, override }) {
-  if (override) return overrideNumber(override);
-  if (recorded === null || limit.number_from) return recorded;
-
-  const isOfAnotherPlan = limit.plan && limit.plan !== plan;
-  return isOfAnotherPlan ? recorded : numberFor(limit, plan);
-}
-
-/** Returns the number for a caller's bucket. For a rate, that differs from `allowed`, which is the burst. */
-export function currentNumber({ config, allowed, override }) {
-  if (override) return overrideNumber(override);
-  if (config.kind !== "rate") return allowed;
-  return config.number_from ? null : numberFor(config, config.plan);
-}
+/** Returns the number of an allowance or an override from the admin API. */
+export const numberOf = (allowance) => (allowance?.unlimited ? Infinity : (allowance?.number ?? null));
 
 export const formatNumber = (number) => (number === Infinity ? "unlimited" : count(number));
 

@@ -5,7 +5,7 @@ import { current } from "./current.js";
 import { attribute, button, byId, cell, el, notice, rowHeader, syncChildren, tag, text } from "./dom.js";
 import { clock, count, dateTime, plural } from "./format.js";
 import { blockID, blockTargets, describeBlocked, loadKeys } from "./identity.js";
-import { claimOf, countedBy, currentQuota, describeUnit, findLimit, overrideName, titleOf } from "./limits.js";
+import { claimOf, countedBy, describeUnit, findLimit, numberOf, titleOf } from "./limits.js";
 import { visible } from "./lists.js";
 import { amount, isNear, isUsedUp, meter, shareOf } from "./meter.js";
 
@@ -78,7 +78,7 @@ export function clearUsage() {
   showUsage();
 }
 
-/** Loads the selected list. `entries` has the running overrides and blocks, which are shown in its rows. */
+/** Loads the selected list. `entries` has the running blocks, which are shown in its rows. */
 export async function loadUsage(entries) {
   if (findObstacle(current.state, current.me)) return;
 
@@ -94,9 +94,9 @@ export async function loadUsage(entries) {
   ]);
   if (request !== latestRequest) return;
 
-  callers = usage && usage.callers.map(toRow);
+  callers = usage && usage.callers.map((caller) => toRow(caller, period));
   isPartial = Boolean(usage?.more);
-  if (callers && period === "current") addEntries(callers, entries, keys.value);
+  if (callers && period === "current") markBlocked(callers, entries.blocks.value, keys.value);
 
   const notices = [];
   if (error) notices.push(notice("error", error.message));
@@ -124,23 +124,17 @@ async function loadKeysByCaller(quota, blocks) {
   return Map.groupBy(await loadKeys(""), (apiKey) => apiKey.claims?.[claim]);
 }
 
-function toRow(caller) {
+/** In the current period, a caller is allowed what its next request would be. Before that, what its last one was. */
+function toRow(caller, period) {
   const limit = findLimit(caller.limit, caller.plan);
-  return { ...caller, kind: limit && countedBy(limit), allowed: caller.unlimited ? Infinity : (caller.quota ?? null) };
+  const allowance = period === "current" ? caller.allowance : { number: caller.quota, unlimited: caller.unlimited };
+  return { ...caller, kind: limit && countedBy(limit), allowed: numberOf(allowance) };
 }
 
-/** Adds what has happened since each caller's last request to its row: an override or its end, and blocks. */
-function addEntries(rows, { overrides, blocks }, keysByCaller) {
-  const overridesByKey = Map.groupBy(overrides.value.filter((entry) => !entry.unused), (entry) => entry.key);
-  const blocked = new Set(blocks.value.map(blockID));
+function markBlocked(rows, blocks, keysByCaller) {
+  const blocked = new Set(blocks.map(blockID));
 
   for (const row of rows) {
-    const limit = findLimit(row.limit, row.plan);
-    if (limit && !overrides.error) {
-      row.override = overridesByKey.get(row.key)?.find((entry) => entry.limit === overrideName(limit));
-      row.allowed = currentQuota(limit, { plan: row.plan, recorded: row.allowed, override: row.override });
-    }
-
     const { targets } = blockTargets({ name: row.key, kinds: [row.kind] }, keysByCaller.get(row.key) ?? []);
     row.blocked = describeBlocked(row.key, targets, targets.filter((target) => blocked.has(blockID(target))));
   }
@@ -208,7 +202,7 @@ function createRow({ key, kind }) {
 function updateRow(row, caller) {
   row.tags.replaceChildren(
     caller.anonymous ? tag("info", "anonymous") : "",
-    caller.override ? tag("accent", "override") : "",
+    caller.allowance?.source === "override" ? tag("accent", "override") : "",
     caller.blocked ? tag("error", caller.blocked) : "",
   );
   text(row.plan, caller.plan ?? "");
