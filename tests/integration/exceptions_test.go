@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -208,6 +209,34 @@ func TestLookupShowsNoOverrideThatHasEnded(t *testing.T) {
 	f("key_by: user, quota: 3, by_plan: {pro: 5}", "ip:name:calls", "127.0.0.1", nil, "limit")
 	f("key_by: user, quota: 9, by_plan: {pro: 3}", "calls", "ann", map[string]any{"plan": "pro"}, "plan")
 	f(`key_by: user, quota: 9, number_from: "claim:quota"`, "calls", "ann", map[string]any{"quota": 3}, "claim")
+}
+
+func TestRetryAfterIsTheEndOfAnOverrideThatRefuses(t *testing.T) {
+	t.Parallel()
+	f := func(limit string, override int, wantSeconds int) {
+		t.Helper()
+		clock := testutil.NewClock(time.Date(2027, 1, 31, 0, 0, 0, 0, time.UTC))
+		config := callsConfig("", "key_by: ip, "+limit)
+		n := harness.StartWithClock(t, config.YAML(), clock.Now)
+		n.Token = config.Token
+
+		body := fmt.Sprintf(`{"limit": "calls", "key": "127.0.0.1", "number": %d, "for_s": 5}`, override)
+		n.AdminRequest("POST", "/overrides", body)
+		for range override {
+			n.Get("/a")
+		}
+
+		resp := n.Get("/a")
+		if got := resp.Header.Get("Retry-After"); resp.Status != 429 || got != strconv.Itoa(wantSeconds) {
+			t.Errorf("%s: got %d with Retry-After %q, want %d", limit, resp.Status, got, wantSeconds)
+		}
+	}
+
+	f("quota: 5, per: month, time_zone: UTC", 1, 5)
+	f("rate: 5, per: day", 1, 5)
+
+	// This override does not cause the refusal, so the month must end.
+	f("quota: 5, per: month, time_zone: UTC", 6, 86_400)
 }
 
 func TestOverrideOfConcurrency(t *testing.T) {

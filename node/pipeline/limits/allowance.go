@@ -38,8 +38,9 @@ type Allowance struct {
 	Number   Number
 	Override *exceptions.Terms // nil unless the number comes from it
 
-	rule  *Limit // the limit in the configuration
-	entry *Limit // rule, or its entry for the caller's plan in by_plan
+	rule      *Limit // the limit in the configuration
+	entry     *Limit // rule, or its entry for the caller's plan in by_plan
+	isLowered bool   // an override allows less than the caller would get without it
 }
 
 // holder is what an allowance depends on, besides the limit.
@@ -72,6 +73,7 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 	// An override changes the number, but not the bucket, so the usage stays.
 	if override := s.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
 		a.Override = override
+		a.isLowered = !override.IsUnlimited && (a.Number.IsUnlimited || override.Number < numberOf(limit))
 		a.Number = Number{Source: FromOverride, IsUnlimited: override.IsUnlimited, Until: override.Until}
 
 		if !override.IsUnlimited {

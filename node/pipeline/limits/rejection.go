@@ -26,6 +26,13 @@ func (r *Reservations) reject(a *Allowance) error {
 	b := a.Bucket
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys, reason: l.reason()}
 
+	// The caller gets a higher number when the override ends, so that is when to try again.
+	if a.isLowered {
+		untilEnd := a.Number.Until.Sub(r.enforcer.now())
+		r.Decision.RetryAfter = min(r.Decision.RetryAfter, untilEnd)
+		r.Decision.ResetAfter = min(r.Decision.ResetAfter, untilEnd)
+	}
+
 	visible := l.problem()
 	if r.Decision.Unconfirmed {
 		visible = problem.QuotaUnavailable
