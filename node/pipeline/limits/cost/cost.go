@@ -1,0 +1,228 @@
+// Package cost works out what a request has really cost, for the limits with cost_from. The cost is the size or the
+// duration of the response, a number in one of its headers or in its JSON body, or the tokens of a language model.
+//
+// A client must not be able to make a request cheaper, for example by disconnecting before the cost is reported. So a
+// missing cost is unknown instead of 0, and the tokens of a language model are then estimated.
+package cost
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/meter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+)
+
+const (
+	// maxHeaderCost bounds the cost in a header, so that the conversion to int cannot overflow.
+	maxHeaderCost = 1 << 40
+
+	// bytesPerToken is the size of a language model's token, for estimates. It is the rule of thumb that OpenAI and
+	// Google give for English text.
+	bytesPerToken = 4
+
+	// maxPromptCosts caps the estimated tokens of a prompt, as a multiple of the limit's configured cost. The estimate
+	// is based on the request's size, so it would be far too high for images, which have many bytes and few tokens.
+	maxPromptCosts = 100
+)
+
+// IsInBody reports whether a value of cost_from finds the cost in the body of the response. That body must be complete
+// and uncompressed.
+func IsInBody(from string) bool { return from == config.LLMTokens || strings.HasPrefix(from, "json:") }
+
+// Meters read the costs in one response. Limits with the same cost_from share a meter. The zero value has none.
+type Meters []costMeter
+
+// costMeter finds the real cost of a request in a header or in the body of its response.
+type costMeter struct {
+	from     string       // as in cost_from, such as "json:usage.total_tokens"
+	json     *meter.Meter // is nil if the cost is in a header, or if the body is not JSON
+	value    int          // in tokens
+	known    bool         // the response has reported a cost, so value is valid
+	isStream bool         // the body is server-sent events, NDJSON, a WebSocket or Bedrock's binary event stream
+}
+
+// Add sets up the meter for a value of cost_from, unless there is one, and lets it read the headers of the response.
+func (m *Meters) Add(from string, resp *fasthttp.Response) {
+	if m.index(from) >= 0 {
+		return
+	}
+
+	c := costMeter{from: from}
+	source, name, _ := strings.Cut(from, ":")
+	switch source {
+	case "header":
+		c.readHeader(resp, name)
+	case config.LLMTokens:
+		c.watchBody(resp, meter.LLMTokens)
+	case "json":
+		c.watchBody(resp, name)
+	}
+	*m = append(*m, c)
+}
+
+// index returns the index of the meter for a value of cost_from, or -1.
+func (m Meters) index(from string) int {
+	return slices.IndexFunc(m, func(c costMeter) bool { return c.from == from })
+}
+
+// readHeader takes the cost from a response header, and rounds it up.
+func (c *costMeter) readHeader(resp *fasthttp.Response, name string) {
+	n, err := strconv.ParseFloat(string(resp.Header.Peek(name)), 64)
+	c.value = int(min(math.Ceil(n), maxHeaderCost))
+	c.known = err == nil && n >= 0
+}
+
+// watchBody prepares to find the cost in the body, with an expression for [meter.New]. The body must be uncompressed
+// JSON or server-sent events. Other content types are ignored, because a client or a model could have written text in
+// them that looks like a cost.
+func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
+	contentType := mediaType(resp)
+	isEventStream := contentType == "text/event-stream"
+	isJSON := strings.HasSuffix(contentType, "json")
+	if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
+		c.json = meter.New(expression, isEventStream)
+	}
+
+	isNDJSON := strings.HasSuffix(contentType, "ndjson")
+	isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
+	isBedrockStream := contentType == "application/vnd.amazon.eventstream"
+	c.isStream = isEventStream || isNDJSON || isWebSocket || isBedrockStream
+}
+
+// mediaType returns the Content-Type of a response in lower case, without parameters.
+func mediaType(resp *fasthttp.Response) string {
+	contentType, _, _ := bytes.Cut(resp.Header.ContentType(), []byte(";"))
+	return strings.ToLower(string(bytes.TrimSpace(contentType)))
+}
+
+// NeedBody reports whether a meter reads the body of the response. If so, pass all of it to [Meters.ReadBody].
+func (m Meters) NeedBody() bool {
+	return slices.ContainsFunc(m, func(c costMeter) bool { return c.json != nil })
+}
+
+// ReadBody reads the next part of the response body.
+func (m Meters) ReadBody(part []byte) {
+	for _, c := range m {
+		if c.json != nil {
+			_, _ = c.json.Write(part) // never fails
+		}
+	}
+}
+
+// Exchange is a finished request with its response.
+type Exchange struct {
+	Method            string
+	HasMethodOverride bool   // a header such as X-HTTP-Method-Override names another method
+	Query             string // is empty, or begins with "?"
+	RequestBytes      int64  // the size of the request body, as received
+
+	Status     int
+	Err        error         // why the gateway rejected the request or gave up; nil if it was answered
+	BytesSent  int64         // the size of the response body
+	IsCutShort bool          // a streamed response was not read to its end
+	Took       time.Duration // from the arrival of the request
+}
+
+// Cost is what a request has cost under one value of cost_from.
+type Cost struct {
+	Tokens     int
+	IsKnown    bool // Tokens is valid
+	IsEstimate bool // the response has not reported the cost
+}
+
+// Cost returns what a served request has cost. baseCost is the cost in the configuration, in tokens.
+func (m Meters) Cost(from string, baseCost int, ex *Exchange) Cost {
+	// The gateway measures these two costs itself.
+	switch from {
+	case "bytes":
+		return Cost{Tokens: int(ex.BytesSent), IsKnown: true}
+	case "ms":
+		return Cost{Tokens: int(ex.Took.Milliseconds()), IsKnown: true}
+	}
+
+	var c costMeter
+	if i := m.index(from); i >= 0 {
+		c = m[i]
+	}
+	if c.json != nil {
+		c.value, c.known = c.json.Value()
+	}
+
+	hasTimedOut := ex.Err != nil && ex.Status == fasthttp.StatusGatewayTimeout
+	hasGivenUp := errors.Is(ex.Err, context.Canceled) || hasTimedOut
+	if from == config.LLMTokens && (ex.Status < fasthttp.StatusBadRequest || hasGivenUp) {
+		tokens, isEstimate := c.llmTokens(baseCost, ex.RequestBytes, ex.IsCutShort || hasGivenUp)
+		return Cost{Tokens: tokens, IsKnown: true, IsEstimate: isEstimate}
+	}
+
+	// Upstreams report no cost with an error, so such a request is free. If the gateway or the client has given up, the
+	// cost is unknown.
+	isUpstreamError := ex.Err == nil && ex.Status >= fasthttp.StatusBadRequest
+	isKnown := (c.known || isUpstreamError) && c.value >= 0
+	return Cost{Tokens: c.value, IsKnown: isKnown, IsEstimate: !isKnown}
+}
+
+// llmTokens returns the usage that a language model has reported, or an estimate. cost is the cost in the configuration.
+//
+// An estimate is needed because clients can ask for a stream without usage, or disconnect before it arrives. Some
+// servers also send zeros instead of no usage.
+func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) (tokens int, isEstimate bool) {
+	var events int
+	var hasError, hasContent bool
+	if c.isStream && c.json != nil {
+		events, hasError, hasContent = c.json.Events()
+	}
+
+	switch {
+	case hasError && !hasContent:
+		return 0, false
+	case hasError || isCutShort || (c.isStream && c.value == 0):
+		// A broken stream may have reported only its input. So estimate the prompt, and count a token for each event.
+		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
+		return max(c.value, max(cost, prompt)+events), true
+	case c.value == 0:
+		return cost, true
+	}
+	return c.value, false
+}
+
+// IsRetrieval reports whether a request only reads what a provider has stored, as GET /v1/responses/ID does. The usage
+// in its response belongs to an earlier request.
+//
+// The method alone does not show that: a GET can carry a prompt in a body, a WebSocket or a query parameter.
+func (m Meters) IsRetrieval(ex *Exchange) bool {
+	isPlainGet := ex.Method == fasthttp.MethodGet && !ex.HasMethodOverride
+	if !isPlainGet || ex.RequestBytes > 0 || ex.Status == fasthttp.StatusSwitchingProtocols {
+		return false
+	}
+
+	// Reading the result of a background job is charged. The request that starts the job can finish before its usage is
+	// known, so the job would otherwise be free. Every read is charged, because no node knows whether the job has been
+	// paid for already.
+	for _, c := range m {
+		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
+			continue
+		}
+		if tokens, _ := c.json.Value(); tokens > 0 || ex.IsCutShort {
+			return false
+		}
+	}
+
+	// Any parameter other than these options could be a prompt.
+	parameters, err := url.ParseQuery(strings.TrimPrefix(ex.Query, "?"))
+	options := []string{"api-version", "include", "include[]", "include_obfuscation", "starting_after", "stream"}
+	for _, name := range options {
+		parameters.Del(name)
+	}
+	return err == nil && len(parameters) == 0
+}
