@@ -1,6 +1,11 @@
 package quota
 
-import "github.com/go-api-gateway-pro/gateway/limiter"
+import (
+	"maps"
+
+	"github.com/go-api-gateway-pro/gateway/internal/fairmap"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
 
 // A counter is the [limiter.Account] of the reservations that it has admitted.
 
@@ -19,13 +24,12 @@ func (c *counter) CommitCost(r *limiter.Reservation, cost int, isKnown bool) (ch
 	}
 
 	s := c.set
+	v := s.view()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	counter := s.currentLocked(c)
-	counter.unreported += charged - r.Cost()
-	s.noteDirtyLocked(counter)
-
+	counter := s.settleLocked(c, r, charged, v)
 	if isKnown {
 		counter.averageCost = limiter.AddToAverage(counter.averageCost, charged)
 	}
@@ -46,9 +50,7 @@ func (s *Set) refund(c *counter, r *limiter.Reservation, v view) (report *call) 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	c = s.currentLocked(c)
-	c.unreported -= r.Cost()
-	s.noteDirtyLocked(c)
+	c = s.settleLocked(c, r, 0, v)
 
 	// Until Redis knows of the refund, other nodes reject the requests that need its tokens, and tell their clients to
 	// come back next month. But Redis need not know of a refund that only cancels unreported usage.
@@ -57,4 +59,72 @@ func (s *Set) refund(c *counter, r *limiter.Reservation, v view) (report *call) 
 		return startReport(v, c)
 	}
 	return nil
+}
+
+// settleLocked replaces the tokens that a request has reserved in c with what it is charged, and returns the counter
+// that has changed.
+//
+// That is the counter of the period in which the request has begun, unless that period is closed. It may then have been
+// invoiced, so nobody would pay for a charge to it, and the current period is charged instead.
+func (s *Set) settleLocked(c *counter, r *limiter.Reservation, charged int, v view) *counter {
+	reserved := r.Cost()
+	if r.Limit.CostFrom != "" {
+		reserved = s.takeEstimateLocked(c, reserved)
+	}
+
+	var settled *counter
+	if c.period.isClosed(v.date) {
+		settled = s.useLocked(limiter.Bucket{Limit: r.Limit, Key: r.Key}, v)
+		settled.lastRequest.inherit(c.lastRequest)
+
+		// Without Redis, a closed period is on no bill, so what was reserved there no longer counts.
+		if s.redis == nil {
+			reserved = 0
+		}
+	} else {
+		settled = s.currentLocked(c)
+	}
+
+	settled.unreported += charged - reserved
+	s.noteDirtyLocked(settled)
+	return settled
+}
+
+// noteEstimate records the tokens that a request has reserved because its real cost is not known yet.
+func (s *store) noteEstimate(c *counter, tokens int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.estimates[c] += tokens
+}
+
+// takeEstimateLocked undoes [store.noteEstimate], and returns how many of the tokens are still reserved.
+func (s *store) takeEstimateLocked(c *counter, tokens int) (reserved int) {
+	reserved = min(tokens, s.estimates[c])
+
+	s.estimates[c] -= reserved
+	if s.estimates[c] == 0 {
+		delete(s.estimates, c)
+	}
+	return reserved
+}
+
+// refundOldEstimates refunds what running requests have reserved in periods that have ended. These tokens no longer
+// hold other requests back. And a stream can outlast the export, which must not bill the caller's average for it.
+func (s *Set) refundOldEstimates() {
+	date := s.redisTime(s.now())
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for c := range fairmap.Yielding(&s.mu, maps.Keys(s.estimates)) {
+		if date.Before(c.period.End) || c.period.isClosed(date) {
+			continue
+		}
+
+		stored := s.currentLocked(c)
+		stored.unreported -= s.estimates[c]
+		s.noteDirtyLocked(stored)
+		delete(s.estimates, c)
+	}
 }

@@ -178,3 +178,87 @@ func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
 		}
 	})
 }
+
+// A stream of 300 tokens begins just before the end of a period, in which its caller has used 50,000.
+func TestFinalPeriodNeverChanges(t *testing.T) {
+	t.Parallel()
+	type bills struct{ previous, current int }
+
+	f := func(name string, finish func(*fakeredis.Server, *reserved), want bills) {
+		t.Helper()
+		for _, window := range []string{limiter.Day, limiter.Week, limiter.Month} {
+			t.Run(name+"/"+window, func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					b := limiter.Bucket{Limit: quota("q", 1_000_000, window), Key: "ann", Cost: 10, Plan: "pro"}
+					b.Limit.CostFrom = "bytes"
+
+					s := fakeredis.New(t)
+					s.StepClock(PeriodAt(b.Limit, s.Now()).End.Sub(s.Now()) - 5*time.Second)
+					node := newTest(t, s, 1)
+					node.TrackLosses()
+
+					reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(50_000)
+					finish(s, reserve(t.Context(), node, []limiter.Bucket{b}))
+					wait(2 * time.Second)
+
+					got := bills{billed(t, s, b.Limit, PreviousPeriod), billed(t, s, b.Limit, CurrentPeriod)}
+					if got != want {
+						t.Errorf("billed %+v, want %+v", got, want)
+					}
+					if plan := testutil.Must(newTest(t, s, 1).LastTerms(b)).Plan; got.current > 0 && plan != "pro" {
+						t.Errorf("the current period has the plan %q, want pro", plan)
+					}
+					if len(node.estimates) > 0 {
+						t.Errorf("the node still has the estimates %v", node.estimates)
+					}
+				})
+			})
+		}
+	}
+
+	// after lets the period end, and then skips some time.
+	after := func(skipped time.Duration, settle func(*reserved)) func(*fakeredis.Server, *reserved) {
+		return func(s *fakeredis.Server, stream *reserved) {
+			wait(10 * time.Second)
+			s.StepClock(skipped)
+			wait(2 * time.Second)
+			settle(stream)
+		}
+	}
+	commit := func(stream *reserved) { stream.commitCost(300) }
+	commitUnknown := func(stream *reserved) { stream.list[0].CommitCost(0, false) }
+
+	f("still open", after(2*time.Hour, func(*reserved) {}), bills{50_000, 0})
+	f("ends soon", after(10*time.Minute, commit), bills{50_300, 0})
+	f("ends while provisional", after(45*time.Minute, commit), bills{50_000, 300})
+	f("ends after the export", after(2*time.Hour, commit), bills{50_000, 300})
+	f("has no cost", after(2*time.Hour, commitUnknown), bills{50_000, 10})
+	f("is refunded", after(2*time.Hour, (*reserved).refund), bills{50_000, 0})
+
+	// The period is final before the node can refund the estimate of 50,000.
+	f("the clock jumps", func(s *fakeredis.Server, stream *reserved) {
+		s.StepClock(2 * time.Hour)
+		wait(2 * time.Second)
+		stream.commitCost(80_000)
+	}, bills{100_000, 30_000})
+}
+
+func TestLateStreamIsChargedInFullWithoutRedis(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := newTest(t, nil, 1)
+		b := limiter.Bucket{Limit: quota("q", 1_000_000, limiter.Day), Key: "ann"}
+		b.Limit.CostFrom = "bytes"
+
+		reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(40_000)
+		stream := reserve(t.Context(), node, []limiter.Bucket{b})
+		wait(25 * time.Hour)
+		reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(50_000)
+		stream.commitCost(300)
+
+		if got := testutil.Must(node.State(b)).Used; got != 50_300 {
+			t.Errorf("used %d on the next day, want 50300", got)
+		}
+	})
+}

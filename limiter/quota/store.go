@@ -30,12 +30,13 @@ const countSuffix = "}:count"
 type store struct {
 	max int // see maxCounters
 
-	mu       sync.Mutex             // guards the fields below, all counters, and all calls
-	counters *fairmap.Map[*counter] // by key, and grouped by the ID of the limit
-	dirty    map[*counter]struct{}  // the counters to sync, see [counter.isDirty]; empty without Redis
-	dropped  map[string]bool        // the names of the periods for which usage was dropped
-	periods  map[calendar]*Period   // the current periods, because computing one takes longer than a check
-	key      []byte                 // the buffer for [Set.keyLocked]
+	mu        sync.Mutex             // guards the fields below, all counters, and all calls
+	counters  *fairmap.Map[*counter] // by key, and grouped by the ID of the limit
+	dirty     map[*counter]struct{}  // the counters to sync, see [counter.isDirty]; empty without Redis
+	estimates map[*counter]int       // the tokens that running requests with CostFrom have reserved
+	dropped   map[string]bool        // the names of the periods for which usage was dropped
+	periods   map[calendar]*Period   // the current periods, because computing one takes longer than a check
+	key       []byte                 // the buffer for [Set.keyLocked]
 }
 
 // calendar is what the periods of a quota depend on.
@@ -45,6 +46,7 @@ func (s *store) init() {
 	s.max = maxCounters
 	s.counters = fairmap.New[*counter]()
 	s.dirty = map[*counter]struct{}{}
+	s.estimates = map[*counter]int{}
 	s.dropped = map[string]bool{}
 	s.periods = map[calendar]*Period{}
 }

@@ -1,12 +1,15 @@
 package server_test
 
 import (
+	"io"
 	"math"
 	"net/http"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 )
 
 func routeWithQuota(keys string) string {
@@ -212,4 +215,66 @@ func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
 
 		g.expectLog(`"path":"/second"`, `"limit_source":"redis"`)
 	})
+}
+
+// billed returns what the only caller of the quota "calls" has used in a period, and whether that is final.
+func (g *gateway) billed(period string) (used int, isFinal bool) {
+	g.Helper()
+	query := limits.UsageQuery{Limit: "calls", Period: period, Top: 1}
+	usage, err := g.limits.ListUsage(g.Context(), g.pipeline.Snapshot().Limits, query)
+	g.must(err)
+
+	for _, caller := range usage.Callers {
+		used += caller.Used
+	}
+	return used, !usage.Provisional
+}
+
+func TestStreamThatOutlastsTheExportIsBilledInTheNextPeriod(t *testing.T) {
+	t.Parallel()
+	const (
+		streamTime = 20 * time.Second
+		firstEvent = "data: {}\n\n"
+		lastEvent  = `data: {"usage": {"total_tokens": 700}}` + "\n\n"
+	)
+	stream := func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("X-Cost", "700")
+		sendEvent(w, firstEvent)
+		time.Sleep(streamTime)
+		sendEvent(w, lastEvent)
+	}
+
+	f := func(costFrom string, want int) {
+		t.Helper()
+		inBubble(t, stream, func(b *bubble) {
+			redis := b.withRedis()
+			redis.StepClock(time.Date(2027, 1, 31, 23, 59, 55, 0, time.UTC).Sub(redis.Now()))
+			g := b.start(`routes: [{path: /a, upstream: "${UPSTREAM}", ` +
+				`rate_limit: {name: calls, key_by: global, quota: unlimited, per: month, cost: 10, ` +
+				`cost_from: "` + costFrom + `"}}]`)
+			g.limits.Retain(g.pipeline.Snapshot().Limits)
+
+			_, r := g.dial("POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+			go io.Copy(io.Discard, r)
+
+			time.Sleep(streamTime / 2)
+			redis.StepClock(2 * time.Hour)
+			time.Sleep(2 * time.Second)
+			exported, isFinal := g.billed("2027-01")
+
+			time.Sleep(streamTime)
+			january, _ := g.billed("2027-01")
+			february, _ := g.billed("2027-02")
+			if !isFinal || january != exported || january+february != want {
+				b.Errorf("%s: exported %d (final: %v), and then billed %d and %d, want %d in total",
+					costFrom, exported, isFinal, january, february, want)
+			}
+		})
+	}
+
+	f("bytes", len(firstEvent+lastEvent))
+	f("ms", int(streamTime.Milliseconds()))
+	f("header:X-Cost", 700)
+	f("json:usage.total_tokens", 700)
+	f("llm_tokens", 700)
 }

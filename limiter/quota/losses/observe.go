@@ -43,12 +43,13 @@ type observation struct {
 
 // observe reads the state of Redis. knownGeneration must have been in Redis before the call. The markers take many
 // commands, so they are only read if needsMarkers is set, or if Redis is behind.
-func observe(
-	ctx context.Context, client *redisclient.Client, knownGeneration int64, needsMarkers bool,
-) (o observation, err error) {
+func (t *Tracker) observe(ctx context.Context, knownGeneration int64, needsMarkers bool) (o observation, err error) {
+	client := t.redis
 	if o.at, err = client.Time(ctx).Result(); err != nil {
 		return observation{}, err
 	}
+	t.onTime(o.at)
+
 	if o.evictions, err = client.Evictions(ctx); err != nil {
 		return observation{}, err
 	}

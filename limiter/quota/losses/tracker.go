@@ -41,6 +41,7 @@ type Tracker struct {
 	redis       *redisclient.Client
 	node        string
 	onNewServer func()
+	onTime      func(time.Time)
 
 	mu            sync.Mutex // guards the fields below
 	record        record
@@ -52,12 +53,13 @@ type Tracker struct {
 // New returns an empty tracker. node must be unique for each process.
 //
 // [Tracker.Sync] calls onNewServer after a restart or a failover of Redis. That can lose the writes since the last sync
-// without a trace, so the node should send again what it knows.
-func New(client *redisclient.Client, node string, onNewServer func()) *Tracker {
+// without a trace, so the node should send again what it knows. It calls onTime whenever it has read the Redis clock.
+func New(client *redisclient.Client, node string, onNewServer func(), onTime func(time.Time)) *Tracker {
 	return &Tracker{
 		redis:       client,
 		node:        node,
 		onNewServer: onNewServer,
+		onTime:      onTime,
 		record:      record{Unsent: map[string]unsent{}, Evictions: map[string]evictions{}},
 		servers:     map[string]bool{},
 		broadcast:   func([]byte) {},
@@ -139,7 +141,7 @@ func (t *Tracker) Sync(ctx context.Context) error {
 	needsMarkers := !t.markersReadAt.After(latest(t.record.LostAt, t.record.EvictedAt))
 	t.mu.Unlock()
 
-	seen, err := observe(ctx, t.redis, generation, needsMarkers)
+	seen, err := t.observe(ctx, generation, needsMarkers)
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ func mustSync(t *testing.T, tracker *Tracker) {
 // startNode returns a tracker that knows only what Redis has.
 func startNode(t *testing.T, redis *fakeredis.Server) *Tracker {
 	t.Helper()
-	tracker := New(redis.Connect(""), "a node", func() {})
+	tracker := New(redis.Connect(""), "a node", func() {}, func(time.Time) {})
 	mustSync(t, tracker)
 	return tracker
 }
@@ -80,12 +80,12 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 func TestLateAnnouncementDoesNotWarn(t *testing.T) {
 	t.Parallel()
 	var messages [][]byte
-	sender := New(nil, "sender", func() {})
+	sender := New(nil, "sender", func() {}, func(time.Time) {})
 	sender.SetBroadcast(func(message []byte) { messages = append(messages, message) })
 	sender.SetUnsent([]string{"2027-01"}, time.Unix(2000, 0))
 	sender.SetUnsent(nil, time.Unix(1000, 0))
 
-	receiver := New(nil, "receiver", func() {})
+	receiver := New(nil, "receiver", func() {}, func(time.Time) {})
 	for _, i := range []int{0, 1, 0} {
 		if err := receiver.Merge(messages[i]); err != nil {
 			t.Fatal(err)

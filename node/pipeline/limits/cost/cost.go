@@ -172,7 +172,8 @@ func (m Meters) Cost(from string, baseCost int, ex *Exchange) Cost {
 	return Cost{Tokens: c.value, IsKnown: isKnown, IsEstimate: !isKnown}
 }
 
-// llmTokens returns the usage that a language model has reported, or an estimate. cost is the cost in the configuration.
+// llmTokens returns the usage that a language model has reported, or an estimate. cost is the cost in the
+// configuration.
 //
 // An estimate is needed because clients can ask for a stream without usage, or disconnect before it arrives. Some
 // servers also send zeros instead of no usage.
