@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -78,10 +79,27 @@ func explainCapacity(c *config.Config) error {
 	return setting.Errorf("%s is %d", key, c.Server.MaxInFlight)
 }
 
-// WaitForRequests waits until the requests to routes are finished and logged, or until the timeout has passed.
-func (p *Pipeline) WaitForRequests(timeout time.Duration) {
-	start := time.Now()
-	for p.budgets.inflight.Used() > 0 && time.Since(start) < timeout {
+// FinishRequests waits until the requests to routes are settled and logged. Call it after their connections are closed.
+//
+// A response can outlive its connection, because it is read for its cost. That continues until ctx is done. The
+// remaining requests are then aborted, and have abortTime to finish.
+func (p *Pipeline) FinishRequests(ctx context.Context, abortTime time.Duration) {
+	p.waitForRequests(ctx)
+	p.abort()
+
+	abortCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTime)
+	defer cancel()
+	p.waitForRequests(abortCtx)
+
+	// Only a middleware that ignores its context can take that long.
+	if left := p.budgets.inflight.Used(); left > 0 {
+		p.options.Log.Warn().Int("requests", left).Msg("stopping before all requests are settled and logged")
+	}
+}
+
+// waitForRequests waits until no request is in flight, or until ctx is done.
+func (p *Pipeline) waitForRequests(ctx context.Context) {
+	for p.budgets.inflight.Used() > 0 && ctx.Err() == nil {
 		time.Sleep(time.Millisecond)
 	}
 }

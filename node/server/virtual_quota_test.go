@@ -278,3 +278,47 @@ func TestStreamThatOutlastsTheExportIsBilledInTheNextPeriod(t *testing.T) {
 	f("json:usage.total_tokens", 700)
 	f("llm_tokens", 700)
 }
+
+// A stream of 30 events is read to its end, also without its client. The request before it has cost 50,000.
+func TestDrainSettlesAndLogsEveryStream(t *testing.T) {
+	t.Parallel()
+	upstream := func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/expensive" {
+			sendEvent(w, `data: {"usage": {"total_tokens": 50000}}`+"\n\n")
+			return
+		}
+
+		for range 30 {
+			sendEvent(w, `data: {"choices": [{"delta": {"content": "a"}}]}`+"\n\n")
+			time.Sleep(time.Second)
+		}
+		sendEvent(w, `data: {"usage": {"total_tokens": 300}}`+"\n\n")
+	}
+
+	f := func(costFrom string, drainTime time.Duration, want int) {
+		t.Helper()
+		for _, hasClientLeft := range []bool{false, true} {
+			inBubble(t, upstream, func(b *bubble) {
+				g := b.start(`routes: [{path: "/*", upstream: "${UPSTREAM}", ` +
+					`rate_limit: {name: quota, key_by: global, quota: 1000000, per: day, cost: 10, ` +
+					`cost_from: "` + costFrom + `"}}]`)
+				g.send("POST", "/expensive", "")
+
+				conn, r := g.dial("POST /stream HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+				go io.Copy(io.Discard, r)
+				time.Sleep(time.Second / 2)
+				if hasClientLeft {
+					b.must(conn.Close())
+				}
+
+				g.drain(drainTime)
+				g.expectLog(`"path":"/stream"`)
+				g.expectQuotaUsed(50_000 + want)
+			})
+		}
+	}
+
+	f("llm_tokens", time.Minute, 300)
+	f("llm_tokens", 10*time.Second, 21) // the cost, and a token for each event
+	f("json:usage.total_tokens", 10*time.Second, 10)
+}

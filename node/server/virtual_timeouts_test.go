@@ -364,7 +364,7 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 		}
 
 		synctest.Wait()
-		g.abortRequests()
+		g.drain(0)
 		for _, path := range paths {
 			g.expectLog(`"path":"`+path+`"`, `"status":200`, "drain_timeout_ms")
 		}
