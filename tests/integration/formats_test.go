@@ -163,7 +163,7 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 	if blocks := n.AdminRequest("GET", "/blocks", "").Body; !strings.Contains(blocks, "203.0.113.0/24") {
 		t.Errorf("the network is not blocked: %s", blocks)
 	}
-	if got := n.Get("/limited").Header.Get("X-RateLimit-Limit"); got != "500" {
+	if got := n.Get("/limited").Header.Get("RateLimit-Policy"); got != `"calls";q=500` {
 		t.Errorf("the limit is %s, want the override of 500", got)
 	}
 

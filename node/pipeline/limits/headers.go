@@ -32,6 +32,12 @@ func (r *Reservations) HasHeaders() bool {
 	return d.Source != limiter.SourceNone && d.Limit != nil && d.Limit.Scope != limiter.ScopeGlobal
 }
 
+// hasOnlyPermits reports whether the request is admitted, and only concurrency limits describe it. It requires
+// [Reservations.HasHeaders].
+func (r *Reservations) hasOnlyPermits() bool {
+	return r.Decision.Allowed && r.Decision.Limit.Kind == limiter.Concurrency
+}
+
 // IsUpstreamTighter reports whether the upstream's response header describes a limit that matters more to the client
 // than the gateway's: one that has fewer tokens left, or that has rejected the request. It compares tokens instead of
 // fractions, because an upstream need not tell the size of its limit.
@@ -44,7 +50,7 @@ func (r *Reservations) IsUpstreamTighter(h *fasthttp.ResponseHeader) bool {
 	isTighter := func(value []byte) bool {
 		remaining, err := strconv.ParseFloat(string(value), 64)
 		isCount := err == nil && remaining >= 0 // some servers send -1 for no limit
-		return isCount && (hasRejected || remaining < float64(r.Decision.Remaining))
+		return isCount && (hasRejected || r.hasOnlyPermits() || remaining < float64(r.Decision.Remaining))
 	}
 
 	for _, name := range []string{"X-Ratelimit-Remaining", "Ratelimit-Remaining"} {
@@ -68,7 +74,8 @@ func (r *Reservations) IsUpstreamTighter(h *fasthttp.ResponseHeader) bool {
 
 // SetHeaders describes the limits of an admitted request, or the limit that has rejected it, in RateLimit and
 // RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers). The X-RateLimit-* headers have room for only one limit, so
-// they describe the one that is nearest to empty. A rejected request also gets Retry-After.
+// they describe the one that is nearest to empty. Clients read them as requests per time, so they describe a
+// concurrency limit only if that has rejected the request. A rejected request also gets Retry-After.
 //
 // If isUpstreamTighter is true, the upstream's headers stay as they are. SetHeaders then adds only RateLimit and
 // RateLimit-Policy, and only if the upstream has sent neither.
@@ -131,7 +138,7 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 
 	h.SetCanonical([]byte("Ratelimit-Policy"), policy)
 	h.SetCanonical([]byte("Ratelimit"), state)
-	if isUpstreamTighter {
+	if isUpstreamTighter || r.hasOnlyPermits() {
 		return
 	}
 

@@ -92,7 +92,8 @@ routes:
 			"n":   claim,
 		})
 		resp := n.Get(path, "Authorization", "Bearer "+token)
-		limit := resp.Header.Get("X-Ratelimit-Limit")
+		_, limit, _ := strings.Cut(resp.Header.Get("RateLimit-Policy"), ";q=")
+		limit, _, _ = strings.Cut(limit, ";")
 		invalid := n.Metrics().Sum(metric) - before
 		if resp.Status != 200 || limit != wantLimit || invalid != wantInvalid {
 			t.Errorf("%s with the claim %v: got status %d, limit %s and %v invalid claims, want 200, %s and %v",

@@ -86,3 +86,35 @@ routes:
 		}
 	}
 }
+
+// One request in progress is an eighth of the concurrency, but only a hundredth of the rate.
+func TestXRateLimitNamesConcurrencyOnlyIfItRefuses(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+defaults: {upstream: "${UPSTREAM}"}
+routes:
+  - {path: /both, rate_limit: [{key_by: ip, rate: 100, per: hour}, {key_by: ip, concurrency: 8}]}
+  - {path: [/permits, /limited], rate_limit: {key_by: ip, concurrency: 8}}
+  - {path: /one, rate_limit: [{key_by: ip, rate: 100, per: hour}, {key_by: ip, concurrency: 1}]}
+`)
+	f := func(path string, wantStatus int, wantLimit string) {
+		t.Helper()
+		resp := n.Get(path)
+		if got := resp.Header.Get("X-RateLimit-Limit"); resp.Status != wantStatus || got != wantLimit {
+			t.Errorf("%s: got %d with the limit %q, want %d with %q", path, resp.Status, got, wantStatus, wantLimit)
+		}
+	}
+
+	f("/both", 200, "100")
+	f("/permits", 200, "")
+
+	release := nodetest.HoldRequest(t, n, upstream, "/one")
+	f("/one", 429, "1")
+	release()
+
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("X-RateLimit-Limit", "5000")
+		w.Header().Set("X-RateLimit-Remaining", "4999")
+	})
+	f("/limited", 200, "5000")
+}
