@@ -40,6 +40,9 @@ export const raiseLimit = {
   }),
 };
 
+/** Is raiseLimit as a plain button, for the row of one limit. */
+export const raiseThisLimit = { ...raiseLimit, name: "raiseThisLimit", label: "Raise", style: undefined };
+
 function describeBucket({ config, key }, callerName) {
   const description = `${titleOf(config)}: ${describeUnit(config)}`;
   const ofPlan = config.plan && !config.by_plan ? `, plan ${config.plan}` : "";

@@ -1,6 +1,6 @@
 // The dialog for one caller: its limits, API keys and refusals, and what an operator can do about them.
 import { attempt, call } from "./api.js";
-import { blockCaller, endOverride, raiseLimit, resetUsage, unblock } from "./caller-actions.js";
+import { blockCaller, endOverride, raiseLimit, raiseThisLimit, resetUsage, unblock } from "./caller-actions.js";
 import { current } from "./current.js";
 import { button, byId, el, listRow, notice, tag, text } from "./dom.js";
 import { actionButton } from "./form.js";
@@ -9,6 +9,7 @@ import { blockID, blockTargets, describeBlocked, isKeyOf, loadKeys, userOf } fro
 import { keyButtons } from "./key-actions.js";
 import * as limits from "./limits.js";
 import { amount, meter } from "./meter.js";
+import { createRefusalRow } from "./refusals.js";
 
 const maxKeys = 20;
 const maxRefusals = 5;
@@ -62,6 +63,7 @@ async function load() {
   caller.keys = keys.value.filter((apiKey) => kinds.some((each) => isKeyOf(apiKey, name, each)));
   caller.plan = buckets.find((bucket) => bucket.plan && belongsTo(bucket, caller))?.plan;
   caller.buckets = buckets.filter((bucket) => belongsTo(bucket, caller)).sort(byImportance);
+  caller.refusals = refusalsOf(caller);
 
   byId("caller-result").replaceChildren(
     ...createOverview(caller, blocks.value),
@@ -120,7 +122,32 @@ function belongsTo(bucket, { name, kinds, keys, plan }) {
   return kinds.length === 0 || isThroughClaim || (kinds.includes(kind) && hasName);
 }
 
-/** Creates the top of the dialog: who the caller is, the main buttons, and whether it is blocked. */
+/** Returns the latest refusals of a caller, newest first. */
+function refusalsOf({ name, keys }) {
+  const names = new Set([name, ...keys.map(userOf)]);
+  const isOwn = (refusal) => [refusal.limit_key, refusal.user, refusal.client_ip].some((each) => names.has(each));
+  return current.state.refusals.filter(isOwn).slice(0, maxRefusals);
+}
+
+/** Returns the caller's bucket whose override would have prevented a refusal, or undefined. */
+function findRefusingBucket(refusal, buckets) {
+  const limit = limits.findLimit(refusal.limit, refusal.plan);
+  if (!limit || refusal.code === "quota-unavailable") return undefined; // that one is about Redis
+
+  const keys = [refusal.limit_key, refusal.user]; // the node truncates a long limit key, but not a user
+  const name = limits.overrideName(limit);
+  return buckets.find(({ config, key }) => limits.overrideName(config) === name && keys.includes(key));
+}
+
+/** Says which limit has last refused a caller, and whether raising the caller's limit would help. */
+function createRefusalNotice(refusal, canRaise) {
+  const limit = limits.findLimit(refusal.limit, refusal.plan);
+  const which = limit?.name ? `the limit ${limit.name}` : refusal.setting;
+  const advice = canRaise ? "" : " Raising this caller's limits would not help.";
+  return notice("warn", `Refused ${ago(refusal.at, current.state.now)} by ${which}: ${refusal.reason}.${advice}`);
+}
+
+/** Creates the top of the dialog: who the caller is, the main buttons, and whether it is blocked or refused. */
 function createOverview(caller, allBlocks) {
   const { name, kinds, plan, keys } = caller;
   const { targets, coverage } = blockTargets(caller, keys);
@@ -130,7 +157,11 @@ function createOverview(caller, allBlocks) {
   const blocks = allBlocks.filter((block) => ids.has(blockID(block)));
   const blockedIDs = new Set(blocks.map(blockID));
   const unblocked = targets.filter((target) => !blockedIDs.has(blockID(target))); // a running block keeps its end
-  const buckets = raisable(caller.buckets);
+
+  // After a refusal by a limit, offer to raise only that limit. The rows below offer the others.
+  const refusal = caller.refusals.find((each) => each.limit);
+  let buckets = raisable(caller.buckets);
+  if (refusal) buckets = [findRefusingBucket(refusal, buckets)].filter(Boolean);
 
   const tags = kinds.map((kind) => tag("info", limits.kindInWords(kind)));
   if (plan) tags.push(tag("info", `last seen on plan ${plan}`));
@@ -147,6 +178,7 @@ function createOverview(caller, allBlocks) {
     const firstToEnd = blocks.reduce((a, b) => (Date.parse(a.until) <= Date.parse(b.until) ? a : b));
     elements.push(notice("error", `${describeBlocked(name, targets, blocks)} ${describeEnd(firstToEnd)}`));
   }
+  if (refusal) elements.push(createRefusalNotice(refusal, buckets.length > 0));
   if (plan && keys.some((apiKey) => (apiKey.claims?.plan ?? plan) !== plan)) {
     elements.push(el("p", { class: "hint" }, "A key has another plan. Its numbers appear here with its next request."));
   }
@@ -161,18 +193,22 @@ function createOverview(caller, allBlocks) {
   return elements;
 }
 
+const isRaisable = ({ config }) => !config.shadow && config.unit !== "failed requests";
+
 /** Returns one bucket for each override that would allow the caller more. The plans in by_plan share an override. */
 function raisable(buckets) {
-  const enforced = buckets.filter(({ config }) => !config.shadow && config.unit !== "failed requests");
-  const byOverride = Map.groupBy(enforced, ({ config, key }) => JSON.stringify([limits.overrideName(config), key]));
-  return [...byOverride.values()].map(([first]) => first);
+  const overrideOf = ({ config, key }) => JSON.stringify([limits.overrideName(config), key]);
+  return [...Map.groupBy(buckets.filter(isRaisable), overrideOf).values()].map(([first]) => first);
 }
 
-/** Creates the list of limits. Most are unused, so those are collapsed. */
-function createLimits({ name, buckets }) {
+/** Creates the list of limits. Most are unused, so those are collapsed, unless they belong to the caller's plan. */
+function createLimits({ name, buckets, plan, keys, refusals }) {
   const list = (some) => el("ul", { class: "buckets" }, ...some.map((bucket) => createBucketRow(name, bucket)));
-  const active = buckets.filter(isActive);
-  const unused = buckets.filter((bucket) => !isActive(bucket));
+
+  const plans = [plan, refusals[0]?.plan, ...keys.map((apiKey) => apiKey.claims?.plan)].filter(Boolean);
+  const isShown = (bucket) => isActive(bucket) || plans.includes(bucket.config.plan);
+  const active = buckets.filter(isShown);
+  const unused = buckets.filter((bucket) => !isShown(bucket));
 
   return [
     active.length > 0 ? list(active) : el("p", { class: "hint" }, `Nothing is used under the name ${name} right now.`),
@@ -204,6 +240,7 @@ function createBucketRow(name, bucket) {
     meter(bucket),
     el("small", {}, remarks.join(" · ")),
     el("div", { class: "row-actions" },
+      isRaisable(bucket) ? actionButton(raiseThisLimit, { name, buckets: [bucket] }) : "",
       override ? actionButton(endOverride, { limit: limits.overrideName(config), key }) : "",
       canReset ? actionButton(resetUsage, bucket) : "",
     ),
@@ -223,19 +260,14 @@ function createKeys({ keys }) {
   return [el("h3", {}, title), el("ul", { class: "rows" }, ...rows)];
 }
 
-function createRefusals({ name, keys }) {
-  const { refusals, now } = current.state;
-  const names = new Set([name, ...keys.map(userOf)]);
-  const isOwn = (refusal) => [refusal.limit_key, refusal.user, refusal.client_ip].some((each) => names.has(each));
-
-  const rows = refusals.filter(isOwn).slice(0, maxRefusals).map((refusal) => {
+function createRefusals({ refusals }) {
+  const rows = refusals.map((refusal) => {
     const sender = refusal.user ? callerLink(refusal.user, "user") : callerLink(refusal.client_ip, "ip");
-    const detail = `${refusal.method} ${refusal.path} · ${ago(refusal.at, now)}`;
-    return listRow([tag("warn", refusal.status), ` ${refusal.reason} · `, sender], detail);
+    return createRefusalRow(refusal, sender, current.state.now);
   });
   return [
     el("h3", {}, "Latest refusals"),
-    rows.length > 0 ? el("ul", { class: "rows" }, ...rows) : el("p", { class: "hint" }, "No recent refusals."),
+    rows.length > 0 ? el("ul", { class: "refusals" }, ...rows) : el("p", { class: "hint" }, "No recent refusals."),
   ];
 }
 

@@ -20,6 +20,7 @@ export function linkLimits(state) {
   const variants = [];
   for (const limit of state.limits) {
     variants.push({ ...limit, apiName: limit.label }, { ...limit, apiName: `ip:${limit.id}`, isAnonymous: true });
+    if (limit.id !== limit.label) variants.push({ ...limit, apiName: limit.id }); // as in a refusal
     for (const [plan, id] of Object.entries(limit.plan_ids ?? {})) {
       variants.push({ ...limit, plan, apiName: id }, { ...limit, plan, apiName: `ip:${id}`, isAnonymous: true });
     }

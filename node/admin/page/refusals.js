@@ -29,20 +29,32 @@ export function showRefusals(state) {
 }
 
 function createRow(refusal) {
-  const status = el("b", { class: refusal.status >= 500 ? "status error" : "status warn" }, String(refusal.status));
-  const request = el("small");
-  const details = el("small");
-  const explainButton = button("Explain");
-
   // The node masks a limit key that may be secret, and truncates a long one. Looking up such a key would find an unused
   // bucket instead of the caller's, so offer Explain instead.
   const canLookUp = refusal.limit && refusal.limit_key && !/hidden:|…$/.test(refusal.limit_key);
   const limit = findLimit(refusal.limit);
   const lookUp = () => openCaller(refusal.limit_key, limit && countedBy(limit));
 
+  return layOutRow(refusal, el("b", {}, refusal.caller), canLookUp && button("Look up", { onclick: lookUp }));
+}
+
+/** Creates the row of a refusal for a caller's dialog. `sender` is the element that names who has sent the request. */
+export function createRefusalRow(refusal, sender, now) {
+  const row = layOutRow(refusal, sender);
+  updateRow(row, refusal, now);
+  return row.element;
+}
+
+/** Creates the elements of a row. Without a `lookUpButton`, it offers Explain. */
+function layOutRow(refusal, sender, lookUpButton) {
+  const status = el("b", { class: refusal.status >= 500 ? "status error" : "status warn" }, String(refusal.status));
+  const request = el("small");
+  const details = el("small");
+  const explainButton = button("Explain");
+
   const element = el("li", {},
-    el("p", {}, el("b", {}, refusal.caller), `: ${refusal.reason}`),
-    canLookUp ? button("Look up", { onclick: lookUp }) : explainButton,
+    el("p", {}, sender, `: ${refusal.reason}`),
+    lookUpButton || explainButton,
     el("div", {},
       el("p", {}, el("small", {}, status), " ", request),
       details,

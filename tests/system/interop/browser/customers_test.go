@@ -125,6 +125,39 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.expectNoProblems()
 }
 
+func TestPanelNamesTheLimitThatRefused(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	n := harness.Start(t, harness.Config{
+		Token: adminToken,
+		Redis: harness.StartRedis(t).Addr,
+		More: `global_rate_limit: {key_by: global, rate: 3, per: day, strict: true}
+plans: {default: [], pro: [{name: calls, key_by: user, quota: 2, per: month, strict: true}]}`,
+		Routes: []string{`path: /a, respond: {}, auth_required: true`},
+	}.YAML())
+	n.Token = adminToken
+	harness.WaitForRedis(t, n)
+
+	api := &paidAPI{t: t, node: n}
+	api.expect(2, api.token("heavy", "pro"), 200)
+	api.expect(1, api.token("heavy", "pro"), 429)
+	api.expect(1, api.token("other", "pro"), 200)
+	api.expect(1, api.token("acme", "pro"), 429)
+
+	const raiseButton = "#caller-result .overview [data-action=raiseLimit]"
+	p := api.openCustomers()
+	p.fill("#search", "acme")
+	p.click("#search-form button")
+	p.waitFor("the global limit", has("#caller-result .notice", "global_rate_limit")+" && "+lacks(raiseButton))
+	p.waitFor("the plan's limit, although it is unused", has("#caller-result > .buckets", "0 of 2"))
+	p.click("#caller .heading button")
+
+	p.fill("#search", "heavy")
+	p.click("#search-form button")
+	p.waitFor("the caller's quota", has("#caller-result .notice", "calls")+" && "+has(raiseButton, "Raise a limit"))
+	p.expectNoProblems()
+}
+
 // A block cannot name an org, so the page blocks its API keys, and nobody else.
 func TestCustomerWithSeveralKeys(t *testing.T) {
 	t.Parallel()
