@@ -101,7 +101,8 @@ async function refund({ limit, key, used }) {
   return outcome(`Refunded ${count(used)} to ${key}.`, await call("POST", path, { return: used }));
 }
 
-const blockEffect = "All nodes answer with 403 until the block ends, and charge nothing.";
+const blockEffect = "Until the block ends, all nodes answer new requests with 403, and do not charge them. " +
+  "Open streams and WebSockets continue, and are billed.";
 const blockEndField = { name: "end", label: "Ends", options: endOptions };
 
 /** Blocks a caller from its dialog. `targets` and `coverage` come from blockTargets in identity.js. */
