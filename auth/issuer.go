@@ -75,12 +75,6 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 	return options
 }
 
-// IsJWT reports whether text has the form of a JWT, whoever has issued it.
-func IsJWT(text string) bool {
-	_, _, err := jwt.NewParser().ParseUnverified(text, jwt.MapClaims{})
-	return err == nil
-}
-
 // issuerOf selects the issuer that must verify a token, by the token's iss claim. It does not verify the token.
 func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	if len(v.issuers) == 1 {

@@ -176,12 +176,22 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 	switch {
 	case err != nil:
 		return Principal{}, err
-	case v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt):
+	case v.isRevoked(&p):
 		return Principal{}, errRevoked
 	case !v.failsOpen && (!v.revocations.IsLoaded() || !v.areBlocksLoaded()):
 		return Principal{}, errRevocationsNotLoaded
 	}
 	return p, nil
+}
+
+// isRevoked reports whether a token is revoked. An operator can know its user by two names, see [PrintableName].
+func (v *Verifier) isRevoked(p *Principal) bool {
+	if v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt) {
+		return true
+	}
+
+	printable := PrintableName(p.User)
+	return printable != p.User && v.revocations.IsRevoked(printable, p.tokenID, p.issuedAt)
 }
 
 // verifyToken returns the principal of a token, from the cache if possible.

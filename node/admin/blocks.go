@@ -10,6 +10,7 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -127,9 +128,11 @@ func (s *Server) findBlock(name string, found limits.Lookup) *exceptions.Excepti
 		return nil
 	}
 
-	user := exceptions.Subject{User: name}
-	if terms := s.opts.Exceptions.Find(user); terms != nil {
-		return &exceptions.Exception{Subject: user, Terms: *terms}
+	for _, name := range []string{name, auth.PrintableName(name)} {
+		user := exceptions.Subject{User: name}
+		if terms := s.opts.Exceptions.Find(user); terms != nil {
+			return &exceptions.Exception{Subject: user, Terms: *terms}
+		}
 	}
 
 	host, _, _ := strings.Cut(name, "/") // limits write an IPv6 client as its network

@@ -264,7 +264,7 @@ func (s *Server) wrongBucketHint(found limits.Lookup) string {
 	}
 
 	if found.MayBeStandIn {
-		return "if the list of the usage has hashed or quoted this key, look up the value that the caller has sent"
+		return "if a list or the log has hashed or quoted this key, use the value that the caller has sent"
 	}
 
 	if found.Claim != "" {
@@ -303,5 +303,17 @@ func (s *Server) wrongUserHint(user string) string {
 		return fmt.Sprintf("users with a JWT begin with one of %q", issuers.UserPrefixes())
 	}
 
+	return notANameHint(user)
+}
+
+// notANameHint returns a hint if an operator has probably meant a user name as a pattern, or has copied a stand-in from
+// the list of the usage. It is not an error, because a user can have such a name.
+func notANameHint(user string) string {
+	switch {
+	case strings.Contains(user, "*"):
+		return fmt.Sprintf("there are no wildcards, so this is only about a user whose name is %q", user)
+	case strings.HasPrefix(user, `"`), strings.HasPrefix(user, limiter.HashPrefix):
+		return "if the list of the usage has hashed or quoted this name, use the user in the access log instead"
+	}
 	return ""
 }

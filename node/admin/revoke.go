@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -57,6 +58,7 @@ func (s *Server) revoke(c fiber.Ctx) error {
 		receipt.Warning = fmt.Sprintf("only JWTs are revoked; the API key %q still works until you delete it",
 			entry.User)
 	}
+	receipt.Warning = cmp.Or(receipt.Warning, notANameHint(entry.User))
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
 }
@@ -68,7 +70,7 @@ func (s *Server) checkNotCredential(field, value string) error {
 	credential := strings.TrimPrefix(strings.TrimSpace(value), "Bearer ")
 
 	switch {
-	case auth.IsJWT(credential):
+	case auth.IsJWT(value):
 		return check.Errorf(field, "must be the value of a claim, got a whole JWT")
 	case s.opts.IsAPIKey(credential):
 		return check.Errorf(field, "must be the value of a claim, got an API key; delete the key by its name instead")

@@ -143,6 +143,10 @@ func TestMistakesInBlocksAndOverrides(t *testing.T) {
 	o.run("blocks add --for 1h --user shop", 0, `warning: .* the user key:shop`)
 	o.run("blocks add --for 1h --user acme", 0, `warning: API keys whose claim org is "acme" are not blocked`)
 	o.run("blocks add --for 1h --user 192.0.2.1", 0, `warning: .* not the address`)
+	for _, command := range []string{"blocks add --for 1h", "revoke"} {
+		o.run(command+" --user *@spam.example", 0, `warning: there are no wildcards`)
+		o.run(command+" --user sha256:wSywJKLlVRzKDgj86PHF4x", 0, `warning: .* hashed or quoted`)
+	}
 
 	o.run("limits set other acme 5", 1, `no limit "other"`)
 	o.run("limits set all acme 5 --for 1h", 1, `all callers share this limit`)
@@ -158,4 +162,6 @@ func TestMistakesInBlocksAndOverrides(t *testing.T) {
 	o.run("limits overrides --json", 0, `^\[\]\n$`)
 
 	o.run("limits set calls acmee 5", 0, `warning: "acmee" has used nothing`)
+
+	o.run("limits set search eve_...hash:5d41402abc4b2a76 5 --for 1h", 0, `warning: .* hashed or quoted`)
 }

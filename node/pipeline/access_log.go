@@ -11,6 +11,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
@@ -57,7 +58,7 @@ func (req *request) writeAccessLog(took time.Duration) {
 		Str("limit", limit).
 		Str("limit_source", decision.Source.String()).
 		Bytes("client_ip", req.Client.IP.AppendTo(clientIP[:0])).
-		Str("user", telemetry.Sanitize(req.principal.User)).
+		Str("user", auth.PrintableName(req.principal.User)).
 		Str("host", telemetry.Sanitize(req.Host)).
 		Bytes("user_agent", telemetry.Sanitize(req.http.Request.Header.UserAgent())).
 		Int64("bytes_in", bytesIn).
@@ -122,6 +123,7 @@ func (req *request) recordRefusal(took time.Duration) {
 		if req.route != nil {
 			routeKey = req.route.Key
 		}
+		user := auth.PrintableName(req.principal.User)
 		_, limitKey := req.limits.RejectedBy()
 		customer, reason := req.limits.RejectionInWords()
 		if req.response.serviceError != nil {
@@ -130,7 +132,7 @@ func (req *request) recordRefusal(took time.Duration) {
 
 		return refusal.Refusal{
 			Status:   req.response.status(),
-			Caller:   cmp.Or(customer, req.principal.User, req.Client.IP.String()),
+			Caller:   cmp.Or(customer, user, req.Client.IP.String()),
 			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
 			Limit:    req.limits.RejectedByID(),
@@ -142,7 +144,7 @@ func (req *request) recordRefusal(took time.Duration) {
 				Host:     req.Host,
 				Path:     req.Path,
 				ClientIP: req.Client.IP.String(),
-				User:     req.principal.User,
+				User:     user,
 				Plan:     req.limits.Plan().Name,
 			},
 		}

@@ -2,7 +2,9 @@ package pipeline
 
 import (
 	"cmp"
+	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -19,9 +21,12 @@ func (req *request) checkAddressBlock() error {
 // checkUserBlock rejects a user whom an operator has blocked. It must follow each step that can name the user, because
 // the next such step can replace the name.
 func (req *request) checkUserBlock(name string) error {
-	user := exceptions.Subject{User: name}
-	if terms := req.pipeline.options.Exceptions.Find(user); terms != nil {
-		return problem.Blocked.Because("%s is %s", user, terms)
+	// An operator can know the user by two names.
+	for _, name := range slices.Compact([]string{name, auth.PrintableName(name)}) {
+		user := exceptions.Subject{User: name}
+		if terms := req.pipeline.options.Exceptions.Find(user); terms != nil {
+			return problem.Blocked.Because("%s is %s", user, terms)
+		}
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -318,6 +319,54 @@ func TestBlockHitsQueuedRequests(t *testing.T) {
 
 	// A refund is sent in the background, so it can reach Redis after the response.
 	testutil.Eventually(t, "the request is refunded", func() bool { return listUsage(t, n, "").counts()["ann"] == 0 })
+}
+
+// Some users choose their own names. The operator knows only what the access log says.
+func TestEveryUserInTheLogCanBeBlockedAndRevoked(t *testing.T) {
+	t.Parallel()
+	f := func(name string) {
+		t.Helper()
+		n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: ip, rps: 1000"))
+		if got := callAs(t, n, name, "pro", 1).Status; got != 200 {
+			t.Fatalf("%.40q: got %d, want that an honest token works", name, got)
+		}
+
+		nodetest.WaitForLog(t, n, `"route":"/a"`)
+		user := regexp.MustCompile(`"user":"[^"]+"`).FindString(n.Log.String())
+
+		administer(t, n, "POST /blocks", `{`+user+`, "for_s": 3600}`)
+		callAs(t, n, name, "pro", 1).CheckProblem(t, 403, "blocked")
+		if got := callAs(t, n, name+"2", "pro", 1).Status; got != 200 {
+			t.Errorf("%.40q: got %d for a similar name, want 200", name, got)
+		}
+
+		administer(t, n, "DELETE /blocks", `{`+user+`}`)
+		administer(t, n, "POST /auth/revocations", `{`+user+`}`)
+		if got := callAs(t, n, name, "pro", 1).Status; got != 401 {
+			t.Errorf("%.40q: got %d after the revocation, want 401", name, got)
+		}
+	}
+
+	f("évé")
+	f("eyJhbGciOiJIUzI1NiJ9.e30.abcd")
+	f(strings.Repeat("a", 513))
+	f(strings.Repeat("€", 1000))
+	f("e\u00a0ve")
+	f("e\u200bve")
+}
+
+func TestExactNameOfAUserCanBeBlockedAndRevoked(t *testing.T) {
+	t.Parallel()
+	const name = "山田\u3000太郎" // the log shows this space as _
+	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: ip, rps: 1000"))
+
+	administer(t, n, "POST /blocks", `{"user": "`+name+`", "for_s": 3600}`)
+	callAs(t, n, name, "pro", 1).CheckProblem(t, 403, "blocked")
+
+	administer(t, n, "POST /auth/revocations", `{"user": "`+name+`"}`)
+	if got := callAs(t, n, name, "pro", 1).Status; got != 401 {
+		t.Errorf("got %d after the revocation, want 401", got)
+	}
 }
 
 func TestWhomABlockHits(t *testing.T) {

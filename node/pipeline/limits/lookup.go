@@ -20,7 +20,7 @@ import (
 var ErrUnknownLimit = errors.New("no limit")
 
 // standIn matches the keys that a list of the usage shows instead of the real ones.
-var standIn = regexp.MustCompile(`^"|(^|,)(` + secret.HashPrefix + `|` + limiter.HashPrefix + `)`)
+var standIn = regexp.MustCompile(`^"|(^|,|\.\.\.)(` + secret.HashPrefix + `|` + limiter.HashPrefix + `)`)
 
 // Lookup is the bucket that an operator has named.
 type Lookup struct {
@@ -33,7 +33,7 @@ type Lookup struct {
 	// AnonymousID is set if the operator has given an address as the key of a limit that is keyed by a user or another
 	// value. Requests without that value are counted by address under a separate limit, and AnonymousID is its ID.
 	AnonymousID string
-	// MayBeStandIn means that the key looks like one that [Set.showKey] has hashed or quoted.
+	// MayBeStandIn means that the key looks like one that [Set.showKey] or the access log has hashed or quoted.
 	MayBeStandIn bool
 	// PlanIDs lists the IDs under which the limit counts the callers of some plans, see [Limit.PlanIDs].
 	PlanIDs []string

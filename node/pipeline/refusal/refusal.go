@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -210,9 +211,10 @@ func (r *Refusal) mask() {
 	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
 	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
 
-	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.Caller, &r.User, &r.Plan, &r.LimitKey} {
+	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.Caller, &r.Plan, &r.LimitKey} {
 		*text = shorten(*text, maxFieldBytes)
 	}
+	r.User = shorten(r.User, auth.MaxNameBytes) // the page blocks this name, so it must stay whole
 }
 
 // shorten truncates text and makes it printable. It always copies, because text can point into a connection's buffer.

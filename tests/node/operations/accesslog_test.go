@@ -148,7 +148,7 @@ func TestAccessLogEscapesHostileText(t *testing.T) {
 			n.For(t).Get("/users/x", "X-Request-ID", "as-"+name[:3], "Authorization", "Bearer "+harness.Token(t, name))
 		}
 	}
-	f(`as-rtl`, user("rtl\u2028\u202e\u200b\ufeff\"\\"), `"user":"rtl����\"\\"`)
+	f(`as-rtl`, user("rtl\u2028\u202e\u200b\ufeff\"\\"), `"user":"rtl____\"\\...hash:`)
 	f(`as-esc`, user("esc\n\r\x00\x1b[31m\x7f"), `"status":401`, `"user":""`)
 	f(`/open/one`, func(t *testing.T) { n.For(t).Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF") })
 	f(`/open/raw`, func(t *testing.T) {

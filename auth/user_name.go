@@ -1,0 +1,52 @@
+package auth
+
+import (
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+const (
+	// MaxNameBytes is the size of the longest [PrintableName]. Blocks and revocations can store that much.
+	MaxNameBytes = 512
+	// keptNameBytes is how much of a name stays readable in [PrintableName]. That includes the user_prefix.
+	keptNameBytes = 128
+)
+
+// PrintableName returns the name of a user in the access log. Blocks and revocations accept it besides the exact name.
+//
+// That is the user itself, unless an operator could not copy it from the log into a command: because it is too long,
+// has unprintable characters, or would be refused as a pasted JWT. Such a name is replaced by its start and its hash.
+// Otherwise, users who choose their own names could avoid being blocked.
+func PrintableName(user string) string {
+	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
+	if len(user) <= MaxNameBytes && !strings.ContainsFunc(user, isUnprintable) && !IsJWT(user) {
+		return user
+	}
+
+	toPrintable := func(r rune) rune {
+		if isUnprintable(r) {
+			return '_'
+		}
+		return r
+	}
+	start := strings.Map(toPrintable, user[:min(len(user), keptNameBytes)])
+	return start + "..." + secret.Hash(user)
+}
+
+// IsJWT reports whether text has the form of a JWT, whoever has issued it. It can begin with "Bearer ".
+func IsJWT(text string) bool {
+	token := strings.TrimPrefix(strings.TrimSpace(text), "Bearer ")
+
+	// This runs for each request, so do not parse ordinary names. A JSON object begins with "e" in Base64.
+	if !strings.HasPrefix(token, "e") || strings.Count(token, ".") != 2 {
+		return false
+	}
+
+	_, _, err := jwt.NewParser().ParseUnverified(token, jwt.MapClaims{})
+	return err == nil
+}
