@@ -49,6 +49,7 @@ type holder struct {
 	isAnonymous bool   // see [Limit.isAnonymousWithout]
 	plan        string
 	claimed     int // the caller's claim in number_from, or 0
+	cost        int // in tokens; 0 if nothing is charged
 }
 
 // resolve returns what a limit allows a caller.
@@ -60,7 +61,7 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 	switch {
 	case h.claimed > 0 && rule.hasNumberFromClaim():
 		a.Number.Source = FromClaim
-		limit = s.withNumber(rule, limit, h.claimed)
+		limit = withNumber(limit, h.claimed, h.cost)
 	case isListed && entry == nil:
 		a.Number = Number{Source: FromPlan, IsUnlimited: true}
 	case isListed:
@@ -77,7 +78,7 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 		a.Number = Number{Source: FromOverride, IsUnlimited: override.IsUnlimited, Until: override.Until}
 
 		if !override.IsUnlimited {
-			limit = s.withNumber(rule, limit, override.Number)
+			limit = withNumber(limit, override.Number, s.byName[rule.ID].maxCost)
 		} else if limit.Kind == limiter.Quota {
 			limit = limit.WithNumber(limiter.MaxQuota)
 			limit.IsUnlimited = true
@@ -87,16 +88,17 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 	if !a.Number.IsUnlimited {
 		a.Number.Value = numberOf(limit)
 	}
-	a.Bucket = limiter.Bucket{Limit: limit, Key: h.key, Cost: rule.cost, Plan: h.plan, Claimed: h.claimed}
+	a.Bucket = limiter.Bucket{Limit: limit, Key: h.key, Cost: h.cost, Plan: h.plan, Claimed: h.claimed}
 	return a
 }
 
-// withNumber returns a copy of limit, which belongs to rule, with a number that the configuration has not checked.
-func (s *Set) withNumber(rule *Limit, limit *limiter.Limit, number int) *limiter.Limit {
+// withNumber returns a copy of limit with a number that the configuration has not checked. It has room for a request
+// of this cost.
+func withNumber(limit *limiter.Limit, number, cost int) *limiter.Limit {
 	own := limit.WithNumber(number)
 
 	// A request costs at most the capacity, so a smaller one would make requests cheaper instead of rarer.
-	own.Capacity = max(own.Capacity, s.byName[rule.ID].maxCost)
+	own.Capacity = max(own.Capacity, cost)
 	return own
 }
 
@@ -107,11 +109,18 @@ func numberOf(limit *limiter.Limit) int { return cmp.Or(limit.Rate, limit.Capaci
 // bill.
 func (a *Allowance) isExempt() bool { return a.Number.IsUnlimited && a.rule.Kind != limiter.Quota }
 
-// allowance returns what a limit allows the request's caller.
+// allowance returns what a limit allows the request.
 func (r *Reservations) allowance(rule *Limit) Allowance {
+	h := r.holder(rule)
+	h.cost = rule.cost
+	return r.route.set.resolve(rule, h)
+}
+
+// holder returns the request's caller as a limit sees it.
+func (r *Reservations) holder(rule *Limit) holder {
 	h := holder{plan: r.plan.Name, claimed: r.claimedNumber(rule)}
 	h.key, h.isAnonymous = r.bucketKey(rule)
-	return r.route.set.resolve(rule, h)
+	return h
 }
 
 // claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
@@ -134,7 +143,8 @@ func (r *Reservations) claimedNumber(l *Limit) int {
 	return 0
 }
 
-// allowanceOf returns the allowance with which the request has been checked against a bucket's limit.
+// allowanceOf returns the allowance with which the request has been checked against a limit. That must be the pointer
+// in one of its buckets, as it is in a [limiter.Decision] and a [limiter.Reservation].
 func (r *Reservations) allowanceOf(limit *limiter.Limit) *Allowance {
 	i := slices.IndexFunc(r.allowances, func(a Allowance) bool { return a.Bucket.Limit == limit })
 	return &r.allowances[i]

@@ -136,3 +136,21 @@ routes:
 		expectBill(t, n, 5, user, 50)
 	}
 }
+
+func TestExpensiveRouteDoesNotRaiseAClaim(t *testing.T) {
+	t.Parallel()
+	const limit = `name: calls, key_by: user, quota: 1000, per: month, number_from: "claim:quota"`
+	n, _ := nodetest.Start(t, `
+defaults: {upstream: "${UPSTREAM}", auth_required: true}
+routes:
+  - {path: /export, rate_limit: {`+limit+`, cost: 100}}
+  - {path: /cheap, rate_limit: {`+limit+`}}
+`)
+
+	if got := statuses(n, "/cheap", 7, bearer(t, claims{"sub": "ann", "quota": 5})...); got != "5×200 2×429" {
+		t.Errorf("got %s, want the 5 requests of the claim", got)
+	}
+	if got := nodetest.LimitOf(n, t, "calls", "ann").Capacity; got != 5 {
+		t.Errorf("a lookup shows the quota %d, want 5", got)
+	}
+}
