@@ -224,3 +224,19 @@ func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 		}
 	})
 }
+
+func TestNewTimeZoneMovesTheEndOfAKnownCallersPeriod(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		resetAfter := func(hoursEast int) time.Duration {
+			limit := quota("q", 10, limiter.Month)
+			limit.TimeZone = time.FixedZone(fmt.Sprint(hoursEast), hoursEast*60*60)
+			return node.Check(t.Context(), []limiter.Bucket{{Limit: limit, Key: "ann"}}, nil).ResetAfter
+		}
+
+		inTokyo := resetAfter(9)
+		if later := resetAfter(2) - inTokyo; later.Round(time.Second) != 7*time.Hour {
+			t.Errorf("the month ends %s later, want 7h", later)
+		}
+	})
+}

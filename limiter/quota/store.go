@@ -84,6 +84,8 @@ func (s *Set) useLocked(b limiter.Bucket, v view) *counter {
 		c = s.newCounter(key, b.Limit, period)
 		s.addLocked(c)
 	}
+
+	c.period = period // a reload can change the time zone, and so the end of a period that keeps its name
 	return c
 }
 
