@@ -150,7 +150,7 @@ func (s *Set) worthLocked(c *counter) fairmap.Worth {
 	switch {
 	case c.receipts.hasCallInProgress(), s.awaitsSyncLocked(c) && hasRoom:
 		return fairmap.Pinned
-	case c.known() == 0:
+	case c.known() == 0, c.period.isClosed(s.redisTime(s.now())):
 		return fairmap.Worthless
 	default:
 		return fairmap.Useful

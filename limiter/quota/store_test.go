@@ -223,3 +223,26 @@ func TestNeitherFloodsNorLookupsEvictACounter(t *testing.T) {
 		}
 	})
 }
+
+// Without Redis, an evicted counter gives its caller a new quota.
+func TestCountersOfOldPeriodsAreEvictedFirst(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 500
+		node := newTest(t, nil, 1)
+		node.max = 6553
+		limit := quota("q", 1, limiter.Day)
+
+		wait(time.Hour)
+		for day := range 30 {
+			served := 0
+			for i := range 2 * callers {
+				served += admitted(t, node, 1, limiter.Bucket{Limit: limit, Key: strconv.Itoa(i % callers)})
+			}
+			if served != callers {
+				t.Fatalf("day %d: served %d requests, want one for each of %d callers", day, served, callers)
+			}
+			wait(24 * time.Hour)
+		}
+	})
+}
