@@ -42,7 +42,7 @@ type store struct {
 // calendar is what the periods of a quota depend on.
 type calendar struct{ window, timeZone string }
 
-func (s *store) init() {
+func (s *store) initStore() {
 	s.max = maxCounters
 	s.counters = fairmap.New[*counter]()
 	s.dirty = map[*counter]struct{}{}
