@@ -480,9 +480,9 @@ func provenProducts() []product {
 		}
 	}
 	return []product{
-		proven("days with 23 and 25 hours, last second of a month", "limiter", "TestQuotaBeginsAgainAtMidnight"),
+		proven("days with 23 and 25 hours, last second of a month", "limiter/quota", "TestQuotaBeginsAgainAtMidnight"),
 		proven("a master that is cut off stops writing, its successor writes", "tests/system/release/machines", "TestCutOffMasterStopsWriting"),
 		proven("the script and the nodes compute the same", "limiter", "TestDecisionsMatchReference"),
-		proven("the same for quotas", "limiter", "TestQuotaMatchesReference"),
+		proven("the same for quotas", "limiter/quota", "TestQuotaMatchesReference"),
 	}
 }
