@@ -17,11 +17,12 @@
 // backends with an open breaker unless no other is left. The candidates are ranked, best first:
 //
 //  1. Backends that have a free connection.
-//  2. Backends whose connections are all in use.
-//  3. Backends that have yet to pass their first health check.
-//  4. Backups.
-//  5. Backends that should let another upstream go first, for example during slow start or after a 429.
-//  6. Backends that this request has already tried. Once the retry budget is used up, all primaries rank here too.
+//  2. Backends that have long been much slower than the others, except for a probe now and then (slow_backends.go).
+//  3. Backends whose connections are all in use.
+//  4. Backends that have yet to pass their first health check.
+//  5. Backups.
+//  6. Backends that should let another upstream go first, for example during slow start or after a 429.
+//  7. Backends that this request has already tried. Once the retry budget is used up, all primaries rank here too.
 //
 // If the configuration has weights, they select an upstream within the best rank, by smooth weighted round robin (as in
 // nginx) or by hash. Then the balance setting selects the backend, by the power of two choices (least_busy.go), round

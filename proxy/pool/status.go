@@ -34,13 +34,21 @@ type BackendStatus struct {
 	Health      Health    `json:"health"`
 	LastError   string    `json:"last_error,omitempty"` // from a request, a health check or a DNS lookup
 	LastErrorAt time.Time `json:"last_error_at,omitzero"`
+	Slow        *Slowness `json:"slow,omitempty"` // nil unless the backend is slow on some route
 
 	// Requests counts the attempts that this node has sent so far, and Micros is their total duration in
 	// microseconds.
 	Requests, Micros uint64 `json:"-"`
 }
 
-// RecordLatency adds an attempt and its duration to the totals that [Manager.Statuses] reports.
+// Slowness describes a backend that is much slower than the others of a route. Package proxy decides that.
+type Slowness struct {
+	MS        float64 `json:"ms"`        // the usual duration of its successful requests
+	OthersMS  float64 `json:"others_ms"` // the median of the other backends' usual durations
+	IsAvoided bool    `json:"avoided"`   // the balancer sends it few requests
+}
+
+// RecordLatency adds an attempt and its duration to the totals for the metrics and [Manager.Statuses].
 func (b *Backend) RecordLatency(took time.Duration) {
 	b.micros.Add(uint64(took.Microseconds()))
 	b.requests.Add(1)

@@ -16,9 +16,9 @@ import (
 
 var seeds = flag.Int("seeds", testutil.Size(20, 1000), "`number` of random scenarios")
 
-// Each seed draws a route, its callers, a response time and up to two temporary faults. The same requests are then sent
-// with and without retries, the breaker and p2c. Backends have unlimited capacity and nobody attacks, so these features
-// must do no harm.
+// Each seed draws a route, its callers, a response time and up to two temporary faults. One backend may also stay
+// slow for minutes. The same requests are then sent with and without retries, the breaker and p2c. Backends have
+// unlimited capacity and nobody attacks, so these features must do no harm.
 //
 // To replay seed 341:
 //
@@ -38,6 +38,8 @@ func TestRandomScenarios(t *testing.T) {
 			s.checkBeforeFaults(t, with, without)
 			s.checkRecovery(t, with)
 			s.checkTotal(t, with, without)
+			s.checkSlowness(t, with, without)
+			s.checkNoFalseAlarm(t, with)
 		})
 	}
 }
@@ -86,6 +88,41 @@ func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
 	}
 }
 
+// checkSlowness is invariant 4: if the only fault is a backend that stays slow but responds in time, every request is
+// served at the first attempt, none by the backup, and weights give the same split as without the features.
+func (s randomScenario) checkSlowness(t *testing.T, with, without []outcome) {
+	isInTime := lastingSlowdown*s.slowest+connectTime < milliseconds(s.route.TimeoutMS)
+	if !s.staysSlow || len(s.faults) > 1 || !isInTime {
+		return
+	}
+
+	surplus := map[string]int{} // of requests, by backend
+	for i, got := range with {
+		if !got.isServed || got.attempts != 1 || got.backupAttempts > 0 {
+			t.Errorf("beside a slow backend, the request at %v has the outcome %+v", s.requests[i].at, got)
+			return
+		}
+		surplus[got.backend]++
+		surplus[without[i].backend]--
+	}
+
+	hasWeights := s.route.Upstreams[0].Weight != nil
+	for backend, count := range surplus {
+		if hasWeights && count != 0 {
+			t.Errorf("despite the weights, %s gets %d requests more than without the features", backend, count)
+		}
+	}
+}
+
+// checkNoFalseAlarm is invariant 5: no backend is named as slow unless a fault slows down some of them.
+func (s randomScenario) checkNoFalseAlarm(t *testing.T, with []outcome) {
+	slowsDownOne := func(f fault) bool { return f.name == "slow" && f.first == f.last }
+	i := slices.IndexFunc(with, func(o outcome) bool { return o.sawSlow })
+	if i >= 0 && !slices.ContainsFunc(s.faults, slowsDownOne) {
+		t.Errorf("at %v, the status names a slow backend", s.requests[i].at)
+	}
+}
+
 // grace returns how long the gateway may need to notice that a fault is over.
 func (s randomScenario) grace() time.Duration {
 	// It learns only from responses, and on a quiet route it may need a few of them. Before that, a failing attempt to
@@ -118,7 +155,10 @@ type randomScenario struct {
 	postShare float64
 	slowest   time.Duration // the longest response of a healthy backend
 	slowShare float64       // the share of responses that take about that long; the others take 5 ms
+	staysSlow bool          // the first fault slows down one backend by lastingSlowdown
 }
+
+const lastingSlowdown = 20
 
 func drawScenario(seed uint64) randomScenario {
 	d := dice{rand.New(rand.NewPCG(seed, 1))}
@@ -153,8 +193,13 @@ func drawScenario(seed uint64) randomScenario {
 		}
 	}
 
-	// Go on for long enough that a breaker which stays open breaks invariant 2.
 	s.faults = s.drawFaults(d, primaries)
+	s.staysSlow = primaries >= 3 && d.IntN(2) == 0
+	if s.staysSlow {
+		s.faults = s.addLastingSlowness(d, primaries)
+	}
+
+	// Go on for long enough that a breaker which stays open breaks invariant 2.
 	s.requests = s.drawRequests(d, s.healedAt()+max(timeout+2*s.slowest+openFor, s.grace())+30*time.Second)
 	return s
 }
@@ -176,6 +221,23 @@ func (s randomScenario) drawFaults(d dice, primaries int) (faults []fault) {
 		faults = append(faults, f)
 
 		from += d.seconds(1, 60)
+	}
+	return faults
+}
+
+// addLastingSlowness returns a fault that slows down one primary for minutes, followed by the other faults. These are
+// postponed until the backend can have been found slow.
+func (s randomScenario) addLastingSlowness(d dice, primaries int) []fault {
+	const delay = time.Minute
+
+	one := d.IntN(primaries)
+	from := s.slowest + 2*time.Second
+	faults := []fault{{effect: slower(lastingSlowdown), first: one, last: one, from: from, to: from + d.seconds(90, 240)}}
+
+	for _, f := range s.faults {
+		f.from += delay
+		f.to += delay
+		faults = append(faults, f)
 	}
 	return faults
 }

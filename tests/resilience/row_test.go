@@ -47,7 +47,8 @@ type traffic struct {
 	addresses int     // 0: 5,000
 	isOneURL  bool
 	postShare float64
-	reply     reply // 0: a 200 after about 40 ms
+	reply     reply   // 0: a 200 after about 40 ms
+	longShare float64 // of the requests take a hundred times as long
 	from, to  time.Duration
 }
 
@@ -138,6 +139,9 @@ func (c traffic) draw(random *rand.Rand, group int) (requests []request) {
 			if random.Float64() < c.postShare {
 				r.method = "POST"
 			}
+			if c.longShare > 0 && random.Float64() < c.longShare {
+				r.reply.takes *= 100
+			}
 			requests = append(requests, r)
 		}
 	}
@@ -183,14 +187,23 @@ func (r result) backupLoad() float64 {
 	return r.per100(func(o outcome) int { return o.backupAttempts })
 }
 
+// firstShare is the percentage of requests that the first backend gets.
+func (r result) firstShare() float64 {
+	return r.percent(func(o outcome) bool { return o.backend == addressOf(0) })
+}
+
+// named is the percentage of requests at whose end the status names a slow backend.
+func (r result) named() float64 { return r.percent(func(o outcome) bool { return o.sawSlow }) }
+
 func (r result) p99() time.Duration {
 	byTime := slices.SortedFunc(slices.Values(r.outcomes), func(a, b outcome) int { return cmp.Compare(a.took, b.took) })
 	return byTime[len(byTime)*99/100].took
 }
 
 func (r result) String() string {
-	return fmt.Sprintf("served %.1f %%, waited %.1f %%, load %.1f, at the backup %.1f, p99 %v",
-		r.served(), r.waited(), r.load(), r.backupLoad(), r.p99().Round(time.Millisecond))
+	return fmt.Sprintf("served %.1f %%, waited %.1f %%, load %.1f, at the backup %.1f, p99 %v, "+
+		"at the first backend %.1f %%, named as slow %.1f %%",
+		r.served(), r.waited(), r.load(), r.backupLoad(), r.p99().Round(time.Millisecond), r.firstShare(), r.named())
 }
 
 // check is a requirement for the result of a row.
@@ -225,6 +238,28 @@ func p99AtMost(limit time.Duration) check {
 		if got.p99() > limit {
 			t.Errorf("want a p99 of at most %v", limit)
 		}
+	}
+}
+
+func firstShareBetween(low, high float64) check {
+	return func(t *testing.T, _ row, got result) {
+		if got.firstShare() < low || got.firstShare() > high {
+			t.Errorf("want the first backend to get %g to %g %% of the requests", low, high)
+		}
+	}
+}
+
+func namedAtLeast(percent float64) check {
+	return func(t *testing.T, _ row, got result) {
+		if got.named() < percent {
+			t.Errorf("want the status to name a slow backend for at least %g %% of the time", percent)
+		}
+	}
+}
+
+func isNotNamed(t *testing.T, _ row, got result) {
+	if got.named() > 0 {
+		t.Error("want the status to name no slow backend")
 	}
 }
 

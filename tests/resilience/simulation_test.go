@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -57,6 +58,8 @@ type outcome struct {
 	isServed  bool // with a 200
 	isRefused bool // by the circuit breakers
 	took      time.Duration
+	backend   string // the address of the last attempt
+	sawSlow   bool   // the node's status has named a slow backend when the request ended
 
 	attempts       int // that have reached a backend
 	backupAttempts int // the part of attempts that has reached the backup
@@ -92,14 +95,14 @@ func (s scenario) run(t *testing.T) []outcome {
 	synctest.Test(t, func(t *testing.T) {
 		sim := &simulation{scenario: s, t: t, start: time.Now(), outcomes: outcomes}
 		sim.startBackends()
-		routes := sim.startNodes()[s.idleNodes:]
+		nodes := sim.startNodes()[s.idleNodes:]
 
 		// All clients share one round robin, as they do behind nginx. So strangers can leave a node without users for
 		// several seconds.
 		var clients sync.WaitGroup
 		for index, r := range s.requests {
 			time.Sleep(r.at - sim.elapsed())
-			clients.Go(func() { sim.send(routes[index%len(routes)], index) })
+			clients.Go(func() { sim.send(nodes[index%len(nodes)], index) })
 		}
 		clients.Wait()
 	})
@@ -120,16 +123,21 @@ type simulation struct {
 
 func (s *simulation) elapsed() time.Duration { return time.Since(s.start) }
 
-// startNodes starts a cluster, and returns the route of each node.
-func (s *simulation) startNodes() (routes []*proxy.Forwarder) {
+// node is the part of a gateway that forwards requests, with one route.
+type node struct {
+	*proxy.Proxy
+	route *proxy.Forwarder
+}
+
+// startNodes starts a cluster.
+func (s *simulation) startNodes() (nodes []node) {
 	var names []string
 	for i := range clusterSize {
 		names = append(names, fmt.Sprint("node", i))
 	}
 
-	var nodes []*proxy.Proxy
 	for i, name := range names {
-		node := proxy.New(pool.Options{
+		p := proxy.New(pool.Options{
 			Self:    name,
 			Members: func() []string { return names },
 			Rand:    newSharedRandom(s.seed, uint64(i)),
@@ -138,25 +146,24 @@ func (s *simulation) startNodes() (routes []*proxy.Forwarder) {
 			},
 		})
 		s.t.Cleanup(func() {
-			node.Close()
+			p.Close()
 			time.Sleep(time.Minute) // until fasthttp's cleaner of connections has ended
 		})
 
-		route := node.Forwarder("", s.route)
-		node.Retain([]*proxy.Forwarder{route})
-		nodes = append(nodes, node)
-		routes = append(routes, route)
+		route := p.Forwarder("", s.route)
+		p.Retain([]*proxy.Forwarder{route})
+		nodes = append(nodes, node{Proxy: p, route: route})
 
 		// If the timers of two nodes fired at the same instant, Go's scheduler would decide the result.
 		time.Sleep(time.Microsecond)
 	}
 
 	s.startGossip(nodes)
-	return routes
+	return nodes
 }
 
 // startGossip delivers each message of a node to all nodes, in order, after gossipDelay.
-func (s *simulation) startGossip(nodes []*proxy.Proxy) {
+func (s *simulation) startGossip(nodes []node) {
 	var mu sync.Mutex
 	var queue [][]byte
 
@@ -185,7 +192,7 @@ func (s *simulation) startGossip(nodes []*proxy.Proxy) {
 }
 
 // send forwards one of the scenario's requests, and records its outcome.
-func (s *simulation) send(route *proxy.Forwarder, index int) {
+func (s *simulation) send(n node, index int) {
 	r := s.requests[index]
 	exchange := &proxy.Exchange{
 		Request:  &fasthttp.Request{},
@@ -198,7 +205,8 @@ func (s *simulation) send(route *proxy.Forwarder, index int) {
 	exchange.Client.LimitAddr = r.client
 
 	began := time.Now()
-	result, err := route.Forward(s.t.Context(), exchange)
+	result, err := n.route.Forward(s.t.Context(), exchange)
+	sawSlow := slices.ContainsFunc(n.Statuses(), func(b pool.BackendStatus) bool { return b.Slow != nil })
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,6 +215,8 @@ func (s *simulation) send(route *proxy.Forwarder, index int) {
 	outcome.isServed = err == nil && result.Status == fasthttp.StatusOK
 	outcome.isRefused = errors.Is(err, proxy.ErrCircuitOpen)
 	outcome.took = time.Since(began)
+	outcome.backend = result.Upstream
+	outcome.sawSlow = sawSlow
 }
 
 // newSharedRandom returns a source of numbers in [0, 1) that is safe for concurrent use.

@@ -22,6 +22,8 @@ func TestBreakerWithACrowd(t *testing.T) {
 		"overload":  overloadRows,
 		"partial":   partialFaultRows,
 		"strangers": strangerRows,
+		"slow":      slowBackendRows,
+		"not slow":  falseAlarmRows,
 	} {
 		addRows(func(rowName string, r row, checks ...check) {
 			t.Run(name+"/"+rowName, func(t *testing.T) {
@@ -140,21 +142,129 @@ func failoverRows(f table) {
 	f("one of three responds 500", row{faults: first(responds(500)), primaries: 3}, servedAtLeast(96))
 	f("one of three responds 503, round robin",
 		row{faults: first(responds(503)), primaries: 3, route: []setting{roundRobin}}, servedAtLeast(97))
+}
 
-	// p2c only reduces the share of a slow backend, so the p99 is still its response time.
-	staysSlow := row{
-		primaries: 3,
-		route:     retries(),
-		users:     traffic{rate: 120},
-		faults:    first(slower(20)),
-		countFrom: 40 * second,
-		length:    80 * second,
+// A backend that stays slow is named, and gets few requests as long as the others can do without it.
+func slowBackendRows(f table) {
+	// staysSlow returns a row in which the first of three backends is 20 times slower, followed by more faults.
+	staysSlow := func(countFrom time.Duration, more ...fault) row {
+		return row{
+			primaries: 3,
+			route:     retries(),
+			users:     traffic{rate: 120},
+			faults:    append(first(slower(20)), more...),
+			countFrom: countFrom,
+			length:    countFrom + 30*second,
+		}
 	}
-	f("one of three stays slow", staysSlow, servedAtLeast(99.5), p99AtMost(1200*time.Millisecond))
+	othersFrom45s := func(e effect) fault { return fault{effect: e, first: 1, last: 2, from: 45 * second} }
+	fast := p99AtMost(150 * time.Millisecond)
+	isNamed := namedAtLeast(100)
 
-	staysSlow.capacity = capacity{workers: 5}
-	staysSlow.faults = append(first(slower(20)), fault{effect: refuses, first: 1, last: 1, from: 45 * second})
-	f("one of three stays slow, and another one dies", staysSlow, servedAtLeast(99.5))
+	f("one of three stays slow", staysSlow(35*second), servedAtLeast(100), fast, firstShareBetween(0.1, 0.4))
+
+	r := staysSlow(45 * second)
+	r.primaries = 5
+	r.faults[0].last = 1
+	f("two of five stay slow", r, servedAtLeast(100), fast, isNamed)
+
+	r = staysSlow(45 * second)
+	r.users.rate = 30
+	f("stays slow, users at 30 rps", r, isNamed, firstShareBetween(0.5, 1.5))
+
+	// Now and then, a run of long requests makes another backend look as slow, and the 30 s begin again.
+	r = staysSlow(75 * second)
+	r.route = retries(longTimeout)
+	r.users.longShare = 0.1
+	f("stays slow, a tenth of the requests are long", r, namedAtLeast(95), firstShareBetween(0, 1))
+
+	r = staysSlow(45*second, all(flaky(500, 1))...)
+	f("stays slow, 1 % 500", r, isNamed, firstShareBetween(0, 1))
+
+	r = staysSlow(35 * second)
+	r.hasBackup = true
+	f("stays slow, backup", r, fast, staysOnPrimary)
+
+	r.primaries = 1
+	f("stays slow, the only primary", r, staysOnPrimary, isNotNamed)
+
+	// The operator has chosen where the requests go.
+	for name, choice := range map[string]setting{"round robin": roundRobin, "hash": hash, "weights": equalWeights} {
+		r = staysSlow(45 * second)
+		r.route = retries(choice)
+		f("stays slow, "+name, r, isNamed, firstShareBetween(30, 37))
+	}
+
+	r = staysSlow(63 * second)
+	r.faults[0].to = 50 * second
+	f("recovers", r, isNotNamed, firstShareBetween(30, 37))
+
+	// The others need its help.
+	r = staysSlow(40*second, fault{effect: refuses, first: 1, last: 1, from: 45 * second})
+	r.capacity = capacity{workers: 5}
+	r.length = 80 * second
+	f("stays slow, and another one dies", r, servedAtLeast(99.5))
+
+	f("stays slow, and the others slow down too",
+		staysSlow(50*second, othersFrom45s(slower(20))), isNotNamed, firstShareBetween(30, 37))
+
+	for _, e := range []effect{responds(404), responds(429), responds(500), responds(503), hangs} {
+		r = staysSlow(51*second, othersFrom45s(e))
+		r.route = []setting{longTimeout}
+		f("stays slow, and the others: "+e.name, r, servedAtLeast(30))
+	}
+	for _, status := range []int{429, 500, 503} {
+		r = staysSlow(46*second, othersFrom45s(flaky(status, 30)))
+		r.route = nil
+		f(fmt.Sprintf("stays slow, and the others: 30 %% %d", status), r, firstShareBetween(5, 100))
+	}
+
+	// This is a price: it takes a majority.
+	r = staysSlow(35 * second)
+	r.primaries = 2
+	f("one of two stays slow", r, isNotNamed, firstShareBetween(3, 20))
+}
+
+// No backend is named or avoided unless it is slower than the others for the same kind of requests.
+func falseAlarmRows(f table) {
+	for _, rate := range []float64{0.5, 10} {
+		add := func(name string, r row) {
+			r.primaries = 3
+			r.route = []setting{longTimeout}
+			r.users.rate = rate
+			r.warmUp = time.Duration(300 / rate * float64(second))
+			r.length = 10 * r.warmUp
+			f(fmt.Sprintf("%s, users at %g rps", name, rate), r, isNotNamed, firstShareBetween(29, 38))
+		}
+
+		add("all become slow", row{faults: all(slower(100))})
+		for _, percent := range []float64{10, 50, 80} {
+			add(fmt.Sprintf("%g %% of the requests are long", percent), row{users: traffic{longShare: percent / 100}})
+		}
+	}
+
+	f("strangers send long requests",
+		row{primaries: 3, others: strangers(200, reply{status: 200, takes: 2 * second})}, isNotNamed)
+	f("slow for 20 s, twice", row{
+		primaries: 3,
+		users:     traffic{rate: 60},
+		faults: []fault{
+			{effect: slower(20), to: 20 * second},
+			{effect: slower(20), from: 30 * second, to: 50 * second},
+		},
+	}, isNotNamed)
+	f("20 times slower, but quick",
+		row{primaries: 3, users: traffic{reply: reply{status: 200, takes: time.Millisecond}}, faults: first(slower(20))},
+		isNotNamed)
+
+	deployment := row{primaries: 3, route: retries(), length: 150 * second}
+	for i := range 3 {
+		from := time.Duration(i) * 40 * second
+		deployment.faults = append(deployment.faults,
+			fault{effect: refuses, first: i, last: i, from: from, to: from + 5*second},
+			fault{effect: cold, first: i, last: i, from: from})
+	}
+	f("rolling deployment, cold afterwards", deployment, servedAtLeast(100), isNotNamed)
 }
 
 // A restart costs no more than the time that it takes.
@@ -384,3 +494,10 @@ func tryTimeout(c *proxy.UpstreamConfig)   { c.Retry.TryTimeoutMS = 1000 }
 func failureRatio(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = 0.5 }
 func rareProbes(c *proxy.UpstreamConfig)   { c.Breaker.OpenMS = 60_000 }
 func roundRobin(c *proxy.UpstreamConfig)   { c.Balance = "round_robin" }
+func hash(c *proxy.UpstreamConfig)         { c.Balance = "hash" }
+
+func equalWeights(c *proxy.UpstreamConfig) {
+	for i := range c.Upstreams {
+		c.Upstreams[i].Weight = new(1)
+	}
+}
