@@ -108,11 +108,11 @@ func (m *metrics) deleteBackend(name string) {
 	m.transitions.DeletePartialMatch(prometheus.Labels{"backend": name})
 }
 
-// collector reads the gauges for connections and retry budgets from the pools at each scrape. It stores no series, so
+// collector reads the connections, durations and retry budgets from the pools at each scrape. It stores no series, so
 // there is nothing to delete when a pool is closed.
 type collector struct {
-	pools               func() []*Pool
-	connections, budget *prometheus.Desc
+	pools                         func() []*Pool
+	connections, duration, budget *prometheus.Desc
 }
 
 func newCollector(pools func() []*Pool) *collector {
@@ -120,6 +120,8 @@ func newCollector(pools func() []*Pool) *collector {
 		pools: pools,
 		connections: prometheus.NewDesc("gateway_upstream_connections",
 			"Connections to a backend, in use or idle.", []string{"backend", "state"}, nil),
+		duration: prometheus.NewDesc("gateway_upstream_duration_seconds",
+			"Time from sending a request to a backend until its response or the failure.", []string{"backend"}, nil),
 		budget: prometheus.NewDesc("gateway_upstream_retry_budget",
 			"Retries currently available for the upstream, at most 10.", []string{"upstream"}, nil),
 	}
@@ -128,6 +130,7 @@ func newCollector(pools func() []*Pool) *collector {
 // Describe implements [prometheus.Collector].
 func (g *collector) Describe(to chan<- *prometheus.Desc) {
 	to <- g.connections
+	to <- g.duration
 	to <- g.budget
 }
 
@@ -142,6 +145,10 @@ func (g *collector) Collect(to chan<- prometheus.Metric) {
 		for _, b := range *p.Backends() {
 			gauge(g.connections, float64(b.Conns.InUse()), b.Name, "in_use")
 			gauge(g.connections, float64(p.idleConns(b)), b.Name, "idle")
+
+			// A summary without quantiles is only a sum and a count, so that many backends need few series.
+			seconds := float64(b.micros.Load()) / 1e6
+			to <- prometheus.MustNewConstSummary(g.duration, b.requests.Load(), seconds, nil, b.Name)
 		}
 	}
 }
