@@ -17,7 +17,7 @@ import (
 type Counts struct {
 	Requests     uint64
 	ClientErrors uint64 // responses with 4xx
-	Limited      uint64 // responses with 429, which are among the ClientErrors
+	Limited      uint64 // the gateway's own responses with 429, which are among the ClientErrors
 	Errors       uint64 // responses with 5xx
 	Micros       uint64 // the total duration of the requests, in microseconds
 }
@@ -78,8 +78,10 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 		last.total = histogram.GetSampleCount()
 	}
 
+	// The histogram only knows the bucket. Without the cap, requests of 1.6 s would have a p99 of almost 2.5 s.
 	seconds := quantile(0.99, buckets[:], total)
-	return byRoute, time.Duration(seconds * float64(time.Second))
+	longest := time.Duration(r.longest.Swap(0))
+	return byRoute, min(time.Duration(seconds*float64(time.Second)), longest)
 }
 
 // counts returns the route's totals since it was created, except for Limited and Micros. The caller takes Micros from

@@ -24,11 +24,13 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	route.Observe("GET", 200, time.Millisecond, "")
 	route.Observe("POST", 503, time.Millisecond, "")
 	route.Observe("POST", 429, time.Millisecond, "")
+	route.CountLimited()
 	route.Observe("BREW", 599, time.Millisecond, "")
 	expect(map[string]Counts{"/a": {Requests: 4, ClientErrors: 1, Limited: 1, Errors: 2, Micros: 4000}})
 	expect(nil)
 	route.Observe("POST", 429, time.Millisecond, "")
-	route.Observe("POST", 404, time.Millisecond, "")
+	route.CountLimited()
+	route.Observe("POST", 429, time.Millisecond, "") // from the upstream
 	expect(map[string]Counts{"/a": {Requests: 2, ClientErrors: 2, Limited: 1, Micros: 2000}})
 
 	r.Retain(nil)
@@ -36,7 +38,7 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	expect(map[string]Counts{"/a": {Requests: 1, Micros: 1000}})
 }
 
-// The expected values are the results of histogram_quantile.
+// The expected values are the results of histogram_quantile, unless no request took as long.
 func TestSampleInterpolatesP99(t *testing.T) {
 	t.Parallel()
 	r := NewRequests(prometheus.NewRegistry())
@@ -55,13 +57,16 @@ func TestSampleInterpolatesP99(t *testing.T) {
 
 	// The 99th request is the first of two between 250 and 500 ms. Rounding up to a power of two would give 524 ms.
 	observe("/fast", 98, time.Millisecond)
-	observe("/slow", 2, 289*time.Millisecond)
+	observe("/slow", 1, 289*time.Millisecond)
+	observe("/slow", 1, 400*time.Millisecond)
 	expect(375 * time.Millisecond)
 
-	observe("/slow", 100, 17*time.Millisecond) // the earlier requests no longer count
+	observe("/slow", 100, 20*time.Millisecond) // the earlier requests no longer count
 	expect(19950 * time.Microsecond)
-	observe("/fast", 1, time.Microsecond)
+	observe("/fast", 1, 500*time.Microsecond)
 	expect(495 * time.Microsecond)
+	observe("/slow", 100, 1600*time.Millisecond) // its bucket ends at 2.5 s
+	expect(1600 * time.Millisecond)
 	observe("/slow", 1, time.Hour)
 	expect(10 * time.Minute)
 	expect(0)

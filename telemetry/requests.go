@@ -34,6 +34,7 @@ type Requests struct {
 	total    *prometheus.CounterVec
 	duration *prometheus.HistogramVec
 	inFlight prometheus.Gauge
+	longest  atomic.Int64 // the longest duration since the last [Requests.Sample], in nanoseconds
 
 	mu     sync.Mutex // guards routes and their deleted fields
 	routes map[string]*Route
@@ -48,7 +49,7 @@ type Route struct {
 	sampled  reading // only for [Requests.Sample]
 
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
-	// limited counts the responses with 429, which the series cannot tell from other 4xx.
+	// limited counts the gateway's own responses with 429, which the series cannot tell from other 4xx.
 	limited atomic.Uint64
 }
 
@@ -136,6 +137,7 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 		return // the route was deleted
 	}
 
+	route.requests.noteDuration(d)
 	if traceID == "" {
 		series.duration.Observe(d.Seconds())
 	} else {
@@ -147,8 +149,18 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 	// Increment the counter after observing the duration. [Requests.Sample] reads the histogram only when a counter has
 	// changed, so in the other order, it could miss this duration until the route's next request.
 	series.total.Inc()
-	if status == http.StatusTooManyRequests {
-		route.limited.Add(1)
+}
+
+// CountLimited notes that the gateway itself has rejected a request with 429. Call it after [Route.Observe].
+func (route *Route) CountLimited() { route.limited.Add(1) }
+
+// noteDuration raises r.longest to d.
+func (r *Requests) noteDuration(d time.Duration) {
+	for {
+		longest := r.longest.Load()
+		if int64(d) <= longest || r.longest.CompareAndSwap(longest, int64(d)) {
+			return
+		}
 	}
 }
 

@@ -67,7 +67,7 @@ func (r sharedRoute) recent() Responses {
 // sample is what this node counted in one second.
 type sample struct {
 	total     Responses // the sum over all routes and built-in paths
-	limited   uint64    // the responses with 429 among total.ClientErrors
+	limited   uint64    // the gateway's own responses with 429 among total.ClientErrors
 	p99       time.Duration
 	snapshot  *routes.Snapshot
 	routes    []routeUsage         // parallel to snapshot.Routes
