@@ -23,17 +23,34 @@ const (
 
 	// minCompared is the number of backends from which the others can be a majority.
 	minCompared = 3
-	// spareTime is how recently a backend must have served a request, and how long ago it must have last been strained,
-	// to take over the requests of a slow one.
-	spareTime = 5 * time.Second
+	// strainTime is how long after a sign of overload a backend cannot take over the requests of a slow one.
+	strainTime = 5 * time.Second
 )
+
+// isCompared reports whether the speed of c is measured.
+func (f *forwardCall) isCompared(c *candidate) bool {
+	return len(f.candidates.primaries) >= minCompared && !c.upstream.isBackup
+}
+
+// recordPick notes that c gets a request now. If it is slow, it gets its next one after slowProbeInterval.
+func (f *forwardCall) recordPick(c *candidate) {
+	if !f.isCompared(c) {
+		return
+	}
+
+	now := f.now()
+	c.speed.awaitedSince.CompareAndSwap(0, now.UnixNano())
+	if c.speed.isSlow.Load() {
+		c.speed.avoidedUntil.Store(now.Add(slowProbeInterval).UnixNano())
+	}
+}
 
 // recordSpeed records the last attempt, which has either got a response or failed through the backend's fault.
 //
 // Only successes are timed, because a backend that refuses everything is the quickest of all. The duration of an upload
 // depends on its client.
 func (f *forwardCall) recordSpeed(c *candidate, took time.Duration) {
-	if len(f.candidates.primaries) < minCompared || c.upstream.isBackup {
+	if !f.isCompared(c) {
 		return
 	}
 
@@ -62,29 +79,22 @@ func (f *forwardCall) recordSpeed(c *candidate, took time.Duration) {
 func (set *candidateSet) timeSuccess(c *candidate, took time.Duration, now time.Time) {
 	own := c.speed.add(took, now)
 
-	looksSlow := set.wouldBeSlow(own.usual, now)
+	// The mean needs many samples to climb from 1 ms to minSlowTime, so a long response counts before it has.
+	looksSlow := max(own.usual, took) >= minSlowTime && set.isSlowerThanMost(own.usual, now)
 	isSignificant := looksSlow && most(set.primaries, func(other *candidate) bool {
 		return time.Duration(other.speed.atMost.Load()) < own.atLeast && other.speed.isKnown(now)
 	})
 	c.speed.judge(looksSlow, isSignificant, now)
 
 	// After a quick response, the next request may follow at once. So a backend that has recovered is soon back in use.
-	if c.speed.isSlow.Load() && !set.wouldBeSlow(took, now) {
+	if c.speed.isSlow.Load() && (took < minSlowTime || !set.isSlowerThanMost(took, now)) {
 		c.speed.avoidedUntil.Store(0)
 	}
 }
 
-// wouldBeSlow reports whether a duration is slow compared with most primary backends.
-func (set *candidateSet) wouldBeSlow(took time.Duration, now time.Time) bool {
-	isMuchFaster := func(other *candidate) bool { return other.speed.takesAtMost(took/slowFactor, now) }
-	return took >= minSlowTime && most(set.primaries, isMuchFaster)
-}
-
-// postponeProbe notes that c gets a request now, so that a slow backend gets its next one after slowProbeInterval.
-func (f *forwardCall) postponeProbe(c *candidate) {
-	if c.speed.isSlow.Load() {
-		c.speed.avoidedUntil.Store(f.now().Add(slowProbeInterval).UnixNano())
-	}
+// isSlowerThanMost reports whether a duration is slowFactor times the usual one of most primary backends, or more.
+func (set *candidateSet) isSlowerThanMost(took time.Duration, now time.Time) bool {
+	return most(set.primaries, func(other *candidate) bool { return other.speed.takesAtMost(took/slowFactor, now) })
 }
 
 // isTooSlow reports whether the request should go to another backend, because c is slow and its probe is not due.
@@ -114,10 +124,8 @@ func (f *Forwarder) canDoWithout(slow *candidate, set *candidateSet, now time.Ti
 
 	limit := time.Duration(slow.speed.usual.Load()) / slowFactor
 	return most(group, func(other *candidate) bool {
-		isServing := isWithin(spareTime, &other.speed.servedAt, now)
-		isStrained := isWithin(spareTime, &other.speed.strainedAt, now)
 		isAvailable := other.IsHealthy() && other.Breaker.AdmitsAll() && !other.Conns.IsFull()
-		return other.speed.takesAtMost(limit, now) && isServing && !isStrained && isAvailable
+		return isAvailable && other.speed.hasRoom(limit, now)
 	})
 }
 
@@ -185,5 +193,5 @@ func (set *candidateSet) medianSpeedExcept(c *candidate, now time.Time) int64 {
 }
 
 func milliseconds(nanoseconds int64) float64 {
-	return float64(time.Duration(nanoseconds).Microseconds()) / 1000
+	return float64(time.Duration(nanoseconds).Round(time.Microsecond).Microseconds()) / 1000
 }

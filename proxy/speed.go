@@ -24,6 +24,7 @@ type speed struct {
 	usual        atomic.Int64 // the geometric mean, in nanoseconds
 	atMost       atomic.Int64 // see [estimate]; the maximum until there are speedSamples samples
 	servedAt     atomic.Int64 // the latest success
+	awaitedSince atomic.Int64 // the first request after the latest success
 	strainedAt   atomic.Int64 // the latest sign of overload, see [forwardCall.recordSpeed]
 	avoidedUntil atomic.Int64 // when a slow backend gets its next request
 	isSlow       atomic.Bool  // see [speed.judge]
@@ -67,6 +68,7 @@ func (s *speed) add(took time.Duration, now time.Time) estimate {
 	s.usual.Store(int64(e.usual))
 	s.atMost.Store(int64(e.atMost))
 	s.servedAt.Store(now.UnixNano())
+	s.awaitedSince.Store(0)
 	return e
 }
 
@@ -104,6 +106,13 @@ func (s *speed) isKnown(now time.Time) bool { return isWithin(speedTTL, &s.serve
 // takesAtMost reports whether the usual duration is known, and does not exceed limit.
 func (s *speed) takesAtMost(limit time.Duration, now time.Time) bool {
 	return time.Duration(s.usual.Load()) <= limit && s.isKnown(now)
+}
+
+// hasRoom reports whether the backend usually takes at most limit, and shows no sign of trouble. A backend that hangs,
+// or responds with 404 to everything, only shows that by a success that is overdue.
+func (s *speed) hasRoom(limit time.Duration, now time.Time) bool {
+	isOverdue := s.awaitedSince.Load() != 0 && !isWithin(max(limit, strainTime), &s.awaitedSince, now)
+	return s.takesAtMost(limit, now) && !isOverdue && !isWithin(strainTime, &s.strainedAt, now)
 }
 
 // isWithin reports whether a time in Unix nanoseconds is less than d ago.

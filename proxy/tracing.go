@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/valyala/fasthttp"
 	"go.opentelemetry.io/otel/attribute"
@@ -50,6 +51,16 @@ func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
 		h.Set("Tracestate", ids.TraceState().String())
 	}
 	return span
+}
+
+// traceQueue adds a span for a wait for a free connection that has just ended.
+func (f *forwardCall) traceQueue(waited time.Duration) {
+	if waited == 0 || f.ex.Tracer == nil || !trace.SpanFromContext(f.ctx).IsRecording() {
+		return
+	}
+
+	_, span := f.ex.Tracer.Start(f.ctx, "queue", trace.WithTimestamp(time.Now().Add(-waited)))
+	span.End()
 }
 
 const traceparentLen = len("00-00000000000000000000000000000000-0000000000000000-00")

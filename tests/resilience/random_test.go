@@ -232,7 +232,8 @@ func (s randomScenario) addLastingSlowness(d dice, primaries int) []fault {
 
 	one := d.IntN(primaries)
 	from := s.slowest + 2*time.Second
-	faults := []fault{{effect: slower(lastingSlowdown), first: one, last: one, from: from, to: from + d.seconds(90, 240)}}
+	to := from + d.seconds(90, 240)
+	faults := []fault{{effect: slower(lastingSlowdown), first: one, last: one, from: from, to: to}}
 
 	for _, f := range s.faults {
 		f.from += delay
