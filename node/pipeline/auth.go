@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/valyala/fasthttp"
 
@@ -37,13 +38,7 @@ func (req *request) authenticate() error {
 
 	start := req.pipeline.options.Now()
 	req.principal, err = req.authPolicy().Authenticate(sent)
-	if req.span.Recorded() {
-		errorType := ""
-		if err != nil {
-			errorType = problemOf(err).Code
-		}
-		req.span.Step("auth", start, req.pipeline.options.Now(), errorType)
-	}
+	req.recordAuthTime(start, err)
 
 	// Two errors do not count as failed attempts. Expired or revoked credentials must get a 401 and never a 429,
 	// because only a 401 makes the client log in again. And while this node has not loaded the API keys and
@@ -58,4 +53,18 @@ func (req *request) authenticate() error {
 			"write a cors section, or a public route with methods: [OPTIONS]", rejection)
 	}
 	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), rejection)
+}
+
+// recordAuthTime adds the time since start to the access log and the trace. err is the result of that step.
+func (req *request) recordAuthTime(start time.Time, err error) {
+	end := req.pipeline.options.Now()
+	req.outcome.inAuth += end.Sub(start)
+
+	if req.span.Recorded() {
+		errorType := ""
+		if err != nil {
+			errorType = problemOf(err).Code
+		}
+		req.span.Step("auth", start, end, errorType)
+	}
 }

@@ -57,7 +57,9 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	}
 	err = req.limits.CheckLockout(limits.External, recall)
 	if err == nil && !isCached {
+		start := req.pipeline.options.Now()
 		req.service, err = service.Ask(req.ctx, question)
+		req.recordAuthTime(start, err)
 	}
 
 	switch {

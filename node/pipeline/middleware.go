@@ -56,6 +56,7 @@ func (req *request) runMiddleware() (err error) {
 	}
 	req.limits.RemoveRepeatedKeys()
 
+	start := req.pipeline.options.Now()
 	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
 		Request:         req.Request,
 		HTTP:            req.http,
@@ -71,6 +72,8 @@ func (req *request) runMiddleware() (err error) {
 		Params:          req.route.Params.For(req.Path),
 		Gateway:         req,
 	})
+	req.outcome.inMiddleware += req.pipeline.options.Now().Sub(start)
+
 	// The trailers of a streamed body arrive later. They must now go to the client's response, and no longer to the
 	// middleware's copy.
 	req.exchange.Response = &req.http.Response
@@ -103,7 +106,9 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 	req.deadline = h.Deadline
 	req.cacheVariant = h.Changes
 
+	start := req.pipeline.options.Now()
 	defer func() {
+		req.outcome.inMiddleware -= req.pipeline.options.Now().Sub(start) // runMiddleware adds the whole chain
 		req.ctx = requestCtx
 		req.response.stopDiverting()
 		req.exchange.Response = h.Copy

@@ -54,11 +54,11 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 			all.Go(func() { g.get("/x") })
 		}
 		all.Wait()
-		g.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0}`)
-		g.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300}`)
+		g.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0,`)
+		g.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300,`)
 
 		g.get("/fails")
-		g.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0}`)
+		g.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0,`)
 	})
 }
 

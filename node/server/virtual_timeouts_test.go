@@ -220,7 +220,7 @@ func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 		go func() { _, _ = io.WriteString(conn, "x") }()
 
 		g.readResponse(r, 200)
-		g.expectLog(`"method":"POST"`, `"queue_ms":500}`)
+		g.expectLog(`"method":"POST"`, `"queue_ms":500,`)
 	})
 }
 

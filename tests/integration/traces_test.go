@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -235,6 +237,48 @@ func TestTraceShowsFailedStep(t *testing.T) {
 	for _, span := range c.spans {
 		if strings.Contains(span.GetName(), "/health") {
 			t.Errorf("health checks are traced: %s", span)
+		}
+	}
+}
+
+// The spans of a slow request have the same durations as the fields of its log line.
+func TestTraceAgreesWithAccessLog(t *testing.T) {
+	t.Parallel()
+	c := startCollector(t)
+	upstream := harness.StartUpstream(t)
+	n := harness.Start(t, harness.Config{
+		Otel: c.URL,
+		Routes: []string{`path: "/*", upstream: "` + upstream.URL + `", ` +
+			`forward_auth: {url: "` + upstream.URL + `/check?delay_ms=20", timeout_ms: 30000}, ` +
+			`rate_limit: {rps: 1, burst: 1, key_by: global, wait_ms: 30000}`},
+	}.YAML())
+
+	// On a busy machine, the token may be back before the next request arrives.
+	var line map[string]any
+	requests := 0
+	testutil.Eventually(t, "a request has waited in the queue", func() bool {
+		requests++
+		id := fmt.Sprint("request-", requests)
+		n.Get("/", "X-Request-ID", id)
+		_, line = nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"request_id":"`+id+`"`))
+		return line["queue_ms"].(float64) > 10
+	})
+	id := line["trace_id"].(string)
+	c.waitForTrace(t, id)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	spanMS := map[string]float64{}
+	for _, span := range c.spans {
+		if fmt.Sprintf("%x", span.GetTraceId()) == id {
+			spanMS[span.GetName()] += float64(span.GetEndTimeUnixNano()-span.GetStartTimeUnixNano()) / 1e6
+		}
+	}
+
+	// The log has whole microseconds, and spans have the time of the wall clock.
+	for _, step := range []string{"auth", "queue"} {
+		if logged := line[step+"_ms"].(float64); logged < 10 || math.Abs(spanMS[step]-logged) > logged/10 {
+			t.Errorf("the span %s takes %g ms, and the log says %g ms", step, spanMS[step], logged)
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // accessFields are documented, in this order.
-const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out upstream_ms queue_ms"
+const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out upstream_ms queue_ms limit_ms auth_ms"
 
 const accessRoutes = `
 routes:
