@@ -90,7 +90,8 @@ type HealthOptions struct {
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once.
-//  4. While it is closed, it sends one probe per second. That detects data loss, and an outage without traffic.
+//  4. While it is closed, it sends one probe per second. That detects data loss and an outage without traffic, and
+//     measures the [RoundTrip].
 type Health struct {
 	HealthOptions
 
@@ -98,6 +99,7 @@ type Health struct {
 	timeout int64 // the timeout of a call, in nanoseconds
 	probe   func(ctx context.Context) (lostData bool, err error)
 
+	roundTrips  roundTrips
 	keyErrorLog zerolog.Logger // writes at most one line a minute
 
 	state     atomic.Int32
@@ -146,9 +148,10 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 
 	if client != nil {
 		p := &prober{
-			client: client,
-			node:   strconv.FormatUint(rand.Uint64(), 36),
-			counts: map[string]int64{},
+			client:     client,
+			node:       strconv.FormatUint(rand.Uint64(), 36),
+			counts:     map[string]int64{},
+			roundTrips: &h.roundTrips,
 		}
 		h.timeout = int64(client.Timeout)
 		h.probe = p.probe
@@ -175,6 +178,9 @@ func (h *Health) IsAvailable() bool { return h.probe != nil && h.state.Load() ==
 
 // State returns 0 if the breaker is closed, 1 if it is half open, and 2 if it is open.
 func (h *Health) State() int { return int(h.state.Load()) }
+
+// RoundTrip returns how long Redis currently takes to reply.
+func (h *Health) RoundTrip() RoundTrip { return h.roundTrips.get() }
 
 // DownSince returns when the last outage began, on the clock of [HealthOptions.Now].
 func (h *Health) DownSince() int64 { return h.openedAt.Load() }

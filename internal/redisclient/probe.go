@@ -33,6 +33,8 @@ type prober struct {
 	client *Client
 	node   string // a random name for this process
 
+	roundTrips *roundTrips
+
 	hasAllKeys atomic.Bool // checkRedirects has found that the server serves all keys
 
 	mu     sync.Mutex
@@ -46,10 +48,11 @@ func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 
 	keys, err := p.keys(ctx)
 
+	var slowest time.Duration // of the masters that have replied
 	var increments sync.WaitGroup
 	for _, key := range keys {
 		increments.Go(func() {
-			count, incrementErr := p.increment(ctx, key)
+			count, took, incrementErr := p.increment(ctx, key)
 
 			p.mu.Lock()
 			defer p.mu.Unlock()
@@ -57,12 +60,16 @@ func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 			if count > 0 {
 				lostData = lostData || count <= p.counts[key]
 				p.counts[key] = count
+				slowest = max(slowest, took)
 			}
 			err = errors.Join(err, incrementErr)
 		})
 	}
 	increments.Wait()
 
+	if slowest > 0 {
+		p.roundTrips.add(slowest, p.client.Timeout)
+	}
 	return lostData, err
 }
 
@@ -141,12 +148,12 @@ func findRedirect(ctx context.Context, pipe redis.Pipeliner, name string) error 
 	return err
 }
 
-// increment increments a counter and returns its new value, or 0 if Redis has not replied. It returns [ErrLate] if
-// Redis is too slow.
+// increment increments a counter and returns its new value, or 0 if Redis has not replied, and the time that the call
+// took. It returns [ErrLate] if Redis is too slow.
 //
 // It repeats a slow call once, because the first command on a new connection also waits for the handshakes. Otherwise
 // the breaker could stay open forever, although Redis is fast enough on established connections.
-func (p *prober) increment(ctx context.Context, key string) (count int64, err error) {
+func (p *prober) increment(ctx context.Context, key string) (count int64, took time.Duration, err error) {
 	for range 2 {
 		start := time.Now()
 		count, err = p.client.Incr(ctx, key).Result()
@@ -158,18 +165,18 @@ func (p *prober) increment(ctx context.Context, key string) (count int64, err er
 				count = 1
 			}
 		}
-		isInTime := time.Since(start) <= p.client.Timeout
+		took = time.Since(start)
 
 		if count%probesPerExpire == 1 {
 			p.client.Expire(ctx, key, counterTTL)
 		}
 
-		if err != nil || isInTime {
-			return count, err
+		if err != nil || took <= p.client.Timeout {
+			return count, took, err
 		}
 	}
 
-	return count, ErrLate
+	return count, took, ErrLate
 }
 
 // isNoCounter reports whether INCR has failed because another program has written its key.
