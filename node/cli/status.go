@@ -44,9 +44,13 @@ func describeStatus(view *status.View) []string {
 		lines = append(lines, "note: "+describeProblem(p))
 	}
 
-	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tRELOAD\tREQUESTS/S\t5XX/S")
+	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tREDIS\tCONFIG\tRELOAD\tREQUESTS/S\t5XX/S")
 	for _, m := range view.Members {
-		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode,
+		roundTrip := ""
+		if m.RedisMS > 0 {
+			roundTrip = status.FormatMS(m.RedisMS)
+		}
+		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, roundTrip,
 			m.Config.Hash, m.Config.Result, orEmpty(m.RPS), orEmpty(m.Errors)))
 	}
 

@@ -3,7 +3,7 @@ import { explain, purge } from "./actions.js";
 import { showChart } from "./chart.js";
 import { attribute, byId, el, syncChildren, text } from "./dom.js";
 import { actionButton } from "./form.js";
-import { between, clock, duration, plural } from "./format.js";
+import { between, clock, duration, latency, plural } from "./format.js";
 import { showNodes } from "./nodes.js";
 import { showProblems } from "./problems.js";
 import { showRefusals } from "./refusals.js";
@@ -45,9 +45,15 @@ function configItem({ members }) {
   return { name: "Configuration", value: versions > 1 ? `${versions} versions` : "in sync", isProblem: versions > 1 };
 }
 
-function redisItem({ redis }) {
-  const isProblem = redis.local_nodes > 0;
-  return { name: "Redis", value: isProblem ? `down for ${plural(redis.local_nodes, "node")}` : "connected", isProblem };
+/** Describes the state of Redis, with the longest round trip that any node has. */
+function redisItem({ redis, members }) {
+  if (redis.local_nodes > 0) {
+    return { name: "Redis", value: `down for ${plural(redis.local_nodes, "node")}`, isProblem: true };
+  }
+
+  const longest = Math.max(...members.map((member) => member.redis_ms ?? 0));
+  const isProblem = members.some((member) => member.redis_slow);
+  return { name: "Redis", value: longest > 0 ? latency(longest) : "connected", isProblem };
 }
 
 function breakersItem({ breakers }) {

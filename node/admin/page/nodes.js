@@ -17,7 +17,7 @@ export function showNodes(state) {
 }
 
 function createLostRow(node) {
-  const since = el("td", { role: "cell", colspan: 6 });
+  const since = el("td", { role: "cell", colspan: 7 });
   const element = el("tr", { role: "row", class: "down", "data-name": node.name },
     el("th", { scope: "row", role: "rowheader" }, el("b", {}, node.name), el("small", {}, node.address)),
     cell("State", "", el("span", { class: "badge error" }, "✕ lost")),
@@ -39,6 +39,7 @@ function createRow(member) {
     rpsLine: sparkline(),
     p99: el("span"),
     p99Line: sparkline(),
+    redis: cell("Redis", "number"),
     clientErrors: cell("4xx/s", "number"),
     serverErrors: cell("5xx/s", "number"),
     uptime: cell("Up", "number"),
@@ -50,6 +51,7 @@ function createRow(member) {
     cell("Configuration", "config", parts.config, parts.drift),
     cell("Requests/s", "number lined", parts.rpsLine, parts.rps),
     cell("p99", "number lined", parts.p99Line, parts.p99),
+    parts.redis,
     parts.clientErrors,
     parts.serverErrors,
     parts.uptime,
@@ -72,6 +74,8 @@ function updateRow(row, member, state) {
   drawSparkline(row.rpsLine, member.history.rps ?? []);
   text(row.p99, member.p99_ms ? latency(member.p99_ms) : "–");
   drawSparkline(row.p99Line, member.history.p99_ms ?? []);
+  text(row.redis, member.redis_ms ? latency(member.redis_ms) : "–");
+  attribute(row.redis, "class", member.redis_slow ? "number error" : "number");
 
   text(row.clientErrors, count(member.responses_4xx));
   text(row.serverErrors, count(member.errors_5xx));
@@ -83,6 +87,7 @@ function stateBadge(member, redis) {
   if (member.uptime_s === null) return { severity: "error", symbol: "✕", label: "no status" };
   if (member.draining) return { severity: "warn", symbol: "◐", label: "draining" };
   if (redis.configured && member.mode === "local") return { severity: "warn", symbol: "▲", label: "without Redis" };
+  if (member.redis_slow) return { severity: "warn", symbol: "▲", label: "slow Redis" };
   return { severity: "ok", symbol: "●", label: "healthy" };
 }
 

@@ -13,6 +13,8 @@ const healthBadges = {
   unresolved: { severity: "error", symbol: "✕", label: "not resolved" },
 };
 
+const slowBadge = { severity: "warn", symbol: "▲", label: "slow" };
+
 const breakerBadges = {
   closed: { severity: "info", symbol: "●", label: "closed" },
   suspect: { severity: "warn", symbol: "▲", label: "suspect" },
@@ -46,7 +48,10 @@ export const isOpen = (breaker) => breaker.state === "open" || breaker.state ===
 
 export const isDown = (backend) => Boolean(backend.down_on) || isOpen(backend);
 
-const healthBadge = (backend) => healthBadges[backend.health] ?? healthBadges.unknown;
+function healthBadge(backend) {
+  if (backend.slow && !backend.down_on) return slowBadge;
+  return healthBadges[backend.health] ?? healthBadges.unknown;
+}
 
 export const healthOf = (backend) => (isOpen(backend) ? "breaker open" : healthBadge(backend).label);
 
@@ -99,7 +104,7 @@ export function showBackends(state, me) {
 /** Returns a sort key that puts the backends with the worst problems first. It is 0 for a backend without a problem. */
 function rank(backend) {
   if (isDown(backend)) return -2;
-  if (backend.override || backend.state === "suspect") return -1;
+  if (backend.slow || backend.override || backend.state === "suspect") return -1;
   return 0;
 }
 
@@ -122,7 +127,7 @@ function createRow({ backend: name }) {
     rps: cell("Requests/s", "number"),
     mean: cell("Mean"),
     health: el("span"),
-    downOn: el("small", { class: "inline" }),
+    reporters: el("small", { class: "inline" }),
     error: el("small"),
     breaker: el("span"),
     since: el("small"),
@@ -134,7 +139,7 @@ function createRow({ backend: name }) {
     rowHeader("Backend", el("b", {}, name), " ", parts.routes),
     parts.rps,
     parts.mean,
-    cell("", "health-cell", parts.health, " ", parts.downOn, parts.error),
+    cell("", "health-cell", parts.health, " ", parts.reporters, parts.error),
     cell("Breaker", "breaker", parts.breaker, parts.since, parts.probe, parts.override),
     cell("", "actions-cell", buttonGroup),
   );
@@ -147,7 +152,8 @@ function updateRow(row, backend, state) {
   updateLoad(row, backend);
 
   badge(row.health, healthBadge(backend));
-  text(row.downOn, backend.down_on ? `on ${describeNodes(backend.down_on, state)}` : "");
+  const reporters = backend.down_on ?? backend.slow_on;
+  text(row.reporters, reporters ? `on ${describeNodes(reporters, state)}` : "");
   text(row.error, backend.last_error ? `${backend.last_error} (${ago(backend.last_error_at, state.now)})` : "");
 
   badge(row.breaker, breakerBadges[backend.state] ?? noBreakerBadge);

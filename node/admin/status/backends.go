@@ -9,12 +9,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Backend is a backend as the whole cluster sees it. It has the worst health and the latest error that any member
-// reports, and the sum of the members' load.
+// Backend is a backend as the whole cluster sees it. It has the worst health, the longest slowness and the latest error
+// that any member reports, and the sum of the members' load.
 type Backend struct {
 	pool.BackendStatus
 
 	DownOn []string `json:"down_on,omitempty"` // the members that consider the backend down
+	SlowOn []string `json:"slow_on,omitempty"` // the members that consider it slow
 	Load
 }
 
@@ -23,6 +24,15 @@ type Backend struct {
 func severityOf(b pool.BackendStatus) uint64 {
 	order := []pool.Health{pool.Healthy, pool.Unreachable, pool.Unhealthy, pool.Unresolved}
 	return uint64(1 + slices.Index(order, b.Health))
+}
+
+// urgencyOf ranks a backend for a status that has no room for all. One that is down or slow comes first.
+func urgencyOf(b pool.BackendStatus) uint64 {
+	urgency := 2 * severityOf(b)
+	if b.Slow != nil {
+		urgency++
+	}
+	return urgency
 }
 
 // mergeBackends merges this node's backends with the backends that the other members report, and sorts them by name.
@@ -48,6 +58,12 @@ func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]St
 			}
 			if report.Health.IsDown() {
 				b.DownOn = append(b.DownOn, member)
+			}
+			if report.Slow != nil {
+				b.SlowOn = append(b.SlowOn, member)
+				if b.Slow == nil || report.Slow.MS > b.Slow.MS {
+					b.Slow = report.Slow
+				}
 			}
 			byName[b.Backend] = b
 		}

@@ -15,7 +15,7 @@ import (
 // Event is something that changed in the cluster, as seen by this node.
 type Event struct {
 	At       time.Time `json:"at"`
-	Kind     string    `json:"kind"` // node, redis, config, breaker or cache
+	Kind     string    `json:"kind"` // node, redis, config, backend, breaker or cache
 	Severity string    `json:"severity"`
 	Subject  string    `json:"subject"`
 	Text     string    `json:"text"`
@@ -34,6 +34,7 @@ type clusterState struct {
 	members  map[string]cluster.Member
 	breakers map[string]Breaker
 	purges   map[string]cache.KnownPurge
+	slow     slowParts
 
 	// isLost tells a failed member from one that has left. A short drain can begin and end between two snapshots.
 	isLost func(name string) bool
@@ -77,6 +78,7 @@ func diffStates(before, after clusterState) []Event {
 	diffMembers(before.members, after.members, after.isLost, emit)
 	diffConfigs(before.members, after.members, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
+	diffSlowParts(before.slow, after.slow, emit)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
 		if _, known := before.purges[id]; !known {
 			emit("cache", severityInfo, "cache purged",

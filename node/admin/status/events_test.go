@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // running returns a member that runs a configuration.
@@ -60,6 +62,12 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
+	f("a slow Redis", func(s *clusterState) {
+		s.slow = slowParts{node: "a", redis: redisclient.RoundTrip{Median: 40 * time.Millisecond, IsSlow: true}}
+	}, "redis error: a Redis takes 40 ms")
+	f("a slow backend", func(s *clusterState) {
+		s.slow.backends = map[string]*pool.Slowness{"up:80": {MS: 1500, OthersMS: 70}}
+	}, "backend error: up:80 takes 1.5 s, and the others 70 ms")
 	f("a purge", func(s *clusterState) {
 		s.purges = map[string]cache.KnownPurge{"1": {Purge: cache.Purge{Tag: "item-42"}, By: "b"}}
 	}, "cache info: cache purged through b: tag item-42")
@@ -78,11 +86,13 @@ func TestEventsOfRecovery(t *testing.T) {
 			"up:80":   {State: "half_open", Override: &Override{State: "open", By: "a"}},
 		},
 		purges: map[string]cache.KnownPurge{"1": {}},
+		slow:   slowParts{redis: redisclient.RoundTrip{IsSlow: true}, backends: map[string]*pool.Slowness{"up:80": {}}},
 	}
 	after := clusterState{
 		members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
 		breakers: map[string]Breaker{"up:80": {State: "closed"}},
 		isLost:   func(string) bool { return false },
+		slow:     slowParts{node: "a"},
 	}
 	var got []string
 	for _, e := range diffStates(before, after) {
@@ -92,6 +102,7 @@ func TestEventsOfRecovery(t *testing.T) {
 		"c left the cluster", "a Redis available again", "b loaded configuration h1",
 		"cluster all nodes run the same configuration",
 		"up:80 breaker closed", "up:80 no longer forced open", "gone:80 no longer in use, its breaker was open",
+		"a Redis no longer counts as slow", "up:80 no longer counts as slow",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)

@@ -63,6 +63,30 @@ func TestFindProblems(t *testing.T) {
 	})
 	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b", State: "open"}}}, "backend b cannot be reached: EOF")
 
+	// Slowness is named once, with the longest time. A worse problem of the same node or backend replaces it.
+	slowRedis := func(name, mode string, ms float64) Member {
+		return Member{Name: name, Mode: mode, Stats: Stats{RedisMS: ms, IsRedisSlow: true}}
+	}
+	const overAQuarter = "that is over a quarter of redis.timeout_ms, and each check in Redis waits for it"
+	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisMS: 40}}}}, "")
+	f(View{Members: []Member{slowRedis("a", limiter.ModeRedis, 20), slowRedis("b", limiter.ModeRedis, 40.2)}},
+		"Redis takes up to 40 ms on 2 nodes: "+overAQuarter+" (a 20 ms, b 40 ms)")
+	f(View{
+		Redis:   Redis{Configured: true},
+		Members: []Member{slowRedis("a", limiter.ModeRedis, 20), slowRedis("b", limiter.ModeLocal, 80)},
+	}, "no Redis on node b, so limits are local; Redis takes 20 ms on node a: "+overAQuarter)
+
+	slowBackend := func(s *pool.Slowness) []pool.BackendStatus {
+		return []pool.BackendStatus{{Backend: "b/1", Upstream: "b", Health: pool.Healthy, Slow: s}}
+	}
+	backends = mergeBackends(slowBackend(nil), "self", map[string]Status{
+		"one": {Backends: slowBackend(&pool.Slowness{MS: 1500, OthersMS: 7, IsAvoided: true})},
+		"two": {Backends: slowBackend(&pool.Slowness{MS: 900, OthersMS: 8})},
+	})
+	f(View{Backends: backends, Routes: []Route{{Route: "tiles", Upstreams: []string{"b"}}}},
+		"backend b/1 (route tiles) takes 1.5 s, and the others 7.0 ms; it gets few requests")
+	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b/1", State: "open"}}}, "the breaker of b/1 is open")
+
 	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
 	failing := func(label string, upstreams ...string) Route {
 		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0}}, Failing: "5xx"}

@@ -3,6 +3,8 @@ package browser
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -10,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // startShop starts three nodes with 120 routes to 20 services, and requests to some of them.
@@ -174,4 +177,45 @@ func TestLargeConfiguration(t *testing.T) {
 	p.click(".submit button")
 	p.waitFor("an explanation, also without an admin token", has("#result", "127.0.0.1:23/team777/"))
 	p.expectNoProblems()
+}
+
+// A slow Redis and a slow backend cause no errors, and are named all the same. This takes 30 s of real time.
+func TestSlownessIsOnTheFirstScreen(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+
+	redis := harness.StartRelay(t, harness.StartRedis(t).Addr)
+	slow := harness.StartUpstream(t)
+	slow.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(1500 * time.Millisecond) })
+	route := fmt.Sprintf(`path: "/tiles/*", upstreams: [{url: %q}, {url: %q}, {url: %q}]`,
+		slow.URL, harness.StartUpstream(t).URL, harness.StartUpstream(t).URL)
+
+	c := &cluster{t: t}
+	c.nodes = harness.StartProcesses(t, 3,
+		harness.Config{Token: adminToken, Redis: redis.Addr, RedisTimeout: 750, Routes: []string{route}})
+	harness.WaitForRedis(t, c.nodes...)
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	p.findOnFirstScreen("No problems", "")
+	p.waitFor("the round trip to Redis", has(`#nodes [data-label="Redis"]`, "ms"))
+
+	redis.SetFault(harness.Slow, 1) // 200 ms
+	c.send(60, "", "/tiles/7")
+	time.Sleep(30 * time.Second)
+
+	p.findOnFirstScreen("Redis takes up to", "on 3 nodes")
+	p.findOnFirstScreen(slow.Addr+" (route /tiles/*) takes 1.5 s, and the others", "it gets few requests")
+	p.waitFor("the slow backend's row", has(`[data-backend="`+slow.Addr+`"] .health-cell`, "slow"))
+	p.waitForMark("backend slow")
+	p.waitForMark("Redis slow")
+	p.screenshots("slow")
+
+	for _, n := range c.nodes {
+		testutil.Eventually(t, "the node has logged both", func() bool {
+			return n.Log.Line(`"backend is slow"`, slow.Addr) != "" && n.Log.Line(`"redis: slow"`) != ""
+		})
+		if ready := n.Get("/ready"); ready.Status != http.StatusOK || strings.Contains(ready.Body, "degraded") {
+			t.Errorf("got %d and %s from /ready, want slowness not to affect it", ready.Status, ready.Body)
+		}
+	}
 }
