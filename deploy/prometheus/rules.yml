@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "p99 latency of {{ $labels.route }} is {{ $value | humanizeDuration }}"
-          description: This includes upstream latency. Traces show which part is slow.
+          description: The panels "Latency by backend" and "Limiter p99 by source" of the dashboard show which part is slow.
 
       - alert: GatewaysMissing
         expr: absent(up{job="gateway"})

@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: "warning", route: "/a"}
             exp_annotations:
               summary: "p99 latency of /a is 2.485s"
-              description: "This includes upstream latency. Traces show which part is slow."
+              description: 'The panels "Latency by backend" and "Limiter p99 by source" of the dashboard show which part is slow.'
   - name: GatewaySlow keeps quiet
     interval: 15s
     input_series:
