@@ -19,6 +19,7 @@ const commands = `Type here to break something:
   kill 2     | start 2           a node
   fail users | heal users        an upstream; also public
   flood users                    overload it, until heal users
+  slow users | heal users        one of its three backends; also redis
   status     | help | quit       or Ctrl-C`
 
 // example is a shell command for the user to try.
@@ -106,8 +107,8 @@ func (d *demo) printAddresses(w io.Writer) {
 		pageLink := d.style.Link("http://" + m.addrs.admin + page)
 		row(fmt.Sprintf("node-%d", m.number), "http://"+m.addrs.data, "cluster page "+pageLink)
 	}
-	row("users", d.users.url, "an upstream")
-	row("public", d.public.url, "another")
+	row("users", d.users.urls[0], "an upstream, the first of three backends")
+	row("public", d.public.urls[0], "another")
 	row("login", "http://"+d.addrs.login, "a login service, for /api/account")
 	row("redis", d.addrs.redis, "shared by all nodes")
 	row("config", d.opts.config, "changed: copied to "+filepath.Join(d.opts.dir, "node-N.yaml"))

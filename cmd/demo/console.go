@@ -72,8 +72,10 @@ func (d *demo) execute(ctx context.Context, words []string) (string, error) {
 		return d.restartNode(ctx, object)
 	case "fail":
 		return d.setFailing(object, true)
+	case "slow":
+		return d.slowDown(object)
 	case "heal":
-		return d.setFailing(object, false)
+		return d.heal(object)
 	case "flood":
 		return d.flood(ctx, object)
 	case "status":
@@ -126,6 +128,28 @@ func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
 
 	return fmt.Sprintf("node-%d is running again on http://%s, the cluster has %d nodes",
 		m.number, m.addrs.data, len(d.running())), err
+}
+
+// slowDown delays Redis, or one backend of the upstream "users".
+func (d *demo) slowDown(name string) (string, error) {
+	switch name {
+	case "redis":
+		d.redis.isSlow.Store(true)
+		return fmt.Sprintf("redis takes %v: after about 20 s, the nodes report it", redisDelay), nil
+	case d.users.name:
+		d.users.isSlow.Store(true)
+		return fmt.Sprintf("a backend of users takes %v: after about 40 s, the nodes avoid it", backendDelay), nil
+	}
+	return "", fmt.Errorf("slow: must be redis or users, got %q", name)
+}
+
+// heal ends what the commands slow, fail and flood have done to Redis or an upstream.
+func (d *demo) heal(name string) (string, error) {
+	if name == "redis" {
+		d.redis.isSlow.Store(false)
+		return "redis is no longer slow", nil
+	}
+	return d.setFailing(name, false)
 }
 
 // setFailing makes the named upstream respond with 503, or work again. In both cases, it also stops the load that the

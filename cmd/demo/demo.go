@@ -88,7 +88,7 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	}
 	d.onClose(func() { _ = d.redis.stop() }) // it may be stopped already
 
-	d.users, err = d.startUpstream("users", d.addrs.users)
+	d.users, err = d.startUpstream("users", d.addrs.users...)
 	if err != nil {
 		return err
 	}
@@ -145,8 +145,8 @@ func (l logFile) Write(line []byte) (int, error) {
 	return n, err
 }
 
-func (d *demo) startUpstream(name, addr string) (*upstream, error) {
-	u, err := startUpstream(name, addr, d.log)
+func (d *demo) startUpstream(name string, addrs ...string) (*upstream, error) {
+	u, err := startUpstream(name, addrs, d.log)
 	if err != nil {
 		return nil, err
 	}

@@ -57,7 +57,7 @@ func startDemoWithFlags(t *testing.T, flags []string, adminToken string, changes
 	changes = append(changes, "timeout_ms: 50 ", "timeout_ms: 1000 ")
 	d.write(d.config, harness.QuotasAtNoon(strings.NewReplacer(changes...).Replace(d.read("config.yaml"))))
 
-	ports := testutil.Ports(t, 14)
+	ports := testutil.Ports(t, 16)
 	args := []string{
 		"-node-port", strconv.Itoa(ports[0]),
 		"-admin-port", strconv.Itoa(ports[3]),
@@ -311,7 +311,7 @@ func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
 	p := eventPrinter{
-		demo:    &demo{out: &out, users: &upstream{url: "http://a:1"}, public: &upstream{url: "http://b:1"}},
+		demo:    &demo{out: &out, users: &upstream{}, public: &upstream{}},
 		printed: map[string]printedEvent{},
 	}
 	joined := status.Event{Kind: "node", Severity: "ok", Subject: "node-3", Text: "joined the cluster"}
@@ -388,6 +388,7 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 	d.enter("start 1", "node-1 is already running")
 	d.enter("redis", `must be stop or start, got ""`)
 	d.enter("redis start", "redis is already running")
+	d.enter("slow public", `must be redis or users, got "public"`)
 	d.enter("fail us", `must be users or public, got "us"`)
 
 	d.enter("quit", "stopping")

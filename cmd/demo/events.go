@@ -101,10 +101,16 @@ func (p *eventPrinter) print(e status.Event, node int) {
 	}
 }
 
-// nameUpstreams replaces the addresses of upstreams with their names.
+// nameUpstreams replaces the addresses of backends with the names of their upstreams.
 func (d *demo) nameUpstreams(text string) string {
 	for _, u := range []*upstream{d.users, d.public} {
-		text = strings.ReplaceAll(text, strings.TrimPrefix(u.url, "http://"), "upstream "+u.name)
+		for i, url := range u.urls {
+			name := "upstream " + u.name
+			if len(u.urls) > 1 {
+				name += fmt.Sprint(", backend ", i+1)
+			}
+			text = strings.ReplaceAll(text, strings.TrimPrefix(url, "http://"), name)
+		}
 	}
 	return text
 }

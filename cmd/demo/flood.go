@@ -46,12 +46,12 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	d.users.isSlow.Store(true)
+	d.users.isFlooded.Store(true)
 	d.stopFlood = func() {
 		cancel()
 		running.Wait()
 		client.CloseIdleConnections()
-		d.users.isSlow.Store(false)
+		d.users.isFlooded.Store(false)
 	}
 
 	keepSending := func(c *floodCaller) {

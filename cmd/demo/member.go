@@ -107,9 +107,11 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 		"MIN_NODES":       "",
 		"CLUSTER_BIND":    m.addrs.gossip,
 		"CLUSTER_JOIN":    d.joinAddr(m),
-		"USERS_UPSTREAM":  d.users.url,
-		"GRPC_UPSTREAM":   strings.Replace(d.users.url, "http", "h2c", 1),
-		"PUBLIC_UPSTREAM": d.public.url,
+		"USERS_1":         d.users.urls[0],
+		"USERS_2":         d.users.urls[1],
+		"USERS_3":         d.users.urls[2],
+		"GRPC_UPSTREAM":   strings.Replace(d.users.urls[0], "http", "h2c", 1),
+		"PUBLIC_UPSTREAM": d.public.urls[0],
 		"LOGIN_UPSTREAM":  "http://" + d.addrs.login,
 	}
 

@@ -13,8 +13,9 @@ const loopback = "127.0.0.1"
 
 // addresses are the addresses of all parts, as host:port.
 type addresses struct {
-	gateway, redis, users, public, login string // gateway is the load balancer
+	gateway, redis, public, login string // gateway is the load balancer
 
+	users []string // three backends, because only a majority can show that one is slow
 	nodes []nodeAddresses
 }
 
@@ -29,9 +30,11 @@ func (o options) planAddresses() (addresses, error) {
 	a := addresses{
 		gateway: ports.tcp("port", o.port, 0),
 		redis:   ports.tcp("redis-port", o.redisPort, 0),
-		users:   ports.tcp("upstream-port", o.upstreamPort, 0),
-		public:  ports.tcp("upstream-port", o.upstreamPort, 1),
-		login:   ports.tcp("upstream-port", o.upstreamPort, 2),
+		public:  ports.tcp("upstream-port", o.upstreamPort, 3),
+		login:   ports.tcp("upstream-port", o.upstreamPort, 4),
+	}
+	for i := range 3 {
+		a.users = append(a.users, ports.tcp("upstream-port", o.upstreamPort, i))
 	}
 	for i := range o.nodes {
 		a.nodes = append(a.nodes, nodeAddresses{

@@ -13,9 +13,12 @@ func (d *demo) status(ctx context.Context) string {
 	for _, m := range d.members {
 		fmt.Fprintf(&out, "\n  node-%d    http://%s  %s", m.number, m.addrs.data, d.describe(ctx, m))
 	}
-	fmt.Fprintf(&out, "\n  redis     %-21s  %s", d.redis.addr, pick(d.redis.up, "up", "stopped"))
+
+	state := pick(d.redis.isSlow.Load(), "slow", "up")
+	fmt.Fprintf(&out, "\n  redis     %-21s  %s", d.redis.addr, pick(d.redis.up, state, "stopped"))
 	for _, u := range []*upstream{d.users, d.public} {
-		fmt.Fprintf(&out, "\n  %-9s %s  %s", u.name, u.url, pick(u.failing, "failing", "healthy"))
+		state = pick(u.isSlow.Load(), "this backend is slow", "healthy")
+		fmt.Fprintf(&out, "\n  %-9s %s  %s", u.name, u.urls[0], pick(u.failing, "failing", state))
 	}
 	return out.String()
 }
@@ -36,10 +39,15 @@ func (d *demo) describe(ctx context.Context, m *member) string {
 			text += fmt.Sprintf(", limits: %s, %d requests/s", row.Mode, *row.RPS)
 		}
 	}
+
+	var states []string
 	for _, b := range view.Breakers {
 		if b.State != "closed" {
-			text += fmt.Sprintf(", breaker of %s %s", b.Backend, b.State)
+			states = append(states, b.State)
 		}
+	}
+	if len(states) > 0 {
+		text += ", breakers: " + strings.Join(states, ", ")
 	}
 	return text
 }

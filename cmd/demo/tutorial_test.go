@@ -149,7 +149,8 @@ func (d *demoSession) tripBreaker(script string) string {
 	requests, last, _ := strings.Cut(script, "curl -i ")
 	output := d.runShell(requests)
 
-	d.waitForMetric("gateway_breaker_state", 3, `backend="`+d.find(`users +http://([\d.:]+)`)+`"`) // open
+	const open, backends = 3, 3
+	d.waitForMetric("gateway_breaker_state", backends*open, "backend=")
 	return output + d.runShell("TOKEN="+d.token+"\ncurl -i "+last)
 }
 

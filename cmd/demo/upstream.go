@@ -10,50 +10,73 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 )
 
-// upstream is an echo server.
+// backendDelay is how long a slow backend takes.
+const backendDelay = 500 * time.Millisecond
+
+// upstream is an echo server with one or more backends, each on a port of its own.
 type upstream struct {
-	name    string
-	url     string
-	failing bool
-	isSlow  atomic.Bool // set during a flood: only floodWorkers requests run at once, and each takes floodWork
-	server  *httpServer
-	client  http.Client
+	name      string
+	urls      []string // of the backends
+	failing   bool
+	isFlooded atomic.Bool // only floodWorkers requests run at once, and each takes floodWork
+	isSlow    atomic.Bool // the first backend takes backendDelay
+	servers   []*httpServer
+	client    http.Client
+
+	echo    http.Handler
+	workers chan struct{}
 }
 
-func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
-	echo := echoserver.New(name)
-	u := &upstream{name: name, url: "http://" + addr, client: http.Client{Timeout: 10 * time.Second}}
+func startUpstream(name string, addrs []string, errorLog io.Writer) (*upstream, error) {
+	u := &upstream{
+		name:    name,
+		client:  http.Client{Timeout: 10 * time.Second},
+		echo:    echoserver.New(name),
+		workers: make(chan struct{}, floodWorkers),
+	}
 
-	workers := make(chan struct{}, floodWorkers)
-	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u.isSlow.Load() {
-			workers <- struct{}{}
-			time.Sleep(floodWork)
-			<-workers
+	for i, addr := range addrs {
+		server, err := serve(addr, u.backend(i), errorLog)
+		if err != nil {
+			u.close()
+			return nil, fmt.Errorf("cannot start upstream %s: %w", name, err)
 		}
-		if name == "public" {
+		u.servers = append(u.servers, server)
+		u.urls = append(u.urls, "http://"+addr)
+	}
+	return u, nil
+}
+
+// backend returns the handler of the backend with an index.
+func (u *upstream) backend(index int) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if index == 0 && u.isSlow.Load() {
+			time.Sleep(backendDelay)
+		}
+		if u.isFlooded.Load() {
+			u.workers <- struct{}{}
+			time.Sleep(floodWork)
+			<-u.workers
+		}
+		if u.name == "public" {
 			// Let the gateway serve a stale response while this upstream fails, as docs/start/tutorial.md shows.
 			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")
 		}
-		echo.ServeHTTP(w, r)
-	})
-
-	server, err := serve(addr, handler, errorLog)
-	if err != nil {
-		return nil, fmt.Errorf("cannot start upstream %s: %w", name, err)
+		u.echo.ServeHTTP(w, r)
 	}
-	u.server = server
-	return u, nil
 }
 
 // fail makes the upstream respond to every request with 503 until heal is called.
 func (u *upstream) fail() error { return u.postControl("/_fail?status=503", true) }
 
-func (u *upstream) heal() error { return u.postControl("/_heal", false) }
+func (u *upstream) heal() error {
+	u.isSlow.Store(false)
+	return u.postControl("/_heal", false)
+}
 
 // postControl calls one of the echo server's control paths, and records whether the upstream is now failing.
 func (u *upstream) postControl(path string, failing bool) error {
-	resp, err := u.client.Post(u.url+path, "", nil)
+	resp, err := u.client.Post(u.urls[0]+path, "", nil)
 	if err != nil {
 		return fmt.Errorf("cannot reach upstream %s: %w", u.name, err)
 	}
@@ -68,5 +91,7 @@ func (u *upstream) postControl(path string, failing bool) error {
 
 func (u *upstream) close() {
 	u.client.CloseIdleConnections()
-	u.server.close()
+	for _, server := range u.servers {
+		server.close()
+	}
 }

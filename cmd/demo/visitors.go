@@ -44,7 +44,7 @@ func (d *demo) startVisitors(ctx context.Context) error {
 // visit sends requests to a node until ctx is canceled, the token has expired, or the configuration lacks the route.
 func (d *demo) visit(ctx context.Context, node int, token string) {
 	for deadline.Sleep(ctx, visitorPause) {
-		if d.users.isSlow.Load() {
+		if d.users.isFlooded.Load() {
 			continue // a flood compares two users, so stay out of it
 		}
 
