@@ -15,8 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// patience is the time after which a client gives up.
-const patience = time.Second
+// defaultPatience is the time after which a client gives up.
+const defaultPatience = time.Second
 
 // requestHead returns a request of a user with an address of its own, without the empty line at its end.
 func requestHead(tb testing.TB, path string, user int) string {
@@ -39,7 +39,7 @@ func (c *client) get(head string, deadline time.Time) (status int) {
 		case conn = <-c.idle:
 		default:
 			var err error
-			conn, err = net.DialTimeout("tcp", c.addr, patience)
+			conn, err = net.DialTimeout("tcp", c.addr, defaultPatience)
 			if err != nil {
 				return 0
 			}

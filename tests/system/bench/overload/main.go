@@ -111,7 +111,8 @@ func selectTrials(tb testing.TB) (trials []*trial) {
 func runningOrder(trials []*trial) []*trial {
 	stride := max(len(trials) / *parallel, 1)
 	return slices.SortedStableFunc(slices.Values(trials), func(a, b *trial) int {
-		return cmp.Or(cmp.Compare(a.seconds, b.seconds), slices.Index(trials, a)%stride-slices.Index(trials, b)%stride)
+		return cmp.Or(cmp.Compare(a.leadIn+a.seconds, b.leadIn+b.seconds),
+			slices.Index(trials, a)%stride-slices.Index(trials, b)%stride)
 	})
 }
 

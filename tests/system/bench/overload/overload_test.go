@@ -25,7 +25,7 @@ func TestSummarize(t *testing.T) {
 		{status: 200, took: 40 * ms, isLight: true},
 		{status: 200, took: 300 * ms, due: 1900 * ms}, // too late for the goodput
 		{status: 503, lag: 7 * ms},
-		{took: patience, isLight: true},
+		{took: defaultPatience, isLight: true},
 	}
 	want := stats{goodput: 0.5, success: 50, light: 50, afterwards: 100, p99: 300, lag: 7, rejected: 1, timeouts: 1}
 	if got := summarize(during, during[:1], 2*time.Second); got != want {

@@ -2,7 +2,10 @@
 
 package main
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
 
 // scenario is what happens after a warm-up in which all is well.
 type scenario struct {
@@ -11,6 +14,9 @@ type scenario struct {
 	seconds float64
 	setups  []setup
 	checks  []check // for the first setup
+
+	leadIn   float64       // seconds of the scenario before those that are counted
+	patience time.Duration // of the clients; 0: defaultPatience
 
 	isRoomy    bool    // the upstream has a worker for every request
 	isBalanced bool    // the upstream has three backends instead of one
@@ -80,6 +86,18 @@ func scenarios() []scenario {
 			isBalanced: true,
 			slowdown:   10,
 			setups:     balancers,
+		},
+		{
+			name:       "one backend is 20 times slower; after 35 s",
+			rate:       240,
+			leadIn:     35,
+			seconds:    25,
+			patience:   5 * time.Second, // the p99 leaves out the requests whose clients give up
+			isBalanced: true,
+			isRoomy:    true,
+			slowdown:   20,
+			setups:     balancers,
+			checks:     []check{minSuccess(100), maxShare(1)},
 		},
 	}
 }

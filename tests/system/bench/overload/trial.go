@@ -60,13 +60,13 @@ func (t *trial) start(tb testing.TB, env *benchenv.Env) {
 	for user := range max(t.heavyUsers, 1) {
 		t.heavy = append(t.heavy, requestHead(tb, "/api/x", 1+lightCallers+user))
 	}
-	switch {
-	case t.isBalanced:
-		t.backends = []*backend{newBackend(workers), newBackend(workers), newBackend(workers)}
-	case t.isRoomy:
-		t.backends = []*backend{newBackend(500)}
-	default:
-		t.backends = []*backend{newBackend(workers)}
+	size := workers
+	if t.isRoomy {
+		size = 500
+	}
+	t.backends = []*backend{newBackend(size)}
+	if t.isBalanced {
+		t.backends = append(t.backends, newBackend(size), newBackend(size))
 	}
 	var addrs []string
 	for _, b := range t.backends {
@@ -78,7 +78,7 @@ func (t *trial) start(tb testing.TB, env *benchenv.Env) {
 		c := &client{addr: p.Addr, idle: make(chan net.Conn, 100)}
 		t.clients = append(t.clients, c)
 		testutil.Eventually(tb, t.String()+" forwards a request", func() bool {
-			return c.get(t.light[0], time.Now().Add(patience)) == http.StatusOK
+			return c.get(t.light[0], time.Now().Add(defaultPatience)) == http.StatusOK
 		})
 	}
 }
@@ -102,9 +102,11 @@ func (t *trial) run(ctx context.Context) {
 	}
 	t.send(ctx, calmRate, duration(calmSeconds))
 
-	first.requests.Store(0)
 	first.work.Store(int64(float64(meanWork) * max(t.slowdown, 1)))
 	first.fails.Store(t.fails)
+	t.send(ctx, t.rate, duration(t.leadIn))
+
+	first.requests.Store(0)
 	t.responses = t.send(ctx, t.rate, length)
 	toFirst := int(first.requests.Load())
 
@@ -142,7 +144,7 @@ func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []
 		head := users[random.IntN(len(users))]
 		t.requests.Go(func() {
 			sent := time.Now()
-			r.status = t.clients[i%nodes].get(head, sent.Add(patience))
+			r.status = t.clients[i%nodes].get(head, sent.Add(cmp.Or(t.patience, defaultPatience)))
 			r.lag = sent.Sub(began) - due
 			r.took = time.Since(sent)
 		})
