@@ -10,26 +10,32 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// A backend is slow if it usually takes at least minSlowTime, and slowFactor times as long as most of the route's
-// primary backends, and has done so for slowPatience. Until then, it keeps the requests that it needs to warm up.
+// A backend is slow if it takes at least minSlowTime, and slowFactor times as long as most of the route's other primary
+// backends, and has done so for slowAfter. Until then, it keeps the requests that it needs to warm up.
 //
 // The status names a slow backend. With balance: p2c, it also gets only one request per slowProbeInterval, as long as
 // the others can do without it. DESIGN.md has the reasons for these rules.
 const (
 	slowFactor        = 4
 	minSlowTime       = 50 * time.Millisecond
-	slowPatience      = 30 * time.Second
+	slowAfter         = 30 * time.Second
 	slowProbeInterval = 10 * time.Second
 
-	// minCompared is the number of backends from which the others can be a majority.
-	minCompared = 3
-	// strainTime is how long after a sign of overload a backend cannot take over the requests of a slow one.
-	strainTime = 5 * time.Second
+	// minOthers is how many other backends it takes for a comparison. One could be quick because it is broken.
+	minOthers = 2
 )
 
-// isCompared reports whether the speed of c is measured.
+// A backend does not take over the requests of a slow one for failureTTL after a failure, while a response is overdue
+// by minOverdue or more, or while its share of responses other than 2xx exceeds the slow one's by maxExtraMisses.
+const (
+	failureTTL     = 5 * time.Second
+	minOverdue     = time.Second
+	maxExtraMisses = 0.1
+)
+
+// isCompared reports whether the latency of c is measured.
 func (f *forwardCall) isCompared(c *candidate) bool {
-	return len(f.candidates.primaries) >= minCompared && !c.upstream.isBackup
+	return len(f.candidates.primaries) > minOthers && !c.upstream.isBackup
 }
 
 // recordPick notes that c gets a request now. If it is slow, it gets its next one after slowProbeInterval.
@@ -39,78 +45,103 @@ func (f *forwardCall) recordPick(c *candidate) {
 	}
 
 	now := f.now()
-	c.speed.awaitedSince.CompareAndSwap(0, now.UnixNano())
-	if c.speed.isSlow.Load() {
-		c.speed.avoidedUntil.Store(now.Add(slowProbeInterval).UnixNano())
+	c.trouble.pendingSince.CompareAndSwap(0, now.UnixNano())
+	if c.latency.isSlow(f.now) {
+		c.latency.nextProbeAt.Store(now.Add(slowProbeInterval).UnixNano())
 	}
 }
 
-// recordSpeed records the last attempt, which has either got a response or failed through the backend's fault.
-//
-// Only successes are timed, because a backend that refuses everything is the quickest of all. The duration of an upload
-// depends on its client.
-func (f *forwardCall) recordSpeed(c *candidate, took time.Duration) {
+// recordLatency records the last attempt, which has either got a response or failed through the backend's fault.
+func (f *forwardCall) recordLatency(c *candidate, took time.Duration) {
 	if !f.isCompared(c) {
 		return
 	}
 
 	now := f.now()
 	status := f.last.Status
-	isAnswered := f.last.Outcome == transport.Answered
-
-	// Healthy applications respond with a 500 now and then, so only a series of them counts.
-	isLone500 := status == fasthttp.StatusInternalServerError && c.streak.Load() == nil
-	isServerError := status >= fasthttp.StatusInternalServerError && !isLone500
-	if !isAnswered || isServerError || status == fasthttp.StatusTooManyRequests {
-		c.speed.strainedAt.Store(now.UnixNano())
-	}
+	c.trouble.pendingSince.Store(0)
 
 	// The backend may be restarting. The new process must get its time to warm up.
 	if f.last.Outcome == transport.DialFailed {
-		c.speed.reset()
+		c.latency.reset()
 	}
 
-	if isAnswered && status < fasthttp.StatusBadRequest && !f.isUpload {
-		f.candidates.timeSuccess(c, took, now)
+	// Healthy applications respond with a 500 now and then, so that counts only as a miss.
+	if f.last.Outcome != transport.Answered || status > fasthttp.StatusInternalServerError {
+		c.trouble.failedAt.Store(now.UnixNano())
+		return
+	}
+	isSuccess := status/100 == 2
+	c.trouble.countResponse(!isSuccess)
+
+	// A probe needs a new connection, because the last one has been idle for too long. The other backends do not.
+	took -= f.last.ConnectTime
+
+	// Only successes are timed, because a backend that refuses or redirects everything is the quickest of all. The
+	// duration of an upload depends on its client.
+	isSample := isSuccess && !f.isUpload
+	if isSample && (f.config.Balance != balanceHash || c.latency.admitKey(f.ex.hash())) {
+		f.candidates.addSample(c, took, now)
+	}
+
+	// After a quick response, the next probe may follow at once. So a backend that has recovered is soon back in use.
+	if c.latency.isSlow(f.now) && !f.candidates.isSlowerThanOthers(c, took, now) {
+		c.latency.nextProbeAt.Store(0)
 	}
 }
 
-// timeSuccess adds a duration to the speed of c, and decides again whether c is slow.
-func (set *candidateSet) timeSuccess(c *candidate, took time.Duration, now time.Time) {
-	own := c.speed.add(took, now)
+// addSample adds a duration to the latency of c, and decides again whether c is slow.
+func (set *candidateSet) addSample(c *candidate, took time.Duration, now time.Time) {
+	own := c.latency.add(took, now)
 
-	// The mean needs many samples to climb from 1 ms to minSlowTime, so a long response counts before it has.
-	looksSlow := max(own.usual, took) >= minSlowTime && set.isSlowerThanMost(own.usual, now)
-	isSignificant := looksSlow && most(set.primaries, func(other *candidate) bool {
-		return time.Duration(other.speed.atMost.Load()) < own.atLeast && other.speed.isKnown(now)
-	})
-	c.speed.judge(looksSlow, isSignificant, now)
+	// The mean lags behind, so a slow response counts too. Otherwise slowAfter would begin several responses late.
+	looksSlow := set.isSlowerThanOthers(c, max(own.mean, took), now)
 
-	// After a quick response, the next request may follow at once. So a backend that has recovered is soon back in use.
-	if c.speed.isSlow.Load() && (took < minSlowTime || !set.isSlowerThanMost(took, now)) {
-		c.speed.avoidedUntil.Store(0)
-	}
+	cannotBeChance := func(other *latency) bool { return time.Duration(other.upperBound.Load()) < own.lowerBound }
+	isConclusive := looksSlow && set.isSlowerThanOthers(c, own.mean, now) &&
+		set.holdsForMostOthers(c, now, cannotBeChance)
+
+	c.latency.judge(took, looksSlow, isConclusive, now)
 }
 
-// isSlowerThanMost reports whether a duration is slowFactor times the usual one of most primary backends, or more.
-func (set *candidateSet) isSlowerThanMost(took time.Duration, now time.Time) bool {
-	return most(set.primaries, func(other *candidate) bool { return other.speed.takesAtMost(took/slowFactor, now) })
+// isSlowerThanOthers reports whether a duration of c is at least minSlowTime, and slowFactor times the mean of most
+// others.
+func (set *candidateSet) isSlowerThanOthers(c *candidate, took time.Duration, now time.Time) bool {
+	isMuchFaster := func(other *latency) bool { return other.meanTime() <= took/slowFactor }
+	return took >= minSlowTime && set.holdsForMostOthers(c, now, isMuchFaster)
+}
+
+// holdsForMostOthers reports whether a condition holds for at least minOthers of the other primary backends whose
+// latency is known, and for more than half of them.
+func (set *candidateSet) holdsForMostOthers(c *candidate, now time.Time, condition func(*latency) bool) bool {
+	known, count := 0, 0
+	for _, other := range set.primaries {
+		if other == c || !other.latency.isKnown(now) {
+			continue
+		}
+
+		known++
+		if condition(other.latency) {
+			count++
+		}
+	}
+	return count >= minOthers && 2*count > known
 }
 
 // isTooSlow reports whether the request should go to another backend, because c is slow and its probe is not due.
 func (f *forwardCall) isTooSlow(c *candidate) bool {
-	if !c.speed.isSlow.Load() {
+	if !c.latency.isSlow(f.now) {
 		return false
 	}
 
 	now := f.now()
-	return now.UnixNano() < c.speed.avoidedUntil.Load() && f.canDoWithout(c, f.candidates, now)
+	return now.UnixNano() < c.latency.nextProbeAt.Load() && f.canDoWithout(c, f.candidates, now)
 }
 
-// canDoWithout reports whether the balancer may take requests away from a slow backend. That ends as soon as the others
-// slow down, fail or hang, because they then need its help.
+// canDoWithout reports whether the balancer may take requests away from a slow backend. It may if more than half of all
+// backends can take over. That ends as soon as they slow down, fail or hang, because they then need its help.
 //
-// With weights, the others are the backends of the same upstream, so the split between upstreams stays as it is.
+// With weights, only the backends of the same upstream count, so the split between upstreams stays as it is.
 func (f *Forwarder) canDoWithout(slow *candidate, set *candidateSet, now time.Time) bool {
 	if f.config.Balance != balanceP2C {
 		return false
@@ -122,76 +153,83 @@ func (f *Forwarder) canDoWithout(slow *candidate, set *candidateSet, now time.Ti
 		group = group[start:end]
 	}
 
-	limit := time.Duration(slow.speed.usual.Load()) / slowFactor
-	return most(group, func(other *candidate) bool {
-		isAvailable := other.IsHealthy() && other.Breaker.AdmitsAll() && !other.Conns.IsFull()
-		return isAvailable && other.speed.hasRoom(limit, now)
-	})
-}
-
-// most reports whether more than half of the candidates meet a condition.
-func most(candidates []*candidate, condition func(*candidate) bool) bool {
 	count := 0
-	for _, c := range candidates {
-		if condition(c) {
+	for _, other := range group {
+		if other.canTakeOver(slow, now) {
 			count++
 		}
 	}
-	return 2*count > len(candidates)
+	return 2*count > len(group)
 }
 
-// inheritSpeeds takes over the measurements of the route's forwarder from before a reload. f must not be in use yet.
-func (f *Forwarder) inheritSpeeds(previous *Forwarder) {
+// canTakeOver reports whether c is available, much faster than a slow backend, and shows no sign of trouble.
+func (c *candidate) canTakeOver(slow *candidate, now time.Time) bool {
+	limit := slow.latency.meanTime() / slowFactor
+	isFaster := c.latency.isKnown(now) && c.latency.meanTime() <= limit
+	isAvailable := c.IsHealthy() && c.Breaker.AdmitsAll() && !c.Conns.IsFull()
+
+	t := &c.trouble
+	hasFailed := isWithin(failureTTL, &t.failedAt, now)
+	isOverdue := t.pendingSince.Load() != 0 && !isWithin(max(limit, minOverdue), &t.pendingSince, now)
+	// The bad requests of clients reach all backends alike, so only a difference is a sign.
+	missesMore := t.missShare() > slow.trouble.missShare()+maxExtraMisses
+
+	return isFaster && isAvailable && !hasFailed && !isOverdue && !missesMore
+}
+
+// inheritLatencies takes over the measurements of the route's forwarder from before a reload. f must not be in use yet.
+func (f *Forwarder) inheritLatencies(previous *Forwarder) {
 	measured := previous.cachedCandidates.Load().primaries
-	if len(measured) < minCompared {
+	if len(measured) <= minOthers {
 		return
 	}
 
 	for _, c := range f.loadCandidates().primaries {
 		if i := slices.IndexFunc(measured, func(old *candidate) bool { return old.Backend == c.Backend }); i >= 0 {
-			c.speed = measured[i].speed
+			c.latency = measured[i].latency
 		}
 	}
 }
 
-// addSlowBackends adds the route's slow backends to a map, by their names.
+// addSlowBackends adds the route's slow backends to a map, by their names. Of several routes, the slowest one counts.
 func (f *Forwarder) addSlowBackends(byName map[string]*pool.Slowness) {
 	set := f.cachedCandidates.Load()
-	if len(set.primaries) < minCompared {
+	if len(set.primaries) <= minOthers {
 		return
 	}
 
-	now := f.now()
 	for _, c := range set.primaries {
-		if !c.speed.isSlow.Load() || !c.speed.isKnown(now) {
+		if !c.latency.isSlow(f.now) {
 			continue
 		}
 
-		byName[c.Name] = &pool.Slowness{
-			MS:        milliseconds(c.speed.usual.Load()),
-			OthersMS:  milliseconds(set.medianSpeedExcept(c, now)),
-			IsAvoided: f.canDoWithout(c, set, now),
+		slowness := &pool.Slowness{
+			MS:        milliseconds(c.latency.meanWhileSlow()),
+			OthersMS:  milliseconds(set.medianOfOthers(c)),
+			IsAvoided: f.canDoWithout(c, set, f.now()),
+		}
+		if listed := byName[c.Name]; listed == nil || slowness.MS > listed.MS {
+			byName[c.Name] = slowness
 		}
 	}
 }
 
-// medianSpeedExcept returns the median of the other primary backends' usual durations in nanoseconds, or 0 if none is
-// known.
-func (set *candidateSet) medianSpeedExcept(c *candidate, now time.Time) int64 {
-	var durations []int64
+// medianOfOthers returns the median of the other primary backends' latest means, or 0 if none has been measured.
+func (set *candidateSet) medianOfOthers(c *candidate) time.Duration {
+	var means []time.Duration
 	for _, other := range set.primaries {
-		if other != c && other.speed.isKnown(now) {
-			durations = append(durations, other.speed.usual.Load())
+		if mean := other.latency.meanTime(); other != c && mean > 0 {
+			means = append(means, mean)
 		}
 	}
-	if len(durations) == 0 {
+	if len(means) == 0 {
 		return 0
 	}
 
-	slices.Sort(durations)
-	return durations[len(durations)/2]
+	slices.Sort(means)
+	return means[(len(means)-1)/2]
 }
 
-func milliseconds(nanoseconds int64) float64 {
-	return float64(time.Duration(nanoseconds).Round(time.Microsecond).Microseconds()) / 1000
+func milliseconds(d time.Duration) float64 {
+	return float64(d.Round(time.Microsecond).Microseconds()) / 1000
 }

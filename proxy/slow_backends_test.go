@@ -25,6 +25,7 @@ type slowService struct {
 	t        *testing.T
 	registry *prometheus.Registry
 	isSlow   func(addr, head string) bool
+	respond  func(addr string) string
 }
 
 const slowAddr = "192.0.2.1:80"
@@ -36,6 +37,7 @@ func withSlowService(t *testing.T, test func(*slowService)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &slowService{t: t, registry: prometheus.NewRegistry()}
 		s.isSlow = func(addr, _ string) bool { return addr == slowAddr }
+		s.respond = func(string) string { return ok }
 		s.Proxy = newProxy(pool.Options{Registerer: s.registry, Resolve: resolveVersions, Dial: s.dial})
 		defer end(s.Proxy)
 
@@ -58,7 +60,7 @@ func (s *slowService) dial(ctx context.Context, network, addr string) (net.Conn,
 		} else {
 			time.Sleep(10 * time.Millisecond)
 		}
-		return ok
+		return s.respond(addr)
 	}).dial(ctx, network, addr)
 }
 
@@ -112,6 +114,19 @@ func TestSlowBackendStaysAvoidedAfterAReload(t *testing.T) {
 		if got := s.send(reloaded, "/", 9*time.Second)[slowAddr]; got > 1 {
 			t.Errorf("the slow backend got %d requests in 9 s, want at most one", got)
 		}
+	})
+}
+
+func TestSlownessNamesTheCurrentLatency(t *testing.T) {
+	withSlowService(t, func(s *slowService) {
+		f := s.load(WeightedURL{URL: "http://v1"})
+		isSlow := s.isSlow
+		s.isSlow = func(string, string) bool { return false }
+		s.send(f, "/", 5*time.Second)
+
+		s.isSlow = isSlow
+		s.send(f, "/", 33*time.Second)
+		s.expectSlow(avoided)
 	})
 }
 
@@ -198,6 +213,51 @@ func TestBackendDurationMetric(t *testing.T) {
 			name + `_count{backend="192.0.2.1:80"} 3` + "\n"
 		if err := promtest.GatherAndCompare(s.registry, strings.NewReader(want), name); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// Once the status no longer names the backend, the balancer does not avoid it either.
+func TestSlownessEndsWithoutSuccesses(t *testing.T) {
+	withSlowService(t, func(s *slowService) {
+		f := s.load(WeightedURL{URL: "http://v1"})
+		s.send(f, "/", 40*time.Second)
+		s.expectSlow(avoided)
+
+		s.respond = func(addr string) string {
+			if addr == slowAddr {
+				return "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
+			}
+			return ok
+		}
+		s.send(f, "/", time.Minute)
+		s.expectSlow()
+		if got := s.send(f, "/", 9*time.Second)[slowAddr]; got < 5 {
+			t.Errorf("the backend got %d requests in 9 s, want it not to be avoided", got)
+		}
+	})
+}
+
+// Only the time until the response header counts.
+func TestStreamsAreNotSlow(t *testing.T) {
+	withSlowService(t, func(s *slowService) {
+		s.isSlow = func(string, string) bool { return false }
+		s.respond = func(addr string) string {
+			if addr == slowAddr {
+				return "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+			}
+			return ok
+		}
+		f := s.load(WeightedURL{URL: "http://v1"})
+
+		for range 200 {
+			ex := newExchange(t, get("/"))
+			if _, err := f.Forward(s.t.Context(), ex); err != nil {
+				s.t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			_ = ex.Response.CloseBodyStream()
+			s.expectSlow()
 		}
 	})
 }

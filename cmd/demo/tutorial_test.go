@@ -149,8 +149,7 @@ func (d *demoSession) tripBreaker(script string) string {
 	requests, last, _ := strings.Cut(script, "curl -i ")
 	output := d.runShell(requests)
 
-	const open, backends = 3, 3
-	d.waitForMetric("gateway_breaker_state", backends*open, "backend=")
+	d.waitForMetric("gateway_breaker_state", 3, `backend="`+d.find(`users +http://([\d.:]+)`)+`"`) // open
 	return output + d.runShell("TOKEN="+d.token+"\ncurl -i "+last)
 }
 

@@ -43,8 +43,8 @@ type BackendStatus struct {
 
 // Slowness describes a backend that is much slower than the others of a route. Package proxy decides that.
 type Slowness struct {
-	MS        float64 `json:"ms"`        // the usual duration of its successful requests
-	OthersMS  float64 `json:"others_ms"` // the median of the other backends' usual durations
+	MS        float64 `json:"ms"`        // the geometric mean of its latest successful requests
+	OthersMS  float64 `json:"others_ms"` // the median of the other backends' means
 	IsAvoided bool    `json:"avoided"`   // the balancer sends it few requests
 }
 

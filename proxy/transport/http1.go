@@ -76,7 +76,9 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		}
 
 		c := pooled.Conn().(*conn)
+		var connectTime time.Duration
 		if !c.usedBefore {
+			connectTime = remaining - time.Until(req.Deadline)
 			c.release = func(reuse bool) {
 				if reuse {
 					t.conns.ReleaseConn(pooled)
@@ -88,6 +90,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
 
 		result := t.sendAndReceive(c, &req, resp)
+		result.ConnectTime = connectTime
 		result.wroteNothing = !c.wrote
 		c.usedBefore = true
 

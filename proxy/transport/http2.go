@@ -72,6 +72,7 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	if err != nil {
 		return dialFailure(err, req.Deadline)
 	}
+	connectTime := remaining - time.Until(req.Deadline)
 
 	stream.SetHeaderDeadline(req.Deadline)
 	stream.stopWatching = context.AfterFunc(ctx, stream.Abort)
@@ -81,6 +82,7 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	}
 
 	result := stream.receive(&req, resp)
+	result.ConnectTime = connectTime
 	if result.Body != nil {
 		return result // the caller closes the stream
 	}

@@ -250,6 +250,9 @@ type Result struct {
 	Body Body
 	// Tunnel is set if the status is 101.
 	Tunnel *Tunnel
+	// ConnectTime is how long it took to get a connection, including the TLS handshake. It is set if the outcome is
+	// Answered.
+	ConnectTime time.Duration
 
 	// wroteNothing means that no byte of the request was written. It is needed for outcomes that can occur both before
 	// and after the write, such as TimedOut.

@@ -184,7 +184,7 @@ func (b *backend) currentOutage() outage {
 }
 
 func (b *backend) dial(ctx context.Context) (net.Conn, error) {
-	time.Sleep(connectTime)
+	time.Sleep(connectTime + b.sim.handshake)
 
 	switch b.currentOutage() {
 	case stopped, killed:

@@ -24,6 +24,7 @@ type row struct {
 	primaries int // 0: one
 	hasBackup bool
 	capacity  capacity
+	handshake time.Duration
 	idleNodes int
 	route     []setting // by default, timeout_ms is 3000 and there are no retries
 
@@ -83,6 +84,7 @@ func (r row) plan(seed uint64) (s scenario, isCounted func(request) bool) {
 		seed:      seed,
 		route:     newRoute(cmp.Or(r.primaries, 1), r.hasBackup),
 		capacity:  r.capacity,
+		handshake: r.handshake,
 		idleNodes: r.idleNodes,
 	}
 	s.route.TimeoutMS = 3000

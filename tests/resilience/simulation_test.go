@@ -39,6 +39,7 @@ type scenario struct {
 	seed      uint64               // for the random numbers of nodes and backends
 	route     proxy.UpstreamConfig // from newRoute
 	capacity  capacity             // of each primary backend
+	handshake time.Duration        // is added to connectTime
 	idleNodes int                  // how many nodes the load balancer leaves out
 	faults    []fault
 	requests  []request // in the order of their times

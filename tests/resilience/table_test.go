@@ -168,7 +168,7 @@ func slowBackendRows(f table) {
 	r.faults[0].last = 1
 	f("two of five stay slow", r, servedAtLeast(100), fast, isNamed)
 
-	r = staysSlow(45 * second)
+	r = staysSlow(35 * second)
 	r.users.rate = 30
 	f("stays slow, users at 30 rps", r, isNamed, firstShareBetween(0.5, 1.5))
 
@@ -199,6 +199,23 @@ func slowBackendRows(f table) {
 	r.faults[0].to = 50 * second
 	f("recovers", r, isNotNamed, firstShareBetween(30, 37))
 
+	// Each probe needs a new connection.
+	r.handshake = 150 * time.Millisecond
+	f("recovers, far away", r, isNotNamed, firstShareBetween(30, 37))
+
+	r = staysSlow(65 * second)
+	r.faults[0].to = 50 * second
+	r.others = []traffic{{rate: 120, addresses: 1, reply: errorReply(404)}}
+	f("recovers, a stranger gets 404s", r, isNotNamed, firstShareBetween(30, 37))
+
+	r = staysSlow(45 * second)
+	r.others = []traffic{{rate: 2, addresses: 1, reply: errorReply(429)}}
+	f("stays slow, a stranger gets 429s", r, fast, isNamed)
+
+	r = staysSlow(45*second, fault{effect: refuses, first: 3, last: 3, from: -defaultWarmUp})
+	r.primaries = 4
+	f("one of four stays slow, and one is down", r, isNamed)
+
 	// The others need its help.
 	r = staysSlow(40*second, fault{effect: refuses, first: 1, last: 1, from: 45 * second})
 	r.capacity = capacity{workers: 5}
@@ -209,11 +226,13 @@ func slowBackendRows(f table) {
 		staysSlow(50*second, othersFrom45s(slower(20))), isNotNamed, firstShareBetween(30, 37))
 
 	for _, e := range []effect{responds(404), responds(429), responds(500), responds(503), hangs} {
-		r = staysSlow(51*second, othersFrom45s(e))
+		r = staysSlow(46*second, othersFrom45s(e))
 		r.route = []setting{longTimeout}
 		f("stays slow, and the others: "+e.name, r, servedAtLeast(30))
 	}
-	for _, status := range []int{429, 500, 503} {
+	// p2c takes a redirect for a success, so it sends the slow backend only one request at a time.
+	f("stays slow, and the others: 302", staysSlow(46*second, othersFrom45s(responds(302))), firstShareBetween(2, 100))
+	for _, status := range []int{404, 429, 500, 503} {
 		r = staysSlow(46*second, othersFrom45s(flaky(status, 30)))
 		r.route = nil
 		f(fmt.Sprintf("stays slow, and the others: 30 %% %d", status), r, firstShareBetween(5, 100))
@@ -245,6 +264,16 @@ func falseAlarmRows(f table) {
 
 	f("strangers send long requests",
 		row{primaries: 3, others: strangers(200, reply{status: 200, takes: 2 * second})}, isNotNamed)
+	f("one caller sends long requests, hash", row{
+		primaries: 3,
+		route:     []setting{hash},
+		others:    strangers(1, reply{status: 200, takes: 2 * second}),
+	}, isNotNamed)
+	f("the others redirect at once", row{
+		primaries: 3,
+		users:     traffic{reply: reply{status: 200, takes: 60 * time.Millisecond}},
+		faults:    []fault{{effect: responds(302), first: 1, last: 2}},
+	}, isNotNamed, servedAtLeast(20))
 	f("slow for 20 s, twice", row{
 		primaries: 3,
 		users:     traffic{rate: 60},
