@@ -39,6 +39,7 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	r.mu.Unlock()
 
 	byRoute = map[string]Counts{}
+	longest := r.longest.Swap(0)
 
 	// The histogram of the new requests, for all routes together.
 	var buckets [len(durationBuckets)]uint64
@@ -80,8 +81,8 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 
 	// The histogram only knows the bucket. Without the cap, requests of 1.6 s would have a p99 of almost 2.5 s.
 	seconds := quantile(0.99, buckets[:], total)
-	longest := time.Duration(r.longest.Swap(0))
-	return byRoute, min(time.Duration(seconds*float64(time.Second)), longest)
+	longest = max(longest, r.longest.Load()) // a request may have ended while the histograms were read
+	return byRoute, min(time.Duration(seconds*float64(time.Second)), time.Duration(longest))
 }
 
 // counts returns the route's totals since it was created, except for Limited and Micros. The caller takes Micros from
