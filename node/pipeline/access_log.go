@@ -66,18 +66,18 @@ func (req *request) writeAccessLog(took time.Duration) {
 		RawJSON("upstream_ms", appendMillis(duration[:0], req.outcome.upstream.Took)).
 		RawJSON("queue_ms", appendMillis(duration[:0], req.outcome.waited+req.outcome.upstream.Waited)).
 		RawJSON("limit_ms", appendMillis(duration[:0], decision.Took)).
-		RawJSON("auth_ms", appendMillis(duration[:0], req.outcome.inAuth))
+		RawJSON("auth_ms", appendMillis(duration[:0], req.outcome.authTime))
 
 	// These fields appear only where they apply.
 	if req.outcome.upstream.Backoff > 0 {
 		line = line.RawJSON("backoff_ms", appendMillis(duration[:0], req.outcome.upstream.Backoff))
 	}
 	if req.middleware != nil {
-		line = line.RawJSON("middleware_ms", appendMillis(duration[:0], req.outcome.inMiddleware))
+		line = line.RawJSON("middleware_ms", appendMillis(duration[:0], req.outcome.middlewareTime))
 	}
 	if req.outcome.cache != "" {
 		line = line.Str("cache", string(req.outcome.cache)).
-			RawJSON("cache_ms", appendMillis(duration[:0], req.outcome.inCache))
+			RawJSON("cache_ms", appendMillis(duration[:0], req.outcome.cacheTime))
 	}
 	if plan := req.limits.Plan().Name; plan != "" {
 		line = line.Str("plan", plan)

@@ -58,7 +58,7 @@ func (req *request) authenticate() error {
 // recordAuthTime adds the time since start to the access log and the trace. err is the result of that step.
 func (req *request) recordAuthTime(start time.Time, err error) {
 	end := req.pipeline.options.Now()
-	req.outcome.inAuth += end.Sub(start)
+	req.outcome.authTime += end.Sub(start)
 
 	if req.span.Recorded() {
 		errorType := ""

@@ -72,7 +72,7 @@ func (req *request) runMiddleware() (err error) {
 		Params:          req.route.Params.For(req.Path),
 		Gateway:         req,
 	})
-	req.outcome.inMiddleware += req.pipeline.options.Now().Sub(start)
+	req.outcome.middlewareTime += req.pipeline.options.Now().Sub(start)
 
 	// The trailers of a streamed body arrive later. They must now go to the client's response, and no longer to the
 	// middleware's copy.
@@ -108,7 +108,7 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 
 	start := req.pipeline.options.Now()
 	defer func() {
-		req.outcome.inMiddleware -= req.pipeline.options.Now().Sub(start) // runMiddleware adds the whole chain
+		req.outcome.middlewareTime -= req.pipeline.options.Now().Sub(start) // runMiddleware adds the whole chain
 		req.ctx = requestCtx
 		req.response.stopDiverting()
 		req.exchange.Response = h.Copy

@@ -26,7 +26,7 @@ type Chart struct {
 type ChartPoint struct {
 	At           time.Time `json:"at"`           // the start of the step
 	Served       float64   `json:"served"`       // 1xx to 3xx
-	Limited      float64   `json:"rate_limited"` // 429, unless it comes from an upstream
+	Limited      float64   `json:"rate_limited"` // 429 of the gateway itself
 	ClientErrors float64   `json:"other_4xx"`
 	Failed       float64   `json:"failed"` // 5xx
 	// WorstP99MS is the highest p99 that any member had in any second, because percentiles cannot be added up. It is

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 	"sync"
 	"testing"
@@ -156,5 +157,54 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	testutil.Eventually(t, want, func() bool {
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool { return e.Subject+" "+e.Text == want })
+	})
+}
+
+func TestChartCountsOnlyTheGatewaysOwn429sAsLimited(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `routes:
+  - {path: /upstream, upstream: "${UPSTREAM}"}
+  - {path: /service, upstream: "${UPSTREAM}", forward_auth: {url: "${UPSTREAM}/check"}}
+  - {path: /limit, respond: {}, rate_limit: {rate: 1, per: day}}
+`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) })
+
+	type point struct {
+		Limited float64 `json:"rate_limited"`
+		Other   float64 `json:"other_4xx"`
+	}
+	hasPoint := func(matches func(point) bool) bool {
+		var view struct{ Chart struct{ Points []point } }
+		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		return slices.ContainsFunc(view.Chart.Points, matches)
+	}
+	isLimited := func(p point) bool { return p.Limited > 0 }
+
+	n.Get("/upstream")
+	n.Get("/service")
+	n.Get("/limit") // uses up the limit
+	testutil.Eventually(t, "the chart has other 4xx", func() bool {
+		return hasPoint(func(p point) bool { return p.Other > 0 })
+	})
+	if hasPoint(isLimited) {
+		t.Error("the chart counts the 429 of an upstream or an authorization service as rate limited")
+	}
+
+	n.Get("/limit")
+	testutil.Eventually(t, "the chart has a limited request", func() bool { return hasPoint(isLimited) })
+}
+
+func TestClusterEndpointShowsTheRoundTripToRedis(t *testing.T) {
+	t.Parallel()
+	n := harness.Start(t, harness.Config{Redis: harness.StartRedis(t).Addr}.YAML())
+
+	testutil.Eventually(t, "the node has measured Redis", func() bool {
+		var view struct {
+			Members []struct {
+				RedisMS float64 `json:"redis_ms"`
+			}
+		}
+		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		return view.Members[0].RedisMS > 0
 	})
 }
