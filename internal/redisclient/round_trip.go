@@ -8,9 +8,9 @@ import (
 
 const (
 	// Redis is slow once the median of its round trips has been above 1/slowFraction of redis.timeout_ms for
-	// slowPatience. So raising the timeout for a distant Redis raises this threshold too.
+	// slowAfter. So raising the timeout for a distant Redis raises this threshold too.
 	slowFraction = 4
-	slowPatience = 15 * time.Second
+	slowAfter    = 15 * time.Second
 
 	// medianProbes is how many of the latest probes make up the median. It hides a pause, or a new connection.
 	medianProbes = 5
@@ -59,7 +59,7 @@ func (r *roundTrips) add(took, timeout time.Duration) {
 		r.slowSince = now
 	}
 
-	r.current = RoundTrip{Median: median, IsSlow: isAbove && now.Sub(r.slowSince) >= slowPatience}
+	r.current = RoundTrip{Median: median, IsSlow: isAbove && now.Sub(r.slowSince) >= slowAfter}
 }
 
 func (r *roundTrips) get() RoundTrip {

@@ -119,14 +119,14 @@ func (c *Collector) logSlowParts(after slowParts) {
 
 	switch {
 	case after.redis.IsSlow && !before.redis.IsSlow:
-		log.Warn().Float64("usual_ms", milliseconds(after.redis.Median)).Msg("redis: slow")
+		log.Warn().Float64("latency_ms", milliseconds(after.redis.Median)).Msg("redis: slow")
 	case before.redis.IsSlow && !after.redis.IsSlow:
 		log.Info().Msg("redis: no longer counts as slow")
 	}
 
 	for _, name := range after.backendsNotIn(before) {
 		s := after.backends[name]
-		log.Warn().Str("backend", name).Float64("usual_ms", s.MS).Float64("others_ms", s.OthersMS).
+		log.Warn().Str("backend", name).Float64("latency_ms", s.MS).Float64("others_ms", s.OthersMS).
 			Bool("avoided", s.IsAvoided).Msg("backend is slow")
 	}
 	for _, name := range before.backendsNotIn(after) {
@@ -137,12 +137,12 @@ func (c *Collector) logSlowParts(after slowParts) {
 // FormatMS formats milliseconds for people, such as "0.3 ms", "40 ms" or "1.5 s".
 func FormatMS(ms float64) string {
 	switch {
-	case ms >= 1000:
+	case ms >= 999.5:
 		return strconv.FormatFloat(ms/1000, 'f', 1, 64) + " s"
-	case ms >= 10:
+	case ms >= 9.95:
 		return strconv.FormatFloat(ms, 'f', 0, 64) + " ms"
 	}
-	return strconv.FormatFloat(ms, 'f', 1, 64) + " ms"
+	return strconv.FormatFloat(max(ms, 0.1), 'f', 1, 64) + " ms"
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
