@@ -138,7 +138,7 @@ func (d *demo) slowDown(name string) (string, error) {
 		return fmt.Sprintf("redis takes %v: after about 20 s, the nodes report it", redisDelay), nil
 	case d.users.name:
 		d.users.isSlow.Store(true)
-		return fmt.Sprintf("a backend of users takes %v: after about 40 s, the nodes avoid it", backendDelay), nil
+		return fmt.Sprintf("a backend of /api/teams takes %v: after about 35 s, the nodes avoid it", backendDelay), nil
 	}
 	return "", fmt.Errorf("slow: must be redis or users, got %q", name)
 }

@@ -17,7 +17,7 @@ func (d *demo) status(ctx context.Context) string {
 	state := pick(d.redis.isSlow.Load(), "slow", "up")
 	fmt.Fprintf(&out, "\n  redis     %-21s  %s", d.redis.addr, pick(d.redis.up, state, "stopped"))
 	for _, u := range []*upstream{d.users, d.public} {
-		state = pick(u.isSlow.Load(), "this backend is slow", "healthy")
+		state = pick(u.isSlow.Load(), "one backend is slow", "healthy")
 		fmt.Fprintf(&out, "\n  %-9s %s  %s", u.name, u.urls[0], pick(u.failing, "failing", state))
 	}
 	return out.String()

@@ -19,7 +19,7 @@ type upstream struct {
 	urls      []string // of the backends
 	failing   bool
 	isFlooded atomic.Bool // only floodWorkers requests run at once, and each takes floodWork
-	isSlow    atomic.Bool // the first backend takes backendDelay
+	isSlow    atomic.Bool // the second backend takes backendDelay
 	servers   []*httpServer
 	client    http.Client
 
@@ -50,7 +50,7 @@ func startUpstream(name string, addrs []string, errorLog io.Writer) (*upstream, 
 // backend returns the handler of the backend with an index.
 func (u *upstream) backend(index int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if index == 0 && u.isSlow.Load() {
+		if index == 1 && u.isSlow.Load() {
 			time.Sleep(backendDelay)
 		}
 		if u.isFlooded.Load() {

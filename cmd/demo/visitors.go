@@ -29,10 +29,12 @@ func (d *demo) startVisitors(ctx context.Context) error {
 		return fmt.Errorf("cannot create a token: %w", err)
 	}
 
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithTimeout(ctx, visitorTime)
 	var visitors sync.WaitGroup
 	for i := range d.addrs.nodes {
-		visitors.Go(func() { d.visit(ctx, i, token) })
+		for _, path := range []string{"/api/users/1", "/api/teams/1"} {
+			visitors.Go(func() { d.visit(ctx, i, path, token) })
+		}
 	}
 	d.onClose(func() {
 		cancel()
@@ -41,14 +43,14 @@ func (d *demo) startVisitors(ctx context.Context) error {
 	return nil
 }
 
-// visit sends requests to a node until ctx is canceled, the token has expired, or the configuration lacks the route.
-func (d *demo) visit(ctx context.Context, node int, token string) {
+// visit sends requests to a node until ctx is done, the token is rejected, or the configuration lacks the route.
+func (d *demo) visit(ctx context.Context, node int, path, token string) {
 	for deadline.Sleep(ctx, visitorPause) {
 		if d.users.isFlooded.Load() {
 			continue // a flood compares two users, so stay out of it
 		}
 
-		status := d.getWithFailover(ctx, node, token)
+		status := d.getWithFailover(ctx, node, path, token)
 		if status == http.StatusUnauthorized || status == http.StatusNotFound {
 			return
 		}
@@ -56,11 +58,11 @@ func (d *demo) visit(ctx context.Context, node int, token string) {
 }
 
 // getWithFailover tries the next node if one was killed, as the load balancer does. It returns 0 if no node responds.
-func (d *demo) getWithFailover(ctx context.Context, first int, token string) (status int) {
+func (d *demo) getWithFailover(ctx context.Context, first int, path, token string) (status int) {
 	nodes := d.addrs.nodes
 	for i := range nodes {
 		node := nodes[(first+i)%len(nodes)]
-		if status, err := d.get(ctx, "http://"+node.data+"/api/users/1", token); err == nil {
+		if status, err := d.get(ctx, "http://"+node.data+path, token); err == nil {
 			return status
 		}
 	}
