@@ -97,12 +97,12 @@ func scenarios() []scenario {
 			isRoomy:    true,
 			slowdown:   20,
 			setups:     balancers,
-			checks:     []check{minSuccess(100), maxShare(1)},
+			checks:     []check{minSuccess(100), maxShare(1), maxP99(150)},
 		},
 	}
 }
 
-// check is a condition on which requests succeed. Latency is only reported.
+// check is a condition on the result of a trial.
 type check struct {
 	text  string
 	isMet func(stats) bool
@@ -126,4 +126,8 @@ func minAfterwards(percent float64) check {
 
 func maxShare(percent float64) check {
 	return check{fmt.Sprintf("share ≤ %g %%", percent), func(s stats) bool { return s.share <= percent }}
+}
+
+func maxP99(ms float64) check {
+	return check{fmt.Sprintf("p99 ≤ %g ms", ms), func(s stats) bool { return s.p99 <= ms }}
 }
