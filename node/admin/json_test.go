@@ -100,7 +100,7 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 		}
 	}
 	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"
-	for pattern, role := range neededRoles {
+	for pattern, role := range neededRoles(t) {
 		if role == public {
 			continue
 		}

@@ -9,10 +9,11 @@ import (
 )
 
 // document is the OpenAPI 3.0 document of the port. Operations and requests are written by hand in openapi.yaml.
-// `make schema` adds the schemas of responses, which it generates from the Go types that the handlers encode.
+// `make schema` adds the role that each handler requires, and the schemas of responses, which it generates from the Go
+// types that the handlers encode.
 //
-// A new endpoint needs its operation in openapi.yaml. In the tests, it needs its role in neededRoles, its type in
-// responseTypes, and a request in TestResponsesMatchTheDocument.
+// A new endpoint needs its operation in openapi.yaml, and a row in docs/reference/admin-api.md. In the tests, it needs
+// its type in responseTypes, and a request in TestResponsesMatchTheDocument.
 //
 //go:embed openapi.json
 var document []byte

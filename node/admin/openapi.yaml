@@ -1,4 +1,5 @@
-# The source of openapi.json: `make schema` adds the responseTypes of openapi_generator_test.go. Statuses must be in quotes.
+# The source of openapi.json: `make schema` adds x-role, and the responseTypes of openapi_generator_test.go.
+# Statuses must be in quotes.
 openapi: 3.0.3
 info:
   title: Gateway admin API
@@ -28,7 +29,6 @@ paths:
       tags: [Cluster]
       summary: Show problems, nodes, breakers, routes, limits and recent changes
       description: Rates cover the last second. Waits up to a second for the statistics of other nodes.
-      x-role: viewer
       responses:
         "200":
           description: The state of the cluster
@@ -43,7 +43,6 @@ paths:
       operationId: watchCluster
       tags: [Cluster]
       summary: Stream the state of the cluster
-      x-role: viewer
       responses:
         "200":
           description: A server-sent event every second, whose data is the response of `GET /cluster`
@@ -59,7 +58,6 @@ paths:
       tags: [Cluster]
       summary: List the latest refused requests of all nodes, with their causes
       description: A sample of up to 100 entries, at most five for each route and code. Waits as `GET /cluster` does.
-      x-role: viewer
       responses:
         "200":
           description: The refusals, newest first
@@ -71,7 +69,6 @@ paths:
       operationId: overrideBreaker
       tags: [Cluster]
       summary: Temporarily force a circuit breaker open or closed
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -97,7 +94,6 @@ paths:
       operationId: getConfig
       tags: [Configuration]
       summary: Show the running configuration without its secrets
-      x-role: operator
       responses:
         "200":
           description: The keys of the configuration file, with their defaults
@@ -110,7 +106,6 @@ paths:
       tags: [Configuration]
       summary: Show the effective settings of a route, and its last five minutes on this node
       description: A viewer gets no `settings`.
-      x-role: viewer
       parameters:
         - name: index
           in: path
@@ -129,7 +124,6 @@ paths:
       operationId: getCallerUsage
       tags: [Limits]
       summary: Show what a caller has used of all limits
-      x-role: viewer
       parameters:
         - name: key
           in: query
@@ -159,7 +153,6 @@ paths:
       operationId: getUsage
       tags: [Limits]
       summary: Show what a caller has used of a limit
-      x-role: viewer
       responses: &usageResponses
         "200":
           description: The bucket of the caller
@@ -173,7 +166,6 @@ paths:
       tags: [Limits]
       summary: Refund tokens to a caller
       description: For a quota, this lowers the bill. `POST /overrides` gives a caller more without that.
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -192,7 +184,6 @@ paths:
       tags: [Limits]
       summary: List what each caller has used of a quota, largest first
       description: A node reads one list at a time from Redis. The list is complete, or the response is an error.
-      x-role: operator
       parameters:
         - name: name
           in: path
@@ -234,7 +225,6 @@ paths:
       operationId: listOverrides
       tags: [Limits]
       summary: List the numbers that are set for single callers
-      x-role: viewer
       responses:
         "200":
           description: All overrides that have not expired
@@ -246,7 +236,6 @@ paths:
       tags: [Limits]
       summary: Override one caller's limit for a while
       description: A quota keeps its usage, and counts even if it is unlimited. A rate whose number changes is refilled.
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -284,7 +273,6 @@ paths:
       operationId: deleteOverride
       tags: [Limits]
       summary: End an override
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -300,7 +288,6 @@ paths:
       operationId: listBlocks
       tags: [Blocks]
       summary: List the blocked users and addresses
-      x-role: viewer
       responses:
         "200":
           description: All blocks that have not expired, users first
@@ -312,7 +299,6 @@ paths:
       tags: [Blocks]
       summary: Block a user or an address on all routes for a while
       description: Replaces an earlier block of the same user or network, even a longer one.
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -343,7 +329,6 @@ paths:
       operationId: deleteBlock
       tags: [Blocks]
       summary: End a block
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -360,7 +345,6 @@ paths:
       tags: [Configuration]
       summary: Explain what this node would do with a request
       description: Nothing is forwarded, charged or recorded. Secrets and credentials are masked.
-      x-role: viewer
       requestBody:
         required: true
         content:
@@ -395,7 +379,6 @@ paths:
       operationId: purgeCache
       tags: [Cache]
       summary: Remove stored responses on all nodes
-      x-role: operator
       requestBody:
         required: true
         content:
@@ -431,7 +414,6 @@ paths:
       operationId: listRevocations
       tags: [Revocations]
       summary: List the revoked tokens and users
-      x-role: viewer
       responses:
         "200":
           description: All revocations
@@ -442,7 +424,6 @@ paths:
       operationId: revoke
       tags: [Revocations]
       summary: Revoke one JWT, or all JWTs issued to a user so far
-      x-role: operator
       requestBody: &revocationRequest
         required: true
         content:
@@ -470,7 +451,6 @@ paths:
       operationId: deleteRevocation
       tags: [Revocations]
       summary: Accept revoked tokens again
-      x-role: operator
       requestBody: *revocationRequest
       responses:
         "200": {description: The deleted revocation, content: *revocation}
@@ -485,7 +465,6 @@ paths:
       operationId: listKeys
       tags: [API keys]
       summary: List the API keys, without their secrets
-      x-role: viewer
       parameters:
         - name: search
           in: query
@@ -504,7 +483,6 @@ paths:
       operationId: addKey
       tags: [API keys]
       summary: Create an API key
-      x-role: admin
       requestBody:
         required: true
         content:
@@ -537,7 +515,6 @@ paths:
       operationId: updateKey
       tags: [API keys]
       summary: Change the scope, claims or expiry of a key
-      x-role: admin
       requestBody:
         description: "A JSON merge patch (RFC 7396): `null` removes a claim, all claims or the expiry"
         required: true
@@ -566,7 +543,6 @@ paths:
       operationId: deleteKey
       tags: [API keys]
       summary: Delete a key
-      x-role: admin
       responses: *keyResponses
 
   /keys/{name}/rotate:
@@ -576,7 +552,6 @@ paths:
       operationId: rotateKey
       tags: [API keys]
       summary: Replace the secret of a key
-      x-role: admin
       requestBody:
         required: true
         content:
@@ -598,7 +573,6 @@ paths:
       operationId: whoAmI
       tags: [About]
       summary: Show the name and role of the caller
-      x-role: viewer
       responses:
         "200":
           description: The caller
@@ -618,7 +592,6 @@ paths:
       operationId: getOpenAPI
       tags: [About]
       summary: Describe the admin API
-      x-role: viewer
       responses:
         "200":
           description: This document

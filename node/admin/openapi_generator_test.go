@@ -5,8 +5,10 @@ import (
 	"encoding"
 	"encoding/json"
 	"flag"
+	"net/http"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
@@ -57,6 +60,8 @@ func TestDocumentIsCurrent(t *testing.T) {
 	for name, value := range responseTypes() {
 		schemas[name] = schemaOf(reflect.TypeOf(value))
 	}
+	addRoles(t, doc)
+
 	text, err := json.MarshalIndent(doc, "", "  ")
 	if text = append(text, '\n'); err == nil && *updateSchema {
 		err = os.WriteFile("openapi.json", text, 0o644)
@@ -66,6 +71,39 @@ func TestDocumentIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// addRoles sets x-role of each operation to the lowest role that a running port lets through. So only newApp says which
+// role an endpoint needs. TestStableNames notices if that changes.
+func addRoles(t *testing.T, doc object) {
+	t.Helper()
+	p := startAllRoutes(t)
+
+	for pattern, operation := range operationsOf(doc) {
+		isLetThrough := func(role config.Role) bool {
+			return p.statusOf(exampleOf(pattern), bearer(string(role))) != http.StatusForbidden
+		}
+		lowest := slices.IndexFunc(roleOrder, isLetThrough)
+		if lowest < 0 {
+			t.Fatalf("no role may call %s", pattern)
+		}
+		operation["x-role"] = roleOrder[lowest]
+	}
+}
+
+// operationsOf returns the operations of an OpenAPI document by their patterns in Fiber, such as "GET /keys/:name".
+func operationsOf(doc object) map[string]object {
+	toFiber := strings.NewReplacer("{", ":", "}", "")
+
+	operations := map[string]object{}
+	for path, item := range doc["paths"].(object) {
+		for method, value := range item.(object) {
+			if operation, ok := value.(object); ok {
+				operations[strings.ToUpper(method)+" "+toFiber.Replace(path)] = operation
+			}
+		}
+	}
+	return operations
 }
 
 // schemaOf describes how encoding/json writes a type. The type must not be recursive.

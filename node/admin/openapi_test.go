@@ -4,15 +4,12 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
-
-	"go.yaml.in/yaml/v3"
 )
 
-// TestEveryRouteWithEveryRole compares neededRoles with the routes. TestResponsesMatchTheDocument checks requests and
-// responses.
-func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
+// TestEveryRouteWithEveryRole compares the document's endpoints with the routes. TestResponsesMatchTheDocument checks
+// requests and responses.
+func TestEveryQueryParameterIsInTheOpenAPIDocument(t *testing.T) {
 	t.Parallel()
 	const file = "openapi.yaml"
 	read := func(name string) string {
@@ -21,30 +18,6 @@ func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 			t.Fatal(err)
 		}
 		return string(text)
-	}
-	var doc struct{ Paths map[string]map[string]any }
-	if err := yaml.Unmarshal([]byte(read(file)), &doc); err != nil {
-		t.Fatal(err)
-	}
-	roles := map[string]any{}
-	for path, item := range doc.Paths {
-		for method, value := range item {
-			if operation, ok := value.(map[string]any); ok {
-				roles[strings.ToUpper(method)+" "+path] = operation["x-role"]
-			}
-		}
-	}
-	notAPI := regexp.MustCompile(` /(|login|logout|metrics|page/.*|debug/pprof/.*)$`)
-	for route, needed := range neededRoles {
-		role := string(needed)
-		pattern := regexp.MustCompile(`:(\w+)`).ReplaceAllString(route, "{$1}")
-		if roles[pattern] != role && !notAPI.MatchString(pattern) {
-			t.Errorf("%s must have %s with x-role: %s, got %v", file, pattern, role, roles[pattern])
-		}
-		delete(roles, pattern)
-	}
-	for pattern := range roles {
-		t.Errorf("%s has %s, which has no handler", file, pattern)
 	}
 
 	sources, _ := filepath.Glob("*.go")

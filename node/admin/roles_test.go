@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"encoding/json"
 	"maps"
 	"net/http"
 	"slices"
@@ -14,46 +15,30 @@ import (
 
 const public config.Role = "public"
 
-// neededRoles is the access policy of the port. A new route fails the tests until it is listed here.
-var neededRoles = map[string]config.Role{
-	"GET /page/:file": public,
-	"GET /login":      public,
-	"POST /login":     public,
+var roleOrder = []config.Role{config.RoleViewer, config.RoleOperator, config.RoleAdmin}
 
-	"POST /logout":          config.RoleViewer,
-	"GET /whoami":           config.RoleViewer,
-	"GET /api/openapi.json": config.RoleViewer,
-	"GET /":                 config.RoleViewer,
-	"GET /events":           config.RoleViewer,
-	"GET /cluster":          config.RoleViewer,
-	"GET /refusals":         config.RoleViewer,
-	"GET /routes/:index":    config.RoleViewer,
-	"GET /limits":           config.RoleViewer,
-	"GET /limits/:name":     config.RoleViewer,
-	"GET /auth/revocations": config.RoleViewer,
-	"GET /blocks":           config.RoleViewer,
-	"GET /overrides":        config.RoleViewer,
-	"POST /route":           config.RoleViewer,
-	"GET /keys":             config.RoleViewer,
-	"GET /metrics":          config.RoleViewer, // stands for the built-in endpoints
+// neededRoles returns the role that openapi.json publishes for each endpoint, and the roles of the other routes.
+func neededRoles(t *testing.T) map[string]config.Role {
+	t.Helper()
+	roles := map[string]config.Role{
+		"GET /page/:file": public,
+		"GET /login":      public,
+		"POST /login":     public,
 
-	"GET /config":              config.RoleOperator,
-	"POST /cluster/breakers":   config.RoleOperator,
-	"POST /limits/:name":       config.RoleOperator,
-	"GET /limits/:name/usage":  config.RoleOperator,
-	"POST /blocks":             config.RoleOperator,
-	"DELETE /blocks":           config.RoleOperator,
-	"POST /overrides":          config.RoleOperator,
-	"DELETE /overrides":        config.RoleOperator,
-	"POST /cache/purge":        config.RoleOperator,
-	"POST /auth/revocations":   config.RoleOperator,
-	"DELETE /auth/revocations": config.RoleOperator,
-	"GET /debug/pprof/*":       config.RoleOperator,
+		"POST /logout":       config.RoleViewer,
+		"GET /":              config.RoleViewer,
+		"GET /metrics":       config.RoleViewer, // stands for the built-in endpoints
+		"GET /debug/pprof/*": config.RoleOperator,
+	}
 
-	"POST /keys":              config.RoleAdmin,
-	"PATCH /keys/:name":       config.RoleAdmin,
-	"POST /keys/:name/rotate": config.RoleAdmin,
-	"DELETE /keys/:name":      config.RoleAdmin,
+	var doc object
+	if err := json.Unmarshal(document, &doc); err != nil {
+		t.Fatal(err)
+	}
+	for pattern, operation := range operationsOf(doc) {
+		roles[pattern] = config.Role(operation["x-role"].(string))
+	}
+	return roles
 }
 
 // startAllRoutes starts a port for the [team], with one built-in endpoint.
@@ -74,30 +59,34 @@ func exampleOf(pattern string) string {
 	return strings.NewReplacer(":file", "page.css", ":index", "0", ":name", "a", "*", "cmdline").Replace(pattern)
 }
 
+// statusOf returns the status for a request with an invalid body, so that nothing changes. Only the login accepts it.
+func (p *testPort) statusOf(request string, headers ...string) int {
+	conn := p.begin("192.0.2.1", request, "token=viewer", append(headers, ownOrigin, formType)...)
+	defer conn.Close()
+
+	return p.receiveHeader(conn, request).StatusCode
+}
+
 func TestEveryRouteWithEveryRole(t *testing.T) {
 	t.Parallel()
 
 	p := startAllRoutes(t)
-	order := []config.Role{config.RoleViewer, config.RoleOperator, config.RoleAdmin}
+	roles := neededRoles(t)
 
-	unregistered := maps.Clone(neededRoles)
+	unregistered := maps.Clone(roles)
 	for _, route := range p.server.app.GetRoutes(true) {
 		pattern := strings.Replace(route.Method, "HEAD", "GET", 1) + " " + route.Path
 		delete(unregistered, pattern)
 
-		needed, isListed := neededRoles[pattern]
+		needed, isListed := roles[pattern]
 		if !isListed {
-			t.Errorf("neededRoles lacks %s", pattern)
+			t.Errorf("add %s to openapi.yaml, and run make schema", pattern)
 			continue
 		}
 
-		// The body is invalid, so nothing changes. Only the login accepts it.
 		request := route.Method + " " + exampleOf(route.Path)
 		expect := func(who string, refusal int, headers ...string) {
-			conn := p.begin("192.0.2.1", request, "token=viewer", append(headers, ownOrigin, formType)...)
-			defer conn.Close()
-
-			got := p.receiveHeader(conn, request).StatusCode
+			got := p.statusOf(request, headers...)
 			isRefused := got == http.StatusUnauthorized || got == http.StatusForbidden
 			if (isRefused && got != refusal) || (!isRefused && refusal != 0) || got == 405 || got >= 500 {
 				t.Errorf("%s by %s: got status %d, but it needs the role %s", request, who, got, needed)
@@ -111,9 +100,9 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 
 		expect("a stranger", http.StatusUnauthorized)
 		expect("a user without a role", http.StatusForbidden, "X-Email: eve@example.com")
-		for rank, role := range order {
+		for rank, role := range roleOrder {
 			refusal := 0
-			if rank < slices.Index(order, needed) {
+			if rank < slices.Index(roleOrder, needed) {
 				refusal = http.StatusForbidden
 			}
 			expect("the token of "+string(role), refusal, bearer(string(role)))
