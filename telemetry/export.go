@@ -13,18 +13,20 @@ import (
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 )
 
 // isEnabled reports whether the configuration or an OTEL_* environment variable names a collector, and nothing switches
 // tracing off. Unlike the OpenTelemetry SDKs, the gateway does not fall back to a collector on localhost.
 func (c TraceConfig) isEnabled() bool {
-	if c.IsOff || variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
+	if c.IsOff || variable(envvar.OTelDisabled) == "true" || variable(envvar.OTelExporter) == "none" {
 		return false
 	}
 
 	return c.Endpoint != "" ||
-		variable("OTEL_EXPORTER_OTLP_ENDPOINT") != "" ||
-		variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") != ""
+		variable(envvar.OTLPEndpoint) != "" ||
+		variable(envvar.OTLPTracesEndpoint) != ""
 }
 
 // variable returns an environment variable, trimmed and in lower case. The OpenTelemetry specification says that enum
@@ -34,7 +36,7 @@ func variable(name string) string { return strings.ToLower(strings.TrimSpace(os.
 // newExporter returns the official OTLP exporter. The exporter reads the OTEL_EXPORTER_OTLP_* variables itself, and the
 // configuration overrides them.
 func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, error) {
-	protocol := cmp.Or(variable("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), variable("OTEL_EXPORTER_OTLP_PROTOCOL"))
+	protocol := cmp.Or(variable(envvar.OTLPTracesProtocol), variable(envvar.OTLPProtocol))
 	if protocol != "" && protocol != "http/protobuf" {
 		log.Warn().Str("protocol", protocol).Msg("ignoring OTEL_EXPORTER_OTLP_PROTOCOL; " +
 			"traces are sent as http/protobuf, for which collectors use port 4318")
@@ -42,8 +44,8 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 
 	// Parse OTEL_EXPORTER_OTLP_ENDPOINT like the setting otel.endpoint, so that it accepts host:port too.
 	// OTEL_EXPORTER_OTLP_TRACES_ENDPOINT takes precedence. It is a complete URL, which the exporter reads itself.
-	if c.Endpoint == "" && variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") == "" {
-		c.Endpoint = strings.TrimSpace(os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
+	if c.Endpoint == "" && variable(envvar.OTLPTracesEndpoint) == "" {
+		c.Endpoint = strings.TrimSpace(os.Getenv(envvar.OTLPEndpoint))
 	}
 	endpoint, err := c.url()
 	if err != nil {
@@ -75,7 +77,7 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 func logSDKProblems(log zerolog.Logger) {
 	// Suppress the exporter's "parse url" warning, unless OTEL_EXPORTER_OTLP_TRACES_ENDPOINT really is invalid. The
 	// exporter also warns about an ip:port in OTEL_EXPORTER_OTLP_ENDPOINT, which works because newExporter parses it.
-	_, tracesURLErr := url.Parse(variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
+	_, tracesURLErr := url.Parse(variable(envvar.OTLPTracesEndpoint))
 
 	warn := func(_, text string) {
 		if tracesURLErr == nil && strings.Contains(text, `"msg"="parse url"`) {

@@ -8,6 +8,8 @@ import (
 	"go.opentelemetry.io/contrib/propagators/b3"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
+
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 )
 
 // RequestHeader is the header of a client's request. *fasthttp.RequestHeader implements it.
@@ -24,7 +26,7 @@ func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 	hasB3 := false
 	hasOther := false // a valid name that needs no propagator
 
-	for name := range strings.SplitSeq(variable("OTEL_PROPAGATORS"), ",") {
+	for name := range strings.SplitSeq(variable(envvar.OTelPropagators), ",") {
 		name = strings.TrimSpace(name)
 		switch name {
 		case "tracecontext":

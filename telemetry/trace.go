@@ -16,6 +16,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
 
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
@@ -117,7 +118,7 @@ func (t *Traces) Use(tracing *Tracing) {
 // hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler that the SDK knows. For any other name, it
 // logs a warning and returns false, because the SDK would fall back to recording every request.
 func hasSamplerVariable(log zerolog.Logger) bool {
-	name := variable("OTEL_TRACES_SAMPLER")
+	name := variable(envvar.OTelSampler)
 	known := []string{"always_on", "always_off", "traceidratio"}
 	if slices.Contains(known, strings.TrimPrefix(name, "parentbased_")) {
 		return true

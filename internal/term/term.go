@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"github.com/mattn/go-isatty"
+
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 )
 
 // Style colors text. The zero value leaves text unchanged.
@@ -19,7 +21,7 @@ func NewStyle(w io.Writer, lookupEnv func(name string) (string, bool)) Style {
 	if !ok || !isatty.IsTerminal(file.Fd()) {
 		return Style{}
 	}
-	if value, _ := lookupEnv("NO_COLOR"); value != "" {
+	if value, _ := lookupEnv(envvar.NoColor); value != "" {
 		return Style{}
 	}
 

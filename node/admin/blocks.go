@@ -48,7 +48,7 @@ func (s *Server) addBlock(c fiber.Ctx) error {
 	}
 
 	block := exceptions.Exception{Subject: subject, Terms: exceptions.Terms{Until: until}}
-	response, _, err := s.setException(c, audit.Event{Action: "add_block"}, block)
+	response, _, err := s.setException(c, audit.Event{Action: audit.AddBlock}, block)
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (s *Server) deleteBlock(c fiber.Ctx) error {
 		return withStatus(fiber.StatusBadRequest, err)
 	}
 
-	response, err := s.deleteException(c, audit.Event{Action: "delete_block"}, subject)
+	response, err := s.deleteException(c, audit.Event{Action: audit.DeleteBlock}, subject)
 	hint := s.widerBlockHint(subject.Network)
 	switch {
 	case errors.Is(err, exceptions.ErrNotSet) && hint != "":

@@ -72,7 +72,7 @@ func (s *Server) override(c fiber.Ctx) error {
 		return withStatus(fiber.StatusConflict, err)
 	}
 
-	event := audit.Event{Action: "override_breaker", Subject: override.Backend, Old: was, New: override.String()}
+	event := audit.Event{Action: audit.OverrideBreaker, Subject: override.Backend, Old: was, New: override.String()}
 	receipt := warnIfStale(s.record(c, event, change), stale)
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{overrideRequest: request, Receipt: receipt})

@@ -29,7 +29,7 @@ func (s *Server) purge(c fiber.Ctx) error {
 	}
 
 	event := audit.Event{
-		Action:  "purge",
+		Action:  audit.Purge,
 		Subject: purge.String(),
 		Old:     fmt.Sprintf("%d URLs on this node", removed),
 		New:     "none",

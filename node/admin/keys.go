@@ -109,7 +109,7 @@ func (s *Server) addKey(c fiber.Ctx) error {
 		return rejectKey(info.Name, err)
 	}
 
-	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
+	event := audit.Event{Action: audit.AddKey, Subject: info.Name, Old: "none", New: describeKey(info)}
 	receipt := s.record(c, event, added.Changes...)
 	receipt.Durable = isDurable // report whether the key is durable, even if its audit event is not
 
@@ -170,7 +170,7 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 		return rejectKey(name, preferStaleError(err, stale))
 	}
 
-	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(before), New: describeKey(after)}
+	event := audit.Event{Action: audit.UpdateKey, Subject: name, Old: describeKey(before), New: describeKey(after)}
 	receipt := s.record(c, event, changes...)
 	receipt = s.warnIfConfigured(name, warnIfStale(receipt, stale))
 
@@ -231,7 +231,7 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	}
 
 	event := audit.Event{
-		Action:  "rotate_key",
+		Action:  audit.RotateKey,
 		Subject: name,
 		Old:     "valid until " + oldUntil.Format(time.RFC3339),
 		New:     "a new secret",
@@ -266,7 +266,7 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 		return rejectKey(name, preferStaleError(err, stale))
 	}
 
-	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(deleted), New: "none"}
+	event := audit.Event{Action: audit.DeleteKey, Subject: name, Old: describeKey(deleted), New: "none"}
 	receipt := s.record(c, event, changes...)
 	receipt = warnIfStale(receipt, stale)
 

@@ -86,7 +86,7 @@ func (s *Server) limit(c fiber.Ctx) error {
 	if request.Return > 0 {
 		tokens := min(request.Return, state.Used)
 		event := audit.Event{
-			Action:  "return_tokens",
+			Action:  audit.ReturnTokens,
 			Subject: strings.TrimSpace(name + " " + found.Bucket.Key),
 			Old:     fmt.Sprint(state.Used, " used"),
 		}

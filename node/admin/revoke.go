@@ -43,7 +43,7 @@ func (s *Server) revoke(c fiber.Ctx) error {
 			append(issuers.UserPrefixes(), revocation.CertificateUser), entry.User))
 	}
 
-	event := audit.Event{Action: "revoke", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
+	event := audit.Event{Action: audit.Revoke, Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Revoke(entry)
 	if err != nil {
 		return rejectRevocation(err)
@@ -97,7 +97,7 @@ func (s *Server) deleteRevocation(c fiber.Ctx) error {
 
 	stale := s.refresh(c)
 
-	event := audit.Event{Action: "delete_revocation", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
+	event := audit.Event{Action: audit.DeleteRevocation, Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Delete(entry)
 	if err != nil {
 		return rejectRevocation(preferStaleError(err, stale))

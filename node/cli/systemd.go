@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 )
 
@@ -19,7 +20,7 @@ import (
 //
 // SIGHUP also reloads the file, but its sender cannot learn the result. Nor does systemd's Type=notify-reload help: it
 // waits for a reload to finish, but cannot be told that the reload has failed.
-const reloadSocket = "RELOAD_SOCKET"
+const reloadSocket = envvar.ReloadSocket
 
 // reloaded is the node's answer after a successful reload.
 const reloaded = "the node runs the configuration of its file\n"
@@ -87,7 +88,7 @@ func listenForReloads(path string) (net.Listener, error) {
 
 // notifyReady tells systemd that the node has started; see sd_notify(3). Without systemd, it does nothing.
 func notifyReady() {
-	path := os.Getenv("NOTIFY_SOCKET")
+	path := os.Getenv(envvar.NotifySocket)
 	if path == "" {
 		return
 	}

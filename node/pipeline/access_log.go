@@ -24,7 +24,20 @@ import (
 // errShutdown is logged for a request whose connection was closed because the node stopped.
 var errShutdown = errors.New("response is incomplete: the node has stopped, see server.drain_timeout_ms")
 
-// writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
+// AccessLogFields returns the fields that a line of the access log can have, in their order. Tests compare them with
+// real lines, with the reference of the log, and with the list of stable names.
+func AccessLogFields() []string {
+	return []string{
+		"time", "level", "request_id", "trace_id", "method", "route", "path", "status", "duration_ms", "upstream",
+		"tries", "limit", "limit_source", "client_ip", "user", "host", "user_agent", "bytes_in", "bytes_out",
+		"upstream_ms", "queue_ms", "limit_ms", "auth_ms",
+
+		"backoff_ms", "middleware_ms", "cache", "cache_ms", "plan", "limit_shadow", "costs", "costs_estimated",
+		"limit_name", "limit_key", "no_retry", "error",
+	}
+}
+
+// writeAccessLog writes one line, if the configuration asks for it. A new field must be added to [AccessLogFields].
 func (req *request) writeAccessLog(took time.Duration) {
 	status := req.response.status()
 	settings := &req.snapshot.Config.Log

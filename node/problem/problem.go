@@ -89,6 +89,9 @@ var (
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
 )
 
+// CodeRejected is the code of an error for which a middleware has chosen the status and the title.
+const CodeRejected = "rejected"
+
 // All returns every problem, in the order of their statuses. The caller must not modify the slice.
 func All() []*Problem { return all }
 

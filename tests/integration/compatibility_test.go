@@ -21,8 +21,11 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
+	"github.com/go-api-gateway-pro/gateway/internal/envvar"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -84,8 +87,8 @@ func TestStableNames(t *testing.T) {
 	actual.addAdminAPI(t)
 	actual.addErrors(t)
 	actual.addMetrics(t, g)
-	actual.addAccessLog(t, g)
-	actual.addFromSource(t)
+	actual.addLogs(t)
+	actual.addEnvironment(t)
 	actual.addLibrary(t)
 	maps.DeleteFunc(actual, func(name string, _ bool) bool { return !isPromised(name) })
 
@@ -204,6 +207,7 @@ func (n names) addErrors(t *testing.T) {
 	for _, p := range problem.All() {
 		n.addf("error %d %s", p.Status, p.Code)
 	}
+	n.addf("error %s", problem.CodeRejected)
 	for field := range parseObject(t, string(problem.Internal.Body(""))) {
 		n.addf("error-field %s", field)
 	}
@@ -238,36 +242,35 @@ routes: [{path: /a, respond: {}, middleware: [next]}]
 	}
 }
 
-func (n names) addAccessLog(t *testing.T, g gateway) {
+func (n names) addLogs(t *testing.T) {
 	t.Helper()
-	const request = `"route":"/open/*"`
-	testutil.Eventually(t, "a request is logged", func() bool { return g.Log.Line(request, `"tries"`) != "" })
-	for field := range parseObject(t, g.Log.Line(request, `"tries"`)) {
+	for _, field := range pipeline.AccessLogFields() {
 		n.addf("access-log %s", field)
+	}
+	for _, field := range auditLogFields(t) {
+		n.addf("audit-log %s", field)
+	}
+	for _, action := range audit.Actions() {
+		n.addf("audit-action %s", action)
 	}
 }
 
-// addFromSource adds the names that a running gateway shows only in rare cases.
-func (n names) addFromSource(t *testing.T) {
+// addEnvironment adds the exit codes and the environment variables, including those that loading a file asks for.
+func (n names) addEnvironment(t *testing.T) {
 	t.Helper()
-	const logField = `\b(?:Str|Bytes|Bool|Int|Int64|RawJSON|Dict)\("(\w+)",`
-	const variable = `(?:(?:Getenv|LookupEnv|lookup|variable)\(|reloadSocket += )"([A-Z_]+)"`
-	for _, source := range []struct{ kind, files, pattern string }{
-		{kind: "access-log", files: "node/pipeline/access_log.go", pattern: logField},
-		{kind: "audit-log", files: "node/admin/audit/audit.go", pattern: logField},
-		{kind: "audit-action", files: "node/admin/*.go", pattern: `(?:Action: +|changeRevocations\()"(\w+)"`},
-		{kind: "error", files: "node/pipeline/middleware/*.go", pattern: `Code: +"([\w-]+)"`},
-		{kind: "exit-code", files: "node/cli/*.go", pattern: `\bexit[A-Z]\w+ += (\d+)`},
-		{kind: "variable", files: "node/*/*.go", pattern: variable},
-		{kind: "variable", files: "node/config/environment.go", pattern: `variable: "([A-Z_]+)"`},
-		{kind: "variable", files: "internal/term/*.go", pattern: `"(NO_COLOR)"`},
-		{kind: "variable", files: "telemetry/*.go", pattern: variable},
-	} {
-		for _, text := range readSources(t, source.files) {
-			for _, name := range captures(source.pattern, text) {
-				n.addf("%s %s", source.kind, name)
-			}
-		}
+	for _, code := range cli.ExitCodes() {
+		n.addf("exit-code %d", code)
+	}
+	for _, name := range envvar.All() {
+		n.addf("variable %s", name)
+	}
+
+	_, err := config.Parse([]byte("routes: []"), func(name string) (string, bool) {
+		n.addf("variable %s", name)
+		return "", false
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 

@@ -34,7 +34,7 @@ type Event struct {
 	Who     string    `json:"who"`
 	Address string    `json:"address"` // the administrator's IP address
 	Through string    `json:"through"` // the node that handled the admin request
-	Action  string    `json:"action"`  // a constant, such as add_key
+	Action  string    `json:"action"`  // one of [Actions]
 	Subject string    `json:"subject"` // what was changed, such as the name of the key
 	Old     string    `json:"old"`
 	New     string    `json:"new"`

@@ -107,7 +107,7 @@ func ParseLogLine(t *testing.T, line string) (keys []string, values map[string]a
 	_, _ = dec.Token() // {
 	for dec.More() {
 		key, _ := dec.Token()
-		_, _ = dec.Token() // no value is a list or an object
+		_ = dec.Decode(new(any)) // skips the value
 		keys = append(keys, fmt.Sprint(key))
 	}
 	return keys, values

@@ -1,23 +1,18 @@
 package docs
 
 import (
+	"encoding/json"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"go.yaml.in/yaml/v3"
-
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // The other references need more than the source, and are checked by TestSchemaIsCurrent (configuration),
-// TestDocumentationAndHelp (command line) and TestMetricsAreDocumented.
+// TestDocumentationAndHelp (command line), TestReferenceOfLogs and TestMetricsAreDocumented.
 
 func TestReferenceOfErrors(t *testing.T) {
 	t.Parallel()
@@ -32,11 +27,11 @@ func TestReferenceOfErrors(t *testing.T) {
 	}
 }
 
-// Package admin compares the OpenAPI document with the handlers.
+// Package admin derives the roles in the OpenAPI document from the handlers.
 func TestReferenceOfAdminAPI(t *testing.T) {
 	t.Parallel()
 	var api struct{ Paths map[string]map[string]any }
-	if err := yaml.Unmarshal([]byte(read(t, "node/admin/openapi.yaml")), &api); err != nil {
+	if err := json.Unmarshal([]byte(read(t, "node/admin/openapi.json")), &api); err != nil {
 		t.Fatal(err)
 	}
 	var actual []string
@@ -53,95 +48,12 @@ func TestReferenceOfAdminAPI(t *testing.T) {
 	checkReference(t, documented, actual)
 }
 
-func TestReferenceOfLogs(t *testing.T) {
-	t.Parallel()
-	// telemetry.AccessLog.Line writes the first two fields.
-	fields := append([]string{"time", "level"}, loggedFields(t, "node/pipeline/access_log.go", "writeAccessLog")...)
-	costs := loggedFields(t, "node/pipeline/access_log.go", "addCosts")
-	fields = slices.Insert(fields, slices.Index(fields, "limit_name"), costs...)
-	checkReference(t, firstColumn(logSection(t, "Access log")), fields)
-	checkReference(t, firstColumn(logSection(t, "Audit log")), loggedFields(t, "node/admin/audit/audit.go", "write"))
-}
-
-func TestReferenceOfEvents(t *testing.T) {
-	t.Parallel()
-	const field = `\b(?:Str|Stringer|Bytes|Bool|Int|Uint|Float|Dur|Time|Any|AnErr|RawJSON)\d*s?\("(\w+)",`
-	fields := []string{"level", "message"} // zerolog adds these
-	for path, source := range productionCode(t) {
-		if path != "node/pipeline/access_log.go" && path != "node/admin/audit/audit.go" {
-			fields = append(fields, captures(field, source)...)
-		}
-	}
-	checkReference(t, sortedSet(firstColumn(logSection(t, "Events"))), sortedSet(fields))
-}
-
-func TestReferenceOfAuditActions(t *testing.T) {
-	t.Parallel()
-	var actions []string
-	for path, source := range productionCode(t) {
-		if strings.HasPrefix(path, "node/admin/") {
-			// One handler serves two endpoints, and takes the action as an argument.
-			actions = append(actions, captures(`(?:Action: +|s\.changeRevocations\()"(\w+)"`, source)...)
-		}
-	}
-	_, row, _ := strings.Cut(logSection(t, "Audit log"), "| `action` |")
-	row, _, _ = strings.Cut(row, "\n")
-	checkReference(t, sortedSet(captures("`(\\w+)`", row)), sortedSet(actions))
-}
-
-// logSection returns the text under a heading of the log reference.
-func logSection(t *testing.T, heading string) string {
-	t.Helper()
-	_, section, _ := strings.Cut(read(t, "docs/reference/logs.md"), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	return section
-}
-
-// productionCode returns the Go files by path, without tests and example commands.
-func productionCode(t *testing.T) map[string]string {
-	t.Helper()
-	code := files(t, ".go")
-	maps.DeleteFunc(code, func(path, _ string) bool {
-		return strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "tests/") || strings.HasPrefix(path, "cmd/")
-	})
-	return code
-}
-
 // captures returns the first group of every match of a pattern.
 func captures(pattern, text string) (groups []string) {
 	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
 		groups = append(groups, match[1])
 	}
 	return groups
-}
-
-func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
-
-// loggedFields returns the keys of all calls such as Str("key", value) in a function, in order. It reads the source,
-// because sample requests would miss a new field that is only logged in rare cases.
-func loggedFields(t *testing.T, path, function string) (keys []string) {
-	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), path, read(t, path), 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	isKey := map[ast.Node]bool{}
-	ast.Inspect(file, func(node ast.Node) bool {
-		switch node := node.(type) {
-		case *ast.FuncDecl:
-			return node.Name.Name == function
-		case *ast.CallExpr:
-			if len(node.Args) == 2 {
-				isKey[node.Args[0]] = true
-			}
-		case *ast.BasicLit:
-			if isKey[node] && node.Kind == token.STRING {
-				keys = append(keys, strings.Trim(node.Value, `"`))
-			}
-		}
-		return true
-	})
-	return keys
 }
 
 // firstColumn returns the code spans in the first column of all tables.
