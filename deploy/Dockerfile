@@ -1,4 +1,5 @@
-# Builds two images: `gateway`, which is the default, and `echo`, the test upstream. It does not need BuildKit.
+# Builds three images: `gateway`, which is the default, `without-config` for Docker Compose, and `echo`, the test
+# upstream. It does not need BuildKit.
 
 # GO_IMAGE can be set to the same image in a registry of your network, and GOPROXY to your module proxy.
 ARG GO_IMAGE=golang:1.26-alpine
@@ -21,7 +22,15 @@ RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
         github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket github.com/hashicorp/golang-lru/v2/simplelru
 
-COPY . .
+# Only the code is copied, so that an edit of config.yaml compiles nothing.
+COPY auth auth
+COPY cluster cluster
+COPY cmd cmd
+COPY internal internal
+COPY limiter limiter
+COPY node node
+COPY proxy proxy
+COPY telemetry telemetry
 ARG VERSION=dev COMMIT=
 # The gateway has its own HTTP/2, so net/http's is left out. So are gRPC's debug pages, which the
 # OTLP exporter imports: they would add 13 MB.
@@ -36,7 +45,8 @@ EXPOSE 8080
 HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["/echo", "-healthcheck"]
 ENTRYPOINT ["/echo"]
 
-FROM scratch AS gateway
+# Compose mounts config.yaml. If the file were also in this image, `up --build` would replace all nodes after each edit.
+FROM scratch AS without-config
 ARG VERSION=dev
 ARG COMMIT=
 LABEL org.opencontainers.image.title="API gateway" org.opencontainers.image.licenses=MIT \
@@ -44,7 +54,6 @@ LABEL org.opencontainers.image.title="API gateway" org.opencontainers.image.lice
 # Root certificates for upstreams, Redis and the trace collector.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build /out/gateway /gateway
-COPY config.yaml /etc/gateway/config.yaml
 # With production, the gateway rejects the default JWT secret and short ones.
 ENV GATEWAY_ENV=production
 USER 65532:65532
@@ -54,3 +63,6 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
     CMD ["/gateway", "healthcheck", "--config", "/etc/gateway/config.yaml"]
 ENTRYPOINT ["/gateway"]
 CMD ["-config", "/etc/gateway/config.yaml"]
+
+FROM without-config AS gateway
+COPY config.yaml /etc/gateway/config.yaml

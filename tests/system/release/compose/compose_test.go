@@ -40,9 +40,7 @@ func TestComposeStack(t *testing.T) {
 		}
 	})
 	t.Run("nginx reloads a replaced file", s.testNginxReload)
-	t.Run("image", func(t *testing.T) {
-		testImage(t, docker(t, "inspect", "--format", "{{.Image}}", s.containers("gateway")[0]))
-	})
+	t.Run("repeating the command of the README replaces nothing", s.testRepeatedUp)
 	t.Run("gateway with a new address", s.testNewAddress)
 	t.Run("killed gateway", s.testKill)
 	t.Run("scaling and rolling restarts lose no request", s.testScaling)

@@ -2,13 +2,17 @@ package compose
 
 import (
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // testScaling replaces the two gateways that are left by a new version, and starts another one, while clients send
@@ -72,4 +76,27 @@ func containsAny(list, others []string) bool {
 
 func containsAll(list, others []string) bool {
 	return !slices.ContainsFunc(others, func(id string) bool { return !slices.Contains(list, id) })
+}
+
+// testRepeatedUp repeats the command that has started the stack, after an edit of config.yaml.
+func (s *stack) testRepeatedUp(t *testing.T) {
+	containers := func() []string { return slices.Sorted(strings.FieldsSeq(s.compose("ps", "-q"))) }
+	before := containers()
+
+	// Unlike a user's build context, that of the tests is a directory of its own.
+	edited := filepath.Join(buildContext(), "config.yaml")
+	text := append(testutil.Must(os.ReadFile(edited)), "# a comment\n"...)
+	if err := os.WriteFile(edited, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	load := harness.Load{URLs: []string{s.URL + "/api/users/x"}, Rate: 30, Token: harness.Token(t, "ann")}
+	results := during(t, load, func() { s.run(documented(t, "README.md", "docker compose up")) })
+
+	if after := containers(); !slices.Equal(before, after) {
+		t.Errorf("the containers were %v, and are %v", before, after)
+	}
+	if results.Count(200) != len(results) {
+		t.Errorf("%d of %d requests got status 200, want all", results.Count(200), len(results))
+	}
 }
