@@ -37,6 +37,7 @@ func BenchmarkChain(b *testing.B) {
 		})
 	}
 	f("get", "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAccept: */*\r\nAuthorization: Bearer "+token+"\r\n\r\n")
+	f("three backends", "GET /pool/1 HTTP/1.1\r\nHost: a.example\r\n\r\n") // their latencies are compared
 	f("post", "POST /api/1 HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAuthorization: Bearer "+token+
 		"\r\nContent-Type: text/plain\r\nContent-Length: 16\r\n\r\n0123456789abcdef")
 }
@@ -137,16 +138,22 @@ func benchmarkToken(b *testing.B) string {
 
 // benchmarkNode returns a node with all features except Redis, and a connection to it.
 func benchmarkNode(b *testing.B) (*Node, net.Conn) {
-	up, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		b.Fatal(err)
+	startUpstream := func() (url string) {
+		up, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			b.Fatal(err)
+		}
+		go respondRaw(up)
+		b.Cleanup(func() { _ = up.Close() })
+		return "http://" + up.Addr().String()
 	}
-	go respondRaw(up)
-	b.Cleanup(func() { _ = up.Close() })
+	pool := fmt.Sprintf("[{url: %q}, {url: %q}, {url: %q}]", startUpstream(), startUpstream(), startUpstream())
+
 	text := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nlog: {access: all}\n" +
 		"jwt: {secret: " + testSecret + "}\ncors: {allow_origins: [\"https://app.example\"]}\n" +
 		"global_rate_limit: {rps: 100000, burst: 100000000, key_by: global}\n" +
-		"routes: [{path: /api/*, upstream: \"http://" + up.Addr().String() + "\", auth_required: true, strip_prefix: /api,\n" +
+		"routes: [{path: /pool/*, upstreams: " + pool + "},\n" +
+		"  {path: /api/*, upstream: \"" + startUpstream() + "\", auth_required: true, strip_prefix: /api,\n" +
 		"  rate_limit: [{rps: 100000, burst: 100000000, key_by: user}, {rps: 100000, burst: 100000000, key_by: ip}]}]\n"
 	n := runNode(b, text)
 	conn, err := net.Dial("tcp", n.Addr())
