@@ -20,12 +20,6 @@ x-build: &build
   dockerfile: deploy/Dockerfile
   args: {GOPROXY: "${GOPROXY:-}"}
 
-x-echo: &echo
-  <<: *common
-  image: ${GATEWAY_IMAGE:-gateway:dev}-echo
-  expose: ["8080"]
-  mem_limit: 128m
-
 services:
   nginx:
     <<: *common
@@ -87,7 +81,7 @@ services:
   gateway:
     <<: *common
     image: ${GATEWAY_IMAGE:-gateway:dev}  # a fixed name: if it changed, scaling would replace the running gateways
-    build: {<<: *build, target: without-config}
+    build: {<<: *build, target: gateway}
     expose: ["8080"]
     depends_on:
       config: {condition: service_healthy}
@@ -133,17 +127,15 @@ services:
       REDIS_PASSWORD:
     volumes: ["config:/etc/gateway:ro"]
 
-  users-service:
-    <<: *echo
+  users-service: &echo
+    <<: *common
     build: {<<: *build, target: echo}
+    expose: ["8080"]
+    mem_limit: 128m
     environment: {ECHO_NAME: users-service, GOMEMLIMIT: 115MiB}
 
-  # It uses the image that users-service builds. Two builds at once would give two images, of which the next
-  # `up --build` finds only one in the cache, and so replaces the other service.
   public-service:
     <<: *echo
-    pull_policy: never
-    depends_on: [users-service]
     environment: {ECHO_NAME: public-service, GOMEMLIMIT: 115MiB}
 
   # Quotas and revoked tokens stay in a volume. With noeviction, a full Redis rejects writes and the gateways use local

@@ -11,6 +11,9 @@ import (
 const (
 	// latencySamples is about how many of the latest successes make up a backend's mean latency.
 	latencySamples = 16
+	// minSlowSamples is how many successes a verdict needs. A backend that works on one long request gets no others, so
+	// two long requests could otherwise span slowAfter.
+	minSlowSamples = 8
 	// latencyTTL is the time without a success after which a backend's latency is unknown again.
 	latencyTTL = time.Minute
 	// missSamples is about how many of the latest responses make up a backend's share of misses.
@@ -108,7 +111,7 @@ func (l *latency) judge(took time.Duration, looksSlow, isConclusive bool, now ti
 	case l.slowSince.IsZero():
 		l.slowSince = now
 		l.whileSlow = moments{}
-	case now.Sub(l.slowSince) >= slowAfter && isConclusive:
+	case now.Sub(l.slowSince) >= slowAfter && l.whileSlow.samples >= minSlowSamples && isConclusive:
 		l.verdict.Store(true)
 	}
 	l.whileSlow.add(took)

@@ -98,7 +98,8 @@ func (p slowParts) backendsNotIn(other slowParts) []string {
 func diffSlowParts(before, after slowParts, emit emitFunc) {
 	switch {
 	case after.redis.IsSlow && !before.redis.IsSlow:
-		emit("redis", severityError, "Redis slow", after.node, "Redis takes %s", FormatMS(milliseconds(after.redis.Median)))
+		took := FormatMS(milliseconds(after.redis.Median))
+		emit("redis", severityError, "Redis slow", after.node, "Redis takes %s", took)
 	case before.redis.IsSlow && !after.redis.IsSlow:
 		emit("redis", severityInfo, "slowness ended", after.node, "Redis no longer counts as slow")
 	}
