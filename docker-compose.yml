@@ -81,7 +81,10 @@ services:
   gateway:
     <<: *common
     image: ${GATEWAY_IMAGE:-gateway:dev}  # a fixed name: if it changed, scaling would replace the running gateways
-    build: {<<: *build, target: gateway}
+    build:
+      <<: *build
+      target: without-config
+      args: {GOPROXY: "${GOPROXY:-}", VERSION: "${GATEWAY_VERSION:-dev}"}
     expose: ["8080"]
     depends_on:
       config: {condition: service_healthy}

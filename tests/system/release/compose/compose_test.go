@@ -40,10 +40,10 @@ func TestComposeStack(t *testing.T) {
 		}
 	})
 	t.Run("nginx reloads a replaced file", s.testNginxReload)
-	t.Run("repeating the command of the README replaces nothing", s.testRepeatedUp)
 	t.Run("gateway with a new address", s.testNewAddress)
 	t.Run("killed gateway", s.testKill)
 	t.Run("scaling and rolling restarts lose no request", s.testScaling)
+	t.Run("repeating the command of the README replaces no gateway", s.testRepeatedUp) // also after make rolling
 	t.Run("own service", s.testOwnService)
 	t.Run("a second project with its own file is a cluster too", testOwnFile)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)

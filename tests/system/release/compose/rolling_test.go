@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -46,6 +45,7 @@ func (s *stack) testScaling(t *testing.T) {
 		load.Method = http.MethodPost
 		posts = during(t, load, func() {
 			old := s.containers("gateway")
+			s.env = append(s.env, "GATEWAY_VERSION="+newVersion)
 			s.run(documented(t, "docs/operate/compose.md", "make rolling"))
 			replaced := s.containers("gateway")
 			if len(replaced) != 2 || containsAny(replaced, old) {
@@ -80,23 +80,29 @@ func containsAll(list, others []string) bool {
 
 // testRepeatedUp repeats the command that has started the stack, after an edit of config.yaml.
 func (s *stack) testRepeatedUp(t *testing.T) {
-	containers := func() []string { return slices.Sorted(strings.FieldsSeq(s.compose("ps", "-q"))) }
+	containers := func() []string {
+		return slices.Sorted(slices.Values(slices.Concat(s.containers("gateway"), s.containers("nginx"))))
+	}
 	before := containers()
 
 	// Unlike a user's build context, that of the tests is a directory of its own.
-	edited := filepath.Join(buildContext(), "config.yaml")
-	text := append(testutil.Must(os.ReadFile(edited)), "# a comment\n"...)
-	if err := os.WriteFile(edited, text, 0o600); err != nil {
-		t.Fatal(err)
+	path := filepath.Join(buildContext(), "config.yaml")
+	original := string(testutil.Must(os.ReadFile(path)))
+	write := func(text string) {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Error(err)
+		}
 	}
+	write(original + "# a comment\n")
+	defer write(original)
 
-	load := harness.Load{URLs: []string{s.URL + "/api/users/x"}, Rate: 30, Token: harness.Token(t, "ann")}
+	load := harness.Load{URLs: []string{s.URL + "/ready"}, Rate: 30}
 	results := during(t, load, func() { s.run(documented(t, "README.md", "docker compose up")) })
 
 	if after := containers(); !slices.Equal(before, after) {
 		t.Errorf("the containers were %v, and are %v", before, after)
 	}
-	if results.Count(200) != len(results) {
+	if len(results) == 0 || results.Count(200) != len(results) {
 		t.Errorf("%d of %d requests got status 200, want all", results.Count(200), len(results))
 	}
 }

@@ -66,7 +66,7 @@ func newStack(t *testing.T, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
 	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
-		"VERSION="+newVersion, "HEALTH_TIMEOUT=600",
+		"HEALTH_TIMEOUT=600",
 		"SUBNET_PREFIX="+strings.TrimSuffix(s.subnet, "."), "GATEWAY_IMAGE="+s.project+"_gateway")
 	s.copyFiles()
 	s.adaptCompose()
