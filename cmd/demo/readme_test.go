@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -14,8 +13,9 @@ import (
 // readmeRow has the code spans of a row in the README's table "See each part work".
 type readmeRow struct{ try, see []string }
 
-// readmeRows returns the rows by their first cell. adapt is applied to the commands.
-func (d *demoSession) readmeRows(adapt *strings.Replacer) map[string]readmeRow {
+// readmeRows returns the table's rows that need no Docker, in order. adapt is applied to the commands.
+func (d *demoSession) readmeRows(adapt *strings.Replacer) (rows []readmeRow) {
+	d.t.Helper()
 	codeSpans := func(cell string) (spans []string) {
 		for _, match := range regexp.MustCompile("`(?:demo> )?([^`]+)`").FindAllStringSubmatch(cell, -1) {
 			spans = append(spans, match[1])
@@ -23,20 +23,35 @@ func (d *demoSession) readmeRows(adapt *strings.Replacer) map[string]readmeRow {
 		return spans
 	}
 
-	rows := map[string]readmeRow{}
 	for line := range strings.Lines(d.read("../../README.md")) {
-		if cells := strings.Split(line, " | "); len(cells) == 4 {
-			rows[strings.TrimPrefix(cells[0], "| ")] = readmeRow{codeSpans(adapt.Replace(cells[2])), codeSpans(cells[3])}
+		if cells := strings.Split(line, " | "); len(cells) == 4 && strings.Contains(cells[2], "`") {
+			rows = append(rows, readmeRow{codeSpans(adapt.Replace(cells[2])), codeSpans(cells[3])})
 		}
 	}
-	return rows
+
+	const withoutDocker, withDocker = 8, 3
+	if len(rows) != withoutDocker+withDocker {
+		d.t.Fatalf("the README has %d rows, but this test knows %d", len(rows), withoutDocker+withDocker)
+	}
+	return rows[:withoutDocker]
+}
+
+// span returns one of the code spans of a cell.
+func (d *demoSession) span(spans []string, i int) string {
+	d.t.Helper()
+	if i >= len(spans) {
+		d.t.Fatalf("a cell of the README has the code spans %q, want at least %d", spans, i+1)
+	}
+	return spans[i]
 }
 
 // The rows that need no Docker print what the README says. This test starts processes, so it is not parallel: see
 // startDemo.
 func TestREADME(t *testing.T) {
 	requireCurl(t)
-	d := startDemoWithFlags(t, nil, "")
+
+	// The limit does not refill, so that the counts do not depend on the speed of the machine.
+	d := startDemoWithFlags(t, nil, "", "rps: 200, burst: 250", "rate: 1, per: hour, burst: 250")
 	rows := d.readmeRows(strings.NewReplacer(
 		"127.0.0.1:8080", d.gateway,
 		"127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
@@ -50,45 +65,43 @@ func TestREADME(t *testing.T) {
 		}
 	}
 
-	jwt := rows["JWT authentication"]
-	expectOutput(jwt.try[0], jwt.see[0])
+	jwt := rows[0]
+	expectOutput(jwt.try[0], d.span(jwt.see, 0))
+	expectOutput(regexp.MustCompile(`--oauth2-bearer ".*"`).ReplaceAllString(jwt.try[0], ""), "401")
 
-	retries := rows["Retries"]
-	expectOutput(jwt.try[0]+" "+retries.try[0], retries.see[0])
+	retries := rows[1]
+	expectOutput(jwt.try[0]+" "+retries.try[0], d.span(retries.see, 0))
 
 	oneLine := regexp.MustCompile(`^gateway_upstream_retries_total\S+ 2\n$`)
 	testutil.Eventually(t, "the metrics have one line with two retries", func() bool {
-		return oneLine.MatchString(d.runShell(rows["Metrics, logs, traces"].try[0]))
+		return oneLine.MatchString(d.runShell(rows[2].try[0]))
 	})
 
-	expectLimit := func() {
+	expectAdmitted := func(least int) {
 		t.Helper()
-		start := time.Now()
-		output := d.runShell(rows["Shared rate limits"].try[0])
-
-		most := 250 + 200*time.Since(start).Seconds() + 3 // without Redis, each node rounds its share
-		if admitted, _ := strconv.Atoi(strings.TrimSpace(output)); admitted == 0 || float64(admitted) > most {
-			t.Errorf("got %q, want a count of at most %.0f", output, most)
+		output := d.runShell(rows[3].try[0])
+		if admitted, err := strconv.Atoi(strings.TrimSpace(output)); err != nil || admitted < least || admitted > 250 {
+			t.Errorf("got %q, want a count from %d to the burst of 250", output, least)
 		}
 	}
-	expectLimit()
+	expectAdmitted(200) // a node may keep some leased tokens
 
-	d.enter(rows["Limits without Redis"].try[0], "redis is stopped")
-	expectLimit()
+	d.enter(rows[4].try[0], "redis is stopped")
+	expectAdmitted(0)
 
-	breakers := rows["Shared circuit breakers"]
+	breakers := rows[5]
 	d.enter(breakers.try[0], "upstream users responds with 503")
 	testutil.Eventually(t, "each node has an open breaker", func() bool {
-		fmt.Fprintln(d.input, breakers.try[1])
-		isOpenOn := func(node string) bool { return d.output.Line(node, "up, ", breakers.see[0]) != "" }
+		fmt.Fprintln(d.input, d.span(breakers.try, 1))
+		isOpenOn := func(node string) bool { return d.output.Line(node, "up, ", d.span(breakers.see, 0)) != "" }
 		return isOpenOn("node-1") && isOpenOn("node-2") && isOpenOn("node-3")
 	})
 
-	versions := rows["Configuration versions"]
+	versions := rows[6]
 	expectOutput(versions.try[0], "")
-	d.waitFor(versions.see[0])
+	d.waitFor(d.span(versions.see, 0))
 
-	membership := rows["Cluster membership"]
-	d.enter(membership.try[0], membership.see[0])
+	membership := rows[7]
+	d.enter(membership.try[0], d.span(membership.see, 0))
 	d.expectStatus("/health", "", 200)
 }

@@ -21,7 +21,7 @@ func TestEveryQueryParameterIsInTheOpenAPIDocument(t *testing.T) {
 	}
 
 	sources, _ := filepath.Glob("*.go")
-	readsParameter := regexp.MustCompile(`c\.Query\("(\w+)"`)
+	readsParameter := regexp.MustCompile(`\w\.Query\("(\w+)"`)
 	for _, source := range sources {
 		for _, match := range readsParameter.FindAllStringSubmatch(read(source), -1) {
 			if !regexp.MustCompile(`name: ` + match[1] + `,?\s+in: query`).MatchString(read(file)) {
