@@ -93,12 +93,12 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 		got = cluster.Members[i]
 		rps, _ := got["rps"].(float64) // null if the status has not arrived in time
 		p99, _ := got["p99_ms"].(float64)
-		return rps > 0 && p99 > 0 && got["mode"] == "redis"
+		return rps > 0 && p99 > 0 && got["mode"] == "redis" && got["redis_ms"] != nil
 	})
 
 	want := []string{
 		"address", "responses_4xx", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode",
-		"name", "p99_ms", "rps", "uptime_s", "version",
+		"name", "p99_ms", "redis_ms", "rps", "uptime_s", "version",
 	}
 	for _, key := range want {
 		if _, found := got[key]; !found {
