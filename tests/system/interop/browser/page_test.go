@@ -21,7 +21,7 @@ func TestClusterPage(t *testing.T) {
 	p.logIn()
 	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	p.waitFor("that it is connected", has("#link", "live"))
-	p.waitFor("that limits are in Redis", has("#summary", "Redis\nconnected"))
+	p.waitFor("that limits are in Redis", `/Redis\n.* ms/.test(document.querySelector("#summary").innerText)`)
 
 	p.waitFor("no purge without a cache", hasActions("explain"))
 
