@@ -118,7 +118,7 @@ func (l *latency) judge(took time.Duration, looksSlow, isConclusive bool, now ti
 }
 
 // meanWhileSlow returns the mean since the backend has begun to look slow. The overall mean still has some of the
-// earlier samples, and an avoided backend gets too few requests to displace them.
+// earlier samples, and an avoided backend gets too few requests to outweigh them.
 func (l *latency) meanWhileSlow() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -2,7 +2,7 @@
 // has those that supply the default of a key.
 package envvar
 
-// These are the gateway's own variables, and those of terminals and of systemd.
+// These are the gateway's own variables, and the variables of terminals and systemd.
 const (
 	Environment  = "GATEWAY_ENV"   // with production, weak secrets are rejected
 	Admin        = "GATEWAY_ADMIN" // the address of the admin port that commands call

@@ -85,7 +85,7 @@ func (s *stack) testRepeatedUp(t *testing.T) {
 	}
 	before := containers()
 
-	// Unlike a user's build context, that of the tests is a directory of its own.
+	// The tests have their build context in a separate directory.
 	path := filepath.Join(buildContext(), "config.yaml")
 	original := string(testutil.Must(os.ReadFile(path)))
 	write := func(text string) {
