@@ -46,7 +46,7 @@ type guarantee struct {
 	reached      float64       // if set, any number may fail, but at most this share of them may reach an upstream
 	stall        time.Duration // the slowest response
 	admitted     float64       // at most, of what the rate limit allows
-	fullBuckets  int           // how often the limit begins with a full bucket: twice if Redis loses its data
+	fullBuckets  float64       // how often the limit begins with a full bucket: twice if Redis loses its data
 }
 
 // Most faults must not be noticed by clients. Local limits may admit 2 % more than Redis.
@@ -59,6 +59,12 @@ func unnoticedWithLateRedis() guarantee {
 
 func unnoticedWithLostData() guarantee {
 	return guarantee{stall: second, admitted: 1.02, fullBuckets: 2}
+}
+
+// After a failover, the nodes can return seconds apart. The first one finds a bucket that has refilled and lacks the usage
+// of the others. That gains a caller up to (N-1)/N² of the burst, which is the quarter that limiter/DESIGN.md allows.
+func unnoticedWithStaggeredReturn() guarantee {
+	return guarantee{stall: second, admitted: 1, fullBuckets: 1.25}
 }
 
 // Faults of a node affect the last one, faults of an upstream the first of the two that share a route.
@@ -126,7 +132,7 @@ func redisFaults() []fault {
 			// The fault ends when the sentinels have made the replica the master.
 			name:       "redis fails over",
 			needs:      setup{sentinels: true},
-			guarantee:  unnoticed(),
+			guarantee:  unnoticedWithStaggeredReturn(),
 			tookEffect: allLimitLocally,
 			inject:     func(t *testbed) { t.Redis.Stop() },
 		},

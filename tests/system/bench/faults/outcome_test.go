@@ -83,7 +83,7 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 			users[r.user] += float64(r.arrivals)
 		}
 	}
-	allowed := float64(g.fullBuckets*userBurst) + userRate*last.Sub(first).Seconds()
+	allowed := g.fullBuckets*userBurst + userRate*last.Sub(first).Seconds()
 	for _, admitted := range users {
 		o.admitted = max(o.admitted, admitted/allowed)
 		o.beyondLimit += max(0, int(admitted-allowed*g.admitted))
@@ -129,7 +129,7 @@ func (g guarantee) String() string {
 	}
 	burst := "B"
 	if g.fullBuckets > 1 {
-		burst = fmt.Sprintf("%d B", g.fullBuckets)
+		burst = fmt.Sprintf("%g B", g.fullBuckets)
 	}
 	return fmt.Sprintf("%s; admitted ≤ %.2f of %s + R·T; response ≤ %s", failed, g.admitted, burst, g.stall)
 }
