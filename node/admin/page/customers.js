@@ -23,6 +23,8 @@ let loaded = null; // {overrides, blocks}, each a result of `attempt`
 let latestRequest = 0; // the number of the request whose response is to be shown
 
 export function showCustomers(state, me) {
+  byId("search-form").hidden = false; // only now, because a lookup and a refresh need a state
+
   const hasAuth = state.routes.some((route) => route.auth !== "none");
   revokeButton.hidden = !hasAuth;
   byId("keys-section").hidden = !hasAuth && state.keys.total === 0;

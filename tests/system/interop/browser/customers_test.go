@@ -1,11 +1,14 @@
 package browser
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"testing"
 	"time"
 
+	cdppage "github.com/chromedp/cdproto/page"
+	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -156,6 +159,23 @@ plans: {default: [], pro: [{name: calls, key_by: user, quota: 2, per: month, str
 	p.click("#search-form button")
 	p.waitFor("the caller's quota", has("#caller-result .notice", "calls")+" && "+has(raiseButton, "Raise a limit"))
 	p.expectNoProblems()
+}
+
+// A lookup needs the limits, which come with the first state. An earlier one would never finish loading.
+func TestSearchWaitsForTheFirstState(t *testing.T) {
+	t.Parallel()
+	p := startPaidAPI(t, "user").openCustomers()
+	p.waitFor("the search", "!("+lacks("#search")+")")
+
+	silenceStream := chromedp.ActionFunc(func(ctx context.Context) error {
+		_, err := cdppage.AddScriptToEvaluateOnNewDocument(`window.EventSource = class Silent { close() {} }`).Do(ctx)
+		return err
+	})
+	p.run("reload without any state", silenceStream, chromedp.Reload())
+	p.waitFor("the view", "!("+lacks("#customers-view")+")")
+	if !eval[bool](p, lacks("#search, #refresh")) {
+		t.Error("the page offers a lookup before it has a state")
+	}
 }
 
 // A block cannot name an org, so the page blocks its API keys, and nobody else.
