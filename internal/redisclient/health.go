@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,6 +40,10 @@ const (
 	probeInterval = time.Second
 	// peerInterval is how often a node checks during an outage whether another node has reconnected to Redis.
 	peerInterval = 100 * time.Millisecond
+	// redialWindow is how long a failed dial is repeated without backoff after another node has reconnected. Redis may
+	// be back although a dial fails: after MaxConns failures, go-redis only returns the last error, until it succeeds
+	// in the background, where it tries once a second.
+	redialWindow = 2 * time.Second
 )
 
 // These are the reasons why Redis can be down. The log and its documentation use these words.
@@ -89,7 +94,7 @@ type HealthOptions struct {
 //     not count, so only that key's callers are decided locally.
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
-//     node has reconnected, the next probe is sent at once.
+//     node has reconnected, the next probe is sent at once. If that cannot connect, it is repeated for two seconds.
 //  4. While it is closed, it sends one probe per second. That detects data loss and an outage without traffic, and
 //     measures the [RoundTrip].
 type Health struct {
@@ -378,7 +383,8 @@ func (h *Health) Run(ctx context.Context) {
 			}
 
 		case <-h.opened:
-			for h.backOff(ctx, h.nextBackoff()) {
+			peers := peerWatch{withoutRedis: h.MembersWithoutRedis}
+			for h.backOff(ctx, &peers) {
 				hasRecovered := h.Recover(ctx)
 				if hasRecovered {
 					break
@@ -490,25 +496,60 @@ func (h *Health) nextBackoff() time.Duration {
 	return minBackoff + jitter
 }
 
-// backOff sleeps for d before the next recovery attempt. It returns early if another node reconnects to Redis, which
-// suggests that Redis is back, but it always sleeps for the first minBackoff. It returns false if ctx is canceled.
-func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
-	if !deadline.Sleep(ctx, min(d, minBackoff)) {
+// backOff sleeps until the next recovery attempt. It returns early if another node reconnects to Redis, which suggests
+// that Redis is back, but it always sleeps for minBackoff. It returns false if ctx is canceled.
+func (h *Health) backOff(ctx context.Context, peers *peerWatch) bool {
+	if !deadline.Sleep(ctx, minBackoff) {
 		return false
 	}
 
-	previous := h.MembersWithoutRedis()
-	for rest := d - minBackoff; rest > 0 && !h.isHurried.Load(); rest -= peerInterval {
+	// Repeat only failed dials. With a slow Redis, more attempts would close more breakers by luck, and the nodes would
+	// make each other flap.
+	hasReconnected := peers.poll()
+	shouldRedial := time.Since(peers.reconnectedAt) < redialWindow && h.hasDialFailed()
+	if hasReconnected || shouldRedial {
+		return true
+	}
+
+	for rest := h.nextBackoff() - minBackoff; rest > 0 && !h.isHurried.Load(); rest -= peerInterval {
 		if !deadline.Sleep(ctx, min(rest, peerInterval)) {
 			return false
 		}
 
-		current := h.MembersWithoutRedis()
-		if current < previous {
+		hasReconnected = peers.poll()
+		if hasReconnected {
 			return true
 		}
-		previous = current
 	}
 
 	return true
+}
+
+// hasDialFailed reports whether the latest error of the outage is that of a dial.
+func (h *Health) hasDialFailed() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	opErr, isOpError := errors.AsType[*net.OpError](h.failures.cause)
+	return isOpError && opErr.Op == "dial"
+}
+
+// peerWatch notices during one outage when other nodes reconnect to Redis. A node that leaves the cluster while it has
+// no Redis looks the same, and causes a few needless probes.
+type peerWatch struct {
+	withoutRedis  func() int // see [HealthOptions.MembersWithoutRedis]
+	previous      int        // its last result
+	reconnectedAt time.Time  // when its result last dropped
+}
+
+// poll reports whether another node has reconnected since the last call.
+func (w *peerWatch) poll() (hasReconnected bool) {
+	current := w.withoutRedis()
+	hasReconnected = current < w.previous
+	if hasReconnected {
+		w.reconnectedAt = time.Now()
+	}
+	w.previous = current
+
+	return hasReconnected
 }

@@ -151,45 +151,69 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 }
 
 // A node probes early when a peer reconnects to Redis, but not when a peer loses it. It always waits for the minimum
-// backoff.
+// backoff. On its own, it probes 250, 750, 1750, 3750, 7750 and 12750 ms after the outage has begun.
 func TestBackoffEndsWhenPeersRecover(t *testing.T) {
 	t.Parallel()
-	const second, wait = time.Second, 4 * time.Second
+	const ms = time.Millisecond
+	const peersBefore = 2 // peers without Redis
+	errDial := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 
 	type testCase struct {
-		peersBefore int // peers without Redis
-		changeAt    time.Duration
-		peersAfter  int
-		wantWait    time.Duration
+		changeAt   time.Duration // when the number of peers without Redis changes
+		peersAfter int
+		err        error         // of the probes
+		worksAt    time.Duration // when the probes begin to succeed
+		want       time.Duration // when the breaker closes
 	}
-	f := func(tc testCase) {
+	f := func(name string, tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.wantWait), func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
-				peers := func() int {
+				w := newWatched(always(1), func() error {
+					if time.Since(start) < tc.worksAt {
+						return tc.err
+					}
+					return nil
+				})
+				w.MembersWithoutRedis = func() int {
 					if time.Since(start) < tc.changeAt {
-						return tc.peersBefore
+						return peersBefore
 					}
 					return tc.peersAfter
 				}
 
-				h := NewHealth(nil, HealthOptions{MembersWithoutRedis: peers})
-				if !h.backOff(t.Context(), wait) {
-					t.Fatal("the wait was broken off")
+				go w.Run(t.Context())
+				w.fail(FailuresToOpen, errBroken)
+				for !w.IsAvailable() && time.Since(start) < time.Minute {
+					time.Sleep(50 * ms)
+					synctest.Wait()
 				}
-				if got := time.Since(start); got != tc.wantWait {
-					t.Errorf("waited %s, want %s", got, tc.wantWait)
+
+				if got := time.Since(start); got != tc.want {
+					t.Errorf("the breaker closed after %s, want %s", got, tc.want)
 				}
 			})
 		})
 	}
 
-	f(testCase{peersBefore: 2, peersAfter: 2, wantWait: wait})
-	f(testCase{peersBefore: 2, changeAt: second, peersAfter: 1, wantWait: minBackoff + 8*peerInterval})
-	f(testCase{peersBefore: 2, changeAt: 100 * time.Millisecond, peersAfter: 1, wantWait: wait})
-	f(testCase{peersBefore: 1, changeAt: second, peersAfter: 2, wantWait: wait})
+	f("no peer reconnects",
+		testCase{peersAfter: 2, err: errDial, worksAt: 9000 * ms, want: 12750 * ms})
+	f("a peer loses Redis",
+		testCase{changeAt: 9050 * ms, peersAfter: 3, err: errDial, worksAt: 9000 * ms, want: 12750 * ms})
+	f("a peer reconnects",
+		testCase{changeAt: 9050 * ms, peersAfter: 1, err: ErrLate, worksAt: 9000 * ms, want: 9100 * ms})
+	f("a peer reconnects during the minimum backoff",
+		testCase{changeAt: 7850 * ms, peersAfter: 1, err: ErrLate, worksAt: 7800 * ms, want: 8000 * ms})
+	f("a failed dial is repeated",
+		testCase{changeAt: 9050 * ms, peersAfter: 1, err: errDial, worksAt: 10000 * ms, want: 10100 * ms})
+	f("a failed dial is repeated for two seconds only",
+		testCase{changeAt: 9050 * ms, peersAfter: 1, err: errDial, worksAt: 11000 * ms, want: 15850 * ms})
+	f("repeated dials do not lengthen the backoff",
+		testCase{changeAt: 550 * ms, peersAfter: 1, err: errDial, worksAt: 3000 * ms, want: 3350 * ms})
+	f("a late probe is not repeated",
+		testCase{changeAt: 9050 * ms, peersAfter: 1, err: ErrLate, worksAt: 10000 * ms, want: 14100 * ms})
 }
 
 func TestIdleNodeNoticesRedisOutage(t *testing.T) {

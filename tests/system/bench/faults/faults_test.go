@@ -61,7 +61,7 @@ func unnoticedWithLostData() guarantee {
 	return guarantee{stall: second, admitted: 1.02, fullBuckets: 2}
 }
 
-// After a failover, the nodes can return seconds apart. The first one finds a bucket that has refilled and lacks the usage
+// After a failover, the nodes can return a second apart. The first one finds a refilled bucket that lacks the usage
 // of the others. That gains a caller up to (N-1)/N² of the burst, which is the quarter that limiter/DESIGN.md allows.
 func unnoticedWithStaggeredReturn() guarantee {
 	return guarantee{stall: second, admitted: 1, fullBuckets: 1.25}
