@@ -17,7 +17,8 @@ type Meta struct {
 	ConfigHash string `json:"config,omitempty"`
 	// Rejected means that the node's configuration file is invalid, so it runs an earlier configuration.
 	Rejected bool `json:"rejected,omitempty"`
-	// Unreachable means that the node has other members, but receives no gossip from them. The Peer sets it.
+	// Unreachable means that the node receives no gossip from the other members. It stays set if the node then loses
+	// them all. The Peer sets it.
 	Unreachable bool `json:"deaf,omitempty"` // short, because memberlist allows 512 bytes for all metadata
 }
 

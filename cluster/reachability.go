@@ -14,6 +14,9 @@ const (
 // Failure detection alone does not reveal a node whose gossip port is closed. That node can still open connections, so
 // its own probes succeed, and it rejoins each time that the others have dropped it. But it receives neither their
 // probes nor direct responses to its own.
+//
+// One late probe makes such a node drop a member, because the refutation cannot reach it. That member may still count
+// it as live. So a node that has lost all others keeps its count of silent checks.
 func (p *Peer) watchReachability() {
 	ticker := time.NewTicker(reachabilityInterval)
 	defer ticker.Stop()
@@ -27,10 +30,13 @@ func (p *Peer) watchReachability() {
 		}
 
 		wasReached := p.wasReached.Swap(false)
-		if wasReached || p.Size() == 1 {
+		switch {
+		case wasReached:
 			silent = 0
-		} else {
+		case p.Size() > 1:
 			silent++
+		case len(p.Failed()) == 0:
+			silent = 0
 		}
 		p.SetMeta(func(m *Meta) { m.Unreachable = silent >= silentChecks })
 	}
