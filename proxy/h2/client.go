@@ -91,8 +91,18 @@ func (c *Client) WaitForSettings(timeout time.Duration) error {
 	}
 }
 
-// Close stops accepting requests. The connection is closed after its last stream.
-func (c *Client) Close() { c.sendFinalGoAway() }
+// Close stops accepting requests. The connection is closed after its last stream. Only then is GOAWAY sent, because
+// some servers react to it by aborting the streams that are still open.
+func (c *Client) Close() {
+	c.mu.Lock()
+	c.closing = true
+	isIdle := len(c.streams) == 0
+	c.mu.Unlock()
+
+	if isIdle {
+		c.setIdleDeadline()
+	}
+}
 
 // HasEnded reports whether the connection is closing or broken, and so will never accept another request.
 func (c *Client) HasEnded() bool {

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -329,6 +330,38 @@ func FuzzClient(f *testing.F) {
 				_, _ = io.Copy(io.Discard, s)
 			}
 			s.Close()
+		}
+	})
+}
+
+// Some servers abort their open streams when they receive GOAWAY.
+func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		here, there := net.Pipe()
+		var sawGoAway atomic.Bool
+		go func() {
+			_, _ = io.CopyN(io.Discard, there, int64(len(Preface)))
+			framer := http2.NewFramer(nil, there)
+			for f, err := framer.ReadFrame(); err == nil; f, err = framer.ReadFrame() {
+				if f.Header().Type == http2.FrameGoAway {
+					sawGoAway.Store(true)
+				}
+			}
+		}()
+		c := NewClient(here, testLimits)
+		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
+
+		c.Close()
+		synctest.Wait()
+		if !c.HasEnded() || sawGoAway.Load() {
+			t.Error("with an open stream, want neither new requests nor GOAWAY")
+		}
+
+		s.Close()
+		synctest.Wait()
+		if !sawGoAway.Load() {
+			t.Error("the connection has ended without GOAWAY")
 		}
 	})
 }

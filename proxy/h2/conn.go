@@ -46,6 +46,7 @@ type conn struct {
 	sendWindow      int64 // the connection's flow-control window for sending, in bytes
 	received        int   // DATA bytes received since the last WINDOW_UPDATE for the connection
 	closing         bool  // no new streams are opened
+	sentFinalGoAway bool  // see sendFinalGoAway
 	err             error // why nothing can be written any more
 }
 
@@ -291,6 +292,7 @@ func (c *conn) sendFinalGoAway() {
 	c.mu.Lock()
 	if !c.closing {
 		c.closing = true
+		c.sentFinalGoAway = true
 		c.appendGoAway(c.lastPeerStream, noError, "")
 		c.flushSoon()
 	}
@@ -307,7 +309,7 @@ func (c *conn) terminate(err, cause error) {
 	c.mu.Lock()
 	if e, ok := errors.AsType[connError](err); ok {
 		c.appendGoAway(c.lastPeerStream, e.code, e.text)
-	} else if errors.Is(err, os.ErrDeadlineExceeded) && !c.closing {
+	} else if errors.Is(err, os.ErrDeadlineExceeded) && !c.sentFinalGoAway {
 		c.appendGoAway(c.lastPeerStream, noError, "")
 	}
 

@@ -101,7 +101,6 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 type http2Stream struct {
 	*h2.ClientStream
 	conn         *http2Conn
-	ownsConn     bool    // conn serves only this stream
 	upload       *upload // nil unless the request has a streamed or large body
 	idleTimeout  time.Duration
 	stopWatching func() bool // stops watching the round trip's context
@@ -205,12 +204,6 @@ func (s *http2Stream) Close() {
 	isComplete := s.ClientStream.Close()
 	if isComplete {
 		s.conn.leave(s.Client)
-	}
-
-	// Close a single-use connection only after its stream. Closing the connection sends GOAWAY, and some servers react
-	// to that by aborting the streams that are still open.
-	if s.ownsConn {
-		s.conn.client.Close()
 	}
 
 	if s.upload != nil {

@@ -115,15 +115,11 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		}
 
 		stream, err := t.send(ctx, c, req)
-		if stream != nil {
-			stream.ownsConn = isSingleUse
-			return stream, err
-		}
 		if isSingleUse && c.err == nil {
-			c.client.Close()
+			c.client.Close() // after the stream
 		}
-		if err != nil {
-			return nil, err
+		if stream != nil || err != nil {
+			return stream, err
 		}
 
 		// The new connection has no free stream. If other requests have taken them all, start over. If it has never
