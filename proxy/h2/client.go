@@ -33,10 +33,6 @@ type Client struct {
 	fields         responseFields // only the reader goroutine uses them
 	settingsResult chan error     // receives the error, or nil, from reading the server's SETTINGS
 	resetsReceived atomic.Int64
-
-	// These fields detect a server that has stopped sending, see closeIfSilent. conn.mu guards both.
-	silentSince  time.Time // when the first request after the last received frame was sent
-	framesBefore uint32    // how many frames had been received at silentSince
 }
 
 // NewClient starts an HTTP/2 connection on nc. The connection stays open until the idle timeout expires, the server
@@ -170,19 +166,12 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	}
 
 	c.lastLocalStream += 1 + c.lastLocalStream%2 // the next odd number
-	s := &ClientStream{stream: c.newStream(c.lastLocalStream), client: c, isHead: req.Header.IsHead()}
+	s := &ClientStream{stream: c.newStream(c.lastLocalStream), isHead: req.Header.IsHead()}
 	s.owner = s
 	s.sentAll = bodySize == 0
 	c.addStream(&s.stream)
 	if len(c.streams) == 1 {
 		_ = c.net.SetReadDeadline(time.Time{}) // cancel the idle timeout
-	}
-
-	// Note when the wait for the server's next frame began, for closeIfSilent. If an earlier request has got no frame
-	// since it was sent, keep its time.
-	if frames := c.in.frames.Load(); frames != c.framesBefore || c.silentSince.IsZero() {
-		c.framesBefore = frames
-		c.silentSince = time.Now()
 	}
 
 	c.encodeRequest(req, scheme)
@@ -221,21 +210,6 @@ func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) {
 		c.encodeField("content-length", strconv.Itoa(len(req.Body())))
 	}
 }
-
-// closeIfSilent is called after a request has timed out. If the server has sent no frame at all for maxSilence, the
-// connection may be dead, so it is closed to new requests.
-func (c *Client) closeIfSilent() {
-	c.mu.Lock()
-	isSilent := c.framesBefore == c.in.frames.Load() && time.Since(c.silentSince) >= maxSilence
-	c.mu.Unlock()
-
-	if isSilent {
-		c.Close()
-	}
-}
-
-// maxSilence is how long the server must have sent nothing before a request timeout also closes the connection.
-const maxSilence = time.Second
 
 // receiveFrame reads and handles the next frame. If it returns an error, the connection must be closed.
 func (c *Client) receiveFrame() error {

@@ -25,7 +25,6 @@ const (
 // ClientStream is a request to a server, and the response to it.
 type ClientStream struct {
 	stream
-	client *Client
 	isHead bool
 
 	// conn.mu guards the fields below.
@@ -83,7 +82,6 @@ func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 		case err != nil:
 			return err
 		case !waitUntil(s.readable, deadline):
-			s.client.closeIfSilent()
 			return os.ErrDeadlineExceeded
 		}
 	}

@@ -366,29 +366,6 @@ func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
 	})
 }
 
-// A short timeout on an otherwise idle connection does not show that the server is gone. A longer silence may.
-func TestSilentServerGetsNoFurtherRequests(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		local, remote := net.Pipe()
-		go func() { _, _ = io.Copy(io.Discard, remote) }()
-		c := NewClient(local, testLimits)
-		defer func() { _ = local.Close() }()
-		for _, isGone := range []bool{false, true} {
-			s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
-			s.SetHeaderDeadline(time.Now().Add(3 * time.Millisecond))
-			if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Errorf("got %v, want a timeout", err)
-			}
-			s.Close()
-			if c.HasEnded() != isGone {
-				t.Errorf("the connection accepts requests: %v, want %v", isGone, !isGone)
-			}
-			time.Sleep(maxSilence)
-		}
-	})
-}
-
 // Bytes beyond content-length are not part of the body. Forwarding them would violate the protocol.
 func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 	t.Parallel()

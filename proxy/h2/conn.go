@@ -50,13 +50,13 @@ type conn struct {
 	err             error // why nothing can be written any more
 }
 
-// frameReader is the state of the reader goroutine. Other goroutines may only read the frames counter.
+// frameReader is the state of the reader goroutine.
 type frameReader struct {
 	*bufio.Reader
-	payload *[]byte       // the last frame's buffer from smallReadBuffers; nil while waiting for the next frame
-	frames  atomic.Uint32 // number of frames received
-	decoder *hpack.Decoder
-	block   headerBlock
+	payload      *[]byte // the last frame's buffer from smallReadBuffers; nil while waiting for the next frame
+	hasReadFrame bool
+	decoder      *hpack.Decoder
+	block        headerBlock
 }
 
 // headerBlock is a HEADERS frame with its CONTINUATION frames (RFC 9113 section 4.3).
@@ -140,7 +140,9 @@ func (c *conn) readFrame() (frame, error) {
 		return f, err
 	}
 
-	isFirst := in.frames.Add(1) == 1
+	isFirst := !in.hasReadFrame
+	in.hasReadFrame = true
+
 	isInBlock := in.block.stream != 0
 	switch {
 	case isFirst && (f.kind != frameSettings || f.has(flagAck)):

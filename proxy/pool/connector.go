@@ -73,6 +73,7 @@ func (p *Pool) newTransport(b *Backend, c *connector) transport.Transport {
 	options.Scheme = p.Address.Scheme()
 	options.DialTimeout = p.env.DialTimeout
 	options.MaxIdle = p.env.MaxIdle
+	options.Rand = p.env.Rand
 	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
 		conn, socket, err := p.dial(b, c, timeout)
 		if err == nil {

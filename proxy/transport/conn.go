@@ -25,6 +25,7 @@ var longAgo = time.Unix(1, 0) //nolint:gochecknoglobals // a constant
 type conn struct {
 	net.Conn
 	socket     net.Conn // the TCP connection below Conn
+	lifetime   *lifetime
 	poll       poller
 	isTLS      bool
 	usedBefore bool
@@ -45,9 +46,9 @@ type conn struct {
 	notReusable               bool        // another request on this connection could receive a wrong response
 }
 
-func newConn(nc, socket net.Conn) *conn {
+func newConn(nc, socket net.Conn, lifetime *lifetime) *conn {
 	_, isTLS := nc.(*tls.Conn)
-	c := &conn{Conn: nc, socket: socket, isTLS: isTLS}
+	c := &conn{Conn: nc, socket: socket, lifetime: lifetime, isTLS: isTLS}
 	c.abort = func() {
 		resetOnClose(c.socket)
 		_ = socket.Close() // closing the TLS connection could block on its close_notify alert

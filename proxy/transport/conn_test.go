@@ -61,7 +61,7 @@ func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 		}
 		_, _ = upstream.Read(make([]byte, 1))
 	})
-	c := newConn(client, near)
+	c := newConn(client, near, newLifetime(near, 0))
 	c.usedBefore = true
 	if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
 		t.Fatal(err)

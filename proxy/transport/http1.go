@@ -32,7 +32,7 @@ func NewHTTP1(o Options) Transport {
 		if err != nil {
 			return nil, err
 		}
-		return newConn(c, socket), nil
+		return newConn(c, socket, newLifetime(socket, o.Rand())), nil
 	}
 
 	return &http1{
@@ -51,8 +51,8 @@ func (t *http1) IdleConns() int { return t.conns.IdleConnsCount() }
 
 func (t *http1) Close() { t.conns.CloseIdleConnections() }
 
-// RoundTrip implements [Transport]. If a pooled connection turns out to be unusable before anything was written to it,
-// RoundTrip takes another one.
+// RoundTrip implements [Transport]. If a pooled connection is too old, or turns out to be unusable before anything was
+// written to it, RoundTrip takes another one.
 func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result {
 	for {
 		remaining := time.Until(req.Deadline)
@@ -76,6 +76,11 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		}
 
 		c := pooled.Conn().(*conn)
+		if c.lifetime.isOver() {
+			t.conns.CloseConn(pooled)
+			continue
+		}
+
 		var connectTime time.Duration
 		if !c.usedBefore {
 			connectTime = remaining - time.Until(req.Deadline)
@@ -93,6 +98,11 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		result.ConnectTime = connectTime
 		result.wroteNothing = !c.wrote
 		c.usedBefore = true
+
+		// Other failures, such as a timeout, close the connection anyway.
+		if result.Status >= fasthttp.StatusInternalServerError {
+			c.lifetime.recordFailure(req.IsRetry)
+		}
 
 		// A body or a tunnel keeps the connection until it is closed.
 		if result.Body == nil && result.Tunnel == nil {

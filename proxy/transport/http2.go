@@ -17,6 +17,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
+// minAbandonedWait is how long a client must have waited before it gives up, for that to count as a timeout of an HTTP/2
+// connection. Clients often give up before the gateway does. But they also cancel requests that they no longer need.
+const minAbandonedWait = time.Second
+
 // ErrRequestTooLarge is the [Result.Err] for the outcome [RequestTooLarge].
 var ErrRequestTooLarge = errors.New("request header is too large for the upstream")
 
@@ -83,6 +87,16 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 
 	result := stream.receive(&req, resp)
 	result.ConnectTime = connectTime
+
+	hasFailed := result.Outcome != Answered || result.Status >= fasthttp.StatusInternalServerError
+	if hasFailed {
+		waited := remaining - connectTime - time.Until(req.Deadline)
+		wasCanceledEarly := errors.Is(ctx.Err(), context.Canceled) && waited < minAbandonedWait
+		if !wasCanceledEarly {
+			stream.conn.lifetime.recordFailure(req.IsRetry)
+		}
+	}
+
 	if result.Body != nil {
 		return result // the caller closes the stream
 	}
@@ -106,6 +120,7 @@ type http2Stream struct {
 	stopWatching func() bool // stops watching the round trip's context
 
 	dependsOnClient bool // the upload reads from the client, and not from memory
+	isRetry         bool // see [Request.IsRetry]
 }
 
 // receive reads the header of a response, and its body if that is small.
@@ -187,6 +202,15 @@ func (s *http2Stream) isUploadActive() bool {
 	}
 	lastRead := time.Unix(0, s.upload.lastRead.Load())
 	return time.Since(lastRead) < s.idleTimeout
+}
+
+// CopyTrailers implements [Body]. A gRPC server can report its failure as late as in the trailers.
+func (s *http2Stream) CopyTrailers(to *fasthttp.ResponseHeader) {
+	s.ClientStream.CopyTrailers(to)
+
+	if grpc.HTTPStatus(to) >= fasthttp.StatusInternalServerError {
+		s.conn.lifetime.recordFailure(s.isRetry)
+	}
 }
 
 func (s *http2Stream) WaitForUpload() {

@@ -28,9 +28,10 @@ const (
 // and its canceled requests could make the server close the connection for too many stream resets. So a client that
 // sends a streamed or large body, or more than maxStreamsPerClient requests, gets a connection of its own.
 type http2Conn struct {
-	opened chan struct{} // closed when client and err are valid
-	client *h2.Client
-	err    error // why there is no connection
+	opened   chan struct{} // closed when the next three fields are valid
+	client   *h2.Client
+	lifetime *lifetime
+	err      error // why there is no connection
 
 	mu sync.Mutex
 	// requests counts the streams of each client. A stream that was reset counts until the connection is closed.
@@ -76,6 +77,13 @@ func (c *http2Conn) hasEnded() bool {
 	return isClosed(c.opened) && (c.err != nil || c.client.HasEnded())
 }
 
+// closeIfTooOld makes a connection whose lifetime is over close after its last stream.
+func (c *http2Conn) closeIfTooOld() {
+	if isClosed(c.opened) && c.err == nil && c.lifetime.isOver() {
+		c.client.Close()
+	}
+}
+
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
 	isUpload := req.IsBodyStream()
@@ -85,6 +93,7 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		// Try the existing connections first.
 		existing := t.conns.Load()
 		for _, c := range *existing {
+			c.closeIfTooOld()
 			if isSingleUse || c.hasEnded() {
 				continue
 			}
@@ -158,7 +167,7 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 	}
 
 	stream.Client = req.Client
-	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout}, nil
+	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout, isRetry: req.IsRetry}, nil
 }
 
 // connect dials the upstream and starts HTTP/2. It sets c.client or c.err, and then closes c.opened. DialTimeout
@@ -185,6 +194,7 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 		resetOnClose(socket)
 	}
 
+	c.lifetime = newLifetime(socket, t.options.Rand())
 	c.client = h2.NewClient(nc, h2.Limits{
 		MaxHeaderBytes: MaxResponseHeader,
 		ReadTimeout:    stallTimeout,

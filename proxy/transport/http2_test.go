@@ -30,6 +30,7 @@ func optionsFor(addr net.Addr) Options {
 	o.Scheme = "http"
 	o.DialTimeout = testTimeout
 	o.MaxIdle = testTimeout
+	o.Rand = func() float64 { return 0 }
 	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
 		c, err := net.DialTimeout("tcp", o.Addr, timeout)
 		return c, c, err

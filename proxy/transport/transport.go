@@ -11,8 +11,12 @@
 //  4. Clients share HTTP/2 connections, unless one of them could harm the others, see http2Conn.
 //  5. A request's deadline applies until the response header arrives. Streamed bodies may take any time, as long as
 //     they do not stall for the idle timeout.
+//  6. A connection gets new requests for at most a minute, and for at most a second if a request has failed on it, see
+//     lifetime. Requests and streams in progress are not affected.
 //
 // # Trade-offs
+//
+// Each connection costs a handshake per minute, or per second while its server fails.
 //
 // A response of up to 64 KiB is buffered, so it is either complete or an error that can be retried. A larger one is
 // streamed. That needs little memory, but the client may receive an incomplete message.
@@ -76,6 +80,8 @@ type Options struct {
 	DialTimeout time.Duration
 	// MaxIdle is how long a connection without requests stays open.
 	MaxIdle time.Duration
+	// Rand returns a random number in [0, 1), which spreads the ends of connections.
+	Rand func() float64
 	// Tunnels tracks the WebSockets.
 	Tunnels *Tunnels
 
@@ -109,6 +115,8 @@ type Request struct {
 	Upgrade bool
 	// AlwaysStream makes even a small HTTP/2 response a streamed [Result.Body], instead of being buffered.
 	AlwaysStream bool
+	// IsRetry means that the request has failed before. If it fails again, its connection gets no further requests.
+	IsRetry bool
 	// Interim receives the 1xx responses before the final one. If it is nil, they are dropped.
 	Interim InterimSender
 	// StopBody interrupts a Read of the body stream that is waiting for the client. It is called if the response

@@ -22,7 +22,7 @@ func TestInterruptedTunnelDoesNotWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, _ := net.Pipe()
 		upstream, _ := net.Pipe()
-		tunnel := &Tunnel{client: client, upstream: newConn(upstream, upstream), idleTimeout: time.Minute}
+		tunnel := &Tunnel{client: client, upstream: newConn(upstream, upstream, newLifetime(upstream, 0)), idleTimeout: time.Minute}
 
 		start := time.Now()
 		tunnel.copyOneWay(interruptingReader{tunnel}, client, tunnel.upstream, new(atomic.Int64))
