@@ -26,7 +26,10 @@ func dualStack(w *fakeNetwork, failures int, ips ...string) (*Proxy, *Forwarder)
 	n := &names{}
 	n.set(nil, ips...)
 	b := newProxy(pool.Options{Dial: w.dial, Resolve: n.resolve})
-	u := b.Forwarder("", configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
+	u := b.Forwarder("", configFor("http://localhost", func(c *UpstreamConfig) {
+		c.Breaker.Failures = failures
+		c.Connections.SetDefaults() // the connections to a server that has stopped listening end within a pause
+	}))
 	synctest.Wait()
 	return b, u
 }

@@ -347,7 +347,7 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 	t.Parallel()
 	up, release := hold(t)
 	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000} }))
 	b.Retain([]*Forwarder{u})
 	send := func(client string) chan error {
 		ex := newExchange(t, get("/"))
@@ -385,7 +385,7 @@ func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 		"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
 	up := startTestServer(t, always(response))
 	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000} }))
 	b.Retain([]*Forwarder{u})
 	send := func(method string, want error) {
 		t.Helper()

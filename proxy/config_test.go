@@ -90,6 +90,7 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f("retry.budget_ratio: must be between 0 and 1, got 2", func(c *UpstreamConfig) { c.Retry.BudgetRatio = 2 })
 	f("connections.max: must be between 1 and 100000, or unlimited, got 0",
 		func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{} })
+	f("connections.idle_timeout_ms: ", func(c *UpstreamConfig) { c.Connections.IdleTimeoutMS = 60_001 })
 	f("connections.wait_ms: ", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: -1} })
 
 	type checkSettings struct {
@@ -174,7 +175,7 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 			}
 		})
 	}
-	silent := func(*UpstreamConfig) {}
+	silent := func(c *UpstreamConfig) { c.Connections = nil }
 	conns := func(n int) func(*UpstreamConfig) {
 		return func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: n} }
 	}

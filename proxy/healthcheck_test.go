@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // fakeNetwork is a network of upstreams in memory. Tests can change the response of each address and count
@@ -115,7 +116,7 @@ func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwar
 // end closes b and waits until the cleanup goroutines of its connection pools have ended.
 func end(b *Proxy) {
 	b.Close()
-	time.Sleep(3 * pool.DefaultMaxIdle)
+	time.Sleep(3 * transport.MaxConnAge)
 }
 
 // servedBy sends four requests and returns which backends received them.

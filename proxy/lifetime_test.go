@@ -25,6 +25,7 @@ type service struct {
 	proxy *Proxy
 	url   string
 	route *Forwarder
+	delay time.Duration // of the first bytes from a pod
 
 	mu       sync.Mutex
 	next     *pod // gets the new connections
@@ -112,7 +113,21 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	s.dialedAt = append(s.dialedAt, time.Now())
 	s.mu.Unlock()
 
-	return target.Dial(ctx, network, addr)
+	conn, err := target.Dial(ctx, network, addr)
+	return &delayedConn{Conn: conn, delay: s.delay}, err
+}
+
+// delayedConn waits before its first read.
+type delayedConn struct {
+	net.Conn
+
+	delay time.Duration
+}
+
+func (c *delayedConn) Read(p []byte) (int, error) {
+	time.Sleep(c.delay)
+	c.delay = 0
+	return c.Conn.Read(p)
 }
 
 func (s *service) handshakes() int {
@@ -354,4 +369,92 @@ func TestConnectionsDoNotEndTogether(t *testing.T) {
 			s.Errorf("got these reconnects per second: %v, want %d in at least ten seconds", perSecond, conns)
 		}
 	})
+}
+
+func idleTimeout(ms int) func(*UpstreamConfig) {
+	return func(c *UpstreamConfig) {
+		c.Connections = &pool.ConnectionsConfig{}
+		c.Connections.SetDefaults()
+		c.Connections.IdleTimeoutMS = ms
+	}
+}
+
+func TestIdleTimeout(t *testing.T) {
+	t.Parallel()
+	withService(t, func(s *service) {
+		p := s.switchToNewPod(healthyPod)
+
+		// expect sends three requests, of which the last two can reuse a connection.
+		expect := func(pause time.Duration, wantHandshakes int) {
+			s.Helper()
+			failed := s.countFailures(1, 0)
+			before := s.handshakes()
+			failed += s.countFailures(2, pause)
+			if got := s.handshakes() - before; got != wantHandshakes || failed > 0 {
+				s.Errorf("with pauses of %v, got %d handshakes and %d failures, want %d and none",
+					pause, got, failed, wantHandshakes)
+			}
+		}
+
+		expect(1400*time.Millisecond, 0)
+		expect(1600*time.Millisecond, 2) // well before gunicorn closes the connection, after 2 s
+
+		// Each reload applies at once, although there is an idle connection.
+		s.configure(idleTimeout(30_000))
+		expect(20*time.Second, 0)
+
+		s.configure(idleTimeout(0))
+		expect(0, 2)
+		synctest.Wait()
+		if n := p.open.Load(); n != 0 {
+			s.Errorf("%d connections are still open", n)
+		}
+	})
+}
+
+func TestIdleTimeoutCanBeShorterThanARoundTrip(t *testing.T) {
+	t.Parallel()
+	withService(t, func(s *service) {
+		s.switchToNewPod(healthyPod)
+		s.delay = 100 * time.Millisecond
+
+		for _, ms := range []int{0, 10} {
+			s.configure(idleTimeout(ms))
+			if failed := s.countFailures(3, time.Second); failed > 0 {
+				s.Errorf("%d requests have failed with an idle timeout of %d ms", failed, ms)
+			}
+		}
+	})
+}
+
+func TestIdleTimeoutOfZeroSendsConnectionClose(t *testing.T) {
+	t.Parallel()
+	primary := startTestServer(t, always("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
+	backup := startTestServer(t, always(ok))
+
+	p := newTestProxy(t, pool.Options{})
+	closing := p.Forwarder("closing", configFor(primary.url, idleTimeout(0)))
+	both := p.Forwarder("both", configFor("", attempts(1), func(c *UpstreamConfig) {
+		c.Upstreams = []WeightedURL{{URL: primary.url}, {URL: backup.url, Backup: true}}
+		c.Connections = nil
+	}))
+	p.Retain([]*Forwarder{closing, both})
+
+	forward(t, both, newExchange(t, get("/")))
+	if !strings.Contains(primary.last(t), "Connection: close") || strings.Contains(backup.last(t), "Connection") {
+		t.Errorf("got %q and %q, want Connection: close only for the primary", primary.last(t), backup.last(t))
+	}
+
+	// The upstream refuses the WebSocket, and leaves the connection open.
+	for range 2 {
+		webSocket := newExchange(t, get("/"))
+		webSocket.Upgrade = true
+		forward(t, closing, webSocket)
+	}
+	if got := primary.last(t); !strings.Contains(got, "Connection: Upgrade") || strings.Contains(got, "close") {
+		t.Errorf("a WebSocket has sent %q", got)
+	}
+	if n := primary.connections(); n != 3 {
+		t.Errorf("three requests have used %d connections", n)
+	}
 }

@@ -24,7 +24,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The cleanup goroutine of the pool ends up to four seconds after the last connection.
+	// The cleanup goroutine of the pool ends up to an idle timeout after the last connection.
 	cleaner := goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*HostClient).connsCleaner")
 	// The server of fasthttp has a goroutine for the date of responses, which never ends.
 	date := goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.updateServerDate.func1")
@@ -193,7 +193,6 @@ const testTimeout = testutil.Timeout
 func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()
 	o.DialTimeout = testTimeout
-	o.MaxIdle = testTimeout
 	p := newProxy(o)
 	t.Cleanup(p.Close)
 	return p
@@ -223,6 +222,9 @@ func configFor(url string, change ...func(*UpstreamConfig)) UpstreamConfig {
 	c.URL = url
 	c.Breaker = &breaker.Config{}
 	c.Breaker.SetDefaults()
+	c.Connections = &pool.ConnectionsConfig{}
+	c.Connections.SetDefaults()
+	c.Connections.IdleTimeoutMS = int(testTimeout.Milliseconds())
 	c.TimeoutMS = int(testTimeout.Milliseconds())
 	c.Retry.BackoffMS = 1
 	for _, f := range change {

@@ -65,7 +65,7 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 		t.Run(fmt.Sprint("with cost ", onBody != nil), func(t *testing.T) {
 			b := newTestProxy(t, pool.Options{})
 			u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) {
-				c.Connections = &pool.ConnectionsConfig{Max: 1}
+				c.Connections = &pool.ConnectionsConfig{Max: 1, IdleTimeoutMS: 30_000}
 			}))
 			b.Retain([]*Forwarder{u})
 			first := newExchange(t, request("GET", "/"))
@@ -136,7 +136,7 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 		}
 	})
 	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
+	u := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, IdleTimeoutMS: 30_000} }))
 	b.Retain([]*Forwarder{u})
 	first := newExchange(t, request("GET", "/"))
 	second := newExchange(t, request("GET", "/open"))

@@ -40,6 +40,10 @@ type Client struct {
 func NewClient(nc net.Conn, limits Limits) *Client {
 	c := &Client{settingsResult: make(chan error, 1)}
 	c.conn = newConn(writeTimeoutConn{nc, limits.WriteTimeout}, limits, c.fields.add)
+
+	// The idle timeout only starts after the first request, because it can be shorter than a round trip.
+	c.idleUntil = time.Now().Add(limits.ReadTimeout)
+
 	c.output = append(c.output, Preface...)
 	c.appendSettings(settingPush, 0)
 

@@ -8,18 +8,23 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 const (
 	maxConnections      = 100_000
 	minHealthIntervalMS = 100
 	maxDurationMS       = 3_600_000
+
+	// maxIdleTimeoutMS is the longest idle timeout that has an effect, because an older connection is not used anyway.
+	maxIdleTimeoutMS = int(transport.MaxConnAge / time.Millisecond)
 )
 
 // Address identifies a pool.
@@ -88,7 +93,8 @@ func (c Config) Validate() error {
 		errs = append(errs,
 			check.Limit("connections.max", limits.Max, maxConnections),
 			check.Limit("connections.max_per_client", cmp.Or(limits.MaxPerClient, 1), maxConnections),
-			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS))
+			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS),
+			check.Between("connections.idle_timeout_ms", limits.IdleTimeoutMS, 0, maxIdleTimeoutMS))
 	}
 
 	if health := c.HealthCheck; health != nil {
@@ -111,7 +117,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// ConnectionsConfig limits the connections to each address of an upstream.
+// ConnectionsConfig configures the connections to each address of an upstream.
 type ConnectionsConfig struct {
 	// Max is the maximum number of connections, and so of concurrent requests.
 	Max int `yaml:"max" is:"unlimited"`
@@ -120,10 +126,25 @@ type ConnectionsConfig struct {
 	// WaitMS is how long a request waits for a free connection. At most Max requests wait at a time.
 	// If it is 0, requests do not wait.
 	WaitMS int `yaml:"wait_ms"`
+	// IdleTimeoutMS is how long a connection stays open without requests. If it is 0, each request has its own
+	// connection.
+	IdleTimeoutMS int `yaml:"idle_timeout_ms"`
 }
 
 // SetDefaults is called before the section is decoded.
-func (c *ConnectionsConfig) SetDefaults() { *c = ConnectionsConfig{Max: 1024, WaitMS: 100} }
+func (c *ConnectionsConfig) SetDefaults() {
+	*c = ConnectionsConfig{
+		Max:    1024,
+		WaitMS: 100,
+		// This is below the keep-alive timeout of common servers, such as gunicorn's 2 s. So the gateway closes idle
+		// connections first, and sends no request on a connection that the server is closing.
+		IdleTimeoutMS: 1500,
+	}
+}
+
+func (c *ConnectionsConfig) idleTimeout() time.Duration {
+	return time.Duration(c.IdleTimeoutMS) * time.Millisecond
+}
 
 // HealthCheckConfig configures active health checks.
 type HealthCheckConfig struct {

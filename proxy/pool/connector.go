@@ -62,17 +62,17 @@ func (u *Upstream) Transport(b *Backend) transport.Transport {
 	defer u.mu.Unlock()
 
 	if u.connector.transports[b] == nil {
-		u.connector.transports[b] = u.newTransport(b, u.connector)
+		u.connector.transports[b] = u.newTransport(b, u.connector, u.settings.connections.idleTimeout())
 	}
 	return u.connector.transports[b]
 }
 
-func (p *Pool) newTransport(b *Backend, c *connector) transport.Transport {
+func (p *Pool) newTransport(b *Backend, c *connector, maxIdle time.Duration) transport.Transport {
 	options := p.env.transport
 	options.Addr = b.Addr
 	options.Scheme = p.Address.Scheme()
 	options.DialTimeout = p.env.DialTimeout
-	options.MaxIdle = p.env.MaxIdle
+	options.MaxIdle = maxIdle
 	options.Rand = p.env.Rand
 	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
 		conn, socket, err := p.dial(b, c, timeout)

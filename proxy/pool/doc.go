@@ -7,7 +7,7 @@
 // # Rules
 //
 //  1. Reloads: a pool keeps its state as long as any route names its address, whatever other settings change. Only its
-//     connections are replaced, if the TLS settings that opened them change.
+//     connections are replaced, if their TLS settings or their idle timeout change.
 //  2. DNS: names are resolved every 5 s in the background. If a lookup fails, the last addresses stay in use until
 //     the name is known to be gone, see package dns. An address that disappears keeps its state for a minute.
 //  3. Address families: if a name has IPv4 and IPv6 addresses, IPv6 is only used if no IPv4 address accepts

@@ -143,8 +143,8 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	}
 	req.Deadline, _ = ctx.Deadline()
 
-	t := p.newTransport(b, h.connector)
-	defer t.Close()
+	const maxIdle = 0 // the connection is closed after the check
+	t := p.newTransport(b, h.connector, maxIdle)
 
 	var resp fasthttp.Response
 	result := t.RoundTrip(ctx, req, &resp)
@@ -193,7 +193,6 @@ func (h healthCheck) newRequest(isGRPC bool) *fasthttp.Request {
 	for name, value := range h.Headers {
 		req.Header.Set(name, string(value))
 	}
-	req.SetConnectionClose()
 
 	if isGRPC {
 		req.Header.SetMethod(fasthttp.MethodPost)

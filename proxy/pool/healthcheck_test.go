@@ -130,7 +130,7 @@ func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 		_, err = io.Copy(io.Discard, conn)
 		ended <- err
 	}()
-	m := NewManager(Options{DialTimeout: time.Minute, MaxIdle: time.Minute}) // both beyond the server's deadline
+	m := NewManager(Options{DialTimeout: time.Minute}) // beyond the server's deadline
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: c.isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})

@@ -84,6 +84,9 @@ func newPool(env *environment, c Config) *Pool {
 	if c.Breaker != nil {
 		p.settings.breaker = *c.Breaker
 	}
+	if c.Connections != nil {
+		p.settings.connections = *c.Connections
+	}
 	p.current.Store(&[]*Backend{})
 
 	p.mu.Lock()
@@ -228,6 +231,14 @@ func (p *Pool) configure(users []*Upstream) {
 			delete(p.connectors, key)
 			for _, t := range c.transports {
 				t.Close()
+			}
+		}
+	}
+
+	if maxIdle := merged.connections.idleTimeout(); maxIdle != p.settings.connections.idleTimeout() {
+		for _, c := range p.connectors {
+			for _, t := range c.transports {
+				t.SetMaxIdle(maxIdle)
 			}
 		}
 	}

@@ -22,45 +22,61 @@ import (
 // http1 sends each request on a connection of its own, and keeps idle connections for later requests.
 type http1 struct {
 	options Options
-	conns   *fasthttp.HostClient // only its connection pool is used
+	conns   atomic.Pointer[fasthttp.HostClient] // only its connection pool is used
 }
 
 // NewHTTP1 returns a transport for HTTP/1.1.
 func NewHTTP1(o Options) Transport {
-	dial := func(_ string, remaining time.Duration) (net.Conn, error) {
-		c, socket, err := o.Dial(min(remaining, o.DialTimeout))
-		if err != nil {
-			return nil, err
-		}
-		return newConn(c, socket, newLifetime(socket, o.Rand())), nil
-	}
+	t := &http1{options: o}
+	t.conns.Store(t.newPool(o.MaxIdle))
+	return t
+}
 
-	return &http1{
-		options: o,
-		conns: &fasthttp.HostClient{
-			Addr:                o.Addr,
-			DialTimeout:         dial,
-			MaxConns:            math.MaxInt32, // the caller limits the connections
-			MaxIdleConnDuration: o.MaxIdle,
-			ConnPoolStrategy:    fasthttp.LIFO,
-		},
+func (t *http1) newPool(maxIdle time.Duration) *fasthttp.HostClient {
+	return &fasthttp.HostClient{
+		Addr:                t.options.Addr,
+		DialTimeout:         t.dial,
+		MaxConns:            math.MaxInt32, // the caller limits the connections
+		MaxIdleConnDuration: maxIdle,
+		ConnPoolStrategy:    fasthttp.LIFO,
 	}
 }
 
-func (t *http1) IdleConns() int { return t.conns.IdleConnsCount() }
+func (t *http1) dial(_ string, remaining time.Duration) (net.Conn, error) {
+	c, socket, err := t.options.Dial(min(remaining, t.options.DialTimeout))
+	if err != nil {
+		return nil, err
+	}
+	return newConn(c, socket, newLifetime(socket, t.options.Rand())), nil
+}
 
-func (t *http1) Close() { t.conns.CloseIdleConnections() }
+func (t *http1) IdleConns() int { return t.conns.Load().IdleConnsCount() }
+
+// SetMaxIdle replaces the pool, because the settings of a HostClient must not change while it is in use.
+func (t *http1) SetMaxIdle(maxIdle time.Duration) {
+	t.conns.Swap(t.newPool(maxIdle)).CloseIdleConnections()
+}
+
+func (t *http1) Close() { t.conns.Load().CloseIdleConnections() }
 
 // RoundTrip implements [Transport]. If a pooled connection is too old, or turns out to be unusable before anything was
 // written to it, RoundTrip takes another one.
 func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result {
+	conns := t.conns.Load()
+
+	isSingleUse := conns.MaxIdleConnDuration == 0
+	if isSingleUse && !req.Upgrade { // a WebSocket needs Connection: Upgrade
+		req.Header.SetConnectionClose()
+		defer req.Header.ResetConnectionClose() // a retry may go to another upstream
+	}
+
 	for {
 		remaining := time.Until(req.Deadline)
 		if remaining <= 0 {
 			return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 		}
 
-		pooled, err := t.conns.AcquireConn(remaining, req.Header.ConnectionClose())
+		pooled, err := conns.AcquireConn(remaining, isSingleUse)
 		if errors.Is(err, fasthttp.ErrTimeout) { // from the connection pool; Dial errors have other types
 			return Result{Outcome: NoFreeConn, Err: err}
 		}
@@ -71,13 +87,13 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		// Check ctx before writing. The AfterFunc below also closes the connection if ctx is done, but it does so in
 		// another goroutine, and the request could be written first.
 		if err := ctx.Err(); err != nil {
-			t.conns.CloseConn(pooled)
+			conns.CloseConn(pooled)
 			return Result{Outcome: Aborted, Err: err, wroteNothing: true}
 		}
 
 		c := pooled.Conn().(*conn)
 		if c.lifetime.isOver() {
-			t.conns.CloseConn(pooled)
+			conns.CloseConn(pooled)
 			continue
 		}
 
@@ -85,10 +101,10 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		if !c.usedBefore {
 			connectTime = remaining - time.Until(req.Deadline)
 			c.release = func(reuse bool) {
-				if reuse {
-					t.conns.ReleaseConn(pooled)
+				if reuse && !isSingleUse {
+					conns.ReleaseConn(pooled)
 				} else {
-					t.conns.CloseConn(pooled)
+					conns.CloseConn(pooled)
 				}
 			}
 		}
@@ -117,7 +133,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 
 		// This connection was stale, so close the other idle ones too. The pool is last in, first out, which means that
 		// they have been idle even longer.
-		t.conns.CloseIdleConnections()
+		conns.CloseIdleConnections()
 
 		if !wasNotIdle {
 			return result // the upstream may have received the request, so the caller decides whether to resend it
@@ -159,7 +175,7 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	}
 
 	// After a write error, the upstream lacks a part of the request, so the connection cannot carry another one.
-	c.notReusable = writeErr != nil || req.Header.ConnectionClose()
+	c.notReusable = writeErr != nil
 	// After an NTLM or Negotiate login, the upstream would treat the next request on this connection as the same
 	// user's.
 	if hasConnectionAuth(&req.Header) {

@@ -28,16 +28,23 @@ var ErrRequestTooLarge = errors.New("request header is too large for the upstrea
 type http2 struct {
 	options Options
 	conns   atomic.Pointer[[]*http2Conn] // replaced, never modified
+	maxIdle atomic.Int64                 // the current [Options.MaxIdle], in nanoseconds
 }
 
 // NewHTTP2 returns a transport for HTTP/2 with prior knowledge (RFC 9113 section 3.3).
 func NewHTTP2(o Options) Transport {
 	t := &http2{options: o}
 	t.conns.Store(new([]*http2Conn))
+	t.maxIdle.Store(int64(o.MaxIdle))
 	return t
 }
 
 func (t *http2) IdleConns() int { return 0 }
+
+func (t *http2) SetMaxIdle(maxIdle time.Duration) {
+	t.maxIdle.Store(int64(maxIdle))
+	t.Close()
+}
 
 // Close makes each connection close after its last request. It skips a connection that is still being opened, which
 // closes later because of its idle timeout.

@@ -87,7 +87,7 @@ func (c *http2Conn) closeIfTooOld() {
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
 	isUpload := req.IsBodyStream()
-	isSingleUse := req.Header.ConnectionClose() || hasConnectionAuth(&req.Header)
+	isSingleUse := t.maxIdle.Load() == 0 || hasConnectionAuth(&req.Header)
 
 	for {
 		// Try the existing connections first.
@@ -199,7 +199,7 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 		MaxHeaderBytes: MaxResponseHeader,
 		ReadTimeout:    stallTimeout,
 		WriteTimeout:   stallTimeout,
-		IdleTimeout:    t.options.MaxIdle,
+		IdleTimeout:    time.Duration(t.maxIdle.Load()),
 		Windows:        t.options.windows,
 	})
 	if err := c.client.WaitForSettings(timeout()); err != nil {

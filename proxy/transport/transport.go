@@ -63,6 +63,8 @@ type Transport interface {
 	RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result
 	// IdleConns returns the number of HTTP/1.1 connections that wait for a request.
 	IdleConns() int
+	// SetMaxIdle replaces [Options.MaxIdle]. The existing connections get no further requests.
+	SetMaxIdle(time.Duration)
 	// Close closes idle connections. Round trips in progress still finish.
 	Close()
 }
@@ -78,7 +80,7 @@ type Options struct {
 	Dial func(timeout time.Duration) (c, socket net.Conn, err error)
 	// DialTimeout limits Dial, and the wait for the SETTINGS frame of an HTTP/2 server.
 	DialTimeout time.Duration
-	// MaxIdle is how long a connection without requests stays open.
+	// MaxIdle is how long a connection without requests stays open. If it is 0, each request has its own connection.
 	MaxIdle time.Duration
 	// Rand returns a random number in [0, 1), which spreads the ends of connections.
 	Rand func() float64
