@@ -100,6 +100,8 @@ type Server struct {
 	ReadTimeoutMS  int    `yaml:"read_timeout_ms" is:"unlimited runtime reloadable"`
 	WriteTimeoutMS int    `yaml:"write_timeout_ms" is:"unlimited runtime reloadable"`
 	IdleTimeoutMS  int    `yaml:"idle_timeout_ms" is:"unlimited runtime reloadable"`
+	// MaxConnectionAgeMS is the age from which a client's connection ends gracefully with its next response.
+	MaxConnectionAgeMS int `yaml:"max_connection_age_ms" is:"unlimited runtime reloadable"`
 
 	// DrainDelayMS is how long the port stays open during a shutdown, after /ready has begun to fail.
 	DrainDelayMS int `yaml:"drain_delay_ms" is:"runtime reloadable"`
@@ -177,6 +179,7 @@ func Default() Config {
 			ReadTimeoutMS:           5000,
 			WriteTimeoutMS:          5000,
 			IdleTimeoutMS:           75_000,
+			MaxConnectionAgeMS:      3_600_000,
 			DrainDelayMS:            2000,
 			DrainTimeoutMS:          130_000,
 			MaxHeaderBytes:          16 << 10,

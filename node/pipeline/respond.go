@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/valyala/fasthttp"
 
@@ -65,10 +66,20 @@ func (req *request) setResponseHeaders() {
 	req.keepUsagePrivate() // the rules can come from defaults
 
 	hasUnreadUpload := req.body.preventsKeepAlive()
-	mustReconnect := req.pipeline.IsDraining() && req.exchange.Tunnel == nil // a 101 needs Connection: Upgrade
-	if mustReconnect || (hasUnreadUpload && !req.conn.IsHTTP2()) {
+	if req.mustReconnect() || (hasUnreadUpload && !req.conn.IsHTTP2()) {
 		req.response.closeConnection()
 	}
+}
+
+// mustReconnect reports whether the client should send its next request on a new connection. A TCP load balancer can
+// only move a client to another node when it reconnects.
+func (req *request) mustReconnect() bool {
+	if req.exchange.Tunnel != nil {
+		return false // a 101 needs Connection: Upgrade
+	}
+
+	maxAge := time.Duration(req.snapshot.Config.Server.MaxConnectionAgeMS) * time.Millisecond
+	return req.pipeline.IsDraining() || req.conn.Age() >= maxAge
 }
 
 // compressResponse compresses the body. It runs late, so that the cache, the middleware and the header rules see the

@@ -205,6 +205,9 @@ func (c *Conn) carrier() *Conn {
 	return c
 }
 
+// Age returns the time since the TCP connection was accepted.
+func (c *Conn) Age() time.Duration { return time.Since(c.carrier().timed.openedAt) }
+
 // IsBlocked reports whether HTTP/2 flood protection requires this request to be rejected, because its client has reset
 // too many streams. See [h2.Stream.IsBlocked].
 func (c *Conn) IsBlocked() bool { return c.stream != nil && c.stream.IsBlocked() }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/valyala/fasthttp"
 
@@ -22,6 +23,7 @@ type Simulated struct {
 func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*fasthttp.RequestCtx, Request, error) {
 	ctx := &fasthttp.RequestCtx{}
 	conn := &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
+	conn.timed.openedAt = time.Now()
 
 	// Attach the connection to ctx, without a logger. fasthttp recognizes TLS by the methods of tlsConn.
 	const reduceMemoryUsage = true

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
@@ -163,6 +164,20 @@ func TestStopWaitsForWebSockets(t *testing.T) {
 		if err != nil {
 			t.Fatalf("the WebSocket has ended during the drain: %v", err)
 		}
+	}
+}
+
+func TestWebSocketOpensOnAnOldConnection(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "max_connection_age_ms: 1")
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(time.Millisecond) // so that the connection is too old
+		acceptUpgrade(func(conn net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(conn, "hello") })(w, r)
+	})
+
+	_, r, _ := openWebSocket(t, n, "/open/x", "", "")
+	if got, err := io.ReadAll(r); string(got) != "hello" {
+		t.Errorf("got %q and %v, want the upstream's message", got, err)
 	}
 }
 
