@@ -110,7 +110,7 @@ type Server struct {
 
 	// MaxInFlight limits the requests that are in progress at the same time.
 	MaxInFlight int `yaml:"max_in_flight" is:"unlimited reloadable"`
-	// MaxBufferedBytes limits the memory for request bodies that are buffered for retries, queues or middleware.
+	// MaxBufferedBytes limits the memory for request bodies that are buffered.
 	MaxBufferedBytes int `yaml:"max_buffered_bytes"`
 	// MaxCacheBytes limits the memory for the stored responses of all routes. Zero turns the cache off.
 	MaxCacheBytes  int `yaml:"max_cache_bytes"`

@@ -199,6 +199,7 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f(`routes: [{path: "/a", upstream: "http://a", auth_optional: true}]`, "jwt.secret: must be set when a route has auth_required or auth_optional, unless")
 	const known = "jwt: {secret: x}\nroutes: [{path: /a, upstream: \"http://a\", "
 	f(known+"auth_required: true, auth_optional: true}]", "routes[0].auth_optional: must be false if auth_required is true, got true")
+	f(known+"stream_requests: true, buffer_requests: true}]", "routes[0].buffer_requests: must be false if stream_requests is true")
 	f(known+"require: {scope: a}}]", "routes[0].require: needs auth_required: true")
 	f(known+"auth_required: true, require: {}}]", "routes[0].require.scope: must name a scope unless claims does, got nothing")
 	f(known+`auth_required: true, require: {claims: {team: ""}}}]`, `routes[0].require.claims.team: must name a claim and one or more values, got []`)

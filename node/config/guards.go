@@ -78,7 +78,7 @@ func isHarmlessKey(key string) bool {
 	case "name", "openapi", "resource_metadata":
 		return true // they describe the route
 	case "timeout_ms", "idle_timeout_ms", "retry", "balance", "hash_by", "breaker", "connections", "health_check",
-		"stream_requests", "compress":
+		"stream_requests", "buffer_requests", "compress":
 		return true // they decide how messages are delivered
 	}
 	return false

@@ -231,10 +231,8 @@ func (a *admission) reserveMemoryUntilSent(bytes int, resp *response) error {
 	return nil
 }
 
-// canEverReserve reports whether the request could get this many more bytes if no other request held any.
-func (a *admission) canEverReserve(bytes int) bool {
-	return a.memory+bytes <= a.budgets.memory.Limit().PerClient
-}
+// reservable returns how many more bytes the request could get if no other request held any.
+func (a *admission) reservable() int { return a.budgets.memory.Limit().PerClient - a.memory }
 
 // releaseMemory returns all that reserveMemory has taken.
 func (a *admission) releaseMemory() {

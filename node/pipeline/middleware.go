@@ -136,7 +136,7 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 // ReserveResponse implements [middleware.Gateway]. If the response exceeds a client's whole share of
 // server.max_buffered_bytes, the error is a 500 and not a 503, because a retry would not help.
 func (req *request) ReserveResponse(size int) error {
-	if !req.admission.canEverReserve(size) {
+	if size > req.admission.reservable() {
 		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+
 			"and one client can use a quarter of it", maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 	}

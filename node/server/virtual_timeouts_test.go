@@ -392,3 +392,23 @@ func TestDrainingNodeAcceptsWebSocket(t *testing.T) {
 		}
 	})
 }
+
+// The upstream has no part in a slow upload, and the upload does not count toward timeout_ms.
+func TestBufferedUploadHoldsNoWorker(t *testing.T) {
+	t.Parallel()
+	inBubble(t, nil, func(b *bubble) {
+		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", buffer_requests: true, timeout_ms: 200}]`)
+		conn, r := g.dial("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n")
+		defer conn.Close()
+
+		for range 10 {
+			time.Sleep(time.Second)
+			if b.received.Load() > 0 {
+				b.Fatal("the upstream got the request during the upload")
+			}
+			_, err := conn.Write(make([]byte, 10_000))
+			b.must(err)
+		}
+		b.must(g.readResponse(r, http.StatusOK).Body.Close())
+	})
+}

@@ -29,6 +29,7 @@ func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 		`name: reports, methods: [GET], hosts: [127.0.0.1]`: 200,
 		`retry: {attempts: 2}, balance: round_robin`:        200,
 		`stream_requests: true, idle_timeout_ms: 60000`:     200,
+		`buffer_requests: true`:                             200,
 		`breaker: {failures: 9}, connections: {max: 99}`:    200,
 		`compress: true, trailing_slash: remove`:            200,
 		`deny: [], rate_limit: off, request_headers: off`:   200,
