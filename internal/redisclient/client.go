@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -66,6 +67,9 @@ type Client struct {
 	mode     string // see [Config.Mode]
 	addrs    string // the configured addresses, for error messages
 	resolver *dns.Resolver
+
+	// generation is raised to retire all connections. Each finishes its current call, and is then replaced.
+	generation *atomic.Int64
 }
 
 // DialFunc opens a connection.
@@ -95,7 +99,8 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		StaleDelay:             staleDNSDelay,
 		DistrustAfterDialError: true,
 	})
-	client, err := connect(cfg, dial, resolver)
+	generation := new(atomic.Int64)
+	client, err := connect(cfg, dial, resolver, generation)
 	if err != nil {
 		resolver.Close()
 		return nil, err
@@ -109,6 +114,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		mode:            cfg.Mode,
 		addrs:           strings.Join(cfg.addresses(), ", "),
 		resolver:        resolver,
+		generation:      generation,
 	}, nil
 }
 
@@ -138,7 +144,9 @@ func (c *Client) LookupFailure() string {
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
 // connect returns the go-redis client for the configured mode.
-func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.UniversalClient, error) {
+func connect(
+	cfg Config, dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64,
+) (redis.UniversalClient, error) {
 	encryption, err := cfg.TLS.config()
 	if err != nil {
 		return nil, err
@@ -161,7 +169,7 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		Password:                 string(cfg.Password),
 		SentinelUsername:         cfg.SentinelUsername,
 		SentinelPassword:         string(cfg.SentinelPassword),
-		Dialer:                   safeDialer(dial, resolver, encryption, timeout),
+		Dialer:                   safeDialer(dial, resolver, generation, encryption, timeout),
 		TLSConfig:                encryption,
 		MaxRetries:               -1,
 		DialerRetries:            1,
@@ -199,9 +207,12 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 }
 
 // safeDialer wraps dial. Its connections use TLS if encryption is not nil, reject replies that are too large, and are
-// closed when their host name is gone.
-func safeDialer(dial DialFunc, resolver *dns.Resolver, encryption *tls.Config, timeout time.Duration) DialFunc {
+// closed when their host name is gone. They leave the pool once generation has changed.
+func safeDialer(
+	dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64, encryption *tls.Config, timeout time.Duration,
+) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		dialedIn := generation.Load()
 		conn, err := dial(ctx, network, addr)
 		if err != nil {
 			return nil, err
@@ -219,10 +230,15 @@ func safeDialer(dial DialFunc, resolver *dns.Resolver, encryption *tls.Config, t
 		}
 
 		checked := &replyChecker{Conn: conn}
-		if isSocket {
-			return &socketConn{Conn: checked, socket: socket, isTLS: encryption != nil}, nil
+		if !isSocket {
+			return checked, nil // only in tests
 		}
-		return checked, nil
+		return &socketConn{
+			Conn:      checked,
+			socket:    socket,
+			isTLS:     encryption != nil,
+			isRetired: func() bool { return generation.Load() != dialedIn },
+		}, nil
 	}
 }
 

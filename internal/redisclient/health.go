@@ -97,6 +97,9 @@ type HealthOptions struct {
 //     node has reconnected, the next probe is sent at once. If that cannot connect, it is repeated for two seconds.
 //  4. While it is closed, it sends one probe per second. That detects data loss and an outage without traffic, and
 //     measures the [RoundTrip].
+//  5. If Redis refuses calls, for example because it is full, each recovery attempt uses new connections. Its address
+//     may have passed to another server, which the old connections would never reach. A connection that works has no
+//     maximum age: the nodes would move at different times, and count on two servers meanwhile.
 type Health struct {
 	HealthOptions
 
@@ -400,6 +403,12 @@ func (h *Health) Run(ctx context.Context) {
 func (h *Health) Recover(ctx context.Context) bool {
 	h.state.Store(halfOpen)
 
+	// Retire the connections now, and not when an attempt fails. Otherwise, those that are opened during the backoff
+	// could stay with the old server.
+	if h.hasRefusedCall() {
+		h.client.generation.Add(1)
+	}
+
 	var err error
 	for i := 0; i < probesToClose && err == nil; i++ {
 		err = h.probeOnce(ctx)
@@ -425,6 +434,15 @@ func (h *Health) Recover(ctx context.Context) bool {
 	h.state.Store(closed)
 	h.sync(ctx, Recovered)
 	return true
+}
+
+// hasRefusedCall reports whether the latest error of the outage is a reply to a call. A refused login does not count:
+// after a change of the password, the old connections are the only ones that work.
+func (h *Health) hasRefusedCall() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	return isReply(h.failures.cause) && !redis.IsAuthError(h.failures.cause)
 }
 
 // noteFailedRecovery records why a recovery attempt has failed, and reports whether that is worth logging. It is if

@@ -122,8 +122,9 @@ func (c *Client) Listen(ctx context.Context, channel string, log zerolog.Logger,
 	}
 }
 
-// subscribe runs one subscription for [Client.Listen], until it fails or ctx is canceled.
+// subscribe runs one subscription for [Client.Listen], until it fails, its connection is retired, or ctx is canceled.
 func (c *Client) subscribe(ctx context.Context, channel string, receive func(message string)) error {
+	generation := c.generation.Load()
 	subscription := c.Subscribe(ctx, channel)
 	defer subscription.Close()
 
@@ -137,7 +138,7 @@ func (c *Client) subscribe(ctx context.Context, channel string, receive func(mes
 	receive("")
 
 	hasPinged := false
-	for {
+	for c.generation.Load() == generation {
 		// Detect a dead connection: if nothing arrives for subscriptionPing, send a PING. If the next read times out
 		// too, the subscription has failed.
 		received, err := subscription.ReceiveTimeout(ctx, subscriptionPing)
@@ -158,6 +159,7 @@ func (c *Client) subscribe(ctx context.Context, channel string, receive func(mes
 			receive(message.Payload)
 		}
 	}
+	return nil
 }
 
 // subscriptionPing is how long a subscription can be silent before it is tested with a ping.

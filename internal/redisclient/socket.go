@@ -25,6 +25,7 @@ type socketConn struct {
 	socket     syscall.Conn
 	isTLS      bool
 	hasWritten atomic.Bool // whether the connection has sent a command
+	isRetired  func() bool // whether it is from an earlier generation, see [Client]
 }
 
 // Write implements [net.Conn].
@@ -35,6 +36,12 @@ func (c *socketConn) Write(b []byte) (int, error) {
 
 // SyscallConn implements [syscall.Conn].
 func (c *socketConn) SyscallConn() (syscall.RawConn, error) {
+	// go-redis has no call that empties its pool. But it replaces a connection that fails this check, before it has
+	// sent anything, so no call fails.
+	if c.isRetired() {
+		return nil, net.ErrClosed
+	}
+
 	if c.isTLS && !c.hasWritten.Load() {
 		// A TLS 1.3 server sends session tickets after the handshake. go-redis would see these unread bytes when it
 		// peeks at an unused connection, and discard the connection as broken. So consume them with a short read. No

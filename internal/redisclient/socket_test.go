@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -23,7 +24,7 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 
 	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
 	defer resolver.Close()
-	dial := safeDialer(new(net.Dialer).DialContext, resolver, nil, testutil.Timeout)
+	dial := safeDialer(new(net.Dialer).DialContext, resolver, new(atomic.Int64), nil, testutil.Timeout)
 	client, err := dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)

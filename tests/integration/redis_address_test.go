@@ -1,0 +1,162 @@
+package integration
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// movingRedis is an address that can pass from one server to another, as a Kubernetes Service can, and a client for it.
+type movingRedis struct {
+	t         *testing.T
+	old, next *harness.Redis
+	move      func() // sends new connections to next
+
+	client *redisclient.Client
+	health *redisclient.Health // does not run, so the test makes each recovery attempt
+}
+
+func startMovingRedis(t *testing.T, hasTLS bool) *movingRedis {
+	t.Helper()
+	harness.Require(t, "an address that passes to another Redis", "redis-server")
+
+	c := redisclient.DefaultConfig()
+	start := func() (server *harness.Redis, addr string) {
+		server = harness.StartRedisServer(t, testutil.Ports(t, 1)[0])
+		return server, server.Addr
+	}
+	if hasTLS {
+		requireRedisSetting(t, "Redis over TLS", "tls-port")
+		certificate, key := testutil.WriteCertificate(t, t.TempDir(), "redis")
+		c.TLS = redisclient.TLSConfig{Enabled: true, CAFile: certificate}
+		start = func() (server *harness.Redis, addr string) {
+			ports := testutil.Ports(t, 2)
+			server = harness.StartRedisServer(t, ports[0], "--tls-port", strconv.Itoa(ports[1]),
+				"--tls-auth-clients", "no", "--tls-cert-file", certificate, "--tls-key-file", key)
+			return server, testutil.Loopback(ports[1])
+		}
+	}
+
+	old, oldAddr := start()
+	next, nextAddr := start()
+	relay := harness.StartRelay(t, oldAddr)
+	c.Addrs = []string{relay.Addr}
+	client := newRedisClient(t, c)
+
+	return &movingRedis{
+		t:      t,
+		old:    old,
+		next:   next,
+		move:   func() { relay.SetTarget(nextAddr) },
+		client: client,
+		health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return 0 }}),
+	}
+}
+
+// openBreaker reports the error of call until Redis counts as down.
+func (m *movingRedis) openBreaker(call func() error) {
+	m.t.Helper()
+	for range redisclient.FailuresToOpen {
+		m.health.Report(call())
+	}
+	if m.health.IsAvailable() {
+		m.t.Fatal("the breaker is still closed")
+	}
+}
+
+func (m *movingRedis) write() error { return m.client.Incr(m.t.Context(), "writes").Err() }
+
+// writeOnEveryConn writes once on each connection that the pool can hold, and returns how many writes have failed.
+func (m *movingRedis) writeOnEveryConn() (failed int) {
+	for range redisclient.MaxConns {
+		conn := m.client.UniversalClient.(*redis.Client).Conn()
+		defer conn.Close() // only at the end, so that the next write needs another connection
+
+		err := conn.Incr(m.t.Context(), "writes").Err()
+		if err != nil {
+			failed++
+		}
+	}
+	return failed
+}
+
+func TestClientLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
+	t.Parallel()
+	for name, hasTLS := range map[string]bool{"TCP": false, "TLS": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := startMovingRedis(t, hasTLS)
+
+			m.old.Configure("maxmemory", "1")
+			m.openBreaker(m.write)
+			if m.health.Recover(t.Context()) {
+				t.Fatal("a full Redis counts as available")
+			}
+			m.writeOnEveryConn() // these connections are newer than the last attempt
+
+			m.move()
+			if !m.health.Recover(t.Context()) {
+				t.Fatalf("the recovery has failed: %s", m.health.Failure())
+			}
+			if failed := m.writeOnEveryConn(); failed > 0 {
+				t.Errorf("%d connections have stayed with the old server", failed)
+			}
+		})
+	}
+}
+
+func TestSubscriptionLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
+	t.Parallel()
+	m := startMovingRedis(t, false)
+	hasSubscriber := func(server *harness.Redis) func() bool {
+		return func() bool { return server.Client.Publish(t.Context(), m.client.Prefix+"news", "hello").Val() == 1 }
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var listening sync.WaitGroup
+	listening.Go(func() { m.client.Listen(ctx, "news", zerolog.Nop(), func(string) {}) })
+	defer listening.Wait()
+	defer cancel()
+	testutil.Eventually(t, "the old server has the subscription", hasSubscriber(m.old))
+
+	m.old.Configure("maxmemory", "1")
+	m.openBreaker(m.write)
+	m.move()
+	m.health.Recover(t.Context())
+	testutil.Eventually(t, "the new server has the subscription", hasSubscriber(m.next))
+}
+
+// Only a refused call is a reason for new connections. Nodes that moved for any other would split the counts.
+func TestClientStaysWithRedisThatAcceptsWrites(t *testing.T) {
+	t.Parallel()
+	for name, fail := range map[string]func(m *movingRedis) error{
+		"connection error": func(*movingRedis) error { return redis.ErrClosed },
+		"changed password": func(m *movingRedis) error {
+			m.old.Configure("requirepass", "new")
+			return m.old.Client.Do(m.t.Context(), "auth", "old").Err()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := startMovingRedis(t, false)
+			m.writeOnEveryConn()
+
+			m.openBreaker(func() error { return fail(m) })
+			m.move()
+			if !m.health.Recover(t.Context()) {
+				t.Fatalf("the recovery has failed: %s", m.health.Failure())
+			}
+			if keys := m.next.Client.DBSize(t.Context()).Val(); keys > 0 {
+				t.Errorf("the new server has %d keys, want none", keys)
+			}
+		})
+	}
+}
