@@ -1,11 +1,12 @@
 package harness
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Require skips a test that needs programs which are not installed. part says in plain words what
@@ -49,11 +50,7 @@ func RequireRealRedis(tb testing.TB, part string) {
 // CI=true the test fails instead: CI must run everything.
 func NotRun(tb testing.TB, part, reason string) {
 	tb.Helper()
-	line := fmt.Sprintf("NOT RUN: %s (%s)", part, reason)
-	if os.Getenv("CI") == "true" {
-		tb.Fatal(line)
-	}
-	tb.Skip(line)
+	testutil.NotRun(tb, part, reason)
 }
 
 // RequireRelease skips a test of what `make build` and `make release` have built, if RELEASE_BINARY does not name the

@@ -1,6 +1,8 @@
 package testutil
 
 import (
+	"fmt"
+	"os"
 	"runtime"
 	"testing"
 )
@@ -17,4 +19,15 @@ func RequireLinux(tb testing.TB, feature string) {
 func RequireDisconnectDetection(tb testing.TB) {
 	tb.Helper()
 	RequireLinux(tb, "the detection of clients that disconnect while they wait")
+}
+
+// NotRun skips a test that this machine cannot run, or fails it with CI=true. It is harness.NotRun for the packages
+// that cannot import the harness.
+func NotRun(tb testing.TB, part, reason string) {
+	tb.Helper()
+	line := fmt.Sprintf("NOT RUN: %s (%s)", part, reason)
+	if os.Getenv("CI") == "true" {
+		tb.Fatal(line)
+	}
+	tb.Skip(line)
 }
