@@ -39,3 +39,17 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise, a node could never join again once its network has begun to drop AAAA queries.
+func TestPeersAreFoundInPartialAnswer(t *testing.T) {
+	t.Parallel()
+	answered := netip.MustParseAddr("10.0.0.1")
+	unconfirmed := netip.MustParseAddr("fd00::1")
+
+	got, err := lookup(t.Context(), "b.test:1", func(context.Context, string) ([]netip.Addr, error) {
+		return []netip.Addr{answered, unconfirmed}, &dns.PartialError{Answered: []netip.Addr{answered}}
+	})
+	if len(got) != 1 || got[0].Addr() != answered || err == nil {
+		t.Errorf("got %v and %v, want only %s and an error", got, err, answered)
+	}
+}

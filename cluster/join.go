@@ -324,7 +324,7 @@ func isAddr(peer string) bool {
 	return err == nil
 }
 
-// lookup returns all addresses of a host:port.
+// lookup returns all addresses of a host:port. With an error, it returns those that DNS has answered nevertheless.
 func lookup(ctx context.Context, peer string, resolve dns.LookupFunc) ([]netip.AddrPort, error) {
 	host, port, err := splitPeer(peer)
 	if err != nil {
@@ -339,12 +339,13 @@ func lookup(ctx context.Context, peer string, resolve dns.LookupFunc) ([]netip.A
 	defer cancel()
 	ips, err := resolve(ctx, host)
 	if err != nil {
-		return nil, fmt.Errorf("cannot look up %q: %w", host, err)
+		ips = dns.Answered(err)
+		err = fmt.Errorf("cannot look up %q: %w", host, err)
 	}
 
 	out := make([]netip.AddrPort, 0, len(ips))
 	for _, ip := range ips {
 		out = append(out, netip.AddrPortFrom(ip.Unmap(), port))
 	}
-	return out, nil
+	return out, err
 }

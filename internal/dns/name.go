@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -35,6 +36,7 @@ type Name struct {
 	state   State
 	running chan struct{} // closed when the current lookup finishes; nil if none is running
 
+	source    string               // the fully qualified name that state.Addrs are from, if it is known
 	owners    map[netip.Addr]owner // of state.Addrs
 	successes int                  // counts the successful lookups
 	doubts    doubts
@@ -52,8 +54,8 @@ type doubts struct {
 
 // State is what is known about a [Name].
 type State struct {
-	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. They must not
-	// be modified.
+	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. A partial
+	// answer updates the family that it has. They must not be modified.
 	Addrs []netip.Addr
 	// Err says why the name does not resolve. It is nil after a successful lookup, and before the first has finished.
 	Err error
@@ -139,15 +141,19 @@ func (n *Name) run() {
 func (n *Name) lookUp() {
 	// The lookup gets no timeout of its own, because that could cut off the resolver's retries. For example, the
 	// resolver only asks its second name server after 5 s.
+	ctx, queries := withQueryLog(n.ctx)
 	n.resolver.lookups <- struct{}{}
-	addrs, err := n.resolver.options.Lookup(n.ctx, n.host)
+	addrs, err := n.resolver.options.Lookup(ctx, n.host)
 	<-n.resolver.lookups
 	if err == nil && len(addrs) == 0 {
 		err = errors.New("no addresses found")
 	}
+	if err == nil {
+		err = n.mergeIfPartial(addrs, queries)
+	}
 
 	if err == nil {
-		n.recordSuccess(addrs)
+		n.recordSuccess(addrs, queries.source())
 	} else {
 		n.recordFailure(err)
 	}
@@ -165,7 +171,56 @@ func (n *Name) lookUp() {
 	}
 }
 
-func (n *Name) recordSuccess(addrs []netip.Addr) {
+// mergeIfPartial returns a [*PartialError] if addrs lack a previous address whose query has failed. It then updates the
+// other address family, so that a name can move even if one of its two queries never works again.
+func (n *Name) mergeIfPartial(addrs []netip.Addr, queries *queryLog) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	var unconfirmed []netip.Addr
+	for _, addr := range n.state.Addrs {
+		if !slices.Contains(addrs, addr) && queries.hasFailed(n.source, addr) {
+			unconfirmed = append(unconfirmed, addr)
+		}
+	}
+	if len(unconfirmed) == 0 {
+		return nil
+	}
+
+	// The addresses from another search domain are those of another host.
+	err := &PartialError{host: n.host, fqdn: n.source, unconfirmed: unconfirmed[0]}
+	if queries.source() == n.source {
+		err.Answered = addrs
+		n.state.Addrs = slices.Concat(addrs, unconfirmed)
+	}
+	return err
+}
+
+// PartialError is the error of a lookup that has found addresses, although the query for a previous address has failed.
+type PartialError struct {
+	// Answered are the addresses of the other family, which DNS has just confirmed. There may be none.
+	Answered []netip.Addr
+
+	host        string
+	fqdn        string
+	unconfirmed netip.Addr
+}
+
+func (e *PartialError) Error() string {
+	return fmt.Sprintf("lookup %s: the query for %s that returned %s has failed", e.host, e.fqdn, e.unconfirmed.Unmap())
+}
+
+// Answered returns the addresses that a failed lookup has confirmed, see [PartialError]. It is for callers that do not
+// use the last known addresses.
+func Answered(err error) []netip.Addr {
+	partial, isPartial := errors.AsType[*PartialError](err)
+	if !isPartial {
+		return nil
+	}
+	return partial.Answered
+}
+
+func (n *Name) recordSuccess(addrs []netip.Addr, source string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -174,6 +229,7 @@ func (n *Name) recordSuccess(addrs []netip.Addr) {
 	wasUnconfirmed := n.state.Err != nil || time.Since(n.state.StartedAt) >= overdueLookup
 
 	n.setAddrsLocked(addrs, nil)
+	n.source = source
 	n.successes++
 	n.doubts = doubts{}
 

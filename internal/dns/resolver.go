@@ -20,7 +20,18 @@
 //     stopped container on to another name server, so the result can be a timeout or SERVFAIL. But it does say which
 //     container has an address now.
 //
+// # Partial answers
+//
+// A lookup sends an A and an AAAA query for each search domain, and Go's resolver skips those that fail. So a lost
+// query could leave only addresses without a route, or those of a wildcard in a later search domain. Therefore a lookup
+// counts as failed if it lacks a previous address, and the query that had returned this address is lost or gets an
+// error. Other queries may fail, because some networks never answer AAAA, or never answer for one of their search
+// domains.
+//
 // # Trade-offs
+//
+// The first lookup has nothing to compare with, and accepts a partial answer. So does every lookup that goes through
+// the C library, as on macOS.
 //
 // A new owner can be reached for some seconds, and for as long as lookups fail and no reverse lookup names it. Dropping
 // an address when a connection fails would not prevent that, because the owner can change between two requests. It
@@ -143,7 +154,7 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	return r.lookUp(ctx, r.sharedName(host), mayUsePrevious)
 }
 
-// lookUp implements Lookup. Unless mayUsePrevious is set, it returns addresses only after a successful lookup.
+// lookUp implements Lookup. Unless mayUsePrevious is set, it returns only what the latest lookup has confirmed.
 func (r *Resolver) lookUp(ctx context.Context, name *Name, mayUsePrevious bool) ([]netip.Addr, error) {
 	name.markUsed()
 	done := name.Refresh(0)
@@ -170,7 +181,7 @@ func (r *Resolver) lookUp(ctx context.Context, name *Name, mayUsePrevious bool) 
 
 	state := name.State()
 	if state.Err != nil && !mayUsePrevious {
-		return nil, state.Err
+		return Answered(state.Err), state.Err
 	}
 	return state.Addrs, state.Err
 }

@@ -10,14 +10,22 @@ import (
 // System asks the machine's resolver, whose own timeouts limit the lookup. Its error is "no such host" only if the name
 // servers have said so for every search domain.
 func System(ctx context.Context, host string) ([]netip.Addr, error) {
-	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	return lookUpWith(ctx, host, dialNameServer)
+}
+
+// lookUpWith implements System. dial connects to a name server.
+func lookUpWith(ctx context.Context, host string, dial DialFunc) ([]netip.Addr, error) {
+	dial = logQueries(ctx, dial)
+
+	lenient := &net.Resolver{Dial: dial}
+	addrs, err := lenient.LookupNetIP(ctx, "ip", host)
 	if !isNotFound(err) {
 		return addrs, err
 	}
 
 	// That error can hide a failure for one of the search domains. StrictErrors reveals it, but would also fail lookups
 	// that can succeed, so it only confirms the answer.
-	strict := &net.Resolver{StrictErrors: true, Dial: dialNameServer}
+	strict := &net.Resolver{StrictErrors: true, Dial: dial}
 	return strict.LookupNetIP(ctx, "ip", host)
 }
 

@@ -1,0 +1,238 @@
+package dns
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// zone is what a fake name server does with each query, such as "b.shop.test. A". A value is a list of addresses, or
+// one of the constants below. Other queries get an answer without addresses.
+type zone map[string]string
+
+const (
+	lost     = "lost"
+	servfail = "SERVFAIL"
+	refused  = "REFUSED"
+	nxdomain = "NXDOMAIN"
+	overTCP  = "over TCP " // before another value: the response on UDP is truncated
+	cutOff   = "cut off"   // the connection is closed before the last byte
+	blocked  = "blocked"   // no TCP connection can be opened
+
+	shopA    = "b.shop.test. A"
+	shopAAAA = "b.shop.test. AAAA"
+	corpA    = "b.corp.test. A"
+	corpAAAA = "b.corp.test. AAAA"
+)
+
+// respond returns the response to a query, or nil if it is lost.
+func (z zone) respond(query []byte, isTCP bool) []byte {
+	var message dnsmessage.Message
+	_ = message.Unpack(query)
+	message.Response = true
+	message.RecursionAvailable = true
+	asked := message.Questions[0]
+
+	key := asked.Name.String() + " " + strings.TrimPrefix(asked.Type.String(), "Type")
+	value, needsTCP := strings.CutPrefix(z[key], overTCP)
+	message.Truncated = needsTCP // also on TCP, as if there were more than 64 KiB of addresses
+
+	// A name server need not preserve the case.
+	message.Questions[0].Name = dnsmessage.MustNewName(strings.ToUpper(asked.Name.String()))
+
+	switch {
+	case needsTCP && !isTCP:
+		// The response has only its flag.
+	case value == lost:
+		return nil
+	case value == servfail:
+		message.RCode = dnsmessage.RCodeServerFailure
+	case value == refused:
+		message.RCode = dnsmessage.RCodeRefused
+	case value == nxdomain:
+		message.RCode = dnsmessage.RCodeNameError
+	case value != cutOff:
+		for text := range strings.FieldsSeq(value) {
+			message.Answers = append(message.Answers, addressRecord(asked, netip.MustParseAddr(text)))
+		}
+	}
+
+	response, _ := message.Pack()
+	if isTCP {
+		response = append(binary.BigEndian.AppendUint16(nil, uint16(len(response))), response...)
+	}
+	if isTCP && value == cutOff {
+		return response[:len(response)-1]
+	}
+	return response
+}
+
+func addressRecord(asked dnsmessage.Question, addr netip.Addr) dnsmessage.Resource {
+	header := dnsmessage.ResourceHeader{Name: asked.Name, Class: asked.Class}
+	if addr.Is4() {
+		return dnsmessage.Resource{Header: header, Body: &dnsmessage.AResource{A: addr.As4()}}
+	}
+	return dnsmessage.Resource{Header: header, Body: &dnsmessage.AAAAResource{AAAA: addr.As16()}}
+}
+
+// dial connects to a name server for one query. A lost query times out at once, so that no test waits.
+func (z zone) dial(ctx context.Context, network, _ string) (net.Conn, error) {
+	query := make([]byte, 1500)
+
+	if network == "tcp" {
+		if z[shopA] == overTCP+blocked {
+			return nil, &net.OpError{Op: "dial", Net: network, Err: os.ErrDeadlineExceeded}
+		}
+
+		client, server := net.Pipe()
+		go func() {
+			defer server.Close()
+			n, _ := server.Read(query)
+			_, _ = server.Write(z.respond(query[lengthPrefix:n], true))
+		}()
+		return client, nil
+	}
+
+	server, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	client, err := dialNameServer(ctx, "udp", server.LocalAddr().String())
+	if err != nil {
+		return nil, errors.Join(err, server.Close())
+	}
+
+	go func() {
+		defer server.Close()
+		n, from, _ := server.ReadFrom(query)
+		response := z.respond(query[:n], false)
+		if response == nil {
+			_ = client.SetReadDeadline(time.Unix(1, 0))
+			return
+		}
+		_, _ = server.WriteTo(response, from)
+	}()
+	return client, nil
+}
+
+// useSearchDomains makes Go's resolver search shop.test, and then corp.test. It takes them only from /etc/resolv.conf.
+func useSearchDomains(t *testing.T) {
+	t.Helper()
+	t.Setenv("GODEBUG", "netdns=go")
+
+	path := filepath.Join(t.TempDir(), "resolv.conf")
+	err := os.WriteFile(path, []byte("nameserver 127.0.0.1\nsearch shop.test corp.test\noptions timeout:30\n"), 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	testutil.BindMount(t, path, "/etc/resolv.conf")
+}
+
+// nameAfter returns the name "b" after one lookup in each zone. It has no lookups in the background.
+func nameAfter(t *testing.T, zones ...zone) *Name {
+	t.Helper()
+	var current zone
+	r := NewResolver(Options{Lookup: func(ctx context.Context, host string) ([]netip.Addr, error) {
+		return lookUpWith(ctx, host, current.dial)
+	}})
+	t.Cleanup(r.Close)
+
+	name := &Name{resolver: r, host: "b", onUpdate: func() {}, ctx: r.ctx, owners: map[netip.Addr]owner{}}
+	for _, current = range zones {
+		<-name.Refresh(0)
+	}
+	return name
+}
+
+func sorted(addrs []netip.Addr) string {
+	var texts []string
+	for _, addr := range addrs {
+		texts = append(texts, addr.Unmap().String())
+	}
+	slices.Sort(texts)
+	return strings.Join(texts, " ")
+}
+
+func TestPartialAnswers(t *testing.T) {
+	testutil.WithOwnMounts(t, "DNS with search domains", func(t *testing.T) {
+		useSearchDomains(t)
+
+		// f compares the addresses after the last zone, followed by "error" if its lookup has failed.
+		f := func(name, want string, zones ...zone) {
+			t.Run(name, func(t *testing.T) {
+				state := nameAfter(t, zones...).State()
+				got := sorted(state.Addrs)
+				if state.Err != nil {
+					got += " error"
+				}
+				if got != want {
+					t.Errorf("got %q (%v), want %q", got, state.Err, want)
+				}
+			})
+		}
+		ipv4 := zone{shopA: "10.0.0.1"}
+		dualStack := zone{shopA: "10.0.0.1", shopAAAA: "fd00::1"}
+
+		for _, fault := range []string{lost, servfail, refused, overTCP + lost, overTCP + servfail, overTCP + cutOff} {
+			noA := zone{shopA: fault, shopAAAA: "fd00::1"}
+			f("A is "+fault, "10.0.0.1 fd00::1 error", dualStack, noA, noA)
+			f("AAAA is "+fault, "10.0.0.1 fd00::1 error", dualStack, zone{shopA: "10.0.0.1", shopAAAA: fault})
+
+			wildcard := zone{shopA: fault, shopAAAA: fault, corpA: "10.9.9.9", corpAAAA: "fd00::9"}
+			f("the search domain is "+fault, "10.0.0.1 error", ipv4, wildcard, wildcard)
+			f("the search domain is back after "+fault, "10.0.0.2", ipv4, wildcard, zone{shopA: "10.0.0.2"})
+
+			f("the name moves, and AAAA is always "+fault, "10.0.0.2",
+				zone{shopA: "10.0.0.1", shopAAAA: fault},
+				zone{shopA: "10.0.0.2", shopAAAA: fault})
+			f("the name moves to a later search domain, and AAAA is always "+fault, "10.0.0.2",
+				zone{shopA: "10.0.0.1", shopAAAA: fault},
+				zone{shopA: nxdomain, shopAAAA: fault, corpA: "10.0.0.2", corpAAAA: fault})
+			f("the name moves, and AAAA has begun to be "+fault, "10.0.0.2 fd00::1 error",
+				dualStack,
+				zone{shopA: "10.0.0.2", shopAAAA: fault})
+			f("the name moves, and an earlier search domain is always "+fault, "10.0.0.2",
+				zone{shopA: fault, shopAAAA: fault, corpA: "10.0.0.1"},
+				zone{shopA: fault, shopAAAA: fault, corpA: "10.0.0.2"})
+		}
+
+		f("TCP is blocked", "10.0.0.1 fd00::1 error", dualStack, zone{shopA: overTCP + blocked, shopAAAA: "fd00::1"})
+		f("only A is lost before a wildcard", "10.0.0.1 error", ipv4, zone{shopA: lost, corpA: "10.9.9.9"})
+		f("a later search domain has the same address", "10.0.0.1", ipv4, zone{shopA: lost, corpA: "10.0.0.1"})
+		f("the name loses IPv4", "fd00::1", dualStack, zone{shopAAAA: "fd00::1"})
+		f("the name moves to IPv6 before a wildcard", "fd00::1", ipv4, zone{shopAAAA: "fd00::1", corpA: "10.9.9.9"})
+		f("the name moves to a later search domain", "10.0.0.2", dualStack, zone{corpA: "10.0.0.2"})
+		f("the name moves to an earlier search domain", "10.0.0.1", zone{corpA: "10.0.0.2"}, ipv4)
+		f("the answers rotate", "10.0.0.3 10.0.0.4",
+			zone{shopA: "10.0.0.1 10.0.0.2"},
+			zone{shopA: "10.0.0.3 10.0.0.4"})
+		f("the answers rotate over TCP", "10.0.0.2",
+			zone{shopA: overTCP + "10.0.0.1"},
+			zone{shopA: overTCP + "10.0.0.2"})
+
+		t.Run("a caller that distrusts old addresses gets the answered ones", func(t *testing.T) {
+			name := nameAfter(t, dualStack, zone{shopA: "10.0.0.2", shopAAAA: lost})
+
+			const mayUsePrevious = false
+			addrs, err := name.resolver.lookUp(t.Context(), name, mayUsePrevious)
+			got := fmt.Sprint(sorted(addrs), "; ", err)
+			want := "10.0.0.2; lookup b: the query for b.shop.test. that returned fd00::1 has failed"
+			if got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
+	})
+}
