@@ -31,7 +31,7 @@ type Config struct {
 	SecretIsBase64 bool `yaml:"secret_is_base64" needs:"secret"`
 	// PublicKeyFile contains PEM public keys or certificates. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
-	PublicKeyFile string `yaml:"public_key_file" is:"file grant placeholder"`
+	PublicKeyFile string `yaml:"public_key_file" is:"file watched grant placeholder"`
 	// JWKSURL is the URL of a JSON Web Key Set (RFC 7517). It is fetched every 5 min, and whenever a token has an
 	// unknown kid, at most every 10 s.
 	JWKSURL string `yaml:"jwks_url" is:"grant placeholder"`

@@ -355,9 +355,9 @@ type TLSConfig struct {
 	// CAFile is a PEM file with the certificate authorities to trust. If it is empty, the system's are used.
 	CAFile string `yaml:"ca_file" is:"file"`
 	// CertFile is a PEM file with the client certificate. If it is empty, the client sends none.
-	CertFile string `yaml:"cert_file" is:"file"`
+	CertFile string `yaml:"cert_file" is:"file watched"`
 	// KeyFile is a PEM file with the private key for CertFile.
-	KeyFile string `yaml:"key_file" is:"file"`
+	KeyFile string `yaml:"key_file" is:"file watched"`
 	// ServerName is the name to expect in the server's certificate. It defaults to the host in the address.
 	ServerName string `yaml:"server_name"`
 }

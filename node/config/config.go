@@ -17,6 +17,7 @@
 //	nullable*     It can be written without a value, because that grants nothing. So can a whole local section.
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
+//	watched       It names a file whose changes take effect without a reload, so it must not be mounted on its own.
 //	identity      It tells routes apart, so it has no default.
 //	global        It replaces the top-level section of the same name, so it has no default.
 //	defaults      It has defaults for other sections, which need not fit each of them.
@@ -139,8 +140,8 @@ type Server struct {
 
 // Certificate names the PEM files of a certificate and its key. Changed files are reloaded automatically.
 type Certificate struct {
-	CertFile string `yaml:"cert_file" is:"file"`
-	KeyFile  string `yaml:"key_file" is:"file"`
+	CertFile string `yaml:"cert_file" is:"file watched"`
+	KeyFile  string `yaml:"key_file" is:"file watched"`
 }
 
 // CORS configures the CORS headers. It is off if AllowOrigins is empty.

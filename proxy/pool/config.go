@@ -170,8 +170,8 @@ type TLSConfig struct {
 	// The file is read again at each reload.
 	CAFile string `yaml:"ca_file" is:"file"`
 	// CertFile and KeyFile are the client certificate, see [certfile.Reloader].
-	CertFile string `yaml:"cert_file" is:"file"`
-	KeyFile  string `yaml:"key_file" is:"file"`
+	CertFile string `yaml:"cert_file" is:"file watched"`
+	KeyFile  string `yaml:"key_file" is:"file watched"`
 	// ServerName is the expected name in the certificate. The default is the host of the URL.
 	ServerName string `yaml:"server_name"`
 }

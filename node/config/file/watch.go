@@ -20,9 +20,9 @@ const (
 // Watch calls changed after each change of a configuration file or its api_keys_file, until ctx is canceled. It also
 // calls changed once at the start, because the files may have changed since they were read.
 //
-// It polls the contents. That works on every file system, and for a file that is edited, replaced, mounted alone or
-// behind the symbolic links of a ConfigMap. Comparing size and modification time would not be enough, because Nix gives
-// all files the same time.
+// It polls the contents. That works on every file system, and for a file that is edited, replaced, or behind the
+// symbolic links of a ConfigMap; but see [IsMountPoint]. Comparing size and modification time would not be enough,
+// because Nix gives all files the same time.
 func Watch(ctx context.Context, path string, changed func()) {
 	var last Contents
 	keysPath := ""
