@@ -25,7 +25,7 @@ type application struct {
 func TestApplications(t *testing.T) {
 	t.Parallel()
 	settings := documentedSettings(t)
-	for _, a := range []application{webDAV(), subversion(), gitServer(), registry(), django(), notebook()} {
+	for _, a := range []application{webDAV(), subversion(), gitServer(), registry(), django(), djangoUnderGunicorn(), notebook()} {
 		route, found := settings[a.name]
 		if !found {
 			t.Errorf("docs/guides/applications.md does not have %q", a.name)
