@@ -159,7 +159,9 @@ func (b *backend) addFault(f fault) {
 		return
 	}
 
-	time.AfterFunc(f.from, func() {
+	// A row's first request can arrive exactly when the fault begins. If both timers fired at the same instant, Go's
+	// scheduler would decide whether that request still finds its connection open.
+	time.AfterFunc(f.from-time.Nanosecond, func() {
 		b.sim.mu.Lock()
 		defer b.sim.mu.Unlock()
 
