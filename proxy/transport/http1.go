@@ -93,6 +93,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 
 		c := pooled.Conn().(*conn)
 		if c.lifetime.isOver() {
+			c.lifetime.prepareClose()
 			conns.CloseConn(pooled)
 			continue
 		}

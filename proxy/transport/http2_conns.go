@@ -80,6 +80,7 @@ func (c *http2Conn) hasEnded() bool {
 // closeIfTooOld makes a connection whose lifetime is over close after its last stream.
 func (c *http2Conn) closeIfTooOld() {
 	if isClosed(c.opened) && c.err == nil && c.lifetime.isOver() {
+		c.lifetime.prepareClose()
 		c.client.Close()
 	}
 }

@@ -75,7 +75,7 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 
 func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if err != nil {
+	if err != nil && !isTimeout(err) { // net/http interrupts its own read after each HTTP/1.1 request
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		select {
@@ -86,14 +86,15 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// startHTTP2 returns the options for a server, and the error with which its first connection ends.
-func startHTTP2(t *testing.T, handler http.HandlerFunc) (Options, <-chan error) {
+// startServer returns the options for a server, and the error with which its first connection ends.
+func startServer(t *testing.T, handler http.HandlerFunc) (Options, <-chan error) {
 	t.Helper()
 	server := httptest.NewUnstartedServer(handler)
 	listener := watchedListener{server.Listener, make(chan error, 1)}
 	server.Listener = listener
 	server.Config.Protocols = new(http.Protocols)
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Config.Protocols.SetHTTP1(true)
 	server.Start()
 	t.Cleanup(server.Close)
 	return optionsFor(listener.Addr()), listener.readErr
@@ -102,7 +103,7 @@ func startHTTP2(t *testing.T, handler http.HandlerFunc) (Options, <-chan error) 
 // Each NTLM request needs a connection of its own. After a normal close, each would keep a local port in TIME_WAIT.
 func TestSingleUseHTTP2ConnectionEndsWithReset(t *testing.T) {
 	t.Parallel()
-	options, ended := startHTTP2(t, func(http.ResponseWriter, *http.Request) {})
+	options, ended := startServer(t, func(http.ResponseWriter, *http.Request) {})
 	req := get("/")
 	req.Header.Set("Authorization", "NTLM abc")
 	if result := NewHTTP2(options).RoundTrip(t.Context(), req, new(fasthttp.Response)); result.Status != http.StatusOK {
@@ -113,11 +114,35 @@ func TestSingleUseHTTP2ConnectionEndsWithReset(t *testing.T) {
 	}
 }
 
+func TestFailedConnectionEndsWithReset(t *testing.T) {
+	t.Parallel()
+	for name, newTransport := range map[string]func(Options) Transport{"HTTP1": NewHTTP1, "HTTP2": NewHTTP2} {
+		t.Run(name, func(t *testing.T) {
+			options, ended := startServer(t, func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			})
+			transport := newTransport(options)
+			defer transport.Close()
+
+			req := get("/")
+			req.IsRetry = true
+			for range 2 { // the second request finds that the connection has failed
+				transport.RoundTrip(t.Context(), req, new(fasthttp.Response))
+			}
+
+			err := <-ended
+			if !errors.Is(err, syscall.ECONNRESET) {
+				t.Errorf("the connection has ended with %v, want a reset", err)
+			}
+		})
+	}
+}
+
 func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	wasReset := make(chan struct{})
-	options, ended := startHTTP2(t, func(_ http.ResponseWriter, r *http.Request) {
+	options, ended := startServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		cancel()
 		<-r.Context().Done()
 		close(wasReset)
@@ -133,7 +158,7 @@ func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
 
 func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
 	t.Parallel()
-	options, _ := startHTTP2(t, func(http.ResponseWriter, *http.Request) {})
+	options, _ := startServer(t, func(http.ResponseWriter, *http.Request) {})
 	ctx, cancel := context.WithCancel(t.Context())
 	dial := options.Dial
 	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
@@ -152,7 +177,7 @@ func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
 // connection.
 func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 	t.Parallel()
-	options, _ := startHTTP2(t, func(w http.ResponseWriter, r *http.Request) {
+	options, _ := startServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/stream" {
 			_ = http.NewResponseController(w).Flush()
 			<-r.Context().Done()

@@ -52,8 +52,12 @@ func (l *lifetime) recordFailure(isRetry bool) {
 	} else {
 		l.maxAge.CompareAndSwap(int64(MaxConnAge), int64(maxFailedConnAge))
 	}
+}
 
-	if l.isOver() {
-		resetOnClose(l.socket) // clients can provoke failures, and so could use up the local ports
+// prepareClose must be called before a connection is closed because its lifetime is over. After a failure, the
+// connection is then reset. Failures can end each connection once a second, which would use up the local ports.
+func (l *lifetime) prepareClose() {
+	if l.maxAge.Load() < int64(MaxConnAge) {
+		resetOnClose(l.socket)
 	}
 }
