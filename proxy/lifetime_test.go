@@ -231,22 +231,33 @@ func TestFailuresShortenTheLifetime(t *testing.T) {
 		})
 	})
 
-	t.Run("a gRPC status in the trailers counts", func(t *testing.T) {
-		runService(t, "h2c", func(s *service) {
-			s.switchToNewPod(func(w http.ResponseWriter, _ *http.Request) {
-				w.Header().Set("Content-Type", "application/grpc")
-				_ = http.NewResponseController(w).Flush()
-				w.Header().Set(http.TrailerPrefix+"Grpc-Status", "14")
-			})
-			if s.isServed(s.Context(), 0) {
-				s.Fatal("the broken pod has served a request")
-			}
+	afterHeader := func(name, scheme string, fail http.HandlerFunc) {
+		t.Run(name+" after the header, "+scheme, func(t *testing.T) {
+			runService(t, scheme, func(s *service) {
+				s.configure(func(c *UpstreamConfig) { c.IdleTimeoutMS = 500 })
+				s.switchToNewPod(func(w http.ResponseWriter, r *http.Request) {
+					w.Header().Set("Content-Type", "application/grpc")
+					_ = http.NewResponseController(w).Flush()
+					time.Sleep(time.Millisecond)
+					fail(w, r)
+				})
+				if s.isServed(s.Context(), 0) {
+					s.Fatal("the broken pod has served a request")
+				}
 
-			s.switchToNewPod(healthyPod)
-			if failed := s.countFailures(3, time.Second); failed > 0 {
-				s.Errorf("%d requests have failed after the pod has left", failed)
-			}
+				s.switchToNewPod(healthyPod)
+				if failed := s.countFailures(3, time.Second); failed > 0 {
+					s.Errorf("%d requests have failed after the pod has left", failed)
+				}
+			})
 		})
+	}
+	for _, scheme := range []string{"http", "h2c"} {
+		afterHeader("a stall", scheme, hangingPod)
+		afterHeader("an abort", scheme, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	}
+	afterHeader("a gRPC status", "h2c", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set(http.TrailerPrefix+"Grpc-Status", "14")
 	})
 }
 
@@ -288,24 +299,36 @@ func TestHangingPodIsLeft(t *testing.T) {
 	const never = time.Hour
 	f("timeout_ms", testCase{timeoutMS: 500, deadline: never, patience: never, wantAfter: time.Second})
 	f("deadline", testCase{timeoutMS: 120_000, deadline: time.Second / 5, patience: never, wantAfter: time.Second})
+	f("clients cancel just before their deadline",
+		testCase{timeoutMS: 120_000, deadline: time.Second / 5, patience: time.Second/5 - 1, wantAfter: time.Second})
 	f("clients give up", testCase{timeoutMS: 120_000, deadline: never, patience: 2 * time.Second, wantAfter: 3 * time.Second})
 	f("clients wait", testCase{timeoutMS: 120_000, deadline: never, patience: never, wantAfter: time.Minute})
 }
 
-// Type-ahead clients cancel most of their requests.
+// Type-ahead clients cancel most of their requests, and the readers of event streams all of them.
 func TestCanceledRequestsKeepTheHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	runService(t, "h2c", func(s *service) {
-		s.switchToNewPod(hangingPod)
-		for client := range 20 {
-			ctx, cancel := context.WithCancel(s.Context())
-			time.AfterFunc(300*time.Millisecond, cancel)
-			s.isServed(ctx, client)
-		}
-		if s.handshakes() != 1 {
-			s.Errorf("got %d handshakes, want 1", s.handshakes())
-		}
-	})
+	for name, handler := range map[string]http.HandlerFunc{
+		"before the header": hangingPod,
+		"after the header": func(w http.ResponseWriter, r *http.Request) {
+			_ = http.NewResponseController(w).Flush()
+			hangingPod(w, r)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runService(t, "h2c", func(s *service) {
+				s.switchToNewPod(handler)
+				for client := range 20 {
+					ctx, cancel := context.WithCancel(s.Context())
+					time.AfterFunc(300*time.Millisecond, cancel)
+					s.isServed(ctx, client)
+				}
+				if s.handshakes() != 1 {
+					s.Errorf("got %d handshakes, want 1", s.handshakes())
+				}
+			})
+		})
+	}
 }
 
 func TestRequestsMoveWithinAMinute(t *testing.T) {

@@ -17,8 +17,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// minAbandonedWait is how long a client must have waited before it gives up, for that to count as a timeout of an HTTP/2
-// connection. Clients often give up before the gateway does. But they also cancel requests that they no longer need.
+// minAbandonedWait tells a client that gives up on a slow server from one that no longer needs its response. If it has
+// waited this long, or for half of its time, its request counts as a timeout of the HTTP/2 connection. The second case
+// is for gRPC clients, which cancel a call at their deadline, often just before the gateway does.
 const minAbandonedWait = time.Second
 
 // ErrRequestTooLarge is the [Result.Err] for the outcome [RequestTooLarge].
@@ -98,7 +99,7 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	hasFailed := result.Outcome != Answered || result.Status >= fasthttp.StatusInternalServerError
 	if hasFailed {
 		waited := remaining - connectTime - time.Until(req.Deadline)
-		wasCanceledEarly := errors.Is(ctx.Err(), context.Canceled) && waited < minAbandonedWait
+		wasCanceledEarly := errors.Is(ctx.Err(), context.Canceled) && waited < min(minAbandonedWait, remaining/2)
 		if !wasCanceledEarly {
 			stream.conn.lifetime.recordFailure(req.IsRetry)
 		}
@@ -121,13 +122,13 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 // being sent.
 type http2Stream struct {
 	*h2.ClientStream
+	ctx          context.Context // of the round trip
 	conn         *http2Conn
 	upload       *upload // nil unless the request has a streamed or large body
 	idleTimeout  time.Duration
 	stopWatching func() bool // stops watching the round trip's context
 
 	dependsOnClient bool // the upload reads from the client, and not from memory
-	isRetry         bool // see [Request.IsRetry]
 }
 
 // receive reads the header of a response, and its body if that is small.
@@ -196,10 +197,22 @@ func (s *http2Stream) Read(p []byte) (int, error) {
 	for {
 		_ = s.SetReadDeadline(time.Now().Add(s.idleTimeout))
 		n, err := s.ClientStream.Read(p)
-		if n > 0 || !isTimeout(err) || !s.isUploadActive() {
-			return n, err
+		if n == 0 && isTimeout(err) && s.isUploadActive() {
+			continue
 		}
+
+		// Clients routinely cancel streams, which says nothing about the server.
+		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(s.ctx.Err(), context.Canceled) {
+			s.recordLateFailure()
+		}
+		return n, err
 	}
+}
+
+// recordLateFailure records a failure after the response header. No further try can follow it.
+func (s *http2Stream) recordLateFailure() {
+	const isRetry = false
+	s.conn.lifetime.recordFailure(isRetry)
 }
 
 // isUploadActive reports whether the request body has made progress within the idle timeout.
@@ -216,7 +229,7 @@ func (s *http2Stream) CopyTrailers(to *fasthttp.ResponseHeader) {
 	s.ClientStream.CopyTrailers(to)
 
 	if grpc.HTTPStatus(to) >= fasthttp.StatusInternalServerError {
-		s.conn.lifetime.recordFailure(s.isRetry)
+		s.recordLateFailure()
 	}
 }
 

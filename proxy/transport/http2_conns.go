@@ -168,7 +168,7 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 	}
 
 	stream.Client = req.Client
-	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout, isRetry: req.IsRetry}, nil
+	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout, ctx: ctx}, nil
 }
 
 // connect dials the upstream and starts HTTP/2. It sets c.client or c.err, and then closes c.opened. DialTimeout
