@@ -243,13 +243,14 @@ func (c *Client) receiveFrame() error {
 	return nil
 }
 
-// closeIfIdle stops accepting requests if there is no stream, or if a write has failed. It reports whether the
-// connection is closing.
+// closeIfIdle stops accepting requests if there is no stream, or if a write has failed. It reports whether it has.
 func (c *Client) closeIfIdle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.closing = c.closing || len(c.streams) == 0 || c.err != nil
-	return c.closing
+
+	isIdle := len(c.streams) == 0 || c.err != nil
+	c.closing = c.closing || isIdle
+	return isIdle
 }
 
 // handle processes one frame from the server. Frames for a closed stream are ignored, because nobody waits for that

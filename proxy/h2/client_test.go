@@ -334,6 +334,28 @@ func FuzzClient(f *testing.F) {
 	})
 }
 
+// The idle timeout can expire just as a request begins, and the connection can be closed to further requests before its
+// reader notices that.
+func TestLateIdleTimeoutSparesAStream(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		here, there := net.Pipe()
+		defer there.Close()
+		go func() { _, _ = io.Copy(io.Discard, there) }()
+		c := NewClient(here, testLimits)
+		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
+		defer s.Close()
+		c.Close()
+		synctest.Wait()
+
+		_ = here.SetReadDeadline(time.Now())
+		s.SetHeaderDeadline(time.Now().Add(time.Second))
+		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); errors.Is(err, ErrConnectionEnded) {
+			t.Errorf("got %v, want the stream to wait for its response", err)
+		}
+	})
+}
+
 // Some servers abort their open streams when they receive GOAWAY.
 func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
 	t.Parallel()
