@@ -324,7 +324,7 @@ func isAddr(peer string) bool {
 	return err == nil
 }
 
-// lookup returns all addresses of a host:port. With an error, it returns those that DNS has answered nevertheless.
+// lookup returns all addresses of a host:port. After a partial answer, it returns the confirmed ones with the error.
 func lookup(ctx context.Context, peer string, resolve dns.LookupFunc) ([]netip.AddrPort, error) {
 	host, port, err := splitPeer(peer)
 	if err != nil {

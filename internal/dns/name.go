@@ -55,7 +55,7 @@ type doubts struct {
 // State is what is known about a [Name].
 type State struct {
 	// Addrs are from the last successful lookup, even if Err is set, less those that were removed since. A partial
-	// answer updates the family that it has. They must not be modified.
+	// answer replaces the addresses of the family that was answered. They must not be modified.
 	Addrs []netip.Addr
 	// Err says why the name does not resolve. It is nil after a successful lookup, and before the first has finished.
 	Err error
@@ -149,11 +149,11 @@ func (n *Name) lookUp() {
 		err = errors.New("no addresses found")
 	}
 	if err == nil {
-		err = n.mergeIfPartial(addrs, queries)
+		addrs, err = n.addUnconfirmed(addrs, queries)
 	}
 
-	if err == nil {
-		n.recordSuccess(addrs, queries.source())
+	if err == nil || len(Answered(err)) > 0 {
+		n.recordAnswer(addrs, queries.source(), err)
 	} else {
 		n.recordFailure(err)
 	}
@@ -171,9 +171,9 @@ func (n *Name) lookUp() {
 	}
 }
 
-// mergeIfPartial returns a [*PartialError] if addrs lack a previous address whose query has failed. It then updates the
-// other address family, so that a name can move even if one of its two queries never works again.
-func (n *Name) mergeIfPartial(addrs []netip.Addr, queries *queryLog) error {
+// addUnconfirmed returns addrs, followed by the previous addresses whose query has failed. If there are such addresses,
+// it also returns a [*PartialError].
+func (n *Name) addUnconfirmed(addrs []netip.Addr, queries *queryLog) ([]netip.Addr, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -184,16 +184,16 @@ func (n *Name) mergeIfPartial(addrs []netip.Addr, queries *queryLog) error {
 		}
 	}
 	if len(unconfirmed) == 0 {
-		return nil
+		return addrs, nil
 	}
 
-	// The addresses from another search domain are those of another host.
-	err := &PartialError{host: n.host, fqdn: n.source, unconfirmed: unconfirmed[0]}
-	if queries.source() == n.source {
-		err.Answered = addrs
-		n.state.Addrs = slices.Concat(addrs, unconfirmed)
+	// The addresses from another search domain belong to another host.
+	if queries.source() != n.source {
+		addrs = nil
 	}
-	return err
+
+	err := &PartialError{Answered: addrs, host: n.host, fqdn: n.source, unconfirmed: unconfirmed[0]}
+	return slices.Concat(addrs, unconfirmed), err
 }
 
 // PartialError is the error of a lookup that has found addresses, although the query for a previous address has failed.
@@ -207,7 +207,7 @@ type PartialError struct {
 }
 
 func (e *PartialError) Error() string {
-	return fmt.Sprintf("lookup %s: the query for %s that returned %s has failed", e.host, e.fqdn, e.unconfirmed.Unmap())
+	return fmt.Sprintf("lookup %s: a query for %s has failed, keeping %s", e.host, e.fqdn, e.unconfirmed.Unmap())
 }
 
 // Answered returns the addresses that a failed lookup has confirmed, see [PartialError]. It is for callers that do not
@@ -220,7 +220,9 @@ func Answered(err error) []netip.Addr {
 	return partial.Answered
 }
 
-func (n *Name) recordSuccess(addrs []netip.Addr, source string) {
+// recordAnswer records a lookup that has confirmed addresses. err is nil or a [*PartialError]. A partial answer ends the
+// doubts too, so that a name can move even if one of its two queries never works again.
+func (n *Name) recordAnswer(addrs []netip.Addr, source string, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -228,7 +230,7 @@ func (n *Name) recordSuccess(addrs []netip.Addr, source string) {
 	// stay open, because some name servers return a different subset of the addresses each time.
 	wasUnconfirmed := n.state.Err != nil || time.Since(n.state.StartedAt) >= overdueLookup
 
-	n.setAddrsLocked(addrs, nil)
+	n.setAddrsLocked(addrs, err)
 	n.source = source
 	n.successes++
 	n.doubts = doubts{}

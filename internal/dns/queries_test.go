@@ -11,11 +11,15 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/dns/dnsmessage"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -166,6 +170,58 @@ func sorted(addrs []netip.Addr) string {
 	return strings.Join(texts, " ")
 }
 
+// With lost AAAA queries, a lookup takes much longer than a client of Redis waits for a connection.
+func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const fqdn = "redis."
+		var hasMoved atomic.Bool
+		r := NewResolver(Options{
+			DistrustAfterDialError: true,
+			StaleDelay:             50 * time.Millisecond,
+			Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				log := ctx.Value(queryLogKey{}).(*queryLog)
+				log.lastFQDN = fqdn
+				if !hasMoved.Load() {
+					return []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}, nil
+				}
+
+				deadline.Sleep(ctx, 10*time.Second)
+				log.isAnswered[question{fqdn: fqdn, recordType: dnsmessage.TypeAAAA}] = false
+				return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
+			},
+		})
+		defer r.Close()
+
+		dialer := r.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
+			if hasMoved.Load() && addr != "10.0.0.2:6379" {
+				return nil, syscall.ECONNREFUSED
+			}
+			return newFakeConn("10.0.0.2"), nil
+		})
+		dial := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			_, err := dialer(ctx, "tcp", "redis:6379")
+			return err
+		}
+
+		beforeErr := dial()
+		hasMoved.Store(true)
+		if movedErr := dial(); beforeErr != nil || movedErr == nil {
+			t.Fatalf("got %v before the move and %v right after it", beforeErr, movedErr)
+		}
+
+		time.Sleep(time.Minute)
+		for range 20 {
+			if err := dial(); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+	})
+}
+
 func TestPartialAnswers(t *testing.T) {
 	testutil.WithOwnMounts(t, "DNS with search domains", func(t *testing.T) {
 		useSearchDomains(t)
@@ -229,7 +285,7 @@ func TestPartialAnswers(t *testing.T) {
 			const mayUsePrevious = false
 			addrs, err := name.resolver.lookUp(t.Context(), name, mayUsePrevious)
 			got := fmt.Sprint(sorted(addrs), "; ", err)
-			want := "10.0.0.2; lookup b: the query for b.shop.test. that returned fd00::1 has failed"
+			want := "10.0.0.2; lookup b: a query for b.shop.test. has failed, keeping fd00::1"
 			if got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
