@@ -70,6 +70,8 @@ type Client struct {
 
 	// generation is raised to retire all connections. Each finishes its current call, and is then replaced.
 	generation *atomic.Int64
+	// connectAgain returns another client for the same Redis, with connections of its own.
+	connectAgain func() (redis.UniversalClient, error)
 }
 
 // DialFunc opens a connection.
@@ -100,7 +102,8 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		DistrustAfterDialError: true,
 	})
 	generation := new(atomic.Int64)
-	client, err := connect(cfg, dial, resolver, generation)
+	open := func() (redis.UniversalClient, error) { return connect(cfg, dial, resolver, generation) }
+	client, err := open()
 	if err != nil {
 		resolver.Close()
 		return nil, err
@@ -115,7 +118,25 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		addrs:           strings.Join(cfg.addresses(), ", "),
 		resolver:        resolver,
 		generation:      generation,
+		connectAgain:    open,
 	}, nil
+}
+
+// replaceConns retires all connections, but only if a new one works. After a change of the password, or at Redis's
+// maxclients, the old connections are the only ones that do.
+func (c *Client) replaceConns(ctx context.Context) {
+	other, err := c.connectAgain()
+	if err != nil {
+		return // as after a failed ping; the caller reports why the old connections fail
+	}
+	defer other.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
+	defer cancel()
+
+	if other.Ping(ctx).Err() == nil {
+		c.generation.Add(1)
+	}
 }
 
 // Close closes all connections, and cancels running DNS lookups.

@@ -406,7 +406,7 @@ func (h *Health) Recover(ctx context.Context) bool {
 	// Retire the connections now, and not when an attempt fails. Otherwise, those that are opened during the backoff
 	// could stay with the old server.
 	if h.hasRefusedCall() {
-		h.client.generation.Add(1)
+		h.client.replaceConns(ctx)
 	}
 
 	var err error
@@ -436,13 +436,12 @@ func (h *Health) Recover(ctx context.Context) bool {
 	return true
 }
 
-// hasRefusedCall reports whether the latest error of the outage is a reply to a call. A refused login does not count:
-// after a change of the password, the old connections are the only ones that work.
+// hasRefusedCall reports whether the latest error of the outage is a reply from Redis.
 func (h *Health) hasRefusedCall() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	return isReply(h.failures.cause) && !redis.IsAuthError(h.failures.cause)
+	return isReply(h.failures.cause)
 }
 
 // noteFailedRecovery records why a recovery attempt has failed, and reports whether that is worth logging. It is if

@@ -39,7 +39,8 @@ func (w *watched) Sync(_ context.Context, event Event) {
 func newWatched(random func() float64, probe func() error) *watched {
 	start := time.Now()
 	now := func() int64 { return int64(time.Since(start)) + 1 }
-	client := &Client{Timeout: testTimeout, generation: new(atomic.Int64)}
+	client := &Client{Timeout: testTimeout}
+	client.connectAgain = func() (redis.UniversalClient, error) { return nil, redis.ErrClosed }
 	w := &watched{Health: NewHealth(client, HealthOptions{Now: now, Rand: random})}
 	w.probe = func(context.Context) (bool, error) { return false, probe() }
 	w.Watch(w)

@@ -137,26 +137,31 @@ func TestSubscriptionLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 // Only a refused call is a reason for new connections. Nodes that moved for any other would split the counts.
 func TestClientStaysWithRedisThatAcceptsWrites(t *testing.T) {
 	t.Parallel()
-	for name, fail := range map[string]func(m *movingRedis) error{
-		"connection error": func(*movingRedis) error { return redis.ErrClosed },
-		"changed password": func(m *movingRedis) error {
-			m.old.Configure("requirepass", "new")
-			return m.old.Client.Do(m.t.Context(), "auth", "old").Err()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			m := startMovingRedis(t, false)
-			m.writeOnEveryConn()
+	m := startMovingRedis(t, false)
+	m.writeOnEveryConn()
 
-			m.openBreaker(func() error { return fail(m) })
-			m.move()
-			if !m.health.Recover(t.Context()) {
-				t.Fatalf("the recovery has failed: %s", m.health.Failure())
-			}
-			if keys := m.next.Client.DBSize(t.Context()).Val(); keys > 0 {
-				t.Errorf("the new server has %d keys, want none", keys)
-			}
-		})
+	m.openBreaker(func() error { return redis.ErrClosed })
+	m.move()
+	if !m.health.Recover(t.Context()) {
+		t.Fatalf("the recovery has failed: %s", m.health.Failure())
+	}
+	if keys := m.next.Client.DBSize(t.Context()).Val(); keys > 0 {
+		t.Errorf("the new server has %d keys, want none", keys)
+	}
+}
+
+// After a change of the password, only the old connections work.
+func TestClientKeepsConnectionsThatItCannotReplace(t *testing.T) {
+	t.Parallel()
+	m := startMovingRedis(t, false)
+	m.writeOnEveryConn()
+
+	m.old.Configure("requirepass", "new")
+	m.old.Configure("maxmemory", "1")
+	m.openBreaker(m.write)
+	m.old.Configure("maxmemory", "0")
+
+	if !m.health.Recover(t.Context()) {
+		t.Errorf("the recovery has failed: %s", m.health.Failure())
 	}
 }
