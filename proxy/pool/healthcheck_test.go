@@ -243,9 +243,9 @@ func TestHealthWithoutChecks(t *testing.T) {
 		config := Config{Address: Address{Host: "10.0.0.1", Port: 80}, Breaker: new(breaker.DefaultConfig())}
 		b := (*m.Upstream("", config).Backends())[0]
 		expect(Unknown, "")
-		b.Done(Ticket{}, &transport.Result{Outcome: transport.DialFailed, Err: errors.New("refused")}, 0)
+		b.Done(Ticket{}, &transport.Result{Outcome: transport.DialFailed, Err: errors.New("refused")}, 0, FailureContext{})
 		expect(Unreachable, "refused")
-		b.Done(Ticket{}, &transport.Result{Outcome: transport.Answered, Status: 200}, 0)
+		b.Done(Ticket{}, &transport.Result{Outcome: transport.Answered, Status: 200}, 0, FailureContext{})
 		expect(Healthy, "refused")
 		time.Sleep(2 * time.Minute)
 		expect(Unknown, "refused")
