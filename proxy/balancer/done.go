@@ -39,15 +39,15 @@ func verdictOf(result *transport.Result) verdict {
 // Done reports the result of the attempt that Pick has begun. took is the duration of that attempt, and elapsed is the
 // duration of the whole request so far.
 func (r *Request) Done(result *transport.Result, took, elapsed time.Duration) {
-	c := r.current
+	backend := r.current
 	v := verdictOf(result)
 
 	// Tell the circuit breaker.
 	var failure pool.FailureContext
 	if v >= appError {
-		failure = r.describeFailure(c)
+		failure = r.describeFailure(backend)
 	}
-	counted := c.Done(r.ticket, result, elapsed, failure)
+	counted := backend.Done(r.ticket, result, elapsed, failure)
 
 	// The rest helps to choose a backend. Skip it if there is no other one, or if the attempt says nothing about this
 	// one.
@@ -57,49 +57,49 @@ func (r *Request) Done(result *transport.Result, took, elapsed time.Duration) {
 		return
 	}
 
-	if r.set.isCompared(c) {
+	if r.set.isCompared(backend) {
 		now := r.Balancer.options.Now()
-		c.record.addTrouble(v, now)
+		backend.record.addTrouble(v, now)
 		r.recordLatency(v, result, took, now)
 	}
 
-	c.record.hasSucceeded.Store(v <= redirected)
+	backend.record.hasSucceeded.Store(v <= redirected)
 
 	// Do not extend the streak after a failure that counts fully for the breaker. The breaker needs several failures in
 	// a row to open and to tell the other nodes, and it would not see them if requests stayed away.
 	if counted != breaker.Failure {
-		c.record.addToStreak(v, r.Balancer.options.Now)
+		backend.record.addToStreak(v, r.Balancer.options.Now)
 	}
 }
 
-// describeFailure returns what the circuit breaker of c needs to know from the route to judge a failure.
-func (r *Request) describeFailure(c *Backend) pool.FailureContext {
+// describeFailure returns what the circuit breaker of the backend needs to know from the route to judge a failure.
+func (r *Request) describeFailure(backend *Backend) pool.FailureContext {
 	// Do not count a failed retry against a backup. The request has already failed elsewhere, so it may be one that
 	// fails everywhere. A backup often has no successful requests to show that it works, so such failures would open
 	// its breaker, and it would be unavailable when other clients need it.
-	isRetryAtBackup := r.tries > 1 && c.upstream.IsBackup
+	isRetryAtBackup := r.tries > 1 && backend.upstream.IsBackup
 
 	return pool.FailureContext{
 		IsExcused: isRetryAtBackup || r.IgnoresFailures,
-		IsOutlier: r.isOutlier(c),
-		HasBackup: r.hasUsableBackup(c),
+		IsOutlier: r.isOutlier(backend),
+		HasBackup: r.hasUsableBackup(backend),
 	}
 }
 
-// isOutlier reports whether c is an outlier: the other backends get the same kind of requests, and have recently
-// served theirs without a failure. Then c is to blame for its failures, because a client that provokes failures would
+// isOutlier reports whether the backend is an outlier: the other backends get the same kind of requests, and have recently
+// served theirs without a failure. Then the backend is to blame for its failures, because a client that provokes failures would
 // cause them on the other backends too.
 //
 // The comparison needs evenly spread requests, so the result is false with hashing, with weights, and for a backup.
 // Other backends that are down or are backups are left out.
-func (r *Request) isOutlier(c *Backend) bool {
-	if options := &r.Balancer.options; options.Policy == Hash || options.HasWeights || c.upstream.IsBackup {
+func (r *Request) isOutlier(backend *Backend) bool {
+	if options := &r.Balancer.options; options.Policy == Hash || options.HasWeights || backend.upstream.IsBackup {
 		return false
 	}
 
 	hasOthers := false
 	for _, other := range r.set.all {
-		if other == c || other.upstream.IsBackup || !other.IsUp() {
+		if other == backend || other.upstream.IsBackup || !other.IsUp() {
 			continue
 		}
 		if !other.ServesAll() {
@@ -110,11 +110,11 @@ func (r *Request) isOutlier(c *Backend) bool {
 	return hasOthers
 }
 
-// hasUsableBackup reports whether a backup could take over from c. If all backups are down, cutting c off would only
+// hasUsableBackup reports whether a backup could take over from the backend. If all backups are down, cutting the backend off would only
 // lose the requests that it still serves.
-func (r *Request) hasUsableBackup(c *Backend) bool {
+func (r *Request) hasUsableBackup(backend *Backend) bool {
 	isUsableBackup := func(other *Backend) bool {
 		return other.upstream.IsBackup && other.IsHealthy() && !other.Breaker.IsOpen()
 	}
-	return !c.upstream.IsBackup && slices.ContainsFunc(r.set.all, isUsableBackup)
+	return !backend.upstream.IsBackup && slices.ContainsFunc(r.set.all, isUsableBackup)
 }
