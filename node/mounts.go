@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
-// warnAboutMountedFiles logs each watched file that is mounted on its own. Nothing else would tell an operator why a new
-// configuration or a renewed certificate has no effect.
+// warnAboutMountedFiles logs each watched file that is mounted on its own. Nothing else would tell an operator why a
+// new configuration or a renewed certificate has no effect.
 func (n *Node) warnAboutMountedFiles(contents file.Contents, cfg *config.Config) {
 	watched := slices.Collect(maps.Values(strictyaml.ValuesIn(cfg, "watched")))
 	if n.options.Text == nil {

@@ -21,8 +21,8 @@ const maxLimitedTime = time.Minute
 // hasSharedAccount reports whether all clients share one account at an upstream of the route, and another upstream
 // could help when that account reaches its rate limit.
 func (c UpstreamConfig) hasSharedAccount(upstream WeightedURL) bool {
-	// A credential in the route's rules goes to every upstream, so after a 429 the others would hit the same rate limit.
-	// These rules therefore only count if there is a backup, which is meant to take over.
+	// A credential in the route's rules goes to every upstream, so after a 429 the others would hit the same rate
+	// limit. These rules therefore only count if there is a backup, which is meant to take over.
 	var routeRules rewrite.Rules[secret.String]
 	if slices.ContainsFunc(c.urls(), func(w WeightedURL) bool { return w.Backup }) {
 		routeRules = c.RequestHeaders

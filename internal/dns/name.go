@@ -220,8 +220,8 @@ func Answered(err error) []netip.Addr {
 	return partial.Answered
 }
 
-// recordAnswer records a lookup that has confirmed addresses. err is nil or a [*PartialError]. A partial answer ends the
-// doubts too, so that a name can move even if one of its two queries never works again.
+// recordAnswer records a lookup that has confirmed addresses. err is nil or a [*PartialError]. A partial answer ends
+// the doubts too, so that a name can move even if one of its two queries never works again.
 func (n *Name) recordAnswer(addrs []netip.Addr, source string, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

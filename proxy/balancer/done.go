@@ -72,7 +72,7 @@ func (r *Request) Done(result *transport.Result, took, elapsed time.Duration) {
 	}
 }
 
-// describeFailure returns what the circuit breaker of the backend needs to know from the route to judge a failure.
+// describeFailure returns what a backend's circuit breaker needs to know from the route to judge a failure.
 func (r *Request) describeFailure(backend *Backend) pool.FailureContext {
 	// Do not count a failed retry against a backup. The request has already failed elsewhere, so it may be one that
 	// fails everywhere. A backup often has no successful requests to show that it works, so such failures would open
@@ -86,9 +86,9 @@ func (r *Request) describeFailure(backend *Backend) pool.FailureContext {
 	}
 }
 
-// isOutlier reports whether the backend is an outlier: the other backends get the same kind of requests, and have recently
-// served theirs without a failure. Then the backend is to blame for its failures, because a client that provokes failures would
-// cause them on the other backends too.
+// isOutlier reports whether a backend is an outlier: the others get the same kind of requests, and have recently served
+// theirs without a failure. It is then to blame for its failures, because a client that provokes failures would cause
+// them on the others too.
 //
 // The comparison needs evenly spread requests, so the result is false with hashing, with weights, and for a backup.
 // Other backends that are down or are backups are left out.
@@ -110,8 +110,8 @@ func (r *Request) isOutlier(backend *Backend) bool {
 	return hasOthers
 }
 
-// hasUsableBackup reports whether a backup could take over from the backend. If all backups are down, cutting the backend off would only
-// lose the requests that it still serves.
+// hasUsableBackup reports whether a backup could take over from a backend. If all backups are down, cutting the backend
+// off would only lose the requests that it still serves.
 func (r *Request) hasUsableBackup(backend *Backend) bool {
 	isUsableBackup := func(other *Backend) bool {
 		return other.upstream.IsBackup && other.IsHealthy() && !other.Breaker.IsOpen()
