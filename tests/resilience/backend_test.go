@@ -24,6 +24,7 @@ type reply struct {
 	status int // 0: something that is not HTTP
 	takes  time.Duration
 	isLast bool // the backend closes the connection afterwards
+	isLost bool // the backend closes the connection instead
 }
 
 func (r reply) encode() []byte {
@@ -41,7 +42,10 @@ func (r reply) encode() []byte {
 // errorReply is the quick answer of a backend that does not work on the request.
 func errorReply(status int) reply { return reply{status: status, takes: time.Millisecond} }
 
-var noReply = reply{status: 200, takes: time.Hour}
+var (
+	noReply   = reply{status: 200, takes: time.Hour}
+	lostReply = reply{takes: time.Millisecond, isLost: true}
+)
 
 // capacity limits how much a backend can do. The zero value sets no limit.
 type capacity struct {
@@ -210,7 +214,7 @@ func (b *backend) serve(conn net.Conn) {
 	for header.Read(reader) == nil {
 		b.setIdle(conn, false)
 		reply := b.accept(&header)
-		if !deadline.Sleep(b.sim.t.Context(), reply.takes) {
+		if !deadline.Sleep(b.sim.t.Context(), reply.takes) || reply.isLost {
 			return
 		}
 

@@ -43,14 +43,16 @@ type setting func(*proxy.UpstreamConfig)
 
 // traffic is a group of clients that send requests at random times.
 type traffic struct {
-	rate      float64 // requests per second; 0: 30
-	burst     int     // how many requests arrive together; 0: one
-	addresses int     // 0: 5,000
-	isOneURL  bool
-	postShare float64
-	reply     reply   // 0: a 200 after about 40 ms
-	longShare float64 // of the requests take a hundred times as long
-	from, to  time.Duration
+	rate        float64 // requests per second; 0: 30
+	burst       int     // how many requests arrive together; 0: one
+	addresses   int     // 0: 5,000
+	isOneURL    bool
+	postShare   float64
+	reply       reply   // 0: a 200 after about 40 ms
+	longShare   float64 // of the requests take a hundred times as long
+	brokenShare float64 // of the requests go to one URL that responds with 502
+	nodes       []int   // see request
+	from, to    time.Duration
 }
 
 // result describes the requests of the users.
@@ -134,6 +136,7 @@ func (c traffic) draw(random *rand.Rand, group int) (requests []request) {
 				method: "GET",
 				path:   fmt.Sprintf("/%d/%d", group, len(requests)),
 				reply:  cmp.Or(c.reply, drawUsualReply(random)),
+				nodes:  c.nodes,
 			}
 			if c.isOneURL {
 				r.path = fmt.Sprintf("/%d", group)
@@ -143,6 +146,10 @@ func (c traffic) draw(random *rand.Rand, group int) (requests []request) {
 			}
 			if c.longShare > 0 && random.Float64() < c.longShare {
 				r.reply.takes *= 100
+			}
+			if c.brokenShare > 0 && random.Float64() < c.brokenShare {
+				r.path = "/broken"
+				r.reply = errorReply(502)
 			}
 			requests = append(requests, r)
 		}
@@ -189,10 +196,13 @@ func (r result) backupLoad() float64 {
 	return r.per100(func(o outcome) int { return o.backupAttempts })
 }
 
-// firstShare is the percentage of requests that the first backend gets.
-func (r result) firstShare() float64 {
-	return r.percent(func(o outcome) bool { return o.backend == addressOf(0) })
+// share is the percentage of requests that a backend gets.
+func (r result) share(backend int) float64 {
+	address := addressOf(backend)
+	return r.percent(func(o outcome) bool { return o.backend == address })
 }
+
+func (r result) firstShare() float64 { return r.share(0) }
 
 // named is the percentage of requests at whose end the status names a slow backend.
 func (r result) named() float64 { return r.percent(func(o outcome) bool { return o.sawSlow }) }
@@ -247,6 +257,25 @@ func firstShareBetween(low, high float64) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.firstShare() < low || got.firstShare() > high {
 			t.Errorf("want the first backend to get %g to %g %% of the requests", low, high)
+		}
+	}
+}
+
+func eachShareAtLeast(percent float64) check {
+	return func(t *testing.T, r row, got result) {
+		for backend := range r.primaries {
+			if got.share(backend) < percent {
+				t.Errorf("backend %d gets %.1f %% of the requests, want at least %g", backend, got.share(backend), percent)
+			}
+		}
+	}
+}
+
+func refusedBetween(low, high float64) check {
+	return func(t *testing.T, _ row, got result) {
+		refused := got.percent(func(o outcome) bool { return o.isRefused })
+		if refused < low || refused > high {
+			t.Errorf("the breakers refuse %.1f %% of the requests, want %g to %g", refused, low, high)
 		}
 	}
 }

@@ -52,6 +52,7 @@ type request struct {
 	method string
 	path   string
 	reply  reply // from a backend without a fault
+	nodes  []int // to which the load balancer can send it; nil: all
 }
 
 // outcome is what has become of a request.
@@ -103,7 +104,12 @@ func (s scenario) run(t *testing.T) []outcome {
 		var clients sync.WaitGroup
 		for index, r := range s.requests {
 			time.Sleep(r.at - sim.elapsed())
-			clients.Go(func() { sim.send(nodes[index%len(nodes)], index) })
+
+			target := nodes[index%len(nodes)]
+			if r.nodes != nil {
+				target = nodes[r.nodes[index%len(r.nodes)]]
+			}
+			clients.Go(func() { sim.send(target, index) })
 		}
 		clients.Wait()
 	})

@@ -22,6 +22,7 @@ func TestBreakerWithACrowd(t *testing.T) {
 		"overload":  overloadRows,
 		"partial":   partialFaultRows,
 		"strangers": strangerRows,
+		"p2c":       p2cRows,
 		"slow":      slowBackendRows,
 		"not slow":  falseAlarmRows,
 	} {
@@ -140,8 +141,83 @@ func failoverRows(f table) {
 	f("one of three hangs", row{faults: first(hangs), primaries: 3, route: retries()}, servedAtLeast(97))
 	f("one of three is malformed", row{faults: first(malformed), primaries: 3, route: retries()}, servedAtLeast(99.5))
 	f("one of three responds 500", row{faults: first(responds(500)), primaries: 3}, servedAtLeast(96))
+	f("one of three responds 502, and all now and then 500, round robin", row{
+		primaries: 3,
+		route:     []setting{roundRobin},
+		faults:    []fault{{effect: flaky(500, 10), last: 2, from: -defaultWarmUp}, {effect: responds(502)}},
+		length:    5 * second,
+	}, firstShareBetween(0, 10))
 	f("one of three responds 503, round robin",
 		row{faults: first(responds(503)), primaries: 3, route: []setting{roundRobin}}, servedAtLeast(97))
+}
+
+// p2c takes requests away from a backend that is busy or fails, and rewards none for answering at once.
+func p2cRows(f table) {
+	// onOneNode returns a row in which the first backend has a fault for as long as it takes to send 2,000 requests.
+	onOneNode := func(primaries int, rate float64, e effect) row {
+		return row{
+			primaries: primaries,
+			idleNodes: 2,
+			users:     traffic{rate: rate},
+			faults:    first(e),
+			warmUp:    time.Millisecond,
+			length:    time.Duration(2000 / rate * float64(second)),
+		}
+	}
+
+	// A slow backend gets at most two fifths of its equal share.
+	f("one of two is slow", onOneNode(2, 240, slower(10)), firstShareBetween(0, 20))
+	r := onOneNode(3, 240, slower(10))
+	f("one of three is slow", r, firstShareBetween(0, 13.3))
+	r.idleNodes = 0
+	f("one of three is slow, three nodes", r, firstShareBetween(0, 13.3))
+	r = onOneNode(3, 80, slower(10))
+	r.length = 3 * second
+	f("one of three is slow, just after a start", r, firstShareBetween(0, 13.3))
+
+	// An empty document root, a wrong key or a used-up account must not turn half an outage into a whole one.
+	for _, e := range []effect{responds(401), responds(404), responds(429)} {
+		f("one of two: "+e.name+", users at 10 rps", onOneNode(2, 10, e), firstShareBetween(0, 54))
+		f("one of two: "+e.name+", users at 500 rps", onOneNode(2, 500, e), firstShareBetween(0, 54))
+		f("one of three: "+e.name, onOneNode(3, 100, e), firstShareBetween(0, 37.3))
+	}
+	r = onOneNode(2, 200, responds(404))
+	r.warmUp = defaultWarmUp
+	f("one of two: 404 after successes", r, firstShareBetween(0, 54))
+	f("one of three: 200 at once", onOneNode(3, 240, responds(200)), firstShareBetween(0, 37))
+
+	// The breaker does not count a 507.
+	for _, rate := range []float64{5, 240, 1500} {
+		f(fmt.Sprintf("one of three: 507, users at %g rps", rate),
+			onOneNode(3, rate, responds(507)), firstShareBetween(0, 5))
+	}
+	r = onOneNode(3, 50, responds(507))
+	r.faults[0].to = 10 * second
+	r.countFrom = 40 * second
+	r.length = 60 * second
+	f("one of three recovers from 507s", r, firstShareBetween(28, 38))
+
+	for attack, bad := range map[string]reply{
+		"long requests": {status: 200, takes: 4 * second},
+		"404":           errorReply(404),
+		"507":           errorReply(507),
+	} {
+		for pattern, stranger := range map[string]traffic{
+			"once":         {rate: 0.001, to: time.Millisecond},
+			"in a burst":   {rate: 100, to: second / 5},
+			"all the time": {rate: 50},
+		} {
+			stranger.reply = bad
+			f(attack+" "+pattern, row{
+				primaries: 3,
+				idleNodes: 2,
+				route:     []setting{longTimeout},
+				users:     traffic{rate: 50},
+				others:    []traffic{stranger},
+				length:    15 * second,
+			}, eachShareAtLeast(15))
+		}
+	}
 }
 
 // A backend that stays slow is named, and gets few requests as long as the others can do without it.
@@ -409,6 +485,12 @@ func partialFaultRows(f table) {
 	}
 	f("30 % broken", broken(30, 30), servedAtLeast(100))
 
+	// A frontend server is one client. With GraphQL, it also has only one URL.
+	isNeverRefused := refusedBetween(0, 0)
+	f("90 % broken, one client", row{users: traffic{addresses: 1, brokenShare: 0.9}}, isNeverRefused)
+	f("50 % 502, one client with one URL",
+		row{users: traffic{addresses: 1, isOneURL: true}, faults: all(flaky(502, 50)), idleNodes: 2}, isNeverRefused)
+
 	withBackup := broken(30, 30)
 	withBackup.hasBackup = true
 	f("30 % broken, backup", withBackup, servedAtLeast(100), staysOnPrimary)
@@ -431,7 +513,7 @@ func partialFaultRows(f table) {
 
 // Strangers cannot cut off a backend that works.
 func strangerRows(f table) {
-	for attack, reply := range map[string]reply{"500": errorReply(500), "hang": noReply} {
+	for attack, reply := range map[string]reply{"500": errorReply(500), "hang": noReply, "no reply": lostReply} {
 		for _, addresses := range []int{3, 200} {
 			for _, rate := range []float64{30, 2, 0.1} {
 				f(fmt.Sprintf("%d, %s, users at %g rps", addresses, attack, rate), row{
@@ -460,6 +542,19 @@ func strangerRows(f table) {
 			servedAtLeast(100))
 	}
 
+	f("200, only one node has traffic",
+		row{users: quiet, others: many, idleNodes: 2, warmUp: time.Minute}, servedAtLeast(99.5))
+	f("3 on the other nodes", row{
+		users:  traffic{rate: 10, addresses: 1, isOneURL: true, nodes: []int{2}},
+		others: []traffic{{addresses: 3, reply: errorReply(502), nodes: []int{0, 1}}},
+	}, servedAtLeast(100))
+
+	for name, policy := range map[string][]setting{"p2c": nil, "round robin": {roundRobin}} {
+		f("200, three backends, "+name,
+			row{primaries: 3, route: policy, others: strangers(200, lostReply), idleNodes: 2},
+			servedAtLeast(100), eachShareAtLeast(28))
+	}
+
 	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
 	f("200, backup, users at 2 rps", row{users: quiet, others: many, hasBackup: true}, servedAtLeast(99))
 	f("200, backup", row{others: many, hasBackup: true}, staysOnPrimary)
@@ -469,6 +564,25 @@ func strangerRows(f table) {
 	f("200 use up the retry budget, 10 % 503",
 		row{others: strangers(200, errorReply(503)), faults: all(flaky(503, 10)), route: retries()},
 		servedAtLeast(90), loadAtMost(108))
+
+	// This is a price: two thirds of the requests fail, and failure_ratio counts them.
+	ratio := func(value float64) row {
+		return row{
+			route:  []setting{func(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = value }},
+			others: []traffic{{rate: 60, reply: errorReply(502)}},
+		}
+	}
+	f("5000, failure_ratio 0.3", ratio(0.3), refusedBetween(10, 100))
+	f("5000, failure_ratio 0.9", ratio(0.9), servedAtLeast(100))
+
+	f("1 after a short outage", row{
+		users:     traffic{rate: 2, addresses: 3},
+		others:    []traffic{{rate: 100, addresses: 1, isOneURL: true, reply: errorReply(502)}},
+		faults:    []fault{{effect: responds(502), to: 6 * second}},
+		idleNodes: 2,
+		countFrom: 11 * second,
+		length:    21 * second,
+	}, servedAtLeast(100))
 
 	// These are prices: the node has not seen the service work.
 	afterOutage := row{
@@ -480,6 +594,12 @@ func strangerRows(f table) {
 		length:    2 * time.Minute,
 	}
 	f("3 after an outage", afterOutage, servedAtLeast(98))
+
+	// Seven are not yet a crowd, so trials are not paced once the users who failed in the outage are forgotten.
+	later := afterOutage
+	later.others = strangers(7, errorReply(502))
+	later.countFrom += 10 * second
+	f("7, from 10 s after an outage", later, servedAtLeast(100))
 
 	afterOutage.others = many
 	f("200 after an outage", afterOutage, servedAtLeast(58))
