@@ -17,7 +17,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
-const connectTime = 200 * time.Microsecond
+const (
+	connectTime = 200 * time.Microsecond
+	cacheTTL    = 30 * time.Second // see needsItsCache
+)
 
 // reply is how a backend answers a request.
 type reply struct {
@@ -82,6 +85,7 @@ type job struct {
 	reply
 	draw      float64       // a random number in [0, 1)
 	served    int           // how many requests the backend has received since its last outage
+	recent    int           // how many requests the backend has received within cacheTTL
 	faultLeft time.Duration // until the fault ends
 	wait      time.Duration // until a worker may begin
 }
@@ -102,6 +106,14 @@ var (
 	cold = effect{name: "cold", change: func(j *job) {
 		factor := 1 + 9*math.Exp(-float64(j.served)/100)
 		j.takes = time.Duration(factor * float64(j.takes))
+	}}
+
+	// needsItsCache makes a backend slow while it gets too few requests to keep its cache warm. One probe in ten seconds
+	// from each node is too few.
+	needsItsCache = effect{name: "cache", change: func(j *job) {
+		if j.recent < 20 {
+			j.takes *= lastingSlowdown
+		}
 	}}
 )
 
@@ -131,6 +143,7 @@ type backend struct {
 	isIdle     map[net.Conn]bool // has all open connections
 	freeAt     []time.Duration   // for each worker
 	finishedAt []time.Duration   // for each request that is queued or being worked on
+	receivedAt []time.Duration   // for each request within cacheTTL
 	served     int               // see job
 }
 
@@ -250,7 +263,11 @@ func (b *backend) accept(header *fasthttp.RequestHeader) reply {
 	b.sim.mu.Lock()
 	defer b.sim.mu.Unlock()
 
-	j := job{reply: reply{status: 200}, draw: b.random.Float64(), served: b.served}
+	now := b.sim.elapsed()
+	expired, _ := slices.BinarySearch(b.receivedAt, now-cacheTTL)
+	b.receivedAt = append(b.receivedAt[expired:], now)
+
+	j := job{reply: reply{status: 200}, draw: b.random.Float64(), served: b.served, recent: len(b.receivedAt)}
 	b.served++
 
 	// Only health checks have no index.
@@ -262,7 +279,6 @@ func (b *backend) accept(header *fasthttp.RequestHeader) reply {
 		}
 	}
 
-	now := b.sim.elapsed()
 	for _, f := range b.faults {
 		if f.change != nil && f.isActive(now) {
 			j.faultLeft = f.to - now

@@ -32,8 +32,8 @@ func TestRandomScenarios(t *testing.T) {
 
 			s := drawScenario(seed)
 			t.Log(s)
-			with := s.run(t)
-			without := s.withoutFeatures().run(t)
+			with, _ := s.run(t)
+			without, _ := s.withoutFeatures().run(t)
 
 			s.checkBeforeFaults(t, with, without)
 			s.checkRecovery(t, with)

@@ -67,7 +67,8 @@ func (r row) measure(t *testing.T) (got result) {
 
 	for seed := range testutil.Size[uint64](1, 5) {
 		s, isCounted := r.plan(seed)
-		for i, outcome := range s.run(t) {
+		outcomes, _ := s.run(t)
+		for i, outcome := range outcomes {
 			if isCounted(s.requests[i]) {
 				got.outcomes = append(got.outcomes, outcome)
 			}

@@ -47,12 +47,13 @@ type scenario struct {
 
 // request is what a client sends.
 type request struct {
-	at     time.Duration
-	client netip.Addr
-	method string
-	path   string
-	reply  reply // from a backend without a fault
-	nodes  []int // to which the load balancer can send it; nil: all
+	at       time.Duration
+	client   netip.Addr
+	method   string
+	path     string
+	reply    reply         // from a backend without a fault
+	nodes    []int         // to which the load balancer can send it; nil: all
+	patience time.Duration // after which the client gives up; 0: it never does
 }
 
 // outcome is what has become of a request.
@@ -90,9 +91,15 @@ func (s scenario) withoutBreaker() scenario {
 	return s
 }
 
+// finalStatus is what the nodes report after the last request. It has each backend once for each node.
+type finalStatus struct {
+	breakers []breaker.Status
+	backends []pool.BackendStatus
+}
+
 // run plays the scenario, and returns the outcome of each request.
-func (s scenario) run(t *testing.T) []outcome {
-	outcomes := make([]outcome, len(s.requests))
+func (s scenario) run(t *testing.T) (outcomes []outcome, final finalStatus) {
+	outcomes = make([]outcome, len(s.requests))
 
 	synctest.Test(t, func(t *testing.T) {
 		sim := &simulation{scenario: s, t: t, start: time.Now(), outcomes: outcomes}
@@ -112,8 +119,13 @@ func (s scenario) run(t *testing.T) []outcome {
 			clients.Go(func() { sim.send(target, index) })
 		}
 		clients.Wait()
+
+		for _, node := range nodes {
+			final.breakers = append(final.breakers, node.Breakers()...)
+			final.backends = append(final.backends, node.Statuses()...)
+		}
 	})
-	return outcomes
+	return outcomes, final
 }
 
 // simulation is one run of a scenario.
@@ -211,8 +223,15 @@ func (s *simulation) send(n node, index int) {
 	exchange.Client.IP = r.client
 	exchange.Client.LimitAddr = r.client
 
+	// A client that gives up disconnects. The gateway knows no deadline.
+	ctx, disconnect := context.WithCancel(s.t.Context())
+	defer disconnect()
+	if r.patience > 0 {
+		defer time.AfterFunc(r.patience, disconnect).Stop()
+	}
+
 	began := time.Now()
-	result, err := n.route.Forward(s.t.Context(), exchange)
+	result, err := n.route.Forward(ctx, exchange)
 	sawSlow := slices.ContainsFunc(n.Statuses(), func(b pool.BackendStatus) bool { return b.Slow != nil })
 
 	s.mu.Lock()

@@ -284,6 +284,18 @@ func slowBackendRows(f table) {
 	r.others = []traffic{{rate: 120, addresses: 1, reply: errorReply(404)}}
 	f("recovers, a stranger gets 404s", r, isNotNamed, firstShareBetween(30, 37))
 
+	// It is now slow only because it gets few requests. Its chance to warm up comes five minutes after it became slow.
+	r = staysSlow(330*second, fault{effect: needsItsCache, from: 70 * second})
+	r.faults[0].to = 70 * second
+	r.users.rate = 30
+	f("recovers, but its cache has gone cold", r, isNotNamed, firstShareBetween(28, 38))
+
+	// This is the price of that chance, over two whole periods.
+	r = staysSlow(35 * second)
+	r.users.rate = 60
+	r.length = r.countFrom + 10*time.Minute
+	f("stays slow for ten minutes", r, namedAtLeast(99.5), firstShareBetween(0.5, 1.2))
+
 	r = staysSlow(45 * second)
 	r.others = []traffic{{rate: 2, addresses: 1, reply: errorReply(429)}}
 	f("stays slow, a stranger gets 429s", r, fast, isNamed)
