@@ -587,6 +587,22 @@ func strangerRows(f table) {
 	f("5000, failure_ratio 0.3", ratio(0.3), refusedBetween(10, 100))
 	f("5000, failure_ratio 0.9", ratio(0.9), servedAtLeast(100))
 
+	// With failure_ratio there are no trials, so only a probe can close the breaker.
+	probesAfterOutage := func(others []traffic) row {
+		return row{
+			route:     []setting{failureRatio},
+			users:     quiet,
+			others:    others,
+			faults:    []fault{{effect: responds(503), to: 20 * second}},
+			countFrom: 20 * second,
+			length:    80 * second,
+		}
+	}
+	f("none after an outage, failure_ratio", probesAfterOutage(nil), servedAtLeast(93))
+	f("1 after an outage, failure_ratio", probesAfterOutage(strangers(1, errorReply(500))), servedAtLeast(75))
+	// This is a price: two strangers can take turns.
+	f("2 after an outage, failure_ratio", probesAfterOutage(strangers(2, errorReply(500))))
+
 	f("1 after a short outage", row{
 		users:     traffic{rate: 2, addresses: 3},
 		others:    []traffic{{rate: 100, addresses: 1, isOneURL: true, reply: errorReply(502)}},
