@@ -268,7 +268,13 @@ type Result struct {
 	// wroteNothing means that no byte of the request was written. It is needed for outcomes that can occur both before
 	// and after the write, such as TimedOut.
 	wroteNothing bool
+	// wasConnecting means that the outcome is TimedOut because the deadline passed before there was a connection.
+	wasConnecting bool
 }
+
+// CouldNotConnect reports whether the attempt to open a connection has failed or timed out. Nothing was read from the
+// request's body then.
+func (r *Result) CouldNotConnect() bool { return r.Outcome == DialFailed || r.wasConnecting }
 
 // WasSent reports whether the upstream may have received the request, or a part of it.
 func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRejection() }
@@ -277,7 +283,7 @@ func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRejecti
 // deadline has passed, and DialFailed otherwise.
 func dialFailure(err error, deadline time.Time) Result {
 	if time.Until(deadline) <= 0 {
-		return Result{Outcome: TimedOut, Err: err, wroteNothing: true}
+		return Result{Outcome: TimedOut, Err: err, wroteNothing: true, wasConnecting: true}
 	}
 	return Result{Outcome: DialFailed, Err: err}
 }

@@ -138,6 +138,23 @@ func failoverRows(f table) {
 	f("hangs, backup, try_timeout_ms",
 		row{faults: first(hangs), hasBackup: true, route: retries(tryTimeout)}, servedAtLeast(100))
 
+	// try_timeout_ms expires before the 2 s for connecting. The fault begins before the first connection.
+	noConnection := row{
+		route:     retries(tryTimeout),
+		users:     traffic{postShare: 1},
+		faults:    []fault{{effect: blackhole, from: -time.Millisecond}},
+		hasBackup: true,
+		warmUp:    time.Millisecond,
+	}
+	f("blackhole, backup, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
+
+	// These retries are more than the budget allows.
+	noConnection.hasBackup = false
+	noConnection.primaries = 2
+	noConnection.route = retries(tryTimeout, roundRobin)
+	noConnection.users.rate = 100
+	f("one of two blackholes, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
+
 	f("one of three hangs", row{faults: first(hangs), primaries: 3, route: retries()}, servedAtLeast(97))
 	f("one of three is malformed", row{faults: first(malformed), primaries: 3, route: retries()}, servedAtLeast(99.5))
 	f("one of three responds 500", row{faults: first(responds(500)), primaries: 3}, servedAtLeast(96))
