@@ -16,9 +16,9 @@ import (
 
 var seeds = flag.Int("seeds", testutil.Size(20, 1000), "`number` of random scenarios")
 
-// Each seed draws a route, its callers, a response time and up to two temporary faults. One backend may also stay
-// slow for minutes. The same requests are then sent with and without retries, the breaker and p2c. Backends have
-// unlimited capacity and nobody attacks, so these features must do no harm.
+// Each seed draws a route, its callers and their patience, a response time and up to two temporary faults. One backend
+// may also stay slow for minutes, and lose its cache meanwhile. The same requests are then sent with and without
+// retries, the breaker and p2c. Backends have unlimited capacity and nobody attacks, so these features must do no harm.
 //
 // To replay seed 341:
 //
@@ -32,7 +32,8 @@ func TestRandomScenarios(t *testing.T) {
 
 			s := drawScenario(seed)
 			t.Log(s)
-			with, _ := s.run(t)
+			with, final := s.withAftermath().run(t)
+			with = with[:len(s.requests)]
 			without, _ := s.withoutFeatures().run(t)
 
 			s.checkBeforeFaults(t, with, without)
@@ -40,6 +41,7 @@ func TestRandomScenarios(t *testing.T) {
 			s.checkTotal(t, with, without)
 			s.checkSlowness(t, with, without)
 			s.checkNoFalseAlarm(t, with)
+			s.checkAllIsWell(t, final)
 		})
 	}
 }
@@ -58,11 +60,12 @@ func (s randomScenario) checkBeforeFaults(t *testing.T, with, without []outcome)
 	}
 }
 
-// checkRecovery is invariant 2: from one grace period after the last fault, every request is served.
+// checkRecovery is invariant 2: from one grace period after the last fault, every request is served whose client
+// waits for it.
 func (s randomScenario) checkRecovery(t *testing.T, with []outcome) {
 	healedAt := s.healedAt()
 	for i, r := range slices.Backward(s.requests) {
-		if r.at > healedAt+s.grace() && !with[i].isServed {
+		if r.at > healedAt+s.grace() && !with[i].isServed && !r.leavesEarly() {
 			t.Errorf("%v after the last fault, a request has the outcome %+v; the grace period is %v",
 				r.at-healedAt, with[i], s.grace())
 			return
@@ -91,14 +94,14 @@ func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
 // checkSlowness is invariant 4: if the only fault is a backend that stays slow but responds in time, every request is
 // served at the first attempt, none by the backup, and weights give the same split as without the features.
 func (s randomScenario) checkSlowness(t *testing.T, with, without []outcome) {
-	isInTime := lastingSlowdown*s.slowest+connectTime < milliseconds(s.route.TimeoutMS)
-	if !s.staysSlow || len(s.faults) > 1 || !isInTime {
+	if !s.staysSlow || len(s.faults) > 1 || !s.isSlowBackendInTime() {
 		return
 	}
 
 	surplus := map[string]int{} // of requests, by backend
 	for i, got := range with {
-		if !got.isServed || got.attempts != 1 || got.backupAttempts > 0 {
+		isLost := !got.isServed && !s.requests[i].leavesEarly()
+		if isLost || got.attempts != 1 || got.backupAttempts > 0 {
 			t.Errorf("beside a slow backend, the request at %v has the outcome %+v", s.requests[i].at, got)
 			return
 		}
@@ -123,11 +126,39 @@ func (s randomScenario) checkNoFalseAlarm(t *testing.T, with []outcome) {
 	}
 }
 
+// checkAllIsWell is invariant 6: some minutes after the last fault, every breaker is closed, and no backend is named as
+// slow. Served requests do not show that, because trials pass an open breaker.
+func (s randomScenario) checkAllIsWell(t *testing.T, final finalStatus) {
+	// Only a request can close a breaker, and a backup gets none while the primaries work.
+	last := s.route.Upstreams[len(s.route.Upstreams)-1]
+	isIdleBackup := func(backend string) bool { return last.Backup && last.URL == "http://"+backend }
+
+	for _, b := range final.breakers {
+		if b.State != "closed" && !isIdleBackup(b.Backend) {
+			t.Errorf("in the end, the breaker of %s is %s", b.Backend, b.State)
+		}
+	}
+	for _, b := range final.backends {
+		if b.Slow != nil {
+			t.Errorf("in the end, %s is named as slow: %+v", b.Backend, *b.Slow)
+		}
+	}
+}
+
+// leavesEarly reports whether the client gives up before even a healthy backend responds.
+func (r request) leavesEarly() bool { return 0 < r.patience && r.patience < r.reply.takes }
+
+// isSlowBackendInTime reports whether a backend that stays slow responds before the timeout, and before clients give up.
+func (s randomScenario) isSlowBackendInTime() bool {
+	takes := lastingSlowdown*s.slowest + connectTime
+	return takes < milliseconds(s.route.TimeoutMS) && (s.patience == 0 || takes < s.patience)
+}
+
 // grace returns how long the gateway may need to notice that a fault is over.
 func (s randomScenario) grace() time.Duration {
 	// It learns only from responses, and on a quiet route it may need a few of them. Before that, a failing attempt to
 	// connect may still take 2 s, and the next trial 1 s.
-	fiveRequests := time.Duration(5 / s.rate * float64(time.Second))
+	fiveRequests := time.Duration(5 / (s.rate * (1 - s.leavingShare)) * float64(time.Second))
 	grace := s.slowest + 3*time.Second + fiveRequests
 
 	// There are no trials with failure_ratio, nor for clients that have just failed at a reachable backend. They wait
@@ -156,6 +187,10 @@ type randomScenario struct {
 	slowest   time.Duration // the longest response of a healthy backend
 	slowShare float64       // the share of responses that take about that long; the others take 5 ms
 	staysSlow bool          // the first fault slows down one backend by lastingSlowdown
+	hasCache  bool          // that backend needs its cache afterwards
+
+	patience     time.Duration // of all clients, longer than slowest; 0: they never give up
+	leavingShare float64       // the share of requests that are canceled before a healthy backend responds, as in type-ahead
 }
 
 const lastingSlowdown = 20
@@ -199,8 +234,15 @@ func drawScenario(seed uint64) randomScenario {
 		s.faults = s.addLastingSlowness(d, primaries)
 	}
 
+	s.patience = oneOf(d, 0, 0, s.slowest+d.seconds(0.1, 30))
+	s.leavingShare = oneOf(d, 0, 0, 0, 0.3)
+
+	// Only p2c avoids a slow backend. One that takes seconds could not warm up with one request after the other.
+	canBeAvoided := s.staysSlow && s.route.Balance == "p2c" && s.route.Upstreams[0].Weight == nil
+	s.hasCache = canBeAvoided && s.isSlowBackendInTime() && s.slowest < 100*time.Millisecond
+
 	// Go on for long enough that a breaker which stays open breaks invariant 2.
-	s.requests = s.drawRequests(d, s.healedAt()+max(timeout+2*s.slowest+openFor, s.grace())+30*time.Second)
+	s.requests = s.drawRequests(d, 0, s.healedAt()+max(timeout+2*s.slowest+openFor, s.grace())+30*time.Second)
 	return s
 }
 
@@ -243,17 +285,21 @@ func (s randomScenario) addLastingSlowness(d dice, primaries int) []fault {
 	return faults
 }
 
-func (s randomScenario) drawRequests(d dice, length time.Duration) (requests []request) {
-	for at := time.Duration(0); at < length; at += poissonGap(d.Rand, s.rate) {
+func (s randomScenario) drawRequests(d dice, from, to time.Duration) (requests []request) {
+	for at := from; at < to; at += poissonGap(d.Rand, s.rate) {
 		r := request{
-			at:     at,
-			client: clientAddress(0, d.IntN(s.addresses)),
-			method: "GET",
-			path:   "/items/",
-			reply:  reply{status: 200, takes: 5 * time.Millisecond},
+			at:       at,
+			client:   clientAddress(0, d.IntN(s.addresses)),
+			method:   "GET",
+			path:     "/items/",
+			reply:    reply{status: 200, takes: 5 * time.Millisecond},
+			patience: s.patience,
 		}
 		if d.Float64() < s.slowShare {
 			r.reply.takes = time.Duration(d.between(0.7, 1) * float64(s.slowest))
+		}
+		if d.Float64() < s.leavingShare {
+			r.patience = time.Duration(d.between(0.1, 0.9) * float64(r.reply.takes))
 		}
 		if d.Float64() < s.postShare {
 			r.method = "POST"
@@ -272,6 +318,33 @@ func (s randomScenario) healedAt() (at time.Duration) {
 		at = max(at, f.to)
 	}
 	return at
+}
+
+// withAftermath returns the scenario with some more minutes of requests, which come from so many clients that each node
+// uses every primary.
+func (s randomScenario) withAftermath() scenario {
+	from := s.requests[len(s.requests)-1].at + time.Second
+	length := 4 * time.Minute
+
+	crowd := s
+	crowd.addresses = 5000
+	crowd.rate = 5
+
+	// A slow backend gets a chance to warm up every five minutes.
+	if s.hasCache {
+		crowd.rate = 30
+		length = 6 * time.Minute
+
+		slowness := s.faults[0]
+		cache := fault{effect: needsItsCache, first: slowness.first, last: slowness.last}
+		cache.from = slowness.to
+		cache.to = from + length
+		s.faults = append(slices.Clone(s.faults), cache)
+	}
+
+	d := dice{rand.New(rand.NewPCG(s.seed, 2))}
+	s.requests = slices.Concat(s.requests, crowd.drawRequests(d, from, from+length))
+	return s.scenario
 }
 
 // withoutFeatures returns the scenario without retries, the breaker and p2c. Weights and hashing stay, because they say
@@ -296,6 +369,7 @@ func (s randomScenario) String() string {
 		route.Retry.Attempts, route.TimeoutMS, *route.Breaker)
 	text += fmt.Sprintf("%.1f requests/s from %d addresses, one URL: %t, %g %% POSTs, %g %% take up to %v",
 		s.rate, s.addresses, s.isOneURL, 100*s.postShare, 100*s.slowShare, s.slowest)
+	text += fmt.Sprintf("\npatience: %v, %g %% leave early, a cache: %t", s.patience, 100*s.leavingShare, s.hasCache)
 	for _, f := range s.faults {
 		text += fmt.Sprintf("\nbackends %d to %d from %v to %v: %s", f.first, f.last, f.from, f.to, f.name)
 	}
