@@ -48,10 +48,11 @@ type traffic struct {
 	addresses   int     // 0: 5,000
 	isOneURL    bool
 	postShare   float64
-	reply       reply   // 0: a 200 after about 40 ms
-	longShare   float64 // of the requests take a hundred times as long
-	brokenShare float64 // of the requests go to one URL that responds with 502
-	nodes       []int   // see request
+	reply       reply         // 0: a 200 after about 40 ms
+	longShare   float64       // of the requests take a hundred times as long
+	brokenShare float64       // of the requests go to one URL that responds with 502
+	patience    time.Duration // see request
+	nodes       []int         // see request
 	from, to    time.Duration
 }
 
@@ -132,12 +133,13 @@ func (c traffic) draw(random *rand.Rand, group int) (requests []request) {
 	for at := c.from; at < c.to; at += poissonGap(random, burstsPerSecond) {
 		for i := range burst {
 			r := request{
-				at:     at + time.Duration(i)*time.Microsecond,
-				client: clientAddress(group, random.IntN(cmp.Or(c.addresses, 5000))),
-				method: "GET",
-				path:   fmt.Sprintf("/%d/%d", group, len(requests)),
-				reply:  cmp.Or(c.reply, drawUsualReply(random)),
-				nodes:  c.nodes,
+				at:       at + time.Duration(i)*time.Microsecond,
+				client:   clientAddress(group, random.IntN(cmp.Or(c.addresses, 5000))),
+				method:   "GET",
+				path:     fmt.Sprintf("/%d/%d", group, len(requests)),
+				reply:    cmp.Or(c.reply, drawUsualReply(random)),
+				patience: c.patience,
+				nodes:    c.nodes,
 			}
 			if c.isOneURL {
 				r.path = fmt.Sprintf("/%d", group)

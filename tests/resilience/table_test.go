@@ -138,6 +138,15 @@ func failoverRows(f table) {
 	f("hangs, backup, try_timeout_ms",
 		row{faults: first(hangs), hasBackup: true, route: retries(tryTimeout)}, servedAtLeast(100))
 
+	// This is a price: a canceled request is no failure. The other two rows have its remedies.
+	givesUp := func(route ...setting) row {
+		users := traffic{patience: 5 * second}
+		return row{route: route, users: users, faults: first(hangs), hasBackup: true, countFrom: 20 * second}
+	}
+	f("hangs, backup, clients give up", givesUp(longTimeout), staysOnPrimary)
+	f("hangs, backup, clients give up, health check", givesUp(longTimeout, healthCheck), servedAtLeast(100))
+	f("hangs, backup, clients give up after the timeout", givesUp(), servedAtLeast(98))
+
 	// try_timeout_ms expires before the 2 s for connecting. The fault begins before the first connection.
 	noConnection := row{
 		route:     retries(tryTimeout),
@@ -448,6 +457,18 @@ func restartRows(f table) {
 		length:   30 * second,
 	}, servedAtLeast(88))
 
+	// This is a price: until its probe, a backend that is back leaves its load to the other. Both run at 75 %.
+	busyPair := row{
+		primaries: 2,
+		route:     retries(),
+		capacity:  capacity{workers: 16},
+		users:     traffic{rate: 12, reply: reply{status: 200, takes: 2 * second}},
+		faults:    downFor(second),
+	}
+	f("one of two busy backends, down for 1 s", busyPair, servedAtLeast(85))
+	busyPair.route = retries(earlyProbes)
+	f("one of two busy backends, down for 1 s, open_ms 1000", busyPair, servedAtLeast(98))
+
 	// The strangers use up the retry budget.
 	deployment := row{
 		primaries: 3,
@@ -618,7 +639,7 @@ func strangerRows(f table) {
 	f("none after an outage, failure_ratio", probesAfterOutage(nil), servedAtLeast(93))
 	f("1 after an outage, failure_ratio", probesAfterOutage(strangers(1, errorReply(500))), servedAtLeast(75))
 	// This is a price: two strangers can take turns.
-	f("2 after an outage, failure_ratio", probesAfterOutage(strangers(2, errorReply(500))))
+	f("2 after an outage, failure_ratio", probesAfterOutage(strangers(2, errorReply(500))), servedAtLeast(10))
 
 	f("1 after a short outage", row{
 		users:     traffic{rate: 2, addresses: 3},
@@ -687,6 +708,7 @@ func longTimeout(c *proxy.UpstreamConfig)  { c.TimeoutMS = 120_000 }
 func tryTimeout(c *proxy.UpstreamConfig)   { c.Retry.TryTimeoutMS = 1000 }
 func failureRatio(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = 0.5 }
 func rareProbes(c *proxy.UpstreamConfig)   { c.Breaker.OpenMS = 60_000 }
+func earlyProbes(c *proxy.UpstreamConfig)  { c.Breaker.OpenMS = 1000 }
 func roundRobin(c *proxy.UpstreamConfig)   { c.Balance = "round_robin" }
 func hash(c *proxy.UpstreamConfig)         { c.Balance = "hash" }
 
