@@ -72,6 +72,22 @@ func (s *soleBackend) sendBroken(clients []netip.Addr) (forwarded int) {
 	return forwarded
 }
 
+// sendSlow lets all clients request /slow at once, and returns how many of them were served.
+func (s *soleBackend) sendSlow(clients []netip.Addr) int32 {
+	var served atomic.Int32
+	var running sync.WaitGroup
+	for _, client := range clients {
+		running.Go(func() {
+			if s.send(client, "/slow") == 200 {
+				served.Add(1)
+			}
+		})
+	}
+
+	running.Wait()
+	return served.Load()
+}
+
 func users(count int) []netip.Addr     { return clientsIn(1, count) }
 func strangers(count int) []netip.Addr { return clientsIn(2, count) }
 
@@ -100,6 +116,18 @@ func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
 
 		if want := []int{200, 502, 502, 502, 502, 502, 503, 200}; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
+		}
+	})
+}
+
+func TestClientOfABrokenEndpointReachesTheOthers(t *testing.T) {
+	withSoleBackend(t, func(s *soleBackend) {
+		office := users(1)
+		s.sendBroken(slices.Repeat(office, 10))
+		checkBreaker(t, s.proxy, "open")
+
+		if got := s.send(office[0], "/"); got != 200 {
+			t.Errorf("got %d, want 200", got)
 		}
 	})
 }
@@ -150,19 +178,9 @@ func TestConcurrentTrials(t *testing.T) {
 			withSoleBackend(t, func(s *soleBackend) {
 				s.sendBroken(slices.Repeat(strangers(1), 10))
 
-				var served atomic.Int32
-				var running sync.WaitGroup
-				for _, client := range slices.Repeat(users(tc.clients), tc.requestsEach) {
-					running.Go(func() {
-						if s.send(client, "/slow") == 200 {
-							served.Add(1)
-						}
-					})
-				}
-				running.Wait()
-
-				if served.Load() != tc.wantServed {
-					t.Errorf("%d requests were served, want %d", served.Load(), tc.wantServed)
+				served := s.sendSlow(slices.Repeat(users(tc.clients), tc.requestsEach))
+				if served != tc.wantServed {
+					t.Errorf("%d requests were served, want %d", served, tc.wantServed)
 				}
 			})
 		})
@@ -171,6 +189,22 @@ func TestConcurrentTrials(t *testing.T) {
 	f(testCase{clients: 1, requestsEach: 6, wantServed: 6})
 	f(testCase{clients: 1, requestsEach: 100, wantServed: 16})
 	f(testCase{clients: 100, requestsEach: 1, wantServed: 64})
+}
+
+// A health check or a peer can close the breaker while the backend is still silent for this node.
+func TestSlowStartOfASilentBackendRefusesNobody(t *testing.T) {
+	withSoleBackend(t, func(s *soleBackend) {
+		s.sendBroken(strangers(1))
+
+		breaker := s.route.balancer.Backends()[0].Breaker
+		breaker.SetHealthy(false)
+		time.Sleep(3 * time.Second)
+		breaker.SetHealthy(true)
+
+		if served := s.sendSlow(users(100)); served != 100 {
+			t.Errorf("%d of 100 requests were served", served)
+		}
+	})
 }
 
 func TestPrimaryStaysInUseWhileItsBackupIsDown(t *testing.T) {

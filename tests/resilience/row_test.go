@@ -58,7 +58,8 @@ type traffic struct {
 
 // result describes the requests of the users.
 type result struct {
-	outcomes []outcome
+	outcomes          []outcome
+	hasBreakerChanged bool
 }
 
 // measure runs the row with several seeds, and returns all outcomes together.
@@ -68,7 +69,8 @@ func (r row) measure(t *testing.T) (got result) {
 
 	for seed := range testutil.Size[uint64](1, 5) {
 		s, isCounted := r.plan(seed)
-		outcomes, _ := s.run(t)
+		outcomes, final := s.run(t)
+		got.hasBreakerChanged = got.hasBreakerChanged || final.hasBreakerChanged
 		for i, outcome := range outcomes {
 			if isCounted(s.requests[i]) {
 				got.outcomes = append(got.outcomes, outcome)
@@ -294,6 +296,12 @@ func namedAtLeast(percent float64) check {
 func isNotNamed(t *testing.T, _ row, got result) {
 	if got.named() > 0 {
 		t.Error("want the status to name no slow backend")
+	}
+}
+
+func breakersStayClosed(t *testing.T, _ row, got result) {
+	if got.hasBreakerChanged {
+		t.Error("want all breakers to stay closed")
 	}
 }
 

@@ -93,8 +93,9 @@ func (s scenario) withoutBreaker() scenario {
 
 // finalStatus is what the nodes report after the last request. It has each backend once for each node.
 type finalStatus struct {
-	breakers []breaker.Status
-	backends []pool.BackendStatus
+	breakers          []breaker.Status
+	backends          []pool.BackendStatus
+	hasBreakerChanged bool // at any time, on any node
 }
 
 // run plays the scenario, and returns the outcome of each request.
@@ -105,6 +106,7 @@ func (s scenario) run(t *testing.T) (outcomes []outcome, final finalStatus) {
 		sim := &simulation{scenario: s, t: t, start: time.Now(), outcomes: outcomes}
 		sim.startBackends()
 		nodes := sim.startNodes()[s.idleNodes:]
+		startedAt := time.Now()
 
 		// All clients share one round robin, as they do behind nginx. So strangers can leave a node without users for
 		// several seconds.
@@ -124,6 +126,8 @@ func (s scenario) run(t *testing.T) (outcomes []outcome, final finalStatus) {
 			final.breakers = append(final.breakers, node.Breakers()...)
 			final.backends = append(final.backends, node.Statuses()...)
 		}
+		hasChanged := func(b breaker.Status) bool { return b.Since.After(startedAt) }
+		final.hasBreakerChanged = slices.ContainsFunc(final.breakers, hasChanged)
 	})
 	return outcomes, final
 }

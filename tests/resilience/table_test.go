@@ -218,9 +218,9 @@ func p2cRows(f table) {
 			onOneNode(3, rate, responds(507)), firstShareBetween(0, 5))
 	}
 	r = onOneNode(3, 50, responds(507))
-	r.faults[0].to = 10 * second
-	r.countFrom = 40 * second
-	r.length = 60 * second
+	r.faults[0].to = 2 * time.Minute
+	r.countFrom = 130 * second
+	r.length = 150 * second
 	f("one of three recovers from 507s", r, firstShareBetween(28, 38))
 
 	for attack, bad := range map[string]reply{
@@ -602,7 +602,7 @@ func strangerRows(f table) {
 	for name, policy := range map[string][]setting{"p2c": nil, "round robin": {roundRobin}} {
 		f("200, three backends, "+name,
 			row{primaries: 3, route: policy, others: strangers(200, lostReply), idleNodes: 2},
-			servedAtLeast(100), eachShareAtLeast(28))
+			servedAtLeast(100), breakersStayClosed)
 	}
 
 	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
