@@ -641,6 +641,11 @@ func strangerRows(f table) {
 	// This is a price: two strangers can take turns.
 	f("2 after an outage, failure_ratio", probesAfterOutage(strangers(2, errorReply(500))), servedAtLeast(10))
 
+	// In an outage, the latest failure is nearly always the main client's.
+	frontend := probesAfterOutage([]traffic{{rate: 2, reply: errorReply(500)}})
+	frontend.users = traffic{rate: 10, addresses: 1}
+	f("a few beside one frontend after an outage, failure_ratio", frontend, servedAtLeast(88))
+
 	f("1 after a short outage", row{
 		users:     traffic{rate: 2, addresses: 3},
 		others:    []traffic{{rate: 100, addresses: 1, isOneURL: true, reply: errorReply(502)}},
