@@ -29,8 +29,11 @@ type conn struct {
 	poll       poller
 	isTLS      bool
 	usedBefore bool
-	abort      func()           // closes the connection; any goroutine may call it
-	release    func(reuse bool) // returns the connection to its pool, or closes it
+	// mayBeSending means that the last request was a successful upload. The upstream can respond before it has read the
+	// body, and a reset would discard the rest.
+	mayBeSending bool
+	abort        func()           // closes the connection; any goroutine may call it
+	release      func(reuse bool) // returns the connection to its pool, or closes it
 
 	// The fields below belong to the current round trip.
 

@@ -93,7 +93,9 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 
 		c := pooled.Conn().(*conn)
 		if c.lifetime.isOver() {
-			c.lifetime.prepareClose()
+			if !c.mayBeSending {
+				c.lifetime.prepareClose()
+			}
 			conns.CloseConn(pooled)
 			continue
 		}
@@ -188,7 +190,10 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	if _, readErr := c.reader.Peek(1); readErr != nil {
 		return connFailure(c, isUpload, cmp.Or(writeErr, readErr))
 	}
-	return t.receive(c, req, resp)
+
+	result := t.receive(c, req, resp)
+	c.mayBeSending = mayBlock && result.Status < fasthttp.StatusInternalServerError
+	return result
 }
 
 // upload sends a request with a streamed or large body. At the same time it watches for the response, because an

@@ -18,8 +18,8 @@ import (
 )
 
 // minAbandonedWait tells a client that gives up on a slow server from one that no longer needs its response. If it has
-// waited this long, or for half of its time, its request counts as a timeout of the HTTP/2 connection. The second case
-// is for gRPC clients, which cancel a call at their deadline, often just before the gateway does.
+// waited this long, or for half of the attempt's time, that counts as a timeout of the HTTP/2 connection. The second
+// case is for gRPC clients, which cancel a call at their deadline, often just before the gateway does.
 const minAbandonedWait = time.Second
 
 // ErrRequestTooLarge is the [Result.Err] for the outcome [RequestTooLarge].

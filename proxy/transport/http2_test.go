@@ -138,6 +138,31 @@ func TestFailedConnectionEndsWithReset(t *testing.T) {
 	}
 }
 
+// The upstream may still be reading an upload that it has accepted.
+func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
+	t.Parallel()
+	options, ended := startServer(t, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
+	transport := NewHTTP1(options).(*http1)
+	defer transport.Close()
+
+	upload := get("/")
+	upload.Header.SetMethod(http.MethodPost)
+	upload.SetBody(make([]byte, 2*maxSmallBody))
+	transport.RoundTrip(t.Context(), upload, new(fasthttp.Response))
+
+	// End the lifetime, as a failure shortly before the upload would.
+	const isRetry = true
+	conns := transport.conns.Load()
+	pooled := testutil.Must(conns.AcquireConn(testTimeout, false))
+	pooled.Conn().(*conn).lifetime.recordFailure(isRetry)
+	conns.ReleaseConn(pooled)
+
+	transport.RoundTrip(t.Context(), get("/"), new(fasthttp.Response))
+	if err := <-ended; !errors.Is(err, io.EOF) {
+		t.Errorf("the connection has ended with %v, want an ordinary close", err)
+	}
+}
+
 func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())

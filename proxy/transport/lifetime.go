@@ -54,7 +54,7 @@ func (l *lifetime) recordFailure(isRetry bool) {
 	}
 }
 
-// prepareClose must be called before a connection is closed because its lifetime is over. After a failure, the
+// prepareClose is for a connection that is about to be closed because its lifetime is over. After a failure, the
 // connection is then reset. Failures can end each connection once a second, which would use up the local ports.
 func (l *lifetime) prepareClose() {
 	if l.maxAge.Load() < int64(MaxConnAge) {
