@@ -38,14 +38,14 @@ type Name struct {
 
 	source    string               // the fully qualified name that state.Addrs are from, if it is known
 	owners    map[netip.Addr]owner // of state.Addrs
-	successes int                  // counts the successful lookups
+	successes int                  // counts the lookups that have confirmed addresses
 	doubts    doubts
 
 	usedAt time.Time               // see [Resolver.Unresolved]
 	conns  map[net.Conn]netip.Addr // with their remote addresses, see [Resolver.CloseWhenGone]
 }
 
-// doubts is what has spoken against the addresses of a name since its last successful lookup.
+// doubts is what has spoken against the addresses of a name since a lookup last confirmed some.
 type doubts struct {
 	notFoundSince time.Time // the first of the latest answers "no such host" in a row
 	reassigned    error     // names an address that has a new owner
@@ -187,9 +187,11 @@ func (n *Name) addUnconfirmed(addrs []netip.Addr, queries *queryLog) ([]netip.Ad
 		return addrs, nil
 	}
 
-	// The addresses from another search domain belong to another host.
-	if queries.source() != n.source {
-		addrs = nil
+	switch {
+	case queries.source() != n.source:
+		addrs = nil // they belong to another host, in another search domain
+	case len(n.doubts.failedPorts) > 0:
+		return addrs, nil // the previous addresses are distrusted
 	}
 
 	err := &PartialError{Answered: addrs, host: n.host, fqdn: n.source, unconfirmed: unconfirmed[0]}
@@ -228,7 +230,8 @@ func (n *Name) recordAnswer(addrs []netip.Addr, source string, err error) {
 
 	// While the old addresses were unconfirmed, a connection may have reached a new owner. At other times, connections
 	// stay open, because some name servers return a different subset of the addresses each time.
-	wasUnconfirmed := n.state.Err != nil || time.Since(n.state.StartedAt) >= overdueLookup
+	hadFailed := n.state.Err != nil && len(Answered(n.state.Err)) == 0
+	wasUnconfirmed := hadFailed || time.Since(n.state.StartedAt) >= overdueLookup
 
 	n.setAddrsLocked(addrs, err)
 	n.source = source

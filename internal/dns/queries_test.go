@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -145,8 +144,8 @@ func useSearchDomains(t *testing.T) {
 	testutil.BindMount(t, path, "/etc/resolv.conf")
 }
 
-// nameAfter returns the name "b" after one lookup in each zone. It has no lookups in the background.
-func nameAfter(t *testing.T, zones ...zone) *Name {
+// newNameWithZones returns the name "b", and a function that looks it up in a zone. There are no other lookups.
+func newNameWithZones(t *testing.T) (name *Name, lookUpIn func(zone)) {
 	t.Helper()
 	var current zone
 	r := NewResolver(Options{Lookup: func(ctx context.Context, host string) ([]netip.Addr, error) {
@@ -154,11 +153,18 @@ func nameAfter(t *testing.T, zones ...zone) *Name {
 	}})
 	t.Cleanup(r.Close)
 
-	name := &Name{resolver: r, host: "b", onUpdate: func() {}, ctx: r.ctx, owners: map[netip.Addr]owner{}}
-	for _, current = range zones {
+	name = &Name{
+		resolver: r,
+		host:     "b",
+		onUpdate: func() {},
+		ctx:      r.ctx,
+		owners:   map[netip.Addr]owner{},
+		conns:    map[net.Conn]netip.Addr{},
+	}
+	return name, func(z zone) {
+		current = z
 		<-name.Refresh(0)
 	}
-	return name
 }
 
 func sorted(addrs []netip.Addr) string {
@@ -229,7 +235,12 @@ func TestPartialAnswers(t *testing.T) {
 		// f compares the addresses after the last zone, followed by "error" if its lookup has failed.
 		f := func(name, want string, zones ...zone) {
 			t.Run(name, func(t *testing.T) {
-				state := nameAfter(t, zones...).State()
+				b, lookUpIn := newNameWithZones(t)
+				for _, z := range zones {
+					lookUpIn(z)
+				}
+
+				state := b.State()
 				got := sorted(state.Addrs)
 				if state.Err != nil {
 					got += " error"
@@ -279,15 +290,28 @@ func TestPartialAnswers(t *testing.T) {
 			zone{shopA: overTCP + "10.0.0.1"},
 			zone{shopA: overTCP + "10.0.0.2"})
 
-		t.Run("a caller that distrusts old addresses gets the answered ones", func(t *testing.T) {
-			name := nameAfter(t, dualStack, zone{shopA: "10.0.0.2", shopAAAA: lost})
+		t.Run("a distrusted address is not kept", func(t *testing.T) {
+			name, lookUpIn := newNameWithZones(t)
+			lookUpIn(dualStack)
+			name.distrust("6379")
+			lookUpIn(zone{shopA: lost, shopAAAA: "fd00::2"})
+			if got := sorted(name.State().Addrs); got != "fd00::2" {
+				t.Errorf("got %q, want only the address that was answered", got)
+			}
+		})
 
-			const mayUsePrevious = false
-			addrs, err := name.resolver.lookUp(t.Context(), name, mayUsePrevious)
-			got := fmt.Sprint(sorted(addrs), "; ", err)
-			want := "10.0.0.2; lookup b: a query for b.shop.test. has failed, keeping fd00::1"
-			if got != want {
-				t.Errorf("got %q, want %q", got, want)
+		t.Run("connections stay open while partial answers rotate", func(t *testing.T) {
+			name, lookUpIn := newNameWithZones(t)
+			lookUpIn(dualStack)
+			conn := newFakeConn("10.0.0.1")
+			name.conns[conn] = netip.MustParseAddr("10.0.0.1")
+			name.state.Err = &PartialError{Answered: name.state.Addrs[:1]}
+			name.state.StartedAt = time.Now().Add(time.Hour) // never overdue, however busy the machine is
+
+			moved := []netip.Addr{netip.MustParseAddr("10.0.0.2")}
+			name.recordAnswer(moved, name.source, &PartialError{Answered: moved})
+			if !isOpen(conn) {
+				t.Error("the connection is closed")
 			}
 		})
 	})

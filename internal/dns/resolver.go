@@ -154,7 +154,7 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	return r.lookUp(ctx, r.sharedName(host), mayUsePrevious)
 }
 
-// lookUp implements Lookup. Unless mayUsePrevious is set, it returns only what the latest lookup has confirmed.
+// lookUp implements Lookup. Unless mayUsePrevious is set, it returns addresses only after a successful lookup.
 func (r *Resolver) lookUp(ctx context.Context, name *Name, mayUsePrevious bool) ([]netip.Addr, error) {
 	name.markUsed()
 	done := name.Refresh(0)
@@ -181,7 +181,7 @@ func (r *Resolver) lookUp(ctx context.Context, name *Name, mayUsePrevious bool) 
 
 	state := name.State()
 	if state.Err != nil && !mayUsePrevious {
-		return Answered(state.Err), state.Err
+		return nil, state.Err
 	}
 	return state.Addrs, state.Err
 }
