@@ -71,7 +71,7 @@ type Client struct {
 	// generation is raised to retire all connections. Each finishes its current call, and is then replaced.
 	generation *atomic.Int64
 	// connectAgain returns another client for the same Redis, with connections of its own.
-	connectAgain func() (redis.UniversalClient, error)
+	connectAgain func() redis.UniversalClient
 }
 
 // DialFunc opens a connection.
@@ -95,6 +95,11 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 
 	logging.Disable() // go-redis would write a line to stderr for each failed connection
 
+	encryption, err := cfg.TLS.config()
+	if err != nil {
+		return nil, err
+	}
+
 	resolver := dns.NewResolver(dns.Options{
 		Lookup:                 lookUp,
 		Reverse:                reverse,
@@ -102,15 +107,10 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		DistrustAfterDialError: true,
 	})
 	generation := new(atomic.Int64)
-	open := func() (redis.UniversalClient, error) { return connect(cfg, dial, resolver, generation) }
-	client, err := open()
-	if err != nil {
-		resolver.Close()
-		return nil, err
-	}
+	open := func() redis.UniversalClient { return connect(cfg, dial, resolver, generation, encryption) }
 
 	return &Client{
-		UniversalClient: client,
+		UniversalClient: open(),
 		Prefix:          cfg.KeyPrefix + ":",
 		Timeout:         cfg.timeout(),
 		SetupTimeout:    setupRoundTrips * cfg.dialTimeout(),
@@ -125,10 +125,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 // replaceConns retires all connections, but only if a new one works. After a change of the password, or at Redis's
 // maxclients, the old connections are the only ones that do.
 func (c *Client) replaceConns(ctx context.Context) {
-	other, err := c.connectAgain()
-	if err != nil {
-		return // as after a failed ping; the caller reports why the old connections fail
-	}
+	other := c.connectAgain()
 	defer other.Close()
 
 	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
@@ -164,15 +161,10 @@ func (c *Client) LookupFailure() string {
 // raising that setting also gives a distant or busy Redis more time for handshakes.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
-// connect returns the go-redis client for the configured mode.
+// connect returns the go-redis client for the configured mode. encryption is nil without TLS.
 func connect(
-	cfg Config, dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64,
-) (redis.UniversalClient, error) {
-	encryption, err := cfg.TLS.config()
-	if err != nil {
-		return nil, err
-	}
-
+	cfg Config, dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64, encryption *tls.Config,
+) redis.UniversalClient {
 	// This timeout applies to dialing, and to each read and write on a connection. A call can have a shorter one, which
 	// is the deadline of its context.
 	timeout := cfg.dialTimeout()
@@ -212,7 +204,7 @@ func connect(
 		// Dialing includes asking the sentinels for the master. Allow enough time to wait twice for a sentinel that
 		// hangs, to ask all sentinels, and to connect to the master.
 		failover.DialTimeout = 2*staleDNSDelay + 5*timeout
-		return redis.NewFailoverClient(failover), nil
+		return redis.NewFailoverClient(failover)
 
 	case ModeCluster:
 		cluster := options.Cluster()
@@ -220,10 +212,10 @@ func connect(
 		cluster.ClusterStateReloadInterval = clusterReload
 		cluster.MinRetryBackoff = time.Millisecond
 		cluster.MaxRetryBackoff = 2 * time.Millisecond
-		return redis.NewClusterClient(cluster), nil
+		return redis.NewClusterClient(cluster)
 
 	default:
-		return redis.NewClient(options.Simple()), nil
+		return redis.NewClient(options.Simple())
 	}
 }
 

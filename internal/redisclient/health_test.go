@@ -40,7 +40,11 @@ func newWatched(random func() float64, probe func() error) *watched {
 	start := time.Now()
 	now := func() int64 { return int64(time.Since(start)) + 1 }
 	client := &Client{Timeout: testTimeout}
-	client.connectAgain = func() (redis.UniversalClient, error) { return nil, redis.ErrClosed }
+	client.connectAgain = func() redis.UniversalClient {
+		closed := redis.NewRing(&redis.RingOptions{})
+		_ = closed.Close()
+		return closed
+	}
 	w := &watched{Health: NewHealth(client, HealthOptions{Now: now, Rand: random})}
 	w.probe = func(context.Context) (bool, error) { return false, probe() }
 	w.Watch(w)
