@@ -237,7 +237,7 @@ func drawScenario(seed uint64) randomScenario {
 	s.patience = oneOf(d, 0, 0, s.slowest+d.seconds(0.1, 30))
 	s.leavingShare = oneOf(d, 0, 0, 0, 0.3)
 
-	// Only p2c avoids a slow backend. One that takes seconds could not warm up with one request after the other.
+	// Only p2c avoids a slow backend. One that takes seconds could not warm up with one request at a time.
 	canBeAvoided := s.staysSlow && s.route.Balance == "p2c" && s.route.Upstreams[0].Weight == nil
 	s.hasCache = canBeAvoided && s.isSlowBackendInTime() && s.slowest < 100*time.Millisecond
 
