@@ -291,11 +291,16 @@ func slowBackendRows(f table) {
 	f("stays slow, the only primary", r, staysOnPrimary, isNotNamed)
 
 	// The operator has chosen where the requests go.
-	for name, choice := range map[string]setting{"round robin": roundRobin, "hash": hash, "weights": equalWeights} {
+	for name, choice := range map[string]setting{"round robin": roundRobin, "hash": hash} {
 		r = staysSlow(45 * second)
 		r.route = retries(choice)
 		f("stays slow, "+name, r, isNamed, firstShareBetween(30, 37))
 	}
+
+	// Weighted upstreams, such as providers, may differ on purpose.
+	r = staysSlow(45 * second)
+	r.route = retries(equalWeights)
+	f("stays slow, weights", r, isNotNamed, firstShareBetween(30, 37))
 
 	r = staysSlow(63 * second)
 	r.faults[0].to = 50 * second
