@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"strconv"
 	"strings"
@@ -38,8 +39,7 @@ func AccessLogFields() []string {
 }
 
 // writeAccessLog writes one line, if the configuration asks for it. A new field must be added to [AccessLogFields].
-func (req *request) writeAccessLog(took time.Duration) {
-	status := req.response.status()
+func (req *request) writeAccessLog(status int, took time.Duration) {
 	settings := &req.snapshot.Config.Log
 	isSkippedProbe := req.outcome.isProbe && settings.SkipProbes
 	if !settings.LogsAccess(status, rand.Float64) || isSkippedProbe {
@@ -180,6 +180,10 @@ func (req *request) loggedError() error {
 	// exception: a shutdown always closes it without waiting, so that is no error.
 	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
+	}
+
+	if req.outcome.hasClientLeft && req.response.failure() == nil {
+		return fmt.Errorf("the client has disconnected before the response with status %d was ready", req.response.status())
 	}
 
 	err := cmp.Or(req.response.failure(), req.exchange.BodyErr)

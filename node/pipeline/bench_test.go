@@ -64,7 +64,7 @@ func BenchmarkAccessLine(b *testing.B) {
 	req := benchmarkRequest()
 	b.ReportAllocs()
 	for b.Loop() {
-		req.writeAccessLog(time.Millisecond)
+		req.writeAccessLog(200, time.Millisecond)
 	}
 }
 

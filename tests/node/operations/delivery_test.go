@@ -1,6 +1,10 @@
 package operations
 
 import (
+	"io"
+	"net/http"
+	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -51,4 +55,88 @@ func TestLatencyIncludesTheQueue(t *testing.T) {
 	if above, all := n.Metrics().Above("http_request_duration_seconds", "30"); above != 2 {
 		t.Errorf("%g of %g requests took more than 30 s, want both", above, all)
 	}
+}
+
+// The metrics and the log have the status that describes what the client got. The bill is for the upstream's response.
+func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("other systems notice a disconnect only when the response is written")
+	}
+
+	// send makes one request to the route /a.
+	f := func(name string, send func(*testing.T, *slowNode), wantStatus, wantError string) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := startSlowNode(t, `routes:
+  - {path: /a, upstream: "${UPSTREAM}", rate_limit: {name: calls, quota: 10, per: day, key_by: ip}}`)
+			send(t, n)
+
+			line := nodetest.WaitForLog(t, n.Node, `"path":"/a"`)
+			if !strings.Contains(line, `"status":`+wantStatus) || !strings.Contains(line, wantError) {
+				t.Errorf("got the line %s, want the status %s and the error %q", line, wantStatus, wantError)
+			}
+			class := `status="` + wantStatus[:1] + `xx"`
+			if got := n.Metrics().Sum("http_requests_total", `route="/a"`, class); got != 1 {
+				t.Errorf("%g requests have %s, want 1", got, class)
+			}
+			if used := nodetest.LimitOf(n.Node, t, "calls", "127.0.0.1").Used; used != 1 {
+				t.Errorf("%d requests are billed, want 1", used)
+			}
+		})
+	}
+
+	// Only if the machine is very busy, a periodic check notices the disconnect first. The error then differs.
+	leaveBefore := func(bodyBytes int) func(*testing.T, *slowNode) {
+		return func(t *testing.T, n *slowNode) {
+			t.Helper()
+			arrived := make(chan struct{})
+			left := make(chan struct{})
+			n.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				close(arrived)
+				<-left
+				_, _ = w.Write(make([]byte, bodyBytes))
+			})
+
+			client, _ := nodetest.Dial(t, n.Node, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
+			<-arrived
+			_ = client.Close()
+			n.skip(7 * time.Second)
+			close(left)
+		}
+	}
+	f("the client has left", leaveBefore(10), "499", "")
+	f("the client has left before a stream", leaveBefore(1<<20), "499", "")
+
+	f("the client has waited", func(_ *testing.T, n *slowNode) {
+		n.upstream.Handle(func(http.ResponseWriter, *http.Request) { n.skip(7 * time.Second) })
+		n.Get("/a")
+	}, "200", "")
+
+	cutOff := func(contentType string) func(*testing.T, *slowNode) {
+		return func(t *testing.T, n *slowNode) {
+			t.Helper()
+			received := make(chan struct{})
+			n.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Type", contentType)
+				_, _ = io.WriteString(w, "data: the beginning\n\n")
+				_ = http.NewResponseController(w).Flush()
+				<-received
+				panic(http.ErrAbortHandler)
+			})
+
+			resp, err := testutil.Client.Get(n.URL("/a"))
+			close(received)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+			if _, err := io.ReadAll(resp.Body); err == nil {
+				t.Error("the body is complete")
+			}
+		}
+	}
+	f("the body is cut off", cutOff("text/plain"), "502", "incomplete message from the upstream")
+	f("an event stream is cut off", cutOff("text/event-stream"), "200", "incomplete message from the upstream")
 }
