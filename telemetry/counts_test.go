@@ -84,3 +84,17 @@ func TestSampleDoesNotReadHistogramsOfIdleRoutes(t *testing.T) {
 		t.Errorf("got %.1f allocations for each route, want fewer than a histogram has buckets", got)
 	}
 }
+
+func TestOneCallerGivesUpOnlyOnceInARow(t *testing.T) {
+	t.Parallel()
+	requests := NewRequests(prometheus.NewRegistry())
+	route := requests.Route("/a")
+	for _, caller := range []string{"eve", "eve", "eve", "ann", "eve"} {
+		route.CountGivenUp(caller)
+		route.Observe("GET", 499, time.Second, "")
+	}
+
+	if byRoute, _ := requests.Sample(); byRoute["/a"].GivenUp != 3 {
+		t.Errorf("got %+v, want 3 that have given up", byRoute["/a"])
+	}
+}

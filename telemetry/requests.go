@@ -3,6 +3,7 @@ package telemetry
 import (
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,13 +31,15 @@ var (
 //	http_requests_total{route,method,status}   status is a class such as "2xx"
 //	http_request_duration_seconds{route}       histogram
 //	http_requests_in_flight                    gauge
+//	gateway_requests_given_up_total{route}     see [Route.CountGivenUp]
 type Requests struct {
 	total    *prometheus.CounterVec
 	duration *prometheus.HistogramVec
+	givenUp  *prometheus.CounterVec
 	inFlight prometheus.Gauge
 	longest  atomic.Int64 // the longest duration since the last [Requests.Sample], in nanoseconds
 
-	mu     sync.Mutex // guards routes and their deleted fields
+	mu     sync.Mutex // guards routes, and the fields of each [Route] that say so
 	routes map[string]*Route
 }
 
@@ -51,6 +54,9 @@ type Route struct {
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
 	// limited counts the gateway's own responses with 429, which the series cannot tell from other 4xx.
 	limited atomic.Uint64
+
+	givenUp      atomic.Uint64 // what [Route.CountGivenUp] has counted since the last sample
+	lastToGiveUp string        // the caller of the last one; guarded by requests.mu
 }
 
 // routeSeries holds the metrics for a route's requests with one method and one status class.
@@ -68,6 +74,9 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 			"Time from the start of the request to the end of the response, "+
 				"or to the beginning of a stream, by route template.",
 			durationBuckets[:], routeLabel),
+		givenUp: metric.CounterVec(reg, "gateway_requests_given_up_total",
+			"Requests whose client left after waiting a second or more for the upstream, by route template. "+
+				"Several in a row from one caller count once.", routeLabel),
 		inFlight: metric.Gauge(reg, "http_requests_in_flight", "Requests currently in progress."),
 		routes:   map[string]*Route{},
 	}
@@ -119,6 +128,7 @@ func (r *Requests) Retain(labels map[string]bool) (deleted []string) {
 
 		r.total.DeletePartialMatch(prometheus.Labels{routeLabel: label})
 		r.duration.DeletePartialMatch(prometheus.Labels{routeLabel: label})
+		r.givenUp.DeleteLabelValues(label)
 	}
 	return deleted
 }
@@ -154,6 +164,21 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 // CountLimited notes that the gateway itself has rejected a request with 429. Call it after [Route.Observe].
 func (route *Route) CountLimited() { route.limited.Add(1) }
 
+// CountGivenUp notes that a client has given up waiting for the upstream. caller is its user or its address. Several
+// times in a row count once, so that one stranger cannot make a route look broken. Call it before [Route.Observe].
+func (route *Route) CountGivenUp(caller string) {
+	route.requests.mu.Lock()
+	defer route.requests.mu.Unlock()
+
+	if route.deleted || caller == route.lastToGiveUp {
+		return
+	}
+
+	route.lastToGiveUp = strings.Clone(caller) // it may point into a request buffer
+	route.givenUp.Add(1)
+	route.requests.givenUp.WithLabelValues(route.label).Inc()
+}
+
 // noteDuration raises r.longest to d.
 func (r *Requests) noteDuration(d time.Duration) {
 	for {
@@ -177,6 +202,7 @@ func (route *Route) createSeries(method, class int) *routeSeries {
 	// Start the errors at 0. Otherwise, a query for the error rate would be empty until the first error, and rate()
 	// would miss that error.
 	route.requests.total.WithLabelValues(route.label, methods[method], "5xx")
+	route.requests.givenUp.WithLabelValues(route.label)
 
 	//nolint:forcetypeassert // a vector of histograms has histograms
 	series := &routeSeries{

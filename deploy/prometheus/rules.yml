@@ -24,6 +24,19 @@ groups:
           summary: "{{ $value | humanizePercentage }} of requests fail with 5xx"
           description: More than 1 % of all requests in the last five minutes.
 
+      # A client that leaves before timeout_ms counts as 4xx, so GatewayHighErrorRate misses a hanging backend. This is
+      # only a warning, because two strangers can raise it on an idle route that is slow.
+      - alert: GatewayClientsGiveUp
+        expr: |
+          60 * sum by (route) (rate(gateway_requests_given_up_total{job="gateway"}[1m])) >= 10
+            unless 9 * sum by (route) (rate(http_requests_total{job="gateway", status=~"[123]xx"}[1m]))
+              > sum by (route) (rate(gateway_requests_given_up_total{job="gateway"}[1m]))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the clients of {{ $labels.route }} give up waiting, and hardly any is served"
+          description: The command gateway status names the backend.
+
       - alert: GatewaySlow
         expr: |
           histogram_quantile(0.99, sum by (route, le)

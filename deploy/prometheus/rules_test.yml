@@ -22,6 +22,44 @@ tests:
       - {series: 'http_requests_total{job="gateway", status="2xx"}', values: '0+199x60'}
     alert_rule_test:
       - {eval_time: 8m, alertname: GatewayHighErrorRate, exp_alerts: []}
+  - name: GatewayClientsGiveUp fires
+    interval: 15s
+    input_series:
+      - {series: 'gateway_requests_given_up_total{job="gateway", route="/a"}', values: '0+95x60'}
+      - {series: 'http_requests_total{job="gateway", route="/a", status="2xx"}', values: '0+5x60'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: GatewayClientsGiveUp
+        exp_alerts:
+          - exp_labels: {severity: "warning", route: "/a"}
+            exp_annotations:
+              summary: "the clients of /a give up waiting, and hardly any is served"
+              description: The command gateway status names the backend.
+  - name: GatewayClientsGiveUp fires if nobody has ever been served
+    interval: 15s
+    input_series:
+      - {series: 'gateway_requests_given_up_total{job="gateway", route="/a"}', values: '0+5x60'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: GatewayClientsGiveUp
+        exp_alerts:
+          - exp_labels: {severity: "warning", route: "/a"}
+            exp_annotations:
+              summary: "the clients of /a give up waiting, and hardly any is served"
+              description: The command gateway status names the backend.
+  - name: GatewayClientsGiveUp keeps quiet
+    interval: 15s
+    input_series:
+      - {series: 'gateway_requests_given_up_total{job="gateway", route="/a"}', values: '0+80x60'}
+      - {series: 'http_requests_total{job="gateway", route="/a", status="2xx"}', values: '0+20x60'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: GatewayClientsGiveUp, exp_alerts: []}
+  - name: GatewayClientsGiveUp keeps quiet about a few clients
+    interval: 15s
+    input_series:
+      - {series: 'gateway_requests_given_up_total{job="gateway", route="/a"}', values: '0+2x60'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: GatewayClientsGiveUp, exp_alerts: []}
   - name: GatewaySlow fires
     interval: 15s
     input_series:

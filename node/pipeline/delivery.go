@@ -6,6 +6,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -13,8 +14,13 @@ import (
 // This file finds out what the client has got, for the metrics, the log and the trace. The limits do not use it: they
 // charge for the upstream's work, which a client must not be able to avoid by disconnecting.
 
-// minCheckedTime is how long a request must have taken for its connection to be checked, which costs a system call.
-const minCheckedTime = 250 * time.Millisecond
+const (
+	// minCheckedTime is how long a request must have taken for its connection to be checked, which costs a system call.
+	minCheckedTime = 250 * time.Millisecond
+	// minPatience is how long a client must have waited to count as having given up. One that leaves earlier has changed
+	// its mind, as a search field does with each key. That takes less than a second, but is noticed up to 500 ms later.
+	minPatience = 1500 * time.Millisecond
+)
 
 // checkClientIsWaiting notes whether the client has disconnected since the last periodic check, which can be seconds
 // ago. It must be called before the response is sent, because a client may disconnect as soon as it has that.
@@ -40,4 +46,18 @@ func (req *request) statusForClient() int {
 		return problem.UpstreamFailed.Status
 	}
 	return status
+}
+
+// hasGivenUp reports whether the client has left because the upstream took too long. status is the result of
+// [request.statusForClient]. On a route without a timeout, such as one for long polls, clients are expected to leave.
+func (req *request) hasGivenUp(status int) bool {
+	if status != problem.ClientClosedRequest.Status || req.route == nil {
+		return false
+	}
+
+	upstream := &req.outcome.upstream
+	waited := upstream.Waited + upstream.Took + upstream.Backoff + req.outcome.cacheTime
+	hasTimeout := req.route.Config.TimeoutMS != check.Unlimited("timeout_ms")
+
+	return waited >= minPatience && hasTimeout
 }

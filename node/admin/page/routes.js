@@ -22,11 +22,14 @@ export function showRoutes(state) {
  * with recent requests. The other routes need no row, because the backend's own row already names its routes.
  */
 function rank(route) {
-  if (route.failing === "5xx") return -3;
+  if (isFailing(route)) return -3;
   if (route.failing === "4xx") return -1;
   if (route.recent && route.backends.some(isDown)) return -2;
   return 0;
 }
+
+/** Reports whether the route is a problem. Other 4xx than 499, with which clients give up, are only worth a note. */
+const isFailing = (route) => route.failing === "5xx" || route.failing === "499";
 
 function searchTexts(route) {
   return [
@@ -96,7 +99,7 @@ function updateRow(row, route) {
 }
 
 function rowClass(route) {
-  if (route.failing === "5xx") return "down";
+  if (isFailing(route)) return "down";
   return isPseudoRoute(route) ? "shared" : null;
 }
 

@@ -89,7 +89,7 @@ func TestFindProblems(t *testing.T) {
 
 	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
 	failing := func(label string, upstreams ...string) Route {
-		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0}}, Failing: "5xx"}
+		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0, 0}}, Failing: "5xx"}
 	}
 	f(View{
 		Routes: []Route{failing("/dead", "a"), failing("/half", "a", "b")},
@@ -99,7 +99,7 @@ func TestFindProblems(t *testing.T) {
 		},
 	}, "backend a/1 cannot be reached (routes /dead and /half); route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
 
-	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0}}, Failing: "4xx"}
+	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0, 0}}, Failing: "4xx"}
 	kind := refusal.Kind{Route: "/a"}
 	f(View{
 		Routes: []Route{route, {Route: "/b"}, route},
@@ -117,18 +117,73 @@ func TestFindProblems(t *testing.T) {
 func TestFailingClass(t *testing.T) {
 	t.Parallel()
 	for recent, want := range map[Responses]string{
-		{4, 0, 4, 0}:  "",
-		{11, 0, 5, 0}: "",
-		{10, 0, 5, 0}: "5xx",
-		{4, 4, 0, 0}:  "",
-		{10, 8, 0, 0}: "",
-		{10, 9, 0, 0}: "4xx",
-		{10, 6, 4, 0}: "4xx",
+		{4, 0, 4, 0, 0}:  "",
+		{11, 0, 5, 0, 0}: "",
+		{10, 0, 5, 0, 0}: "5xx",
+		{4, 4, 0, 0, 0}:  "",
+		{10, 8, 0, 0, 0}: "",
+		{10, 9, 0, 0, 0}: "4xx",
+		{10, 6, 4, 0, 0}: "4xx",
 	} {
 		t.Run(testutil.CaseName(recent), func(t *testing.T) {
 			if got := failingClass(recent); got != want {
 				t.Errorf("%+v: got %q, want %q", recent, got, want)
 			}
 		})
+	}
+}
+
+// The test in tests/system/status has these cases with real clients.
+func TestClientsGiveUp(t *testing.T) {
+	t.Parallel()
+	type phase struct {
+		seconds         int
+		givenUp, served uint64 // in each second that has requests
+		everySeconds    int    // 0: each second has requests
+	}
+	f := func(name string, isDegraded bool, phases ...phase) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			var history traffic
+			var second uint32
+			for _, p := range phases {
+				for i := range p.seconds {
+					var r Responses
+					if i%max(p.everySeconds, 1) == 0 {
+						r = Responses{Requests: p.givenUp + p.served, ClientErrors: p.givenUp, GivenUp: p.givenUp}
+					}
+					second++
+					history = history.next(second, r)
+				}
+			}
+			if got := failingClass(history.recent(second)); (got == "499") != isDegraded {
+				t.Errorf("got the class %q; want 499: %t", got, isDegraded)
+			}
+		})
+	}
+	healthy := phase{seconds: 100, served: 10}
+	hanging := phase{seconds: 31, givenUp: 10}
+
+	f("all give up", true, healthy, hanging)
+	f("for less than 30 s", false, healthy, phase{seconds: 30, givenUp: 10})
+	f("and then are served", false, hanging, phase{seconds: 1, served: 10})
+	f("and then stay away", false, hanging, phase{seconds: 30})
+	f("in one burst", false, phase{seconds: 1, givenUp: 1000}, phase{seconds: 40})
+	f("nine of ten", true, phase{seconds: 60, givenUp: 9, served: 1})
+	f("eight of ten", false, phase{seconds: 60, givenUp: 8, served: 2})
+	f("eight of ten, and all in the last seconds", false,
+		phase{seconds: 60, givenUp: 8, served: 2}, phase{seconds: 5, givenUp: 10})
+	f("twelve in a minute", true, phase{seconds: 60, givenUp: 1, everySeconds: 5})
+	f("six in a minute", false, phase{seconds: 60, givenUp: 1, everySeconds: 10})
+}
+
+// Only one node of the cluster may have clients that give up.
+func TestClientsOfOneNodeGiveUp(t *testing.T) {
+	t.Parallel()
+	recent := Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}
+	recent.add(Responses{Requests: 200})
+	if got := failingClass(recent); got != "" {
+		t.Errorf("got the class %q, although two of three clients are served", got)
 	}
 }

@@ -28,7 +28,7 @@ type Route struct {
 	HasPlans  bool     `json:"has_plans"` // the limits of the plans can apply too
 
 	Load
-	Failing string `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
+	Failing string `json:"failing,omitempty"` // 4xx, 499 or 5xx if too many recent requests have such a status
 
 	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // from 0 to 1, or nil if the route has no cache
 }

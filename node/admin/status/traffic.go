@@ -14,6 +14,12 @@ const (
 	minRecentSeconds  = 5
 	maxRecentSeconds  = 60
 	minRecentRequests = 20
+
+	// minGivenUpSeconds is how long clients must keep giving up. When a slow route gets a burst of requests, the
+	// impatient clients end first, so for a while it looks as if nobody were served.
+	minGivenUpSeconds = 30
+	// minGivenUp is how many must do so within a minute. On a quiet route, five in a row happen by chance.
+	minGivenUp = 10
 )
 
 // Responses counts the requests of a route or a backend in some period.
@@ -22,6 +28,7 @@ type Responses struct {
 	ClientErrors uint64 `json:"responses_4xx"`
 	Errors       uint64 `json:"errors_5xx"`
 	Micros       uint64 `json:"-"` // the sum of their durations
+	GivenUp      uint64 `json:"-"` // see [telemetry.Counts], and [traffic.givenUp] for recent requests
 }
 
 func (r *Responses) add(other Responses) {
@@ -29,6 +36,7 @@ func (r *Responses) add(other Responses) {
 	r.ClientErrors += other.ClientErrors
 	r.Errors += other.Errors
 	r.Micros += other.Micros
+	r.GivenUp += other.GivenUp
 }
 
 // meanMS returns the mean latency in milliseconds, or 0 if there were no requests. The page shows a mean rather than a
@@ -45,6 +53,7 @@ type busySecond struct {
 	requests     uint32
 	clientErrors uint32
 	errors       uint32
+	givenUp      uint32
 	micros       uint64
 }
 
@@ -54,6 +63,7 @@ func (s busySecond) responses() Responses {
 		ClientErrors: uint64(s.clientErrors),
 		Errors:       uint64(s.errors),
 		Micros:       s.micros,
+		GivenUp:      uint64(s.givenUp),
 	}
 }
 
@@ -71,6 +81,7 @@ func (t traffic) next(second uint32, r Responses) traffic {
 		requests:     uint32(r.Requests),
 		clientErrors: uint32(r.ClientErrors),
 		errors:       uint32(r.Errors),
+		givenUp:      uint32(r.GivenUp),
 		micros:       r.Micros,
 	})
 }
@@ -85,7 +96,27 @@ func (t traffic) recent(second uint32) (sum Responses) {
 		}
 		sum.add(s.responses())
 	}
+	sum.GivenUp = t.givenUp(second)
 	return sum
+}
+
+// givenUp returns how many clients have lately given up waiting. It returns 0 unless there is a period of
+// minGivenUpSeconds or more, up to now, in which at least minGivenUp have done so, and nine for each one that was served.
+func (t traffic) givenUp(second uint32) uint64 {
+	var sum Responses
+	for _, s := range slices.Backward(t) {
+		if second-s.second >= maxRecentSeconds {
+			break
+		}
+		sum.add(s.responses())
+
+		hasLasted := s.givenUp > 0 && t[len(t)-1].second-s.second >= minGivenUpSeconds
+		served := sum.Requests - sum.ClientErrors - sum.Errors
+		if hasLasted && sum.GivenUp >= max(minGivenUp, 9*served) {
+			return sum.GivenUp
+		}
+	}
+	return 0
 }
 
 // chart returns one point for every chartStep seconds up to the given second, newest last.

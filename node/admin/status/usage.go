@@ -41,7 +41,7 @@ type usage struct {
 
 // sharedRoute is the traffic of one route, as it is sent to other members. It is an array rather than a struct, so that
 // its JSON has no field names. A backend has the same form, but only counts requests and durations.
-type sharedRoute [8]uint64
+type sharedRoute [9]uint64
 
 // The positions in a [sharedRoute]. They are part of the wire format.
 const (
@@ -53,6 +53,7 @@ const (
 	sharedRecentClientErrors        // recent 4xx responses
 	sharedRecentErrors              // recent 5xx responses
 	sharedRecentMicros              // sum of the recent durations in microseconds
+	sharedRecentGivenUp             // see [traffic.givenUp]
 )
 
 func (r sharedRoute) recent() Responses {
@@ -61,6 +62,7 @@ func (r sharedRoute) recent() Responses {
 		ClientErrors: r[sharedRecentClientErrors],
 		Errors:       r[sharedRecentErrors],
 		Micros:       r[sharedRecentMicros],
+		GivenUp:      r[sharedRecentGivenUp],
 	}
 }
 
@@ -162,7 +164,13 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 }
 
 func responsesOf(c telemetry.Counts) Responses {
-	return Responses{Requests: c.Requests, ClientErrors: c.ClientErrors, Errors: c.Errors, Micros: c.Micros}
+	return Responses{
+		Requests:     c.Requests,
+		ClientErrors: c.ClientErrors,
+		Errors:       c.Errors,
+		Micros:       c.Micros,
+		GivenUp:      c.GivenUp,
+	}
 }
 
 // openSince returns the time at which each open breaker first opened, by backend. before is the result of the previous
@@ -213,6 +221,7 @@ func selectForStatus(usages []routeUsage, n int) []sharedRoute {
 				sharedRecentClientErrors: r.recent.ClientErrors,
 				sharedRecentErrors:       r.recent.Errors,
 				sharedRecentMicros:       r.recent.Micros,
+				sharedRecentGivenUp:      r.recent.GivenUp,
 			})
 		}
 	}

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"io"
+	"net"
 	"net/http"
 	"runtime"
 	"strings"
@@ -139,4 +140,42 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 	}
 	f("the body is cut off", cutOff("text/plain"), "502", "incomplete message from the upstream")
 	f("an event stream is cut off", cutOff("text/event-stream"), "200", "incomplete message from the upstream")
+}
+
+// A caller is a user, or else an address. Each of these four leaves while the upstream hangs.
+func TestClientsThatGiveUpAreCounted(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("other systems notice a disconnect only when the response is written")
+	}
+	callers := []string{
+		"X-Forwarded-For: 192.0.2.1",
+		"X-Forwarded-For: 192.0.2.2",
+		"Authorization: Bearer " + harness.Token(t, "ann"),
+		"Authorization: Bearer " + harness.Token(t, "bob"),
+	}
+	n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_optional: true}]`,
+		"trusted_proxies: [127.0.0.1]")
+
+	arrived := make(chan struct{})
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+		arrived <- struct{}{}
+		<-r.Context().Done()
+	})
+
+	var clients []net.Conn
+	for _, caller := range callers {
+		client, _ := nodetest.Dial(t, n, "GET /a HTTP/1.1\r\nHost: a\r\n"+caller+"\r\n\r\n")
+		clients = append(clients, client)
+		<-arrived
+	}
+
+	time.Sleep(1500 * time.Millisecond) // the time of an upstream is measured with the real clock
+	for _, client := range clients {
+		_ = client.Close()
+	}
+
+	testutil.Eventually(t, "all callers have given up", func() bool {
+		return n.Metrics().Sum("gateway_requests_given_up_total", `route="/a"`) == float64(len(callers))
+	})
 }
