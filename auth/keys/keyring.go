@@ -8,6 +8,7 @@ package keys
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"os"
 	"slices"
@@ -140,6 +141,21 @@ func (k *Keyring) IsReady() bool {
 		return !loaded && k.sources[s.name] == s
 	}
 	return time.Since(k.startedAt) >= maxStartTime || !slices.ContainsFunc(k.first, isPending)
+}
+
+// Failure returns why an issuer has no keys, or "" if all have keys or are still waiting for their first fetch.
+func (k *Keyring) Failure() string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+
+	for _, name := range slices.Sorted(maps.Keys(k.sources)) {
+		source := k.sources[name]
+		_, loaded := source.current()
+		if err := source.failure.Load(); err != nil && !loaded {
+			return (*err).Error()
+		}
+	}
+	return ""
 }
 
 // startLocked registers a source, and starts the goroutine that refreshes it.

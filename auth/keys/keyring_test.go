@@ -466,3 +466,31 @@ func TestSlowDNSDoesNotUseUpTheFetchTimeout(t *testing.T) {
 		i.expect(v, "a", nil)
 	})
 }
+
+// Only an issuer without any keys is a failure: not one that is still being asked, or whose earlier keys are in use.
+func TestFailure(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, i *keyServer) {
+		expect := func(when string, want bool) {
+			t.Helper()
+			synctest.Wait()
+			if got := i.ring.Failure(); (got != "") != want {
+				t.Errorf("%s: got the failure %q; want one: %t", when, got, want)
+			}
+		}
+
+		i.plays.Store(&part{status: 500, takes: time.Second})
+		i.verifier(nil)
+		expect("during the first fetch", false)
+		time.Sleep(time.Second)
+		expect("after it has failed", true)
+
+		i.publish(testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"))
+		time.Sleep(keys.JWKSInterval)
+		expect("with keys", false)
+
+		i.plays.Store(&part{status: 500})
+		time.Sleep(time.Hour)
+		expect("with old keys", false)
+	})
+}

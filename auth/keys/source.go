@@ -80,6 +80,7 @@ type Source struct {
 
 	startedAt  time.Time              // set before the first fetch
 	set        atomic.Pointer[keySet] // nil until the first success
+	failure    atomic.Pointer[error]  // of the latest fetch that has failed
 	generation atomic.Uint64          // incremented when keys change
 	replacing  sync.Mutex             // held while set is replaced
 }
@@ -152,6 +153,7 @@ func (s *Source) recordResult(err error) {
 		s.metrics.failed.Inc()
 	}
 
+	s.failure.Store(&err)
 	if _, loaded := s.current(); !loaded && time.Since(s.startedAt) >= maxStartTime {
 		s.log.Error().Err(err).Msg("cannot load JWT keys, tokens of this issuer get a 503")
 		return

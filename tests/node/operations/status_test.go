@@ -1,0 +1,39 @@
+package operations
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// statusOf returns the node's problems and notes, each in a line with its cause.
+func statusOf(t *testing.T, n *harness.Node) (problems, notes string) {
+	t.Helper()
+	var view struct{ Problems, Notes []struct{ Text, Cause string } }
+	n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+
+	for _, p := range view.Problems {
+		problems += p.Text + ": " + p.Cause + "\n"
+	}
+	for _, p := range view.Notes {
+		notes += p.Text + ": " + p.Cause + "\n"
+	}
+	return problems, notes
+}
+
+func TestIssuerWithoutKeysIsAProblem(t *testing.T) {
+	t.Parallel()
+	provider := harness.StartUpstream(t)
+	provider.Fail("status=500")
+	n := harness.Start(t, harness.Config{
+		JWT:    `jwks_url: "` + provider.URL + `", jwks_allow_http: true, issuer: a, audience: b`,
+		Routes: []string{`path: /a, respond: {}, auth_required: true`},
+	}.YAML())
+
+	testutil.Eventually(t, "the status has the problem and its cause", func() bool {
+		problems, _ := statusOf(t, n)
+		return strings.Contains(problems, "a JWT issuer has no keys") && strings.Contains(problems, "returned status 500")
+	})
+}
