@@ -95,8 +95,8 @@ type HealthOptions struct {
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once. If that cannot connect, it is repeated for two seconds.
-//  4. While it is closed, it sends one probe per second. That detects data loss and an outage without traffic, and
-//     measures the [RoundTrip].
+//  4. While it is closed, it sends one probe per second. That detects data loss and an outage without traffic,
+//     measures the [RoundTrip], and reads the [Nonces].
 //  5. If Redis refuses calls, for example because it is full, each recovery attempt uses new connections. Its address
 //     may have passed to another server, which the old connections would never reach. A connection that works has no
 //     maximum age: the nodes would move at different times, and count on two servers meanwhile.
@@ -108,6 +108,7 @@ type Health struct {
 	probe   func(ctx context.Context) (lostData bool, err error)
 
 	roundTrips  roundTrips
+	nonces      nonceReader
 	keyErrorLog zerolog.Logger // writes at most one line a minute
 
 	state     atomic.Int32
@@ -160,6 +161,7 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 			node:       strconv.FormatUint(rand.Uint64(), 36),
 			counts:     map[string]int64{},
 			roundTrips: &h.roundTrips,
+			nonces:     &h.nonces,
 		}
 		h.timeout = int64(client.Timeout)
 		h.probe = p.probe
@@ -189,6 +191,9 @@ func (h *Health) State() int { return int(h.state.Load()) }
 
 // RoundTrip returns how long Redis currently takes to reply.
 func (h *Health) RoundTrip() RoundTrip { return h.roundTrips.get() }
+
+// Nonces returns what this node has lately read from its Redis.
+func (h *Health) Nonces() Nonces { return h.nonces.get() }
 
 // DownSince returns when the last outage began, on the clock of [HealthOptions.Now].
 func (h *Health) DownSince() int64 { return h.openedAt.Load() }

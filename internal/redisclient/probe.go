@@ -34,6 +34,7 @@ type prober struct {
 	node   string // a random name for this process
 
 	roundTrips *roundTrips
+	nonces     *nonceReader
 
 	hasAllKeys atomic.Bool // checkRedirects has found that the server serves all keys
 
@@ -69,6 +70,9 @@ func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 
 	if slowest > 0 {
 		p.roundTrips.add(slowest, p.client.Timeout)
+	}
+	if err == nil {
+		p.nonces.read(ctx, p.client)
 	}
 	return lostData, err
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
@@ -186,4 +187,29 @@ func TestClientsOfOneNodeGiveUp(t *testing.T) {
 	if got := failingClass(recent); got != "" {
 		t.Errorf("got the class %q, although two of three clients are served", got)
 	}
+}
+
+func TestSplitRedis(t *testing.T) {
+	t.Parallel()
+	f := func(name, wantCause string, nonces ...redisclient.Nonces) {
+		t.Helper()
+		statuses := map[string]Status{}
+		for i, n := range nonces {
+			statuses[string(rune('a'+i))] = Status{Nonces: n}
+		}
+
+		cause := ""
+		for _, p := range splitRedisProblems(statuses) {
+			cause, _, _ = strings.Cut(p.Cause, ";")
+		}
+		if cause != wantCause {
+			t.Errorf("%s: got the cause %q, want %q", name, cause, wantCause)
+		}
+	}
+	type nonces = redisclient.Nonces
+
+	f("one server", "", nonces{"1", "2"}, nonces{"2", "3"}, nonces{"1", "2"})
+	f("a node without Redis", "", nonces{"1", "2"}, nonces{})
+	f("a node that has just started", "", nonces{"1", "2"}, nonces{"", "3"})
+	f("two servers", "one of them is used only by b", nonces{"1", "2"}, nonces{"8", "9"}, nonces{"2", "3"})
 }
