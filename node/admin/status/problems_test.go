@@ -26,7 +26,7 @@ func TestFindProblems(t *testing.T) {
 			for _, p := range findProblems(&view, 0) {
 				texts = append(texts, p.Text+withPrefix(": ", p.Cause))
 			}
-			for _, p := range routeProblems(&view, "4xx", nil) {
+			for _, p := range findNotes(&view) {
 				texts = append(texts, "note: "+p.Text+withPrefix(": ", p.Cause))
 			}
 			if got := strings.Join(texts, "; "); got != want {
@@ -35,6 +35,9 @@ func TestFindProblems(t *testing.T) {
 		})
 	}
 	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
+	f(View{routing: Responses{Requests: 9, ClientErrors: 5}}, "note: 5 of 9 requests match no route: gateway refusals shows what they ask for")
+	f(View{routing: Responses{Requests: 10, ClientErrors: 5}}, "")
+	f(View{routing: Responses{Requests: 4, ClientErrors: 4}}, "")
 	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "the configuration of node a differs from the majority")
 	f(View{
 		Redis: Redis{Configured: true},

@@ -123,6 +123,7 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 	}
 
 	view.Unmatched = others.addTo(latest.unmatched, pipeline.LabelUnmatched).load()
+	view.routing = others.addTo(latest.routing, labelRouting).recent
 	for i, b := range view.Backends {
 		view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
 	}

@@ -75,6 +75,7 @@ type sample struct {
 	routes    []routeUsage         // parallel to snapshot.Routes
 	openSince map[string]time.Time // when each open breaker opened, by backend
 	unmatched routeUsage
+	routing   routeUsage            // see labelRouting
 	backends  map[string]routeUsage // by name
 	second    uint32                // the number of this sample, starting at 1
 	traffic   map[string]traffic    // by route label, or by backendPrefix and the backend's name
@@ -83,6 +84,11 @@ type sample struct {
 // backendPrefix is put before the name of a backend to form its label. Routes and backends share maps that are keyed by
 // label, and the prefix prevents collisions.
 const backendPrefix = "backend\x00"
+
+// labelRouting is the label under which routing itself is counted like a route. Its requests are all that looked for a
+// route, and its client errors are the unmatched ones. The recent requests of the routes cannot be added up instead,
+// because they cover different periods.
+const labelRouting = "\x00routing"
 
 // routeUsage counts the requests of a route or a backend. The counts cover the last second, except in the field recent;
 // see [traffic.recent].
@@ -146,6 +152,7 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 		s.routes = append(s.routes, usage)
 	}
 	s.unmatched = record(pipeline.LabelUnmatched, responsesOf(byRoute[pipeline.LabelUnmatched]))
+	s.routing = record(labelRouting, countRouting(s.routes, s.unmatched))
 
 	for _, b := range backends {
 		label := backendPrefix + b.Backend
@@ -161,6 +168,20 @@ func (m *usageMeter) sample(opts *Options, backends []pool.BackendStatus) *sampl
 	s.openSince = m.openSince
 
 	return s
+}
+
+// countRouting returns the last second's counts for labelRouting.
+func countRouting(routes []routeUsage, unmatched routeUsage) Responses {
+	counts := Responses{Requests: unmatched.requests, ClientErrors: unmatched.requests}
+
+	isCounted := map[string]bool{} // routes with the same label share their counters
+	for _, route := range routes {
+		if route.requests > 0 && !isCounted[route.label] {
+			isCounted[route.label] = true
+			counts.Requests += route.requests
+		}
+	}
+	return counts
 }
 
 func responsesOf(c telemetry.Counts) Responses {
@@ -198,8 +219,9 @@ func nameHash(name string) uint64 {
 // share returns the part of the sample that is sent to other members: as many routes and backends as fit into a status
 // in a cluster of this size.
 func (s *sample) share(members int) usage {
+	routes := append([]routeUsage{s.unmatched, s.routing}, s.routes...)
 	return usage{
-		Routes:   selectForStatus(append([]routeUsage{s.unmatched}, s.routes...), maxPerStatus(maxSharedRoutes, members)),
+		Routes:   selectForStatus(routes, maxPerStatus(maxSharedRoutes, members)),
 		Backends: selectForStatus(slices.Collect(maps.Values(s.backends)), maxPerStatus(maxSharedBackends, members)),
 	}
 }

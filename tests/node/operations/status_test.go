@@ -37,3 +37,22 @@ func TestIssuerWithoutKeysIsAProblem(t *testing.T) {
 		return strings.Contains(problems, "a JWT issuer has no keys") && strings.Contains(problems, "returned status 500")
 	})
 }
+
+// The other node gets the requests. The two routes have the same label, and their requests must count once.
+func TestUnmatchedRequestsGetANote(t *testing.T) {
+	t.Parallel()
+	nodes := harness.StartCluster(t, 2, harness.Config{
+		Routes: []string{`path: /a, methods: [GET], respond: {}`, `path: /a, methods: [PUT], respond: {}`},
+	})
+	for range 5 {
+		nodes[1].Get("/a")
+	}
+	for range 6 {
+		nodes[1].Get("/removed")
+	}
+
+	testutil.Eventually(t, "the status has a note, and no problem", func() bool {
+		problems, notes := statusOf(t, nodes[0])
+		return problems == "" && strings.HasPrefix(notes, "6 of 11 requests match no route")
+	})
+}
