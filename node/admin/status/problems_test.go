@@ -57,7 +57,9 @@ func TestFindProblems(t *testing.T) {
 		"the reload has failed on 2 nodes: x\ny; the reload has failed on node b: z")
 	f(View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
 		"the breaker of b is open")
-	f(View{Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}}, "the breaker of a is open on two")
+	inUse := Backend{BackendStatus: pool.BackendStatus{Backend: "a"}, Load: Load{Recent: Responses{Requests: 1}}}
+	f(View{Backends: []Backend{inUse}, Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}},
+		"the breaker of a is open on two")
 
 	// Only another member sees that the backend is down. Its open breaker is not reported as a second problem.
 	backends := mergeBackends([]pool.BackendStatus{{Backend: "b", Health: pool.Healthy}}, "self", map[string]Status{
@@ -89,7 +91,7 @@ func TestFindProblems(t *testing.T) {
 	})
 	f(View{Backends: backends, Routes: []Route{{Route: "tiles", Upstreams: []string{"b"}}}},
 		"backend b/1 (route tiles) takes 1.5 s, and the others 7.0 ms; it gets few requests")
-	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b/1", State: "open"}}}, "the breaker of b/1 is open")
+	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b/1", State: "half_open"}}}, "the breaker of b/1 is open")
 
 	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
 	failing := func(label string, upstreams ...string) Route {
@@ -215,4 +217,30 @@ func TestSplitRedis(t *testing.T) {
 	f("a node without Redis", "", nonces{"1", "2"}, nonces{})
 	f("a node that has just started", "", nonces{"1", "2"}, nonces{"", "3"})
 	f("two servers", "one of them is used only by b", nonces{"1", "2"}, nonces{"8", "9"}, nonces{"2", "3"})
+}
+
+// Only a request closes a breaker. A backup gets none while the primaries work, and must not keep the status degraded.
+func TestBreakerWithoutRequestsIsOnlyANote(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	f := func(name string, b Breaker, requests uint64, isProblem bool) {
+		t.Helper()
+		b.Backend = "a"
+		backend := Backend{Load: Load{Recent: Responses{Requests: requests}}}
+		backend.Backend = "a"
+		view := &View{Now: now, Breakers: []Breaker{b}, Backends: []Backend{backend}}
+
+		problems, notes := findProblems(view, 0), findNotes(view)
+		if len(problems)+len(notes) != 1 || (len(problems) == 1) != isProblem {
+			t.Errorf("%s: got the problems %v and the notes %v", name, problems, notes)
+		}
+	}
+	due := now.Add(-time.Second)
+
+	f("no requests", Breaker{State: "open", NextProbe: due}, 0, false)
+	f("no requests, open on another node", Breaker{State: "suspect", By: []string{"b"}}, 0, false)
+	f("a recent request", Breaker{State: "open", NextProbe: due}, 1, true)
+	f("it refuses requests", Breaker{State: "open", NextProbe: now.Add(time.Second)}, 0, true)
+	f("its probe hangs", Breaker{State: "half_open"}, 0, true)
+	f("an override", Breaker{State: "open", Override: &Override{State: "open"}}, 0, true)
 }
