@@ -10,6 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // Event is something that changed in the cluster, as seen by this node.
@@ -36,17 +38,22 @@ type clusterState struct {
 	purges   map[string]cache.KnownPurge
 	slow     slowParts
 
+	// unresolved has the error for each upstream whose name does not resolve on this node.
+	unresolved map[string]string
+
 	// isLost tells a failed member from one that has left. A short drain can begin and end between two snapshots.
 	isLost func(name string) bool
 }
 
-func (c *Collector) clusterState() clusterState {
+func (c *Collector) clusterState(backends []pool.BackendStatus) clusterState {
 	opts := &c.options
 	state := clusterState{
 		members:  map[string]cluster.Member{},
 		breakers: map[string]Breaker{},
 		purges:   map[string]cache.KnownPurge{},
 		isLost:   opts.Cluster.IsLost,
+
+		unresolved: map[string]string{},
 	}
 
 	for _, m := range opts.Cluster.Members() {
@@ -54,6 +61,11 @@ func (c *Collector) clusterState() clusterState {
 	}
 	for _, b := range opts.Backends.Breakers() {
 		state.breakers[b.Backend] = newBreaker(b)
+	}
+	for _, b := range backends {
+		if b.Health == pool.Unresolved {
+			state.unresolved[b.Backend] = telemetry.Sanitize(b.LastError)
+		}
 	}
 	if opts.Cache != nil {
 		for _, p := range opts.Cache.Purges() {
@@ -77,6 +89,7 @@ func diffStates(before, after clusterState) []Event {
 
 	diffMembers(before.members, after.members, after.isLost, emit)
 	diffConfigs(before.members, after.members, emit)
+	diffUnresolved(before.unresolved, after.unresolved, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
 	diffSlowParts(before.slow, after.slow, emit)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
@@ -161,6 +174,22 @@ func countConfigs(members map[string]cluster.Member) int {
 		}
 	}
 	return len(hashes)
+}
+
+// diffUnresolved emits events for the names that have stopped resolving, and for those whose error has ended. The
+// latter is not always a recovery: a reload may also have removed the upstream.
+func diffUnresolved(before, after map[string]string, emit emitFunc) {
+	for _, name := range slices.Sorted(maps.Keys(after)) {
+		if _, isKnown := before[name]; !isKnown {
+			emit("backend", severityError, "DNS failed", name, "does not resolve: %s", after[name])
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(before)) {
+		if _, stillFails := after[name]; !stillFails {
+			emit("backend", severityInfo, "DNS error ended", name, "no longer fails to resolve")
+		}
+	}
 }
 
 // diffBreakers emits events for the breakers that have opened or closed, whose override has changed, or that were

@@ -25,6 +25,8 @@ func TestEvents(t *testing.T) {
 			members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
 			breakers: map[string]Breaker{"up:80": {State: "closed", By: []string{}}},
 			isLost:   func(name string) bool { return name == "b" },
+
+			unresolved: map[string]string{"gone:80": "no such host"},
 		}
 	}
 	f := func(name string, change func(s *clusterState), want ...string) {
@@ -62,6 +64,11 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
+	f("a name that does not resolve", func(s *clusterState) { s.unresolved["up:80"] = "no such host" },
+		"backend error: up:80 does not resolve: no such host")
+	f("a name with another error", func(s *clusterState) { s.unresolved["gone:80"] = "timeout" })
+	f("a name that resolves again", func(s *clusterState) { clear(s.unresolved) },
+		"backend info: gone:80 no longer fails to resolve")
 	f("a slow Redis", func(s *clusterState) {
 		s.slow = slowParts{node: "a", redis: redisclient.RoundTrip{Median: 40 * time.Millisecond, IsSlow: true}}
 	}, "redis error: a Redis takes 40 ms")
