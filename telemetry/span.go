@@ -39,7 +39,10 @@ type SpanEnd struct {
 	Client    string // IP address
 	UserAgent string
 	Status    int
-	ErrorType string // a short, stable identifier, or "" if there was no error
+	ErrorCode string // the code of the gateway's own error or refusal, or ""
+
+	RequestID string // the value of X-Request-ID
+	Limit     string // the name of the limit that has refused the request, or ""
 }
 
 // Context returns a context with the span. It has no deadline and is never canceled.
@@ -118,7 +121,7 @@ func (s Span) End(e SpanEnd) {
 
 // attributes returns the span's attributes, following the OpenTelemetry semantic conventions for HTTP.
 func (e SpanEnd) attributes(method string) []attribute.KeyValue {
-	list := make([]attribute.KeyValue, 0, 12)
+	list := make([]attribute.KeyValue, 0, 15)
 	add := func(key attribute.Key, value string) {
 		if value != "" {
 			// Replace invalid UTF-8, because protobuf rejects it, and one such value would fail the export of the whole
@@ -140,6 +143,11 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	add("user_agent.original", e.UserAgent)
 	add("error.type", e.errorType())
 
+	// The conventions have no names for these.
+	add("gateway.request_id", e.RequestID)
+	add("gateway.error_code", e.ErrorCode)
+	add("gateway.limit_name", e.Limit)
+
 	if n, err := strconv.Atoi(port); err == nil {
 		list = append(list, attribute.Int("server.port", n))
 	}
@@ -159,10 +167,10 @@ func (e SpanEnd) errorType() string {
 	switch {
 	case e.Status < http.StatusInternalServerError:
 		return ""
-	case e.ErrorType == "":
+	case e.ErrorCode == "":
 		return strconv.Itoa(e.Status)
 	}
-	return e.ErrorType
+	return e.ErrorCode
 }
 
 // spanMethod returns the method for a span's name and attributes. Unknown methods become "_OTHER", so that clients

@@ -153,7 +153,7 @@ func TestTracingExports(t *testing.T) {
 		UserAgent: "curl/8",
 		Status:    502,
 		Host:      "api.example:8080",
-		ErrorType: "upstream_connect",
+		ErrorCode: "upstream_connect",
 	})
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -183,6 +183,7 @@ func TestTracingExports(t *testing.T) {
 		"server.address":            "api.example",
 		"server.port":               "8080",
 		"error.type":                "upstream_connect",
+		"gateway.error_code":        "upstream_connect",
 	}
 	if diff := cmp.Diff(want, attributes(server.GetAttributes())); diff != "" {
 		t.Error(diff)
@@ -251,7 +252,7 @@ func TestSpanEnd(t *testing.T) {
 	f(testCase{end: SpanEnd{Method: "GET", Route: "/a", Status: 200}, wantName: "GET /a", wantStatus: codes.Unset})
 	f(testCase{end: SpanEnd{Method: "GET", Status: 404}, wantName: "GET", wantStatus: codes.Unset})
 	f(testCase{
-		end:        SpanEnd{Method: "PUT", Route: "/a", Status: 429, ErrorType: "rate_limited"},
+		end:        SpanEnd{Method: "PUT", Route: "/a", Status: 429, ErrorCode: "rate_limited"},
 		wantName:   "PUT /a",
 		wantStatus: codes.Unset,
 	})

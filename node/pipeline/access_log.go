@@ -135,10 +135,7 @@ func (req *request) recordRefusal(took time.Duration) {
 	}
 
 	p := problemOf(err)
-	kind := refusal.Kind{Route: req.label, Code: p.Code}
-	if req.response.serviceError != nil {
-		kind.Code = "denied"
-	}
+	kind := refusal.Kind{Route: req.label, Code: req.response.errorCode()}
 
 	describe := func() refusal.Refusal {
 		routeKey := ""

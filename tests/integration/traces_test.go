@@ -282,3 +282,36 @@ func TestTraceAgreesWithAccessLog(t *testing.T) {
 		}
 	}
 }
+
+// A trace can be found by what a client reports: the request ID, and the code of the error.
+func TestSpanHasRequestIDAndRefusal(t *testing.T) {
+	t.Parallel()
+	c := startCollector(t)
+	n := harness.Start(t, harness.Config{
+		Otel:   c.URL,
+		Routes: []string{`path: /a, respond: {}, rate_limit: {name: daily, rate: 1, per: day, burst: 1, key_by: ip}`},
+	}.YAML())
+
+	f := func(requestID string, want map[string]string) {
+		t.Helper()
+		n.Get("/a", "X-Request-ID", requestID)
+		id := traceID(t, n, requestID)
+		c.waitForTrace(t, id)
+
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		got := map[string]string{}
+		for _, span := range c.spans {
+			for _, kv := range span.GetAttributes() {
+				if name, isOwn := strings.CutPrefix(kv.GetKey(), "gateway."); isOwn && fmt.Sprintf("%x", span.GetTraceId()) == id {
+					got[name] = kv.GetValue().GetStringValue()
+				}
+			}
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("attributes differ (-want +got):\n%s", diff)
+		}
+	}
+	f("served", map[string]string{"request_id": "served"})
+	f("refused", map[string]string{"request_id": "refused", "error_code": "rate-limited", "limit_name": "daily"})
+}
