@@ -135,11 +135,14 @@ services:
     build: {<<: *build, target: echo}
     expose: ["8080"]
     mem_limit: 128m
-    environment: {ECHO_NAME: users-service, GOMEMLIMIT: 115MiB}
+    environment: &echo-environment
+      ECHO_NAME: users-service
+      GOMEMLIMIT: 115MiB
+      OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
 
   public-service:
     <<: *echo
-    environment: {ECHO_NAME: public-service, GOMEMLIMIT: 115MiB}
+    environment: {<<: *echo-environment, ECHO_NAME: public-service}
 
   # Quotas and revoked tokens stay in a volume. With noeviction, a full Redis rejects writes and the gateways use local
   # limits. Otherwise it would evict buckets, which resets their limits.

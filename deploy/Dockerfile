@@ -22,6 +22,9 @@ RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
         github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket github.com/hashicorp/golang-lru/v2/simplelru
 
+# echo needs the HTTP/2 of net/http, so its dependencies have other tags.
+RUN go build -tags grpcnotrace go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp
+
 # Only the code is copied, so that an edit of config.yaml compiles nothing.
 COPY auth auth
 COPY cluster cluster
@@ -35,7 +38,7 @@ ARG VERSION=dev COMMIT=
 # The gateway has its own HTTP/2, so net/http's is left out. So are gRPC's debug pages, which the
 # OTLP exporter imports: they would add 13 MB.
 RUN go build -tags nethttpomithttp2,grpcnotrace -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
-    go build -ldflags "-s -w" -o /out/ ./cmd/echo
+    go build -tags grpcnotrace -ldflags "-s -w" -o /out/ ./cmd/echo
 
 FROM scratch AS echo
 COPY --from=build /out/echo /echo

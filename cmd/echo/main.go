@@ -1,5 +1,6 @@
 // Command echo is the test upstream of the gateway. It responds with the request that it received, and fails on demand.
-// Package internal/echoserver describes how to request failures.
+// Package internal/echoserver describes how to request failures. With OTEL_EXPORTER_OTLP_ENDPOINT, it adds a span to
+// each sampled trace.
 //
 // After SIGTERM or SIGINT it waits up to ten seconds for requests in progress. With -healthcheck it checks the server
 // at its address instead and exits with 0 or 1, for containers without a shell.
@@ -103,8 +104,14 @@ func parse(args []string, out io.Writer) (options, error) {
 
 // serve serves until ctx is canceled, and then waits up to drainTimeout for requests in progress.
 func serve(ctx context.Context, ln net.Listener, name string) error {
+	handler, flush, err := withTracing(ctx, echoserver.New(name), name)
+	if err != nil {
+		return errors.Join(err, ln.Close())
+	}
+	defer flush()
+
 	server := &http.Server{
-		Handler:           echoserver.New(name),
+		Handler:           handler,
 		ReadHeaderTimeout: headerTimeout,
 		Protocols:         echoserver.Protocols(),
 	}
@@ -119,7 +126,7 @@ func serve(ctx context.Context, ln net.Listener, name string) error {
 
 	drainCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
 	defer cancel()
-	err := server.Shutdown(drainCtx)
+	err = server.Shutdown(drainCtx)
 	if err != nil {
 		err = errors.Join(fmt.Errorf("cannot finish requests within %s: %w", drainTimeout, err), server.Close())
 	}

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"encoding/hex"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+func TestOnlySampledTracesAreContinued(t *testing.T) {
+	var exported testutil.Buffer
+	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(&exported, r.Body)
+	}))
+	defer collector.Close()
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
+
+	handler, flush, err := withTracing(t.Context(), http.NotFoundHandler(), "users-service")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	traced := httptest.NewRequest(http.MethodPatch, "/", nil)
+	traced.Header.Set("Traceparent", "00-"+hex.EncodeToString([]byte("a-16-byte-trace!"))+"-b7ad6b7169203331-01")
+	handler.ServeHTTP(httptest.NewRecorder(), traced)
+	handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodOptions, "/", nil))
+	flush()
+
+	// Protobuf stores IDs and names as they are.
+	for text, want := range map[string]bool{"a-16-byte-trace!": true, "users-service": true, "PATCH": true, "OPTIONS": false} {
+		if got := strings.Contains(exported.String(), text); got != want {
+			t.Errorf("the export contains %q: %t, want %t", text, got, want)
+		}
+	}
+}
