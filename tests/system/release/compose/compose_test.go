@@ -47,6 +47,7 @@ func TestComposeStack(t *testing.T) {
 	t.Run("own service", s.testOwnService)
 	t.Run("a second project with its own file is a cluster too", testOwnFile)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)
+	t.Run("Jaeger finds a request by its ID", testTraces)
 	t.Run("every panel of the dashboard shows data", s.testDashboard) // the last one, because it stops Redis
 }
 

@@ -1,5 +1,5 @@
 // Package compose starts what is shipped for Docker:
-// docker-compose.yml with nginx and Prometheus, and the image of the gateway.
+// docker-compose.yml with nginx, Prometheus and Jaeger, and the image of the gateway.
 //
 // A test starts with [requireDocker], which skips it on machines that cannot run it. Two things are different from a
 // real deployment: the programs are compiled on this machine instead of in Docker (only tests of a release build the

@@ -1,0 +1,80 @@
+package compose
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// testTraces finds requests by their IDs in a real Jaeger, which runs with the settings of docker-compose.yml.
+// JAEGER_IMAGE replaces its image where there is no registry; see .ci/jaeger.
+func testTraces(t *testing.T) {
+	shipped := image("jaegertracing/jaeger")
+	jaeger := cmp.Or(os.Getenv("JAEGER_IMAGE"), shipped)
+	if reason := harness.MissingForContainers(jaeger); reason != "" {
+		harness.NotRun(t, "traces in Jaeger", reason+"; set JAEGER_IMAGE=$(.ci/jaeger)")
+	}
+
+	s := newStack(t, "gatewaytraces", 1)
+	s.replace("docker-compose.yml", shipped, jaeger, ":${JAEGER_PORT:-16686}:", "::")
+	s.compose("up", "--build", "-d", "jaeger", "users-service", "public-service", "nginx")
+	s.waitForNginx()
+	api := s.published("jaeger", "16686") + "/api"
+	testutil.Eventually(t, "Jaeger has started", func() bool { return getJSON(t, api+"/services", new(any)) })
+
+	harness.Request(t, "GET", s.URL+"/api/users/1?fail=2", "",
+		"Authorization", "Bearer "+harness.Token(t, "ann"), "X-Request-ID", "retried")
+	harness.Request(t, "GET", s.URL+"/api/users/1", "", "X-Request-ID", "refused")
+
+	f := func(tags string, want ...string) {
+		t.Helper()
+		var got []string
+		defer func() { t.Logf("%s: %q", tags, got) }()
+		testutil.Eventually(t, fmt.Sprintf("Jaeger finds the spans %q", want), func() bool {
+			got = findSpans(t, api, tags)
+			return slices.Equal(got, want)
+		})
+	}
+	f(`{"gateway.request_id": "retried"}`,
+		"api-gateway GET", "api-gateway GET", "api-gateway GET", "api-gateway GET /api/users/*",
+		"users-service GET", "users-service GET", "users-service GET")
+	f(`{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`, "api-gateway GET /api/users/*")
+}
+
+// findSpans searches the gateway's traces by their tags. It returns the sorted services and names of the spans.
+func findSpans(t *testing.T, api, tags string) (spans []string) {
+	t.Helper()
+	var found struct {
+		Data []struct {
+			Spans     []struct{ OperationName, ProcessID string }
+			Processes map[string]struct{ ServiceName string }
+		}
+	}
+	getJSON(t, api+"/traces?service=api-gateway&tags="+url.QueryEscape(tags), &found)
+
+	for _, trace := range found.Data {
+		for _, span := range trace.Spans {
+			// These steps have spans if they are slow, as they can be on a busy machine.
+			if span.OperationName != "auth" && span.OperationName != "limiter" {
+				spans = append(spans, trace.Processes[span.ProcessID].ServiceName+" "+span.OperationName)
+			}
+		}
+	}
+	slices.Sort(spans)
+	return spans
+}
+
+// getJSON decodes a response into v, and reports whether it has succeeded.
+func getJSON(t *testing.T, url string, v any) bool {
+	t.Helper()
+	resp, err := (*harness.Client)(testutil.Client).Send(t.Context(), http.MethodGet, url, "")
+	return err == nil && resp.Status == http.StatusOK && json.Unmarshal([]byte(resp.Body), v) == nil
+}
