@@ -128,7 +128,7 @@ function createRow({ backend: name }) {
     mean: cell("Mean"),
     health: el("span"),
     reporters: el("small", { class: "inline" }),
-    error: el("small"),
+    error: cell("", "error-cell"),
     breaker: el("span"),
     since: el("small"),
     probe: el("small"),
@@ -139,9 +139,10 @@ function createRow({ backend: name }) {
     rowHeader("Backend", el("b", {}, name), " ", parts.routes),
     parts.rps,
     parts.mean,
-    cell("", "health-cell", parts.health, " ", parts.reporters, parts.error),
+    cell("", "health-cell", parts.health, " ", parts.reporters),
     cell("Breaker", "breaker", parts.breaker, parts.since, parts.probe, parts.override),
     cell("", "actions-cell", buttonGroup),
+    parts.error,
   );
   return { element, buttons, buttonGroup, ...parts };
 }

@@ -219,3 +219,20 @@ func TestSlownessIsOnTheFirstScreen(t *testing.T) {
 		}
 	}
 }
+
+func TestNameThatDoesNotResolve(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	n := harness.StartProcess(t, harness.Config{
+		Token:  adminToken,
+		Routes: []string{`path: /a, upstream: "http://127.0.0.1:1"`, `path: /b, upstream: "http://a-name-that-is-gone.invalid"`},
+	}.YAML())
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.logIn()
+
+	p.waitForMark("DNS failed")
+	p.waitFor("the event", has("#events", "does not resolve"))
+	p.waitFor("an error as wide as its row", `(cell => cell?.offsetWidth > 0.9 * cell?.parentElement.offsetWidth)`+
+		`(document.querySelector("#breakers .down .error-cell"))`)
+	p.screenshots("unresolved")
+}
