@@ -11,7 +11,9 @@ import (
 // statusOf returns the node's problems and notes, each in a line with its cause.
 func statusOf(t *testing.T, n *harness.Node) (problems, notes string) {
 	t.Helper()
-	var view struct{ Problems, Notes []struct{ Text, Cause string } }
+	var view struct {
+		Problems, Notes []struct{ Text, Cause string }
+	}
 	n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 
 	for _, p := range view.Problems {
