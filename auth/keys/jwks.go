@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
+	neturl "net/url"
 	"slices"
 	"time"
 
@@ -47,6 +48,9 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 		req.Header.Set("Accept", "application/jwk-set+json, application/json")
 
 		resp, err := client.Do(req)
+		if withURL, ok := errors.AsType[*neturl.Error](err); ok {
+			err = fmt.Errorf("cannot fetch keys from %s: %w", req.URL.Host, withURL.Err) // the query can have a secret
+		}
 		if err != nil {
 			return nil, certfile.WithAdvice(err, certfile.SystemRoots)
 		}

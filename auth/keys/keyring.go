@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -227,7 +228,9 @@ func (k *Keyring) findOrCreateSource(opened Sources, kind, location string, crea
 	s.name = name
 	s.kind = kind
 	s.metrics = k.metrics.source(kind)
-	s.log = k.log.With().Str("source", name).Logger()
+
+	withoutQuery, _, _ := strings.Cut(name, "?") // a query can have a secret
+	s.log = k.log.With().Str("source", withoutQuery).Logger()
 	return s
 }
 

@@ -27,17 +27,20 @@ func statusOf(t *testing.T, n *harness.Node) (problems, notes string) {
 
 func TestIssuerWithoutKeysIsAProblem(t *testing.T) {
 	t.Parallel()
-	provider := harness.StartUpstream(t)
-	provider.Fail("status=500")
 	n := harness.Start(t, harness.Config{
-		JWT:    `jwks_url: "` + provider.URL + `", jwks_allow_http: true, issuer: a, audience: b`,
+		JWT:    `jwks_url: "http://127.0.0.1:1/keys?api_key=hunter2", jwks_allow_http: true, issuer: a, audience: b`,
 		Routes: []string{`path: /a, respond: {}, auth_required: true`},
 	}.YAML())
 
+	var problems string
 	testutil.Eventually(t, "the status has the problem and its cause", func() bool {
-		problems, _ := statusOf(t, n)
-		return strings.Contains(problems, "a JWT issuer has no keys") && strings.Contains(problems, "returned status 500")
+		problems, _ = statusOf(t, n)
+		return strings.Contains(problems, "a JWT issuer has no keys") && strings.Contains(problems, "connection refused")
 	})
+
+	if line := n.Log.Line("hunter2"); line != "" || strings.Contains(problems, "hunter2") {
+		t.Errorf("the query of jwks_url is in the status %q or in the log line %q", problems, line)
+	}
 }
 
 // The other node gets the requests. The two routes have the same label, and their requests must count once.
