@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"strconv"
 	"strings"
@@ -128,14 +127,14 @@ func addCosts(line *zerolog.Event, charges []limits.Charge) *zerolog.Event {
 
 // recordRefusal passes a rejected request to the refusal log, which keeps a sample of them for GET /refusals. It does
 // so even if log.access is off.
-func (req *request) recordRefusal(took time.Duration) {
-	err := req.response.failure()
-	if err == nil || req.response.status() == problem.ClientClosedRequest.Status {
+func (req *request) recordRefusal(status int, took time.Duration) {
+	err := req.failure()
+	if err == nil || status == problem.ClientClosedRequest.Status {
 		return
 	}
 
 	p := problemOf(err)
-	kind := refusal.Kind{Route: req.label, Code: req.response.errorCode()}
+	kind := refusal.Kind{Route: req.label, Code: req.errorCode()}
 
 	describe := func() refusal.Refusal {
 		routeKey := ""
@@ -150,7 +149,7 @@ func (req *request) recordRefusal(took time.Duration) {
 		}
 
 		return refusal.Refusal{
-			Status:   req.response.status(),
+			Status:   status,
 			Caller:   cmp.Or(customer, user, req.Client.IP.String()),
 			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
@@ -179,11 +178,7 @@ func (req *request) loggedError() error {
 		return errShutdown
 	}
 
-	if req.outcome.hasClientLeft && req.response.failure() == nil {
-		return fmt.Errorf("the client has disconnected before the response with status %d was ready", req.response.status())
-	}
-
-	err := cmp.Or(req.response.failure(), req.exchange.BodyErr)
+	err := cmp.Or(req.failure(), req.exchange.BodyErr)
 	if err == nil && req.conn.IsResponseIncomplete(req.response.header()) {
 		return proxy.ErrIncomplete
 	}

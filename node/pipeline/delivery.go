@@ -29,23 +29,54 @@ func (req *request) checkClientIsWaiting() {
 	req.outcome.hasClientLeft = took >= minCheckedTime && req.conn.HasDisconnected()
 }
 
-// statusForClient returns the status of the response, unless that is a success which the client has not received. Then
-// it returns 499 if the response came too late, and 502 if the upstream has cut it off.
-func (req *request) statusForClient() int {
-	status := req.response.status()
-
-	// An event stream has no end, so each one breaks off at some point, such as the upstream's next restart.
-	isCutOff := errors.Is(req.exchange.BodyErr, proxy.ErrUpstreamIncomplete) && !req.response.isEventStream()
-
-	switch {
-	case status >= fasthttp.StatusBadRequest:
-		return status
-	case req.outcome.hasClientLeft:
-		return problem.ClientClosedRequest.Status
-	case isCutOff:
-		return problem.UpstreamFailed.Status
+// failure returns why the client has not received the upstream's response, or nil if it has. Besides the errors and
+// refusals that the response itself reports, that is a response which came too late, or which the upstream has cut off.
+func (req *request) failure() error {
+	if err := req.response.failure(); err != nil {
+		return err
 	}
-	return status
+
+	status := req.response.status()
+	switch {
+	case status >= fasthttp.StatusInternalServerError:
+		return nil // its status says enough
+	case req.outcome.hasClientLeft:
+		return problem.ClientClosedRequest.Because("the response with status %d came after the client had left", status)
+	case req.isCutOff():
+		return req.exchange.BodyErr
+	}
+	return nil
+}
+
+// isCutOff reports whether the upstream has broken off a body that should have had an end.
+func (req *request) isCutOff() bool {
+	if !errors.Is(req.exchange.BodyErr, proxy.ErrUpstreamIncomplete) {
+		return false
+	}
+
+	// Each stream breaks off at some point, such as the upstream's next restart, or the deadline of a gRPC client. And a
+	// client that is still sending can make the upstream break off, which would let a stranger cause 502s.
+	isStream := req.response.isEventStream() || req.grpc != "" || req.body.isUnread()
+	return !isStream
+}
+
+// statusForClient returns the status of the response, or 499 if that came too late, or 502 if it was cut off.
+func (req *request) statusForClient() int {
+	if err := req.failure(); err != nil && req.response.failure() == nil {
+		return problemOf(err).Status
+	}
+	return req.response.status()
+}
+
+// errorCode returns the code of the [request.failure], such as "rate-limited", or "" if there is none.
+func (req *request) errorCode() string {
+	if req.response.serviceError != nil {
+		return "denied"
+	}
+	if err := req.failure(); err != nil {
+		return problemOf(err).Code
+	}
+	return ""
 }
 
 // hasGivenUp reports whether the client has left because the upstream took too long. status is the result of

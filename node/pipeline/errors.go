@@ -41,6 +41,7 @@ func problemOf(err error) *problem.Problem {
 		{auth.ErrForbidden, problem.Forbidden},
 		{auth.ErrUnavailable, problem.KeysUnavailable},
 		{auth.ErrNotLoaded, problem.KeysUnavailable},
+		{proxy.ErrUpstreamIncomplete, problem.UpstreamFailed},
 		{context.Canceled, problem.ClientClosedRequest},
 		{proxy.ErrUpstream, problem.UpstreamFailed},
 		{proxy.ErrNoBackend, problem.NoUpstream},

@@ -117,17 +117,6 @@ func (r *response) status() int {
 // failure returns why the gateway or the authorization service has not served the request, or nil.
 func (r *response) failure() error { return cmp.Or(r.serviceError, r.err) }
 
-// errorCode returns the code of the [response.failure], such as "rate-limited", or "" if there is none.
-func (r *response) errorCode() string {
-	switch {
-	case r.serviceError != nil:
-		return "denied"
-	case r.err != nil:
-		return problemOf(r.err).Code
-	}
-	return ""
-}
-
 // errorForLimits returns the request's error for [limits.Result.Err]. It replaces any error of a middleware with
 // [limits.ErrMiddleware], which tells the limits that the middleware may have rejected a password.
 func (r *response) errorForLimits() error {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"regexp"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -75,7 +76,7 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 			send(t, n)
 
 			line := nodetest.WaitForLog(t, n.Node, `"path":"/a"`)
-			if !strings.Contains(line, `"status":`+wantStatus) || !strings.Contains(line, wantError) {
+			if !strings.Contains(line, `"status":`+wantStatus) || !regexp.MustCompile(wantError).MatchString(line) {
 				t.Errorf("got the line %s, want the status %s and the error %q", line, wantStatus, wantError)
 			}
 			class := `status="` + wantStatus[:1] + `xx"`
@@ -88,8 +89,7 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 		})
 	}
 
-	// Only if the machine is very busy, a periodic check notices the disconnect first. The error then differs.
-	leaveBefore := func(bodyBytes int) func(*testing.T, *slowNode) {
+	leaveBefore := func(status, bodyBytes int) func(*testing.T, *slowNode) {
 		return func(t *testing.T, n *slowNode) {
 			t.Helper()
 			arrived := make(chan struct{})
@@ -97,6 +97,7 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 			n.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 				close(arrived)
 				<-left
+				w.WriteHeader(status)
 				_, _ = w.Write(make([]byte, bodyBytes))
 			})
 
@@ -107,8 +108,10 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 			close(left)
 		}
 	}
-	f("the client has left", leaveBefore(10), "499", "")
-	f("the client has left before a stream", leaveBefore(1<<20), "499", "")
+	const orCanceled = "|context canceled" // on a busy machine, a periodic check can notice the disconnect first
+	f("the client has left", leaveBefore(200, 10), "499", "status 200 came after the client had left"+orCanceled)
+	f("the client has left before a 404", leaveBefore(404, 10), "499", "status 404 came after"+orCanceled)
+	f("the client has left before a stream", leaveBefore(200, 1<<20), "499", "status 200 came after"+orCanceled)
 
 	f("the client has waited", func(_ *testing.T, n *slowNode) {
 		n.upstream.Handle(func(http.ResponseWriter, *http.Request) { n.skip(7 * time.Second) })
@@ -138,8 +141,50 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 			}
 		}
 	}
-	f("the body is cut off", cutOff("text/plain"), "502", "incomplete message from the upstream")
+	f("the body is cut off", func(t *testing.T, n *slowNode) {
+		cutOff("text/plain")(t, n)
+		testutil.Eventually(t, "the refusals have the cause", func() bool {
+			return strings.Contains(n.AdminRequest("GET", "/refusals", "").Body, "incomplete message from the upstream")
+		})
+	}, "502", "incomplete message from the upstream")
 	f("an event stream is cut off", cutOff("text/event-stream"), "200", "incomplete message from the upstream")
+}
+
+// The client makes the upstream's stream break off. That must not count as a 502, or a stranger could raise an alarm.
+func TestStreamThatItsClientEndsIsNoFailure(t *testing.T) {
+	t.Parallel()
+	f := func(name string, send func(*testing.T, *harness.Node)) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]`)
+			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Content-Type", r.Header.Get("Content-Type"))
+				_, _ = io.WriteString(w, "\x00\x00\x00\x00\x00")
+				_ = http.NewResponseController(w).Flush()
+				<-r.Context().Done()
+			})
+			send(t, n)
+
+			if line := nodetest.WaitForLog(t, n, `"path":"/a"`); strings.Contains(line, `"status":502`) {
+				t.Errorf("got the line %s", line)
+			}
+		})
+	}
+
+	f("a gRPC deadline", func(t *testing.T, n *harness.Node) {
+		client := (*harness.Client)(nodetest.HTTP2Client(t, nil))
+		_, _ = client.Send(t.Context(), "POST", n.URL("/a"), "\x00\x00\x00\x00\x00",
+			"Content-Type", "application/grpc", "Te", "trailers", "Grpc-Timeout", "300m")
+	})
+	f("a broken upload", func(t *testing.T, n *harness.Node) {
+		client, responses := nodetest.Dial(t, n, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n"+
+			"Transfer-Encoding: chunked\r\n\r\n"+nodetest.Chunk(10))
+		if _, err := responses.ReadString('\n'); err != nil {
+			t.Fatal(err)
+		}
+		_, _ = io.WriteString(client, "zz\r\n")
+	})
 }
 
 // A caller is a user, or else an address. Each of these four leaves while the upstream hangs.
