@@ -18,7 +18,8 @@ type Counts struct {
 	Requests     uint64
 	ClientErrors uint64 // responses with 4xx
 	Limited      uint64 // the gateway's own responses with 429, which are among the ClientErrors
-	GivenUp      uint64 // see [Route.CountGivenUp]; they are among the ClientErrors too
+	Rejected     uint64 // the upstream's responses with 4xx, which are among the ClientErrors too
+	GivenUp      uint64 // see [Route.CountGivenUp]
 	Errors       uint64 // responses with 5xx
 	Micros       uint64 // the total duration of the requests, in microseconds
 }
@@ -66,6 +67,7 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 			Requests:     current.Requests - last.counts.Requests,
 			ClientErrors: clientErrors,
 			Limited:      current.Limited - last.counts.Limited,
+			Rejected:     route.rejected.Swap(0),
 			GivenUp:      route.givenUp.Swap(0),
 			Errors:       current.Errors - last.counts.Errors,
 			Micros:       current.Micros - last.counts.Micros,

@@ -54,6 +54,8 @@ type Route struct {
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
 	// limited counts the gateway's own responses with 429, which the series cannot tell from other 4xx.
 	limited atomic.Uint64
+	// rejected counts the upstream's responses with 4xx since the last sample.
+	rejected atomic.Uint64
 
 	givenUp      atomic.Uint64 // what [Route.CountGivenUp] has counted since the last sample
 	lastToGiveUp string        // the caller of the last one; guarded by requests.mu
@@ -75,7 +77,7 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 				"or to the beginning of a stream, by route template.",
 			durationBuckets[:], routeLabel),
 		givenUp: metric.CounterVec(reg, "gateway_requests_given_up_total",
-			"Requests whose client left after waiting a second or more for the upstream, by route template. "+
+			"Requests whose client left after waiting 1.5 seconds or more for the response, by route template. "+
 				"Several in a row from one caller count once.", routeLabel),
 		inFlight: metric.Gauge(reg, "http_requests_in_flight", "Requests currently in progress."),
 		routes:   map[string]*Route{},
@@ -163,6 +165,9 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 
 // CountLimited notes that the gateway itself has rejected a request with 429. Call it after [Route.Observe].
 func (route *Route) CountLimited() { route.limited.Add(1) }
+
+// CountRejectedByUpstream notes that a client has received a 4xx from the upstream. Call it before [Route.Observe].
+func (route *Route) CountRejectedByUpstream() { route.rejected.Add(1) }
 
 // CountGivenUp notes that a client has given up waiting for the upstream. caller is its user or its address. Several
 // times in a row count once, so that one stranger cannot make a route look broken. Call it before [Route.Observe].

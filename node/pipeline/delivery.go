@@ -17,8 +17,8 @@ import (
 const (
 	// minCheckedTime is how long a request must have taken for its connection to be checked, which costs a system call.
 	minCheckedTime = 250 * time.Millisecond
-	// minPatience is how long a client must have waited to count as having given up. One that leaves earlier has changed
-	// its mind, as a search field does with each key. That takes less than a second, but is noticed up to 500 ms later.
+	// minPatience is how long a client must have waited to count as having given up. One that leaves within a second has
+	// changed its mind, as a search field does with each key. The rest is the time that it takes to notice that.
 	minPatience = 1500 * time.Millisecond
 )
 
@@ -79,16 +79,20 @@ func (req *request) errorCode() string {
 	return ""
 }
 
-// hasGivenUp reports whether the client has left because the upstream took too long. status is the result of
+// hasGivenUp reports whether the client has left because the response took too long. status is the result of
 // [request.statusForClient]. On a route without a timeout, such as one for long polls, clients are expected to leave.
-func (req *request) hasGivenUp(status int) bool {
+func (req *request) hasGivenUp(status int, took time.Duration) bool {
 	if status != problem.ClientClosedRequest.Status || req.route == nil {
 		return false
 	}
 
-	upstream := &req.outcome.upstream
-	waited := upstream.Waited + upstream.Took + upstream.Backoff + req.outcome.cacheTime
+	// A client causes its own wait if it exceeds a limit that has a queue, or if it uploads slowly.
+	waited := took - req.outcome.waited - req.body.waited
 	hasTimeout := req.route.Config.TimeoutMS != check.Unlimited("timeout_ms")
 
 	return waited >= minPatience && hasTimeout
+}
+
+func isClientError(status int) bool {
+	return status >= fasthttp.StatusBadRequest && status < fasthttp.StatusInternalServerError
 }

@@ -7,32 +7,31 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
-	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 func TestHasGivenUp(t *testing.T) {
 	t.Parallel()
-	f := func(name string, status, timeoutMS int, o outcome, want bool) {
+	f := func(name string, status int, took time.Duration, change func(*request), want bool) {
 		t.Helper()
-		req := &request{route: &routes.Route{Config: &config.Route{}}, outcome: o}
-		req.route.Config.TimeoutMS = timeoutMS
-		if got := req.hasGivenUp(status); got != want {
+		req := &request{route: &routes.Route{Config: &config.Route{}}}
+		req.route.Config.TimeoutMS = 120_000
+		if change != nil {
+			change(req)
+		}
+
+		if got := req.hasGivenUp(status, took); got != want {
 			t.Errorf("%s: got %t, want %t", name, got, want)
 		}
 	}
-	const (
-		timeout = 120_000
-		long    = 5 * time.Second
-	)
-	hang := outcome{upstream: proxy.Result{Took: long}}
+	const long = 5 * time.Second
 
-	f("the upstream hangs", 499, timeout, hang, true)
-	f("no connection is free", 499, timeout, outcome{upstream: proxy.Result{Waited: long}}, true)
-	f("between retries", 499, timeout, outcome{upstream: proxy.Result{Backoff: long}}, true)
-	f("a collapsed request", 499, timeout, outcome{cacheTime: long}, true)
+	f("the upstream hangs", 499, long, nil, true)
+	f("it hangs after a short queue", 499, long, func(req *request) { req.outcome.waited = time.Second }, true)
 
-	f("a slow refusal", 404, timeout, hang, false)
-	f("type-ahead", 499, timeout, outcome{upstream: proxy.Result{Took: 1250 * time.Millisecond}}, false)
-	f("a long poll", 499, check.Unlimited("timeout_ms"), hang, false)
-	f("a caller above its limit", 499, timeout, outcome{waited: long}, false)
+	f("a slow answer", 404, long, nil, false)
+	f("type-ahead", 499, 1250*time.Millisecond, nil, false)
+	f("a long poll", 499, long, func(req *request) { req.route.Config.TimeoutMS = check.Unlimited("timeout_ms") }, false)
+	f("a caller above its limit", 499, long, func(req *request) { req.outcome.waited = long }, false)
+	f("a slow upload", 499, long, func(req *request) { req.body.waited = long }, false)
+	f("no route", 499, long, func(req *request) { req.route = nil }, false)
 }

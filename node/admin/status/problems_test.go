@@ -95,7 +95,7 @@ func TestFindProblems(t *testing.T) {
 
 	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
 	failing := func(label string, upstreams ...string) Route {
-		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0, 0}}, Failing: "5xx"}
+		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0, 0, 0}}, Failing: "5xx"}
 	}
 	f(View{
 		Routes: []Route{failing("/dead", "a"), failing("/half", "a", "b")},
@@ -105,7 +105,7 @@ func TestFindProblems(t *testing.T) {
 		},
 	}, "backend a/1 cannot be reached (routes /dead and /half); route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
 
-	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0, 0}}, Failing: "4xx"}
+	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0, 0, 0}}, Failing: "4xx"}
 	kind := refusal.Kind{Route: "/a"}
 	f(View{
 		Routes: []Route{route, {Route: "/b"}, route},
@@ -123,13 +123,13 @@ func TestFindProblems(t *testing.T) {
 func TestFailingClass(t *testing.T) {
 	t.Parallel()
 	for recent, want := range map[Responses]string{
-		{4, 0, 4, 0, 0}:  "",
-		{11, 0, 5, 0, 0}: "",
-		{10, 0, 5, 0, 0}: "5xx",
-		{4, 4, 0, 0, 0}:  "",
-		{10, 8, 0, 0, 0}: "",
-		{10, 9, 0, 0, 0}: "4xx",
-		{10, 6, 4, 0, 0}: "4xx",
+		{4, 0, 4, 0, 0, 0}:  "",
+		{11, 0, 5, 0, 0, 0}: "",
+		{10, 0, 5, 0, 0, 0}: "5xx",
+		{4, 4, 0, 0, 0, 0}:  "",
+		{10, 8, 0, 0, 0, 0}: "",
+		{10, 9, 0, 0, 0, 0}: "4xx",
+		{10, 6, 4, 0, 0, 0}: "4xx",
 	} {
 		t.Run(testutil.CaseName(recent), func(t *testing.T) {
 			if got := failingClass(recent); got != want {
@@ -145,6 +145,8 @@ func TestClientsGiveUp(t *testing.T) {
 	type phase struct {
 		seconds         int
 		givenUp, served uint64 // in each second that has requests
+		rejected        uint64 // by the upstream, with 4xx
+		refused         uint64 // by the gateway, with 4xx
 		everySeconds    int    // 0: each second has requests
 	}
 	f := func(name string, isDegraded bool, phases ...phase) {
@@ -157,7 +159,8 @@ func TestClientsGiveUp(t *testing.T) {
 				for i := range p.seconds {
 					var r Responses
 					if i%max(p.everySeconds, 1) == 0 {
-						r = Responses{Requests: p.givenUp + p.served, ClientErrors: p.givenUp, GivenUp: p.givenUp}
+						r = Responses{GivenUp: p.givenUp, Rejected: p.rejected, ClientErrors: p.givenUp + p.rejected + p.refused}
+						r.Requests = r.ClientErrors + p.served
 					}
 					second++
 					history = history.next(second, r)
@@ -176,6 +179,10 @@ func TestClientsGiveUp(t *testing.T) {
 	f("and then are served", false, hanging, phase{seconds: 1, served: 10})
 	f("and then stay away", false, hanging, phase{seconds: 30})
 	f("in one burst", false, phase{seconds: 1, givenUp: 1000}, phase{seconds: 40})
+	f("in one burst, and then one is served", false,
+		phase{seconds: 1, givenUp: 50}, phase{seconds: 30}, phase{seconds: 1, served: 1})
+	f("a few, while the upstream sends 404s", false, phase{seconds: 60, givenUp: 1, rejected: 100})
+	f("all that a concurrency limit admits", true, phase{seconds: 60, givenUp: 1, refused: 100})
 	f("nine of ten", true, phase{seconds: 60, givenUp: 9, served: 1})
 	f("eight of ten", false, phase{seconds: 60, givenUp: 8, served: 2})
 	f("eight of ten, and all in the last seconds", false,
@@ -184,13 +191,36 @@ func TestClientsGiveUp(t *testing.T) {
 	f("six in a minute", false, phase{seconds: 60, givenUp: 1, everySeconds: 10})
 }
 
-// Only one node of the cluster may have clients that give up.
-func TestClientsOfOneNodeGiveUp(t *testing.T) {
+func TestClientsOfSeveralNodesGiveUp(t *testing.T) {
 	t.Parallel()
-	recent := Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}
-	recent.add(Responses{Requests: 200})
-	if got := failingClass(recent); got != "" {
-		t.Errorf("got the class %q, although two of three clients are served", got)
+	f := func(name, want string, nodes ...Responses) {
+		t.Helper()
+		var sum Responses
+		for _, recent := range nodes {
+			sum.add(recent)
+		}
+		if got := failingClass(sum); got != want {
+			t.Errorf("%s: got the class %q, want %q", name, got, want)
+		}
+	}
+	few := Responses{Requests: 4, ClientErrors: 4, GivenUp: 4}
+
+	f("a few on each node", "499", few, few, few)
+	f("all on one node of three", "", Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}, Responses{Requests: 200})
+}
+
+func TestGivingUpNamesWhatClientsWaitFor(t *testing.T) {
+	t.Parallel()
+	backend := func(name string, health pool.Health) Backend {
+		return Backend{BackendStatus: pool.BackendStatus{Backend: name, Upstream: name[:1], Health: health}}
+	}
+	view := &View{Backends: []Backend{
+		backend("a/1", pool.Unknown), backend("a/2", pool.Unhealthy), backend("b/1", pool.Healthy), backend("c/1", pool.Healthy),
+	}}
+	route := &Route{Upstreams: []string{"a"}, Backups: []string{"b"}, Access: []string{"forward_auth"}}
+
+	if got, want := awaitedServers(view, route), "a/1 or the forward_auth service"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

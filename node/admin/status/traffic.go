@@ -18,7 +18,8 @@ const (
 	// minGivenUpSeconds is how long clients must keep giving up. When a slow route gets a burst of requests, the
 	// impatient clients end first, so for a while it looks as if nobody were served.
 	minGivenUpSeconds = 30
-	// minGivenUp is how many must do so within a minute. On a quiet route, five in a row happen by chance.
+	// minGivenUp is how many must do so within a minute, in the whole cluster.
+	// On a quiet route, five in a row happen by chance.
 	minGivenUp = 10
 )
 
@@ -28,7 +29,8 @@ type Responses struct {
 	ClientErrors uint64 `json:"responses_4xx"`
 	Errors       uint64 `json:"errors_5xx"`
 	Micros       uint64 `json:"-"` // the sum of their durations
-	GivenUp      uint64 `json:"-"` // see [telemetry.Counts], and [traffic.givenUp] for recent requests
+	GivenUp      uint64 `json:"-"` // see [telemetry.Counts]; for recent requests, the result of [traffic.givenUp]
+	Rejected     uint64 `json:"-"` // see [telemetry.Counts]; only for single seconds
 }
 
 func (r *Responses) add(other Responses) {
@@ -54,6 +56,7 @@ type busySecond struct {
 	clientErrors uint32
 	errors       uint32
 	givenUp      uint32
+	rejected     uint32
 	micros       uint64
 }
 
@@ -82,6 +85,7 @@ func (t traffic) next(second uint32, r Responses) traffic {
 		clientErrors: uint32(r.ClientErrors),
 		errors:       uint32(r.Errors),
 		givenUp:      uint32(r.GivenUp),
+		rejected:     uint32(r.Rejected),
 		micros:       r.Micros,
 	})
 }
@@ -100,23 +104,30 @@ func (t traffic) recent(second uint32) (sum Responses) {
 	return sum
 }
 
-// givenUp returns how many clients have lately given up waiting. It returns 0 unless there is a period of
-// minGivenUpSeconds or more, up to now, in which at least minGivenUp have done so, and nine for each one that was served.
-func (t traffic) givenUp(second uint32) uint64 {
-	var sum Responses
+// givenUp returns how many clients have given up waiting in the longest period, up to now and of at most a minute, in
+// which nine have done so for each one that got an answer. It returns 0 unless they span minGivenUpSeconds.
+func (t traffic) givenUp(second uint32) (count uint64) {
+	var givenUp, answered uint64
+	var latest uint32 // the last second in which a client gave up
+
 	for _, s := range slices.Backward(t) {
 		if second-s.second >= maxRecentSeconds {
 			break
 		}
-		sum.add(s.responses())
 
-		hasLasted := s.givenUp > 0 && t[len(t)-1].second-s.second >= minGivenUpSeconds
-		served := sum.Requests - sum.ClientErrors - sum.Errors
-		if hasLasted && sum.GivenUp >= max(minGivenUp, 9*served) {
-			return sum.GivenUp
+		// The gateway's own refusals say nothing about the upstream, so they count for neither side.
+		answered += uint64(s.requests - s.clientErrors - s.errors + s.rejected)
+		if s.givenUp == 0 {
+			continue
+		}
+
+		givenUp += uint64(s.givenUp)
+		latest = max(latest, s.second)
+		if latest-s.second >= minGivenUpSeconds && givenUp >= 9*answered {
+			count = givenUp
 		}
 	}
-	return 0
+	return count
 }
 
 // chart returns one point for every chartStep seconds up to the given second, newest last.

@@ -191,6 +191,7 @@ func responsesOf(c telemetry.Counts) Responses {
 		Errors:       c.Errors,
 		Micros:       c.Micros,
 		GivenUp:      c.GivenUp,
+		Rejected:     c.Rejected,
 	}
 }
 

@@ -16,15 +16,15 @@ func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	s := &sample{backends: map[string]routeUsage{}}
 	for i := range 3000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999, 999_999_999, 0}})
+		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999, 999_999_999, 0, 0}})
 		s.backends[name] = routeUsage{
 			label:    backendPrefix + name,
 			requests: 9999,
-			recent:   Responses{49999, 0, 0, 999_999_999, 0},
+			recent:   Responses{49999, 0, 0, 999_999_999, 0, 0},
 		}
 	}
-	slow := routeUsage{label: "slow", recent: Responses{1, 0, 0, 2_000_000, 0}}
-	s.routes, s.backends["slow"] = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0, 0, 0}}, slow), slow
+	slow := routeUsage{label: "slow", recent: Responses{1, 0, 0, 2_000_000, 0, 0}}
+	s.routes, s.backends["slow"] = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0, 0, 0, 0}}, slow), slow
 	got := s.share(100)
 	if text, err := json.Marshal(got); err != nil || len(text) > 2500 || got.Routes[0][0] != nameHash("/quiet") {
 		t.Errorf("got %d bytes, want at most 2500 that begin with the failing route (%v): %s", len(text), err, text)
@@ -50,14 +50,14 @@ func TestTraffic(t *testing.T) {
 			t.Errorf("second %d: got %v, want %v", second, got, wantRecent)
 		}
 	}
-	advance(400, Responses{100, 0, 0, 0, 0}, Responses{500, 0, 0, 0, 0})
-	advance(5, Responses{100, 0, 100, 0, 0}, Responses{500, 0, 500, 0, 0})
+	advance(400, Responses{100, 0, 0, 0, 0, 0}, Responses{500, 0, 0, 0, 0, 0})
+	advance(5, Responses{100, 0, 100, 0, 0, 0}, Responses{500, 0, 500, 0, 0, 0})
 	chart := history.chart(second)
-	if len(history) != 300 || chart[0] != (Responses{500, 0, 0, 0, 0}) || chart[59] != (Responses{500, 0, 500, 0, 0}) {
+	if len(history) != 300 || chart[0] != (Responses{500, 0, 0, 0, 0, 0}) || chart[59] != (Responses{500, 0, 500, 0, 0, 0}) {
 		t.Errorf("%d seconds are kept, and the chart is %v", len(history), chart)
 	}
-	advance(30, Responses{1, 1, 0, 0, 0}, Responses{20, 20, 0, 0, 0})
-	advance(59, Responses{}, Responses{1, 1, 0, 0, 0})
+	advance(30, Responses{1, 1, 0, 0, 0, 0}, Responses{20, 20, 0, 0, 0, 0})
+	advance(59, Responses{}, Responses{1, 1, 0, 0, 0, 0})
 	advance(1, Responses{}, Responses{})
 }
 
@@ -89,9 +89,9 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 			Routes: []sharedRoute{{nameHash("/a"), 7, 2, 4, 30, 0, 0, 50_000}, {nameHash("/removed"), 1, 1, 1}},
 		}},
 	}
-	route := routeUsage{requests: 3, errors: 1, fromCache: 1, recent: Responses{10, 0, 0, 250_000, 0}}
+	route := routeUsage{requests: 3, errors: 1, fromCache: 1, recent: Responses{10, 0, 0, 250_000, 0, 0}}
 	route = newReports(statuses, "self").addTo(route, "/a")
-	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{40, 0, 0, 300_000, 0}}) || route.load().MeanMS != 7.5 {
+	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{40, 0, 0, 300_000, 0, 0}}) || route.load().MeanMS != 7.5 {
 		t.Errorf("the route has %+v", route)
 	}
 }
