@@ -25,7 +25,8 @@ const (
 )
 
 // Nonces tell whether two nodes use the same Redis. Neither the address nor the server's ID can: one address can lead
-// old and new connections to different servers, and a proxy may hide the ID.
+// old and new connections to different servers, and a proxy may hide the ID. Package losses notices a split too,
+// but only if there is a quota, and it cannot tell one that lasts from a restored backup.
 //
 // Redis holds a random value that expires every five seconds, and the first node that finds it missing sets another. A
 // node remembers the last two. So nodes on one server always have one in common, and nodes on two servers have none

@@ -35,7 +35,7 @@ func TestFindProblems(t *testing.T) {
 		})
 	}
 	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
-	f(View{routing: Responses{Requests: 9, ClientErrors: 5}}, "note: 5 of 9 requests match no route: gateway refusals shows what they ask for")
+	f(View{routing: Responses{Requests: 9, ClientErrors: 5}}, "note: 5 of 9 requests match no route: gateway refusals shows what they ask for, or why they are invalid")
 	f(View{routing: Responses{Requests: 10, ClientErrors: 5}}, "")
 	f(View{routing: Responses{Requests: 4, ClientErrors: 4}}, "")
 	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "the configuration of node a differs from the majority")

@@ -85,9 +85,9 @@ type sample struct {
 // label, and the prefix prevents collisions.
 const backendPrefix = "backend\x00"
 
-// labelRouting is the label under which routing itself is counted like a route. Its requests are all that looked for a
-// route, and its client errors are the unmatched ones. The recent requests of the routes cannot be added up instead,
-// because they cover different periods.
+// labelRouting is the label under which routing itself is counted like a route. Its client errors are the unmatched
+// requests, and the others have found a route. The recent requests of the routes cannot be added up instead, because
+// they cover different periods.
 const labelRouting = "\x00routing"
 
 // routeUsage counts the requests of a route or a backend. The counts cover the last second, except in the field recent;
