@@ -147,3 +147,34 @@ func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
 	_ = client.Close()
 	testutil.Eventually(t, "the request is cancelled", func() bool { return ctx.Err() != nil })
 }
+
+// The status tells a client that gives up from one that changes its mind by the time at which it has left.
+func TestDisconnectIsNoticedSoonInProportion(t *testing.T) {
+	t.Parallel()
+	f := func(leavesAfter, wantBy time.Duration) {
+		t.Helper()
+		port := newServer(t, nil).listener.ports[0]
+		client := dial(t, port.Addr().String())
+		conn := unwrap(closeLater(t, testutil.Must(port.Accept())))
+		ctx, cancel := context.WithCancel(t.Context())
+		start := time.Now()
+		conn.CancelOnDisconnect(cancel, start)
+
+		age := time.Duration(0)
+		for ; age <= leavesAfter; age += disconnectCheckMin {
+			conn.checkDisconnect(start.Add(age))
+		}
+		_ = client.Close()
+		testutil.Eventually(t, "the connection is closed", conn.HasDisconnected)
+		for ; age <= wantBy; age += disconnectCheckMin {
+			conn.checkDisconnect(start.Add(age))
+		}
+
+		if ctx.Err() == nil {
+			t.Errorf("a disconnect after %s is not noticed by %s", leavesAfter, wantBy)
+		}
+	}
+	f(800*time.Millisecond, time.Second)
+	f(time.Second, 1250*time.Millisecond)
+	f(time.Minute, time.Minute+disconnectCheckMax)
+}
