@@ -187,3 +187,90 @@ func TestVariableInRequiredClaimIsOneValue(t *testing.T) {
 		t.Errorf("got %q, want only %q", got, group)
 	}
 }
+
+func TestVariantOfRedirectDoesNotLoseADefaultUnnoticed(t *testing.T) {
+	t.Parallel()
+	_, err := Parse([]byte(`
+defaults: {allow: [10.0.0.0/8]}
+routes:
+  - {path: /a, redirect: /b, allow: []}
+  - {path: /a, headers: {Accept: "*+json*"}, upstream: "http://b"}
+`), env())
+	if err == nil || !strings.HasPrefix(err.Error(), "routes[1].allow: must be written") {
+		t.Errorf("got %v, want an error for allow", err)
+	}
+}
+
+// The base route opts out of a default for its own upstream. That must not open the variant's upstream unnoticed.
+func TestVariantDoesNotLoseADefaultUnnoticed(t *testing.T) {
+	t.Parallel()
+
+	// The variant must write key, as one of the values does.
+	f := func(sections, base, key string, values ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(sections, base), func(t *testing.T) {
+			t.Helper()
+			parse := func(variant string) error {
+				_, err := Parse([]byte(sections+`
+jwt: [{name: staff, issuer: a, secret: a, user_prefix: ""}, {name: partners, issuer: b, secret: b, user_prefix: "b:"}]
+routes:
+  - {path: /a, upstream: "http://a", `+base+`}
+  - {path: /a, headers: {Accept: "*+json*"}, `+variant+`}
+`), env())
+				return err
+			}
+
+			err := parse(elsewhere)
+			isRight := len(check.Flatten(err)) == 1 && strings.HasPrefix(err.Error(), "routes[1]."+key+": must be written")
+			if key == "" {
+				isRight = err == nil
+			}
+			if !isRight {
+				t.Errorf("got %v, want an error only for the key %q", err, key)
+			}
+
+			for _, value := range values {
+				if err := parse(elsewhere + value); err != nil {
+					t.Errorf("with %s: %v", value, err)
+				}
+			}
+			if err := parse(`upstream: "http://a/v2"`); err != nil {
+				t.Errorf("with the same upstream: %v", err)
+			}
+		})
+	}
+	const (
+		private = `defaults: {auth_required: true}`
+		admins  = `defaults: {auth_required: true, issuers: staff, require: {scope: admin}}`
+		office  = `defaults: {allow: [10.0.0.0/8]}`
+		limited = `defaults: {rate_limit: {rps: 10}}`
+		plans   = private + "\nplans: {default: {rps: 10, key_by: user}}"
+	)
+
+	f(private, `auth_required: false`, "auth_required", `auth_required: true`, `auth_required: false`)
+	f(private, `auth_optional: true`, "auth_required", `auth_required: true`, `auth_optional: true`)
+	f(admins, `auth_required: false`, "auth_required", `auth_required: true`, `auth_required: false`)
+	f(admins, `require: off`, "require", `require: {scope: admin}`, `require: off`)
+	f(admins, `require: {scope: read}`, "require", `require: {scope: admin}`, `require: {scope: read}`)
+	f(`defaults: {auth_required: true, issuers: staff}`, `issuers: []`, "issuers", `issuers: staff`, `issuers: []`)
+	f(`defaults: {auth_required: true, issuers: staff}`, `issuers: [staff, partners]`, "issuers", `issuers: staff`)
+	f(`forward_auth: {url: "http://login"}`, noSession, "forward_auth", session, noSession)
+	f(`forward_auth: {url: "http://login"}`, `forward_auth: {url: "http://guests"}`, "forward_auth", `forward_auth: {url: "http://guests"}`)
+	f(office, `allow: []`, "allow", `allow: [10.0.0.0/8]`, `allow: []`)
+	f(office, `allow: [0.0.0.0/0]`, "allow", `allow: [10.0.0.0/8]`, `allow: [0.0.0.0/0]`)
+	f(`defaults: {middleware: [a]}`, `middleware: []`, "middleware", `middleware: [a]`, `middleware: []`)
+	f(limited, `rate_limit: off`, "rate_limit", `rate_limit: {rps: 10}`, `rate_limit: off`)
+	f(plans, `plans: false`, "plans", `plans: true`, `plans: false`)
+	f(`defaults: {request_headers: {remove: X-Role}}`, `request_headers: off`, "request_headers",
+		`request_headers: {remove: X-Role}`, `request_headers: off`)
+
+	// These variants lose nothing.
+	f(`defaults: {auth_required: true, plans: false}`+"\nplans: {default: {rps: 10, key_by: user}}", ``, "")
+	f(``, `auth_required: false, rate_limit: off`, "")
+	f(admins, ``, "")
+	f(admins, `require: {scope: "admin read"}`, "")
+	f(`forward_auth: {url: "http://login"}`, ``, "")
+	f(office, `allow: [10.1.0.0/16]`, "")
+	f(`defaults: {deny: [10.0.0.1]}`, `deny: [10.0.0.2]`, "")
+	f(limited, `rate_limit: {rps: 100}`, "")
+}

@@ -174,7 +174,9 @@ func (c *Config) inheritBases() error {
 		}
 		bases[i] = c.BaseOf(i)
 
+		defaults := c.Routes[i].Access
 		contradictions, err := c.inheritBase(i, bases[i])
+		err = errors.Join(err, c.checkLostDefaults(i, bases[i], defaults))
 		if err != nil {
 			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), err))
 		}
