@@ -9,7 +9,8 @@ import (
 
 // A counter is the [limiter.Account] of the reservations that it has admitted.
 
-// CommitCost implements [limiter.Account]. One request costs at most the whole quota, unless the quota rejects nothing.
+// CommitCost implements [limiter.Account]. A cost that an upstream has reported is capped at the whole quota, unless
+// the quota rejects nothing.
 //
 // An unknown cost is charged as the base cost. The reservation is an average of other requests, which must not end up
 // on a bill.
@@ -17,7 +18,7 @@ func (c *counter) CommitCost(r *limiter.Reservation, cost int, isKnown bool) (ch
 	switch {
 	case !isKnown:
 		charged = max(r.BaseCost, 1)
-	case r.Limit.IsEnforced():
+	case r.Limit.IsEnforced() && !r.Limit.IsCostMeasured:
 		charged = min(cost, r.Limit.Capacity)
 	default:
 		charged = min(cost, limiter.MaxQuota)

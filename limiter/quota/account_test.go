@@ -18,7 +18,7 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 	t.Parallel()
 	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
 		b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann", Cost: 100}
-		b.Limit.CostFrom = "bytes"
+		b.Limit.CostFrom = "header:X-Cost"
 
 		used := 0
 		for _, step := range []struct {
@@ -39,6 +39,22 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 			if got := testutil.Must(l.State(b)); got.Used != used {
 				t.Errorf("%d used after a request of %d, want %d", got.Used, step.cost, used)
 			}
+		}
+	})
+}
+
+// A stream can cost more than a whole quota, for example because it has lasted for three days.
+func TestMeasuredCostIsChargedInFull(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
+		b := limiter.Bucket{Limit: quota("q", 100_000, limiter.Day), Key: "ann"}
+		b.Limit.CostFrom = "bytes"
+		b.Limit.IsCostMeasured = true
+
+		reserve(t.Context(), l, []limiter.Bucket{b}).commitCost(180_000)
+
+		if got := testutil.Must(l.State(b)); got.Used != 180_000 {
+			t.Errorf("%d tokens are used, want 180000", got.Used)
 		}
 	})
 }

@@ -116,6 +116,8 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		Shadow:      l.Shadow,
 		OnRedisDown: l.OnRedisDown,
 		Wait:        time.Duration(l.WaitMS) * time.Millisecond,
+
+		IsCostMeasured: l.CostFrom == "bytes" || l.CostFrom == "ms",
 	}
 
 	suffix := l.idSuffix()
