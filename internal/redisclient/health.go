@@ -271,7 +271,7 @@ func (h *Health) Report(err error) {
 // isAboutOneKey reports whether Redis has refused a call because of its keys or their hash slot. If the whole cluster
 // is down, the probes fail too, and they always count.
 func (h *Health) isAboutOneKey(err error) bool {
-	if err == nil || !isReply(err) {
+	if err == nil || !IsReply(err) {
 		return false
 	}
 
@@ -359,7 +359,7 @@ func reasonOf(err error) string {
 	switch {
 	case IsTimeout(err):
 		return ReasonTimeout
-	case isReply(err):
+	case IsReply(err):
 		return ReasonError
 	default:
 		return ReasonConnection
@@ -446,7 +446,7 @@ func (h *Health) hasRefusedCall() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	return isReply(h.failures.cause)
+	return IsReply(h.failures.cause)
 }
 
 // noteFailedRecovery records why a recovery attempt has failed, and reports whether that is worth logging. It is if

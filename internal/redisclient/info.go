@@ -13,7 +13,7 @@ import (
 // info returns a server's reply to INFO. Some providers forbid that command; the result then has no items.
 func (c *Client) info(ctx context.Context, server *redis.Client) (*redis.InfoCmd, error) {
 	info := server.WithTimeout(max(c.Timeout, minPageTimeout)).InfoMap(ctx)
-	if err := info.Err(); err != nil && !isReply(err) {
+	if err := info.Err(); err != nil && !IsReply(err) {
 		return nil, err
 	}
 	return info, nil

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -112,7 +113,7 @@ func (c *Client) Listen(ctx context.Context, channel string, log zerolog.Logger,
 	hasWarned := false
 	for ctx.Err() == nil {
 		err := c.subscribe(ctx, channel, receive)
-		if isReply(err) && !hasWarned {
+		if IsReply(err) && !hasWarned {
 			hasWarned = true
 			log.Warn().Err(err).Str("channel", channel).
 				Msg("redis: cannot subscribe, so queued requests wait longer than necessary")
@@ -183,17 +184,29 @@ func IsTimeout(err error) bool {
 		(errors.As(err, &netErr) && netErr.Timeout())
 }
 
-// WasNotExecuted reports whether Redis has certainly not executed a call that has failed.
-func WasNotExecuted(err error) bool {
+// WasNotSent reports whether a call has failed before it left this node. Only that is proof that it has had no effect.
+func WasNotSent(err error) bool {
 	var opErr *net.OpError
 	return errors.Is(err, ErrNotSent) ||
 		errors.Is(err, redis.ErrPoolTimeout) ||
-		isReply(err) ||
 		(errors.As(err, &opErr) && opErr.Op == "dial")
 }
 
-// isReply reports whether Redis itself has sent the error.
-func isReply(err error) bool {
+// WasNotExecuted reports whether a call was not sent, or Redis has refused it with one of the codes that come before a
+// script's first write. Any other error reply can be from a proxy that has given up on a call which Redis then runs.
+func WasNotExecuted(err error) bool {
+	refusals := []string{
+		"ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "LOADING", "MASTERDOWN", "MISCONF", "MOVED", "NOAUTH", "NOPERM",
+		"NOREPLICAS", "NOSCRIPT", "OOM", "READONLY", "TRYAGAIN", "WRONGPASS",
+	}
+
+	// Redis 6 wraps an error inside a script in a text of its own, so the code need not be the first word.
+	isRefusal := func(word string) bool { return slices.Contains(refusals, strings.TrimPrefix(word, "-")) }
+	return WasNotSent(err) || (IsReply(err) && slices.ContainsFunc(strings.Fields(err.Error()), isRefusal))
+}
+
+// IsReply reports whether Redis, or a proxy in front of it, has sent the error.
+func IsReply(err error) bool {
 	var reply redis.Error
 	return errors.As(err, &reply)
 }

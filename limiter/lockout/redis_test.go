@@ -67,6 +67,7 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 		})
 	}
 	f("error", (*fakeredis.Server).Kill, (*fakeredis.Server).Start)
+	f("proxy_error", func(s *fakeredis.Server) { s.Replies(fakeredis.FailScripts) }, func(s *fakeredis.Server) { s.Replies(nil) })
 	f("lost_reply", func(s *fakeredis.Server) { s.Replies(loseResults) }, func(s *fakeredis.Server) { s.Replies(nil) })
 }
 

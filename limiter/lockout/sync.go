@@ -59,9 +59,9 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 
 	now := l.now()
 	if err != nil {
-		// Keep the failures for the next sync, unless the call has timed out after it was sent. A stalled Redis may
-		// still run that call, and would then count the failures once more for each retry.
-		mayStillRun := redisclient.IsTimeout(err) && !redisclient.WasNotExecuted(err)
+		// Keep the failures for the next sync, unless the call has timed out after it was sent, here or in a proxy. A
+		// stalled Redis may still run that call, and would then count the failures once more for each retry.
+		mayStillRun := (redisclient.IsTimeout(err) || redisclient.IsReply(err)) && !redisclient.WasNotExecuted(err)
 		if !mayStillRun {
 			l.addUnsentLocked(c, failures)
 		}

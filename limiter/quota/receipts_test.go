@@ -85,6 +85,7 @@ func TestQuotaIsExactAfterCallsTimeOut(t *testing.T) {
 		faults := map[string]func(*fakeredis.Server){
 			"lost calls":   func(s *fakeredis.Server) { s.Requests(fakeredis.Lose) },
 			"lost replies": func(s *fakeredis.Server) { s.Replies(fakeredis.Lose) },
+			"proxy errors": func(s *fakeredis.Server) { s.Replies(fakeredis.FailScripts) },
 			"late calls":   func(s *fakeredis.Server) { s.Requests(delay) },
 			"late replies": func(s *fakeredis.Server) { s.Replies(delay) },
 		}

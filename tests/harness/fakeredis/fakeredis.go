@@ -236,3 +236,14 @@ func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byt
 	for range queue { // until the other goroutine has ended
 	}
 }
+
+// FailScripts is a [Fault] for replies, as from a proxy that gives up on a call which Redis has run. It replaces each
+// reply that is an array with an error.
+func FailScripts(b []byte) ([]byte, bool) {
+	if !bytes.HasPrefix(b, []byte("*")) {
+		return b, true
+	}
+
+	replies := 1 + bytes.Count(b, []byte("\r\n*"))
+	return bytes.Repeat([]byte("-ERR upstream failure\r\n"), replies), true
+}
