@@ -108,13 +108,14 @@ func (s *Set) recordDataLoss() {
 	}
 }
 
-// recordUnsent records the periods whose usage would be lost if this node crashed during the current outage, or that
-// there are none any more.
+// recordUnsent records the periods whose usage is held up by an outage or by failed calls, and would be lost if this
+// node crashed. If there are none any more, it records that.
 func (s *Set) recordUnsent() {
 	s.losses.mu.Lock()
 	defer s.losses.mu.Unlock()
 
 	periods := s.droppedPeriods()
+	maps.Copy(periods, s.failingPeriods())
 	if s.isInOutage() {
 		maps.Copy(periods, s.unsentPeriods())
 		maps.Copy(periods, s.losses.unsent) // the store does not see the usage in a call that may still fail
@@ -156,14 +157,32 @@ func (s *Set) droppedPeriods() map[string]bool {
 	return maps.Clone(s.dropped)
 }
 
-// unsentPeriods returns the periods of the quotas whose usage waits for a sync.
+// failingPeriods returns the periods of the quotas whose usage has not reached Redis because a call has failed. That
+// needs no outage: Redis can refuse only the script of quotas, or only the keys of one hash slot.
+func (s *Set) failingPeriods() map[string]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	periods := map[string]bool{}
+	for c := range fairmap.Yielding(&s.mu, maps.Keys(s.failing)) {
+		// While the next call is trying again, the usage is in that call.
+		if c.isMisstatedInRedis() || c.receipts.hasCallInProgress() {
+			periods[c.period.Name] = true
+		} else {
+			delete(s.failing, c) // the call was for a lookup or a rejected request, so no other call may follow
+		}
+	}
+	return periods
+}
+
+// unsentPeriods returns the periods of the quotas whose usage or refunds wait for a sync.
 func (s *Set) unsentPeriods() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	periods := map[string]bool{}
 	for c := range fairmap.Yielding(&s.mu, maps.Keys(s.dirty)) {
-		if c.unreported > 0 {
+		if c.isMisstatedInRedis() {
 			periods[c.period.Name] = true
 		}
 	}

@@ -33,6 +33,7 @@ type store struct {
 	mu        sync.Mutex             // guards the fields below, all counters, and all calls
 	counters  *fairmap.Map[*counter] // by key, and grouped by the ID of the limit
 	dirty     map[*counter]struct{}  // the counters to sync, see [counter.isDirty]; empty without Redis
+	failing   map[*counter]struct{}  // the counters whose last call has failed
 	estimates map[*counter]int       // the tokens that running requests with CostFrom have reserved
 	dropped   map[string]bool        // the names of the periods for which usage was dropped
 	periods   map[calendar]*Period   // the current periods, because computing one takes longer than a check
@@ -46,6 +47,7 @@ func (s *store) initStore() {
 	s.max = maxCounters
 	s.counters = fairmap.New[*counter]()
 	s.dirty = map[*counter]struct{}{}
+	s.failing = map[*counter]struct{}{}
 	s.estimates = map[*counter]int{}
 	s.dropped = map[string]bool{}
 	s.periods = map[calendar]*Period{}
@@ -140,6 +142,15 @@ func (s *Set) noteDirtyLocked(c *counter) {
 	}
 }
 
+// noteResultLocked updates s.failing after a call for the counter has finished.
+func (s *store) noteResultLocked(c *counter, err error) {
+	if err != nil {
+		s.failing[c] = struct{}{}
+	} else {
+		delete(s.failing, c)
+	}
+}
+
 // trimLocked evicts counters if the store has too many.
 func (s *Set) trimLocked() { s.counters.Trim(s.max, s.worthLocked, s.noteEvictionLocked) }
 
@@ -162,12 +173,13 @@ func (s *Set) awaitsSyncLocked(c *counter) bool { return s.redis != nil && c.isD
 
 // noteEvictionLocked cleans up after a counter that has left the store.
 func (s *Set) noteEvictionLocked(c *counter) {
-	if s.awaitsSyncLocked(c) && c.unreported > 0 {
+	if s.awaitsSyncLocked(c) && c.isMisstatedInRedis() {
 		s.dropped[c.period.Name] = true
 	}
 
 	c.isStored = false
 	delete(s.dirty, c)
+	delete(s.failing, c)
 }
 
 // Retain evicts the counters of the quotas whose ID is not in ids, unless Redis lacks some of their usage.

@@ -138,7 +138,7 @@ func (r *record) warnings(period string, start time.Time) (warnings []string) {
 	}
 	if !unsentAt.IsZero() {
 		warnings = append(warnings, fmt.Sprintf(
-			"a node has not reported all that it admitted without Redis around %s", format(unsentAt)))
+			"a node has not reported all its usage and refunds to Redis around %s", format(unsentAt)))
 	}
 
 	return warnings

@@ -1,4 +1,4 @@
-// Package losses keeps the record of faults that can have lowered a bill. Invoices are written weeks after a fault, by
+// Package losses keeps the record of faults that can have changed a bill. Invoices are written weeks after a fault, by
 // another process, so the record is stored in Redis beside the usage. The nodes also gossip it, because a loss tends to
 // happen just when Redis is unreachable or empty. All copies merge as a state-based CRDT (Shapiro et al., "Conflict-free
 // Replicated Data Types", 2011).
@@ -9,8 +9,8 @@
 //  2. Each sync advances a generation counter. If it is lower than any node has seen, Redis has gone back to an older
 //     copy, or the nodes use two servers.
 //  3. If a server's count of evicted keys changes, usage may be among them.
-//  4. A node that admits requests without Redis announces their periods, and deletes that entry once it has sent the
-//     usage. If the node stops or crashes before, the entry stays.
+//  4. A node whose usage or refunds do not reach Redis announces their periods, and deletes that entry once it has sent
+//     them. If the node stops or crashes before, the entry stays.
 //
 // The first three concern all periods that had begun by then, and the last one only the periods that it names.
 //
@@ -202,7 +202,7 @@ func (t *Tracker) CountingSince() time.Time {
 	return t.record.CountingSince.UTC().Truncate(time.Second)
 }
 
-// Warnings returns why the usage of the period with this name and start may be too low.
+// Warnings returns why the usage of the period with this name and start may be wrong.
 func (t *Tracker) Warnings(period string, start time.Time) []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
