@@ -19,7 +19,7 @@ type Cache struct {
 	// MaxBodyBytes is the size of the largest body that is stored. If it is 0, [Cache.BodyLimit] chooses one.
 	MaxBodyBytes int `yaml:"max_body_bytes" is:"automatic"`
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
-	Vary []string `yaml:"vary" is:"sent"`
+	Vary []string `yaml:"vary"`
 }
 
 const maxStaleS = 365 * 24 * 60 * 60

@@ -1,6 +1,8 @@
 package routes
 
 import (
+	"cmp"
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -19,10 +21,12 @@ import (
 // Cache is how a route uses the cache of the node.
 type Cache struct {
 	Policy *cache.Policy
-	// ID is part of the cache key. It is a hash of the route's [routeID] and label, of the settings that decide what
-	// the upstream receives, and of cache.vary. So changing one of them invalidates the stored responses, and other
-	// changes keep them.
+	// ID is part of the cache key. It is random, and a reload keeps it only if the settings are the same. So responses
+	// that were stored under other settings are never found again, not even if a later reload restores these.
 	ID string
+	// settings is a hash of the route's [routeID] and label, of its cache section, and of the settings that decide what
+	// the upstream receives.
+	settings cacheSettings
 	// Values lists the request values, such as {user}, that the route sends to the upstream. They are part of the cache
 	// key too.
 	Values []reqvalue.Name
@@ -33,14 +37,17 @@ type Cache struct {
 	StaleIfError prometheus.Counter
 }
 
+type cacheSettings [sha256.Size]byte
+
 // newCache compiles the cache section of a route. cacheBytes is the size of the whole cache.
 func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
-	// ValuesIn selects the settings that are tagged is:"sent". The ID is a hash of them, because the settings for
-	// request headers can contain secrets.
-	id := sha256.Sum256(fmt.Appendf(nil, "%q %q", routeID, strictyaml.ValuesIn(r, "sent")))
+	// ValuesIn selects the settings that are tagged is:"sent". Only their hash is kept, because the settings for request
+	// headers can contain secrets.
+	settings := fmt.Appendf(nil, "%q %#v %q", routeID, *r.Cache, strictyaml.ValuesIn(r, "sent"))
 
 	c := &Cache{
-		ID:           string(id[:]),
+		ID:           rand.Text(),
+		settings:     sha256.Sum256(settings),
 		Requests:     map[cache.Outcome]prometheus.Counter{},
 		StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
 		Policy: &cache.Policy{
@@ -56,6 +63,27 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 		c.Requests[outcome] = m.requests.WithLabelValues(r.Label(), string(outcome))
 	}
 	return c
+}
+
+// KeepResponsesOf lets the routes whose cache settings have not changed use the responses that were stored under the
+// previous snapshot, which can be nil. s must not be in use yet.
+func (s *Snapshot) KeepResponsesOf(previous *Snapshot) {
+	if previous == nil {
+		return
+	}
+
+	ids := map[cacheSettings]string{}
+	for _, route := range previous.Routes {
+		if route.Cache != nil {
+			ids[route.Cache.settings] = route.Cache.ID
+		}
+	}
+
+	for _, route := range s.Routes {
+		if route.Cache != nil {
+			route.Cache.ID = cmp.Or(ids[route.Cache.settings], route.Cache.ID)
+		}
+	}
 }
 
 // forwardedValues returns the request values that the route sends to its upstream, and that must therefore be part of
