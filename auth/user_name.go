@@ -15,16 +15,18 @@ const (
 	MaxNameBytes = 512
 	// keptNameBytes is how much of a name stays readable in [PrintableName]. That includes the user_prefix.
 	keptNameBytes = 128
+	// ellipsis separates that part from the hash.
+	ellipsis = "..."
 )
 
 // PrintableName returns the name of a user in the access log. Blocks and revocations accept it besides the exact name.
 //
 // That is the user itself, unless an operator could not copy it from the log into a command: because it is too long,
 // has unprintable characters, or would be refused as a pasted JWT. Such a name is replaced by its start and its hash.
-// Otherwise, users who choose their own names could avoid being blocked.
+// Otherwise, users who choose their own names could avoid being blocked. An imitation is hashed too.
 func PrintableName(user string) string {
 	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
-	if len(user) <= MaxNameBytes && !strings.ContainsFunc(user, isUnprintable) && !IsJWT(user) {
+	if len(user) <= MaxNameBytes && !strings.ContainsFunc(user, isUnprintable) && !IsJWT(user) && !IsImitation(user) {
 		return user
 	}
 
@@ -35,8 +37,12 @@ func PrintableName(user string) string {
 		return r
 	}
 	start := strings.Map(toPrintable, user[:min(len(user), keptNameBytes)])
-	return start + "..." + secret.Hash(user)
+	return start + ellipsis + secret.Hash(user)
 }
+
+// IsImitation reports whether a name looks like the hashed [PrintableName] of another user. A block of that name would
+// hit the other user.
+func IsImitation(user string) bool { return strings.Contains(user, ellipsis+secret.HashPrefix) }
 
 // IsJWT reports whether text has the form of a JWT, whoever has issued it. It can begin with "Bearer ".
 func IsJWT(text string) bool {

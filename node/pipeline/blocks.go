@@ -21,6 +21,11 @@ func (req *request) checkAddressBlock() error {
 // checkUserBlock rejects a user whom an operator has blocked. It must follow each step that can name the user, because
 // the next such step can replace the name.
 func (req *request) checkUserBlock(name string) error {
+	// If this user were served, the lists of usage would invite an operator to block a name that is somebody else's.
+	if auth.IsImitation(name) {
+		return problem.Blocked.Because("the name of the user imitates the hashed name of another")
+	}
+
 	// An operator can know the user by two names.
 	for _, name := range slices.Compact([]string{name, auth.PrintableName(name)}) {
 		user := exceptions.Subject{User: name}

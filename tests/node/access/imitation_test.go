@@ -1,0 +1,42 @@
+package access
+
+import (
+	"encoding/json"
+	"net/http"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+)
+
+// The attacker registers the name under which the log shows the victim, and misbehaves in order to be blocked.
+func TestCopyOfHashedNameGetsNobodyElseBlocked(t *testing.T) {
+	t.Parallel()
+	const token = "an-admin-token-of-the-tests"
+	n := harness.Start(t, harness.Config{Token: token, Routes: []string{`path: /a, respond: {}, auth_required: true`}}.YAML())
+	n.Token = token
+
+	send := func(requestID, user string) (status int, loggedName string) {
+		t.Helper()
+		resp := n.Get("/a", "Authorization", "Bearer "+harness.Token(t, user), "X-Request-ID", requestID)
+		_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"request_id":"`+requestID+`"`, `"bytes_in"`))
+		return resp.Status, line["user"].(string)
+	}
+
+	const victim = "Ann\u00a0Lee"
+	_, copied := send("victim", victim)
+
+	// If the attacker were served, the lists of usage would show the copied name, with a button to block it.
+	status, attacker := send("attacker", copied)
+	if status != http.StatusForbidden {
+		t.Errorf("the attacker gets %d, want 403", status)
+	}
+
+	block, _ := json.Marshal(map[string]any{"user": attacker, "for_s": 3600})
+	if resp := n.AdminRequest("POST", "/blocks", string(block)); resp.Status >= 300 {
+		t.Fatalf("cannot block the attacker: %d %s", resp.Status, resp.Body)
+	}
+	if status, _ := send("victim-again", victim); status != http.StatusOK {
+		t.Errorf("the victim gets %d after the block of %q", status, attacker)
+	}
+}
