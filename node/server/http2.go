@@ -76,6 +76,8 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 		ctx.Init2(conn, nil, reduceMemoryUsage)
 	}
 
+	ctx.Response.Header.SetNoDefaultContentType(true) // as fasthttp does for HTTP/1.1
+
 	if !s.listener.count(conn) {
 		select {
 		case s.listener.rejects.sem <- struct{}{}:

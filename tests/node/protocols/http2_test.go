@@ -207,3 +207,25 @@ func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
 	f("/open/x?send=1", 1, "", false)
 	f("/open/x?length=70000&send=70000", 70000, "", false)
 }
+
+func TestHTTP2AddsNoContentType(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `cors: {allow_origins: ["https://a"]}
+routes:
+  - {path: /moved, redirect: /fixed}
+  - {path: /fixed, respond: {body: hello}}`)
+	http2 := nodetest.HTTP2Client(t, nil)
+	http2.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
+	f := func(method, path string, headers ...string) {
+		t.Helper()
+		want := harness.Request(t, method, n.URL(path), "", headers...)
+		got := nodetest.SendHTTP2(t, http2, method, n.URL(path), nil, headers...)
+		if got.Status != want.Status || got.Header.Get("Content-Type") != want.Header.Get("Content-Type") {
+			t.Errorf("%s %s: got %d %v, but over HTTP/1.1 %d %v", method, path, got.Status, got.Header, want.Status, want.Header)
+		}
+	}
+	f("GET", "/moved")
+	f("GET", "/fixed")
+	f("OPTIONS", "/fixed", "Origin", "https://a", "Access-Control-Request-Method", "GET")
+}
