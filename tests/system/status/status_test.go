@@ -84,7 +84,7 @@ func TestStatusTellsWhatClientsGet(t *testing.T) {
 	}
 
 	// fails makes the only upstream of a route respond as the handler does, and then work again.
-	fails := func(handler http.HandlerFunc, clients crowd, want ...string) func(*testing.T) {
+	fails := func(handler http.HandlerFunc, clients crowd, want string) func(*testing.T) {
 		return func(t *testing.T) {
 			t.Helper()
 			upstream := harness.StartUpstream(t)
@@ -93,15 +93,16 @@ func TestStatusTellsWhatClientsGet(t *testing.T) {
 			c.staysOK(5 * time.Second)
 
 			upstream.Handle(handler)
-			c.waitFor(append(want, "degraded", upstream.Addr)...)
+			c.waitFor("degraded", strings.Replace(want, "BACKEND", upstream.Addr, 1))
 			upstream.Handle(nil)
 			c.waitFor("ok: 3 nodes")
 		}
 	}
 	impatient := crowd{path: "/a", rate: 6, patience: 5 * time.Second}
-	f("the backend hangs", fails(answerAfter(time.Hour), impatient, "the clients of route /a give up", "set timeout_ms"))
-	f("the answer comes too late", fails(answerAfter(7*time.Second), impatient, "the clients of route /a give up"))
-	f("the body is cut off", fails(cutOff, crowd{path: "/a", rate: 6}, "requests with 5xx"))
+	const givingUp = "give up waiting, and hardly any is served: no answer in time from BACKEND; set timeout_ms"
+	f("the backend hangs", fails(answerAfter(time.Hour), impatient, givingUp))
+	f("the answer comes too late", fails(answerAfter(7*time.Second), impatient, givingUp))
+	f("the body is cut off", fails(cutOff, crowd{path: "/a", rate: 6}, "with 5xx: 502 incomplete message"))
 
 	f("an issuer has no keys", func(t *testing.T) {
 		provider := harness.StartUpstream(t)
