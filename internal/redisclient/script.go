@@ -184,25 +184,28 @@ func IsTimeout(err error) bool {
 		(errors.As(err, &netErr) && netErr.Timeout())
 }
 
-// WasNotSent reports whether a call has failed before it left this node. Only that is proof that it has had no effect.
-func WasNotSent(err error) bool {
+// WasNotExecuted reports whether a failed call has certainly had no effect: it was not sent, or Redis has refused it.
+func WasNotExecuted(err error) bool {
 	var opErr *net.OpError
 	return errors.Is(err, ErrNotSent) ||
 		errors.Is(err, redis.ErrPoolTimeout) ||
+		isRefusal(err) ||
 		(errors.As(err, &opErr) && opErr.Op == "dial")
 }
 
-// WasNotExecuted reports whether a call was not sent, or Redis has refused it with one of the codes that come before a
-// script's first write. Any other error reply can be from a proxy that has given up on a call which Redis then runs.
-func WasNotExecuted(err error) bool {
+// isRefusal reports whether an error is one of Redis's own. Any other error reply can be from a proxy, which has given
+// up on a call that Redis then runs.
+func isRefusal(err error) bool {
 	refusals := []string{
-		"ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "LOADING", "MASTERDOWN", "MISCONF", "MOVED", "NOAUTH", "NOPERM",
-		"NOREPLICAS", "NOSCRIPT", "OOM", "READONLY", "TRYAGAIN", "WRONGPASS",
+		"ASK ", "BUSY ", "CLUSTERDOWN ", "CROSSSLOT ", "LOADING", "MASTERDOWN ", "MISCONF ", "MOVED ", "NOAUTH ",
+		"NOPERM ", "NOREPLICAS ", "NOSCRIPT ", "OOM ", "READONLY ", "TRYAGAIN ", "WRONGPASS ", "max number of clients",
 	}
+	hasPrefix := func(prefix string) bool { return redis.HasErrorPrefix(err, prefix) }
 
-	// Redis 6 wraps an error inside a script in a text of its own, so the code need not be the first word.
-	isRefusal := func(word string) bool { return slices.Contains(refusals, strings.TrimPrefix(word, "-")) }
-	return WasNotSent(err) || (IsReply(err) && slices.ContainsFunc(strings.Fields(err.Error()), isRefusal))
+	// Redis names the line at which a script was aborted, for example by an ACL. Our scripts have charged nothing then.
+	isAbortedScript := IsReply(err) && strings.Contains(err.Error(), "user_script")
+
+	return isAbortedScript || slices.ContainsFunc(refusals, hasPrefix)
 }
 
 // IsReply reports whether Redis, or a proxy in front of it, has sent the error.

@@ -26,8 +26,11 @@ func TestWasNotExecuted(t *testing.T) {
 	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, true)
 	f(errorReply("OOM command not allowed when used memory > 'maxmemory'."), true)
 	f(errorReply("ERR Error running script (call to f_1): @user_script:9: -READONLY You can't write"), true)
+	f(errorReply("ERR The user executing the script can't run this command script: 1f, on @user_script:12."), true)
+	f(errorReply("ERR max number of clients reached"), true)
 
 	f(io.EOF, false)
+	f(errorReply("ERR backend BUSY for too long"), false)
 	f(errorReply("upstream failure"), false)         // Envoy
 	f(errorReply("ERR Connection timed out"), false) // twemproxy
 }

@@ -33,7 +33,7 @@ type lossTracking struct {
 	isInOutage atomic.Bool
 
 	mu     sync.Mutex      // held while unsent is computed and recorded, so that the last record is the current one
-	unsent map[string]bool // the periods for which this node has usage that Redis lacks
+	unsent map[string]bool // the periods for which this node has usage or refunds that Redis lacks
 }
 
 // Losses returns the record of lost usage, which the caller must share with the other nodes.

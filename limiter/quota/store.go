@@ -35,7 +35,7 @@ type store struct {
 	dirty     map[*counter]struct{}  // the counters to sync, see [counter.isDirty]; empty without Redis
 	failing   map[*counter]struct{}  // the counters whose last call has failed
 	estimates map[*counter]int       // the tokens that running requests with CostFrom have reserved
-	dropped   map[string]bool        // the names of the periods for which usage was dropped
+	dropped   map[string]bool        // the names of the periods for which usage or a refund was dropped
 	periods   map[calendar]*Period   // the current periods, because computing one takes longer than a check
 	key       []byte                 // the buffer for [Set.keyLocked]
 }

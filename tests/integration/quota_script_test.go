@@ -6,7 +6,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // The script does what its comment says, for random requests with several quotas, even if Redis loses its data.
@@ -143,23 +145,81 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 	}
 }
 
-// A node repeats the charges of a call that ends with an error, so such a call must not have charged anything.
-func TestQuotaScriptChargesNothingWithoutReceipt(t *testing.T) {
+// An ACL aborts the script at one of its commands. The node repeats the charges and the rollbacks of that call. It also
+// rolls the call back if a proxy has hidden the error. Either way, each charge must count once.
+func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
 
 	client := harness.StartRedis(t).Client
-	err := client.Do(t.Context(), "ACL", "SETUSER", "default", "-zadd").Err()
-	if err != nil {
-		t.Fatal(err)
+	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
+
+	f := func(command, lastRollBack string) {
+		t.Helper()
+		key := command + lastRollBack
+		run := func(id, report int, rollBack string) error {
+			arg := fmt.Sprintf(`{"Quota": 1000, "TTL": 3600, "Report": %d, "Receipt": {"ID": %d, "KeepFrom": 1, "RollBack": %s}}`,
+				report, id, rollBack)
+			return client.Eval(t.Context(), script, []string{key, key + ":receipts"}, arg).Err()
+		}
+
+		// The reply to the first call is lost, so the next ones roll it back and repeat its charge.
+		testutil.Must(0, run(1, 4, "[]"))
+
+		testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "-"+command).Result())
+		err := run(2, 4+1, "[1]")
+		testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "+"+command).Result())
+
+		if count := client.Get(t.Context(), key).Val(); !redisclient.WasNotExecuted(err) || count != "4 0" {
+			t.Errorf("without %s: got the error %v and the count %q, want a refusal and no change", command, err, count)
+		}
+
+		testutil.Must(0, run(3, 4+1+2, lastRollBack))
+		if count := client.Get(t.Context(), key).Val(); count != "7 0" {
+			t.Errorf("without %s, and the rollback of %s: got the count %q, want 7 tokens", command, lastRollBack, count)
+		}
 	}
+	for _, command := range []string{"mget", "zscore", "zrange", "zremrangebyscore", "zadd", "expire", "set"} {
+		f(command, "[1]")
+		f(command, "[1, 2]")
+	}
+}
+
+// Redis stops checking its memory once a script has written anything, so the order of the commands matters.
+func TestFullRedisRefusesTheQuotaScript(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "a full Redis")
+
+	server := harness.StartRedis(t)
+	server.Configure("maxmemory-policy", "noeviction", "maxmemory", "1")
 
 	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
 	arg := `{"Quota": 1000, "TTL": 3600, "Need": 1, "Receipt": {"ID": 1, "KeepFrom": 1}}`
-	err = client.Eval(t.Context(), script, []string{"quota", "quota:receipts"}, arg).Err()
+	if err := server.Client.Eval(t.Context(), script, []string{"quota", "receipts"}, arg).Err(); !redisclient.WasNotExecuted(err) {
+		t.Errorf("got the error %v, want a refusal", err)
+	}
+}
 
-	charged := client.Get(t.Context(), "quota").Val()
-	if err == nil || charged != "" {
-		t.Errorf("got the error %v and the charge %q, want an error and no charge", err, charged)
+// The rollback of the first quota leaves its count as it is, and the script is aborted at SET for the second one.
+func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "rights in Redis")
+
+	client := harness.StartRedis(t).Client
+	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
+	run := func(id int, rollBack string) error {
+		const arg = `{"Quota": 1000, "TTL": 3600, "Report": %d, "Receipt": {"ID": %d, "KeepFrom": 1, "RollBack": %s}}`
+		return client.Eval(t.Context(), script, []string{"a", "a:receipts", "b", "b:receipts"},
+			fmt.Sprintf(arg, 4, id, rollBack), fmt.Sprintf(arg, id, id, rollBack)).Err()
+	}
+
+	testutil.Must(0, run(1, "[]"))
+	testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "-set").Result())
+	err := run(2, "[1]")
+	testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "+set").Result())
+	testutil.Must(0, run(3, "[1]"))
+
+	if count := client.Get(t.Context(), "a").Val(); err == nil || count != "4 0" {
+		t.Errorf("got the error %v and the count %q, want an error and 4 tokens", err, count)
 	}
 }
