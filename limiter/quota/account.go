@@ -32,7 +32,8 @@ func (c *counter) CommitCost(r *limiter.Reservation, cost int, isKnown bool) (ch
 
 	counter := s.settleLocked(c, r, charged, v)
 	if isKnown {
-		counter.averageCost = limiter.AddToAverage(counter.averageCost, charged)
+		// One huge stream must not make the next dozens of requests reserve the whole quota.
+		counter.averageCost = limiter.AddToAverage(counter.averageCost, min(charged, r.Limit.Capacity))
 	}
 	return charged
 }

@@ -56,6 +56,13 @@ func TestMeasuredCostIsChargedInFull(t *testing.T) {
 		if got := testutil.Must(l.State(b)); got.Used != 180_000 {
 			t.Errorf("%d tokens are used, want 180000", got.Used)
 		}
+
+		// After a reset, a few cheap requests bring the reservation down again.
+		testutil.Must(l.Refund(b, limiter.MaxQuota))
+		reserve(t.Context(), l, []limiter.Bucket{b}).commitCost(1)
+		if got := reserve(t.Context(), l, []limiter.Bucket{b}).list[0].Cost(); got > 80_000 {
+			t.Errorf("the second request reserves %d tokens, want about three quarters of the quota", got)
+		}
 	})
 }
 
