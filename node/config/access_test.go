@@ -1,6 +1,8 @@
 package config
 
 import (
+	"os"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -8,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -188,16 +191,38 @@ func TestVariableInRequiredClaimIsOneValue(t *testing.T) {
 	}
 }
 
-func TestVariantOfRedirectDoesNotLoseADefaultUnnoticed(t *testing.T) {
+func TestWhatCountsAsAnotherUpstream(t *testing.T) {
 	t.Parallel()
-	_, err := Parse([]byte(`
+	f := func(base, variant string, want bool) {
+		t.Helper()
+		_, err := Parse([]byte(`
 defaults: {allow: [10.0.0.0/8]}
 routes:
-  - {path: /a, redirect: /b, allow: []}
-  - {path: /a, headers: {Accept: "*+json*"}, upstream: "http://b"}
+  - {path: /a, allow: [], `+base+`}
+  - {path: /a, headers: {Accept: "*+json*"}, `+variant+`}
 `), env())
-	if err == nil || !strings.HasPrefix(err.Error(), "routes[1].allow: must be written") {
-		t.Errorf("got %v, want an error for allow", err)
+		if (err != nil) != want || (want && !strings.HasPrefix(err.Error(), "routes[1]: must write allow")) {
+			t.Errorf("%s and %s: got %v; want an error for allow: %t", base, variant, err, want)
+		}
+	}
+	f(`redirect: /b`, `upstream: "http://b"`, true)
+	f(`upstream: "http://a"`, `upstreams: [{url: "http://a"}, {url: "http://b"}]`, true)
+	f(`upstream: "http://ingress"`, `upstream: "http://ingress", upstream_host: admin.internal`, true)
+	f(`upstream: "http://a"`, `redirect: /b`, false)
+}
+
+// A new access rule needs a line in checkLostDefaults, unless it cannot be lost.
+func TestAllAccessRulesAreCheckedForLoss(t *testing.T) {
+	t.Parallel()
+	source, err := os.ReadFile("variant_defaults.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for key := range strictyaml.FieldsOf(reflect.ValueOf(Access{})) {
+		isHarmless := key == "deny" || key == "resource_metadata"
+		if !isHarmless && !strings.Contains(string(source), `lostIf("`+key+`"`) {
+			t.Errorf("a variant can lose the default of %s unnoticed", key)
+		}
 	}
 }
 
@@ -221,7 +246,7 @@ routes:
 			}
 
 			err := parse(elsewhere)
-			isRight := len(check.Flatten(err)) == 1 && strings.HasPrefix(err.Error(), "routes[1]."+key+": must be written")
+			isRight := len(check.Flatten(err)) == 1 && strings.HasPrefix(err.Error(), "routes[1]: must write "+key+",")
 			if key == "" {
 				isRight = err == nil
 			}
@@ -259,6 +284,12 @@ routes:
 	f(office, `allow: []`, "allow", `allow: [10.0.0.0/8]`, `allow: []`)
 	f(office, `allow: [0.0.0.0/0]`, "allow", `allow: [10.0.0.0/8]`, `allow: [0.0.0.0/0]`)
 	f(`defaults: {middleware: [a]}`, `middleware: []`, "middleware", `middleware: [a]`, `middleware: []`)
+	f(`defaults: {auth_optional: true}`, `auth_optional: false`, "auth_optional", `auth_optional: true`, `auth_optional: false`)
+	f(`forward_auth: {url: "http://login", timeout_ms: 100}`, session, "forward_auth", session)
+	f(`defaults: {middleware: [a], middleware_settings: {a: {role: admin}}}`, `middleware_settings: {a: {role: guest}}`,
+		"middleware_settings", `middleware_settings: {a: {role: guest}}`)
+	f(limited, `rate_limit: {rps: 10, shadow: true}`, "rate_limit", `rate_limit: {rps: 10}`)
+	f(`defaults: {rate_limit: {quota: 5, per: day}}`, `rate_limit: {rps: 1000}`, "rate_limit", `rate_limit: {quota: 5, per: day}`, `rate_limit: {rps: 1000}`)
 	f(limited, `rate_limit: off`, "rate_limit", `rate_limit: {rps: 10}`, `rate_limit: off`)
 	f(plans, `plans: false`, "plans", `plans: true`, `plans: false`)
 	f(`defaults: {request_headers: {remove: X-Role}}`, `request_headers: off`, "request_headers",
@@ -270,6 +301,7 @@ routes:
 	f(admins, ``, "")
 	f(admins, `require: {scope: "admin read"}`, "")
 	f(`forward_auth: {url: "http://login"}`, ``, "")
+	f(`defaults: {middleware: [a], middleware_settings: {a: {role: admin}}}`, ``, "")
 	f(office, `allow: [10.1.0.0/16]`, "")
 	f(`defaults: {deny: [10.0.0.1]}`, `deny: [10.0.0.2]`, "")
 	f(limited, `rate_limit: {rps: 100}`, "")

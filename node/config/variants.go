@@ -271,6 +271,10 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	r.Deny = union(base.Deny, r.Deny)
 	r.Middleware = union(base.Middleware, r.Middleware)
 	if isSet("middleware_settings") {
+		maps.DeleteFunc(r.MiddlewareSettings, func(name string, own strictyaml.Deferred) bool {
+			inherited, exists := base.MiddlewareSettings[name]
+			return exists && own.Canonical() == inherited.Canonical() // repeating them is no contradiction
+		})
 		merged := addEntries(&r.MiddlewareSettings, base.MiddlewareSettings)
 		contradictsIf("middleware_settings", !merged)
 	}
