@@ -25,8 +25,8 @@ type Cache struct {
 	// that were stored under other settings are never found again, not even if a later reload restores these.
 	ID string
 	// settings is a hash of the route's [routeID] and label, of its cache section, and of the settings that decide what
-	// the upstream receives.
-	settings cacheSettings
+	// the upstream receives and which requests have credentials.
+	settings settingsHash
 	// Values lists the request values, such as {user}, that the route sends to the upstream. They are part of the cache
 	// key too.
 	Values []reqvalue.Name
@@ -37,13 +37,14 @@ type Cache struct {
 	StaleIfError prometheus.Counter
 }
 
-type cacheSettings [sha256.Size]byte
+type settingsHash [sha256.Size]byte
 
-// newCache compiles the cache section of a route. cacheBytes is the size of the whole cache.
-func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
+// newCache compiles the cache section of a route in cfg.
+func (m *cacheMetrics) newCache(cfg *config.Config, r *config.Route, routeID string) *Cache {
 	// ValuesIn selects the settings that are tagged is:"sent". Only their hash is kept, because the settings for request
 	// headers can contain secrets.
 	settings := fmt.Appendf(nil, "%q %#v %q", routeID, *r.Cache, strictyaml.ValuesIn(r, "sent"))
+	settings = fmt.Appendf(settings, "%#v %t %t", cfg.APIKeyAuth, r.Authenticates(), r.ForwardAuth != nil)
 
 	c := &Cache{
 		ID:           rand.Text(),
@@ -54,7 +55,7 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 			Route:        r.Label(),
 			TTL:          time.Duration(r.Cache.TTLS) * time.Second,
 			StaleIfError: time.Duration(r.Cache.StaleIfErrorS) * time.Second,
-			MaxBody:      r.Cache.BodyLimit(cacheBytes),
+			MaxBody:      r.Cache.BodyLimit(cfg.Server.MaxCacheBytes),
 			Vary:         r.Cache.Vary,
 		},
 	}
@@ -72,7 +73,7 @@ func (s *Snapshot) KeepResponsesOf(previous *Snapshot) {
 		return
 	}
 
-	ids := map[cacheSettings]string{}
+	ids := map[settingsHash]string{}
 	for _, route := range previous.Routes {
 		if route.Cache != nil {
 			ids[route.Cache.settings] = route.Cache.ID
