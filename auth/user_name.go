@@ -42,7 +42,10 @@ func PrintableName(user string) string {
 
 // IsImitation reports whether a name looks like the hashed [PrintableName] of another user. A block of that name would
 // hit the other user.
-func IsImitation(user string) bool { return strings.Contains(user, ellipsis+secret.HashPrefix) }
+func IsImitation(user string) bool {
+	const hashDigits = 32
+	return len(user) > hashDigits && strings.HasSuffix(user[:len(user)-hashDigits], ellipsis+secret.HashPrefix)
+}
 
 // IsJWT reports whether text has the form of a JWT, whoever has issued it. It can begin with "Bearer ".
 func IsJWT(text string) bool {
