@@ -140,7 +140,8 @@ type backend struct {
 	faults   []fault
 	random   *rand.Rand
 
-	isIdle     map[net.Conn]bool // has all open connections
+	conns      []net.Conn        // the open connections, oldest first
+	isIdle     map[net.Conn]bool // for each of them
 	freeAt     []time.Duration   // for each worker
 	finishedAt []time.Duration   // for each request that is queued or being worked on
 	receivedAt []time.Duration   // for each request within cacheTTL
@@ -178,17 +179,24 @@ func (b *backend) addFault(f fault) {
 
 	// A row's first request can arrive exactly when the fault begins. If both timers fired at the same instant, Go's
 	// scheduler would decide whether that request still finds its connection open.
-	time.AfterFunc(f.from-time.Nanosecond, func() {
-		b.sim.mu.Lock()
-		defer b.sim.mu.Unlock()
-
-		b.served = 0
-		for conn, isIdle := range b.isIdle {
-			if isIdle || f.outage == killed {
-				_ = conn.Close()
-			}
+	time.AfterFunc(f.from-10*time.Microsecond, func() {
+		// For the same reason, the connections break one after the other. Otherwise, the scheduler would decide in which
+		// order the retries of their requests draw their random backoffs.
+		for _, conn := range b.restart(f.outage) {
+			_ = conn.Close()
+			time.Sleep(time.Nanosecond)
 		}
 	})
+}
+
+// restart forgets what the backend has served, and returns the connections that the outage closes.
+func (b *backend) restart(how outage) []net.Conn {
+	b.sim.mu.Lock()
+	defer b.sim.mu.Unlock()
+
+	b.served = 0
+	survives := func(conn net.Conn) bool { return how == stopped && !b.isIdle[conn] }
+	return slices.DeleteFunc(slices.Clone(b.conns), survives)
 }
 
 func (f fault) isActive(now time.Duration) bool { return f.from <= now && now < f.to }
@@ -213,7 +221,11 @@ func (b *backend) dial(ctx context.Context) (net.Conn, error) {
 		return nil, ctx.Err()
 	}
 
+	b.sim.mu.Lock()
+	defer b.sim.mu.Unlock()
+
 	client, server := net.Pipe()
+	b.conns = append(b.conns, server)
 	go b.serve(server)
 	return client, nil
 }
@@ -250,6 +262,7 @@ func (b *backend) close(conn net.Conn) {
 	b.sim.mu.Lock()
 	defer b.sim.mu.Unlock()
 
+	b.conns = slices.DeleteFunc(b.conns, func(open net.Conn) bool { return open == conn })
 	delete(b.isIdle, conn)
 	_ = conn.Close()
 }
