@@ -74,7 +74,12 @@ func (r *redisServer) relay(ctx context.Context, client net.Conn) {
 	}
 	defer server.Close()
 
-	r.running.Go(func() { _, _ = io.Copy(client, server) })
+	r.running.Go(func() {
+		// If the client leaves during a pipeline, the server waits until somebody reads its replies, and the copy below
+		// waits for the server. Closing the connection ends both.
+		defer server.Close()
+		_, _ = io.Copy(client, server)
+	})
 	_, _ = io.Copy(server, delayedReader{client, &r.isSlow})
 }
 
