@@ -1,19 +1,24 @@
 # The full stack. Start it with `docker compose up --build`, and add `--scale gateway=3` for a cluster.
 # ${NAME:-…} can be set in the environment or in the file .env. The default secrets are public, so only this machine can
 # connect. docs/operate/compose.md shows how to open the ports 8080 and 8081 (gRPC), and how to add your own service.
-# No service runs as root or can write to its image, and all have resource limits.
+# No service runs as root or can write to its image.
 
-x-common: &common
+x-restricted: &restricted
   restart: unless-stopped
   security_opt: ["no-new-privileges:true"]
   cap_drop: [ALL]
   read_only: true
-  mem_limit: 512m
-  cpus: 1.0
-  pids_limit: 512
   logging:
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
+
+# Resource limits are for the programs that the tests run. Grafana and k6 have none, because a limit that is too low
+# kills a program: Grafana runs each data source as a process of its own, and can need more than 512 MiB.
+x-limited: &limited
+  <<: *restricted
+  mem_limit: 512m
+  cpus: 1.0
+  pids_limit: 512
 
 x-build: &build
   context: .
@@ -22,7 +27,7 @@ x-build: &build
 
 services:
   nginx:
-    <<: *common
+    <<: *limited
     image: nginx:1.27-alpine
     command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"]
     ports:
@@ -49,7 +54,7 @@ services:
   # gateways. This service has no network. It copies a file only if it has not changed for a second, because
   # it might be incomplete.
   config:
-    <<: *common
+    <<: *limited
     image: nginx:1.27-alpine  # for its shell
     command:
       - sh
@@ -79,7 +84,7 @@ services:
   # It has no published port and no fixed name, so that it can be scaled. It does not wait for Redis, Jaeger or
   # the upstreams.
   gateway:
-    <<: *common
+    <<: *limited
     image: ${GATEWAY_IMAGE:-gateway:dev}  # a fixed name: if it changed, scaling would replace the running gateways
     build:
       <<: *build
@@ -131,7 +136,7 @@ services:
     volumes: ["config:/etc/gateway:ro"]
 
   users-service: &echo
-    <<: *common
+    <<: *limited
     build: {<<: *build, target: echo}
     expose: ["8080"]
     mem_limit: 128m
@@ -147,7 +152,7 @@ services:
   # Quotas and revoked tokens stay in a volume. With noeviction, a full Redis rejects writes and the gateways use local
   # limits. Otherwise it would evict buckets, which resets their limits.
   redis:
-    <<: *common
+    <<: *limited
     image: redis:7-alpine
     command: ["redis-server", "--save", "", "--appendonly", "yes", "--dir", "/tmp", "--protected-mode", "no",
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
@@ -161,7 +166,7 @@ services:
       retries: 3
 
   jaeger:
-    <<: *common
+    <<: *limited
     image: jaegertracing/jaeger:2.20.0
     command: ["--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=20000"]
     ports: ["127.0.0.1:${JAEGER_PORT:-16686}:16686"]
@@ -170,7 +175,7 @@ services:
     environment: {GOMEMLIMIT: 460MiB}
 
   prometheus:
-    <<: *common
+    <<: *limited
     image: prom/prometheus:v3.5.0
     command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus",
               "--storage.tsdb.retention.time=7d", "--enable-feature=exemplar-storage"]
@@ -186,7 +191,7 @@ services:
       retries: 3
 
   grafana:
-    <<: *common
+    <<: *restricted
     image: grafana/grafana:13.2.6
     ports: ["127.0.0.1:${GRAFANA_PORT:-3000}:3000"]
     user: "472:0"
@@ -196,7 +201,9 @@ services:
       GF_SECURITY_ADMIN_PASSWORD: ${GRAFANA_PASSWORD:-admin}
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
-      GF_PLUGINS_PREINSTALL_DISABLED: "true"  # no downloads at startup
+      # Otherwise Grafana tries to update its plugins at startup. On a read-only file system, that removes the
+      # Prometheus data source: https://github.com/grafana/grafana/issues/132528
+      GF_PLUGINS_PREINSTALL_DISABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/gateway.json
     volumes:
       - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
@@ -206,14 +213,13 @@ services:
   # `docker compose --profile load run --rm k6`, and `… k6 run /tests/load/cluster.js`, against the running stack.
   # It has no depends_on, because Compose 2 would then scale the gateways back to one.
   k6:
-    <<: *common
+    <<: *restricted
     image: grafana/k6:1.0.0
     profiles: [load]
     restart: "no"
     command: ["run", "/tests/load.js"]
     user: "12345:12345"
     tmpfs: ["/tmp"]
-    mem_limit: 1g
     environment:
       GATEWAY: http://nginx
       DURATION: ${DURATION:-30s}

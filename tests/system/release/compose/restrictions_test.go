@@ -38,6 +38,7 @@ type service struct {
 	CapDrop  []string `yaml:"cap_drop"`
 	Memory   any      `yaml:"mem_limit"`
 	CPUs     any      `yaml:"cpus"`
+	PIDs     any      `yaml:"pids_limit"`
 	Volumes  []any    `yaml:"volumes"`
 }
 
@@ -83,9 +84,18 @@ func TestAllServicesAreRestricted(t *testing.T) {
 		if s.Build == nil {
 			checkUser(t, name, s.User)
 		}
-		if !s.ReadOnly || !slices.Contains(s.CapDrop, "ALL") || s.Memory == nil || s.CPUs == nil {
-			t.Errorf("%s: want a read-only root, no capabilities and limits, got %+v", name, s)
+		if !s.ReadOnly || !slices.Contains(s.CapDrop, "ALL") {
+			t.Errorf("%s: want a read-only root and no capabilities, got %+v", name, s)
 		}
+
+		// The limits of a program that no test runs would be a guess.
+		wantsLimits := name != "grafana" && name != "k6"
+		for key, limit := range map[string]any{"mem_limit": s.Memory, "cpus": s.CPUs, "pids_limit": s.PIDs} {
+			if isSet := limit != nil; isSet != wantsLimits {
+				t.Errorf("%s: %s is %v, want a limit: %t", name, key, limit, wantsLimits)
+			}
+		}
+
 		for _, v := range s.Volumes {
 			if source := volumeSource(v); filepath.IsAbs(source) {
 				if _, err := os.Stat(source); err != nil {
