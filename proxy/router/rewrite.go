@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
 // Rewrite creates the upstream path from the request path. It is immutable and safe for concurrent use.
@@ -28,6 +29,11 @@ func NewRewrite(path, template string) (*Rewrite, error) {
 	from, err := parsePattern(path)
 	if err != nil {
 		return nil, check.Errorf("rewrite", "needs a valid path, got %q for %q", template, path)
+	}
+
+	if len(reqvalue.Compile(template, reqvalue.InURLPart).Names()) > 0 {
+		return nil, check.Errorf("rewrite", "must have request values only in its query, as in ?user={user}; "+
+			"a claim or another value cannot go into a path, got %q", template)
 	}
 
 	to, err := parsePattern(template)
