@@ -324,7 +324,6 @@ func TestRejectionByOneQuotaChargesNoOther(t *testing.T) {
 	})
 }
 
-// Earlier builds stored a quota as seconds, under the key without a suffix.
 func TestValuesOfOtherProgramsAreNoUsage(t *testing.T) {
 	t.Parallel()
 	const key = "rate:test:{q:ann:2027-01}"

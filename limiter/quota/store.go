@@ -22,8 +22,7 @@ const (
 	maxCountersInOutage = 2 * maxCounters
 )
 
-// countSuffix ends the key of a count. Earlier builds stored a quota as seconds under the key without it, and such a
-// value must never be read as tokens.
+// countSuffix ends the key of a count. It tells a count from the keys of rates and receipts.
 const countSuffix = "}:count"
 
 // store contains the counters that this node has seen. Its lock is never held for a time that grows with their number.
