@@ -80,7 +80,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/refusals", viewer, s.limitResponses, serveJSON(s.opts.Refusals))
 	app.Get("/routes/:index", viewer, s.routeDetail)
 	app.Get("/limits", viewer, s.limitResponses, s.callerLimits)
-	app.Get("/limits/:name", viewer, s.limit)
+	app.Get("/limits/:name", viewer, s.showLimit)
 	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
 	app.Get("/blocks", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Exceptions.Blocks))
 	app.Get("/overrides", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.ListOverrides))
@@ -93,7 +93,7 @@ func (s *Server) newApp() *fiber.App {
 	// Viewers may not read the configuration, because URLs in it can contain tokens.
 	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config))
 	app.Post("/cluster/breakers", operator, s.override)
-	app.Post("/limits/:name", operator, s.limit)
+	app.Post("/limits/:name", operator, s.refundLimit)
 	app.Get("/limits/:name/usage", operator, s.oneListingAtATime, s.listUsage)
 	app.Post("/blocks", operator, s.waitForStart, s.addBlock)
 	app.Delete("/blocks", operator, s.waitForStart, s.requireLoaded, s.deleteBlock)

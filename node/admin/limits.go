@@ -36,88 +36,104 @@ type usageResponse struct {
 	Block     *exceptions.Exception `json:"block,omitempty"`
 }
 
-// limit responds to GET and POST /limits/NAME?key=KEY with the usage of one bucket. POST refunds tokens first.
-func (s *Server) limit(c fiber.Ctx) error {
-	var request struct {
-		Return int `json:"return"`
-	}
-	if c.Method() == fiber.MethodPost {
-		if err := readJSON(c, &request, `{"return": 500}`); err != nil {
-			return err
-		}
-		if err := check.Between("return", request.Return, 1, limiter.MaxQuota); err != nil {
-			return withStatus(fiber.StatusBadRequest, err)
-		}
-	}
-
+// showLimit responds to GET /limits/NAME?key=KEY with the usage of one bucket.
+func (s *Server) showLimit(c fiber.Ctx) error {
 	name, err := pathParam(c, "name")
 	if err != nil {
 		return err
 	}
-
-	find := s.findBucketToShow
-	if request.Return > 0 {
-		find = s.findBucketToChange
-	}
-	found, err := find(name, c.Query("key"))
+	found, err := s.findBucketToShow(name, c.Query("key"))
 	if err != nil {
 		return err
-	}
-	if request.Return > 0 && found.Bucket.Limit.Kind == limiter.Concurrency {
-		return withStatus(fiber.StatusBadRequest,
-			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
 	}
 
 	state, err := s.opts.Limits.State(found)
 	if err != nil {
 		return withStatus(fiber.StatusServiceUnavailable, err)
 	}
+	return s.sendUsage(c, found, state, s.usageWarning(found, state))
+}
 
-	var warning string
-	switch hint := s.wrongBucketHint(found); {
-	case state.Used > 0 && mayBeScaled(found, state):
-		warning = scaledWarning(state)
-	case state.Used == 0 && hint != "":
-		warning = hint
-	case len(found.PlanIDs) > 0:
-		warning = fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
+// refundLimit handles POST /limits/NAME?key=KEY. It refunds tokens, and responds with the usage that remains.
+func (s *Server) refundLimit(c fiber.Ctx) error {
+	var request struct {
+		Return int `json:"return"`
+	}
+	if err := readJSON(c, &request, `{"return": 500}`); err != nil {
+		return err
+	}
+	if err := check.Between("return", request.Return, 1, limiter.MaxQuota); err != nil {
+		return withStatus(fiber.StatusBadRequest, err)
 	}
 
-	if request.Return > 0 {
-		tokens := min(request.Return, state.Used)
-		event := audit.Event{
-			Action:  audit.ReturnTokens,
-			Subject: strings.TrimSpace(name + " " + found.Bucket.Key),
-			Old:     fmt.Sprint(state.Used, " used"),
-		}
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+	found, err := s.findBucketToChange(name, c.Query("key"))
+	if err != nil {
+		return err
+	}
+	if found.Bucket.Limit.Kind == limiter.Concurrency {
+		return withStatus(fiber.StatusBadRequest,
+			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
+	}
 
-		state, err = s.opts.Limits.Refund(found, tokens)
-		if errors.Is(err, limiter.ErrRefundUnconfirmed) {
-			// The refund may have been applied, so it belongs in the audit log although the request fails.
-			event.New = fmt.Sprintf("unknown, a refund of %d was not confirmed", tokens)
-			s.record(c, event)
-		}
-		if err != nil {
-			return withStatus(fiber.StatusServiceUnavailable, err)
-		}
+	before, err := s.opts.Limits.State(found)
+	if err != nil {
+		return withStatus(fiber.StatusServiceUnavailable, err)
+	}
+	warning := s.usageWarning(found, before)
+	tokens := min(request.Return, before.Used)
+	event := audit.Event{
+		Action:  audit.ReturnTokens,
+		Subject: strings.TrimSpace(name + " " + found.Bucket.Key),
+		Old:     fmt.Sprint(before.Used, " used"),
+	}
 
-		event.New = fmt.Sprintf("%d used, %d refunded", state.Used, tokens)
-		if mayBeScaled(found, state) {
-			event.New += fmt.Sprintf(", as shares of %d", state.Capacity)
-		}
+	after, err := s.opts.Limits.Refund(found, tokens)
+	if errors.Is(err, limiter.ErrRefundUnconfirmed) {
+		// The refund may have been applied, so it belongs in the audit log although the request fails.
+		event.New = fmt.Sprintf("unknown, a refund of %d was not confirmed", tokens)
 		s.record(c, event)
-
-		if tokens > 0 && found.Bucket.Limit.Kind == limiter.Quota {
-			warning = fmt.Sprintf("this has lowered the caller's bill by %d; "+
-				"to give a caller more and still bill all of it, use gateway limits set", tokens)
-		}
+	}
+	if err != nil {
+		return withStatus(fiber.StatusServiceUnavailable, err)
 	}
 
+	event.New = fmt.Sprintf("%d used, %d refunded", after.Used, tokens)
+	if mayBeScaled(found, after) {
+		event.New += fmt.Sprintf(", as shares of %d", after.Capacity)
+	}
+	s.record(c, event)
+
+	if tokens > 0 && found.Bucket.Limit.Kind == limiter.Quota {
+		warning = fmt.Sprintf("this has lowered the caller's bill by %d; "+
+			"to give a caller more and still bill all of it, use gateway limits set", tokens)
+	}
+	return s.sendUsage(c, found, after, warning)
+}
+
+// sendUsage responds with the usage of a bucket.
+func (s *Server) sendUsage(c fiber.Ctx, found limits.Lookup, state limits.State, warning string) error {
 	usage := describeUsage(found, state)
 	usage.Block = s.findBlock(cmp.Or(found.User, c.Query("key")), found)
 	usage.Warning = warning
 
 	return sendJSON(c, fiber.StatusOK, usage)
+}
+
+// usageWarning returns why the usage of a bucket may not be what the operator has asked for, or "".
+func (s *Server) usageWarning(found limits.Lookup, state limits.State) string {
+	switch hint := s.wrongBucketHint(found); {
+	case state.Used > 0 && mayBeScaled(found, state):
+		return scaledWarning(state)
+	case state.Used == 0 && hint != "":
+		return hint
+	case len(found.PlanIDs) > 0:
+		return fmt.Sprintf("callers with a plan in by_plan are counted in the limits %q", found.PlanIDs)
+	}
+	return ""
 }
 
 // findBucket returns the bucket that an operator has named, or an error with a status.
