@@ -83,7 +83,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/limits/:name", viewer, s.showLimit)
 	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
 	app.Get("/blocks", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Exceptions.Blocks))
-	app.Get("/overrides", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.ListOverrides))
+	app.Get("/overrides", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.overrides))
 	app.Post("/route", viewer, s.explainRoute)
 	app.Get("/keys", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, s.listKeys)
 	for path, handler := range s.opts.Builtin {
@@ -91,7 +91,7 @@ func (s *Server) newApp() *fiber.App {
 	}
 
 	// Viewers may not read the configuration, because URLs in it can contain tokens.
-	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config))
+	app.Get("/config", operator, s.limitResponses, serveJSON(s.redactedConfig))
 	app.Post("/cluster/breakers", operator, s.override)
 	app.Post("/limits/:name", operator, s.refundLimit)
 	app.Get("/limits/:name/usage", operator, s.oneListingAtATime, s.listUsage)
@@ -244,3 +244,6 @@ func pathParam(c fiber.Ctx, name string) (string, error) {
 
 	return value, nil
 }
+
+// redactedConfig returns the response of GET /config.
+func (s *Server) redactedConfig() map[string]any { return s.opts.Snapshot().Config.Redacted() }

@@ -95,7 +95,7 @@ func (s *Server) parseBlocked(caller blockedCaller) (exceptions.Subject, error) 
 
 	text := caller.Address
 	if ip, err := netip.ParseAddr(text); err == nil {
-		text = s.opts.Pipeline.Snapshot().Proxies.LimitKey(ip)
+		text = s.opts.Snapshot().Proxies.LimitKey(ip)
 	}
 
 	networks, err := clientip.ParseNetworks("address", []string{text})
@@ -117,7 +117,8 @@ func (s *Server) checkBlockable(network netip.Prefix) error {
 			minIPv4Bits, minIPv6Bits, network)
 	}
 
-	proxies, _ := clientip.ParseNetworks("", s.opts.Running().Server.TrustedProxies) // package config has checked them
+	trusted := s.opts.Snapshot().Config.Server.TrustedProxies
+	proxies, _ := clientip.ParseNetworks("", trusted) // package config has checked them
 	return check.If(slices.ContainsFunc(proxies, network.Overlaps), "address",
 		"must not overlap server.trusted_proxies, got %s; block the client's own address", network)
 }
@@ -159,7 +160,7 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 		return "this blocks a user with that name, not the address"
 	}
 
-	claims := s.opts.Running().LimitClaims()
+	claims := s.opts.Snapshot().Config.LimitClaims()
 	keys, _ := s.opts.Keys.List(c.Context(), name, "", maxKeysPerPage)
 	for _, key := range keys {
 		for _, claim := range claims {
@@ -171,7 +172,7 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 	}
 
 	// The claims of JWTs are only known from their usage.
-	for _, found := range s.opts.Pipeline.Snapshot().Limits.LookUpAll(limits.Identity{Name: name}) {
+	for _, found := range s.opts.Snapshot().Limits.LookUpAll(limits.Identity{Name: name}) {
 		if found.Claim == "" {
 			continue
 		}

@@ -96,7 +96,7 @@ func (s *Server) expiryAfter(seconds int) (time.Time, error) {
 // may be a credential.
 func (s *Server) checkCallerName(field, name string) error {
 	return cmp.Or(
-		check.If(s.opts.IsAPIKey(name), field, "must be a name such as key:shop, got an API key's secret"),
+		check.If(s.isAPIKey(name), field, "must be a name such as key:shop, got an API key's secret"),
 		s.checkNotCredential(field, name),
 		check.If(len(name) > exceptions.MaxNameBytes, field,
 			"must have at most %d bytes, got %d", exceptions.MaxNameBytes, len(name)),

@@ -12,11 +12,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -24,8 +25,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -93,10 +96,7 @@ func withDefaults(o Options) Options {
 		o.Started = started
 	}
 
-	o.Config = func() map[string]any { return map[string]any{"routes": 2} }
 	o.Refusals = func() []refusal.Refusal { return nil }
-	o.IsAPIKey = func(string) bool { return false }
-	o.Running = func() *config.Config { return &config.Config{JWT: auth.Issuers{{Secret: secret.List{"secret"}}}} }
 
 	if o.Access == nil {
 		o.Access = withToken("")
@@ -107,15 +107,7 @@ func withDefaults(o Options) Options {
 	if o.Page == nil {
 		o.Page = func() status.View { return status.View{Self: "me"} }
 	}
-	if o.FindLimit == nil {
-		o.FindLimit = func(string, string) (limits.Lookup, error) { return limits.Lookup{}, limits.ErrUnknownLimit }
-	}
 	o.MaxListedCallers = 100
-	if o.ListUsage == nil {
-		o.ListUsage = func(context.Context, limits.UsageQuery) (limits.Usage, error) {
-			return limits.Usage{}, limits.ErrUnknownLimit
-		}
-	}
 	if o.RouteDetail == nil {
 		o.RouteDetail = func(int, bool) (status.RouteDetail, bool) { return status.RouteDetail{}, false }
 	}
@@ -128,10 +120,34 @@ func withDefaults(o Options) Options {
 	o.Keys = apikeys.New(o.Shared, nil)
 	o.Audit = audit.New(o.Shared, "me", o.Log)
 	o.Exceptions = exceptions.New(o.Shared)
-	o.ListOverrides = func() []limits.Override { return nil }
 	o.Revoked = revocation.New(o.Shared)
 
+	snapshot := compileExample(o)
+	o.Snapshot = func() *routes.Snapshot { return snapshot }
+
 	return o
+}
+
+// compileExample returns a configuration with a JWT secret, one route, and a limit by address that is named "api".
+func compileExample(o Options) *routes.Snapshot {
+	const text = `
+jwt: {secret: "a-secret-of-at-least-thirty-two-bytes"}
+routes: [{path: /hello, respond: {body: hello}, rate_limit: {name: api, rps: 1}}]`
+	cfg := testutil.Must(config.Parse([]byte(text), nil))
+
+	registry := prometheus.NewRegistry()
+	jwtKeys := keys.New(keys.Options{Registerer: registry})
+	defer jwtKeys.Close()
+
+	compiler := pipeline.New(pipeline.Options{Options: routes.Options{
+		Now:        o.Now,
+		Registry:   registry,
+		Requests:   telemetry.NewRequests(registry),
+		Keys:       jwtKeys,
+		APIKeys:    o.Keys,
+		Exceptions: o.Exceptions,
+	}}, cfg)
+	return testutil.Must(compiler.Compile(cfg))
 }
 
 // connect opens a connection from an IP address until the test ends.

@@ -81,7 +81,7 @@ func (s *Server) addKey(c fiber.Ctx) error {
 	if err := readJSON(c, &request, example); err != nil {
 		return err
 	}
-	if err := s.opts.Running().CheckClaims(request.Claims); err != nil {
+	if err := s.opts.Snapshot().Config.CheckClaims(request.Claims); err != nil {
 		return rejectKey(request.Name, err)
 	}
 
@@ -158,7 +158,7 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 		patch.Claims = *claims
 		patch.RemovesClaims = *claims == nil
 	}
-	if err := s.opts.Running().CheckClaims(patch.NewClaims()); err != nil {
+	if err := s.opts.Snapshot().Config.CheckClaims(patch.NewClaims()); err != nil {
 		return rejectKey(name, err)
 	}
 
@@ -331,3 +331,6 @@ func quoteIfAmbiguous(value string) string {
 	}
 	return value
 }
+
+// isAPIKey reports whether text is the secret of a stored or configured API key.
+func (s *Server) isAPIKey(text string) bool { return s.opts.Snapshot().Verifier.IsAPIKey([]byte(text)) }

@@ -138,7 +138,7 @@ func (s *Server) usageWarning(found limits.Lookup, state limits.State) string {
 
 // findBucket returns the bucket that an operator has named, or an error with a status.
 func (s *Server) findBucket(name, key string) (limits.Lookup, error) {
-	found, err := s.opts.FindLimit(name, key)
+	found, err := s.opts.Snapshot().Limits.LookUp(name, key)
 	switch {
 	case errors.Is(err, limits.ErrUnknownLimit):
 		return limits.Lookup{}, withStatus(fiber.StatusNotFound, err)
@@ -250,7 +250,7 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 	}
 
 	all := []usageResponse{}
-	for _, found := range s.opts.Pipeline.Snapshot().Limits.LookUpAll(caller) {
+	for _, found := range s.opts.Snapshot().Limits.LookUpAll(caller) {
 		if c.Context().Err() != nil {
 			return fiber.ErrServiceUnavailable // the client has disconnected
 		}
@@ -306,7 +306,7 @@ func (s *Server) wrongClaimHint(claim, value string) string {
 
 // wrongUserHint returns a hint if probably no caller has this user name.
 func (s *Server) wrongUserHint(user string) string {
-	issuers := s.opts.Running().JWT
+	issuers := s.opts.Snapshot().Config.JWT
 	keyName, isKey := strings.CutPrefix(user, revocation.APIKeyUser)
 	exists := s.opts.Keys.Has(keyName)
 

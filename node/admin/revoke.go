@@ -36,7 +36,7 @@ func (s *Server) revoke(c fiber.Ctx) error {
 		return rejectRevocation(err)
 	}
 
-	issuers := s.opts.Running().JWT
+	issuers := s.opts.Snapshot().Config.JWT
 	if lacksPrefix(entry.User, issuers) {
 		return rejectRevocation(check.Errorf("user",
 			"must begin with one of %q, got %q; only JWTs and certificates can be revoked, not API keys",
@@ -72,7 +72,7 @@ func (s *Server) checkNotCredential(field, value string) error {
 	switch {
 	case auth.IsJWT(value):
 		return check.Errorf(field, "must be the value of a claim, got a whole JWT")
-	case s.opts.IsAPIKey(credential):
+	case s.isAPIKey(credential):
 		return check.Errorf(field, "must be the value of a claim, got an API key; delete the key by its name instead")
 	}
 
