@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -79,8 +81,9 @@ func (c *Collector) clusterState(backends []pool.BackendStatus) clusterState {
 // emitFunc records an event.
 type emitFunc func(kind, severity, mark, subject, format string, args ...any)
 
-// diffStates returns the events that describe what has changed between two snapshots, in a deterministic order.
-func diffStates(before, after clusterState) []Event {
+// diffStates returns the events that describe what has changed between two snapshots, in a deterministic order. It
+// also logs the changes that no other component logs.
+func diffStates(before, after clusterState, log *zerolog.Logger) []Event {
 	var events []Event
 	emit := func(kind, severity, mark, subject, format string, args ...any) {
 		text := fmt.Sprintf(format, args...)
@@ -91,7 +94,7 @@ func diffStates(before, after clusterState) []Event {
 	diffConfigs(before.members, after.members, emit)
 	diffUnresolved(before.unresolved, after.unresolved, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
-	diffSlowParts(before.slow, after.slow, emit)
+	diffSlowParts(before.slow, after.slow, emit, log)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
 		if _, known := before.purges[id]; !known {
 			emit("cache", severityInfo, "cache purged",

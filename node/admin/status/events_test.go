@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -37,7 +39,7 @@ func TestEvents(t *testing.T) {
 			after := unchanged()
 			change(&after)
 			var got []string
-			for _, e := range diffStates(before, after) {
+			for _, e := range diffStates(before, after, new(zerolog.Nop())) {
 				got = append(got, fmt.Sprintf("%s %s: %s %s", e.Kind, e.Severity, e.Subject, e.Text))
 			}
 			if !slices.Equal(got, want) {
@@ -102,7 +104,7 @@ func TestEventsOfRecovery(t *testing.T) {
 		slow:     slowParts{node: "a"},
 	}
 	var got []string
-	for _, e := range diffStates(before, after) {
+	for _, e := range diffStates(before, after, new(zerolog.Nop())) {
 		got = append(got, e.Subject+" "+e.Text)
 	}
 	want := []string{

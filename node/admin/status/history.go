@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/rs/zerolog"
 )
 
 const (
@@ -14,6 +16,8 @@ const (
 
 // history holds what the page shows about the recent past: the members' statistics for the charts, and the events.
 type history struct {
+	log zerolog.Logger
+
 	mu      sync.Mutex // guards the fields below
 	latest  *sample    // this node's latest sample; nil before the first one
 	members map[string]series
@@ -59,7 +63,7 @@ func (h *history) recordEvents(state clusterState, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	for _, e := range diffStates(h.state, state) {
+	for _, e := range diffStates(h.state, state, &h.log) {
 		e.At = now.UTC()
 		h.events = append(h.events, e)
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
@@ -93,44 +95,29 @@ func (p slowParts) backendsNotIn(other slowParts) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.backends)), isInOther)
 }
 
-// diffSlowParts emits events for what has become slow, or no longer counts as slow. The latter is not always a
+// diffSlowParts logs and emits events for what has become slow, or no longer counts as slow. The latter is not always a
 // recovery: a backend may also have stopped responding, or getting requests.
-func diffSlowParts(before, after slowParts, emit emitFunc) {
+func diffSlowParts(before, after slowParts, emit emitFunc, log *zerolog.Logger) {
 	switch {
 	case after.redis.IsSlow && !before.redis.IsSlow:
-		took := FormatMS(milliseconds(after.redis.Median))
-		emit("redis", severityError, "Redis slow", after.node, "Redis takes %s", took)
+		took := milliseconds(after.redis.Median)
+		emit("redis", severityError, "Redis slow", after.node, "Redis takes %s", FormatMS(took))
+		log.Warn().Float64("latency_ms", took).Msg("redis: slow")
+
 	case before.redis.IsSlow && !after.redis.IsSlow:
 		emit("redis", severityInfo, "slowness ended", after.node, "Redis no longer counts as slow")
-	}
-
-	for _, name := range after.backendsNotIn(before) {
-		emit("backend", severityError, "backend slow", name, "%s", describeSlowness(after.backends[name]))
-	}
-	for _, name := range before.backendsNotIn(after) {
-		emit("backend", severityInfo, "slowness ended", name, "no longer counts as slow")
-	}
-}
-
-// logSlowParts logs the same changes as diffSlowParts.
-func (c *Collector) logSlowParts(after slowParts) {
-	log := &c.options.Log
-	before := c.logged
-	c.logged = after
-
-	switch {
-	case after.redis.IsSlow && !before.redis.IsSlow:
-		log.Warn().Float64("latency_ms", milliseconds(after.redis.Median)).Msg("redis: slow")
-	case before.redis.IsSlow && !after.redis.IsSlow:
 		log.Info().Msg("redis: no longer counts as slow")
 	}
 
 	for _, name := range after.backendsNotIn(before) {
 		s := after.backends[name]
+		emit("backend", severityError, "backend slow", name, "%s", describeSlowness(s))
 		log.Warn().Str("backend", name).Float64("latency_ms", s.MS).Float64("others_ms", s.OthersMS).
 			Bool("avoided", s.IsAvoided).Msg("backend is slow")
 	}
+
 	for _, name := range before.backendsNotIn(after) {
+		emit("backend", severityInfo, "slowness ended", name, "no longer counts as slow")
 		log.Info().Str("backend", name).Msg("backend no longer counts as slow")
 	}
 }
