@@ -23,9 +23,9 @@
 // # Partial answers
 //
 // A lookup sends an A and an AAAA query for each search domain, and Go's resolver skips those that fail. So a lost
-// query could leave only addresses without a route, or those of a wildcard in a later search domain. Therefore a lookup
-// counts as failed if it lacks a previous address, and the query that had returned this address is lost or gets an
-// error. Other queries may fail, because some networks never answer AAAA, or never answer for one of their search
+// query could leave only addresses without a route, or a wildcard's addresses from a later search domain. Therefore a
+// lookup counts as failed if it lacks a previous address, and the query that had returned this address is lost or gets
+// an error. Other queries may fail, because some networks never answer AAAA, or never answer for one of their search
 // domains.
 //
 // # Trade-offs
