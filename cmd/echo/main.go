@@ -26,6 +26,7 @@ import (
 
 const (
 	drainTimeout  = 10 * time.Second
+	flushTimeout  = 2 * time.Second // for the last spans
 	headerTimeout = 10 * time.Second
 	healthTimeout = 2 * time.Second
 )
@@ -108,7 +109,7 @@ func serve(ctx context.Context, ln net.Listener, name string) error {
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
-	defer flush()
+	defer flush(flushTimeout)
 
 	server := &http.Server{
 		Handler:           handler,

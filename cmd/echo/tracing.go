@@ -15,13 +15,13 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-const flushTimeout = 2 * time.Second
-
 // withTracing makes a handler continue the sampled traces of its callers, as a real service behind the gateway would.
-// It does nothing unless OTEL_EXPORTER_OTLP_ENDPOINT is set. flush exports the last spans.
-func withTracing(ctx context.Context, next http.Handler, service string) (_ http.Handler, flush func(), err error) {
+// It does nothing unless OTEL_EXPORTER_OTLP_ENDPOINT is set. flush exports the last spans, within a timeout.
+func withTracing(ctx context.Context, next http.Handler, service string) (
+	_ http.Handler, flush func(timeout time.Duration), err error,
+) {
 	if os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT") == "" {
-		return next, func() {}, nil
+		return next, func(time.Duration) {}, nil
 	}
 
 	exporter, err := otlptracehttp.New(ctx)
@@ -44,8 +44,8 @@ func withTracing(ctx context.Context, next http.Handler, service string) (_ http
 		next.ServeHTTP(w, r)
 	})
 
-	flush = func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushTimeout)
+	flush = func(timeout time.Duration) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
 
 		if err := provider.Shutdown(ctx); err != nil {

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -28,7 +29,7 @@ func TestOnlySampledTracesAreContinued(t *testing.T) {
 	traced.Header.Set("Traceparent", "00-"+hex.EncodeToString([]byte("a-16-byte-trace!"))+"-b7ad6b7169203331-01")
 	handler.ServeHTTP(httptest.NewRecorder(), traced)
 	handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodOptions, "/", nil))
-	flush()
+	flush(time.Hour)
 
 	// Protobuf stores IDs and names as they are.
 	for text, want := range map[string]bool{"a-16-byte-trace!": true, "users-service": true, "PATCH": true, "OPTIONS": false} {
