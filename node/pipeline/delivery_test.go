@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/valyala/fasthttp"
+
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -34,4 +36,20 @@ func TestHasGivenUp(t *testing.T) {
 	f("a caller above its limit", 499, long, func(req *request) { req.outcome.waited = long }, false)
 	f("a slow upload", 499, long, func(req *request) { req.body.waited = long }, false)
 	f("no route", 499, long, func(req *request) { req.route = nil }, false)
+}
+
+// If a late 5xx counted as 499, impatient clients would hide a failing upstream.
+func TestLateErrorKeepsItsStatus(t *testing.T) {
+	t.Parallel()
+	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {
+		req := &request{}
+		req.response.http = &fasthttp.RequestCtx{}
+		req.response.target = &req.response.http.Response
+		req.response.target.SetStatusCode(status)
+		req.outcome.hasClientLeft = true
+
+		if got := req.statusForClient(); got != want {
+			t.Errorf("a late %d counts as %d, want %d", status, got, want)
+		}
+	}
 }
