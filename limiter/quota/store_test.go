@@ -83,6 +83,30 @@ func TestEvictedQuotaIsBilledOnceAfterALostReply(t *testing.T) {
 	})
 }
 
+// Otherwise the node would keep the counter for good, and warn of lost usage that it has already recorded as dropped.
+func TestEvictedCounterIsNoLongerFailing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newWithoutProber(t, fakeredis.New(t), 1)
+		admitted(t, l, 100, largeQuota())
+
+		report := startSync(l)
+		counter := report.items[0].counter
+		l.complete(report, []reply{{err: os.ErrDeadlineExceeded}})
+		if len(l.failingPeriods()) != 1 {
+			t.Fatal("the failed call has left no failing period")
+		}
+
+		l.mu.Lock()
+		l.noteEvictionLocked(counter)
+		l.mu.Unlock()
+
+		if periods := l.failingPeriods(); len(periods) != 0 {
+			t.Errorf("the periods %v are still failing", periods)
+		}
+	})
+}
+
 func TestQuotasHoldWithMoreCallersThanBuckets(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
