@@ -208,6 +208,7 @@ routes:
 	f(`redirect: /b`, `upstream: "http://b"`, true)
 	f(`upstream: "http://a"`, `upstreams: [{url: "http://a"}, {url: "http://b"}]`, true)
 	f(`upstream: "http://ingress"`, `upstream: "http://ingress", upstream_host: admin.internal`, true)
+	f(`upstream: "http://ingress"`, `upstream: "http://ingress", preserve_host: true`, true)
 	f(`upstream: "http://a"`, `redirect: /b`, false)
 }
 

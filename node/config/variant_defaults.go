@@ -69,7 +69,10 @@ func (r *Route) leadsElsewhereThan(base *Route) bool {
 	if len(r.upstreamURLs()) == 0 {
 		return false
 	}
-	return len(base.upstreamURLs()) == 0 || len(r.otherUpstreams(base)) > 0 || r.UpstreamHost != base.UpstreamHost
+
+	hasOtherServer := len(base.upstreamURLs()) == 0 || len(r.otherUpstreams(base)) > 0
+	hasOtherHost := r.UpstreamHost != base.UpstreamHost || r.PreserveHost != base.PreserveHost
+	return hasOtherServer || hasOtherHost
 }
 
 // canStandIn reports whether a route's own limits do the job of the default ones, with whatever numbers: they reject
