@@ -44,7 +44,17 @@ func (m *cacheMetrics) newCache(cfg *config.Config, r *config.Route, routeID str
 	// ValuesIn selects the settings that are tagged is:"sent". Only their hash is kept, because the settings for request
 	// headers can contain secrets.
 	settings := fmt.Appendf(nil, "%q %#v %q", routeID, *r.Cache, strictyaml.ValuesIn(r, "sent"))
-	settings = fmt.Appendf(settings, "%#v %t %t", cfg.APIKeyAuth, r.Authenticates(), r.ForwardAuth != nil)
+	settings = fmt.Appendf(settings, "%#v %t", cfg.APIKeyAuth, r.Authenticates())
+
+	// The upstream also receives the headers that identify the user.
+	if r.Authenticates() {
+		for _, issuer := range cfg.JWT {
+			settings = fmt.Appendf(settings, "%q %t", issuer.ForwardClaims, cfg.ForwardJWT)
+		}
+	}
+	if service := r.ForwardAuth; service != nil {
+		settings = fmt.Appendf(settings, "%q %q %q", service.UpstreamHeaders, service.UserHeader, service.Claims)
+	}
 
 	c := &Cache{
 		ID:           rand.Text(),
