@@ -130,6 +130,10 @@ func (n names) addSettings(t *testing.T) {
 	schema := parseObject(t, config.Schema)
 	n.addProperties("config ", schema, schema)
 
+	// The schema gives defaults all keys of a route, but the gateway rejects these there.
+	rejected := regexp.MustCompile(`^config defaults\.(cors|forward_auth|headers|name|path|query)\b`)
+	maps.DeleteFunc(n, func(name string, _ bool) bool { return rejected.MatchString(name) })
+
 	schema = parseObject(t, readFile(t, "../../deploy/helm/values.schema.json"))
 	n.addProperties("helm ", schema, schema)
 
