@@ -463,6 +463,7 @@ func restartRows(f table) {
 	}, servedAtLeast(88))
 
 	// This is a price: until its probe, a backend that is back leaves its load to the other. Both run at 75 %.
+	// The result depends on the order of the first retries: in other orders, as few as 81 % are served.
 	busyPair := row{
 		primaries: 2,
 		route:     retries(),
