@@ -24,7 +24,7 @@ func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
 	hasCookies := len(h.PeekAll(fasthttp.HeaderCookie)) > 0
 	if hasCookies {
 		scratch := fasthttp.AcquireRequest()
-		defer fasthttp.ReleaseRequest(scratch)
+		defer ReleaseRequest(scratch)
 		h.CopyTo(&scratch.Header)
 
 		// fasthttp's All parses the Cookie field, so empty that field in the copy. Deleting it is not an option,

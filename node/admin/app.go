@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/server"
@@ -119,18 +120,32 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 	engine := app.Server()
 
 	engine.Handler = func(requestCtx *fasthttp.RequestCtx) {
-		header := &requestCtx.Request.Header
+		h := &requestCtx.Request.Header
 
 		// Fiber answers an unknown method with a bare 501, without running the middleware. Replace such a method with
 		// TRACE, which Fiber knows and no route accepts, so that it is rejected like any other wrong method.
-		if !slices.Contains(fiber.DefaultMethods, string(header.Method())) {
-			header.SetMethod(fiber.MethodTrace)
+		if !slices.Contains(fiber.DefaultMethods, string(h.Method())) {
+			h.SetMethod(fiber.MethodTrace)
 		}
 		// Remove Fiber's cookie for flash messages, which this port does not use. Fiber would decode it before any
 		// middleware runs, and so before authentication.
-		header.DelCookie(fiber.FlashCookieName)
+		h.DelCookie(fiber.FlashCookieName)
 
 		handler(requestCtx)
+		trim(requestCtx)
+	}
+
+	engine.ExpectHandler = func(requestCtx *fasthttp.RequestCtx) int {
+		server.TrimAfterResponse(requestCtx)
+		return fasthttp.StatusContinue
+	}
+
+	// Do not wait for the body of an invalid request, whose header may have thousands of lines.
+	engine.HeaderReceived = func(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
+		if server.Validate(h) != nil {
+			return fasthttp.RequestConfig{ReadTimeout: time.Nanosecond}
+		}
+		return fasthttp.RequestConfig{}
 	}
 
 	// fasthttp calls ErrorHandler for a request that it cannot parse. Replace Fiber's version, which would run the
@@ -141,9 +156,20 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 
 		setSecurityHeaders(c)
 		_ = app.ErrorHandler(c, errorForUnreadable(err)) // it never fails
+		trim(requestCtx)
 	}
 
 	return engine
+}
+
+// trim frees a large request at once, because its cookies and its form are parsed before authentication, and a client
+// can delay the response.
+func trim(requestCtx *fasthttp.RequestCtx) {
+	if requestCtx.IsHead() {
+		requestCtx.Response.SkipBody = true // fasthttp may no longer see the method
+	}
+	header.TrimRequest(&requestCtx.Request)
+	server.TrimAfterResponse(requestCtx)
 }
 
 // errorForUnreadable returns the error for a request that fasthttp could not read.

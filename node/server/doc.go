@@ -62,4 +62,6 @@
 //     Test: TestResponseToInvalidHeadRequestHasNoBody.
 //   - Once the header is flushed, fasthttp passes a body stream of known length to [Conn.ReadFrom]. Otherwise, the
 //     parts of a slow body would wait in the write buffer. Test: TestBodyOfKnownLengthIsNotHeldBack.
+//   - When it resets a request after the response, fasthttp first closes the user values, in the order in which they were
+//     set. [TrimAfterResponse] frees large headers then. Test: TestOneAddressHoldsLittleMemory.
 package server

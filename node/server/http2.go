@@ -87,6 +87,7 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 			// A 429 also stays in memory if the client does not read it. So once maxRejecting of them are in progress,
 			// reset the stream instead.
 			stream.Refuse()
+			TrimAfterResponse(ctx)
 		}
 		return
 	}

@@ -177,6 +177,7 @@ func (s *Server) newHTTP1Server(opts Options) *fasthttp.Server {
 	server.ExpectHandler = func(ctx *fasthttp.RequestCtx) int {
 		h := &ctx.Request.Header
 		if Validate(h) == nil && h.ContentLength() <= opts.MaxBodyBytes() {
+			TrimAfterResponse(ctx)
 			return fasthttp.StatusContinue
 		}
 
@@ -283,6 +284,8 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx, req Request, err error) {
 		ctx.Response.Header.Set("Cache-Control", "no-store")
 		ctx.SetConnectionClose()
 	}
+
+	TrimAfterResponse(ctx)
 }
 
 // limitReadAhead is fasthttp's HeaderReceived hook. It keeps fasthttp from reading more than the first byte of a large

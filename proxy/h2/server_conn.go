@@ -166,7 +166,11 @@ func (c *serverConn) beginBlock(f *frame) error {
 func (c *serverConn) openStream(id uint32) error {
 	fields := &c.fields
 	requestCtx := c.request
-	c.request = nil // an idle connection must not keep it in memory
+
+	// An idle connection must not keep the request in memory.
+	c.request = nil
+	fields.header = nil
+
 	if c.in.block.endStream && fields.length > 0 {
 		return streamError{id, protocolError}
 	}

@@ -106,11 +106,22 @@ func (s *Stream) run() {
 		// Close the body stream first, because ResetUserValues lets the handler release the request's resources.
 		_ = requestCtx.Response.CloseBodyStream()
 		requestCtx.ResetUserValues()
-		requestCtx.Request.Reset()
-		requestCtx.Response.Reset()
-		contextPool.Put(requestCtx)
+		releaseContext(requestCtx)
 		return nil
 	})
+}
+
+// releaseContext empties requestCtx, and returns it to the pool. As with a [fasthttp.Server], it is up to the handler
+// to drop headers that have grown large.
+func releaseContext(requestCtx *fasthttp.RequestCtx) {
+	requestCtx.Request.Reset()
+	requestCtx.Response.Reset()
+
+	// Detach the stream, whose unread body would otherwise stay in memory until the next request's header is complete.
+	const reduceMemoryUsage = false
+	requestCtx.Init2(nil, nil, reduceMemoryUsage)
+
+	contextPool.Put(requestCtx)
 }
 
 // begin attaches the body to the request before the handler runs. A body that has arrived completely is attached as
@@ -123,7 +134,7 @@ func (s *Stream) begin(req *fasthttp.Request) bool {
 	if !s.bodyEnded {
 		req.SetBodyStream(requestBody{s}, int(s.length))
 	} else if s.body.Len() > 0 {
-		req.SetBody(s.body.Bytes())
+		req.SetBodyRaw(s.body.Bytes())
 		req.Header.SetContentLength(s.body.Len())
 		s.body = bytes.Buffer{}
 	}

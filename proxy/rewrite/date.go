@@ -21,6 +21,12 @@ func ResetResponse(r *fasthttp.Response) {
 	headerWithoutDate().CopyTo(&r.Header)
 }
 
+// RenewHeader is like [ResetResponse] for only a header, and also frees its buffers.
+func RenewHeader(h *fasthttp.ResponseHeader) {
+	*h = fasthttp.ResponseHeader{}
+	headerWithoutDate().CopyTo(h)
+}
+
 // headerWithoutDate returns an empty response header in which fasthttp's automatic Date is switched off. CopyTo passes
 // that setting on to copies.
 //

@@ -141,8 +141,10 @@ type InterimSender interface {
 
 // passInterim forwards a 1xx response to the client, unless to is nil. It drops 100 Continue, because the gateway has
 // already answered the client's Expect: 100-continue itself. It also drops a 101, which is not a valid interim response
-// here.
+// here. It empties h for the next response.
 func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
+	defer rewrite.RenewHeader(h) // otherwise, h could grow with each of maxInterim responses
+
 	if to == nil || h.StatusCode() <= fasthttp.StatusSwitchingProtocols {
 		return
 	}

@@ -111,7 +111,7 @@ type Answer struct {
 // wraps [ErrUnavailable]. Any other error means that ctx was canceled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
-	defer fasthttp.ReleaseRequest(request)
+	defer header.ReleaseRequest(request)
 
 	for _, name := range s.config.RequestHeaders {
 		for _, value := range q.Header.PeekAll(name) {
