@@ -206,7 +206,7 @@ func (a *admission) enterQueue() error {
 
 func (a *admission) leaveQueue() { a.budgets.queued.Add(-1) }
 
-// reserveMemory takes bytes from server.max_buffered_bytes until releaseMemory is called. If they are not available,
+// reserveMemory takes bytes from server.max_buffered_bytes until the response is sent. If they are not available,
 // the error is [problem.Overloaded].
 func (a *admission) reserveMemory(bytes int) error {
 	if err := a.budgets.memory.Acquire(a.client, bytes); err != nil {
@@ -217,18 +217,20 @@ func (a *admission) reserveMemory(bytes int) error {
 	return nil
 }
 
-// reserveMemoryUntilSent is like reserveMemory, but the bytes are released when the response is sent.
-func (a *admission) reserveMemoryUntilSent(bytes int, resp *response) error {
+// holdMemoryUntilSent keeps all that reserveMemory has taken until the response is sent, even though the request is
+// finished earlier. The server keeps both bodies for that long, and the client decides when it reads.
+func (a *admission) holdMemoryUntilSent(resp *response) {
+	if a.memory == 0 {
+		return
+	}
+
 	// Copy the fields, because another request may reuse this admission before the response is sent.
 	memory := a.budgets.memory
 	client := a.client
-
-	if err := memory.Acquire(client, bytes); err != nil {
-		return problem.Overloaded.Because(noMemory, maxBuffered, memory.Limit().Total)
-	}
+	bytes := a.memory
+	a.memory = 0
 
 	resp.afterSend(func() { memory.Release(client, bytes) })
-	return nil
 }
 
 // reservable returns how many more bytes the request could get if no other request held any.

@@ -27,7 +27,7 @@ func (req *request) reserveGeneratedBody() {
 		return
 	}
 
-	err := req.admission.reserveMemoryUntilSent(resp.bufferedSize(), resp)
+	err := req.admission.reserveMemory(resp.bufferedSize())
 	if err == nil {
 		return
 	}
