@@ -217,6 +217,22 @@ func (a *admission) reserveMemory(bytes int) error {
 	return nil
 }
 
+// reserveForRequest is like reserveMemory for something that the client has sent, and calls checkFits first.
+func (a *admission) reserveForRequest(bytes int) error {
+	if err := a.checkFits(bytes); err != nil {
+		return err
+	}
+	return a.reserveMemory(bytes)
+}
+
+// checkFits returns [problem.BodyTooLarge] if bytes exceed the client's whole share, so that a retry would not help.
+func (a *admission) checkFits(bytes int) error {
+	if bytes > a.reservable() {
+		return problem.BodyTooLarge.Because(noMemory, maxBuffered, a.config.Server.MaxBufferedBytes)
+	}
+	return nil
+}
+
 // holdMemoryUntilSent keeps all that reserveMemory has taken until the response is sent, even though the request is
 // finished earlier. The server keeps both bodies for that long, and the client decides when it reads.
 func (a *admission) holdMemoryUntilSent(resp *response) {

@@ -129,8 +129,15 @@ func (req *request) CheckUser(name string) error {
 }
 
 // ReadBody implements [middleware.Gateway].
-func (req *request) ReadBody(isForm bool) ([]byte, error) {
-	return req.body.readForMiddleware(isForm, &req.admission)
+func (req *request) ReadBody() ([]byte, error) { return req.body.readForMiddleware(&req.admission) }
+
+// ReserveRequest implements [middleware.Gateway].
+func (req *request) ReserveRequest(size int) error {
+	err := req.admission.reserveForRequest(size)
+	if err != nil {
+		req.outcome.hasFailed = true
+	}
+	return err
 }
 
 // ReserveResponse implements [middleware.Gateway]. If the response exceeds a client's whole share of

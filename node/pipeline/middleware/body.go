@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync"
 
 	"github.com/valyala/fasthttp"
@@ -77,9 +76,11 @@ func (b *clientBody) readAll() (err error) {
 	resume := b.call.timeLimit.pause()
 	defer resume()
 
-	isForm := strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded")
-	b.data, err = b.call.req.Gateway.ReadBody(isForm)
-	return err
+	b.data, err = b.call.req.Gateway.ReadBody()
+	if err != nil {
+		return err
+	}
+	return b.call.reserveParsed(parsedFormSize(h, b.data))
 }
 
 // readError returns an error if a middleware has asked for the body, but did not get it.

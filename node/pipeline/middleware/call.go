@@ -44,7 +44,9 @@ type Request struct {
 // Gateway is how a chain calls back into the request pipeline. It is not used after [Chain.Run] has returned.
 type Gateway interface {
 	// ReadBody reads a streamed request body completely, and reserves the memory that Fiber needs for it.
-	ReadBody(isForm bool) ([]byte, error)
+	ReadBody() ([]byte, error)
+	// ReserveRequest reserves memory for the parsed fields of a query or a form.
+	ReserveRequest(bytes int) error
 	// StopBody interrupts a read of the request body. It may be called concurrently with the other methods.
 	StopBody()
 	// ReserveResponse reserves memory for bytes of the response that a handler has read.
@@ -132,6 +134,13 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		timeLimit: newTimeLimit(req.Timeout, req.Cancel),
 	}
 	call.copyRequest()
+
+	// If the body is a stream, its fields are counted when a middleware reads it.
+	parsed := parsedQuerySize(req.Query) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)
+	if err := call.reserveParsed(parsed); err != nil {
+		call.timeLimit.timer.Stop()
+		return call, err
+	}
 
 	err := call.catchPanic(func() error {
 		chain.handler(call.view)

@@ -67,8 +67,15 @@ func compareURIs(before, after *fasthttp.URI) error {
 		return errPathChanged
 	case bytes.Equal(before.RequestURI(), after.RequestURI()):
 		return nil // no need to parse the queries
-	case before.QueryArgs().String() != after.QueryArgs().String():
+	case reencodeQuery(before) != after.QueryArgs().String():
 		return errQueryChanged
 	}
 	return nil
+}
+
+// reencodeQuery returns the query as fasthttp writes it. Unlike QueryArgs, it does not leave the parsed query in uri.
+func reencodeQuery(uri *fasthttp.URI) string {
+	var args fasthttp.Args
+	args.ParseBytes(uri.QueryString())
+	return args.String()
 }
