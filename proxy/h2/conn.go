@@ -82,6 +82,7 @@ func newConn(nc net.Conn, limits Limits, onField func(hpack.HeaderField)) *conn 
 		},
 		peer: settings{maxStreams: maxStreams, initialWindow: defaultWindow},
 	}
+	c.writing = make(chan struct{}, 1) // a goroutine that waits for a sync.Mutex would stop the clock of synctest
 	c.encoder = hpack.NewEncoder(&c.encoded)
 
 	// Set the decoder's string limit so high that no header block can reach it, because exceeding it would fail the

@@ -6,7 +6,6 @@ import (
 	"math"
 	"runtime"
 	"slices"
-	"sync"
 
 	"golang.org/x/net/http2/hpack"
 
@@ -20,6 +19,8 @@ const (
 	// maxOwnOutput is the size of the output buffer that a connection keeps, in bytes. For more output, it borrows a
 	// buffer from a pool and returns it after the write, so that idle connections need little memory.
 	maxOwnOutput = 4 << 10
+	// largeBlock is the size in bytes above which a header block must leave no memory behind in its connection.
+	largeBlock = maxFrame
 )
 
 //nolint:gochecknoglobals // a pool is shared by nature
@@ -35,9 +36,9 @@ var (
 type frameWriter struct {
 	output    []byte // frames that were not written yet
 	buffers   outputBuffers
-	waiting   []*stream  // the queue of streams that wait for room in the output
-	willFlush bool       // a goroutine is about to write the output
-	writing   sync.Mutex // held while the output is written; locked before conn.mu
+	waiting   []*stream     // the queue of streams that wait for room in the output
+	willFlush bool          // a goroutine is about to write the output
+	writing   chan struct{} // a lock that is held while the output is written; taken before conn.mu
 
 	encoder *hpack.Encoder
 	encoded bytes.Buffer // the header block that encoder writes
@@ -103,7 +104,7 @@ func lowerCase(name []byte) string { return string(bytes.ToLower(name)) }
 // needs.
 func (c *conn) appendBlock(stream uint32, endStream bool) {
 	block := c.encoded.Bytes()
-	defer c.encoded.Reset()
+	defer c.resetEncoded()
 
 	kind := frameHeaders
 	flags := uint8(0)
@@ -126,6 +127,21 @@ func (c *conn) appendBlock(stream uint32, endStream bool) {
 		kind = frameContinuation
 		flags = 0
 	}
+}
+
+// resetEncoded prepares for the next header block. After a large one, it replaces the encoder, which would keep a buffer
+// for its largest field. The new encoder's dynamic table is empty. That is safe, because indexes count from the newest
+// entry, so it never refers to the older ones that the peer still has (RFC 7541 section 2.3.3).
+func (c *conn) resetEncoded() {
+	if c.encoded.Len() <= largeBlock {
+		c.encoded.Reset()
+		return
+	}
+
+	size := c.encoder.MaxDynamicTableSize()
+	c.encoded = bytes.Buffer{}
+	c.encoder = hpack.NewEncoder(&c.encoded)
+	c.encoder.SetMaxDynamicTableSizeLimit(size)
 }
 
 // growOutput makes room for a DATA frame with up to n bytes, and returns how many bytes fit. If it returns 0, the
@@ -188,8 +204,8 @@ func (c *conn) flush() error {
 // writeOutput writes the output that is queued now, but not what is added meanwhile. It records an error in c.err.
 // After an error, the next read fails as well.
 func (c *conn) writeOutput() {
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

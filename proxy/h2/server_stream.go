@@ -190,7 +190,7 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		return err
 	}
 	c.encodeResponse(&resp.Header)
-	c.appendBlock(s.id, isEmpty)
+	s.queueBlock(isEmpty)
 	if isEmpty {
 		c.unlockAndFlush()
 		return nil
@@ -212,6 +212,21 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		return err
 	}
 	return s.sendTrailers(&resp.Header)
+}
+
+// queueBlock appends the encoded header block to the output. If the block is large, it also waits until it is written.
+// Otherwise, the request would stop counting toward any limit while its header is still in memory. conn.mu must be held,
+// and is released during the wait.
+func (s *Stream) queueBlock(endStream bool) {
+	c := s.conn
+	isLarge := c.encoded.Len() > largeBlock
+	c.appendBlock(s.id, endStream)
+
+	if isLarge {
+		c.mu.Unlock()
+		c.writeOutput()
+		c.mu.Lock()
+	}
 }
 
 // sendTrailers completes the response, with its trailers if there are any.
@@ -240,7 +255,7 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 		c.mu.Unlock()
 		return s.sendEndStream(c.limits.WriteTimeout)
 	}
-	c.appendBlock(s.id, true)
+	s.queueBlock(true)
 	c.unlockAndFlush()
 	return nil
 }
