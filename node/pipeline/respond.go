@@ -6,6 +6,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
@@ -14,6 +15,26 @@ import (
 // respondWithError replaces the response with the problem for err.
 func (req *request) respondWithError(err error) {
 	req.response.setError(err, req.limits.Decision.RetryAfter)
+}
+
+// reserveLargeHeader counts a large response header towards server.max_buffered_bytes until it is sent. A client can
+// provoke one from an upstream that repeats parts of the request. If the memory is not available, it gets a 503.
+func (req *request) reserveLargeHeader() {
+	const (
+		freeBytes = 64 << 10 // leaves 32 KiB for this response, even if the header is reused
+		copies    = 4        // the header itself, its wire format, and the copies of a stream and of middleware
+	)
+
+	size := header.MemoryOf(req.response.header())
+	if size <= freeBytes {
+		return
+	}
+
+	if err := req.admission.reserveMemory(copies * size); err != nil {
+		req.outcome.hasFailed = true
+		header.TrimResponse(&req.http.Response)
+		req.respondWithError(err)
+	}
 }
 
 // reserveGeneratedBody counts a large response body towards server.max_buffered_bytes until it is sent, if the gateway
