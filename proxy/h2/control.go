@@ -42,7 +42,7 @@ func (c *conn) onControl(f *frame) error {
 			return connError{frameSizeError, "PING must have 8 bytes"}
 		}
 		if !f.has(flagAck) {
-			c.output = appendFrameHeader(c.output, pingSize, framePing, flagAck, 0)
+			c.beginControl(pingSize, framePing, flagAck, 0)
 			c.output = append(c.output, f.payload...)
 		}
 	case frameGoAway:
@@ -111,7 +111,7 @@ func (c *conn) onSettings(f *frame) error {
 	}
 
 	if !f.has(flagAck) {
-		c.output = appendFrameHeader(c.output, 0, frameSettings, flagAck, 0)
+		c.beginControl(0, frameSettings, flagAck, 0)
 	}
 	return nil
 }

@@ -45,6 +45,7 @@ type frameWriter struct {
 
 	recentResets [64]uint32 // a ring buffer of the latest stream IDs for which RST_STREAM was sent
 	resetsSent   int
+	controlBytes int // how much of output consists of the frames from beginControl
 }
 
 // outputBuffers tracks the buffers behind frameWriter.output. Output is double-buffered: streams fill one buffer while
@@ -69,8 +70,14 @@ func (c *conn) appendSettings(id uint16, value uint32) {
 	c.appendWindowUpdate(0, connWindow-defaultWindow)
 }
 
+// beginControl appends the header of a frame that the peer can provoke, and that cannot wait for room in the output.
+func (c *conn) beginControl(size int, kind frameType, flags uint8, stream uint32) {
+	c.controlBytes += frameHeaderSize + size
+	c.output = appendFrameHeader(c.output, size, kind, flags, stream)
+}
+
 func (c *conn) appendWindowUpdate(stream uint32, n int) {
-	c.output = appendFrameHeader(c.output, windowUpdateSize, frameWindowUpdate, 0, stream)
+	c.beginControl(windowUpdateSize, frameWindowUpdate, 0, stream)
 	c.output = binary.BigEndian.AppendUint32(c.output, uint32(n))
 }
 
@@ -78,7 +85,7 @@ func (c *conn) appendReset(stream uint32, code errorCode) {
 	c.recentResets[c.resetsSent%len(c.recentResets)] = stream
 	c.resetsSent++
 
-	c.output = appendFrameHeader(c.output, resetSize, frameReset, 0, stream)
+	c.beginControl(resetSize, frameReset, 0, stream)
 	c.output = binary.BigEndian.AppendUint32(c.output, uint32(code))
 }
 
@@ -217,6 +224,7 @@ func (c *conn) writeOutput() {
 	frames := c.output
 	b := &c.buffers
 	c.output = b.spare[:0]
+	c.controlBytes = 0
 	b.spare = nil
 	b.writing = b.queued
 	b.queued = nil

@@ -50,9 +50,9 @@ func (c *serverConn) serve() error {
 
 		c.mu.Lock()
 		c.flushSoon()
-		unread := len(c.output)
+		unread := c.controlBytes
 		c.mu.Unlock()
-		if unread > maxOutput {
+		if unread > maxProxyControlBytes || (unread > maxControlBytes && c.proxied == nil) {
 			return connError{enhanceYourCalm, "the client is not reading its responses"}
 		}
 	}

@@ -284,8 +284,8 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 }
 
 // lockForHeader waits until the output buffer has room for a header block, and returns with conn.mu held. If it returns
-// an error, conn.mu is not held. Without the wait, large headers from many streams could push the output over
-// maxOutput, and flood protection would close the connection of a client that does read.
+// an error, conn.mu is not held. Without the wait, a client that does not read could make the output grow with the
+// headers of any number of responses.
 func (s *stream) lockForHeader() error {
 	c := s.conn
 	for {
