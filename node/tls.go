@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 )
@@ -42,6 +43,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 
 	if cfg.ClientCAFile != "" {
 		tlsConfig.ClientAuth = tls.VerifyClientCertIfGiven // routes decide whether they need a client certificate
+		tlslimit.LimitClientCertificates(tlsConfig)
 
 		// Look up the certificate authorities for each handshake, because a reload can change them.
 		tlsConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 )
 
 const (
@@ -77,7 +78,7 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 // accepts reports whether the client certificate of an established incoming connection is valid under conf. It is used
 // to check the connection again after the keys were replaced.
 func accepts(conf *tls.Config, conn net.Conn) bool {
-	secure, isTLS := conn.(*tls.Conn)
+	secure, isTLS := conn.(*tlslimit.Conn)
 	if !isTLS || conf == nil {
 		return false
 	}

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 )
 
 // maxHandshakes limits the incoming connections that have not completed their handshake yet.
@@ -273,7 +275,7 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 	}
 
 	if conf != nil {
-		conn = tls.Server(conn, conf)
+		conn = tlslimit.Server(conn, conf)
 	}
 
 	first := make([]byte, 1)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
@@ -114,7 +115,7 @@ type tlsConn struct{ *Conn }
 // Handshake runs the TLS handshake if that has not happened yet. If the client sends plain HTTP instead, it gets a 400
 // that tells it to use https.
 func (c tlsConn) Handshake() error {
-	err := c.Conn.Conn.(*tls.Conn).Handshake()
+	err := c.Conn.Conn.(*tlslimit.Conn).Handshake()
 	c.startReadTimeout() // the first request gets the full time, however long the handshake took
 
 	notTLS, ok := errors.AsType[tls.RecordHeaderError](err)
@@ -134,7 +135,7 @@ func looksLikeHTTP(start [5]byte) bool {
 
 // ConnectionState returns the result of the handshake.
 func (c tlsConn) ConnectionState() tls.ConnectionState {
-	return c.carrier().Conn.(*tls.Conn).ConnectionState()
+	return c.carrier().Conn.(*tlslimit.Conn).ConnectionState()
 }
 
 // verifiedClient caches the result of verifying a connection's client certificate against one pool of roots.
@@ -150,7 +151,7 @@ type verifiedClient struct {
 // open. So the chain is verified again, and the result is cached until roots changes.
 func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	carrier := c.carrier()
-	conn, isTLS := carrier.Conn.(*tls.Conn)
+	conn, isTLS := carrier.Conn.(*tlslimit.Conn)
 	if !isTLS || roots == nil {
 		return nil
 	}
@@ -377,7 +378,7 @@ func (c *Conn) SendUntilClose(send func() error) {
 
 // CloseWrite shuts down the writing side of the connection. The client can still send.
 func (c *Conn) CloseWrite() error {
-	if secure, ok := c.Conn.(*tls.Conn); ok {
+	if secure, ok := c.Conn.(*tlslimit.Conn); ok {
 		return secure.CloseWrite()
 	}
 	return c.socket.CloseWrite()

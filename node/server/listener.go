@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -141,7 +142,7 @@ func (p *port) Accept() (net.Conn, error) {
 // newConn wraps an accepted socket and starts tracking it. If the client has too many connections, it rejects the
 // socket and returns nil.
 //
-// From the socket up, the layers are timedSocket, proxiedConn (behind a load balancer), recordBatcher and tls.Conn
+// From the socket up, the layers are timedSocket, proxiedConn (behind a load balancer), recordBatcher and tlslimit.Conn
 // (with TLS), and Conn.
 func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn {
 	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
@@ -175,7 +176,7 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 		return conn
 	}
 	conn.records = &recordBatcher{Conn: conn.Conn}
-	conn.Conn = tls.Server(conn.records, tlsConfig)
+	conn.Conn = tlslimit.Server(conn.records, tlsConfig)
 	return tlsConn{conn}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -329,6 +330,9 @@ func classifyReadError(err error) error {
 	}
 	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, untrusted)
+	}
+	if errors.Is(err, tlslimit.ErrTooLarge) {
+		return fmt.Errorf("%w: %w", problem.BadRequest, tlslimit.ErrTooLarge)
 	}
 
 	var smallBuffer *fasthttp.ErrSmallBuffer
