@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/go-api-gateway-pro/gateway/internal/envvar"
+	"github.com/go-api-gateway-pro/gateway/internal/spanattr"
 )
 
 // RequestHeader is the header of a client's request. *fasthttp.RequestHeader implements it.
@@ -88,8 +89,15 @@ type requestCarrier struct {
 	header RequestHeader
 }
 
-// Get implements [propagation.TextMapCarrier].
-func (c requestCarrier) Get(name string) string { return string(c.header.Peek(name)) }
+// Get implements [propagation.TextMapCarrier]. It ignores a very long value, because each span keeps its tracestate.
+// W3C Trace Context asks for 512 characters (section 3.3.1.5).
+func (c requestCarrier) Get(name string) string {
+	value := c.header.Peek(name)
+	if len(value) > spanattr.MaxLen {
+		return ""
+	}
+	return string(value)
+}
 
 // Injector returns a function that creates the trace headers for an upstream request, in the formats of
 // OTEL_PROPAGATORS. An empty value means that the client's header of that name must be removed. For the default, W3C

@@ -12,6 +12,8 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
+
+	"github.com/go-api-gateway-pro/gateway/internal/spanattr"
 )
 
 // MinStepDuration is how long a step of a request must take to get a child span, see [Span.Step]. Failed steps always
@@ -124,9 +126,7 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	list := make([]attribute.KeyValue, 0, 15)
 	add := func(key attribute.Key, value string) {
 		if value != "" {
-			// Replace invalid UTF-8, because protobuf rejects it, and one such value would fail the export of the whole
-			// batch. Clone the value, because it may point into a request buffer.
-			list = append(list, key.String(strings.Clone(strings.ToValidUTF8(value, "\uFFFD"))))
+			list = append(list, key.String(spanattr.Clean(value)))
 		}
 	}
 	host, port := e.hostPort()

@@ -18,14 +18,14 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/spanattr"
 )
 
 const (
 	defaultSampleRatio = 0.01
 
-	tracerName      = "gateway"
-	maxAttributes   = 64   // per span
-	maxAttributeLen = 2048 // bytes; paths can be as long as the header limit
+	tracerName    = "gateway"
+	maxAttributes = 64 // per span
 )
 
 // Traces exports the spans of a node. It survives reloads: all configurations share its queue, so a reload neither
@@ -91,7 +91,7 @@ func (t *Traces) Compile(c TraceConfig) (*Tracing, error) {
 
 	limits := sdktrace.NewSpanLimits()
 	limits.AttributeCountLimit = maxAttributes
-	limits.AttributeValueLengthLimit = maxAttributeLen
+	limits.AttributeValueLengthLimit = spanattr.MaxLen
 
 	options := []sdktrace.TracerProviderOption{
 		sdktrace.WithSpanProcessor(t.spans),
