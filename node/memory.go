@@ -27,6 +27,11 @@ const (
 	tokenCacheShare = 8         // for the cache of verified tokens, which has no setting
 	limitPerRequest = 256 << 10 // for max_in_flight
 	limitPerConn    = 256 << 10 // for connections without a request; after an upload over TLS, each keeps about 55 KiB
+
+	// One client's connections get a quarter of the memory limit. Its WebSockets and event streams do not count as
+	// connections, and get another quarter through max_in_flight_per_client. So one address holds at most about half of
+	// the limit, even if it fills every buffer. tests/node/memory measures that.
+	clientShare = 4
 )
 
 // loadConfig calls [config.LoadContents], and then lowers the defaults that would not fit the memory limit.
@@ -45,6 +50,8 @@ func (o *Options) loadConfig(contents file.Contents) (*config.Config, error) {
 	lowerDefault("server.max_cache_bytes", &cfg.Server.MaxCacheBytes, o.MemoryLimit/cacheShare)
 	lowerDefault("server.max_buffered_bytes", &cfg.Server.MaxBufferedBytes, o.MemoryLimit/bodiesShare)
 	lowerDefault("server.max_in_flight", &cfg.Server.MaxInFlight, o.MemoryLimit/limitPerRequest)
+	lowerDefault("server.max_connections_per_client", &cfg.Server.MaxConnectionsPerClient,
+		o.MemoryLimit/clientShare/limitPerConn)
 	return cfg, nil
 }
 

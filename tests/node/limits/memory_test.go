@@ -64,7 +64,7 @@ func TestUnknownMemoryLimitIsLogged(t *testing.T) {
 func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "` + upstream.URL + `"}]`)
+	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`, "max_connections_per_client: 3")
 	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
 	defer nodetest.HoldRequest(t, n, upstream, "/a")()
 	closed := make(chan struct{}, 2)
@@ -95,9 +95,21 @@ func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 func TestRefusalNamesTheMemoryLimit(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`, "max_in_flight_per_client: 2")
+	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`,
+		"max_in_flight_per_client: 2, max_connections_per_client: 2")
 	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
 	defer nodetest.HoldRequest(t, n, upstream, "/a")()
 	n.Get("/a")
 	nodetest.WaitForLog(t, n, "server.max_in_flight is 1, a default that depends on the memory limit")
+}
+
+// A limit of 1 MiB allows one connection for each address.
+func TestMemoryLimitLowersConnectionsPerClient(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "` + upstream.URL + `"}]`)
+	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 1 << 20})
+	defer nodetest.HoldRequest(t, n, upstream, "/a")()
+	n.Get("/a")
+	nodetest.WaitForLog(t, n, "server.max_connections_per_client is 1")
 }
