@@ -1,0 +1,11 @@
+// Package memory tests that one address cannot exhaust a node's memory.
+//
+// The tests trust none of the gateway's counters. They run a node as a process of its own, let many clients misbehave
+// in the same way, and read the live heap and the stacks from the Go runtime.
+//
+// By default, a few dozen clients must stay within what node/memory.go assumes for each. With -container, which
+// `make test-memory` sets, the node runs in a container with 512 MiB, and the address opens as many connections as it
+// can. It must then hold at most half of that memory.
+//
+// To see what holds the memory, run a row with -profiles DIRECTORY, and open its file with `go tool pprof`.
+package memory

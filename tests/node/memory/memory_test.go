@@ -1,0 +1,173 @@
+//go:build !race
+
+package memory
+
+import (
+	"cmp"
+	"crypto/tls"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// These constants bound what a few clients may hold. They repeat the assumptions of node/memory.go on purpose.
+const (
+	fewClients   = 32
+	bytesPerConn = 256 << 10
+	bufferShare  = 2 << 20 // one client's quarter of server.max_buffered_bytes
+
+	// forBodies is what a row gets if it uses that share. A buffer that grows by doubling can be half empty.
+	forBodies = 2 * bufferShare
+	// forDownloads is what a row gets if it blocks the node's writes. The first hundred such connections borrow large
+	// buffers, of which a node has a fixed number.
+	forDownloads = fewClients * 160 << 10
+)
+
+// These constants apply with -container.
+const (
+	manyClients     = 1100 // more than any default allows for one address
+	halfOfContainer = 256 << 20
+)
+
+// row is a way in which the clients of one address misbehave.
+type row struct {
+	name      string
+	protocols []protocol // all by default
+	sections  string     // of the configuration
+	extra     int        // the bytes that a few clients may hold together, beyond bytesPerConn for each
+
+	// Each client completes the requests of history, and then sends last, but stalls in it.
+	connect func(*node) (client, error) // [node.connect] by default
+	history []request
+	last    request
+	stalls  stage
+	status  int // for the requests of history, or else for last, if a client is alone and reads; 200 by default
+
+	// attack replaces the fields above for a client that does something else.
+	attack func(*node) error
+}
+
+func TestOneAddressHoldsLittleMemory(t *testing.T) {
+	for _, p := range allProtocols {
+		for _, r := range rows() {
+			if r.runsWith(p) {
+				t.Run(testutil.CaseName(r.name)+"/"+p.name, func(t *testing.T) {
+					t.Parallel()
+					n := startNode(t, p, r.sections)
+					r.checkRequests(n)
+					checkMemory(n, r.extra, r.run)
+				})
+			}
+		}
+
+		for _, honest := range honestClients {
+			if slices.Contains(honest.protocols, p) {
+				t.Run("honest/"+testutil.CaseName(honest.name)+"/"+p.name, func(t *testing.T) {
+					t.Parallel()
+					honest.check(t, startNode(t, p, ""))
+				})
+			}
+		}
+	}
+}
+
+// runsWith reports whether the row is tested with a protocol. TLS only adds to the memory, so it is enough for a quick
+// run.
+func (r row) runsWith(p protocol) bool {
+	if r.protocols != nil {
+		return slices.Contains(r.protocols, p)
+	}
+	return p.isTLS || testutil.Size(false, true)
+}
+
+func (r row) newClient(n *node) (client, error) {
+	if r.connect != nil {
+		return r.connect(n)
+	}
+	return n.connect()
+}
+
+// checkRequests makes sure that the row does not pass merely because the node rejects its requests.
+func (r row) checkRequests(n *node) {
+	if r.attack != nil || r.last.reply.Hangs {
+		return
+	}
+
+	requests := r.history
+	if requests == nil {
+		requests = []request{r.last}
+	}
+	c := testutil.Must(r.newClient(n))
+	checkStatus(n.t, c, cmp.Or(r.status, 200), requests[len(requests)-1])
+}
+
+// run is one client.
+func (r row) run(n *node) error {
+	if r.attack != nil {
+		return r.attack(n)
+	}
+
+	c, err := r.newClient(n)
+	if err != nil {
+		return err
+	}
+	for _, earlier := range r.history {
+		if _, err := c.exchange(earlier); err != nil {
+			return err
+		}
+	}
+	return c.stall(r.last, r.stalls)
+}
+
+// checkMemory runs many clients, and checks what they hold, and that somebody else is served meanwhile.
+func checkMemory(n *node, extra int, runClient func(*node) error) {
+	t := n.t
+	honest, url := n.honestClient(new(tls.Config))
+	checkServed(t, honest, get(url+"/plain/"))
+	before := n.liveBytes()
+
+	// Few clients run at a time. Otherwise, the node would refuse bodies that it accepts one after the other.
+	clients := fewClients
+	parallel := 1
+	allowed := fewClients*bytesPerConn + extra
+	if *inContainer {
+		clients = manyClients
+		parallel = 10
+		allowed = halfOfContainer
+	}
+
+	var refused atomic.Int64
+	for range clients / parallel {
+		var running sync.WaitGroup
+		for range parallel {
+			running.Go(func() {
+				err := runClient(n)
+				if err != nil && *inContainer {
+					refused.Add(1)
+				} else if err != nil {
+					t.Errorf("a client has failed: %v", err)
+				}
+			})
+		}
+		running.Wait()
+
+		if *inContainer {
+			checkServed(t, honest, get(url+"/plain/"))
+		}
+	}
+
+	held := n.settledBytes() - before
+	checkServed(t, honest, get(url+"/plain/"))
+
+	if *inContainer {
+		t.Logf("%d MiB held, %d MiB resident at most, %d clients refused", held>>20, n.peakBytes()>>20, refused.Load())
+	} else {
+		t.Logf("%d KiB held for each client, of %d", held/clients>>10, allowed/clients>>10)
+	}
+	if held > allowed {
+		t.Errorf("%d clients hold %d KiB of heap and stacks, want at most %d KiB", clients, held>>10, allowed>>10)
+	}
+}

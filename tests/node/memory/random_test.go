@@ -1,0 +1,104 @@
+//go:build !race
+
+package memory
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+var (
+	seeds     = flag.Int("seeds", 0, "how many random histories to draw; needs -container")
+	firstSeed = flag.Int("first-seed", 1, "the seed of the first one")
+)
+
+// A table has only what its author has thought of.
+func TestRandomHistories(t *testing.T) {
+	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
+			t.Parallel()
+			random := rand.New(rand.NewPCG(uint64(seed), 0))
+			p := oneOf(random, allProtocols...)
+			stalled := randomRow(random)
+			t.Logf("%s: %s", p.name, stalled.name)
+
+			// Event streams do not count as connections, so an address can have them in addition.
+			streams := int64(oneOf(random, 0, 230, 450))
+			streaming := stalled
+			streaming.last.reply.Events = true
+			streaming.stalls = inResponse
+
+			var begun atomic.Int64
+			checkMemory(startNode(t, p, ""), forBodies+forDownloads, func(n *node) error {
+				if begun.Add(1) <= streams {
+					return streaming.run(n)
+				}
+				return stalled.run(n)
+			})
+		})
+	}
+}
+
+func oneOf[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
+
+func randomRow(random *rand.Rand) row {
+	r := row{last: randomRequest(random), stalls: oneOf(random, inHeader, inBody, inResponse, inResponse, withFullTCP)}
+	for range random.IntN(12) {
+		r.history = append(r.history, randomRequest(random))
+	}
+
+	r.last.reply.Hangs = random.IntN(4) == 0
+	if r.stalls == inBody && len(r.last.body) == 0 {
+		r.stalls = inResponse
+	}
+
+	r.name = fmt.Sprintf("after %d requests, %.20s with %d bytes and the reply %+v stalls %s",
+		len(r.history), r.last.target, len(r.last.body), r.last.reply, r.stalls)
+	return r
+}
+
+func randomRequest(random *rand.Rand) request {
+	route := oneOf(random, "/nowhere/", "/plain/", "/h2c/", "/retry/", "/buffer/", "/compress/", "/cache/",
+		"/cache-form/", "/auth/", "/etag/", "/echo/", "/form/")
+	sizes := []int{0, 8000, 60_000, 700_000}
+	want := reply{
+		Body:  oneOf(random, sizes...),
+		Short: oneOf(random, 0, random.IntN(200)),
+		Long:  oneOf(random, 0, 0, longField, 30_000, 200_000),
+		In:    oneOf(random, inFields, inCookies, inTrailers, inRemovedFields),
+	}
+	if want.In == inTrailers {
+		want.Long = min(want.Long, longField) // more would break off the response
+	}
+
+	r := oneOf(random,
+		request{target: route, reply: want},
+		request{target: route, reply: want},
+		request{method: "PUT", target: route, body: filler[:oneOf(random, sizes...)], reply: want},
+		post(route, urlEncoded, strings.Repeat("a&", oneOf(random, 150, 4000, 30_000)), want),
+		multipartForm(route, oneOf(random, 1, 20, 900), random.IntN(10), want),
+	)
+	r.fields = append(r.fields, "accept-encoding", oneOf(random, "identity", "gzip", "zstd"))
+
+	// One part of the header takes most of its room.
+	position := random.IntN(185)
+	switch random.IntN(6) {
+	case 0:
+		r.fields = append(r.fields, fieldAt(position)...)
+	case 1:
+		r.fields = append(r.fields, "cookie", pairAt(2*position, "; "))
+	case 2:
+		r.fields = append(r.fields, oneOf(random, "user-agent", "origin", "accept", "authorization"), long(15_000))
+	case 3:
+		r.target += long(15_000)
+	case 4:
+		r.target += "?" + pairAt(position, "&")
+	case 5:
+		r.target += "?" + strings.Repeat("a&", 7500)
+	}
+	return r
+}
