@@ -32,7 +32,7 @@ type conn struct {
 	// mayBeSending means that the last request was a successful upload. The upstream can respond before it has read the
 	// body, and a reset would discard the rest.
 	mayBeSending bool
-	abort        func()           // closes the connection; any goroutine may call it
+	abort        func()           // closeEarly, bound once so that a round trip allocates nothing for it
 	release      func(reuse bool) // returns the connection to its pool, or closes it
 
 	// The fields below belong to the current round trip.
@@ -46,16 +46,16 @@ type conn struct {
 	// deadline while a body is streamed, because a stream may last arbitrarily long as long as it makes progress.
 	readTimeout, writeTimeout time.Duration
 	responded                 atomic.Bool // the upstream has responded before the upload was complete
-	notReusable               bool        // another request on this connection could receive a wrong response
+
+	isUpgrade  bool // the request asks for a WebSocket
+	isOrdinary bool // see [isOrdinary]
+	staysOpen  bool // the upstream has got the whole request, and has not announced that it closes the connection
 }
 
 func newConn(nc, socket net.Conn, lifetime *lifetime) *conn {
 	_, isTLS := nc.(*tls.Conn)
 	c := &conn{Conn: nc, socket: socket, lifetime: lifetime, isTLS: isTLS}
-	c.abort = func() {
-		resetOnClose(c.socket)
-		_ = socket.Close() // closing the TLS connection could block on its close_notify alert
-	}
+	c.abort = c.closeEarly
 	c.initPoller()
 	return c
 }
@@ -88,34 +88,6 @@ func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 		return false
 	}
 	return c.SetReadDeadline(deadline) == nil
-}
-
-// finish returns the connection to its pool after a round trip, or closes it. isComplete says whether the whole
-// response was read. The connection is reused only if it was, and no further bytes have followed it.
-func (c *conn) finish(isComplete bool) {
-	if !isComplete {
-		resetOnClose(c.socket)
-	}
-
-	wasAborted := !c.stopWatching()
-	reuse := !wasAborted && isComplete && !c.notReusable && c.reader.Buffered() == 0
-
-	if c.reader != nil {
-		releaseReader(c.reader)
-	}
-	c.reader = nil
-	c.readTimeout = 0
-
-	c.release(reuse)
-}
-
-// resetOnClose makes Close send a TCP reset. After a normal close, the local port stays in TIME_WAIT for a minute. A
-// client that makes the gateway close many connections, for example by disconnecting early, could then use up all local
-// ports for an upstream.
-func resetOnClose(socket net.Conn) {
-	if tcp, ok := socket.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0)
-	}
 }
 
 // Read reads from the connection. If readTimeout is set, each call gets that much time.

@@ -137,7 +137,7 @@ func TestEventStreamsGetSmallBuffers(t *testing.T) {
 			c := &conn{Conn: near}
 			c.acquireReader()
 			var resp fasthttp.Response
-			body := new(http1).receive(c, &Request{}, &resp).Body
+			body := new(http1).receive(c, &Request{Request: new(fasthttp.Request)}, &resp).Body
 			if got, err := io.ReadAll(body); string(got) != first+rest || err != nil {
 				t.Errorf("got %d bytes and %v, want the %d that were sent", len(got), err, len(first+rest))
 			}

@@ -111,6 +111,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 				}
 			}
 		}
+		c.isUpgrade = req.Upgrade
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
 
 		result := t.sendAndReceive(c, &req, resp)
@@ -178,13 +179,7 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	}
 
 	// After a write error, the upstream lacks a part of the request, so the connection cannot carry another one.
-	c.notReusable = writeErr != nil
-	// After an NTLM or Negotiate login, the upstream would treat the next request on this connection as the same
-	// user's.
-	if hasConnectionAuth(&req.Header) {
-		c.notReusable = true
-		resetOnClose(c.socket)
-	}
+	c.staysOpen = writeErr == nil
 
 	// Wait for the first byte, to tell a broken connection from a malformed response.
 	if _, readErr := c.reader.Peek(1); readErr != nil {

@@ -70,7 +70,7 @@ func (t *Tunnel) BytesTransferred() (received, sent int64) { return t.received.L
 // Close closes the upstream connection. It can be called repeatedly.
 func (t *Tunnel) Close() {
 	t.closed.Do(func() {
-		const isComplete = true // close without a TCP reset, unless interrupt has asked for one
+		const isComplete = true
 		t.upstream.finish(isComplete)
 
 		if t.OnClose != nil {
@@ -136,7 +136,6 @@ func (t *Tunnel) finishOneWay(to net.Conn, err error) {
 // interrupt makes both directions stop, even if they are blocked in a read or a write.
 func (t *Tunnel) interrupt() {
 	t.interrupted.Store(true)
-	resetOnClose(t.upstream.socket)
 	_ = t.upstream.SetDeadline(longAgo)
 	_ = t.client.SetDeadline(longAgo)
 }
