@@ -86,7 +86,8 @@ func (req *request) setResponseHeaders() {
 	req.response.applyHeaderRules(req.service.Denial != nil, req)
 	req.keepUsagePrivate() // the rules can come from defaults
 
-	hasUnreadUpload := req.body.preventsKeepAlive()
+	isLong := req.response.hasBodyStream() || req.response.hasLargeBody()
+	hasUnreadUpload := req.body.preventsKeepAlive(isLong)
 	if req.mustReconnect() || (hasUnreadUpload && !req.conn.IsHTTP2()) {
 		req.response.closeConnection()
 	}

@@ -476,6 +476,12 @@ func (c *Conn) StayOpen() { c.uncounted = c.listener.uncount(c) }
 func (c *Conn) EndRequest(bodyUnread bool) {
 	c.bodyUnread.Store(bodyUnread)
 
+	// fasthttp skips the unread body after the response. If the deadline has passed meanwhile, it closes the connection
+	// without having said so, and a load balancer loses the next request that it sends there.
+	if bodyUnread && !c.IsHTTP2() {
+		c.startReadTimeout()
+	}
+
 	if key := c.uncounted; key.IsValid() && !c.IsHTTP2() {
 		c.uncounted = netip.Addr{}
 		c.listener.countAgain(c, key)
