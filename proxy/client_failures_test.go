@@ -476,7 +476,7 @@ func TestConnectionIsResetIfABodyMayFollow(t *testing.T) {
 			closedWith := make(chan error, 1)
 			go func() { closedWith <- serve() }()
 
-			p := newProxy(pool.Options{DialTimeout: testTimeout})
+			p := newProxy(pool.Options{})
 			forward(t, p.Forwarder("", configFor("http://"+port.Addr().String())), newExchange(t, request(method, "/")))
 			p.Close() // closes a pooled connection without a reset
 

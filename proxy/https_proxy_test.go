@@ -81,9 +81,8 @@ func TestUpstreamBehindHTTPSProxy(t *testing.T) {
 				up.Start()
 			}
 			p := newTestProxy(t, pool.Options{
-				TLS:         &tls.Config{RootCAs: roots},
-				DialTimeout: testTimeout,
-				Proxy:       &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + startForwardProxy(t, up.Listener.Addr().String())},
+				TLS:   &tls.Config{RootCAs: roots},
+				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + startForwardProxy(t, up.Listener.Addr().String())},
 				Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 					t.Errorf("%s was looked up", host)
 					return nil, net.ErrClosed

@@ -192,7 +192,6 @@ const testTimeout = testutil.Timeout
 
 func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()
-	o.DialTimeout = testTimeout
 	p := newProxy(o)
 	t.Cleanup(p.Close)
 	return p
@@ -225,6 +224,7 @@ func configFor(url string, change ...func(*UpstreamConfig)) UpstreamConfig {
 	c.Connections = &pool.ConnectionsConfig{}
 	c.Connections.SetDefaults()
 	c.Connections.IdleTimeoutMS = int(testTimeout.Milliseconds())
+	c.Connections.ConnectTimeoutMS = int(testTimeout.Milliseconds())
 	c.TimeoutMS = int(testTimeout.Milliseconds())
 	c.Retry.BackoffMS = 1
 	for _, f := range change {

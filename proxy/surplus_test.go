@@ -113,7 +113,7 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 				l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}})
 			}
 			say, dial := startSurplusUpstream(t, l, tc.answer, tc.surplus)
-			b := newProxy(pool.Options{Dial: dial, DialTimeout: testTimeout})
+			b := newProxy(pool.Options{Dial: dial})
 			t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
 			u := b.Forwarder("", config)
 			forward(t, u, newExchange(t, request(tc.method, "/first")))

@@ -94,6 +94,7 @@ func (c Config) Validate() error {
 			check.Limit("connections.max", limits.Max, maxConnections),
 			check.Limit("connections.max_per_client", cmp.Or(limits.MaxPerClient, 1), maxConnections),
 			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS),
+			check.Between("connections.connect_timeout_ms", limits.ConnectTimeoutMS, 1, maxDurationMS),
 			check.Between("connections.idle_timeout_ms", limits.IdleTimeoutMS, 0, maxIdleTimeoutMS))
 	}
 
@@ -126,6 +127,8 @@ type ConnectionsConfig struct {
 	// WaitMS is how long a request waits for a free connection. At most Max requests wait at a time.
 	// If it is 0, requests do not wait.
 	WaitMS int `yaml:"wait_ms"`
+	// ConnectTimeoutMS limits opening a connection, including the handshakes of TLS and HTTP/2.
+	ConnectTimeoutMS int `yaml:"connect_timeout_ms"`
 	// IdleTimeoutMS is how long a connection stays open without requests. If it is 0, each request has its own
 	// connection.
 	IdleTimeoutMS int `yaml:"idle_timeout_ms"`
@@ -136,6 +139,8 @@ func (c *ConnectionsConfig) SetDefaults() {
 	*c = ConnectionsConfig{
 		Max:    1024,
 		WaitMS: 100,
+		// This allows for one lost SYN, which is retransmitted after 1 s.
+		ConnectTimeoutMS: 2000,
 		// This is below the keep-alive timeout of common servers, such as gunicorn's 2 s. So the gateway closes idle
 		// connections first, and sends no request on a connection that the server is closing.
 		IdleTimeoutMS: 1500,

@@ -71,7 +71,6 @@ func (p *Pool) newTransport(b *Backend, c *connector, maxIdle time.Duration) tra
 	options := p.env.transport
 	options.Addr = b.Addr
 	options.Scheme = p.Address.Scheme()
-	options.DialTimeout = p.env.DialTimeout
 	options.MaxIdle = maxIdle
 	options.Rand = p.env.Rand
 	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {

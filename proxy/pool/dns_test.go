@@ -82,7 +82,7 @@ func TestHTTPSProxyWithSlowDNS(t *testing.T) {
 		u := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}, UseHTTPSProxy: true})
 
 		time.Sleep(time.Hour)
-		_, _, err := u.dial((*u.Backends())[0], u.connector, DefaultDialTimeout)
+		_, _, err := u.dial((*u.Backends())[0], u.connector, time.Second)
 		if !errors.Is(err, io.EOF) {
 			t.Errorf("got %v, want the first request to reach the proxy", err)
 		}

@@ -43,7 +43,7 @@ func TestHTTP2HealthCheck(t *testing.T) {
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
 	server.Start()
 	defer server.Close()
-	m := NewManager(Options{DialTimeout: time.Minute})
+	m := NewManager(Options{})
 	defer m.Close()
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
@@ -83,7 +83,7 @@ func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 		_, _ = w.Write([]byte(r.URL.Path))
 	}))
 	defer server.Close()
-	m := NewManager(Options{DialTimeout: time.Minute})
+	m := NewManager(Options{})
 	defer m.Close()
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{Host: addr.Addr().String(), Port: addr.Port()}})
@@ -130,7 +130,7 @@ func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 		_, err = io.Copy(io.Discard, conn)
 		ended <- err
 	}()
-	m := NewManager(Options{DialTimeout: time.Minute}) // beyond the server's deadline
+	m := NewManager(Options{})
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: c.isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
@@ -218,7 +218,7 @@ func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 			}
 		}
 	}()
-	m := NewManager(Options{DialTimeout: time.Minute})
+	m := NewManager(Options{})
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})

@@ -42,8 +42,8 @@ func (t *http1) newPool(maxIdle time.Duration) *fasthttp.HostClient {
 	}
 }
 
-func (t *http1) dial(_ string, remaining time.Duration) (net.Conn, error) {
-	c, socket, err := t.options.Dial(min(remaining, t.options.DialTimeout))
+func (t *http1) dial(_ string, timeout time.Duration) (net.Conn, error) {
+	c, socket, err := t.options.Dial(timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,8 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 		}
 
-		pooled, err := conns.AcquireConn(remaining, isSingleUse)
+		connectTimeout := min(cmp.Or(req.ConnectTimeout, remaining), remaining)
+		pooled, err := conns.AcquireConn(connectTimeout, isSingleUse)
 		if errors.Is(err, fasthttp.ErrTimeout) { // from the connection pool; Dial errors have other types
 			return Result{Outcome: NoFreeConn, Err: err}
 		}

@@ -113,15 +113,17 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		// concurrent requests wait for it instead of opening their own.
 		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
 		c.join(req.Client, isUpload)
+		remaining := time.Until(req.Deadline)
+		timeout := cmp.Or(req.ConnectTimeout, remaining)
 		if isSingleUse {
-			t.connect(c, req)
+			t.connect(c, min(timeout, remaining), req)
 		} else {
 			updated := slices.DeleteFunc(slices.Clone(*existing), (*http2Conn).hasEnded)
 			updated = append(updated, c)
 			if !t.conns.CompareAndSwap(existing, &updated) {
 				continue // another request has just added a connection, so try that one
 			}
-			go t.connect(c, nil) // several requests may wait for it, so no single request's deadline applies
+			go t.connect(c, timeout, nil) // several requests may wait for it, so no single request's deadline applies
 		}
 
 		stream, err := t.send(ctx, c, req)
@@ -171,22 +173,13 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 	return &http2Stream{ClientStream: stream, conn: c, idleTimeout: req.IdleTimeout, ctx: ctx}, nil
 }
 
-// connect dials the upstream and starts HTTP/2. It sets c.client or c.err, and then closes c.opened. DialTimeout
-// applies to dialing, and again to the wait for the server's SETTINGS frame.
-//
-// For a single-use connection, single is its request, whose deadline limits both steps too. For a shared connection,
-// single is nil.
-func (t *http2) connect(c *http2Conn, single *Request) {
+// connect dials the upstream and starts HTTP/2 within the timeout. It sets c.client or c.err, and then closes c.opened.
+// For a single-use connection, single is its request. For a shared connection, single is nil.
+func (t *http2) connect(c *http2Conn, timeout time.Duration, single *Request) {
 	defer close(c.opened)
 
-	timeout := func() time.Duration {
-		if single == nil {
-			return t.options.DialTimeout
-		}
-		return min(time.Until(single.Deadline), t.options.DialTimeout)
-	}
-
-	nc, socket, err := t.options.Dial(timeout())
+	deadline := time.Now().Add(timeout)
+	nc, socket, err := t.options.Dial(timeout)
 	if err != nil {
 		c.err = err
 		return
@@ -198,12 +191,12 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 	c.lifetime = newLifetime(socket, t.options.Rand())
 	c.client = h2.NewClient(nc, h2.Limits{
 		MaxHeaderBytes: MaxResponseHeader,
-		ReadTimeout:    stallTimeout,
+		ReadTimeout:    max(stallTimeout, timeout), // also applies to the SETTINGS frame
 		WriteTimeout:   stallTimeout,
 		IdleTimeout:    time.Duration(t.maxIdle.Load()),
 		Windows:        t.options.windows,
 	})
-	if err := c.client.WaitForSettings(timeout()); err != nil {
+	if err := c.client.WaitForSettings(time.Until(deadline)); err != nil {
 		c.err = fmt.Errorf("cannot start HTTP/2 with %s: %w", t.options.Addr, err)
 	}
 }

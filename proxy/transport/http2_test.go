@@ -28,7 +28,6 @@ func optionsFor(addr net.Addr) Options {
 	o := SharedOptions(&log, nil, 64<<20)
 	o.Addr = addr.String()
 	o.Scheme = "http"
-	o.DialTimeout = testTimeout
 	o.MaxIdle = testTimeout
 	o.Rand = func() float64 { return 0 }
 	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {

@@ -79,8 +79,6 @@ type Options struct {
 	// Dial connects to Addr within the timeout. It returns the connection c, which may use TLS, and the underlying TCP
 	// socket.
 	Dial func(timeout time.Duration) (c, socket net.Conn, err error)
-	// DialTimeout limits Dial, and the wait for the SETTINGS frame of an HTTP/2 server.
-	DialTimeout time.Duration
 	// MaxIdle is how long a connection without requests stays open. If it is 0, each request has its own connection.
 	MaxIdle time.Duration
 	// Rand returns a random number in [0, 1), which spreads the ends of connections.
@@ -108,6 +106,9 @@ type Request struct {
 	*fasthttp.Request
 	// Deadline is when the response header must have arrived. It is extended while a request body is streamed.
 	Deadline time.Time
+	// ConnectTimeout limits opening a connection, including the handshakes of TLS and HTTP/2. If it is 0, only Deadline
+	// does.
+	ConnectTimeout time.Duration
 	// IdleTimeout limits how long a streamed body or a tunnel may stall.
 	IdleTimeout time.Duration
 	// Client is the client's address. HTTP/2 uses it to move a client that could harm others to its own connection.
@@ -277,6 +278,9 @@ type Result struct {
 // CouldNotConnect reports whether the attempt to open a connection has failed or timed out. Nothing was read from the
 // request's body then.
 func (r *Result) CouldNotConnect() bool { return r.Outcome == DialFailed || r.wasConnecting }
+
+// HasConnectTimedOut reports whether [Request.ConnectTimeout] has expired.
+func (r *Result) HasConnectTimedOut() bool { return r.Outcome == DialFailed && isTimeout(r.Err) }
 
 // WasSent reports whether the upstream may have received the request, or a part of it.
 func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRejection() }

@@ -203,7 +203,12 @@ func drawScenario(seed uint64) randomScenario {
 	primaries := oneOf(d, 1, 1, 1, 2, 2, 3, 3, 4, 5, 6)
 	hasBackup := oneOf(d, false, false, true)
 	s.route = newRoute(primaries, hasBackup)
-	s.route.Connections = &pool.ConnectionsConfig{Max: 100_000, MaxPerClient: 100_000, IdleTimeoutMS: 1500}
+	s.route.Connections = &pool.ConnectionsConfig{
+		Max:              100_000,
+		MaxPerClient:     100_000,
+		ConnectTimeoutMS: 2000,
+		IdleTimeoutMS:    1500,
+	}
 	s.route.Balance = oneOf(d, "p2c", "p2c", "round_robin", "hash")
 	s.route.Retry.Attempts = oneOf(d, 0, 3)
 

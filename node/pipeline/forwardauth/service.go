@@ -180,7 +180,10 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	}
 	q.OnStart(exchange)
 
-	deadline := time.Now().Add(time.Duration(s.config.TimeoutMS) * time.Millisecond)
+	timeout := time.Duration(s.config.TimeoutMS) * time.Millisecond
+	exchange.ConnectTimeout = timeout // there is no retry for which a shorter one could save time
+
+	deadline := time.Now().Add(timeout)
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
