@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,9 @@ var (
 	errNotIdle = errors.New("the connection was not idle")
 	// errEarlyResponse stops an upload because the response has arrived before the upload was complete.
 	errEarlyResponse = errors.New("response received before the request was complete")
+	// errFullDuplex means that an upload has stalled after the header of a 2xx response.
+	errFullDuplex = errors.New("the upstream has begun its response and stopped reading the request; " +
+		"sending both at the same time needs an HTTP/2 upstream")
 )
 
 // longAgo is a deadline that interrupts reads or writes in progress.
@@ -45,6 +49,7 @@ type conn struct {
 	// readTimeout and writeTimeout limit each single read or write, unless they are 0. They replace the request's
 	// deadline while a body is streamed, because a stream may last arbitrarily long as long as it makes progress.
 	readTimeout, writeTimeout time.Duration
+	writeTimeoutMu            sync.Mutex  // held to change or apply writeTimeout during an upload
 	responded                 atomic.Bool // the upstream has responded before the upload was complete
 
 	isUpgrade  bool // the request asks for a WebSocket
@@ -115,19 +120,42 @@ func (c *conn) writeRequest(request *fasthttp.Request) error {
 // Write writes to the connection. If writeTimeout is set, each call gets that much time. It records in c.wrote whether
 // any bytes were sent. A partial TLS record does not count, because the upstream cannot decrypt it.
 func (c *conn) Write(b []byte) (int, error) {
-	if c.writeTimeout > 0 {
-		if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
-			return 0, err
-		}
-
-		// If the upstream responds early, upload sets responded and then interrupts writes with an expired deadline.
-		// The call above may have overwritten that deadline, so check the flag too.
-		if c.responded.Load() {
-			return 0, errEarlyResponse
-		}
+	if err := c.renewWriteDeadline(); err != nil {
+		return 0, err
 	}
 
 	n, err := c.Conn.Write(b)
 	c.wrote = c.wrote || n > 0
 	return n, err
+}
+
+// renewWriteDeadline applies writeTimeout, if there is one.
+func (c *conn) renewWriteDeadline() error {
+	c.writeTimeoutMu.Lock()
+	defer c.writeTimeoutMu.Unlock()
+
+	if c.writeTimeout == 0 {
+		return nil
+	}
+	if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
+		return err
+	}
+
+	// If the upstream responds early, upload sets responded and then interrupts writes with an expired deadline. The call
+	// above may have overwritten that deadline, so check the flag too.
+	if c.responded.Load() {
+		return errEarlyResponse
+	}
+	return nil
+}
+
+// shortenWriteTimeout lowers writeTimeout to a limit, also for a Write in progress.
+func (c *conn) shortenWriteTimeout(limit time.Duration) {
+	c.writeTimeoutMu.Lock()
+	defer c.writeTimeoutMu.Unlock()
+
+	if limit < c.writeTimeout {
+		c.writeTimeout = limit
+		_ = c.SetWriteDeadline(time.Now().Add(limit)) // if the connection is closed, Write fails too
+	}
 }

@@ -175,6 +175,9 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	if bodyErr, ok := errors.AsType[*BodyError](writeErr); ok {
 		return Result{Outcome: ClientBodyFailed, Err: bodyErr}
 	}
+	if errors.Is(writeErr, errFullDuplex) {
+		return Result{Outcome: TimedOut, Inconclusive: true, Err: writeErr} // the client has chosen the size of the body
+	}
 	if writeErr != nil && !mayHaveResponse {
 		return connFailure(c, isUpload, writeErr)
 	}
@@ -213,6 +216,7 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	// Watch for the response in the background. If the upstream rejects the request or the connection breaks before the
 	// body is sent, interrupt the upload.
 	var isSent atomic.Bool
+	var isSuccess bool // valid after watchErr has a value
 	watchErr := make(chan error, 1)
 	go func() {
 		var status int
@@ -221,8 +225,12 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 			return err
 		})
 
-		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body.
-		isSuccess := err == nil && status/100 == 2
+		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body. But it may
+		// also be waiting for us to read its response first, so from now on, a write gets only the request's time limit.
+		isSuccess = err == nil && status/100 == 2
+		if isSuccess {
+			c.shortenWriteTimeout(req.Deadline.Sub(began))
+		}
 		if !isSuccess && !isSent.Load() && !isTimeout(err) {
 			c.responded.Store(true)
 			_ = c.SetWriteDeadline(longAgo)
@@ -235,7 +243,6 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 
 	err = c.writeRequest(req.Request)
 	isSent.Store(true)
-	c.writeTimeout = 0
 
 	deadline := req.Deadline
 	if isStream {
@@ -252,6 +259,11 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	}
 	_ = c.SetReadDeadline(watchUntil)
 	readErr := <-watchErr
+	c.writeTimeout = 0
+
+	if isSuccess && isTimeout(err) && !hasClientFailed {
+		return false, errFullDuplex
+	}
 
 	// If the goroutine has interrupted the write, err is only a side effect. Report the cause instead: the goroutine's
 	// read error, or else the early response.
