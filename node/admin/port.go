@@ -17,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 const (
@@ -136,6 +137,7 @@ type conn struct {
 
 	peer   netip.AddrPort
 	reader *bufio.Reader // keeps the bytes of the next request that watchDisconnect has read
+	lines  server.LineLimit
 
 	ctx    context.Context // canceled when either side closes the connection
 	cancel context.CancelFunc
@@ -146,6 +148,7 @@ type conn struct {
 
 func newConn(socket net.Conn) *conn {
 	c := &conn{Conn: socket, reader: bufio.NewReader(socket), busy: make(chan struct{}, 1)}
+	c.lines.BufferSize = maxHeaderBytes
 	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has formatted the address
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 
@@ -155,7 +158,12 @@ func newConn(socket net.Conn) *conn {
 func connOf(c fiber.Ctx) *conn { return c.RequestCtx().Conn().(*conn) }
 
 // Read implements [net.Conn].
-func (c *conn) Read(to []byte) (int, error) { return c.reader.Read(to) }
+func (c *conn) Read(to []byte) (int, error) {
+	if err := c.lines.Check(to); err != nil {
+		return 0, err
+	}
+	return c.reader.Read(to)
+}
 
 // Close implements [net.Conn].
 func (c *conn) Close() error {

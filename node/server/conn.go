@@ -96,6 +96,7 @@ type readState struct {
 	idleDeadline time.Time // when the idle timeout expires
 	isPipelined  bool      // the current request was already buffered when the last one finished
 
+	lines       LineLimit
 	readingBody *fasthttp.RequestHeader // the header of the request, set only while ReadBody runs
 	bodyUnread  atomic.Bool             // the client may still be sending the request body
 
@@ -257,11 +258,14 @@ func (c *Conn) startIdleTimeout() {
 // without sending a response: the connection should be parked, it speaks HTTP/2, or it has timed out before its first
 // byte.
 func (c *Conn) Read(b []byte) (int, error) {
-	if len(c.peeked) > 0 {
-		return c.readPeeked(b), nil
-	}
 	if c.readingBody != nil && hasParsedTrailers(c.readingBody) {
 		return 0, problem.Trailers
+	}
+	if err := c.lines.Check(b); err != nil {
+		return 0, err
+	}
+	if len(c.peeked) > 0 {
+		return c.readPeeked(b), nil
 	}
 
 	if c.idle {
@@ -286,6 +290,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if isTimeout(err) {
 		if c.idle && time.Now().Before(c.idleDeadline) {
 			// Only the early deadline from startIdleTimeout has expired, not the idle timeout.
+			c.lines.Release()
 			c.closeAction.Store(parkConn)
 			return 0, io.EOF
 		}

@@ -30,6 +30,7 @@ func (c *Conn) detectHTTP2(b []byte, n int) (int, error) {
 	}
 
 	c.peeked = bytes.Clone(b[:n])
+	c.lines.Release()
 	c.closeAction.Store(serveHTTP2)
 	c.DelayShutdown()
 	return 0, io.EOF

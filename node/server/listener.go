@@ -96,12 +96,14 @@ func (l *listener) listen(addr string, tlsConfig *tls.Config) error {
 	return nil
 }
 
-// connLimits bounds the number of connections.
+// connLimits bounds the number of connections, and their read buffers.
 type connLimits struct {
 	// total returns the limit for all clients together. Accept blocks while it is exceeded.
 	total     func() int
 	perClient *budget.Budget
 	addr      func(client netip.Addr) netip.Addr // see [Options.LimitAddr]
+
+	headerBytes int // see [Options.MaxHeaderBytes]
 }
 
 // rejects is the state for rejecting clients that have too many connections.
@@ -158,6 +160,7 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 		progress: receivedBytes,
 	}
 	conn.Conn = &conn.timed
+	conn.lines.BufferSize = l.limits.headerBytes
 
 	if !l.count(conn) {
 		l.reject(socket, tlsConfig != nil)

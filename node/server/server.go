@@ -230,9 +230,10 @@ func (s *Server) newListener(opts Options) *listener {
 		log:      opts.Log,
 		timeouts: opts.Timeouts,
 		limits: connLimits{
-			total:     func() int { return min(opts.MaxConns(), allowedByFDs) },
-			addr:      opts.LimitAddr,
-			perClient: budget.New("max_connections_per_client", perClient, opts.Registerer),
+			total:       func() int { return min(opts.MaxConns(), allowedByFDs) },
+			addr:        opts.LimitAddr,
+			perClient:   budget.New("max_connections_per_client", perClient, opts.Registerer),
+			headerBytes: opts.MaxHeaderBytes,
 		},
 		acceptsProxyHeader: opts.AcceptsProxyHeader,
 		rejects: rejects{
@@ -337,6 +338,8 @@ func classifyReadError(err error) error {
 
 	var smallBuffer *fasthttp.ErrSmallBuffer
 	switch {
+	case errors.Is(err, errTooManyLines):
+		return errTooManyLines
 	case errors.As(err, &smallBuffer):
 		return problem.HeadersTooLarge
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
