@@ -88,7 +88,6 @@ type Call struct {
 	registry  *Registry
 	req       Request
 	view      *fasthttp.RequestCtx // the request and the response as the middleware sees them
-	uri       fasthttp.URI         // the URI before any middleware ran
 	timeLimit *timeLimit
 
 	requestBody  clientBody
@@ -136,7 +135,7 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 	call.copyRequest()
 
 	// If the body is a stream, its fields are counted when a middleware reads it.
-	parsed := parsedQuerySize(req.Query) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)
+	parsed := parsedURLSize(&req) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)
 	if err := call.reserveParsed(parsed); err != nil {
 		call.timeLimit.timer.Stop()
 		return call, err
@@ -189,8 +188,10 @@ func (call *Call) copyRequest() {
 	from := &req.HTTP.Request
 	to := &call.view.Request
 	req.writeHeader(&to.Header)
-	req.writeURI(&call.uri)
-	to.SetURI(&call.uri)
+
+	var uri fasthttp.URI
+	req.writeURI(&uri)
+	to.SetURI(&uri)
 
 	call.requestBody.call = call
 	if !from.IsBodyStream() {

@@ -27,8 +27,13 @@ func (call *Call) reserveParsed(size int) error {
 	return call.req.Gateway.ReserveRequest(size)
 }
 
-// parsedQuerySize estimates the memory for the parameters of a query.
-func parsedQuerySize(query string) int { return bytesPerField * strings.Count(query, "&") }
+// parsedURLSize estimates the memory for the URL of a request, with the parameters of its query.
+func parsedURLSize(req *Request) int {
+	const copies = 6 // in the header, the URI and Fiber's context, as it was sent and normalized
+
+	length := len(req.Client.Host) + len(req.Path) + len(req.Query)
+	return copies*length + bytesPerField*strings.Count(req.Query, "&")
+}
 
 // parsedFormSize estimates the memory for the fields of a body. It returns 0 if the body is not a form.
 func parsedFormSize(h *fasthttp.RequestHeader, body []byte) (size int) {

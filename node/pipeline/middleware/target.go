@@ -41,6 +41,9 @@ func (call *Call) checkTarget(c fiber.Ctx) error {
 		return errMethodChanged
 	}
 
+	var original fasthttp.URI
+	req.writeURI(&original)
+
 	// Check the first copy of the host, the path and the query, which is in the request header.
 	if !strings.EqualFold(string(h.Host()), req.Client.Authority()) {
 		return errHostChanged
@@ -48,13 +51,15 @@ func (call *Call) checkTarget(c fiber.Ctx) error {
 	if string(h.RequestURI()) != req.Path+req.Query {
 		var uri fasthttp.URI
 		_ = uri.Parse(h.Host(), h.RequestURI()) // if this fails, the comparison fails too
-		if err := compareURIs(&call.uri, &uri); err != nil {
+		if err := compareURIs(&original, &uri); err != nil {
 			return err
 		}
 	}
 
-	// Check the second copy, which is in the parsed URI.
-	return compareURIs(&call.uri, c.Request().URI())
+	// Check the second copy, which is in the parsed URI. Comparing fills buffers that the request would keep, so clone it.
+	var parsed fasthttp.URI
+	c.Request().URI().CopyTo(&parsed)
+	return compareURIs(&original, &parsed)
 }
 
 // compareURIs returns an error if the host, the path or the query differs. It ignores differences in escaping, because
@@ -67,15 +72,8 @@ func compareURIs(before, after *fasthttp.URI) error {
 		return errPathChanged
 	case bytes.Equal(before.RequestURI(), after.RequestURI()):
 		return nil // no need to parse the queries
-	case reencodeQuery(before) != after.QueryArgs().String():
+	case before.QueryArgs().String() != after.QueryArgs().String():
 		return errQueryChanged
 	}
 	return nil
-}
-
-// reencodeQuery returns the query as fasthttp writes it. Unlike QueryArgs, it does not leave the parsed query in uri.
-func reencodeQuery(uri *fasthttp.URI) string {
-	var args fasthttp.Args
-	args.ParseBytes(uri.QueryString())
-	return args.String()
 }
