@@ -21,8 +21,8 @@ func (req *request) respondWithError(err error) {
 // provoke one from an upstream that repeats parts of the request. If the memory is not available, it gets a 503.
 func (req *request) reserveLargeHeader() {
 	const (
-		freeBytes = 64 << 10 // leaves 32 KiB for this response, even if the header is reused
-		copies    = 4        // the header itself, its wire format, and the copies of a stream and of middleware
+		freeBytes = 48 << 10 // leaves 16 KiB for this response, even if the header is reused
+		copies    = 4        // the header itself, its wire format, and the copies of an HTTP/2 upstream and of middleware
 	)
 
 	size := header.MemoryOf(req.response.header())

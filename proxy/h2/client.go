@@ -300,7 +300,7 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	canHaveBody := !s.isHead && fields.status != fasthttp.StatusNoContent && fields.status != fasthttp.StatusNotModified
 
 	switch {
-	case fields.size > fields.maxSize:
+	case fields.size > fields.maxSize, isTrailer && fields.size > maxTrailers:
 		s.err = ErrHeaderTooLarge
 		return streamError{id, canceled}
 	case fields.malformed,

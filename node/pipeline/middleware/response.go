@@ -31,6 +31,7 @@ func (call *Call) exposeResponse() {
 	}
 
 	setHeaders(&to.Header, call.headers)
+	from.Header = fasthttp.ResponseHeader{} // from now on, only the copy is used
 }
 
 var errAbandoned = problem.UpstreamTimeout.Because(
