@@ -25,6 +25,9 @@ import (
 // maxHandshakes limits the incoming connections that have not completed their handshake yet.
 const maxHandshakes = 256
 
+// maxHandshakeBytes limits what each of them may send. A member sends about 2 kB.
+const maxHandshakeBytes = 6 << 10
+
 // acceptRetryDelay is the pause after a failed Accept.
 const acceptRetryDelay = 50 * time.Millisecond
 
@@ -275,7 +278,7 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 	}
 
 	if conf != nil {
-		conn = tlslimit.Server(conn, conf)
+		conn = tlslimit.Server(conn, conf, maxHandshakeBytes)
 	}
 
 	first := make([]byte, 1)

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// maxHandshake limits all that a client sends in a handshake, in bytes. A post-quantum ClientHello has 2 kB. The
+	// MaxHandshake limits all that a client sends in a handshake, in bytes. A post-quantum ClientHello has 2 kB. The
 	// worst one of this size holds about 275 KiB until the handshake times out.
-	maxHandshake = 16 << 10
+	MaxHandshake = 16 << 10
 
 	// maxWithoutData limits how many bytes a client sends afterwards between two parts of application data. One record
 	// can have 18 KiB (RFC 5246 section 6.2.3).
@@ -23,7 +23,7 @@ const (
 
 	// maxTicket limits a session ticket, in bytes. It contains the client's certificates, and a handshake can have them
 	// three times: in the tickets of two ClientHellos, and again if the server cannot resume the session.
-	maxTicket = maxHandshake / 4
+	maxTicket = MaxHandshake / 4
 
 	// maxURIs limits the URIs in all certificates of a client. A SPIFFE certificate has one. Parsed, a URI can be 75
 	// times as large as on the wire, which no other part of a certificate comes close to.
@@ -32,8 +32,8 @@ const (
 
 // ErrTooLarge means that a client has exceeded a limit. The connection is then unusable.
 var ErrTooLarge = fmt.Errorf(
-	"the TLS handshake is too large; a client may send %d bytes, and its certificates may have %d URIs",
-	maxHandshake, maxURIs)
+	"the TLS handshake is too large; a client may send at most %d bytes, and its certificates may have %d URIs",
+	MaxHandshake, maxURIs)
 
 // Conn is the server's side of a TLS connection. Only one goroutine may read at a time.
 type Conn struct {
@@ -43,9 +43,10 @@ type Conn struct {
 	isEstablished bool // Read has seen the end of the handshake
 }
 
-// Server is like [tls.Server]. If config accepts certificates from untrusted clients, see [LimitClientCertificates].
-func Server(socket net.Conn, config *tls.Config) *Conn {
-	c := &Conn{socket: limitedSocket{Conn: socket, remaining: maxHandshake}}
+// Server is like [tls.Server], and lets the client send handshakeBytes, which is at most [MaxHandshake]. If config
+// accepts certificates from untrusted clients, see [LimitClientCertificates].
+func Server(socket net.Conn, config *tls.Config, handshakeBytes int) *Conn {
+	c := &Conn{socket: limitedSocket{Conn: socket, remaining: handshakeBytes}}
 	c.Conn = tls.Server(&c.socket, config)
 	return c
 }

@@ -179,7 +179,7 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 		return conn
 	}
 	conn.records = &recordBatcher{Conn: conn.Conn}
-	conn.Conn = tlslimit.Server(conn.records, tlsConfig)
+	conn.Conn = tlslimit.Server(conn.records, tlsConfig, tlslimit.MaxHandshake)
 	return tlsConn{conn}
 }
 
