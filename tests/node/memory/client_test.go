@@ -80,7 +80,7 @@ func (n *node) connect() (client, error) {
 	}
 
 	if n.protocol.isTLS {
-		config := &tls.Config{InsecureSkipVerify: true}
+		config := &tls.Config{InsecureSkipVerify: true, DynamicRecordSizingDisabled: true}
 		if n.protocol.isHTTP2 {
 			config.NextProtos = []string{"h2"}
 		}

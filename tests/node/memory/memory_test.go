@@ -92,7 +92,7 @@ func (r row) newClient(n *node) (client, error) {
 
 // checkRequests makes sure that the row does not pass merely because the node rejects its requests.
 func (r row) checkRequests(n *node) {
-	if r.attack != nil || r.last.reply.Hangs {
+	if r.attack != nil || r.last.reply.Hangs || r.last.reply.Events {
 		return
 	}
 

@@ -24,12 +24,7 @@ const (
 
 // moving returns one request for each position of a long field. The positions descend, so that no request reveals what
 // the earlier ones have left behind it.
-func moving(at func(position int) request) (history []request) {
-	positions := 50
-	if *inContainer {
-		positions = 190
-	}
-
+func moving(positions int, at func(position int) request) (history []request) {
 	for position := positions; position > 0; position-- {
 		history = append(history, at(position))
 	}
@@ -48,10 +43,17 @@ func pairAt(position int, separator string) string {
 
 // reuseRows make something grow that the node reuses, and then keep it in use.
 func reuseRows() []row {
+	// Fifty positions exceed what a client may hold, and all of them are enough to kill a container.
+	const some = 50
+	all := some
+	if *inContainer {
+		all = 190
+	}
+
 	unmatched := request{target: "/nowhere"}
 	download := request{target: "/plain/", reply: reply{Body: 1 << 20}}
 	movingIn := func(in place, body int) []request {
-		return moving(func(i int) request {
+		return moving(some, func(i int) request {
 			return request{target: "/plain/", reply: reply{Body: body, Short: i, Long: longField, In: in}}
 		})
 	}
@@ -60,7 +62,7 @@ func reuseRows() []row {
 			name:      name + " on the admin port",
 			protocols: []protocol{h1},
 			connect:   (*node).connectToAdmin,
-			history:   moving(at),
+			history:   moving(all, at),
 			last:      unmatched,
 			stalls:    inHeader,
 			status:    401,
@@ -70,14 +72,14 @@ func reuseRows() []row {
 	return []row{
 		{
 			name:    "moving header",
-			history: moving(func(i int) request { return request{target: "/nowhere", fields: fieldAt(i)} }),
+			history: moving(all, func(i int) request { return request{target: "/nowhere", fields: fieldAt(i)} }),
 			last:    unmatched,
 			stalls:  inHeader,
 			status:  404,
 		},
 		{
 			name: "moving header that is forwarded",
-			history: moving(func(i int) request {
+			history: moving(some, func(i int) request {
 				return request{target: "/plain/", fields: append(fieldAt(i), "cookie", "a=1")}
 			}),
 			last:   request{target: "/plain/", reply: reply{Hangs: true}},
@@ -86,7 +88,7 @@ func reuseRows() []row {
 		{name: "moving response header", history: movingIn(inFields, 0), last: unmatched, stalls: inHeader},
 		{
 			name:      "moving response cookie",
-			protocols: []protocol{h2},
+			protocols: []protocol{h1},
 			history:   movingIn(inCookies, 0),
 			last:      unmatched,
 			stalls:    inHeader,
@@ -183,6 +185,11 @@ func budgetRows() []row {
 		unread("upload with buffer_requests", upload("/buffer/")),
 		unread("upload that a middleware returns", upload("/echo/")),
 		unread("response that a middleware has read", request{target: "/etag/", reply: download}),
+		{
+			name:   "long path behind a middleware",
+			last:   request{target: "/etag/" + strings.Repeat("!", 15_000), reply: reply{Hangs: true}},
+			stalls: inResponse,
+		},
 		parsed("many parameters", request{target: "/form/?" + strings.Repeat("a&", 7500)}),
 		parsed("many fields", post("/form/?"+strings.Repeat("a&", 1000), urlEncoded, strings.Repeat("a&", 4000), reply{})),
 		parsed("many parts", multipartForm("/form/", 990, 0, reply{})),
@@ -194,7 +201,17 @@ func budgetRows() []row {
 func responseHeaderRows() []row {
 	huge := request{target: "/plain/", reply: reply{Long: 250_000, Body: 1}}
 
+	// The response breaks off, so this row cannot check its request first.
+	hugeTrailer := row{last: request{target: "/h2c/", reply: reply{Long: 250_000, In: inTrailers, Body: 40_000}}, stalls: inResponse}
+
 	return []row{
+		{name: "huge trailer", protocols: []protocol{h2}, attack: hugeTrailer.run},
+		{
+			name:      "large header behind a middleware",
+			protocols: []protocol{h1},
+			last:      request{target: "/form/", reply: reply{Long: 40_000, Events: true}},
+			stalls:    inResponse,
+		},
 		{name: "huge response header", last: huge, stalls: withFullTCP, extra: forBodies},
 		{
 			name:   "many response headers",
@@ -228,6 +245,16 @@ func connectionRows() []row {
 
 	return []row{
 		{name: "unread PINGs", protocols: []protocol{h2, h2TLS}, attack: sendPings},
+		{name: "unfinished header with many lines", protocols: []protocol{h1}, attack: func(n *node) error {
+			return sendTo(n, n.addr, []byte("GET / HTTP/1.1\r\n"+strings.Repeat("a:\n", 5400)))
+		}},
+		{name: "unfinished trailers on the admin port", protocols: []protocol{h1}, attack: func(n *node) error {
+			const start = "POST /login HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n"
+			return sendTo(n, n.admin, []byte(start+strings.Repeat("a:\n", 6700)))
+		}},
+		overTLS("long ClientHello on the gossip port", func(n *node) error {
+			return sendTo(n, n.gossip, clientHello(tls.VersionTLS13, binders(8100)))
+		}),
 		send("huge ClientHello", hugeHello),
 		worstHello,
 		send("unfinished Certificate", clientHello(tls.VersionTLS12, nil), records(unfinishedCertificate(260_000))),
