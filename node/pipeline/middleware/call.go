@@ -133,6 +133,7 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		timeLimit: newTimeLimit(req.Timeout, req.Cancel),
 	}
 	call.copyRequest()
+	req.HTTP.Response.ReleaseBody(0) // the body will come from the view, so an earlier response's buffer is of no use
 
 	// If the body is a stream, its fields are counted when a middleware reads it.
 	parsed := parsedURLSize(&req) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)

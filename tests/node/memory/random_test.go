@@ -26,21 +26,57 @@ func TestRandomHistories(t *testing.T) {
 			stalled := randomRow(random)
 			t.Logf("%s: %s", p.name, stalled.name)
 
-			// Event streams do not count as connections, so an address can have them in addition.
-			streams := int64(oneOf(random, 0, 230, 450))
-			streaming := stalled
-			streaming.last.reply.Events = true
-			streaming.stalls = inResponse
-
-			var begun atomic.Int64
-			checkMemory(startNode(t, p, ""), forBodies+forDownloads, func(n *node) error {
-				if begun.Add(1) <= streams {
-					return streaming.run(n)
-				}
-				return stalled.run(n)
-			})
+			checkWithStreams(startNode(t, p, ""), oneOf(random, 0, 230, 450), stalled)
 		})
 	}
+}
+
+// These clients combine the largest of everything that needs no budget.
+func TestFullBuffers(t *testing.T) {
+	if !*inContainer {
+		t.Skip("NOT RUN: an address that uses all its connections (make test-memory runs it)")
+	}
+
+	for _, p := range []protocol{h1TLS, h2TLS} {
+		for _, route := range []string{"h2c", "form"} {
+			t.Run(route+"/"+p.name, func(t *testing.T) {
+				t.Parallel()
+				checkWithStreams(startNode(t, p, ""), 455, row{
+					history: []request{{
+						method: "PUT",
+						target: "/plain/",
+						fields: fieldAt(5),
+						body:   filler[:200_000],
+						reply:  reply{Body: 60_000, Short: 5, Long: longField},
+					}},
+					last: request{
+						method: "PUT",
+						target: "/" + route + "/",
+						fields: []string{"cookie", pairAt(390, "; ") + long(4000)},
+						body:   filler[:8000],
+						reply:  reply{Body: 700_000, Long: 30_000},
+					},
+					stalls: inBody,
+				})
+			})
+		}
+	}
+}
+
+// checkWithStreams lets the first clients of a row stall in an event stream. Those do not count as connections, so an
+// address can have them in addition.
+func checkWithStreams(n *node, streams int, stalled row) {
+	streaming := stalled
+	streaming.last.reply.Events = true
+	streaming.stalls = inResponse
+
+	var begun atomic.Int64
+	checkMemory(n, forBodies+forDownloads, func(n *node) error {
+		if begun.Add(1) <= int64(streams) {
+			return streaming.run(n)
+		}
+		return stalled.run(n)
+	})
 }
 
 func oneOf[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
