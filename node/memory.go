@@ -30,7 +30,7 @@ const (
 
 	// One client's connections get a quarter of the memory limit. Its WebSockets and event streams do not count as
 	// connections, and get another quarter through max_in_flight_per_client. So one address holds at most about half of
-	// the limit, even if it fills every buffer. tests/node/memory measures that.
+	// the limit. tests/node/memory measures that.
 	clientShare = 4
 )
 

@@ -5,7 +5,7 @@
 //
 // By default, a few dozen clients must stay within what node/memory.go assumes for each. With -container, which
 // `make test-memory` sets, the node runs in a container with 512 MiB, and the address opens as many connections as it
-// can. It must then hold at most half of that memory.
+// can. It must then hold at most about half of that memory.
 //
 // To see what holds the memory, run a row with -profiles DIRECTORY, and open its file with `go tool pprof`.
 package memory

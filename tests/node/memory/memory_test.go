@@ -30,6 +30,10 @@ const (
 const (
 	manyClients     = 1100 // more than any default allows for one address
 	halfOfContainer = 256 << 20
+
+	// withEventStreams is what an address may hold if it has filled its event streams too, which makes 60 %. A lower
+	// default for its connections would make it half, but would refuse an office behind one address.
+	withEventStreams = 307 << 20
 )
 
 // row is a way in which the clients of one address misbehave.
@@ -58,7 +62,7 @@ func TestOneAddressHoldsLittleMemory(t *testing.T) {
 					t.Parallel()
 					n := startNode(t, p, r.sections)
 					r.checkRequests(n)
-					checkMemory(n, r.extra, r.run)
+					checkMemory(n, r.allowedBytes(), r.run)
 				})
 			}
 		}
@@ -81,6 +85,14 @@ func (r row) runsWith(p protocol) bool {
 		return slices.Contains(r.protocols, p)
 	}
 	return p.isTLS || testutil.Size(false, true)
+}
+
+// allowedBytes returns what all clients of the row may hold together.
+func (r row) allowedBytes() int {
+	if *inContainer {
+		return halfOfContainer
+	}
+	return fewClients*bytesPerConn + r.extra
 }
 
 func (r row) newClient(n *node) (client, error) {
@@ -123,7 +135,7 @@ func (r row) run(n *node) error {
 }
 
 // checkMemory runs many clients, and checks what they hold, and that somebody else is served meanwhile.
-func checkMemory(n *node, extra int, runClient func(*node) error) {
+func checkMemory(n *node, allowed int, runClient func(*node) error) {
 	t := n.t
 	honest, url := n.honestClient(new(tls.Config))
 	checkServed(t, honest, get(url+"/plain/"))
@@ -132,11 +144,9 @@ func checkMemory(n *node, extra int, runClient func(*node) error) {
 	// Few clients run at a time. Otherwise, the node would refuse bodies that it accepts one after the other.
 	clients := fewClients
 	parallel := 1
-	allowed := fewClients*bytesPerConn + extra
 	if *inContainer {
 		clients = manyClients
 		parallel = 10
-		allowed = halfOfContainer
 	}
 
 	var refused atomic.Int64

@@ -38,7 +38,7 @@ func TestFullBuffers(t *testing.T) {
 	}
 
 	for _, p := range []protocol{h1TLS, h2TLS} {
-		for _, route := range []string{"h2c", "form"} {
+		for _, route := range []string{"plain", "form"} {
 			t.Run(route+"/"+p.name, func(t *testing.T) {
 				t.Parallel()
 				checkWithStreams(startNode(t, p, ""), 455, row{
@@ -71,7 +71,7 @@ func checkWithStreams(n *node, streams int, stalled row) {
 	streaming.stalls = inResponse
 
 	var begun atomic.Int64
-	checkMemory(n, forBodies+forDownloads, func(n *node) error {
+	checkMemory(n, withEventStreams, func(n *node) error {
 		if begun.Add(1) <= int64(streams) {
 			return streaming.run(n)
 		}
