@@ -101,25 +101,3 @@ func TestLongBackoffIsNotCutShort(t *testing.T) {
 		}
 	})
 }
-
-// Many Node.js programs exit if they cannot write their response after a login check.
-func TestUpstreamCanRefuseAnAbandonedWebSocket(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		ctx, leave := context.WithCancel(t.Context())
-		backend := newMemoryBackend(func(int, string) string {
-			leave()
-			time.Sleep(1500 * time.Millisecond)
-			return "HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n"
-		})
-		p := newProxy(pool.Options{Dial: backend.dial})
-		defer time.Sleep(time.Minute)
-		defer p.Close()
-
-		ex := newExchange(t, get("/", "Connection: Upgrade", "Upgrade: websocket"))
-		ex.Upgrade = true
-		if result, err := p.Forwarder("", configFor(backend.url)).Forward(ctx, ex); result.Status != 401 {
-			t.Errorf("got status %d and %v, want the response of the upstream", result.Status, err)
-		}
-	})
-}

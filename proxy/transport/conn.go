@@ -52,9 +52,10 @@ type conn struct {
 	writeTimeoutMu            sync.Mutex  // held to change or apply writeTimeout during an upload
 	responded                 atomic.Bool // the upstream has responded before the upload was complete
 
-	isUpgrade  bool // the request asks for a WebSocket
-	isOrdinary bool // see [isOrdinary]
-	staysOpen  bool // the upstream has got the whole request, and has not announced that it closes the connection
+	isUpgrade   bool        // the request asks for a WebSocket, and is the connection's last
+	mayKeepPort func() bool // calls [http1.reservePort] once; is set with isUpgrade
+	isOrdinary  bool        // see [isOrdinary]
+	staysOpen   bool        // the upstream has got the whole request, and has not announced that it closes the connection
 }
 
 func newConn(nc, socket net.Conn, lifetime *lifetime) *conn {

@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -23,6 +24,8 @@ import (
 type http1 struct {
 	options Options
 	conns   atomic.Pointer[fasthttp.HostClient] // only its connection pool is used
+
+	keptPorts atomic.Int32 // see reservePort
 }
 
 // NewHTTP1 returns a transport for HTTP/1.1.
@@ -112,7 +115,10 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 				}
 			}
 		}
-		c.isUpgrade = req.Upgrade
+		if req.Upgrade {
+			c.isUpgrade = true
+			c.mayKeepPort = sync.OnceValue(t.reservePort)
+		}
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
 
 		result := t.sendAndReceive(c, &req, resp)

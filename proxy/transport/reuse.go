@@ -9,9 +9,12 @@ import (
 
 // This file decides whether an HTTP/1.1 connection gets another request, and how it is closed if not.
 
-// upgradeGrace is how long a WebSocket handshake continues after its client has left. Many Node.js programs exit if
-// they check a login, and then find the connection gone when they write their response.
-const upgradeGrace = 3 * time.Second
+const (
+	// timeWait is how long a local port stays in use after the gateway has closed a connection normally (TIME_WAIT).
+	timeWait = time.Minute
+	// maxTimeWait is how many WebSockets to one address may be in that state. Linux has 28,000 ports for each address.
+	maxTimeWait = 4000
+)
 
 // isOrdinary reports whether a request and the header of its response leave a connection as they found it. Only then,
 // and only if both messages are complete, is the connection safe for another user.
@@ -50,7 +53,7 @@ func (c *conn) finish(isComplete bool) {
 	isClean := isComplete && c.isOrdinary && !wasAborted
 	reuse := isClean && c.staysOpen && c.reader.Buffered() == 0
 	if !isClean {
-		c.avoidTimeWait()
+		c.prepareClose(isComplete)
 	}
 
 	if c.reader != nil {
@@ -65,29 +68,39 @@ func (c *conn) finish(isComplete bool) {
 
 // closeEarly ends a round trip that was canceled. Any goroutine may call it.
 func (c *conn) closeEarly() {
-	closeSocket := func() {
-		c.avoidTimeWait()
-		_ = c.socket.Close() // closing the TLS connection could block on its close_notify alert
-	}
+	const isComplete = false
+	c.prepareClose(isComplete)
+	_ = c.socket.Close() // closing the TLS connection could block on its close_notify alert
+}
 
-	if c.isUpgrade {
-		time.AfterFunc(upgradeGrace, closeSocket)
-	} else {
-		closeSocket()
+// prepareClose chooses how a connection ends after an exchange that was not ordinary, or not complete. Any client can
+// cause that, so it must not use up the local ports.
+func (c *conn) prepareClose(isComplete bool) {
+	switch {
+	case c.isUpgrade:
+		// Node.js leaves the errors of such a socket to the application, and exits if that ignores them. So the upstream
+		// must read a normal end. If it has not finished, it must also be able to write once more, as it can behind nginx.
+		keepsPort := !isComplete && c.mayKeepPort()
+		finishOnClose(c.socket, keepsPort)
+
+	case isComplete && c.mayBeSending:
+		const keepsPort = false
+		finishOnClose(c.socket, keepsPort) // a reset would discard the rest of the upload
+
+	default:
+		resetOnClose(c.socket)
 	}
 }
 
-// avoidTimeWait must precede any Close that a client can cause. After a normal close, the local port stays in TIME_WAIT
-// for a minute, so that client could use up all local ports for an upstream.
-//
-// A reset also tells the upstream that an upload is incomplete. But the upstream of a WebSocket must read a normal end:
-// Node.js leaves the errors of such a socket to the application, and exits if that ignores them.
-func (c *conn) avoidTimeWait() {
-	if c.isUpgrade {
-		finishOnClose(c.socket)
-	} else {
-		resetOnClose(c.socket)
+// reservePort reports whether one more WebSocket may leave its port in TIME_WAIT, and counts it if so.
+func (t *http1) reservePort() bool {
+	if t.keptPorts.Add(1) > maxTimeWait {
+		t.keptPorts.Add(-1)
+		return false
 	}
+
+	time.AfterFunc(timeWait, func() { t.keptPorts.Add(-1) })
+	return true
 }
 
 // resetOnClose makes Close send a TCP reset, which leaves no local port in TIME_WAIT.

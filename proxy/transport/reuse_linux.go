@@ -2,12 +2,18 @@ package transport
 
 import (
 	"net"
-	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
-// finishOnClose makes Close send a FIN, and free the local port as soon as the peer has acknowledged it (TCP_LINGER2 in
-// tcp(7)). The peer reads a normal end, but its later writes fail. Errors only mean that the socket is closed already.
-func finishOnClose(socket net.Conn) {
+// maxCloseMS is how long the kernel keeps the unsent data of a closed socket while its peer does not read. By default,
+// that takes minutes, and no limit counts such sockets.
+const maxCloseMS = 5000
+
+// finishOnClose makes Close send the remaining data and a FIN, so that the peer reads a normal end. Unless keepsPort is
+// set, the local port is free as soon as the peer has acknowledged that, and the peer's later writes fail (TCP_LINGER2
+// in tcp(7)). Errors only mean that the socket is closed already.
+func finishOnClose(socket net.Conn, keepsPort bool) {
 	tcp, ok := socket.(*net.TCPConn)
 	if !ok {
 		return
@@ -18,11 +24,14 @@ func finishOnClose(socket net.Conn) {
 	}
 
 	_ = raw.Control(func(fd uintptr) {
-		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_LINGER2, -1)
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, maxCloseMS)
+		if !keepsPort {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_LINGER2, -1)
+		}
 
 		// With unread input, Close sends only a reset, so send the FIN now.
 		if !hasNoInput(fd) {
-			_ = syscall.Shutdown(int(fd), syscall.SHUT_WR)
+			_ = unix.Shutdown(int(fd), unix.SHUT_WR)
 		}
 	})
 }

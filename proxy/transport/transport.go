@@ -8,7 +8,7 @@
 //     complete, and if no further byte has arrived. Otherwise the next client could receive a response that is not its own.
 //  2. A connection that has carried an NTLM or Negotiate login is never reused, with either protocol.
 //  3. A connection that is abandoned early, or replaced after a failure, is closed with a TCP reset, so that it leaves
-//     no local port in TIME_WAIT. A WebSocket gets a normal end instead, see conn.avoidTimeWait.
+//     no local port in TIME_WAIT. A WebSocket gets a normal end instead, see conn.prepareClose.
 //  4. Clients share HTTP/2 connections, unless one of them could harm the others, see http2Conn.
 //  5. A request's deadline applies until the response header arrives. Streamed bodies may take any time, as long as
 //     they do not stall for the idle timeout.

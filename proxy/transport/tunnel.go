@@ -31,6 +31,7 @@ type Tunnel struct {
 
 	lastActivity   atomic.Int64 // Unix time in nanoseconds
 	received, sent atomic.Int64 // bytes from and to the client
+	isComplete     atomic.Bool  // the upstream has closed its side
 	interrupted    atomic.Bool
 	closed         sync.Once
 }
@@ -54,11 +55,17 @@ func (t *Tunnel) Run(client net.Conn) {
 	var toUpstream sync.WaitGroup
 	toUpstream.Go(func() {
 		err := panics.Catch(t.log, "", func() error { return t.copyOneWay(client, client, t.upstream, &t.received) })
+
+		// The side that closes first keeps its port, even after a half-close. If none is left for that, close completely.
+		if !t.isComplete.Load() && !t.upstream.mayKeepPort() {
+			err = net.ErrClosed
+		}
 		t.finishOneWay(t.upstream.Conn, err)
 	})
 
 	// Read through the upstream's buffer, which may already hold data that followed the response header.
 	err := t.copyOneWay(t.upstream.reader, t.upstream, client, &t.sent)
+	t.isComplete.Store(errors.Is(err, io.EOF))
 	t.finishOneWay(client, err)
 
 	toUpstream.Wait()
@@ -70,8 +77,7 @@ func (t *Tunnel) BytesTransferred() (received, sent int64) { return t.received.L
 // Close closes the upstream connection. It can be called repeatedly.
 func (t *Tunnel) Close() {
 	t.closed.Do(func() {
-		const isComplete = true
-		t.upstream.finish(isComplete)
+		t.upstream.finish(t.isComplete.Load())
 
 		if t.OnClose != nil {
 			t.OnClose()
