@@ -72,3 +72,23 @@ func TestUploadThatIsSentBackEndsAtTheTimeout(t *testing.T) {
 		}
 	})
 }
+
+func TestUpstreamMayPauseInAnAcceptedUpload(t *testing.T) {
+	t.Parallel()
+	pauses := func(w http.ResponseWriter, r *http.Request) {
+		controller := http.NewResponseController(w)
+		_ = controller.EnableFullDuplex()
+		_ = controller.Flush()
+		time.Sleep(3 * time.Second)
+		discardBody(w, r)
+	}
+	inBubble(t, pauses, func(b *bubble) {
+		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", timeout_ms: 1000}]`)
+
+		began := time.Now()
+		status := g.send("POST", "/x", strings.Repeat("x", 1_000_000))
+		if took := time.Since(began); status != 200 || took != 3*time.Second {
+			b.Errorf("got status %d after %v, want 200 right after the pause", status, took)
+		}
+	})
+}

@@ -17,7 +17,7 @@ var (
 	errNotIdle = errors.New("the connection was not idle")
 	// errEarlyResponse stops an upload because the response has arrived before the upload was complete.
 	errEarlyResponse = errors.New("response received before the request was complete")
-	// errFullDuplex means that an upload has stalled after the header of a 2xx response.
+	// errFullDuplex means that an upload has stalled while the body of a 2xx response was waiting.
 	errFullDuplex = errors.New("the upstream has begun its response and stopped reading the request; " +
 		"sending both at the same time needs an HTTP/2 upstream")
 )

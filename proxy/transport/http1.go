@@ -221,8 +221,8 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 
 	// Watch for the response in the background. If the upstream rejects the request or the connection breaks before the
 	// body is sent, interrupt the upload.
-	var isSent atomic.Bool
-	var isSuccess bool // valid after watchErr has a value
+	var isSent, isAccepted atomic.Bool
+	var isBufferFull bool // valid after watchErr has a value
 	watchErr := make(chan error, 1)
 	go func() {
 		var status int
@@ -231,12 +231,18 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 			return err
 		})
 
-		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body. But it may
-		// also be waiting for us to read its response first, so from now on, a write gets only the request's time limit.
-		isSuccess = err == nil && status/100 == 2
-		if isSuccess {
+		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body. But once the
+		// response fills our buffer, it may be waiting for us instead. A write then gets only the request's time limit.
+		isSuccess := err == nil && status/100 == 2
+		isAccepted.Store(isSuccess)
+		if isSuccess && !isSent.Load() {
+			_, peekErr := c.reader.Peek(c.reader.Size())
+			isBufferFull = peekErr == nil
+		}
+		if isBufferFull {
 			c.shortenWriteTimeout(req.Deadline.Sub(began))
 		}
+
 		if !isSuccess && !isSent.Load() && !isTimeout(err) {
 			c.responded.Store(true)
 			_ = c.SetWriteDeadline(longAgo)
@@ -256,18 +262,18 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	}
 
 	// Let the goroutine above wait for the response until the deadline. If the write has failed in a way that rules out
-	// a response, stop the goroutine at once with an expired deadline.
+	// a response, or if the response has begun, stop the goroutine at once with an expired deadline.
 	_, hasClientFailed := errors.AsType[*BodyError](err)
 	expectsNoResponse := hasClientFailed || isTimeout(err) || (err != nil && !c.wrote)
 	watchUntil := deadline
-	if expectsNoResponse {
+	if expectsNoResponse || isAccepted.Load() {
 		watchUntil = longAgo
 	}
 	_ = c.SetReadDeadline(watchUntil)
 	readErr := <-watchErr
 	c.writeTimeout = 0
 
-	if isSuccess && isTimeout(err) && !hasClientFailed {
+	if isBufferFull && isTimeout(err) && !hasClientFailed {
 		return false, errFullDuplex
 	}
 
