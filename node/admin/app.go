@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
@@ -140,7 +141,8 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 		return fasthttp.StatusContinue
 	}
 
-	// Do not wait for the body of an invalid request, whose header may have thousands of lines.
+	// Do not wait for the body of an invalid request, whose header may have thousands of lines. The hook cannot
+	// reject a request, so it gets a 408 unless its body has arrived already.
 	engine.HeaderReceived = func(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 		if server.Validate(h) != nil {
 			return fasthttp.RequestConfig{ReadTimeout: time.Nanosecond}
@@ -177,7 +179,7 @@ func errorForUnreadable(err error) error {
 	_, isHeaderTooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err)
 
 	switch {
-	case isHeaderTooLarge:
+	case isHeaderTooLarge, errors.Is(err, problem.HeadersTooLarge):
 		return fiber.ErrRequestHeaderFieldsTooLarge
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		return errBodyTooLarge

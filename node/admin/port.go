@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -162,7 +163,14 @@ func (c *conn) Read(to []byte) (int, error) {
 	if err := c.lines.Check(to); err != nil {
 		return 0, err
 	}
-	return c.reader.Read(to)
+
+	// After io.EOF in a chunked body, fasthttp would reuse the request without calling any handler that could trim it.
+	n, err := c.reader.Read(to)
+	isInRequest := len(c.cleanups) > 0 // see beginRequest
+	if isInRequest && errors.Is(err, io.EOF) {
+		return n, io.ErrUnexpectedEOF
+	}
+	return n, err
 }
 
 // Close implements [net.Conn].

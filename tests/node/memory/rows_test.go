@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"crypto/tls"
 	"fmt"
+	"io"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -117,14 +119,8 @@ func reuseRows() []row {
 		onAdminPort("moving cookie", func(i int) request {
 			return request{target: "/cluster", fields: []string{"cookie", pairAt(i, "; ")}}
 		}),
-		{
-			name:      "many lines on the admin port",
-			protocols: []protocol{h1},
-			connect:   (*node).connectToAdmin,
-			last:      request{method: "POST", target: "/login", fields: slices.Repeat([]string{"a", ""}, 5000), body: filler[:1]},
-			stalls:    inBody,
-			status:    400,
-		},
+		{name: "moving header without its body on the admin port", protocols: []protocol{h1}, attack: abandonChunked},
+		{name: "many lines on the admin port", protocols: []protocol{h1}, attack: sendLinesWithoutBody},
 		{
 			name:      "long span attributes",
 			protocols: []protocol{h1},
@@ -141,6 +137,36 @@ func reuseRows() []row {
 			stalls: inHeader,
 		},
 	}
+}
+
+// abandonChunked moves a long field through requests that end before their body, so that no handler runs.
+func abandonChunked(n *node) error {
+	const start = "POST /login HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n"
+
+	for position := range 20 {
+		conn, err := n.dial(n.admin)
+		if err != nil {
+			return err
+		}
+
+		fmt.Fprint(conn, start, strings.Repeat("a:1\r\n", position), "long:", long(19_000), "\r\n\r\n")
+		_ = conn.(*net.TCPConn).CloseWrite()
+		_, _ = io.Copy(io.Discard, conn)
+		_ = conn.Close()
+	}
+	return sendTo(n, n.admin, []byte(start))
+}
+
+// sendLinesWithoutBody sends all lines at once, so that the node first sees them in a complete header.
+func sendLinesWithoutBody(n *node) error {
+	conn, err := n.dial(n.admin)
+	if err != nil {
+		return err
+	}
+
+	push(conn, []byte("POST /login HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n"))
+	push(conn, []byte(strings.Repeat("a:\r\n", 5000)+"\r\n"))
+	return nil
 }
 
 func post(target, contentType, body string, r reply) request {
