@@ -37,6 +37,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
@@ -51,6 +52,9 @@ const (
 	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they
 	// work.
 	maxInterim = 1000
+	// maxInterimBytes is the memory above which a 1xx response is dropped, because no budget counts it while a client
+	// does not read. Such a response is only a hint.
+	maxInterimBytes = 32 << 10
 	// maxSmallBody is the size in bytes up to which a request body is assumed to fit into socket buffers and flow
 	// control windows, so that writing it does not block.
 	maxSmallBody = 16 << 10
@@ -153,6 +157,10 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 	// Work on a copy, because the next response is read into h.
 	interim := new(fasthttp.Response)
 	h.CopyTo(&interim.Header)
+	if header.MemoryOf(&interim.Header) > maxInterimBytes {
+		return
+	}
+
 	interim.Header.SetNoDefaultContentType(true)
 	rewrite.CleanResponse(interim)
 

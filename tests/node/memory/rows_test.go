@@ -231,6 +231,16 @@ func responseHeaderRows() []row {
 	hugeTrailer := row{last: request{target: "/h2c/", reply: reply{Long: 250_000, In: inTrailers, Body: 40_000}}, stalls: inResponse}
 
 	return []row{
+		{
+			name:      "huge early hints",
+			protocols: []protocol{h1},
+			last: request{
+				target: "/plain/",
+				fields: []string{"sec-fetch-mode", "navigate"},
+				reply:  reply{Short: 5, Long: 200_000, In: inEarlyHints, Hangs: true},
+			},
+			stalls: inResponse,
+		},
 		{name: "huge trailer", protocols: []protocol{h2}, attack: hugeTrailer.run},
 		{
 			name:      "large header behind a middleware",
