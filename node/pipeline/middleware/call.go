@@ -136,7 +136,7 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 	req.HTTP.Response.ReleaseBody(0) // the body will come from the view, so an earlier response's buffer is of no use
 
 	// If the body is a stream, its fields are counted when a middleware reads it.
-	parsed := parsedURLSize(&req) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)
+	parsed := parsedHeaderSize(&req) + parsedFormSize(&call.view.Request.Header, call.requestBody.data)
 	if err := call.reserveParsed(parsed); err != nil {
 		call.timeLimit.timer.Stop()
 		return call, err

@@ -6,12 +6,14 @@ import (
 	"strings"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // fasthttp parses all fields of a query or a form as soon as a middleware reads one. A field can be as short as "a&",
 // so the result can be far larger than the request. These constants estimate its memory, in bytes.
 const (
-	bytesPerField = 100 // a parameter, a field of a form, or a header line of a part
+	bytesPerField = 100 // a parameter, a cookie, a field of a form, or a header line of a part
 	bytesPerFile  = 1000
 
 	// freeParsedBytes need no reservation, so that ordinary requests are served even if the buffers are exhausted.
@@ -27,12 +29,15 @@ func (call *Call) reserveParsed(size int) error {
 	return call.req.Gateway.ReserveRequest(size)
 }
 
-// parsedURLSize estimates the memory for the URL of a request, with the parameters of its query.
-func parsedURLSize(req *Request) int {
+// parsedHeaderSize estimates the memory for the URL of a request, the parameters of its query, and its cookies.
+func parsedHeaderSize(req *Request) int {
 	const copies = 6 // in the header, the URI and Fiber's context, as it was sent and normalized
 
 	length := len(req.Client.Host) + len(req.Path) + len(req.Query)
-	return copies*length + bytesPerField*strings.Count(req.Query, "&")
+	parameters := strings.Count(req.Query, "&")
+	cookies := bytes.Count(header.Cookies(&req.HTTP.Request.Header), []byte(";"))
+
+	return copies*length + bytesPerField*(parameters+cookies)
 }
 
 // parsedFormSize estimates the memory for the fields of a body. It returns 0 if the body is not a form.

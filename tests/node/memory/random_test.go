@@ -38,8 +38,8 @@ func TestFullBuffers(t *testing.T) {
 	}
 
 	for _, p := range []protocol{h1TLS, h2TLS} {
-		for _, route := range []string{"plain", "form"} {
-			t.Run(route+"/"+p.name, func(t *testing.T) {
+		for _, cookies := range []int{190, 390} { // only the second number counts as buffered bytes
+			t.Run(fmt.Sprint(cookies, "-cookies/", p.name), func(t *testing.T) {
 				t.Parallel()
 				checkWithStreams(startNode(t, p, ""), 455, row{
 					history: []request{{
@@ -51,8 +51,8 @@ func TestFullBuffers(t *testing.T) {
 					}},
 					last: request{
 						method: "PUT",
-						target: "/" + route + "/",
-						fields: []string{"cookie", pairAt(390, "; ") + long(4000)},
+						target: "/form/",
+						fields: []string{"cookie", pairAt(cookies, "; ") + long(4000)},
 						body:   filler[:8000],
 						reply:  reply{Body: 700_000, Long: 30_000},
 					},
