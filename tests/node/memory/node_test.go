@@ -57,7 +57,7 @@ server: {host: 127.0.0.1, port: $PORT, read_timeout_ms: 600000, write_timeout_ms
 admin: {port: $ADMIN_PORT, token: ` + adminToken + `}
 cluster: {bind: "$GOSSIP", secret_key: "bWVtb3J5LXRlc3RzLW1lbW9yeS10ZXN0cy1tZW1vcnk="}
 log: {access: off}
-defaults: {timeout_ms: 600000, connections: {max_per_client: 1024}}
+defaults: {timeout_ms: 600000, connections: {max_per_client: 1024, connect_timeout_ms: 600000}}
 routes:
   - {path: "/plain/*", upstream: "http://$UPSTREAM"}
   - {path: "/h2c/*", upstream: "h2c://$UPSTREAM"}
