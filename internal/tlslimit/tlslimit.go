@@ -2,7 +2,8 @@
 //
 // crypto/tls buffers handshake messages of up to 256 KiB, even unrequested ones and after the handshake. And a parsed
 // message can be twelve times as large as it was on the wire. It has no setting for either, so this package limits how
-// much it may read. The price is that a client's certificates must fit into about 13 kB, which is six with RSA 4096.
+// much it may read. The price is that a client's certificates must fit into about 13 kB, and that a client with a long
+// chain cannot resume its sessions.
 package tlslimit
 
 import (
