@@ -114,6 +114,7 @@ func (s *ClientStream) Close() (isComplete bool) {
 	s.conn.mu.Lock()
 	isComplete = s.bodyEnded && s.sentAll
 	s.err = cmp.Or(s.err, net.ErrClosed)
+	s.releaseWindow()
 	s.removeAndUnlock(!isComplete, canceled)
 	wake(s.writable) // makes SendBody return
 	return isComplete

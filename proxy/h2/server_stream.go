@@ -109,6 +109,11 @@ func (s *Stream) run() {
 		releaseContext(requestCtx)
 		return nil
 	})
+
+	// Only now is the unread body gone. Closing the response can take minutes, if it is read to its end.
+	c.mu.Lock()
+	s.releaseWindow()
+	c.mu.Unlock()
 }
 
 // releaseContext empties requestCtx, and returns it to the pool. As with a [fasthttp.Server], it is up to the handler

@@ -321,7 +321,6 @@ func (s *stream) removeAndUnlock(isIncomplete bool, code errorCode) {
 		}
 	}
 
-	s.releaseWindow()
 	isLast := len(c.streams) == 0
 	c.flushSoon()
 	c.mu.Unlock()
