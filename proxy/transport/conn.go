@@ -38,6 +38,7 @@ type conn struct {
 	mayBeSending bool
 	abort        func()           // closeEarly, bound once so that a round trip allocates nothing for it
 	release      func(reuse bool) // returns the connection to its pool, or closes it
+	mayKeepPort  func() bool      // calls [http1.reservePort] at most once
 
 	// The fields below belong to the current round trip.
 
@@ -52,10 +53,9 @@ type conn struct {
 	writeTimeoutMu            sync.Mutex  // held to change or apply writeTimeout during an upload
 	responded                 atomic.Bool // the upstream has responded before the upload was complete
 
-	isUpgrade   bool        // the request asks for a WebSocket, and is the connection's last
-	mayKeepPort func() bool // calls [http1.reservePort] once; is set with isUpgrade
-	isOrdinary  bool        // see [isOrdinary]
-	staysOpen   bool        // the upstream has got the whole request, and has not announced that it closes the connection
+	isUpgrade  bool // the request asks for a WebSocket, and is the connection's last
+	isOrdinary bool // see [isOrdinary]
+	staysOpen  bool // the upstream has got the whole request, and has not announced that it closes the connection
 }
 
 func newConn(nc, socket net.Conn, lifetime *lifetime) *conn {

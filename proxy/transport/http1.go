@@ -46,11 +46,14 @@ func (t *http1) newPool(maxIdle time.Duration) *fasthttp.HostClient {
 }
 
 func (t *http1) dial(_ string, timeout time.Duration) (net.Conn, error) {
-	c, socket, err := t.options.Dial(timeout)
+	nc, socket, err := t.options.Dial(timeout)
 	if err != nil {
 		return nil, err
 	}
-	return newConn(c, socket, newLifetime(socket, t.options.Rand())), nil
+
+	c := newConn(nc, socket, newLifetime(socket, t.options.Rand()))
+	c.mayKeepPort = sync.OnceValue(t.reservePort)
+	return c, nil
 }
 
 func (t *http1) IdleConns() int { return t.conns.Load().IdleConnsCount() }
@@ -115,10 +118,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 				}
 			}
 		}
-		if req.Upgrade {
-			c.isUpgrade = true
-			c.mayKeepPort = sync.OnceValue(t.reservePort)
-		}
+		c.isUpgrade = req.Upgrade
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
 
 		result := t.sendAndReceive(c, &req, resp)
