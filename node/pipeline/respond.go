@@ -22,7 +22,7 @@ func (req *request) respondWithError(err error) {
 func (req *request) reserveLargeHeader() {
 	const (
 		freeBytes = 48 << 10 // leaves 16 KiB for this response, even if the header is reused
-		copies    = 4        // the header itself, its wire format, and the copies of an HTTP/2 upstream and of middleware
+		copies    = 4        // itself, its wire format, and the copies for an HTTP/2 upstream and for middleware
 	)
 
 	size := header.MemoryOf(req.response.header())

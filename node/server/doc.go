@@ -52,8 +52,8 @@
 //     its capacity. hasParsedTrailers checks the capacity, to reject a request at its first trailer line. fasthttp
 //     reuses the slice for later requests, so [DropTrailers] must drop it. Tests: TestTrailersAreRejectedAtTheFirstLine
 //     and TestTrailersOfOneRequestDoNotRejectAnother.
-//   - fasthttp reads through a bufio.Reader, and consumes nothing of a header or a trailer section until it is complete.
-//     [LineLimit] counts the lines in that buffer. Test: TestLinesOfAnIncompleteHeaderAreLimited.
+//   - fasthttp reads through a bufio.Reader, and consumes nothing of a header or a trailer section until it is
+//     complete. [LineLimit] counts the lines in that buffer. Test: TestLinesOfAnIncompleteHeaderAreLimited.
 //   - If a read times out in the middle of a request, the error is a net.Error or has "timeout" in its text. That is
 //     all that classifyReadError has for telling a 408 from a 400. Test: TestSlowRequestsTimeOut.
 //
@@ -64,6 +64,6 @@
 //     Test: TestResponseToInvalidHeadRequestHasNoBody.
 //   - Once the header is flushed, fasthttp passes a body stream of known length to [Conn.ReadFrom]. Otherwise, the
 //     parts of a slow body would wait in the write buffer. Test: TestBodyOfKnownLengthIsNotHeldBack.
-//   - When it resets a request after the response, fasthttp first closes the user values, in the order in which they were
-//     set. [TrimAfterResponse] frees large headers then. Test: TestOneAddressHoldsLittleMemory.
+//   - When it resets a request after the response, fasthttp first closes the user values, in the order in which they
+//     were set. [TrimAfterResponse] frees large headers then. Test: TestOneAddressHoldsLittleMemory.
 package server

@@ -10,8 +10,8 @@ import (
 // Each handler of a [fasthttp.Server] must call it last, including the ErrorHandler and the ExpectHandler: fasthttp
 // reuses ctx even if the connection breaks before the main handler runs.
 func TrimAfterResponse(ctx *fasthttp.RequestCtx) {
-	// fasthttp closes the user values in their order, and the others still need the headers. So move this one to the end
-	// if an earlier handler has set it.
+	// fasthttp closes the user values in their order, and the others still need the headers. So move this one to the
+	// end if an earlier handler has set it.
 	ctx.RemoveUserValue(trimmerKey{})
 	ctx.SetUserValue(trimmerKey{}, trimmer{ctx})
 }

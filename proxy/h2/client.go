@@ -162,7 +162,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 
 	isFull := len(c.streams) >= c.peer.maxStreams || c.lastLocalStream >= maxStreamID-1
 	// Other requests may have used up the connection's flow-control window. This body would then have to wait until the
-	// server has read theirs. That includes streams that were reset: Go 1.27 keeps their part until the handler returns.
+	// server has read theirs. That includes streams that were reset: Go 1.27 keeps their part until the handler
+	// returns.
 	wouldBlock := (len(c.streams) > 0 || resets > 0) && c.sendWindow < int64(bodySize)
 	if c.closing || c.err != nil || isFull || wouldBlock {
 		c.mu.Unlock()

@@ -20,8 +20,8 @@ const (
 	maxInterim = 1000
 	// maxUnreadInterim is how many 1xx responses are queued for a slow reader. Further ones are dropped.
 	maxUnreadInterim = 8
-	// maxTrailers limits the trailers of a response, in bytes, because they stay in memory until the client has read the
-	// body. Most gRPC clients accept 8 to 16 KiB.
+	// maxTrailers limits the trailers of a response, in bytes, because they stay in memory until the client has read
+	// the body. Most gRPC clients accept 8 to 16 KiB.
 	maxTrailers = 64 << 10
 )
 

@@ -35,9 +35,9 @@ const (
 
 	// maxHeaderBlock limits a compressed header block in bytes, unless [Limits.MaxHeaderBytes] needs more.
 	maxHeaderBlock = 64 << 10
-	// maxControlBytes is how many bytes of control frames may queue up before the connection is closed. It stops a client
-	// that provokes them without reading, as in a PING flood. No budget counts them, so it is small, but it still has
-	// room for the resets of maxGlitches streams.
+	// maxControlBytes is how many bytes of control frames may queue up before the connection is closed. It stops a
+	// client that provokes them without reading, as in a PING flood. No budget counts them, so it is small, but it
+	// still has room for the resets of maxGlitches streams.
 	maxControlBytes = 32 << 10
 	// maxProxyControlBytes replaces maxControlBytes for a proxy, whose clients can cause any number of resets.
 	maxProxyControlBytes = 1 << 20

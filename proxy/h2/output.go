@@ -136,9 +136,9 @@ func (c *conn) appendBlock(stream uint32, endStream bool) {
 	}
 }
 
-// resetEncoded prepares for the next header block. After a large one, it replaces the encoder, which would keep a buffer
-// for its largest field. The new encoder's dynamic table is empty. That is safe, because indexes count from the newest
-// entry, so it never refers to the older ones that the peer still has (RFC 7541 section 2.3.3).
+// resetEncoded prepares for the next header block. After a large one, it replaces the encoder, which would keep a
+// buffer for its largest field. The new encoder's dynamic table is empty. That is safe, because indexes count from the
+// newest entry, so it never refers to the older ones that the peer still has (RFC 7541 section 2.3.3).
 func (c *conn) resetEncoded() {
 	if c.encoded.Len() <= largeBlock {
 		c.encoded.Reset()

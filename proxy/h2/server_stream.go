@@ -220,8 +220,8 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 }
 
 // queueBlock appends the encoded header block to the output. If the block is large, it also waits until it is written.
-// Otherwise, the request would stop counting toward any limit while its header is still in memory. conn.mu must be held,
-// and is released during the wait.
+// Otherwise, the request would stop counting toward any limit while its header is still in memory. conn.mu must be
+// held, and is released during the wait.
 func (s *Stream) queueBlock(endStream bool) {
 	c := s.conn
 	isLarge := c.encoded.Len() > largeBlock

@@ -142,8 +142,8 @@ func (c *conn) renewWriteDeadline() error {
 		return err
 	}
 
-	// If the upstream responds early, upload sets responded and then interrupts writes with an expired deadline. The call
-	// above may have overwritten that deadline, so check the flag too.
+	// If the upstream responds early, upload sets responded and then interrupts writes with an expired deadline. The
+	// call above may have overwritten that deadline, so check the flag too.
 	if c.responded.Load() {
 		return errEarlyResponse
 	}

@@ -231,8 +231,9 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 			return err
 		})
 
-		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body. But once the
-		// response fills our buffer, it may be waiting for us instead. A write then gets only the request's time limit.
+		// A 2xx response does not interrupt the upload, because the upstream may still be reading the body. But once
+		// the response fills our buffer, it may be waiting for us instead. A write then gets only the request's time
+		// limit.
 		isSuccess := err == nil && status/100 == 2
 		isAccepted.Store(isSuccess)
 		if isSuccess && !isSent.Load() {

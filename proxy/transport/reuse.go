@@ -78,8 +78,9 @@ func (c *conn) closeEarly() {
 func (c *conn) prepareClose(isComplete bool) {
 	switch {
 	case c.isUpgrade:
-		// Node.js leaves the errors of such a socket to the application, and exits if that ignores them. So the upstream
-		// must read a normal end. If it has not finished, it must also be able to write once more, as it can behind nginx.
+		// Node.js leaves the errors of such a socket to the application, and exits if that ignores them. So the
+		// upstream must read a normal end. If it has not finished, it must also be able to write once more, as it can
+		// behind nginx.
 		keepsPort := !isComplete && c.mayKeepPort()
 		finishOnClose(c.socket, keepsPort)
 

@@ -5,7 +5,8 @@
 // # Rules
 //
 //  1. An HTTP/1.1 connection is reused only after an ordinary exchange (see isOrdinary) in which both messages were
-//     complete, and if no further byte has arrived. Otherwise the next client could receive a response that is not its own.
+//     complete, and if no further byte has arrived. Otherwise the next client could receive a response that is not its
+//     own.
 //  2. A connection that has carried an NTLM or Negotiate login is never reused, with either protocol.
 //  3. A connection that is abandoned early, or replaced after a failure, is closed with a TCP reset, so that it leaves
 //     no local port in TIME_WAIT. A WebSocket gets a normal end instead, see conn.prepareClose.

@@ -56,7 +56,8 @@ func (t *Tunnel) Run(client net.Conn) {
 	toUpstream.Go(func() {
 		err := panics.Catch(t.log, "", func() error { return t.copyOneWay(client, client, t.upstream, &t.received) })
 
-		// The side that closes first keeps its port, even after a half-close. If none is left for that, close completely.
+		// The side that closes first keeps its port, even after a half-close. If none is left for that, close
+		// completely.
 		if !t.isComplete.Load() && !t.upstream.mayKeepPort() {
 			err = net.ErrClosed
 		}

@@ -56,7 +56,8 @@ func (call *Call) checkTarget(c fiber.Ctx) error {
 		}
 	}
 
-	// Check the second copy, which is in the parsed URI. Comparing fills buffers that the request would keep, so clone it.
+	// Check the second copy, which is in the parsed URI. Comparing fills buffers that the request would keep, so clone
+	// it.
 	var parsed fasthttp.URI
 	c.Request().URI().CopyTo(&parsed)
 	return compareURIs(&original, &parsed)
