@@ -106,10 +106,11 @@ func TestRefusalNamesTheMemoryLimit(t *testing.T) {
 // A limit of 1 MiB allows one connection for each address.
 func TestMemoryLimitLowersConnectionsPerClient(t *testing.T) {
 	t.Parallel()
-	upstream := harness.StartUpstream(t)
-	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "` + upstream.URL + `"}]`)
+	config := nodetest.ConfigFile(`routes: [{path: "/a", respond: {}}]`)
 	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 1 << 20})
-	defer nodetest.HoldRequest(t, n, upstream, "/a")()
-	n.Get("/a")
-	nodetest.WaitForLog(t, n, "server.max_connections_per_client is 1")
+
+	// The 429 can precede the request, which net/http takes for a broken connection. So send none.
+	nodetest.Dial(t, n, "")
+	nodetest.Dial(t, n, "")
+	nodetest.WaitForLog(t, n, "server.max_connections_per_client is 1;")
 }
