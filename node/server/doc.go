@@ -54,8 +54,8 @@
 //     and TestTrailersOfOneRequestDoNotRejectAnother.
 //   - fasthttp reads through a bufio.Reader, and consumes nothing of a header or a trailer section until it is
 //     complete. [LineLimit] counts the lines in that buffer. Test: TestLinesOfAnIncompleteHeaderAreLimited.
-//   - If a read times out in the middle of a request, the error is a net.Error or has "timeout" in its text. That is
-//     all that classifyReadError has for telling a 408 from a 400. Test: TestSlowRequestsTimeOut.
+//   - If a read times out in the middle of a request, the error wraps a net.Error or fasthttp.ErrTimeout. That is how
+//     classifyReadError tells a 408 from a 400. Test: TestSlowRequestsTimeOut.
 //
 // Responses:
 //

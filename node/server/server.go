@@ -9,7 +9,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -344,7 +343,7 @@ func classifyReadError(err error) error {
 		return problem.HeadersTooLarge
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		return problem.BodyTooLarge
-	case isTimeout(err), strings.Contains(err.Error(), "timeout"):
+	case isTimeout(err), errors.Is(err, fasthttp.ErrTimeout):
 		return problem.RequestTimeout
 	}
 	return problem.BadRequest

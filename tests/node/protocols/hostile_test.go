@@ -83,6 +83,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("no name", 400, "bad-request", getStart+": 1\r\n\r\n")
 	f("no colon", 400, "bad-request", getStart+"X-Bad\r\n\r\n")
 	f("a space in the target", 400, "bad-request", "GET /open/x y HTTP/1.1\r\nHost: a\r\n\r\n")
+	f("the word timeout", 400, "bad-request", "GET /open/x?timeout=5 HTTP/1.1\r\nHost: a\r\nX-Bad\r\n\r\n")
 	f("no version", 400, "bad-request", "GET /open/x\r\nHost: a\r\n\r\n")
 	f("an invalid version", 400, "bad-request", "GET /open/x HTTP/9\r\nHost: a\r\n\r\n")
 	f("HTTP/2.0 in text", 505, "http-version", "GET /open/x HTTP/2.0\r\nHost: a\r\n\r\n")
