@@ -35,7 +35,8 @@ func newHangingCollector(tb testing.TB) (server *httptest.Server, reached chan s
 }
 
 func TestDeadCollector(t *testing.T) {
-	t.Parallel()
+	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "10") // ms; by default, the exporter retries each batch for ten seconds
+
 	var log bytes.Buffer
 	tracing := newLoggedTracing(t, "127.0.0.1:1", 1, zerolog.New(&log))
 	for range 2 * maxQueuedSpans {

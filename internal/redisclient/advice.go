@@ -37,12 +37,9 @@ func (c *Client) Advice(err error) string {
 		return "redis.addrs are not sentinels: list the sentinels, or set redis.mode to standalone or cluster"
 	case fromSentinel && errors.Is(err, redis.Nil):
 		return "the sentinels do not know this master: correct redis.master_name"
-	case c.mode == ModeCluster && errors.Is(err, redis.Nil):
-		return "the Redis Cluster announces no endpoints: set cluster-preferred-endpoint-type to ip or hostname " +
-			"on its servers"
 	case badPassword:
 		return "correct the username and the password in redis.url, or redis.username and redis.password"
-	case has("noperm") && has("cluster|slots"):
+	case has("noperm") && has("cluster|shards"):
 		return "set redis.mode to standalone; or, for a Redis Cluster, " +
 			"give the user the ACL permissions that docs/operate/redis.md lists"
 	case has("noperm") && has("cluster|nodes") && c.mode != ModeCluster:

@@ -57,6 +57,9 @@ func (s *Server) newApp() *fiber.App {
 		// the functions passed to [conn.afterResponse] run.
 		ReduceMemoryUsage: true,
 
+		// Fiber would decode the cookie with flash messages before any middleware runs, and so before authentication.
+		DisableFlashMessages: true,
+
 		DisableDefaultContentType: true,
 		ErrorHandler:              s.handleError,
 	})
@@ -114,8 +117,8 @@ func (s *Server) newApp() *fiber.App {
 	return app
 }
 
-// serverOf returns the app's fasthttp server, modified so that every request passes through the middleware, and every
-// error through the error handler.
+// serverOf returns the app's fasthttp server, modified so that every valid request passes through the middleware, and
+// every error through the error handler.
 func serverOf(app *fiber.App) *fasthttp.Server {
 	handler := app.Handler()
 	engine := app.Server()
@@ -123,14 +126,18 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 	engine.Handler = func(requestCtx *fasthttp.RequestCtx) {
 		h := &requestCtx.Request.Header
 
+		// Reject request smuggling as the data port does. A middleware could not do that, because Fiber drops the
+		// trailers before it runs. See TestTrailerCannotNameAUser.
+		if err := server.Validate(h); err != nil {
+			rejectInvalid(app, requestCtx, withStatus(fiber.StatusBadRequest, err))
+			return
+		}
+
 		// Fiber answers an unknown method with a bare 501, without running the middleware. Replace such a method with
 		// TRACE, which Fiber knows and no route accepts, so that it is rejected like any other wrong method.
 		if !slices.Contains(fiber.DefaultMethods, string(h.Method())) {
 			h.SetMethod(fiber.MethodTrace)
 		}
-		// Remove Fiber's cookie for flash messages, which this port does not use. Fiber would decode it before any
-		// middleware runs, and so before authentication.
-		h.DelCookie(fiber.FlashCookieName)
 
 		handler(requestCtx)
 		trim(requestCtx)
@@ -153,15 +160,22 @@ func serverOf(app *fiber.App) *fasthttp.Server {
 	// fasthttp calls ErrorHandler for a request that it cannot parse. Replace Fiber's version, which would run the
 	// middleware on that request, and quote the request in the response, including its token.
 	engine.ErrorHandler = func(requestCtx *fasthttp.RequestCtx, err error) {
-		c := app.AcquireCtx(requestCtx)
-		defer app.ReleaseCtx(c)
-
-		setSecurityHeaders(c)
-		_ = app.ErrorHandler(c, errorForUnreadable(err)) // it never fails
-		trim(requestCtx)
+		rejectInvalid(app, requestCtx, errorForUnreadable(err))
 	}
 
 	return engine
+}
+
+// rejectInvalid responds with an error, without running the middleware. It closes the connection, because it is unclear
+// where the next request begins.
+func rejectInvalid(app *fiber.App, requestCtx *fasthttp.RequestCtx, err error) {
+	c := app.AcquireCtx(requestCtx)
+	defer app.ReleaseCtx(c)
+
+	setSecurityHeaders(c)
+	_ = app.ErrorHandler(c, err) // it never fails
+	requestCtx.SetConnectionClose()
+	trim(requestCtx)
 }
 
 // trim frees a large request at once, because its cookies and its form are parsed before authentication, and a client
@@ -193,18 +207,9 @@ func errorForUnreadable(err error) error {
 // recoverPanic keeps a panic in a handler from stopping the node.
 func (s *Server) recoverPanic(c fiber.Ctx) error { return panics.Catch(&s.opts.Log, "", c.Next) }
 
-// rejectAmbiguous is the middleware against request smuggling. It rejects requests that a proxy in front of this port
-// may have parsed differently than fasthttp does.
+// rejectAmbiguous is the middleware that checks that the path used for routing is the path that was sent. Otherwise, a
+// target such as /keys#x could bypass a proxy's rule for /keys.
 func rejectAmbiguous(c fiber.Ctx) error {
-	// The data port does the same validation. Here it also keeps a client from forging the proxy's user header by
-	// sending it as a trailer, which fasthttp returns as if it were a header. See TestTrailerCannotNameAUser.
-	if err := server.Validate(&c.Request().Header); err != nil {
-		c.Response().SetConnectionClose() // it is unclear where the next request begins
-		return withStatus(fiber.StatusBadRequest, err)
-	}
-
-	// Check that the path used for routing is the path that was sent. For example, fasthttp mistakes the target
-	// //a/keys?:// for an absolute URL with the path /keys, which would bypass a proxy's rule for /keys.
 	sentPath, _, _ := strings.Cut(c.OriginalURL(), "?")
 	if sentPath != c.Path() {
 		return fiber.NewError(fiber.StatusBadRequest, "the request target must be a path with an optional query")

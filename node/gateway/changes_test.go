@@ -1,6 +1,8 @@
 package gateway_test
 
 import (
+	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -97,4 +99,39 @@ func TestMiddlewareReadsResponseThatBreaksOff(t *testing.T) {
 		w.Write(make([]byte, 100_000))
 	})
 	n.Get("/reads/x").CheckProblem(t, 502, "upstream-failed")
+}
+
+// This is the middleware Stamp of docs/guides/middleware.md.
+func TestSetReplacesAllHeadersOfTheClient(t *testing.T) {
+	t.Parallel()
+
+	n, upstream := start(t, gateway.Middleware{"stamp": func(c fiber.Ctx) error {
+		c.Request().Header.Set("X-Stamp", "mine")
+		return c.Next()
+	}}, "")
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, strings.Join(r.Header.Values("X-Stamp"), ", "))
+	})
+
+	const request = "GET /stamp/a HTTP/1.1\r\nHost: a\r\nX-Stamp: first\r\nx-stamp: forged\r\n\r\n"
+	if got := harness.RequestRaw(t, n.Addr, request).Body; got != "mine" {
+		t.Errorf("the upstream got X-Stamp: %s, want only mine", got)
+	}
+}
+
+func TestUploadOfUnknownLengthPassesMiddleware(t *testing.T) {
+	t.Parallel()
+
+	n, upstream := start(t, gateway.Middleware{"next": fiber.Ctx.Next}, "")
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		w.Write(body)
+	})
+
+	body := strings.Repeat("x", 100_000)
+	request := "POST /next/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n" +
+		fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(body), body)
+	if got := harness.RequestRaw(t, n.Addr, request); got.Status != 200 || got.Body != body {
+		t.Errorf("got %d and %.100s, want 200 and the upload", got.Status, got.Body)
+	}
 }

@@ -53,7 +53,6 @@ func TestSlowRequestsTimeOut(t *testing.T) {
 	}{
 		{name: "an unfinished header", request: get + "X-Never: ends", wantCause: setting},
 		{name: "a header that never ends", request: get + "X-Never: ends", more: "x", wantCause: setting},
-		{name: "a header whose lines end in LF", request: "GET /x HTTP/1.1\nHost: a\n\n", wantCause: setting},
 		{name: "half a body", request: post + "Content-Length: 10\r\n\r\nhalf", wantCause: setting},
 		{name: "an unfinished chunked body", request: chunked + "5\r\nxxxxx\r\n", wantCause: minimumRate},
 		{name: "a chunked body that never ends", request: chunked, more: "1\r\nx\r\n", wantCause: minimumRate},

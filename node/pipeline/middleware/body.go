@@ -52,6 +52,10 @@ func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
+// Close does nothing. Without this method, Fiber would wrap a body of unknown length in a reader of its own, which
+// looks as if a middleware had replaced the body. See TestUploadOfUnknownLengthPassesMiddleware.
+func (*clientBody) Close() error { return nil }
+
 // readOnce reads the whole body on its first call. Later calls return the same result.
 func (b *clientBody) readOnce() error {
 	if !b.isRead {
@@ -115,6 +119,10 @@ type upstreamBody struct {
 	source  io.ReadCloser         // nil after Close
 	reserve func(bytes int) error // reserves memory for a Read; nil once the middleware has returned
 	err     error                 // why the middleware could not read the whole body
+
+	size     int // the Content-Length, or -1 if it is unknown
+	read     int // bytes so far
+	reserved int // bytes so far
 }
 
 // Read implements [io.Reader].
@@ -125,14 +133,25 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 	if b.source == nil {
 		return 0, errRequestEnded
 	}
+
+	// Fiber's etag, cache and idempotency allocate a buffer for the whole Content-Length at once. So count p before
+	// waiting for a slow upstream to fill it.
+	if b.reserve != nil && b.err == nil {
+		b.err = b.reserveUpTo(min(b.read+len(p), b.size))
+	}
+	if b.err != nil {
+		return 0, errIncompleteResponse
+	}
+
 	n, err := b.source.Read(p)
+	b.read += n
 
 	// If a read fails, fasthttp uses the error's text as the body. Record the failure in b.err, so that the client gets
 	// an error response, and not that text with the upstream's status.
-	if b.reserve != nil && b.err == nil {
+	if b.reserve != nil {
 		switch {
 		case err == nil, errors.Is(err, io.EOF):
-			b.err = b.reserve(n)
+			b.err = b.reserveUpTo(b.read)
 		case errors.Is(err, context.Canceled):
 			b.err = err
 		default:
@@ -144,6 +163,17 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 		return 0, errIncompleteResponse
 	}
 	return n, err
+}
+
+// reserveUpTo raises the body's reservation to a total number of bytes.
+func (b *upstreamBody) reserveUpTo(total int) error {
+	if total <= b.reserved {
+		return nil
+	}
+
+	missing := total - b.reserved
+	b.reserved = total
+	return b.reserve(missing)
 }
 
 // unwrap stops memory accounting and returns the underlying stream. It is called once the middleware has returned.

@@ -23,7 +23,8 @@ func (call *Call) exposeResponse() {
 		body := &call.responseBody
 		body.reserve = call.req.Gateway.ReserveResponse
 		body.source = from.BodyStream().(io.ReadCloser)
-		to.SetBodyStream(body, streamSize(from))
+		body.size = streamSize(from)
+		to.SetBodyStream(body, body.size)
 	case call.req.HasCache:
 		to.SetBody(from.Body()) // makes a copy, because other requests share the stored response
 	default:

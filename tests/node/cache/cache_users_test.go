@@ -147,7 +147,7 @@ routes:
 	expect("/page", "shop of ann", false, "X-Name", "ann")
 	expect("/page", "shop of bob", false, "X-Name", "bob")
 	expect("/page", "shop of ann", true, "X-Name", "ann")
-	expect("/page", "shop of bob, shop of ann", false, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
+	expect("/page", "shop of bob", true, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
 	// Here, the middleware changes nothing.
 	expect("/listed", "shop of ann", false, "X-Name", "ann", "X-Shop", "shop of ann")
 	expect("/listed", "shop of bob", false, "X-Name", "bob", "X-Shop", "shop of bob")

@@ -211,6 +211,7 @@ func budgetRows() []row {
 		unread("upload with buffer_requests", upload("/buffer/")),
 		unread("upload that a middleware returns", upload("/echo/")),
 		unread("response that a middleware has read", request{target: "/etag/", reply: download}),
+		unread("response that a middleware waits for", request{target: "/etag/", reply: reply{Body: 900_000, Hangs: true}}),
 		{
 			name:   "long path behind a middleware",
 			last:   request{target: "/etag/" + strings.Repeat("!", 15_000), reply: reply{Hangs: true}},

@@ -18,7 +18,7 @@ import (
 type reply struct {
 	Body   int  `json:",omitempty"` // its size in bytes
 	Events bool `json:",omitempty"` // the body is an event stream that never ends
-	Hangs  bool `json:",omitempty"` // there is no final response
+	Hangs  bool `json:",omitempty"` // there is no final response or, with Body, only its header
 
 	Short int   `json:",omitempty"` // how many short fields the response has
 	Long  int   `json:",omitempty"` // the size of one more field after them
@@ -82,6 +82,10 @@ func respond(w http.ResponseWriter, r *http.Request) {
 	}
 
 	switch {
+	case want.Hangs && want.Body > 0:
+		h.Set("Content-Length", strconv.Itoa(want.Body))
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
 	case want.Hangs, r.URL.Path == "/v1/traces":
 		<-r.Context().Done()
 	case want.Events:

@@ -68,6 +68,8 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("a user in Host", 400, "bad-request", "GET /open/x HTTP/1.1\r\nHost: u:p@a\r\n\r\n")
 	f("a path in Host", 400, "bad-request", "GET /open/x HTTP/1.1\r\nHost: a/b\r\n\r\n")
 	f("a URL for another host", 400, "bad-request", "GET http://evil.example/open/x HTTP/1.1\r\nHost: a\r\n\r\n")
+	f("a URL without Host", 400, "bad-request", "GET http://evil.example/open/x HTTP/1.0\r\n\r\n")
+	f("two content types", 400, "bad-request", getStart+"Content-Type: text/plain\r\nContent-Type: text/xml\r\n\r\n")
 	f("a host in the path", 400, "bad-request", "GET //evil.example/open/x HTTP/1.0\r\n\r\n")
 	f("an asterisk", 400, "bad-request", "GET * HTTP/1.1\r\nHost: a\r\n\r\n")
 	f("a bracket in Host", 400, "bad-request", "GET /open/x HTTP/1.1\r\nHost: a<b\r\n\r\n")
@@ -77,6 +79,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("a folded line", 400, "bad-request", getStart+"X-Long: one\r\n two\r\n\r\n")
 	f("a folded first line", 400, "bad-request", "GET /open/x HTTP/1.1\r\n Host: a\r\n\r\n")
 	f("a line that ends in LF", 400, "bad-request", getStart+"X-Bare: 1\nX-Next: 2\r\n\r\n")
+	f("all lines end in LF", 400, "bad-request", "GET /open/x HTTP/1.1\nHost: a\n\n")
 	f("a CR in a value", 400, "bad-request", getStart+"X-Bad: a\rb\r\n\r\n")
 	f("a NUL in a value", 400, "bad-request", getStart+"X-Bad: a\x00b\r\n\r\n")
 	f("a space in a name", 400, "bad-request", getStart+"X Bad: 1\r\n\r\n")
@@ -88,6 +91,20 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("an invalid version", 400, "bad-request", "GET /open/x HTTP/9\r\nHost: a\r\n\r\n")
 	f("HTTP/2.0 in text", 505, "http-version", "GET /open/x HTTP/2.0\r\nHost: a\r\n\r\n")
 	f("HTTP/1.2", 505, "http-version", "GET /open/x HTTP/1.2\r\nHost: a\r\n\r\n")
+}
+
+// Chunk extensions are not part of the body, so max_body_bytes does not count them.
+func TestChunkExtensionsAreLimited(t *testing.T) {
+	t.Parallel()
+
+	upload := func(chunks, extensionBytes int) string {
+		chunk := "1;" + strings.Repeat("e", extensionBytes) + "\r\nx\r\n"
+		return postStart + "Transfer-Encoding: chunked\r\n\r\n" + strings.Repeat(chunk, chunks) + "0\r\n\r\n"
+	}
+
+	f := rejectedRequests(t)
+	f("one long extension", 400, "bad-request", upload(1, 20_000))
+	f("many short extensions", 400, "bad-request", upload(100, 200))
 }
 
 // Some servers read these paths as /admin/x. They must not reach the upstream through the open route.
