@@ -263,7 +263,6 @@ var ownTag = regexp.MustCompile(`(?:W/)?("[^"]*)\+(?:gzip|zstd)"`)
 func restoreTags(h *fasthttp.RequestHeader, name string) string {
 	sent := joinLines(h, name)
 	if strings.Contains(sent, "+") {
-		h.Del(name)
 		h.Set(name, ownTag.ReplaceAllString(sent, `$1"`))
 	}
 	return sent

@@ -175,7 +175,7 @@ func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, value
 		if !applies(f.Name) {
 			continue
 		}
-		h.Del(f.Name) // Set alone would keep duplicates
+		h.Del(f.Name) // also if the new value is incomplete
 		if value, isComplete := f.Value.Expand(values); isComplete {
 			h.Set(f.Name, value)
 		}

@@ -253,7 +253,7 @@ func (s *Service) parseAnswer(response *fasthttp.Response) (Answer, error) {
 	for _, name := range s.config.UpstreamHeaders {
 		answer.Headers = append(answer.Headers, proxy.Header{Name: name, Value: joinValues(h.PeekAll(name))})
 	}
-	for _, cookie := range h.Cookies() { // PeekAll would join all Set-Cookie values into one
+	for _, cookie := range h.Cookies() {
 		answer.Cookies = append(answer.Cookies, string(cookie))
 	}
 

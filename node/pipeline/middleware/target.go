@@ -22,8 +22,8 @@ var (
 		"use rewrite of the route instead, which can read a header that the middleware sets")
 )
 
-// writeURI fills uri with the URL that the client used. It sets each part separately instead of parsing the URL,
-// because fasthttp's parser would take part of a request target like //a//b?:// for the host.
+// writeURI fills uri with the URL that the client used. It sets each part separately, because a second parser could
+// split the URL differently than the gateway has.
 func (req *Request) writeURI(uri *fasthttp.URI) {
 	uri.SetScheme(req.Client.Scheme)
 	uri.SetHost(req.Client.Authority())
