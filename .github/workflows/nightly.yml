@@ -55,6 +55,24 @@ jobs:
           sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
       - run: make test-redis
 
+  # What people get who have a newer Go, or run `go get -u` in a module with their own middleware. A failure is a warning
+  # for the next upgrade, so this job does not run for the tag of a release.
+  newest:
+    if: github.event_name != 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with: {go-version: stable, check-latest: true}
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with: {node-version: "24"}
+      - run: sudo .ci/install
+      - name: Allow tests to create networks
+        run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
+      - run: go get -u ./cmd/gateway && go mod tidy
+      - run: make test
+
   fuzz:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04

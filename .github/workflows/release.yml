@@ -23,14 +23,18 @@ jobs:
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - name: Check that the tag is the newest version in the changelog
         run: test "$(awk '/^## / { print "v" $2; exit }' CHANGELOG.md)" = "$GITHUB_REF_NAME"
+      - name: Check the Go that builds the archives and the image
+        run: make vuln
       - run: make release
       - name: Publish the image for two architectures
         run: |
           echo "$GH_TOKEN" | docker login ghcr.io -u "$GITHUB_ACTOR" --password-stdin
           docker buildx create --use
           version=${GITHUB_REF_NAME#v}
+          go_version=$(go env GOVERSION)  # the tag golang:1.26-alpine can lag behind a security release
           docker buildx build -f deploy/Dockerfile --target gateway --platform linux/amd64,linux/arm64 \
             --build-arg VERSION="$version" --build-arg COMMIT="${GITHUB_SHA::12}" \
+            --build-arg GO_IMAGE="golang:${go_version#go}-alpine" \
             --sbom=true --provenance=true --push -t "ghcr.io/${GITHUB_REPOSITORY,,}:$version" .
         env: {GH_TOKEN: "${{ github.token }}"}
       - name: Publish the archives, the Helm chart and the checksums
