@@ -12,6 +12,7 @@ import (
 // left, and adds some.
 type lease struct {
 	tokens    tokens  // the tokens that are left
+	interval  debt    // the debt of each of them; the limit may have changed since
 	used      tokens  // the tokens that requests have used since the last renewal began
 	counted   debt    // the size of the lease as Redis has recorded it
 	expiresAt instant // when the remaining tokens expire, which is leaseTime after the last renewal
@@ -47,6 +48,7 @@ func (l *lease) add(n tokens, interval debt) (excess tokens) {
 	room := max(tokens(l.counted/interval)-l.tokens, 0)
 	added := min(n, room)
 	l.tokens += added
+	l.interval = interval
 	return n - added
 }
 
