@@ -56,7 +56,7 @@ func (s *Set) refund(c *counter, r *limiter.Reservation, v view) (report *call) 
 
 	// Until Redis knows of the refund, other nodes reject the requests that need its tokens, and tell their clients to
 	// come back next month. But Redis need not know of a refund that only cancels unreported usage.
-	isUrgent := r.Limit.Strict || c.unreported < 0
+	isUrgent := r.Limit.IsStrict() || c.unreported < 0
 	if isUrgent && !v.Local {
 		return startReport(v, c)
 	}

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -107,6 +108,33 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 	return p, decision
 }
 
+// RejectIfFull returns the rejection that [Set.Acquire] would take from the deny cache, if there is one. It takes no
+// permit, and does not call Redis.
+func (s *Set) RejectIfFull(b limiter.Bucket) (_ limiter.Decision, isRejected bool) {
+	limit := b.Limit
+	key := s.keyOf(b)
+
+	s.mu.Lock()
+	sem := cmp.Or(s.active[key], s.idle[key])
+	hasSameNumber := sem != nil && sem.limit.Capacity == limit.Capacity
+	isFull := hasSameNumber && sem.isKnownToReject(sem.queueRoom(limit.Wait), time.Now())
+	s.mu.Unlock()
+
+	if !isFull || limit.Shadow {
+		return limiter.Decision{}, false
+	}
+
+	decision := limiter.Decision{Source: limiter.SourceDeny, Limit: limit, RetryAfter: limiter.DefaultRetry}
+	s.limiter.CountCheck(decision.Source, decision.Took)
+	s.limiter.Count(limit, decision.Allowed, decision.Source)
+	return decision, true
+}
+
+// isKnownToReject implements the deny cache: Redis has just rejected a request, and the queue has no room for another.
+func (sem *semaphore) isKnownToReject(queueRoom int, now time.Time) bool {
+	return now.Before(sem.fullUntil) && sem.waiting >= queueRoom
+}
+
 // try makes one attempt to get a permit. If isLast is true and Redis rejects the request, the node caches the
 // rejection. try also returns the permit's state, which is released after a rejection. The caller must not read p.state
 // itself, because that needs the lock.
@@ -134,8 +162,7 @@ func (s *Set) try(ctx context.Context, b limiter.Bucket, maxWait time.Duration, 
 	case v.Local:
 		s.decideLocallyLocked(p, queueRoom, v)
 
-	case now.Before(sem.fullUntil) && sem.waiting >= queueRoom:
-		// Redis has just rejected a request, and the queue has no room for this one either.
+	case sem.isKnownToReject(queueRoom, now):
 		p.source = limiter.SourceDeny
 		s.releaseLocked(p)
 

@@ -46,6 +46,16 @@ func (r PlanRule) Requirement() auth.Requirement {
 // limits ignore them.
 func (l *RateLimit) IsUnlimitedFor(plan string) bool { return l.ByPlan[plan] == check.Unlimited(plan) }
 
+// IsStrictFor reports whether the limit asks Redis for every request of a plan in ByPlan.
+func (l *RateLimit) IsStrictFor(plan string) bool {
+	if l.IsUnlimitedFor(plan) && l.Quota == 0 {
+		return false
+	}
+
+	limit := l.ForPlan(plan).Limit("")
+	return limit.IsStrict()
+}
+
 // ForPlan returns the limit as it applies to the callers of a plan. ByPlan must have a number for that plan.
 func (l *RateLimit) ForPlan(plan string) *RateLimit {
 	number := l.ByPlan[plan]

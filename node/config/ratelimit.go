@@ -70,7 +70,7 @@ type RateLimit struct {
 	WaitMS int `yaml:"wait_ms" is:"runtime"`
 	// Name identifies the limit. Limits with the same name share their buckets.
 	Name        string `yaml:"name"`
-	Strict      bool   `yaml:"strict"`            // ask Redis for every request
+	Strict      *bool  `yaml:"strict"`            // ask Redis for every request; nil: only if the limit is small
 	Shadow      bool   `yaml:"shadow" is:"grant"` // only count what would be rejected
 	OnRedisDown string `yaml:"on_redis_down"`     // share (default), closed or open
 }
@@ -112,11 +112,12 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		Name:        cmp.Or(l.Name, l.defaultName()),
 		Scope:       l.KeyBy.Scope(),
 		CostFrom:    l.CostFrom,
-		Strict:      l.Strict,
 		Shadow:      l.Shadow,
 		OnRedisDown: l.OnRedisDown,
 		Wait:        time.Duration(l.WaitMS) * time.Millisecond,
 
+		Strict:         l.Strict != nil && *l.Strict,
+		StrictIfSmall:  l.Strict == nil,
 		IsCostMeasured: l.CostFrom == "bytes" || l.CostFrom == "ms",
 	}
 

@@ -122,7 +122,7 @@ func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
 // The second node learns only from Redis that the quota is used up, after it has checked the rate.
 func TestRateIsNotChargedForWhatAQuotaRejects(t *testing.T) {
 	t.Parallel()
-	for _, rate := range []string{"rate: 10, per: hour", "rate: 10, per: hour, strict: true"} {
+	for _, rate := range []string{"rate: 10, per: hour", "rate: 10, per: hour, strict: false"} {
 		inBubble(t, nil, func(b *bubble) {
 			b.withRedis()
 			nodes := []*gateway{

@@ -14,7 +14,7 @@ func TestOutageUsesNoQuota(t *testing.T) {
 	t.Parallel()
 	const clients, failuresEach = 6, 25
 	// The last quota uses write-behind.
-	for _, limit := range []string{"quota: 100, strict: true", "quota: 100", "quota: 100000"} {
+	for _, limit := range []string{"quota: 100", "quota: 100, strict: false", "quota: 1000000"} {
 		t.Run(limit, func(t *testing.T) {
 			config := harness.Config{
 				Redis:  harness.StartRedis(t).Addr,

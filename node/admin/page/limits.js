@@ -71,13 +71,21 @@ export function describeUnit({ kind, per, unit = "requests", key_by: keyBy }) {
   return `${unit} ${period} ${scope}`;
 }
 
+/** Says for whom a limit is strict, as in "strict except for pro". The result is empty if it is strict for nobody. */
+function describeStrictness({ strict = false, strict_by_plan: byPlan = {} }) {
+  const exceptions = Object.keys(byPlan).filter((plan) => byPlan[plan] !== strict);
+  if (exceptions.length === 0) return strict ? "strict" : "";
+  return `${strict ? "strict except for" : "strict only for"} ${exceptions.join(" and ")}`;
+}
+
 /** Describes a limit, as in "50 requests a month per org (calls, varies by plan)". */
 export function describeLimit(limit) {
   const remarks = [];
   if (limit.name) remarks.push(limit.name);
   if (limit.rate && limit.burst !== limit.rate) remarks.push(`burst ${count(limit.burst)}`);
   if (limit.by_plan) remarks.push("varies by plan");
-  if (limit.strict) remarks.push("strict");
+  const strictness = describeStrictness(limit);
+  if (strictness) remarks.push(strictness);
   if (limit.shadow) remarks.push("shadow, denies nothing");
 
   const allowance = `${formatNumber(numberFor(limit))} ${describeUnit(limit)}`;

@@ -97,12 +97,14 @@ type Limit struct {
 	Per    string `json:"per"`   // second, minute, hour, day, week or month
 	Burst  int    `json:"burst"` // the burst, quota or concurrency; 0 for an unlimited quota
 	Shadow bool   `json:"shadow,omitempty"`
-	Strict bool   `json:"strict,omitempty"`
+	Strict bool   `json:"strict,omitempty"` // for callers with the limit's own number
 
 	Unit       string `json:"unit"` // what it counts, see [config.RateLimit.Counted]
 	NumberFrom string `json:"number_from,omitempty"`
 	// ByPlan has the rate, quota or concurrency of each plan in by_plan, or 0 if the plan is unlimited.
 	ByPlan map[string]int `json:"by_plan,omitempty"`
+	// StrictByPlan says for each plan in by_plan whether the limit is strict for its callers.
+	StrictByPlan map[string]bool `json:"strict_by_plan,omitempty"`
 
 	// PlanIDs has the ID for each plan in by_plan whose callers have buckets of their own.
 	PlanIDs map[string]string `json:"plan_ids,omitempty"`
@@ -210,14 +212,16 @@ func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 			Per:     cmp.Or(l.Config.Per, "second"),
 			Burst:   l.Capacity,
 			Shadow:  l.Shadow,
-			Strict:  l.Strict,
+			Strict:  l.IsStrict(),
 			PlanIDs: l.PlanIDs(),
 
-			Unit:       l.Config.Counted(),
-			NumberFrom: l.Config.NumberFrom,
-			ByPlan:     maps.Clone(l.Config.ByPlan),
+			Unit:         l.Config.Counted(),
+			NumberFrom:   l.Config.NumberFrom,
+			ByPlan:       maps.Clone(l.Config.ByPlan),
+			StrictByPlan: map[string]bool{},
 		}
 		for plan := range l.Config.ByPlan {
+			views[i].StrictByPlan[plan] = l.Config.IsStrictFor(plan)
 			if l.Config.IsUnlimitedFor(plan) {
 				views[i].ByPlan[plan] = 0
 			}
