@@ -22,8 +22,8 @@ func (c *cluster) limitRoutes() []string {
 	const route = `path: /%s, %s, rate_limit: {name: %[1]s, key_by: "header:X-Caller", %[3]s}`
 	const respond = `respond: {body: "0"}`
 	return []string{
-		fmt.Sprintf(route, "quota", respond, fmt.Sprintf("quota: %d, per: day", tokens)),
-		fmt.Sprintf(route, "rate", respond, fmt.Sprint("rate: 1, per: day, burst: ", tokens)),
+		fmt.Sprintf(route, "quota", respond, fmt.Sprintf("quota: %d, per: day, strict: false", tokens)),
+		fmt.Sprintf(route, "rate", respond, fmt.Sprint("rate: 1, per: day, strict: false, burst: ", tokens)),
 		fmt.Sprintf(route, "permits", fmt.Sprintf("upstream: %q", c.upstream), fmt.Sprint("concurrency: ", permits)),
 	}
 }

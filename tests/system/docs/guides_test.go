@@ -24,7 +24,8 @@ const (
 func TestGuides(t *testing.T) {
 	t.Parallel()
 	binaries := filepath.Dir(harness.RequireRelease(t))
-	harness.Require(t, "commands of the guides", "unshare", "ip", "ss", "bash", "curl", "jq", "openssl", "redis-server")
+	harness.Require(t, "commands of the guides",
+		"unshare", "ip", "ss", "bash", "curl", "jq", "openssl", "redis-server", "haproxy")
 	for page, text := range pages(t) {
 		if !strings.Contains(text, "```sh\n") {
 			continue

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -36,10 +37,24 @@ func billProducts() []product {
 		{name: "a third of the replies are lost", relays: true, run: exactBills(faultyNetwork(harness.MidReply, .33))},
 	}
 
+	strict := []product{
+		{name: "each node crashes", run: billsAfterCrashes},
+		{name: "a Sentinel failover", sentinels: true, run: exactBills(killMaster)},
+		{name: "a third of the replies are lost", relays: true, run: exactBills(faultyNetwork(harness.MidReply, .33))},
+	}
+
+	return slices.Concat(
+		withQuota(list, "bills: ", "quota: 100000, per: month, strict: false"),
+		withQuota(strict, "strict bills: ", "quota: 100000, per: month"),
+	)
+}
+
+// withQuota gives each experiment the quota, and a prefix for its name.
+func withQuota(list []product, prefix, quota string) []product {
 	for i := range list {
-		list[i].name = "bills: " + list[i].name
+		list[i].name = prefix + list[i].name
 		list[i].load = fmt.Sprintf("100,000 per month, %d/s", billRate)
-		list[i].routes = []string{limitRoute("quota", "quota: 100000, per: month")}
+		list[i].routes = []string{limitRoute("quota", quota)}
 	}
 	return list
 }

@@ -72,7 +72,7 @@ func (p *products) loseRedis(path string) {
 // outageProducts measure what callers get while no node reaches Redis.
 func outageProducts() []product {
 	const quota, allowance = 600, 600 * 5 / 100
-	monthly := limitRoute("quota", "quota: 600, per: month")
+	monthly := limitRoute("quota", "quota: 600, per: month, strict: false")
 	return []product{
 		{
 			name:   "a used-up quota, a rolling restart, then Redis is killed",
@@ -130,8 +130,11 @@ func outageProducts() []product {
 			load: "4/s, or with pauses of 4 to 42 s",
 			run:  stickyCallers,
 			routes: []string{
-				monthly, limitRoute("rate", "rate: 600, per: minute"), limitRoute("six", "rate: 6, per: minute"),
-				limitRoute("hourly", "rate: 60, per: hour"), limitRoute("permits", "concurrency: 6"),
+				monthly,
+				limitRoute("rate", "rate: 600, per: minute, strict: false"),
+				limitRoute("six", "rate: 6, per: minute"),
+				limitRoute("hourly", "rate: 60, per: hour"),
+				limitRoute("permits", "concurrency: 6"),
 			},
 		},
 	}

@@ -169,7 +169,7 @@ func (p *products) stream() (end chan struct{}, most *atomic.Int64) {
 const quotaSize, quotaLoad = 10_000, 1500
 
 func quotaProducts() []product {
-	const route = `path: "/quota", rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month}]`
+	const route = `path: "/quota", rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month, strict: false}]`
 	lossOf := func(name string, lose func(*products)) product {
 		return product{
 			name:   "quota, " + name,

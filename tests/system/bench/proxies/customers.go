@@ -9,6 +9,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -17,29 +18,40 @@ import (
 )
 
 const (
-	sellingGuide = "docs/guides/sell-an-api.md"
-	nameSelling  = "gateway, selling an API"
-	adminToken   = "an-admin-token-that-only-benchmarks-use"
+	sellingGuide  = "docs/guides/sell-an-api.md"
+	nameSelling   = "gateway, selling an API"
+	nameNotStrict = "gateway, selling an API with `strict: false`"
+	adminToken    = "an-admin-token-that-only-benchmarks-use"
 )
 
 // customerScenarios returns the scenario that compares the file of sellingGuide with plain proxying. Each customer has
 // a stored API key, and sends about one request per second.
 func customerScenarios(tb testing.TB, env *benchenv.Env) []scenario {
-	api := startPaidAPI(tb, env)
+	config := sellingConfig(tb)
+	notStrict := strings.ReplaceAll(config, "{name: ", "{strict: false, name: ")
+	apis := map[string]*paidAPI{
+		nameSelling:   startPaidAPI(tb, env, "default", config),
+		nameNotStrict: startPaidAPI(tb, env, "not-strict", notStrict),
+	}
 
 	customers := manyUsers
 	if *quick {
 		customers = 100
 	}
-	var keys []string
-	for i := range customers {
-		keys = append(keys, api.addCustomer(fmt.Sprint("customer-", i)))
+	for _, api := range apis {
+		for i := range customers {
+			api.addCustomer(fmt.Sprint("customer-", i))
+		}
 	}
 
 	measure := func(p proxy) []float64 {
 		path := "/route/0/orders"
-		if p.name == nameSelling {
+		keys := apis[nameSelling].keys // the plain proxy only forwards them
+
+		api, isSelling := apis[p.name]
+		if isSelling {
 			path = "/api/orders"
+			keys = api.keys
 		}
 
 		var request []byte
@@ -54,11 +66,11 @@ func customerScenarios(tb testing.TB, env *benchenv.Env) []scenario {
 			},
 		}
 
-		// Usage is written behind, so only a load that is already running causes all the work of its requests.
+		// With write-behind, only a load that is already running causes all the work of its requests.
 		warmUp := load.Run(tb)
 		values, requests := measureWithRedis(tb, env, p.Proxy, load)
 
-		if p.name == nameSelling {
+		if isSelling {
 			api.checkBilled(warmUp.Requests + requests)
 		}
 		return values
@@ -69,7 +81,10 @@ func customerScenarios(tb testing.TB, env *benchenv.Env) []scenario {
 		metrics: metricsWithRedis,
 		proxies: slices.Concat(
 			startBareGateway(env, nil, "http://"+env.Upstream),
-			[]proxy{{name: nameSelling, Proxy: api.gateway}},
+			[]proxy{
+				{name: nameSelling, Proxy: apis[nameSelling].gateway},
+				{name: nameNotStrict, Proxy: apis[nameNotStrict].gateway},
+			},
 		),
 		rounds:  3,
 		measure: measure,
@@ -81,10 +96,12 @@ type paidAPI struct {
 	tb        testing.TB
 	gateway   *benchenv.Proxy
 	adminAddr string
-	served    int // requests so far
+	keys      []string // one for each customer
+	served    int      // requests so far
 }
 
-func startPaidAPI(tb testing.TB, env *benchenv.Env) *paidAPI {
+// sellingConfig returns the file of sellingGuide.
+func sellingConfig(tb testing.TB) string {
 	guide, err := os.ReadFile(sellingGuide)
 	if err != nil {
 		tb.Fatal(err)
@@ -93,7 +110,13 @@ func startPaidAPI(tb testing.TB, env *benchenv.Env) *paidAPI {
 	if block == nil {
 		tb.Fatalf("%s has no YAML block", sellingGuide)
 	}
-	file := env.File("sell-an-api.yaml", harness.QuotasAtNoon(string(block[1])))
+	return harness.QuotasAtNoon(string(block[1]))
+}
+
+// startPaidAPI starts a gateway whose keys in Redis begin with name.
+func startPaidAPI(tb testing.TB, env *benchenv.Env, name, config string) *paidAPI {
+	config = strings.Replace(config, "redis: {", "redis: {key_prefix: "+name+", ", 1)
+	file := env.File("sell-an-api-"+name+".yaml", config)
 
 	ports := testutil.Ports(tb, 2)
 	api := &paidAPI{tb: tb, adminAddr: testutil.Loopback(ports[1])}
@@ -120,8 +143,8 @@ func (a *paidAPI) admin(method, path, body string) harness.Response {
 	return harness.Request(a.tb, method, "http://"+a.adminAddr+path, body, "Authorization", "Bearer "+adminToken)
 }
 
-// addCustomer returns the API key of a new customer with the plan pro.
-func (a *paidAPI) addCustomer(name string) string {
+// addCustomer adds an API key with the plan pro.
+func (a *paidAPI) addCustomer(name string) {
 	body := fmt.Sprintf(`{"name": %q, "claims": {"org": %[1]q, "plan": "pro"}}`, name)
 	resp := a.admin(http.MethodPost, "/keys", body)
 
@@ -130,7 +153,7 @@ func (a *paidAPI) addCustomer(name string) string {
 	if resp.Status != http.StatusCreated {
 		a.tb.Fatalf("cannot add a key: status %d, %s", resp.Status, resp.Body)
 	}
-	return added.Key
+	a.keys = append(a.keys, added.Key)
 }
 
 // checkBilled fails unless the bills grow by this number of requests. A gateway that does not count would be cheaper.
