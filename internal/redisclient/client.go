@@ -212,7 +212,10 @@ func connect(
 		cluster.ClusterStateReloadInterval = clusterReload
 		cluster.MinRetryBackoff = time.Millisecond
 		cluster.MaxRetryBackoff = 2 * time.Millisecond
-		return redis.NewClusterClient(cluster)
+
+		client := redis.NewClusterClient(cluster)
+		client.OnNewNode(func(server *redis.Client) { server.AddHook(preferSlots{}) })
+		return client
 
 	default:
 		return redis.NewClient(options.Simple())

@@ -367,3 +367,33 @@ func waitForReplica(t *testing.T, server *harness.Redis, key string) {
 		return err == nil && n > 0
 	})
 }
+
+// Calls for all shards travel in one batch, such as the usage that a stopping node reports.
+func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
+	t.Parallel()
+	requireRedisSetting(t, "Redis Cluster", "cluster-port")
+
+	servers := harness.StartRedisCluster(t, 3, "--cluster-require-full-coverage", "no", "--cluster-node-timeout", "3000")
+	healthy := servers[0]
+	servers[2].Stop()
+	testutil.Eventually(t, "the cluster has given up on its last master", func() bool {
+		info := healthy.Client.ClusterInfo(t.Context()).Val()
+		return strings.Contains(info, "cluster_slots_fail:5462") && strings.Contains(info, "cluster_state:ok")
+	})
+
+	config := redisclient.DefaultConfig()
+	config.Mode = redisclient.ModeCluster
+	config.Addrs = []string{healthy.Addr}
+	config.TimeoutMS = noTimeout
+
+	onFailed := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "a"})
+	onHealthy := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "b"})
+	redisclient.SendOnce(t.Context(), newRedisClient(t, config), []redisclient.Call{onFailed, onHealthy})
+
+	if err := onHealthy.Err(); err != nil {
+		t.Errorf("the call for a healthy master has failed: %v", err)
+	}
+	if err := onFailed.Err(); !redisclient.WasNotExecuted(err) {
+		t.Errorf("the call for the failed master got %v, want an error which says that it has not run", err)
+	}
+}
