@@ -12,6 +12,12 @@ import (
 // proxyHeaderSize is large enough for most PROXY protocol headers.
 const proxyHeaderSize = 256
 
+//nolint:gochecknoinits // the library has only this variable, which must not change while it parses
+func init() {
+	// nginx sends an IPv4 address in a TCP6 line if the two addresses have different families.
+	proxyproto.V1AcceptIPv4InTCP6 = true
+}
+
 // proxiedConn is a connection from a load balancer. It can begin with a PROXY protocol header, which contains the
 // address of the client.
 type proxiedConn struct {

@@ -74,6 +74,7 @@ func TestProxyProtocol(t *testing.T) {
 	f(unknown, "127.0.0.1")
 	f(version2+"\x20\x00\x00\x00", "127.0.0.1")                             // LOCAL
 	f(version2+"\x21\x31\x00\xd8"+strings.Repeat("\x00", 216), "127.0.0.1") // AF_UNIX
+	f("PROXY TCP6 2001:db8::7 192.0.2.1 4711 80\r\n", "2001:db8::7")        // as nginx sends it
 	f("PROXY TCP4 nonsense\r\n", "")
 
 	http2 := nodetest.HTTP2Client(t, nil)
