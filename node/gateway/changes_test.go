@@ -135,3 +135,13 @@ func TestUploadOfUnknownLengthPassesMiddleware(t *testing.T) {
 		t.Errorf("got %d and %.100s, want 200 and the upload", got.Status, got.Body)
 	}
 }
+
+// The cookie belongs to an upstream that is written with Fiber.
+func TestMiddlewareLeavesFlashCookieAlone(t *testing.T) {
+	t.Parallel()
+
+	n, _ := start(t, gateway.Middleware{"next": fiber.Ctx.Next}, "")
+	if got := n.Get("/next/a", "Cookie", "fiber_flash=90").Header.Get("Set-Cookie"); got != "" {
+		t.Errorf("got Set-Cookie: %s, want none", got)
+	}
+}

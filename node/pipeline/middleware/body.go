@@ -84,6 +84,8 @@ func (b *clientBody) readAll() (err error) {
 	if err != nil {
 		return err
 	}
+
+	h.SetContentLength(len(b.data)) // c.Body uses WriteTo only if the length is known
 	return b.call.reserveParsed(parsedFormSize(h, b.data))
 }
 
@@ -121,8 +123,8 @@ type upstreamBody struct {
 	err     error                 // why the middleware could not read the whole body
 
 	size     int // the Content-Length, or -1 if it is unknown
-	read     int // bytes so far
-	reserved int // bytes so far
+	read     int // bytes that Read has returned
+	reserved int // bytes of memory, which can be ahead of read
 }
 
 // Read implements [io.Reader].
@@ -134,7 +136,7 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 		return 0, errRequestEnded
 	}
 
-	// Fiber's etag, cache and idempotency allocate a buffer for the whole Content-Length at once. So count p before
+	// Fiber's etag, cache and idempotency allocate up to 1 MiB of the Content-Length at once. So count p before
 	// waiting for a slow upstream to fill it.
 	if b.reserve != nil && b.err == nil {
 		b.err = b.reserveUpTo(min(b.read+len(p), b.size))

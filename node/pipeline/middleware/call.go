@@ -142,8 +142,12 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 		return call, err
 	}
 
+	handler := chain.handler
+	if isEncoded(&call.view.Request.Header) {
+		handler = chain.encodedHandler
+	}
 	err := call.catchPanic(func() error {
-		chain.handler(call.view)
+		handler(call.view)
 		return nil
 	})
 

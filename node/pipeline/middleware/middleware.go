@@ -12,6 +12,7 @@ package middleware
 import (
 	"errors"
 	"iter"
+	"math"
 	"strings"
 	"time"
 
@@ -55,8 +56,9 @@ type Chain struct {
 	Names    []string
 	Settings []any // one entry for each name, see [Set.NewSettings]
 
-	registry *Registry
-	handler  fasthttp.RequestHandler
+	registry       *Registry
+	handler        fasthttp.RequestHandler
+	encodedHandler fasthttp.RequestHandler // for requests with a Content-Encoding
 }
 
 // methods lists the methods of HTTP, and the common ones of WebDAV and CalDAV.
@@ -70,11 +72,28 @@ func Methods() iter.Seq[string] { return strings.SplitSeq(methods, " ") }
 // Chain returns the chain of the named middleware, which must all exist. settings[i] holds the decoded settings for
 // names[i].
 func (r *Registry) Chain(names []string, settings []any) *Chain {
+	// The gateway limits and counts the bodies that middleware reads, so Fiber needs no limit. But Fiber also uses its
+	// limit for decompression, which the gateway cannot count.
+	const noLimit = math.MaxInt - 1 // Fiber adds one, and takes 0 for its default
+
+	return &Chain{
+		Names:          names,
+		Settings:       settings,
+		registry:       r,
+		handler:        r.newHandler(names, settings, noLimit),
+		encodedHandler: r.newHandler(names, settings, fiber.DefaultBodyLimit),
+	}
+}
+
+// newHandler returns the handler of a Fiber app that runs the named middleware. bodyLimit is in bytes.
+func (r *Registry) newHandler(names []string, settings []any, bodyLimit int) fasthttp.RequestHandler {
 	newCtx := func(app *fiber.App) fiber.CustomCtx { return &fiberCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
 	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
-		CaseSensitive:  true,
-		StrictRouting:  true,
-		RequestMethods: strings.Fields(methods),
+		CaseSensitive:        true,
+		StrictRouting:        true,
+		RequestMethods:       strings.Fields(methods),
+		BodyLimit:            bodyLimit,
+		DisableFlashMessages: true, // their cookie belongs to the upstream
 		ErrorHandler: func(c fiber.Ctx, err error) error {
 			callOf(c).err = err // the gateway writes the error response, not Fiber
 			return nil
@@ -94,7 +113,7 @@ func (r *Registry) Chain(names []string, settings []any) *Chain {
 	next := func(c fiber.Ctx) error { return callOf(c).next(c) }
 	app.Use(next, next)
 
-	return &Chain{Names: names, Settings: settings, registry: r, handler: app.Handler()}
+	return app.Handler()
 }
 
 // unlessBlocked wraps a middleware, so that it does not run if an earlier one has set a blocked user.

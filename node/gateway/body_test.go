@@ -1,0 +1,74 @@
+package gateway_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// reportBodySize is a middleware that reads the body, and tells the client how much it has seen.
+func reportBodySize(c fiber.Ctx) error {
+	c.Set("X-Seen", strconv.Itoa(len(c.Body())))
+	return c.Next()
+}
+
+func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
+	t.Parallel()
+
+	peek := func(c fiber.Ctx) error {
+		if _, err := c.Request().BodyStream().Read(make([]byte, 512)); err != nil {
+			return err
+		}
+		return reportBodySize(c)
+	}
+	n, upstream := start(t, gateway.Middleware{"read": reportBodySize, "peek": peek}, ", max_body_bytes: 10000000")
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		size, _ := io.Copy(io.Discard, r.Body)
+		fmt.Fprint(w, size)
+	})
+
+	f := func(path string, size int) {
+		t.Helper()
+		body := strings.Repeat("x", size)
+		want := strconv.Itoa(size)
+
+		for _, framed := range []string{
+			fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, body),
+			fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", size, body),
+		} {
+			resp := harness.RequestRaw(t, n.Addr, "POST "+path+" HTTP/1.1\r\nHost: a\r\n"+framed)
+			if seen := resp.Header.Get("X-Seen"); seen != want || resp.Body != want {
+				t.Errorf("%s with %.14s: the middleware saw %s bytes, and the upstream %s; want %s",
+					path, framed, seen, resp.Body, want)
+			}
+		}
+	}
+	f("/read/a", fiber.DefaultBodyLimit+1)
+	f("/peek/a", 100_000)
+}
+
+// Once a middleware has read the raw bytes as the reference describes, c.Body decompresses them.
+func TestDecompressionByMiddlewareIsBounded(t *testing.T) {
+	t.Parallel()
+
+	n, _ := start(t, gateway.Middleware{"raw": func(c fiber.Ctx) error {
+		c.Request().Header.Del("Content-Encoding")
+		c.Request().Body()
+		c.Request().Header.Set("Content-Encoding", "gzip")
+		return c.SendString(strconv.Itoa(len(c.Body())))
+	}}, "")
+
+	bomb := fasthttp.AppendGzipBytes(nil, make([]byte, fiber.DefaultBodyLimit+1))
+	if resp := harness.Request(t, "POST", n.URL("/raw/a"), string(bomb), "Content-Encoding", "gzip"); resp.Status != 413 {
+		t.Errorf("got %d, and the middleware saw %s bytes; want 413", resp.Status, resp.Body)
+	}
+}
