@@ -27,6 +27,7 @@ type usageResponse struct {
 	Remaining *int   `json:"remaining,omitempty"`
 	ResetS    int    `json:"reset_s"`
 	Shadow    bool   `json:"shadow,omitempty"`
+	Strict    bool   `json:"strict,omitempty"` // for this caller; false if its allowance is unknown
 	Unlimited bool   `json:"unlimited,omitempty"`
 	Used      int    `json:"used"`
 	Warning   string `json:"warning,omitempty"`
@@ -205,6 +206,7 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 		Key:    found.Bucket.Key,
 		Plan:   state.Plan,
 		Shadow: found.Bucket.Limit.Shadow,
+		Strict: state.IsStrict,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
 

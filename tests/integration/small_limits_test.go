@@ -97,7 +97,10 @@ func TestAdminAPISaysForWhomALimitIsStrict(t *testing.T) {
 
 	f := func(limit string, want, wantForPro bool) {
 		t.Helper()
-		n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: user, "+limit))
+		config := callsConfig("", limit)
+		config.Routes = []string{`path: /a, upstream: "http://127.0.0.1:1", auth_required: true, rate_limit: {` + limit + `}`}
+		n := harness.Start(t, config.YAML())
+		n.Token = config.Token
 
 		var view struct {
 			Routes []struct {
@@ -119,4 +122,19 @@ func TestAdminAPISaysForWhomALimitIsStrict(t *testing.T) {
 	f("rps: 10, by_plan: {pro: unlimited}, strict: true", true, false)
 	f("quota: 10, per: day, by_plan: {pro: unlimited}", true, false)
 	f("concurrency: 1, by_plan: {pro: 2}", false, false)
+}
+
+func TestAdminAPISaysWhetherALimitIsStrictForACaller(t *testing.T) {
+	t.Parallel()
+	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: user, rps: 10"))
+
+	for override, want := range map[string]bool{`"number": 19`: true, `"number": 20`: false, `"unlimited": true`: false} {
+		administer(t, n, "POST /overrides", `{"limit": "calls", "key": "ann", "for_s": 3600, `+override+`}`)
+
+		var usage struct{ Strict bool }
+		n.AdminRequest("GET", "/limits/calls?key=ann", "").JSON(t, &usage)
+		if usage.Strict != want {
+			t.Errorf("with %s: got strict: %t, want %t", override, usage.Strict, want)
+		}
+	}
 }

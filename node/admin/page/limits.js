@@ -84,6 +84,7 @@ export function describeLimit(limit) {
   if (limit.name) remarks.push(limit.name);
   if (limit.rate && limit.burst !== limit.rate) remarks.push(`burst ${count(limit.burst)}`);
   if (limit.by_plan) remarks.push("varies by plan");
+  if (limit.number_from) remarks.push("varies by caller");
   const strictness = describeStrictness(limit);
   if (strictness) remarks.push(strictness);
   if (limit.shadow) remarks.push("shadow, denies nothing");

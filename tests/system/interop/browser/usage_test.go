@@ -19,9 +19,9 @@ func TestPageShowsCustomers(t *testing.T) {
 	n := harness.Start(t, harness.Config{
 		Token: adminToken,
 		Redis: redis.Addr,
-		More:  "plans: {default: {rps: 500}, pro: []}",
+		More:  "plans: {default: {rps: 500}, pro: [], vip: []}",
 		Routes: []string{`path: /search, respond: {}, auth_required: true, rate_limit: [` +
-			`{name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100}, strict: true}, ` +
+			`{name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100, vip: 1000000}}, ` +
 			`{name: candidate, key_by: user, rate: 30, per: day, shadow: true}]`},
 	}.YAML())
 	n.Token = adminToken
@@ -40,6 +40,7 @@ func TestPageShowsCustomers(t *testing.T) {
 	p.logIn()
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
+	p.waitFor("for whom the quota is strict", has("#routes", "strict except for vip"))
 
 	const listings = `performance.getEntriesByType("resource").filter((r) => r.name.includes("/usage?")).length`
 	if got := eval[int](p, listings); got != 0 {
