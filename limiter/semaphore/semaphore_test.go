@@ -449,3 +449,20 @@ func localDecisions(t *testing.T, registry prometheus.Gatherer) (sum float64) {
 	}
 	return sum
 }
+
+func TestRejectIfFullIgnoresTheRejectionOfALowerNumber(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newTest(t, use(fakeredis.New(t)))
+		full := limiter.Bucket{Limit: parallel("p", 1), Key: "ann"}
+		defer acquire(t.Context(), s, full).release()
+		acquire(t.Context(), s, full)
+
+		if _, isRejected := s.RejectIfFull(full); !isRejected {
+			t.Error("the limit is not known to be full")
+		}
+		if _, isRejected := s.RejectIfFull(limiter.Bucket{Limit: parallel("p", 2), Key: "ann"}); isRejected {
+			t.Error("the raised limit counts as full")
+		}
+	})
+}

@@ -66,7 +66,7 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 
 	const quota = "quota: 9, per: month"
 
-	f("rates", orders(`{key_by: user, rps: 3}, {key_by: ip, rate: 3, per: minute}`),
+	f("rates", orders(`{key_by: user, rps: 3, strict: false}, {key_by: ip, rate: 3, per: minute}`),
 		"{route%3Aorders|ip/minute:127.0.0.1}",
 		"{route%3Aorders|ip/minute:127.0.0.1}:refunded:leases",
 		"{route%3Aorders|user:ann}",

@@ -18,8 +18,8 @@ const burst = 32
 // limitedConfig has two routes with a limit each. The retries are for busy machines, on which a
 // connection to the upstream may take longer than the gateway waits.
 func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
-	route := fmt.Sprintf(`upstream: %q, retry: {attempts: 10}, rate_limit: {rate: 1, per: hour, burst: %d, key_by: ip}`,
-		upstream.URL, burst)
+	route := fmt.Sprintf(`upstream: %q, retry: {attempts: 10}, `+
+		`rate_limit: {rate: 1, per: hour, burst: %d, key_by: ip, strict: false}`, upstream.URL, burst)
 	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
 }
 

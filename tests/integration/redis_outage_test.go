@@ -48,7 +48,7 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 		Routes: []string{
 			fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`,
 				common, burst),
-			fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000}`, common),
+			fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000, strict: false}`, common),
 		},
 	})
 

@@ -295,7 +295,7 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 
 func TestShadowQuotaCountsTheOverage(t *testing.T) {
 	t.Parallel()
-	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, quota: 20, per: month, shadow: true")
+	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, quota: 20, per: month, shadow: true, strict: false")
 	nodes := harness.StartCluster(t, 2, config)
 	harness.WaitForRedis(t, nodes...)
 

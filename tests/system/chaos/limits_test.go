@@ -17,12 +17,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// limitRoutes returns a route for each kind of limit. No token is refilled during a test.
+// limitRoutes returns a route for each kind of limit. No token is refilled during a test. The rate has leases. The
+// quota is strict, because it is too small for write-behind anyway; package accuracy tests that under faults.
 func (c *cluster) limitRoutes() []string {
 	const route = `path: /%s, %s, rate_limit: {name: %[1]s, key_by: "header:X-Caller", %[3]s}`
 	const respond = `respond: {body: "0"}`
 	return []string{
-		fmt.Sprintf(route, "quota", respond, fmt.Sprintf("quota: %d, per: day, strict: false", tokens)),
+		fmt.Sprintf(route, "quota", respond, fmt.Sprintf("quota: %d, per: day", tokens)),
 		fmt.Sprintf(route, "rate", respond, fmt.Sprint("rate: 1, per: day, strict: false, burst: ", tokens)),
 		fmt.Sprintf(route, "permits", fmt.Sprintf("upstream: %q", c.upstream), fmt.Sprint("concurrency: ", permits)),
 	}
