@@ -46,8 +46,8 @@
 //   - With StreamRequestBody, a request's MaxRequestBodySize is not a limit, but how much fasthttp reads before it
 //     calls the handler. limitReadAhead sets it to 1, so that the handler need not wait for a large body.
 //     Test: TestHandlerRunsAfterTheFirstByteOfALargeBody.
-//   - RawHeaders returns the header exactly as it was received. [Validate] needs that to find the ambiguities that
-//     fasthttp's parser hides. Test: TestAmbiguousRequestsAreRejected.
+//   - RawHeaders returns the header exactly as it was received. [Validate] and sentHost need that to find the
+//     ambiguities that fasthttp's parser hides. Test: TestAmbiguousRequestsAreRejected.
 //   - While a trailer section is incomplete, fasthttp truncates the slice of trailer keys before each Read, but keeps
 //     its capacity. hasParsedTrailers checks the capacity, to reject a request at its first trailer line. fasthttp
 //     reuses the slice for later requests, so [DropTrailers] must drop it. Tests: TestTrailersAreRejectedAtTheFirstLine
