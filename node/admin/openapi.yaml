@@ -684,6 +684,7 @@ components:
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}
         shadow: {type: boolean, description: The limit rejects nothing}
+        strict: {type: boolean, description: "Redis counts each request of this caller. Omitted without `allowance`"}
         warning: {type: string, description: Why the bucket or its numbers may not be what was meant}
         block: {$ref: "#/components/schemas/Block"}
         override:
