@@ -76,7 +76,7 @@ func TestRefusedFloodCostsFewScripts(t *testing.T) {
 					time.Sleep(100 * time.Microsecond)
 				}
 
-				if got := int(redis.Scripts() - before); got > maxScripts {
+				if got := redis.Scripts() - before; got > maxScripts {
 					b.Errorf("%d refused requests cost %d scripts, want at most %d", requests, got, maxScripts)
 				}
 				g.readResponse(first, http.StatusOK)
