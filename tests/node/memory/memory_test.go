@@ -139,7 +139,7 @@ func checkMemory(n *node, allowed int, runClient func(*node) error) {
 	t := n.t
 	honest, url := n.honestClient(new(tls.Config))
 	checkServed(t, honest, get(url+"/plain/"))
-	before := n.liveBytes()
+	before := n.heapStats().inUse
 
 	// Few clients run at a time. Otherwise, the node would refuse bodies that it accepts one after the other.
 	clients := fewClients

@@ -193,23 +193,38 @@ func (n *node) heapProfile(debug int) []byte {
 	return []byte(harness.Request(n.t, "GET", url, "", "Authorization", "Bearer "+adminToken).Body)
 }
 
-// liveBytes returns the size of the node's live heap and stacks.
-func (n *node) liveBytes() int {
+// heapStats describes the node's memory after a collection, in bytes.
+type heapStats struct {
+	inUse     int // the heap and the stacks, with the garbage that the node has made since the collection began
+	allocated int // since the start of the process
+}
+
+func (n *node) heapStats() heapStats {
 	n.t.Helper()
 	n.heapProfile(1) // it takes two collections to empty a sync.Pool
 	profile := n.heapProfile(1)
-	return n.numberAfter("# HeapAlloc =", profile) + n.numberAfter("# Stack =", profile)
+
+	return heapStats{
+		inUse:     n.numberAfter("# HeapAlloc =", profile) + n.numberAfter("# Stack =", profile),
+		allocated: n.numberAfter("# TotalAlloc =", profile),
+	}
 }
 
-// settledBytes returns liveBytes once the node has stopped working on what the clients have sent.
+// settledBytes returns the size of the node's live heap and stacks, once it has stopped working on what the clients
+// have sent. Until then, a reading can be half garbage, and two such readings can agree by chance.
 func (n *node) settledBytes() int {
 	n.t.Helper()
-	last := n.liveBytes()
-	testutil.Eventually(n.t, "the memory of the node is constant", func() bool {
+
+	last := n.heapStats()
+	testutil.Eventually(n.t, "the node is idle, and its memory is constant", func() bool {
 		time.Sleep(patience)
 		previous := last
-		last = n.liveBytes()
-		return max(last-previous, previous-last) < last/50
+		last = n.heapStats()
+
+		// An idle node still allocates for its profiles, about a twentieth of what it holds.
+		isIdle := last.allocated-previous.allocated < last.inUse/5
+		isConstant := max(last.inUse-previous.inUse, previous.inUse-last.inUse) < last.inUse/50
+		return isIdle && isConstant
 	})
 
 	if *profiles != "" {
@@ -218,7 +233,7 @@ func (n *node) settledBytes() int {
 			n.t.Fatal(err)
 		}
 	}
-	return last
+	return last.inUse
 }
 
 // peakBytes returns the most resident memory that the node in the container has had, which includes garbage.
