@@ -21,7 +21,7 @@ func TestPlans(t *testing.T) {
 	e := load(t, plansConfig)
 
 	expect(t, e, as("/search", "sub=ann"), "plan      default (by default)\n",
-		"1 requests per second for each user, burst 1; counted as ann", "plans.default: 9 requests")
+		"1 requests per second for each user, burst 1, strict; counted as ann", "plans.default: 9 requests")
 	expect(t, e, as("/search", "sub=ann", "plan=pro"), "plan      pro (by claim)\n")
 	expect(t, e, as("/search", "sub=ann", "groups=premium"), "plan      pro (by plan_rules[0])\n",
 		"20 requests per second for each user, burst 20, for the plan pro; counted as ann")

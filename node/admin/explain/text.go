@@ -67,6 +67,9 @@ func (r *Result) Text() string {
 	var limits []string
 	for _, limit := range r.Limits {
 		line := limit.Setting + ": " + limit.About
+		if limit.IsStrict {
+			line += ", strict"
+		}
 		if limit.IsShadow {
 			line += ", shadow"
 		}

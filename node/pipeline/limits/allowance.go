@@ -109,6 +109,9 @@ func numberOf(limit *limiter.Limit) int { return cmp.Or(limit.Rate, limit.Capaci
 // bill.
 func (a *Allowance) isExempt() bool { return a.Number.IsUnlimited && a.rule.Kind != limiter.Quota }
 
+// isStrict reports whether Redis counts each request of the caller.
+func (a *Allowance) isStrict() bool { return !a.isExempt() && a.Bucket.Limit.IsStrict() }
+
 // allowance returns what a limit allows the request.
 func (r *Reservations) allowance(rule *Limit) Allowance {
 	h := r.holder(rule)

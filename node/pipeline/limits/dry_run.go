@@ -9,6 +9,7 @@ type Check struct {
 	Setting   string `json:"setting"` // such as routes[2].rate_limit
 	About     string `json:"about"`   // a readable description of what the limit allows
 	IsShadow  bool   `json:"shadow,omitempty"`
+	IsStrict  bool   `json:"strict"`        // for this caller
 	IsReached bool   `json:"reached"`       // the request gets as far as this limit
 	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
 
@@ -23,11 +24,13 @@ func (r *Reservations) Checks() (checks []Check) {
 
 	plan := r.Plan()
 	for _, l := range r.appendApplicable(nil, r.route.All, r.route.planLimits(plan)) {
+		allowance := r.allowance(l)
 		check := Check{
 			Setting:  string(l.setting),
 			About:    l.aboutPlan(plan.Name),
 			IsShadow: l.Shadow,
-			Override: r.allowance(l).Override,
+			IsStrict: allowance.isStrict(),
+			Override: allowance.Override,
 		}
 
 		for _, reached := range r.allowances {
