@@ -27,7 +27,7 @@ type usageResponse struct {
 	Remaining *int   `json:"remaining,omitempty"`
 	ResetS    int    `json:"reset_s"`
 	Shadow    bool   `json:"shadow,omitempty"`
-	Strict    bool   `json:"strict,omitempty"` // for this caller; false if its allowance is unknown
+	Strict    *bool  `json:"strict,omitempty"` // for this caller; nil if its allowance is unknown
 	Unlimited bool   `json:"unlimited,omitempty"`
 	Used      int    `json:"used"`
 	Warning   string `json:"warning,omitempty"`
@@ -206,7 +206,6 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 		Key:    found.Bucket.Key,
 		Plan:   state.Plan,
 		Shadow: found.Bucket.Limit.Shadow,
-		Strict: state.IsStrict,
 		Used:   state.Used,
 		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
 
@@ -214,9 +213,14 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 		Override:  found.Override,
 	}
 
-	if state.Number != nil && state.Number.IsUnlimited {
+	if state.Number == nil {
+		return usage
+	}
+
+	usage.Strict = &state.IsStrict
+	if state.Number.IsUnlimited {
 		usage.Unlimited = true
-	} else if state.Number != nil {
+	} else {
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}

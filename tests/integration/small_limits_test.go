@@ -131,10 +131,10 @@ func TestAdminAPISaysWhetherALimitIsStrictForACaller(t *testing.T) {
 	for override, want := range map[string]bool{`"number": 19`: true, `"number": 20`: false, `"unlimited": true`: false} {
 		administer(t, n, "POST /overrides", `{"limit": "calls", "key": "ann", "for_s": 3600, `+override+`}`)
 
-		var usage struct{ Strict bool }
+		var usage map[string]any
 		n.AdminRequest("GET", "/limits/calls?key=ann", "").JSON(t, &usage)
-		if usage.Strict != want {
-			t.Errorf("with %s: got strict: %t, want %t", override, usage.Strict, want)
+		if got := usage["strict"]; got != want {
+			t.Errorf("with %s: got strict: %v, want %t", override, got, want)
 		}
 	}
 }

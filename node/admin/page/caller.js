@@ -227,6 +227,7 @@ function createBucketRow(name, bucket) {
     remarks.push(`the bar shows the burst of a rate of ${limits.formatNumber(number)}`);
   }
   if (bucket.allowance?.source === "claim") remarks.push("allowance of the last request");
+  if (bucket.strict) remarks.push("strict");
   if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (config.plan) remarks.push(`plan ${config.plan}`);
   if (key !== name) remarks.push(`counted as ${key}`);

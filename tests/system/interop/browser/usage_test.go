@@ -77,6 +77,7 @@ func TestPageShowsCustomers(t *testing.T) {
 
 	p.click("#usage button")
 	p.waitFor("the number of the caller's plan", has("#caller-result", "40 of 100"))
+	p.waitFor("that the caller's quota is strict", has("#caller-result", "strict"))
 	p.screenshots("caller")
 	p.press(kb.Escape)
 	p.expectNoProblems()
