@@ -50,8 +50,8 @@ func (d *demoSession) span(spans []string, i int) string {
 func TestREADME(t *testing.T) {
 	requireCurl(t)
 
-	// The limit does not refill, so that the counts do not depend on the speed of the machine.
-	d := startDemoWithFlags(t, nil, "", "rps: 200, burst: 250", "rate: 1, per: hour, burst: 250")
+	// The limit does not refill, so that the counts do not depend on the speed of the machine. It keeps its leases.
+	d := startDemoWithFlags(t, nil, "", "rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false")
 	rows := d.readmeRows(strings.NewReplacer(
 		"127.0.0.1:8080", d.gateway,
 		"127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),

@@ -8,7 +8,7 @@ import (
 
 const (
 	nodeCount = 3
-	// tokens is the quota and the burst. 5 % of it is less than a request per node, and no node leases a part of it.
+	// tokens is the quota and the burst. 5 % of it is less than a request per node.
 	tokens  = 30
 	permits = 6
 )
