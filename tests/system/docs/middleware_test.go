@@ -44,6 +44,12 @@ func TestMiddlewareGuide(t *testing.T) {
 		t.Errorf("the guide does not show what its requests print:\n%s", output)
 	}
 
+	const twoTenants = "GET /orders/1 HTTP/1.1\r\nHost: a\r\nX-Tenant: acme\r\nX-Tenant: forged\r\n\r\n"
+	resp := harness.RequestRaw(t, gateway, twoTenants)
+	if !strings.Contains(resp.Body, `"X-Tenant":["acme"]`) {
+		t.Errorf("the upstream got %s, want only the tenant that the middleware has checked", resp.Body)
+	}
+
 	output = runScript(t, dir, "sed s/tenant/tennant/ config.yaml >typo.yaml; ! ./my-gateway check typo.yaml")
 	if want := `must be a middleware in this binary (tenant), got "tennant"`; !strings.Contains(output, want) {
 		t.Errorf("got %q for a misspelled middleware, want %q", output, want)
