@@ -28,7 +28,7 @@ x-build: &build
 services:
   nginx:
     <<: *limited
-    image: nginx:1.27-alpine
+    image: nginx:1.30-alpine
     command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"]
     ports:
       - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:80"
@@ -55,7 +55,7 @@ services:
   # it might be incomplete.
   config:
     <<: *limited
-    image: nginx:1.27-alpine  # for its shell
+    image: nginx:1.30-alpine  # for its shell
     command:
       - sh
       - -c
@@ -176,7 +176,7 @@ services:
 
   prometheus:
     <<: *limited
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.5.3
     command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus",
               "--storage.tsdb.retention.time=7d", "--enable-feature=exemplar-storage"]
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
