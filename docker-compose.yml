@@ -1,6 +1,6 @@
 # The full stack. Start it with `docker compose up --build`, and add `--scale gateway=3` for a cluster.
 # ${NAME:-…} can be set in the environment or in the file .env. The default secrets are public, so only this machine can
-# connect. docs/operate/compose.md shows how to open the ports 8080 and 8081 (gRPC), and how to add your own service.
+# connect. docs/operate/compose.md shows how to add your own service, and compose-production.md how to open the ports.
 # No service runs as root or can write to its image.
 
 x-restricted: &restricted
@@ -29,7 +29,9 @@ services:
   nginx:
     <<: *limited
     image: nginx:1.30-alpine
-    command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"]
+    command: ["sh", "/etc/nginx/conf.d/start.sh"]
+    environment:
+      TRUSTED_PROXIES: ${TRUSTED_PROXIES:-}  # a proxy in front of nginx
     ports:
       - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:80"
       - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
@@ -44,7 +46,7 @@ services:
     # have the address of the bridge, so that must not be trusted.
     networks: {default: {ipv4_address: "${SUBNET_PREFIX:-172.28}.255.10"}}
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1/nginx-health"]
+      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9901/nginx-health"]
       interval: 5s
       timeout: 3s
       retries: 3
@@ -115,7 +117,7 @@ services:
       CLUSTER_JOIN: gateway:7946
       # Create your own: head -c 32 /dev/urandom | base64
       CLUSTER_SECRET_KEY: ${CLUSTER_SECRET_KEY:-development-only-gossip-key}
-      TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.0/24
+      TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.0/24  # nginx; the variable in .env is for nginx itself
       OTEL_ENDPOINT: ${OTEL_ENDPOINT:-jaeger:4318}
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
@@ -156,6 +158,8 @@ services:
     image: redis:7-alpine
     command: ["redis-server", "--save", "", "--appendonly", "yes", "--dir", "/tmp", "--protected-mode", "no",
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
+    environment:
+      REDIS_PASSWORD: ${REDIS_PASSWORD:-}  # for deploy/rolling.sh and redis-cli
     user: "999:1000"
     # A new volume gets the permissions of its directory in the image. The owner of /data differs between images, but all can write to /tmp.
     volumes: ["redis-data:/tmp"]

@@ -1,7 +1,7 @@
 # Removes the headers that the gateway accepts from a trusted proxy, so that clients cannot forge them.
 #
-# Include this file in each location that leads to the gateway, and set X-Forwarded-For, X-Forwarded-Proto and
-# X-Forwarded-Host in the same location: nginx inherits no proxy_set_header or grpc_set_header into a block that has one.
+# Include this file for each location that leads to the gateway, and set X-Forwarded-For, X-Forwarded-Proto and
+# X-Forwarded-Host in the same block: nginx inherits no proxy_set_header or grpc_set_header into a block that has one.
 # nginx removes headers only by name, so add any other X-Forwarded-* that your application trusts.
 #
 # The name does not end in .conf, because nginx would load it from conf.d for all servers.
@@ -22,6 +22,8 @@ proxy_set_header X-Rewrite-URL "";
 proxy_set_header X-Script-Name "";
 proxy_set_header Script-Name "";
 proxy_set_header Path-Info "";
+proxy_set_header SCRIPT_NAME "";
+proxy_set_header PATH_INFO "";
 proxy_set_header X-Envoy-Original-Path "";
 proxy_set_header X-Ingress-Path "";
 proxy_set_header X-Invoke-Path "";
@@ -57,6 +59,8 @@ grpc_set_header X-Rewrite-URL "";
 grpc_set_header X-Script-Name "";
 grpc_set_header Script-Name "";
 grpc_set_header Path-Info "";
+grpc_set_header SCRIPT_NAME "";
+grpc_set_header PATH_INFO "";
 grpc_set_header X-Envoy-Original-Path "";
 grpc_set_header X-Ingress-Path "";
 grpc_set_header X-Invoke-Path "";

@@ -107,6 +107,7 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 	list, _, _ = strings.Cut(list, "]")
 	removed := strings.Fields(strings.ReplaceAll(list, ",", " "))
 
+	// Each of these files sets the headers in one block, beside the first directive for Host.
 	nginxFiles := []struct{ path, module string }{
 		{path: "deploy/nginx/default.conf", module: "proxy"},
 		{path: "deploy/nginx/default.conf", module: "grpc"},
@@ -122,7 +123,7 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		}
 
 		for _, file := range nginxFiles {
-			_, location, _ := strings.Cut(read(file.path), file.module+"_pass ")
+			_, location, _ := strings.Cut(read(file.path), file.module+"_set_header host ")
 			location, _, _ = strings.Cut(location, "}")
 			location = strings.Replace(location, "include /etc/nginx/conf.d/remove-headers.inc;",
 				read("deploy/nginx/remove-headers.inc"), 1)

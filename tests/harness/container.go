@@ -67,6 +67,11 @@ func WithPort(containerPort string, hostPort int) testcontainers.CustomizeReques
 	}
 }
 
+// WithHostNetwork lets a container share the addresses and ports of this machine. That works only on Linux.
+func WithHostNetwork() testcontainers.CustomizeRequestOption {
+	return testcontainers.WithHostConfigModifier(func(config *container.HostConfig) { config.NetworkMode = "host" })
+}
+
 // RequireContainers fails the test if this machine cannot run containers. It must precede any use of testcontainers.
 func RequireContainers(tb testing.TB) {
 	tb.Helper()

@@ -11,21 +11,17 @@ import (
 
 const largeCookies = 15 // of 4 KB each, the most that a browser stores in one
 
-func TestComposeNginxPassesLargeHeaders(t *testing.T) {
-	t.Parallel()
-
-	route := fmt.Sprintf(`path: "/login", upstream: %q`, startLargeLogin(t))
-	n := harness.Start(t, harness.Config{Routes: []string{route}}.YAML())
-
-	checkLargeHeaders(t, startComposeNginx(t, "server "+n.Addr+";")[0])
-}
-
-// startLargeLogin starts an upstream that sets large cookies, and returns its URL.
+// startLargeLogin starts an upstream that sets large cookies, and returns its URL. The query "huge" gets the largest
+// headers instead.
 func startLargeLogin(t *testing.T) string {
 	t.Helper()
 
 	upstream := harness.StartUpstream(t)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery == "huge" {
+			w.Header().Set("Location", "/"+strings.Repeat("x", 250<<10)) // nearly all that a gateway accepts
+			return
+		}
 		for i := range largeCookies {
 			w.Header().Add("Set-Cookie", fmt.Sprintf("part%d=%s", i, strings.Repeat("x", 4000)))
 		}

@@ -32,6 +32,8 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 				replace = append(replace, fmt.Sprintf("10.0.0.1%d:8080", i+1), n.Addr)
 			}
 			config = strings.NewReplacer(replace...).Replace(config)
+			// A node that nginx has taken out must stay out until the test has noticed.
+			config = strings.ReplaceAll(config, "fail_timeout=1s", "fail_timeout=1h")
 			startProxy(t, b.addr, wrap(config), program, args...)
 
 			checkLargeHeaders(t, b.addr)
@@ -101,6 +103,10 @@ api_keys:
 func (b *balancedNodes) check() {
 	b.t.Helper()
 	before := b.nodeOfEach()
+
+	// A stranger can provoke huge response headers, for example with a long URL in a redirect. That must not count as a
+	// failure of the node.
+	harness.Request(b.t, "GET", "http://"+b.addr+"/login?huge", "")
 	for name, node := range b.nodeOfEach() {
 		if node != before[name] {
 			b.t.Errorf("%s has moved from node %s to node %s", name, before[name], node)

@@ -15,38 +15,29 @@ import (
 )
 
 // The gateway does not count the connections of a trusted proxy, so the proxies in deploy/ must limit each client.
-func TestProxiesLimitUnfinishedRequestsPerClient(t *testing.T) {
+func TestHAProxyLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
+	harness.Require(t, "limits per client in HAProxy", "haproxy")
+	file, err := os.ReadFile("../../deploy/machines/haproxy.cfg")
+	if err != nil {
+		t.Fatal(err)
+	}
 
-	t.Run("nginx", func(t *testing.T) {
-		checkLimitOfTwoRequests(t, func(gateway string) string {
-			return startComposeNginx(t, "server "+gateway+";", "limit_conn clients 1024;", "limit_conn clients 2;")[0]
-		})
-	})
+	checkLimitOfTwoRequests(t, func(gateway string) string {
+		addr := testutil.Loopback(testutil.Ports(t, 1)[0])
+		config, _, _ := strings.Cut(string(file), "server gateway-1")
+		config = strings.NewReplacer(
+			"user haproxy", "nbthread 1",
+			"group haproxy", "maxconn 100",
+			"bind :80", "bind "+addr,
+			"bind :443", "#",
+			"http-request redirect", "#",
+			"sc1_conn_cur gt 1024", "sc1_conn_cur gt 2",
+		).Replace(config)
 
-	t.Run("haproxy", func(t *testing.T) {
-		harness.Require(t, "limits per client in HAProxy", "haproxy")
-		file, err := os.ReadFile("../../deploy/machines/haproxy.cfg")
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		checkLimitOfTwoRequests(t, func(gateway string) string {
-			addr := testutil.Loopback(testutil.Ports(t, 1)[0])
-			config, _, _ := strings.Cut(string(file), "server gateway-1")
-			config = strings.NewReplacer(
-				"user haproxy", "nbthread 1",
-				"group haproxy", "maxconn 100",
-				"bind :80", "bind "+addr,
-				"bind :443", "#",
-				"http-request redirect", "#",
-				"sc1_conn_cur gt 1024", "sc1_conn_cur gt 2",
-			).Replace(config)
-
-			startProxy(t, addr, config+"server gateway "+gateway+" no-check\n", "haproxy", "-db", "-f", "config")
-			return addr
-		})
+		startProxy(t, addr, config+"server gateway "+gateway+" no-check\n", "haproxy", "-db", "-f", "config")
+		return addr
 	})
 }
 
@@ -68,7 +59,7 @@ func checkLimitOfTwoRequests(t *testing.T, start func(gateway string) string) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = conn.Close() })
-		_, _ = io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nx")
+		_, _ = io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 90000\r\n\r\nx")
 	}
 	testutil.Eventually(t, "both requests reach the gateway", func() bool { return arrived.Load() == 2 })
 

@@ -133,21 +133,11 @@ func (s *stack) startGateway(image, config string) {
 // startNginx uses the configuration that docker-compose.yml mounts.
 func (s *stack) startNginx() {
 	s.t.Helper()
-	var files []testcontainers.ContainerFile
-	for _, name := range []string{"nginx.main", "default.conf", "remove-headers.inc"} {
-		files = append(files, testcontainers.ContainerFile{
-			HostFilePath:      harness.Path("deploy/nginx/" + name),
-			ContainerFilePath: "/etc/nginx/conf.d/" + name,
-			FileMode:          0o644,
-		})
-	}
-
 	port := testutil.Ports(s.t, 1)[0]
 	s.start("nginx", harness.ComposeImage("nginx"),
-		testcontainers.WithCmd("nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"),
-		testcontainers.WithFiles(files...),
+		withNginxFiles(s.t),
 		harness.WithPort("80/tcp", port),
-		testcontainers.WithWaitStrategy(wait.ForHTTP("/nginx-health").WithPort("80/tcp")))
+		testcontainers.WithWaitStrategy(wait.ForHTTP("/ready").WithPort("80/tcp")))
 	s.nginx = "http://" + testutil.Loopback(port)
 }
 

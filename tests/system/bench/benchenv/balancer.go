@@ -56,6 +56,10 @@ func (b *Balancer) write(nodes []string) {
 	if err != nil {
 		b.tb.Fatal(err)
 	}
+	var servers strings.Builder
+	for _, node := range nodes {
+		fmt.Fprintf(&servers, "server %s max_fails=0; ", node)
+	}
 	text := strings.ReplaceAll(string(file), "/etc/nginx/conf.d", harness.Path("deploy/nginx"))
 	for _, change := range [][2]string{
 		{"resolver 127.0.0.11 valid=1s ipv6=off;", ""},
@@ -63,17 +67,19 @@ func (b *Balancer) write(nodes []string) {
 		{"listen 80 default_server", "listen " + b.Addr},
 		{"listen 9901;", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + ";"},
 		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + " "},
+		{"server gateway:8080 resolve max_fails=0;", servers.String()},
 		{"set $gateway gateway:8080;", "set $gateway gateway;"},
-		{"set $grpc gateway:8080;", "set $grpc gateway;"},
+		// What start.sh writes without variables.
+		{"include /run/settings.inc;", `geo $from_proxy {} map "" $https_port {}`},
+		{"include /run/https.inc;", ""},
+		// The benchmarks do not need these, and an older nginx does not know them.
+		{"http2 on;", ""},
+		{"proxy_pass_trailers on;", ""},
 	} {
-		if strings.Count(text, change[0]) != 1 {
-			b.tb.Fatalf("deploy/nginx/default.conf does not contain %q once", change[0])
+		if !strings.Contains(text, change[0]) {
+			b.tb.Fatalf("deploy/nginx/default.conf does not contain %q", change[0])
 		}
-		text = strings.Replace(text, change[0], change[1], 1)
-	}
-	var servers strings.Builder
-	for _, node := range nodes {
-		fmt.Fprintf(&servers, "server %s max_fails=0; ", node)
+		text = strings.ReplaceAll(text, change[0], change[1])
 	}
 	text = `
 worker_processes 1; daemon off; pid nginx.pid; error_log stderr warn; worker_rlimit_nofile 16384;

@@ -14,7 +14,7 @@ import (
 
 // documented returns the first command in a page of the documentation that starts with these words, without
 // its comment.
-func documented(t *testing.T, page, start string) string {
+func documented(t testing.TB, page, start string) string {
 	t.Helper()
 	text, err := os.ReadFile(harness.Path(page))
 	if err != nil {
@@ -62,7 +62,7 @@ func (s *stack) testNginxReload(t *testing.T) {
 	s.replace("deploy/nginx/default.conf", `return 200 "ok\n"`, `return 200 "reloaded"`)
 	s.run(strings.Replace(documented(t, "docs/operate/compose.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
 	testutil.Eventually(t, "nginx uses the new file", func() bool {
-		return s.exec("nginx", "wget -qO- http://127.0.0.1/nginx-health || true") == "reloaded"
+		return s.exec("nginx", "wget -qO- http://127.0.0.1:9901/nginx-health || true") == "reloaded"
 	})
 	// Old workers close their idle connections, and the next tests must not have one of these.
 	testutil.Eventually(t, "the old workers have ended", func() bool {

@@ -1,0 +1,199 @@
+//go:build containers
+
+package containers
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const (
+	local   = "127.0.0.1"
+	removed = "127.0.0.2" // a gateway whose container is gone
+)
+
+// patient are the changes for tests in which no timeout of nginx may expire, however busy the machine is.
+func patient() []string {
+	return []string{"_connect_timeout 100ms", "_connect_timeout 1m", "keepalive_timeout 1s", "keepalive_timeout 1h"}
+}
+
+func TestNginxKeepsItsConnections(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		_, _ = io.WriteString(w, r.RemoteAddr)
+	}))
+	n.start("", patient()...)
+
+	connections := map[string]bool{}
+	for _, r := range kinds() {
+		if len(r.body) < 10_000 && r.name != "gRPC" {
+			_, connection := r.send(t, local, "http://"+n.addr)
+			connections[connection] = true
+		}
+	}
+	if len(connections) != 1 {
+		t.Errorf("the requests have arrived on the connections %v, want one", connections)
+	}
+}
+
+// While requests wait for a connection to a removed gateway, DNS drops its address. A plain pool then gives them up.
+func TestNginxLosesNoRequestWhenAddressesChange(t *testing.T) {
+	t.Parallel()
+	t.Run("one gateway is left", func(t *testing.T) { testRemovalOfAGateway(t, local) })
+	t.Run("two gateways are left", func(t *testing.T) { testRemovalOfAGateway(t, local, "127.0.0.3") })
+}
+
+func testRemovalOfAGateway(t *testing.T, remaining ...string) {
+	t.Parallel()
+	n := newNginx(t, append(remaining, removed)...)
+	n.ignoreConnections(removed)
+
+	var served atomic.Int32
+	for _, address := range remaining {
+		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			served.Add(1)
+			body, _ := io.ReadAll(r.Body) // the client compares it
+			_, _ = w.Write(body)
+		}))
+	}
+
+	// The connect timeout is longer than the time until the next lookup.
+	n.start("", "_connect_timeout 100ms", "_connect_timeout 4s", "_next_upstream_timeout 5s", "_next_upstream_timeout 1m")
+
+	const each = 8 // so that some of each kind try the removed gateway first
+	var requests sync.WaitGroup
+	for _, r := range kinds() {
+		for range each {
+			requests.Go(func() {
+				resp, body := r.send(t, local, "http://"+n.addr)
+				if resp.StatusCode != http.StatusOK || body != r.body {
+					t.Errorf("%s: got status %d and %d bytes, want 200 and %d", r.name, resp.StatusCode, len(body), len(r.body))
+				}
+			})
+		}
+	}
+	testutil.Eventually(t, "nginx is forwarding the requests", func() bool { return served.Load() > 0 })
+	n.resolveTo(remaining...)
+	requests.Wait()
+
+	if got, want := int(served.Load()), each*len(kinds()); got != want {
+		t.Errorf("the gateways have received %d requests, want %d", got, want)
+	}
+}
+
+// A gateway may have run a request to which it has not responded.
+func TestNginxNeverRepeatsAPost(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local, "127.0.0.2")
+
+	var received atomic.Int32
+	for _, address := range *n.addresses.Load() {
+		n.serve(address, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPost {
+				received.Add(1)
+				_, _ = io.Copy(io.Discard, r.Body)
+				panic(http.ErrAbortHandler)
+			}
+		}))
+	}
+	n.start("", patient()...)
+
+	for _, r := range kinds() {
+		if r.method != http.MethodPost {
+			r.send(t, local, "http://"+n.addr) // leaves a connection in the pool
+			continue
+		}
+
+		resp, _ := r.send(t, local, "http://"+n.addr)
+		if count := received.Swap(0); count != 1 || resp.StatusCode != http.StatusBadGateway {
+			t.Errorf("%s: got status %d after %d tries, want 502 after one", r.name, resp.StatusCode, count)
+		}
+	}
+}
+
+// A long URL in a redirect makes response headers that are too large for nginx.
+func TestStrangerCannotMoveTrafficToOneGateway(t *testing.T) {
+	t.Parallel()
+	addresses := []string{local, "127.0.0.2", "127.0.0.3"}
+	n := newNginx(t, addresses...)
+	for _, address := range addresses {
+		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/login" {
+				w.Header().Set("Location", "/"+strings.Repeat("x", 500<<10))
+			}
+			_, _ = io.WriteString(w, address)
+		}))
+	}
+	n.start("", patient()...)
+
+	for range 2 {
+		harness.Request(t, "GET", "http://"+n.addr+"/login", "")
+	}
+
+	served := map[string]int{}
+	for range 30 {
+		served[harness.Request(t, "GET", "http://"+n.addr, "").Body]++
+	}
+	for _, address := range addresses {
+		if served[address] != 10 {
+			t.Errorf("%s has served %d of 30 requests, want 10", address, served[address])
+		}
+	}
+}
+
+// The address of a removed container does not respond, so nginx must soon try another gateway.
+func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
+	t.Parallel()
+
+	// The setting says how long a request waits. A clock would also measure how busy the machine is.
+	file := string(testutil.Must(os.ReadFile(harness.Path("deploy/nginx/default.conf"))))
+	if strings.Count(file, "_connect_timeout 100ms;") != strings.Count(file, "_connect_timeout ") {
+		t.Error("not all connect timeouts are 100ms")
+	}
+
+	n := newNginx(t, removed, local)
+	n.ignoreConnections(removed)
+	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
+	n.start("")
+
+	// nginx picks the first address at random. With the default connect timeout, it would not try a second one.
+	for range 8 {
+		for _, r := range kinds() {
+			if resp, _ := r.send(t, local, "http://"+n.addr); resp.StatusCode != http.StatusOK {
+				t.Fatalf("%s: got status %d, want 200 from the next gateway", r.name, resp.StatusCode)
+			}
+		}
+		if got := harness.Request(t, "GET", "http://"+n.adminAddr, "").Status; got != http.StatusOK {
+			t.Fatalf("the admin port: got status %d, want 200 from the next gateway", got)
+		}
+	}
+}
+
+// ignoreConnections lets attempts to connect to a gateway get no response, because its listen queue is full.
+func (n *nginx) ignoreConnections(address string) {
+	n.t.Helper()
+	listener := testutil.Must(net.Listen("tcp", net.JoinHostPort(address, n.port)))
+	n.t.Cleanup(func() { _ = listener.Close() })
+
+	var err error
+	raw := testutil.Must(listener.(*net.TCPListener).SyscallConn())
+	controlErr := raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) })
+	if controlErr != nil || err != nil {
+		n.t.Fatal(controlErr, err)
+	}
+
+	conn := testutil.Must(net.Dial("tcp", listener.Addr().String())) // the queue holds one
+	n.t.Cleanup(func() { _ = conn.Close() })
+}
