@@ -1,6 +1,7 @@
 #!/bin/sh
 # Replaces the running gateways one by one, for example after `docker compose build` or a change of .env.
-# Each new gateway is healthy before an old one drains, so no request is lost.
+# Each new gateway is healthy before an old one drains, so no request is lost. If REDIS_PASSWORD has changed, Redis
+# gets the new password too.
 set -eu
 cd "$(dirname "$0")/.."
 compose=${COMPOSE:-$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose)}
@@ -55,6 +56,22 @@ if [ -z "$old" ]; then
 fi
 count=$(echo "$old" | wc -l)
 project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Config.Labels "com.docker.compose.project"}}')
+
+# shellcheck disable=SC2016 # the container of Redis has the variable
+{
+    old_password=$(compose exec -T redis sh -c 'echo "$REDIS_PASSWORD"' </dev/null || true) # Redis may be down
+    new_password=$(compose run --rm -T redis sh -c 'echo "$REDIS_PASSWORD"' </dev/null)
+
+    # Redis accepts the new password beside the old one, so that old and new gateways keep counting together. Without a
+    # password, it accepts any.
+    if [ -n "$old_password" ] && [ "$new_password" != "$old_password" ]; then
+        rule=nopass
+        [ -z "$new_password" ] || rule=">$new_password"
+        printf %s "$rule" |
+            compose exec -T redis sh -c 'REDISCLI_AUTH=$REDIS_PASSWORD redis-cli -e -x acl setuser default' >/dev/null
+    fi
+}
+
 for id in $old; do
     # With --no-deps, Compose 2 would record another configuration, and the next `up` would recreate all gateways at once.
     compose up -d --no-recreate --scale gateway=$((count + 1)) gateway
@@ -62,3 +79,8 @@ for id in $old; do
     docker stop -t 140 "$id" >/dev/null # drains; the same time as stop_grace_period
     docker rm "$id" >/dev/null
 done
+
+# The restart drops the old password, and disconnects everybody who has used it.
+if [ "$new_password" != "$old_password" ]; then
+    compose up -d redis
+fi
