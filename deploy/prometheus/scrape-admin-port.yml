@@ -1,0 +1,8 @@
+# Replaces scrape.yml once /metrics is on the admin port, see docs/operate/compose-production.md.
+scrape_configs:
+  # The name has one address for each replica.
+  - job_name: gateway
+    metrics_path: /metrics
+    authorization: {credentials_file: /run/secrets/prometheus_token}
+    dns_sd_configs:
+      - {names: [gateway], type: A, port: 9901, refresh_interval: 5s}
