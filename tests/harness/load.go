@@ -3,6 +3,7 @@ package harness
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -24,6 +25,8 @@ type Load struct {
 	Count  int      // number of requests; 0: until the context ends
 	Rate   int      // requests per second
 	Token  string   // bearer token; empty: none
+
+	TLS *tls.Config // for https:// URLs; nil: the default
 
 	MaxInFlight    int  // requests at the same time; 0: 32. Further ones have to wait and are sent late
 	RandomGaps     bool // as between independent clients (a Poisson process), instead of even gaps
@@ -55,6 +58,7 @@ func (l Load) Run(ctx context.Context) Results {
 		Timeout: loadTimeout,
 		Transport: &http.Transport{
 			MaxIdleConnsPerHost: cap(inFlight),
+			TLSClientConfig:     l.TLS,
 			DisableKeepAlives:   l.NewConnections,
 			// nginx closes a connection without a request after 10 s. A POST that is sent at that moment would fail.
 			IdleConnTimeout: 5 * time.Second,

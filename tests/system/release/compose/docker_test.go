@@ -51,7 +51,7 @@ var missing = sync.OnceValue(func() string {
 func image(name string) string { return harness.ComposeImage(name) }
 
 // requireDocker skips the test if this machine cannot run containers.
-func requireDocker(t *testing.T) {
+func requireDocker(t testing.TB) {
 	t.Helper()
 	if reason := missing(); reason != "" {
 		harness.NotRun(t, "container tests", reason)
@@ -59,7 +59,7 @@ func requireDocker(t *testing.T) {
 }
 
 // docker runs a docker command that must succeed and returns what it printed.
-func docker(t *testing.T, args ...string) string {
+func docker(t testing.TB, args ...string) string {
 	t.Helper()
 	out, err := exec.Command("docker", args...).CombinedOutput()
 	if err != nil {

@@ -54,10 +54,9 @@ func testOwnFile(t *testing.T) {
 func (s *stack) useSecretFiles() {
 	s.t.Helper()
 
-	const page = "docs/operate/compose.md"
-	s.run("set -e\n" + harness.CommandBlocks(s.t, harness.Path(page), "Secrets")[0])
+	s.run("set -e\n" + harness.CommandBlocks(s.t, harness.Path(productionGuide), "Secrets")[0])
 	s.write("secrets/admin_token", adminToken+"\n")
-	s.write("docker-compose.override.yml", documentedFile(s.t, page, "docker-compose.override.yml with secrets"))
+	s.write("docker-compose.override.yml", documentedFile(s.t, productionGuide, "docker-compose.override.yml"))
 }
 
 func (s *stack) checkLimitOfTen(t *testing.T) {

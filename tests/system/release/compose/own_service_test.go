@@ -43,7 +43,7 @@ func (s *stack) testOwnService(t *testing.T) {
 }
 
 // documentedFile returns the code block with this title.
-func documentedFile(t *testing.T, page, title string) string {
+func documentedFile(t testing.TB, page, title string) string {
 	t.Helper()
 	text, err := os.ReadFile(harness.Path(page))
 	if err != nil {

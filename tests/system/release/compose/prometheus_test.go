@@ -13,7 +13,7 @@ import (
 )
 
 // getPrometheus requests a path of the API of Prometheus and decodes the data of the response into v.
-func (s *stack) getPrometheus(t *testing.T, path string, v any) {
+func (s *stack) getPrometheus(t testing.TB, path string, v any) {
 	t.Helper()
 	if s.prometheusURL == "" {
 		s.prometheusURL = s.published("prometheus", "9090")
@@ -26,7 +26,7 @@ func (s *stack) getPrometheus(t *testing.T, path string, v any) {
 }
 
 // query returns the values of an expression, summed by instance. It leaves out NaN.
-func (s *stack) query(t *testing.T, expr string) map[string]float64 {
+func (s *stack) query(t testing.TB, expr string) map[string]float64 {
 	t.Helper()
 	var data struct {
 		Result []struct {

@@ -16,7 +16,7 @@ const sellGuide = "docs/guides/sell-an-api.md"
 // testSellAnAPI does the tasks of the guide on three nodes, with the guide's file and commands.
 func testSellAnAPI(t *testing.T) {
 	harness.Require(t, "commands of the guides", "curl", "jq")
-	s := startSeller(t)
+	s := startSeller(t, "")
 
 	// The commands for Acme must not affect this customer, whose quota is null in the JSON.
 	other := s.shell("gateway keys add other --claim org=acme-labs --claim plan=enterprise")
@@ -76,11 +76,12 @@ type seller struct {
 	functions string // the shell functions that the guide has defined so far
 }
 
-func startSeller(t *testing.T) *seller {
+// startSeller appends more to the guide's file, which ends with its routes.
+func startSeller(t *testing.T, more string) *seller {
 	t.Helper()
 
 	s := &seller{stack: newStack(t, "selltest", 2)}
-	s.write("gateway.yaml", harness.QuotasAtNoon(documentedFile(t, sellGuide, "gateway.yaml")))
+	s.write("gateway.yaml", harness.QuotasAtNoon(documentedFile(t, sellGuide, "gateway.yaml"))+more)
 	s.replace("gateway.yaml", "redis: {", "redis: {timeout_ms: 1000, ") // for a busy machine
 
 	for line := range strings.Lines(harness.CommandBlocks(t, harness.Path(sellGuide), "Start it")[0]) {

@@ -22,6 +22,8 @@ const (
 	adminToken = "a-token-for-the-admin-port"
 	burst      = 30  // of the limit of /api/public/*, which does not refill during a test
 	newVersion = "2" // of the gateway that `make rolling` builds
+
+	smallServices = " redis users-service public-service gateway nginx prometheus" // for `up`
 )
 
 // stack is a running Docker Compose project with three gateways. Its files are copies of the shipped
@@ -30,7 +32,7 @@ type stack struct {
 	URL      string // of nginx
 	adminURL string // of the admin port behind nginx
 
-	t             *testing.T
+	t             testing.TB
 	dir           string
 	project       string
 	subnet        string // the first half of the addresses
@@ -62,7 +64,7 @@ func (s *stack) waitForNginx() {
 
 // newStack prepares a project without starting it. Projects that run at the same time need different names and numbers,
 // 0 to 2.
-func newStack(t *testing.T, name string, number int) *stack {
+func newStack(t testing.TB, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
 	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
@@ -90,7 +92,7 @@ func (s *stack) scale(n int) {
 func (s *stack) run(command string) string {
 	s.t.Helper()
 	if strings.HasPrefix(command, "docker compose up") && strings.Contains(command, " --scale ") {
-		command += " redis users-service public-service gateway nginx prometheus"
+		command += smallServices
 	}
 	cmd := exec.Command("sh", "-c", strings.Replace(command, "docker compose", strings.Join(composeCommand(), " "), 1))
 	cmd.Dir = s.dir
@@ -170,7 +172,9 @@ func (s *stack) adaptCompose() {
 	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
 		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
 		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
-	s.replace("deploy/prometheus/prometheus.yml", "interval: 5s", "interval: 1s")
+	for _, file := range []string{"prometheus.yml", "scrape.yml", "scrape-admin-port.yml"} {
+		s.replace("deploy/prometheus/"+file, "interval: 5s", "interval: 1s")
+	}
 }
 
 // freeSubnet returns the first half of the addresses of an IPv4 network that this machine does not
@@ -273,7 +277,7 @@ func (s *stack) published(service, port string) string {
 }
 
 // during sends requests until work is done, and returns their results.
-func during(t *testing.T, load harness.Load, work func()) harness.Results {
+func during(t testing.TB, load harness.Load, work func()) harness.Results {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
