@@ -1,0 +1,108 @@
+package compose
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
+)
+
+var (
+	binary      = flag.String("binary", "", "the gateway that BenchmarkStack measures; default: one without profile optimization")
+	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
+)
+
+// leastGain is how many times the requests the stack must serve with the pool.
+const leastGain = 1.7
+
+// BenchmarkStack compares the included nginx file with one that has no connection pool.
+func BenchmarkStack(b *testing.B) {
+	requireDocker(b)
+	run := results.Begin(b, *resultsFile, "make bench-stack")
+	rounds := 5
+	duration := 6 * time.Second
+	if testing.Short() {
+		rounds = 1
+		duration = time.Second
+	}
+
+	s := startStackForBenchmark(b)
+	report := &results.Report{Progress: os.Stdout}
+	report.AddParagraph("%s%s.", run.Conditions, s.exec("nginx", "nginx -v 2>&1"))
+	report.BeginTable("Request", "Requests/s without a pool", "with the pool", "Ratio", "p99 without a pool", "with the pool")
+
+	headers := " /api/users/1 HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer " + harness.Token(b, "ann") + "\r\n"
+	for _, workload := range []struct{ name, request string }{
+		{"GET", "GET" + headers + "\r\n"},
+		{"POST of 500 bytes", "POST" + headers + "Content-Length: 500\r\n\r\n" + strings.Repeat("x", 500)},
+	} {
+		request := []byte(workload.request)
+		load := benchenv.Load{
+			Addrs:    []string{s.address(s.containers("nginx")[0]) + ":80"},
+			Duration: duration,
+			Request:  func(int) []byte { return request },
+		}
+		load.Run(b) // the first requests cost more
+
+		var without, with []benchenv.Latency
+		for range rounds {
+			s.useNginxFile("testdata/without-pool.conf")
+			without = append(without, load.Run(b))
+			s.useNginxFile(harness.Path("deploy/nginx/default.conf"))
+			with = append(with, load.Run(b))
+		}
+
+		rate := func(l benchenv.Latency) float64 { return l.PerSecond }
+		p99 := func(l benchenv.Latency) float64 { return benchenv.Milliseconds(l.P99) }
+		gain := results.SpreadOf(with, rate).Median / results.SpreadOf(without, rate).Median
+		report.AddRow(workload.name,
+			results.SpreadOf(without, rate).Format("%.0f"),
+			results.SpreadOf(with, rate).Format("%.0f"),
+			fmt.Sprintf("%.2f", gain),
+			fmt.Sprintf("%.0f ms", results.SpreadOf(without, p99).Median),
+			fmt.Sprintf("%.0f ms", results.SpreadOf(with, p99).Median))
+
+		if workload.name == "GET" && gain < leastGain && !testing.Short() {
+			b.Errorf("the pool gives %.2f times the requests, want at least %.1f", gain, leastGain)
+		}
+	}
+	run.PublishSections(map[string]string{"stack": report.String()})
+}
+
+func startStackForBenchmark(b *testing.B) *stack {
+	b.Helper()
+	s := newStack(b, "benchmark", 0)
+	s.env = append(s.env, "OTEL_SAMPLE_RATIO=0")
+
+	s.write("config.yaml", string(testutil.Must(os.ReadFile(harness.Path("config.yaml")))))
+	s.replace("config.yaml", "rps: 100, burst: 150", "rps: 100000", "rps: 1000, burst: 1200", "rps: 100000")
+	if *binary != "" {
+		s.run(fmt.Sprintf("cp %q %q", *binary, filepath.Join(buildContext(), "out/gateway")))
+	}
+
+	s.compose("up", "--build", "-d", "--scale", "gateway=3", "users-service", "gateway", "nginx")
+	s.waitForNginx()
+	return s
+}
+
+// useNginxFile returns when nginx has only a worker with this file as its default.conf.
+func (s *stack) useNginxFile(path string) {
+	s.t.Helper()
+	workers := func() string { return s.exec("nginx", "ps | grep 'nginx: [w]orker'") }
+
+	before := strings.Fields(workers())[0]
+	s.write("deploy/nginx/default.conf", string(testutil.Must(os.ReadFile(path))))
+	s.exec("nginx", "nginx -s reload")
+	testutil.Eventually(s.t, "nginx has replaced its worker", func() bool {
+		now := workers()
+		return !strings.Contains(now, "\n") && strings.Fields(now)[0] != before
+	})
+}
