@@ -2,6 +2,7 @@ package redisclient
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -70,4 +71,12 @@ func (c *Client) Advice(err error) string {
 	}
 
 	return certfile.Advice(err, "redis.tls.ca_file")
+}
+
+// withAdvice appends the result of [Client.Advice] to err, if there is any.
+func (c *Client) withAdvice(err error) error {
+	if advice := c.Advice(err); advice != "" {
+		return fmt.Errorf("%w; %s", err, advice)
+	}
+	return err
 }

@@ -3,7 +3,6 @@ package redisclient
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -214,7 +213,7 @@ func (h *Health) Failure() string {
 		return ""
 	}
 
-	text := h.withAdvice(h.failures.cause).Error()
+	text := h.client.withAdvice(h.failures.cause).Error()
 	if strings.Contains(text, h.client.addrs) { // errors from package net already name the address
 		return text
 	}
@@ -298,7 +297,7 @@ func (h *Health) report(err error) {
 	}
 
 	for _, w := range h.allWatchers() {
-		w.RedisDown(h.withAdvice(err))
+		w.RedisDown(h.client.withAdvice(err))
 	}
 
 	select {
@@ -344,14 +343,6 @@ func (h *Health) countResult(err error) (hasOpened bool) {
 	h.openedAt.Store(now)
 	h.state.Store(open)
 	return true
-}
-
-// withAdvice appends the result of [Client.Advice] to err, if there is any.
-func (h *Health) withAdvice(err error) error {
-	if advice := h.client.Advice(err); advice != "" {
-		return fmt.Errorf("%w; %s", err, advice)
-	}
-	return err
 }
 
 // reasonOf returns the Reason constant for the error of a call.
@@ -425,7 +416,7 @@ func (h *Health) Recover(ctx context.Context) bool {
 	if err != nil {
 		shouldLog := h.noteFailedRecovery(ctx, err)
 		if shouldLog {
-			h.Log.Warn().Err(h.withAdvice(err)).Msg("redis: still unavailable")
+			h.Log.Warn().Err(h.client.withAdvice(err)).Msg("redis: still unavailable")
 		}
 
 		h.state.Store(open)
