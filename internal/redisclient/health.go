@@ -149,7 +149,7 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 	h := &Health{
 		HealthOptions: o,
 		client:        client,
-		keyErrorLog:   o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute}),
+		keyErrorLog:   oncePerMinute(o.Log),
 		opened:        make(chan struct{}, 1),
 		failures:      failures{backoff: minBackoff},
 	}
@@ -161,12 +161,18 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 			counts:     map[string]int64{},
 			roundTrips: &h.roundTrips,
 			nonces:     &h.nonces,
+			nonceLog:   oncePerMinute(o.Log),
 		}
 		h.timeout = int64(client.Timeout)
 		h.probe = p.probe
 	}
 
 	return h
+}
+
+// oncePerMinute returns a logger that writes at most one line a minute.
+func oncePerMinute(log zerolog.Logger) zerolog.Logger {
+	return log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})
 }
 
 // Watch adds a watcher. Watchers are called in the reverse order of their addition.

@@ -50,23 +50,29 @@ type nonceReader struct {
 	readAt time.Time
 }
 
-// read reads the current nonce, and sets one if there is none. Errors only leave the nonces unknown, because the rest
-// of the probe reports what is wrong with Redis.
-func (r *nonceReader) read(ctx context.Context, client *Client) {
+// read reads the current nonce, and sets one if there is none. If it keeps failing, the nonces become unknown.
+func (r *nonceReader) read(ctx context.Context, client *Client) error {
 	key := client.Prefix + nonceKey
 
 	if r.repeats.Add(1) > maxNonceRepeats {
 		r.repeats.Store(0)
-		client.Del(ctx, key)
+		if err := client.Del(ctx, key).Err(); err != nil {
+			return err
+		}
 	}
 
 	nonce, err := client.Get(ctx, key).Result()
 	if errors.Is(err, redis.Nil) {
-		client.SetNX(ctx, key, rand.Text(), nonceTTL)
+		if err := client.SetNX(ctx, key, rand.Text(), nonceTTL).Err(); err != nil {
+			return err
+		}
 		nonce, err = client.Get(ctx, key).Result() // another node may have been quicker
 	}
+	if errors.Is(err, redis.Nil) {
+		return nil // the nonce has just been deleted, and the next probe sets another
+	}
 	if err != nil {
-		return
+		return err
 	}
 
 	r.mu.Lock()
@@ -81,6 +87,7 @@ func (r *nonceReader) read(ctx context.Context, client *Client) {
 		r.latest = Nonces{r.latest[1], nonce}
 		r.repeats.Store(0)
 	}
+	return nil
 }
 
 // get returns the nonces, or the zero value if they are out of date.

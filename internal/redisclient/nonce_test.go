@@ -1,14 +1,18 @@
 package redisclient_test
 
 import (
+	"bytes"
 	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestNonces(t *testing.T) {
@@ -70,4 +74,43 @@ func TestNonces(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRefusedNonceIsLogged(t *testing.T) {
+	t.Parallel()
+	f := func(name, refusedCommand string, wantLines int) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				// The server gets a command that it does not know, as if its proxy lacked the real one.
+				server := fakeredis.New(t)
+				server.Requests(func(b []byte) ([]byte, bool) {
+					if bytes.Contains(b, []byte("probes:nonce")) {
+						b = bytes.Replace(b, []byte("\n"+refusedCommand+"\r"), []byte("\nxxx\r"), 1)
+					}
+					return b, true
+				})
+
+				var log testutil.Buffer
+				node := redisclient.NewHealth(server.Connect(""), redisclient.HealthOptions{
+					Now: func() int64 { return time.Now().UnixNano() },
+					Log: zerolog.New(&log),
+				})
+				ctx, stop := context.WithTimeout(t.Context(), 30*time.Second)
+				defer stop()
+				node.Run(ctx)
+
+				got := log.Count("cannot check that all nodes use the same server", "lacks a command")
+				if got != wantLines || !node.IsAvailable() {
+					t.Errorf("got %d lines, want %d; Redis is available: %t\n%s", got, wantLines, node.IsAvailable(), &log)
+				}
+			})
+		})
+	}
+
+	f("nothing is refused", "none", 0)
+	f("GET", "get", 1)
+	f("SET", "set", 1)
+	f("DEL", "del", 1) // the server's keys do not expire here, so the node deletes the nonce
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/rs/zerolog"
 )
 
 const (
@@ -35,6 +36,7 @@ type prober struct {
 
 	roundTrips *roundTrips
 	nonces     *nonceReader
+	nonceLog   zerolog.Logger // writes at most one line a minute
 
 	hasAllKeys atomic.Bool // checkRedirects has found that the server serves all keys
 
@@ -71,10 +73,16 @@ func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
 	if slowest > 0 {
 		p.roundTrips.add(slowest, p.client.Timeout)
 	}
-	if err == nil {
-		p.nonces.read(ctx, p.client)
+	if err != nil {
+		return lostData, err
 	}
-	return lostData, err
+
+	// Limits work without nonces, so the probe has succeeded. Only a refusal is logged, such as one by an ACL: the next
+	// probe reports a Redis that has stopped replying.
+	if err := p.nonces.read(ctx, p.client); IsReply(err) {
+		p.nonceLog.Warn().Err(p.client.withAdvice(err)).Msg("redis: cannot check that all nodes use the same server")
+	}
+	return lostData, nil
 }
 
 // keys returns the Redis keys of this node's probe counters, one on each master.
