@@ -123,17 +123,20 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 }
 
 // replaceConns retires all connections, but only if a new one works. After a change of the password, or at Redis's
-// maxclients, the old connections are the only ones that do.
-func (c *Client) replaceConns(ctx context.Context) {
+// maxclients, the old connections are the only ones that do. It then returns the error of the new connection.
+func (c *Client) replaceConns(ctx context.Context) error {
 	other := c.connectAgain()
 	defer other.Close()
 
 	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
 	defer cancel()
 
-	if other.Ping(ctx).Err() == nil {
-		c.generation.Add(1)
+	if err := other.Ping(ctx).Err(); err != nil {
+		return err
 	}
+
+	c.generation.Add(1)
+	return nil
 }
 
 // Close closes all connections, and cancels running DNS lookups.

@@ -109,6 +109,7 @@ type Health struct {
 	roundTrips  roundTrips
 	nonces      nonceReader
 	keyErrorLog zerolog.Logger // writes at most one line a minute
+	newConnLog  zerolog.Logger // writes at most one line a minute
 
 	state     atomic.Int32
 	openedAt  atomic.Int64  // when the breaker last opened after it was closed
@@ -150,6 +151,7 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 		HealthOptions: o,
 		client:        client,
 		keyErrorLog:   oncePerMinute(o.Log),
+		newConnLog:    oncePerMinute(o.Log),
 		opened:        make(chan struct{}, 1),
 		failures:      failures{backoff: minBackoff},
 	}
@@ -408,7 +410,10 @@ func (h *Health) Recover(ctx context.Context) bool {
 	// Retire the connections now, and not when an attempt fails. Otherwise, those that are opened during the backoff
 	// could stay with the old server.
 	if h.hasRefusedCall() {
-		h.client.replaceConns(ctx)
+		err := h.client.replaceConns(ctx)
+		if err != nil && ctx.Err() == nil {
+			h.newConnLog.Warn().Err(h.client.withAdvice(err)).Msg("redis: new connections fail, keeping the old ones")
+		}
 	}
 
 	var err error

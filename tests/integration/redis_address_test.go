@@ -22,6 +22,7 @@ type movingRedis struct {
 
 	client *redisclient.Client
 	health *redisclient.Health // does not run, so the test makes each recovery attempt
+	log    *testutil.Buffer
 }
 
 func startMovingRedis(t *testing.T, hasTLS bool) *movingRedis {
@@ -51,13 +52,17 @@ func startMovingRedis(t *testing.T, hasTLS bool) *movingRedis {
 	c.Addrs = []string{relay.Addr}
 	client := newRedisClient(t, c)
 
+	log := new(testutil.Buffer)
+	options := redisclient.HealthOptions{Now: func() int64 { return 0 }, Log: zerolog.New(log)}
+
 	return &movingRedis{
 		t:      t,
 		old:    old,
 		next:   next,
 		move:   func() { relay.SetTarget(nextAddr) },
 		client: client,
-		health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return 0 }}),
+		health: redisclient.NewHealth(client, options),
+		log:    log,
 	}
 }
 
@@ -163,5 +168,8 @@ func TestClientKeepsConnectionsThatItCannotReplace(t *testing.T) {
 
 	if !m.health.Recover(t.Context()) {
 		t.Errorf("the recovery has failed: %s", m.health.Failure())
+	}
+	if m.log.Line("new connections fail", "NOAUTH", "redis.password") == "" {
+		t.Errorf("the log does not say why the connections stay:\n%s", m.log)
 	}
 }
