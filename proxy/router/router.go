@@ -262,6 +262,24 @@ func (r *Router) Match(method, host, path string) (int, error) {
 	return -1, &MethodError{Allow: allow}
 }
 
+// Fallback returns the index of the route that would get a request in place of the given route, if that did not exist.
+// It returns false if there is none, or if the given route does not accept the request.
+func (r *Router) Fallback(route int, method, host, path string) (int, bool) {
+	fallback := noRoute
+	hasPassed := false
+
+	r.search(appendHost(nil, host), path, func(table *methodTable) bool {
+		next := table.route(method)
+		if next == refTo(route) {
+			hasPassed = true
+		} else if hasPassed {
+			fallback = next
+		}
+		return fallback != noRoute
+	})
+	return fallback.index(), fallback != noRoute
+}
+
 // find returns the most specific route that accepts the request, or noRoute.
 func (r *Router) find(host []byte, path, method string) (route routeRef) {
 	r.search(host, path, func(table *methodTable) bool {

@@ -389,3 +389,27 @@ func TestConflictOverOptionsSaysWhatToWrite(t *testing.T) {
 		}
 	}
 }
+
+func TestFallback(t *testing.T) {
+	t.Parallel()
+	r := mustNew(t, []Match{
+		0: {Paths: paths("/*"), Methods: []string{"GET"}},
+		1: {Paths: paths("/a/*"), Methods: []string{"GET", "POST"}},
+		2: {Paths: paths("/a/*"), Methods: []string{"PUT"}},
+		3: {Paths: paths("/a/b/c", "/a/b/*")},
+		4: {Paths: paths("/a/b/c"), Hosts: []string{"h"}},
+	})
+
+	f := func(route int, method, path string, want int) {
+		t.Helper()
+		if got, exists := r.Fallback(route, method, "h", path); got != want || exists != (want != noMatch) {
+			t.Errorf("%s %s without route %d: got %d and %t, want %d", method, path, route, got, exists, want)
+		}
+	}
+	f(4, "GET", "/a/b/c", 3)
+	f(3, "GET", "/a/b/c", 1) // neither the more specific route, nor its own second path
+	f(3, "PUT", "/a/b/c", 2)
+	f(1, "GET", "/a/x", 0)
+	f(1, "POST", "/a/x", noMatch)
+	f(3, "GET", "/a/x", noMatch)
+}
