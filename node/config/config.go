@@ -290,7 +290,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 
 	cfg.routeWarnings = sync.OnceValue(func() []string {
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(), cfg.budgetWarnings(),
-			cfg.hiddenRouteWarnings(), cfg.avoidedQuotaWarnings(), cfg.avoidedPlanWarnings())
+			cfg.lostAccessWarnings(), cfg.avoidedQuotaWarnings(), cfg.avoidedPlanWarnings())
 	})
 	cfg.hash = cfg.hashShared(source.Root)
 	source.Root = nil // the YAML nodes are large, and no longer needed
