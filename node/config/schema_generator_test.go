@@ -89,6 +89,9 @@ func (o *schemaOptions) plainValue(v reflect.Value, key strictyaml.Key, path str
 	typ := v.Type()
 	switch v.Kind() {
 	case reflect.Struct:
+		if path == "defaults" {
+			return o.routeDefaults(v)
+		}
 		if shared, ok := o.Shared[typ]; ok {
 			return refTo(shared)
 		}
@@ -132,6 +135,19 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 		return anyOf(value, section)
 	}
 	return section
+}
+
+// routeDefaults describes the defaults section. It refers to each key of a route that [Config.validateDefaults] allows.
+// Editors would still offer the other keys if it referred to the whole route and then forbade them.
+func (o *schemaOptions) routeDefaults(route reflect.Value) schema {
+	path := o.Shared[route.Type()]
+	properties := map[string]schema{}
+	for _, f := range (strictyaml.Key{}).Fields(route) {
+		if !f.Is("identity") && !f.Is("global") {
+			properties[f.Name] = refTo(path + "/properties/" + f.Name)
+		}
+	}
+	return schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
 }
 
 // newValue returns a pointer to a value with its defaults.

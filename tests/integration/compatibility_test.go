@@ -130,10 +130,6 @@ func (n names) addSettings(t *testing.T) {
 	schema := parseObject(t, config.Schema)
 	n.addProperties("config ", schema, schema)
 
-	// The schema gives defaults all keys of a route, but the gateway rejects these there.
-	rejected := regexp.MustCompile(`^config defaults\.(cors|forward_auth|headers|name|path|query)\b`)
-	maps.DeleteFunc(n, func(name string, _ bool) bool { return rejected.MatchString(name) })
-
 	schema = parseObject(t, readFile(t, "../../deploy/helm/values.schema.json"))
 	n.addProperties("helm ", schema, schema)
 
@@ -315,6 +311,11 @@ func (n names) addLibrary(t *testing.T) {
 func (n names) addProperties(prefix string, document, schema object) {
 	schema = document.resolve(schema)
 	for name, property := range schema.child("properties").children() {
+		// The keys of defaults refer to the keys of a route.
+		if ref, _ := property["$ref"].(string); strings.Contains(ref, "/properties/") {
+			property = document.resolve(property)
+		}
+
 		if value, ok := property["default"]; ok {
 			n.addf("%s%s = %v", prefix, name, value)
 		} else {
