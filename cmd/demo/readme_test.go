@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -102,6 +103,25 @@ func TestREADME(t *testing.T) {
 	d.waitFor(d.span(versions.see, 0))
 
 	membership := rows[7]
-	d.enter(membership.try[0], d.span(membership.see, 0))
-	d.expectStatus("/health", "", 200)
+	d.enter(membership.try[0], "upstream users works again")
+	d.enter(d.span(membership.try, 1), d.span(membership.see, 0))
+	testutil.Eventually(t, "the other nodes serve the request of the first row", func() bool {
+		return strings.TrimSpace(d.runShell(jwt.try[0])) == d.span(jwt.see, 0)
+	})
+}
+
+// By default, an interactive zsh has no comments. It passes # and the words after it to the command.
+func TestREADMECommandsHaveNoComments(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, block := range regexp.MustCompile("(?s)```([^\n]*)\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		language, content := block[1], block[2]
+		if (language == "" || language == "sh") && strings.Contains(content, "# ") {
+			t.Errorf("these commands have a comment:\n%s", content)
+		}
+	}
 }
