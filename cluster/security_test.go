@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/base64"
 	"io"
 	"net"
 	"sync"
@@ -9,6 +10,33 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
+
+// An attacker who records a node's traffic finds neither the state nor the names of the nodes in it.
+func TestRecordedGossipCannotBeRead(t *testing.T) {
+	t.Parallel()
+	receiver := start(t, options("the-receiver"))
+	received := newRecords("the-receiver")
+	receiver.AddState("records", received)
+	recorder := startRecorder(t, receiver.Addr())
+
+	sender := start(t, options("the-sender", recorder.addr))
+	sent := newRecords("the-sender")
+	sender.AddState("records", sent)
+	sent.Set([]byte("private"))
+	join(t, sender)
+	testutil.Eventually(t, "the record is received", func() bool { return payloads(received) == "the-sender=private" })
+
+	traffic := bytes.Join(recorder.streams(), nil)
+	if len(traffic) == 0 {
+		t.Fatal("nothing was recorded")
+	}
+	payload := base64.StdEncoding.EncodeToString([]byte("private")) // as in the record's JSON
+	for _, text := range []string{payload, "the-sender", testKey} {
+		if bytes.Contains(traffic, []byte(text)) {
+			t.Errorf("the traffic contains %q", text)
+		}
+	}
+}
 
 // An attacker can record a node's traffic. Replaying it after all nodes have restarted must have no effect.
 func TestRecordedGossipCannotBeReplayed(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -139,5 +140,15 @@ func TestStopWithHangingTraceCollector(t *testing.T) {
 	n.Stop()
 	if n.Log.Line("failed to flush traces on shutdown") == "" && n.Log.Line("trace spans dropped") == "" {
 		t.Error("the log does not say that spans are lost")
+	}
+}
+
+func TestAdminPortListensOnlyOnLoopbackByDefault(t *testing.T) {
+	t.Parallel()
+	n := harness.Start(t, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}")
+
+	// This is the address of the listening socket. For all interfaces, it would be 0.0.0.0 or ::.
+	if addr, err := netip.ParseAddrPort(n.Admin); err != nil || !addr.Addr().IsLoopback() {
+		t.Errorf("the admin port listens on %s", n.Admin)
 	}
 }

@@ -180,3 +180,33 @@ routes:
 		t.Errorf("only %v got requests", used)
 	}
 }
+
+// A client chooses its path and its query, and often a claim too, such as its name.
+func TestClientsCannotInjectHeaders(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `
+defaults: {auth_required: true, response_headers: {set: {X-Query: "{query:q}", X-Team: "{claim:team}"}}}
+routes:
+  - path: "/forward/*"
+    upstream: "${UPSTREAM}"
+    request_headers: {set: {X-Query: "{query:q}", X-Team: "{claim:team}"}}
+  - {path: "/rewrite/:id", upstream: "${UPSTREAM}", rewrite: "/:id?q={query:q}"}
+  - {path: "/redirect/*", redirect: {to: "/new/*?q={query:q}"}}`)
+
+	for _, lineBreak := range []string{"\r\n", "\n", "\r"} {
+		attack := "a" + lineBreak + "X-Evil:1"
+		token := bearerWith(t, "ann", attack)
+
+		for path, wantStatus := range map[string]int{"/forward/": 200, "/rewrite/": 200, "/redirect/": 308} {
+			target := path + url.PathEscape(attack) + "?q=" + url.QueryEscape(attack)
+			got := harness.RequestRaw(t, n.Addr, "GET "+target+" HTTP/1.1\r\nHost: a\r\nAuthorization: "+token+"\r\n\r\n")
+			if got.Status != wantStatus || got.Header.Get("X-Query") == "" || got.Header.Get("X-Evil") != "" {
+				t.Fatalf("%s: the client received status %d and %v", target, got.Status, got.Header)
+			}
+
+			if got.Status == 200 && nodetest.Received(t, got).Headers["X-Evil"] != nil {
+				t.Errorf("%s: the upstream received the injected header", target)
+			}
+		}
+	}
+}
