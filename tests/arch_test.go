@@ -146,7 +146,7 @@ func TestArchitectureListsPackages(t *testing.T) {
 	}
 }
 
-// Every test named in ARCHITECTURE.md or in the benchmarks' README exists.
+// Every test named in ARCHITECTURE.md, or in the README of the tests or the benchmarks, exists.
 func TestArchitectureNamesRealTests(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../ARCHITECTURE.md")
@@ -154,6 +154,10 @@ func TestArchitectureNamesRealTests(t *testing.T) {
 		t.Fatal(err)
 	}
 	bench, err := os.ReadFile("system/bench/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tests, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +173,8 @@ func TestArchitectureNamesRealTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	names := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`").FindAllStringSubmatch(string(text)+string(bench), -1)
+	pages := string(text) + string(bench) + string(tests)
+	names := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`").FindAllStringSubmatch(pages, -1)
 	for _, name := range names {
 		if !strings.Contains(code.String(), "func "+name[1]+"(") {
 			t.Errorf("the documentation names %s, which does not exist", name[1])
