@@ -145,7 +145,7 @@ func TestStopWithHangingTraceCollector(t *testing.T) {
 
 func TestAdminPortListensOnlyOnLoopbackByDefault(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}")
+	n := harness.Start(t, "server: {port: 0, drain_delay_ms: 0}\nadmin: {port: 0}") // the data port is public
 
 	// This is the address of the listening socket. For all interfaces, it would be 0.0.0.0 or ::.
 	if addr, err := netip.ParseAddrPort(n.Admin); err != nil || !addr.Addr().IsLoopback() {
