@@ -30,6 +30,9 @@ install -d -m 755 "$secrets/tls"
 
 # Both go into one file that is replaced at once, so that nginx never has the key of another certificate.
 new=$(mktemp "$secrets/tls/new.XXXXXX")
-{ cat "$1" && echo && cat "$2"; } >"$new"
+trap 'rm -f "$new"' EXIT
+cat "$1" >"$new"
+echo >>"$new"
+cat "$2" >>"$new"
 chmod 644 "$new"
 mv -f "$new" "$secrets/tls/site.pem"

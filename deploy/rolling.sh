@@ -64,10 +64,8 @@ project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Conf
 
     # Redis accepts the new password beside the old one, so that old and new gateways keep counting together. Without a
     # password, it accepts any.
-    if [ -n "$old_password" ] && [ "$new_password" != "$old_password" ]; then
-        rule=nopass
-        [ -z "$new_password" ] || rule=">$new_password"
-        printf %s "$rule" |
+    if [ -n "$old_password" ] && [ -n "$new_password" ] && [ "$new_password" != "$old_password" ]; then
+        printf '>%s' "$new_password" |
             compose exec -T redis sh -c 'REDISCLI_AUTH=$REDIS_PASSWORD redis-cli -e -x acl setuser default' >/dev/null
     fi
 }
