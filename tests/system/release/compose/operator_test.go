@@ -56,8 +56,8 @@ func startOperator(t *testing.T) *operator {
 type step struct{ file, text string }
 
 // steps returns the blocks of a section, without those that a test cannot run. changes are pairs of old and new text.
-func (o *operator) steps(heading string, changes ...string) []step {
-	o.t.Helper()
+func (s *stack) steps(heading string, changes ...string) []step {
+	s.t.Helper()
 
 	page := string(testutil.Must(os.ReadFile(harness.Path(productionGuide))))
 	_, section, _ := strings.Cut(page, "\n## "+heading+"\n")
@@ -71,7 +71,7 @@ func (o *operator) steps(heading string, changes ...string) []step {
 		}
 	}
 	if len(steps) == 0 {
-		o.t.Fatalf("%s has no steps under %q", productionGuide, heading)
+		s.t.Fatalf("%s has no steps under %q", productionGuide, heading)
 	}
 	return steps
 }
@@ -96,19 +96,14 @@ func (o *operator) follow(steps ...step) (output string) {
 	return output
 }
 
-// merge adds the keys of an example to a file. The lists of secrets add up, and other values are replaced.
+// merge adds the keys of an example to a file. Sections are merged, and other values replaced.
 func merge(file, example map[string]any) {
 	for key, value := range example {
 		section, hasSection := file[key].(map[string]any)
 		addition, isSection := value.(map[string]any)
-		list, hasList := file[key].([]any)
-
-		switch {
-		case hasSection && isSection:
+		if hasSection && isSection {
 			merge(section, addition)
-		case hasList && key == "secrets":
-			file[key] = append(list, value.([]any)...)
-		default:
+		} else {
 			file[key] = value
 		}
 	}
@@ -173,6 +168,7 @@ func (o *operator) waitForMembers(what string, condition func(harness.Member) bo
 
 // watchRefusedLogins reads the ACL log of a Redis container until ctx ends, and returns the last entries that it has seen.
 func watchRefusedLogins(ctx context.Context, container string) (entries string) {
+	entries = "the log could not be read"
 	for harness.Sleep(ctx, time.Second) {
 		const script = `REDISCLI_AUTH=$REDIS_PASSWORD redis-cli acl log`
 		if out, err := exec.Command("docker", "exec", container, "sh", "-c", script).Output(); err == nil {

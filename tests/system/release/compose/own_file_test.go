@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"slices"
@@ -47,6 +48,33 @@ func testOwnFile(t *testing.T) {
 	log := docker(t, "logs", s.containers("gateway")[0])
 	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) || strings.Contains(log, adminToken) {
 		t.Errorf("want the names of the variables in the log, and no secret:\n%s", log)
+	}
+
+	s.checkProxyInFront(t)
+}
+
+// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays.
+func (s *stack) checkProxyInFront(t *testing.T) {
+	t.Helper()
+	client := func() string {
+		var seen echoserver.Answer
+		harness.Request(t, "GET", s.URL+"/api/public/x", "", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").
+			JSON(t, &seen)
+		return fmt.Sprint(seen.Headers["X-Real-Ip"], seen.Headers["X-Forwarded-Proto"])
+	}
+	bridge := s.subnet + "0.1"
+
+	if got, want := client(), "["+bridge+"] [http]"; got != want {
+		t.Errorf("without TRUSTED_PROXIES, the upstream sees %s, want %s", got, want)
+	}
+
+	steps := s.steps("HTTPS at a proxy in front", "10.0.0.5", bridge, "0.0.0.0", "127.0.0.1")
+	s.write(".env", steps[0].text+"\n")
+	s.run(steps[1].text)
+	s.waitForNginx()
+
+	if got, want := client(), "[203.0.113.7] [https]"; got != want {
+		t.Errorf("with TRUSTED_PROXIES, the upstream sees %s, want %s", got, want)
 	}
 }
 

@@ -36,6 +36,8 @@ func TestProductionChecklist(t *testing.T) {
 	harness.Require(t, "commands of the guides", "curl", "jq", "openssl")
 	o := startOperator(t)
 
+	o.backUp() // it must also work without a password
+
 	o.withoutLoss("secrets", o.addSecrets)
 	o.withoutLoss("gossip key", o.rotateGossipKey)
 	o.withoutLoss("production mode", o.switchToProduction)
@@ -53,7 +55,7 @@ func TestProductionChecklist(t *testing.T) {
 		o.scale(5)
 		o.scale(3)
 	})
-	o.withoutLoss("backup", func() { o.follow(o.steps("Back up")...) })
+	o.withoutLoss("backup", o.backUp)
 	o.checkBill()
 
 	// New nodes have nothing but the new gossip key and the data in Redis.
@@ -162,7 +164,12 @@ func (o *operator) addKeyFile() {
 	o.follow(o.steps("Key files")...)
 
 	block, _ := pem.Decode(testutil.Must(os.ReadFile(keyFile)))
-	claims := jwt.MapClaims{"iss": "https://login.example.com", "sub": "bob", "exp": time.Now().Add(time.Hour).Unix()}
+	claims := jwt.MapClaims{
+		"iss": "https://login.example.com",
+		"aud": "https://api.example.com",
+		"sub": "bob",
+		"exp": time.Now().Add(time.Hour).Unix(),
+	}
 	token := testutil.Must(jwt.NewWithClaims(jwt.SigningMethodES256, claims).
 		SignedString(testutil.Must(x509.ParsePKCS8PrivateKey(block.Bytes))))
 
@@ -258,9 +265,10 @@ func (o *operator) checkHTTPS() {
 func (o *operator) renewCertificate() {
 	o.shell("cp privkey.pem old.pem")
 	name := o.newCertificate()
+	before := o.read("secrets/tls/site.pem")
 	o.shell("! deploy/certificate.sh fullchain.pem old.pem || exit 1")
-	if got := o.servedCertificate(); got == name {
-		o.t.Error("nginx has taken a certificate without its key")
+	if o.read("secrets/tls/site.pem") != before {
+		o.t.Error("the script has installed a certificate without its key")
 	}
 
 	o.shell(fmt.Sprintf("cd / && RENEWED_LINEAGE=%q %q", o.dir, filepath.Join(o.dir, "deploy/certificate.sh")))
@@ -271,6 +279,15 @@ func (o *operator) servedCertificate() string {
 	conn := testutil.Must(tls.Dial("tcp", strings.TrimPrefix(o.URL, "https://")+":443", o.tls))
 	defer conn.Close()
 	return conn.ConnectionState().PeerCertificates[0].Subject.CommonName
+}
+
+func (o *operator) backUp() {
+	o.shell("rm -f backup.rdb")
+	o.follow(o.steps("Back up")...)
+
+	if backup := o.read("backup.rdb"); !strings.HasPrefix(backup, "REDIS") {
+		o.t.Errorf("the backup begins with %.20q, want a snapshot", backup)
+	}
 }
 
 // checkBill compares the export with the responses that the customer has received.
