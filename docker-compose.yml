@@ -42,9 +42,11 @@ services:
     user: "101:101"
     tmpfs: ["/tmp", "/run:uid=101,gid=101", "/var/cache/nginx:uid=101,gid=101", "/var/lib/nginx:uid=101,gid=101"]
     volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
-    # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine
-    # have the address of the bridge, so that must not be trusted.
-    networks: {default: {ipv4_address: "${SUBNET_PREFIX:-172.28}.255.10"}}
+    networks:
+      default:
+      # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine
+      # have the address of a bridge, so that must not be trusted.
+      balancer: {ipv4_address: "${SUBNET_PREFIX:-172.28}.255.10"}
     healthcheck:
       test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9901/nginx-health"]
       interval: 5s
@@ -93,6 +95,9 @@ services:
       target: without-config
       args: {GOPROXY: "${GOPROXY:-}", VERSION: "${GATEWAY_VERSION:-dev}"}
     expose: ["8080"]
+    networks:
+      default:
+      balancer: {aliases: [nodes]}  # the name that nginx looks up
     depends_on:
       config: {condition: service_healthy}
       redis: {condition: service_started}
@@ -233,9 +238,15 @@ services:
       K6_NO_USAGE_REPORT: "true"
     volumes: ["./tests:/tests:ro"]
 
+# A second project needs another prefix.
 networks:
   default:
-    ipam: {config: [{subnet: "${SUBNET_PREFIX:-172.28}.0.0/16"}]}  # a second project needs another prefix
+    ipam: {config: [{subnet: "${SUBNET_PREFIX:-172.28}.0.0/17"}]}
+  # Only for nginx and the gateways. nginx remembers the address of a stopped gateway until DNS answers again. If an
+  # upstream could get that address, it would receive requests that nobody has authenticated.
+  balancer:
+    internal: true
+    ipam: {config: [{subnet: "${SUBNET_PREFIX:-172.28}.254.0/23"}]}
 
 volumes:
   # In memory. It belongs to the user of the config service.

@@ -70,7 +70,7 @@ func newNginx(t *testing.T, addresses ...string) *nginx {
 	return n
 }
 
-// resolveTo changes the addresses of the name "gateway".
+// resolveTo changes the addresses of the name "nodes".
 func (n *nginx) resolveTo(addresses ...string) { n.addresses.Store(&addresses) }
 
 // start returns when nginx has looked up the gateways. changes are as for [withNginxFiles].
@@ -87,8 +87,8 @@ func (n *nginx) start(trustedProxies string, changes ...string) {
 		"listen 80 ", "listen "+n.addr+" ",
 		"listen 81 ", "listen "+n.grpcAddr+" ",
 		"listen 9901;", "listen "+n.adminAddr+";",
-		"gateway:8080", "gateway:"+n.port,
-		"gateway:9901", "gateway:"+n.port)
+		"nodes:8080", "nodes:"+n.port,
+		"nodes:9901", "nodes:"+n.port)
 
 	harness.StartContainer(n.t, harness.ComposeImage("nginx"),
 		withNginxFiles(n.t, changes...),

@@ -135,7 +135,7 @@ func (s *stack) startNginx() {
 	s.t.Helper()
 	port := testutil.Ports(s.t, 1)[0]
 	s.start("nginx", harness.ComposeImage("nginx"),
-		withNginxFiles(s.t),
+		withNginxFiles(s.t, "nodes:", "gateway:"), // this stack has only one network
 		harness.WithPort("80/tcp", port),
 		testcontainers.WithWaitStrategy(wait.ForHTTP("/ready").WithPort("80/tcp")))
 	s.nginx = "http://" + testutil.Loopback(port)

@@ -67,8 +67,8 @@ func (b *Balancer) write(nodes []string) {
 		{"listen 80 default_server", "listen " + b.Addr},
 		{"listen 9901;", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + ";"},
 		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + " "},
-		{"server gateway:8080 resolve max_fails=0;", servers.String()},
-		{"set $gateway gateway:8080;", "set $gateway gateway;"},
+		{"server nodes:8080 resolve max_fails=0;", servers.String()},
+		{"set $gateway nodes:8080;", "set $gateway gateway;"},
 		// What start.sh writes without variables.
 		{"include /run/settings.inc;", `geo $from_proxy {} map "" $https_port {}`},
 		{"include /run/https.inc;", ""},

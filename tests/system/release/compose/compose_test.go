@@ -28,6 +28,7 @@ func TestComposeStack(t *testing.T) {
 			"clients cannot forge headers of nginx":         (*stack).testForgedHeaders,
 			"nothing is reachable from other machines":      (*stack).testPublishedPorts,
 			"containers have no more rights than they need": (*stack).testRestrictions,
+			"nginx and the gateways have their own network": (*stack).testOwnNetwork,
 			"cluster page":                                  (*stack).testAdminPort,
 			"gateways load a changed configuration":         (*stack).testReload,
 		} {

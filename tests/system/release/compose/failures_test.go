@@ -1,11 +1,14 @@
 package compose
 
 import (
+	"fmt"
 	"net/http"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -34,13 +37,30 @@ func (s *stack) testKill(t *testing.T) {
 	t.Logf("%d of %d requests failed, the slowest took %s", len(results.Failed()), len(results), results.Slowest().Took)
 }
 
-// testNewAddress connects a gateway to its network again, with another address.
+// testOwnNetwork checks that no upstream can get an address to which nginx has sent requests.
+func (s *stack) testOwnNetwork(t *testing.T) {
+	const format = `{{range $id, $container := .Containers}}{{$id}} {{end}}`
+	members := strings.Fields(docker(t, "network", "inspect", "--format", format, s.project+"_balancer"))
+	if want := append(s.containers("gateway"), s.containers("nginx")...); !containsAll(want, members) {
+		t.Errorf("the network has the containers %v, want only %v", members, want)
+	}
+
+	// Each gateway passes on the address from which nginx has connected.
+	var seen echoserver.Answer
+	harness.Request(t, "GET", s.URL+"/flaky/x", "").JSON(t, &seen)
+	if chain := fmt.Sprint(seen.Headers["X-Forwarded-For"]); !strings.HasSuffix(chain, s.subnet+"255.10]") {
+		t.Errorf("the request has come through %s, want nginx's address in that network", chain)
+	}
+}
+
+// testNewAddress connects a gateway to its networks again, with another address.
 func (s *stack) testNewAddress(t *testing.T) {
 	gateways := s.containers("gateway")
-	network := s.project + "_default"
-	address := s.subnet + "254.1"
-	docker(t, "network", "disconnect", network, gateways[0])
-	docker(t, "network", "connect", "--alias", "gateway", "--ip", address, network, gateways[0])
+	address := s.subnet + "100.1"
+	docker(t, "network", "disconnect", s.project+"_balancer", gateways[0])
+	docker(t, "network", "disconnect", s.project+"_default", gateways[0])
+	docker(t, "network", "connect", "--alias", "gateway", "--ip", address, s.project+"_default", gateways[0])
+	docker(t, "network", "connect", "--alias", "nodes", s.project+"_balancer", gateways[0])
 	connected := time.Now()
 	joined := regexp.MustCompile(`"address":"` + address + `:.*"node joined"`)
 	testutil.Eventually(t, "it joins the others with the new address", func() bool {

@@ -45,7 +45,6 @@ func startOperator(t *testing.T) *operator {
 	o.caFile, o.caKeyFile = testutil.WriteCertificate(t, t.TempDir(), "authority")
 	o.key = o.shell("gateway keys add acme-web --claim org=acme --claim plan=enterprise")
 
-	// The published ports change when nginx is replaced.
 	if !strings.Contains(o.URL, o.subnet) {
 		harness.NotRun(t, "the production checklist", "the addresses of containers cannot be reached from this machine")
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -41,7 +40,7 @@ func testOwnFile(t *testing.T) {
 	var seen echoserver.Answer
 	harness.Request(t, "GET", s.URL+"/api/public/x", "").JSON(t, &seen)
 	client := seen.Headers["X-Real-Ip"]
-	if len(client) != 1 || slices.Contains(client, s.address(s.containers("nginx")[0])) {
+	if len(client) != 1 || client[0] == s.subnet+"255.10" {
 		t.Errorf("the upstream sees the client %v, want an address other than nginx's", client)
 	}
 

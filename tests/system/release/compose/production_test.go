@@ -209,7 +209,7 @@ func (o *operator) switchToHTTPS() {
 	o.newCertificate()
 	o.follow(o.steps("HTTPS", "0.0.0.0", "127.0.0.1", ":443:", ":"+o.httpsPort+":", ": 443}", ": "+o.httpsPort+"}")...)
 
-	testutil.Eventually(o.t, "nginx is back", func() bool { return isReady(o.URL) })
+	o.waitForNginx()
 }
 
 // newCertificate writes the two files that an operator supplies. Clients trust all certificates so far.

@@ -253,10 +253,11 @@ func (s *stack) cluster(t *testing.T) (cluster harness.Cluster) {
 	return cluster
 }
 
-// address returns the address of a container.
+// address returns the address of a container in the default network.
 func (s *stack) address(container string) string {
 	s.t.Helper()
-	return docker(s.t, "inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", container)
+	format := fmt.Sprintf(`{{(index .NetworkSettings.Networks "%s_default").IPAddress}}`, s.project)
+	return docker(s.t, "inspect", "--format", format, container)
 }
 
 // exec runs a shell script in the container of a service.
