@@ -3,6 +3,7 @@
 package containers
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net"
@@ -14,6 +15,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -106,26 +111,81 @@ func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 		arrived.Add(1)
 		_, _ = io.Copy(io.Discard, r.Body)
 	}))
-	n.start(proxy, append(patient(), "limit_conn clients 1024;", "limit_conn clients 2;")...)
+	n.start(proxy, append(patient(), "limit_conn clients 1024;", "limit_conn clients 2;", "total 4096;", "total 4;")...)
 
-	// One request comes directly, and one through the proxy.
-	for _, from := range []string{stranger, proxy} {
+	beginUpload := func(from, client string) {
+		t.Helper()
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 		conn := testutil.Must(dialer.DialContext(t.Context(), "tcp", n.addr))
 		t.Cleanup(func() { _ = conn.Close() })
-		_, _ = io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: "+stranger+"\r\nContent-Length: 90000\r\n\r\nx")
-	}
-	testutil.Eventually(t, "both requests reach the gateway", func() bool { return arrived.Load() == 2 })
 
-	for _, r := range kinds() {
-		r.body = "" // nginx would close the connection before it has all arrived
-		if resp, _ := r.send(t, stranger, "http://"+n.addr); resp.StatusCode != http.StatusTooManyRequests {
-			t.Errorf("%s: the third request got status %d, want 429", r.name, resp.StatusCode)
-		}
-		if resp, _ := r.send(t, proxy, "http://"+n.addr, "X-Forwarded-For", "203.0.113.7"); resp.StatusCode != http.StatusOK {
-			t.Errorf("%s: another client of the proxy got status %d, want 200", r.name, resp.StatusCode)
+		before := arrived.Load()
+		_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: %s\r\nContent-Length: 90000\r\n\r\nx", client)
+		testutil.Eventually(t, "the request reaches the gateway", func() bool { return arrived.Load() > before })
+	}
+	f := func(client string, want int) {
+		t.Helper()
+		for _, r := range []request{{method: "GET"}, {method: "POST", body: "x", isChunked: true}} {
+			if resp, _ := r.send(t, proxy, "http://"+n.addr, "X-Forwarded-For", client); resp.StatusCode != want {
+				t.Errorf("%s of %s: got status %d, want %d", r.method, client, resp.StatusCode, want)
+			}
 		}
 	}
+
+	beginUpload(stranger, "203.0.113.9")
+	beginUpload(proxy, stranger)
+	f(stranger, http.StatusTooManyRequests)
+	f("203.0.113.7", http.StatusOK)
+
+	// Many addresses together reach the limit for all.
+	beginUpload(proxy, "203.0.113.1")
+	beginUpload(proxy, "203.0.113.2")
+	f("203.0.113.7", http.StatusTooManyRequests)
+}
+
+// An HTTP/2 client without a window leaves nginx's own responses unread. They must not keep its requests in memory.
+func TestNginxKeepsNoRefusedStreams(t *testing.T) {
+	t.Parallel()
+	f := func(name, method string, changes ...string) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNginx(t, local)
+			n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+			n.start("", append(patient(), changes...)...)
+
+			conn := testutil.Must(net.Dial("tcp", n.addr))
+			defer conn.Close()
+			_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+			_, _ = io.WriteString(conn, http2.ClientPreface)
+			framer := http2.NewFramer(conn, conn)
+			_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
+
+			var block bytes.Buffer
+			encoder := hpack.NewEncoder(&block)
+			for _, id := range []uint32{1, 3} {
+				block.Reset()
+				for name, value := range map[string]string{":method": method, ":scheme": "http", ":authority": "a", ":path": "/"} {
+					_ = encoder.WriteField(hpack.HeaderField{Name: name, Value: value})
+				}
+				_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: true})
+			}
+
+			for {
+				frame, err := framer.ReadFrame()
+				if err != nil || frame.Header().Type == http2.FrameHeaders {
+					t.Fatalf("got %v and %v, want a reset of the second stream", frame, err)
+				}
+				if frame.Header().Type == http2.FrameRSTStream && frame.Header().StreamID == 3 {
+					return
+				}
+			}
+		})
+	}
+
+	f("too many in the pool", "GET", "limit_conn clients 1024;", "limit_conn clients 1;")
+	f("too many outside the pool", "POST", "limit_conn clients 1024;", "limit_conn clients 1;")
+	f("redirects", "GET", `"$https_port $client_scheme`, `"443 $client_scheme`)
+	f("a method that nginx refuses", "TRACE")
 }
 
 func TestNginxRefusesBadVariables(t *testing.T) {
