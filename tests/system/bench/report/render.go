@@ -20,6 +20,7 @@ const (
 
 	customers = "5,000 customers"
 	selling   = "gateway, selling an API"
+	notStrict = "gateway, selling an API with `strict: false`"
 
 	healthy, outage = "leases, ", "Redis killed, " // followed by "even" or "skewed"
 
@@ -241,7 +242,7 @@ func (r *report) browsers() string {
 func (r *report) customers() string {
 	var out results.Report
 	out.BeginTable(customers, cpu, "Of that in Redis, µs", p99, "Peak memory, MiB")
-	for _, p := range []string{plain, selling} {
+	for _, p := range []string{plain, selling, notStrict} {
 		out.AddRow(
 			p,
 			r.number(customers, p, cpu),
