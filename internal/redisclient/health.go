@@ -410,8 +410,9 @@ func (h *Health) Recover(ctx context.Context) bool {
 	// Retire the connections now, and not when an attempt fails. Otherwise, those that are opened during the backoff
 	// could stay with the old server.
 	if h.hasRefusedCall() {
+		// The cause of the outage is logged only once, and new connections often fail for the same reason.
 		err := h.client.replaceConns(ctx)
-		if err != nil && ctx.Err() == nil {
+		if err != nil && ctx.Err() == nil && !strings.Contains(h.Failure(), err.Error()) {
 			h.newConnLog.Warn().Err(h.client.withAdvice(err)).Msg("redis: new connections fail, keeping the old ones")
 		}
 	}
