@@ -146,7 +146,7 @@ func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 // An HTTP/2 client without a window leaves nginx's own responses unread. They must not keep its requests in memory.
 func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 	t.Parallel()
-	f := func(name, method string, changes ...string) {
+	f := func(name, method, path string, changes ...string) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNginx(t, local)
@@ -164,7 +164,7 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 			encoder := hpack.NewEncoder(&block)
 			for _, id := range []uint32{1, 3} {
 				block.Reset()
-				for name, value := range map[string]string{":method": method, ":scheme": "http", ":authority": "a", ":path": "/"} {
+				for name, value := range map[string]string{":method": method, ":scheme": "http", ":authority": "a", ":path": path} {
 					_ = encoder.WriteField(hpack.HeaderField{Name: name, Value: value})
 				}
 				_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: true})
@@ -182,10 +182,76 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 		})
 	}
 
-	f("too many in the pool", "GET", "limit_conn clients 1024;", "limit_conn clients 1;")
-	f("too many outside the pool", "POST", "limit_conn clients 1024;", "limit_conn clients 1;")
-	f("redirects", "GET", `"$https_port $client_scheme`, `"443 $client_scheme`)
-	f("a method that nginx refuses", "TRACE")
+	f("too many in the pool", "GET", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
+	f("too many outside the pool", "POST", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
+	f("redirects", "GET", "/", withRedirects()...)
+	f("a method that nginx refuses", "TRACE", "/")
+	f("a path that nginx refuses", "GET", "/..")
+}
+
+// withRedirects are the changes that let nginx redirect as with HTTPS_PORT, without a certificate.
+func withRedirects() []string {
+	return []string{`"$https_port $client_scheme`, `"443 $client_scheme`}
+}
+
+// A gateway gets the URL as the client has sent it, so only that URL may decide what passes without TLS.
+func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	n.start("", append(patient(), withRedirects()...)...)
+
+	f := func(target string, want int) {
+		t.Helper()
+		if resp, _ := (request{method: "GET"}).send(t, stranger, "http://"+n.addr+target); resp.StatusCode != want {
+			t.Errorf("%s: got status %d, want %d", target, resp.StatusCode, want)
+		}
+	}
+	f("/health", http.StatusOK)
+	f("/ready?from=balancer", http.StatusOK)
+	f("/health/records", http.StatusPermanentRedirect)
+	f("/api/..%2Fhealth", http.StatusPermanentRedirect) // nginx normalizes this to /health
+}
+
+// nginx stores the body of a request for the pool, and its temporary files are in memory.
+func TestNginxStoresNoLargeUnannouncedBody(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
+	n.start("", patient()...)
+
+	f := func(size, want int) {
+		t.Helper()
+		r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
+		if resp, _ := r.send(t, stranger, "http://"+n.addr); resp.StatusCode != want {
+			t.Errorf("%d bytes: got status %d, want %d", size, resp.StatusCode, want)
+		}
+	}
+	f(16<<10, http.StatusOK)
+	f(16<<10+1, http.StatusRequestEntityTooLarge)
+}
+
+// Over HTTP/1.1, nginx stops an upload when the response begins, so a bidirectional stream needs HTTP/2.
+func TestNginxSendsStreamsOverHTTP2(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		_, _ = io.WriteString(w, r.Proto)
+	}))
+	n.start("", patient()...)
+
+	f := func(contentType, want string) {
+		t.Helper()
+		r := request{method: "POST", body: "message", contentType: contentType, isChunked: true, isHTTP2: true}
+		if _, got := r.send(t, stranger, "http://"+n.addr); got != want {
+			t.Errorf("%s: the gateway is called over %q, want %s", contentType, got, want)
+		}
+	}
+	f("application/grpc", "HTTP/2.0")
+	f("application/grpc+proto", "HTTP/2.0")
+	f("application/connect+json", "HTTP/2.0")
+	f("application/grpc-web", "HTTP/1.1")
 }
 
 func TestNginxRefusesBadVariables(t *testing.T) {

@@ -259,6 +259,25 @@ func (o *operator) checkHTTPS() {
 	if err := callGRPC(grpc, "https://127.0.0.1:"+o.httpsPort); err != nil {
 		t.Errorf("gRPC on the published port: %v", err)
 	}
+
+	o.checkCipher(tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, true)
+	o.checkCipher(tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA, false)
+}
+
+// checkCipher checks whether nginx accepts a client that has only this cipher suite of TLS 1.2.
+func (o *operator) checkCipher(suite uint16, want bool) {
+	o.t.Helper()
+	config := o.tls.Clone()
+	config.MaxVersion = tls.VersionTLS12
+	config.CipherSuites = []uint16{suite}
+
+	conn, err := tls.Dial("tcp", strings.TrimPrefix(o.URL, "https://")+":443", config)
+	if err == nil {
+		defer conn.Close()
+	}
+	if accepted := err == nil; accepted != want {
+		o.t.Errorf("%s: got the error %v, want accepted: %t", tls.CipherSuiteName(suite), err, want)
+	}
 }
 
 // renewCertificate runs the script as certbot's hook, after a mistake that must change nothing.
