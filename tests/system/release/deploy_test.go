@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // deploy/rolling.sh replaces gateways only by healthy ones. It removes a new gateway that does not
@@ -33,9 +34,7 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			state := filepath.Join(t.TempDir(), "state")
-			if err := os.WriteFile(state, []byte(c.before), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			writeFile(t, state, c.before)
 			cmd := exec.Command(harness.Path("deploy/rolling.sh"))
 			cmd.Env = append(os.Environ(), "PATH="+fakeDocker+":"+os.Getenv("PATH"), "STATE="+state, "NEW="+c.health, "HEALTH_TIMEOUT=1", "COMPOSE=docker compose")
 			if out, err := cmd.CombinedOutput(); (err == nil) != c.succeeds {
@@ -49,6 +48,67 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 				t.Errorf("the containers are %q, want %q", got, c.after)
 			}
 		})
+	}
+}
+
+// A rolling restart that fails must not leave Redis open, and the old gateways still need their password.
+func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
+	t.Parallel()
+	f := func(oldPassword, newPassword, want string) {
+		t.Helper()
+		state := filepath.Join(t.TempDir(), "state")
+		writeFile(t, state, "a healthy\n")
+		writeFile(t, state+".acl", "")
+
+		cmd := exec.Command(harness.Path("deploy/rolling.sh"))
+		cmd.Env = append(os.Environ(), "PATH="+harness.Path("tests/system/release/testdata/rolling")+":"+os.Getenv("PATH"),
+			"STATE="+state, "NEW=unhealthy", "HEALTH_TIMEOUT=1", "COMPOSE=docker compose",
+			"OLD_PASSWORD="+oldPassword, "NEW_PASSWORD="+newPassword)
+		if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "a new gateway is not healthy") {
+			t.Fatalf("rolling.sh has not given up:\n%s", out)
+		}
+
+		if got := string(testutil.Must(os.ReadFile(state + ".acl"))); got != want {
+			t.Errorf("from %q to %q: Redis has got the rule %q, want %q", oldPassword, newPassword, got, want)
+		}
+	}
+	f("old", "new", ">new")
+	f("old", "", "")
+	f("", "new", "") // a first password would lock the old gateways out
+}
+
+func TestCertificateSurvivesAFullDisk(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "deploy/certificate.sh", "openssl")
+	dir := t.TempDir()
+	script := filepath.Join(dir, "deploy/certificate.sh")
+	writeFile(t, script, read(t, "deploy/certificate.sh"))
+	installed := filepath.Join(dir, "secrets/tls/site.pem")
+	writeFile(t, installed, "the old certificate")
+	certFile, keyFile := testutil.WriteCertificate(t, dir, "new")
+
+	// With this limit, every write to a file fails.
+	cmd := exec.Command("sh", "-c", `trap '' XFSZ; ulimit -f 0; sh "$@"`, "sh", script, certFile, keyFile)
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "too large") {
+		t.Errorf("got %v and %q, want the error of the write", err, out)
+	}
+
+	if got := string(testutil.Must(os.ReadFile(installed))); got != "the old certificate" {
+		t.Errorf("nginx has %q, want the old certificate", got)
+	}
+	if files := testutil.Must(os.ReadDir(filepath.Dir(installed))); len(files) != 1 {
+		t.Errorf("got the files %v, want only site.pem", files)
+	}
+}
+
+// writeFile also creates the file's directory.
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
 	}
 }
 
