@@ -1,6 +1,7 @@
 #!/bin/sh
 # Usage: release-chart.sh VERSION chart.tgz
-# Writes the Helm chart as an archive that `helm install` reads. Its pods use the image of that version. This does not need Helm.
+# Writes the Helm chart as an archive that `helm install` reads. Its pods use the image of that version. This does not
+# need Helm.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -r "$dir"' EXIT

@@ -71,7 +71,8 @@ project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Conf
 }
 
 for id in $old; do
-    # With --no-deps, Compose 2 would record another configuration, and the next `up` would recreate all gateways at once.
+    # With --no-deps, Compose 2 would record another configuration, and the next `up` would recreate all gateways
+    # at once.
     compose up -d --no-recreate --scale gateway=$((count + 1)) gateway
     wait_until_healthy
     docker stop -t 140 "$id" >/dev/null # drains; the same time as stop_grace_period
