@@ -40,7 +40,12 @@ services:
     mem_limit: 1280m  # for worker_connections in nginx.main
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"
-    tmpfs: ["/tmp", "/run:uid=101,gid=101", "/var/cache/nginx:uid=101,gid=101", "/var/lib/nginx:uid=101,gid=101"]
+    # These count toward mem_limit too. nginx stores no body; if an edit makes it do so, only large requests fail.
+    tmpfs:
+      - /tmp:size=16m
+      - /run:size=16m,uid=101,gid=101
+      - /var/cache/nginx:size=16m,uid=101,gid=101
+      - /var/lib/nginx:size=16m,uid=101,gid=101
     volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
     networks:
       default:

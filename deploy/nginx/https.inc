@@ -1,4 +1,4 @@
-# start.sh adds these lines to the first server of default.conf if HTTPS_PORT is set.
+# start.sh adds these lines to the server of default.conf if HTTPS_PORT is set.
 
 listen 443 ssl backlog=4096;
 

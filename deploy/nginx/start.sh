@@ -45,4 +45,5 @@ if [ -n "$port" ]; then
     echo 'include /etc/nginx/conf.d/https.inc;'
 fi >/run/https.inc
 
+nginx -c /etc/nginx/conf.d/admin.main # goes into the background
 exec nginx -c /etc/nginx/conf.d/nginx.main -g 'daemon off;'

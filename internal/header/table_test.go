@@ -109,8 +109,8 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 
 	// Each of these files sets the headers in one block, beside the first directive for Host.
 	nginxFiles := []struct{ path, module string }{
-		{path: "deploy/nginx/default.conf", module: "proxy"},
-		{path: "deploy/nginx/default.conf", module: "grpc"},
+		{path: "deploy/nginx/request-headers.inc", module: "proxy"},
+		{path: "deploy/nginx/request-headers.inc", module: "grpc"},
 		{path: "docs/operate/load-balancer.md", module: "proxy"},
 	}
 

@@ -189,6 +189,20 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 	f("a path that nginx refuses", "GET", "/..")
 }
 
+// HAProxy's `option httpchk GET /ready` sends this request, without a Host.
+func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.startGateway(func(http.ResponseWriter, *http.Request) {})
+	n.start("", patient()...)
+
+	resp := harness.RequestRaw(t, n.addr, "GET /ready HTTP/1.0\r\n\r\n")
+
+	if resp.Status != http.StatusOK {
+		t.Errorf("got status %d, want 200: %s", resp.Status, resp.Body)
+	}
+}
+
 // withRedirects are the changes that let nginx redirect as with HTTPS_PORT, without a certificate.
 func withRedirects() []string {
 	return []string{`"$https_port $client_scheme`, `"443 $client_scheme`}
@@ -211,24 +225,6 @@ func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
 	f("/ready?from=balancer", http.StatusOK)
 	f("/health/records", http.StatusPermanentRedirect)
 	f("/api/..%2Fhealth", http.StatusPermanentRedirect) // nginx normalizes this to /health
-}
-
-// nginx stores the body of a request for the pool, and its temporary files are in memory.
-func TestNginxStoresNoLargeUnannouncedBody(t *testing.T) {
-	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
-	n.start("", patient()...)
-
-	f := func(size, want int) {
-		t.Helper()
-		r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
-		if resp, _ := r.send(t, stranger, "http://"+n.addr); resp.StatusCode != want {
-			t.Errorf("%d bytes: got status %d, want %d", size, resp.StatusCode, want)
-		}
-	}
-	f(16<<10, http.StatusOK)
-	f(16<<10+1, http.StatusRequestEntityTooLarge)
 }
 
 // Over HTTP/1.1, nginx stops an upload when the response begins, so a bidirectional stream needs HTTP/2.
@@ -319,6 +315,5 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 	f("/a%2Fb//c;d/%C3%A4?e=%26&e=+")
 	f("/?Location=http://pool/a&Refresh=1%3B+url=http://pool/a")
 	f("/?X-Accel-Buffering=no&X-Accel-Redirect=/other&X-Accel-Limit-Rate=1&X-Accel-Expires=1&X-Accel-Charset=koi8-r")
-	f("/.well-known/acme-challenge/of-an-upstream")
 	f("/nginx-health")
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,23 +28,33 @@ func patient() []string {
 	return []string{"_connect_timeout 100ms", "_connect_timeout 1m", "keepalive_timeout 1s", "keepalive_timeout 1h"}
 }
 
-func TestNginxKeepsItsConnections(t *testing.T) {
+// withSlowConnects are the changes that let a connection to a removed gateway time out after the next DNS lookup.
+func withSlowConnects() []string {
+	return []string{
+		"_connect_timeout 100ms", "_connect_timeout 4s",
+		"_next_upstream_timeout 5s", "_next_upstream_timeout 1m",
+	}
+}
+
+func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 	t.Parallel()
 	n := newNginx(t, local)
 	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		_, _ = io.WriteString(w, r.RemoteAddr)
+		w.Header().Set("X-Connection", r.RemoteAddr)
 	}))
 	n.start("", patient()...)
 
 	connections := map[string]bool{}
-	for _, r := range kinds() {
-		if len(r.body) < 10_000 && r.name != "gRPC" {
-			_, connection := r.send(t, local, "http://"+n.addr)
-			connections[connection] = true
-		}
+	for _, r := range []request{
+		{name: "GET", method: "GET"},
+		{name: "HEAD", method: "HEAD"},
+		{name: "GET over HTTP/2", method: "GET", isHTTP2: true},
+	} {
+		resp, _ := r.send(t, local, "http://"+n.addr)
+		connections[resp.Header.Get("X-Connection")] = true
 	}
-	if len(connections) != 1 {
+
+	if len(connections) != 1 || connections[""] {
 		t.Errorf("the requests have arrived on the connections %v, want one", connections)
 	}
 }
@@ -60,26 +71,35 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 	n := newNginx(t, append(remaining, removed)...)
 	n.ignoreConnections(removed)
 
+	// A request that starts again keeps its exact URL, and the operator's edits.
+	const target = "/a%2Fb//c/../%C3%A4%3F?e=%26&e=+"
+
 	var served atomic.Int32
 	for _, address := range remaining {
 		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			served.Add(1)
+			if r.RequestURI != target || r.Header.Get("X-Tenant") != "shop" {
+				t.Errorf("a gateway receives %s with %v, want %s with the operator's header", r.RequestURI, r.Header, target)
+			}
+
 			body, _ := io.ReadAll(r.Body) // the client compares it
 			_, _ = w.Write(body)
 		}))
 	}
 
-	// The connect timeout is longer than the time until the next lookup.
-	n.start("", "_connect_timeout 100ms", "_connect_timeout 4s", "_next_upstream_timeout 5s", "_next_upstream_timeout 1m")
+	n.start("", slices.Concat(withSlowConnects(), withEdit(addedHeaders))...)
 
 	const each = 8 // so that some of each kind try the removed gateway first
 	var requests sync.WaitGroup
 	for _, r := range kinds() {
 		for range each {
 			requests.Go(func() {
-				resp, body := r.send(t, local, "http://"+n.addr)
+				resp, body := r.send(t, local, "http://"+n.addr+target)
 				if resp.StatusCode != http.StatusOK || body != r.body {
 					t.Errorf("%s: got status %d and %d bytes, want 200 and %d", r.name, resp.StatusCode, len(body), len(r.body))
+				}
+				if resp.Header.Get("X-Frame-Options") != "DENY" {
+					t.Errorf("%s: got the headers %v, want the operator's header too", r.name, resp.Header)
 				}
 			})
 		}
@@ -112,7 +132,7 @@ func TestNginxNeverRepeatsAPost(t *testing.T) {
 
 	for _, r := range kinds() {
 		if r.method != http.MethodPost {
-			r.send(t, local, "http://"+n.addr) // leaves a connection in the pool
+			r.send(t, local, "http://"+n.addr) // can leave a connection in the pool
 			continue
 		}
 
@@ -158,9 +178,11 @@ func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 	t.Parallel()
 
 	// The setting says how long a request waits. A clock would also measure how busy the machine is.
-	file := string(testutil.Must(os.ReadFile(harness.Path("deploy/nginx/default.conf"))))
-	if strings.Count(file, "_connect_timeout 100ms;") != strings.Count(file, "_connect_timeout ") {
-		t.Error("not all connect timeouts are 100ms")
+	for _, path := range []string{"deploy/nginx/default.conf", "deploy/nginx/admin.main"} {
+		file := string(testutil.Must(os.ReadFile(harness.Path(path))))
+		if strings.Count(file, "_connect_timeout 100ms;") != strings.Count(file, "_connect_timeout ") {
+			t.Errorf("not all connect timeouts in %s are 100ms", path)
+		}
 	}
 
 	n := newNginx(t, removed, local)

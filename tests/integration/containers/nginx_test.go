@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -23,23 +24,31 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// withNginxFiles starts nginx as docker-compose.yml does. changes are pairs of old and new text in default.conf.
+// withNginxFiles starts nginx as docker-compose.yml does. changes are pairs of old and new text in its files.
 func withNginxFiles(t *testing.T, changes ...string) testcontainers.CustomizeRequestOption {
 	t.Helper()
 
-	var files []testcontainers.ContainerFile
+	texts := map[string]string{}
 	for _, path := range testutil.Must(filepath.Glob(harness.Path("deploy/nginx/[^.]*"))) {
-		text := string(testutil.Must(os.ReadFile(path)))
-		for i := 0; i < len(changes) && filepath.Base(path) == "default.conf"; i += 2 {
-			if !strings.Contains(text, changes[i]) {
-				t.Fatalf("%s does not contain %q, which this test replaces", path, changes[i])
-			}
-			text = strings.ReplaceAll(text, changes[i], changes[i+1])
-		}
+		texts[filepath.Base(path)] = string(testutil.Must(os.ReadFile(path)))
+	}
 
+	for change := range slices.Chunk(changes, 2) {
+		found := false
+		for name, text := range texts {
+			found = found || strings.Contains(text, change[0])
+			texts[name] = strings.ReplaceAll(text, change[0], change[1])
+		}
+		if !found {
+			t.Fatalf("no file in deploy/nginx contains %q, which this test replaces", change[0])
+		}
+	}
+
+	var files []testcontainers.ContainerFile
+	for name, text := range texts {
 		files = append(files, testcontainers.ContainerFile{
 			Reader:            strings.NewReader(text),
-			ContainerFilePath: "/etc/nginx/conf.d/" + filepath.Base(path),
+			ContainerFilePath: "/etc/nginx/conf.d/" + name,
 			FileMode:          0o644,
 		})
 	}
@@ -151,6 +160,7 @@ func kinds() []request {
 	return []request{
 		{name: "GET", method: "GET"},
 		{name: "GET over HTTP/2", method: "GET", isHTTP2: true},
+		{name: "GET with a body", method: "GET", body: strings.Repeat("g", 200_000)},
 		{name: "small POST", method: "POST", body: strings.Repeat("s", 9_999)},
 		{name: "small POST over HTTP/2", method: "POST", body: strings.Repeat("s", 9_999), isHTTP2: true},
 		{name: "large POST", method: "POST", body: strings.Repeat("l", 200_000)},

@@ -60,15 +60,17 @@ func (b *Balancer) write(nodes []string) {
 	for _, node := range nodes {
 		fmt.Fprintf(&servers, "server %s max_fails=0; ", node)
 	}
-	text := strings.ReplaceAll(string(file), "/etc/nginx/conf.d", harness.Path("deploy/nginx"))
+	// This file includes another one by its path in the container.
+	headers := testutil.Must(os.ReadFile(harness.Path("deploy/nginx/request-headers.inc")))
+	text := strings.ReplaceAll(string(file), "include /etc/nginx/conf.d/request-headers.inc;", string(headers))
+	text = strings.ReplaceAll(text, "/etc/nginx/conf.d", harness.Path("deploy/nginx"))
 	for _, change := range [][2]string{
 		{"resolver 127.0.0.11 valid=1s ipv6=off;", ""},
 		{"limit_conn clients 1024;", ""}, // all load comes from one address
 		{"listen 80 default_server", "listen " + b.Addr},
-		{"listen 9901;", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + ";"},
 		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + " "},
 		{"server nodes:8080 resolve max_fails=0;", servers.String()},
-		{"set $gateway nodes:8080;", "set $gateway gateway;"},
+		{"nodes:8080", "gateway"},
 		// What start.sh writes without variables.
 		{"include /run/settings.inc;", `geo $from_proxy {} map "" $https_port {}`},
 		{"include /run/https.inc;", ""},

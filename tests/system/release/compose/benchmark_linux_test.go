@@ -20,7 +20,7 @@ var (
 	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
 )
 
-// leastGain is how many times the requests the stack must serve with the pool.
+// leastGain is how many times the GETs the stack must serve with the pool.
 const leastGain = 1.7
 
 // BenchmarkStack compares the included nginx file with one that has no connection pool.
@@ -37,7 +37,7 @@ func BenchmarkStack(b *testing.B) {
 	s := startStackForBenchmark(b)
 	report := &results.Report{Progress: os.Stdout}
 	report.AddParagraph("%s%s.", run.Conditions, s.exec("nginx", "nginx -v 2>&1"))
-	report.BeginTable("Request", "Requests/s without a pool", "with the pool", "Ratio", "p99 without a pool", "with the pool")
+	report.BeginTable("Request", "Requests/s without a pool", "as included", "Ratio", "p99 without a pool", "as included")
 
 	headers := " /api/users/1 HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer " + harness.Token(b, "ann") + "\r\n"
 	for _, workload := range []struct{ name, request string }{
@@ -93,16 +93,19 @@ func startStackForBenchmark(b *testing.B) *stack {
 	return s
 }
 
-// useNginxFile returns when nginx has only a worker with this file as its default.conf.
+// useNginxFile returns when clients are served only by a worker with this file as its default.conf.
 func (s *stack) useNginxFile(path string) {
 	s.t.Helper()
-	workers := func() string { return s.exec("nginx", "ps | grep 'nginx: [w]orker'") }
+	// The admin port has another nginx, whose worker stays.
+	workers := func() []string {
+		return strings.Fields(s.exec("nginx", "ps | awk '/nginx: [w]orker/ { print $1 }'"))
+	}
 
-	before := strings.Fields(workers())[0]
+	before := workers()
 	s.write("deploy/nginx/default.conf", string(testutil.Must(os.ReadFile(path))))
 	s.exec("nginx", "nginx -s reload")
 	testutil.Eventually(s.t, "nginx has replaced its worker", func() bool {
 		now := workers()
-		return !strings.Contains(now, "\n") && strings.Fields(now)[0] != before
+		return len(now) == len(before) && !containsAll(now, before)
 	})
 }

@@ -59,10 +59,11 @@ func (s *stack) testCommands(t *testing.T) {
 
 // testNginxReload replaces the configuration of nginx, as editors do.
 func (s *stack) testNginxReload(t *testing.T) {
-	s.replace("deploy/nginx/default.conf", `return 200 "ok\n"`, `return 200 "reloaded"`)
+	s.replace("deploy/nginx/default.conf", "location @again {",
+		`location = /edited { return 200 "reloaded"; } location @again {`)
 	s.run(strings.Replace(documented(t, "docs/operate/compose.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
 	testutil.Eventually(t, "nginx uses the new file", func() bool {
-		return s.exec("nginx", "wget -qO- http://127.0.0.1:9901/nginx-health || true") == "reloaded"
+		return s.exec("nginx", "wget -qO- http://127.0.0.1/edited || true") == "reloaded"
 	})
 	// Old workers close their idle connections, and the next tests must not have one of these.
 	testutil.Eventually(t, "the old workers have ended", func() bool {

@@ -27,6 +27,7 @@ type container struct {
 		Memory         int64
 		NanoCpus       int64
 		PidsLimit      *int64
+		Tmpfs          map[string]string // options by path
 	}
 }
 
@@ -59,6 +60,13 @@ func (s *stack) testRestrictions(t *testing.T) {
 		}
 		if host.Memory == 0 || host.NanoCpus == 0 || host.PidsLimit == nil || *host.PidsLimit <= 0 {
 			t.Errorf("%s: want limits of memory, CPUs and processes, got %+v", name, host)
+		}
+
+		// A tmpfs counts as memory, and nginx writes what clients send to it if an operator turns buffering on.
+		for path, options := range host.Tmpfs {
+			if name == "nginx" && !strings.Contains(options, "size=") {
+				t.Errorf("nginx: the tmpfs %s has the options %q, want a size", path, options)
+			}
 		}
 	}
 }

@@ -172,6 +172,7 @@ func (s *stack) adaptCompose() {
 	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
 		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
 		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
+	s.replace("deploy/nginx/admin.main", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s")
 	for _, file := range []string{"prometheus.yml", "scrape.yml", "scrape-admin-port.yml"} {
 		s.replace("deploy/prometheus/"+file, "interval: 5s", "interval: 1s")
 	}

@@ -1,0 +1,112 @@
+//go:build containers
+
+package containers
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// nginx's temporary files are in memory, and no limit of a gateway applies to a body that nginx is still storing.
+func TestNginxStoresNoBody(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	arrived := make(chan string, 1)
+	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		start := make([]byte, len("start"))
+		_, _ = io.ReadFull(r.Body, start) // the test compares it
+		arrived <- string(start)
+	}))
+	n.start("", patient()...)
+
+	f := func(name, addr, unfinishedRequest string) {
+		t.Run(name, func(t *testing.T) {
+			conn := testutil.Must(net.Dial("tcp", addr))
+			defer conn.Close()
+
+			testutil.Must(io.WriteString(conn, strings.ReplaceAll(unfinishedRequest, "\n", "\r\n")))
+
+			if got := testutil.Receive(t, "the request reaches the gateway before its end", arrived); got != "start" {
+				t.Errorf("the gateway receives %q, want the start of the body", got)
+			}
+		})
+	}
+	f("a small POST", n.addr, "POST / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
+	f("a GET", n.addr, "GET / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
+	f("a chunked GET", n.addr, "GET / HTTP/1.1\nHost: a\nTransfer-Encoding: chunked\n\n5\nstart\n")
+	f("a huge POST with a look-alike header", n.addr,
+		"POST / HTTP/1.1\nHost: a\nContent-Length: 9000000000\nTransfer_Encoding: x 1\n\nstart")
+	f("a POST to the admin port", n.adminAddr, "POST / HTTP/1.1\nHost: a\nContent-Length: 4000000\n\nstart")
+}
+
+// Over HTTP/2, nginx cannot tell that a GET has a body unless it has a Content-Length, so such a GET uses the pool.
+func TestNginxPassesAnUnannouncedBody(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // the client compares it
+		_, _ = w.Write(body)
+	}))
+	n.start("", patient()...)
+
+	for _, size := range []int{100, 1 << 20} {
+		r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
+
+		resp, received := r.send(t, stranger, "http://"+n.addr)
+
+		if resp.StatusCode != http.StatusOK || received != r.body {
+			t.Errorf("got status %d and %d bytes back, want 200 and %d", resp.StatusCode, len(received), size)
+		}
+	}
+}
+
+// Such a GET may fail when it has to start again, but no gateway may take a part of its body for all of it.
+func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local, removed)
+	n.ignoreConnections(removed)
+
+	var arrived atomic.Int32
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		arrived.Add(1)
+		body, err := readBodyOrGiveUp(w, r)
+		if err != nil {
+			w.WriteHeader(http.StatusRequestTimeout)
+			return
+		}
+		_, _ = w.Write(body)
+	}))
+	n.start("", withSlowConnects()...)
+
+	var requests sync.WaitGroup
+	for _, size := range []int{100, 1 << 20} {
+		for range 8 { // so that some try the removed gateway first
+			requests.Go(func() {
+				r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
+				resp, received := r.send(t, local, "http://"+n.addr)
+				if resp.StatusCode == http.StatusOK && received != r.body {
+					t.Errorf("the gateway has taken %d of %d bytes for the whole body", len(received), size)
+				}
+			})
+		}
+	}
+	testutil.Eventually(t, "nginx is forwarding the requests", func() bool { return arrived.Load() > 0 })
+	n.resolveTo(local)
+	requests.Wait()
+}
+
+// readBodyOrGiveUp gives up on a body after two seconds, as a gateway does after server.read_timeout_ms.
+func readBodyOrGiveUp(w http.ResponseWriter, r *http.Request) ([]byte, error) {
+	if err := http.NewResponseController(w).SetReadDeadline(time.Now().Add(2 * time.Second)); err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r.Body)
+}

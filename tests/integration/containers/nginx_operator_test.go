@@ -1,0 +1,138 @@
+//go:build containers
+
+package containers
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// addedHeaders is an edit that adds one header to requests, and one to responses.
+const addedHeaders = `
+	proxy_set_header X-Tenant shop;
+	grpc_set_header X-Tenant shop;
+	add_header X-Frame-Options DENY;
+`
+
+// withEdit are the changes of an operator who adds directives to `location /` in default.conf.
+func withEdit(directives string) []string {
+	const location = "\n    location / {\n"
+	return []string{location, location + directives + "\n"}
+}
+
+// An access rule that nginx accepts and ignores would leave a site open without anybody noticing.
+func TestNginxObeysAnAccessRule(t *testing.T) {
+	t.Parallel()
+	const office = "127.0.3.1"
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
+	n.start("", slices.Concat(patient(), withEdit("allow "+office+"; deny all;"))...)
+
+	f := func(from, path string, want int) {
+		t.Helper()
+		for _, r := range kinds() {
+			if resp, _ := r.send(t, from, "http://"+n.addr+path); resp.StatusCode != want {
+				t.Errorf("%s for %s from %s: got status %d, want %d", r.name, path, from, resp.StatusCode, want)
+			}
+		}
+	}
+	f(office, "/orders", http.StatusOK)
+	f(stranger, "/orders", http.StatusForbidden)
+
+	// The location for certbot has no access rule, so it must not lead to the gateways.
+	resp, _ := request{method: "GET"}.send(t, stranger, "http://"+n.addr+"/.well-known/acme-challenge/unknown")
+	if resp.StatusCode != http.StatusNotFound {
+		t.Errorf("an unknown challenge: got status %d, want 404", resp.StatusCode)
+	}
+}
+
+// No ordinary edit may hide the lines that keep clients from forging headers.
+func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		_, _ = fmt.Fprint(w, r.Header)
+	}))
+	ownLocation := []string{"location @again {", "location /own { proxy_pass http://$upstream; }\nlocation @again {"}
+	n.start("", slices.Concat(patient(), withEdit(addedHeaders), ownLocation)...)
+
+	for _, r := range kinds() {
+		resp, received := r.send(t, stranger, "http://"+n.addr, "X-Tenant", "forged")
+		if got := resp.Header.Get("X-Frame-Options"); got != "DENY" {
+			t.Errorf("%s: the client gets X-Frame-Options %q, want DENY", r.name, got)
+		}
+		if !strings.Contains(received, "X-Tenant:[shop]") {
+			t.Errorf("%s: the gateway receives %s, want the operator's X-Tenant", r.name, received)
+		}
+
+		for _, path := range []string{"/", "/own"} {
+			_, received := r.send(t, stranger, "http://"+n.addr+path, "X-Original-Url", "forged")
+			if !strings.Contains(received, "X-Forwarded-For:["+stranger+"]") || strings.Contains(received, "forged") {
+				t.Errorf("%s for %s: the gateway receives %s, want the client's address only", r.name, path, received)
+			}
+		}
+	}
+}
+
+func TestClientsCannotLockTheOperatorOut(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name    string
+		changes []string // lower the limit that the clients reach
+		attack  string   // what each of them sends before it waits
+	}{
+		{
+			name:    "clients have all requests",
+			changes: []string{"limit_conn total 4096;", "limit_conn total 4;"},
+			attack:  "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 90000\r\n\r\nx",
+		},
+		{
+			name:    "clients have all connections",
+			changes: []string{"_connections 8192;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
+			attack:  "GET / HTTP/1.1\r\nHost: ",
+		},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			n := newNginx(t, local)
+			var operatorRequests atomic.Int32
+			n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/cluster" {
+					operatorRequests.Add(1)
+				}
+				_, _ = io.Copy(io.Discard, r.Body)
+			}))
+			n.start("", slices.Concat(patient(), test.changes)...)
+
+			// Clients keep coming until nginx serves no other user.
+			user := harness.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+			testutil.Eventually(t, "nginx is full", func() bool {
+				for range 4 {
+					conn := testutil.Must(net.Dial("tcp", n.addr))
+					t.Cleanup(func() { _ = conn.Close() })
+					_, _ = io.WriteString(conn, test.attack) // a full nginx closes the connection
+				}
+
+				resp, err := user.Send(t.Context(), "GET", "http://"+n.addr, "")
+				return err != nil || resp.Status == http.StatusTooManyRequests
+			})
+
+			resp := harness.Request(t, "GET", "http://"+n.adminAddr+"/cluster", "")
+			if resp.Status != http.StatusOK || operatorRequests.Load() != 1 {
+				t.Errorf("the admin port: got status %d, want 200 from a gateway", resp.Status)
+			}
+		})
+	}
+}
