@@ -20,6 +20,12 @@ x-limited: &limited
   cpus: 1.0
   pids_limit: 512
 
+# Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds, a
+# request holds at most 1.5 MiB. See docs/operate/tuning.md#socket-buffers.
+x-socket-buffers: &socket-buffers
+  net.ipv4.tcp_rmem: "4096 131072 524288"
+  net.ipv4.tcp_notsent_lowat: "131072"
+
 x-build: &build
   context: .
   dockerfile: deploy/Dockerfile
@@ -37,7 +43,8 @@ services:
       - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
-    mem_limit: 1280m  # for worker_connections in nginx.main
+    mem_limit: 3g  # 1 GiB for worker_connections in nginx.main, and the rest for socket buffers
+    sysctls: *socket-buffers
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"
     # These count toward mem_limit too. nginx stores no body; if an edit makes it do so, only large requests fail.
@@ -106,7 +113,8 @@ services:
     depends_on:
       config: {condition: service_healthy}
       redis: {condition: service_started}
-    mem_limit: 1g  # the defaults for requests in progress, bodies and the cache follow from it
+    mem_limit: 3g  # GOMEMLIMIT below, and the rest for socket buffers
+    sysctls: *socket-buffers
     cpus: ${GATEWAY_CPUS:-1.0}  # for each gateway
     stop_grace_period: 140s # longer than server.drain_timeout_ms
     extra_hosts: ["host.docker.internal:host-gateway"]  # for upstreams on the Docker host
@@ -121,6 +129,10 @@ services:
       ADMIN_PORT: "9901"
       GATEWAY_ENV: ${GATEWAY_ENV:-development}
       GATEWAY_ENV_FILE: ""  # it is for Compose, and not a file with the value of GATEWAY_ENV
+      # These are for nginx. If env_file passed them on, a change would make the next `up` replace all gateways at once.
+      GATEWAY_BIND: ""
+      GATEWAY_PORT: ""
+      GOMEMLIMIT: 1GiB  # the defaults for requests in progress, bodies and the cache follow from it
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}
       REDIS_ADDR: ${REDIS_ADDR:-redis:6379}
       CLUSTER_BIND: 0.0.0.0:7946
