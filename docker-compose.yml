@@ -107,8 +107,10 @@ services:
       target: without-config
       args: {GOPROXY: "${GOPROXY:-}", VERSION: "${GATEWAY_VERSION:-dev}"}
     expose: ["8080"]
+    # The services find each other by aliases such as this one. If you add the network of another project, Docker may
+    # answer `gateway`, `redis` and `jaeger` with the containers of that project.
     networks:
-      default:
+      default: {aliases: [gateway-pro-nodes]}
       balancer: {aliases: [nodes]}  # the name that nginx looks up
     depends_on:
       config: {condition: service_healthy}
@@ -134,13 +136,13 @@ services:
       GATEWAY_PORT: ""
       GOMEMLIMIT: 1GiB  # the defaults for requests in progress, bodies and the cache follow from it
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}
-      REDIS_ADDR: ${REDIS_ADDR:-redis:6379}
+      REDIS_ADDR: ${REDIS_ADDR:-gateway-pro-redis:6379}
       CLUSTER_BIND: 0.0.0.0:7946
-      CLUSTER_JOIN: gateway:7946
+      CLUSTER_JOIN: gateway-pro-nodes:7946
       # Create your own: head -c 32 /dev/urandom | base64
       CLUSTER_SECRET_KEY: ${CLUSTER_SECRET_KEY:-development-only-gossip-key}
       TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.0/24  # nginx; the variable in .env is for nginx itself
-      OTEL_ENDPOINT: ${OTEL_ENDPOINT:-jaeger:4318}
+      OTEL_ENDPOINT: ${OTEL_ENDPOINT:-gateway-pro-jaeger:4318}
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
       PUBLIC_UPSTREAM: ${PUBLIC_UPSTREAM:-http://public-service:8080}
@@ -167,7 +169,7 @@ services:
     environment: &echo-environment
       ECHO_NAME: users-service
       GOMEMLIMIT: 115MiB
-      OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
+      OTEL_EXPORTER_OTLP_ENDPOINT: http://gateway-pro-jaeger:4318
 
   public-service:
     <<: *echo
@@ -182,6 +184,7 @@ services:
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
     environment:
       REDIS_PASSWORD: ${REDIS_PASSWORD:-}  # for deploy/rolling.sh and redis-cli
+    networks: {default: {aliases: [gateway-pro-redis]}}
     user: "999:1000"
     # A new volume gets the permissions of its directory in the image. The owner of /data differs between images, but all can write to /tmp.
     volumes: ["redis-data:/tmp"]
@@ -196,6 +199,7 @@ services:
     image: jaegertracing/jaeger:2.20.0
     command: ["--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=20000"]
     ports: ["127.0.0.1:${JAEGER_PORT:-16686}:16686"]
+    networks: {default: {aliases: [gateway-pro-jaeger]}}
     user: "10001:10001"
     tmpfs: ["/tmp"]
     environment: {GOMEMLIMIT: 460MiB}

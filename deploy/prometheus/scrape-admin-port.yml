@@ -5,4 +5,4 @@ scrape_configs:
     metrics_path: /metrics
     authorization: {credentials_file: /run/secrets/prometheus_token}
     dns_sd_configs:
-      - {names: [gateway], type: A, port: 9901, refresh_interval: 5s}
+      - {names: [gateway-pro-nodes], type: A, port: 9901, refresh_interval: 5s}

@@ -4,4 +4,4 @@ scrape_configs:
   - job_name: gateway
     metrics_path: /metrics
     dns_sd_configs:
-      - {names: [gateway], type: A, port: 8080, refresh_interval: 5s}
+      - {names: [gateway-pro-nodes], type: A, port: 8080, refresh_interval: 5s}

@@ -48,6 +48,7 @@ func TestComposeStack(t *testing.T) {
 	t.Run("repeating the command of the README replaces no gateway", s.testRepeatedUp) // also after make rolling
 	t.Run("own service", s.testOwnService)
 	t.Run("a second project with its own file is a cluster too", testOwnFile)
+	t.Run("the services of another project stay unused", testBesideAnotherProject)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)
 	t.Run("Jaeger finds a request by its ID", testTraces)
 	t.Run("every panel of the dashboard shows data", s.testDashboard) // the last one, because it stops Redis

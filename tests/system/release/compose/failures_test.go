@@ -59,7 +59,7 @@ func (s *stack) testNewAddress(t *testing.T) {
 	address := s.subnet + "100.1"
 	docker(t, "network", "disconnect", s.project+"_balancer", gateways[0])
 	docker(t, "network", "disconnect", s.project+"_default", gateways[0])
-	docker(t, "network", "connect", "--alias", "gateway", "--ip", address, s.project+"_default", gateways[0])
+	docker(t, "network", "connect", "--alias", "gateway-pro-nodes", "--ip", address, s.project+"_default", gateways[0])
 	docker(t, "network", "connect", "--alias", "nodes", s.project+"_balancer", gateways[0])
 	connected := time.Now()
 	joined := regexp.MustCompile(`"address":"` + address + `:.*"node joined"`)

@@ -1,0 +1,59 @@
+package compose
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// joinNetwork is the override file of an operator whose application has a Compose project of its own.
+const joinNetwork = `
+services:
+  gateway:
+    networks: {application: {}}
+  prometheus:
+    networks: {default: {}, application: {}}
+networks:
+  application: {external: true, name: %s}
+`
+
+// testBesideAnotherProject joins a network in which the names of the stack's services belong to another container.
+// Docker answers from the first network that has a name, which would move all keys and bills to the other Redis.
+func testBesideAnotherProject(t *testing.T) {
+	network := fmt.Sprint("application", os.Getpid()) // sorts before the stack's networks
+	docker(t, "network", "create", network)
+	t.Cleanup(func() { docker(t, "network", "rm", network) })
+
+	// On each port that the stack uses, a Redis stands in for the other project's service, and counts connections.
+	ports := []string{"6379", "7946", "4318", "8080"}
+	other := docker(t, "run", "--detach", "--network", network,
+		"--network-alias", "redis", "--network-alias", "gateway", "--network-alias", "jaeger",
+		"--entrypoint", "sh", image("redis"), "-c",
+		"for port in "+strings.Join(ports, " ")+"; do redis-server --port $port --protected-mode no & done; wait")
+	t.Cleanup(func() { docker(t, "rm", "--force", other) })
+
+	s := newStack(t, "besidetest", 1)
+	s.write("docker-compose.override.yml", fmt.Sprintf(joinNetwork, network))
+	s.run(documented(t, "README.md", "docker compose up"))
+	s.waitForNginx()
+
+	s.testMembers(t)
+	harness.Request(t, "GET", s.URL+"/api/public/x", "")
+	testutil.Eventually(t, "a gateway has tried to export a trace", func() bool {
+		return strings.Contains(s.compose("logs", "gateway"), "/v1/traces")
+	})
+
+	if keys := s.exec("redis", "redis-cli dbsize"); keys == "0" {
+		t.Error("the stack's Redis is empty")
+	}
+	for _, port := range ports {
+		stats := docker(t, "exec", other, "redis-cli", "-p", port, "info", "stats")
+		if !strings.Contains(stats, "total_connections_received:1\r") { // redis-cli itself
+			t.Errorf("the stack has connected to port %s of the other project", port)
+		}
+	}
+}
