@@ -54,7 +54,7 @@ if [ -z "$old" ]; then
     echo 'rolling: no gateway is running' >&2
     exit 1
 fi
-count=$(echo "$old" | wc -l)
+count=$(echo "$old" | grep -c .)
 project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Config.Labels "com.docker.compose.project"}}')
 
 # shellcheck disable=SC2016 # the container of Redis has the variable
@@ -70,16 +70,23 @@ project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Conf
     fi
 }
 
+number=0
 for id in $old; do
+    number=$((number + 1))
+
+    echo "rolling: $number of $count: waiting up to $timeout s for a new gateway to be healthy"
     # With --no-deps, Compose 2 would record another configuration, and the next `up` would recreate all gateways
     # at once.
     compose up -d --no-recreate --scale gateway=$((count + 1)) gateway
     wait_until_healthy
+
+    echo "rolling: $number of $count: waiting up to 140 s for the requests, streams and WebSockets of an old one to end"
     docker stop -t 140 "$id" >/dev/null # drains; the same time as stop_grace_period
     docker rm "$id" >/dev/null
 done
 
 # The restart drops the old password, and disconnects everybody who has used it.
 if [ "$new_password" != "$old_password" ]; then
+    echo 'rolling: restarting Redis with its new password'
     compose up -d redis
 fi

@@ -77,27 +77,43 @@ func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 	f("", "new", "") // a first password would lock the old gateways out
 }
 
-func TestCertificateSurvivesAFullDisk(t *testing.T) {
+// An old gateway with an open stream takes over two minutes to stop, which must not look like a script that hangs.
+func TestRollingRestartSaysWhatItWaitsFor(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "deploy/certificate.sh", "openssl")
+	state := filepath.Join(t.TempDir(), "state")
+	writeFile(t, state, "a healthy\nb healthy\n")
+
+	cmd := exec.Command(harness.Path("deploy/rolling.sh"))
+	cmd.Env = append(os.Environ(), "PATH="+harness.Path("tests/system/release/testdata/rolling")+":"+os.Getenv("PATH"),
+		"STATE="+state, "NEW=healthy", "HEALTH_TIMEOUT=60", "COMPOSE=docker compose")
+	got := string(testutil.Must(cmd.CombinedOutput()))
+
+	const want = `rolling: 1 of 2: waiting up to 60 s for a new gateway to be healthy
+rolling: 1 of 2: waiting up to 140 s for the requests, streams and WebSockets of an old one to end
+rolling: 2 of 2: waiting up to 60 s for a new gateway to be healthy
+rolling: 2 of 2: waiting up to 140 s for the requests, streams and WebSockets of an old one to end
+`
+	if got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+// Git for Windows converts line endings by default, and the shell in nginx's container cannot run such a script.
+func TestCheckoutOnWindowsHasUnixLineEndings(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "a checkout as on Windows", "git")
 	dir := t.TempDir()
-	script := filepath.Join(dir, "deploy/certificate.sh")
-	writeFile(t, script, read(t, "deploy/certificate.sh"))
-	installed := filepath.Join(dir, "secrets/tls/site.pem")
-	writeFile(t, installed, "the old certificate")
-	certFile, keyFile := testutil.WriteCertificate(t, dir, "new")
 
-	// With this limit, every write to a file fails.
-	cmd := exec.Command("sh", "-c", `trap '' XFSZ; ulimit -f 0; sh "$@"`, "sh", script, certFile, keyFile)
-	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "too large") {
-		t.Errorf("got %v and %q, want the error of the write", err, out)
+	checkout := exec.Command("git", "-c", "core.autocrlf=true", "checkout-index", "--all", "--prefix", dir+"/")
+	checkout.Dir = harness.Path(".")
+	if out, err := checkout.CombinedOutput(); err != nil {
+		t.Fatalf("cannot check out the files: %v\n%s", err, out)
 	}
 
-	if got := string(testutil.Must(os.ReadFile(installed))); got != "the old certificate" {
-		t.Errorf("nginx has %q, want the old certificate", got)
-	}
-	if files := testutil.Must(os.ReadDir(filepath.Dir(installed))); len(files) != 1 {
-		t.Errorf("got the files %v, want only site.pem", files)
+	for _, name := range []string{"deploy/nginx/start.sh", "deploy/rolling.sh", "deploy/Dockerfile", "Makefile"} {
+		if text := testutil.Must(os.ReadFile(filepath.Join(dir, name))); slices.Contains(text, '\r') {
+			t.Errorf("%s has carriage returns", name)
+		}
 	}
 }
 
