@@ -18,6 +18,9 @@ const limitedRoute = `  - path: "/limited"
     rate_limit: {rate: 10, per: day, strict: true, on_redis_down: closed}
 `
 
+// passAllVariables is the line of .env with which a change of that file concerns the gateways.
+const passAllVariables = "GATEWAY_ENV_FILE=.env\n"
+
 // testOwnFile starts a project whose config.yaml says nothing about Redis, the cluster, nginx or the admin port.
 func testOwnFile(t *testing.T) {
 	description, err := os.ReadFile("testdata/first-description.yaml")
@@ -27,6 +30,7 @@ func testOwnFile(t *testing.T) {
 
 	s := newStack(t, "ownfiletest", 2)
 	s.write("config.yaml", string(description)+limitedRoute)
+	s.write(".env", passAllVariables)
 	s.useSecretFiles()
 	s.compose("up", "--build", "-d", "public-service", "nginx")
 	s.scale(3)
@@ -68,8 +72,8 @@ func (s *stack) checkProxyInFront(t *testing.T) {
 	}
 
 	steps := s.steps("HTTPS at a proxy in front", "10.0.0.5", bridge, "0.0.0.0", "127.0.0.1")
-	s.write(".env", steps[0].text+"\n")
-	s.run(steps[1].text)
+	s.write(".env", passAllVariables+"SHOP_URL=http://for-the-next-rolling-restart\n"+steps[0].text+"\n")
+	s.keepingGateways(func() { s.run(steps[1].text) })
 	s.waitForNginx()
 
 	if got, want := client(), "[203.0.113.7] [https]"; got != want {

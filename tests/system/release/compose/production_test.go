@@ -36,7 +36,8 @@ func TestProductionChecklist(t *testing.T) {
 	harness.Require(t, "commands of the guides", "curl", "jq", "openssl")
 	o := startOperator(t)
 
-	o.backUp() // it must also work without a password
+	o.write(".env", passAllVariables) // as after "Add your own service"
+	o.backUp()                        // it must also work without a password
 
 	o.withoutLoss("secrets", o.addSecrets)
 	o.withoutLoss("gossip key", o.rotateGossipKey)
@@ -47,12 +48,12 @@ func TestProductionChecklist(t *testing.T) {
 	o.withoutLoss("other settings", o.addSettings)
 
 	// This step replaces nginx. It may fail requests, but what is served must be billed.
-	o.withTraffic(o.switchToHTTPS)
+	o.keepingGateways(func() { o.withTraffic(o.switchToHTTPS) })
 	o.checkHTTPS()
 
 	o.withoutLoss("renewal", o.renewCertificate)
 	o.withoutLoss("scaling", func() {
-		o.scale(5)
+		o.keepingGateways(func() { o.scale(5) })
 		o.scale(3)
 	})
 	o.withoutLoss("backup", o.backUp)

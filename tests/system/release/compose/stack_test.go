@@ -87,6 +87,18 @@ func (s *stack) scale(n int) {
 	s.run(regexp.MustCompile(`gateway=\d+`).ReplaceAllString(command, fmt.Sprintf("gateway=%d", n)))
 }
 
+// keepingGateways runs a step that must replace no gateway.
+func (s *stack) keepingGateways(step func()) {
+	s.t.Helper()
+	before := s.containers("gateway")
+
+	step()
+
+	if after := s.containers("gateway"); !containsAll(after, before) {
+		s.t.Errorf("the gateways were %v, and are %v", before, after)
+	}
+}
+
 // run runs a command of the documentation with the installed version of Docker Compose, and returns what it prints.
 // `up` for the whole stack leaves out the services whose images are large.
 func (s *stack) run(command string) string {
