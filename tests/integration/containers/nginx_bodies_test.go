@@ -27,6 +27,12 @@ func TestNginxStoresNoBody(t *testing.T) {
 	}))
 	n.start("", patient()...)
 
+	checkArrival := func(t *testing.T) {
+		t.Helper()
+		if got := testutil.Receive(t, "the request reaches the gateway before its end", arrived); got != "start" {
+			t.Errorf("the gateway receives %q, want the start of the body", got)
+		}
+	}
 	f := func(name, addr, unfinishedRequest string) {
 		t.Run(name, func(t *testing.T) {
 			conn := testutil.Must(net.Dial("tcp", addr))
@@ -34,9 +40,7 @@ func TestNginxStoresNoBody(t *testing.T) {
 
 			testutil.Must(io.WriteString(conn, strings.ReplaceAll(unfinishedRequest, "\n", "\r\n")))
 
-			if got := testutil.Receive(t, "the request reaches the gateway before its end", arrived); got != "start" {
-				t.Errorf("the gateway receives %q, want the start of the body", got)
-			}
+			checkArrival(t)
 		})
 	}
 	f("a small POST", n.addr, "POST / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
@@ -45,6 +49,23 @@ func TestNginxStoresNoBody(t *testing.T) {
 	f("a huge POST with a look-alike header", n.addr,
 		"POST / HTTP/1.1\nHost: a\nContent-Length: 9000000000\nTransfer_Encoding: x 1\n\nstart")
 	f("a POST to the admin port", n.adminAddr, "POST / HTTP/1.1\nHost: a\nContent-Length: 4000000\n\nstart")
+
+	t.Run("a GET over HTTP/2 that has not announced it", func(t *testing.T) {
+		body, client := io.Pipe()
+		defer client.Close()
+		transport := &http.Transport{Protocols: new(http.Protocols)}
+		transport.Protocols.SetUnencryptedHTTP2(true)
+		go func() {
+			req := testutil.Must(http.NewRequestWithContext(t.Context(), "GET", "http://"+n.addr, body))
+			if resp, err := transport.RoundTrip(req); err == nil { // only the request matters
+				_ = resp.Body.Close()
+			}
+		}()
+
+		testutil.Must(io.WriteString(client, "start"))
+
+		checkArrival(t)
+	})
 }
 
 // Over HTTP/2, nginx cannot tell that a GET has a body unless it has a Content-Length, so such a GET uses the pool.

@@ -184,6 +184,8 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 
 	f("too many in the pool", "GET", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
 	f("too many outside the pool", "POST", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
+	f("too many, with an operator's error page", "GET", "/",
+		append(withEdit(ordinaryEdit), "limit_conn clients 1024;", "limit_conn clients 1;")...)
 	f("redirects", "GET", "/", withRedirects()...)
 	f("a method that nginx refuses", "TRACE", "/")
 	f("a path that nginx refuses", "GET", "/..")
@@ -225,6 +227,8 @@ func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
 	f("/ready?from=balancer", http.StatusOK)
 	f("/health/records", http.StatusPermanentRedirect)
 	f("/api/..%2Fhealth", http.StatusPermanentRedirect) // nginx normalizes this to /health
+	f("/.well-known/acme-challenge/unknown_token-1", http.StatusNotFound)
+	f("/.well-known/acme-challenge/../../api", http.StatusPermanentRedirect)
 }
 
 // Over HTTP/1.1, nginx stops an upload when the response begins, so a bidirectional stream needs HTTP/2.

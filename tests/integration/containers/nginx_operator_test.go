@@ -16,17 +16,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// addedHeaders is an edit that adds one header to requests, and one to responses.
-const addedHeaders = `
+// ordinaryEdit adds a header to requests, a header to responses, and an error page.
+const ordinaryEdit = `
 	proxy_set_header X-Tenant shop;
 	grpc_set_header X-Tenant shop;
 	add_header X-Frame-Options DENY;
+	error_page 403 /forbidden.html;
 `
 
 // withEdit are the changes of an operator who adds directives to `location /` in default.conf.
 func withEdit(directives string) []string {
 	const location = "\n    location / {\n"
 	return []string{location, location + directives + "\n"}
+}
+
+// withOwnLocation are the changes of an operator who adds a location for /own.
+func withOwnLocation() []string {
+	return []string{"location @again {", "location /own { proxy_pass http://$upstream; }\nlocation @again {"}
 }
 
 // An access rule that nginx accepts and ignores would leave a site open without anybody noticing.
@@ -63,8 +69,7 @@ func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = fmt.Fprint(w, r.Header)
 	}))
-	ownLocation := []string{"location @again {", "location /own { proxy_pass http://$upstream; }\nlocation @again {"}
-	n.start("", slices.Concat(patient(), withEdit(addedHeaders), ownLocation)...)
+	n.start("", slices.Concat(patient(), withEdit(ordinaryEdit), withOwnLocation())...)
 
 	for _, r := range kinds() {
 		resp, received := r.send(t, stranger, "http://"+n.addr, "X-Tenant", "forged")
@@ -84,22 +89,44 @@ func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 	}
 }
 
+// A password prompt or an admin area is what an operator is most likely to add, and must not be served without TLS.
+func TestNginxRedirectsWhateverAnOperatorAdds(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	n.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	ruleForWrites := withEdit("limit_except GET { allow " + stranger + "; deny all; }")
+	n.start("", slices.Concat(patient(), withRedirects(), withOwnLocation(), ruleForWrites)...)
+
+	for _, path := range []string{"/", "/own"} {
+		resp, _ := request{method: "POST"}.send(t, stranger, "http://"+n.addr+path)
+		if resp.StatusCode != http.StatusPermanentRedirect {
+			t.Errorf("%s: got status %d, want 308", path, resp.StatusCode)
+		}
+	}
+}
+
 func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name    string
 		changes []string // lower the limit that the clients reach
 		attack  string   // what each of them sends before it waits
+
+		wantHealth int // the status of the container's health check
 	}{
 		{
 			name:    "clients have all requests",
 			changes: []string{"limit_conn total 4096;", "limit_conn total 4;"},
 			attack:  "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 90000\r\n\r\nx",
+
+			wantHealth: http.StatusOK,
 		},
 		{
 			name:    "clients have all connections",
 			changes: []string{"_connections 8192;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
 			attack:  "GET / HTTP/1.1\r\nHost: ",
+
+			wantHealth: http.StatusBadGateway,
 		},
 	}
 
@@ -132,6 +159,11 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 			resp := harness.Request(t, "GET", "http://"+n.adminAddr+"/cluster", "")
 			if resp.Status != http.StatusOK || operatorRequests.Load() != 1 {
 				t.Errorf("the admin port: got status %d, want 200 from a gateway", resp.Status)
+			}
+
+			health := harness.Request(t, "GET", "http://"+n.adminAddr+"/nginx-health", "")
+			if health.Status != test.wantHealth {
+				t.Errorf("the health check: got status %d, want %d", health.Status, test.wantHealth)
 			}
 		})
 	}

@@ -79,7 +79,7 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			served.Add(1)
 			if r.RequestURI != target || r.Header.Get("X-Tenant") != "shop" {
-				t.Errorf("a gateway receives %s with %v, want %s with the operator's header", r.RequestURI, r.Header, target)
+				t.Errorf("a gateway receives %s with %v, want %s with X-Tenant", r.RequestURI, r.Header, target)
 			}
 
 			body, _ := io.ReadAll(r.Body) // the client compares it
@@ -87,7 +87,7 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 		}))
 	}
 
-	n.start("", slices.Concat(withSlowConnects(), withEdit(addedHeaders))...)
+	n.start("", slices.Concat(withSlowConnects(), withEdit(ordinaryEdit))...)
 
 	const each = 8 // so that some of each kind try the removed gateway first
 	var requests sync.WaitGroup
