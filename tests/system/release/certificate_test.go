@@ -66,7 +66,7 @@ func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 		},
 		{
 			name:      "a key with a passphrase",
-			prepare:   `openssl pkey -in site.key -aes256 -passout pass:secret -out locked.key && mv locked.key site.key`,
+			prepare:   `openssl pkey -in site.key -aes256 -passout pass:secret -out new && mv new site.key`,
 			wantError: "site.key is not a private key without a passphrase",
 		},
 		{
@@ -140,8 +140,9 @@ func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 			wantCertificates: 1,
 		},
 		{
-			name:             "a chain that ends with an expired root, which clients ignore",
-			prepare:          `cat intermediate.pem expired.pem >>site.pem`,
+			name: "a chain that ends with an expired root, in whose place clients have a newer one",
+			prepare: `issue intermediate $ecdsa -CA expired.pem -CAkey expired.key && issue site $ecdsa $intermediate &&
+				cat intermediate.pem expired.pem >>site.pem`,
 			wantCertificates: 3,
 		},
 		{
@@ -167,7 +168,7 @@ func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 
 			pair, err := tls.X509KeyPair([]byte(installed), []byte(installed))
 			if err != nil || len(pair.Certificate) != test.wantCertificates {
-				t.Errorf("got %d certificates and %v, want %d and a key", len(pair.Certificate), err, test.wantCertificates)
+				t.Errorf("got %d certificates and %v, want %d", len(pair.Certificate), err, test.wantCertificates)
 			}
 		})
 	}
@@ -197,7 +198,12 @@ func renewCertificate(t *testing.T, prepare string) (installed, output string, e
 func writeExpiredCertificate(t *testing.T, dir string) {
 	t.Helper()
 	key := testutil.Must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	template := &x509.Certificate{Subject: pkix.Name{CommonName: "expired"}, NotAfter: time.Now().Add(-time.Hour)}
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "expired"},
+		NotAfter:              time.Now().Add(-time.Hour),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
 
 	for name, block := range map[string]*pem.Block{
 		"expired.pem": {

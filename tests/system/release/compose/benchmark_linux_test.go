@@ -37,7 +37,8 @@ func BenchmarkStack(b *testing.B) {
 	s := startStackForBenchmark(b)
 	report := &results.Report{Progress: os.Stdout}
 	report.AddParagraph("%s%s.", run.Conditions, s.exec("nginx", "nginx -v 2>&1"))
-	report.BeginTable("Request", "Requests/s without a pool", "as included", "Ratio", "p99 without a pool", "as included")
+	report.BeginTable("Request", "Requests/s without a pool", "as included", "Ratio",
+		"p99 without a pool", "as included")
 
 	headers := " /api/users/1 HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer " + harness.Token(b, "ann") + "\r\n"
 	for _, workload := range []struct{ name, request string }{

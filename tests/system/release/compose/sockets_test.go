@@ -4,10 +4,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -23,8 +27,11 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 	const (
 		downloads          = 12
 		requestsPerAddress = 1024 // limit_conn in default.conf
-		programBytes       = gib  // a gateway's GOMEMLIMIT, and what nginx needs with all its connections
 	)
+	programBytes := map[string]int{
+		"nginx":   gib, // with all its connections
+		"gateway": int(sum(s.query(t, `max(go_gc_gomemlimit_bytes{job="gateway"})`))),
+	}
 
 	for range downloads {
 		resp := testutil.Must(http.Get(fmt.Sprintf("%s/flaky/x?size=%d", s.URL, 200*mib)))
@@ -32,48 +39,59 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 		testutil.Must(io.CopyN(io.Discard, resp.Body, 20*mib))
 	}
 
-	for _, service := range []string{"nginx", "gateway"} {
+	for service, program := range programBytes {
 		containers := s.containers(service)
-		perDownload := waitForFullBuffers(t, containers) / downloads
-		t.Logf("%s: %d KiB for each download", service, perDownload/kib)
+		perDownload := waitForFullBuffers(t, containers, downloads) / downloads
+		t.Logf("%s: %d MiB for the program, and %d KiB for each download", service, program/mib, perDownload/kib)
 
 		// A request can stall in both directions.
-		needed := programBytes + requestsPerAddress*2*perDownload
+		needed := program + requestsPerAddress*2*perDownload
 		limit := testutil.Must(strconv.Atoi(docker(t, "inspect", "--format", "{{.HostConfig.Memory}}", containers[0])))
-		if needed > limit {
-			t.Errorf("%s: one address can fill %d MiB, want at most the limit of %d MiB", service, needed/mib, limit/mib)
+		if program == 0 || needed > limit {
+			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
 		}
 	}
 }
 
-// waitForFullBuffers returns the bytes in the TCP sockets of containers, as soon as these have stopped growing.
-func waitForFullBuffers(t *testing.T, containers []string) (most int) {
+// waitForFullBuffers returns the bytes in the TCP sockets of containers, once each download has a socket with unsent
+// data, and the sum has not grown for a second.
+func waitForFullBuffers(t *testing.T, containers []string, downloads int) (most int) {
 	t.Helper()
-	testutil.Eventually(t, "the socket buffers are full", func() bool {
-		before := most
+	processes := strings.Fields(docker(t, append([]string{"inspect", "--format", "{{.State.Pid}}"}, containers...)...))
 
-		sum := 0
-		for _, container := range containers {
-			sum += queuedBytes(t, container)
+	testutil.Eventually(t, "the socket buffers are full", func() bool {
+		harness.Sleep(t.Context(), time.Second)
+
+		var total, stalled int
+		for _, socket := range readSockets(processes) {
+			total += socket.unsent + socket.unread
+			if socket.unsent > 0 {
+				stalled++
+			}
 		}
 
-		most = max(most, sum)
-		return most > mib && most == before
+		hasGrown := total > most
+		most = max(most, total)
+		return stalled >= downloads && !hasGrown
 	})
 	return most
 }
 
-// queuedBytes returns the sum of Recv-Q and Send-Q that `ss -t` would print in a container.
-func queuedBytes(t *testing.T, container string) (sum int) {
-	t.Helper()
-	table := docker(t, "run", "--rm", "--network", "container:"+container, "--entrypoint", "sh", image("nginx"),
-		"-c", "cat /proc/net/tcp*")
+// socket has the bytes that `ss -t` prints as Send-Q and Recv-Q.
+type socket struct{ unsent, unread int }
 
-	for line := range strings.Lines(table) {
-		var unsent, unread int
-		if _, err := fmt.Sscanf(strings.Fields(line)[4], "%x:%x", &unsent, &unread); err == nil { // not a heading
-			sum += unsent + unread
+// readSockets returns the TCP sockets in the network namespaces of processes.
+func readSockets(processes []string) (sockets []socket) {
+	for _, pid := range processes {
+		for _, table := range testutil.Must(filepath.Glob("/proc/" + pid + "/net/tcp*")) {
+			_, rows, _ := strings.Cut(string(testutil.Must(os.ReadFile(table))), "\n") // after the heading
+
+			for row := range strings.Lines(rows) {
+				var s socket
+				testutil.Must(fmt.Sscanf(strings.Fields(row)[4], "%x:%x", &s.unsent, &s.unread))
+				sockets = append(sockets, s)
+			}
 		}
 	}
-	return sum
+	return sockets
 }
