@@ -20,10 +20,11 @@ x-limited: &limited
   cpus: 1.0
   pids_limit: 512
 
-# Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds, a
-# request holds at most 1.5 MiB. See docs/operate/tuning.md#socket-buffers.
+# Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds, the
+# 1,024 requests of one address fit into the limits below. See docs/operate/tuning.md#socket-buffers.
 x-socket-buffers: &socket-buffers
   net.ipv4.tcp_rmem: "4096 131072 524288"
+  net.ipv4.tcp_wmem: "4096 16384 2097152"
   net.ipv4.tcp_notsent_lowat: "131072"
 
 x-build: &build
@@ -43,7 +44,7 @@ services:
       - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
-    mem_limit: 3g  # 1 GiB for worker_connections in nginx.main, and the rest for socket buffers
+    mem_limit: 4g  # 1 GiB for worker_connections in nginx.main, and the rest for socket buffers
     sysctls: *socket-buffers
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"

@@ -4,6 +4,8 @@ package containers
 
 import (
 	"bytes"
+	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -195,13 +198,37 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
 	t.Parallel()
 	n := newNginx(t, local)
-	n.startGateway(func(http.ResponseWriter, *http.Request) {})
+	n.startGateway(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) })
 	n.start("", patient()...)
 
-	resp := harness.RequestRaw(t, n.addr, "GET /ready HTTP/1.0\r\n\r\n")
-
-	if resp.Status != http.StatusOK {
+	if resp := harness.RequestRaw(t, n.addr, "GET /ready HTTP/1.0\r\n\r\n"); resp.Status != http.StatusOK {
 		t.Errorf("got status %d, want 200: %s", resp.Status, resp.Body)
+	}
+
+	// An upstream repeats the host in its redirects, so that must not be an internal address.
+	if resp := harness.RequestRaw(t, n.addr, "GET /login HTTP/1.0\r\n\r\n"); resp.Body != "localhost" {
+		t.Errorf("the upstream sees the host %q, want localhost", resp.Body)
+	}
+}
+
+// After an ordinary close, the kernel would keep the unsent data, and limit_conn would no longer count it.
+func TestNginxResetsAStalledDownload(t *testing.T) {
+	t.Parallel()
+	n := newNginx(t, local)
+	ended := make(chan struct{})
+	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.Copy(w, rand.Reader) // until nginx gives up
+		close(ended)
+	}))
+	n.start("", append(patient(), "send_timeout 60s;", "send_timeout 1s;")...)
+
+	conn := testutil.Must(net.Dial("tcp", n.addr))
+	defer conn.Close()
+	testutil.Must(io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
+	testutil.Receive(t, "nginx gives up", ended)
+
+	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the download ends with the error %v, want a reset", err)
 	}
 }
 

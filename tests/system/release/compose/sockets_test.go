@@ -40,17 +40,28 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 	}
 
 	for service, program := range programBytes {
-		containers := s.containers(service)
-		perDownload := waitForFullBuffers(t, containers, downloads) / downloads
+		perDownload := waitForFullBuffers(t, s.containers(service), downloads) / downloads
 		t.Logf("%s: %d MiB for the program, and %d KiB for each download", service, program/mib, perDownload/kib)
 
 		// A request can stall in both directions.
 		needed := program + requestsPerAddress*2*perDownload
-		limit := testutil.Must(strconv.Atoi(docker(t, "inspect", "--format", "{{.HostConfig.Memory}}", containers[0])))
-		if program == 0 || needed > limit {
+		if limit := s.memoryLimit(service); program == 0 || needed > limit {
 			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
 		}
 	}
+
+	// A client that stops acknowledging keeps a whole send buffer, but that grows only with a long round trip.
+	sendBuffer := testutil.Must(strconv.Atoi(s.exec("nginx", "cut -f 3 /proc/sys/net/ipv4/tcp_wmem")))
+	if limit := s.memoryLimit("nginx"); programBytes["nginx"]+requestsPerAddress*sendBuffer > limit {
+		t.Errorf("nginx: send buffers of %d KiB do not fit into the limit, %d MiB", sendBuffer/kib, limit/mib)
+	}
+}
+
+// memoryLimit returns the mem_limit of a service in bytes.
+func (s *stack) memoryLimit(service string) int {
+	s.t.Helper()
+	limit := docker(s.t, "inspect", "--format", "{{.HostConfig.Memory}}", s.containers(service)[0])
+	return testutil.Must(strconv.Atoi(limit))
 }
 
 // waitForFullBuffers returns the bytes in the TCP sockets of containers, once each download has a socket with unsent
