@@ -23,8 +23,8 @@ fail() {
 }
 
 # can_serve reports whether a client accepts a server that has this file, and the ciphers of nginx/https.inc. Level 2
-# is what nginx's image demands: no RSA below 2,048 bits, and no SHA-1. The client trusts the file's own certificates,
-# so it checks their dates and their purpose, but not who has issued them.
+# is the default of OpenSSL 3.2 and later, and rejects RSA below 2,048 bits. The client trusts the file's own
+# certificates, so it checks their dates and their purpose, but not who has issued them.
 can_serve() {
     openssl s_server -unix "$scratch/socket" -naccept 1 -www -cert "$1" -cert_chain "$1" \
         -cipher ECDHE+AESGCM:ECDHE+CHACHA20:@SECLEVEL=2 | {
@@ -32,6 +32,9 @@ can_serve() {
             openssl s_client -unix "$scratch/socket" -brief -CAfile "$1" -partial_chain -verify_return_error </dev/null
     }
 }
+
+# is_trusted reports whether the chain in a file leads to a certificate authority that this machine trusts.
+is_trusted() { openssl verify -untrusted "$1" "$1" >/dev/null 2>&1; }
 
 # OpenSSL's commands read more formats than nginx does, so install what they print, and not what they have read.
 chain=$(openssl crl2pkcs7 -nocrl -certfile "$1") || fail "$1 is unreadable, or has a damaged certificate"
@@ -59,6 +62,12 @@ $key
 END
 report=$(can_serve "$new" 2>&1) || fail "a TLS handshake with $1 fails:
 $report"
+
+# A private certificate authority is fine, but a renewal must not lose the trust of clients.
+if is_trusted "$secrets/tls/site.pem" && ! is_trusted "$new"; then
+    fail "this machine trusts the old certificate, but not $1. Does it lack its intermediate certificates?
+To change to a private certificate authority, delete secrets/tls/site.pem first."
+fi
 
 chmod 644 "$new"
 mv -f "$new" "$secrets/tls/site.pem"

@@ -117,6 +117,28 @@ func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 	}
 }
 
+// certbot's cert.pem, in place of fullchain.pem, is a file that nginx serves and that clients reject.
+func TestCertificateScriptKeepsTheTrustOfClients(t *testing.T) {
+	t.Parallel()
+	const installTrustedChain = `
+		export SSL_CERT_FILE=root.pem
+		cat site.pem intermediate.pem site.key >secrets/tls/site.pem
+	`
+
+	_, output, err := renewCertificate(t, installTrustedChain+`cat intermediate.pem >>site.pem`)
+	if err != nil {
+		t.Errorf("with the intermediate: %v: %s", err, output)
+	}
+
+	installed, output, err := renewCertificate(t, installTrustedChain)
+	if err == nil || !strings.Contains(output, "lack its intermediate") {
+		t.Errorf("without the intermediate: got %v and %q, want an error that names it", err, output)
+	}
+	if got := strings.Count(installed, "BEGIN CERTIFICATE"); got != 2 {
+		t.Errorf("nginx has %d certificates, want the old chain of 2", got)
+	}
+}
+
 func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
