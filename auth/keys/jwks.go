@@ -21,6 +21,10 @@ import (
 // this is enough for a hundred keys. Identity providers publish up to about ten.
 const maxKeyFileBytes = 256 << 10
 
+// maxJWKSKeys limits the entries of a JWKS. The size alone does not: an invalid entry of two bytes takes hundreds for
+// its error.
+const maxJWKSKeys = 1000
+
 // fetchTimeout limits a download. The time for the DNS lookup does not count.
 const fetchTimeout = 5 * time.Second
 
@@ -80,6 +84,9 @@ func parseJWKS(text []byte) ([]key, error) {
 	}
 	if err := json.Unmarshal(text, &set); err != nil {
 		return nil, errors.New("is not a JSON Web Key Set")
+	}
+	if len(set.Keys) > maxJWKSKeys {
+		return nil, fmt.Errorf("must have at most %d keys, got %d", maxJWKSKeys, len(set.Keys))
 	}
 
 	var keys []key
