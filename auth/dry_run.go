@@ -62,13 +62,14 @@ func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 	}
 
 	if issuer, err := v.issuerOf(token); err == nil && d.IsOffline {
-		parsed, err := issuer.parser.Parse(token, issuer.keysFor)
+		parsed, err := issuer.parser.ParseWithClaims(token, &rawClaims{}, issuer.keysFor)
 		if errors.Is(err, keys.ErrUnavailable) {
 			d.SkippedSignature = true
-			if err := issuer.validator.Validate(parsed.Claims); err != nil {
+			claims, err := issuer.validate(parsed)
+			if err != nil {
 				return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
 			}
-			return v.principalOfToken(parsed.Claims.(jwt.MapClaims), issuer)
+			return v.principalOfToken(claims, issuer)
 		}
 	}
 

@@ -25,8 +25,8 @@ type issuer struct {
 	userPrefix      string
 	forwardedClaims []forwardedClaim
 	leeway          time.Duration
-	parser          *jwt.Parser
-	validator       *jwt.Validator // checks the claims as parser does, see [DryRun]
+	parser          *jwt.Parser    // checks the algorithm and the signature
+	validator       *jwt.Validator // checks the claims
 	settings        issuerSettings
 }
 
@@ -62,7 +62,7 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 		jwt.WithIssuedAt(),
 		jwt.WithLeeway(leeway),
 		jwt.WithStrictDecoding(),
-		jwt.WithJSONNumber(), // keeps the precision of 64-bit IDs
+		jwt.WithoutClaimsValidation(), // see [issuer.validate]
 		jwt.WithTimeFunc(now),
 	}
 
@@ -75,13 +75,17 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 	return options
 }
 
-// issuerOf selects the issuer that must verify a token, by the token's iss claim. It does not verify the token.
+// issuerOf selects the issuer that must verify a token, by the token's iss claim. It does not verify the token, but
+// rejects one that is too complex to be parsed.
 func (v *Verifier) issuerOf(token string) (*issuer, error) {
+	if err := checkComplexity(token); err != nil {
+		return nil, err
+	}
 	if len(v.issuers) == 1 {
 		return v.issuers[0], nil
 	}
 
-	claims := jwt.MapClaims{}
+	claims := &rawClaims{}
 	if _, _, err := jwt.NewParser().ParseUnverified(token, claims); err != nil {
 		return nil, err
 	}
@@ -98,9 +102,11 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	return nil, fmt.Errorf("the issuer %.80q is not configured", name)
 }
 
-// parse verifies a token. If no public key verifies its signature, the issuer may have published a new key, possibly
-// under a reused kid. In that case parse refreshes the keys, and tries again if they have changed.
-func (i *issuer) parse(token string) (*jwt.Token, error) {
+// verifySignature parses a token and verifies its signature. The claims of the result are [rawClaims].
+//
+// If no public key verifies the signature, the issuer may have published a new key, possibly under a reused kid. In
+// that case verifySignature refreshes the keys, and tries again if they have changed.
+func (i *issuer) verifySignature(token string) (*jwt.Token, error) {
 	generation := i.sources.Generation()
 	needsPublicKey := false
 	keysFor := func(token *jwt.Token) (any, error) {
@@ -108,7 +114,7 @@ func (i *issuer) parse(token string) (*jwt.Token, error) {
 		return i.keysFor(token)
 	}
 
-	parsed, err := i.parser.Parse(token, keysFor)
+	parsed, err := i.parser.ParseWithClaims(token, &rawClaims{}, keysFor)
 	if !needsPublicKey || !isUnverified(err) {
 		return parsed, err
 	}
@@ -117,7 +123,20 @@ func (i *issuer) parse(token string) (*jwt.Token, error) {
 	if i.sources.Generation() == generation {
 		return parsed, err
 	}
-	return i.parser.Parse(token, keysFor)
+	return i.parser.ParseWithClaims(token, &rawClaims{}, keysFor)
+}
+
+// validate decodes and checks the claims of a token from [issuer.verifySignature]. It also returns invalid claims.
+func (i *issuer) validate(token *jwt.Token) (jwt.MapClaims, error) {
+	claims, err := token.Claims.(*rawClaims).decode()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", jwt.ErrTokenMalformed, err)
+	}
+
+	if err := i.validator.Validate(claims); err != nil {
+		return claims, fmt.Errorf("%w: %w", jwt.ErrTokenInvalidClaims, err)
+	}
+	return claims, nil
 }
 
 // isUnverified reports whether an error from the parser means that no key has verified the signature.

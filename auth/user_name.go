@@ -56,6 +56,10 @@ func IsJWT(text string) bool {
 		return false
 	}
 
-	_, _, err := jwt.NewParser().ParseUnverified(token, jwt.MapClaims{})
+	if checkComplexity(token) != nil {
+		return false
+	}
+
+	_, _, err := jwt.NewParser().ParseUnverified(token, &rawClaims{})
 	return err == nil
 }

@@ -215,22 +215,24 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 
-	parsed, err := issuer.parse(token)
+	parsed, err := issuer.verifySignature(token)
 	if parsed == nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	claims, _ := parsed.Claims.(jwt.MapClaims)
-
 	if errors.Is(err, ErrUnavailable) {
 		// The keys are unavailable, so the signature could not be checked. A token that names another issuer is invalid
 		// anyway, so report that instead of the outage.
-		if name, _ := claims.GetIssuer(); issuer.iss != "" && issuer.iss != name {
+		if name, _ := parsed.Claims.GetIssuer(); issuer.iss != "" && issuer.iss != name {
 			return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 		}
 		return Principal{}, issuer.settings.explain(parsed, ErrUnavailable)
 	}
-	// Cache the expired token, so that a client that keeps sending it costs no more signature checks. The signature is
-	// valid, because the library checks the expiry only after the signature.
+	if err != nil {
+		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
+	}
+
+	claims, err := issuer.validate(parsed)
+	// Cache the expired token, so that a client that keeps sending it costs no more signature checks.
 	if errors.Is(err, jwt.ErrTokenExpired) {
 		_, until := issuer.validity(claims)
 		v.cache.put(tokenKey([]byte(token)), cacheEntry{version: version, validUntil: until})

@@ -1,0 +1,114 @@
+package auth
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"testing"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
+)
+
+// memoryFor returns how many bytes of heap and stack a call allocates on a new goroutine.
+func memoryFor(call func()) int {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would shrink the stack
+
+	var before, after runtime.MemStats
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.ReadMemStats(&before)
+		call()
+		runtime.ReadMemStats(&after)
+	}()
+	<-done
+
+	return int(after.TotalAlloc-before.TotalAlloc) + int(after.StackInuse) - int(before.StackInuse)
+}
+
+// Anybody can send forged tokens on hundreds of connections, and each can wait for a JWKS with all that was decoded.
+// The test is not parallel, because allocations are counted for the whole process.
+func TestForgedTokenCostsAboutItsLength(t *testing.T) {
+	oneIssuer := Issuers{testConfig()}
+	withPublicKey := Issuers{testConfig()}
+	withPublicKey[0].Algorithms = []string{"RS256"}
+	withPublicKey[0].PublicKeyFile = testkeys.File(t, testkeys.PEM(t, testkeys.Private().RSA.Public()))
+
+	setups := []struct {
+		name      string
+		issuers   Issuers
+		algorithm string
+	}{
+		{name: "a secret", issuers: oneIssuer, algorithm: "HS256"},
+		{name: "two issuers", issuers: twoIssuers(), algorithm: "HS256"},
+		{name: "a public key", issuers: withPublicKey, algorithm: "RS256"},
+	}
+	values := map[string]string{
+		"flat":                  `"` + strings.Repeat("a", 44_000) + `"`,
+		"deep":                  strings.Repeat("[", 9000) + strings.Repeat("]", 9000),
+		"deep after a quote":    `["\"",` + strings.Repeat("[", 9000) + strings.Repeat("]", 9001),
+		"deep and never closed": strings.Repeat("[", 9000),
+		"wide":                  "[" + strings.Repeat(`{"a":0},`, 5500) + "0]",
+	}
+
+	for _, setup := range setups {
+		ring := newTestKeyring(t, nil)
+		v, err := NewVerifier(setup.issuers, Options{Now: newClock().Now, Keys: ring})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ring.Retain(v.KeySources())
+
+		for shape, value := range values {
+			header := fmt.Sprintf(`{"alg":%q,"x":%%s}`, setup.algorithm)
+			claims := fmt.Sprintf(`{"iss":%q,"x":%%s}`, setup.issuers[0].Issuer)
+			tokens := map[string]string{
+				"header": forged(t, fmt.Sprintf(header, value), fmt.Sprintf(claims, "0"), nil, nil),
+				"claims": forged(t, fmt.Sprintf(header, "0"), fmt.Sprintf(claims, value), nil, nil),
+			}
+
+			for part, token := range tokens {
+				got := memoryFor(func() { _, err = verify(v, token) })
+
+				want := 16*len(token) + 64<<10 // short-lived copies of the text, and a new span for the stack
+				if !errors.Is(err, ErrInvalid) || got > want {
+					t.Errorf("%s, %s, %s: got %d bytes and %v, want at most %d and %v",
+						setup.name, part, shape, got, err, want, ErrInvalid)
+				}
+			}
+		}
+	}
+}
+
+func TestLargeRealTokenPasses(t *testing.T) {
+	t.Parallel()
+	at := newClock()
+	var groups, permissions []any
+	for i := range 500 {
+		groups = append(groups, fmt.Sprintf("CN=[team %d,OU={groups", i))
+		permissions = append(permissions, fields{"rsname": fmt.Sprint(i), "scopes": []string{"read"}})
+	}
+	header := fields{
+		"alg": "HS256",
+		"typ": "at+jwt",
+		"kid": strings.Repeat("CN=a,", 100),
+		"x5c": []string{"leaf", "intermediate", "root"},
+		"jwk": fields{"kty": "EC", "crv": "P-256", "x": "x", "y": "y"},
+	}
+	claims := claimsAt(at, jwt.MapClaims{
+		"groups":          groups,
+		"authorization":   fields{"permissions": permissions},
+		"resource_access": fields{"shop": fields{"roles": []string{"admin"}}},
+	})
+	token := forged(t, header, claims, jwt.SigningMethodHS256, []byte(testSecret))
+
+	p, err := verify(newTestVerifier(t, testConfig(), at), token)
+
+	if err != nil || p.User != "alice" {
+		t.Errorf("got the user %q and %v, want alice", p.User, err)
+	}
+}
