@@ -21,8 +21,8 @@ var (
 	// ErrRejected means that the server has reset the stream, but not because of an internal error. For example,
 	// Node.js accepts at most 128 header fields.
 	ErrRejected = errors.New("the server rejected the request")
-	// ErrHeaderTooLarge means that the response header is larger than [Limits.MaxHeaderBytes].
-	ErrHeaderTooLarge = errors.New("response header is too large")
+	// ErrHeaderTooLarge means that the response header is larger than [Limits.MaxHeaderBytes], or has too many fields.
+	ErrHeaderTooLarge = header.ErrResponseTooLarge
 	// ErrConnectionEnded means that the connection was closed before the response was complete.
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
@@ -301,6 +301,9 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	canHaveBody := !s.isHead && fields.status != fasthttp.StatusNoContent && fields.status != fasthttp.StatusNotModified
 
 	switch {
+	case len(fields.list) > header.MaxResponseFields:
+		s.err = header.ErrTooManyFields
+		return streamError{id, canceled}
 	case fields.size > fields.maxSize, isTrailer && fields.size > maxTrailers:
 		s.err = ErrHeaderTooLarge
 		return streamError{id, canceled}
@@ -314,7 +317,7 @@ func (c *Client) onHeaderBlock(id uint32) error {
 		if s.interimCount > maxInterim {
 			return streamError{id, enhanceYourCalm}
 		}
-		if len(s.interim) < maxUnreadInterim {
+		if len(s.interim) < maxUnreadInterim && fields.size <= maxInterimSize {
 			s.interim = append(s.interim, fields.responseHeader)
 		}
 	case isTrailer:

@@ -13,6 +13,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 const (
@@ -20,6 +22,8 @@ const (
 	maxInterim = 1000
 	// maxUnreadInterim is how many 1xx responses are queued for a slow reader. Further ones are dropped.
 	maxUnreadInterim = 8
+	// maxInterimSize is the size in bytes above which a 1xx response is dropped instead of being queued.
+	maxInterimSize = 32 << 10
 	// maxTrailers limits the trailers of a response, in bytes, because they stay in memory until the client has read
 	// the body. Most gRPC clients accept 8 to 16 KiB.
 	maxTrailers = 64 << 10
@@ -155,7 +159,7 @@ type responseFields struct {
 // add is the HPACK decoder's callback. It validates one field and stores it.
 func (r *responseFields) add(f hpack.HeaderField) {
 	r.size += int(f.Size())
-	if r.malformed || r.size > r.maxSize {
+	if r.malformed || r.size > r.maxSize || len(r.list) > header.MaxResponseFields {
 		return
 	}
 

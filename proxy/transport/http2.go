@@ -11,6 +11,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
@@ -143,6 +144,9 @@ func (s *http2Stream) receive(req *Request, resp *fasthttp.Response) Result {
 		}
 		passInterim(req.Interim, h)
 	}
+	if err := header.CheckResponse(h); err != nil {
+		return s.failure(err)
+	}
 
 	status := h.StatusCode()
 	size := h.ContentLength()
@@ -175,7 +179,7 @@ func (s *http2Stream) failure(err error) Result {
 		return Result{Outcome: FailedBeforeWrite, StaleConn: true, Inconclusive: isUpload, Err: err}
 	case errors.Is(err, h2.ErrWindowInUse):
 		return Result{Outcome: TimedOut, Inconclusive: true, Err: err}
-	case errors.Is(err, h2.ErrHeaderTooLarge):
+	case errors.Is(err, header.ErrResponseTooLarge):
 		return Result{Outcome: HeaderTooLarge, Inconclusive: true, Err: err}
 	case isTimeout(err):
 		// During an upload, the upstream may be waiting for the rest of the request.

@@ -158,7 +158,7 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 	// Work on a copy, because the next response is read into h.
 	interim := new(fasthttp.Response)
 	h.CopyTo(&interim.Header)
-	if header.MemoryOf(&interim.Header) > maxInterimBytes {
+	if header.MemoryOf(&interim.Header) > maxInterimBytes || header.CheckResponse(&interim.Header) != nil {
 		return
 	}
 
@@ -221,7 +221,7 @@ const (
 	FailedBeforeWrite                   // connection failed before any byte was written
 	FailedBeforeResponse                // connection failed before the first byte of the response
 	Malformed                           // invalid or incomplete response
-	HeaderTooLarge                      // the response header exceeds MaxResponseHeader
+	HeaderTooLarge                      // the response header exceeds MaxResponseHeader or [header.CheckResponse]
 	ClientBodyFailed                    // reading the client's request body failed
 	RequestTooLarge                     // the upstream does not accept so large a request header
 	TimedOut                            // the deadline passed
