@@ -30,9 +30,13 @@ var (
 // Client is the client's side of a connection. It is safe for concurrent use.
 type Client struct {
 	*conn
-	fields         responseFields // only the reader goroutine uses them
-	settingsResult chan error     // receives the error, or nil, from reading the server's SETTINGS
+	settingsResult chan error // receives the error, or nil, from reading the server's SETTINGS
 	resetsReceived atomic.Int64
+
+	// Only the reader goroutine uses these.
+	fields       responseFields
+	guard        floodGuard
+	lastProgress int64 // how much had been sent when guard was emptied, see checkFlood
 }
 
 // NewClient starts an HTTP/2 connection on nc. The connection stays open until the idle timeout expires, the server
@@ -40,6 +44,7 @@ type Client struct {
 func NewClient(nc net.Conn, limits Limits) *Client {
 	c := &Client{settingsResult: make(chan error, 1)}
 	c.conn = newConn(writeTimeoutConn{nc, limits.WriteTimeout}, limits, c.fields.add)
+	c.isClient = true
 
 	// The idle timeout only starts after the first request, because it can be shorter than a round trip.
 	c.idleUntil = time.Now().Add(limits.ReadTimeout)
@@ -55,7 +60,13 @@ func NewClient(nc net.Conn, limits Limits) *Client {
 		}
 
 		//nolint:errorlint // a wrapped io.EOF would mean that the response is complete
-		c.terminate(err, fmt.Errorf("%w: %v", ErrConnectionEnded, err))
+		cause := fmt.Errorf("%w: %v", ErrConnectionEnded, err)
+
+		// terminate would wait for the write timeout, and no limit counts a connection after its requests have failed.
+		if errors.Is(err, errNotReading) {
+			_ = nc.Close()
+		}
+		c.terminate(err, cause)
 	}()
 	return c
 }
@@ -241,7 +252,7 @@ func (c *Client) receiveFrame() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.flushSoon()
-	return nil
+	return c.checkFlood(&f)
 }
 
 // closeIfIdle stops accepting requests if there is no stream, or if a write has failed. It reports whether it has.

@@ -32,6 +32,7 @@ type Limits struct {
 // conn is the part of a connection that the server and the client share.
 type conn struct {
 	limits    Limits
+	isClient  bool
 	net       net.Conn
 	in        frameReader
 	sentBytes atomic.Int64 // body bytes that all streams together have sent
@@ -161,7 +162,22 @@ func (c *conn) readFrame() (frame, error) {
 }
 
 // setReadTimeout limits the time for the rest of a frame or header block.
-func (c *conn) setReadTimeout() { _ = c.net.SetReadDeadline(time.Now().Add(c.limits.ReadTimeout)) }
+//
+// A client without streams keeps its idle timeout instead. No limit counts its connection, which the server could
+// otherwise keep open forever, by always sending the beginning of the next frame.
+func (c *conn) setReadTimeout() {
+	if c.isClient && !c.hasStreams() {
+		c.setIdleDeadline()
+		return
+	}
+	_ = c.net.SetReadDeadline(time.Now().Add(c.limits.ReadTimeout))
+}
+
+func (c *conn) hasStreams() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.streams) > 0
+}
 
 // setIdleDeadline sets the read deadline for the wait between two frames. There is none while streams are open, and
 // otherwise it is the idle timeout. If the connection should close now, the deadline is in the past.

@@ -15,6 +15,8 @@ import (
 // A proxy sends the requests of many clients over one connection, and one abusive client must not get it closed for
 // all. So on such a connection, each client has its own bucket for the glitches of its streams, and an overflow only
 // rejects that client's requests.
+//
+// A server's frames count in the same way, see [Client.checkFlood].
 const (
 	maxGlitches       = 2000 // capacity of the bucket
 	glitchesPerSecond = 200  // rate at which the bucket drains
@@ -36,7 +38,7 @@ const (
 	// maxHeaderBlock limits a compressed header block in bytes, unless [Limits.MaxHeaderBytes] needs more.
 	maxHeaderBlock = 64 << 10
 	// maxControlBytes is how many bytes of control frames may queue up before the connection is closed. It stops a
-	// client that provokes them without reading, as in a PING flood. No budget counts them, so it is small, but it
+	// peer that provokes them without reading, as in a PING flood. No budget counts them, so it is small, but it
 	// still has room for the resets of maxGlitches streams.
 	maxControlBytes = 32 << 10
 	// maxProxyControlBytes replaces maxControlBytes for a proxy, whose clients can cause any number of resets.
@@ -80,19 +82,51 @@ func (g *floodGuard) isBlocked() bool {
 	return g.glitches > maxGlitches && g.add(0) != nil
 }
 
-// addControlGlitches counts the glitches for a control frame that [conn.onControl] has accepted. It returns a
-// connection error if the peer has caused too many.
-func (c *serverConn) addControlGlitches(f *frame) error {
+// errNotReading closes a connection on which more than maxControlBytes have queued up.
+var errNotReading error = connError{enhanceYourCalm, "the peer is not reading the answers to its frames"}
+
+// controlGlitches returns the glitches for a control frame that [conn.onControl] has accepted, and 0 for other frames.
+func controlGlitches(f *frame) float64 {
 	switch {
 	case f.kind == frameSettings && !f.has(flagAck):
-		return c.direct.add(settingsGlitches)
+		return settingsGlitches
 	case f.kind == framePing && !f.has(flagAck),
 		f.kind == frameWindowUpdate && uint31(f.payload) < minWindowUpdate:
-		return c.direct.add(pingGlitches)
+		return pingGlitches
 	case f.kind == framePriority, f.kind > frameContinuation:
-		return c.direct.add(priorityGlitches)
+		return priorityGlitches
+	}
+	return 0
+}
+
+// addControlGlitches counts the glitches for a client's control frame. It returns a connection error if the peer has
+// caused too many.
+func (c *serverConn) addControlGlitches(f *frame) error {
+	if n := controlGlitches(f); n > 0 {
+		return c.direct.add(n)
 	}
 	return nil
+}
+
+// checkFlood returns a connection error if the server does not read the answers to its frames, or if f is one too many
+// of the frames that carry no part of a response body. conn.mu must be held.
+//
+// Sending a request or a part of its body empties the bucket, because a busy server answers those at any rate. For
+// example, gRPC sends a PING and a WINDOW_UPDATE for each round trip in which it receives data.
+func (c *Client) checkFlood(f *frame) error {
+	progress := int64(c.lastLocalStream) + c.sentBytes.Load()
+
+	switch {
+	case c.controlBytes > maxControlBytes:
+		return errNotReading
+	case progress != c.lastProgress:
+		c.lastProgress = progress
+		c.guard = floodGuard{}
+		return nil
+	case f.kind == frameData && len(f.payload) > 0 && c.streams[f.stream] != nil:
+		return nil
+	}
+	return c.guard.add(max(controlGlitches(f), pingGlitches))
 }
 
 // addStreamGlitches counts n glitches against the client of a stream. s is nil if the stream is closed. It only returns

@@ -53,7 +53,7 @@ func (c *serverConn) serve() error {
 		unread := c.controlBytes
 		c.mu.Unlock()
 		if unread > maxProxyControlBytes || (unread > maxControlBytes && c.proxied == nil) {
-			return connError{enhanceYourCalm, "the client is not reading its responses"}
+			return errNotReading
 		}
 	}
 }

@@ -137,6 +137,7 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		// The new connection has no free stream. If other requests have taken them all, start over. If it has never
 		// accepted a request, give up, because the next connection would probably be no different.
 		if !c.client.HadRequests() {
+			c.client.Close() // or each request would leave a connection behind
 			return nil, fmt.Errorf("%s accepts no requests: %w", t.options.Addr, h2.ErrNotProcessed)
 		}
 	}
