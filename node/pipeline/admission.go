@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,9 @@ const (
 	// noMemory is the format string for the error when a body does not fit into the memory budget. Its arguments are
 	// maxBuffered and the value of that setting.
 	noMemory = "buffered bodies need too much memory; %s is %d, and one client can use a quarter of it"
+
+	// backgroundShare divides the node's capacity to get the limit for the cache's background fetches.
+	backgroundShare = 8
 )
 
 // budgets are the node's limits on requests in progress and on memory for bodies. Each request takes its share through
@@ -36,6 +40,9 @@ type budgets struct {
 	queued   atomic.Int64   // how many requests in progress wait in a queue
 	builtin  atomic.Int64   // how many requests in progress are for built-in endpoints
 	rejected prometheus.Counter
+
+	background   *budget.Budget // how many of inflight are the cache's background fetches
+	backgroundMu sync.Mutex     // is held while both budgets change or are read, so that they agree
 
 	memory *budget.Budget // bytes of the bodies that the gateway keeps in memory
 }
@@ -47,7 +54,8 @@ func newBudgets(c *config.Server, registry prometheus.Registerer) *budgets {
 		inflight: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
 		rejected: metric.Counter(registry, "gateway_inflight_rejected_total",
 			"Requests rejected because server.max_in_flight was reached."),
-		memory: budget.New("max_buffered_bytes", budget.Quarter(c.MaxBufferedBytes), registry),
+		background: budget.New("background_fetches", budget.Limit{}, registry),
+		memory:     budget.New("max_buffered_bytes", budget.Quarter(c.MaxBufferedBytes), registry),
 	}
 }
 
@@ -56,6 +64,15 @@ func (b *budgets) configure(c *config.Server) {
 	limit := budget.Quarter(capacity(c))
 	limit.PerClient = cmp.Or(c.MaxInFlightPerClient, limit.PerClient)
 	b.inflight.SetLimit(limit)
+
+	b.background.SetLimit(budget.Quarter(max(capacity(c)/backgroundShare, 1)))
+}
+
+// clientRequests returns how many requests of clients are in progress.
+func (b *budgets) clientRequests() int {
+	b.backgroundMu.Lock()
+	defer b.backgroundMu.Unlock()
+	return b.inflight.Used() - b.background.Used()
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, or the number of connections
@@ -92,14 +109,15 @@ func (p *Pipeline) FinishRequests(ctx context.Context, abortTime time.Duration) 
 	p.waitForRequests(abortCtx)
 
 	// Only a middleware that ignores its context can take that long.
-	if left := p.budgets.inflight.Used(); left > 0 {
+	if left := p.budgets.clientRequests(); left > 0 {
 		p.options.Log.Warn().Int("requests", left).Msg("stopping before all requests are settled and logged")
 	}
 }
 
-// waitForRequests waits until no request is in flight, or until ctx is done.
+// waitForRequests waits until no request is in flight, or until ctx is done. It does not wait for background fetches,
+// which the cache cancels when it is closed.
 func (p *Pipeline) waitForRequests(ctx context.Context) {
-	for p.budgets.inflight.Used() > 0 && ctx.Err() == nil {
+	for p.budgets.clientRequests() > 0 && ctx.Err() == nil {
 		time.Sleep(time.Millisecond)
 	}
 }
@@ -166,6 +184,41 @@ func (a *admission) admitBuiltin(resp *response) error {
 	resp.afterSend(release)
 	a.holdUntilSent(resp)
 	return nil
+}
+
+// AdmitBackground implements [cache.Admitter]. A background fetch outlives its request, so it counts as another request
+// in progress.
+//
+// While an upstream hangs, each stale response can leave a fetch behind. So that the node still serves clients then,
+// these fetches get only an eighth of its capacity. One client gets a quarter of that, so it cannot keep the responses
+// of others from being revalidated.
+func (a *admission) AdmitBackground() (release func(), ok bool) {
+	// Copy the fields, because another request may reuse this admission before the fetch ends.
+	b := a.budgets
+	client := a.client
+
+	// The client does not wait for the fetch, so the fetch must not get its next request rejected by
+	// max_in_flight_per_client.
+	var noClient netip.Addr
+
+	b.backgroundMu.Lock()
+	defer b.backgroundMu.Unlock()
+
+	if b.background.Acquire(client, 1) != nil {
+		return nil, false
+	}
+	if b.inflight.Acquire(noClient, 1) != nil {
+		b.background.Release(client, 1)
+		return nil, false
+	}
+
+	return func() {
+		b.backgroundMu.Lock()
+		defer b.backgroundMu.Unlock()
+
+		b.inflight.Release(noClient, 1)
+		b.background.Release(client, 1)
+	}, true
 }
 
 // holdUntilSent keeps the request counted as in progress until its response is sent, even though the request is

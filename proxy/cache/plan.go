@@ -140,13 +140,13 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 		p.step = serveStale
 		p.detail = detailStaleIfError
 		if lockHolder == nil {
-			p.fetch = c.newFetch(probe, req, p, lockKey)
+			p.fetch = c.newBackgroundFetch(probe, req, p, lockKey)
 		}
 	case e != nil && e.canServeWhileRevalidating(now) && !markers.isOutdated:
 		p.step = serveStale
 		p.detail = detailRevalidating
 		if lockHolder == nil {
-			p.fetch = c.newFetch(revalidate, req, p, lockKey)
+			p.fetch = c.newBackgroundFetch(revalidate, req, p, lockKey)
 		}
 
 	// The request is not collapsed, because it cannot fill the cache, or because it needs a response of its own.
