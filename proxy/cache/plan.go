@@ -201,8 +201,8 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	resp := m.resp
 
 	if !f.interim.passTo(ctx, req.Interim, f.ready) {
+		c.markDisconnect(m) // first, because the time that abandon takes is not the client's wait
 		c.abandon(f)
-		c.markDisconnect(m)
 		return Result{Outcome: Miss, Err: context.Cause(ctx), forwarded: m.forwarded}
 	}
 
