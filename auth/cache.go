@@ -173,14 +173,16 @@ func (c *Cache) evictOldestLocked() {
 
 // size returns about how many bytes an entry needs. TestCacheIsBounded compares the sum with the heap.
 func (e *cacheEntry) size() int {
-	const (
-		indexBytes  = 200 // the element of the LRU list, the slot in its map, and the rounding of allocations
-		stringBytes = int(unsafe.Sizeof(""))
-	)
+	const indexBytes = 200 // the element of the LRU list, the slot in its map, and the rounding of allocations
 
-	p := &e.principal
-	size := indexBytes + int(unsafe.Sizeof(*e))
-	size += len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.requirementsMet)
+	return indexBytes + int(unsafe.Sizeof(*e)) + e.principal.Size()
+}
+
+// Size returns about how many bytes of memory the principal refers to, without the struct itself.
+func (p Principal) Size() int {
+	const stringBytes = int(unsafe.Sizeof(""))
+
+	size := len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.requirementsMet)
 	for _, h := range p.Headers {
 		size += 2*stringBytes + len(h.Value)
 	}
