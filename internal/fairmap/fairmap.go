@@ -133,12 +133,22 @@ func (m *Map[V]) Delete(key string) {
 // and it shrinks again as further values are added.
 func (m *Map[V]) Trim(size int, worth func(V) Worth, evicted func(V)) {
 	for tries := 2 * m.added; tries > 0 && m.Len() > size; tries-- {
-		if victim := m.largest.findVictim(worth); victim != nil {
-			m.Delete(victim.key)
-			evicted(victim.value)
+		if value, ok := m.Evict(worth); ok {
+			evicted(value)
 		}
 	}
 	m.added = 0
+}
+
+// Evict evicts one value and returns it. It returns false if all candidates are pinned. The map must not be empty.
+func (m *Map[V]) Evict(worth func(V) Worth) (value V, ok bool) {
+	victim := m.largest.findVictim(worth)
+	if victim == nil {
+		return value, false
+	}
+
+	m.Delete(victim.key)
+	return victim.value, true
 }
 
 // findVictim returns the next entry that is worthless or was not used recently. If there is none among the candidates,
