@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter/quota"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
@@ -25,6 +26,7 @@ const (
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
 	tokenCacheShare = 8         // for the cache of verified tokens, which has no setting
+	authAnswerShare = 64        // for the cached answers of forward_auth, which have no setting either
 	limitPerRequest = 256 << 10 // for max_in_flight
 	limitPerConn    = 256 << 10 // for connections without a request; after an upload over TLS, each keeps about 55 KiB
 
@@ -73,6 +75,14 @@ func (o *Options) tokenCacheBytes() int {
 	return min(auth.DefaultCacheBytes, o.MemoryLimit/tokenCacheShare)
 }
 
+// authAnswerBytes returns the memory for the cached answers of all authorization services.
+func (o *Options) authAnswerBytes() int {
+	if o.MemoryLimit == 0 {
+		return forwardauth.DefaultStoreBytes
+	}
+	return min(forwardauth.DefaultStoreBytes, o.MemoryLimit/authAnswerShare)
+}
+
 // maxListedCallers returns how many callers a list of the usage can have. With short keys, such a list needs about a
 // sixth of the memory limit for a few seconds.
 func (o *Options) maxListedCallers() int {
@@ -114,6 +124,10 @@ func (n *Node) logMemoryBudget(snapshot *routes.Snapshot) {
 	authenticates := func(r *routes.Route) bool { return r.Config.Authenticates() }
 	if slices.ContainsFunc(snapshot.Routes, authenticates) {
 		needed += n.options.tokenCacheBytes()
+	}
+	cachesAnswers := func(r *routes.Route) bool { return r.Config.ForwardAuth != nil && r.Config.ForwardAuth.TTLS > 0 }
+	if slices.ContainsFunc(snapshot.Routes, cachesAnswers) {
+		needed += n.options.authAnswerBytes()
 	}
 
 	log := n.log.With().

@@ -3,20 +3,72 @@ package forwardauth
 import (
 	"crypto/sha256"
 	"fmt"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/fairmap"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 const (
-	// maxAnswers is how many answers each of the cache's two maps holds.
-	maxAnswers = 4096
-	// maxAnswerBytes is the largest answer that is cached, counting its headers and its user name.
-	maxAnswerBytes = 4 << 10
+	// DefaultStoreBytes is the size of a [Store] on a node without a memory limit.
+	DefaultStoreBytes = 32 << 20
+	// maxAnswerBytes is the memory of the largest answer that is cached, see [Answer.size].
+	maxAnswerBytes = 8 << 10
 )
 
-// key is a hash of everything that the service receives.
+// Store holds the cached answers of all services of a node, so that their memory does not grow with the number of
+// services or reloads. It evicts from the service that has the most answers, so a client that floods one service does
+// not affect the others. It is safe for concurrent use.
+type Store struct {
+	maxBytes int
+	services atomic.Int64 // how many services have used the store
+
+	mu      sync.Mutex // guards the fields below, and the entries
+	entries *fairmap.Map[*entry]
+	bytes   int
+}
+
+// NewStore returns an empty store for answers of about maxBytes in total.
+func NewStore(maxBytes int) *Store {
+	return &Store{maxBytes: maxBytes, entries: fairmap.New[*entry]()}
+}
+
+// Clear removes all answers. Call it after a reload, because the new services cannot use the answers of the old ones.
+func (s *Store) Clear() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.entries = fairmap.New[*entry]()
+	s.bytes = 0
+}
+
+// replace stores an entry for a service, and evicts others until the store fits its memory. If next is nil, it only
+// deletes the old entry.
+func (s *Store) replace(service string, k key, next *entry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if old := s.entries.Get(k[:]); old != nil {
+		s.entries.Delete(string(k[:]))
+		s.bytes -= old.answer.size()
+	}
+	if next == nil {
+		return
+	}
+
+	s.entries.Add(service, string(k[:]), next)
+	s.bytes += next.answer.size()
+
+	for s.bytes > s.maxBytes {
+		evicted, _ := s.entries.Evict(func(*entry) fairmap.Worth { return fairmap.Useful }) // none is pinned
+		s.bytes -= evicted.answer.size()
+	}
+}
+
+// key is a hash of the service's ID and of everything that the service receives.
 type key [sha256.Size]byte
 
 // keyOf returns the cache key for a question.
@@ -27,6 +79,7 @@ func (s *Service) keyOf(q *Question) key {
 
 	client := &q.Client
 	for _, text := range []string{
+		s.answers.service, // one service's answer must never count for another
 		q.Method, q.URI,
 		client.Scheme, client.Host, client.Port, client.Prefix,
 		client.Chain, client.IP.String(), client.Peer.String(),
@@ -51,16 +104,14 @@ func (s *Service) keyOf(q *Question) key {
 	return key(hash.Sum(nil))
 }
 
-// cache stores the answers of the authorization service in two generations. When the current map is full, it replaces
-// the previous one, whose answers are thereby evicted.
+// cache decides how long the answers of one service are used.
 type cache struct {
 	fresh time.Duration // how long an answer is used without calling the service
 	stale time.Duration // how long after fresh it may be used if the service fails
 	grace time.Duration // how long after fresh it may be used while another request revalidates it
 
-	mu       sync.Mutex // guards the maps and their entries
-	current  map[key]*entry
-	previous map[key]*entry
+	store   *Store
+	service string // the ID of the service in store
 }
 
 // entry is a cached answer.
@@ -71,12 +122,13 @@ type entry struct {
 	failed         bool // the service gave no usable answer when it was last asked
 }
 
-func newCache(c config.ForwardAuth) *cache {
+func newCache(c config.ForwardAuth, store *Store) *cache {
 	return &cache{
 		fresh:   time.Duration(c.TTLS) * time.Second,
 		stale:   time.Duration(c.StaleIfErrorS) * time.Second,
 		grace:   time.Duration(c.TimeoutMS) * time.Millisecond,
-		current: map[key]*entry{},
+		store:   store,
+		service: strconv.FormatInt(store.services.Add(1), 10),
 	}
 }
 
@@ -91,10 +143,10 @@ const (
 
 // get looks up an answer. After revalidateAnswer, the caller must call put or giveUp.
 func (c *cache) get(k key, now time.Time) (Answer, use) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.store.mu.Lock()
+	defer c.store.mu.Unlock()
 
-	cached := c.find(k)
+	cached := c.store.entries.Use(k[:])
 	if cached == nil {
 		return Answer{}, askService
 	}
@@ -118,42 +170,25 @@ func (c *cache) get(k key, now time.Time) (Answer, use) {
 	return cached.answer, revalidateAnswer
 }
 
-// find returns the entry for a key, or nil. The caller must hold c.mu.
-func (c *cache) find(k key) *entry {
-	if cached := c.current[k]; cached != nil {
-		return cached
-	}
-	return c.previous[k]
-}
-
 // put replaces the cached answer. If the new answer cannot be cached, it only deletes the old one.
 func (c *cache) put(k key, answer Answer, now time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	delete(c.current, k)
-	delete(c.previous, k)
-
 	// Rejections are never cached, and an answer with cookies is for one request only.
 	if answer.Denial != nil || len(answer.Cookies) > 0 || answer.size() > maxAnswerBytes {
+		c.store.replace(c.service, k, nil)
 		return
 	}
 
-	if len(c.current) >= maxAnswers {
-		c.previous = c.current
-		c.current = map[key]*entry{}
-	}
-	c.current[k] = &entry{answer: answer, storedAt: now}
+	c.store.replace(c.service, k, &entry{answer: answer, storedAt: now})
 }
 
 // giveUp ends a revalidation that has produced no answer, so that another request can try. failed is true if the
 // service has failed, and false if the request has stopped for another reason. It reports whether the old answer is
 // still within stale_if_error_s.
 func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.store.mu.Lock()
+	defer c.store.mu.Unlock()
 
-	cached := c.find(k)
+	cached := c.store.entries.Use(k[:])
 	if cached == nil {
 		return false
 	}
@@ -163,10 +198,16 @@ func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	return now.Sub(cached.storedAt) < c.fresh+c.stale
 }
 
+// size returns about how many bytes an answer needs in a [Store]. TestStoreIsBounded compares the sum with the heap.
 func (a *Answer) size() int {
-	size := len(a.User.User)
+	const (
+		entryBytes  = 450 // the entry, its key, and its place in the map
+		headerBytes = 32  // two strings; the name belongs to the configuration
+	)
+
+	size := entryBytes + a.User.Size()
 	for _, h := range a.Headers {
-		size += len(h.Name) + len(h.Value)
+		size += headerBytes + len(h.Value)
 	}
 	return size
 }

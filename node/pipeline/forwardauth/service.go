@@ -46,8 +46,10 @@ type Service struct {
 type Identify func(user string, claims map[string]string) (auth.Principal, error)
 
 // New returns a service, or an error if its URL is invalid. backends holds the connections to the service and its
-// circuit breaker.
-func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
+// circuit breaker, and answers holds its cached answers.
+func New(
+	c config.ForwardAuth, backends *proxy.Proxy, answers *Store, identify Identify, now func() time.Time,
+) (*Service, error) {
 	address, err := url.Parse(c.URL)
 	if err != nil {
 		return nil, err
@@ -72,7 +74,7 @@ func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now fun
 		s.query = "?" + address.RawQuery
 	}
 	if c.TTLS > 0 {
-		s.answers = newCache(c)
+		s.answers = newCache(c, answers)
 	}
 	return s, nil
 }

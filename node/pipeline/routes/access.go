@@ -101,7 +101,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 
 		if service := r.Config.ForwardAuth; service != nil {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
-				created, err = forwardauth.New(*service, o.Backends, s.Verifier.Identify, o.Now)
+				created, err = forwardauth.New(*service, o.Backends, o.AuthAnswers, s.Verifier.Identify, o.Now)
 				return created
 			})
 		}

@@ -43,6 +43,11 @@ func TestMemoryBudget(t *testing.T) {
 	f("defaults leave room for both caches", 512<<20, "", cache+authenticated, "info", 2048, 64, 64)
 	f("a token cache that no route uses", 512<<20, "max_in_flight=3300", "", "info", 3300, 64, 64)
 	f("no room for the token cache", 512<<20, "max_in_flight=3300", authenticated, "warn", 3300, 64, 64)
+
+	const answers = `, forward_auth: {url: "http://127.0.0.1:1", ttl_s: 1}`
+	f("defaults leave room for all three caches", 512<<20, "", cache+authenticated+answers, "info", 2048, 64, 64)
+	f("just enough room without cached answers", 512<<20, "max_in_flight=3550", "", "info", 3550, 64, 64)
+	f("no room for the answers of forward_auth", 512<<20, "max_in_flight=3550", answers, "warn", 3550, 64, 64)
 }
 
 // The configuration is checked against the default size of the cache, before the memory limit lowers it.
