@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
@@ -90,7 +91,8 @@ func newTestCompiler(t *testing.T) *Compiler {
 		Backends: backends,
 		Keys:     jwtKeys,
 	}
-	return NewCompiler(options, middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))
+	middlewares := middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry})
+	return NewCompiler(options, middlewares, new(budget.Budget))
 }
 
 func parse(tb testing.TB, text string) *config.Config {

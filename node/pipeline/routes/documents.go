@@ -17,14 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-const (
-	// documentTimeout is the time that an upstream has to send its whole OpenAPI document.
-	documentTimeout = 5 * time.Second
-
-	// documentTTL is how long the document, or the failure to get it, is cached. Requests for documents have no rate
-	// limit, so only this cache keeps them from flooding the upstream.
-	documentTTL = 10 * time.Second
-)
+// documentTimeout is the time that an upstream has to send its whole OpenAPI document.
+const documentTimeout = 5 * time.Second
 
 // Document is one entry of /docs: the OpenAPI document of an upstream, or an overview of the other routes of a host.
 type Document struct {
@@ -32,7 +26,8 @@ type Document struct {
 	Hosts []string
 	Route *Route // the route whose access rules apply, or nil for an overview
 	Path  string // the path sent to the route's authorization service
-	// Load returns the document in JSON. It can take documentTimeout, and is safe for concurrent use.
+	// Load returns the document in JSON. It can take documentTimeout, after waiting for the loads of other documents.
+	// It is safe for concurrent use.
 	Load func() ([]byte, error)
 }
 
@@ -119,28 +114,6 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 		Hosts: r.Config.Hosts,
 		Route: r,
 		Path:  upstream.DocumentPath(),
-		Load:  cached(load, c.options.Now),
-	}
-}
-
-// cached returns a function that calls load at most once per documentTTL, and otherwise returns the previous result.
-// Concurrent callers wait for the same call.
-func cached(load func() ([]byte, error), now func() time.Time) func() ([]byte, error) {
-	var (
-		mu     sync.Mutex
-		expiry time.Time
-		body   []byte
-		err    error
-	)
-
-	return func() ([]byte, error) {
-		mu.Lock()
-		defer mu.Unlock()
-
-		if !now().Before(expiry) {
-			body, err = load()
-			expiry = now().Add(documentTTL)
-		}
-		return body, err
+		Load:  c.documents.cached(load),
 	}
 }
