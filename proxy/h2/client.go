@@ -27,6 +27,10 @@ var (
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
 
+// maxLinger is how long a client tries to send its last frames to a server that does not read. It is far shorter than
+// the write timeout, because no limit counts a connection whose requests have ended.
+const maxLinger = 100 * time.Millisecond
+
 // Client is the client's side of a connection. It is safe for concurrent use.
 type Client struct {
 	*conn
@@ -59,14 +63,11 @@ func NewClient(nc net.Conn, limits Limits) *Client {
 			err = c.receiveFrame()
 		}
 
-		//nolint:errorlint // a wrapped io.EOF would mean that the response is complete
-		cause := fmt.Errorf("%w: %v", ErrConnectionEnded, err)
+		giveUp := time.AfterFunc(maxLinger, func() { _ = nc.Close() })
+		defer giveUp.Stop()
 
-		// terminate would wait for the write timeout, and no limit counts a connection after its requests have failed.
-		if errors.Is(err, errNotReading) {
-			_ = nc.Close()
-		}
-		c.terminate(err, cause)
+		//nolint:errorlint // a wrapped io.EOF would mean that the response is complete
+		c.terminate(err, fmt.Errorf("%w: %v", ErrConnectionEnded, err))
 	}()
 	return c
 }

@@ -75,6 +75,7 @@ func TestClientEndsFloods(t *testing.T) {
 		{name: "many PINGs", frame: ping, hundreds: 50, serverReads: true},
 		{name: "a few PINGs while the server is busy", frame: ping, hundreds: 1},
 		{name: "a flood of PINGs", frame: ping, hundreds: 2500, serverReads: true, wantErr: "flood"},
+		{name: "a flood that is not read", frame: wireFrame(frameSettings, 0, 0, ""), hundreds: 5, wantErr: "flood"},
 		{
 			name:        "a flood of SETTINGS",
 			frame:       wireFrame(frameSettings, 0, 0, ""),
@@ -107,8 +108,8 @@ func TestClientEndsFloods(t *testing.T) {
 				if (err == nil) != (test.wantErr == "") || (err != nil && !strings.Contains(err.Error(), test.wantErr)) {
 					t.Errorf("got %v, want the error %q", err, test.wantErr)
 				}
-				if took := time.Since(began); took > 0 {
-					t.Errorf("the connection stayed open for %s, want it closed at once", took)
+				if took := time.Since(began); took > time.Second {
+					t.Errorf("the connection stayed open for %s, want at most 1s", took)
 				}
 			})
 		})

@@ -10,6 +10,5 @@
 // Outgoing frames are collected in one buffer per connection. Before it is written, other goroutines can add their
 // frames, so that many requests or responses need only one system call.
 //
-// The server protects itself against floods of frames that only cause work (RFC 9113 section 10.5), see flood.go. The
-// client does not, because upstreams are trusted.
+// Both roles protect themselves against floods of frames that only cause work (RFC 9113 section 10.5), see flood.go.
 package h2

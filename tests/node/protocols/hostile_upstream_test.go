@@ -1,13 +1,19 @@
 package protocols
 
 import (
+	"bufio"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // numbered returns count different texts that begin with prefix.
@@ -45,7 +51,7 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 		{name: "1,001 fields", upstreams: both, header: http.Header{"A": make([]string, 1001)}, wantInLog: tooManyFields},
 		{name: "7,000 fields", upstreams: both, header: http.Header{"A": make([]string, 7000)}, wantInLog: tooManyFields},
 		{
-			name:      "60,000 fields, of which few are read",
+			name:      "60,000 fields",
 			upstreams: onlyHTTP1,
 			header:    http.Header{"A": make([]string, 60_000)},
 			wantInLog: tooManyFields,
@@ -85,5 +91,42 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 				nodetest.WaitForLog(t, n, `"path":"/a"`, test.wantInLog)
 			})
 		}
+	}
+}
+
+func TestUpstreamThatFloodsWithPingsGetsDisconnected(t *testing.T) {
+	t.Parallel()
+	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	go func() {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+
+		// Wait for the request, and read nothing after it.
+		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+		_, _ = io.ReadFull(conn, make([]byte, len(http2.ClientPreface)))
+		framer := http2.NewFramer(bufio.NewWriter(conn), conn)
+		_ = http2.NewFramer(conn, nil).WriteSettings()
+		for isRequest := false; !isRequest && err == nil; {
+			var frame http2.Frame
+			frame, err = framer.ReadFrame()
+			_, isRequest = frame.(*http2.HeadersFrame)
+		}
+
+		for err == nil {
+			err = framer.WritePing(false, [8]byte{})
+		}
+	}()
+	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "h2c://`+listener.Addr().String()+`"}]`)
+
+	n.Get("/a").CheckProblem(t, http.StatusBadGateway, "upstream-failed")
+
+	// Which limit comes first depends on the size of the socket buffers.
+	line := nodetest.WaitForLog(t, n, `"path":"/a"`)
+	if !strings.Contains(line, "is not reading") && !strings.Contains(line, "frame flood") {
+		t.Errorf("the log does not say why the request has failed: %s", line)
 	}
 }
