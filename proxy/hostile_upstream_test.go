@@ -17,6 +17,19 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Parsed, 60,000 short lines would take megabytes. So the gateway must give up before the end of such a header.
+func TestHeaderWithTooManyLinesIsNotReadToItsEnd(t *testing.T) {
+	t.Parallel()
+	up := startTestServer(t, always("HTTP/1.1 200 OK\r\n"+strings.Repeat("a:\r\n", 10_000)))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+
+	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
+
+	if !errors.Is(err, header.ErrTooManyFields) {
+		t.Errorf("got %v, want %v", err, header.ErrTooManyFields)
+	}
+}
+
 // Trailers need not be announced, and copying them takes quadratic time.
 func TestTrailersAreLimited(t *testing.T) {
 	t.Parallel()
