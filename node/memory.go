@@ -16,12 +16,41 @@ import (
 
 // These constants estimate how much memory a node needs, see docs/operate/tuning.md. The sizes are allocated bytes, as
 // the garbage collector counts them, and not resident memory. tests/system/bench/container measures them.
+//
+// Whatever a request starts either ends before its admission does, or is in one of these stores. Each has one bound for
+// the whole node, however many routes, backends, services and reloads there are:
+//
+//	store                                          bound
+//	requests, and the cache's background fetches   max_in_flight
+//	bodies, huge headers, OpenAPI documents        max_buffered_bytes
+//	stored responses                               max_cache_bytes
+//	verified tokens                                tokenCacheBytes
+//	answers of forward_auth                        authAnswerBytes
+//	rate limit buckets                             limiter.MaxBucketBytes
+//	quota counters                                 quota.MaxBytes
+//	blocks and overrides                           exceptions.MaxBytes
+//	log lines                                      part of baseBytes
+//
+// logMemoryBudget adds those up. The following stores are rarely full, and must fit into the memory that is left:
+//
+//	connections without a request                  maxConns
+//	HTTP/2 flow-control windows                    maxWindowBytes, on each side
+//	compressors                                    half of max_buffered_bytes
+//	evicted responses that are being sent          a quarter of max_cache_bytes
+//	a list of the usage                            maxListedCallers
+//	OpenAPI documents that are being loaded        4
+//	responses to /metrics                          8
+//	spans; pending Redis calls                     4,096; 4,096 for each batcher
+//	lockouts; invalidations                        50,000; 5,000
+//
+// The configuration itself is not planned for, nor what each route and backend needs: its metrics, and its idle
+// connections, which take a few KiB each for connections.idle_timeout_ms.
 const (
 	baseBytes    = 18 << 20  // a node without requests, with its queue of log lines
 	requestBytes = 100 << 10 // one request; an event stream needs up to 72 KiB, and large headers need more
 
 	// The memory limit is divided by each of these numbers to get the default of a setting. The defaults leave about a
-	// quarter of the limit free, because with less, the garbage collector would run all the time. If both caches are
+	// quarter of the limit free, because with less, the garbage collector would run all the time. If all caches are
 	// full too, they leave a tenth, most of which a full list of blocks would take.
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
@@ -32,7 +61,7 @@ const (
 
 	// One client's connections get a quarter of the memory limit. Its WebSockets and event streams do not count as
 	// connections, and get another quarter through max_in_flight_per_client. So one address holds at most about half of
-	// the limit. tests/node/memory measures that.
+	// the limit, besides what it puts into the caches and counters. tests/node/memory measures that.
 	clientShare = 4
 )
 
