@@ -28,7 +28,7 @@ var (
 	errDeepClaims  = fmt.Errorf("%w: its claims have more than %d levels", jwt.ErrTokenMalformed, maxDepth)
 )
 
-// checkComplexity returns an error if a token exceeds maxHeaderValues or maxDepth. Call it before a parser gets a token.
+// checkComplexity returns an error if a token exceeds maxHeaderValues or maxDepth. Call it before any parser.
 func checkComplexity(token string) error {
 	header, rest, _ := strings.Cut(token, ".")
 	claims, _, _ := strings.Cut(rest, ".")

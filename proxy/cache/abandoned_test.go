@@ -54,7 +54,8 @@ func TestLastClientStaysUntilItsFetchHasEnded(t *testing.T) {
 		synctest.Wait()
 
 		if leader != time.Second || waiter != connectTimeout {
-			t.Errorf("the leader has left after %s and the waiter after %s, want 1s and %s", leader, waiter, connectTimeout)
+			t.Errorf("the leader has left after %s and the waiter after %s, want 1s and %s",
+				leader, waiter, connectTimeout)
 		}
 	})
 }

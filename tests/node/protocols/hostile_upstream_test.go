@@ -48,8 +48,18 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 			upstreams: both,
 			header:    http.Header{"Cache-Tag": {strings.Join(numbered("product-", 15_000), ",")}},
 		},
-		{name: "1,001 fields", upstreams: both, header: http.Header{"A": make([]string, 1001)}, wantInLog: tooManyFields},
-		{name: "7,000 fields", upstreams: both, header: http.Header{"A": make([]string, 7000)}, wantInLog: tooManyFields},
+		{
+			name:      "1,001 fields",
+			upstreams: both,
+			header:    http.Header{"A": make([]string, 1001)},
+			wantInLog: tooManyFields,
+		},
+		{
+			name:      "7,000 fields",
+			upstreams: both,
+			header:    http.Header{"A": make([]string, 7000)},
+			wantInLog: tooManyFields,
+		},
 		{
 			name:      "60,000 fields",
 			upstreams: onlyHTTP1,
@@ -57,7 +67,12 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 			wantInLog: tooManyFields,
 		},
 		{name: "a long Vary", upstreams: both, header: http.Header{"Vary": longList}, wantInLog: tooManyNames},
-		{name: "a long Trailer", upstreams: onlyHTTP1, header: http.Header{"Trailer": longList}, wantInLog: tooManyNames},
+		{
+			name:      "a long Trailer",
+			upstreams: onlyHTTP1,
+			header:    http.Header{"Trailer": longList},
+			wantInLog: tooManyNames,
+		},
 		{
 			name:      "a long Connection",
 			upstreams: onlyHTTP1,
