@@ -325,3 +325,14 @@ func (c *http2Client) fillTCP(r request) error {
 	}
 	return nil
 }
+
+// ping sends a PING, and discards all frames up to the answer.
+func ping(f *http2.Framer) error {
+	err := f.WritePing(false, [8]byte{})
+	for isAnswered := false; err == nil && !isAnswered; {
+		var frame http2.Frame
+		frame, err = f.ReadFrame()
+		_, isAnswered = frame.(*http2.PingFrame)
+	}
+	return err
+}

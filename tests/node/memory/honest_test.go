@@ -14,8 +14,6 @@ import (
 	"sync"
 	"testing"
 
-	"golang.org/x/net/http2"
-
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -124,13 +122,7 @@ func present(chain tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Cert
 func checkKeepAlive(t *testing.T, n *node) {
 	c := testutil.Must(n.connect()).(*http2Client)
 	for i := range 3000 {
-		err := c.framer.WritePing(false, [8]byte{})
-		for isAnswered := false; err == nil && !isAnswered; {
-			var frame http2.Frame
-			frame, err = c.framer.ReadFrame()
-			_, isAnswered = frame.(*http2.PingFrame)
-		}
-		if err != nil {
+		if err := ping(c.framer); err != nil {
 			t.Fatalf("PING %d: %v", i, err)
 		}
 	}
