@@ -46,7 +46,11 @@ type request struct {
 	fields []string // names in lower case, each followed by its value
 	body   []byte
 	reply  reply
+
+	timeout time.Duration // for the whole exchange; [testutil.Timeout] by default
 }
+
+func (r request) deadline() time.Time { return time.Now().Add(cmp.Or(r.timeout, testutil.Timeout)) }
 
 // allFields returns the request's fields with X-Reply and Content-Length.
 func (r request) allFields() []string {
@@ -152,7 +156,7 @@ func http1Header(r request) []byte {
 
 // exchange parses the response itself, because net/http refuses large trailers.
 func (c *http1Client) exchange(r request) (status int, err error) {
-	_ = c.conn.SetDeadline(time.Now().Add(testutil.Timeout))
+	_ = c.conn.SetDeadline(r.deadline())
 	if _, err := c.conn.Write(append(http1Header(r), r.body...)); err != nil {
 		return 0, err
 	}
@@ -230,7 +234,7 @@ func newHTTP2Client(conn net.Conn) (*http2Client, error) {
 
 // send opens a stream, and sends the request, but no further than a stage.
 func (c *http2Client) send(r request, upTo stage) error {
-	_ = c.conn.SetDeadline(time.Now().Add(testutil.Timeout))
+	_ = c.conn.SetDeadline(r.deadline())
 	*c = http2Client{conn: c.conn, framer: c.framer, nextID: c.nextID + 2, id: c.nextID, window: 65535}
 
 	var block bytes.Buffer

@@ -79,10 +79,19 @@ type node struct {
 
 	addr, admin, gossip string
 	container           string // its name, if there is one
+	pid                 int
+	hostileAddr         net.Addr // where hostile clients come from; nil if they share 127.0.0.1 with honest ones
 }
 
 // startNode starts a node and its upstream. sections are added to its configuration.
 func startNode(t *testing.T, p protocol, sections string) *node {
+	t.Helper()
+	return startNodeWithLimit(t, p, sections, 0)
+}
+
+// startNodeWithLimit is [startNode] for a node that derives its budgets from a memory limit in bytes, unless that is 0.
+// With -container, the limit is always the container's.
+func startNodeWithLimit(t *testing.T, p protocol, sections string, memoryLimit int) *node {
 	t.Helper()
 	dir := t.TempDir()
 	ports := testutil.Ports(t, 3)
@@ -90,7 +99,9 @@ func startNode(t *testing.T, p protocol, sections string) *node {
 	n := &node{t: t, protocol: p, addr: addrs[0], admin: addrs[1], gossip: addrs[2]}
 
 	var server []string
-	if !*inContainer {
+	if *inContainer || memoryLimit > 0 {
+		n.hostileAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}
+	} else {
 		server = append(server, fmt.Sprint("max_buffered_bytes: ", 4*bufferShare))
 	}
 	if p.isTLS {
@@ -111,8 +122,11 @@ func startNode(t *testing.T, p protocol, sections string) *node {
 		t.Fatal(err)
 	}
 
-	// The runtime keeps some memory for each core.
-	cmd := harness.Command([]string{runAsNode, "GOMAXPROCS=2"}, "-config", file)
+	env := []string{runAsNode, "GOMAXPROCS=2"} // the runtime keeps some memory for each core
+	if memoryLimit > 0 {
+		env = append(env, fmt.Sprint("GOMEMLIMIT=", memoryLimit/10*9)) // as a node sets it in a container
+	}
+	cmd := harness.Command(env, "-config", file)
 	if *inContainer {
 		// Any image can run the static binary. Other tests use this one anyway.
 		n.container = fmt.Sprint("gateway-memory-", ports[0])
@@ -135,6 +149,12 @@ func startNode(t *testing.T, p protocol, sections string) *node {
 	for _, addr := range addrs {
 		process.WaitForPort(t, addr)
 	}
+
+	n.pid = process.PID()
+	if *inContainer {
+		pid := n.docker("inspect", "--format", "{{.State.Pid}}", n.container)
+		n.pid = testutil.Must(strconv.Atoi(strings.TrimSpace(string(pid))))
+	}
 	return n
 }
 
@@ -149,10 +169,7 @@ func (n *node) docker(args ...string) []byte {
 
 // dial opens a connection from the hostile address. It stays open until the test ends.
 func (n *node) dial(addr string) (net.Conn, error) {
-	var dialer net.Dialer
-	if *inContainer {
-		dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)} // honest clients have 127.0.0.1
-	}
+	dialer := net.Dialer{LocalAddr: n.hostileAddr}
 	conn, err := dialer.Dial("tcp", addr)
 	if err != nil {
 		return nil, err
@@ -227,21 +244,50 @@ func (n *node) settledBytes() int {
 		return isIdle && isConstant
 	})
 
-	if *profiles != "" {
-		name := regexp.MustCompile(`\W+`).ReplaceAllString(n.t.Name(), "-")
-		if err := os.WriteFile(filepath.Join(*profiles, name), n.heapProfile(0), 0o600); err != nil {
-			n.t.Fatal(err)
-		}
-	}
+	n.saveProfile()
 	return last.inUse
 }
 
-// peakBytes returns the most resident memory that the node in the container has had, which includes garbage.
+// saveProfile writes the node's heap profile to the directory of -profiles, if there is one.
+func (n *node) saveProfile() {
+	n.t.Helper()
+	if *profiles == "" {
+		return
+	}
+
+	name := regexp.MustCompile(`\W+`).ReplaceAllString(n.t.Name(), "-")
+	if err := os.WriteFile(filepath.Join(*profiles, name), n.heapProfile(0), 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// peakBytes returns the most resident memory that the node has had, which includes garbage. It needs Linux.
 func (n *node) peakBytes() int {
 	n.t.Helper()
-	pid := strings.TrimSpace(string(n.docker("inspect", "--format", "{{.State.Pid}}", n.container)))
-	status, _ := os.ReadFile("/proc/" + pid + "/status") // numberAfter reports an empty text
-	return n.numberAfter("VmHWM:", status) << 10
+	return n.numberAfter("VmHWM:", n.readProc("status")) << 10
+}
+
+// cpuTime returns how long the node has run on a CPU. Time in which it has waited for one does not count. It needs
+// Linux.
+func (n *node) cpuTime() time.Duration {
+	n.t.Helper()
+	const tick = 10 * time.Millisecond
+
+	// These are the fields 14 and 15, see proc_pid_stat(5). The second field is a name in parentheses.
+	_, afterName, _ := strings.Cut(string(n.readProc("stat")), ") ")
+	fields := strings.Fields(afterName)
+	userTicks := testutil.Must(strconv.Atoi(fields[11]))
+	systemTicks := testutil.Must(strconv.Atoi(fields[12]))
+	return time.Duration(userTicks+systemTicks) * tick
+}
+
+func (n *node) readProc(file string) []byte {
+	n.t.Helper()
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.pid, file))
+	if err != nil {
+		n.t.Fatalf("the node's process is gone: %v", err)
+	}
+	return text
 }
 
 func (n *node) numberAfter(label string, text []byte) int {

@@ -20,6 +20,8 @@ type reply struct {
 	Events bool `json:",omitempty"` // the body is an event stream that never ends
 	Hangs  bool `json:",omitempty"` // there is no final response or, with Body, only its header
 
+	CacheControl string `json:",omitempty"`
+
 	Short int   `json:",omitempty"` // how many short fields the response has
 	Long  int   `json:",omitempty"` // the size of one more field after them
 	In    place `json:",omitempty"` // where these fields are
@@ -60,6 +62,10 @@ func respond(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 
 	h := w.Header()
+	if want.CacheControl != "" {
+		h.Set("Cache-Control", want.CacheControl)
+	}
+
 	switch want.In {
 	case inFields:
 		addFields(h, "", want.Short, want.Long)

@@ -1,0 +1,146 @@
+//go:build !race
+
+package memory
+
+import (
+	"crypto/tls"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// scaled returns a size or a count that suits a container with 512 MiB. Without -container, it returns a quarter,
+// because the node then has a quarter of that memory, and so of each budget.
+func scaled(forContainer int) int {
+	if *inContainer {
+		return forContainer
+	}
+	return forContainer / 4
+}
+
+// memoryLimit returns the memory of a node from [startLimitedNode], in bytes.
+func memoryLimit() int { return scaled(512 << 20) }
+
+// clientsOfAddress returns a little less than the connections, and the requests, that such a node allows one address.
+func clientsOfAddress() int { return scaled(450) }
+
+// startLimitedNode starts a node with [memoryLimit] and the default budgets. The configuration ends with its routes, so
+// routes can add some, and then other sections.
+func startLimitedNode(t *testing.T, p protocol, routes string) *node {
+	t.Helper()
+	testutil.RequireLinux(t, "the peak of a process's resident memory in /proc")
+	return startNodeWithLimit(t, p, routes, memoryLimit())
+}
+
+// halfOfMemory returns how much an attack may add to the peak of such a node. The node plans a quarter for the
+// connections of one address, and the garbage collector lets the heap double.
+func halfOfMemory() int { return memoryLimit() / 2 }
+
+// checkPeak runs an attack, during which another address must be served. The attack may add the allowed bytes to the
+// node's peak, which checkPeak returns.
+//
+// The kernel records the peak. To read the heap instead, a test would have to collect the garbage first, which also
+// shrinks the stacks.
+func checkPeak(n *node, allowed int, attack func() error) int {
+	t := n.t
+	t.Helper()
+	honest, url := n.honestClient(new(tls.Config))
+	checkServed(t, honest, get(url+"/plain/"))
+	before := n.peakBytes()
+
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := attack(); err != nil {
+			t.Error(err)
+		}
+	}()
+	defer func() { <-done }() // the attack must not outlive a test that fails
+
+	for isRunning := true; isRunning; {
+		select {
+		case <-done:
+			isRunning = false
+		case <-time.After(100 * time.Millisecond):
+		}
+		checkServed(t, honest, get(url+"/plain/"))
+	}
+
+	peak := n.peakBytes()
+	n.saveProfile()
+	t.Logf("the peak has grown from %d to %d MiB", before>>20, peak>>20)
+	if peak-before > allowed {
+		t.Errorf("the attack has added %d MiB to the peak, want at most %d MiB", (peak-before)>>20, allowed>>20)
+	}
+	return peak
+}
+
+// checkSamePeak runs a scenario with few and with many backends, routes or services, and compares the peaks that it
+// returns. The load must reach the node's bound with few of them, or else even a bounded peak would grow.
+//
+// The peaks of two equal runs differ by their garbage, which depends on when the collections ran. The margin is an
+// eighth of the memory limit. That is the size of one budget, so not even one more copy of a budget fits into it.
+func checkSamePeak(t *testing.T, few, many int, scenario func(t *testing.T, count int) (peak int)) {
+	t.Helper()
+	peaks := map[int]int{}
+	for _, count := range []int{few, many} {
+		t.Run(fmt.Sprint(count), func(t *testing.T) { peaks[count] = scenario(t, count) })
+	}
+
+	hasBoth := len(peaks) == 2 // not if a run was skipped, or has killed its node
+	if allowed := peaks[few] + memoryLimit()/8; hasBoth && peaks[many] > allowed {
+		t.Errorf("the peak is %d MiB with %d and %d MiB with %d, want at most %d MiB",
+			peaks[few]>>20, few, peaks[many]>>20, many, allowed>>20)
+	}
+}
+
+// sendAll sends the requests 0 to total-1 from the hostile address, over several connections at the same time. Each
+// response must have one of the wanted statuses. A connection stops at its first error. The earliest one is returned.
+func (n *node) sendAll(connections, total int, requestAt func(i int) request, want ...int) error {
+	// Connect first, so that the requests arrive together.
+	clients := make([]client, connections)
+	for i := range clients {
+		var err error
+		clients[i], err = n.connect()
+		if err != nil {
+			return fmt.Errorf("connection %d: %w", i, err)
+		}
+	}
+
+	failures := make(chan error, connections)
+	var running sync.WaitGroup
+	for first, c := range clients {
+		running.Go(func() {
+			for i := first; i < total; i += connections {
+				if err := expectStatus(c, requestAt(i), want); err != nil {
+					failures <- fmt.Errorf("request %d: %w", i, err)
+					return
+				}
+			}
+		})
+	}
+	running.Wait()
+	close(failures)
+	return <-failures
+}
+
+// sendAtOnce sends a request on each of many connections, see [node.sendAll].
+func (n *node) sendAtOnce(connections int, r request, want ...int) error {
+	return n.sendAll(connections, connections, func(int) request { return r }, want...)
+}
+
+func expectStatus(c client, r request, want []int) error {
+	r.timeout = 6 * testutil.Timeout // the last response of a crowd waits for the node's work on all the others
+	status, err := c.exchange(r)
+	if err != nil {
+		return fmt.Errorf("%.40s: %w", r.target, err)
+	}
+	if !slices.Contains(want, status) {
+		return fmt.Errorf("%.40s: got status %d, want one of %v", r.target, status, want)
+	}
+	return nil
+}
