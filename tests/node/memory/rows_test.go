@@ -252,9 +252,15 @@ func responseHeaderRows() []row {
 		{name: "huge response header", last: huge, stalls: withFullTCP, extra: forBodies},
 		{
 			name:   "many response headers",
-			last:   request{target: "/plain/", reply: reply{Short: 4000, Body: 1 << 20}},
+			last:   request{target: "/plain/", reply: reply{Short: 990, Body: 1 << 20}},
 			stalls: inResponse,
 			extra:  forBodies,
+		},
+		{
+			name:   "too many response headers",
+			last:   request{target: "/plain/", reply: reply{Short: 4000, Body: 1 << 20}},
+			stalls: inResponse,
+			status: 502,
 		},
 		{
 			name:      "large header of a download",
