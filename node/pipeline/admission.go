@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,9 +27,6 @@ const (
 	// noMemory is the format string for the error when a body does not fit into the memory budget. Its arguments are
 	// maxBuffered and the value of that setting.
 	noMemory = "buffered bodies need too much memory; %s is %d, and one client can use a quarter of it"
-
-	// backgroundShare divides the node's capacity to get the limit for the cache's background fetches.
-	backgroundShare = 8
 )
 
 // budgets are the node's limits on requests in progress and on memory for bodies. Each request takes its share through
@@ -41,8 +37,7 @@ type budgets struct {
 	builtin  atomic.Int64   // how many requests in progress are for built-in endpoints
 	rejected prometheus.Counter
 
-	background   *budget.Budget // how many of inflight are the cache's background fetches
-	backgroundMu sync.Mutex     // is held while both budgets change or are read, so that they agree
+	background backgroundFetches // which of inflight are the cache's background fetches
 
 	memory *budget.Budget // bytes of the bodies that the gateway keeps in memory
 }
@@ -54,8 +49,12 @@ func newBudgets(c *config.Server, registry prometheus.Registerer) *budgets {
 		inflight: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
 		rejected: metric.Counter(registry, "gateway_inflight_rejected_total",
 			"Requests rejected because server.max_in_flight was reached."),
-		background: budget.New("background_fetches", budget.Limit{}, registry),
-		memory:     budget.New("max_buffered_bytes", budget.Quarter(c.MaxBufferedBytes), registry),
+		background: backgroundFetches{
+			byRoute: map[string]int{},
+			postponed: metric.Counter(registry, "gateway_cache_revalidations_postponed_total",
+				"Stale responses that were served without a revalidation, because too many were running."),
+		},
+		memory: budget.New("max_buffered_bytes", budget.Quarter(c.MaxBufferedBytes), registry),
 	}
 }
 
@@ -64,15 +63,6 @@ func (b *budgets) configure(c *config.Server) {
 	limit := budget.Quarter(capacity(c))
 	limit.PerClient = cmp.Or(c.MaxInFlightPerClient, limit.PerClient)
 	b.inflight.SetLimit(limit)
-
-	b.background.SetLimit(budget.Quarter(max(capacity(c)/backgroundShare, 1)))
-}
-
-// clientRequests returns how many requests of clients are in progress.
-func (b *budgets) clientRequests() int {
-	b.backgroundMu.Lock()
-	defer b.backgroundMu.Unlock()
-	return b.inflight.Used() - b.background.Used()
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, or the number of connections
@@ -184,41 +174,6 @@ func (a *admission) admitBuiltin(resp *response) error {
 	resp.afterSend(release)
 	a.holdUntilSent(resp)
 	return nil
-}
-
-// AdmitBackground implements [cache.Admitter]. A background fetch outlives its request, so it counts as another request
-// in progress.
-//
-// While an upstream hangs, each stale response can leave a fetch behind. So that the node still serves clients then,
-// these fetches get only an eighth of its capacity. One client gets a quarter of that, so it cannot keep the responses
-// of others from being revalidated.
-func (a *admission) AdmitBackground() (release func(), ok bool) {
-	// Copy the fields, because another request may reuse this admission before the fetch ends.
-	b := a.budgets
-	client := a.client
-
-	// The client does not wait for the fetch, so the fetch must not get its next request rejected by
-	// max_in_flight_per_client.
-	var noClient netip.Addr
-
-	b.backgroundMu.Lock()
-	defer b.backgroundMu.Unlock()
-
-	if b.background.Acquire(client, 1) != nil {
-		return nil, false
-	}
-	if b.inflight.Acquire(noClient, 1) != nil {
-		b.background.Release(client, 1)
-		return nil, false
-	}
-
-	return func() {
-		b.backgroundMu.Lock()
-		defer b.backgroundMu.Unlock()
-
-		b.inflight.Release(noClient, 1)
-		b.background.Release(client, 1)
-	}, true
 }
 
 // holdUntilSent keeps the request counted as in progress until its response is sent, even though the request is

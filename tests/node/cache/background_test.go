@@ -14,62 +14,67 @@ import (
 )
 
 const (
-	stalePages = 40
+	staleRoutes = `
+routes:
+  - {path: "/shop/*", upstream: "${UPSTREAM}", cache: {}, timeout_ms: 600000}
+  - {path: "/blog/*", upstream: "${UPSTREAM}", cache: {}, timeout_ms: 600000}
+  - {path: "/healthy/*", upstream: "${UPSTREAM}", cache: {}}
+`
+	staleURLs = 40 // of each route
 
-	staleRoute      = `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, timeout_ms: 600000}]`
-	behindProxy     = `trusted_proxies: ["127.0.0.0/8"]`
-	inFlight        = "max_in_flight: 64"
-	fetchesOfNode   = 8 // an eighth of max_in_flight
-	fetchesOfClient = 2 // a quarter of that
+	// A client has fewer requests than a route has fetches, so it would get a 429 if those counted as its own.
+	inFlight       = "max_in_flight: 64, max_in_flight_per_client: 4"
+	fetchesOfNode  = 64 / 4
+	fetchesOfRoute = fetchesOfNode / 2
 )
 
-// hangingSite is a node with stale pages, whose upstream hangs until recover is closed.
+// hangingSite is a node with stale responses. Its upstream hangs for all routes but /healthy, until recovery is closed.
 type hangingSite struct {
 	*harness.Node
-	upstream *harness.Upstream
-	fetches  atomic.Int64 // that have reached the upstream since it hangs
-	recover  chan struct{}
+	fetches  atomic.Int64 // that have hung
+	recovery chan struct{}
 }
 
-// startHangingSite stores stalePages pages, which are stale at once. Then their upstream begins to hang.
+// startHangingSite stores staleURLs responses for each route, which are stale at once. Then the upstream begins to hang.
 func startHangingSite(t *testing.T) *hangingSite {
 	t.Helper()
-	site := &hangingSite{recover: make(chan struct{})}
-	site.Node, site.upstream = nodetest.Start(t, staleRoute, behindProxy, inFlight)
+	node, upstream := nodetest.Start(t, staleRoutes, inFlight)
+	site := &hangingSite{Node: node, recovery: make(chan struct{})}
 
 	send := func(w http.ResponseWriter, body string) {
 		w.Header().Set("Cache-Control", "max-age=60, stale-while-revalidate=3600")
 		w.Header().Set("Age", "61")
 		_, _ = io.WriteString(w, body)
 	}
-	site.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { send(w, "old") })
-	for page := range stalePages {
-		site.Get(fmt.Sprint("/", page))
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { send(w, "old") })
+	for _, route := range []string{"/shop/", "/blog/", "/healthy/"} {
+		site.readAll(t, route)
 	}
 
-	site.upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		site.fetches.Add(1)
-		select {
-		case <-site.recover:
-			send(w, "new")
-		case <-r.Context().Done():
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasPrefix(r.URL.Path, "/healthy/") {
+			site.fetches.Add(1)
+			select {
+			case <-site.recovery:
+			case <-r.Context().Done():
+			}
 		}
+		send(w, "new")
 	})
 	return site
 }
 
-// readAll requests every page as the client with a number, and expects the stale responses.
-func (s *hangingSite) readAll(t *testing.T, client int) {
+// readAll requests every URL of a route, and expects the old responses.
+func (s *hangingSite) readAll(t *testing.T, route string) {
 	t.Helper()
-	for page := range stalePages {
-		resp := s.Get(fmt.Sprint("/", page), "X-Forwarded-For", fmt.Sprint("203.0.113.", client))
-		if resp.Status != http.StatusOK || resp.Body != "old" {
-			t.Fatalf("client %d, page %d: got %d and %q, want the stale response", client, page, resp.Status, resp.Body)
+	for i := range staleURLs {
+		if resp := s.Get(fmt.Sprint(route, i)); resp.Status != http.StatusOK || resp.Body != "old" {
+			t.Fatalf("%s%d: got %d and %q, want the old response", route, i, resp.Status, resp.Body)
 		}
 	}
 }
 
-// expectFetches waits until the upstream has got want fetches, and fails if it has got more.
+// expectFetches waits until want fetches have hung, and fails if there are more.
 func (s *hangingSite) expectFetches(t *testing.T, want int64) {
 	t.Helper()
 	testutil.Eventually(t, "the fetches have arrived", func() bool { return s.fetches.Load() >= want })
@@ -78,48 +83,56 @@ func (s *hangingSite) expectFetches(t *testing.T, want int64) {
 	}
 }
 
+// expectRevalidation requests every URL of a route until it has the new response.
+func (s *hangingSite) expectRevalidation(t *testing.T, route string) {
+	t.Helper()
+	for i := range staleURLs {
+		testutil.Eventually(t, route+" is revalidated", func() bool { return s.Get(fmt.Sprint(route, i)).Body == "new" })
+	}
+}
+
 // Each stale response can leave a fetch behind, which needs as much memory as a request.
-func TestBackgroundFetchesAreBounded(t *testing.T) {
+func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)
 
-	// One client gets only its share, so the next client's requests still revalidate.
-	site.readAll(t, 1)
-	site.expectFetches(t, fetchesOfClient)
-	site.readAll(t, 2)
-	site.expectFetches(t, 2*fetchesOfClient)
-
-	// A reload does not forget the running fetches, and a crowd gets only the node's share.
-	nodetest.Reload(t, site.Node, nodetest.ConfigFile(
-		strings.Replace(staleRoute, "}]", "}, {path: /new, respond: {}}]", 1), behindProxy, inFlight))
-	for client := range 10 {
-		site.readAll(t, client)
+	// A route gets half of the node's fetches.
+	site.readAll(t, "/shop/")
+	site.expectFetches(t, fetchesOfRoute)
+	postponed := site.Metrics().Sum("gateway_cache_revalidations_postponed_total")
+	if want := float64(staleURLs - fetchesOfRoute); postponed != want {
+		t.Errorf("the metric has %v postponed revalidations, want %v", postponed, want)
 	}
-	site.expectFetches(t, fetchesOfNode)
 
-	// Fetches that have ended make room, so every page is revalidated in the end.
-	close(site.recover)
-	for page := range stalePages {
-		testutil.Eventually(t, "the page is new", func() bool { return site.Get(fmt.Sprint("/", page)).Body == "new" })
-	}
+	// A reload does not forget them, and the next route gets half of the rest.
+	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes+"  - {path: /new, respond: {}}\n", inFlight))
+	site.readAll(t, "/shop/")
+	site.readAll(t, "/blog/")
+	site.expectFetches(t, fetchesOfRoute+fetchesOfRoute/2)
+
+	site.expectRevalidation(t, "/healthy/")
+
+	// Fetches that have ended make room.
+	close(site.recovery)
+	site.expectRevalidation(t, "/shop/")
 }
 
 func TestBackgroundFetchesCountAsRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)
-	site.readAll(t, 1)
-	site.expectFetches(t, fetchesOfClient)
+	site.readAll(t, "/shop/")
+	site.expectFetches(t, fetchesOfRoute)
 
-	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoute, behindProxy, "max_in_flight: 2"))
+	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes, fmt.Sprint("max_in_flight: ", fetchesOfRoute)))
 
-	site.Get("/0").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
+	site.Get("/shop/0").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
 }
 
 func TestShutdownDoesNotWaitForBackgroundFetches(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)
-	site.readAll(t, 1)
-	site.expectFetches(t, fetchesOfClient)
+	site.readAll(t, "/shop/")
+	site.expectFetches(t, fetchesOfRoute)
 
 	stopped := make(chan struct{})
 	go func() {
