@@ -38,7 +38,7 @@ import (
 //	compressors                                    half of max_buffered_bytes
 //	evicted responses that are being sent          a quarter of max_cache_bytes
 //	a list of the usage                            maxListedCallers
-//	OpenAPI documents that are being loaded        4
+//	large OpenAPI documents that are being loaded  4
 //	responses to /metrics                          8
 //	spans; pending Redis calls                     4,096; 4,096 for each batcher
 //	lockouts; invalidations                        50,000; 5,000
@@ -55,7 +55,7 @@ const (
 	cacheShare      = 8         // for max_cache_bytes
 	bodiesShare     = 8         // for max_buffered_bytes
 	tokenCacheShare = 8         // for the cache of verified tokens, which has no setting
-	authAnswerShare = 64        // for the cached answers of forward_auth, which have no setting either
+	authAnswerShare = 32        // for the cached answers of forward_auth, which have no setting either
 	limitPerRequest = 256 << 10 // for max_in_flight
 	limitPerConn    = 256 << 10 // for connections without a request; after an upload over TLS, each keeps about 55 KiB
 

@@ -44,12 +44,14 @@ type entry[V any] struct {
 	value  V
 	group  *group[V]
 	index  int32 // in group.entries
-	isUsed bool  // since the hand last passed
+	weight int32
+	isUsed bool // since the hand last passed
 }
 
 type group[V any] struct {
 	name    string
 	entries []*entry[V]
+	weight  int // the sum of its entries' weights
 	hand    int // the index of the last candidate for eviction
 }
 
@@ -79,15 +81,27 @@ func (m *Map[V]) Use(key []byte) (value V) {
 }
 
 // Add adds a value to a group. The map must not contain the key. Add evicts nothing, see [Map.Trim].
-func (m *Map[V]) Add(groupName, key string, value V) {
+func (m *Map[V]) Add(groupName, key string, value V) { m.AddWeighted(groupName, key, value, 1) }
+
+// AddWeighted is like [Map.Add] for a value that counts weight times toward the size of its group, such as once for each
+// of its bytes.
+func (m *Map[V]) AddWeighted(groupName, key string, value V, weight int) {
 	g := m.groups[groupName]
 	if g == nil {
 		g = &group[V]{name: groupName}
 		m.groups[groupName] = g
 	}
 
-	e := &entry[V]{key: key, value: value, group: g, index: int32(len(g.entries)), isUsed: true}
+	e := &entry[V]{
+		key:    key,
+		value:  value,
+		group:  g,
+		index:  int32(len(g.entries)),
+		weight: int32(weight),
+		isUsed: true,
+	}
 	g.entries = append(g.entries, e)
+	g.weight += weight
 	m.entries[key] = e
 	m.added++
 
@@ -96,7 +110,7 @@ func (m *Map[V]) Add(groupName, key string, value V) {
 
 // noteSize makes g the largest group if it is.
 func (m *Map[V]) noteSize(g *group[V]) {
-	if m.largest == nil || len(g.entries) > len(m.largest.entries) {
+	if m.largest == nil || g.weight > m.largest.weight {
 		m.largest = g
 	}
 }
@@ -113,6 +127,7 @@ func (m *Map[V]) Delete(key string) {
 	g.entries[e.index].index = e.index
 	g.entries[last] = nil
 	g.entries = g.entries[:last]
+	g.weight -= int(e.weight)
 
 	if len(g.entries) > 0 {
 		return

@@ -20,8 +20,8 @@ const (
 )
 
 // Store holds the cached answers of all services of a node, so that their memory does not grow with the number of
-// services or reloads. It evicts from the service that has the most answers, so a client that floods one service does
-// not affect the others. It is safe for concurrent use.
+// services or reloads. It evicts from the service that holds the most memory, so a client that floods one service
+// cannot take another one's share. It is safe for concurrent use.
 type Store struct {
 	maxBytes int
 	services atomic.Int64 // how many services have used the store
@@ -59,7 +59,7 @@ func (s *Store) replace(service string, k key, next *entry) {
 		return
 	}
 
-	s.entries.Add(service, string(k[:]), next)
+	s.entries.AddWeighted(service, string(k[:]), next, next.answer.size())
 	s.bytes += next.answer.size()
 
 	for s.bytes > s.maxBytes {

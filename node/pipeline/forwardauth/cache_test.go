@@ -86,7 +86,7 @@ func TestFloodOfOneServiceEvictsNoAnswersOfAnother(t *testing.T) {
 	store := NewStore(1 << 20)
 	quiet := newCache(config.ForwardAuth{TTLS: 3600}, store)
 	flooded := newCache(config.ForwardAuth{TTLS: 3600}, store)
-	const users = 100
+	const users = 500 // a quarter of the store, but more answers than the flooded service has room for
 	fill(quiet, users, 10)
 
 	fill(flooded, 10_000, 3900)

@@ -25,14 +25,14 @@ forward_auth: {url: "` + service + `", timeout_ms: 60000, upstream_headers: [X-T
 routes: [{path: "/*", respond: {}}, {path: ` + path + `, respond: {}}]
 `)
 	}
-	n := harness.StartWithOptions(t, configWith("/old"), node.Options{MemoryLimit: 8 << 20}) // 128 KiB, or 32 answers
-	questionsToRepeat := func(pages int) int64 {
-		for page := range pages {
-			n.Get(fmt.Sprint("/", page))
+	n := harness.StartWithOptions(t, configWith("/old"), node.Options{MemoryLimit: 4 << 20}) // 128 KiB, or 32 answers
+	questionsToRepeat := func(urls int) int64 {
+		for i := range urls {
+			n.Get(fmt.Sprint("/", i))
 		}
 		questions.Store(0)
-		for page := range pages {
-			n.Get(fmt.Sprint("/", page))
+		for i := range urls {
+			n.Get(fmt.Sprint("/", i))
 		}
 		return questions.Load()
 	}
