@@ -53,7 +53,9 @@ func TestDocumentsOfManyRoutesShareOneBound(t *testing.T) {
 	if got, want := liveHeap()-before, 6<<20; got > want {
 		t.Errorf("documents of 20 MB hold %d bytes, want at most %d", got, want)
 	}
-	if got := n.Get("/openapi.json?api=api0").Status; got != http.StatusOK || fetches.Load() != routes+1 {
-		t.Errorf("an evicted document: got status %d after %d fetches, want 200 after %d", got, fetches.Load(), routes+1)
+
+	fetches.Store(0)
+	if got := n.Get("/openapi.json?api=api0").Status; got != http.StatusOK || fetches.Load() == 0 {
+		t.Errorf("an evicted document: got status %d after %d fetches, want 200 after a new one", got, fetches.Load())
 	}
 }

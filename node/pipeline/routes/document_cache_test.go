@@ -1,7 +1,7 @@
 package routes
 
 import (
-	"net/netip"
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,15 +9,24 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
-// Each load holds up to 4 MiB while it waits for its translation.
-func TestReadersOfManyDocumentsWaitForFourLoads(t *testing.T) {
+// newTestDocuments returns a cache of a node with a max_buffered_bytes of 8,000. Documents get 1,000 of these.
+func newTestDocuments() *documentCache {
+	return newDocumentCache(budget.New("", budget.Quarter(8000), nil), time.Now)
+}
+
+// Each load of a large document holds up to 4 MiB while it waits for its translation.
+func TestReadersOfManyLargeDocumentsWaitForFourLoads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		documents := newDocumentCache(budget.New("", budget.Quarter(1<<20), nil), time.Now)
+		documents := newTestDocuments()
 		var started, served atomic.Int64
-		load := func() ([]byte, error) {
+		load := func(maxBytes int) ([]byte, error) {
+			if maxBytes < 1<<20 {
+				return nil, proxy.ErrFetchTooLarge
+			}
 			started.Add(1)
 			time.Sleep(time.Second)
 			return []byte("{}"), nil
@@ -41,26 +50,82 @@ func TestReadersOfManyDocumentsWaitForFourLoads(t *testing.T) {
 	})
 }
 
-func TestDocumentTakesBuffersUntilItExpires(t *testing.T) {
+func TestHangingUpstreamsDelayNoOtherDocument(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		buffers := budget.New("", budget.Limit{Total: 1000}, nil)
-		loads := 0
-		read := newDocumentCache(buffers, time.Now).cached(func() ([]byte, error) {
-			loads++
-			return make([]byte, 600), nil // more than the share of all documents
-		})
-		uploadFits := func() bool { return buffers.Acquire(netip.Addr{}, 1000) == nil }
-
-		_, _ = read()
-		_, _ = read()
-		if loads != 1 || uploadFits() {
-			t.Errorf("got %d loads and %d used bytes, want 1 and 600", loads, buffers.Used())
+		documents := newTestDocuments()
+		var readers sync.WaitGroup
+		defer readers.Wait()
+		for range 20 {
+			read := documents.cached(func(int) ([]byte, error) {
+				time.Sleep(documentTimeout)
+				return nil, context.DeadlineExceeded
+			})
+			readers.Go(func() { _, _ = read() })
 		}
+		synctest.Wait()
 
-		time.Sleep(documentTTL + time.Second)
-		if !uploadFits() {
-			t.Errorf("%d bytes are used after the document has expired, want 0", buffers.Used())
+		began := time.Now()
+		_, err := documents.cached(func(int) ([]byte, error) { return []byte("{}"), nil })()
+
+		if took := time.Since(began); err != nil || took > 0 {
+			t.Errorf("got %v after %s, want the document at once", err, took)
 		}
 	})
+}
+
+func TestDocumentsThatEvictEachOtherDoNotFloodTheirUpstream(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		documents := newTestDocuments()
+		load := func(int) ([]byte, error) { return make([]byte, 600), nil } // two do not fit
+		first := documents.cached(load)
+		second := documents.cached(load)
+
+		began := time.Now()
+		for range 5 {
+			_, _ = first()
+			_, _ = second()
+		}
+
+		if got, want := time.Since(began), 4*time.Second; got != want {
+			t.Errorf("five loads of each have taken %s, want %s", got, want)
+		}
+	})
+}
+
+func TestDocumentTakesBuffersUntilItExpires(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name      string
+		bytes     int
+		wantLoads int // for two readers
+		wantUsed  int
+	}{
+		{name: "more than the share of all documents", bytes: 1500, wantLoads: 1, wantUsed: 1500},
+		{name: "more than one client may hold", bytes: 2001, wantLoads: 2, wantUsed: 0},
+	}
+
+	for _, test := range tests {
+		synctest.Test(t, func(t *testing.T) {
+			documents := newTestDocuments()
+			loads := 0
+			read := documents.cached(func(int) ([]byte, error) {
+				loads++
+				return make([]byte, test.bytes), nil
+			})
+
+			_, _ = read()
+			_, _ = read()
+			if used := documents.buffers.Used(); loads != test.wantLoads || used != test.wantUsed {
+				t.Errorf("%s: got %d loads and %d bytes, want %d and %d",
+					test.name, loads, used, test.wantLoads, test.wantUsed)
+			}
+
+			time.Sleep(documentTTL + time.Second)
+			if used := documents.buffers.Used(); used != 0 {
+				t.Errorf("%s: %d bytes are used after the document has expired, want 0", test.name, used)
+			}
+		})
+	}
 }

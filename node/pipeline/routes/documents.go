@@ -26,8 +26,8 @@ type Document struct {
 	Hosts []string
 	Route *Route // the route whose access rules apply, or nil for an overview
 	Path  string // the path sent to the route's authorization service
-	// Load returns the document in JSON. It can take documentTimeout, after waiting for the loads of other documents.
-	// It is safe for concurrent use.
+	// Load returns the document in JSON. It can take documentTimeout, and longer for a large document, see
+	// [documentCache.load]. It is safe for concurrent use.
 	Load func() ([]byte, error)
 }
 
@@ -91,20 +91,20 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 		return base + rewrite.StripPrefix(r.Rewrite.For(path).Path(path), r.Config.StripPrefix)
 	}
 
-	load := func() ([]byte, error) {
+	load := func(maxBytes int) ([]byte, error) {
 		// Do not use a client's context. The result is cached for all clients, so one that disconnects must not cancel
 		// the fetch.
 		ctx, cancel := context.WithTimeout(context.Background(), documentTimeout)
 		defer cancel()
 
-		body, err := r.Upstream.Fetch(ctx, host, target, openapi.MaxBytes)
+		body, err := r.Upstream.Fetch(ctx, host, target, maxBytes)
 		if err == nil {
 			c.translating.Lock()
 			defer c.translating.Unlock()
 			body, err = upstream.Translate(body)
 		}
 		if err != nil {
-			return nil, problem.UpstreamFailed.Because("%s is %s: %v", r.Setting("openapi"), target.Path, err)
+			return nil, problem.UpstreamFailed.Because("%s is %s: %w", r.Setting("openapi"), target.Path, err)
 		}
 		return body, nil
 	}
