@@ -86,8 +86,8 @@ func (c *rawClaims) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// GetIssuer returns the iss claim without decoding the others. Package json also takes "ISS" for that name. This does
-// no harm, because the issuer is validated again in the decoded claims.
+// GetIssuer returns the iss claim without decoding the others. Package json also takes "ISS" for that name. That can
+// select the wrong issuer, which then rejects the token, because it validates iss in the decoded claims.
 func (c *rawClaims) GetIssuer() (name string, err error) {
 	var claims struct {
 		Issuer json.RawMessage `json:"iss"`
@@ -96,8 +96,10 @@ func (c *rawClaims) GetIssuer() (name string, err error) {
 		return "", err
 	}
 
-	err = json.Unmarshal(claims.Issuer, &name)
-	return name, err
+	if json.Unmarshal(claims.Issuer, &name) != nil {
+		return "", fmt.Errorf("%w: iss must be a string", jwt.ErrInvalidType)
+	}
+	return name, nil
 }
 
 // decode returns all claims. Call it only for a token whose signature is verified.
