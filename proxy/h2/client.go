@@ -21,8 +21,6 @@ var (
 	// ErrRejected means that the server has reset the stream, but not because of an internal error. For example,
 	// Node.js accepts at most 128 header fields.
 	ErrRejected = errors.New("the server rejected the request")
-	// ErrHeaderTooLarge means that the response header is larger than [Limits.MaxHeaderBytes], or has too many fields.
-	ErrHeaderTooLarge = header.ErrResponseTooLarge
 	// ErrConnectionEnded means that the connection was closed before the response was complete.
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
@@ -317,7 +315,7 @@ func (c *Client) onHeaderBlock(id uint32) error {
 		s.err = header.ErrTooManyFields
 		return streamError{id, canceled}
 	case fields.size > fields.maxSize, isTrailer && fields.size > maxTrailers:
-		s.err = ErrHeaderTooLarge
+		s.err = header.ErrResponseTooLarge
 		return streamError{id, canceled}
 	case fields.malformed,
 		isTrailer == hasStatus, // trailers must not have a status, and all other blocks must

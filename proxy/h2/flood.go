@@ -16,7 +16,7 @@ import (
 // all. So on such a connection, each client has its own bucket for the glitches of its streams, and an overflow only
 // rejects that client's requests.
 //
-// A server's frames count in the same way, see [Client.checkFlood].
+// A server's control frames count in the same way, and its other frames like PINGs, see [Client.checkFlood].
 const (
 	maxGlitches       = 2000 // capacity of the bucket
 	glitchesPerSecond = 200  // rate at which the bucket drains
