@@ -40,7 +40,11 @@ func CheckResponse(h *fasthttp.ResponseHeader) error {
 			names += bytes.Count(value, []byte(",")) + 1
 		}
 	}
+	return CheckCounts(fields, names)
+}
 
+// CheckCounts is like [CheckResponse] for a header that is still being read.
+func CheckCounts(fields, names int) error {
 	switch {
 	case fields > MaxResponseFields:
 		return ErrTooManyFields

@@ -27,6 +27,7 @@ func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 
 	// HPACK repeats a field in one byte, so these take 8 kB on the wire. They just fit into a header of 256 KiB.
 	manyFields := slices.Repeat([]string{"a", ""}, 7800)
+	manyNames := nameList(40_000)
 
 	// Over HTTP/1.1, each response leaves about 1 MB of garbage before it is refused. On a busy machine, the collector
 	// lags by as much as a small node allows, so only the container gets all clients.
@@ -62,6 +63,13 @@ func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 			name: "a 103 with 60,000 header lines",
 			upstream: sendingText(func() string {
 				return "HTTP/1.1 103 Early Hints\r\n" + strings.Repeat("a:\r\n", 60_000) + "\r\n"
+			}),
+			clients: http1Clients,
+		},
+		{
+			name: "40,000 names in Trailer",
+			upstream: sendingText(func() string {
+				return "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: " + manyNames + "\r\n\r\n"
 			}),
 			clients: http1Clients,
 		},
