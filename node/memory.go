@@ -44,7 +44,7 @@ import (
 //	lockouts; invalidations                        50,000; 5,000
 //
 // The configuration itself is not planned for, nor what each route and backend needs: its metrics, and its idle
-// connections, which take a few KiB each for connections.idle_timeout_ms.
+// connections, which take a few KiB each, and at most about 100, for connections.idle_timeout_ms.
 const (
 	baseBytes    = 18 << 20  // a node without requests, with its queue of log lines
 	requestBytes = 100 << 10 // one request; an event stream needs up to 72 KiB, and large headers need more

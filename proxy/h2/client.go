@@ -25,6 +25,14 @@ var (
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
 
+// maxUnsentHeaders is how many bytes of output may be queued before a connection takes no further request. Headers
+// wait for no room, and stay queued after their requests have ended. Bodies alone fill only maxQueued.
+const maxUnsentHeaders = 4 * maxQueued
+
+// maxReusableBlock is the size in bytes of a compressed header block after which a connection is not reused. The HPACK
+// decoder keeps a buffer of that size, and no limit counts an idle connection.
+const maxReusableBlock = 32 << 10
+
 // maxLinger is how long a client tries to send its last frames to a server that does not read. It is far shorter than
 // the write timeout, because no limit counts a connection whose requests have ended.
 const maxLinger = 100 * time.Millisecond
@@ -175,7 +183,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	// server has read theirs. That includes streams that were reset: Go 1.27 keeps their part until the handler
 	// returns.
 	wouldBlock := (len(c.streams) > 0 || resets > 0) && c.sendWindow < int64(bodySize)
-	if c.closing || c.err != nil || isFull || wouldBlock {
+	isBacklogged := len(c.output) > maxUnsentHeaders
+	if c.closing || c.err != nil || isFull || wouldBlock || isBacklogged {
 		c.mu.Unlock()
 		return nil
 	}
@@ -275,6 +284,7 @@ func (c *Client) handle(f *frame) (err error) {
 		err = c.decodeHeaders(f)
 		if err == nil && f.has(flagEndHeaders) {
 			err = c.onHeaderBlock(f.stream)
+			c.fields = responseFields{} // an idle connection must not keep them
 		}
 	case frameData:
 		_, err = c.onData(f)
@@ -297,6 +307,9 @@ func (c *Client) onHeaderBlock(id uint32) error {
 
 	if !c.wasOpened(id) {
 		return connError{protocolError, "a response without a request"}
+	}
+	if c.in.block.size > maxReusableBlock {
+		c.closing = true
 	}
 	if c.streams[id] == nil {
 		return nil

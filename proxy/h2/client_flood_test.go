@@ -38,13 +38,21 @@ func wireResponse(status string, fields ...string) string {
 // request and sent its SETTINGS. Call it in a synctest bubble.
 func openOnPipe(t *testing.T, limits Limits, req *fasthttp.Request) (*ClientStream, net.Conn) {
 	t.Helper()
+	_, s, server := connectOnPipe(t, limits, req)
+	return s, server
+}
+
+// connectOnPipe is like [openOnPipe], and also returns the client.
+func connectOnPipe(t *testing.T, limits Limits, req *fasthttp.Request) (*Client, *ClientStream, net.Conn) {
+	t.Helper()
 	here, server := net.Pipe()
 	t.Cleanup(func() { _ = server.Close() })
 
 	go func() { _, _ = server.Read(make([]byte, maxFrame)) }()
-	s := NewClient(here, limits).Open(req, "http", time.Minute)
+	client := NewClient(here, limits)
+	s := client.Open(req, "http", time.Minute)
 	_, _ = io.WriteString(server, wireFrame(frameSettings, 0, 0, ""))
-	return s, server
+	return client, s, server
 }
 
 // sendRepeatedly writes frames count times, each after the client has handled the previous ones. It returns the error
@@ -181,4 +189,66 @@ func TestClientDropsLargeInterimResponses(t *testing.T) {
 			t.Errorf("got the link %.20q and %v, want only the small response", got, err)
 		}
 	})
+}
+
+// A request can end before its header is sent, and nothing would count the headers that pile up.
+func TestClientQueuesFewHeadersForAServerThatDoesNotRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		client, first, server := connectOnPipe(t, testLimits, newRequest("GET", "/", ""))
+		defer first.Close()
+		synctest.Wait() // the client now waits for the server to read the answer to its SETTINGS
+
+		// The server answers each request without reading it.
+		const requestBytes = 15_000
+		queued := 0
+		for stream := uint32(3); queued < 10<<20; stream += 2 {
+			s := client.Open(newRequest("GET", "/"+strings.Repeat("~", requestBytes), ""), "http", time.Minute)
+			if s == nil {
+				break
+			}
+			queued += requestBytes
+
+			_, _ = io.WriteString(server, wireFrame(frameHeaders, flagEndHeaders|flagEndStream, stream, "\x89")) // a 204
+			synctest.Wait()
+			s.Close()
+		}
+
+		if queued < 100<<10 || queued > 300<<10 {
+			t.Errorf("the connection has taken %d bytes of headers, want about 256 KiB", queued)
+		}
+	})
+}
+
+// No limit counts an idle connection, so it must not keep the memory of a huge header.
+func TestClientKeepsNoHugeHeader(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		valueBytes int
+		wantReuse  bool
+	}{
+		{valueBytes: 30_000, wantReuse: true},
+		{valueBytes: 60_000, wantReuse: false},
+	}
+
+	for _, test := range tests {
+		synctest.Test(t, func(t *testing.T) {
+			limits := testLimits
+			limits.MaxHeaderBytes = 256 << 10
+			client, s, server := connectOnPipe(t, limits, newRequest("GET", "/", ""))
+			defer s.Close()
+			go func() { _, _ = io.Copy(io.Discard, server) }()
+
+			_, _ = io.WriteString(server, wireResponse("200", "x-tags", strings.Repeat("~", test.valueBytes)))
+			if err := s.ReadNextHeader(new(fasthttp.ResponseHeader)); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+
+			if reuse := !client.HasEnded(); reuse != test.wantReuse || client.fields.list != nil {
+				t.Errorf("after %d bytes, the connection keeps %d fields and is reused: %t, want none and %t",
+					test.valueBytes, len(client.fields.list), reuse, test.wantReuse)
+			}
+		})
+	}
 }
