@@ -3,7 +3,6 @@ package compose
 import (
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -34,7 +33,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 	}
 
 	for range downloads {
-		resp := testutil.Must(http.Get(fmt.Sprintf("%s/flaky/x?size=%d", s.URL, 200*mib)))
+		resp := testutil.Must(testutil.Client.Get(fmt.Sprintf("%s/flaky/x?size=%d", s.URL, 200*mib)))
 		defer resp.Body.Close()
 		testutil.Must(io.CopyN(io.Discard, resp.Body, 20*mib))
 	}
