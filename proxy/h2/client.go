@@ -25,8 +25,8 @@ var (
 	ErrConnectionEnded = errors.New("the connection has ended")
 )
 
-// maxUnsentHeaders is how many bytes of output may be queued before a connection takes no further request. Headers
-// wait for no room, and stay queued after their requests have ended. Bodies alone fill only maxQueued.
+// maxUnsentHeaders is how many bytes of output may be queued before a connection is given up. Headers wait for no
+// room, and stay queued after their requests have ended. Bodies alone fill only maxQueued.
 const maxUnsentHeaders = 4 * maxQueued
 
 // maxReusableBlock is the size in bytes of a compressed header block after which a connection is not reused. The HPACK
@@ -171,6 +171,12 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 
 	c.mu.Lock()
 
+	if len(c.output) > maxUnsentHeaders {
+		c.mu.Unlock()
+		c.Close()
+		return nil
+	}
+
 	// Stop using a connection after many streams were reset. Some servers close it after 100 resets. Others keep
 	// working on the requests that were reset, and make new ones wait for them.
 	resets := c.resetsSent + int(c.resetsReceived.Load())
@@ -183,8 +189,7 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	// server has read theirs. That includes streams that were reset: Go 1.27 keeps their part until the handler
 	// returns.
 	wouldBlock := (len(c.streams) > 0 || resets > 0) && c.sendWindow < int64(bodySize)
-	isBacklogged := len(c.output) > maxUnsentHeaders
-	if c.closing || c.err != nil || isFull || wouldBlock || isBacklogged {
+	if c.closing || c.err != nil || isFull || wouldBlock {
 		c.mu.Unlock()
 		return nil
 	}

@@ -217,6 +217,9 @@ func TestClientQueuesFewHeadersForAServerThatDoesNotRead(t *testing.T) {
 		if queued < 100<<10 || queued > 300<<10 {
 			t.Errorf("the connection has taken %d bytes of headers, want about 256 KiB", queued)
 		}
+		if !client.HasEnded() {
+			t.Error("the connection will not close after its last stream")
+		}
 	})
 }
 
