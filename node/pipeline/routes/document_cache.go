@@ -106,19 +106,13 @@ func (c *documentCache) read(doc *loadedDocument) loadedDocument {
 }
 
 // keep counts a new document until it expires, and evicts the oldest ones to make room. The new one stays even if it
-// alone exceeds the share, so that its readers do not each cause a load, unless it is more than one client may hold.
+// alone exceeds the share, so that its readers do not each cause a load.
 func (c *documentCache) keep(doc *loadedDocument) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	size := cap(doc.body)
-	limit := c.buffers.Limit()
-	if size > limit.PerClient {
-		*doc = loadedDocument{}
-		return
-	}
-
-	maxBytes := limit.Total / documentShare
+	maxBytes := c.buffers.Limit().Total / documentShare
 	for len(c.kept) > 0 && c.bytes+size > maxBytes {
 		c.evictLocked(c.kept[0])
 	}

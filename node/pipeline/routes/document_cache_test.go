@@ -96,36 +96,23 @@ func TestDocumentsThatEvictEachOtherDoNotFloodTheirUpstream(t *testing.T) {
 
 func TestDocumentTakesBuffersUntilItExpires(t *testing.T) {
 	t.Parallel()
-	tests := []struct {
-		name      string
-		bytes     int
-		wantLoads int // for two readers
-		wantUsed  int
-	}{
-		{name: "more than the share of all documents", bytes: 1500, wantLoads: 1, wantUsed: 1500},
-		{name: "more than one client may hold", bytes: 2001, wantLoads: 2, wantUsed: 0},
-	}
-
-	for _, test := range tests {
-		synctest.Test(t, func(t *testing.T) {
-			documents := newTestDocuments()
-			loads := 0
-			read := documents.cached(func(int) ([]byte, error) {
-				loads++
-				return make([]byte, test.bytes), nil
-			})
-
-			_, _ = read()
-			_, _ = read()
-			if used := documents.buffers.Used(); loads != test.wantLoads || used != test.wantUsed {
-				t.Errorf("%s: got %d loads and %d bytes, want %d and %d",
-					test.name, loads, used, test.wantLoads, test.wantUsed)
-			}
-
-			time.Sleep(documentTTL + time.Second)
-			if used := documents.buffers.Used(); used != 0 {
-				t.Errorf("%s: %d bytes are used after the document has expired, want 0", test.name, used)
-			}
+	synctest.Test(t, func(t *testing.T) {
+		documents := newTestDocuments()
+		loads := 0
+		read := documents.cached(func(int) ([]byte, error) {
+			loads++
+			return make([]byte, 1500), nil // more than the share of all documents
 		})
-	}
+
+		_, _ = read()
+		_, _ = read()
+		if used := documents.buffers.Used(); loads != 1 || used != 1500 {
+			t.Errorf("got %d loads and %d used bytes, want 1 and 1500", loads, used)
+		}
+
+		time.Sleep(documentTTL + time.Second)
+		if used := documents.buffers.Used(); used != 0 {
+			t.Errorf("%d bytes are used after the document has expired, want 0", used)
+		}
+	})
 }
