@@ -25,6 +25,7 @@ type backgroundFetches struct {
 // While an upstream hangs, each stale response leaves a fetch behind. So that the node still serves clients then, these
 // fetches get only a quarter of its capacity. So that other routes are still revalidated, a route gets only as many as
 // are left over, which is half of them if it is alone. That is the dynamic threshold of Choudhury and Hahne (1998).
+// However many routes hang, each of the others still gets one.
 func (req *request) AdmitBackground() (release func(), ok bool) {
 	// Copy these, because another request may reuse req before the fetch ends.
 	inflight := req.pipeline.budgets.inflight
@@ -37,8 +38,9 @@ func (req *request) AdmitBackground() (release func(), ok bool) {
 	fetches.mu.Lock()
 	defer fetches.mu.Unlock()
 
-	free := max(inflight.Limit().Total/backgroundShare, 1) - fetches.total
-	if fetches.byRoute[route] >= free || inflight.Acquire(noClient, 1) != nil {
+	free := inflight.Limit().Total/backgroundShare - fetches.total
+	hasRoom := fetches.byRoute[route] < max(free, 1)
+	if !hasRoom || inflight.Acquire(noClient, 1) != nil {
 		fetches.postponed.Inc()
 		return nil, false
 	}

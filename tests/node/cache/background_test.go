@@ -110,6 +110,8 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 	site.readAll(t, "/blog/")
 	site.expectFetches(t, fetchesOfRoute+fetchesOfRoute/2)
 
+	// Even if the hanging routes have all that the node allows, another one is revalidated.
+	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes, "max_in_flight: 48")) // 48 / 4 = 8 + 4
 	site.expectRevalidation(t, "/healthy/")
 
 	// Fetches that have ended make room.
