@@ -66,7 +66,7 @@ $report"
 # A private certificate authority is fine, but a renewal must not lose the trust of clients.
 if is_trusted "$secrets/tls/site.pem" && ! is_trusted "$new"; then
     fail "this machine trusts the old certificate, but not $1. Does it lack its intermediate certificates?
-To change to a private certificate authority, delete secrets/tls/site.pem first."
+To change to a private certificate authority, delete secrets/tls/site.pem and run this again. HTTPS is down meanwhile."
 fi
 
 chmod 644 "$new"
