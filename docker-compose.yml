@@ -20,8 +20,8 @@ x-limited: &limited
   cpus: 1.0
   pids_limit: 512
 
-# Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds, the
-# 1,024 requests of one address fit into the limits below. See docs/operate/tuning.md#socket-buffers.
+# Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds,
+# the 1,024 requests of one address fit into the limits below. See docs/operate/tuning.md#socket-buffers.
 x-socket-buffers: &socket-buffers
   net.ipv4.tcp_rmem: "4096 131072 524288"
   net.ipv4.tcp_wmem: "4096 16384 2097152"
