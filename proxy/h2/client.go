@@ -29,9 +29,9 @@ var (
 // room, and stay queued after their requests have ended. Bodies alone fill only maxQueued.
 const maxUnsentHeaders = 4 * maxQueued
 
-// maxReusableBlock is the size in bytes of a compressed header block after which a connection is not reused. The HPACK
+// maxIdleBlock is the size in bytes of a compressed header block after which a connection is not kept idle. The HPACK
 // decoder keeps a buffer of that size, and no limit counts an idle connection.
-const maxReusableBlock = 32 << 10
+const maxIdleBlock = 32 << 10
 
 // maxLinger is how long a client tries to send its last frames to a server that does not read. It is far shorter than
 // the write timeout, because no limit counts a connection whose requests have ended.
@@ -68,6 +68,7 @@ func NewClient(nc net.Conn, limits Limits) *Client {
 		for err == nil {
 			err = c.receiveFrame()
 		}
+		c.in.decoder = nil // a response that is still being read refers to the connection, and must not keep its buffer
 
 		giveUp := time.AfterFunc(maxLinger, func() { _ = nc.Close() })
 		defer giveUp.Stop()
@@ -313,8 +314,8 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	if !c.wasOpened(id) {
 		return connError{protocolError, "a response without a request"}
 	}
-	if c.in.block.size > maxReusableBlock {
-		c.closing = true
+	if c.in.block.size > maxIdleBlock {
+		c.mustNotIdle = true
 	}
 	if c.streams[id] == nil {
 		return nil

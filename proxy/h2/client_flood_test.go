@@ -239,7 +239,6 @@ func TestClientKeepsNoHugeHeader(t *testing.T) {
 			limits := testLimits
 			limits.MaxHeaderBytes = 256 << 10
 			client, s, server := connectOnPipe(t, limits, newRequest("GET", "/", ""))
-			defer s.Close()
 			go func() { _, _ = io.Copy(io.Discard, server) }()
 
 			_, _ = io.WriteString(server, wireResponse("200", "x-tags", strings.Repeat("~", test.valueBytes)))
@@ -247,10 +246,14 @@ func TestClientKeepsNoHugeHeader(t *testing.T) {
 				t.Fatal(err)
 			}
 			synctest.Wait()
+			if client.HasEnded() || client.fields.list != nil {
+				t.Errorf("%d bytes: the connection keeps the fields, or is not shared while in use", test.valueBytes)
+			}
 
-			if reuse := !client.HasEnded(); reuse != test.wantReuse || client.fields.list != nil {
-				t.Errorf("after %d bytes, the connection keeps %d fields and is reused: %t, want none and %t",
-					test.valueBytes, len(client.fields.list), reuse, test.wantReuse)
+			s.Close()
+			synctest.Wait()
+			if reuse := !client.HasEnded(); reuse != test.wantReuse {
+				t.Errorf("%d bytes: the idle connection is kept: %t, want %t", test.valueBytes, reuse, test.wantReuse)
 			}
 		})
 	}

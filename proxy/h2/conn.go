@@ -47,6 +47,7 @@ type conn struct {
 	sendWindow      int64 // the connection's flow-control window for sending, in bytes
 	received        int   // DATA bytes received since the last WINDOW_UPDATE for the connection
 	closing         bool  // no new streams are opened
+	mustNotIdle     bool  // the connection closes as soon as it has no stream, see maxIdleBlock
 	sentFinalGoAway bool  // see sendFinalGoAway
 	err             error // why nothing can be written any more
 }
@@ -187,7 +188,7 @@ func (c *conn) setIdleDeadline() {
 
 	var deadline time.Time // stays zero while there are streams, which have their own timeouts
 	switch {
-	case c.err != nil, c.closing && len(c.streams) == 0:
+	case c.err != nil, (c.closing || c.mustNotIdle) && len(c.streams) == 0:
 		deadline = time.Unix(1, 0) // in the past, so that the read fails at once
 	case len(c.streams) == 0:
 		if c.idleUntil.IsZero() { // set it only once, so that a PING does not extend it
