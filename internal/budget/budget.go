@@ -3,6 +3,25 @@
 //
 // A client is an IP address or an IPv6 network. The zero [netip.Addr] stands for an unknown client, for example one
 // behind a load balancer that does not pass on its address. Only the total limit applies to it.
+//
+// # Bulkhead
+//
+// Units can also count for the upstream that they wait for, so that a service which hangs cannot use up the budget.
+// What an upstream may hold depends on what is still free, so it needs no setting, and idle upstreams reserve nothing.
+// That is the dynamic threshold of Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
+// Switches" (1998). Of 1,843 units, upstreams that hang one after the other get:
+//
+//	upstream   holds   leaves
+//	1st        1,613      230
+//	2nd          158       72
+//	3rd           38       34
+//	10th           1        4
+//
+// Nothing is refused while an eighth of the budget is free, and an upstream that holds nothing can always take a single
+// free unit. As old units are released, the upstreams that hang get equal shares, and leave more: 136 if there are 3.
+//
+// The bulkhead treats a busy upstream like one that hangs, so neither gets the last eighth alone. And it takes
+// nothing back, because that would abort requests that may still succeed.
 package budget
 
 import (
@@ -19,8 +38,13 @@ var (
 	ErrPerClient = errors.New("the limit for one client is reached")
 )
 
-// Limit is the limit of a budget, in the budget's unit. In both fields, 0 means no limit.
-type Limit struct{ Total, PerClient int }
+// Limit is the limit of a budget.
+type Limit struct {
+	// Total and PerClient are in the budget's unit. 0 means no limit.
+	Total, PerClient int
+	// OnlyUpstream is exempt from the bulkhead, because there is no other upstream to leave room for. It may be empty.
+	OnlyUpstream string
+}
 
 // Quarter returns a limit with the given total, of which one client can use at most a quarter.
 func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/4, 1)} }
@@ -29,10 +53,11 @@ func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/
 type Budget struct {
 	rejected prometheus.Counter
 
-	mu       sync.Mutex
-	limit    Limit
-	used     int
-	byClient map[netip.Addr]int // only clients that hold something
+	mu         sync.Mutex
+	limit      Limit
+	used       int
+	byClient   map[netip.Addr]int // only clients that hold something
+	byUpstream map[string]share   // only upstreams that hold something
 }
 
 // New returns a budget that counts each [ErrPerClient] in gateway_client_limit_rejected_total. name is the value of the
@@ -69,10 +94,10 @@ func (b *Budget) SetLimit(limit Limit) {
 }
 
 // Acquire takes n units for a client, or returns [ErrTotal] or [ErrPerClient]. It never waits.
-func (b *Budget) Acquire(client netip.Addr, n int) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (b *Budget) Acquire(client netip.Addr, n int) error { return b.AcquireFor(client, NoUpstream, n) }
 
+// checkLimit returns [ErrTotal] or [ErrPerClient] unless a client may take n more units. b.mu must be held.
+func (b *Budget) checkLimit(client netip.Addr, n int) error {
 	if b.limit.Total > 0 && b.used+n > b.limit.Total {
 		return ErrTotal
 	}
@@ -82,8 +107,6 @@ func (b *Budget) Acquire(client netip.Addr, n int) error {
 		}
 		return ErrPerClient
 	}
-
-	b.add(client, n)
 	return nil
 }
 

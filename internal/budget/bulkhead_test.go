@@ -1,0 +1,185 @@
+package budget
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// fill takes one unit after the other for an upstream until it is refused, and returns how many it has got.
+func fill(b *Budget, upstream string) (units int) {
+	for b.AcquireFor(netip.Addr{}, upstream, 1) == nil {
+		units++
+	}
+	return units
+}
+
+func TestShareOfAnUpstream(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name     string
+		limit    Limit
+		upstream string
+		want     int
+	}{
+		{name: "one of several gets seven eighths", limit: Limit{Total: 800}, upstream: "shop", want: 700},
+		{name: "the only one gets all", limit: Limit{Total: 800, OnlyUpstream: "shop"}, upstream: "shop", want: 800},
+		{name: "units without an upstream get all", limit: Limit{Total: 800}, upstream: NoUpstream, want: 800},
+		{name: "a single unit can be used", limit: Limit{Total: 1}, upstream: "shop", want: 1},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			b := New("test", test.limit, nil)
+
+			if got := fill(b, test.upstream); got != test.want {
+				t.Errorf("got %d units, want %d", got, test.want)
+			}
+		})
+	}
+}
+
+// These are the numbers in the package comment, and in docs/concepts/circuit-breakers.md.
+func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
+	t.Parallel()
+	b := New("test", Limit{Total: 1843}, nil)
+
+	var left []int
+	for i := range 10 {
+		fill(b, fmt.Sprint("service-", i))
+		left = append(left, 1843-b.Used())
+	}
+
+	if want := []int{230, 72, 34, 20, 14, 10, 8, 6, 5, 4}; !slices.Equal(left, want) {
+		t.Errorf("the upstreams have left %v, want %v", left, want)
+	}
+}
+
+func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
+	t.Parallel()
+	for total := 8; total <= 100; total++ {
+		sevenEighths := 7 * total / 8
+		for others := range sevenEighths {
+			b := New("test", Limit{Total: total}, nil)
+			b.Force(netip.Addr{}, others)
+
+			if err := b.AcquireFor(netip.Addr{}, "shop", sevenEighths-others); err != nil {
+				t.Fatalf("of %d units, others hold %d: %v", total, others, err)
+			}
+		}
+	}
+}
+
+// A body takes many units at once, so what counts is what it would leave.
+func TestLargeRequestDoesNotTakeTheLastEighth(t *testing.T) {
+	t.Parallel()
+	b := New("test", Limit{Total: 800}, nil)
+
+	err := b.AcquireFor(netip.Addr{}, "shop", 701)
+
+	if _, isBulkhead := errors.AsType[*BulkheadError](err); !isBulkhead || b.Used() != 0 {
+		t.Errorf("got %v with %d units in use, want a BulkheadError and none", err, b.Used())
+	}
+}
+
+func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
+	t.Parallel()
+	b := New("test", Limit{Total: 1843}, nil)
+
+	held := make([]int, 3)
+	for i := range 3000 {
+		if b.AcquireFor(netip.Addr{}, fmt.Sprint("service-", i%3), 1) == nil {
+			held[i%3]++
+		}
+	}
+
+	if want := []int{569, 569, 569}; !slices.Equal(held, want) { // which leaves 136
+		t.Errorf("the upstreams hold %v, want %v", held, want)
+	}
+}
+
+// In each case, the shop fills its share beside 600 of 800 units that others have held for an hour.
+func TestCulpritOfARefusal(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name      string
+		others    string
+		shopHolds time.Duration // each unit
+		want      string
+	}{
+		{
+			name:      "an upstream that hangs is blamed, and not the larger one",
+			others:    "chat",
+			shopHolds: time.Minute,
+			want:      "upstream shop has used up its share of the node",
+		},
+		{
+			name:      "an upstream that is quick is not blamed, however long it has been busy",
+			others:    "chat",
+			shopHolds: 50 * time.Millisecond,
+			want:      "upstream chat has used up its share of the node",
+		},
+		{
+			name:      "nobody is blamed for units without an upstream",
+			others:    NoUpstream,
+			shopHolds: time.Minute,
+			want:      "the node is nearly full",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := New("test", Limit{Total: 800}, nil)
+				if err := b.AcquireFor(netip.Addr{}, test.others, 600); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Hour)
+
+				// Each unit is replaced a hundred times.
+				units := fill(b, "shop")
+				for range 100 * units {
+					time.Sleep(test.shopHolds / time.Duration(units))
+					b.ReleaseFor(netip.Addr{}, "shop", 1)
+					fill(b, "shop")
+				}
+
+				if err := b.AcquireFor(netip.Addr{}, "shop", 1); err == nil || err.Error() != test.want {
+					t.Errorf("got the error %v, want %s", err, test.want)
+				}
+			})
+		})
+	}
+}
+
+// After a reload, more can be in use than the new limit allows.
+func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
+	t.Parallel()
+	b := New("test", Limit{Total: 800}, nil)
+	fill(b, "shop")
+	b.Force(netip.Addr{}, 1)
+
+	b.SetLimit(Limit{Total: 8})
+
+	if err := b.Transfer(NoUpstream, "shop", 1); err == nil {
+		t.Error("the upstream has got another unit")
+	}
+}
+
+func TestUpstreamWithoutUnitsIsForgotten(t *testing.T) {
+	t.Parallel()
+	b := New("test", Limit{Total: 800}, nil)
+
+	err := errors.Join(
+		b.Acquire(netip.Addr{}, 1),
+		b.Transfer(NoUpstream, "login", 1),
+		b.Transfer("login", "shop", 1),
+	)
+	b.ReleaseFor(netip.Addr{}, "shop", 1)
+
+	if err != nil || b.Used() != 0 || len(b.byUpstream) != 0 {
+		t.Errorf("got the error %v, %d units in use and the upstreams %v, want none", err, b.Used(), b.byUpstream)
+	}
+}
