@@ -31,6 +31,7 @@ const (
 	serveFresh   step = iota + 1 // another request has just filled the cache
 	serveStale                   // respond with the entry, and start the fetch in the background if there is one
 	reject                       // respond with ErrNotStored
+	refuse                       // respond with [Request.Refusal]
 	pass                         // the caller forwards the request, which cannot fill the cache
 	hitForPass                   // the caller forwards the request, because the response is probably uncacheable
 	startFetch                   // become the leader of a fetch
@@ -75,6 +76,8 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 			return Result{Outcome: Stale, ttl: p.entry.ttlSeconds(p.now), Detail: p.detail}
 		case reject:
 			return Result{Outcome: Miss, Err: ErrNotStored, forwarded: "request"}
+		case refuse:
+			return Result{Outcome: Miss, Err: req.Refusal, forwarded: m.forwarded}
 		case pass, hitForPass:
 			return Result{
 				Outcome:     Miss,
@@ -125,7 +128,8 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	lockHolder := c.locks[lockKey]
 	passReason := req.passReason(e, &client)
 	isProbingOrStalled := lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait)
-	isFailing := req.IsUpstreamFailing || now.Before(markers.failingUntil) || isProbingOrStalled
+	isKnownToFail := req.IsUpstreamFailing || req.Refusal != nil
+	isFailing := isKnownToFail || now.Before(markers.failingUntil) || isProbingOrStalled
 
 	p := plan{now: now, entry: e}
 	switch {
@@ -153,6 +157,8 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	case passReason != "":
 		p.step = pass
 		p.detail = passReason
+	case req.Refusal != nil:
+		p.step = refuse
 	case now.Before(markers.hitForPassUntil) && !now.Before(markers.cacheableUntil):
 		p.step = hitForPass
 		p.detail = markers.hitForPassReason
