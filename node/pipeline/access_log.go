@@ -153,6 +153,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 			Caller:   cmp.Or(customer, user, req.Client.IP.String()),
 			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
+			Culprit:  culpritOf(err),
 			Limit:    req.limits.RejectedByID(),
 			LimitKey: limitKey,
 			Setting:  setting.Of(err, p.Setting, routeKey),

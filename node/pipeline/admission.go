@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
@@ -33,7 +34,7 @@ const (
 // an [admission].
 type budgets struct {
 	inflight *budget.Budget // requests in progress
-	queued   atomic.Int64   // how many requests in progress wait in a queue
+	queued   budget.Budget  // the requests in progress that wait in a queue
 	builtin  atomic.Int64   // how many requests in progress are for built-in endpoints
 	rejected prometheus.Counter
 
@@ -48,9 +49,8 @@ func newBudgets(c *config.Server, registry prometheus.Registerer) *budgets {
 	return &budgets{
 		inflight: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
 		rejected: metric.Counter(registry, "gateway_inflight_rejected_total",
-			"Requests rejected because server.max_in_flight was reached."),
+			"Requests rejected because server.max_in_flight was reached, or their upstream had used up its share."),
 		background: backgroundFetches{
-			byRoute: map[string]int{},
 			postponed: metric.Counter(registry, "gateway_cache_revalidations_postponed_total",
 				"Stale responses that were served without a revalidation, because too many were running."),
 		},
@@ -58,11 +58,22 @@ func newBudgets(c *config.Server, registry prometheus.Registerer) *budgets {
 	}
 }
 
-// configure sets the limits for requests in progress. By default, one client can use a quarter of the capacity.
-func (b *budgets) configure(c *config.Server) {
-	limit := budget.Quarter(capacity(c))
-	limit.PerClient = cmp.Or(c.MaxInFlightPerClient, limit.PerClient)
-	b.inflight.SetLimit(limit)
+// configure sets the limits. What requests hold stays counted.
+func (b *budgets) configure(s *routes.Snapshot) {
+	c := &s.Config.Server
+	most := capacity(c)
+
+	// By default, one client can use a quarter of the capacity.
+	perClient := cmp.Or(c.MaxInFlightPerClient, budget.Quarter(most).PerClient)
+	b.inflight.SetLimit(budget.Limit{Total: most, PerClient: perClient, OnlyUpstream: s.OnlyUpstream})
+
+	// Half of the capacity stays free for requests that do not have to wait.
+	b.queued.SetLimit(budget.Limit{Total: max(most/2, 1), OnlyUpstream: s.OnlyUpstream})
+	b.background.running.SetLimit(budget.Limit{Total: max(most/backgroundShare, 1)})
+
+	memory := b.memory.Limit()
+	memory.OnlyUpstream = s.OnlyUpstream
+	b.memory.SetLimit(memory)
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, or the number of connections
@@ -121,6 +132,12 @@ type admission struct {
 
 	isInflight bool // the request counts towards server.max_in_flight
 	memory     int  // the bytes that it holds of server.max_buffered_bytes
+
+	// upstream is the upstream of the route. The request's memory and its position in a queue count for it.
+	upstream string
+	// countedFor is whose share of server.max_in_flight the request uses at the moment: that upstream, the authorization
+	// service, or [budget.NoUpstream].
+	countedFor string
 }
 
 // begin initializes the admission of a request. It takes nothing yet.
@@ -128,27 +145,46 @@ func (a *admission) begin(b *budgets, cfg *config.Config, client netip.Addr) {
 	*a = admission{budgets: b, config: cfg, client: client}
 }
 
-// admit counts the request as in progress until releaseInflight is called. A second call does nothing.
+// admit counts the request as in progress, and for an upstream, until releaseInflight is called. A second call does
+// nothing.
 //
 // The request stays counted while it waits in a queue or for the cache, and while it is a WebSocket. So the limit per
 // client covers these states too.
-func (a *admission) admit() error {
+func (a *admission) admit(upstream string) error {
 	if a.isInflight {
 		return nil
 	}
 
 	inflight := a.budgets.inflight
-	err := inflight.Acquire(a.client, 1)
+	err := inflight.AcquireFor(a.client, upstream, 1)
 	if errors.Is(err, budget.ErrPerClient) {
 		const key = setting.Path("server.max_in_flight_per_client")
 		return problem.TooManyConnections.Because("%s is %d", key, inflight.Limit().PerClient)
 	}
-	if err != nil {
+	if errors.Is(err, budget.ErrTotal) {
 		a.budgets.rejected.Inc()
 		return problem.Overloaded.Because("%w", explainCapacity(a.config))
 	}
+	if err != nil {
+		return problem.Overloaded.Because("%w; %w", err, explainCapacity(a.config))
+	}
 
 	a.isInflight = true
+	a.countedFor = upstream
+	return nil
+}
+
+// countFor lets the admitted request use an upstream's share of server.max_in_flight, instead of any other. If that
+// share is used up, the error is [problem.Overloaded].
+func (a *admission) countFor(upstream string) error {
+	if a.countedFor == upstream {
+		return nil
+	}
+
+	if err := a.budgets.inflight.Transfer(a.countedFor, upstream, 1); err != nil {
+		return problem.Overloaded.Because("%w; %w", err, explainCapacity(a.config))
+	}
+	a.countedFor = upstream
 	return nil
 }
 
@@ -166,7 +202,7 @@ func (a *admission) admitBuiltin(resp *response) error {
 		b.rejected.Inc()
 		return problem.Overloaded.Because("built-in endpoints get a third of the node; %w", explainCapacity(a.config))
 	}
-	if err := a.admit(); err != nil {
+	if err := a.admit(budget.NoUpstream); err != nil {
 		release()
 		return err
 	}
@@ -187,38 +223,44 @@ func (a *admission) holdUntilSent(resp *response) {
 	// Copy the fields, because another request may reuse this admission before the response is sent.
 	inflight := a.budgets.inflight
 	client := a.client
-	resp.afterSend(func() { inflight.Release(client, 1) })
+	upstream := a.countedFor
+	resp.afterSend(func() { inflight.ReleaseFor(client, upstream, 1) })
 }
 
 // releaseInflight stops counting the request as in progress.
 func (a *admission) releaseInflight() {
 	if a.isInflight {
-		a.budgets.inflight.Release(a.client, 1)
+		a.budgets.inflight.ReleaseFor(a.client, a.countedFor, 1)
 	}
 }
 
 // enterQueue counts the request as queued, or returns an error if too many requests are queued already. If it returns
 // nil, the caller must call leaveQueue.
 func (a *admission) enterQueue() error {
-	// The other half stays free for requests that do not have to wait.
-	most := capacity(&a.config.Server) / 2
+	queued := &a.budgets.queued
 
-	queued := a.budgets.queued.Add(1)
-	if queued > int64(most) {
-		a.leaveQueue()
-		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w",
-			most, explainCapacity(a.config))
+	err := queued.AcquireFor(a.client, a.upstream, 1)
+	if errors.Is(err, budget.ErrTotal) {
+		err = errors.New("too many requests are queued")
+	}
+	if err != nil {
+		return problem.Overloaded.Because("%w; %d can wait, because %w",
+			err, queued.Limit().Total, explainCapacity(a.config))
 	}
 	return nil
 }
 
-func (a *admission) leaveQueue() { a.budgets.queued.Add(-1) }
+func (a *admission) leaveQueue() { a.budgets.queued.ReleaseFor(a.client, a.upstream, 1) }
 
 // reserveMemory takes bytes from server.max_buffered_bytes until the response is sent. If they are not available,
 // the error is [problem.Overloaded].
 func (a *admission) reserveMemory(bytes int) error {
-	if err := a.budgets.memory.Acquire(a.client, bytes); err != nil {
+	err := a.budgets.memory.AcquireFor(a.client, a.upstream, bytes)
+	if errors.Is(err, budget.ErrTotal) || errors.Is(err, budget.ErrPerClient) {
 		return problem.Overloaded.Because(noMemory, maxBuffered, a.config.Server.MaxBufferedBytes)
+	}
+	if err != nil {
+		return problem.Overloaded.Because("%w; %s is %d", err, maxBuffered, a.config.Server.MaxBufferedBytes)
 	}
 
 	a.memory += bytes
@@ -251,10 +293,11 @@ func (a *admission) holdMemoryUntilSent(resp *response) {
 	// Copy the fields, because another request may reuse this admission before the response is sent.
 	memory := a.budgets.memory
 	client := a.client
+	upstream := a.upstream
 	bytes := a.memory
 	a.memory = 0
 
-	resp.afterSend(func() { memory.Release(client, bytes) })
+	resp.afterSend(func() { memory.ReleaseFor(client, upstream, bytes) })
 }
 
 // reservable returns how many more bytes the request could get if no other request held any.
@@ -263,6 +306,6 @@ func (a *admission) reservable() int { return a.budgets.memory.Limit().PerClient
 // releaseMemory returns all that reserveMemory has taken.
 func (a *admission) releaseMemory() {
 	if a.memory > 0 {
-		a.budgets.memory.Release(a.client, a.memory)
+		a.budgets.memory.ReleaseFor(a.client, a.upstream, a.memory)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -35,7 +36,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 		t.Errorf("%d responses are open, want 4", len(unread))
 	}
 	for range 8 {
-		if err := newRequest().admission.admit(); err != nil {
+		if err := newRequest().admission.admit(budget.NoUpstream); err != nil {
 			t.Fatalf("a request for a route: %v", err)
 		}
 	}

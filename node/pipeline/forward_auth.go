@@ -32,6 +32,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 
 	req.limits.RemoveRepeatedKeys()
 
+	countedFor := req.admission.countedFor
 	question := forwardauth.Question{
 		Header:   &req.http.Request.Header,
 		Method:   req.Method,
@@ -39,12 +40,15 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		Client:   req.proxyClient(),
 		Identity: req.principal.Headers,
 		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
-		OnStart: func(exchange *proxy.Exchange) {
+		OnStart: func(exchange *proxy.Exchange) error {
 			tracing := req.snapshot.Tracing
 			exchange.RequestID = req.id
 			exchange.Tracer = tracing.Tracer()
 			exchange.Trace = tracing.Propagated(req.span)
 			exchange.Injector = tracing.Injector()
+
+			// Many routes can wait for this service, so meanwhile, the request counts for the service's bulkhead.
+			return req.admission.countFor(service.Upstream().Name())
 		},
 	}
 
@@ -74,6 +78,9 @@ func (req *request) askAuthService() (rejected bool, err error) {
 
 	if req.service.User.User != "" {
 		req.principal = req.service.User
+	}
+	if err := req.admission.countFor(countedFor); err != nil {
+		return false, err
 	}
 	return false, req.checkUserBlock(req.principal.User)
 }

@@ -19,7 +19,7 @@ import (
 // Event is something that changed in the cluster, as seen by this node.
 type Event struct {
 	At       time.Time `json:"at"`
-	Kind     string    `json:"kind"` // node, redis, config, backend, breaker or cache
+	Kind     string    `json:"kind"` // node, redis, config, backend, breaker, bulkhead or cache
 	Severity string    `json:"severity"`
 	Subject  string    `json:"subject"`
 	Text     string    `json:"text"`
@@ -39,6 +39,9 @@ type clusterState struct {
 	breakers map[string]Breaker
 	purges   map[string]cache.KnownPurge
 	slow     slowParts
+
+	// fullBulkheads has the upstreams that have used up their share of this node.
+	fullBulkheads []string
 
 	// unresolved has the error for each upstream whose name does not resolve on this node.
 	unresolved map[string]string
@@ -95,6 +98,7 @@ func diffStates(before, after clusterState, log *zerolog.Logger) []Event {
 	diffUnresolved(before.unresolved, after.unresolved, emit)
 	diffBreakers(before.breakers, after.breakers, emit)
 	diffSlowParts(before.slow, after.slow, emit, log)
+	diffBulkheads(before.fullBulkheads, after.fullBulkheads, emit, log)
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {
 		if _, known := before.purges[id]; !known {
 			emit("cache", severityInfo, "cache purged",

@@ -93,8 +93,9 @@ type Question struct {
 	Identity []auth.Header
 	// Remove lists the headers that the service must not receive from the client.
 	Remove []string
-	// OnStart is called before the service is asked. It can add a request ID and a trace.
-	OnStart func(*proxy.Exchange)
+	// OnStart is called before the service is asked. It can add a request ID and a trace. If it returns an error, the
+	// service is not asked. That is no failure of the service, so no stale answer may let a revoked user pass.
+	OnStart func(*proxy.Exchange) error
 }
 
 // Answer is what the service has decided.
@@ -110,7 +111,7 @@ type Answer struct {
 }
 
 // Ask calls the service, unless the answer is cached. If the service fails and no stale answer can be used, the error
-// wraps [ErrUnavailable]. Any other error means that ctx was canceled or has expired.
+// wraps [ErrUnavailable]. Any other error comes from [Question.OnStart], or means that ctx was canceled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer header.ReleaseRequest(request)
@@ -180,7 +181,9 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	for _, h := range q.Identity {
 		exchange.Headers = append(exchange.Headers, proxy.Header(h))
 	}
-	q.OnStart(exchange)
+	if err := q.OnStart(exchange); err != nil {
+		return Answer{}, err
+	}
 
 	timeout := time.Duration(s.config.TimeoutMS) * time.Millisecond
 	exchange.ConnectTimeout = timeout // there is no retry for which a shorter one could save time

@@ -47,6 +47,9 @@ type Refusal struct {
 	Cause   string    `json:"cause"`             // as in the "error" field of the access log
 	Setting string    `json:"setting,omitempty"` // such as routes[2].rate_limit
 
+	// Culprit is the upstream that has used up its share of the node, if that has caused the refusal.
+	Culprit string `json:"culprit,omitempty"`
+
 	// Limit and LimitKey name the bucket that has rejected the request, for GET /limits/LIMIT?key=KEY.
 	Limit    string `json:"limit,omitempty"`
 	LimitKey string `json:"limit_key,omitempty"`

@@ -23,9 +23,9 @@ routes:
 	staleURLs = 40 // of each route
 
 	// A client has fewer requests than a route has fetches, so it would get a 429 if those counted as its own.
-	inFlight       = "max_in_flight: 64, max_in_flight_per_client: 4"
-	fetchesOfNode  = 64 / 4
-	fetchesOfRoute = fetchesOfNode / 2
+	inFlight       = "max_in_flight: 128, max_in_flight_per_client: 4"
+	fetchesOfNode  = 128 / 4
+	fetchesOfRoute = fetchesOfNode * 7 / 8
 )
 
 // hangingSite is a node with stale responses. Its upstream hangs for all routes but /healthy, until recovery is closed.
@@ -96,7 +96,7 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)
 
-	// A route gets half of the node's fetches.
+	// A route gets seven eighths of the node's fetches.
 	site.readAll(t, "/shop/")
 	site.expectFetches(t, fetchesOfRoute)
 	postponed := site.Metrics().Sum("gateway_cache_revalidations_postponed_total")
@@ -104,14 +104,13 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 		t.Errorf("the metric has %v postponed revalidations, want %v", postponed, want)
 	}
 
-	// A reload does not forget them, and the next route gets half of the rest.
+	// A reload does not forget them, and the next route gets three of the remaining four.
 	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes+"  - {path: /new, respond: {}}\n", inFlight))
 	site.readAll(t, "/shop/")
 	site.readAll(t, "/blog/")
-	site.expectFetches(t, fetchesOfRoute+fetchesOfRoute/2)
+	site.expectFetches(t, fetchesOfRoute+3)
 
-	// Even if the hanging routes have all that the node allows, another one is revalidated.
-	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes, "max_in_flight: 48")) // 48 / 4 = 8 + 4
+	// The last one is enough to revalidate another route.
 	site.expectRevalidation(t, "/healthy/")
 
 	// Fetches that have ended make room.

@@ -202,10 +202,15 @@ func limitCases() []refusalCase {
 		{
 			name:    "too many wait",
 			problem: problem.Overloaded,
-			server:  "max_in_flight: 1",
-			route:   toUpstream + "rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}",
-			provoke: gets(2),
-			want:    "0 can wait, because server.max_in_flight is 1",
+			server:  "max_in_flight: 2, max_in_flight_per_client: 2",
+			route:   toUpstream + "rate_limit: {rate: 400, per: day, burst: 1, wait_ms: 600000}",
+			provoke: func(r *refusalTest) {
+				gets(1)(r)
+				raw("GET", "Connection: close\r\n\r\n")(r)
+				testutil.Eventually(r, "a request waits", nodetest.IsWaiting(r.n, 1))
+				gets(1)(r)
+			},
+			want: "1 can wait, because server.max_in_flight is 2",
 		},
 		{
 			name:    "node stops",

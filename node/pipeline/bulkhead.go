@@ -1,0 +1,42 @@
+package pipeline
+
+import (
+	"errors"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+)
+
+// This file decides which upstream a request counts for, so that a service which hangs leaves room for the other
+// routes. Package budget has the rule.
+
+// bulkheadAtAdmission returns the upstream that the request counts for from its admission on. That is usually the
+// upstream of its route. If it were counted later, a flood of requests that are about to be rejected could take the
+// room that the bulkhead has left.
+//
+// But a stored response needs no upstream, and is most welcome while that hangs. So a request for a route with a cache
+// calls [request.enterBulkhead] only when it is about to wait: in a queue, for the cache's fetch, or for the upstream.
+// Middleware can wait for anything, so its routes get no such exception.
+func (req *request) bulkheadAtAdmission() string {
+	mayNeverWait := req.route.Cache != nil && req.route.Access.Middleware == nil
+	if mayNeverWait {
+		return budget.NoUpstream
+	}
+	return req.route.Bulkhead
+}
+
+// enterBulkhead counts the request for the upstream of its route, unless it is counted already.
+func (req *request) enterBulkhead() error { return req.admission.countFor(req.route.Bulkhead) }
+
+// isFromBulkhead reports whether a bulkhead has caused err.
+func isFromBulkhead(err error) bool {
+	_, ok := errors.AsType[*budget.BulkheadError](err)
+	return ok
+}
+
+// culpritOf returns the [budget.BulkheadError.Culprit] in err, or "" if a bulkhead has not caused it.
+func culpritOf(err error) string {
+	if full, ok := errors.AsType[*budget.BulkheadError](err); ok {
+		return full.Culprit
+	}
+	return ""
+}

@@ -1,0 +1,513 @@
+package server_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// serveOrHang is all upstreams of these tests. It never responds to a path that ends in /hang, keeps a stream open for
+// /events and /socket, and responds to other paths after 50 ms.
+func serveOrHang(w http.ResponseWriter, r *http.Request) {
+	_, _ = io.Copy(io.Discard, r.Body)
+	path := r.URL.Path
+
+	switch {
+	case path == "/check": // an authorization service that allows everything at once
+	case path == "/": // an authorization service that hangs for some paths
+		if strings.HasSuffix(r.Header.Get("X-Forwarded-Uri"), "/hang") {
+			<-r.Context().Done()
+		}
+	case strings.HasSuffix(path, "/hang"):
+		<-r.Context().Done()
+	case strings.HasSuffix(path, "/events"):
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	case strings.HasSuffix(path, "/socket"):
+		conn, _, _ := w.(http.Hijacker).Hijack()
+		defer conn.Close()
+		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\n"+
+			"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		_, _ = io.Copy(io.Discard, conn)
+	default:
+		time.Sleep(50 * time.Millisecond)
+		w.Header().Set("Cache-Control", r.URL.Query().Get("cache-control"))
+	}
+}
+
+// addHangingMiddleware provides the middleware "hang", which waits until the test ends.
+func (b *bubble) addHangingMiddleware() {
+	b.middleware = middleware.Handlers{"hang": func(fiber.Ctx) error {
+		<-b.Context().Done()
+		return nil
+	}}
+}
+
+// crowd is patient clients with 40 addresses.
+type crowd struct {
+	*gateway
+
+	client  *http.Client
+	body    string // if it is not empty, the requests are PUTs
+	sent    atomic.Int64
+	refused atomic.Int64 // with a 503
+}
+
+// startCrowd starts a gateway that trusts X-Forwarded-For, and returns its clients.
+func (b *bubble) startCrowd(config string) *crowd {
+	g := b.start(config)
+	return &crowd{gateway: g, client: g.client(true)}
+}
+
+// fetch sends a request, reads the response to its end, and returns its status. That is 0 if ctx ends first.
+func (c *crowd) fetch(ctx context.Context, path string) (status int) {
+	method := http.MethodGet
+	if c.body != "" {
+		method = http.MethodPut
+	}
+	req := testutil.Must(http.NewRequestWithContext(ctx, method, "http://a"+path, strings.NewReader(c.body)))
+	req.Header.Set("X-Forwarded-For", fmt.Sprint("10.0.0.", c.sent.Add(1)%40))
+
+	resp, err := c.client.Do(req)
+	if err != nil {
+		return 0
+	}
+	defer resp.Body.Close()
+
+	if resp.StatusCode == http.StatusServiceUnavailable {
+		c.refused.Add(1)
+	}
+	_, _ = io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode
+}
+
+// pileUp sends 100 requests a second, whose clients wait until ctx ends. It returns how many were not refused.
+func (c *crowd) pileUp(ctx context.Context, path string, requests int) (admitted int) {
+	refusedBefore := c.refused.Load()
+	for range requests {
+		go c.fetch(ctx, path)
+		time.Sleep(10 * time.Millisecond)
+	}
+	return requests - int(c.refused.Load()-refusedBefore)
+}
+
+// countServed sends some requests at once, and returns how many get a 200.
+func (c *crowd) countServed(path string, requests int) int {
+	var served atomic.Int64
+	var running sync.WaitGroup
+	for range requests {
+		running.Go(func() {
+			if c.fetch(c.Context(), path) == http.StatusOK {
+				served.Add(1)
+			}
+		})
+	}
+	running.Wait()
+	return int(served.Load())
+}
+
+// expectAdmitted calls pileUp with clients that wait until the test ends, and checks its result.
+func (c *crowd) expectAdmitted(path string, requests, want int) {
+	c.Helper()
+	if got := c.pileUp(c.Context(), path, requests); got != want {
+		c.Errorf("%s: %d of %d requests were admitted, want %d", path, got, requests, want)
+	}
+}
+
+// expectStatus sends one request.
+func (c *crowd) expectStatus(path string, want int) {
+	c.Helper()
+	if got := c.fetch(c.Context(), path); got != want {
+		c.Errorf("%s: got status %d, want %d", path, got, want)
+	}
+}
+
+// When the database of a service is locked, its requests wait for timeout_ms, which is two minutes. They can fill the
+// node long before a breaker has seen a failure.
+func TestHangingServicesLeaveRoomForAHealthyRoute(t *testing.T) {
+	// The two budgets are the defaults with 512 MiB.
+	const config = `
+server: {max_in_flight: 1843, max_buffered_bytes: 60397977, trusted_proxies: [127.0.0.1]}
+log: {access: "off"}
+routes:
+  - {path: /healthy, upstream: "http://192.0.2.1", buffer_requests: true}
+  - {path: "/a/*", upstreams: [{url: "http://192.0.2.10"}, {url: "http://192.0.2.11"}], retry: {attempts: 1}}
+  - {path: "/b/*", upstreams: [{url: "http://192.0.2.20"}, {url: "http://192.0.2.21"}]}
+  - {path: "/c/*", upstreams: [{url: "http://192.0.2.30"}, {url: "http://192.0.2.31"}]}
+  - {path: "/d/*", upstream: "http://192.0.2.40"}
+  - {path: "/e/*", upstream: "http://192.0.2.50"}
+`
+	type pile struct {
+		path     string
+		requests int // more than the node has room for
+	}
+	tests := []struct {
+		name          string
+		piles         []pile
+		bodyBytes     int // of all requests
+		healthyAtOnce int
+	}{
+		{
+			name:          "one service with two backends hangs",
+			piles:         []pile{{"/a/hang", 1900}},
+			healthyAtOnce: 100,
+		},
+		{
+			name:          "three such services hang, one after the other",
+			piles:         []pile{{"/a/hang", 1900}, {"/b/hang", 300}, {"/c/hang", 100}},
+			healthyAtOnce: 10,
+		},
+		{
+			name: "five services hang, one after the other",
+			piles: []pile{
+				{"/a/hang", 1900}, {"/b/hang", 300}, {"/c/hang", 100}, {"/d/hang", 50}, {"/e/hang", 50},
+			},
+			healthyAtOnce: 3,
+		},
+		{
+			name:          "one backend has endless event streams",
+			piles:         []pile{{"/d/events", 1900}},
+			healthyAtOnce: 100,
+		},
+		{
+			name:          "90 hanging uploads are kept for a retry",
+			piles:         []pile{{"/a/hang", 90}},
+			bodyBytes:     1_000_000,
+			healthyAtOnce: 3,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, serveOrHang, func(b *bubble) {
+				clients := b.startCrowd(config)
+				clients.body = strings.Repeat("x", test.bodyBytes)
+
+				for _, pile := range test.piles {
+					clients.pileUp(b.Context(), pile.path, pile.requests)
+				}
+
+				// The users of the hanging services keep coming.
+				for second := range 5 {
+					for _, pile := range test.piles {
+						clients.pileUp(b.Context(), pile.path, 1)
+					}
+					if got := clients.countServed("/healthy", test.healthyAtOnce); got != test.healthyAtOnce {
+						b.Fatalf("in second %d, %d of %d requests were served", second, got, test.healthyAtOnce)
+					}
+					time.Sleep(time.Second)
+				}
+			})
+		})
+	}
+}
+
+// The other tests have a small node. One of several upstreams gets seven eighths of it, which is 56 requests.
+const (
+	smallNode = `
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+`
+	shopRoute = `  - {path: "/shop/*", upstream: "http://192.0.2.1"}` + "\n"
+	blogRoute = `  - {path: "/blog/*", upstream: "http://192.0.2.2"}` + "\n"
+)
+
+func TestBulkheadCostsHonestStreamsAtMostAnEighth(t *testing.T) {
+	tests := []struct {
+		name        string
+		otherRoutes string
+		want        int
+	}{
+		{"beside another upstream", blogRoute, 56},
+		{"beside another route of the same upstream", `  - {path: /cart, upstream: "http://192.0.2.1"}`, 64},
+		{
+			name:        "beside a list that has the same upstream",
+			otherRoutes: `  - {path: /cart, upstreams: [{url: "http://192.0.2.1"}, {url: "http://192.0.2.2"}]}`,
+			want:        56,
+		},
+		{"beside a fixed response", `  - {path: /robots.txt, respond: {}}`, 64},
+		{"behind an authorization service", `forward_auth: {url: "http://192.0.2.9/check"}`, 64},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, serveOrHang, func(b *bubble) {
+				clients := b.startCrowd(smallNode + shopRoute + test.otherRoutes)
+
+				clients.expectAdmitted("/shop/events", 70, test.want)
+			})
+		})
+	}
+}
+
+func TestWebSocketsCountForTheirUpstream(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + shopRoute + blogRoute)
+		openSocket := func(client, wantStatus int) {
+			_, responses := clients.dial(fmt.Sprintf("GET /shop/socket HTTP/1.1\r\nHost: a\r\n"+
+				"X-Forwarded-For: 10.0.0.%d\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", client))
+			clients.readResponse(responses, wantStatus)
+		}
+
+		for client := range 56 {
+			openSocket(client, http.StatusSwitchingProtocols)
+		}
+
+		openSocket(56, http.StatusServiceUnavailable)
+		clients.expectStatus("/blog/post", http.StatusOK)
+	})
+}
+
+func TestOnlyUpstreamGetsTheWholeQueue(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + shopRoute + "global_rate_limit: {rate: 1, per: second, wait_ms: 60000}")
+
+		clients.expectAdmitted("/shop/hang", 40, 1+32) // the burst, and half of the node
+	})
+}
+
+func TestOnlyUpstreamGetsAllBuffers(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(`
+server: {max_buffered_bytes: 1600000, trusted_proxies: [127.0.0.1]}
+routes: [{path: "/shop/*", upstream: "http://192.0.2.1", buffer_requests: true}]`)
+		clients.body = strings.Repeat("x", 100_000)
+
+		clients.expectAdmitted("/shop/hang", 20, 16)
+	})
+}
+
+func TestBulkheadHasRoomAgainWhenRequestsEnd(t *testing.T) {
+	tests := []struct {
+		name      string
+		path      string
+		bodyBytes int
+		want      int
+	}{
+		{name: "requests", path: "/shop/hang", want: 56},
+		{name: "streams", path: "/shop/events", want: 56},
+		{name: "buffers", path: "/shop/hang", bodyBytes: 100_000, want: 14},
+		{name: "buffers of streams", path: "/shop/events", bodyBytes: 100_000, want: 14},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, serveOrHang, func(b *bubble) {
+				clients := b.startCrowd(`
+server: {max_in_flight: 64, max_buffered_bytes: 1600000, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1", buffer_requests: true}
+` + blogRoute)
+				clients.body = strings.Repeat("x", test.bodyBytes)
+
+				patience, giveUp := context.WithCancel(b.Context())
+				clients.pileUp(patience, test.path, 70)
+				giveUp()
+				time.Sleep(time.Minute)
+
+				clients.expectAdmitted(test.path, 70, test.want)
+			})
+		})
+	}
+}
+
+// Such a response stays counted until it is sent, after its request has finished.
+func TestLargeBufferedResponsesLeaveTheBulkhead(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		b.middleware = middleware.Handlers{"large": func(c fiber.Ctx) error { return c.Send(make([]byte, 12000)) }}
+		clients := b.startCrowd(smallNode + shopRoute + blogRoute +
+			`  - {path: /large, upstream: "http://192.0.2.1", middleware: [large]}`)
+
+		for range 100 {
+			clients.expectStatus("/large", http.StatusOK)
+		}
+
+		clients.expectAdmitted("/shop/hang", 70, 56)
+	})
+}
+
+// While the shop is alone, its requests are not limited, but they must be counted.
+func TestBulkheadKeepsItsCountInAReload(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + shopRoute)
+		clients.expectAdmitted("/shop/hang", 50, 50)
+
+		clients.reload(smallNode + blogRoute + shopRoute)
+
+		clients.expectAdmitted("/shop/hang", 20, 56-50)
+		clients.expectStatus("/blog/post", http.StatusOK)
+	})
+}
+
+func TestBulkheadRejectsBeforeTheRateLimits(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + shopRoute + blogRoute + "global_rate_limit: {rate: 57, per: day}")
+
+		clients.expectAdmitted("/shop/hang", 70, 56)
+
+		clients.expectStatus("/blog/post", http.StatusOK) // with the 57th token
+	})
+}
+
+// The requests of all routes with that service wait for it, and none of them for its own upstream.
+func TestHangingAuthServiceLeavesRoomForOtherRoutes(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		const login = `forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000}`
+		clients := b.startCrowd(smallNode + shopRoute + `
+  - {path: "/admin/*", upstream: "http://192.0.2.1", ` + login + `}
+  - {path: "/wiki/*", upstream: "http://192.0.2.3", ` + login + `}`)
+
+		clients.expectAdmitted("/admin/hang", 40, 40)
+		clients.expectAdmitted("/wiki/hang", 40, 56-40)
+
+		clients.expectStatus("/shop/item", http.StatusOK)
+		clients.expectLog(`"route":"/wiki/*"`, "upstream 192.0.2.9:80 has used up its share of the node")
+	})
+}
+
+func TestRequestCountsForItsUpstreamAfterTheAuthService(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		b.addHangingMiddleware()
+		clients := b.startCrowd(smallNode + blogRoute + `
+  - {path: "/shop/*", upstream: "http://192.0.2.1", middleware: [hang]}
+forward_auth: {url: "http://192.0.2.9/check"}`)
+
+		clients.expectAdmitted("/shop/item", 70, 56)
+
+		clients.expectStatus("/blog/post", http.StatusOK)
+	})
+}
+
+// The service has not failed, and might say that the user has been revoked.
+func TestOnlyFreshAnswersAreUsedWhileTheAuthServiceHasNoRoom(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + `
+  - path: "/admin/*"
+    upstream: "http://192.0.2.1"
+    forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000, ttl_s: 10, stale_if_error_s: 600}`)
+		ann := []string{"Cookie", "session=ann"}
+		clients.get("/admin/page", ann...)
+
+		clients.expectAdmitted("/admin/hang", 70, 56)
+
+		if got := clients.get("/admin/page", ann...); got != http.StatusOK {
+			b.Errorf("with a fresh answer: got status %d, want 200", got)
+		}
+		time.Sleep(20 * time.Second)
+		if got := clients.get("/admin/page", ann...); got != http.StatusServiceUnavailable {
+			b.Errorf("with a stale answer: got status %d, want 503", got)
+		}
+	})
+}
+
+// Behind a limit with wait_ms, requests wait in a queue, and all queues together may take half of the node.
+func TestBusyUpstreamLeavesRoomInTheQueue(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		const limit = `rate_limit: {key_by: global, concurrency: 2, wait_ms: 60000}`
+		clients := b.startCrowd(smallNode + `
+  - {path: "/shop/*", upstream: "http://192.0.2.1", rate_limit: {key_by: global, rate: 2, per: second, wait_ms: 60000}}
+  - {path: "/blog/*", upstream: "http://192.0.2.2", ` + limit + `}`)
+
+		clients.expectAdmitted("/shop/item", 40, 2+28) // the burst, and seven eighths of the 32 that can wait
+
+		if got := clients.countServed("/blog/post", 4); got != 4 {
+			b.Errorf("%d of 4 requests were served, of which two must wait", got)
+		}
+
+		// When the queue has emptied, the shop gets its whole share of it again.
+		time.Sleep(time.Minute)
+		clients.expectAdmitted("/shop/item", 40, 2+28)
+	})
+}
+
+func TestStoredResponsesAreServedWhileTheirUpstreamHasNoRoom(t *testing.T) {
+	const (
+		fresh    = "/shop/logo?cache-control=max-age=600"
+		fallback = "/shop/home?cache-control=max-age=1,stale-if-error=600"
+		expired  = "/shop/price?cache-control=max-age=1"
+	)
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(smallNode + blogRoute + `  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}}`)
+		for _, path := range []string{fresh, fallback, expired} {
+			clients.expectStatus(path, http.StatusOK)
+		}
+		time.Sleep(2 * time.Second)
+
+		clients.expectAdmitted("/shop/hang", 70, 56) // which all wait for one fetch
+
+		clients.expectStatus(fresh, http.StatusOK)
+		clients.expectStatus(fallback, http.StatusOK)
+		clients.expectStatus(expired, http.StatusServiceUnavailable)
+		clients.expectStatus("/blog/post", http.StatusOK)
+	})
+}
+
+func TestBackgroundFetchesCountForTheirUpstream(t *testing.T) {
+	var isHanging atomic.Bool
+	upstream := func(w http.ResponseWriter, r *http.Request) {
+		if isHanging.Load() {
+			<-r.Context().Done()
+		}
+		w.Header().Set("Cache-Control", "max-age=1, stale-while-revalidate=600")
+	}
+	inBubble(t, upstream, func(b *bubble) {
+		clients := b.startCrowd(smallNode + blogRoute +
+			`  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}}`)
+		readPages := func(from, to int) {
+			for page := from; page < to; page++ {
+				clients.expectStatus(fmt.Sprint("/shop/", page), http.StatusOK)
+			}
+		}
+		readPages(0, 20)
+		time.Sleep(2 * time.Second)
+		isHanging.Store(true)
+
+		// Ten stale responses leave ten fetches behind.
+		readPages(0, 10)
+		patience, giveUp := context.WithCancel(b.Context())
+		if got := clients.pileUp(patience, "/shop/new", 70); got != 56-10 {
+			b.Errorf("%d requests were admitted, want 46", got)
+		}
+
+		// Now the bulkhead refuses further fetches, and these must leave nothing counted.
+		readPages(10, 20)
+		giveUp()
+		time.Sleep(10 * time.Second)
+		readPages(10, 20)
+		clients.expectAdmitted("/shop/new", 70, 56-14) // a route gets seven eighths of the node's 16 fetches
+	})
+}
+
+// On a route with a cache, a request enters the bulkhead late. There must be no way to wait before that.
+func TestRouteWithACacheCannotWaitOutsideItsBulkhead(t *testing.T) {
+	tests := []struct {
+		name string
+		keys string
+		body string
+	}{
+		{name: "for the upstream, with a request that bypasses the cache", body: "x"},
+		{name: "in a queue", keys: `rate_limit: {key_by: global, rate: 40, per: minute, wait_ms: 60000}`},
+		{name: "in middleware", keys: `middleware: [hang]`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, serveOrHang, func(b *bubble) {
+				b.addHangingMiddleware()
+				clients := b.startCrowd(smallNode + blogRoute +
+					`  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}, ` + test.keys + `}`)
+				clients.body = test.body
+
+				clients.expectAdmitted("/shop/hang", 70, 56)
+			})
+		})
+	}
+}

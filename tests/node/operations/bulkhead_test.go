@@ -1,0 +1,68 @@
+package operations
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// The rule itself is tested in node/server/virtual_bulkhead_test.go.
+func TestOperatorSeesWhichUpstreamHasUsedUpItsShare(t *testing.T) {
+	t.Parallel()
+	shop := harness.StartUpstream(t)
+	shopBackup := harness.StartUpstream(t)
+	blog := harness.StartUpstream(t)
+	config := nodetest.ConfigFile(`
+routes:
+  - {name: shop, path: /shop, upstreams: [{url: "${SHOP}"}, {url: "${BACKUP}", backup: true}]}
+  - {name: blog, path: /blog, upstream: "${BLOG}"}
+`, "max_in_flight: 8", "max_in_flight_per_client: 8")
+	clock := testutil.NewClock(time.Now())
+	n := harness.StartWithClock(t, config, clock.Now, "SHOP="+shop.URL, "BACKUP="+shopBackup.URL, "BLOG="+blog.URL)
+	shopName := min(shop.Addr, shopBackup.Addr) + "+" + max(shop.Addr, shopBackup.Addr)
+
+	// The shop gets seven of eight requests.
+	for range 7 {
+		defer nodetest.HoldRequest(t, n, shop, "/shop")()
+	}
+	const refused = 5 // enough for the route to count as failing, which is only a symptom
+	for range refused {
+		n.Get("/shop").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
+	}
+	if got := n.Get("/blog").Status; got != http.StatusOK {
+		t.Errorf("the blog has status %d, want 200", got)
+	}
+
+	cause := fmt.Sprintf("upstream %s has used up its share of the node; server.max_in_flight is 8", shopName)
+	nodetest.WaitForLog(t, n, `"route":"shop"`, cause)
+	nodetest.WaitForLog(t, n, `"level":"warn"`, shopName, "upstream has used up its share of the node")
+
+	var refusals []struct{ Cause, Culprit string }
+	n.AdminRequest("GET", "/refusals", "").JSON(t, &refusals)
+	if len(refusals) != 1 || !strings.HasSuffix(refusals[0].Cause, cause) || refusals[0].Culprit != shopName {
+		t.Errorf("got the refusals %+v, want one that names the shop", refusals)
+	}
+
+	problems, _ := statusOf(t, n)
+	want := fmt.Sprintf("upstream %s (route shop) has used up its share of a node", shopName)
+	if !strings.HasPrefix(problems, want) || strings.Count(problems, "\n") != 1 {
+		t.Errorf("got the problems %q, want only %q", problems, want)
+	}
+
+	if got := n.Metrics().Sum("gateway_inflight_rejected_total"); got != refused {
+		t.Errorf("the metric has %g rejected requests, want %d", got, refused)
+	}
+
+	// The problem ends with the rejections.
+	clock.Advance(11 * time.Second)
+	nodetest.WaitForLog(t, n, shopName, "upstream no longer causes refusals")
+	if problems, _ := statusOf(t, n); strings.Contains(problems, want) {
+		t.Errorf("after 11 s without a rejection, got the problems %q", problems)
+	}
+}
