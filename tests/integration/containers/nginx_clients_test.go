@@ -114,7 +114,7 @@ func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 		arrived.Add(1)
 		_, _ = io.Copy(io.Discard, r.Body)
 	}))
-	n.start(proxy, append(patient(), "limit_conn clients 1024;", "limit_conn clients 2;", "total 4096;", "total 4;")...)
+	n.start(proxy, append(patient(), "limit_conn clients 1024;", "limit_conn clients 2;", "total 12288;", "total 4;")...)
 
 	beginUpload := func(from, client string) {
 		t.Helper()

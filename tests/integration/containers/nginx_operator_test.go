@@ -116,14 +116,14 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 	}{
 		{
 			name:    "clients have all requests",
-			changes: []string{"limit_conn total 4096;", "limit_conn total 4;"},
+			changes: []string{"limit_conn total 12288;", "limit_conn total 4;"},
 			attack:  "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 90000\r\n\r\nx",
 
 			wantHealth: http.StatusOK,
 		},
 		{
 			name:    "clients have all connections",
-			changes: []string{"_connections 8192;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
+			changes: []string{"_connections 26624;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
 			attack:  "GET / HTTP/1.1\r\nHost: ",
 
 			wantHealth: http.StatusBadGateway,

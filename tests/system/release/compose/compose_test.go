@@ -41,6 +41,7 @@ func TestComposeStack(t *testing.T) {
 		}
 	})
 	t.Run("stalled downloads hold small socket buffers", s.testSocketBuffers)
+	t.Run("nginx has room for all requests of the gateways", s.testNginxCapacity)
 	t.Run("nginx reloads a replaced file", s.testNginxReload)
 	t.Run("gateway with a new address", s.testNewAddress)
 	t.Run("killed gateway", s.testKill)

@@ -25,10 +25,11 @@ const (
 func (s *stack) testSocketBuffers(t *testing.T) {
 	const (
 		downloads          = 12
-		requestsPerAddress = 1024 // limit_conn in default.conf
+		requestsPerAddress = 1024  // limit_conn in default.conf
+		requestsInNginx    = 12288 // also there
 	)
 	programBytes := map[string]int{
-		"nginx":   gib, // with all its connections
+		"nginx":   3 * gib, // with all its connections
 		"gateway": int(sum(s.query(t, `max(go_gc_gomemlimit_bytes{job="gateway"})`))),
 	}
 
@@ -46,6 +47,12 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 		needed := program + requestsPerAddress*2*perDownload
 		if limit := s.memoryLimit(service); program == 0 || needed > limit {
 			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
+		}
+
+		// There is only one nginx, so no number of addresses must kill it.
+		needed = program + requestsInNginx*perDownload
+		if limit := s.memoryLimit(service); service == "nginx" && needed > limit {
+			t.Errorf("nginx: downloads can fill %d MiB, want at most the limit, %d MiB", needed/mib, limit/mib)
 		}
 	}
 
