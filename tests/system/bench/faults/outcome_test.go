@@ -181,6 +181,7 @@ func (t *table) String() string {
 		"A guarantee that does not hold is INVALID if the machine could not send the load in time: "+
 		"run it again on a quiet one.",
 		recoveryTimeout)
+	report.AddParagraph("Another experiment shows [a healthy route while other services hang](../bulkhead/RESULTS.md).")
 	report.AddParagraph("%d guarantees hold, %d missed.", len(t.rows)-missed, missed)
 
 	report.BeginTable("fault", "guarantee", "requests", "failed", "failed at an upstream", "lost", "duplicated",
