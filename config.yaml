@@ -2,6 +2,7 @@
 # changes, and keeps the old configuration if the new one is invalid. To validate it: gateway check config.yaml
 # ${NAME:-default} reads an environment variable. The defaults suit a single machine; Docker Compose sets its own values,
 # and passes yours on if .env has the line GATEWAY_ENV_FILE=.env.
+# After deploy/production.sh, Docker Compose reads config.production.yaml, and no longer config.yaml.
 
 routes:
   - path: "/api/users/*"                                 # /api/users and everything below

@@ -1,6 +1,6 @@
 # The full stack. Start it with `docker compose up --build`, and add `--scale gateway=3` for a cluster.
 # ${NAME:-…} can be set in the environment or in the file .env. The default secrets are public, so only this machine can
-# connect. docs/operate/compose.md shows how to add your own service, and compose-production.md how to open the ports.
+# connect. docs/operate/compose.md shows how to add your own service, and deploy/production.sh opens the ports.
 # No service runs as root or can write to its image.
 
 x-restricted: &restricted
@@ -80,11 +80,12 @@ services:
         trap 'exit 0' TERM
         cd /gateway || exit 1
         while true; do
-          if ! cmp -s /project/config.yaml config.yaml; then
-            cp -f /project/config.yaml .new && sleep 1 && cmp -s /project/config.yaml .new && mv .new config.yaml
+          if ! cmp -s "/project/$$SOURCE" config.yaml; then
+            cp -f "/project/$$SOURCE" .new && sleep 1 && cmp -s "/project/$$SOURCE" .new && mv .new config.yaml
           fi
           sleep 1 & wait $$!
         done
+    environment: {SOURCE: config.yaml}  # deploy/compose/production.yml names another file
     network_mode: none
     stop_signal: SIGTERM
     user: "65532:65532"

@@ -25,7 +25,7 @@ esac
 
 # nginx must start without a certificate, because certbot needs it to get the first one.
 if [ -n "$port" ] && [ ! -r /etc/nginx/tls/site.pem ]; then
-    echo 'nginx: HTTPS fails until there is a certificate: mount secrets/tls, and run deploy/certificate.sh' >&2
+    echo 'nginx: HTTPS fails until there is a certificate: run deploy/certificate.sh' >&2
 fi
 
 # shellcheck disable=SC2016 # these are variables of nginx

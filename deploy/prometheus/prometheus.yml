@@ -4,6 +4,11 @@ global:
 
 rule_files: [rules.yml]
 
+# Git ignores this file, which need not exist. See docs/operate/compose-production.md#alerts.
+alerting:
+  alertmanagers:
+    - file_sd_configs: [{files: [alertmanagers.yml]}]
+
 scrape_config_files: [scrape.yml]
 
 scrape_configs:

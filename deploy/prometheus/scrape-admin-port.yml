@@ -1,4 +1,4 @@
-# Replaces scrape.yml once /metrics is on the admin port, see docs/operate/compose-production.md.
+# deploy/compose/production.yml mounts this over scrape.yml, because /metrics is on the admin port in production.
 scrape_configs:
   # The name has one address for each replica.
   - job_name: gateway

@@ -1,0 +1,401 @@
+package release
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const (
+	productionFiles = "docker-compose.yml:deploy/compose/production.yml:docker-compose.override.yml"
+	httpsFiles      = "docker-compose.yml:deploy/compose/production.yml:deploy/compose/https.yml:docker-compose.override.yml"
+)
+
+var secretFiles = []string{"secrets/jwt_secret", "secrets/admin_token", "secrets/cluster_key", "secrets/prometheus_token"}
+
+func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+
+	output := c.mustRun("deploy/production.sh")
+
+	secrets := []string{c.setting("REDIS_PASSWORD"), c.setting("GRAFANA_PASSWORD")}
+	for _, name := range secretFiles {
+		secrets = append(secrets, c.read(name))
+	}
+	for i, secret := range secrets {
+		if len(secret) != 64 || slices.Contains(secrets[:i], secret) || strings.Contains(output, secret) {
+			t.Errorf("got the secret %q, want 64 digits that are neither printed nor used twice:\n%s", secret, output)
+		}
+	}
+
+	wantHash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(c.read("secrets/prometheus_token"))))
+	c.checkSettings(map[string]string{"GATEWAY_ENV": "production", "MIN_NODES": "3", "PROMETHEUS_TOKEN_HASH": wantHash})
+	if !strings.Contains(output, "secrets/admin_token") {
+		t.Errorf("the output does not say where the admin token is:\n%s", output)
+	}
+}
+
+// Other users of the machine must not read the secrets, and the users of the containers must.
+func TestProductionScriptSetsPermissions(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.mustRun("mkdir -m 755 secrets && install -m 644 /dev/null .env && umask 077 && echo restored > secrets/cluster_key")
+
+	c.mustRun("deploy/production.sh")
+
+	for name, want := range map[string]fs.FileMode{
+		".env":                   0o600,
+		"config.production.yaml": 0o644,
+		"secrets":                0o700,
+		"secrets/admin_token":    0o644,
+		"secrets/cluster_key":    0o644,
+		"secrets/keys":           0o755,
+		"secrets/tls":            0o755,
+	} {
+		if got := testutil.Must(os.Stat(filepath.Join(c.dir, name))).Mode().Perm(); got != want {
+			t.Errorf("%s has the mode %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name     string
+		commands string
+		want     map[string]string
+	}{
+		{
+			name:     "no argument",
+			commands: "deploy/production.sh",
+			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_BIND": ""},
+		},
+		{
+			name:     "HTTPS at nginx",
+			commands: "deploy/production.sh --https",
+			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "GATEWAY_PORT": "80"},
+		},
+		{
+			name:     "a later run without an argument keeps HTTPS",
+			commands: "deploy/production.sh --https && deploy/production.sh",
+			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0"},
+		},
+		{
+			name:     "proxies on other machines",
+			commands: "deploy/production.sh --proxy 10.0.0.5,192.0.2.0/24,2001:db8::/32",
+			want: map[string]string{
+				"COMPOSE_FILE":    productionFiles,
+				"GATEWAY_BIND":    "0.0.0.0",
+				"TRUSTED_PROXIES": "10.0.0.5,192.0.2.0/24,2001:db8::/32",
+			},
+		},
+		{
+			name:     "a proxy on this machine connects from the bridge",
+			commands: "echo SUBNET_PREFIX=10.213 > .env && deploy/production.sh --proxy localhost",
+			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "10.213.0.1"},
+		},
+		{
+			name:     "127.0.0.1 is this machine too",
+			commands: "deploy/production.sh --proxy 127.0.0.1",
+			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			c := newClone(t)
+
+			c.mustRun(test.commands)
+
+			c.checkSettings(test.want)
+		})
+	}
+}
+
+func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.mustRun("deploy/production.sh --https")
+	c.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
+	before := c.files()
+
+	c.mustRun("VOLUMES=shop_redis-data deploy/production.sh --https")
+
+	if after := c.files(); !maps.Equal(after, before) {
+		t.Errorf("the files were\n%q\nand are\n%q", before, after)
+	}
+}
+
+func TestProductionScriptKeepsWhatTheOperatorHas(t *testing.T) {
+	t.Parallel()
+	const env = `# my settings
+JWT_SECRET="my+jwt/secret=" # in quotes
+export CLUSTER_SECRET_KEY='my-gossip-key'
+REDIS_PASSWORD='any $text'
+MIN_NODES=5
+GATEWAY_BIND=192.0.2.1
+GATEWAY_PORT=8000
+`
+	const routes = `routes: [{path: "/shop/*", upstream: "http://web:8080"}]`
+	c := newClone(t)
+	c.write(".env", env)
+	c.write("config.yaml", `admin: {token: "${ADMIN_TOKEN}"}`+"\n"+routes) // as in the guides
+	c.write("docker-compose.override.yaml", "services: {web: {image: shop}}")
+
+	output := c.mustRun("VOLUMES='shop_redis-data shop_grafana-data' ADMIN_TOKEN=my-token deploy/production.sh --https")
+
+	for name, want := range map[string]string{
+		"secrets/jwt_secret":           "my+jwt/secret=",
+		"secrets/cluster_key":          "my-gossip-key",
+		"secrets/admin_token":          "my-token",
+		"docker-compose.override.yaml": "services: {web: {image: shop}}",
+	} {
+		if got := c.read(name); got != want {
+			t.Errorf("%s has %q, want %q", name, got, want)
+		}
+	}
+	if got := c.read(".env"); !strings.HasPrefix(got, env) {
+		t.Errorf(".env has lost a line:\n%s", got)
+	}
+	c.checkSettings(map[string]string{"COMPOSE_FILE": strings.Replace(httpsFiles, "override.yml", "override.yaml", 1)})
+	if got := c.read("config.production.yaml"); !strings.HasPrefix(got, routes) {
+		t.Errorf("config.production.yaml does not begin with the routes:\n%s", got)
+	}
+	for _, want := range []string{"ignore JWT_SECRET in .env", "Grafana has run before"} {
+		if !strings.Contains(output, want) {
+			t.Errorf("the output lacks %q:\n%s", want, output)
+		}
+	}
+}
+
+func TestProductionScriptKeepsOwnComposeFilesLast(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.write(".env", "COMPOSE_FILE=docker-compose.yml:mine.yml")
+
+	c.mustRun("deploy/production.sh")
+
+	c.checkSettings(map[string]string{"COMPOSE_FILE": "docker-compose.yml:deploy/compose/production.yml:mine.yml"})
+}
+
+func TestProductionScriptReplacesPublicSecrets(t *testing.T) {
+	t.Parallel()
+	c := newClone(t)
+	c.write(".env", `JWT_SECRET=change-me-in-production
+ADMIN_TOKEN=open-the-cluster-page
+CLUSTER_SECRET_KEY=development-only-gossip-key
+GATEWAY_ENV=development
+`)
+
+	c.mustRun("VOLUMES=another_redis-data deploy/production.sh")
+
+	for _, name := range secretFiles {
+		if got := c.read(name); len(got) != 64 {
+			t.Errorf("%s has %q, want a new secret", name, got)
+		}
+	}
+	c.checkSettings(map[string]string{"GATEWAY_ENV": "production"})
+}
+
+// A file from a guide may have replaced the operator's configuration.
+func TestProductionScriptReportsPublicMetrics(t *testing.T) {
+	t.Parallel()
+	const warning = "/metrics is public"
+	c := newClone(t)
+	if output := c.mustRun("deploy/production.sh"); strings.Contains(output, warning) {
+		t.Errorf("got a warning for the script's own file:\n%s", output)
+	}
+
+	output := c.mustRun("cp config.yaml config.production.yaml && deploy/production.sh")
+
+	if !strings.Contains(output, warning) {
+		t.Errorf("the output lacks %q:\n%s", warning, output)
+	}
+}
+
+func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ name, given, command, want string }{
+		{
+			name:    "an unknown argument",
+			command: "deploy/production.sh --tls",
+			want:    "usage: ",
+		},
+		{
+			name:    "a proxy without an address",
+			command: "deploy/production.sh --proxy ''",
+			want:    "--proxy must be",
+		},
+		{
+			name:    "a bad address",
+			command: "deploy/production.sh --proxy 10.0.0.5,10.0.0.256",
+			want:    "got 10.0.0.5,10.0.0.256",
+		},
+		{
+			name:    "a bad IPv6 address",
+			command: "deploy/production.sh --proxy 2001:db8:1",
+			want:    "got 2001:db8:1",
+		},
+		{
+			name:    "a range with all clients",
+			command: "deploy/production.sh --proxy 0.0.0.0/0",
+			want:    "other than /0",
+		},
+		{
+			name:    "Docker does not respond",
+			command: "DOCKER_STATUS=1 deploy/production.sh",
+			want:    "Docker does not say whether Redis has data",
+		},
+		{
+			name:    "the demo has run",
+			command: "VOLUMES=shop_redis-data deploy/production.sh",
+			want:    "docker volume rm shop_redis-data",
+		},
+		{
+			name:    "the data belongs to the public key",
+			given:   "mkdir secrets && echo development-only-gossip-key > secrets/cluster_key",
+			command: "VOLUMES=shop_redis-data deploy/production.sh",
+			want:    "leaked-secrets.md#rotate-the-gossip-key",
+		},
+		{
+			name:    "the secrets are lost, in a project with another name",
+			given:   "echo COMPOSE_PROJECT_NAME=staging > .env && deploy/production.sh && rm -r secrets",
+			command: "VOLUMES=staging_redis-data deploy/production.sh",
+			want:    "restore that key",
+		},
+		{
+			name:    "Compose 2 knows another name of the project",
+			command: "NAME=renamed VOLUMES=renamed_redis-data deploy/production.sh",
+			want:    "docker volume rm renamed_redis-data",
+		},
+		{
+			name:    "Compose would expand a secret",
+			given:   "echo 'JWT_SECRET=${OTHER}' > .env",
+			command: "deploy/production.sh",
+			want:    "JWT_SECRET in .env has characters",
+		},
+		{
+			name:    "the configuration has a section that the script would add",
+			given:   "echo 'server: {max_in_flight: 100}' >> config.yaml",
+			command: "deploy/production.sh",
+			want:    "builtin: {metrics: admin",
+		},
+		{
+			name:    "COMPOSE_FILE lacks the main file",
+			given:   "echo COMPOSE_FILE=mine.yml > .env",
+			command: "deploy/production.sh",
+			want:    "must include docker-compose.yml, got mine.yml",
+		},
+		{
+			name:    "the disk is full after the secrets",
+			given:   "echo MIN_NODES=5 > .env",
+			command: "trap '' XFSZ; ulimit -f 1; deploy/production.sh", // no file can grow beyond one block
+			want:    "nothing was changed",
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			c := newClone(t)
+			c.mustRun(test.given)
+			before := c.files()
+
+			output, err := c.run(test.command)
+
+			if err == nil || !strings.Contains(output, test.want) {
+				t.Errorf("got the error %v and this output, want a failure with %q:\n%s", err, test.want, output)
+			}
+			if after := c.files(); !maps.Equal(after, before) {
+				t.Errorf("the files were\n%q\nand are\n%q", before, after)
+			}
+		})
+	}
+}
+
+// clone is a directory with deploy/production.sh and config.yaml, whose Compose project has the name shop.
+type clone struct {
+	t   *testing.T
+	dir string
+}
+
+func newClone(t *testing.T) *clone {
+	t.Helper()
+	harness.Require(t, "deploy/production.sh", "openssl")
+	c := &clone{t: t, dir: filepath.Join(t.TempDir(), "Shop")}
+	c.write("config.yaml", read(t, "config.yaml"))
+	c.mustRun(fmt.Sprintf("mkdir deploy && cp %q deploy", harness.Path("deploy/production.sh")))
+	return c
+}
+
+// run runs shell commands with the fake Docker of testdata/production, and without the variables of this process.
+func (c *clone) run(commands string) (output string, err error) {
+	cmd := exec.Command("sh", "-c", commands)
+	cmd.Dir = c.dir
+	cmd.Env = []string{"PATH=" + harness.Path("tests/system/release/testdata/production") + ":" + os.Getenv("PATH")}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func (c *clone) mustRun(commands string) string {
+	c.t.Helper()
+	output, err := c.run(commands)
+	if err != nil {
+		c.t.Fatalf("%s: %v\n%s", commands, err, output)
+	}
+	return output
+}
+
+func (c *clone) write(name, text string) { writeFile(c.t, filepath.Join(c.dir, name), text) }
+
+func (c *clone) read(name string) string {
+	return strings.TrimSpace(string(testutil.Must(os.ReadFile(filepath.Join(c.dir, name)))))
+}
+
+// setting returns the value of a variable in .env, or "". It fails if the file has the variable twice.
+func (c *clone) setting(name string) string {
+	c.t.Helper()
+	matches := regexp.MustCompile("(?m)^"+name+"=(.*)").FindAllStringSubmatch(c.read(".env"), -1)
+	if len(matches) == 0 {
+		return ""
+	}
+	if len(matches) > 1 {
+		c.t.Errorf(".env has %s %d times", name, len(matches))
+	}
+	return matches[0][1]
+}
+
+func (c *clone) checkSettings(settings map[string]string) {
+	c.t.Helper()
+	for name, want := range settings {
+		if got := c.setting(name); got != want {
+			c.t.Errorf(".env has %s=%s, want %q", name, got, want)
+		}
+	}
+}
+
+// files returns the checksum of each file by its name, and "" for each directory.
+func (c *clone) files() map[string]string {
+	c.t.Helper()
+	files := map[string]string{}
+	err := fs.WalkDir(os.DirFS(c.dir), ".", func(name string, entry fs.DirEntry, err error) error {
+		files[name] = ""
+		if err == nil && !entry.IsDir() {
+			files[name] = fmt.Sprintf("%.4x", sha256.Sum256([]byte(c.read(name))))
+		}
+		return err
+	})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return files
+}
