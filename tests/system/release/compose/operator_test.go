@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
-	"testing"
 	"time"
 
 	"go.yaml.in/yaml/v3"
@@ -22,45 +22,58 @@ import (
 )
 
 const (
-	productionGuide  = "docs/operate/compose-production.md"
+	composeGuide    = "docs/operate/compose.md"
+	productionGuide = "docs/operate/compose-production.md"
+	leakGuide       = "docs/operate/leaked-secrets.md"
+
+	productionConfig = "config.production.yaml"
 	defaultGossipKey = "development-only-gossip-key"
 )
 
-// operator sells an API on a running stack, and follows the guide to production.
+// operator sells an API, and follows the guides on Docker Compose in production.
 type operator struct {
 	*seller
 
 	key    string // of the only customer
 	served int    // requests of the customer that got a 200
+	jwt    string // of a user; empty if no user sends requests
 
+	files             string // a directory outside of the clone, for certificates and keys
 	caFile, caKeyFile string
 	certificates      int         // how many have been issued
 	httpsPort         string      // on this machine
 	tls               *tls.Config // nil until the traffic uses HTTPS
 }
 
-func startOperator(t *testing.T) *operator {
-	t.Helper()
-	o := &operator{seller: startSeller(t, productionRoutes)}
-	o.caFile, o.caKeyFile = testutil.WriteCertificate(t, t.TempDir(), "authority")
-	o.key = o.shell("gateway keys add acme-web --claim org=acme --claim plan=enterprise")
-
-	if !strings.Contains(o.URL, o.subnet) {
-		harness.NotRun(t, "the production checklist", "the addresses of containers cannot be reached from this machine")
-	}
+// newOperator publishes free ports on the loopback address instead of port 443 on all. Variables in the environment win
+// over those in .env.
+func newOperator(s *seller) *operator {
+	s.t.Helper()
+	o := &operator{seller: s, files: s.t.TempDir(), httpsPort: strconv.Itoa(testutil.Ports(s.t, 1)[0])}
+	o.caFile, o.caKeyFile = testutil.WriteCertificate(s.t, o.files, "authority")
+	o.env = append(o.env, "GATEWAY_BIND=127.0.0.1", "HTTPS_PORT="+o.httpsPort)
 	return o
 }
 
-// step is a code block of the guide: the content of a file, or commands.
+// addCustomer needs a running stack.
+func (o *operator) addCustomer() {
+	o.t.Helper()
+	if !strings.Contains(o.URL, o.subnet) {
+		harness.NotRun(o.t, "Compose in production", "the addresses of containers cannot be reached from this machine")
+	}
+	o.key = o.shell("gateway keys add acme-web --claim org=acme --claim plan=enterprise")
+}
+
+// step is a code block of a guide: the content of a file, or commands.
 type step struct{ file, text string }
 
 // steps returns the blocks of a section, without those that a test cannot run. changes are pairs of old and new text.
-func (s *stack) steps(heading string, changes ...string) []step {
+func (s *stack) steps(guide, heading string, changes ...string) []step {
 	s.t.Helper()
 
-	page := string(testutil.Must(os.ReadFile(harness.Path(productionGuide))))
-	_, section, _ := strings.Cut(page, "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	page := string(testutil.Must(os.ReadFile(harness.Path(guide))))
+	_, section, _ := strings.Cut(page, "## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
 	section = strings.NewReplacer(changes...).Replace(section)
 
 	var steps []step
@@ -70,7 +83,7 @@ func (s *stack) steps(heading string, changes ...string) []step {
 		}
 	}
 	if len(steps) == 0 {
-		s.t.Fatalf("%s has no steps under %q", productionGuide, heading)
+		s.t.Fatalf("%s has no steps under %q", guide, heading)
 	}
 	return steps
 }
@@ -82,8 +95,8 @@ func (o *operator) follow(steps ...step) (output string) {
 		switch step.file {
 		case "":
 			output = o.shell(strings.ReplaceAll(step.text, "--scale gateway=3", "--scale gateway=3"+smallServices))
-		case ".env":
-			o.write(".env", o.read(".env")+step.text+"\n")
+		case "deploy/prometheus/alertmanagers.yml":
+			o.write(step.file, step.text)
 		default:
 			var example map[string]any
 			if err := yaml.Unmarshal([]byte(step.text), &example); err != nil {
@@ -108,7 +121,7 @@ func merge(file, example map[string]any) {
 	}
 }
 
-// editYAML returns when the gateways can see the change.
+// editYAML returns when running gateways can see the change.
 func (o *operator) editYAML(name string, edit func(map[string]any)) {
 	o.t.Helper()
 	file := map[string]any{}
@@ -118,8 +131,12 @@ func (o *operator) editYAML(name string, edit func(map[string]any)) {
 
 	edit(file)
 	o.write(name, string(testutil.Must(yaml.Marshal(file))))
-	testutil.Eventually(o.t, "the gateways have the current config.yaml", func() bool {
-		return o.exec("config", "cat /gateway/config.yaml") == strings.TrimSpace(o.read("config.yaml"))
+	if !strings.HasPrefix(name, "config.") || len(o.containers("config")) == 0 {
+		return
+	}
+
+	testutil.Eventually(o.t, "the gateways have the current "+name, func() bool {
+		return o.exec("config", "cat /gateway/config.yaml") == strings.TrimSpace(o.read(name))
 	})
 }
 
@@ -133,7 +150,7 @@ func (o *operator) read(name string) string {
 	return string(text)
 }
 
-func (o *operator) adminToken() string { return strings.TrimSpace(o.read("secrets/admin_token")) }
+func (o *operator) secret(name string) string { return strings.TrimSpace(o.read("secrets/" + name)) }
 
 func (o *operator) redisPassword() string {
 	return regexp.MustCompile(`REDIS_PASSWORD=(.*)`).FindStringSubmatch(o.read(".env"))[1]
@@ -154,7 +171,7 @@ func (o *operator) request(path string, headers ...string) harness.Response {
 func (o *operator) waitForMembers(what string, condition func(harness.Member) bool) {
 	o.t.Helper()
 	testutil.Eventually(o.t, "three nodes "+what, func() bool {
-		resp := harness.Request(o.t, "GET", o.adminURL+"/cluster", "", "Authorization", "Bearer "+o.adminToken())
+		resp := harness.Request(o.t, "GET", o.adminURL+"/cluster", "", "Authorization", "Bearer "+o.secret("admin_token"))
 		if resp.Status != http.StatusOK {
 			return false
 		}

@@ -10,16 +10,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// joinNetwork is the override file of an operator whose application has a Compose project of its own.
-const joinNetwork = `
-services:
-  gateway:
-    networks: {application: {}}
-  prometheus:
-    networks: {default: {}, application: {}}
-networks:
-  application: {external: true, name: %s}
-`
+// joinNetwork returns the override file of the guide for an application whose Compose project has this network.
+func (s *stack) joinNetwork(network string) step {
+	s.t.Helper()
+	return s.steps(composeGuide, "Add another Compose project", "shop_default", network)[0]
+}
 
 // testBesideAnotherProject joins a network in which the names of the stack's services belong to another container.
 // Docker answers from the first network that has a name, which would move all keys and bills to the other Redis.
@@ -37,7 +32,10 @@ func testBesideAnotherProject(t *testing.T) {
 	t.Cleanup(func() { docker(t, "rm", "--force", other) })
 
 	s := newStack(t, "besidetest", 1)
-	s.write("docker-compose.override.yml", fmt.Sprintf(joinNetwork, network))
+	override := s.joinNetwork(network)
+	s.write(override.file, override.text)
+	// An operator may let Prometheus scrape the application too.
+	s.replace(override.file, "services:\n", "services:\n  prometheus: {networks: {default: {}, application: {}}}\n")
 	s.run(documented(t, "README.md", "docker compose up"))
 	s.waitForNginx()
 

@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"fmt"
 	"net/http"
 	"os"
 	"strings"
@@ -31,7 +30,6 @@ func testOwnFile(t *testing.T) {
 	s := newStack(t, "ownfiletest", 2)
 	s.write("config.yaml", string(description)+limitedRoute)
 	s.write(".env", passAllVariables)
-	s.useSecretFiles()
 	s.compose("up", "--build", "-d", "public-service", "nginx")
 	s.scale(3)
 	s.waitForNginx()
@@ -52,42 +50,6 @@ func testOwnFile(t *testing.T) {
 	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) || strings.Contains(log, adminToken) {
 		t.Errorf("want the names of the variables in the log, and no secret:\n%s", log)
 	}
-
-	s.checkProxyInFront(t)
-}
-
-// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays.
-func (s *stack) checkProxyInFront(t *testing.T) {
-	t.Helper()
-	client := func() string {
-		var seen echoserver.Answer
-		harness.Request(t, "GET", s.URL+"/api/public/x", "", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").
-			JSON(t, &seen)
-		return fmt.Sprint(seen.Headers["X-Real-Ip"], seen.Headers["X-Forwarded-Proto"])
-	}
-	bridge := s.subnet + "0.1"
-
-	if got, want := client(), "["+bridge+"] [http]"; got != want {
-		t.Errorf("without TRUSTED_PROXIES, the upstream sees %s, want %s", got, want)
-	}
-
-	steps := s.steps("HTTPS at a proxy in front", "10.0.0.5", bridge, "0.0.0.0", "127.0.0.1")
-	s.write(".env", passAllVariables+"SHOP_URL=http://for-the-next-rolling-restart\n"+steps[0].text+"\n")
-	s.keepingGateways(func() { s.run(steps[1].text) })
-	s.waitForNginx()
-
-	if got, want := client(), "[203.0.113.7] [https]"; got != want {
-		t.Errorf("with TRUSTED_PROXIES, the upstream sees %s, want %s", got, want)
-	}
-}
-
-// useSecretFiles follows the guide, so that the admin token comes from a Compose secret.
-func (s *stack) useSecretFiles() {
-	s.t.Helper()
-
-	s.run("set -e\n" + harness.CommandBlocks(s.t, harness.Path(productionGuide), "Secrets")[0])
-	s.write("secrets/admin_token", adminToken+"\n")
-	s.write("docker-compose.override.yml", documentedFile(s.t, productionGuide, "docker-compose.override.yml"))
 }
 
 func (s *stack) checkLimitOfTen(t *testing.T) {

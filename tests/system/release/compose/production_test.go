@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -22,34 +22,35 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// productionRoutes are added to the file of the guide on selling an API.
-const productionRoutes = `
-  - {path: "/users/*", upstream: "${USERS_UPSTREAM}", issuers: []}
-  - {path: "/echo.Echo/*", upstream: "h2c://users-service:8080", auth_required: false, issuers: []}
-jwt: {secret: "${JWT_SECRET}", issuer: "api-gateway"}
+// moreRoutes are added to the routes of the guide on selling an API. The application `web` serves them all.
+const moreRoutes = `
+  - {path: "/users/*", upstream: "http://web:8080", issuers: []}
+  - {path: "/echo.Echo/*", upstream: "h2c://web:8080", auth_required: false, issuers: []}
 `
 
-// TestProductionChecklist follows docs/operate/compose-production.md on a running stack, while a customer and a user send
-// requests. It is not parallel, because no request may fail.
+// TestProductionChecklist follows docs/operate/compose-production.md from a clone to HTTPS. Then it replaces every secret,
+// while a customer and a user send requests. It is not parallel, because no request may fail.
 func TestProductionChecklist(t *testing.T) {
 	requireDocker(t)
-	harness.Require(t, "commands of the guides", "curl", "jq", "openssl")
-	o := startOperator(t)
+	harness.Require(t, "commands of the guides", "curl", "git", "openssl")
+	network := startApplication(t)
+	o := cloneForProduction(t)
 
-	o.write(".env", passAllVariables) // as after "Add your own service"
-	o.backUp()                        // it must also work without a password
-
-	o.withoutLoss("secrets", o.addSecrets)
-	o.withoutLoss("gossip key", o.rotateGossipKey)
-	o.withoutLoss("production mode", o.switchToProduction)
-	o.withoutLoss("leaked Redis password", o.replaceRedisPassword)
-	o.withoutLoss("key file", o.addKeyFile)
-	o.withoutLoss("private metrics", o.moveMetrics)
-	o.withoutLoss("other settings", o.addSettings)
-
-	// This step replaces nginx. It may fail requests, but what is served must be billed.
-	o.keepingGateways(func() { o.withTraffic(o.switchToHTTPS) })
+	o.install(network)
+	o.checkProduction()
+	o.startSelling()
 	o.checkHTTPS()
+
+	o.withoutLoss("second run", func() {
+		o.follow(o.steps(productionGuide, "Install")[0])
+		o.keepingGateways(func() { o.scale(3) })
+	})
+	o.withoutLoss("leaked gossip key", func() { o.rotateGossipKey("OLD", o.secret("cluster_key")) })
+	o.withoutLoss("leaked Redis password", o.replaceRedisPassword)
+	o.replaceTokens()
+	o.withoutLoss("key file", o.addKeyFile)
+	o.withoutLoss("other settings", o.addSettings)
+	o.addAlertmanager()
 
 	o.withoutLoss("renewal", o.renewCertificate)
 	o.withoutLoss("scaling", func() {
@@ -63,22 +64,170 @@ func TestProductionChecklist(t *testing.T) {
 	o.repairAfterPowerCut()
 	o.withoutLoss("after the repair", func() {})
 	o.checkBill()
+
+	if changes := o.shell("git status --porcelain"); changes != "" {
+		t.Errorf("git status shows:\n%s", changes)
+	}
 }
+
+// A demo that already has a customer keeps the API key and the bill, and gets HTTPS while it runs.
+func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
+	requireDocker(t)
+	harness.Require(t, "commands of the guides", "curl", "openssl")
+	o := newOperator(startSeller(t, `  - {path: "/echo", upstream: "${PUBLIC_UPSTREAM}", auth_required: false, issuers: []}`))
+	o.addCustomer()
+	o.write(".env", passAllVariables) // as after "Add your own service"
+	o.backUp()                        // it must also work without a password
+
+	refusal := o.shell("! deploy/production.sh 2>&1")
+	if !strings.Contains(refusal, "docker volume rm "+o.project+"_redis-data") {
+		t.Fatalf("want a refusal that names the volume of Redis, got:\n%s", refusal)
+	}
+
+	o.withoutLoss("gossip key", func() {
+		o.rotateGossipKey("OLD", defaultGossipKey, productionConfig, "config.yaml",
+			"openssl rand -hex 32 > secrets/cluster_key", `echo "CLUSTER_SECRET_KEY=$(openssl rand -hex 32)" >> .env`)
+	})
+
+	o.editYAML("config.yaml", func(config map[string]any) { delete(config, "admin") }) // the guide's line, reformatted
+	o.shell("deploy/production.sh")
+	o.scale(3)
+	o.waitForNginx()
+	o.checkProduction()
+
+	// The seller's routes need an upstream.
+	o.write("docker-compose.override.yml", "services: {public-service: {deploy: {replicas: 1}}}")
+	o.shell("docker compose up -d public-service")
+	testutil.Eventually(t, "the upstream has started", func() bool { return o.request("/echo").Status == http.StatusOK })
+	o.withoutLoss("production", func() {})
+
+	o.checkProxyInFront()
+
+	// This step replaces nginx. It may fail requests, but what is served must be billed.
+	o.keepingGateways(func() { o.withTraffic(o.switchToHTTPS) })
+	o.useHTTPS()
+	o.withoutLoss("repeated up", func() { o.keepingGateways(func() { o.scale(3) }) })
+	o.checkBill()
+}
+
+// startApplication starts a Compose project with the service `web`, and returns the name of its network.
+func startApplication(t *testing.T) string {
+	t.Helper()
+	application := newStack(t, "shoptest", 0)
+	application.write("docker-compose.yml", fmt.Sprintf(
+		"services: {web: {build: {context: %s, dockerfile: deploy/Dockerfile, target: echo}}}", buildContext()))
+	application.compose("up", "--build", "-d")
+	return application.project + "_default"
+}
+
+// cloneForProduction returns an operator with a Git repository, who has no secrets yet.
+func cloneForProduction(t *testing.T) *operator {
+	t.Helper()
+	o := newOperator(&seller{stack: newStack(t, "productiontest", 2)})
+	o.env = slices.DeleteFunc(o.env, func(variable string) bool {
+		return strings.HasPrefix(variable, "JWT_SECRET=") || strings.HasPrefix(variable, "ADMIN_TOKEN=")
+	})
+	for _, function := range []string{`gateway\(\) `, `redis\(\) `} {
+		o.shell(documented(t, sellGuide, function) + "\n")
+	}
+	o.shell("git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm clone")
+	return o
+}
+
+// install runs the commands of the README, with the files of the guides, and requests the application over HTTPS.
+func (o *operator) install(network string) {
+	steps := o.steps(productionGuide, "Install")
+	for _, command := range []step{steps[0], steps[2]} {
+		documented(o.t, "README.md", regexp.QuoteMeta(command.text))
+	}
+
+	o.follow(steps[0], steps[1], o.joinNetwork(network), steps[2])
+	o.waitForNginx()
+	o.checkChallenge()
+	o.installCertificate()
+	o.addCustomer()
+	o.useHTTPS()
+
+	testutil.Eventually(o.t, "the application responds", func() bool {
+		return strings.Contains(o.request("/cart").Body, `"path":"/cart"`)
+	})
+}
+
+// checkProduction checks what the script promises.
+func (o *operator) checkProduction() {
+	o.t.Helper()
+	settings := docker(o.t, append([]string{"inspect"}, o.containers("gateway")...)...)
+	for _, name := range []string{"jwt_secret", "admin_token", "cluster_key", "prometheus_token"} {
+		if strings.Contains(settings, o.secret(name)) {
+			o.t.Errorf("docker inspect shows secrets/%s", name)
+		}
+	}
+	for _, variable := range []string{`"GATEWAY_ENV=production"`, `"MIN_NODES=3"`, `"GRAFANA_PASSWORD="`} {
+		if !strings.Contains(settings, variable) {
+			o.t.Errorf("the gateways do not have %s", variable)
+		}
+	}
+
+	if examples := append(o.containers("users-service"), o.containers("public-service")...); len(examples) > 0 {
+		o.t.Errorf("the example upstreams are running: %v", examples)
+	}
+
+	o.checkRedisPassword("")
+
+	for _, path := range []string{"/metrics", "/docs", "/openapi.json"} {
+		resp := o.request(path)
+		reachedApplication := strings.Contains(resp.Body, `"path":"`+path+`"`)
+		if resp.Status != http.StatusNotFound && !reachedApplication {
+			o.t.Errorf("%s: got status %d from the gateway, want 404", path, resp.Status)
+		}
+	}
+	o.waitForScrapes()
+}
+
+// waitForScrapes waits until Prometheus has scraped the admin port of each gateway that runs now.
+func (o *operator) waitForScrapes() {
+	o.t.Helper()
+	o.prometheusURL = "" // a new container has another port
+	o.waitForOutput("docker compose exec -T prometheus wget -qO- http://127.0.0.1:9090/-/ready || true", "Ready")
+
+	now := time.Now().Unix()
+	query := fmt.Sprintf(`up{job="gateway",instance=~".*:9901"} and timestamp(up) > %d`, now)
+	testutil.Eventually(o.t, "Prometheus scrapes three admin ports", func() bool { return sum(o.query(o.t, query)) == 3 })
+}
+
+// startSelling takes the routes from the guide on selling an API.
+func (o *operator) startSelling() {
+	guide := harness.QuotasAtNoon(documentedFile(o.t, sellGuide, "gateway.yaml"))
+	_, routes, _ := strings.Cut(guide, "\nplans:") // without the settings of the node
+	routes = strings.ReplaceAll("plans:"+routes+moreRoutes, "${PUBLIC_UPSTREAM}", "http://web:8080")
+	o.follow(step{file: productionConfig, text: routes})
+
+	o.waitForMembers("have the routes", func(m harness.Member) bool { return m.Config.Loads == 2 })
+	o.logIn()
+}
+
+// logIn gives the user a JWT that is signed with the current secret.
+func (o *operator) logIn() { o.jwt = o.shell("gateway token ann --config /etc/gateway/config.yaml") }
 
 // withTraffic sends requests with an API key and with a JWT before, during and after a step.
 func (o *operator) withTraffic(step func()) harness.Results {
 	o.t.Helper()
 	customer := harness.Load{Method: http.MethodPost, URLs: []string{o.URL + "/api/orders"}, Rate: 40, Token: o.key, TLS: o.tls}
-	user := harness.Load{URLs: []string{o.URL + "/users/1"}, Rate: 20, Token: harness.Token(o.t, "ann"), TLS: o.tls}
+	user := harness.Load{URLs: []string{o.URL + "/users/1"}, Rate: 20, Token: o.jwt, TLS: o.tls}
 
-	var calls harness.Results
-	logins := during(o.t, user, func() {
+	var calls, logins harness.Results
+	withCustomer := func() {
 		calls = during(o.t, customer, func() {
 			harness.Sleep(o.t.Context(), time.Second)
 			step()
 			harness.Sleep(o.t.Context(), 2*time.Second) // until nginx has looked up the gateways
 		})
-	})
+	}
+	if o.jwt == "" {
+		withCustomer()
+	} else {
+		logins = during(o.t, user, withCustomer)
+	}
 
 	o.served += calls.Count(http.StatusOK)
 	return slices.Concat(calls, logins)
@@ -96,42 +245,43 @@ func (o *operator) withoutLoss(name string, step func()) {
 	o.t.Logf("%s: %d requests in %.0f s", name, len(results), results.Duration().Seconds())
 }
 
-func (o *operator) addSecrets() {
-	steps := o.steps("Secrets")
-	o.follow(steps[:2]...)
-	o.shell("echo " + harness.Secret + " > secrets/jwt_secret") // the user's tokens must stay valid
-	o.follow(steps[2:]...)
-
-	settings := docker(o.t, append([]string{"inspect"}, o.containers("gateway")...)...)
-	for _, secret := range []string{harness.Secret, adminToken, o.adminToken(), defaultGossipKey} {
-		if strings.Contains(settings, secret) {
-			o.t.Errorf("docker inspect shows %s", secret)
-		}
-	}
-}
-
-func (o *operator) rotateGossipKey() {
-	steps := o.steps("Rotate the gossip key", "OLD", defaultGossipKey)
+// rotateGossipKey follows the guide. changes are pairs of old and new text.
+func (o *operator) rotateGossipKey(changes ...string) {
+	steps := o.steps(leakGuide, "Rotate the gossip key", changes...)
 	o.follow(steps[:3]...)
 	o.waitForOutput(steps[3].text+" || true", `\A(.*gossip keys replaced.*\n?){3}\z`)
 
-	o.editYAML("config.yaml", func(config map[string]any) { delete(config, "cluster") })
+	o.editYAML(steps[0].file, func(config map[string]any) { delete(config, "cluster") })
 	o.waitForOutput(steps[3].text, `\A(.*gossip keys replaced.*\n?){6}\z`)
 }
 
-func (o *operator) switchToProduction() {
-	o.follow(o.steps("Production mode and the Redis password")...)
+// replaceTokens replaces the JWT secret and both admin tokens. Only the customer's requests must pass meanwhile.
+func (o *operator) replaceTokens() {
+	leakedJWT := o.jwt
+	leakedTokens := []string{o.secret("admin_token"), o.secret("prometheus_token")}
 
-	o.checkRedisPassword("")
-	if got := docker(o.t, "inspect", o.containers("gateway")[0]); !strings.Contains(got, "GATEWAY_ENV=production") {
-		o.t.Error("the gateways are not in production mode")
+	o.jwt = ""
+	o.withoutLoss("leaked tokens", func() {
+		o.follow(o.steps(leakGuide, "Replace the JWT secret or an admin token")...)
+	})
+	o.logIn()
+
+	if got := o.request("/users/1", "Authorization", "Bearer "+leakedJWT).Status; got != http.StatusUnauthorized {
+		o.t.Errorf("a JWT with the leaked secret gets status %d, want 401", got)
 	}
+	for _, token := range leakedTokens {
+		resp := harness.Request(o.t, "GET", o.adminURL+"/whoami", "", "Authorization", "Bearer "+token)
+		if resp.Status != http.StatusUnauthorized {
+			o.t.Errorf("a leaked admin token gets status %d, want 401", resp.Status)
+		}
+	}
+	o.waitForMembers("accept the new admin token", func(harness.Member) bool { return true })
+	o.waitForScrapes()
 }
 
-// replaceRedisPassword does what docs/operate/leaked-secrets.md says.
 func (o *operator) replaceRedisPassword() {
 	leaked := o.redisPassword()
-	o.replace(".env", leaked, "n3w-"+leaked)
+	o.replace(".env", "REDIS_PASSWORD="+leaked+"\n", "")
 
 	// The new gateways must use Redis while it still has the old password.
 	o.shell("redis --pass " + leaked + " acl log reset")
@@ -139,7 +289,7 @@ func (o *operator) replaceRedisPassword() {
 	refusals := make(chan string)
 	redis := o.containers("redis")[0]
 	go func() { refusals <- watchRefusedLogins(ctx, redis) }()
-	o.shell("deploy/rolling.sh")
+	o.follow(o.steps(leakGuide, "Replace the Redis password")...)
 	stop()
 
 	if got := <-refusals; got != "" {
@@ -161,8 +311,17 @@ func (o *operator) checkRedisPassword(old string) {
 
 func (o *operator) addKeyFile() {
 	certFile, keyFile := testutil.WriteCertificate(o.t, o.t.TempDir(), "login")
-	o.shell("openssl x509 -pubkey -noout -in " + certFile + " > issuer.pem")
-	o.follow(o.steps("Key files")...)
+	publicKey := filepath.Join(o.files, "issuer.pem")
+	o.shell("openssl x509 -pubkey -noout -in " + certFile + " > " + publicKey)
+	o.follow(o.steps(productionGuide, "Key files", "issuer.pem", publicKey)...)
+	o.follow(step{file: productionConfig, text: `
+jwt:
+  - {name: own, secret: "${JWT_SECRET}", issuer: "api-gateway", user_prefix: ""}
+  - name: login
+    ` + documented(o.t, productionGuide, "public_key_file: ") + `
+    issuer: "https://login.example.com"
+    audience: "https://api.example.com"
+    user_prefix: "login:"`})
 
 	block, _ := pem.Decode(testutil.Must(os.ReadFile(keyFile)))
 	claims := jwt.MapClaims{
@@ -179,50 +338,96 @@ func (o *operator) addKeyFile() {
 	})
 }
 
-func (o *operator) moveMetrics() {
-	hash := o.follow(o.steps("Private metrics")[0])
-	o.follow(o.steps("Private metrics", "HASH", hash)[1:]...)
+func (o *operator) addAlertmanager() {
+	o.follow(o.steps(productionGuide, "Alerts", "10.0.0.9", "127.0.0.1")...)
 
-	for _, path := range []string{"/metrics", "/docs", "/openapi.json"} {
-		if got := o.request(path).Status; got != http.StatusNotFound {
-			o.t.Errorf("%s: got status %d, want 404", path, got)
-		}
-	}
-
-	o.prometheusURL = "" // the new container has another port
-	o.waitForOutput("docker compose exec -T prometheus wget -qO- http://127.0.0.1:9090/-/ready || true", "Ready")
-	testutil.Eventually(o.t, "Prometheus scrapes three admin ports", func() bool {
-		return sum(o.query(o.t, `up{job="gateway",instance=~".*:9901"}`)) == 3
+	testutil.Eventually(o.t, "Prometheus knows the Alertmanager", func() bool {
+		var data struct{ ActiveAlertmanagers []struct{ URL string } }
+		o.getPrometheus(o.t, "/api/v1/alertmanagers", &data)
+		return len(data.ActiveAlertmanagers) == 1 && strings.Contains(data.ActiveAlertmanagers[0].URL, "127.0.0.1:9093")
 	})
 }
 
 func (o *operator) addSettings() {
-	o.follow(o.steps("Limits, CORS and timeouts")...)
+	o.follow(step{file: productionConfig, text: `cors: {allow_origins: ["https://app.example.com"]}`})
 
 	testutil.Eventually(o.t, "the origin is allowed", func() bool {
 		return o.request("/users/1", "Origin", "https://app.example.com").Header.Get("Access-Control-Allow-Origin") != ""
 	})
 }
 
-// switchToHTTPS publishes a free port on the loopback address instead of port 443 on all.
-func (o *operator) switchToHTTPS() {
-	o.httpsPort = strconv.Itoa(testutil.Ports(o.t, 1)[0])
-	o.newCertificate()
-	o.follow(o.steps("HTTPS", "0.0.0.0", "127.0.0.1", ":443:", ":"+o.httpsPort+":", ": 443}", ": "+o.httpsPort+"}")...)
+// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays.
+func (o *operator) checkProxyInFront() {
+	o.t.Helper()
+	client := func() string {
+		var seen echoserver.Answer
+		o.request("/echo", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").JSON(o.t, &seen)
+		return fmt.Sprint(seen.Headers["X-Real-Ip"], seen.Headers["X-Forwarded-Proto"])
+	}
 
+	if got, want := client(), "["+o.subnet+"0.1] [http]"; got != want {
+		o.t.Errorf("without --proxy, the upstream sees %s, want %s", got, want)
+	}
+
+	// A change that waits for the next rolling restart must not make this step replace the gateways.
+	const pending = "SHOP_URL=http://shop:8080\n"
+	o.write(".env", o.read(".env")+pending)
+	o.keepingGateways(func() {
+		o.follow(o.steps(productionGuide, "HTTPS at a proxy in front", "10.0.0.5", "localhost")...)
+	})
+	o.replace(".env", pending, "")
 	o.waitForNginx()
+
+	if got, want := client(), "[203.0.113.7] [https]"; got != want {
+		o.t.Errorf("with --proxy, the upstream sees %s, want %s", got, want)
+	}
+}
+
+// switchToHTTPS adds HTTPS to a stack that is running.
+func (o *operator) switchToHTTPS() {
+	o.installCertificate()
+	o.follow(o.steps(productionGuide, "HTTPS at a proxy in front", "--proxy 10.0.0.5", "--https")...)
+	o.waitForNginx()
+}
+
+func (o *operator) installCertificate() {
+	o.newCertificate()
+	o.follow(o.steps(productionGuide, "Your own certificate",
+		"fullchain.pem", filepath.Join(o.files, "fullchain.pem"), "privkey.pem", filepath.Join(o.files, "privkey.pem"))...)
+}
+
+// useHTTPS lets all requests use HTTPS from now on.
+func (o *operator) useHTTPS() {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(testutil.Must(os.ReadFile(o.caFile)))
+	o.tls = &tls.Config{RootCAs: roots, ServerName: "localhost"}
+	o.URL = "https://" + o.address(o.containers("nginx")[0])
+}
+
+// checkChallenge does what certbot does, before there is a certificate.
+func (o *operator) checkChallenge() {
+	o.t.Helper()
+	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; printf proof > deploy/nginx/.well-known/acme-challenge/a")
+
+	if got := o.request("/.well-known/acme-challenge/a").Body; got != "proof" {
+		o.t.Errorf("got %q for a challenge, want its file", got)
+	}
+	if got := o.request("/.well-known/acme-challenge/../../default.conf").Status; got != http.StatusPermanentRedirect {
+		o.t.Errorf("got status %d for a file beside the challenges, want 308", got)
+	}
 }
 
 // newCertificate writes the two files that an operator supplies. Clients trust all certificates so far.
 func (o *operator) newCertificate() (name string) {
 	o.certificates++
 	name = fmt.Sprintf("certificate-%d", o.certificates)
-	o.shell(fmt.Sprintf(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=%s \
-		-addext subjectAltName=DNS:localhost -out fullchain.pem -keyout privkey.pem -CA %s -CAkey %s`, name, o.caFile, o.caKeyFile))
+	o.shell(fmt.Sprintf(`cd %q && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=%s \
+		-addext subjectAltName=DNS:localhost -out fullchain.pem -keyout privkey.pem -CA %s -CAkey %s`,
+		o.files, name, o.caFile, o.caKeyFile))
 	return name
 }
 
-// checkHTTPS checks both ports, and lets the traffic use HTTPS from now on.
+// checkHTTPS checks the redirects, the protocols and the ciphers.
 func (o *operator) checkHTTPS() {
 	t := o.t
 	nginx := o.address(o.containers("nginx")[0])
@@ -235,22 +440,8 @@ func (o *operator) checkHTTPS() {
 		}
 	}
 
-	// This is what certbot does.
-	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; printf proof > deploy/nginx/.well-known/acme-challenge/a")
-	if got := o.request("/.well-known/acme-challenge/a").Body; got != "proof" {
-		t.Errorf("got %q for a challenge, want its file", got)
-	}
-	if got := o.request("/.well-known/acme-challenge/../../default.conf").Status; got != http.StatusPermanentRedirect {
-		t.Errorf("got status %d for a file beside the challenges, want 308", got)
-	}
-
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(testutil.Must(os.ReadFile(o.caFile)))
-	o.tls = &tls.Config{RootCAs: roots, ServerName: "localhost"}
-	o.URL = "https://" + nginx
-
 	var seen echoserver.Answer
-	o.request("/users/1", "Authorization", "Bearer "+harness.Token(t, "ann")).JSON(t, &seen)
+	o.request("/users/1", "Authorization", "Bearer "+o.jwt).JSON(t, &seen)
 	if got := seen.Headers["X-Forwarded-Proto"]; !slices.Equal(got, []string{"https"}) {
 		t.Errorf("the upstream sees the scheme %v, want https", got)
 	}
@@ -283,15 +474,15 @@ func (o *operator) checkCipher(suite uint16, want bool) {
 
 // renewCertificate runs the script as certbot's hook, after a mistake that must change nothing.
 func (o *operator) renewCertificate() {
-	o.shell("cp privkey.pem old.pem")
+	o.shell(fmt.Sprintf("cd %q && cp privkey.pem old.pem", o.files))
 	name := o.newCertificate()
 	before := o.read("secrets/tls/site.pem")
-	o.shell("! deploy/certificate.sh fullchain.pem old.pem || exit 1")
+	o.shell(fmt.Sprintf("! deploy/certificate.sh %[1]q/fullchain.pem %[1]q/old.pem || exit 1", o.files))
 	if o.read("secrets/tls/site.pem") != before {
 		o.t.Error("the script has installed a certificate without its key")
 	}
 
-	o.shell(fmt.Sprintf("cd / && RENEWED_LINEAGE=%q %q", o.dir, filepath.Join(o.dir, "deploy/certificate.sh")))
+	o.shell(fmt.Sprintf("cd / && RENEWED_LINEAGE=%q %q", o.files, filepath.Join(o.dir, "deploy/certificate.sh")))
 	testutil.Eventually(o.t, "nginx has the new certificate", func() bool { return o.servedCertificate() == name })
 }
 
@@ -303,7 +494,7 @@ func (o *operator) servedCertificate() string {
 
 func (o *operator) backUp() {
 	o.shell("rm -f backup.rdb")
-	o.follow(o.steps("Back up")...)
+	o.follow(o.steps(productionGuide, "Back up")...)
 
 	if backup := o.read("backup.rdb"); !strings.HasPrefix(backup, "REDIS") {
 		o.t.Errorf("the backup begins with %.20q, want a snapshot", backup)
@@ -329,7 +520,7 @@ func (o *operator) repairAfterPowerCut() {
 	docker(o.t, append([]string{"start"}, strings.Fields(o.shell("docker compose ps -aq redis gateway"))...)...)
 	o.waitForOutput("docker compose logs redis", "Bad file format reading the append only file")
 
-	commands := harness.CommandBlocks(o.t, harness.Path("docs/operate/compose.md"), "Repair a damaged append-only file")[0]
+	commands := harness.CommandBlocks(o.t, harness.Path(composeGuide), "Repair a damaged append-only file")[0]
 	if o.shell("docker compose run --rm -T --entrypoint sh redis -c 'command -v redis-check-aof || true'") == "" {
 		// The program is only another name of the server, which not every image has.
 		commands = strings.Replace(commands, "--entrypoint redis-check-aof redis", `--entrypoint sh redis -c `+

@@ -132,7 +132,7 @@ func isReady(url string) bool {
 // umask is.
 func (s *stack) copyFiles() {
 	s.t.Helper()
-	cmd := exec.Command("sh", "-c", `cp -R Makefile docker-compose.yml config.yaml deploy "$0" && chmod -R a+rX "$0"`, s.dir)
+	cmd := exec.Command("sh", "-c", `cp -R .gitignore Makefile docker-compose.yml config.yaml deploy "$0" && chmod -R a+rX "$0"`, s.dir)
 	cmd.Dir = harness.Path(".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("cannot copy the files of the deployment: %v\n%s", err, out)

@@ -23,9 +23,12 @@ type recovery struct {
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	t.Parallel()
 	requireGuide(t)
+	page := harness.Path("docs/operate/leaked-secrets.md")
+	blocks := harness.CommandBlocks(t, page, "")
+	forCompose := harness.CommandBlocks(t, page, "With Docker Compose") // the last section; the tests of Compose run it
 	r := &recovery{
 		deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"),
-		blocks:     harness.CommandBlocks(t, harness.Path("docs/operate/leaked-secrets.md"), ""),
+		blocks:     blocks[:len(blocks)-len(forCompose)],
 	}
 	first := r.machines[0]
 
