@@ -108,6 +108,8 @@ func (b *Budget) culprit(refused string) string {
 		return NoUpstream
 	case own.units > 0 && time.Since(own.since) >= minCulpritAge:
 		return refused
+	case largest == b.limit.OnlyUpstream:
+		return NoUpstream // it has no share to use up
 	}
 	return largest
 }
@@ -134,8 +136,10 @@ func (b *Budget) addToUpstream(upstream string, n int) {
 	case held.units == 0:
 		held.since = time.Now()
 	case n > 0:
-		newPart := float64(n) / float64(held.units+n)
-		held.since = held.since.Add(time.Duration(newPart * float64(time.Since(held.since))))
+		// The cap keeps one old stream from outweighing a burst of quick requests.
+		age := min(time.Since(held.since), 2*minCulpritAge)
+		oldPart := float64(held.units) / float64(held.units+n)
+		held.since = time.Now().Add(-time.Duration(oldPart * float64(age)))
 	}
 	held.units += n
 

@@ -154,6 +154,42 @@ func TestCulpritOfARefusal(t *testing.T) {
 	}
 }
 
+func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := New("test", Limit{Total: 800}, nil)
+		if err := b.AcquireFor(netip.Addr{}, "blog", 1); err != nil {
+			t.Fatal(err)
+		}
+		fill(b, "shop")
+		time.Sleep(time.Hour)
+
+		fill(b, "blog")
+
+		const want = "upstream shop has used up its share of the node"
+		if err := b.AcquireFor(netip.Addr{}, "blog", 1); err == nil || err.Error() != want {
+			t.Errorf("got the error %v, want %s", err, want)
+		}
+	})
+}
+
+func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
+		if err := b.AcquireFor(netip.Addr{}, "shop", 780); err != nil {
+			t.Fatal(err)
+		}
+
+		fill(b, "login")
+
+		const want = "the node is nearly full"
+		if err := b.AcquireFor(netip.Addr{}, "login", 1); err == nil || err.Error() != want {
+			t.Errorf("got the error %v, want %s", err, want)
+		}
+	})
+}
+
 // After a reload, more can be in use than the new limit allows.
 func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
 	t.Parallel()
