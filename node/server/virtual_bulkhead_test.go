@@ -409,6 +409,33 @@ func TestOnlyFreshAnswersAreUsedWhileTheAuthServiceHasNoRoom(t *testing.T) {
 	})
 }
 
+func TestStaleAnswerIsUsedWhileAFailedAuthServiceHasNoRoom(t *testing.T) {
+	var isHanging atomic.Bool
+	upstreams := func(_ http.ResponseWriter, r *http.Request) {
+		if isHanging.Load() && r.URL.Path == "/check" {
+			<-r.Context().Done()
+		}
+	}
+	inBubble(t, upstreams, func(b *bubble) {
+		clients := b.startCrowd(smallNode + shopRoute +
+			`forward_auth: {url: "http://192.0.2.9/check", timeout_ms: 5000, ttl_s: 10, stale_if_error_s: 600}`)
+		ann := []string{"Cookie", "session=ann"}
+		clients.get("/shop/cart", ann...)
+
+		// The revalidation of Ann's answer times out, and then others fill the service's share.
+		isHanging.Store(true)
+		time.Sleep(20 * time.Second)
+		clients.get("/shop/cart", ann...)
+		clients.expectAdmitted("/shop/item", 70, 56)
+
+		for range 2 {
+			if got := clients.get("/shop/cart", ann...); got != http.StatusOK {
+				b.Errorf("got status %d, want 200", got)
+			}
+		}
+	})
+}
+
 // Behind a limit with wait_ms, requests wait in a queue, and all queues together may take half of the node.
 func TestBusyUpstreamLeavesRoomInTheQueue(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {

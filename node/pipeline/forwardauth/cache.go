@@ -181,6 +181,15 @@ func (c *cache) put(k key, answer Answer, now time.Time) {
 	c.store.replace(c.service, k, &entry{answer: answer, storedAt: now})
 }
 
+// hasFailed reports whether the service failed when it was last asked to revalidate an answer.
+func (c *cache) hasFailed(k key) bool {
+	c.store.mu.Lock()
+	defer c.store.mu.Unlock()
+
+	cached := c.store.entries.Use(k[:])
+	return cached != nil && cached.failed
+}
+
 // giveUp ends a revalidation that has produced no answer, so that another request can try. failed is true if the
 // service has failed, and false if the request has stopped for another reason. It reports whether the old answer is
 // still within stale_if_error_s.

@@ -94,7 +94,7 @@ type Question struct {
 	// Remove lists the headers that the service must not receive from the client.
 	Remove []string
 	// OnStart is called before the service is asked. It can add a request ID and a trace. If it returns an error, the
-	// service is not asked. That is no failure of the service, so no stale answer may let a revoked user pass.
+	// service is not asked. That alone is no failure of the service, or a stale answer could let a revoked user pass.
 	OnStart func(*proxy.Exchange) error
 }
 
@@ -138,8 +138,9 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 		return answer, nil
 	}
 
-	// Fall back to the stale answer, if stale_if_error_s allows it.
-	hasServiceFailed := errors.Is(err, ErrUnavailable)
+	// Fall back to the stale answer, if stale_if_error_s allows it. If OnStart has refused the call, the previous call
+	// for this answer says whether the service is down.
+	hasServiceFailed := errors.Is(err, ErrUnavailable) || (ctx.Err() == nil && s.answers.hasFailed(key))
 	isStillValid := s.answers.giveUp(key, s.now(), hasServiceFailed)
 	if use == revalidateAnswer && hasServiceFailed && isStillValid {
 		return cached, nil
