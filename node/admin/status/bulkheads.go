@@ -16,10 +16,22 @@ import (
 // maxBulkheadAge is how long a bulkhead counts as full after it has caused a refusal.
 const maxBulkheadAge = 10 * time.Second
 
+// showsFullBulkhead reports whether a refusal is recent, and has a culprit.
+func showsFullBulkhead(r refusal.Refusal, now time.Time) bool {
+	return r.Culprit != "" && now.Sub(r.At) <= maxBulkheadAge
+}
+
+// isRefusedByBulkhead reports whether one of the [bulkheadProblems] has caused a refusal on a route.
+func isRefusedByBulkhead(view *View, route string) bool {
+	return slices.ContainsFunc(view.Refusals, func(r refusal.Refusal) bool {
+		return r.Route == route && showsFullBulkhead(r, view.Now)
+	})
+}
+
 // fullBulkheads returns the culprits of the recent refusals, sorted.
 func fullBulkheads(refusals []refusal.Refusal, now time.Time) (upstreams []string) {
 	for _, r := range refusals {
-		if r.Culprit != "" && now.Sub(r.At) <= maxBulkheadAge {
+		if showsFullBulkhead(r, now) {
 			upstreams = append(upstreams, r.Culprit)
 		}
 	}

@@ -31,10 +31,7 @@ routes:
 	for range 7 {
 		defer nodetest.HoldRequest(t, n, shop, "/shop")()
 	}
-	const refused = 5 // enough for the route to count as failing, which is only a symptom
-	for range refused {
-		n.Get("/shop").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
-	}
+	n.Get("/shop").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
 	if got := n.Get("/blog").Status; got != http.StatusOK {
 		t.Errorf("the blog has status %d, want 200", got)
 	}
@@ -55,14 +52,14 @@ routes:
 		t.Errorf("got the problems %q, want only %q", problems, want)
 	}
 
-	if got := n.Metrics().Sum("gateway_inflight_rejected_total"); got != refused {
-		t.Errorf("the metric has %g rejected requests, want %d", got, refused)
+	if got := n.Metrics().Sum("gateway_inflight_rejected_total"); got != 1 {
+		t.Errorf("the metric has %g rejected requests, want 1", got)
 	}
 
 	// The problem ends with the rejections.
 	clock.Advance(11 * time.Second)
 	nodetest.WaitForLog(t, n, shopName, "upstream no longer causes refusals")
-	if problems, _ := statusOf(t, n); strings.Contains(problems, want) {
+	if problems, _ := statusOf(t, n); problems != "" {
 		t.Errorf("after 11 s without a rejection, got the problems %q", problems)
 	}
 }

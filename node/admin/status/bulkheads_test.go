@@ -1,0 +1,36 @@
+package status
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+)
+
+// All three routes fail. The shop hangs and has crowded out the blog. The cart has the shop's upstream, but no refusal.
+func TestFullBulkheadHidesOnlyTheRoutesThatItRefuses(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	view := &View{
+		Now: now,
+		Routes: []Route{
+			{Route: "shop", Upstreams: []string{"shop:80"}, Failing: "5xx"},
+			{Route: "blog", Upstreams: []string{"blog:80"}, Failing: "5xx"},
+			{Route: "cart", Upstreams: []string{"shop:80"}, Failing: "5xx"},
+		},
+		Refusals: []refusal.Refusal{
+			{Kind: refusal.Kind{Route: "shop"}, At: now, Culprit: "shop:80"},
+			{Kind: refusal.Kind{Route: "blog"}, At: now, Culprit: "shop:80"},
+		},
+	}
+
+	var subjects []string
+	for _, problem := range findProblems(view, 0) {
+		subjects = append(subjects, problem.Subject)
+	}
+
+	if want := []string{"shop:80", "cart"}; !slices.Equal(subjects, want) {
+		t.Errorf("got problems for %q, want %q", subjects, want)
+	}
+}
