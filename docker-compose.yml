@@ -44,7 +44,7 @@ services:
       - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
-    mem_limit: 12g  # a ceiling for 12,288 stalled transfers: up to 3 GiB in nginx, and the rest in socket buffers
+    mem_limit: 12g  # a ceiling for 12,288 stalled downloads: up to 3 GiB in nginx, and the rest in socket buffers
     sysctls: *socket-buffers
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"

@@ -49,7 +49,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
 		}
 
-		// There is only one nginx, so no number of addresses must kill it.
+		// There is only one nginx, so it must also survive stalled downloads from any number of addresses.
 		needed = program + requestsInNginx*perDownload
 		if limit := s.memoryLimit(service); service == "nginx" && needed > limit {
 			t.Errorf("nginx: downloads can fill %d MiB, want at most the limit, %d MiB", needed/mib, limit/mib)
