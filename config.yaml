@@ -1,8 +1,8 @@
 # A configuration to start from. docs/reference/configuration.md lists all keys. The gateway reloads this file when it
-# changes, and keeps the old configuration if the new one is invalid. To validate it: gateway check config.yaml
+# changes, and keeps the old configuration if the new one is invalid. To validate it: gateway check FILE
 # ${NAME:-default} reads an environment variable. The defaults suit a single machine; Docker Compose sets its own values,
 # and passes yours on if .env has the line GATEWAY_ENV_FILE=.env.
-# After deploy/production.sh, Docker Compose reads config.production.yaml, and no longer config.yaml.
+# deploy/production.sh copies config.yaml to config.production.yaml, and Docker Compose then reads only that copy.
 
 routes:
   - path: "/api/users/*"                                 # /api/users and everything below

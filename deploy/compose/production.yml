@@ -21,6 +21,7 @@ services:
       CLUSTER_SECRET_KEY: ""
       CLUSTER_SECRET_KEY_FILE: /run/secrets/cluster_key
       PROMETHEUS_TOKEN_HASH: ${PROMETHEUS_TOKEN_HASH:?run deploy/production.sh}
+      REDIS_PASSWORD: ${REDIS_PASSWORD:?run deploy/production.sh}
       # These are not for the gateways. If env_file passed them on, a change would make `up` replace all at once.
       COMPOSE_FILE: ""
       GRAFANA_PASSWORD: ""

@@ -19,16 +19,20 @@ import (
 
 const (
 	productionFiles = "docker-compose.yml:deploy/compose/production.yml:docker-compose.override.yml"
-	httpsFiles      = "docker-compose.yml:deploy/compose/production.yml:deploy/compose/https.yml:docker-compose.override.yml"
+	httpsFiles      = "docker-compose.yml:deploy/compose/production.yml:deploy/compose/https.yml:" +
+		"docker-compose.override.yml"
 )
 
-var secretFiles = []string{"secrets/jwt_secret", "secrets/admin_token", "secrets/cluster_key", "secrets/prometheus_token"}
+var secretFiles = []string{
+	"secrets/jwt_secret", "secrets/admin_token", "secrets/cluster_key", "secrets/prometheus_token",
+}
 
 func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 	t.Parallel()
 	c := newClone(t)
 
-	output := c.mustRun("deploy/production.sh")
+	// The README exports JWT_SECRET for its example.
+	output := c.mustRun("echo GRAFANA_PASSWORD=admin > .env && JWT_SECRET=example deploy/production.sh")
 
 	secrets := []string{c.setting("REDIS_PASSWORD"), c.setting("GRAFANA_PASSWORD")}
 	for _, name := range secretFiles {
@@ -41,7 +45,12 @@ func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 	}
 
 	wantHash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(c.read("secrets/prometheus_token"))))
-	c.checkSettings(map[string]string{"GATEWAY_ENV": "production", "MIN_NODES": "3", "PROMETHEUS_TOKEN_HASH": wantHash})
+	c.checkSettings(map[string]string{
+		"GATEWAY_ENV":           "production",
+		"MIN_NODES":             "3",
+		"PROMETHEUS_TOKEN_HASH": wantHash,
+		"COMPOSE_PROJECT_NAME":  "shop",
+	})
 	if !strings.Contains(output, "secrets/admin_token") {
 		t.Errorf("the output does not say where the admin token is:\n%s", output)
 	}
@@ -51,7 +60,8 @@ func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 func TestProductionScriptSetsPermissions(t *testing.T) {
 	t.Parallel()
 	c := newClone(t)
-	c.mustRun("mkdir -m 755 secrets && install -m 644 /dev/null .env && umask 077 && echo restored > secrets/cluster_key")
+	c.mustRun("mkdir -m 755 secrets && install -m 644 /dev/null .env")
+	c.mustRun("umask 077 && echo restored > secrets/cluster_key")
 
 	c.mustRun("deploy/production.sh")
 
@@ -107,9 +117,19 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "10.213.0.1"},
 		},
 		{
-			name:     "127.0.0.1 is this machine too",
-			commands: "deploy/production.sh --proxy 127.0.0.1",
+			name:     "a proxy that moves to this machine closes the ports",
+			commands: "deploy/production.sh --proxy 10.0.0.5 && deploy/production.sh --proxy localhost",
 			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
+		},
+		{
+			name:     "a proxy replaces HTTPS at nginx",
+			commands: "deploy/production.sh --https && deploy/production.sh --proxy 10.0.0.5",
+			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_PORT": ""},
+		},
+		{
+			name:     "HTTPS at nginx replaces a proxy",
+			commands: "deploy/production.sh --proxy localhost && deploy/production.sh --https",
+			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "TRUSTED_PROXIES": ""},
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -130,7 +150,7 @@ func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	c.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
 	before := c.files()
 
-	c.mustRun("VOLUMES=shop_redis-data deploy/production.sh --https")
+	c.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https")
 
 	if after := c.files(); !maps.Equal(after, before) {
 		t.Errorf("the files were\n%q\nand are\n%q", before, after)
@@ -140,10 +160,8 @@ func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 func TestProductionScriptKeepsWhatTheOperatorHas(t *testing.T) {
 	t.Parallel()
 	const env = `# my settings
-JWT_SECRET="my+jwt/secret=" # in quotes
-export CLUSTER_SECRET_KEY='my-gossip-key'
 REDIS_PASSWORD='any $text'
-MIN_NODES=5
+export MIN_NODES="5" # in quotes
 GATEWAY_BIND=192.0.2.1
 GATEWAY_PORT=8000
 `
@@ -151,15 +169,14 @@ GATEWAY_PORT=8000
 	c := newClone(t)
 	c.write(".env", env)
 	c.write("config.yaml", `admin: {token: "${ADMIN_TOKEN}"}`+"\n"+routes) // as in the guides
-	c.write("docker-compose.override.yaml", "services: {web: {image: shop}}")
+	c.write("compose.override.yaml", "services: {web: {image: shop}}")
+	c.write("secrets/cluster_key", "my-gossip-key")
 
-	output := c.mustRun("VOLUMES='shop_redis-data shop_grafana-data' ADMIN_TOKEN=my-token deploy/production.sh --https")
+	output := c.mustRun("VOLUMES='shop_redis-data shop_grafana-data' deploy/production.sh --https")
 
 	for name, want := range map[string]string{
-		"secrets/jwt_secret":           "my+jwt/secret=",
-		"secrets/cluster_key":          "my-gossip-key",
-		"secrets/admin_token":          "my-token",
-		"docker-compose.override.yaml": "services: {web: {image: shop}}",
+		"secrets/cluster_key":   "my-gossip-key",
+		"compose.override.yaml": "services: {web: {image: shop}}",
 	} {
 		if got := c.read(name); got != want {
 			t.Errorf("%s has %q, want %q", name, got, want)
@@ -168,11 +185,13 @@ GATEWAY_PORT=8000
 	if got := c.read(".env"); !strings.HasPrefix(got, env) {
 		t.Errorf(".env has lost a line:\n%s", got)
 	}
-	c.checkSettings(map[string]string{"COMPOSE_FILE": strings.Replace(httpsFiles, "override.yml", "override.yaml", 1)})
+	c.checkSettings(map[string]string{
+		"COMPOSE_FILE": strings.Replace(httpsFiles, "docker-compose.override.yml", "compose.override.yaml", 1),
+	})
 	if got := c.read("config.production.yaml"); !strings.HasPrefix(got, routes) {
 		t.Errorf("config.production.yaml does not begin with the routes:\n%s", got)
 	}
-	for _, want := range []string{"ignore JWT_SECRET in .env", "Grafana has run before"} {
+	for _, want := range []string{"--scale gateway=5", "Grafana has run before"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("the output lacks %q:\n%s", want, output)
 		}
@@ -189,38 +208,53 @@ func TestProductionScriptKeepsOwnComposeFilesLast(t *testing.T) {
 	c.checkSettings(map[string]string{"COMPOSE_FILE": "docker-compose.yml:deploy/compose/production.yml:mine.yml"})
 }
 
-func TestProductionScriptReplacesPublicSecrets(t *testing.T) {
+func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 	t.Parallel()
-	c := newClone(t)
-	c.write(".env", `JWT_SECRET=change-me-in-production
-ADMIN_TOKEN=open-the-cluster-page
-CLUSTER_SECRET_KEY=development-only-gossip-key
-GATEWAY_ENV=development
-`)
+	for _, test := range []struct{ name, given, command, want, dontWant string }{
+		{
+			name:     "without HTTPS",
+			command:  "deploy/production.sh",
+			want:     "There is no HTTPS yet",
+			dontWant: "/metrics is public",
+		},
+		{
+			name:     "without a certificate",
+			command:  "deploy/production.sh --https",
+			want:     "sudo certbot certonly",
+			dontWant: "There is no HTTPS yet",
+		},
+		{
+			name:     "a stack that runs must not replace all gateways at once",
+			given:    "deploy/production.sh",
+			command:  "RUNNING=shop deploy/production.sh --proxy localhost",
+			want:     "docker compose up -d --no-deps nginx",
+			dontWant: "--scale",
+		},
+		{
+			name:     "a file from a guide has replaced the configuration",
+			given:    "deploy/production.sh && echo '# metrics: admin' > config.production.yaml",
+			command:  "deploy/production.sh",
+			want:     "/metrics is public",
+			dontWant: "Grafana has run before",
+		},
+		{
+			name:     "the environment opens the ports",
+			command:  "GATEWAY_BIND=0.0.0.0 deploy/production.sh",
+			want:     "will listen on 0.0.0.0",
+			dontWant: "127.0.0.1",
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			c := newClone(t)
+			c.mustRun(test.given)
 
-	c.mustRun("VOLUMES=another_redis-data deploy/production.sh")
+			output := c.mustRun(test.command)
 
-	for _, name := range secretFiles {
-		if got := c.read(name); len(got) != 64 {
-			t.Errorf("%s has %q, want a new secret", name, got)
-		}
-	}
-	c.checkSettings(map[string]string{"GATEWAY_ENV": "production"})
-}
-
-// A file from a guide may have replaced the operator's configuration.
-func TestProductionScriptReportsPublicMetrics(t *testing.T) {
-	t.Parallel()
-	const warning = "/metrics is public"
-	c := newClone(t)
-	if output := c.mustRun("deploy/production.sh"); strings.Contains(output, warning) {
-		t.Errorf("got a warning for the script's own file:\n%s", output)
-	}
-
-	output := c.mustRun("cp config.yaml config.production.yaml && deploy/production.sh")
-
-	if !strings.Contains(output, warning) {
-		t.Errorf("the output lacks %q:\n%s", warning, output)
+			if !strings.Contains(output, test.want) || strings.Contains(output, test.dontWant) {
+				t.Errorf("want %q and not %q in the output:\n%s", test.want, test.dontWant, output)
+			}
+		})
 	}
 }
 
@@ -240,12 +274,27 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		{
 			name:    "a bad address",
 			command: "deploy/production.sh --proxy 10.0.0.5,10.0.0.256",
-			want:    "got 10.0.0.5,10.0.0.256",
+			want:    "got '10.0.0.5,10.0.0.256'",
 		},
 		{
 			name:    "a bad IPv6 address",
 			command: "deploy/production.sh --proxy 2001:db8:1",
-			want:    "got 2001:db8:1",
+			want:    "got '2001:db8:1'",
+		},
+		{
+			name:    "addresses in several lines",
+			command: "deploy/production.sh --proxy '10.0.0.5\n10.0.0.6'",
+			want:    "--proxy must be",
+		},
+		{
+			name:    "a loopback address would open the ports",
+			command: "deploy/production.sh --proxy 10.0.0.5,127.0.0.1",
+			want:    "needs --proxy localhost",
+		},
+		{
+			name:    "so would the address of the bridge",
+			command: "deploy/production.sh --proxy 172.28.0.1",
+			want:    "needs --proxy localhost",
 		},
 		{
 			name:    "a range with all clients",
@@ -266,13 +315,13 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			name:    "the data belongs to the public key",
 			given:   "mkdir secrets && echo development-only-gossip-key > secrets/cluster_key",
 			command: "VOLUMES=shop_redis-data deploy/production.sh",
-			want:    "leaked-secrets.md#rotate-the-gossip-key",
+			want:    "leaked-secrets.md#keep-the-data-of-the-demo",
 		},
 		{
 			name:    "the secrets are lost, in a project with another name",
 			given:   "echo COMPOSE_PROJECT_NAME=staging > .env && deploy/production.sh && rm -r secrets",
 			command: "VOLUMES=staging_redis-data deploy/production.sh",
-			want:    "restore that key",
+			want:    "write the key that the stack has used",
 		},
 		{
 			name:    "Compose 2 knows another name of the project",
@@ -280,10 +329,48 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "docker volume rm renamed_redis-data",
 		},
 		{
-			name:    "Compose would expand a secret",
-			given:   "echo 'JWT_SECRET=${OTHER}' > .env",
+			name:    "an exported key may be from anywhere",
+			command: "VOLUMES=shop_redis-data CLUSTER_SECRET_KEY=from-a-guide deploy/production.sh",
+			want:    "Redis has data",
+		},
+		{
+			name:    ".env has a secret that production would ignore",
+			given:   "echo JWT_SECRET=mine > .env",
 			command: "deploy/production.sh",
-			want:    "JWT_SECRET in .env has characters",
+			want:    "write it into the file secrets/jwt_secret",
+		},
+		{
+			name:    "the demo is running",
+			command: "RUNNING=shop deploy/production.sh --https",
+			want:    "the demo is running",
+		},
+		{
+			name:    "the routes are lost",
+			given:   "deploy/production.sh && rm config.production.yaml",
+			command: "deploy/production.sh",
+			want:    "config.production.yaml is missing",
+		},
+		{
+			name:    "another run is in progress",
+			given:   "mkdir -p secrets/new",
+			command: "deploy/production.sh",
+			want:    "running twice",
+		},
+		{
+			name:    "the script is interrupted",
+			given:   `mkdir bin && printf '#!/bin/sh\nkill $SCRIPT' > bin/docker && chmod +x bin/docker`,
+			command: `export SCRIPT=$$ PATH="$PWD/bin:$PATH"; exec deploy/production.sh`,
+		},
+		{
+			name:    ".env is a link",
+			given:   "touch shared.env && ln -s shared.env .env",
+			command: "deploy/production.sh",
+			want:    "symbolic link",
+		},
+		{
+			name:    "the environment would hide the production files",
+			command: "COMPOSE_FILE=docker-compose.yml deploy/production.sh --https",
+			want:    "this shell has COMPOSE_FILE",
 		},
 		{
 			name:    "the configuration has a section that the script would add",
