@@ -171,7 +171,8 @@ func (o *operator) request(path string, headers ...string) harness.Response {
 func (o *operator) waitForMembers(what string, condition func(harness.Member) bool) {
 	o.t.Helper()
 	testutil.Eventually(o.t, "three nodes "+what, func() bool {
-		resp := harness.Request(o.t, "GET", o.adminURL+"/cluster", "", "Authorization", "Bearer "+o.secret("admin_token"))
+		token := o.secret("admin_token")
+		resp := harness.Request(o.t, "GET", o.adminURL+"/cluster", "", "Authorization", "Bearer "+token)
 		if resp.Status != http.StatusOK {
 			return false
 		}

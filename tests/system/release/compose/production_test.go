@@ -28,8 +28,8 @@ const moreRoutes = `
   - {path: "/echo.Echo/*", upstream: "h2c://web:8080", auth_required: false, issuers: []}
 `
 
-// TestProductionChecklist follows docs/operate/compose-production.md from a clone to HTTPS. Then it replaces every secret,
-// while a customer and a user send requests. It is not parallel, because no request may fail.
+// TestProductionChecklist follows docs/operate/compose-production.md from a clone to HTTPS. Then it replaces every
+// secret, while a customer and a user send requests. It is not parallel, because no request may fail.
 func TestProductionChecklist(t *testing.T) {
 	requireDocker(t)
 	harness.Require(t, "commands of the guides", "curl", "git", "openssl")
@@ -45,7 +45,9 @@ func TestProductionChecklist(t *testing.T) {
 		o.follow(o.steps(productionGuide, "Install")[0])
 		o.keepingGateways(func() { o.scale(3) })
 	})
-	o.withoutLoss("leaked gossip key", func() { o.rotateGossipKey("OLD", o.secret("cluster_key")) })
+	o.withoutLoss("leaked gossip key", func() {
+		o.rotateGossipKey(o.steps(leakGuide, "Rotate the gossip key", "OLD", o.secret("cluster_key")))
+	})
 	o.withoutLoss("leaked Redis password", o.replaceRedisPassword)
 	o.replaceTokens()
 	o.withoutLoss("key file", o.addKeyFile)
@@ -70,11 +72,12 @@ func TestProductionChecklist(t *testing.T) {
 	}
 }
 
-// A demo that already has a customer keeps the API key and the bill, and gets HTTPS while it runs.
+// A demo that already has a customer keeps the API key and the bill. Later, it gets HTTPS while it runs.
 func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	requireDocker(t)
 	harness.Require(t, "commands of the guides", "curl", "openssl")
-	o := newOperator(startSeller(t, `  - {path: "/echo", upstream: "${PUBLIC_UPSTREAM}", auth_required: false, issuers: []}`))
+	const echoRoute = `  - {path: "/echo", upstream: "${PUBLIC_UPSTREAM}", auth_required: false, issuers: []}`
+	o := newOperator(startSeller(t, echoRoute))
 	o.addCustomer()
 	o.write(".env", passAllVariables) // as after "Add your own service"
 	o.backUp()                        // it must also work without a password
@@ -84,10 +87,17 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 		t.Fatalf("want a refusal that names the volume of Redis, got:\n%s", refusal)
 	}
 
+	keep := o.steps(leakGuide, "Keep the data of the demo")
 	o.withoutLoss("gossip key", func() {
-		o.rotateGossipKey("OLD", defaultGossipKey, productionConfig, "config.yaml",
-			"openssl rand -hex 32 > secrets/cluster_key", `echo "CLUSTER_SECRET_KEY=$(openssl rand -hex 32)" >> .env`)
+		rotation := o.steps(leakGuide, "Rotate the gossip key", "OLD", defaultGossipKey, productionConfig, "config.yaml")
+		rotation[1] = keep[0]
+		o.rotateGossipKey(rotation)
 	})
+
+	if refusal := o.shell("! deploy/production.sh --https 2>&1"); !strings.Contains(refusal, "the demo is running") {
+		t.Fatalf("want a refusal to open the ports of the demo, got:\n%s", refusal)
+	}
+	o.follow(keep[1])
 
 	o.editYAML("config.yaml", func(config map[string]any) { delete(config, "admin") }) // the guide's line, reformatted
 	o.shell("deploy/production.sh")
@@ -95,11 +105,11 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	o.waitForNginx()
 	o.checkProduction()
 
-	// The seller's routes need an upstream.
+	// The example upstream stands in for the seller's own service.
 	o.write("docker-compose.override.yml", "services: {public-service: {deploy: {replicas: 1}}}")
 	o.shell("docker compose up -d public-service")
 	testutil.Eventually(t, "the upstream has started", func() bool { return o.request("/echo").Status == http.StatusOK })
-	o.withoutLoss("production", func() {})
+	o.withoutLoss("the API key of the demo", func() {})
 
 	o.checkProxyInFront()
 
@@ -127,9 +137,8 @@ func cloneForProduction(t *testing.T) *operator {
 	o.env = slices.DeleteFunc(o.env, func(variable string) bool {
 		return strings.HasPrefix(variable, "JWT_SECRET=") || strings.HasPrefix(variable, "ADMIN_TOKEN=")
 	})
-	for _, function := range []string{`gateway\(\) `, `redis\(\) `} {
-		o.shell(documented(t, sellGuide, function) + "\n")
-	}
+	o.shell(documented(t, composeGuide, `gateway\(\) `) + "\n")
+	o.shell(documented(t, sellGuide, `redis\(\) `) + "\n")
 	o.shell("git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm clone")
 	return o
 }
@@ -192,7 +201,9 @@ func (o *operator) waitForScrapes() {
 
 	now := time.Now().Unix()
 	query := fmt.Sprintf(`up{job="gateway",instance=~".*:9901"} and timestamp(up) > %d`, now)
-	testutil.Eventually(o.t, "Prometheus scrapes three admin ports", func() bool { return sum(o.query(o.t, query)) == 3 })
+	testutil.Eventually(o.t, "Prometheus scrapes three admin ports", func() bool {
+		return sum(o.query(o.t, query)) == 3
+	})
 }
 
 // startSelling takes the routes from the guide on selling an API.
@@ -245,9 +256,8 @@ func (o *operator) withoutLoss(name string, step func()) {
 	o.t.Logf("%s: %d requests in %.0f s", name, len(results), results.Duration().Seconds())
 }
 
-// rotateGossipKey follows the guide. changes are pairs of old and new text.
-func (o *operator) rotateGossipKey(changes ...string) {
-	steps := o.steps(leakGuide, "Rotate the gossip key", changes...)
+// rotateGossipKey follows the steps of the guide, and does what the text between them says.
+func (o *operator) rotateGossipKey(steps []step) {
 	o.follow(steps[:3]...)
 	o.waitForOutput(steps[3].text+" || true", `\A(.*gossip keys replaced.*\n?){3}\z`)
 
@@ -262,7 +272,8 @@ func (o *operator) replaceTokens() {
 
 	o.jwt = ""
 	o.withoutLoss("leaked tokens", func() {
-		o.follow(o.steps(leakGuide, "Replace the JWT secret or an admin token")...)
+		o.follow(o.steps(leakGuide, "Replace the JWT secret")...)
+		o.follow(o.steps(leakGuide, "Replace the admin tokens")...)
 	})
 	o.logIn()
 
@@ -393,7 +404,8 @@ func (o *operator) switchToHTTPS() {
 func (o *operator) installCertificate() {
 	o.newCertificate()
 	o.follow(o.steps(productionGuide, "Your own certificate",
-		"fullchain.pem", filepath.Join(o.files, "fullchain.pem"), "privkey.pem", filepath.Join(o.files, "privkey.pem"))...)
+		"fullchain.pem", filepath.Join(o.files, "fullchain.pem"),
+		"privkey.pem", filepath.Join(o.files, "privkey.pem"))...)
 }
 
 // useHTTPS lets all requests use HTTPS from now on.
@@ -407,7 +419,8 @@ func (o *operator) useHTTPS() {
 // checkChallenge does what certbot does, before there is a certificate.
 func (o *operator) checkChallenge() {
 	o.t.Helper()
-	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; printf proof > deploy/nginx/.well-known/acme-challenge/a")
+	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; " +
+		"printf proof > deploy/nginx/.well-known/acme-challenge/a")
 
 	if got := o.request("/.well-known/acme-challenge/a").Body; got != "proof" {
 		o.t.Errorf("got %q for a challenge, want its file", got)

@@ -132,7 +132,8 @@ func isReady(url string) bool {
 // umask is.
 func (s *stack) copyFiles() {
 	s.t.Helper()
-	cmd := exec.Command("sh", "-c", `cp -R .gitignore Makefile docker-compose.yml config.yaml deploy "$0" && chmod -R a+rX "$0"`, s.dir)
+	const script = `cp -R .gitignore Makefile docker-compose.yml config.yaml deploy "$0" && chmod -R a+rX "$0"`
+	cmd := exec.Command("sh", "-c", script, s.dir)
 	cmd.Dir = harness.Path(".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("cannot copy the files of the deployment: %v\n%s", err, out)
