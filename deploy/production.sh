@@ -75,7 +75,7 @@ check_proxies() {
     fi
 
     case ,$1, in
-    *,127.* | *,::1[,/]* | *",$bridge,"*) fail "a proxy on this machine needs --proxy localhost, got '$1'" ;;
+    *,127.* | *,::1[,/]* | *,"$bridge"[,/]*) fail "a proxy on this machine needs --proxy localhost, got '$1'" ;;
     esac
 }
 
@@ -118,30 +118,45 @@ bridge=${prefix:-172.28}.0.1 # this machine connects to nginx from that address
 
 # Lose nothing that the stack has had.
 
-for name in JWT_SECRET:jwt_secret ADMIN_TOKEN:admin_token CLUSTER_SECRET_KEY:cluster_key; do
-    if [ -n "$(get "${name%:*}")" ]; then
-        fail "production does not read ${name%:*} from .env. Delete that line, and run this again.
-To keep its value, first write it into the file secrets/${name#*:}."
-    fi
-done
-
 if has_volume redis-data && ! grep -qsvx -e development-only-gossip-key -e '' secrets/cluster_key; then
     fail "Redis has data that a new gossip key could not decrypt. Do one of these, and run this again:
 - To drop the data, with all API keys and usage:
     docker compose down && docker volume rm ${project}_redis-data
-- To keep it, write the key that the stack has used into the file secrets/cluster_key.
+- To keep it, restore the key that the stack has used:
+    mkdir -p secrets && echo KEY > secrets/cluster_key
 - If that is the public key of the demo, rotate it first: docs/operate/leaked-secrets.md#keep-the-data-of-the-demo"
 fi
 
+is_first_run=
 if uses_compose_file $production_yml; then
     # New files in their place would log all users out, or remove all routes.
-    for file in $secret_files $config; do
-        [ -s "$file" ] || fail "$file is missing. Restore it from your backup.
-For a new secret instead, write the output of 'openssl rand -hex 32' into its file."
+    for file in $secret_files; do
+        [ -s "$file" ] || fail "$file is missing. Restore it, or create a new one: openssl rand -hex 32 > $file"
     done
+    [ -s $config ] || fail "$config is missing. Restore it from your backup"
+    if uses_compose_file docker-compose.override.yml && [ ! -e docker-compose.override.yml ]; then
+        fail 'docker-compose.override.yml is missing. Restore it, or take it out of COMPOSE_FILE in .env'
+    fi
 else
+    is_first_run=yes
+
     # Its containers have the public secrets, and must not end up behind an open port.
-    [ -z "$running" ] || fail 'the demo is running. Stop it with "docker compose down", which keeps its data'
+    [ -z "$running" ] || fail 'the demo is running. Stop it with "docker compose down", which keeps its data.
+If that is a production stack whose .env is lost, restore .env from your backup instead.'
+
+    if grep -q development-only-gossip-key config.yaml; then
+        fail 'config.yaml still has the gossip key of the demo. Start the demo, and finish the rotation'
+    fi
+
+    for pair in JWT_SECRET:secrets/jwt_secret ADMIN_TOKEN:secrets/admin_token CLUSTER_SECRET_KEY:secrets/cluster_key; do
+        name=${pair%:*}
+        file=${pair#*:}
+        if [ -n "$(lookup "$name")" ] && [ ! -s "$file" ]; then
+            fail "$name is set, but production reads only $file. Do one of these, and run this again:
+- For a new secret, remove $name from .env and from this shell.
+- To keep yours: mkdir -p secrets && echo SECRET > $file"
+        fi
+    done
 
     for file in $secret_files; do
         secret=$(openssl rand -hex 32)
@@ -197,7 +212,7 @@ case ${1:-} in
 --https)
     if ! uses_compose_file $https_yml; then
         add_compose_file $https_yml $production_yml
-        remove TRUSTED_PROXIES
+        [ -n "$is_first_run" ] || remove TRUSTED_PROXIES
         put_if_unset GATEWAY_PORT 80
         open_ports
     fi
@@ -205,7 +220,7 @@ case ${1:-} in
 --proxy)
     if uses_compose_file $https_yml; then
         put COMPOSE_FILE "$(get COMPOSE_FILE | sed "s|:$https_yml||")"
-        remove GATEWAY_PORT
+        if [ "$(get GATEWAY_PORT)" = 80 ]; then remove GATEWAY_PORT; fi
     fi
     if [ "$2" = localhost ]; then
         put TRUSTED_PROXIES "$bridge"
@@ -235,8 +250,10 @@ mv -f $staged/.env .env
 # Say what is left to do.
 
 bind=$(lookup GATEWAY_BIND)
+port=$(lookup GATEWAY_PORT)
+proxies=$(lookup TRUSTED_PROXIES)
 cat <<END
-The stack is set up for production, and will listen on ${bind:-127.0.0.1}.
+The stack is set up for production. It will listen on ${bind:-127.0.0.1}:${port:-8080}, and trust ${proxies:-no proxy}.
 The admin token is in secrets/admin_token, and Grafana's password is in .env.
 
 Left to do:
@@ -251,7 +268,7 @@ else
 fi
 
 if ! uses_compose_file $https_yml; then
-    [ -n "$(get TRUSTED_PROXIES)" ] || echo '- There is no HTTPS yet. Run this again with --https or --proxy ADDRESSES.'
+    [ -n "$proxies" ] || echo '- There is no HTTPS yet. Run this again with --https or --proxy ADDRESSES.'
 elif [ ! -e secrets/tls/site.pem ]; then
     cat <<'END'
 - Install a certificate with `deploy/certificate.sh fullchain.pem privkey.pem`, or get one:

@@ -31,8 +31,7 @@ func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 	t.Parallel()
 	c := newClone(t)
 
-	// The README exports JWT_SECRET for its example.
-	output := c.mustRun("echo GRAFANA_PASSWORD=admin > .env && JWT_SECRET=example deploy/production.sh")
+	output := c.mustRun("echo GRAFANA_PASSWORD=admin > .env && deploy/production.sh")
 
 	secrets := []string{c.setting("REDIS_PASSWORD"), c.setting("GRAFANA_PASSWORD")}
 	for _, name := range secretFiles {
@@ -127,6 +126,12 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_PORT": ""},
 		},
 		{
+			name: "that keeps a port of the operator",
+			commands: "echo GATEWAY_PORT=18080 > .env && deploy/production.sh --https && " +
+				"deploy/production.sh --proxy 10.0.0.5",
+			want: map[string]string{"GATEWAY_PORT": "18080"},
+		},
+		{
 			name:     "HTTPS at nginx replaces a proxy",
 			commands: "deploy/production.sh --proxy localhost && deploy/production.sh --https",
 			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "TRUSTED_PROXIES": ""},
@@ -148,6 +153,7 @@ func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	c := newClone(t)
 	c.mustRun("deploy/production.sh --https")
 	c.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
+	c.mustRun("echo JWT_SECRET=for-another-service >> .env")
 	before := c.files()
 
 	c.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https")
@@ -164,6 +170,7 @@ REDIS_PASSWORD='any $text'
 export MIN_NODES="5" # in quotes
 GATEWAY_BIND=192.0.2.1
 GATEWAY_PORT=8000
+TRUSTED_PROXIES=10.0.0.5
 `
 	const routes = `routes: [{path: "/shop/*", upstream: "http://web:8080"}]`
 	c := newClone(t)
@@ -293,7 +300,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		},
 		{
 			name:    "so would the address of the bridge",
-			command: "deploy/production.sh --proxy 172.28.0.1",
+			command: "deploy/production.sh --proxy 172.28.0.1/32",
 			want:    "needs --proxy localhost",
 		},
 		{
@@ -321,7 +328,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			name:    "the secrets are lost, in a project with another name",
 			given:   "echo COMPOSE_PROJECT_NAME=staging > .env && deploy/production.sh && rm -r secrets",
 			command: "VOLUMES=staging_redis-data deploy/production.sh",
-			want:    "write the key that the stack has used",
+			want:    "restore the key that the stack has used",
 		},
 		{
 			name:    "Compose 2 knows another name of the project",
@@ -337,7 +344,30 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			name:    ".env has a secret that production would ignore",
 			given:   "echo JWT_SECRET=mine > .env",
 			command: "deploy/production.sh",
-			want:    "write it into the file secrets/jwt_secret",
+			want:    "production reads only secrets/jwt_secret",
+		},
+		{
+			name:    "the shell has such a secret",
+			command: "ADMIN_TOKEN=mine deploy/production.sh",
+			want:    "production reads only secrets/admin_token",
+		},
+		{
+			name:    "the rotation of the demo's key is not finished",
+			given:   "echo 'cluster: {secret_key: [development-only-gossip-key, new]}' >> config.yaml",
+			command: "deploy/production.sh",
+			want:    "finish the rotation",
+		},
+		{
+			name:    "a secret is lost",
+			given:   "deploy/production.sh && rm secrets/jwt_secret",
+			command: "deploy/production.sh",
+			want:    "secrets/jwt_secret is missing",
+		},
+		{
+			name:    "the override file is lost",
+			given:   "deploy/production.sh && rm docker-compose.override.yml",
+			command: "deploy/production.sh",
+			want:    "docker-compose.override.yml is missing",
 		},
 		{
 			name:    "the demo is running",

@@ -98,6 +98,7 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 		t.Fatalf("want a refusal to open the ports of the demo, got:\n%s", refusal)
 	}
 	o.follow(keep[1])
+	o.unsetSecrets()
 
 	o.editYAML("config.yaml", func(config map[string]any) { delete(config, "admin") }) // the guide's line, reformatted
 	o.shell("deploy/production.sh")
@@ -134,13 +135,18 @@ func startApplication(t *testing.T) string {
 func cloneForProduction(t *testing.T) *operator {
 	t.Helper()
 	o := newOperator(&seller{stack: newStack(t, "productiontest", 2)})
-	o.env = slices.DeleteFunc(o.env, func(variable string) bool {
-		return strings.HasPrefix(variable, "JWT_SECRET=") || strings.HasPrefix(variable, "ADMIN_TOKEN=")
-	})
+	o.unsetSecrets()
 	o.shell(documented(t, composeGuide, `gateway\(\) `) + "\n")
 	o.shell(documented(t, sellGuide, `redis\(\) `) + "\n")
 	o.shell("git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm clone")
 	return o
+}
+
+// unsetSecrets removes the secrets that the other tests give their stacks, so that the script creates new ones.
+func (o *operator) unsetSecrets() {
+	o.env = slices.DeleteFunc(o.env, func(variable string) bool {
+		return strings.HasPrefix(variable, "JWT_SECRET=") || strings.HasPrefix(variable, "ADMIN_TOKEN=")
+	})
 }
 
 // install runs the commands of the README, with the files of the guides, and requests the application over HTTPS.
@@ -292,7 +298,6 @@ func (o *operator) replaceTokens() {
 
 func (o *operator) replaceRedisPassword() {
 	leaked := o.redisPassword()
-	o.replace(".env", "REDIS_PASSWORD="+leaked+"\n", "")
 
 	// The new gateways must use Redis while it still has the old password.
 	o.shell("redis --pass " + leaked + " acl log reset")
@@ -300,6 +305,7 @@ func (o *operator) replaceRedisPassword() {
 	refusals := make(chan string)
 	redis := o.containers("redis")[0]
 	go func() { refusals <- watchRefusedLogins(ctx, redis) }()
+	o.replace(".env", "REDIS_PASSWORD="+leaked+"\n", "")
 	o.follow(o.steps(leakGuide, "Replace the Redis password")...)
 	stop()
 
