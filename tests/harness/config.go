@@ -33,6 +33,8 @@ type Config struct {
 	Otel         string   // address of a trace collector, which receives every trace
 	Routes       []string // the keys of each route
 	More         string   // further sections, as YAML
+	Upstream     string   // URL that ${UPSTREAM} stands for in Sections
+	Sections     string   // routes and any further sections, as in the file
 }
 
 // WithFreePorts returns c with a data port and an admin port that are known in advance and survive a restart.
@@ -78,7 +80,16 @@ func (c Config) YAML() string {
 		add(`%s`, c.More)
 	}
 
-	add(`routes:`)
+	if c.Upstream != "" {
+		c.Sections = strings.ReplaceAll(c.Sections, "${UPSTREAM}", c.Upstream)
+	}
+	if c.Sections != "" {
+		add(`%s`, strings.TrimSpace(c.Sections))
+	}
+
+	if !routesKey.MatchString(c.Sections) {
+		add(`routes:`)
+	}
 	for _, route := range c.Routes {
 		add(`  - {%s}`, route)
 	}
@@ -87,6 +98,7 @@ func (c Config) YAML() string {
 
 var (
 	zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
+	routesKey  = regexp.MustCompile(`(?m)^routes:`)
 	quotaKey   = regexp.MustCompile(`\bquota: (\d+|unlimited), [^}]*`)
 )
 
