@@ -63,7 +63,7 @@ func TestHTTP2Upstream(t *testing.T) {
 				}
 				_, _ = w.Write(body)
 			})
-			b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+			b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
 			u := b.Forwarder("", configFor(url+"/base"))
 			for path, size := range map[string]int{
 				"/":        0,
@@ -283,7 +283,7 @@ func TestHTTP2IsNegotiated(t *testing.T) {
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()
 	defer server.Close()
-	b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+	b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
 	u := b.Forwarder("", configFor("h2://"+server.Listener.Addr().String()))
 	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
 	if err == nil || !strings.Contains(err.Error(), "no application protocol") {
