@@ -18,7 +18,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// The tests of a quota together with a rate are in node/server, and those with a real Redis in tests/integration.
+// The tests of a quota together with a rate are in tests/node/virtual, and those with a real Redis in
+// tests/integration.
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // the fake Redis's scripts allocate a lot, but the live heap is small

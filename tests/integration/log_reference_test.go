@@ -13,7 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// TestAccessLogHasTheDeclaredFields in node/server compares the declared fields with real lines.
+// TestAccessLogHasTheDeclaredFields in tests/node/virtual compares the declared fields with real lines.
 func TestReferenceOfLogs(t *testing.T) {
 	t.Parallel()
 

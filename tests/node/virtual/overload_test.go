@@ -1,4 +1,4 @@
-package server_test
+package virtual
 
 import (
 	"fmt"
@@ -26,7 +26,7 @@ const (
 
 // Three nodes with the configuration in the guide get three times the load that their upstream can serve.
 func TestOverloadGuide(t *testing.T) {
-	guide := testutil.Must(os.ReadFile("../../docs/guides/overload.md"))
+	guide := testutil.Must(os.ReadFile("../../../docs/guides/overload.md"))
 	recipe := string(regexp.MustCompile("(?s)(routes:.*?)```").FindSubmatch(guide)[1])
 
 	expectProtection := func(t *testing.T, got floodResult) {

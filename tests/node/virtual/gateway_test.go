@@ -1,4 +1,4 @@
-package server_test
+package virtual
 
 import (
 	"bufio"
@@ -36,10 +36,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-// The tests in the files virtual_*_test.go run the whole path of a request in virtual time: server, pipeline, limits,
-// proxy and upstream. They are for claims that race with a timeout, which a busy machine would win now and then. They
-// are in this package because only its tests can give the server a pipe instead of a socket.
 
 // bubble is a test in virtual time, with an upstream.
 type bubble struct {
