@@ -147,7 +147,8 @@ func (c Config) keyProblems() []error {
 		path := check.Element("secret", i, len(c.Secret))
 		switch {
 		case key == "" && written != "":
-			problems = append(problems, check.Errorf(path, "must be base64 or base64url, because secret_is_base64 is true"))
+			problems = append(problems,
+				check.Errorf(path, "must be base64 or base64url, because secret_is_base64 is true"))
 		case key == "": // anyone could sign tokens with it
 			problems = append(problems, check.Errorf(path, "must not be empty in a list"))
 		case strings.Contains(string(key), "-----BEGIN "):

@@ -141,7 +141,9 @@ func (i *issuer) validate(token *jwt.Token) (jwt.MapClaims, error) {
 
 // isUnverified reports whether an error from the parser means that no key has verified the signature.
 func isUnverified(err error) bool {
-	return errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable) || errors.Is(err, jwt.ErrTokenSignatureInvalid)
+	return errors.Is(err, keys.ErrNoKey) ||
+		errors.Is(err, ErrUnavailable) ||
+		errors.Is(err, jwt.ErrTokenSignatureInvalid)
 }
 
 // keysFor returns the keys that match the algorithm and kid of a token.
@@ -207,7 +209,8 @@ func (l Issuers) Validate() error {
 	seen := map[keyValue]bool{}
 	requireUnique := func(i int, key, value string) {
 		isAmbiguous := len(l) > 1 && (value == "" || seen[keyValue{key, value}])
-		problems = append(problems, check.If(isAmbiguous, l.Path(i, key), "must be unique and not empty, got %q", value))
+		problems = append(problems,
+			check.If(isAmbiguous, l.Path(i, key), "must be unique and not empty, got %q", value))
 		seen[keyValue{key, value}] = true
 	}
 

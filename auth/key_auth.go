@@ -34,7 +34,8 @@ func (k KeyAuth) Validate() error {
 	}
 
 	if k.Query != "" && !httptoken.IsValid(k.Query) {
-		problems = append(problems, check.Errorf("query", "must be the name of a parameter such as apikey, got %q", k.Query))
+		problems = append(problems,
+			check.Errorf("query", "must be the name of a parameter such as apikey, got %q", k.Query))
 	}
 	return errors.Join(problems...)
 }

@@ -39,7 +39,8 @@ var (
 	errExpired    = fmt.Errorf("%w: the token or certificate has expired", ErrOutdated)
 	errRevoked    = fmt.Errorf("%w: the token or certificate is revoked", ErrOutdated)
 
-	errRevocationsNotLoaded = setting.Errorf("%w; %s is closed", ErrNotLoaded, setting.Path("redis.on_revocations_missing"))
+	errRevocationsNotLoaded = setting.Errorf("%w; %s is closed",
+		ErrNotLoaded, setting.Path("redis.on_revocations_missing"))
 
 	errComma = errors.New("is a list with a comma inside an element")
 )
@@ -343,7 +344,9 @@ func isJWT(token []byte) bool { return bytes.Count(token, []byte(".")) == 2 }
 
 // SignToken creates a token for development. It signs with the first issuer that has a secret and an HMAC algorithm.
 // more has further claims, which replace standard claims of the same name.
-func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string) (string, error) {
+func SignToken(
+	issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string,
+) (string, error) {
 	canSign := func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) }
 	entry := slices.IndexFunc(issuers, canSign)
 	if entry < 0 {

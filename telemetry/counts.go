@@ -59,7 +59,8 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 		histogram := snapshot.GetHistogram()
 		current.Micros = uint64(math.Round(histogram.GetSampleSum() * 1e6))
 
-		// The counters are not read at the same instant. A 429 that is not yet among the 4xx is left for a later sample.
+		// The counters are not read at the same instant. A 429 that is not yet among the 4xx is left for a later
+		// sample.
 		clientErrors := current.ClientErrors - last.counts.ClientErrors
 		current.Limited = min(route.limited.Load(), last.counts.Limited+clientErrors)
 

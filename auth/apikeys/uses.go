@@ -239,7 +239,8 @@ func (s *Store) List(ctx context.Context, search, after string, limit int) (keys
 	return keys, next
 }
 
-// contains reports whether each of the lower-case words is a part of the key's name, its scope or a value of its claims.
+// contains reports whether each of the lower-case words is a part of the key's name, its scope or a value of its
+// claims.
 func (k *Info) contains(words []string) bool {
 	if len(words) == 0 {
 		return true

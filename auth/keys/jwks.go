@@ -77,7 +77,8 @@ func readLimited(r io.Reader) ([]byte, error) {
 }
 
 // parseJWKS parses a JSON Web Key Set (RFC 7517). It skips keys for other purposes. A weak, private or incomplete key
-// does not affect the others (section 5), so parseJWKS can return both keys and an error that says why some are missing.
+// does not affect the others (section 5), so parseJWKS can return both keys and an error that says why some are
+// missing.
 func parseJWKS(text []byte) ([]key, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`

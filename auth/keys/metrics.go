@@ -15,7 +15,8 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) metrics {
 	return metrics{
 		fetches: metric.CounterVec(reg, "gateway_auth_key_fetches_total",
-			"Attempts to load verification keys. Invalid means that the source responded with keys that cannot be used.",
+			"Attempts to load verification keys. "+
+				"Invalid means that the source responded with keys that cannot be used.",
 			"source", "outcome"),
 		keys: metric.GaugeVec(reg, "gateway_auth_keys", "Verification keys in use.", "source"),
 		refreshed: metric.GaugeVec(reg, "gateway_auth_keys_refreshed_timestamp_seconds",

@@ -288,7 +288,8 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 	kind = first[0]
 	if kind != packetConn && kind != streamConn {
 		return nil, 0, errors.New(
-			"not gossip, a version with a different gossip protocol, or encrypted although this node has no cluster.secret_key")
+			"not gossip, a version with a different gossip protocol, " +
+				"or encrypted although this node has no cluster.secret_key")
 	}
 	return conn, kind, conn.SetDeadline(time.Time{})
 }

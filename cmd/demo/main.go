@@ -44,7 +44,8 @@ type terminal struct {
 	lookupEnv func(name string) (value string, found bool)
 }
 
-// run runs the demo until ctx is canceled or the user types quit. It returns the exit code, which is 2 for invalid flags.
+// run runs the demo until ctx is canceled or the user types quit. It returns the exit code, which is 2 for invalid
+// flags.
 func run(ctx context.Context, args []string, t terminal) int {
 	opts, err := parse(args, t.err)
 	switch {
@@ -101,7 +102,8 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.IntVar(&o.nodePort, "node-port", 8081, "first `port` of the nodes")
 	flags.IntVar(&o.adminPort, "admin-port", 9901, "first `port` of the nodes' admin ports")
 	flags.IntVar(&o.gossipPort, "gossip-port", 7951, "first `port` of the nodes' gossip")
-	flags.IntVar(&o.upstreamPort, "upstream-port", 9001, "first `port` of the upstreams' backends and the login service")
+	flags.IntVar(&o.upstreamPort, "upstream-port", 9001,
+		"first `port` of the upstreams' backends and the login service")
 	flags.IntVar(&o.redisPort, "redis-port", 6390, "`port` of Redis")
 	flags.IntVar(&o.nodes, "nodes", 3, "`number` of nodes, 1 to 9")
 	flags.StringVar(&o.config, "config", "cmd/demo/config.yaml", "configuration `file` of all nodes")

@@ -11,7 +11,8 @@ import (
 
 // loginPage is a form that only asks for a name. A real login service would also ask for a password.
 const loginPage = `<!doctype html><meta charset="utf-8"><title>Login</title>
-<form method="post"><label>Your name <input name="user" required pattern="[a-z]+" autofocus></label> <button>Log in</button></form>
+<form method="post"><label>Your name <input name="user" required pattern="[a-z]+" autofocus></label>
+<button>Log in</button></form>
 `
 
 const sessionCookie = "demo_session"

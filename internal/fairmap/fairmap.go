@@ -83,8 +83,8 @@ func (m *Map[V]) Use(key []byte) (value V) {
 // Add adds a value to a group. The map must not contain the key. Add evicts nothing, see [Map.Trim].
 func (m *Map[V]) Add(groupName, key string, value V) { m.AddWeighted(groupName, key, value, 1) }
 
-// AddWeighted is like [Map.Add] for a value that counts weight times toward the size of its group, such as once for each
-// of its bytes.
+// AddWeighted is like [Map.Add] for a value that counts weight times toward the size of its group, such as once for
+// each of its bytes.
 func (m *Map[V]) AddWeighted(groupName, key string, value V, weight int) {
 	g := m.groups[groupName]
 	if g == nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Forwarded is what the [Forwarding] headers tell an application: who the client is, and which URL it has used. Behind a
-// trusted proxy, that can differ from the request URL.
+// Forwarded is what the [Forwarding] headers tell an application: who the client is, and which URL it has used. Behind
+// a trusted proxy, that can differ from the request URL.
 type Forwarded struct {
 	IP    netip.Addr // client address
 	Peer  netip.Addr // remote address of the connection, which can be a proxy
@@ -42,8 +42,8 @@ func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
 	set("X-Real-Ip", f.IP.AppendTo(stack[:0]))
 }
 
-// Authority returns Host. It appends Port if Host has no port and Port is neither 80 nor 443, which happens when a proxy
-// names the port only in X-Forwarded-Port.
+// Authority returns Host. It appends Port if Host has no port and Port is neither 80 nor 443, which happens when a
+// proxy names the port only in X-Forwarded-Port.
 func (f *Forwarded) Authority() string {
 	if _, port := SplitHost(f.Host); port != "" || f.Port == "80" || f.Port == "443" {
 		return f.Host

@@ -26,8 +26,9 @@ const (
 )
 
 var (
-	errResharding = errors.New("the Redis Cluster is moving hash slots between its servers; try again when it has finished")
-	errOneShard   = errors.New("the server is only one shard of a Redis Cluster: set redis.mode to cluster")
+	errResharding = errors.New(
+		"the Redis Cluster is moving hash slots between its servers; try again when it has finished")
+	errOneShard = errors.New("the server is only one shard of a Redis Cluster: set redis.mode to cluster")
 )
 
 // KeyScan describes the keys that [Client.ScanKeys] reads. Its functions are never called concurrently.
@@ -62,8 +63,8 @@ func (c *Client) ScanKeys(ctx context.Context, scan KeyScan) error {
 	return err
 }
 
-// dedicatedConn returns the connection for the whole scan of a server. After a failover, a second connection would reach
-// another server, on which the cursor has another meaning, and the scan would silently skip keys.
+// dedicatedConn returns the connection for the whole scan of a server. After a failover, a second connection would
+// reach another server, on which the cursor has another meaning, and the scan would silently skip keys.
 func (c *Client) dedicatedConn(server *redis.Client) *redis.Conn {
 	return server.WithTimeout(max(c.SetupTimeout, minPageTimeout)).Conn()
 }

@@ -251,8 +251,8 @@ func (g *Group) resumePulls() (incomplete map[*Map]bool) {
 func (g *Group) encodePage(name []byte, at cursor, theirs *[ranges]uint32) []byte {
 	message := wire.AppendBytes(g.newMessage(kindPage), name)
 
-	// A map of a later release is empty and not loaded here. Without an answer, each [Group.Refresh] on an upgraded node
-	// would time out.
+	// A map of a later release is empty and not loaded here. Without an answer, each [Group.Refresh] on an upgraded
+	// node would time out.
 	m := g.findMap(name)
 	if m == nil {
 		return appendCursor(message, cursor{rangeIndex: ranges})

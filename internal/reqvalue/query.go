@@ -67,8 +67,8 @@ func canReadAs(key, name string) bool {
 // max_input_nesting_level.
 const maxNesting = 32
 
-// isPartOf reports whether a key refers to the named parameter or to a part of it. The key must have exactly the letters
-// and digits of the name, ignoring case. After them, a bracket or a NUL can be followed by anything.
+// isPartOf reports whether a key refers to the named parameter or to a part of it. The key must have exactly the
+// letters and digits of the name, ignoring case. After them, a bracket or a NUL can be followed by anything.
 func isPartOf(key, name string) bool {
 	rest := strings.Map(foldLetter, name) // the letters and digits that the key still has to match
 	for i, r := range key {
@@ -143,7 +143,8 @@ func DecodeEscapes(text string) string {
 	for i := 0; i < len(text); i, n = i+1, n+1 {
 		decoded[n] = text[i]
 		if text[i] == '%' && i+2 < len(text) {
-			// Unlike strconv, package hex allocates no error for an invalid escape, of which a client can send thousands.
+			// Unlike strconv, package hex allocates no error for an invalid escape, of which a client can send
+			// thousands.
 			_, err := hex.Decode(decoded[n:n+1], decoded[i+1:i+3])
 			if err == nil {
 				i += 2

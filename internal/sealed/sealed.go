@@ -23,8 +23,8 @@ type Store struct {
 	Keyring *Keyring
 }
 
-// Get returns a decrypted value, or nil if there is none. If no key decrypts it, the error is [ErrUnreadable]. If it was
-// encrypted with an older key, Get writes it again with the first key.
+// Get returns a decrypted value, or nil if there is none. If no key decrypts it, the error is [ErrUnreadable]. If it
+// was encrypted with an older key, Get writes it again with the first key.
 func (s Store) Get(ctx context.Context, name string) ([]byte, error) {
 	sealed, err := s.Values.Get(ctx, name)
 	if err != nil || sealed == nil {

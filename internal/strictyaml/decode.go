@@ -493,7 +493,13 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	_, err := expand(n.Value, d.options.Lookup.Read)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
-		d.Positions[path] = Position{Line: n.Line, Column: n.Column, HasVariable: true, IsUnknown: true, Key: new(d.key)}
+		d.Positions[path] = Position{
+			Line:        n.Line,
+			Column:      n.Column,
+			HasVariable: true,
+			IsUnknown:   true,
+			Key:         new(d.key),
+		}
 	}
 	return isUnknown
 }

@@ -160,7 +160,8 @@ func (d *Document) eachChild(at string, f Field, shared map[string]bool, want fu
 	}
 }
 
-// findSharedNames marks in isShared the short names that several elements of v have. It does nothing unless v is a list.
+// findSharedNames marks in isShared the short names that several elements of v have. It does nothing unless v is a
+// list.
 func (d *Document) findSharedNames(v reflect.Value, isShared map[string]bool) {
 	if v.Kind() != reflect.Slice {
 		return

@@ -42,7 +42,10 @@ func expand(text string, read readVariable) (string, error) {
 		offset := len(text) - len(rest) + start
 		expr, after, closed := strings.Cut(rest[start+2:], "}")
 		if !closed {
-			return "", &expandError{offset: offset, err: errors.New("must close ${ with }, or write $${ for a literal ${")}
+			return "", &expandError{
+				offset: offset,
+				err:    errors.New("must close ${ with }, or write $${ for a literal ${"),
+			}
 		}
 		value, err := evaluate(expr, read)
 		if err != nil {

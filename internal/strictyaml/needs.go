@@ -47,7 +47,8 @@ func (d *Document) ignored(section Field) error {
 			case !d.IsSet(f.path) || f.Is("defaults"):
 				// The key needs nothing.
 			case needs != "" && !slices.ContainsFunc(strings.Split(needs, " or "), isMet):
-				errs = append(errs, check.Errorf(f.path, "has no effect without %s; write that, or delete this key", needs))
+				errs = append(errs,
+					check.Errorf(f.path, "has no effect without %s; write that, or delete this key", needs))
 			default:
 				errs = append(errs, d.ignored(f))
 			}

@@ -86,7 +86,8 @@ func (s *Server) newApp() *fiber.App {
 	app.Get("/routes/:index", viewer, s.routeDetail)
 	app.Get("/limits", viewer, s.limitResponses, s.callerLimits)
 	app.Get("/limits/:name", viewer, s.showLimit)
-	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
+	app.Get("/auth/revocations", viewer, s.waitForStart, s.requireLoaded, s.limitResponses,
+		serveJSON(s.opts.Revoked.All))
 	app.Get("/blocks", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.opts.Exceptions.Blocks))
 	app.Get("/overrides", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, serveJSON(s.overrides))
 	app.Post("/route", viewer, s.explainRoute)
@@ -218,7 +219,8 @@ func rejectAmbiguous(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// maxStartTime bounds the wait in waitForStart. It is longer than a starting node waits for Redis and for other members.
+// maxStartTime bounds the wait in waitForStart. It is longer than a starting node waits for Redis and for other
+// members.
 const maxStartTime = 15 * time.Second
 
 // waitForStart is the middleware that delays a request until the node has started. Before that, the node knows no API

@@ -125,7 +125,8 @@ func (s *Server) checkBlockable(network netip.Prefix) error {
 
 // findBlock returns the block of the caller under whose name an operator has found a bucket, or nil.
 func (s *Server) findBlock(name string, found limits.Lookup) *exceptions.Exception {
-	if found.Claim != "" && !strings.HasPrefix(name, revocation.APIKeyUser) { // a claim is neither a user nor an address
+	// A claim is neither a user nor an address.
+	if found.Claim != "" && !strings.HasPrefix(name, revocation.APIKeyUser) {
 		return nil
 	}
 

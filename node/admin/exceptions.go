@@ -33,7 +33,9 @@ func (r *exceptionResponse) send(c fiber.Ctx) error {
 
 // setException sets a block or an override in the name of the request's user, and commits it. It also returns the terms
 // that it has replaced, or nil. event needs only its Action.
-func (s *Server) setException(c fiber.Ctx, event audit.Event, e exceptions.Exception) (*exceptionResponse, *exceptions.Terms, error) {
+func (s *Server) setException(
+	c fiber.Ctx, event audit.Event, e exceptions.Exception,
+) (*exceptionResponse, *exceptions.Terms, error) {
 	stale := s.refresh(c)
 
 	e.By = userOf(c).Name
@@ -59,7 +61,9 @@ func (s *Server) setException(c fiber.Ctx, event audit.Event, e exceptions.Excep
 }
 
 // deleteException ends a block or an override, and commits that. event needs only its Action.
-func (s *Server) deleteException(c fiber.Ctx, event audit.Event, subject exceptions.Subject) (*exceptionResponse, error) {
+func (s *Server) deleteException(
+	c fiber.Ctx, event audit.Event, subject exceptions.Subject,
+) (*exceptionResponse, error) {
 	stale := s.refresh(c)
 
 	old, change, err := s.opts.Exceptions.Delete(subject)
@@ -92,8 +96,8 @@ func (s *Server) expiryAfter(seconds int) (time.Time, error) {
 	return until.Add(time.Second - 1).Truncate(time.Second).UTC(), nil
 }
 
-// checkCallerName returns an error if a field cannot be a user or a bucket key. The error does not quote the name, which
-// may be a credential.
+// checkCallerName returns an error if a field cannot be a user or a bucket key. The error does not quote the name,
+// which may be a credential.
 func (s *Server) checkCallerName(field, name string) error {
 	return cmp.Or(
 		check.If(s.isAPIKey(name), field, "must be a name such as key:shop, got an API key's secret"),

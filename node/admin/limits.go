@@ -172,7 +172,8 @@ func (s *Server) findBucketToChange(name, key string) (limits.Lookup, error) {
 
 	if value := s.claimOfAPIKey(found); value != "" {
 		return found, withStatus(fiber.StatusBadRequest, check.Errorf("key",
-			"must be a value of the claim %s, got the API key %q, whose %s is %q", found.Claim, key, found.Claim, value))
+			"must be a value of the claim %s, got the API key %q, whose %s is %q",
+			found.Claim, key, found.Claim, value))
 	}
 	return found, nil
 }

@@ -163,7 +163,8 @@ func changeAndShow[T any](a *app, method, path string, body any, format func(T) 
 
 	if len(result.Unconfirmed) > 0 {
 		fmt.Fprintln(a.stderr,
-			"warning: these nodes have not confirmed the change, and will receive it once they are reachable or upgraded:",
+			"warning: these nodes have not confirmed the change, "+
+				"and will receive it once they are reachable or upgraded:",
 			strings.Join(result.Unconfirmed, ", "))
 	}
 	if !result.Durable {

@@ -25,7 +25,8 @@ func (a *app) keysCommand() *cobra.Command {
 		a.updateKeyCommand(),
 		a.rotateKeyCommand(),
 		a.command("delete NAME", "Delete a key", apiFlags, a.deleteKey),
-		a.command("generate NAME", "Print a new key and its line for api_keys, without a node", jsonFlag, a.generateKey),
+		a.command("generate NAME", "Print a new key and its line for api_keys, without a node",
+			jsonFlag, a.generateKey),
 	)
 }
 

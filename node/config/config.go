@@ -189,7 +189,13 @@ func Default() Config {
 			MaxBufferedBytes:        256 << 20,
 			MaxCacheBytes:           256 << 20,
 			IPv6Prefix:              clientip.DefaultIPv6Prefix,
-			Builtin:                 Builtin{Health: "data", Ready: "data", Metrics: "data", Docs: "data", OpenAPI: "data"},
+			Builtin: Builtin{
+				Health:  "data",
+				Ready:   "data",
+				Metrics: "data",
+				Docs:    "data",
+				OpenAPI: "data",
+			},
 		},
 		Admin:   Admin{Host: "127.0.0.1", Port: 9901},
 		Redis:   redisclient.DefaultConfig(),
@@ -246,8 +252,8 @@ func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
 	return parseConfig(file.Contents{Text: text}, decoderOptions(lookup), func(*Config) error { return nil })
 }
 
-// parseConfig decodes, completes and checks a configuration. It calls prepare just before the checks. prepare may change
-// the configuration, and the problems that it returns are reported with the others.
+// parseConfig decodes, completes and checks a configuration. It calls prepare just before the checks. prepare may
+// change the configuration, and the problems that it returns are reported with the others.
 func parseConfig(contents file.Contents, options strictyaml.Options, prepare func(*Config) error) (*Config, error) {
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {

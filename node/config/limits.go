@@ -172,9 +172,10 @@ func (c *Config) budgetWarnings() (warnings []string) {
 				}
 
 				warned[l.path] = true
-				warnings = append(warnings, fmt.Sprintf("%s: parallel requests can spend many times this limit, because "+
-					"cost_from: %s is known only when they end. Add a limit with the same key_by and, for example, "+
-					"concurrency: 4.", l.path, l.config.CostFrom))
+				warnings = append(warnings, fmt.Sprintf(
+					"%s: parallel requests can spend many times this limit, because cost_from: %s is known only "+
+						"when they end. Add a limit with the same key_by and, for example, concurrency: 4.",
+					l.path, l.config.CostFrom))
 			}
 		}
 	}
@@ -207,7 +208,8 @@ func (c *Config) validateLimitNames() error {
 
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
 			errs = append(errs, check.Errorf(l.path+".name",
-				"must not be shared with a limit that has different settings, got %q; only cost and except may differ", name))
+				"must not be shared with a limit that has different settings, got %q; only cost and except may differ",
+				name))
 			continue
 		}
 		first[name] = limit

@@ -19,14 +19,16 @@ type KnownMiddleware interface {
 	NewSettings(name string) any
 }
 
-// CheckMiddleware checks that this binary has every middleware that the routes name, and that each accepts its settings.
+// CheckMiddleware checks that this binary has every middleware that the routes name, and that each accepts its
+// settings.
 func (c *Config) CheckMiddleware(known KnownMiddleware) error {
 	_, err := c.DecodeMiddlewareSettings(known)
 	return err
 }
 
 // DecodeMiddlewareSettings returns the settings of each middleware, indexed first by route and then by position in
-// Route.Middleware. Each value comes from [KnownMiddleware.NewSettings], and is nil if the middleware takes no settings.
+// Route.Middleware. Each value comes from [KnownMiddleware.NewSettings], and is nil if the middleware takes no
+// settings.
 func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error) {
 	all := make([][]any, len(c.Routes))
 	names := known.Names()

@@ -52,8 +52,8 @@ var (
 		`proxy_host|proxy_add_x_forwarded_for|(http|arg|cookie)_[a-z0-9_]+)\b`)
 )
 
-// rejectForeignSyntax rejects text that another proxy would expand, but that the gateway would send literally. The error
-// does not quote the text, which may be a secret.
+// rejectForeignSyntax rejects text that another proxy would expand, but that the gateway would send literally. The
+// error does not quote the text, which may be a secret.
 func rejectForeignSyntax(key strictyaml.Key, text string) error {
 	header := "" // stays empty if the text is a URL
 	switch {
@@ -126,7 +126,8 @@ func (c *Config) validateStripPrefix(i int) error {
 	paths := r.validPaths()
 	isOwn := c.source.IsSet(key) && router.IsPlainPath(r.StripPrefix)
 	if isOwn && len(paths) > 0 && !slices.ContainsFunc(paths, canMatch) {
-		return check.Errorf(key, "must be whole segments at the beginning of %s, got %q; write rewrite for other changes",
+		return check.Errorf(key,
+			"must be whole segments at the beginning of %s, got %q; write rewrite for other changes",
 			paths[0], r.StripPrefix)
 	}
 	return nil
@@ -139,7 +140,8 @@ func (c *Config) rejectIgnoredKeys() error {
 	errs := []error{
 		c.source.Ignored(c),
 		c.requireOrigins("cors", &c.CORS),
-		check.If(c.JWTCookie != "" && !hasJWT, "jwt_cookie", "has no effect without jwt; write that, or delete this key"),
+		check.If(c.JWTCookie != "" && !hasJWT, "jwt_cookie",
+			"has no effect without jwt; write that, or delete this key"),
 	}
 
 	mayUseTLS := func(u proxy.WeightedURL) bool {
@@ -162,7 +164,8 @@ func (c *Config) rejectIgnoredKeys() error {
 		reject("rewrite", sendsNothing, "without an upstream; for the client, write redirect")
 
 		hasTLS := mayUseTLS(proxy.WeightedURL{URL: r.URL}) || slices.ContainsFunc(r.Upstreams, mayUseTLS)
-		reject("upstream_tls", r.TLS != pool.TLSConfig{} && !hasTLS, "unless the upstream begins with https:// or h2://")
+		reject("upstream_tls", r.TLS != pool.TLSConfig{} && !hasTLS,
+			"unless the upstream begins with https:// or h2://")
 		reject("preserve_host", r.PreserveHost && r.UpstreamHost != "", "beside upstream_host; delete one of them")
 
 		isEmpty := !c.source.IsSet(path+"deny[0]") && !c.source.Position(path+"deny").HasVariable
@@ -201,7 +204,8 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 		for _, section := range []string{"request_headers", "response_headers"} {
 			if lost := c.lostRules(r, key, section); len(lost) > 0 {
 				warn("%s.%s replaces the rules of an anchor for %s. "+
-					"Repeat them, or move them to defaults, where header rules add up.", key, section, strings.Join(lost, ", "))
+					"Repeat them, or move them to defaults, where header rules add up.",
+					key, section, strings.Join(lost, ", "))
 			}
 		}
 
@@ -217,7 +221,8 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 			}
 
 			below, _ := router.CommonPath(path+"*", "/*") // an example of a path below path
-			looksLikePrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
+			looksLikePrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) &&
+				len(r.Methods) == 0
 			if looksLikePrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
 				_, err := c.router.Match("GET", cmp.Or(r.Hosts...), below)
 				if errors.Is(err, router.ErrNoRoute) {

@@ -31,7 +31,8 @@ func (c *Config) validateUsageRoute(i int) error {
 	errs := []error{
 		check.If(len(names) == 0 || len(names) > maxShownQuotas, path,
 			"must name 1 to %d quotas, got %d", maxShownQuotas, len(names)),
-		check.If(!hasUser, path, "needs auth_required, forward_auth with user_header, or a middleware that sets the user"),
+		check.If(!hasUser, path,
+			"needs auth_required, forward_auth with user_header, or a middleware that sets the user"),
 		check.If(hasFixedResponse, path,
 			"must not be used together with status, body or headers; to add headers, write response_headers"),
 		check.If(hasPeers && !c.Redis.Enabled(), path,
@@ -64,7 +65,8 @@ func (c *Config) validateShownQuota(i int, name string) error {
 	isNoIdentity := func(key string) bool { return !limiter.IsCustomerScope(KeyBy{key}.Scope()) }
 	for _, l := range quotas {
 		if l.config.Quota == 0 || slices.ContainsFunc(l.config.KeyBy, isNoIdentity) {
-			return check.Errorf(path, "must name quotas whose key_by has only user and claims, got %q, which is %s in %s",
+			return check.Errorf(path,
+				"must name quotas whose key_by has only user and claims, got %q, which is %s in %s",
 				name, l.config.String(), l.path)
 		}
 	}
@@ -100,8 +102,10 @@ func (c *Config) validateClaimSources(i int, name string, quotas []limitAt) erro
 	const text = "must be written in this route, because it would let %s read any customer's usage of %q, " +
 		"although the quota's routes do not accept that"
 	return errors.Join(
-		check.If(len(otherIssuers) > 0 && !isWritten("issuers"), "issuers", text, strings.Join(otherIssuers, ", "), name),
-		check.If(hasOtherService && !isWritten("forward_auth"), "forward_auth", text, "the authorization service", name),
+		check.If(len(otherIssuers) > 0 && !isWritten("issuers"), "issuers",
+			text, strings.Join(otherIssuers, ", "), name),
+		check.If(hasOtherService && !isWritten("forward_auth"), "forward_auth",
+			text, "the authorization service", name),
 	)
 }
 
@@ -158,8 +162,9 @@ func (c *Config) usageWarnings() (warnings []string) {
 				"plans, so checking the usage is not free. Add plans: off.", i))
 		}
 		if slices.ContainsFunc(c.limitsByCaller(i), lacksRate) {
-			warnings = append(warnings, fmt.Sprintf("routes[%d] has respond.usage, which calls Redis for each request, "+
-				"but no rate for each caller. Add rate_limit: {key_by: user, rps: 2, burst: 10}.", i))
+			warnings = append(warnings, fmt.Sprintf(
+				"routes[%d] has respond.usage, which calls Redis for each request, "+
+					"but no rate for each caller. Add rate_limit: {key_by: user, rps: 2, burst: 10}.", i))
 		}
 	}
 	return warnings

@@ -42,8 +42,8 @@ func (r PlanRule) Requirement() auth.Requirement {
 	return auth.Requirement{Claims: r.Claims, Issuers: r.Issuers}
 }
 
-// IsUnlimitedFor reports whether ByPlan says unlimited for a plan. A quota still counts the requests of that plan; other
-// limits ignore them.
+// IsUnlimitedFor reports whether ByPlan says unlimited for a plan. A quota still counts the requests of that plan;
+// other limits ignore them.
 func (l *RateLimit) IsUnlimitedFor(plan string) bool { return l.ByPlan[plan] == check.Unlimited(plan) }
 
 // IsStrictFor reports whether the limit asks Redis for every request of a plan in ByPlan.
@@ -138,7 +138,8 @@ func (c *Config) validatePlans() error {
 	var errs []error
 	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
 		errs = append(errs,
-			check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; for no limits, write default: []"))
+			check.Errorf("plans."+DefaultPlan,
+				"must be set for users without a plan; for no limits, write default: []"))
 	}
 
 	for name, limits := range c.Plans {
@@ -248,9 +249,10 @@ func (c *Config) planWarnings() (warnings []string) {
 		}
 
 		if path := c.limitThatMissesMiddleware(i); path != "" {
-			warnings = append(warnings, fmt.Sprintf("%s does not protect the middleware of routes[%d], because by_plan "+
-				"must wait for the user that a middleware may set. Add a limit by ip without by_plan; its except can "+
-				"exempt addresses.", path, i))
+			warnings = append(warnings, fmt.Sprintf(
+				"%s does not protect the middleware of routes[%d], because by_plan must wait for the user that a "+
+					"middleware may set. Add a limit by ip without by_plan; its except can exempt addresses.",
+				path, i))
 		}
 	}
 	return warnings

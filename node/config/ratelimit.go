@@ -86,8 +86,8 @@ type KeyBy []string
 func (k KeyBy) String() string { return strings.Join(k, "+") }
 
 // Scope returns user or claim if such a key is anywhere in the list, so that the order does not decide whether a bucket
-// belongs to a customer. Otherwise it returns the kind of the first key: global, ip or header. All other request values,
-// such as cookies and query parameters, count as header, because clients choose them freely too.
+// belongs to a customer. Otherwise it returns the kind of the first key: global, ip or header. All other request
+// values, such as cookies and query parameters, count as header, because clients choose them freely too.
 func (k KeyBy) Scope() string {
 	isClaim := func(key string) bool { return strings.HasPrefix(key, limiter.ScopeClaim+":") }
 
@@ -150,9 +150,9 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 	return limit
 }
 
-// OwnerInPlan returns the argument of [RateLimit.Limit] for a limit under plans. For the quotas and the concurrency of a
-// customer, it omits the plan's name, so all plans share these buckets. A customer who changes plans therefore keeps the
-// usage so far.
+// OwnerInPlan returns the argument of [RateLimit.Limit] for a limit under plans. For the quotas and the concurrency of
+// a customer, it omits the plan's name, so all plans share these buckets. A customer who changes plans therefore keeps
+// the usage so far.
 func (l *RateLimit) OwnerInPlan(plan string) string {
 	isRate := l.Quota == 0 && l.Concurrency == 0
 	if isRate || !limiter.IsCustomerScope(l.KeyBy.Scope()) {
@@ -225,7 +225,8 @@ func (l *RateLimit) Settings() string {
 
 	text := "{key_by: " + keyBy
 	values := strictyaml.FieldsOf(reflect.ValueOf(*l))
-	for key := range strings.FieldsSeq("rps rate quota concurrency per burst cost cost_from block_s number_from wait_ms") {
+	const keys = "rps rate quota concurrency per burst cost cost_from block_s number_from wait_ms"
+	for key := range strings.FieldsSeq(keys) {
 		switch {
 		case key == "quota" && l.Quota == check.Unlimited(key):
 			text += ", quota: unlimited"
@@ -358,7 +359,8 @@ func (l *RateLimit) validateKind() error {
 			"per", "must be one of second, minute, hour, day, got %q", l.Per),
 		check.If(l.Concurrency != 0 && l.Quota != 0, "concurrency", "must not be used together with quota, got both"),
 		check.If(l.Concurrency != 0 && (l.Per != "" || l.Cost > 1 || l.CostFrom != ""), "concurrency",
-			"must not be used together with per, cost or cost_from, because each request holds one permit until it ends"),
+			"must not be used together with per, cost or cost_from, "+
+				"because each request holds one permit until it ends"),
 		check.If(l.TimeZone != "" && l.Quota == 0, "time_zone", "must only be used with quota, got %q", l.TimeZone),
 		check.If(zoneErr != nil && l.Quota != 0,
 			"time_zone", "must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone),
@@ -394,7 +396,8 @@ func (l *RateLimit) validateCost() error {
 		check.If(l.BlockS != 0 && (!isRate || !countsFailures || l.WaitMS != 0), "block_s",
 			"needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS),
 		check.If(countsFailures && l.BlockS == 0 && (l.Quota != 0 || l.WaitMS != 0), "cost_from", "status:CODES needs "+
-			"a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q", l.CostFrom),
+			"a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q",
+			l.CostFrom),
 		check.If(countsFailures && l.Cost > 1, "cost",
 			"must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost),
 	)

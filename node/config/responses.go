@@ -96,7 +96,8 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 
 	switch {
 	case e.HTML != "" && !strings.Contains(e.HTML, "<"):
-		errs = append(errs, check.Errorf("error_pages.html", "must be HTML, got %q; for a file, write html_file", e.HTML))
+		errs = append(errs,
+			check.Errorf("error_pages.html", "must be HTML, got %q; for a file, write html_file", e.HTML))
 	case e.HTMLFile == "":
 		// There is no file to read.
 	case e.HTML != "":

@@ -58,7 +58,8 @@ func (c *Config) checkLostDefaults(i, b int, defaults Access) error {
 	baseDropsHeaders := c.source.IsOff(fmt.Sprintf("routes[%d].request_headers", b))
 
 	lostIf("plans", "the limits of the plans", len(c.Plans) > 0 && hasDefaultPlans && !r.Plans)
-	lostIf("rate_limit", "defaults.rate_limit", c.Defaults != nil && !canStandIn(base.RateLimits, c.Defaults.RateLimits))
+	lostIf("rate_limit", "defaults.rate_limit",
+		c.Defaults != nil && !canStandIn(base.RateLimits, c.Defaults.RateLimits))
 	lostIf("request_headers", "defaults.request_headers", hasDefaultHeaders && baseDropsHeaders)
 
 	return errors.Join(errs...)

@@ -208,8 +208,8 @@ func (c *Config) inheritBases() error {
 				if slices.Contains(added, key) {
 					errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key),
 						"must not be stricter than in routes[%d], which has the same "+
-							"upstream, because clients can avoid the variant; move it there, or use another path. For \"cookie or "+
-							"bearer token\", see docs/reference/routing.md", j))
+							"upstream, because clients can avoid the variant; move it there, or use another path. "+
+							"For \"cookie or bearer token\", see docs/reference/routing.md", j))
 				}
 			}
 		}
@@ -347,8 +347,8 @@ func without(list, others []string) []string {
 
 func union(first, second []string) []string { return slices.Concat(first, without(second, first)) }
 
-// addEntries replaces *own with a copy that also has the entries of more. It returns false if *own has a different value
-// for one of their keys.
+// addEntries replaces *own with a copy that also has the entries of more. It returns false if *own has a different
+// value for one of their keys.
 func addEntries[V any](own *map[string]V, more map[string]V) bool {
 	all := maps.Collect(maps.All(*own))
 	for key, value := range more {

@@ -135,8 +135,8 @@ type admission struct {
 
 	// upstream is the upstream of the route. The request's memory and its position in a queue count for it.
 	upstream string
-	// countedFor is whose share of server.max_in_flight the request uses at the moment: that upstream, the authorization
-	// service, or [budget.NoUpstream].
+	// countedFor is whose share of server.max_in_flight the request uses at the moment: that upstream, the
+	// authorization service, or [budget.NoUpstream].
 	countedFor string
 }
 

@@ -17,8 +17,8 @@ import (
 const (
 	// minCheckedTime is how long a request must have taken for its connection to be checked, which costs a system call.
 	minCheckedTime = 250 * time.Millisecond
-	// minPatience is how long a client must have waited to count as having given up. One that leaves within a second has
-	// changed its mind, as a search field does with each key. The rest is the time that it takes to notice that.
+	// minPatience is how long a client must have waited to count as having given up. One that leaves within a second
+	// has changed its mind, as a search field does with each key. The rest is the time that it takes to notice that.
 	minPatience = 1500 * time.Millisecond
 )
 
@@ -54,8 +54,8 @@ func (req *request) isCutOff() bool {
 		return false
 	}
 
-	// Each stream breaks off at some point, such as the upstream's next restart, or the deadline of a gRPC client. And a
-	// client that is still sending can make the upstream break off, which would let a stranger cause 502s.
+	// Each stream breaks off at some point, such as the upstream's next restart, or the deadline of a gRPC client. And
+	// a client that is still sending can make the upstream break off, which would let a stranger cause 502s.
 	isStream := req.response.isEventStream() || req.grpc != "" || req.body.isUnread()
 	return !isStream
 }

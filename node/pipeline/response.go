@@ -39,7 +39,8 @@ type response struct {
 	// it is a separate one; see [response.divertTo].
 	target *fasthttp.Response
 
-	// These fields say what the client accepts. They are copied early, because middleware can change the request header.
+	// These fields say what the client accepts. They are copied early, because middleware can change the request
+	// header.
 	isHTTP10    bool
 	origin      string      // for CORS
 	grpc        grpc.Format // is empty unless errors must be gRPC statuses
@@ -328,7 +329,8 @@ func (r *response) bufferedSize() int {
 	return len(r.http.Response.Body())
 }
 
-// hasLargeBody reports whether the body is in memory, and so large that it must count towards a budget until it is sent.
+// hasLargeBody reports whether the body is in memory, and so large that it must count towards a budget until it is
+// sent.
 func (r *response) hasLargeBody() bool { return r.bufferedSize() > server.MaxBufferedBody }
 
 func (r *response) hasBodyStream() bool { return r.http.Response.IsBodyStream() }

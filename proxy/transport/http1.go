@@ -182,7 +182,8 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 		return Result{Outcome: ClientBodyFailed, Err: bodyErr}
 	}
 	if errors.Is(writeErr, errFullDuplex) {
-		return Result{Outcome: TimedOut, Inconclusive: true, Err: writeErr} // the client has chosen the size of the body
+		// The client has chosen the size of the body.
+		return Result{Outcome: TimedOut, Inconclusive: true, Err: writeErr}
 	}
 	if writeErr != nil && !mayHaveResponse {
 		return connFailure(c, isUpload, writeErr)

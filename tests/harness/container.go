@@ -22,7 +22,9 @@ import (
 )
 
 // StartContainer runs an image with testcontainers until the test ends, and reports its output if the test fails.
-func StartContainer(tb testing.TB, image string, options ...testcontainers.ContainerCustomizer) testcontainers.Container {
+func StartContainer(
+	tb testing.TB, image string, options ...testcontainers.ContainerCustomizer,
+) testcontainers.Container {
 	tb.Helper()
 	RequireContainers(tb)
 

@@ -1,7 +1,7 @@
 // Package losses keeps the record of faults that can have changed a bill. Invoices are written weeks after a fault, by
 // another process, so the record is stored in Redis beside the usage. The nodes also gossip it, because a loss tends to
-// happen just when Redis is unreachable or empty. All copies merge as a state-based CRDT (Shapiro et al., "Conflict-free
-// Replicated Data Types", 2011).
+// happen just when Redis is unreachable or empty. All copies merge as a state-based CRDT (Shapiro et al.,
+// "Conflict-free Replicated Data Types", 2011).
 //
 // # Rules
 //

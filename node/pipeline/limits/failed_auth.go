@@ -23,8 +23,8 @@ import (
 // to Redis.
 
 const (
-	// failedAuthID and failedAuthRPS are the ID and the rate per second of the first limit. If the route has a rate limit
-	// per address, the first limit uses that ID and rate instead.
+	// failedAuthID and failedAuthRPS are the ID and the rate per second of the first limit. If the route has a rate
+	// limit per address, the first limit uses that ID and rate instead.
 	failedAuthID  = "failed_auth"
 	failedAuthRPS = 20
 

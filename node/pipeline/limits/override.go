@@ -12,8 +12,8 @@ import (
 // An override is a number that an operator has set for one bucket, see package exceptions. It is looked up for each
 // request, so it applies to tokens that are already in use.
 
-// NewOverride returns an override for a bucket, without its expiry and author. Either number or isUnlimited must be set.
-// The error is a [check.FieldError].
+// NewOverride returns an override for a bucket, without its expiry and author. Either number or isUnlimited must be
+// set. The error is a [check.FieldError].
 func (found Lookup) NewOverride(number int, isUnlimited bool) (exceptions.Exception, error) {
 	if err := found.named.checkOverride(number, isUnlimited); err != nil {
 		return exceptions.Exception{}, err
@@ -44,7 +44,8 @@ func (l *Limit) checkOverride(number int, isUnlimited bool) error {
 	}
 
 	isInRange := l.maxCost <= number && number <= l.MaxNumber()
-	return check.If(!isInRange, "number", "must be unlimited or from %d to %d, got %d", l.maxCost, l.MaxNumber(), number)
+	return check.If(!isInRange, "number",
+		"must be unlimited or from %d to %d, got %d", l.maxCost, l.MaxNumber(), number)
 }
 
 // Subject returns the subject of the bucket's override.

@@ -190,7 +190,8 @@ func (s *Set) add(l *Limit) {
 	first.maxCost = max(first.maxCost, l.cost)
 
 	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()
-	if l.hasNumberFromClaim() || hasNumberFromPlan || l.Capacity != first.Capacity || l.IsUnlimited != first.IsUnlimited {
+	if l.hasNumberFromClaim() || hasNumberFromPlan ||
+		l.Capacity != first.Capacity || l.IsUnlimited != first.IsUnlimited {
 		first.variesByCaller = true
 	}
 

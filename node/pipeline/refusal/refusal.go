@@ -42,7 +42,7 @@ type Refusal struct {
 	At      time.Time `json:"at"`
 	Node    string    `json:"node"`
 	Status  int       `json:"status"`
-	Caller  string    `json:"caller"`            // the claim whose limit is exhausted, or else the user, or else the address
+	Caller  string    `json:"caller"`            // the claim whose limit is exhausted, else the user, else the address
 	Reason  string    `json:"reason"`            // a few words, such as "monthly quota used up"
 	Cause   string    `json:"cause"`             // as in the "error" field of the access log
 	Setting string    `json:"setting,omitempty"` // such as routes[2].rate_limit

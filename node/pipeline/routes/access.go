@@ -180,7 +180,8 @@ func (r *Route) ExplainAuth(err error) error {
 			settings = append(settings, r.Setting("require.scope"), required.Scope)
 		}
 		for _, claim := range slices.Sorted(maps.Keys(required.Claims)) {
-			settings = append(settings, r.Setting("require.claims."+claim), strings.Join(required.Claims[claim], " or "))
+			settings = append(settings,
+				r.Setting("require.claims."+claim), strings.Join(required.Claims[claim], " or "))
 		}
 	}
 	if len(r.Config.Issuers) > 0 {

@@ -41,8 +41,8 @@ type settingsHash [sha256.Size]byte
 
 // newCache compiles the cache section of a route in cfg.
 func (m *cacheMetrics) newCache(cfg *config.Config, r *config.Route, routeID string) *Cache {
-	// ValuesIn selects the settings that are tagged is:"sent". Only their hash is kept, because the settings for request
-	// headers can contain secrets.
+	// ValuesIn selects the settings that are tagged is:"sent". Only their hash is kept, because the settings for
+	// request headers can contain secrets.
 	settings := fmt.Appendf(nil, "%q %#v %q", routeID, *r.Cache, strictyaml.ValuesIn(r, "sent"))
 	settings = fmt.Appendf(settings, "%#v %t", cfg.APIKeyAuth, r.Authenticates())
 

@@ -11,8 +11,9 @@ import (
 // GuardedMethodError means that a request has the path of a guard, but a method that the guard does not list. It wraps
 // a *[router.MethodError].
 //
-// A guard is a route whose rules a request must not avoid by taking a broader route. For example, if GET /admin requires
-// a token and /* is open, then POST /admin would take the open route, and the upstream may serve it like a GET.
+// A guard is a route whose rules a request must not avoid by taking a broader route. For example, if GET /admin
+// requires a token and /* is open, then POST /admin would take the open route, and the upstream may serve it like a
+// GET.
 type GuardedMethodError struct {
 	// Fallback is the broader route that would have forwarded the request.
 	Fallback *Route

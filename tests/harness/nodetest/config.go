@@ -16,7 +16,10 @@ const PublicMetrics = "builtin: {metrics: data}"
 const BasicRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}", methods: [GET, POST], strip_prefix: /open}
-  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {rate: 1, per: day, burst: 3, key_by: user}}
+  - path: "/users/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {rate: 1, per: day, burst: 3, key_by: user}
   - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
 

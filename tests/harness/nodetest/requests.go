@@ -66,7 +66,9 @@ func TokenWith(t *testing.T, claims map[string]any) string {
 
 // HoldRequest sends a request to which the upstream responds only after release is called. It returns
 // when the upstream has received the request. release, which must be called, returns the response.
-func HoldRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path string, headers ...string) (release func() harness.Response) {
+func HoldRequest(
+	t *testing.T, n *harness.Node, upstream *harness.Upstream, path string, headers ...string,
+) (release func() harness.Response) {
 	t.Helper()
 	received := make(chan struct{})
 	released := make(chan struct{})
