@@ -29,7 +29,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 		return nil, fmt.Errorf("cannot use server.tls.acme: %w", err)
 	}
 	if len(files) == 0 && n.certificates == nil {
-		return nil, nil //nolint:nilnil // no TLS
+		return nil, nil // no TLS
 	}
 
 	tlsConfig := &tls.Config{
@@ -114,7 +114,7 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	cfg := n.pipeline.Snapshot().Config
 	acmeConfig := cfg.Server.TLS.ACME
 	if len(acmeConfig.Domains) == 0 {
-		return nil, nil //nolint:nilnil // there is none
+		return nil, nil // there is none
 	}
 
 	opts := acme.Options{

@@ -153,7 +153,7 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 	if traceID == "" {
 		series.duration.Observe(d.Seconds())
 	} else {
-		//nolint:forcetypeassert // a histogram takes exemplars
+		// Every histogram takes exemplars.
 		observer := series.duration.(prometheus.ExemplarObserver)
 		observer.ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
 	}
@@ -209,7 +209,7 @@ func (route *Route) createSeries(method, class int) *routeSeries {
 	route.requests.total.WithLabelValues(route.label, methods[method], "5xx")
 	route.requests.givenUp.WithLabelValues(route.label)
 
-	//nolint:forcetypeassert // a vector of histograms has histograms
+	// A vector of histograms has only histograms.
 	series := &routeSeries{
 		total:    route.requests.total.WithLabelValues(route.label, methods[method], classes[class]),
 		duration: route.requests.duration.WithLabelValues(route.label).(prometheus.Histogram),

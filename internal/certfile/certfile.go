@@ -15,7 +15,7 @@ import (
 // system's roots.
 func ReadRoots(file string) (*x509.CertPool, error) {
 	if file == "" {
-		return nil, nil //nolint:nilnil // see above
+		return nil, nil
 	}
 
 	text, err := os.ReadFile(file)

@@ -85,7 +85,7 @@ func New(cfg Config, dial DialFunc) (*Client, error) {
 
 func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.ReverseFunc) (*Client, error) {
 	if !cfg.Enabled() {
-		return nil, nil //nolint:nilnil // there is no Redis
+		return nil, nil // there is no Redis
 	}
 
 	cfg, err := cfg.expandURL()

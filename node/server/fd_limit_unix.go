@@ -17,7 +17,7 @@ func MaxClientConns() int {
 		return 0
 	}
 
-	total := int(min(limit.Cur, 1<<30)) //nolint:gosec // bounded
+	total := int(min(limit.Cur, 1<<30))
 	reserved := min(maxReservedFDs, total/2)
 	return (total - reserved) / 2
 }

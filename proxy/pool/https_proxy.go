@@ -127,7 +127,7 @@ func requestTunnel(conn net.Conn, target string, user *url.Userinfo) error {
 	}
 
 	headReader := bufio.NewReader(bytes.NewReader(head))
-	resp, err := http.ReadResponse(headReader, req) //nolint:bodyclose // it reads from memory
+	resp, err := http.ReadResponse(headReader, req) // it reads from memory, so the body needs no Close
 	switch {
 	case err != nil:
 		return errors.New("the response is not valid HTTP")
