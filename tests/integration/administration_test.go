@@ -15,34 +15,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func addKey(t *testing.T, n *harness.Node, body string) string {
-	t.Helper()
-	var added struct{ Key string }
-	resp := n.AdminRequest("POST", "/keys", body)
-	resp.JSON(t, &added)
-	if resp.Status != 201 {
-		t.Fatalf("POST /keys %s: got %d %s", body, resp.Status, resp.Body)
-	}
-	return added.Key
-}
-
-func deleteKey(t *testing.T, n *harness.Node, name string) {
-	t.Helper()
-	if resp := n.AdminRequest("DELETE", "/keys/"+name, ""); resp.Status != 200 {
-		t.Fatalf("DELETE /keys/%s: got %d %s", name, resp.Status, resp.Body)
-	}
-}
-
-// awaitKey waits until all nodes respond to a key with this status.
-func awaitKey(t *testing.T, key string, status int, nodes ...*harness.Node) {
-	t.Helper()
-	for i, n := range nodes {
-		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {
-			return n.Get("/private", "X-API-Key", key).Status == status
-		})
-	}
-}
-
 func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)

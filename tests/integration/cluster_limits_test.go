@@ -23,17 +23,6 @@ func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
 	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
 }
 
-// waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis
-// before that assumes that it is alone.
-func waitForDivisor(t *testing.T, nodes []*harness.Node) {
-	t.Helper()
-	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" divides its limits by all nodes", func() bool {
-			return n.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes))
-		})
-	}
-}
-
 // loseRedis sends the requests after which nodes notice that Redis is unavailable. They are admitted.
 func loseRedis(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()

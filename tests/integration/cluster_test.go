@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -11,21 +10,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-const adminToken = "a-token-for-the-tests"
-
-// slowClients has the server settings for tests with so many clients that one may wait seconds for the CPU.
-const slowClients = "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000"
-
-// edit replaces a part of a node's configuration file.
-func edit(t *testing.T, n *harness.Node, old, replacement string) {
-	t.Helper()
-	text := readFile(t, n.File)
-	if !strings.Contains(text, old) {
-		t.Fatalf("no %q in the configuration:\n%s", old, text)
-	}
-	n.Replace(strings.Replace(text, old, replacement, 1))
-}
 
 func TestClusterShowsConfigOfEachNode(t *testing.T) {
 	t.Parallel()
@@ -167,15 +151,6 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 			t.Error("a key is in the log")
 		}
 	}
-}
-
-func readFile(t *testing.T, path string) string {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
 }
 
 // A node whose gossip port is closed is dropped by the others, and then rejoins by itself, again and again.

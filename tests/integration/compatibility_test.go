@@ -385,14 +385,6 @@ func (o object) resolve(value object) object {
 	return o
 }
 
-// captures returns the first group of every match of a pattern.
-func captures(pattern, text string) (groups []string) {
-	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
-		groups = append(groups, match[1])
-	}
-	return groups
-}
-
 // readSources returns the files of the repository that match a pattern, without tests.
 func readSources(t *testing.T, pattern string) (texts []string) {
 	t.Helper()

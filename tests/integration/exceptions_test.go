@@ -18,33 +18,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// administer sends a request such as "POST /blocks" to the admin port. It must succeed, and reach all nodes.
-func administer(t *testing.T, n *harness.Node, request, body string) string {
-	t.Helper()
-	method, path, _ := strings.Cut(request, " ")
-
-	resp := n.AdminRequest(method, path, body)
-	if resp.Status != http.StatusOK || strings.Contains(resp.Body, "unconfirmed") {
-		t.Fatalf("%s %s: got %d %s", request, body, resp.Status, resp.Body)
-	}
-	return resp.Body
-}
-
-// expectServed sends 30 requests for a user to the nodes in turn, and checks how many are served.
-func expectServed(t *testing.T, nodes []*harness.Node, user, plan string, want int) {
-	t.Helper()
-
-	served := 0
-	for i := range 30 {
-		if callAs(t, nodes[i%len(nodes)], user, plan, 1).Status == http.StatusOK {
-			served++
-		}
-	}
-	if served != want {
-		t.Errorf("%s: %d requests were served, want %d", user, served, want)
-	}
-}
-
 // Nothing here waits, because a change must hold on all nodes when its request returns.
 func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 	t.Parallel()

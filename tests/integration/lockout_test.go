@@ -55,20 +55,6 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 	return l
 }
 
-func redisAt(addr string) redisclient.Config {
-	c := redisclient.DefaultConfig()
-	c.Addrs = []string{addr}
-	c.TimeoutMS = longTimeout
-	return c
-}
-
-// reliableRedisAt is for tests that count exactly, so that no call may time out when the machine stalls.
-func reliableRedisAt(addr string) redisclient.Config {
-	c := redisAt(addr)
-	c.TimeoutMS = noTimeout
-	return c
-}
-
 func failuresOf(key string) lockout.Bucket {
 	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 6, Capacity: 6, Period: time.Hour}
 	return lockout.Bucket{Limit: limit, Key: key, Block: 15 * time.Minute}

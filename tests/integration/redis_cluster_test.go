@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
@@ -29,17 +28,6 @@ type redisCluster struct {
 	t       *testing.T
 	ports   []int
 	servers []*harness.Redis
-}
-
-// requireRedisSetting skips the test if redis-server is missing, too old or built without a feature.
-func requireRedisSetting(t *testing.T, part, setting string) {
-	t.Helper()
-	harness.Require(t, part, "redis-server")
-	cmd := exec.Command(harness.RedisProgram(), "-")
-	cmd.Stdin = strings.NewReader(setting + " 0\nend-of-test 0\n") // stops at the first unknown setting
-	if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "end-of-test") {
-		harness.NotRun(t, part, "redis-server without "+setting)
-	}
 }
 
 func startRedisCluster(t *testing.T) *redisCluster {
@@ -353,19 +341,6 @@ func testMasterIsKilled(t *testing.T, c *redisCluster) {
 		},
 		servers: []*harness.Redis{c.servers[masters], c.servers[1]},
 	}, b...)
-}
-
-// waitForReplica waits until the replica of a server has everything that was written so far.
-func waitForReplica(t *testing.T, server *harness.Redis, key string) {
-	t.Helper()
-	testutil.Eventually(t, "the replica is up to date", func() bool {
-		pipe := server.Client.Pipeline() // WAIT covers the writes of its own connection
-		pipe.Set(t.Context(), key, "", time.Minute)
-		replicas := pipe.Do(t.Context(), "wait", 1, 100)
-		_, err := pipe.Exec(t.Context())
-		n, _ := replicas.Int()
-		return err == nil && n > 0
-	})
 }
 
 // Calls for all shards travel in one batch, such as the usage that a stopping node reports.

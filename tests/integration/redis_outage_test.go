@@ -101,21 +101,6 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	}
 }
 
-// countAdmitted sends requests to the nodes in turn and returns how many were admitted. None may fail.
-func countAdmitted(t *testing.T, nodes []*harness.Node, path string, requests int) (admitted int) {
-	t.Helper()
-	for i := range requests {
-		switch resp := nodes[i%len(nodes)].Get(path); resp.Status {
-		case 200:
-			admitted++
-		case 429:
-		default:
-			t.Errorf("%s: got status %d and %s, want 200 or 429", path, resp.Status, resp.Body)
-		}
-	}
-	return admitted
-}
-
 // setRedis changes a setting of redis-server.
 func setRedis(t *testing.T, redis *harness.Redis, name, value string) {
 	t.Helper()

@@ -207,48 +207,6 @@ func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	}
 }
 
-func revocationConfig(t *testing.T, redis *harness.Redis) harness.Config {
-	t.Helper()
-	return harness.Config{
-		Redis:  redis.Addr,
-		Token:  "a-token-for-the-admin-port",
-		Bind:   "127.0.0.1:0",
-		Routes: []string{`path: "/private", auth_required: true, respond: {status: 200}`},
-	}
-}
-
-func startNode(t *testing.T, c harness.Config, text string) *harness.Node {
-	t.Helper()
-	n := harness.Start(t, text)
-	n.Token = c.Token
-	return n
-}
-
-// decide revokes a token, or deletes that revocation.
-func decide(t *testing.T, n *harness.Node, method string) {
-	t.Helper()
-	if resp := n.AdminRequest(method, "/auth/revocations", `{"jti": "stolen"}`); resp.Status != 200 {
-		t.Fatalf("%s: got %d %s", method, resp.Status, resp.Body)
-	}
-}
-
-// expectStatus waits until all nodes respond to the token with this status.
-func expectStatus(t *testing.T, status int, nodes ...*harness.Node) {
-	t.Helper()
-	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway",
-		"sub": "alice",
-		"jti": "stolen",
-		"exp": time.Now().Add(time.Hour).Unix(),
-	})
-
-	for i, n := range nodes {
-		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {
-			return n.Get("/private", "Authorization", "Bearer "+token).Status == status
-		})
-	}
-}
-
 func TestRevocationErrors(t *testing.T) {
 	t.Parallel()
 	n := harness.StartCluster(t, 1, harness.Config{Token: "a-token-for-the-admin-port"})[0]

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -13,19 +12,6 @@ const (
 	writeRoute = `path: /private, auth_required: true, require: {scope: write}, respond: {}`
 	readOnly   = `{"scope": "read"}`
 )
-
-// expectAdmin sends a request such as "POST /keys" to the admin port, checks the status and returns the body.
-func expectAdmin(t *testing.T, n *harness.Node, request, body string, want int) string {
-	t.Helper()
-
-	method, path, _ := strings.Cut(request, " ")
-	resp := n.For(t).AdminRequest(method, path, body)
-	if resp.Status != want {
-		t.Fatalf("%s: got %d %s, want %d", request, resp.Status, resp.Body, want)
-	}
-
-	return resp.Body
-}
 
 func addWriteKey(t *testing.T, n *harness.Node, name string) string {
 	t.Helper()
