@@ -72,17 +72,26 @@ func topFolder(importPath string) string {
 // The binary links neither test-only packages nor gRPC's debug pages.
 func TestBinaryLinksNoTestCode(t *testing.T) {
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-tags=grpcnotrace", "-deps", "./cmd/gateway")
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-tags=grpcnotrace",
+		"-deps", "./cmd/gateway")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	linked := strings.Fields(string(out))
 	if !slices.Contains(linked, module+"/node") {
 		t.Fatal("cmd/gateway does not link node")
 	}
-	for _, unwanted := range []string{"golang.org/x/net/trace", "github.com/alicebob/miniredis/v2", "github.com/getkin/kin-openapi/openapi3", "github.com/creack/pty", "github.com/tsenart/vegeta/v12/lib", module + "/internal/echoserver"} {
+	for _, unwanted := range []string{
+		"golang.org/x/net/trace",
+		"github.com/alicebob/miniredis/v2",
+		"github.com/getkin/kin-openapi/openapi3",
+		"github.com/creack/pty",
+		"github.com/tsenart/vegeta/v12/lib",
+		module + "/internal/echoserver",
+	} {
 		if slices.Contains(linked, unwanted) {
 			t.Errorf("cmd/gateway links %s", unwanted)
 		}
@@ -95,7 +104,8 @@ func TestPackageComments(t *testing.T) {
 	for _, p := range listPackages(t) {
 		comments := 0
 		for _, file := range p.GoFiles {
-			parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, file), nil, parser.PackageClauseOnly|parser.ParseComments)
+			const mode = parser.PackageClauseOnly | parser.ParseComments
+			parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, file), nil, mode)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -103,6 +113,7 @@ func TestPackageComments(t *testing.T) {
 				comments++
 			}
 		}
+
 		if len(p.GoFiles) > 0 && comments != 1 {
 			t.Errorf("%s has %d package comments, want 1", p.ImportPath, comments)
 		}
@@ -123,16 +134,16 @@ func TestGatewayIsOneFile(t *testing.T) {
 // does not exist.
 func TestArchitectureListsPackages(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../ARCHITECTURE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	// A row begins with its packages, as in: | `auth`, `auth/keys` |
+	firstCell := regexp.MustCompile("(?m)^\\| (`.+?) \\|")
 	listed := map[string]bool{}
-	for _, row := range regexp.MustCompile("(?m)^\\| (`.+?) \\|").FindAllStringSubmatch(string(text), -1) {
+	for _, row := range firstCell.FindAllStringSubmatch(readFile(t, "../ARCHITECTURE.md"), -1) {
 		for name := range strings.SplitSeq(row[1], ", ") {
 			listed[strings.Trim(name, "`")] = true
 		}
 	}
+
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module+"/")
 		if !listed[name] && !slices.Contains([]string{"cmd", "tests", "internal"}, topFolder(p.ImportPath)) {
@@ -140,6 +151,8 @@ func TestArchitectureListsPackages(t *testing.T) {
 		}
 		delete(listed, name)
 	}
+
+	// What is still listed is not a package.
 	delete(listed, "internal") // has only subpackages
 	for name := range listed {
 		t.Errorf("the table has %s, which does not exist", name)
@@ -149,35 +162,33 @@ func TestArchitectureListsPackages(t *testing.T) {
 // Every test named in ARCHITECTURE.md, or in the README of the tests or the benchmarks, exists.
 func TestArchitectureNamesRealTests(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../ARCHITECTURE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	bench, err := os.ReadFile("system/bench/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	tests, err := os.ReadFile("README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	var code strings.Builder
-	err = filepath.WalkDir("..", func(path string, _ os.DirEntry, err error) error {
+	err := filepath.WalkDir("..", func(path string, _ os.DirEntry, err error) error {
 		if err == nil && strings.HasSuffix(path, "_test.go") {
-			source, readErr := os.ReadFile(path)
-			code.Write(source)
-			return readErr
+			code.WriteString(readFile(t, path))
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages := string(text) + string(bench) + string(tests)
-	names := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`").FindAllStringSubmatch(pages, -1)
-	for _, name := range names {
-		if !strings.Contains(code.String(), "func "+name[1]+"(") {
-			t.Errorf("the documentation names %s, which does not exist", name[1])
+
+	testName := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`")
+	for _, page := range []string{"../ARCHITECTURE.md", "README.md", "system/bench/README.md"} {
+		for _, name := range testName.FindAllStringSubmatch(readFile(t, page), -1) {
+			if !strings.Contains(code.String(), "func "+name[1]+"(") {
+				t.Errorf("%s names %s, which does not exist", page, name[1])
+			}
 		}
 	}
+}
+
+// readFile returns the text of a file that must exist.
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }

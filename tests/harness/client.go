@@ -77,6 +77,7 @@ func RequestRaw(tb testing.TB, addr, request string) Response {
 	return resp
 }
 
+// read takes the results of a client, and returns the response with its whole body.
 func read(resp *http.Response, err error) (Response, error) {
 	if err != nil {
 		return Response{}, err

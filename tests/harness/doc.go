@@ -3,8 +3,9 @@
 //
 //	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
 //	nodes := harness.StartCluster(t, 3, harness.Config{
-//		Redis:  redis.Addr,
-//		Routes: []string{`path: "/users/*", upstream: "` + upstream.URL + `"`},
+//		Redis:    redis.Addr,
+//		Upstream: upstream.URL,
+//		Sections: `routes: [{path: "/users/*", upstream: "${UPSTREAM}"}]`,
 //	})
 //	resp := nodes[0].Get("/users/1")
 //

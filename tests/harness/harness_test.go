@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestParseMetrics(t *testing.T) {
-	m := ParseMetrics(`# HELP x Some {text} 1
+func TestSamplesAreSummedByNameAndLabels(t *testing.T) {
+	samples := ParseMetrics(`# HELP x Some {text} 1
 x{route="/a b/*",status="2xx"} 3
 x{route="/c",status="2xx"} 4
 x{route="/c",status="5xx"} 1e2
@@ -28,37 +28,43 @@ h_count 10
 	f := func(want float64, name string, labels ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(name, labels), func(t *testing.T) {
-			if got := m.Sum(name, labels...); got != want {
+			if got := samples.Sum(name, labels...); got != want {
 				t.Errorf("%s%v: got %v, want %v", name, labels, got, want)
 			}
 		})
 	}
 
-	f(107, "x")
+	f(107, "x") // 3 + 4 + 1e2
 	f(7, "x", `status="2xx"`)
 	f(3, "x", `status="2xx"`, `route="/a b/*"`)
 	f(0, "x", `status="3xx"`)
 	f(7, "plain")
 
-	if !m.Has("plain") || m.Has("y") {
-		t.Errorf("got plain %t, y %t; want true, false", m.Has("plain"), m.Has("y"))
+	if !samples.Has("plain") || samples.Has("y") {
+		t.Errorf("got plain %t, y %t; want true, false", samples.Has("plain"), samples.Has("y"))
 	}
-	if above, all := m.Above("h", "0.1"); above != 2 || all != 10 {
+	if above, all := samples.Above("h", "0.1"); above != 2 || all != 10 {
 		t.Errorf("got %v of %v above 0.1, want 2 of 10", above, all)
 	}
 }
 
 func TestLoadRecordsEveryOutcome(t *testing.T) {
-	up := echoserver.New("up")
-	web := httptest.NewServer(up)
-	defer web.Close()
+	upstream := echoserver.New("up")
+	server := httptest.NewServer(upstream)
+	defer server.Close()
 
 	got := Load{
-		URLs:  []string{web.URL + "/a", web.URL + "/b?status=503", web.URL + "/c?reset=1", web.URL + "/d?delay_ms=50"},
+		URLs: []string{
+			server.URL + "/a",
+			server.URL + "/b?status=503",
+			server.URL + "/c?reset=1",
+			server.URL + "/d?delay_ms=50",
+		},
 		Count: 40,
 		Rate:  400,
 	}.Run(t.Context())
 
+	// Each URL gets 10 requests. The first and the last respond with 200, and a reset counts as status 0.
 	if len(got) != 40 || got.Count(http.StatusOK) != 20 || got.Count(503) != 10 || got.Count(0) != 10 {
 		t.Errorf("got %d outcomes, %d of 200, %d of 503, %d without response; want 40, 20, 10, 10",
 			len(got), got.Count(200), got.Count(503), got.Count(0))
@@ -75,12 +81,12 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 }
 
 func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
-	up := httptest.NewServer(echoserver.New("up"))
-	defer up.Close()
+	upstream := httptest.NewServer(echoserver.New("up"))
+	defer upstream.Close()
 
 	var own atomic.Int32
 	got := Load{
-		URLs:           []string{up.URL + "/a"},
+		URLs:           []string{upstream.URL + "/a"},
 		Count:          20,
 		Rate:           1000,
 		NewConnections: true,
@@ -99,10 +105,10 @@ func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
 }
 
 func TestLoadWithFailoverUsesNextURL(t *testing.T) {
-	up := httptest.NewServer(echoserver.New("up"))
-	defer up.Close()
+	upstream := httptest.NewServer(echoserver.New("up"))
+	defer upstream.Close()
 	closed := "http://" + testutil.Loopback(testutil.Ports(t, 1)[0])
-	load := Load{URLs: []string{closed, up.URL}, Count: 10, Rate: 1000}
+	load := Load{URLs: []string{closed, upstream.URL}, Count: 10, Rate: 1000}
 
 	if got := load.Run(t.Context()); got.Count(200) != 5 {
 		t.Errorf("%d of 10 requests succeeded without failover, want 5", got.Count(200))
@@ -116,28 +122,28 @@ func TestLoadWithFailoverUsesNextURL(t *testing.T) {
 
 // A load that could not be sent at its rate must show that.
 func TestLoadRecordsLateRequests(t *testing.T) {
-	up := httptest.NewServer(echoserver.New("up"))
-	defer up.Close()
+	upstream := httptest.NewServer(echoserver.New("up"))
+	defer upstream.Close()
 
-	got := Load{URLs: []string{up.URL + "?delay_ms=50"}, Count: 3, Rate: 1000, MaxInFlight: 1}.Run(t.Context())
+	got := Load{URLs: []string{upstream.URL + "?delay_ms=50"}, Count: 3, Rate: 1000, MaxInFlight: 1}.Run(t.Context())
 	if late := got[2].Late; late < 90*time.Millisecond {
 		t.Errorf("the third request was %s late, want at least 90ms: two others took 50ms each", late)
 	}
 }
 
 func TestLoadWithoutCountEndsWithContext(t *testing.T) {
-	up := echoserver.New("up")
-	web := httptest.NewServer(up)
-	defer web.Close()
+	upstream := echoserver.New("up")
+	server := httptest.NewServer(upstream)
+	defer server.Close()
 
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		defer cancel()
-		testutil.Eventually(t, "some requests", func() bool { return up.Count() > 5 })
+		testutil.Eventually(t, "some requests", func() bool { return upstream.Count() > 5 })
 	}()
 
-	got := Load{URLs: []string{web.URL}, Rate: 1000}.Run(ctx)
-	if len(got) != up.Count() || got.Count(200) != len(got) {
-		t.Errorf("got %d results, %d with status 200; want %d", len(got), got.Count(200), up.Count())
+	got := Load{URLs: []string{server.URL}, Rate: 1000}.Run(ctx)
+	if len(got) != upstream.Count() || got.Count(200) != len(got) {
+		t.Errorf("got %d results, %d with status 200; want %d", len(got), got.Count(200), upstream.Count())
 	}
 }

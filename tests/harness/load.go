@@ -92,6 +92,7 @@ func (l Load) Run(ctx context.Context) Results {
 	return results
 }
 
+// gap returns the time until the next request. Random gaps make a Poisson process.
 func (l Load) gap(random *rand.Rand) time.Duration {
 	gap := time.Second / time.Duration(l.Rate)
 	if l.RandomGaps {
@@ -115,6 +116,7 @@ func (l Load) send(client *http.Client, i int, result *Result) {
 	}
 }
 
+// try sends the i-th request once, and reads its response.
 func (l Load) try(client *http.Client, i int, url string) (status int, err error) {
 	req, err := l.request(url)
 	if err != nil {

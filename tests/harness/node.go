@@ -60,6 +60,7 @@ func StartWithOptions(tb testing.TB, config string, options node.Options) *Node 
 	return newNode(tb, config).start(options)
 }
 
+// start runs the node in the test process.
 func (n *Node) start(options node.Options) *Node {
 	n.tb.Helper()
 	options.Path = n.File
@@ -101,6 +102,7 @@ func newNode(tb testing.TB, config string) *Node {
 	return n
 }
 
+// newNodeWithFile returns a node that has not started yet. It stops with the test, and a failed test prints its log.
 func newNodeWithFile(tb testing.TB, path string) *Node {
 	n := &Node{tb: tb, File: path, Log: new(testutil.Buffer)}
 	tb.Cleanup(func() {
@@ -115,6 +117,7 @@ func newNodeWithFile(tb testing.TB, path string) *Node {
 	return n
 }
 
+// lookup replaces [os.LookupEnv] with a list of NAME=value.
 func lookup(env []string) func(string) (string, bool) {
 	return func(name string) (string, bool) {
 		for _, variable := range env {

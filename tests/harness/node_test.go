@@ -10,7 +10,7 @@ import (
 func TestMain(m *testing.M) { Main(m) }
 
 // Nodes behave the same in the test process and in separate processes.
-func TestClusters(t *testing.T) {
+func TestClusterStartsInOneProcessOrInSeveral(t *testing.T) {
 	for name, start := range map[string]func(testing.TB, int, Config) []*Node{
 		"one process": StartCluster,
 		"processes":   StartProcesses,
@@ -20,15 +20,20 @@ func TestClusters(t *testing.T) {
 			redis := StartRedis(t)
 			upstream := StartUpstream(t)
 			nodes := start(t, 2, Config{
-				Redis: redis.Addr,
-				Token: "an-admin-token-of-the-tests",
-				Routes: []string{
-					`path: "/limited", upstream: "` + upstream.URL + `", ` +
-						`rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}, auth_required: true`,
-				},
+				Redis:    redis.Addr,
+				Token:    "an-admin-token-of-the-tests",
+				Upstream: upstream.URL,
+				Sections: `
+routes:
+  - path: /limited
+    upstream: ${UPSTREAM}
+    auth_required: true
+    rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}
+`,
 			})
 			WaitForRedis(t, nodes...)
 
+			// The nodes share the burst of 3.
 			statuses := map[int]int{}
 			for i := range 6 {
 				resp := nodes[i%2].Get("/limited", "Authorization", "Bearer "+Token(t, "ann"))
@@ -40,6 +45,7 @@ func TestClusters(t *testing.T) {
 					statuses, upstream.Count(), redis.Scripts())
 			}
 
+			// A node notices that Redis stops and returns, and that its peer leaves.
 			redis.Stop()
 			testutil.Eventually(t, "local limits", func() bool {
 				nodes[0].Get("/limited", "Authorization", "Bearer "+Token(t, "bob"))
@@ -55,17 +61,18 @@ func TestClusters(t *testing.T) {
 	}
 }
 
-func TestProcessEnds(t *testing.T) {
+func TestProcessReportsItsExitCode(t *testing.T) {
 	t.Parallel()
-	n := StartProcess(t, Config{}.YAML()+"  []\n")
-	n.Signal(syscall.SIGTERM)
-	if code := n.ExitCode(); code != 0 {
+
+	node := StartProcess(t, Config{Sections: "routes: []"}.YAML())
+	node.Signal(syscall.SIGTERM)
+	if code := node.ExitCode(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
 
-	n = StartProcess(t, Config{}.YAML()+"  []\n")
-	n.Kill()
-	if code := n.ExitCode(); code != -1 {
+	node = StartProcess(t, Config{Sections: "routes: []"}.YAML())
+	node.Kill()
+	if code := node.ExitCode(); code != -1 {
 		t.Errorf("exit code %d after SIGKILL, want -1", code)
 	}
 
@@ -76,17 +83,17 @@ func TestProcessEnds(t *testing.T) {
 
 func TestUpstreamRestarts(t *testing.T) {
 	t.Parallel()
-	u := StartUpstream(t)
+	upstream := StartUpstream(t)
 
-	u.Fail("status=503")
-	if resp := Request(t, "GET", u.URL, ""); resp.Status != 503 {
+	upstream.Fail("status=503")
+	if resp := Request(t, "GET", upstream.URL, ""); resp.Status != 503 {
 		t.Errorf("got status %d, want 503", resp.Status)
 	}
 
-	u.Heal()
-	u.Stop()
-	u.Start()
-	if resp := Request(t, "GET", u.URL, ""); resp.Status != 200 || u.Count() != 2 {
-		t.Errorf("got status %d and %d requests, want 200 and 2", resp.Status, u.Count())
+	upstream.Heal()
+	upstream.Stop()
+	upstream.Start()
+	if resp := Request(t, "GET", upstream.URL, ""); resp.Status != 200 || upstream.Count() != 2 {
+		t.Errorf("got status %d and %d requests, want 200 and 2", resp.Status, upstream.Count())
 	}
 }

@@ -46,6 +46,7 @@ func Command(env []string, args ...string) *exec.Cmd {
 	return command(os.Args[0], env, args...)
 }
 
+// command returns a command that does not inherit the variables of the developer's shell.
 func command(program string, env []string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Env = []string{
@@ -140,6 +141,7 @@ func StartCommand(tb testing.TB, cmd *exec.Cmd, path string, c Config) *Node {
 	return n
 }
 
+// spawn runs the node as a separate process.
 func (n *Node) spawn(cmd *exec.Cmd) {
 	n.tb.Helper()
 	cmd.Args = append(cmd.Args, "-config", n.File)

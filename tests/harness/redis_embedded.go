@@ -21,6 +21,7 @@ type embeddedRedis struct {
 	isPaused bool
 }
 
+// startEmbeddedRedis runs miniredis in the test process.
 func startEmbeddedRedis(tb testing.TB) *Redis {
 	tb.Helper()
 	r := newRedis(tb, testutil.Ports(tb, 1)[0])

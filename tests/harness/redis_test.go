@@ -14,13 +14,13 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 	for name, start := range map[string]func(testing.TB) *Redis{"default": StartRedis, "embedded": startEmbeddedRedis} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := start(t)
-			conn, err := net.Dial("tcp", r.Addr)
+			redis := start(t)
+			conn, err := net.Dial("tcp", redis.Addr)
 			if err != nil {
 				t.Fatal(err)
 			}
 
-			r.Pause()
+			redis.Pause()
 			_, _ = io.WriteString(conn, "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n")
 			_ = conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond)) // a write deadline could lose the request
 			if _, err := conn.Read(make([]byte, 1)); err == nil {
@@ -28,13 +28,13 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 			}
 			conn.Close()
 
-			r.Resume()
+			redis.Resume()
 			testutil.Eventually(t, "the request is handled", func() bool {
-				return r.Client.Get(t.Context(), "key").Val() == "value"
+				return redis.Client.Get(t.Context(), "key").Val() == "value"
 			})
 
-			r.Pause()
-			r.Stop() // works as well
+			redis.Pause()
+			redis.Stop() // must not hang while the server is paused
 		})
 	}
 }

@@ -55,6 +55,7 @@ func StartRelay(tb testing.TB, target string) *Relay {
 	return startRelay(tb, testutil.Ports(tb, 1)[0], target, func(string) bool { return true })
 }
 
+// startRelay listens on a port of 127.0.0.1, and serves only the clients that are allowed.
 func startRelay(tb testing.TB, port int, target string, allowed func(clientIP string) bool) *Relay {
 	tb.Helper()
 	r := &Relay{
@@ -87,6 +88,7 @@ func (r *Relay) SetTarget(addr string) { r.target.Store(&addr) }
 // one side has closed a connection, and heal closes the connections that have lost data. Cuts may overlap.
 func (r *Relay) Cut() (heal func()) { return r.cutClient("127.0.0.1") }
 
+// cutClient cuts the link to one client. Cuts can overlap, and the link works again when all are healed.
 func (r *Relay) cutClient(ip string) (heal func()) {
 	add := func(n int) {
 		r.mu.Lock()
@@ -208,6 +210,7 @@ func (r *Relay) copyChunks(clientIP string, from, to net.Conn, deliver func(io.W
 	}
 }
 
+// sendRequest passes a chunk on to the server, unless a fault drops it. It reports whether the connection goes on.
 func (r *Relay) sendRequest(server io.Writer, chunk []byte) bool {
 	if r.active.Load().fault == Hang {
 		return true
@@ -216,6 +219,7 @@ func (r *Relay) sendRequest(server io.Writer, chunk []byte) bool {
 	return err == nil
 }
 
+// sendReply passes a chunk on to the client, as far as the fault allows. It reports whether the connection goes on.
 func (r *Relay) sendReply(client io.Writer, chunk []byte) bool {
 	active := r.active.Load()
 	hit := rand.Float64() < active.ratio

@@ -13,6 +13,7 @@ import (
 // startEcho starts a server that sends every line back. It returns the address.
 func startEcho(t *testing.T) string { return serveEcho(t, "127.0.0.1:0") }
 
+// serveEcho is like startEcho, for a given address.
 func serveEcho(t *testing.T, addr string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", addr)
@@ -56,6 +57,7 @@ func talk(t *testing.T, addr string, timeout time.Duration) (string, error) {
 	return sendLine(c)
 }
 
+// sendLine sends "hello", and returns the response up to the end of its line.
 func sendLine(c net.Conn) (response string, err error) {
 	if _, err := c.Write([]byte("hello\n")); err != nil {
 		return "", err
@@ -64,41 +66,43 @@ func sendLine(c net.Conn) (response string, err error) {
 }
 
 func TestRelayInjectsFaults(t *testing.T) {
-	r := StartRelay(t, startEcho(t))
+	relay := StartRelay(t, startEcho(t))
 
-	expect := func(what, want string, failing bool) {
+	const completeReply = "hello\n"
+	expect := func(what, want string) {
 		t.Helper()
+		failing := want != completeReply
 		timeout := testutil.Timeout
 		if want == "" {
 			timeout = 200 * time.Millisecond
 		}
-		got, err := talk(t, r.Addr, timeout)
+		got, err := talk(t, relay.Addr, timeout)
 		if got != want || (err != nil) != failing {
 			t.Errorf("%s: got %q, %v; want %q, an error: %t", what, got, err, want, failing)
 		}
 	}
 
-	expect("no fault", "hello\n", false)
+	expect("no fault", completeReply)
 
-	r.SetFault(MidReply, 1)
-	expect("incomplete reply", "hel", true)
+	relay.SetFault(MidReply, 1)
+	expect("incomplete reply", "hel")
 
-	r.SetFault(Hang, 1)
-	expect("hanging", "", true)
+	relay.SetFault(Hang, 1)
+	expect("hanging", "")
 
-	r.SetFault(NoFault, 0)
-	expect("no fault again", "hello\n", false)
+	relay.SetFault(NoFault, 0)
+	expect("no fault again", completeReply)
 
-	r.Close()
-	expect("closed", "", true)
+	relay.Close()
+	expect("closed", "")
 }
 
 func TestRelayDelays(t *testing.T) {
-	r := StartRelay(t, startEcho(t))
-	r.SetFault(Slow, 1)
+	relay := StartRelay(t, startEcho(t))
+	relay.SetFault(Slow, 1)
 
 	start := time.Now()
-	if got, err := talk(t, r.Addr, testutil.Timeout); got != "hello\n" || err != nil {
+	if got, err := talk(t, relay.Addr, testutil.Timeout); got != "hello\n" || err != nil {
 		t.Fatalf("got %q, %v", got, err)
 	}
 	if took := time.Since(start); took < replyDelay {
@@ -107,8 +111,8 @@ func TestRelayDelays(t *testing.T) {
 }
 
 func TestRelayCloseBreaksOpenConnections(t *testing.T) {
-	r := StartRelay(t, startEcho(t))
-	c, err := net.Dial("tcp", r.Addr)
+	relay := StartRelay(t, startEcho(t))
+	c, err := net.Dial("tcp", relay.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +124,7 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 		t.Fatalf("got %q, %v", got, err)
 	}
 
-	r.Close()
+	relay.Close()
 	if got, err := lines.ReadString('\n'); err == nil {
 		t.Errorf("got %q on a connection that should be broken", got)
 	}
@@ -129,15 +133,15 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 // An isolated node neither sends nor receives. The others still reach each other, and existing connections are closed.
 func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	testutil.RequireLinux(t, "several loopback addresses")
-	g := StartGossip(t, testutil.Ports(t, 3))
-	for _, addr := range g.Binds {
+	gossip := StartGossip(t, testutil.Ports(t, 3))
+	for _, addr := range gossip.Binds {
 		serveEcho(t, addr)
 	}
 
 	connect := func(from, to int) net.Conn {
 		t.Helper()
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(nodeIP(from))}}
-		c, err := dialer.Dial("tcp", g.Addrs[to])
+		c, err := dialer.Dial("tcp", gossip.Addrs[to])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -145,33 +149,40 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 		return c
 	}
 
-	expect := func(want bool, from, to int) {
+	expectLink := func(from, to int) {
 		t.Helper()
-		if _, err := sendLine(connect(from, to)); (err == nil) != want {
-			t.Errorf("node %d reaches node %d: %t, want %t", from, to, err == nil, want)
+		if _, err := sendLine(connect(from, to)); err != nil {
+			t.Errorf("node %d does not reach node %d: %v", from, to, err)
+		}
+	}
+	expectNoLink := func(from, to int) {
+		t.Helper()
+		if _, err := sendLine(connect(from, to)); err == nil {
+			t.Errorf("node %d reaches node %d, want an error", from, to)
 		}
 	}
 
-	expect(true, 0, 2)
+	expectLink(0, 2)
 	open := connect(2, 0)
 	if _, err := sendLine(open); err != nil {
 		t.Fatal(err)
 	}
 
-	g.Isolate(2)
+	gossip.Isolate(2)
 	if _, err := sendLine(open); err == nil {
 		t.Error("an existing connection still works")
 	}
-	expect(true, 0, 1)
-	expect(false, 0, 2)
-	expect(false, 2, 0)
+	expectLink(0, 1)
+	expectNoLink(0, 2)
+	expectNoLink(2, 0)
 
-	g.Isolate(NoNode)
-	expect(true, 0, 2)
+	gossip.Isolate(NoNode)
+	expectLink(0, 2)
 
-	heal := g.Cut(0, 2)
-	g.Cut(2, 0)() // healing an overlapping cut leaves the first one in place
-	expect(true, 1, 2)
+	// A link that is cut drops packets, so its connections time out.
+	heal := gossip.Cut(0, 2)
+	gossip.Cut(2, 0)() // healing an overlapping cut leaves the first one in place
+	expectLink(1, 2)
 	for _, c := range []net.Conn{connect(0, 2), connect(2, 0)} {
 		_ = c.SetDeadline(time.Now().Add(50 * time.Millisecond))
 		if _, err := sendLine(c); !os.IsTimeout(err) {
@@ -180,5 +191,5 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	}
 
 	heal()
-	expect(true, 0, 2)
+	expectLink(0, 2)
 }

@@ -16,6 +16,7 @@ func TestNetworkFaults(t *testing.T) {
 			n := &Network{Rand: rand.New(rand.NewPCG(1, 1))}
 			inject(n)
 
+			// "ab" is a message from a to b.
 			var arrived []string
 			for _, link := range []string{"ab", "ba", "ac", "bc"} {
 				n.Send(link[:1], link[1:], func() { arrived = append(arrived, link) })
