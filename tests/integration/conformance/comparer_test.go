@@ -36,6 +36,7 @@ type message struct {
 	err     string
 }
 
+// newComparer starts an upstream, and a gateway for each protocol.
 func newComparer(t *testing.T) *comparer {
 	t.Helper()
 	c := &comparer{t: t}
@@ -71,12 +72,20 @@ func startGateway(t *testing.T, upstream string, moreServer ...string) *harness.
 		"write_timeout_ms: 600000",
 	}
 	return harness.Start(t, harness.Config{
-		Server: strings.Join(append(server, moreServer...), ", "),
-		More:   "log: {access: off}\ndefaults: {max_body_bytes: 16777216}",
-		Routes: []string{
-			`path: "/*", upstream: "` + upstream + `", breaker: {failures: 1000}`,
-			`path: "/*", upstream: "` + upstream + `", breaker: {failures: 1000}, methods: [TRACE]`,
-		},
+		Server:   strings.Join(append(server, moreServer...), ", "),
+		Upstream: upstream,
+		Sections: `
+log: {access: off}
+defaults: {max_body_bytes: 16777216}
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+    breaker: {failures: 1000}
+  - path: /*
+    methods: [TRACE]
+    upstream: ${UPSTREAM}
+    breaker: {failures: 1000}
+`,
 	}.YAML())
 }
 
@@ -131,6 +140,7 @@ func (c *comparer) send(t *testing.T, client *http.Transport, req request, addr 
 	return c.received, response
 }
 
+// roundTrip sends the request to addr, and returns the response.
 func (c *comparer) roundTrip(t *testing.T, client *http.Transport, r request, addr string) *message {
 	t.Helper()
 	var body io.Reader
@@ -143,7 +153,7 @@ func (c *comparer) roundTrip(t *testing.T, client *http.Transport, r request, ad
 	}
 
 	req.Host = c.direct // the gateway sends the host of the upstream as well
-	add(req.Header, r.header)
+	addHeaderLines(req.Header, r.header)
 	if r.chunked {
 		req.ContentLength = -1
 		req.Body = io.NopCloser(strings.NewReader(r.body))
@@ -161,15 +171,16 @@ func (c *comparer) roundTrip(t *testing.T, client *http.Transport, r request, ad
 	return got
 }
 
-func add(h http.Header, lines []string) {
+// addHeaderLines adds lines of the form "Name: value".
+func addHeaderLines(h http.Header, lines []string) {
 	for _, line := range lines {
 		name, value, _ := strings.Cut(line, ": ")
 		h.Add(name, value)
 	}
 }
 
-// compare runs a subtest that fails if the gateway changes the request or its response.
-func (c *comparer) compare(r request) {
+// expectUnchanged runs a subtest that fails if the gateway changes the request or its response.
+func (c *comparer) expectUnchanged(r request) {
 	c.t.Helper()
 	if r.method == "" {
 		r.method = "GET"

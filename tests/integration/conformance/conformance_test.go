@@ -14,34 +14,41 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestMethods(t *testing.T) {
+func TestMethodsPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	for _, method := range []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"} {
-		c.compare(request{method: method})
+		gateway.expectUnchanged(request{method: method})
 		if method != "HEAD" {
-			c.compare(request{method: method, body: "with a body", header: []string{"Content-Type: text/plain"}})
+			gateway.expectUnchanged(request{
+				method: method,
+				header: []string{"Content-Type: text/plain"},
+				body:   "with a body",
+			})
 		}
 	}
-	c.compare(request{method: "TRACE"})
+	gateway.expectUnchanged(request{method: "TRACE"})
 }
 
-func TestTargets(t *testing.T) {
+func TestTargetsPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	for _, target := range []string{
 		"/", "/a", "/a/", "/a/b/c", "/a.b", "/.well-known/x", "/a-b_c~d", "/a:b", "/a@b", "/a!b$c&d'e(f)g*h+i,j=k",
 		"/a%20b", "/%E2%82%AC", "/%25", "/a;b=c", "/a;b/c;d", "/...", "/" + strings.Repeat("long/", 400),
-		"/?", "/?a", "/?a=", "/?a=1&b=2", "/?a=1&a=2", "/?a=%2F%2e", "/?a+b=c+d", "/?a=http://b/c?d", "/?a=%zz", "/?a=[1]",
-		"/?a=1;b=2", "/a?/../b", "/?" + strings.Repeat("a=1&", 1000),
+		"/?", "/?a", "/?a=", "/?a=1&b=2", "/?a=1&a=2", "/?a=%2F%2e", "/?a+b=c+d", "/?a=http://b/c?d", "/?a=%zz",
+		"/?a=[1]", "/?a=1;b=2", "/a?/../b", "/?" + strings.Repeat("a=1&", 1000),
 	} {
-		c.compare(request{target: target})
+		gateway.expectUnchanged(request{target: target})
 	}
 }
 
-func TestRequestHeaders(t *testing.T) {
+func TestRequestHeadersPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	for _, header := range [][]string{
 		{"Accept: text/html, application/json;q=0.9"},
 		{"Accept-Encoding: gzip, br"},
@@ -76,33 +83,36 @@ func TestRequestHeaders(t *testing.T) {
 		{"Early-Data: 1"},
 		{"Via: 1.0 fred"},
 	} {
-		c.compare(request{header: header})
+		gateway.expectUnchanged(request{header: header})
 	}
 
 	var many []string
 	for i := range 100 {
 		many = append(many, fmt.Sprintf("X-Number-%d: %d", i, i))
 	}
-	c.compare(request{header: many})
+	gateway.expectUnchanged(request{header: many})
 }
 
-func TestRequestBodies(t *testing.T) {
+func TestRequestBodiesPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
+	// The sizes surround those of the buffers.
 	for _, size := range []int{1, 100, 4096, 8191, 8192, 8193, 65_536, 1_000_000} {
 		body := strings.Repeat("0123456789abcdef", size/16+1)[:size]
 		for _, method := range []string{"POST", "PUT"} {
-			c.compare(request{method: method, body: body})
-			c.compare(request{method: method, body: body, chunked: true})
+			gateway.expectUnchanged(request{method: method, body: body})
+			gateway.expectUnchanged(request{method: method, body: body, chunked: true})
 		}
 	}
 
 	for _, method := range []string{"POST", "GET", "DELETE"} {
-		c.compare(request{method: method, chunked: true}) // an empty body
+		gateway.expectUnchanged(request{method: method, chunked: true}) // an empty body
 	}
-	c.compare(request{method: "GET", chunked: true, body: "a body with GET"})
-	c.compare(request{method: "DELETE", chunked: true, body: "a body with DELETE"})
+	gateway.expectUnchanged(request{method: "GET", chunked: true, body: "a body with GET"})
+	gateway.expectUnchanged(request{method: "DELETE", chunked: true, body: "a body with DELETE"})
 
+	// The gateway does not parse forms, whatever the type is.
 	for _, kind := range []string{
 		"application/json",
 		"application/x-www-form-urlencoded",
@@ -110,28 +120,37 @@ func TestRequestBodies(t *testing.T) {
 		"application/octet-stream",
 		"text/plain; charset=utf-8",
 	} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			method: "POST",
 			header: []string{"Content-Type: " + kind},
 			body:   "--b\r\nX-Part: 1\r\nContent-Disposition: form-data; name=a\r\n\r\nv\r\n--b--\r\n",
 		})
 	}
 
-	c.compare(request{method: "POST", header: []string{"Content-Encoding: gzip"}, body: "\x1f\x8bnot really"})
-	c.compare(request{method: "POST", header: []string{"Expect: 100-continue"}, body: "asked for"})
-	c.compare(request{method: "POST", header: []string{"Digest: sha-256=x"}, body: "\x00\x01\xff\r\n\r\n"})
+	gateway.expectUnchanged(request{
+		method: "POST",
+		header: []string{"Content-Encoding: gzip"},
+		body:   "\x1f\x8bnot really",
+	})
+	gateway.expectUnchanged(request{method: "POST", header: []string{"Expect: 100-continue"}, body: "asked for"})
+	gateway.expectUnchanged(request{
+		method: "POST",
+		header: []string{"Digest: sha-256=x"},
+		body:   "\x00\x01\xff\r\n\r\n",
+	})
 }
 
-func TestStatuses(t *testing.T) {
+func TestStatusesPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	for _, status := range []int{
 		200, 201, 202, 203, 204, 205, 206, 207, 208, 226, 300, 301, 302, 303, 304, 305, 307, 308,
 		400, 401, 402, 403, 404, 405, 406, 407, 408, 409, 410, 411, 412, 413, 414, 415, 416, 417, 418,
 		421, 422, 423, 424, 425, 426, 428, 429, 431, 451, 499,
 		500, 501, 502, 503, 504, 505, 506, 507, 508, 510, 511, 599, 799,
 	} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: fmt.Sprint(status),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("X-Status", fmt.Sprint(status))
@@ -144,7 +163,7 @@ func TestStatuses(t *testing.T) {
 	}
 
 	for _, status := range []int{200, 204, 304, 404} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			method:  "HEAD",
 			label:   fmt.Sprint(status),
 			respond: func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) },
@@ -152,9 +171,10 @@ func TestStatuses(t *testing.T) {
 	}
 }
 
-func TestResponseHeaders(t *testing.T) {
+func TestResponseHeadersPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	for _, header := range [][]string{
 		{"Set-Cookie: a=1; Path=/; HttpOnly", "Set-Cookie: b=2; Secure", "Set-Cookie: a=3; Path=/x"},
 		{"Set-Cookie: odd"},
@@ -185,23 +205,25 @@ func TestResponseHeaders(t *testing.T) {
 		{"Server-Timing: db;dur=53"},
 		{"Content-Language: de, en"},
 	} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: fmt.Sprint(header),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
-				add(w.Header(), header)
+				addHeaderLines(w.Header(), header)
 				_, _ = io.WriteString(w, "hello")
 			},
 		})
 	}
 }
 
-func TestResponseBodies(t *testing.T) {
+func TestResponseBodiesPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
+	// The sizes surround those of the buffers.
 	for _, size := range []int{0, 1, 2047, 2048, 4096, 65_535, 65_536, 65_537, 1_000_000} {
 		body := bytes.Repeat([]byte("0123456789abcdef"), size/16+1)[:size]
 		for _, method := range []string{"GET", "HEAD"} {
-			c.compare(request{
+			gateway.expectUnchanged(request{
 				method: method,
 				label:  fmt.Sprint("length ", size),
 				respond: func(w http.ResponseWriter, _ *http.Request) {
@@ -209,7 +231,7 @@ func TestResponseBodies(t *testing.T) {
 					_, _ = w.Write(body)
 				},
 			})
-			c.compare(request{
+			gateway.expectUnchanged(request{
 				method: method,
 				label:  fmt.Sprint("chunked ", size),
 				respond: func(w http.ResponseWriter, _ *http.Request) {
@@ -218,7 +240,7 @@ func TestResponseBodies(t *testing.T) {
 				},
 			})
 		}
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: fmt.Sprint("close ", size),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Connection", "close")
@@ -228,8 +250,9 @@ func TestResponseBodies(t *testing.T) {
 		})
 	}
 
+	// Trailers follow a small body, and one that is streamed.
 	for _, size := range []int{10, 100_000} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			header: []string{"Te: trailers"},
 			label:  fmt.Sprint("announced ", size),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
@@ -240,7 +263,7 @@ func TestResponseBodies(t *testing.T) {
 				w.Header().Set("X-Late", "2")
 			},
 		})
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: fmt.Sprint("unannounced trailer ", size),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				_, _ = io.WriteString(w, strings.Repeat("x", size))
@@ -251,7 +274,7 @@ func TestResponseBodies(t *testing.T) {
 	}
 
 	for _, pieces := range []int{1, 3, 50} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: fmt.Sprint("pieces ", pieces),
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				for i := range pieces {
@@ -264,7 +287,7 @@ func TestResponseBodies(t *testing.T) {
 
 	// An incomplete body from the upstream must be incomplete for the client, too.
 	for _, length := range []string{"100000", ""} {
-		c.compare(request{
+		gateway.expectUnchanged(request{
 			label: "incomplete " + length,
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				if length != "" {
@@ -277,7 +300,7 @@ func TestResponseBodies(t *testing.T) {
 		})
 	}
 
-	c.compare(request{
+	gateway.expectUnchanged(request{
 		label: "early hints",
 		respond: func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Link", "</style.css>")
@@ -287,9 +310,10 @@ func TestResponseBodies(t *testing.T) {
 	})
 }
 
-func TestRangesAndConditions(t *testing.T) {
+func TestRangesAndConditionsPassUnchanged(t *testing.T) {
 	t.Parallel()
-	c := newComparer(t)
+	gateway := newComparer(t)
+
 	content := strings.Repeat("0123456789", 20_000)
 	modified := time.Date(2024, 5, 6, 7, 8, 9, 0, time.UTC)
 	serve := func(w http.ResponseWriter, r *http.Request) {
@@ -315,8 +339,8 @@ func TestRangesAndConditions(t *testing.T) {
 		{"If-Modified-Since: Mon, 06 May 2024 07:08:09 GMT"},
 		{"If-Unmodified-Since: Mon, 01 Jan 2024 00:00:00 GMT"},
 	} {
-		c.compare(request{header: header, respond: serve})
-		c.compare(request{method: "HEAD", header: header, respond: serve})
+		gateway.expectUnchanged(request{header: header, respond: serve})
+		gateway.expectUnchanged(request{method: "HEAD", header: header, respond: serve})
 	}
 }
 
@@ -361,6 +385,7 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 		{response: "", wantStatus: 502},
 	}
 
+	// The path of a request is the index of its case.
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		i, _ := strconv.Atoi(r.URL.Path[1:])
@@ -388,10 +413,18 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 				body, failure := readBody(resp.Body)
 				_ = resp.Body.Close()
 
-				isExpected := resp.StatusCode == tt.wantStatus && (tt.wantStatus != 200 || body == tt.wantBody)
-				if !isExpected || resp.Proto != "HTTP/1.1" || failure != "" || resp.Close {
-					t.Errorf("%q: got %s %d %q, %s, close %t",
-						tt.response, resp.Proto, resp.StatusCode, body, failure, resp.Close)
+				if resp.StatusCode != tt.wantStatus {
+					t.Errorf("%q: got status %d, want %d", tt.response, resp.StatusCode, tt.wantStatus)
+				}
+				if tt.wantStatus == http.StatusOK && body != tt.wantBody {
+					t.Errorf("%q: got the body %q, want %q", tt.response, body, tt.wantBody)
+				}
+				if failure != "" {
+					t.Errorf("%q: cannot read the body: %s", tt.response, failure)
+				}
+				if resp.Proto != "HTTP/1.1" || resp.Close {
+					t.Errorf("%q: got %s and close %t, want HTTP/1.1 and keep-alive",
+						tt.response, resp.Proto, resp.Close)
 				}
 			}
 		})

@@ -98,6 +98,7 @@ func (c mixedClient) sendFailing(ctx context.Context, i int) {
 	}
 }
 
+// request returns an error unless it gets a complete response with status 200.
 func (c mixedClient) request(ctx context.Context, method, path, body string) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.addr+path, strings.NewReader(body))
 	if err != nil {
@@ -115,6 +116,7 @@ func (c mixedClient) request(ctx context.Context, method, path, body string) err
 	return nil
 }
 
+// sendRaw sends text on a new connection, and closes it without waiting for a response.
 func (c mixedClient) sendRaw(request string) {
 	if conn, err := net.Dial("tcp", c.addr); err == nil {
 		_, _ = io.WriteString(conn, request)
@@ -171,6 +173,8 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 // After any kind of failed request, no goroutine, connection or in-flight request remains.
 func TestFaultsLeakNothing(t *testing.T) {
 	testutil.RequireDisconnectDetection(t)
+
+	// The upstream counts its open connections.
 	var upstreamConns atomic.Int64
 	upstream := httptest.NewUnstartedServer(http.HandlerFunc(faultyUpstream))
 	upstream.Config.ConnState = func(_ net.Conn, s http.ConnState) {
@@ -188,6 +192,7 @@ func TestFaultsLeakNothing(t *testing.T) {
 	client := mixedClient{addr: gateway.Addr, transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	checkBusyFunctions(t, client)
 
+	// Sixteen clients share the requests.
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range 16 {
@@ -244,6 +249,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		_ = resp.Body.Close()
 	}
 
+	// Each connection serves one request, and then stays idle.
 	before := memory()
 	conns := make([]net.Conn, *connections)
 	for i := range conns {
@@ -263,7 +269,8 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 	})
 	t.Logf("%d idle connections need %d bytes each", len(conns), each)
 
-	for i := 0; i < len(conns); i += 97 { // they still work
+	// A sample shows that they still work.
+	for i := 0; i < len(conns); i += 97 {
 		get(conns[i])
 	}
 }

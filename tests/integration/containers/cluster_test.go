@@ -51,7 +51,7 @@ func (s *stack) nodesFor(t *testing.T) []*harness.Node {
 
 // Three nodes that counted on their own would admit 90 requests.
 func (s *stack) testLimit(t *testing.T) {
-	want := map[int]int{200: 30, 429: 120}
+	want := map[int]int{200: 30, 429: 120} // the burst, and the rest
 	if got := s.send(t, 150, "/limited"); !maps.Equal(got, want) {
 		t.Errorf("got the statuses %v, want %v", got, want)
 	}
@@ -63,6 +63,7 @@ func (s *stack) testLimit(t *testing.T) {
 	}
 }
 
+// Every node notices when one has another file, and when all have the same again.
 func (s *stack) testDrift(t *testing.T) {
 	waitForVersions := func(want float64) {
 		t.Helper()
@@ -80,6 +81,7 @@ func (s *stack) testDrift(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	waitForVersions(1)
 
 	changeFile(s.gateways[0])
@@ -102,7 +104,7 @@ func (s *stack) testRedisStops(t *testing.T) {
 		})
 	}
 
-	want := map[int]int{200: 30, 429: 120}
+	want := map[int]int{200: 30, 429: 120} // 10 on each node, and the rest
 	if got := s.send(t, 150, "/limited-without-redis"); !maps.Equal(got, want) {
 		t.Errorf("got the statuses %v, want %v", got, want)
 	}

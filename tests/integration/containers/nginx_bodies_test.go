@@ -18,14 +18,14 @@ import (
 // nginx's temporary files are in memory, and no limit of a gateway applies to a body that nginx is still storing.
 func TestNginxStoresNoBody(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
+	balancer := newNginx(t, local)
 	arrived := make(chan string, 1)
-	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	balancer.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		start := make([]byte, len("start"))
 		_, _ = io.ReadFull(r.Body, start) // the test compares it
 		arrived <- string(start)
 	}))
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
 	checkArrival := func(t *testing.T) {
 		t.Helper()
@@ -43,12 +43,13 @@ func TestNginxStoresNoBody(t *testing.T) {
 			checkArrival(t)
 		})
 	}
-	f("a small POST", n.addr, "POST / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
-	f("a GET", n.addr, "GET / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
-	f("a chunked GET", n.addr, "GET / HTTP/1.1\nHost: a\nTransfer-Encoding: chunked\n\n5\nstart\n")
-	f("a huge POST with a look-alike header", n.addr,
+
+	f("a small POST", balancer.addr, "POST / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
+	f("a GET", balancer.addr, "GET / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
+	f("a chunked GET", balancer.addr, "GET / HTTP/1.1\nHost: a\nTransfer-Encoding: chunked\n\n5\nstart\n")
+	f("a huge POST with a look-alike header", balancer.addr,
 		"POST / HTTP/1.1\nHost: a\nContent-Length: 9000000000\nTransfer_Encoding: x 1\n\nstart")
-	f("a POST to the admin port", n.adminAddr, "POST / HTTP/1.1\nHost: a\nContent-Length: 4000000\n\nstart")
+	f("a POST to the admin port", balancer.adminAddr, "POST / HTTP/1.1\nHost: a\nContent-Length: 4000000\n\nstart")
 
 	t.Run("a GET over HTTP/2 that has not announced it", func(t *testing.T) {
 		body, client := io.Pipe()
@@ -56,7 +57,7 @@ func TestNginxStoresNoBody(t *testing.T) {
 		transport := &http.Transport{Protocols: new(http.Protocols)}
 		transport.Protocols.SetUnencryptedHTTP2(true)
 		go func() {
-			req := testutil.Must(http.NewRequestWithContext(t.Context(), "GET", "http://"+n.addr, body))
+			req := testutil.Must(http.NewRequestWithContext(t.Context(), "GET", balancer.url, body))
 			if resp, err := transport.RoundTrip(req); err == nil { // only the request matters
 				_ = resp.Body.Close()
 			}
@@ -71,17 +72,17 @@ func TestNginxStoresNoBody(t *testing.T) {
 // Over HTTP/2, nginx cannot tell that a GET has a body unless it has a Content-Length, so such a GET uses the pool.
 func TestNginxPassesAnUnannouncedBody(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // the client compares it
 		_, _ = w.Write(body)
 	}))
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
 	for _, size := range []int{100, 1 << 20} {
 		r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
 
-		resp, received := r.send(t, stranger, "http://"+n.addr)
+		resp, received := r.send(t, stranger, balancer.url)
 
 		if resp.StatusCode != http.StatusOK || received != r.body {
 			t.Errorf("got status %d and %d bytes back, want 200 and %d", resp.StatusCode, len(received), size)
@@ -92,11 +93,11 @@ func TestNginxPassesAnUnannouncedBody(t *testing.T) {
 // Such a GET may fail when it has to start again, but no gateway may take a part of its body for all of it.
 func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local, removed)
-	n.ignoreConnections(removed)
+	balancer := newNginx(t, local, removed)
+	balancer.ignoreConnections(removed)
 
 	var arrived atomic.Int32
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		arrived.Add(1)
 		body, err := readBodyOrGiveUp(w, r)
 		if err != nil {
@@ -105,14 +106,14 @@ func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
 		}
 		_, _ = w.Write(body)
 	}))
-	n.start("", withSlowConnects()...)
+	balancer.start(withSlowConnects()...)
 
 	var requests sync.WaitGroup
 	for _, size := range []int{100, 1 << 20} {
 		for range 8 { // so that some try the removed gateway first
 			requests.Go(func() {
 				r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
-				resp, received := r.send(t, local, "http://"+n.addr)
+				resp, received := r.send(t, local, balancer.url)
 				if resp.StatusCode == http.StatusOK && received != r.body {
 					t.Errorf("the gateway has taken %d of %d bytes for the whole body", len(received), size)
 				}
@@ -120,7 +121,7 @@ func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
 		}
 	}
 	testutil.Eventually(t, "nginx is forwarding the requests", func() bool { return arrived.Load() > 0 })
-	n.resolveTo(local)
+	balancer.resolveTo(local)
 	requests.Wait()
 }
 

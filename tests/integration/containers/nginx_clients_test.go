@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -42,34 +43,37 @@ func (n *nginx) startGateway(handler http.HandlerFunc) *harness.Node {
 		Port:      testutil.Must(strconv.Atoi(n.port)),
 		AdminPort: testutil.Ports(n.t, 1)[0],
 		Server:    `drain_delay_ms: 0, trusted_proxies: ["` + local + `"]`,
-		Routes:    []string{`path: "/*", upstream: "h2c://` + upstream.Addr + `", preserve_host: true`},
+		Upstream:  "h2c://" + upstream.Addr,
+		Sections:  `routes: [{path: "/*", upstream: "${UPSTREAM}", preserve_host: true}]`,
 	}.YAML())
 }
 
 // A test in internal/header compares the names in the include file with the gateway's table.
 func TestNginxRemovesForgedHeaders(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.startGateway(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.startGateway(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = fmt.Fprint(w, r.Header)
 	})
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
+	// These are the headers that nginx sets or removes.
 	names := []string{"X-Forwarded-Host", "X-Forwarded-Proto"}
 	file := string(testutil.Must(os.ReadFile(harness.Path("deploy/nginx/remove-headers.inc"))))
 	for _, match := range regexp.MustCompile(`(?m)^proxy_set_header ([\w-]+-\w+) `).FindAllStringSubmatch(file, -1) {
 		names = append(names, match[1])
 	}
 
+	// Some applications read X_Real_IP and X.Real.IP as X-Real-IP.
 	for _, separator := range []string{"-", "_", "."} {
 		headers := []string{"X-Kept", "harmless"}
 		for _, name := range names {
 			headers = append(headers, strings.ReplaceAll(name, "-", separator), "forged")
 		}
 
-		for _, r := range kinds() {
-			_, received := r.send(t, stranger, "http://"+n.addr, headers...)
+		for _, r := range requestsOfEachKind() {
+			_, received := r.send(t, stranger, balancer.url, headers...)
 			if !strings.Contains(received, "harmless") || strings.Contains(received, "forged") {
 				t.Errorf("%s: the upstream receives %s", r.name, received)
 			}
@@ -79,134 +83,225 @@ func TestNginxRemovesForgedHeaders(t *testing.T) {
 
 func TestOnlyTrustedProxiesNameTheClientAndTheScheme(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.startGateway(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.startGateway(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = fmt.Fprint(w, r.Header["X-Real-Ip"], r.Header["X-Forwarded-Proto"], r.Header["X-Forwarded-Port"])
 	})
-	n.start(proxy+", 2001:db8::/32,198.51.100.0/24", patient()...)
+	balancer.trustedProxies = proxy + ", 2001:db8::/32,198.51.100.0/24"
+	balancer.start(withLongTimeouts()...)
 
-	f := func(from, forwardedFor, proto, want string) {
-		t.Helper()
-		for _, r := range kinds() {
-			for _, addr := range []string{n.addr, n.grpcAddr} {
-				_, got := r.send(t, from, "http://"+addr, "X-Forwarded-For", forwardedFor, "X-Forwarded-Proto", proto)
-				if !strings.HasPrefix(got, want) {
-					t.Errorf("%s from %s for %q: the upstream sees %s, want %s", r.name, from, forwardedFor, got, want)
+	tests := []struct {
+		name           string
+		from           string // the address that connects to nginx
+		forwardedFor   string
+		forwardedProto string
+
+		wantClient string
+		wantScheme string
+	}{
+		{
+			name:           "a proxy names the client and HTTPS",
+			from:           proxy,
+			forwardedFor:   "203.0.113.7",
+			forwardedProto: "https",
+			wantClient:     "203.0.113.7",
+			wantScheme:     "https",
+		},
+		{
+			name:           "a proxy names the client and HTTP",
+			from:           proxy,
+			forwardedFor:   "203.0.113.7",
+			forwardedProto: "http",
+			wantClient:     "203.0.113.7",
+			wantScheme:     "http",
+		},
+		{
+			name:           "the proxy's client forges an entry",
+			from:           proxy,
+			forwardedFor:   "10.0.0.1, 203.0.113.7",
+			forwardedProto: "https",
+			wantClient:     "203.0.113.7",
+			wantScheme:     "https",
+		},
+		{
+			name:           "a trusted CDN is before the proxy",
+			from:           proxy,
+			forwardedFor:   "203.0.113.7, 2001:db8::1, 198.51.100.4",
+			forwardedProto: "https",
+			wantClient:     "203.0.113.7",
+			wantScheme:     "https",
+		},
+		{
+			name:           "a stranger names a client",
+			from:           stranger,
+			forwardedFor:   "203.0.113.7",
+			forwardedProto: "https",
+			wantClient:     stranger,
+			wantScheme:     "http",
+		},
+		{
+			name:           "a stranger names the proxy",
+			from:           stranger,
+			forwardedFor:   proxy,
+			forwardedProto: "https",
+			wantClient:     stranger,
+			wantScheme:     "http",
+		},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			headers := []string{"X-Forwarded-For", test.forwardedFor, "X-Forwarded-Proto", test.forwardedProto}
+			want := fmt.Sprintf("[%s] [%s]", test.wantClient, test.wantScheme)
+
+			for _, r := range requestsOfEachKind() {
+				for _, addr := range []string{balancer.addr, balancer.grpcAddr} {
+					if _, got := r.send(t, test.from, "http://"+addr, headers...); !strings.HasPrefix(got, want) {
+						t.Errorf("%s to %s: the upstream sees %s, want %s", r.name, addr, got, want)
+					}
 				}
 			}
-		}
+		})
 	}
-	f(proxy, "203.0.113.7", "https", "[203.0.113.7] [https]")
-	f(proxy, "203.0.113.7", "http", "[203.0.113.7] [http]")
-	f(proxy, "10.0.0.1, 203.0.113.7", "https", "[203.0.113.7] [https]")                  // the client forges an entry
-	f(proxy, "203.0.113.7, 2001:db8::1, 198.51.100.4", "https", "[203.0.113.7] [https]") // a CDN before the proxy
-	f(stranger, "203.0.113.7", "https", "["+stranger+"] [http]")
-	f(stranger, proxy, "https", "["+stranger+"] [http]")
 }
 
 // The gateway does not count the connections of a trusted proxy, so nginx must limit each client.
 func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
+	balancer := newNginx(t, local)
 	var arrived atomic.Int32
-	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	balancer.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		arrived.Add(1)
 		_, _ = io.Copy(io.Discard, r.Body)
 	}))
-	n.start(proxy, append(patient(), "limit_conn clients 1024;", "limit_conn clients 2;", "total 12288;", "total 4;")...)
+	balancer.trustedProxies = proxy
+	balancer.start(append(withLongTimeouts(),
+		"limit_conn clients 1024;", "limit_conn clients 2;",
+		"total 12288;", "total 4;")...)
 
 	beginUpload := func(from, client string) {
 		t.Helper()
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
-		conn := testutil.Must(dialer.DialContext(t.Context(), "tcp", n.addr))
+		conn := testutil.Must(dialer.DialContext(t.Context(), "tcp", balancer.addr))
 		t.Cleanup(func() { _ = conn.Close() })
 
 		before := arrived.Load()
-		_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: %s\r\nContent-Length: 90000\r\n\r\nx", client)
+		const unfinished = "POST / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: %s\r\nContent-Length: 90000\r\n\r\nx"
+		_, _ = fmt.Fprintf(conn, unfinished, client)
 		testutil.Eventually(t, "the request reaches the gateway", func() bool { return arrived.Load() > before })
 	}
-	f := func(client string, want int) {
+	expectStatus := func(client string, want int) {
 		t.Helper()
 		for _, r := range []request{{method: "GET"}, {method: "POST", body: "x", isChunked: true}} {
-			if resp, _ := r.send(t, proxy, "http://"+n.addr, "X-Forwarded-For", client); resp.StatusCode != want {
+			if resp, _ := r.send(t, proxy, balancer.url, "X-Forwarded-For", client); resp.StatusCode != want {
 				t.Errorf("%s of %s: got status %d, want %d", r.method, client, resp.StatusCode, want)
 			}
 		}
 	}
 
+	// The stranger's own header is ignored, so both uploads count for the stranger, and reach the limit of 2.
 	beginUpload(stranger, "203.0.113.9")
 	beginUpload(proxy, stranger)
-	f(stranger, http.StatusTooManyRequests)
-	f("203.0.113.7", http.StatusOK)
+	expectStatus(stranger, http.StatusTooManyRequests)
+	expectStatus("203.0.113.7", http.StatusOK)
 
-	// Many addresses together reach the limit for all.
+	// Many addresses together reach the limit of 4 for all.
 	beginUpload(proxy, "203.0.113.1")
 	beginUpload(proxy, "203.0.113.2")
-	f("203.0.113.7", http.StatusTooManyRequests)
+	expectStatus("203.0.113.7", http.StatusTooManyRequests)
 }
 
 // An HTTP/2 client without a window leaves nginx's own responses unread. They must not keep its requests in memory.
 func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 	t.Parallel()
-	f := func(name, method, path string, changes ...string) {
-		t.Run(name, func(t *testing.T) {
+	oneRequestPerClient := []string{"limit_conn clients 1024;", "limit_conn clients 1;"}
+	tests := []struct {
+		name    string
+		method  string
+		path    string
+		changes []string // to nginx's files
+	}{
+		{name: "too many in the pool", method: "GET", path: "/", changes: oneRequestPerClient},
+		{name: "too many outside the pool", method: "POST", path: "/", changes: oneRequestPerClient},
+		{
+			name:    "too many, with an operator's error page",
+			method:  "GET",
+			path:    "/",
+			changes: slices.Concat(withEdit(ordinaryEdit), oneRequestPerClient),
+		},
+		{name: "redirects", method: "GET", path: "/", changes: withRedirects()},
+		{name: "a method that nginx refuses", method: "TRACE", path: "/"},
+		{name: "a path that nginx refuses", method: "GET", path: "/.."},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			n := newNginx(t, local)
-			n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
-			n.start("", append(patient(), changes...)...)
+			balancer := newNginx(t, local)
+			hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+			balancer.serve(local, http.HandlerFunc(hang))
+			balancer.start(append(withLongTimeouts(), test.changes...)...)
 
-			conn := testutil.Must(net.Dial("tcp", n.addr))
-			defer conn.Close()
-			_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
-			_, _ = io.WriteString(conn, http2.ClientPreface)
-			framer := http2.NewFramer(conn, conn)
-			_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
-
-			var block bytes.Buffer
-			encoder := hpack.NewEncoder(&block)
-			for _, id := range []uint32{1, 3} {
-				block.Reset()
-				for name, value := range map[string]string{":method": method, ":scheme": "http", ":authority": "a", ":path": path} {
-					_ = encoder.WriteField(hpack.HeaderField{Name: name, Value: value})
-				}
-				_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: true})
-			}
+			const firstStream, secondStream = 1, 3
+			framer := dialHTTP2WithoutWindow(t, balancer.addr)
+			writeRequest(framer, firstStream, test.method, test.path)
+			writeRequest(framer, secondStream, test.method, test.path)
 
 			for {
 				frame, err := framer.ReadFrame()
 				if err != nil || frame.Header().Type == http2.FrameHeaders {
 					t.Fatalf("got %v and %v, want a reset of the second stream", frame, err)
 				}
-				if frame.Header().Type == http2.FrameRSTStream && frame.Header().StreamID == 3 {
+				if frame.Header().Type == http2.FrameRSTStream && frame.Header().StreamID == secondStream {
 					return
 				}
 			}
 		})
 	}
+}
 
-	f("too many in the pool", "GET", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
-	f("too many outside the pool", "POST", "/", "limit_conn clients 1024;", "limit_conn clients 1;")
-	f("too many, with an operator's error page", "GET", "/",
-		append(withEdit(ordinaryEdit), "limit_conn clients 1024;", "limit_conn clients 1;")...)
-	f("redirects", "GET", "/", withRedirects()...)
-	f("a method that nginx refuses", "TRACE", "/")
-	f("a path that nginx refuses", "GET", "/..")
+// dialHTTP2WithoutWindow opens a connection on which the server cannot send any response body.
+func dialHTTP2WithoutWindow(t *testing.T, addr string) *http2.Framer {
+	conn := testutil.Must(net.Dial("tcp", addr))
+	t.Cleanup(func() { _ = conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+
+	_, _ = io.WriteString(conn, http2.ClientPreface)
+	framer := http2.NewFramer(conn, conn)
+	_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
+	return framer
+}
+
+// writeRequest sends a request without a body. If that fails, so does the caller's next read.
+func writeRequest(framer *http2.Framer, streamID uint32, method, path string) {
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for name, value := range map[string]string{":method": method, ":scheme": "http", ":authority": "a", ":path": path} {
+		_ = encoder.WriteField(hpack.HeaderField{Name: name, Value: value})
+	}
+
+	_ = framer.WriteHeaders(http2.HeadersFrameParam{
+		StreamID:      streamID,
+		BlockFragment: block.Bytes(),
+		EndHeaders:    true,
+		EndStream:     true,
+	})
 }
 
 // HAProxy's `option httpchk GET /ready` sends this request, without a Host.
 func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.startGateway(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) })
-	n.start("", patient()...)
+	balancer := newNginx(t, local)
+	balancer.startGateway(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) })
+	balancer.start(withLongTimeouts()...)
 
-	if resp := harness.RequestRaw(t, n.addr, "GET /ready HTTP/1.0\r\n\r\n"); resp.Status != http.StatusOK {
+	if resp := harness.RequestRaw(t, balancer.addr, "GET /ready HTTP/1.0\r\n\r\n"); resp.Status != http.StatusOK {
 		t.Errorf("got status %d, want 200: %s", resp.Status, resp.Body)
 	}
 
 	// An upstream repeats the host in its redirects, so that must not be an internal address.
-	if resp := harness.RequestRaw(t, n.addr, "GET /login HTTP/1.0\r\n\r\n"); resp.Body != "localhost" {
+	if resp := harness.RequestRaw(t, balancer.addr, "GET /login HTTP/1.0\r\n\r\n"); resp.Body != "localhost" {
 		t.Errorf("the upstream sees the host %q, want localhost", resp.Body)
 	}
 }
@@ -214,15 +309,15 @@ func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
 // After an ordinary close, the kernel would keep the unsent data, and limit_conn would no longer count it.
 func TestNginxResetsAStalledDownload(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
+	balancer := newNginx(t, local)
 	ended := make(chan struct{})
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.Copy(w, rand.Reader) // until nginx gives up
 		close(ended)
 	}))
-	n.start("", append(patient(), "send_timeout 60s;", "send_timeout 1s;")...)
+	balancer.start(append(withLongTimeouts(), "send_timeout 60s;", "send_timeout 1s;")...)
 
-	conn := testutil.Must(net.Dial("tcp", n.addr))
+	conn := testutil.Must(net.Dial("tcp", balancer.addr))
 	defer conn.Close()
 	testutil.Must(io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
 	testutil.Receive(t, "nginx gives up", ended)
@@ -240,16 +335,17 @@ func withRedirects() []string {
 // A gateway gets the URL as the client has sent it, so only that URL may decide what passes without TLS.
 func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	n.start("", append(patient(), withRedirects()...)...)
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	balancer.start(append(withLongTimeouts(), withRedirects()...)...)
 
 	f := func(target string, want int) {
 		t.Helper()
-		if resp, _ := (request{method: "GET"}).send(t, stranger, "http://"+n.addr+target); resp.StatusCode != want {
+		if resp, _ := (request{method: "GET"}).send(t, stranger, balancer.url+target); resp.StatusCode != want {
 			t.Errorf("%s: got status %d, want %d", target, resp.StatusCode, want)
 		}
 	}
+
 	f("/health", http.StatusOK)
 	f("/ready?from=balancer", http.StatusOK)
 	f("/health/records", http.StatusPermanentRedirect)
@@ -261,20 +357,21 @@ func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
 // Over HTTP/1.1, nginx stops an upload when the response begins, so a bidirectional stream needs HTTP/2.
 func TestNginxSendsStreamsOverHTTP2(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, r.Proto)
 	}))
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
 	f := func(contentType, want string) {
 		t.Helper()
 		r := request{method: "POST", body: "message", contentType: contentType, isChunked: true, isHTTP2: true}
-		if _, got := r.send(t, stranger, "http://"+n.addr); got != want {
+		if _, got := r.send(t, stranger, balancer.url); got != want {
 			t.Errorf("%s: the gateway is called over %q, want %s", contentType, got, want)
 		}
 	}
+
 	f("application/grpc", "HTTP/2.0")
 	f("application/grpc+proto", "HTTP/2.0")
 	f("application/connect+json", "HTTP/2.0")
@@ -292,6 +389,7 @@ func TestNginxRefusesBadVariables(t *testing.T) {
 			t.Errorf("%s=%s: got %v and %q, want an error that names both", variable, value, err, out)
 		}
 	}
+
 	f("TRUSTED_PROXIES", "0.0.0.0/0")
 	f("TRUSTED_PROXIES", "proxy.example.com")
 	f("HTTPS_PORT", "on")
@@ -300,8 +398,8 @@ func TestNginxRefusesBadVariables(t *testing.T) {
 // The same requests go to a gateway directly and through nginx. docs/operate/compose.md lists what may differ.
 func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	gateway := n.startGateway(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	gateway := balancer.startGateway(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := io.Copy(io.Discard, r.Body)
 		for name, values := range r.URL.Query() {
 			w.Header()[name] = values
@@ -321,11 +419,12 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 		w.(http.Flusher).Flush() // HTTP/1.1 has trailers only without a Content-Length
 		w.Header().Set("X-Checksum", "7")
 	})
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
 	f := func(target string, headers ...string) {
 		t.Helper()
-		for _, r := range kinds() {
+		for _, r := range requestsOfEachKind() {
+			// result describes the response. Its body describes the request that the upstream has received.
 			result := func(addr string) string {
 				resp, body := r.send(t, stranger, "http://"+addr+target, append(headers, "X-Request-Id", "same")...)
 				cookies := len(strings.Join(resp.Header.Values("Set-Cookie"), ""))
@@ -335,11 +434,12 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 				return fmt.Sprintln(resp.StatusCode, resp.Header, cookies, body, resp.Trailer)
 			}
 
-			if direct, balanced := result(gateway.Addr), result(n.addr); direct != balanced {
+			if direct, balanced := result(gateway.Addr), result(balancer.addr); direct != balanced {
 				t.Errorf("%s %s: a gateway gives\n%.900s\nand nginx\n%.900s", r.name, target, direct, balanced)
 			}
 		}
 	}
+
 	f("/", "api_key", "secret", "Te", "trailers")
 	f("/", "Cookie", "a="+strings.Repeat("x", 15_000))
 	f("/", "Range", "bytes=0-1", "If-None-Match", `"1"`, "If-Modified-Since", "Mon, 02 Jan 2006 15:04:05 GMT")

@@ -39,23 +39,24 @@ func withOwnLocation() []string {
 func TestNginxObeysAnAccessRule(t *testing.T) {
 	t.Parallel()
 	const office = "127.0.3.1"
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
-	n.start("", slices.Concat(patient(), withEdit("allow "+office+"; deny all;"))...)
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(discardBody))
+	balancer.start(slices.Concat(withLongTimeouts(), withEdit("allow "+office+"; deny all;"))...)
 
 	f := func(from, path string, want int) {
 		t.Helper()
-		for _, r := range kinds() {
-			if resp, _ := r.send(t, from, "http://"+n.addr+path); resp.StatusCode != want {
+		for _, r := range requestsOfEachKind() {
+			if resp, _ := r.send(t, from, balancer.url+path); resp.StatusCode != want {
 				t.Errorf("%s for %s from %s: got status %d, want %d", r.name, path, from, resp.StatusCode, want)
 			}
 		}
 	}
+
 	f(office, "/orders", http.StatusOK)
 	f(stranger, "/orders", http.StatusForbidden)
 
 	// The location for certbot has no access rule, so it must not lead to the gateways.
-	resp, _ := request{method: "GET"}.send(t, stranger, "http://"+n.addr+"/.well-known/acme-challenge/unknown")
+	resp, _ := request{method: "GET"}.send(t, stranger, balancer.url+"/.well-known/acme-challenge/unknown")
 	if resp.StatusCode != http.StatusNotFound {
 		t.Errorf("an unknown challenge: got status %d, want 404", resp.StatusCode)
 	}
@@ -64,15 +65,15 @@ func TestNginxObeysAnAccessRule(t *testing.T) {
 // No ordinary edit may hide the lines that keep clients from forging headers.
 func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = fmt.Fprint(w, r.Header)
 	}))
-	n.start("", slices.Concat(patient(), withEdit(ordinaryEdit), withOwnLocation())...)
+	balancer.start(slices.Concat(withLongTimeouts(), withEdit(ordinaryEdit), withOwnLocation())...)
 
-	for _, r := range kinds() {
-		resp, received := r.send(t, stranger, "http://"+n.addr, "X-Tenant", "forged")
+	for _, r := range requestsOfEachKind() {
+		resp, received := r.send(t, stranger, balancer.url, "X-Tenant", "forged")
 		if got := resp.Header.Get("X-Frame-Options"); got != "DENY" {
 			t.Errorf("%s: the client gets X-Frame-Options %q, want DENY", r.name, got)
 		}
@@ -81,7 +82,7 @@ func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 		}
 
 		for _, path := range []string{"/", "/own"} {
-			_, received := r.send(t, stranger, "http://"+n.addr+path, "X-Original-Url", "forged")
+			_, received := r.send(t, stranger, balancer.url+path, "X-Original-Url", "forged")
 			if !strings.Contains(received, "X-Forwarded-For:["+stranger+"]") || strings.Contains(received, "forged") {
 				t.Errorf("%s for %s: the gateway receives %s, want the client's address only", r.name, path, received)
 			}
@@ -92,13 +93,13 @@ func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 // A password prompt or an admin area is what an operator is most likely to add, and must not be served without TLS.
 func TestNginxRedirectsWhateverAnOperatorAdds(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	ruleForWrites := withEdit("limit_except GET { allow " + stranger + "; deny all; }")
-	n.start("", slices.Concat(patient(), withRedirects(), withOwnLocation(), ruleForWrites)...)
+	balancer.start(slices.Concat(withLongTimeouts(), withRedirects(), withOwnLocation(), ruleForWrites)...)
 
 	for _, path := range []string{"/", "/own"} {
-		resp, _ := request{method: "POST"}.send(t, stranger, "http://"+n.addr+path)
+		resp, _ := request{method: "POST"}.send(t, stranger, balancer.url+path)
 		if resp.StatusCode != http.StatusPermanentRedirect {
 			t.Errorf("%s: got status %d, want 308", path, resp.StatusCode)
 		}
@@ -133,35 +134,35 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			n := newNginx(t, local)
+			balancer := newNginx(t, local)
 			var operatorRequests atomic.Int32
-			n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			balancer.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/cluster" {
 					operatorRequests.Add(1)
 				}
 				_, _ = io.Copy(io.Discard, r.Body)
 			}))
-			n.start("", slices.Concat(patient(), test.changes)...)
+			balancer.start(slices.Concat(withLongTimeouts(), test.changes)...)
 
 			// Clients keep coming until nginx serves no other user.
 			user := harness.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 			testutil.Eventually(t, "nginx is full", func() bool {
 				for range 4 {
-					conn := testutil.Must(net.Dial("tcp", n.addr))
+					conn := testutil.Must(net.Dial("tcp", balancer.addr))
 					t.Cleanup(func() { _ = conn.Close() })
 					_, _ = io.WriteString(conn, test.attack) // a full nginx closes the connection
 				}
 
-				resp, err := user.Send(t.Context(), "GET", "http://"+n.addr, "")
+				resp, err := user.Send(t.Context(), "GET", balancer.url, "")
 				return err != nil || resp.Status == http.StatusTooManyRequests
 			})
 
-			resp := harness.Request(t, "GET", "http://"+n.adminAddr+"/cluster", "")
+			resp := harness.Request(t, "GET", "http://"+balancer.adminAddr+"/cluster", "")
 			if resp.Status != http.StatusOK || operatorRequests.Load() != 1 {
 				t.Errorf("the admin port: got status %d, want 200 from a gateway", resp.Status)
 			}
 
-			health := harness.Request(t, "GET", "http://"+n.adminAddr+"/nginx-health", "")
+			health := harness.Request(t, "GET", "http://"+balancer.adminAddr+"/nginx-health", "")
 			if health.Status != test.wantHealth {
 				t.Errorf("the health check: got status %d, want %d", health.Status, test.wantHealth)
 			}

@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	local   = "127.0.0.1"
+	local   = "127.0.0.1" // a gateway that runs, and the address from which nginx connects to it
 	removed = "127.0.0.2" // a gateway whose container is gone
 )
 
-// patient are the changes for tests in which no timeout of nginx may expire, however busy the machine is.
-func patient() []string {
+// withLongTimeouts are the changes for tests in which no timeout of nginx may expire, however busy the machine is.
+func withLongTimeouts() []string {
 	return []string{"_connect_timeout 100ms", "_connect_timeout 1m", "keepalive_timeout 1s", "keepalive_timeout 1h"}
 }
 
@@ -38,11 +38,11 @@ func withSlowConnects() []string {
 
 func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local)
-	n.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	balancer := newNginx(t, local)
+	balancer.serve(local, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Connection", r.RemoteAddr)
 	}))
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
 	connections := map[string]bool{}
 	for _, r := range []request{
@@ -50,7 +50,7 @@ func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 		{name: "HEAD", method: "HEAD"},
 		{name: "GET over HTTP/2", method: "GET", isHTTP2: true},
 	} {
-		resp, _ := r.send(t, local, "http://"+n.addr)
+		resp, _ := r.send(t, local, balancer.url)
 		connections[resp.Header.Get("X-Connection")] = true
 	}
 
@@ -66,17 +66,18 @@ func TestNginxLosesNoRequestWhenAddressesChange(t *testing.T) {
 	t.Run("two gateways are left", func(t *testing.T) { testRemovalOfAGateway(t, local, "127.0.0.3") })
 }
 
+// testRemovalOfAGateway sends requests of each kind, removes a gateway from DNS, and expects that each arrives once.
 func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 	t.Parallel()
-	n := newNginx(t, append(remaining, removed)...)
-	n.ignoreConnections(removed)
+	balancer := newNginx(t, append(remaining, removed)...)
+	balancer.ignoreConnections(removed)
 
 	// A request that starts again keeps its exact URL, and the operator's edits.
 	const target = "/a%2Fb//c/../%C3%A4%3F?e=%26&e=+"
 
 	var served atomic.Int32
 	for _, address := range remaining {
-		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		balancer.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			served.Add(1)
 			if r.RequestURI != target || r.Header.Get("X-Tenant") != "shop" {
 				t.Errorf("a gateway receives %s with %v, want %s with X-Tenant", r.RequestURI, r.Header, target)
@@ -87,16 +88,17 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 		}))
 	}
 
-	n.start("", slices.Concat(withSlowConnects(), withEdit(ordinaryEdit))...)
+	balancer.start(slices.Concat(withSlowConnects(), withEdit(ordinaryEdit))...)
 
 	const each = 8 // so that some of each kind try the removed gateway first
 	var requests sync.WaitGroup
-	for _, r := range kinds() {
+	for _, r := range requestsOfEachKind() {
 		for range each {
 			requests.Go(func() {
-				resp, body := r.send(t, local, "http://"+n.addr+target)
+				resp, body := r.send(t, local, balancer.url+target)
 				if resp.StatusCode != http.StatusOK || body != r.body {
-					t.Errorf("%s: got status %d and %d bytes, want 200 and %d", r.name, resp.StatusCode, len(body), len(r.body))
+					t.Errorf("%s: got status %d and %d bytes, want 200 and %d",
+						r.name, resp.StatusCode, len(body), len(r.body))
 				}
 				if resp.Header.Get("X-Frame-Options") != "DENY" {
 					t.Errorf("%s: got the headers %v, want the operator's header too", r.name, resp.Header)
@@ -105,10 +107,10 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 		}
 	}
 	testutil.Eventually(t, "nginx is forwarding the requests", func() bool { return served.Load() > 0 })
-	n.resolveTo(remaining...)
+	balancer.resolveTo(remaining...)
 	requests.Wait()
 
-	if got, want := int(served.Load()), each*len(kinds()); got != want {
+	if got, want := int(served.Load()), each*len(requestsOfEachKind()); got != want {
 		t.Errorf("the gateways have received %d requests, want %d", got, want)
 	}
 }
@@ -116,11 +118,11 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 // A gateway may have run a request to which it has not responded.
 func TestNginxNeverRepeatsAPost(t *testing.T) {
 	t.Parallel()
-	n := newNginx(t, local, "127.0.0.2")
+	balancer := newNginx(t, local, "127.0.0.2")
 
 	var received atomic.Int32
-	for _, address := range *n.addresses.Load() {
-		n.serve(address, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	for _, address := range *balancer.addresses.Load() {
+		balancer.serve(address, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPost {
 				received.Add(1)
 				_, _ = io.Copy(io.Discard, r.Body)
@@ -128,15 +130,15 @@ func TestNginxNeverRepeatsAPost(t *testing.T) {
 			}
 		}))
 	}
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
-	for _, r := range kinds() {
+	for _, r := range requestsOfEachKind() {
 		if r.method != http.MethodPost {
-			r.send(t, local, "http://"+n.addr) // can leave a connection in the pool
+			r.send(t, local, balancer.url) // can leave a connection in the pool
 			continue
 		}
 
-		resp, _ := r.send(t, local, "http://"+n.addr)
+		resp, _ := r.send(t, local, balancer.url)
 		if count := received.Swap(0); count != 1 || resp.StatusCode != http.StatusBadGateway {
 			t.Errorf("%s: got status %d after %d tries, want 502 after one", r.name, resp.StatusCode, count)
 		}
@@ -147,24 +149,25 @@ func TestNginxNeverRepeatsAPost(t *testing.T) {
 func TestStrangerCannotMoveTrafficToOneGateway(t *testing.T) {
 	t.Parallel()
 	addresses := []string{local, "127.0.0.2", "127.0.0.3"}
-	n := newNginx(t, addresses...)
+	balancer := newNginx(t, addresses...)
 	for _, address := range addresses {
-		n.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		balancer.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/login" {
 				w.Header().Set("Location", "/"+strings.Repeat("x", 500<<10))
 			}
 			_, _ = io.WriteString(w, address)
 		}))
 	}
-	n.start("", patient()...)
+	balancer.start(withLongTimeouts()...)
 
+	// If nginx counted these failures, it would take two of the gateways out of the rotation.
 	for range 2 {
-		harness.Request(t, "GET", "http://"+n.addr+"/login", "")
+		harness.Request(t, "GET", balancer.url+"/login", "")
 	}
 
 	served := map[string]int{}
 	for range 30 {
-		served[harness.Request(t, "GET", "http://"+n.addr, "").Body]++
+		served[harness.Request(t, "GET", balancer.url, "").Body]++
 	}
 	for _, address := range addresses {
 		if served[address] != 10 {
@@ -185,23 +188,26 @@ func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 		}
 	}
 
-	n := newNginx(t, removed, local)
-	n.ignoreConnections(removed)
-	n.serve(local, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
-	n.start("")
+	balancer := newNginx(t, removed, local)
+	balancer.ignoreConnections(removed)
+	balancer.serve(local, http.HandlerFunc(discardBody))
+	balancer.start()
 
 	// nginx picks the first address at random. With the default connect timeout, it would not try a second one.
 	for range 8 {
-		for _, r := range kinds() {
-			if resp, _ := r.send(t, local, "http://"+n.addr); resp.StatusCode != http.StatusOK {
+		for _, r := range requestsOfEachKind() {
+			if resp, _ := r.send(t, local, balancer.url); resp.StatusCode != http.StatusOK {
 				t.Fatalf("%s: got status %d, want 200 from the next gateway", r.name, resp.StatusCode)
 			}
 		}
-		if got := harness.Request(t, "GET", "http://"+n.adminAddr, "").Status; got != http.StatusOK {
+		if got := harness.Request(t, "GET", "http://"+balancer.adminAddr, "").Status; got != http.StatusOK {
 			t.Fatalf("the admin port: got status %d, want 200 from the next gateway", got)
 		}
 	}
 }
+
+// discardBody is a gateway that reads the request, and responds with 200.
+func discardBody(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }
 
 // ignoreConnections lets attempts to connect to a gateway get no response, because its listen queue is full.
 func (n *nginx) ignoreConnections(address string) {

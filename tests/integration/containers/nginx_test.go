@@ -66,7 +66,9 @@ type nginx struct {
 	port      string // of all gateways, which differ in their loopback addresses
 	addresses atomic.Pointer[[]string]
 
-	addr, grpcAddr, adminAddr string // set by start
+	trustedProxies string // the variable TRUSTED_PROXIES; set it before start
+
+	url, addr, grpcAddr, adminAddr string // set by start
 }
 
 // newNginx prepares an nginx for gateways with these IP addresses.
@@ -83,10 +85,11 @@ func newNginx(t *testing.T, addresses ...string) *nginx {
 func (n *nginx) resolveTo(addresses ...string) { n.addresses.Store(&addresses) }
 
 // start returns when nginx has looked up the gateways. changes are as for [withNginxFiles].
-func (n *nginx) start(trustedProxies string, changes ...string) {
+func (n *nginx) start(changes ...string) {
 	n.t.Helper()
 	addrs := testutil.Addresses(testutil.Ports(n.t, 3))
 	n.addr = addrs[0]
+	n.url = "http://" + n.addr
 	n.grpcAddr = addrs[1]
 	n.adminAddr = addrs[2]
 
@@ -101,7 +104,7 @@ func (n *nginx) start(trustedProxies string, changes ...string) {
 
 	harness.StartContainer(n.t, harness.ComposeImage("nginx"),
 		withNginxFiles(n.t, changes...),
-		testcontainers.WithEnv(map[string]string{"TRUSTED_PROXIES": trustedProxies}),
+		testcontainers.WithEnv(map[string]string{"TRUSTED_PROXIES": n.trustedProxies}),
 		harness.WithHostNetwork(),
 		testcontainers.WithWaitStrategy(wait.ForExec([]string{"test", "-s", "/run/nginx.pid"})))
 
@@ -155,8 +158,8 @@ type request struct {
 	isHTTP2, isChunked              bool
 }
 
-// kinds returns a request of each kind.
-func kinds() []request {
+// requestsOfEachKind returns a request for each way in which nginx can forward one.
+func requestsOfEachKind() []request {
 	return []request{
 		{name: "GET", method: "GET"},
 		{name: "GET over HTTP/2", method: "GET", isHTTP2: true},
@@ -165,7 +168,13 @@ func kinds() []request {
 		{name: "small POST over HTTP/2", method: "POST", body: strings.Repeat("s", 9_999), isHTTP2: true},
 		{name: "large POST", method: "POST", body: strings.Repeat("l", 200_000)},
 		{name: "chunked POST", method: "POST", body: strings.Repeat("c", 200_000), isChunked: true},
-		{name: "streamed POST over HTTP/2", method: "POST", body: strings.Repeat("c", 200_000), isChunked: true, isHTTP2: true},
+		{
+			name:      "streamed POST over HTTP/2",
+			method:    "POST",
+			body:      strings.Repeat("c", 200_000),
+			isChunked: true,
+			isHTTP2:   true,
+		},
 		{name: "gRPC", method: "POST", body: "\x00\x00\x00\x00\x01g", contentType: "application/grpc", isHTTP2: true},
 	}
 }

@@ -46,8 +46,9 @@ func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 	// No request is sent until the new owners run, so no failed request tells the gateway that web has stopped.
 	s.replace(web, "billing", echoImage)
 	stranger := s.replace(s.redis, "other-redis", redisImage, redisCommand)
-	time.Sleep(10 * time.Second)
+	time.Sleep(10 * time.Second) // the gateway looks up names every 5 s
 
+	// From now on, neither new owner may get a request.
 	redisCLI(t, stranger, "flushall")
 	for range 30 {
 		for _, path := range []string{"/public", "/guarded"} {
@@ -83,6 +84,7 @@ func (s *stack) replace(
 	return next
 }
 
+// redisCLI runs a command in a Redis container, and returns the reply.
 func redisCLI(t *testing.T, redis testcontainers.Container, command string) string {
 	t.Helper()
 	return harness.Docker(t, "exec", redis.GetContainerID(), "redis-cli", command)

@@ -77,6 +77,7 @@ func (s *stack) start(name, image string, options ...testcontainers.ContainerCus
 	return harness.StartContainer(s.t, image, append(options, network.WithNetwork([]string{name}, s.network))...)
 }
 
+// startRedis runs the container "redis".
 func (s *stack) startRedis() {
 	s.t.Helper()
 	s.redis = s.start("redis", harness.ComposeImage("redis"),
@@ -85,6 +86,7 @@ func (s *stack) startRedis() {
 		testcontainers.WithWaitStrategy(wait.ForLog("Ready to accept connections")))
 }
 
+// startUpstream runs the container "upstream", and records its address.
 func (s *stack) startUpstream(image string) {
 	s.t.Helper()
 	upstream := s.start("upstream", image,
