@@ -125,56 +125,66 @@ func TestCredentialsAreNotForwarded(t *testing.T) {
 	f("/open/1", "Bearer a key of the upstream; ; ", "Authorization", "Bearer a key of the upstream")
 }
 
-// Several ways to send an identity header in spite of the gateway.
+// Alice has a valid token, and tries to tell the upstream that she is mallory. The gateway either rejects the request
+// as malformed, or forwards it without the forged value.
 func TestIdentityHeaderTricks(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, credentialRoutes)
-	good := harness.Token(t, "alice")
-	f := func(trick string, headers ...string) {
+	node, _ := nodetest.Start(t, credentialRoutes)
+	bearer := "Bearer " + harness.Token(t, "alice")
+	wantUsers := map[string]string{"/users/1": "alice", "/maybe/1": "alice", "/open/1": ""} // by path
+
+	f := func(trick string, wantStatus int, headerLines ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(trick), func(t *testing.T) {
 			t.Helper()
-			for _, path := range []string{"/users/1", "/maybe/1", "/open/1"} {
-				resp := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer "+good+"\r\n"+strings.Join(headers, "\r\n")+"\r\n\r\n")
-				if resp.Status == 400 {
+			for path, wantUser := range wantUsers {
+				resp := harness.RequestRaw(t, node.Addr, "GET "+path+" HTTP/1.1\r\n"+
+					"Host: a\r\n"+
+					"Authorization: "+bearer+"\r\n"+
+					strings.Join(headerLines, "\r\n")+"\r\n\r\n")
+
+				if resp.Status != wantStatus {
+					t.Fatalf("%s: got status %d, want %d", path, resp.Status, wantStatus)
+				}
+				if wantStatus != 200 {
 					continue
 				}
-				request := http.Header(nodetest.Received(t, resp).Headers)
-				want := "alice"
-				if path == "/open/1" {
-					want = ""
+
+				received := http.Header(nodetest.Received(t, resp).Headers)
+				if got := strings.Join(received.Values("X-User-Id"), "|"); got != wantUser {
+					t.Errorf("%s: the upstream received X-User-ID %q, want %q", path, got, wantUser)
 				}
-				if got := strings.Join(request.Values("X-User-Id"), "|"); got != want {
-					t.Errorf("%s on %s: the upstream received X-User-ID %q, want %q", trick, path, got, want)
-				}
-				for name, values := range request {
-					if name != "X-Other" && strings.Contains(fmt.Sprint(name, values), "mallory") { // other fields may have any text
-						t.Errorf("%s on %s: the upstream received %s: %q", trick, path, name, values)
-					}
+				received.Del("X-Other") // may have any text
+				if strings.Contains(fmt.Sprint(received), "mallory") {
+					t.Errorf("%s: the upstream received %q, want no mallory", path, received)
 				}
 			}
 		})
 	}
-	f("own header", "X-User-ID: mallory")
-	f("other case", "x-uSER-iD: mallory")
-	f("twice", "X-User-ID: mallory", "X-User-ID: mallory")
-	f("underscores", "X_User_ID: mallory")
-	f("dots, which PHP reads as dashes", "X.User.ID: mallory")
-	f("other characters, which lighttpd reads as dashes", "X~User!ID: mallory")
-	f("one underscore", "X-User_ID: mallory")
-	f("a claim that the token does not have", "X-Tenant: mallory")
-	f("named in Connection", "Connection: X-User-ID", "X-User-ID: mallory")
-	f("Connection removes the gateway's header", "Connection: close, X-User-ID")
+
+	f("own header", 200, "X-User-ID: mallory")
+	f("other case", 200, "x-uSER-iD: mallory")
+	f("twice", 200, "X-User-ID: mallory", "X-User-ID: mallory")
+	f("underscores", 200, "X_User_ID: mallory")
+	f("dots, which PHP reads as dashes", 200, "X.User.ID: mallory")
+	f("other characters, which lighttpd reads as dashes", 200, "X~User!ID: mallory")
+	f("one underscore", 200, "X-User_ID: mallory")
+	f("a claim that the token does not have", 200, "X-Tenant: mallory")
+	f("named in Connection", 200, "Connection: X-User-ID", "X-User-ID: mallory")
+	f("Connection removes the gateway's header", 200, "Connection: close, X-User-ID")
+	f("forwarded address", 200,
+		"X-Forwarded-For: mallory", "Forwarded: for=mallory", "X-Real-IP: mallory", "X_Forwarded_For: mallory")
+	f("forwarded host", 200, "X-Forwarded-Host: mallory", "X-Forwarded-Proto: mallory", "X_Forwarded_Host: mallory")
+
+	f("space before the colon", 400, "X-User-ID : mallory")
+	f("space inside the name", 400, "X User ID: mallory")
+	f("folded line", 400, "X-Other: a\r\n X-User-ID: mallory")
+	f("bare line feed", 400, "X-Other: a\nX-User-ID: mallory")
+	f("bare carriage return", 400, "X-Other: a\rX-User-ID: mallory")
+	f("NUL in the name", 400, "X-User-ID\x00: mallory")
+
 	// The gateway does not accept a token that the upstream would not get.
-	n.Get("/users/1", "Authorization", "Bearer "+harness.Token(t, "alice"), "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
-	f("space before the colon", "X-User-ID : mallory")
-	f("space inside the name", "X User ID: mallory")
-	f("folded line", "X-Other: a\r\n X-User-ID: mallory")
-	f("bare line feed", "X-Other: a\nX-User-ID: mallory")
-	f("bare carriage return", "X-Other: a\rX-User-ID: mallory")
-	f("NUL in the name", "X-User-ID\x00: mallory")
-	f("forwarded address", "X-Forwarded-For: mallory", "Forwarded: for=mallory", "X-Real-IP: mallory", "X_Forwarded_For: mallory")
-	f("forwarded host", "X-Forwarded-Host: mallory", "X-Forwarded-Proto: mallory", "X_Forwarded_Host: mallory")
+	node.Get("/users/1", "Authorization", bearer, "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
 }
 
 func TestStartsWhileKeysAreUnavailable(t *testing.T) {

@@ -146,23 +146,33 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 // The service judges the path that the upstream receives, and gets the cookies as the client has sent them.
 func TestForwardAuthSeesWhatUpstreamSees(t *testing.T) {
 	t.Parallel()
-	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
+	// The service reports what it saw in two headers, which the gateway passes on to the upstream.
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Path", r.Header.Get("X-Forwarded-Uri"))
 		w.Header().Set("X-Cookie", r.Header.Get("Cookie"))
 	})
-	n, _ := nodetest.Start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000, upstream_headers: [X-Path, X-Cookie], ttl_s: 60}
+	node, _ := nodetest.Start(t, `
+forward_auth: {url: "`+service+`", timeout_ms: 60000, upstream_headers: [X-Path, X-Cookie], ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 `)
 	const cookies = `session={"u":"alice"}; a="b"`
-	for _, target := range []string{"/private/%61dmin?a=/b", "/private/admin?a=/b#/x.css", "http://x/private/admin?a=/b"} {
-		resp := harness.RequestRaw(t, n.Addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nCookie: "+cookies+"\r\n\r\n")
-		if resp.Status == 400 {
-			continue
+
+	for _, target := range []string{
+		"/private/%61dmin?a=/b",
+		"/private/admin?a=/b#/x.css", // could pass for a public style sheet
+		"http://x/private/admin?a=/b",
+	} {
+		resp := harness.RequestRaw(t, node.Addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nCookie: "+cookies+"\r\n\r\n")
+
+		if resp.Status != 200 {
+			t.Fatalf("%s: got status %d, want 200", target, resp.Status)
 		}
-		h := http.Header(nodetest.Received(t, resp).Headers)
-		if h.Get("X-Path") != "/private/admin?a=/b" || h.Get("X-Cookie") != cookies {
-			t.Errorf("%s: the service saw %s and the cookies %s", target, h.Get("X-Path"), h.Get("X-Cookie"))
+		seen := http.Header(nodetest.Received(t, resp).Headers)
+		if got, want := seen.Get("X-Path"), "/private/admin?a=/b"; got != want {
+			t.Errorf("%s: the service saw %s, want %s", target, got, want)
+		}
+		if got := seen.Get("X-Cookie"); got != cookies {
+			t.Errorf("%s: the service saw the cookies %s, want %s", target, got, cookies)
 		}
 	}
 }

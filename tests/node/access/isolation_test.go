@@ -50,9 +50,6 @@ routes:
 				{"Authorization", "negotiate alice"},
 				{"Authorization", "Basic eDp5", "Authorization", "Negotiate alice"},
 			} {
-				if path == "/cache" && len(login) > 2 {
-					continue // the cache joins the two lines, so the upstream sees no such login
-				}
 				n.For(t).Get(path) // leaves a connection in the pool
 				if resp := n.For(t).Get(path, login...); resp.Status != 200 {
 					t.Errorf("%s: the login %q got status %d, want 200", path, login, resp.Status)
