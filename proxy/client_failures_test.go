@@ -21,13 +21,6 @@ import (
 
 // These tests check what one client can do to the others.
 
-func checkBreaker(t *testing.T, b *Proxy, want string) {
-	t.Helper()
-	if s := b.Breakers()[0]; s.State != want {
-		t.Errorf("the breaker is %s, want %s", s.State, want)
-	}
-}
-
 // redirect is a response whose header has about the given size.
 func redirect(size int) string {
 	return "HTTP/1.1 302 X\r\nContent-Length: 0\r\nLocation: /?" + strings.Repeat("a", size) + "\r\n\r\n"

@@ -30,17 +30,6 @@ func sent(t *testing.T, raw string, change ...func(*Exchange)) string {
 	return up.last(t)
 }
 
-// field returns all values of a header field, joined by " | ".
-func field(head, name string) string {
-	var values []string
-	for line := range strings.SplitSeq(head, "\n") {
-		if key, value, ok := strings.Cut(line, ": "); ok && strings.EqualFold(key, name) {
-			values = append(values, value)
-		}
-	}
-	return strings.Join(values, " | ")
-}
-
 func TestRequestHopByHop(t *testing.T) {
 	t.Parallel()
 	f := func(name string, headers ...string) {

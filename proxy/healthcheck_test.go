@@ -1,15 +1,9 @@
 package proxy
 
 import (
-	"bufio"
-	"context"
 	"errors"
-	"net"
-	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,106 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
-
-// fakeNetwork is a network of upstreams in memory. Tests can change the response of each address and count
-// its requests.
-type fakeNetwork struct {
-	mu     sync.Mutex
-	status map[string]int // by address; 0 rejects and closes connections, -1 never responds
-	asked  map[string][]string
-}
-
-func newFakeNetwork(addrs ...string) *fakeNetwork {
-	w := &fakeNetwork{status: map[string]int{}, asked: map[string][]string{}}
-	for _, a := range addrs {
-		w.status[a] = 200
-	}
-	return w
-}
-
-func (w *fakeNetwork) set(addr string, status int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.status[addr] = status
-}
-
-func (w *fakeNetwork) heads(addr string) []string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return append([]string(nil), w.asked[addr]...)
-}
-
-func (w *fakeNetwork) dial(_ context.Context, _, addr string) (net.Conn, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.status[addr] == 0 {
-		return nil, errors.New("refused")
-	}
-	client, server := net.Pipe()
-	go w.serve(server, addr)
-	return client, nil
-}
-
-func (w *fakeNetwork) serve(c net.Conn, addr string) {
-	defer c.Close()
-	r := bufio.NewReader(c)
-	for {
-		head, err := readHead(r)
-		if err != nil {
-			return
-		}
-		w.mu.Lock()
-		w.asked[addr] = append(w.asked[addr], head)
-		status := w.status[addr]
-		w.mu.Unlock()
-		switch {
-		case status < 0:
-			continue
-		case status == 0:
-			return
-		}
-		header := ""
-		if status == 429 {
-			header = "Retry-After: 3600\r\n"
-		}
-		response := "HTTP/1.1 " + strconv.Itoa(status) + " X\r\n" + header + "Content-Length: 0\r\n\r\n"
-		if _, err := c.Write([]byte(response)); err != nil {
-			return
-		}
-	}
-}
-
-const (
-	backendA = "192.0.2.1:80"
-	backendB = "192.0.2.2:80"
-)
-
-// checkedBackends returns an upstream "users" that has two addresses and a health check every second.
-func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwarder) {
-	b := newProxy(pool.Options{
-		Dial:       w.dial,
-		Registerer: reg,
-		Rand:       func() float64 { return 0.5 },
-		Resolve: func(context.Context, string) ([]netip.Addr, error) {
-			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
-		},
-	})
-	u := b.Forwarder("", configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
-		c.HealthCheck = &pool.HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}
-		c.Breaker.Failures = 1000
-	}))
-	synctest.Wait()
-	b.Retain([]*Forwarder{u})
-	return b, u
-}
-
-// end closes b and waits until the cleanup goroutines of its connection pools have ended.
-func end(b *Proxy) {
-	b.Close()
-	time.Sleep(3 * transport.MaxConnAge)
-}
 
 // servedBy sends four requests and returns which backends received them.
 func servedBy(t *testing.T, u *Forwarder) string {
@@ -261,25 +156,6 @@ func TestUnhealthyBackendsAreUsedIfAllAre(t *testing.T) {
 			t.Errorf("served by %q, want the one that recovered", got)
 		}
 	})
-}
-
-// sumOf returns the sum of all series of a metric.
-func sumOf(t *testing.T, reg *prometheus.Registry, name string) float64 {
-	t.Helper()
-	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	sum := 0.0
-	for _, f := range families {
-		if f.GetName() != name {
-			continue
-		}
-		for _, m := range f.Metric {
-			sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
-		}
-	}
-	return sum
 }
 
 func TestReloadChangesHealthChecks(t *testing.T) {

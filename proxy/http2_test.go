@@ -25,30 +25,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its
-// connections.
-func http2Upstream(t *testing.T, useTLS bool, handler http.HandlerFunc) (url string, connections *atomic.Int32) {
-	t.Helper()
-	server := httptest.NewUnstartedServer(handler)
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetUnencryptedHTTP2(!useTLS)
-	server.Config.Protocols.SetHTTP2(useTLS)
-	connections = new(atomic.Int32)
-	server.Config.ConnState = func(_ net.Conn, state http.ConnState) {
-		if state == http.StateNew {
-			connections.Add(1)
-		}
-	}
-	t.Cleanup(server.Close)
-	if useTLS {
-		server.EnableHTTP2 = true
-		server.StartTLS()
-		return "h2://" + server.Listener.Addr().String(), connections
-	}
-	server.Start()
-	return "h2c://" + server.Listener.Addr().String(), connections
-}
-
 func TestHTTP2Upstream(t *testing.T) {
 	t.Parallel()
 	for _, useTLS := range []bool{false, true} {

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"math"
 	"net/netip"
 	"sync"
 	"testing"
@@ -11,16 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
-
-func near(t *testing.T, what string, got []float64, want ...float64) {
-	t.Helper()
-	for i := range want {
-		if math.Abs(got[i]-want[i]) > 2 {
-			t.Errorf("%s: got %.1f, want about %v", what, got, want)
-			return
-		}
-	}
-}
 
 func TestHashKey(t *testing.T) {
 	t.Parallel()

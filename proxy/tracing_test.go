@@ -47,14 +47,6 @@ func (t *tracer) Start(ctx context.Context, name string, opts ...trace.SpanStart
 	return trace.ContextWithSpan(ctx, s), s
 }
 
-func identifiers(n byte) trace.SpanContext {
-	return trace.NewSpanContext(trace.SpanContextConfig{
-		TraceID:    trace.TraceID{n},
-		SpanID:     trace.SpanID{n},
-		TraceFlags: trace.FlagsSampled,
-	})
-}
-
 func (s *span) String() string {
 	out := []string{s.name, s.code.String()}
 	for _, kv := range s.attrs {

@@ -10,20 +10,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func isAmbiguous(l *LenientRouter, path string, isHarmless func(NearMiss) bool) bool {
-	err := l.Check("GET", "", path, func(miss NearMiss) error {
-		if isHarmless(miss) {
-			return nil
-		}
-		return ErrAmbiguous
-	})
-	return err != nil
-}
-
-func isRoute(route int) func(NearMiss) bool {
-	return func(miss NearMiss) bool { return miss.Route == route }
-}
-
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
 	routes := []Match{

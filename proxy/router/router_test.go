@@ -9,17 +9,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func paths(list ...string) []string { return list }
-
-func mustNew(t testing.TB, routes []Match) *Router {
-	t.Helper()
-	r, err := New(routes)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r
-}
-
 // noMatch is the wantRoute of a request that no route accepts.
 const noMatch = -1
 
