@@ -11,51 +11,48 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-const connectTimeout = time.Minute
-
-// connectingFetch is a fetch to a backend that drops SYNs. Canceling it has no effect.
-type connectingFetch struct{}
-
-func (connectingFetch) Cancel() {}
-
-func (connectingFetch) Fetch(cache.InterimSender) error {
-	time.Sleep(connectTimeout)
-	return context.Canceled
-}
-
-// Only its requests count a fill toward the node's limits. If all of them could leave, one client could start any
-// number of fills.
+// A fetch counts toward the node's limits only through the requests that wait for it. If all of them could leave while
+// it runs, one client could start any number of fetches.
 func TestLastClientStaysUntilItsFetchHasEnded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(1<<20, nil)
-		defer g.cache.Close()
-		began := time.Now()
-		request := func(patience time.Duration, took *time.Duration) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+		// The backend drops SYNs, so the fetch cannot be canceled.
+		const connectTimeout = time.Minute
+		connect := fetcherFunc(func() error {
+			time.Sleep(connectTimeout)
+			return context.Canceled
+		})
+		proxy := newGateway(1*MiB, respondOK())
+		defer proxy.cache.Close()
+
+		// giveUpAfter sends a request that is canceled after the timeout, and returns how long it really took.
+		giveUpAfter := func(timeout time.Duration) time.Duration {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 			req := &cache.Request{
 				HTTP:       new(fasthttp.Request),
 				Path:       "/",
-				Policy:     &g.policy,
+				Policy:     &proxy.policy,
 				MaxWait:    time.Hour,
-				NewFetcher: func(*fasthttp.Request, *fasthttp.Response, bool) cache.Fetcher { return connectingFetch{} },
+				NewFetcher: func(*fasthttp.Request, *fasthttp.Response, bool) cache.Fetcher { return connect },
 			}
+
+			began := time.Now()
 			var resp fasthttp.Response
-			g.cache.Lookup(req, &resp)
-			g.cache.Fetch(ctx, req, &resp)
-			*took = time.Since(began)
+			proxy.cache.Lookup(req, &resp)
+			proxy.cache.Fetch(ctx, req, &resp)
+			return time.Since(began)
 		}
 
-		var leader, waiter time.Duration
-		go request(time.Second, &leader)
+		var leaderTook time.Duration
+		go func() { leaderTook = giveUpAfter(time.Second) }()
 		synctest.Wait()
-		request(2*time.Second, &waiter)
+		waiterTook := giveUpAfter(2 * time.Second)
 		synctest.Wait()
 
-		if leader != time.Second || waiter != connectTimeout {
-			t.Errorf("the leader has left after %s and the waiter after %s, want 1s and %s",
-				leader, waiter, connectTimeout)
+		if leaderTook != time.Second || waiterTook != connectTimeout {
+			t.Errorf("the leader left after %s and the waiter after %s, want 1s and %s",
+				leaderTook, waiterTook, connectTimeout)
 		}
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,39 +17,30 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// obedient returns a gateway whose upstream responds with the given Cache-Control. A request can dictate another
-// response with the header Respond, in the format of a [script].
-func obedient(cacheControl string) *gateway {
-	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-		response := "200 OK|Cache-Control: " + cacheControl
-		if other := string(r.Header.Peek("Respond")); other != "" {
-			response = strings.TrimPrefix(other, "nothing")
-		}
-		return (&script{responses: []string{strings.ReplaceAll(response, "|", "\n")}}).forward(r, resp)
-	})
-	g.policy.StaleIfError = time.Hour
-	return g
-}
-
-// An attacker asks ten times before each visitor, for two hours. The visitors must still get their response when the
+// Whatever an attacker's requests for another variant yield, visitors must still get their stale response when the
 // upstream is down.
 func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
-		for _, attack := range []string{"", "\nRespond: 400 Bad Request", "\nRespond: 200 OK|Set-Cookie: a=b"} {
-			t.Run(testutil.CaseName(cacheControl, attack), func(t *testing.T) {
+		usualResponse := okWith("Cache-Control: " + cacheControl)
+		for _, attackersResponse := range []string{usualResponse, "400 Bad Request", okWith("Set-Cookie: a=b")} {
+			t.Run(testutil.CaseName(cacheControl, attackersResponse), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					g := obedient(cacheControl)
-					defer g.cache.Close()
+					proxy := newStaleIfErrorGateway(respondOK("Cache-Control: " + cacheControl))
+					defer proxy.cache.Close()
+
+					// The attacker asks ten times before each visitor. 240 rounds of 30 s take two hours, which is
+					// longer than the first response may be served stale.
 					for range 240 {
 						for range 10 {
 							time.Sleep(3 * time.Second)
-							_, _, _ = send(t, g, "GET\nOrigin: https://evil.example"+attack)
+							send(t, proxy, "GET /", "Origin: https://evil.example", upstreamSends(attackersResponse))
 						}
-						_, _, _ = send(t, g, "GET")
+						send(t, proxy, "GET /")
 					}
-					if _, _, err := send(t, g, "GET\nRespond: nothing"); err != nil {
-						t.Errorf("%s, attack %q: a visitor got the error %q", cacheControl, attack, err)
+
+					if visitor := send(t, proxy, "GET /", upstreamSends(closedConnection)); visitor.err != nil {
+						t.Errorf("a visitor got the error %q, want the stale response", visitor.err)
 					}
 				})
 			})
@@ -58,25 +48,30 @@ func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	}
 }
 
-// The error is cacheable, and its variant also matches the visitors' requests.
+// An attacker provokes an error that is cacheable, and whose variant also matches the visitors' requests.
 func TestErrorDoesNotHideAResponse(t *testing.T) {
 	t.Parallel()
-	for _, attack := range []string{
-		"Accept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600",
-		"Accept-Language: de\nAuthorization: wrong\n" +
-			"Respond: 401 Unauthorized|Cache-Control: public, max-age=600|Vary: Accept-Language",
-	} {
-		t.Run(testutil.CaseName(attack), func(t *testing.T) {
-			g := obedient("max-age=600|Vary: Accept-Language")
-			_, _, _ = send(t, g, "GET\nAccept-Language: de")
-			_, _, _ = send(t, g, "GET\n"+attack)
-			outcome, resp, _ := send(t, g, "GET\nAccept-Language: de")
-			if outcome != cache.Hit || resp.StatusCode() != 200 {
-				t.Errorf("%q: a visitor got a %s with status %d, want the response", attack, outcome, resp.StatusCode())
+	f := func(name, attack, response string) {
+		t.Run(name, func(t *testing.T) {
+			proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=600", "Vary: Accept-Language"))
+			defer proxy.cache.Close()
+			send(t, proxy, "GET /", "Accept-Language: de")
+
+			send(t, proxy, attack, upstreamSends(response))
+
+			visitor := send(t, proxy, "GET /", "Accept-Language: de")
+			if visitor.outcome != cache.Hit || visitor.status() != 200 {
+				t.Errorf("a visitor got a %s with status %d, want a hit with 200", visitor.outcome, visitor.status())
 			}
-			g.cache.Close()
 		})
 	}
+
+	f("an error without Vary",
+		"GET /\nAccept-Language: xx",
+		"400 Bad Request\nCache-Control: max-age=600")
+	f("a public error for wrong credentials",
+		"GET /\nAccept-Language: de\nAuthorization: wrong",
+		"401 Unauthorized\nCache-Control: public, max-age=600\nVary: Accept-Language")
 }
 
 // Two header lines select the same variant as one combined line. An upstream that read only one of them would poison
@@ -84,82 +79,106 @@ func TestErrorDoesNotHideAResponse(t *testing.T) {
 func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	t.Parallel()
 	upstream := &script{}
-	g := newGateway(1<<20, upstream.forward)
-	defer g.cache.Close()
-	_, _, _ = send(t, g, "GET\nAccept-Language: de ,it\nCookie: a={\"b\":1}\nAccept-Language: EN\nAccept-Language: fr")
-	h := &upstream.requests[0].Header
-	if got := fmt.Sprintf("%s|%s", h.Peek("Accept-Language"), h.Peek("Cookie")); got != `de,it,en,fr|a={"b":1}` {
-		t.Errorf("the upstream got %s", got)
+	proxy := newGateway(1*MiB, upstream.forward)
+	defer proxy.cache.Close()
+
+	send(t, proxy, `GET /
+Accept-Language: de ,it
+Cookie: a={"b":1}
+Accept-Language: EN
+Accept-Language: fr`)
+
+	received := &upstream.requests[0].Header
+	if got, want := string(received.Peek("Accept-Language")), "de,it,en,fr"; got != want {
+		t.Errorf("the upstream got Accept-Language: %s, want %s", got, want)
+	}
+	if got, want := string(received.Peek("Cookie")), `a={"b":1}`; got != want {
+		t.Errorf("the upstream got Cookie: %s, want it unchanged: %s", got, want)
 	}
 }
 
-// The attacker comes first, and its variants are used more often than new ones of visitors.
 func TestCacheBustingVariantsAreEvicted(t *testing.T) {
 	t.Parallel()
-	g := obedient("max-age=600")
-	defer g.cache.Close()
+	proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=600"))
+	defer proxy.cache.Close()
+
+	// Each Origin selects a variant. An attacker fills all 16 variants of the URL, and uses each ten times.
 	for i := range 160 {
-		_, _, _ = send(t, g, fmt.Sprint("GET\nOrigin: https://", i%16))
+		send(t, proxy, "GET /", fmt.Sprint("Origin: https://", i%16))
 	}
-	for i, want := range []cache.Outcome{cache.Miss, cache.Miss, cache.Hit, cache.Hit} {
-		if outcome, _, _ := send(t, g, fmt.Sprint("GET\nOrigin: https://shop-", i%2)); outcome != want {
-			t.Errorf("visitor %d got a %s, want a %s", i, outcome, want)
+
+	// The responses for two other origins are stored all the same, and do not evict each other.
+	for _, want := range []cache.Outcome{cache.Miss, cache.Hit} {
+		for _, origin := range []string{"https://shop-0", "https://shop-1"} {
+			if got := send(t, proxy, "GET /", "Origin: "+origin).outcome; got != want {
+				t.Errorf("%s got a %s, want a %s", origin, got, want)
+			}
 		}
 	}
 }
 
-// withoutLength returns a gateway whose upstream needs a second for the header, and 30 more for a body of 80,000 bytes
-// without a length.
-func withoutLength(cacheControl string) *gateway {
+// newSlowStreamGateway returns a gateway whose upstream needs a second for the header, and 30 more for a body of 80,000
+// bytes without a Content-Length. Responses may be served stale for an hour if the upstream fails.
+func newSlowStreamGateway(cacheControl string) *gateway {
 	var isAborted atomic.Bool
-	g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+	proxy := newGateway(4*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		time.Sleep(time.Second)
 		resp.Header.Set("Cache-Control", cacheControl)
-		body := &stream{parts: []string{"a", strings.Repeat("b", 79_999)}, end: io.EOF}
-		resp.SetBodyStream(io.MultiReader(body, endOf{&isAborted}), -1)
+		body := &pausingBody{parts: []string{"a", strings.Repeat("b", 79_999)}, end: io.EOF}
+		resp.SetBodyStream(io.MultiReader(body, endOfBody{&isAborted}), unknownLength)
 		return nil
 	})
-	g.abort = func() { isAborted.Store(true) }
-	g.policy.StaleIfError = time.Hour
-	return g
+	proxy.abort = func() { isAborted.Store(true) }
+	proxy.policy.StaleIfError = time.Hour
+	return proxy
 }
 
-// endOf is the end of a body. It fails if the request was aborted.
-type endOf struct{ isAborted *atomic.Bool }
+// endOfBody is an empty reader that fails if the request was aborted.
+type endOfBody struct{ isAborted *atomic.Bool }
 
-func (e endOf) Read([]byte) (int, error) {
+func (e endOfBody) Read([]byte) (int, error) {
 	if e.isAborted.Swap(false) {
 		return 0, context.Canceled
 	}
 	return 0, io.EOF
 }
 
-func TestDisconnectKeepsNoResponseOut(t *testing.T) {
+func TestDisconnectDuringABodyDoesNotMarkTheURLAsUncacheable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := withoutLength("max-age=0, stale-if-error=3600")
-		defer g.cache.Close()
-		_, attacker, _ := send(t, g, "GET")
-		_ = attacker.CloseBodyStream()
-		time.Sleep(40 * time.Second)
-		_, visitor, _ := send(t, g, "GET")
-		if _ = visitor.Body(); g.cache.Stats().Bytes < 80_000 {
-			t.Errorf("the response of the next visitor is not stored: %s", visitor.Header.Peek("Cache-Status"))
+		proxy := newSlowStreamGateway("max-age=0, stale-if-error=3600")
+		defer proxy.cache.Close()
+
+		attacker := send(t, proxy, "GET /")
+		attacker.closeBody()
+		time.Sleep(40 * time.Second) // the aborted fetch ends after 30 s
+
+		visitor := send(t, proxy, "GET /")
+		body := visitor.readBody()
+
+		if got := proxy.cache.Stats().Bytes; got < 80_000 {
+			t.Errorf("the cache has %d bytes, want the visitor's body of %d; Cache-Status: %s",
+				got, len(body), visitor.header("Cache-Status"))
 		}
 	})
 }
 
-// Once the client has its 304, the request no longer counts against its limits.
-func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
+// Once the client has its 304, the fetch no longer counts against its limits, and a body without a length may be
+// endless.
+func TestFetchOfABodyWithoutLengthIsAbortedWhenItsClientGetsA304(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := withoutLength("max-age=600")
-		defer g.cache.Close()
-		_, resp, _ := send(t, g, "GET\nIf-None-Match: *")
-		time.Sleep(time.Minute)
-		if resp.StatusCode() != 304 || g.cache.Stats().Bytes > 0 {
-			t.Errorf("got status %d, and %d bytes are stored; want a 304, and an aborted request",
-				resp.StatusCode(), g.cache.Stats().Bytes)
+		proxy := newSlowStreamGateway("max-age=600")
+		defer proxy.cache.Close()
+
+		client := send(t, proxy, "GET /", "If-None-Match: *")
+		time.Sleep(time.Minute) // the body would be complete after 30 s
+
+		if got := client.status(); got != 304 {
+			t.Errorf("got status %d, want 304", got)
+		}
+		if got := proxy.cache.Stats().Bytes; got > 0 {
+			t.Errorf("%d bytes are stored, want none", got)
 		}
 	})
 }
@@ -167,225 +186,217 @@ func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
 func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := withoutLength("max-age=600")
-		g.policy.MaxBody = 70_000
-		defer g.cache.Close()
-		_, first, _ := send(t, g, "GET")
-		_ = first.Body()
-		for i, c := range connectMany(g, 3) {
-			<-c.done
-			if c.took != time.Second {
-				t.Errorf("client %d got its header after %s, want 1s", i, c.took)
+		proxy := newSlowStreamGateway("max-age=600")
+		proxy.policy.MaxBody = 70_000 // the body has 80,000 bytes
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /").readBody()
+
+		clients := startMany(t, proxy, 3, "GET /")
+
+		for i, client := range clients {
+			client.wait()
+			if client.took != time.Second {
+				t.Errorf("client %d got its header after %s, want the upstream's latency of 1s", i, client.took)
 			}
-			_ = c.response.Body()
+			client.readBody()
 		}
 	})
 }
 
-// Headers that a 304 omits or adds must not make a private response public.
+// Headers that a 304 omits or adds must not let one user get the response of another.
 func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		name         string
-		vary         string // of the first response
-		confirmation string // headers of the 304
-		wantCookie   string
+	tests := []struct {
+		name        string
+		storedVary  string
+		headerOf304 string
+		wantCookie  string
+	}{
+		{name: "a Vary without Authorization", storedVary: "Vary: Authorization", headerOf304: "Vary: Origin"},
+		{
+			name:        "a cookie",
+			storedVary:  "Vary: Origin",
+			headerOf304: "Set-Cookie: session=ann",
+			wantCookie:  "session=ann",
+		},
 	}
-	f := func(test testCase) {
-		t.Helper()
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient(`public, max-age=60|Etag: "a"|Vary: ` + test.vary)
-				defer g.cache.Close()
-				_, _, _ = send(t, g, "GET\nAuthorization: ann")
+				const public = "Cache-Control: public, max-age=60"
+				proxy := newStaleIfErrorGateway(respondOK(public, `ETag: "a"`, test.storedVary))
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /", "Authorization: ann")
 				time.Sleep(time.Minute)
-				_, resp, _ := send(t, g, "GET\nAuthorization: ann\nRespond: 304 Not Modified|"+test.confirmation)
-				cookie := string(resp.Header.Peek("Set-Cookie"))
-				if resp.StatusCode() != 200 || cookie != test.wantCookie {
-					t.Errorf("the user got status %d with the cookie %q, want 200 with %q",
-						resp.StatusCode(), cookie, test.wantCookie)
+
+				ann := send(t, proxy, "GET /", "Authorization: ann",
+					upstreamSends("304 Not Modified", public, test.headerOf304))
+				bob := send(t, proxy, "GET /", "Authorization: bob")
+
+				if cookie := ann.header("Set-Cookie"); ann.status() != 200 || cookie != test.wantCookie {
+					t.Errorf("ann got %d with the cookie %q, want 200 with %q", ann.status(), cookie, test.wantCookie)
 				}
-				if outcome, _, _ := send(t, g, "GET\nAuthorization: bob"); outcome != cache.Miss {
-					t.Errorf("another user got a %s", outcome)
+				if bob.outcome != cache.Miss {
+					t.Errorf("bob got a %s, want a miss", bob.outcome)
 				}
 			})
 		})
 	}
-
-	const public = "Cache-Control: public, max-age=60|"
-	f(testCase{name: "a shorter Vary", vary: "Authorization", confirmation: public + "Vary: Origin"})
-	f(testCase{
-		name:         "a cookie",
-		vary:         "Origin",
-		confirmation: public + "Set-Cookie: session=ann",
-		wantCookie:   "session=ann",
-	})
 }
 
 // Many handlers send a 304 with little more than the ETag. It revalidates the response, but its other headers may be
 // specific to the user.
-func TestUsersRevalidateAPublicResponse(t *testing.T) {
+func TestUsersRevalidateAPublicResponseWithoutAddingTheirHeaders(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient(`public, max-age=60|Etag: "a"`)
-		defer g.cache.Close()
-		_, _, _ = send(t, g, "GET")
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=60", `ETag: "a"`))
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
 		time.Sleep(time.Minute)
-		_, _, _ = send(t, g, "GET\nCookie: ann\nRespond: 304 Not Modified|X-Account: ann")
-		outcome, resp, _ := send(t, g, "GET\nCookie: bob")
-		if outcome != cache.Hit || len(resp.Header.Peek("X-Account")) > 0 {
-			t.Errorf("another user got a %s with %s, want a hit without the account", outcome, &resp.Header)
+
+		send(t, proxy, "GET /", "Cookie: ann", upstreamSends("304 Not Modified", "X-Account: ann"))
+		bob := send(t, proxy, "GET /", "Cookie: bob")
+
+		if bob.outcome != cache.Hit || bob.header("X-Account") != "" {
+			t.Errorf("bob got a %s with %s, want a hit without the account", bob.outcome, &bob.response.Header)
 		}
 	})
 }
 
-// The cache cannot know that a URL is private before the first response. So another user waits once, but never gets the
-// error.
-func TestPrivateResponseHangsForOneUser(t *testing.T) {
+// The cache cannot know that a URL is private before the first response. So another user waits once for the timeout of
+// 30 s, but never gets the error.
+func TestHangingPrivateResponseDelaysOtherUsersOnlyOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("private")
-		defer g.cache.Close()
-		for round, want := range []time.Duration{30 * time.Second, 0, 0} {
-			slow := connectMany(g, 1, "Cookie", "slow")
-			other := connect(g, "Cookie", "other")
-			<-other.done
-			if other.err != nil || other.took != want {
-				t.Errorf("round %d: another user got the error %v after %s, want a response after %s",
-					round, other.err, other.took, want)
+		proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: private"))
+		defer proxy.cache.Close()
+
+		for round, wantWait := range []time.Duration{30 * time.Second, 0, 0} {
+			hanging := start(t, proxy, "GET /", cookieThatHangs)
+			other := send(t, proxy, "GET /", "Cookie: other")
+
+			if other.err != nil || other.took != wantWait {
+				t.Errorf("round %d: another user waited %s (error %v), want a response after %s",
+					round, other.took, other.err, wantWait)
 			}
-			count(slow)
+
+			hanging.wait()
 			time.Sleep(time.Hour)
 		}
 	})
 }
 
-// The upstream needs a second. It closes the connection or sends a 400 if a request asks for that, and for all requests
-// while isDown.
-func TestErrorOfOneClient(t *testing.T) {
+// An attacker's request fails. The 20 visitors after it must not inherit the error, nor send a request each.
+func TestVisitorsShareOneRequestAfterTheErrorOfOneClient(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		name         string
-		isStale      bool // a stale response is stored when the attacker asks
-		isDown       bool
-		attack       string // the response that the attacker asks for
-		wantErrors   int
-		wantRequests int32
-	}
-	f := func(test testCase) {
+	expectVisitors := func(t *testing.T, proxy *gateway, requests *atomic.Int32, want outcomes) {
 		t.Helper()
-		t.Run(test.name, func(t *testing.T) {
-			t.Helper()
-			synctest.Test(t, func(t *testing.T) {
-				var requests atomic.Int32
-				g := obedient("max-age=60")
-				defer g.cache.Close()
-				forward := g.forward
-				g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-					requests.Add(1)
-					time.Sleep(time.Second)
-					if test.isDown {
-						return errors.New("connection refused")
-					}
-					return forward(r, resp)
-				}
-				if test.isStale {
-					count(connectMany(g, 1))
-					time.Sleep(time.Minute)
-				}
-				attacker := connectMany(g, 1, "Respond", test.attack)
-				if test.isStale {
-					count(attacker)
-				}
-				requests.Store(0)
-				visitors := append(connectMany(g, 10), connectMany(g, 10)...)
-				if n := count(visitors); n["error"] != test.wantErrors || requests.Load() != test.wantRequests {
-					t.Errorf("visitors got %v with %d requests, want %d errors with %d",
-						n, requests.Load(), test.wantErrors, test.wantRequests)
-				}
-			})
-		})
+		requests.Store(0)
+		if got := waitForAll(startMany(t, proxy, 20, "GET /")); got != want {
+			t.Errorf("the visitors got %+v, want %+v", got, want)
+		}
+		expectRequests(t, requests, 1)
 	}
 
-	f(testCase{name: "a closed connection", attack: "nothing", wantRequests: 1})
-	f(testCase{
-		name:         "a 400 before the response is revalidated",
-		isStale:      true,
-		attack:       "400 Bad Request",
-		wantRequests: 1,
+	t.Run("they wait for a request whose connection is closed", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
+			defer proxy.cache.Close()
+			requests := delayUpstream(proxy, time.Second)
+
+			start(t, proxy, "GET /", upstreamSends(closedConnection))
+
+			expectVisitors(t, proxy, requests, outcomes{miss: 1, collapsed: 19})
+		})
 	})
-	f(testCase{
-		name:         "the upstream is down for everybody",
-		isDown:       true,
-		attack:       "nothing",
-		wantErrors:   20,
-		wantRequests: 1,
+
+	t.Run("they come after a 400 for a stale response", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
+			defer proxy.cache.Close()
+			requests := delayUpstream(proxy, time.Second)
+			send(t, proxy, "GET /")
+			time.Sleep(time.Minute)
+
+			send(t, proxy, "GET /", upstreamSends("400 Bad Request"))
+
+			expectVisitors(t, proxy, requests, outcomes{miss: 1, collapsed: 19})
+		})
+	})
+
+	t.Run("they fail only if their own request fails too", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			proxy := newStaleIfErrorGateway(func(*fasthttp.Request, *fasthttp.Response) error {
+				return errors.New("connection refused")
+			})
+			defer proxy.cache.Close()
+			requests := delayUpstream(proxy, time.Second)
+
+			start(t, proxy, "GET /")
+
+			expectVisitors(t, proxy, requests, outcomes{failed: 20})
+		})
 	})
 }
 
-// The upstream would time out after 30 seconds.
+// Clients may give up before the upstream's timeout of 30 s. If one has waited for 5 s or more, the upstream counts as
+// failing, and the next client gets the stale response.
 func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 	t.Parallel()
-	cases := map[time.Duration]cache.Outcome{2 * time.Second: cache.Miss, 10 * time.Second: cache.Stale}
-	for patience, want := range cases {
-		t.Run(patience.String(), func(t *testing.T) {
+	tests := []struct {
+		givesUpAfter time.Duration
+		wantNext     cache.Outcome
+	}{
+		{givesUpAfter: 2 * time.Second, wantNext: cache.Miss},
+		{givesUpAfter: 10 * time.Second, wantNext: cache.Stale},
+	}
+
+	for _, test := range tests {
+		t.Run(test.givesUpAfter.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := hangsForOne("public, max-age=1")
-				defer g.cache.Close()
-				<-connect(g).done
+				proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /")
 				time.Sleep(time.Second)
-				first := connect(g, "Cookie", "slow")
-				time.Sleep(patience)
-				first.disconnect()
+
+				hanging := start(t, proxy, "GET /", cookieThatHangs)
+				time.Sleep(test.givesUpAfter)
+				hanging.disconnect()
 				time.Sleep(time.Second)
-				if outcome, _, _ := send(t, g, "GET\nCookie: other"); outcome != want {
-					t.Errorf("a client has given up after %s, and the next one got a %s, want a %s",
-						patience, outcome, want)
+
+				if next := send(t, proxy, "GET /", "Cookie: other"); next.outcome != test.wantNext {
+					t.Errorf("the next client got a %s, want a %s", next.outcome, test.wantNext)
 				}
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // until the upstream has given up
 			})
 		})
 	}
 }
 
-// With the first Cache-Control, the request is forwarded. With the second one, it goes through a fetch.
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
-	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "public, max-age=1"} {
-		t.Run(testutil.CaseName(cacheControl), func(t *testing.T) {
+	f := func(name, cacheControl string) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := hangsForOne(cacheControl)
-				defer g.cache.Close()
-				<-connect(g).done
+				proxy := newStaleIfErrorGateway(respondOrHang(cacheControl))
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /")
 				time.Sleep(time.Second)
-				clients := connectMany(g, 2, "Cookie", "slow")
-				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+
+				// The stale response is purged while two requests are on their way to a timeout.
+				clients := startMany(t, proxy, 2, "GET /", cookieThatHangs)
+				if _, _, err := proxy.cache.Purge(cache.Purge{All: true}); err != nil {
 					t.Fatal(err)
 				}
-				if n := count(clients); n["error"] != 2 {
-					t.Errorf("%s: got %v, want the error for both clients", cacheControl, n)
+
+				if got, want := waitForAll(clients), (outcomes{failed: 2}); got != want {
+					t.Errorf("got %+v, want %+v", got, want)
 				}
 			})
 		})
 	}
-}
 
-// hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other
-// responses.
-func hangsForOne(cacheControl string) *gateway {
-	var version atomic.Int64
-	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-		if string(r.Header.Peek("Cookie")) == "slow" {
-			time.Sleep(30 * time.Second)
-			return errors.New("timed out")
-		}
-		resp.Header.Set("Cache-Control", cacheControl)
-		resp.SetBodyString(strconv.FormatInt(version.Add(1), 10))
-		return nil
-	})
-	g.policy.StaleIfError = time.Hour
-	return g
+	f("forwarded requests", "Cache-Control: public, max-age=0, stale-if-error=3600")
+	f("collapsed requests", "Cache-Control: public, max-age=1")
 }

@@ -1,7 +1,9 @@
 package cache_test
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -16,15 +18,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// stream is a body that arrives in two parts, with 30 seconds between them.
-type stream struct {
+// pausingBody is a body that arrives in two parts, with 30 seconds between them.
+type pausingBody struct {
 	parts     []string
-	end       error
+	end       error // what Read returns after the parts
 	isClosed  atomic.Bool
 	hasPaused bool
 }
 
-func (s *stream) Read(p []byte) (int, error) {
+func (s *pausingBody) Read(p []byte) (int, error) {
 	if len(s.parts) == 0 {
 		return 0, s.end
 	}
@@ -40,190 +42,205 @@ func (s *stream) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func (s *stream) Close() error {
+func (s *pausingBody) Close() error {
 	if s.isClosed.Swap(true) {
 		panic("the connection to the upstream was released twice")
 	}
 	return nil
 }
 
-// streaming returns an upstream that sends a new stream for each request.
-func streaming(
-	cacheControl string, size int, newStream func() *stream,
-) (forward func(*fasthttp.Request, *fasthttp.Response) error, sent func() []*stream) {
-	var mu sync.Mutex
-	var all []*stream
-	forward = func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-		mu.Lock()
-		defer mu.Unlock()
-		s := newStream()
-		all = append(all, s)
-		resp.Header.Set("Cache-Control", cacheControl)
-		resp.SetBodyStream(s, size)
-		return nil
-	}
-	return forward, func() []*stream {
-		mu.Lock()
-		defer mu.Unlock()
-		return all
+// The two halves of the 80,000 bytes that a [pausingUpstream] sends.
+var (
+	firstHalf  = strings.Repeat("a", 40_000)
+	secondHalf = strings.Repeat("b", 40_000)
+)
+
+// pausingUpstream sends the header and firstHalf at once, and secondHalf 30 s later.
+type pausingUpstream struct {
+	cacheControl  string
+	contentLength int
+	bodyErr       error // if it is set, the body ends with this error
+
+	mu     sync.Mutex
+	bodies []*pausingBody // one for each request
+}
+
+// forward is the upstream's [forwardFunc].
+func (u *pausingUpstream) forward(_ *fasthttp.Request, resp *fasthttp.Response) error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	body := &pausingBody{parts: []string{firstHalf, secondHalf}, end: cmp.Or(u.bodyErr, io.EOF)}
+	u.bodies = append(u.bodies, body)
+
+	resp.Header.Set("Cache-Control", u.cacheControl)
+	resp.SetBodyStream(body, u.contentLength)
+	return nil
+}
+
+func (u *pausingUpstream) requests() int {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return len(u.bodies)
+}
+
+// expectBodiesClosed checks that no connection to the upstream has leaked.
+func (u *pausingUpstream) expectBodiesClosed(t *testing.T) {
+	t.Helper()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for i, body := range u.bodies {
+		if !body.isClosed.Load() {
+			t.Errorf("the connection of request %d was not released", i)
+		}
 	}
 }
 
-func TestStreamedBodies(t *testing.T) {
+// A body of 80,000 bytes takes 30 s. Its leader gets each part as it arrives. A second client shares the body if it can
+// be stored, and otherwise sends a request of its own.
+func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 	t.Parallel()
-	first := strings.Repeat("a", 40_000)
-	second := strings.Repeat("b", 40_000)
-	whole := func() *stream { return &stream{parts: []string{first, second}, end: io.EOF} }
-	broken := func() *stream { return &stream{parts: []string{first, second}, end: io.ErrUnexpectedEOF} }
-	for _, test := range []struct {
-		name         string
-		cacheControl string
-		size         int // Content-Length
-		maxBody      int
-		newStream    func() *stream
-		want         cache.Outcome // of a client that comes a second after the first one
-		requests     int
+	tests := []struct {
+		name     string
+		upstream *pausingUpstream
+		maxBody  int
+
+		wantSecond       cache.Outcome
+		wantSecondAtOnce bool // the header already shows that waiting is useless
+		wantMaxRequests  int
 	}{
 		{
-			name:         "stored",
-			cacheControl: "max-age=86400",
-			size:         80_000,
-			maxBody:      80_000,
-			newStream:    whole,
-			want:         cache.Collapsed,
-			requests:     1,
+			name:            "stored",
+			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: 80_000},
+			maxBody:         80_000,
+			wantSecond:      cache.Collapsed,
+			wantMaxRequests: 1,
 		},
 		{
-			name:         "stored, without a known length",
-			cacheControl: "max-age=86400",
-			size:         -1,
-			maxBody:      80_000,
-			newStream:    whole,
-			want:         cache.Collapsed,
-			requests:     1,
+			name:            "stored, without a known length",
+			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
+			maxBody:         80_000,
+			wantSecond:      cache.Collapsed,
+			wantMaxRequests: 1,
 		},
 		{
-			name:         "too large",
-			cacheControl: "max-age=86400",
-			size:         80_000,
-			maxBody:      79_999,
-			newStream:    whole,
-			want:         cache.Miss,
-			requests:     2,
+			name:             "too large",
+			upstream:         &pausingUpstream{cacheControl: "max-age=86400", contentLength: 80_000},
+			maxBody:          79_999,
+			wantSecond:       cache.Miss,
+			wantSecondAtOnce: true,
+			wantMaxRequests:  2,
 		},
 		{
-			name:         "too large, which is known late",
-			cacheControl: "max-age=86400",
-			size:         -1,
-			maxBody:      79_999,
-			newStream:    whole,
-			want:         cache.Miss,
-			requests:     3,
+			name:            "too large, which is known late",
+			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
+			maxBody:         79_999,
+			wantSecond:      cache.Miss,
+			wantMaxRequests: 3,
 		},
 		{
-			name:         "broken",
-			cacheControl: "max-age=86400",
-			size:         80_001,
-			maxBody:      100_000,
-			newStream:    broken,
-			want:         cache.Miss,
-			requests:     2,
+			name: "the last byte is missing",
+			upstream: &pausingUpstream{
+				cacheControl:  "max-age=86400",
+				contentLength: 80_001,
+				bodyErr:       io.ErrUnexpectedEOF,
+			},
+			maxBody:         100_000,
+			wantSecond:      cache.Miss,
+			wantMaxRequests: 2,
 		},
 		{
-			name:         "private",
-			cacheControl: "private",
-			size:         80_000,
-			maxBody:      80_000,
-			newStream:    whole,
-			want:         cache.Miss,
-			requests:     2,
+			name:             "private",
+			upstream:         &pausingUpstream{cacheControl: "private", contentLength: 80_000},
+			maxBody:          80_000,
+			wantSecond:       cache.Miss,
+			wantSecondAtOnce: true,
+			wantMaxRequests:  2,
 		},
 		{
-			name:         "without a lifetime",
-			cacheControl: "stale-if-error=60",
-			size:         80_000,
-			maxBody:      80_000,
-			newStream:    whole,
-			want:         cache.Miss,
-			requests:     2,
+			name:             "without a lifetime",
+			upstream:         &pausingUpstream{cacheControl: "stale-if-error=60", contentLength: 80_000},
+			maxBody:          80_000,
+			wantSecond:       cache.Miss,
+			wantSecondAtOnce: true,
+			wantMaxRequests:  2,
 		},
-	} {
+	}
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				forward, sent := streaming(test.cacheControl, test.size, test.newStream)
-				g := newGateway(4<<20, forward)
-				g.policy.MaxBody = test.maxBody
-				c := connect(g)
-				<-c.done
-				body := c.response.BodyStream()
-				part := make([]byte, 10)
-				if n, err := body.Read(part); n != 10 || err != nil || c.took != 0 {
-					t.Errorf("the leader got %d bytes after %s (error %v), want 10 at once", n, c.took, err)
+				upstream := test.upstream
+				proxy := newGateway(4*MiB, upstream.forward)
+				proxy.policy.MaxBody = test.maxBody
+
+				// The leader reads the start of the body, and then stalls.
+				leader := send(t, proxy, "GET /")
+				body := leader.response.BodyStream()
+				if n, err := body.Read(make([]byte, 10)); n != 10 || err != nil || leader.took != 0 {
+					t.Errorf("the leader got %d bytes after %s (error %v), want 10 at once", n, leader.took, err)
 				}
+
 				time.Sleep(time.Second)
-				other := connect(g) // although the first one reads no further
-				<-other.done
-				if other.outcome != test.want {
-					t.Errorf("another client got a %s, want a %s", other.outcome, test.want)
+				second := send(t, proxy, "GET /")
+				if second.outcome != test.wantSecond {
+					t.Errorf("the second client got a %s, want a %s", second.outcome, test.wantSecond)
 				}
-				//nolint:errorlint // it is a constant
-				isKnownAtOnce := test.want == cache.Miss && test.newStream().end == io.EOF && test.size > 0
-				if isKnownAtOnce && other.took > 0 {
-					t.Errorf("another client has waited %s for a response that it cannot have", other.took)
+				if test.wantSecondAtOnce && second.took > 0 {
+					t.Errorf("the second client waited %s for a response that it cannot have", second.took)
 				}
-				if other.outcome == cache.Collapsed && string(other.response.Body()) != first+second {
-					t.Errorf("another client got %d bytes", len(other.response.Body()))
+				if test.wantSecond == cache.Collapsed && second.readBody() != firstHalf+secondHalf {
+					t.Errorf("the second client got %d bytes, want the whole body", len(second.readBody()))
 				}
-				_ = other.response.CloseBodyStream()
+				second.closeBody()
+
+				// The leader still gets all that the upstream has sent.
 				rest, err := io.ReadAll(body)
-				if isBroken := err != nil; 10+len(rest) != 80_000 || isBroken != (test.name == "broken") {
-					t.Errorf("the leader got %d more bytes and the error %v", len(rest), err)
+				if len(rest) != 80_000-10 || !errors.Is(err, upstream.bodyErr) {
+					t.Errorf("the leader got %d more bytes and the error %v, want 79990 and %v",
+						len(rest), err, upstream.bodyErr)
 				}
-				for range 2 {
-					_ = c.response.CloseBodyStream()
-				}
-				g.cache.Close()
-				for i, s := range sent() {
-					if !s.isClosed.Load() {
-						t.Errorf("the connection of request %d was not released", i)
-					}
-				}
-				if len(sent()) > test.requests {
-					t.Errorf("the upstream got %d requests, want %d", len(sent()), test.requests)
+
+				leader.closeBody()
+				leader.closeBody() // a second time must be harmless
+				proxy.cache.Close()
+				upstream.expectBodiesClosed(t)
+				if got := upstream.requests(); got > test.wantMaxRequests {
+					t.Errorf("the upstream got %d requests, want at most %d", got, test.wantMaxRequests)
 				}
 			})
 		})
 	}
 }
 
-// A client that disconnects ends its Read, even if the upstream sends nothing.
-func TestClientDisconnectsDuringABody(t *testing.T) {
+func TestDisconnectEndsTheReadOfASilentBodyAndAbortsTheFetch(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"max-age=60", "private"} {
 		t.Run(cacheControl, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				isAborted := make(chan struct{})
-				g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				aborted := make(chan struct{})
+				proxy := newGateway(4*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 					resp.Header.Set("Cache-Control", cacheControl)
-					resp.SetBodyStream(silent(isAborted), -1)
+					resp.SetBodyStream(silent(aborted), unknownLength)
 					return nil
 				})
-				g.abort = sync.OnceFunc(func() { close(isAborted) })
-				c := connect(g)
-				<-c.done
-				read := make(chan error)
+				proxy.abort = sync.OnceFunc(func() { close(aborted) })
+				defer proxy.cache.Close()
+
+				client := send(t, proxy, "GET /")
+				readErr := make(chan error)
 				go func() {
-					_, err := io.Copy(io.Discard, c.response.BodyStream())
-					read <- err
+					_, err := io.Copy(io.Discard, client.response.BodyStream())
+					readErr <- err
 				}()
 				synctest.Wait()
-				c.disconnect()
-				if err := <-read; err == nil {
-					t.Errorf("%s: the client has disconnected, but its response is complete", cacheControl)
+
+				client.disconnect()
+
+				if err := <-readErr; err == nil {
+					t.Error("the client has disconnected, but its response is complete")
 				}
-				_ = c.response.CloseBodyStream()
-				<-isAborted // nobody else needs the response
-				g.cache.Close()
+				client.closeBody()
+				<-aborted // otherwise, synctest reports a deadlock
 			})
 		})
 	}
@@ -237,29 +254,32 @@ func (s silent) Read([]byte) (int, error) {
 	return 0, context.Canceled
 }
 
-// Trailers arrive after the body. A response with trailers is not stored.
-func TestTrailers(t *testing.T) {
+func TestResponseWithTrailersIsPassedOnButNotStored(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"max-age=60", "private"} {
 		t.Run(cacheControl, func(t *testing.T) {
-			g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			proxy := newGateway(4*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 				resp.Header.Set("Cache-Control", cacheControl)
-				resp.SetBodyStream(&withTrailer{Reader: strings.NewReader("body"), h: &resp.Header}, -1)
+				resp.SetBodyStream(&withTrailer{Reader: strings.NewReader("body"), h: &resp.Header}, unknownLength)
 				return nil
 			})
-			for range 2 {
-				outcome, resp, _ := send(t, g, "GET")
-				body := string(resp.Body())
-				if outcome != cache.Miss || body != "body" || string(resp.Header.Peek("X-Checksum")) != "1" {
-					t.Errorf("%s: got a %s with body %q and the headers %v",
-						cacheControl, outcome, body, resp.Header.PeekKeys())
+			defer proxy.cache.Close()
+
+			for i := range 2 {
+				client := send(t, proxy, "GET /")
+				body := client.readBody()
+				trailer := client.header("X-Checksum")
+
+				if client.outcome != cache.Miss || body != "body" || trailer != "1" {
+					t.Errorf(`request %d: got a %s with the body %q and the trailer %q, want a miss, "body" and "1"`,
+						i, client.outcome, body, trailer)
 				}
 			}
-			g.cache.Close()
 		})
 	}
 }
 
+// withTrailer is a body that adds the trailer "X-Checksum: 1" to its header when it ends.
 type withTrailer struct {
 	io.Reader
 	h *fasthttp.ResponseHeader
@@ -274,126 +294,135 @@ func (s *withTrailer) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Many large bodies at the same time are passed on, but only an eighth of the memory is used for them.
-func TestMemoryForLargeBodies(t *testing.T) {
+// An eighth of 8 MiB holds five bodies of 200 KiB. Further ones are passed on without being stored.
+func TestBodiesThatAreBeingReceivedUseAnEighthOfTheMemory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const size = 200 << 10
-		g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+		const size = 200 * KiB
+		proxy := newGateway(8*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			resp.Header.Set("Cache-Control", "max-age=86400")
-			body := &stream{parts: []string{strings.Repeat("a", size/2), strings.Repeat("b", size/2)}, end: io.EOF}
-			resp.SetBodyStream(body, size)
+			halves := []string{strings.Repeat("a", size/2), strings.Repeat("b", size/2)}
+			resp.SetBodyStream(&pausingBody{parts: halves, end: io.EOF}, size)
 			return nil
 		})
-		defer g.cache.Close()
-		var responses []*fasthttp.Response
-		for _, path := range []string{"/1", "/a", "/b", "/c", "/d", "/2", "/3"} {
-			_, resp, err := send(t, g, "GET "+path)
-			if err != nil {
-				t.Fatal(err)
+		defer proxy.cache.Close()
+
+		// Seven downloads begin, and their clients read nothing. Each body has arrived after 30 s.
+		var clients []*client
+		for _, path := range []string{"/1", "/2", "/3", "/4", "/5", "/6", "/7"} {
+			client := send(t, proxy, "GET "+path)
+			if client.err != nil {
+				t.Fatal(client.err)
 			}
-			responses = append(responses, resp)
+			clients = append(clients, client)
 		}
-		time.Sleep(time.Minute) // the leader reads nothing
-		if !isStored(t, g, "/1") || isStored(t, g, "/2") {
-			t.Error("more than an eighth of the memory is used")
-		}
-		_, resp, _ := send(t, g, "GET /4")
-		responses = append(responses, resp)
 		time.Sleep(time.Minute)
-		if isStored(t, g, "/4") {
+		if !isStored(t, proxy, "/1") {
+			t.Error("the first body is not stored")
+		}
+		if isStored(t, proxy, "/6") {
+			t.Error("the sixth body is stored, so more than an eighth of the memory is used")
+		}
+
+		// The five bodies count for as long as their clients have not read them.
+		clients = append(clients, send(t, proxy, "GET /8"))
+		time.Sleep(time.Minute)
+		if isStored(t, proxy, "/8") {
 			t.Error("the memory of a body was released, although its slow client still needs it")
 		}
-		for _, resp := range responses {
-			if n := len(resp.Body()); n != size {
-				t.Errorf("a client got %d bytes, want %d", n, size)
+
+		// All clients get their whole body, which makes room again.
+		for i, client := range clients {
+			if got := len(client.readBody()); got != size {
+				t.Errorf("client %d got %d bytes, want %d", i, got, size)
 			}
 		}
-		_, resp, _ = send(t, g, "GET /2")
+		last := send(t, proxy, "GET /6")
 		time.Sleep(time.Minute)
-		if !isStored(t, g, "/2") || len(resp.Body()) != size {
+		if !isStored(t, proxy, "/6") {
 			t.Error("the memory was not released")
+		}
+		if got := len(last.readBody()); got != size {
+			t.Errorf("the last client got %d bytes, want %d", got, size)
 		}
 	})
 }
 
-// Nobody reads the body of a response that is revalidated in the background, or fetched for a conditional request.
-func TestBodiesWithoutReader(t *testing.T) {
+// No client reads the body that is fetched for a conditional request, or for a revalidation in the background.
+func TestCacheReceivesBodiesThatNoClientReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var isPrivate atomic.Bool
-		forward, sent := streaming("max-age=60, stale-while-revalidate=600", 80_000, func() *stream {
-			return &stream{parts: []string{strings.Repeat("a", 40_000), strings.Repeat("b", 40_000)}, end: io.EOF}
-		})
-		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			err := forward(r, resp)
+		upstream := &pausingUpstream{cacheControl: "max-age=60, stale-while-revalidate=600", contentLength: 80_000}
+		proxy := newGateway(4*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			err := upstream.forward(r, resp)
 			resp.Header.Set("Etag", `"a"`)
 			if isPrivate.Load() {
 				resp.Header.Set("Cache-Control", "private")
 			}
 			return err
 		})
-		g.abort = func() { t.Error("the request was aborted, although the cache needs the response") }
-		defer g.cache.Close()
-		began := time.Now()
-		for i, test := range []struct {
-			headers string
-			want    cache.Outcome
-			status  int
-		}{
-			{headers: "If-None-Match: \"a\"", want: cache.Miss, status: 304},
-			{headers: "If-None-Match: \"b\"", want: cache.Hit, status: 200},
-			{headers: "If-None-Match: \"b\"", want: cache.Stale, status: 200},
-			{headers: "If-None-Match: \"b\"", want: cache.Hit, status: 200},
-		} {
-			outcome, resp, err := send(t, g, "GET\n"+test.headers)
-			if g.cache.Stats().Bytes < 80_000 {
-				t.Error("the client has its response before the body has arrived, " +
-					"so its limits do not count the request")
-			}
-			if outcome != test.want || err != nil || resp.StatusCode() != test.status ||
-				(test.status == 200 && len(resp.Body()) != 80_000) {
-				t.Errorf("got a %s with status %d and %d bytes (error %v), want a %s with %d",
-					outcome, resp.StatusCode(), len(resp.Body()), err, test.want, test.status)
-			}
-			time.Sleep(time.Duration(i+1)*40*time.Second - time.Since(began))
+		proxy.abort = func() { t.Error("the request was aborted, although the cache needs the response") }
+		defer proxy.cache.Close()
+
+		// The 304 is held back for the 30 s that the body takes, so that the client's limits count the fetch.
+		first := send(t, proxy, "GET /", `If-None-Match: "a"`)
+		if first.outcome != cache.Miss || first.err != nil || first.status() != 304 {
+			t.Errorf("got a %s with status %d (error %v), want a miss with 304",
+				first.outcome, first.status(), first.err)
 		}
+		if got := proxy.cache.Stats().Bytes; got < 80_000 {
+			t.Errorf("the client has its 304 when the cache has %d bytes, want the whole body", got)
+		}
+
+		// Clients come at 40, 80 and 120 s. The second one finds the response stale, and starts a revalidation.
+		time.Sleep(40*time.Second - first.took)
+		for _, want := range []cache.Outcome{cache.Hit, cache.Stale, cache.Hit} {
+			client := send(t, proxy, "GET /", `If-None-Match: "b"`)
+			if client.outcome != want || client.err != nil || client.status() != 200 {
+				t.Errorf("got a %s with status %d (error %v), want a %s with 200",
+					client.outcome, client.status(), client.err, want)
+			}
+			if got, stored := len(client.readBody()), proxy.cache.Stats().Bytes; got != 80_000 || stored < 80_000 {
+				t.Errorf("%s: the client got %d bytes and the cache has %d, want the whole body", want, got, stored)
+			}
+			time.Sleep(40 * time.Second)
+		}
+
+		// The next revalidation yields a body that is of no use to anybody. It is closed like the others.
 		isPrivate.Store(true)
 		time.Sleep(40 * time.Second)
-		_, _, _ = send(t, g, "GET")
-		synctest.Wait()
-		for i, s := range sent() {
-			if !s.isClosed.Load() {
-				t.Errorf("the connection of request %d was not released", i)
-			}
-		}
+		sendAndSettle(t, proxy, "GET /")
+		upstream.expectBodiesClosed(t)
 	})
 }
 
 // Each write to a client has a time limit. With one large write, a slow client would miss it.
 func TestLargeBodiesAreWrittenInParts(t *testing.T) {
 	t.Parallel()
-	g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-		resp.Header.Set("Cache-Control", "max-age=60")
-		resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 200<<10)), 200<<10)
-		return nil
-	})
-	defer g.cache.Close()
+	proxy := newGateway(8*MiB, streamAtOnce("max-age=60", 200*KiB))
+	defer proxy.cache.Close()
+
 	for _, want := range []cache.Outcome{cache.Miss, cache.Hit} {
-		outcome, resp, _ := send(t, g, "GET")
-		var w parts
-		n, err := resp.BodyStream().(io.WriterTo).WriteTo(&w)
-		if outcome != want || n != 200<<10 || err != nil || w.largest > 32<<10 {
-			t.Errorf("a %s was written as %d bytes with parts of up to %d (error %v)", outcome, n, w.largest, err)
+		client := send(t, proxy, "GET /")
+		var writes largestWrite
+		n, err := client.response.BodyStream().(io.WriterTo).WriteTo(&writes)
+		client.closeBody()
+
+		if client.outcome != want || n != 200*KiB || err != nil {
+			t.Errorf("got a %s with %d bytes (error %v), want a %s with 200 KiB", client.outcome, n, err, want)
 		}
-		_ = resp.CloseBodyStream()
+		if writes.size > 32*KiB {
+			t.Errorf("a %s has a write of %d bytes, want at most 32 KiB", want, writes.size)
+		}
 	}
 }
 
-type parts struct{ largest int }
+// largestWrite is a writer that remembers only the size of its largest write.
+type largestWrite struct{ size int }
 
-func (p *parts) Write(b []byte) (int, error) {
-	p.largest = max(p.largest, len(b))
+func (w *largestWrite) Write(b []byte) (int, error) {
+	w.size = max(w.size, len(b))
 	return len(b), nil
 }
 
@@ -403,19 +432,26 @@ func TestLastByteIsNotSentAtOnce(t *testing.T) {
 	const body = "0123456789"
 	for _, alreadyRead := range []int{0, 3} {
 		t.Run(fmt.Sprint(alreadyRead, " bytes read"), func(t *testing.T) {
-			g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			proxy := newGateway(8*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 				resp.Header.Set("Cache-Control", "max-age=60")
 				resp.SetBodyStream(strings.NewReader(body), len(body))
 				return nil
 			})
-			_, resp, _ := send(t, g, "GET")
+			defer proxy.cache.Close()
+			resp := &send(t, proxy, "GET /").response
 			_, _ = io.ReadFull(resp.BodyStream(), make([]byte, alreadyRead))
-			var w bufferedClient
-			if err := resp.BodyWriteTo(&w); err != nil || w.sent != body[alreadyRead:9] || w.String() != "9" {
-				t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits",
-					alreadyRead, w.sent, w.String(), err)
+
+			var conn bufferedClient
+			if err := resp.BodyWriteTo(&conn); err != nil {
+				t.Fatal(err)
 			}
-			g.cache.Close()
+
+			if want := body[alreadyRead : len(body)-1]; conn.sent != want {
+				t.Errorf("%q was sent at once, want %q", conn.sent, want)
+			}
+			if buffered := conn.String(); buffered != "9" {
+				t.Errorf("%q is in the buffer, want the last byte", buffered)
+			}
 		})
 	}
 }
@@ -433,57 +469,56 @@ func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
 	return int64(len(all)), err
 }
 
-// A slow client keeps a body in memory even after its eviction. Such bodies may use only a quarter of the memory.
-func TestMemoryForSlowClients(t *testing.T) {
+// A slow client keeps a body in memory even after its eviction.
+func TestBodiesThatAreBeingSentUseAQuarterOfTheMemory(t *testing.T) {
 	t.Parallel()
-	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-		resp.Header.Set("Cache-Control", "max-age=86400")
-		resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 200<<10)), 200<<10)
-		return nil
-	})
-	defer g.cache.Close()
+	proxy := newGateway(16*MiB, streamAtOnce("max-age=86400", 200*KiB))
+	defer proxy.cache.Close()
 	for i := range 25 {
-		_, resp, _ := send(t, g, fmt.Sprint("GET /", i))
-		_ = resp.Body()
+		send(t, proxy, fmt.Sprint("GET /", i)).readBody()
 	}
-	var last *fasthttp.Response
-	hits := 0
+
+	// Clients ask for the 25 stored responses, and read nothing.
+	var hits []*client
 	for i := range 25 {
-		if outcome, resp, _ := send(t, g, fmt.Sprint("GET /", i)); outcome == cache.Hit {
-			hits++
-			last = resp
+		if client := send(t, proxy, fmt.Sprint("GET /", i)); client.outcome == cache.Hit {
+			hits = append(hits, client)
 		}
 	}
-	if hits != 20 {
-		t.Errorf("%d bodies of 200 KiB are being sent from the memory of 16 MiB, want 20", hits)
+	if want := 20; len(hits) != want { // a quarter of 16 MiB, divided by 200 KiB
+		t.Fatalf("%d bodies are being sent from the cache, want %d", len(hits), want)
 	}
-	if outcome, _, _ := send(t, g, "GET /0"); outcome != cache.Hit {
-		t.Errorf("another client wants the same body, and got a %s", outcome)
+
+	// A body counts once, however many clients receive it.
+	if got := send(t, proxy, "GET /0").outcome; got != cache.Hit {
+		t.Errorf("another client of the first body got a %s, want a hit", got)
 	}
-	_ = last.CloseBodyStream()
-	if outcome, _, _ := send(t, g, "GET /24"); outcome != cache.Hit {
-		t.Errorf("there is memory again, but the next client got a %s", outcome)
+
+	// A client that leaves makes room for another body.
+	hits[19].closeBody()
+	if got := send(t, proxy, "GET /24").outcome; got != cache.Hit {
+		t.Errorf("there is memory again, but the next client got a %s", got)
 	}
 }
 
-// Waiting requests are released as soon as the header shows that the response is private, not at the end of its body.
+// A response without a lifetime is not shared. Its header shows that, so nobody needs to wait 30 s for its body.
 func TestNobodyWaitsForABodyOfSomebodyElse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		forward, _ := streaming("stale-if-error=60", 80_000, func() *stream {
-			return &stream{parts: []string{strings.Repeat("a", 40_000), strings.Repeat("b", 40_000)}, end: io.EOF}
-		})
-		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			time.Sleep(time.Second)
-			return forward(r, resp)
-		})
-		defer g.cache.Close()
-		for i, c := range connectMany(g, 2) {
-			<-c.done
-			if c.took != time.Duration(i+1)*time.Second {
-				t.Errorf("client %d got its header after %s, want %d s", i, c.took, i+1)
-			}
-			_ = c.response.Body()
+		upstream := &pausingUpstream{cacheControl: "stale-if-error=60", contentLength: 80_000}
+		proxy := newGateway(4*MiB, upstream.forward)
+		defer proxy.cache.Close()
+		delayUpstream(proxy, time.Second)
+
+		leader := start(t, proxy, "GET /")
+		waiter := send(t, proxy, "GET /")
+		leader.wait()
+
+		// The waiter needs a second for the leader's header, and another for its own.
+		if leader.took != time.Second || waiter.took != 2*time.Second {
+			t.Errorf("the leader waited %s and the waiter %s, want 1s and 2s", leader.took, waiter.took)
 		}
+		leader.readBody()
+		waiter.readBody()
 	})
 }

@@ -14,60 +14,59 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// Clients wait as long as the upstream may take. So their second wait ends a moment before the second request fails.
-func TestUpstreamHangsWithoutAStoredResponse(t *testing.T) {
+// The upstream times out a moment after the clients' MaxWait of a minute. So the second wait of a client ends just
+// before the second fetch fails. The clients must not then send a request each.
+func TestWaitersSendNoRequestsOfTheirOwnToAHangingUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var requests atomic.Int32
-		g := newGateway(1<<20, func(*fasthttp.Request, *fasthttp.Response) error {
-			requests.Add(1)
-			time.Sleep(time.Minute + time.Millisecond)
-			return errors.New("timed out")
-		})
-		defer g.cache.Close()
-		all := connectMany(g, 1)
+		proxy := newGateway(1*MiB, func(*fasthttp.Request, *fasthttp.Response) error { return errors.New("timed out") })
+		defer proxy.cache.Close()
+		requests := delayUpstream(proxy, time.Minute+time.Millisecond)
+
+		clients := []*client{start(t, proxy, "GET /")}
 		time.Sleep(time.Second)
 		for range 100 {
-			all = append(all, connectMany(g, 1)...)
+			clients = append(clients, start(t, proxy, "GET /"))
 		}
-		count(all)
-		var longest time.Duration
-		for _, c := range all {
-			longest = max(longest, c.took)
+		waitForAll(clients)
+
+		if got := requests.Load(); got > 2 {
+			t.Errorf("the upstream got %d requests, want at most the leader's and one for all waiters", got)
 		}
-		if requests.Load() > 2 || longest > 2*time.Minute {
-			t.Errorf("got %d requests to the upstream, and a wait of %s; want two requests, and two timeouts at most",
-				requests.Load(), longest)
+		for i, client := range clients {
+			if client.took > 2*time.Minute {
+				t.Fatalf("client %d waited %s, want at most twice its MaxWait", i, client.took)
+			}
 		}
 	})
 }
 
+// After a timeout, clients get the stale response at once. Any response to a probe must end that, even a 401.
 func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("public, max-age=1")
-		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		proxy := newStaleIfErrorGateway(func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			if len(r.Header.Peek("Hang")) > 0 {
 				time.Sleep(2 * time.Minute)
 				return errors.New("timed out")
 			}
-			return forward(r, resp)
-		}
-		_, _, _ = send(t, g, "GET\nAuthorization: a")
+			return respondOK("Cache-Control: public, max-age=1")(r, resp)
+		})
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /", "Authorization: a")
 		time.Sleep(time.Second)
-		_, _, _ = send(t, g, "GET\nAuthorization: a\nHang: 1")
+		send(t, proxy, "GET /", "Authorization: a", "Hang: 1")
+
 		stale := 0
 		for range 200 {
-			_, resp, _ := send(t, g, "GET\nAuthorization: revoked\nRespond: 401 Unauthorized")
-			if resp.StatusCode() == 200 {
+			if send(t, proxy, "GET /", "Authorization: revoked", upstreamSends("401 Unauthorized")).status() == 200 {
 				stale++
 			}
 			time.Sleep(time.Second)
 		}
+
 		if stale > 1 {
-			t.Errorf("stale 200 for %d s, although the upstream answers each request with 401", stale)
+			t.Errorf("%d requests got the stale 200, want only the one that starts the probe", stale)
 		}
 	})
 }
@@ -77,7 +76,7 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		version := "old"
-		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		proxy := newGateway(1*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			if len(r.Header.Peek("X-Busy")) > 0 {
 				time.Sleep(10 * time.Second) // waits for a connection
 				return errOfClient
@@ -86,58 +85,52 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 			resp.SetBodyString(version)
 			return nil
 		})
-		defer g.cache.Close()
-		sendAndWait(t, g, "GET")
+		defer proxy.cache.Close()
+		sendAndSettle(t, proxy, "GET /")
 		time.Sleep(2 * time.Second)
 		version = "new"
 
-		busy := connect(g, "X-Busy", "1")
-		<-busy.done
-		if !errors.Is(busy.err, errOfClient) {
+		if busy := send(t, proxy, "GET /", "X-Busy: 1"); !errors.Is(busy.err, errOfClient) {
 			t.Fatalf("the busy client got %v, want its own error", busy.err)
 		}
 
-		if outcome, resp := sendAndWait(t, g, "GET"); string(resp.Body()) != "new" {
-			t.Errorf("the next client got %q (%s), want the new response", resp.Body(), outcome)
+		if next := sendAndSettle(t, proxy, "GET /"); next.readBody() != "new" {
+			t.Errorf("the next client got %q (%s), want the new response", next.readBody(), next.outcome)
 		}
 	})
 }
 
-// The users cannot be served the response that is stored for anonymous visitors.
+// The requests of one user time out, and another user gets a 403. Neither may get the response that is stored for
+// guests, so there is nothing to wait for.
 func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			switch string(r.Header.Peek("Cookie")) {
-			case "slow":
-				time.Sleep(30 * time.Second)
-				return errors.New("timed out")
-			case "other":
-				resp.SetStatusCode(403)
+		proxy := newStaleIfErrorGateway(respondOrHang())
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
+		waitBehindHangingUser := func() time.Duration {
+			hanging := start(t, proxy, "GET /", cookieThatHangs)
+			defer hanging.wait()
+			return send(t, proxy, "GET /", "Cookie: other", upstreamSends("403 Forbidden")).took
+		}
+
+		waitBehindHangingUser() // the first time, the cache cannot know
+
+		for round := range 2 {
+			if waited := waitBehindHangingUser(); waited > 0 {
+				t.Errorf("round %d: the other user waited %s, want no wait", round, waited)
 			}
-			return nil // no Cache-Control
-		})
-		g.policy.StaleIfError = time.Hour
-		defer g.cache.Close()
-		_, _, _ = send(t, g, "GET")
-		for round := range 3 {
-			slow := connectMany(g, 1, "Cookie", "slow")
-			other := connect(g, "Cookie", "other")
-			<-other.done
-			if round > 0 && other.took > 0 {
-				t.Errorf("round %d: another user waited %s", round, other.took)
-			}
-			count(slow)
 		}
 	})
 }
 
-// Somebody is always waiting, so the request to the upstream is never aborted.
+// Somebody is always waiting, so the fetch is never aborted. The first visitor who gives up must still mark the
+// upstream as failing, so that later ones get the stale response.
 func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var hangs atomic.Bool
-		g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+		proxy := newStaleIfErrorGateway(func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			if hangs.Load() {
 				time.Sleep(55 * time.Second)
 				return errors.New("timed out")
@@ -145,80 +138,89 @@ func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 			resp.Header.Set("Cache-Control", "max-age=1")
 			return nil
 		})
-		g.policy.StaleIfError = time.Hour
-		defer g.cache.Close()
-		_, _, _ = send(t, g, "GET")
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
 		time.Sleep(time.Second)
+
+		// One visitor comes each second, and gives up after 10 s.
 		hangs.Store(true)
-		var all []*client
+		var visitors []*client
 		for range 40 {
-			c := connectMany(g, 1)[0]
-			time.AfterFunc(10*time.Second, c.disconnect)
-			all = append(all, c)
+			visitor := start(t, proxy, "GET /")
+			time.AfterFunc(10*time.Second, visitor.disconnect)
+			visitors = append(visitors, visitor)
 			time.Sleep(time.Second)
 		}
-		if n := count(all); n["error"] > 11 {
-			t.Errorf("one visitor per second, each gives up after 10 s: %v", n)
+
+		const maxFailed = 11 // those who come at 0 to 10 s
+		if got := waitForAll(visitors); got.failed > maxFailed {
+			t.Errorf("got %+v, want at most %d failures", got, maxFailed)
 		}
-		time.Sleep(5 * time.Minute)
+		time.Sleep(5 * time.Minute) // until the upstream has given up
 	})
 }
 
-func TestExpiredResponseHidesNoError(t *testing.T) {
+// An error does not replace a response that can still be served stale. This one is too old for that.
+func TestCacheableErrorReplacesAnExpiredResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("max-age=1|Vary: Accept-Language")
-		defer g.cache.Close()
-		_, _, _ = send(t, g, "GET")
-		time.Sleep(2 * time.Hour)
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=1", "Vary: Accept-Language"))
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
+		time.Sleep(2 * time.Hour) // stale responses are allowed for one
+
 		misses := 0
 		for range 100 {
-			o, _, _ := send(t, g, "GET\nRespond: 503 Service Unavailable|Cache-Control: max-age=600")
-			if o != cache.Hit {
+			client := send(t, proxy, "GET /", upstreamSends("503 Service Unavailable", "Cache-Control: max-age=600"))
+			if client.outcome != cache.Hit {
 				misses++
 			}
 		}
+
 		if misses != 1 {
-			t.Errorf("%d upstream requests for an error with max-age=600", misses)
+			t.Errorf("%d requests were no hits, want only the first", misses)
 		}
 	})
 }
 
+// Bodies that are being received share 512 KiB, an eighth of the cache. 20 streams that reserved 64 KiB each would use
+// that up for good.
 func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var writers []*io.PipeWriter
-		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		// /watch sends one line, and stays open.
+		var streams []*io.PipeWriter
+		proxy := newGateway(4*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			if string(r.URI().Path()) == "/page" {
-				resp.Header.Set("Cache-Control", "max-age=60")
-				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 100_000)), 100_000)
-				return nil
+				return streamAtOnce("max-age=60", 100_000)(r, resp)
 			}
-			from, to := io.Pipe()
-			writers = append(writers, to)
-			go func() { _, _ = io.WriteString(to, "{}\n") }()
+			body, stream := io.Pipe()
+			streams = append(streams, stream)
+			go func() { _, _ = io.WriteString(stream, "{}\n") }()
 			resp.Header.SetContentType("application/json")
-			resp.SetBodyStream(from, -1)
+			resp.SetBodyStream(body, unknownLength)
 			return nil
 		})
-		g.policy.StaleIfError = time.Hour
-		defer g.cache.Close()
-		var open []*fasthttp.Response
+		proxy.policy.StaleIfError = time.Hour
+		defer proxy.cache.Close()
+		var watchers []*client
 		for range 20 {
-			_, resp, _ := send(t, g, "GET /watch")
-			open = append(open, resp)
-			synctest.Wait()
+			watchers = append(watchers, sendAndSettle(t, proxy, "GET /watch"))
 		}
-		_, page, _ := send(t, g, "GET /page")
-		if status := string(page.Header.Peek("Cache-Status")); !strings.Contains(status, "stored") {
-			t.Errorf("with 20 open streams, a response gets %s", status)
+
+		visitor := send(t, proxy, "GET /page")
+
+		if status := visitor.header("Cache-Status"); !strings.Contains(status, "stored") {
+			t.Errorf("got Cache-Status: %s, want the response to be stored", status)
 		}
-		_ = page.Body()
-		for _, w := range writers {
-			_ = w.Close()
+
+		// Let all goroutines end.
+		visitor.readBody()
+		for _, stream := range streams {
+			_ = stream.Close()
 		}
-		for _, r := range open {
-			_ = r.Body()
+		for _, watcher := range watchers {
+			watcher.readBody()
 		}
 	})
 }
@@ -226,49 +228,53 @@ func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("max-age=60")
-		defer g.cache.Close()
-		requests := delayUpstream(g)
-		count(connectMany(g, 1))
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
+		defer proxy.cache.Close()
+		requests := delayUpstream(proxy, time.Second)
+		send(t, proxy, "GET /")
 		time.Sleep(time.Minute)
-		connectMany(g, 1, "Respond", "400 Bad Request")
-		requests.Store(0)
-		count(connectMany(g, 100))
-		if requests.Load() != 1 {
-			t.Errorf("%d upstream requests for 100 visitors", requests.Load())
-		}
+
+		// The response is stale, and 100 visitors wait for a leader who gets a 400.
+		start(t, proxy, "GET /", upstreamSends("400 Bad Request"))
+		waitForAll(startMany(t, proxy, 100, "GET /"))
+
+		expectRequests(t, requests, 3) // the first one, the leader's, and one for all visitors
 	})
 }
 
-// The upstream sends the start of the response, as streaming renderers do. Then it hangs for a while and closes the
-// connection.
-func TestUpstreamFailsInTheBody(t *testing.T) {
+// The upstream sends its header early, as streaming renderers do, but then hangs for a while and closes the connection.
+// Only the first client, who already has that header, goes without the stale response.
+func TestStaleResponseReplacesAnUpstreamThatFailsInTheBody(t *testing.T) {
 	t.Parallel()
-	for _, pause := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
-		t.Run(pause.String(), func(t *testing.T) {
+	for _, hang := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
+		t.Run(hang.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var requests atomic.Int32
-				g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				var isBroken atomic.Bool
+				proxy := newGateway(4*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 					resp.Header.Set("Cache-Control", "max-age=1")
-					if requests.Add(1) > 1 {
-						from, to := io.Pipe()
-						time.AfterFunc(pause, func() { to.CloseWithError(errors.New("connection reset")) })
-						resp.SetBodyStream(from, -1)
+					if isBroken.Load() {
+						body, stream := io.Pipe()
+						time.AfterFunc(hang, func() { stream.CloseWithError(errors.New("connection reset")) })
+						resp.SetBodyStream(body, unknownLength)
 					}
 					return nil
 				})
-				g.policy.StaleIfError = time.Hour
-				defer g.cache.Close()
-				_, _, _ = send(t, g, "GET")
-				var all []*client
-				for range byte(100) {
+				proxy.policy.StaleIfError = time.Hour
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /")
+
+				isBroken.Store(true)
+				var clients []*client
+				for range 100 {
 					time.Sleep(2 * time.Second)
-					all = append(all, connectMany(g, 1)...)
+					clients = append(clients, start(t, proxy, "GET /"))
 				}
-				if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
-					t.Errorf("pause of %s: got %v, and the last client waited %s; "+
-						"want the stored response for all but the first",
-						pause, n, all[99].took)
+
+				if got := waitForAll(clients); got.stale != 99 {
+					t.Errorf("got %+v, want the stale response for all but the first", got)
+				}
+				if last := clients[99]; last.took > 0 {
+					t.Errorf("the last client waited %s, although the upstream is known to fail", last.took)
 				}
 				time.Sleep(time.Hour) // until the upstream has given up
 			})
@@ -276,69 +282,66 @@ func TestUpstreamFailsInTheBody(t *testing.T) {
 	}
 }
 
-// The application hangs, but the server in front of it still refuses a bad request at once.
+// The application hangs, but the server in front of it still rejects a bad request at once. That is no recovery.
 func TestQuickErrorHidesNoHang(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("public, max-age=1")
-		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			if len(r.Header.Peek("Origin")) > 0 {
-				resp.SetStatusCode(400)
-				resp.Header.SetBytesV("Cache-Control", r.Header.Peek("Respond"))
-				return nil
-			}
-			return forward(r, resp)
-		}
-		count(connectMany(g, 1))
+		proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
 		time.Sleep(time.Second)
-		count(connectMany(g, 1, "Cookie", "slow"))
-		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example"))
-		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example", "Respond", "public, max-age=60"))
-		next := connectMany(g, 1, "Cookie", "slow")
-		count(next)
-		if next[0].took > 0 {
-			t.Errorf("the next visitor waited %s", next[0].took)
+		sendAndSettle(t, proxy, "GET /", cookieThatHangs) // its timeout marks the upstream as failing
+
+		for _, rejection := range []string{"400 Bad Request", "400 Bad Request\nCache-Control: public, max-age=60"} {
+			sendAndSettle(t, proxy, "GET /", "Cookie: bad", "Origin: https://evil.example", upstreamSends(rejection))
+		}
+
+		if next := send(t, proxy, "GET /", cookieThatHangs); next.took > 0 {
+			t.Errorf("the next visitor waited %s, want the stale response at once", next.took)
 		}
 		time.Sleep(time.Minute) // until the upstream has given up
 	})
 }
 
-// The leader's request fails. The second one succeeds, but its body takes longer than the other clients wait.
-func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
+// The leader's request fails. The waiters' second attempt succeeds, but its body takes 70 s, which is longer than their
+// MaxWait of a minute. Nobody must get the leader's error then.
+func TestSlowBodyAfterTheErrorOfOneClientIsNoError(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		proxy := newGateway(4*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			time.Sleep(time.Second)
 			if len(r.Header.Peek("Bad")) > 0 {
 				return errors.New("connection reset")
 			}
 			resp.Header.Set("Cache-Control", "max-age=600")
-			from, to := io.Pipe()
-			time.AfterFunc(70*time.Second, func() { _ = to.Close() })
-			resp.SetBodyStream(from, -1)
+			body, stream := io.Pipe()
+			time.AfterFunc(70*time.Second, func() { _ = stream.Close() })
+			resp.SetBodyStream(body, unknownLength)
 			return nil
 		})
-		defer g.cache.Close()
-		connectMany(g, 1, "Bad", "1")
-		if n := count(append(connectMany(g, 1), connectMany(g, 1)...)); n["error"] > 0 {
-			t.Errorf("visitors got %v", n)
+		defer proxy.cache.Close()
+
+		start(t, proxy, "GET /", "Bad: 1")
+		waiters := startMany(t, proxy, 2, "GET /")
+
+		if got := waitForAll(waiters); got.failed > 0 {
+			t.Errorf("the waiters got %+v, want no failure", got)
 		}
 	})
 }
 
-// The request to the upstream may be the probe of a circuit breaker.
+// The circuit breaker says that the upstream fails. The request may still be let through as a probe, and hang.
 func TestNobodyWaitsForAFailingUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("public, max-age=1")
-		defer g.cache.Close()
-		<-connect(g).done
+		proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
 		time.Sleep(time.Second)
-		g.isUpstreamFailing = true
-		visitor := connect(g, "Cookie", "slow")
-		<-visitor.done
+
+		proxy.isUpstreamFailing = true
+		visitor := send(t, proxy, "GET /", cookieThatHangs)
+
 		if visitor.outcome != cache.Stale || visitor.took > 0 {
 			t.Errorf("got a %s after %s, want a stale response at once", visitor.outcome, visitor.took)
 		}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -18,13 +17,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// testCluster has gateways whose messages arrive only when the test delivers them.
+// testCluster has gateways whose messages arrive only when the test delivers them. It needs the clock of synctest.
 type testCluster struct {
 	t       *testing.T
-	network replicatedtest.Cluster
-	joined  int
+	network replicatedtest.Cluster // carries the purges
 }
 
+// testNode is a gateway in a [testCluster]. Its upstream is [respondWithTags], so /items/1 has the tag "1".
 type testNode struct {
 	*gateway
 	cluster *testCluster
@@ -34,63 +33,74 @@ type testNode struct {
 	sent [][]byte // invalidations
 }
 
-// withCluster runs a test with two nodes and a fake clock.
-func withCluster(t *testing.T, test func(t *testing.T, c *testCluster, a, b *testNode)) {
+// startTwoNodes starts a cluster. Tests make changes on the sender, and watch the cache of the receiver.
+func startTwoNodes(t *testing.T) (cluster *testCluster, sender, receiver *testNode) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		c := &testCluster{t: t}
-		test(t, c, c.join(0), c.join(0))
-	})
+	cluster = &testCluster{t: t}
+	return cluster, cluster.join("sender"), cluster.join("receiver")
 }
 
-// join starts a node, named a, b and so on, whose clock is ahead by skew.
-func (c *testCluster) join(skew time.Duration) *testNode {
-	name := string(rune('a' + c.joined))
-	c.joined++
-	n := &testNode{gateway: newGateway(1<<20, tagged), cluster: c}
-	n.shared = c.network.Add(func() time.Time { return time.Now().Add(skew) })
-	n.cache = cache.New(cache.Options{
-		MaxBytes:      1 << 20,
+// join starts a node with an empty cache.
+func (c *testCluster) join(name string) *testNode { return c.joinWithClockAhead(name, 0) }
+
+// joinWithClockAhead starts a node whose clock for purges is ahead by skew.
+func (c *testCluster) joinWithClockAhead(name string, skew time.Duration) *testNode {
+	node := &testNode{gateway: newGateway(1*MiB, respondWithTags), cluster: c}
+	node.shared = c.network.Add(func() time.Time { return time.Now().Add(skew) })
+	node.cache = cache.New(cache.Options{
+		MaxBytes:      1 * MiB,
 		Self:          name,
-		Shared:        n.shared,
+		Shared:        node.shared,
 		IsClientError: func(error) bool { return false },
 	})
-	n.cache.SetBroadcast(func(message []byte) {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.sent = append(n.sent, message)
+	node.cache.SetBroadcast(func(message []byte) {
+		node.mu.Lock()
+		defer node.mu.Unlock()
+		node.sent = append(node.sent, message)
 	})
-	c.t.Cleanup(n.cache.Close)
-	return n
+	c.t.Cleanup(node.cache.Close)
+	return node
 }
 
-// pass advances the clock and runs the timers that are due.
-func pass(d time.Duration) {
+// advance advances the clock and runs the timers that are due.
+func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// store requests paths, strictly after all earlier events and before all later ones.
+// store fills the cache by requesting the paths, strictly after all earlier events and before all later ones.
 func (n *testNode) store(paths ...string) {
-	pass(10 * time.Millisecond)
+	advance(10 * time.Millisecond)
 	for _, path := range paths {
-		_, _, _ = send(n.cluster.t, n.gateway, "GET "+path)
+		send(n.cluster.t, n.gateway, "GET "+path)
 	}
-	pass(10 * time.Millisecond)
+	advance(10 * time.Millisecond)
 }
 
-// want checks which of /items/1 to /items/3 are hits, such as "1 3", once the node has stopped waiting for messages.
-func (n *testNode) want(items string) {
+// expectHits checks that of /items/1 to /items/3, exactly these are hits. It first lets 5 s pass, because a node waits
+// 3 s for a missing message before it counts as lost.
+func (n *testNode) expectHits(want ...string) {
+	t := n.cluster.t
+	t.Helper()
+	advance(5 * time.Second)
+
+	var got []string
+	for _, path := range []string{"/items/1", "/items/2", "/items/3"} {
+		if isStored(t, n.gateway, path) {
+			got = append(got, path)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("%q are hits, want %q", got, want)
+	}
+}
+
+func (n *testNode) expectNoHits() {
 	n.cluster.t.Helper()
-	pass(5 * time.Second)
-	got := slices.DeleteFunc([]string{"1", "2", "3"}, func(item string) bool {
-		return !isStored(n.cluster.t, n.gateway, "/items/"+item)
-	})
-	if strings.Join(got, " ") != items {
-		n.cluster.t.Errorf("the items %q are hits, want %q", got, items)
-	}
+	n.expectHits()
 }
 
+// purge purges this node only. Others learn of it when the result is published and delivered, or by anti-entropy.
 func (n *testNode) purge(p cache.Purge) replicated.Change {
 	n.cluster.t.Helper()
 	_, change, err := n.cache.Purge(p)
@@ -101,20 +111,23 @@ func (n *testNode) purge(p cache.Purge) replicated.Change {
 }
 
 // takeSent returns the invalidations that the node has sent since the last call.
-func (n *testNode) takeSent() (sent [][]byte) {
+func (n *testNode) takeSent() [][]byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	sent, n.sent = n.sent, nil
+	sent := n.sent
+	n.sent = nil
 	return sent
 }
 
-// post changes a path, and returns the message about it.
+// post sends a POST to the path, and returns the message with its invalidation. The message is lost unless the test
+// passes it to receive.
 func (n *testNode) post(path string) []byte {
-	_, _, _ = send(n.cluster.t, n.gateway, "POST "+path)
-	pass(100 * time.Millisecond)
+	send(n.cluster.t, n.gateway, "POST "+path)
+	advance(100 * time.Millisecond)
 	return n.takeSent()[0]
 }
 
+// receive delivers messages of other nodes.
 func (n *testNode) receive(messages ...[]byte) {
 	n.cluster.t.Helper()
 	for _, message := range messages {
@@ -124,7 +137,7 @@ func (n *testNode) receive(messages ...[]byte) {
 	}
 }
 
-// syncFrom runs anti-entropy in one direction.
+// syncFrom runs anti-entropy in one direction. It carries purges and sequence numbers, but no invalidations.
 func (n *testNode) syncFrom(other *testNode) {
 	n.cluster.t.Helper()
 	state, err := other.cache.MarshalBinary()
@@ -135,64 +148,80 @@ func (n *testNode) syncFrom(other *testNode) {
 	n.cluster.network.Pull(other.shared, n.shared)
 }
 
-func TestPurgeOnAllNodes(t *testing.T) {
+func TestEachNodeAppliesAPurgeOnce(t *testing.T) {
 	t.Parallel()
-	for _, isLost := range []bool{false, true} {
-		t.Run(fmt.Sprint("message lost ", isLost), func(t *testing.T) {
-			withCluster(t, func(t *testing.T, c *testCluster, a, b *testNode) {
-				b.store("/items/1", "/items/2", "/items/3")
-				a.shared.Publish(a.purge(cache.Purge{Tags: []string{"z", "3", "1"}}))
-				if isLost {
-					c.network.Drop()
-					b.want("1 2 3")
-					b.syncFrom(a)
-				}
-				c.network.Deliver()
-				b.want("2")
-				b.store("/items/1")
-				b.syncFrom(a)
-				a.syncFrom(b)
-				b.syncFrom(a)
-				b.want("1 2")
-				if got := [2]int{a.cache.Stats().Purges, b.cache.Stats().Purges}; got != [2]int{1, 1} {
-					t.Errorf("the nodes count %v purges, want one each", got)
+	f := func(name string, deliver func(cluster *testCluster, sender, receiver *testNode)) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, sender, receiver := startTwoNodes(t)
+				receiver.store("/items/1", "/items/2", "/items/3")
+
+				sender.shared.Publish(sender.purge(cache.Purge{Tags: []string{"z", "3", "1"}}))
+				deliver(cluster, sender, receiver)
+				receiver.expectHits("/items/2")
+
+				// Anti-entropy repeats the purge, which must not remove a newer response.
+				receiver.store("/items/1")
+				receiver.syncFrom(sender)
+				sender.syncFrom(receiver)
+				receiver.syncFrom(sender)
+				receiver.expectHits("/items/1", "/items/2")
+
+				sent, received := sender.cache.Stats().Purges, receiver.cache.Stats().Purges
+				if sent != 1 || received != 1 {
+					t.Errorf("the sender counts %d purges and the receiver %d, want one each", sent, received)
 				}
 			})
 		})
 	}
+
+	f("by gossip", func(cluster *testCluster, _, _ *testNode) { cluster.network.Deliver() })
+	f("by anti-entropy, after the message was lost", func(cluster *testCluster, sender, receiver *testNode) {
+		cluster.network.Drop()
+		receiver.expectHits("/items/1", "/items/2", "/items/3")
+		receiver.syncFrom(sender)
+		cluster.network.Deliver()
+	})
 }
 
 // Every node knows which node received the purge from the operator.
 func TestPurgesNameTheirNode(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(t *testing.T, c *testCluster, a, b *testNode) {
-		for _, p := range []cache.Purge{{Path: "/items/*"}, {Tag: "item-42"}, {All: true}} {
-			a.shared.Publish(a.purge(p))
+	synctest.Test(t, func(t *testing.T) {
+		cluster, sender, receiver := startTwoNodes(t)
+
+		for _, purge := range []cache.Purge{{Path: "/items/*"}, {Tag: "item-42"}, {All: true}} {
+			sender.shared.Publish(sender.purge(purge))
 		}
-		c.network.Deliver()
+		cluster.network.Deliver()
+
 		var got []string
-		for _, p := range b.cache.Purges() {
-			got = append(got, p.By+": "+p.String())
+		for _, purge := range receiver.cache.Purges() {
+			got = append(got, purge.By+": "+purge.String())
 		}
-		if want := "a: /items/*, a: tag item-42, a: everything"; strings.Join(got, ", ") != want {
+		want := []string{"sender: /items/*", "sender: tag item-42", "sender: everything"}
+		if !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }
 
-// The purge comes through a node that has started after it, and has not applied it.
-func TestPurgeArrivesAfterALongSplit(t *testing.T) {
+func TestPurgeArrivesAfterALongPartition(t *testing.T) {
 	t.Parallel()
-	for _, split := range []time.Duration{6 * time.Minute, 20 * time.Hour, 72 * time.Hour} {
-		t.Run(split.String(), func(t *testing.T) {
-			withCluster(t, func(_ *testing.T, c *testCluster, a, b *testNode) {
-				a.purge(cache.Purge{Path: "/items/1"})
-				pass(split)
-				b.store("/items/1", "/items/2")
-				young := c.join(0)
-				young.syncFrom(a)
-				b.syncFrom(young)
-				b.want("2")
+	for _, partition := range []time.Duration{6 * time.Minute, 20 * time.Hour, 72 * time.Hour} {
+		t.Run(partition.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, sender, receiver := startTwoNodes(t)
+				sender.purge(cache.Purge{Path: "/items/1"})
+				advance(partition)
+				receiver.store("/items/1", "/items/2")
+
+				// The purge comes through a node that started after it, and so has not applied it.
+				newcomer := cluster.join("newcomer")
+				newcomer.syncFrom(sender)
+				receiver.syncFrom(newcomer)
+
+				receiver.expectHits("/items/2")
 			})
 		})
 	}
@@ -200,296 +229,375 @@ func TestPurgeArrivesAfterALongSplit(t *testing.T) {
 
 func TestStartingNodeSkipsEarlierPurges(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(t *testing.T, c *testCluster, a, _ *testNode) {
-		for range 300 {
-			a.purge(cache.Purge{All: true})
+	synctest.Test(t, func(t *testing.T) {
+		cluster, sender, _ := startTwoNodes(t)
+		for range 300 { // more than the 256 that the cluster keeps
+			sender.purge(cache.Purge{All: true})
 		}
-		pass(time.Second)
-		young := c.join(0)
-		young.store("/items/1", "/items/2")
-		young.syncFrom(a)
-		young.want("1 2")
-		if stats, listed := young.cache.Stats(), young.cache.Purges(); stats.Purges != 0 || len(listed) != 0 {
-			t.Errorf("the node counts %d purges and lists %d, want none", stats.Purges, len(listed))
+		advance(time.Second)
+
+		newcomer := cluster.join("newcomer")
+		newcomer.store("/items/1", "/items/2")
+		newcomer.syncFrom(sender)
+
+		newcomer.expectHits("/items/1", "/items/2")
+		if counted, listed := newcomer.cache.Stats().Purges, len(newcomer.cache.Purges()); counted != 0 || listed != 0 {
+			t.Errorf("the node counts %d purges and lists %d, want none", counted, listed)
 		}
-		a.shared.Publish(a.purge(cache.Purge{Tag: "1"}))
-		c.network.Deliver()
-		young.want("2")
+
+		// It does apply a later purge.
+		sender.shared.Publish(sender.purge(cache.Purge{Tag: "1"}))
+		cluster.network.Deliver()
+		newcomer.expectHits("/items/2")
 	})
 }
 
-// By the receiver's clock, the purge happened before the receiver started.
-func TestPurgeFromANodeWithAWrongClock(t *testing.T) {
+// By its timestamp, the purge happened before the receiver started, and nodes skip such purges.
+func TestPurgeFromANodeWithAWrongClockIsApplied(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(_ *testing.T, c *testCluster, _, b *testNode) {
-		behind := c.join(-time.Hour)
-		b.store("/items/1")
+	synctest.Test(t, func(t *testing.T) {
+		cluster, _, receiver := startTwoNodes(t)
+		behind := cluster.joinWithClockAhead("behind", -time.Hour)
+		receiver.store("/items/1")
+
 		behind.purge(cache.Purge{Tag: "1"})
-		b.syncFrom(behind)
-		b.want("")
+		receiver.syncFrom(behind)
+
+		receiver.expectNoHits()
 	})
 }
 
+// The cluster keeps the newest 256 purges. A node that has missed an older one cannot know what it selected.
 func TestNodeThatHasMissedAnEvictedPurgeFlushesItsCache(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		name               string
-		purgesOfA, ownOnes int // after the purge of item 1
-		want               string
+	tests := []struct {
+		name             string
+		purgesOnSender   int
+		purgesOnReceiver int
+		wantHits         []string
 	}{
-		{name: "all purges are kept", purgesOfA: 255, want: "2 3"},
-		{name: "later purges of the sender evict it", purgesOfA: 1000, want: "3"},
-		{name: "purges on the other side of the split evict it", ownOnes: 256, want: "3"},
-	} {
+		{name: "all purges are kept", purgesOnSender: 255, wantHits: []string{"/items/2", "/items/3"}},
+		{name: "later purges of the sender evict it", purgesOnSender: 1000, wantHits: []string{"/items/3"}},
+		{name: "later purges of the receiver evict it", purgesOnReceiver: 256, wantHits: []string{"/items/3"}},
+	}
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
-				b.store("/items/1", "/items/2")
-				a.purge(cache.Purge{Tag: "1"})
-				pass(time.Second)
-				for node, count := range map[*testNode]int{a: test.purgesOfA, b: test.ownOnes} {
-					for i := range count {
-						node.purge(cache.Purge{Tag: fmt.Sprint("other", i)})
-					}
+			synctest.Test(t, func(t *testing.T) {
+				_, sender, receiver := startTwoNodes(t)
+				receiver.store("/items/1", "/items/2")
+
+				// During a partition, item 1 is purged. Unrelated purges follow.
+				sender.purge(cache.Purge{Tag: "1"})
+				advance(time.Second)
+				for i := range test.purgesOnSender {
+					sender.purge(cache.Purge{Tag: fmt.Sprint("other", i)})
 				}
-				b.syncFrom(a)
-				b.store("/items/3")
-				b.want(test.want)
-				b.store("/items/1", "/items/2")
-				b.syncFrom(a)
-				b.want("1 2 3")
+				for i := range test.purgesOnReceiver {
+					receiver.purge(cache.Purge{Tag: fmt.Sprint("other", i)})
+				}
+
+				// Item 3 is stored after the partition, so it survives a flush.
+				receiver.syncFrom(sender)
+				receiver.store("/items/3")
+				receiver.expectHits(test.wantHits...)
+
+				// The next exchange flushes nothing.
+				receiver.store("/items/1", "/items/2")
+				receiver.syncFrom(sender)
+				receiver.expectHits("/items/1", "/items/2", "/items/3")
 			})
 		})
 	}
 }
 
-// After a POST, the other nodes remove the response as well. They get at most ten messages a second.
-func TestInvalidationOnAllNodes(t *testing.T) {
+func TestInvalidationsReachOtherNodesInBatches(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
-		b.store("/items/1", "/items/2")
-		for i := range 1000 {
-			_, _, _ = send(t, a.gateway, fmt.Sprintf("POST /items/%d", i%2*2)) // not item 1
-			time.Sleep(time.Millisecond)
+	synctest.Test(t, func(t *testing.T) {
+		_, sender, receiver := startTwoNodes(t)
+		receiver.store("/items/1", "/items/2")
+
+		// 1,000 POSTs in one second, none of them for item 1.
+		for range 500 {
+			for _, request := range []string{"POST /items/0", "POST /items/2"} {
+				send(t, sender.gateway, request)
+				time.Sleep(time.Millisecond)
+			}
 		}
-		pass(time.Second)
-		messages := a.takeSent()
-		if len(messages) > 11 {
-			t.Errorf("%d messages in a second", len(messages))
+		advance(time.Second)
+
+		messages := sender.takeSent()
+		if len(messages) > 11 { // one every 100 ms, from the start of the second to its end
+			t.Errorf("got %d messages, want at most 11", len(messages))
 		}
-		b.receive(messages...)
-		b.want("1")
+		receiver.receive(messages...)
+		receiver.expectHits("/items/1")
 	})
 }
 
-// A response that was stored after the change must stay.
 func TestRepeatedInvalidationIsAppliedOnce(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
-		b.store("/items/1")
-		for range 2 {
-			message := a.post("/items/1")
-			b.receive(message)
-			b.want("")
-			b.store("/items/1")
-			b.receive(message)
-			b.want("1")
+	synctest.Test(t, func(t *testing.T) {
+		_, sender, receiver := startTwoNodes(t)
+		receiver.store("/items/1")
+
+		for range 2 { // the sender's first message, and a later one
+			message := sender.post("/items/1")
+			receiver.receive(message)
+			receiver.expectNoHits()
+
+			// A response that is stored after the change survives a copy of the message.
+			receiver.store("/items/1")
+			receiver.receive(message)
+			receiver.expectHits("/items/1")
 		}
 	})
 }
 
-func TestBurstOfInvalidations(t *testing.T) {
+// A message holds 5,000 invalidations. The sender drops the others, and the receiver treats that as a loss.
+func TestDroppedInvalidationsMarkResponsesAsStale(t *testing.T) {
 	t.Parallel()
-	withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
-		for i := range 200 {
-			b.store(fmt.Sprint("/burst/", i*25))
+	synctest.Test(t, func(t *testing.T) {
+		_, sender, receiver := startTwoNodes(t)
+		for i := 0; i < 5000; i += 25 {
+			receiver.store(fmt.Sprint("/burst/", i))
 		}
-		b.store("/items/1")
-		before := b.cache.Stats().URLs
-		for i := range 5009 {
-			_, _, _ = send(t, a.gateway, fmt.Sprint("PUT /burst/", i))
+		receiver.store("/items/1")
+		if got := receiver.cache.Stats().URLs; got != 201 {
+			t.Fatalf("%d responses are stored, want 200 of the burst and item 1", got)
 		}
-		b.receive(a.post("/items/1"))
 
-		left := b.cache.Stats().URLs
-		dropped := a.cache.Stats().DroppedInvalidations
-		if before != 201 || left != 1 || dropped != 10 {
-			t.Errorf("%d of %d responses are left, and %d invalidations are dropped; want 1 of 201, and 10",
-				left, before, dropped)
+		// Item 1 is the last of 5,010 changes.
+		for i := range 5009 {
+			send(t, sender.gateway, fmt.Sprint("PUT /burst/", i))
 		}
-		b.want("")
+		receiver.receive(sender.post("/items/1"))
+
+		if got := sender.cache.Stats().DroppedInvalidations; got != 10 {
+			t.Errorf("%d invalidations were dropped, want 10", got)
+		}
+		if got := receiver.cache.Stats().URLs; got != 1 {
+			t.Errorf("%d responses are left, want only item 1", got)
+		}
+		receiver.expectNoHits()
 	})
 }
 
-// Item 1 has changed and item 2 has not, but node b cannot know which. It stores item 3 after the change.
+// The receiver misses that item 1 has changed. Once it notices a loss, it cannot know which item that was about, so
+// only item 3, which it stores after the change, stays fresh.
 func TestLostInvalidationMarksResponsesAsStale(t *testing.T) {
 	t.Parallel()
-	for name, reveal := range map[string]func(c *testCluster, a, b *testNode){
-		"by the next message": func(_ *testCluster, a, b *testNode) {
-			b.receive(a.post("/other"))
-			b.store("/items/3")
-		},
-		"by the owner, after the sender has failed": func(_ *testCluster, _, b *testNode) {
-			b.cache.MarkStale()
-			b.store("/items/3")
-		},
-		"by anti-entropy after a split": func(_ *testCluster, a, b *testNode) {
-			b.store("/items/3")
-			pass(time.Hour)
-			b.syncFrom(a)
-		},
-		"through a node that has started later": func(c *testCluster, a, b *testNode) {
-			b.store("/items/3")
-			young := c.join(time.Hour)
-			young.syncFrom(a)
-			pass(time.Hour)
-			b.syncFrom(young)
-		},
-	} {
+	f := func(name string, revealLoss func(cluster *testCluster, sender, receiver *testNode)) {
 		t.Run(name, func(t *testing.T) {
-			withCluster(t, func(_ *testing.T, c *testCluster, a, b *testNode) {
-				b.store("/items/1", "/items/2")
-				a.post("/items/1")
-				reveal(c, a, b)
-				b.want("3")
-				b.store("/items/1", "/items/2")
-				b.syncFrom(a)
-				b.receive(a.post("/other"))
-				b.want("1 2 3")
+			synctest.Test(t, func(t *testing.T) {
+				cluster, sender, receiver := startTwoNodes(t)
+				receiver.store("/items/1", "/items/2")
+				sender.post("/items/1") // the message is lost
+
+				revealLoss(cluster, sender, receiver)
+				receiver.expectHits("/items/3")
+
+				// The same loss marks nothing a second time.
+				receiver.store("/items/1", "/items/2")
+				receiver.syncFrom(sender)
+				receiver.receive(sender.post("/other"))
+				receiver.expectHits("/items/1", "/items/2", "/items/3")
 			})
 		})
 	}
+
+	f("by the next message", func(_ *testCluster, sender, receiver *testNode) {
+		receiver.receive(sender.post("/other"))
+		receiver.store("/items/3")
+	})
+	f("by the owner, after the sender has failed", func(_ *testCluster, _, receiver *testNode) {
+		receiver.cache.MarkStale()
+		receiver.store("/items/3")
+	})
+	f("by anti-entropy after a partition", func(_ *testCluster, sender, receiver *testNode) {
+		receiver.store("/items/3")
+		advance(time.Hour)
+		receiver.syncFrom(sender)
+	})
+	f("through a node that has started later", func(cluster *testCluster, sender, receiver *testNode) {
+		receiver.store("/items/3")
+		newcomer := cluster.joinWithClockAhead("newcomer", time.Hour)
+		newcomer.syncFrom(sender)
+		advance(time.Hour)
+		receiver.syncFrom(newcomer)
+	})
 }
 
+// None of these events may look like a lost invalidation, which would send every request to the upstream again.
 func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 	t.Parallel()
-	for name, operate := range map[string]func(c *testCluster, a, b *testNode){
-		"messages are reordered": func(_ *testCluster, a, b *testNode) {
-			first := a.post("/a")
-			second := a.post("/b")
-			third := a.post("/c")
-			b.receive(third, first)
-			pass(time.Second)
-			b.receive(second)
-		},
-		"anti-entropy overtakes a message": func(_ *testCluster, a, b *testNode) {
-			message := a.post("/a")
-			b.syncFrom(a)
-			pass(time.Second)
-			b.receive(message)
-		},
-		"a node joins": func(c *testCluster, a, b *testNode) {
-			b.receive(a.post("/a"), a.post("/b"))
-			young := c.join(0)
-			young.store("/items/1")
-			young.syncFrom(b)
-			b.syncFrom(young)
-			message := a.post("/c")
-			young.receive(message)
-			b.receive(message, young.post("/d"))
-			young.want("1")
-		},
-		"a node leaves with a queued invalidation": func(c *testCluster, a, b *testNode) {
-			b.store("/items/2")
-			_, _, _ = send(c.t, a.gateway, "POST /items/2")
-			a.cache.Close()
-			b.receive(a.takeSent()...)
-			b.syncFrom(a)
-		},
-		"a sender is idle for days": func(_ *testCluster, a, b *testNode) {
-			b.receive(a.post("/a"))
-			for range 72 {
-				pass(time.Hour)
-				a.syncFrom(b)
-				b.syncFrom(a)
-			}
-			b.store("/items/1")
-			b.receive(a.post("/b"))
-		},
-	} {
+	f := func(name string, operate func(cluster *testCluster, sender, receiver *testNode)) {
 		t.Run(name, func(t *testing.T) {
-			withCluster(t, func(_ *testing.T, c *testCluster, a, b *testNode) {
-				b.store("/items/1")
-				operate(c, a, b)
-				b.want("1")
+			synctest.Test(t, func(t *testing.T) {
+				cluster, sender, receiver := startTwoNodes(t)
+				receiver.store("/items/1")
+
+				operate(cluster, sender, receiver)
+
+				receiver.expectHits("/items/1")
 			})
 		})
 	}
+
+	f("messages are reordered", func(_ *testCluster, sender, receiver *testNode) {
+		first := sender.post("/a")
+		second := sender.post("/b")
+		third := sender.post("/c")
+		receiver.receive(third, first)
+		advance(time.Second)
+		receiver.receive(second)
+	})
+	f("anti-entropy overtakes a message", func(_ *testCluster, sender, receiver *testNode) {
+		message := sender.post("/a")
+		receiver.syncFrom(sender)
+		advance(time.Second)
+		receiver.receive(message)
+	})
+	f("a node joins", func(cluster *testCluster, sender, receiver *testNode) {
+		receiver.receive(sender.post("/a"), sender.post("/b"))
+
+		newcomer := cluster.join("newcomer")
+		newcomer.store("/items/1")
+		newcomer.syncFrom(receiver)
+		receiver.syncFrom(newcomer)
+
+		message := sender.post("/c")
+		newcomer.receive(message)
+		receiver.receive(message, newcomer.post("/d"))
+		newcomer.expectHits("/items/1")
+	})
+	f("a node leaves with a queued invalidation", func(cluster *testCluster, sender, receiver *testNode) {
+		receiver.store("/items/2")
+		send(cluster.t, sender.gateway, "POST /items/2")
+		sender.cache.Close()
+		receiver.receive(sender.takeSent()...)
+		receiver.syncFrom(sender)
+	})
+	f("a sender is idle for days", func(_ *testCluster, sender, receiver *testNode) {
+		receiver.receive(sender.post("/a"))
+		for range 72 {
+			advance(time.Hour)
+			sender.syncFrom(receiver)
+			receiver.syncFrom(sender)
+		}
+		receiver.store("/items/1")
+		receiver.receive(sender.post("/b"))
+	})
 }
 
-func TestResponseThatIsMarkedAsStale(t *testing.T) {
+// The response may have changed, so not even stale-while-revalidate lets it be served before its revalidation.
+func TestResponseThatIsMarkedAsStaleOnlyReplacesErrors(t *testing.T) {
 	t.Parallel()
-	for directives, servesOnError := range map[string]bool{
-		"stale-while-revalidate=600, stale-if-error=600": true,
-		"stale-while-revalidate=600":                     false,
-		"must-revalidate":                                false,
-	} {
-		t.Run(testutil.CaseName(directives), func(t *testing.T) {
-			withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
-				var failure error
+	tests := []struct {
+		directives       string
+		wantStaleOnError bool
+	}{
+		{directives: "stale-while-revalidate=600, stale-if-error=600", wantStaleOnError: true},
+		{directives: "stale-while-revalidate=600"},
+		{directives: "must-revalidate"},
+	}
+
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.directives), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, sender, receiver := startTwoNodes(t)
 				revalidations := 0
-				b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-					resp.Header.Set("Cache-Control", "max-age=3600, "+directives)
+				receiver.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Cache-Control", "max-age=3600, "+test.directives)
 					resp.Header.Set("Etag", `"1"`)
-					if failure == nil && string(r.Header.Peek("If-None-Match")) == `"1"` {
+					if string(r.Header.Peek("If-None-Match")) == `"1"` {
 						revalidations++
 						resp.SetStatusCode(fasthttp.StatusNotModified)
 					}
-					return failure
+					return nil
 				}
-				b.store("/items/1", "/items/2")
-				a.post("/other")
-				b.syncFrom(a)
-				b.want("")
-				if outcome, _, _ := send(t, b.gateway, "GET /items/1"); outcome != cache.Miss || revalidations != 1 {
-					t.Errorf("%s: got %s after %d revalidations, want a miss after one",
-						directives, outcome, revalidations)
+				receiver.store("/items/1", "/items/2")
+
+				// A lost invalidation marks both items as stale.
+				sender.post("/other")
+				receiver.syncFrom(sender)
+				receiver.expectNoHits()
+
+				// Item 1 is revalidated while its client waits, and is fresh afterwards.
+				if got := send(t, receiver.gateway, "GET /items/1").outcome; got != cache.Miss || revalidations != 1 {
+					t.Errorf("got a %s after %d revalidations, want a miss after one", got, revalidations)
 				}
-				b.want("1")
-				failure = errors.New("connection refused")
-				if outcome, _, _ := send(t, b.gateway, "GET /items/2"); (outcome == cache.Stale) != servesOnError {
-					t.Errorf("%s: got %s while the upstream fails", directives, outcome)
+				receiver.expectHits("/items/1")
+
+				// For item 2, the upstream is down.
+				receiver.forward = func(*fasthttp.Request, *fasthttp.Response) error { return errors.New("refused") }
+				got := send(t, receiver.gateway, "GET /items/2").outcome
+				if isStale := got == cache.Stale; isStale != test.wantStaleOnError {
+					t.Errorf("got a %s while the upstream fails, want a stale response: %t", got, test.wantStaleOnError)
 				}
 			})
 		})
 	}
 }
 
-// The response arrives before or after the node has noticed the loss, but is older than the change in both cases.
-func TestLossDuringARequest(t *testing.T) {
+// A node needs 3 s to notice a loss. Whether the response arrives before or after that, it is older than the change.
+func TestResponseThatWasRequestedBeforeALostChangeIsNoHit(t *testing.T) {
 	t.Parallel()
+	changes := map[string]func(*testNode){
+		"POST":  func(node *testNode) { node.post("/items/1") },
+		"purge": func(node *testNode) { node.purge(cache.Purge{Tag: "1"}) },
+	}
+
 	for _, latency := range []time.Duration{time.Second, 10 * time.Second} {
-		for name, change := range map[string]func(*testNode){
-			"POST":  func(n *testNode) { n.post("/items/1") },
-			"purge": func(n *testNode) { n.purge(cache.Purge{Tag: "1"}) },
-		} {
+		for name, change := range changes {
 			t.Run(testutil.CaseName(name, latency), func(t *testing.T) {
-				withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
-					b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-						time.Sleep(latency)
-						return tagged(r, resp)
-					}
+				synctest.Test(t, func(t *testing.T) {
+					_, sender, receiver := startTwoNodes(t)
+					delayUpstream(receiver.gateway, latency)
+
+					// Half a second into the request, the item changes. Only its sequence number reaches the receiver.
 					time.AfterFunc(500*time.Millisecond, func() {
-						change(a)
-						state, _ := a.cache.MarshalBinary()
-						b.receive(state)
+						change(sender)
+						sequenceNumbers, _ := sender.cache.MarshalBinary()
+						receiver.receive(sequenceNumbers)
 					})
-					b.store("/items/1")
-					b.want("")
+					receiver.store("/items/1")
+
+					receiver.expectNoHits()
 				})
 			})
 		}
 	}
 }
 
+// Invalidations are sent every 100 ms, and a node that stops does not wait for that.
+func TestCloseSendsQueuedInvalidations(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, sender, receiver := startTwoNodes(t)
+		receiver.store("/items/1")
+		sendAndSettle(t, sender.gateway, "PUT /items/1")
+
+		sender.cache.Close()
+		receiver.receive(sender.takeSent()...)
+
+		receiver.expectNoHits()
+	})
+}
+
+// No message causes a panic. If a node accepts one, its own state is still acceptable to others.
 func FuzzMerge(f *testing.F) {
 	f.Add([]byte("\x01\x01\x07\x02\x100123456789abcdef"))
 	f.Add([]byte("\x01\x02\x03\x07\x02\x01\x03\x08\x01\x00"))
 	f.Add([]byte("\x01\x01\x07\x02\x0101"))
+
 	f.Fuzz(func(t *testing.T, message []byte) {
-		withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
-			if a.cache.Merge(message) == nil {
-				pass(time.Minute)
-				b.syncFrom(a)
+		synctest.Test(t, func(t *testing.T) {
+			_, node, peer := startTwoNodes(t)
+
+			if err := node.cache.Merge(message); err == nil {
+				advance(time.Minute)
+				peer.syncFrom(node)
 			}
 		})
 	})

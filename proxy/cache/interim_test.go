@@ -23,21 +23,26 @@ func (r *slowReader) SendInterim(*fasthttp.ResponseHeader) {
 func TestInterimResponsesAreForTheLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(1<<20, newSlow("max-age=60").forward)
-		defer g.cache.Close()
+		proxy := newGateway(1*MiB, respondOK("Cache-Control: max-age=60"))
+		defer proxy.cache.Close()
+		delayUpstream(proxy, time.Second)
 		reader := new(slowReader)
-		g.interim = new(fasthttp.ResponseHeader)
-		g.interimSender = reader
-		clients := connectMany(g, 10)
-		for _, c := range clients[1:] {
-			<-c.done
-			if c.outcome != cache.Collapsed || c.took > time.Minute {
-				t.Errorf("another client got a %s after %s, %v", c.outcome, c.took, c.err)
+		proxy.interim = new(fasthttp.ResponseHeader) // the upstream sends a 1xx before each response
+		proxy.interimSender = reader
+
+		leader := start(t, proxy, "GET /")
+		waiters := startMany(t, proxy, 9, "GET /")
+
+		for _, waiter := range waiters {
+			waiter.wait()
+			if waiter.outcome != cache.Collapsed || waiter.took > time.Minute {
+				t.Errorf("a waiter got a %s after %s (error %v), want a collapsed response within a minute",
+					waiter.outcome, waiter.took, waiter.err)
 			}
 		}
-		<-clients[0].done
-		if n := reader.received.Load(); n != 1 {
-			t.Errorf("%d clients got the 1xx response, want 1", n)
+		leader.wait()
+		if got := reader.received.Load(); got != 1 {
+			t.Errorf("%d clients got the 1xx response, want 1", got)
 		}
 	})
 }

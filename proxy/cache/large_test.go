@@ -6,7 +6,6 @@ import (
 	"io"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// firstByte finds the memory of a stored body.
+// firstByte is a writer that keeps a weak pointer to what it is given, which shows when that memory is freed.
 type firstByte struct{ weak.Pointer[byte] }
 
 func (f *firstByte) Write(b []byte) (int, error) {
@@ -25,84 +24,88 @@ func (f *firstByte) Write(b []byte) (int, error) {
 	return 0, io.ErrShortWrite
 }
 
-// A large body is accounted for only while clients receive it, so responses to other slow clients must not retain it.
+// A large body is accounted for only while clients receive it. A slow client that gets something else, such as one byte
+// of it, must not keep the whole body in memory.
 func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
 		name    string
 		after   time.Duration // between storing the response and the request
 		request string        // of the slow client
+	}{
+		{name: "a small range", request: "GET /\nRange: bytes=0-0"},
+		{name: "a range behind the end", request: "GET /\nRange: bytes=999999-"},
+		{name: "HEAD", request: "HEAD /"},
+		{name: "a newer response", after: time.Hour, request: "GET /"},
 	}
-	f := func(test testCase) {
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-					resp.Header.Set("Cache-Control", "max-age=60")
-					resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 200<<10)), 200<<10)
-					return nil
-				})
-				defer g.cache.Close()
-				var stored firstByte
-				for range 2 { // the second one is a hit
-					_, resp, _ := send(t, g, "GET")
-					synctest.Wait()
-					_, _ = resp.BodyStream().(io.WriterTo).WriteTo(&stored)
-					_ = resp.CloseBodyStream()
+				proxy := newGateway(8*MiB, streamAtOnce("max-age=60", 200*KiB))
+				defer proxy.cache.Close()
+
+				// The second request is a hit, which shows where the stored body is.
+				var storedBody firstByte
+				for range 2 {
+					client := sendAndSettle(t, proxy, "GET /")
+					_, _ = client.response.BodyStream().(io.WriterTo).WriteTo(&storedBody)
+					client.closeBody()
 				}
+
+				// The slow client reads nothing, and the cache drops the body.
 				time.Sleep(test.after)
-				_, unread, _ := send(t, g, test.request)
-				synctest.Wait()
-				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+				slow := sendAndSettle(t, proxy, test.request)
+				defer slow.closeBody()
+				if _, _, err := proxy.cache.Purge(cache.Purge{All: true}); err != nil {
 					t.Fatal(err)
 				}
+
 				runtime.GC()
-				if stored.Value() != nil {
+				if storedBody.Value() != nil {
 					t.Error("the body is still in memory")
 				}
-				_ = unread.CloseBodyStream()
 			})
 		})
 	}
-
-	f(testCase{name: "a small range", request: "GET\nRange: bytes=0-0"})
-	f(testCase{name: "a range behind the end", request: "GET\nRange: bytes=999999-"})
-	f(testCase{name: "HEAD", request: "HEAD"})
-	f(testCase{name: "a newer response", after: time.Hour, request: "GET"})
 }
 
-// largeResponses is an upstream with responses of 200 KiB, which takes a second. Slow clients can hold 20 of them.
-func largeResponses(isDown *atomic.Bool) *gateway {
-	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+// newLargeBodyGateway returns a gateway whose upstream takes a second for a response of 200 KiB that is fresh for ten
+// minutes. Bodies that are being sent may use a quarter of its 16 MiB, which is enough for 20.
+func newLargeBodyGateway() *gateway {
+	proxy := newGateway(16*MiB, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		time.Sleep(time.Second)
-		if isDown.Load() {
-			return errors.New("connection refused")
-		}
 		resp.Header.Set("Cache-Control", "max-age=600")
-		resp.SetBodyString(strings.Repeat("a", 200<<10))
+		resp.SetBodyString(strings.Repeat("a", 200*KiB))
 		return nil
 	})
-	g.policy.StaleIfError = time.Hour
-	return g
+	proxy.policy.StaleIfError = time.Hour
+	return proxy
 }
 
-// pinAll uses up the memory for bodies that are being sent, with clients that do not read.
-func pinAll(t *testing.T, g *gateway) (last *fasthttp.Response) {
+// useUpMemoryForSending leaves 20 stored bodies with clients that do not read. It returns the last of those clients.
+func useUpMemoryForSending(t *testing.T, proxy *gateway) (last *client) {
 	t.Helper()
-	for i := range 40 {
-		_, last, _ = send(t, g, fmt.Sprint("GET /held/", i/2))
+	for i := range 20 {
+		request := fmt.Sprint("GET /held/", i)
+		send(t, proxy, request) // stores the response
+		last = send(t, proxy, request)
 	}
 	return last
 }
 
-func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
+// Otherwise, slow clients could get around the limit on bodies that are being sent by arriving in pairs.
+func TestWaiterIsForwardedIfThereIsNoMemoryToSendItTheBody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := largeResponses(new(atomic.Bool))
-		defer g.cache.Close()
-		pinAll(t, g)
-		if n := count(connectMany(g, 2)); n[cache.Miss] != 2 {
-			t.Errorf("got %v, want the second request to be forwarded", n)
+		proxy := newLargeBodyGateway()
+		defer proxy.cache.Close()
+		useUpMemoryForSending(t, proxy)
+
+		clients := startMany(t, proxy, 2, "GET /")
+
+		if got, want := waitForAll(clients), (outcomes{miss: 2}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
 		}
 	})
 }
@@ -111,40 +114,48 @@ func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
 func TestStaleBodiesAreBoundedToo(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var isDown atomic.Bool
-		g := largeResponses(&isDown)
-		defer g.cache.Close()
-		_, _, _ = send(t, g, "GET")
-		last := pinAll(t, g)
-		isDown.Store(true)
+		proxy := newLargeBodyGateway()
+		defer proxy.cache.Close()
+		send(t, proxy, "GET /")
+		slow := useUpMemoryForSending(t, proxy)
+
+		// The response becomes stale, and the upstream fails.
 		time.Sleep(15 * time.Minute)
-		if outcome, _, err := send(t, g, "GET"); err == nil {
-			t.Errorf("got a %s without memory for it, want the error", outcome)
+		proxy.forward = func(*fasthttp.Request, *fasthttp.Response) error {
+			time.Sleep(time.Second)
+			return errors.New("connection refused")
 		}
-		_ = last.CloseBodyStream()
-		if outcome, _, _ := send(t, g, "GET"); outcome != cache.Stale {
-			t.Errorf("got a %s, want the stale response", outcome)
+		if visitor := send(t, proxy, "GET /"); visitor.err == nil {
+			t.Errorf("got a %s without memory for it, want the error", visitor.outcome)
 		}
-		time.Sleep(time.Minute)
+
+		slow.closeBody()
+		if visitor := send(t, proxy, "GET /"); visitor.outcome != cache.Stale {
+			t.Errorf("after a slow client has left: got a %s, want the stale response", visitor.outcome)
+		}
+		time.Sleep(time.Minute) // until the probe has ended
 	})
 }
 
+// Each request revalidates the response, and its client reads nothing. There is memory to send 20 different bodies: a
+// quarter of 16 MiB, divided by 200 KiB.
 func TestRevalidatedBodyCountsOnce(t *testing.T) {
 	t.Parallel()
-	g := newGateway(16<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+	proxy := newGateway(16*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		resp.Header.Set("Cache-Control", "no-cache")
 		resp.Header.Set("Etag", `"a"`)
 		if len(r.Header.Peek("If-None-Match")) > 0 {
 			resp.SetStatusCode(fasthttp.StatusNotModified)
 		} else {
-			resp.SetBodyString(strings.Repeat("a", 200<<10))
+			resp.SetBodyString(strings.Repeat("a", 200*KiB))
 		}
 		return nil
 	})
-	defer g.cache.Close()
+	defer proxy.cache.Close()
+
 	for i := range 20 {
-		if _, unread, _ := send(t, g, "GET"); !strings.HasSuffix(string(unread.Header.Peek("Cache-Status")), "stored") {
-			t.Fatalf("download %d of the same body: got %s", i, unread.Header.Peek("Cache-Status"))
+		if status := send(t, proxy, "GET /").header("Cache-Status"); !strings.HasSuffix(status, "stored") {
+			t.Fatalf("download %d of the same body: got Cache-Status: %s, want it to be stored", i, status)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func TestRevalidationsDoNotGrowAHeaderWithoutEnd(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			fields := 0
-			g := newGateway(64<<20, func(req *fasthttp.Request, resp *fasthttp.Response) error {
+			proxy := newGateway(64*MiB, func(req *fasthttp.Request, resp *fasthttp.Response) error {
 				resp.Header.Set("Cache-Control", "no-cache")
 				resp.Header.Set("Etag", `"1"`)
 				if len(req.Header.Peek("If-None-Match")) == 0 {
@@ -42,16 +42,16 @@ func TestRevalidationsDoNotGrowAHeaderWithoutEnd(t *testing.T) {
 				}
 				return nil
 			})
-			defer g.cache.Close()
+			defer proxy.cache.Close()
 
 			for i := range 10 {
-				var resp fasthttp.Response
-				if _, err := g.respond(t.Context(), new(fasthttp.Request), &resp); err != nil {
-					t.Fatal(err)
+				client := send(t, proxy, "GET /")
+				if client.err != nil {
+					t.Fatal(client.err)
 				}
 
-				// The first 304 fits, and the second one removes the stored response.
-				if got, want := strings.Count(resp.Header.String(), "\nX-"), 2*test.newFields; got > want {
+				// The first 304 fits. The second one is passed on too, but removes the stored response.
+				if got, want := strings.Count(client.response.Header.String(), "\nX-"), 2*test.newFields; got > want {
 					t.Fatalf("response %d has %d added fields, want at most %d", i, got, want)
 				}
 			}
@@ -67,41 +67,49 @@ type fullNode struct{}
 
 func (fullNode) AdmitBackground() (release func(), ok bool) { return nil, false }
 
-// Probes of a failing upstream outlive their requests, as other revalidations do.
+// A revalidation in the background outlives its request, and so does the probe of a failing upstream. A node without
+// room for it serves the stale response, and starts nothing.
 func TestStaleResponseLeavesNoFetchWithoutAdmission(t *testing.T) {
 	t.Parallel()
-	for _, directive := range []string{"stale-while-revalidate", "stale-if-error"} {
-		synctest.Test(t, func(t *testing.T) {
-			fetches := 0
-			g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				fetches++
-				resp.Header.Set("Cache-Control", "max-age=1, "+directive+"=3600")
-				return nil
-			})
-			defer g.cache.Close()
-			get := func() cache.Outcome {
-				req := &cache.Request{
-					HTTP:              new(fasthttp.Request),
-					Path:              "/",
-					Policy:            &g.policy,
-					MaxWait:           time.Minute,
-					NewFetcher:        g.newFetch,
-					Background:        fullNode{},
-					IsUpstreamFailing: directive == "stale-if-error",
+	tests := []struct {
+		name              string
+		cacheControl      string
+		isUpstreamFailing bool
+	}{
+		{name: "a revalidation", cacheControl: "max-age=1, stale-while-revalidate=3600"},
+		{name: "a probe", cacheControl: "max-age=1, stale-if-error=3600", isUpstreamFailing: true},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				upstream := &script{responses: []string{okWith("Cache-Control: " + test.cacheControl)}}
+				proxy := newGateway(1*MiB, upstream.forward)
+				defer proxy.cache.Close()
+				get := func() cache.Outcome {
+					req := &cache.Request{
+						HTTP:              new(fasthttp.Request),
+						Path:              "/",
+						Policy:            &proxy.policy,
+						MaxWait:           time.Minute,
+						NewFetcher:        proxy.newFetch,
+						Background:        fullNode{},
+						IsUpstreamFailing: test.isUpstreamFailing,
+					}
+					var resp fasthttp.Response
+					proxy.cache.Lookup(req, &resp)
+					return proxy.cache.Fetch(t.Context(), req, &resp).Outcome
 				}
-				var resp fasthttp.Response
-				g.cache.Lookup(req, &resp)
-				return g.cache.Fetch(t.Context(), req, &resp).Outcome
-			}
-			get()
-			time.Sleep(time.Minute)
+				get()
+				time.Sleep(time.Minute)
 
-			outcome := get()
-			synctest.Wait()
+				outcome := get()
+				synctest.Wait()
 
-			if outcome != cache.Stale || fetches != 1 {
-				t.Errorf("%s: got %s after %d fetches, want the stale response after 1", directive, outcome, fetches)
-			}
+				if fetches := len(upstream.requests); outcome != cache.Stale || fetches != 1 {
+					t.Errorf("got a %s after %d fetches, want the stale response after 1", outcome, fetches)
+				}
+			})
 		})
 	}
 }

@@ -3,7 +3,6 @@ package cache_test
 import (
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,189 +13,207 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// sendAndWait calls [send], then waits for background requests.
-func sendAndWait(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthttp.Response) {
-	t.Helper()
-	outcome, resp, _ := send(t, g, text)
-	synctest.Wait()
-	return outcome, resp
-}
-
-// delayUpstream lets each response take a second. It returns the number of requests.
-func delayUpstream(g *gateway) *atomic.Int32 {
-	requests := new(atomic.Int32)
-	forward := g.forward
-	g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-		requests.Add(1)
-		time.Sleep(time.Second)
-		return forward(r, resp)
-	}
-	return requests
-}
-
+// If a URL now yields something that cannot be stored, its old response must not come back during an outage. But what
+// one client can provoke removes nothing.
 func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		request string // its header lines
-		isKept  bool
+	tests := []struct {
+		name     string
+		request  string
+		response string
+		wantKept bool
+	}{
+		{name: "a redirect", request: "GET /", response: "302 Found"},
+		{name: "a 404", request: "GET /", response: "404 Not Found"},
+		{name: "a private response", request: "GET /", response: "200 OK\nCache-Control: private"},
+		{name: "a redirect with a cookie", request: "GET /", response: "301 Moved\nSet-Cookie: a=b"},
+		{
+			name:     "a cookie alone",
+			request:  "GET /",
+			response: "200 OK\nCache-Control: max-age=5\nSet-Cookie: session=new",
+			wantKept: true,
+		},
+		{name: "an error", request: "GET /", response: "400 Bad Request", wantKept: true},
+		{
+			name:     "a redirect for another variant",
+			request:  "GET /\nOrigin: https://other.example",
+			response: "302 Found",
+			wantKept: true,
+		},
+		{name: "a redirect for a user", request: "GET /\nCookie: a=b", response: "302 Found", wantKept: true},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.request, test.isKept), func(t *testing.T) {
-			t.Helper()
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("max-age=5")
-				defer g.cache.Close()
-				sendAndWait(t, g, "GET")
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=5"))
+				defer proxy.cache.Close()
+				sendAndSettle(t, proxy, "GET /")
 				time.Sleep(2 * time.Minute)
-				sendAndWait(t, g, "GET\n"+test.request)
-				if outcome, _ := sendAndWait(t, g, "GET\nRespond: nothing"); (outcome == cache.Stale) != test.isKept {
-					t.Errorf("%q: the response is served stale: %t, want %t", test.request, !test.isKept, test.isKept)
+
+				sendAndSettle(t, proxy, test.request, upstreamSends(test.response))
+
+				duringOutage := sendAndSettle(t, proxy, "GET /", upstreamSends(closedConnection))
+				if isKept := duringOutage.outcome == cache.Stale; isKept != test.wantKept {
+					t.Errorf("the old response is served stale: %t, want %t", isKept, test.wantKept)
 				}
 			})
 		})
 	}
-
-	for _, response := range []string{
-		"302 Found",
-		"404 Not Found",
-		"200 OK|Cache-Control: private",
-		"301 Moved|Set-Cookie: a=b",
-	} {
-		f(testCase{request: "Respond: " + response, isKept: false})
-	}
-	f(testCase{request: "Respond: 200 OK|Cache-Control: max-age=5|Set-Cookie: session=new", isKept: true})
-	f(testCase{request: "Respond: 400 Bad Request", isKept: true})
-	f(testCase{request: "Origin: https://other.example\nRespond: 302 Found", isKept: true}) // another variant
-	f(testCase{request: "Cookie: a=b\nRespond: 302 Found", isKept: true})
 }
 
 // A user cannot remove a public response. But after one has found that it is gone, users do not get it any more.
 func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("public, max-age=60, stale-while-revalidate=3000")
-		defer g.cache.Close()
-		sendAndWait(t, g, "GET\nCookie: a=b")
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=60, stale-while-revalidate=3000"))
+		defer proxy.cache.Close()
+		sendAndSettle(t, proxy, "GET /", "Cookie: a=b")
+
+		// The first request gets the stale 200, and its revalidation in the background finds the 410.
 		for i, want := range []int{200, 410, 410} {
 			time.Sleep(2 * time.Minute)
-			if _, resp := sendAndWait(t, g, "GET\nCookie: a=b\nRespond: 410 Gone"); resp.StatusCode() != want {
-				t.Errorf("request %d: got status %d, want %d", i, resp.StatusCode(), want)
+			user := sendAndSettle(t, proxy, "GET /", "Cookie: a=b", upstreamSends("410 Gone"))
+			if user.status() != want {
+				t.Errorf("request %d: got status %d, want %d", i, user.status(), want)
 			}
 		}
 	})
 }
 
-// The response to the attacker has no Vary, or a longer one than the stored response. The visitor returns while the
-// upstream is down.
+// An attacker gets a cacheable response whose Vary differs from the stored one's. When the upstream is down, a visitor
+// must still get the good response, and not the attacker's.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		page   string // a header of the good response
-		attack string
+	tests := []struct {
+		name            string
+		goodHeader      string
+		attack          string
+		attackersStatus string
+	}{
+		{
+			name:            "an uncompressed response",
+			goodHeader:      "Content-Encoding: gzip",
+			attack:          "GET /\nAccept-Encoding: gzip, other",
+			attackersStatus: "200 OK",
+		},
+		{
+			name:            "a 400 without Vary",
+			goodHeader:      "Vary: Accept-Language",
+			attack:          "GET /\nAccept-Language: xx\nAccept-Encoding: gzip",
+			attackersStatus: "400 Bad Request",
+		},
+		{
+			name:            "a 404 without Vary",
+			goodHeader:      "Vary: Accept-Language",
+			attack:          "GET /\nAccept-Language: xx\nAccept-Encoding: gzip",
+			attackersStatus: "404 Not Found",
+		},
+		{
+			name:            "a response that does not allow all origins",
+			goodHeader:      "Access-Control-Allow-Origin: *",
+			attack:          "GET /\nOrigin: https://evil.example\nAccept-Encoding: gzip",
+			attackersStatus: "200 OK",
+		},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.page), func(t *testing.T) {
-			t.Helper()
-			synctest.Test(t, func(t *testing.T) {
-				const visit = "GET\nAccept-Language: de\nAccept-Encoding: gzip"
-				g := obedient("max-age=60|X-Page: yes|" + test.page)
-				defer g.cache.Close()
-				sendAndWait(t, g, visit)
-				time.Sleep(time.Minute)
-				sendAndWait(t, g, "GET\n"+test.attack+"|Cache-Control: max-age=600")
-				_, resp := sendAndWait(t, g, visit+"\nRespond: nothing")
-				if string(resp.Header.Peek("X-Page")) != "yes" {
-					t.Errorf("%q: the visitor got %s", test.attack, &resp.Header)
-				}
-			})
-		})
-	}
 
-	f(testCase{
-		page:   "Content-Encoding: gzip",
-		attack: "Accept-Encoding: gzip, other\nRespond: 200 OK",
-	})
-	f(testCase{
-		page:   "Vary: Accept-Language",
-		attack: "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 400 Bad Request",
-	})
-	f(testCase{
-		page:   "Vary: Accept-Language",
-		attack: "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 404 Not Found",
-	})
-	f(testCase{
-		page:   "Access-Control-Allow-Origin: *",
-		attack: "Origin: https://evil.example\nAccept-Encoding: gzip\nRespond: 200 OK",
-	})
-}
-
-// The old response must not hide the new one, whether that has a longer Vary or a shorter one.
-func TestUpstreamChangesItsVary(t *testing.T) {
-	t.Parallel()
-	for _, vary := range []string{"", "A, B", "B"} {
-		t.Run(testutil.CaseName(vary), func(t *testing.T) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("max-age=60|Vary: A")
-				defer g.cache.Close()
-				sendAndWait(t, g, "GET")
+				const visit = "GET /\nAccept-Language: de\nAccept-Encoding: gzip"
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60", "X-Good: yes", test.goodHeader))
+				defer proxy.cache.Close()
+				sendAndSettle(t, proxy, visit)
 				time.Sleep(time.Minute)
-				sendAndWait(t, g, "GET\nRespond: 200 OK|Cache-Control: max-age=60|Vary: "+vary)
-				if outcome, _ := sendAndWait(t, g, "GET"); outcome != cache.Hit {
-					t.Errorf("Vary: %s: got a %s, want a hit", vary, outcome)
+
+				sendAndSettle(t, proxy, test.attack, upstreamSends(test.attackersStatus, "Cache-Control: max-age=600"))
+
+				visitor := sendAndSettle(t, proxy, visit, upstreamSends(closedConnection))
+				if visitor.header("X-Good") != "yes" {
+					t.Errorf("the visitor got %s, want the good response", &visitor.response.Header)
 				}
 			})
 		})
 	}
 }
 
-// Comparing a long header list with every variant would take milliseconds.
-func TestLongListsAreForwarded(t *testing.T) {
+// Whether the new Vary is shorter, longer or just different, the stale response must not hide the fresh one.
+func TestNewResponseIsAHitAfterTheUpstreamChangesItsVary(t *testing.T) {
 	t.Parallel()
-	g := obedient("public, max-age=60")
-	defer g.cache.Close()
-	for name, want := range map[string]cache.Outcome{"Accept-Encoding": cache.Bypass, "Cookie": cache.Miss} {
-		t.Run(name, func(t *testing.T) {
-			if outcome, _, _ := send(t, g, "GET\n"+name+": "+strings.Repeat("a,", 300)); outcome != want {
-				t.Errorf("%s: got a %s, want a %s", name, outcome, want)
+	for _, newVary := range []string{"Vary:", "Vary: A, B", "Vary: B"} {
+		t.Run(testutil.CaseName(newVary), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60", "Vary: A"))
+				defer proxy.cache.Close()
+				sendAndSettle(t, proxy, "GET /")
+				time.Sleep(time.Minute)
+
+				sendAndSettle(t, proxy, "GET /", upstreamSends("200 OK", "Cache-Control: max-age=60", newVary))
+
+				if got := sendAndSettle(t, proxy, "GET /").outcome; got != cache.Hit {
+					t.Errorf("got a %s, want a hit", got)
+				}
+			})
+		})
+	}
+}
+
+// Comparing a list of more than 256 values with every variant would take milliseconds.
+func TestLongListsBypassTheCache(t *testing.T) {
+	t.Parallel()
+	proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=60"))
+	defer proxy.cache.Close()
+	f := func(header string, want cache.Outcome) {
+		t.Run(header, func(t *testing.T) {
+			if got := send(t, proxy, "GET /", header+": "+strings.Repeat("a,", 300)).outcome; got != want {
+				t.Errorf("got a %s, want a %s", got, want)
 			}
 		})
 	}
+
+	f("Accept-Encoding", cache.Bypass)
+	f("Cookie", cache.Miss) // its commas do not make it a list
 }
 
-// The upstream has dropped a header from its Vary, and nobody asks for the first variant again.
+// The upstream has dropped User-Agent from its Vary, and nobody asks for the first variant again.
 func TestOldVariantDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("max-age=60")
-		defer g.cache.Close()
-		delayUpstream(g)
-		sendAndWait(t, g, "GET\nUser-Agent: once\nRespond: 200 OK|Cache-Control: max-age=60|Vary: User-Agent")
-		sendAndWait(t, g, "GET")
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
+		defer proxy.cache.Close()
+		delayUpstream(proxy, time.Second)
+		sendAndSettle(t, proxy, "GET /", "User-Agent: once",
+			upstreamSends("200 OK", "Cache-Control: max-age=60", "Vary: User-Agent"))
+		sendAndSettle(t, proxy, "GET /")
 		time.Sleep(time.Minute)
-		clients := append(connectMany(g, 1, "User-Agent", "a"), connect(g, "User-Agent", "b"))
-		if n := count(clients); n[cache.Collapsed] != 1 {
-			t.Errorf("got %v, want one request for both", n)
+
+		clients := []*client{
+			start(t, proxy, "GET /", "User-Agent: a"),
+			start(t, proxy, "GET /", "User-Agent: b"),
+		}
+
+		if got, want := waitForAll(clients), (outcomes{miss: 1, collapsed: 1}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
 		}
 	})
 }
 
-// Between the visitors, a client asks for a variant that was never stored.
+// Between the visitors, a client asks for a variant that was never stored. That must not bring back the deleted 200.
 func TestOtherResponsesDoNotKeepADeletedResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("max-age=60, stale-while-revalidate=3000")
-		defer g.cache.Close()
-		sendAndWait(t, g, "GET")
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60, stale-while-revalidate=3000"))
+		defer proxy.cache.Close()
+		sendAndSettle(t, proxy, "GET /")
+
+		// The first visitor gets the stale 200, and its revalidation in the background finds the 404.
 		for i, want := range []int{200, 404, 404} {
 			time.Sleep(2 * time.Minute)
-			if _, resp := sendAndWait(t, g, "GET\nRespond: 404 Not Found"); resp.StatusCode() != want {
-				t.Errorf("visitor %d got status %d, want %d", i, resp.StatusCode(), want)
+			if got := sendAndSettle(t, proxy, "GET /", upstreamSends("404 Not Found")).status(); got != want {
+				t.Errorf("visitor %d got status %d, want %d", i, got, want)
 			}
-			sendAndWait(t, g, "GET\nOrigin: https://other.example\nRespond: 404 Not Found")
+
+			sendAndSettle(t, proxy, "GET /", "Origin: https://other.example", upstreamSends("404 Not Found"))
 		}
 	})
 }
@@ -204,33 +221,39 @@ func TestOtherResponsesDoNotKeepADeletedResponse(t *testing.T) {
 func TestExpiredVariantHidesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("max-age=60")
-		defer g.cache.Close()
-		sendAndWait(t, g, "GET")
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
+		defer proxy.cache.Close()
+		sendAndSettle(t, proxy, "GET /")
 		time.Sleep(2 * time.Hour)
-		sendAndWait(t, g, "GET\nAccept-Encoding: gzip") // the body is not compressed, so it suits all clients
-		if outcome, _ := sendAndWait(t, g, "GET"); outcome != cache.Hit {
-			t.Errorf("got a %s, want a hit", outcome)
+
+		// The body of this variant is not compressed, so it suits all clients.
+		sendAndSettle(t, proxy, "GET /", "Accept-Encoding: gzip")
+
+		if got := sendAndSettle(t, proxy, "GET /").outcome; got != cache.Hit {
+			t.Errorf("a request without Accept-Encoding got a %s, want a hit", got)
 		}
 	})
 }
 
-// A good response is stored while the failing request is still in flight.
 func TestLateErrorReplacesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("public, max-age=600|Vary: Accept-Language")
-		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			time.Sleep(time.Duration(len(r.Header.Peek("Cookie"))) * time.Second)
-			return forward(r, resp)
-		}
-		attacker := connectMany(g, 1, "Cookie", "slow", "Respond", "400 Bad Request|Cache-Control: public, max-age=600")
-		sendAndWait(t, g, "GET")
-		count(attacker)
-		if _, resp := sendAndWait(t, g, "GET"); resp.StatusCode() != 200 {
-			t.Errorf("the visitor got status %d", resp.StatusCode())
+		proxy := newStaleIfErrorGateway(func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if string(r.Header.Peek("Cookie")) == "attacker" {
+				time.Sleep(4 * time.Second)
+				return fillResponse(resp, "400 Bad Request\nCache-Control: public, max-age=600")
+			}
+			return fillResponse(resp, "200 OK\nCache-Control: public, max-age=600\nVary: Accept-Language")
+		})
+		defer proxy.cache.Close()
+
+		// The good response is stored while the attacker's request is still in flight.
+		attacker := start(t, proxy, "GET /", "Cookie: attacker")
+		sendAndSettle(t, proxy, "GET /")
+		attacker.wait()
+
+		if got := sendAndSettle(t, proxy, "GET /").status(); got != 200 {
+			t.Errorf("a visitor got status %d, want 200", got)
 		}
 	})
 }
@@ -238,76 +261,88 @@ func TestLateErrorReplacesNoResponse(t *testing.T) {
 func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := obedient("public, max-age=600|Vary: Authorization")
-		defer g.cache.Close()
+		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=600", "Vary: Authorization"))
+		defer proxy.cache.Close()
+		users := []string{"Authorization: ann", "Authorization: bob"}
+		for _, user := range users {
+			sendAndSettle(t, proxy, "GET /me", user)
+		}
+
+		// A response counts as more than 1.5 KiB, so 1,000 of them overflow the cache of 1 MiB.
 		for i := range 1000 {
-			outcome, _ := sendAndWait(t, g, fmt.Sprint("GET /me\nAuthorization: ", i%2))
-			if i > 1 && outcome != cache.Hit {
-				t.Fatalf("request %d is a %s, want a hit", i, outcome)
+			sendAndSettle(t, proxy, fmt.Sprint("GET /invented/", i))
+
+			if got := sendAndSettle(t, proxy, "GET /me", users[i%2]).outcome; got != cache.Hit {
+				t.Fatalf("after %d invented URLs, a user got a %s, want a hit", i+1, got)
 			}
-			sendAndWait(t, g, fmt.Sprint("GET /invented/", i))
 		}
 	})
 }
 
+// After an uncacheable response, the next request is forwarded (hit-for-pass). Its Cache-Status must still tell an
+// operator why the URL is not cached.
 func TestHitForPassKeepsItsReason(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		start  func() *gateway
-		first  string // request
-		second string
-		want   string // the detail in Cache-Status
+	tests := []struct {
+		upstream       forwardFunc
+		firstRequest   string
+		secondRequest  string
+		secondResponse string // if it differs from the first
+		wantDetail     string
+	}{
+		{
+			upstream:      respondOK("Cache-Control: max-age=60", "Vary: X-Real-IP"),
+			firstRequest:  "GET /",
+			secondRequest: "GET /",
+			wantDetail:    "vary",
+		},
+		{
+			upstream:       respondOK("Cache-Control: max-age=60"),
+			firstRequest:   "GET /\nCookie: a=b",
+			secondRequest:  "GET /\nCookie: a=b\nRange: bytes=0-",
+			secondResponse: "206 Partial",
+			wantDetail:     "credentials",
+		},
+		{
+			upstream:       respondOK("Cache-Control: private"),
+			firstRequest:   "GET /",
+			secondRequest:  "GET /\nIf-None-Match: *",
+			secondResponse: "304 Not Modified",
+			wantDetail:     "private",
+		},
+		{
+			upstream:       respondOK("Cache-Control: private"),
+			firstRequest:   "GET /",
+			secondRequest:  "GET /",
+			secondResponse: "200 OK\nCache-Control: no-store", // a reason of its own wins
+			wantDetail:     "no-store",
+		},
+		{
+			upstream: func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", "max-age=60")
+				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1*MiB)), unknownLength)
+				return nil
+			},
+			firstRequest:  "GET /",
+			secondRequest: "GET /",
+			wantDetail:    "size",
+		},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(test.want, func(t *testing.T) {
+
+	for _, test := range tests {
+		t.Run(test.wantDetail, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := test.start()
-				defer g.cache.Close()
-				_, resp, _ := send(t, g, test.first)
-				resp.Body()
+				proxy := newStaleIfErrorGateway(test.upstream)
+				defer proxy.cache.Close()
+				send(t, proxy, test.firstRequest).readBody()
 				synctest.Wait()
-				_, resp = sendAndWait(t, g, test.second)
-				if !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+test.want) {
-					t.Errorf("%q: got %s, want the detail %s", test.second, values(resp, "Cache-Status"), test.want)
+
+				second := sendAndSettle(t, proxy, test.secondRequest, upstreamSends(test.secondResponse))
+
+				if got := second.header("Cache-Status"); !strings.HasSuffix(got, "; detail="+test.wantDetail) {
+					t.Errorf("got Cache-Status: %s, want the detail %s", got, test.wantDetail)
 				}
 			})
 		})
 	}
-
-	with := func(cacheControl string) func() *gateway {
-		return func() *gateway { return obedient(cacheControl) }
-	}
-	f(testCase{start: with("max-age=60|Vary: X-Real-IP"), first: "GET", second: "GET", want: "vary"})
-	f(testCase{
-		start:  with("max-age=60"),
-		first:  "GET\nCookie: a=b",
-		second: "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial",
-		want:   "credentials",
-	})
-	f(testCase{
-		start:  with("private"),
-		first:  "GET",
-		second: "GET\nIf-None-Match: *\nRespond: 304 Not Modified",
-		want:   "private",
-	})
-	f(testCase{
-		start:  with("private"),
-		first:  "GET",
-		second: "GET\nRespond: 200 OK|Cache-Control: no-store",
-		want:   "no-store",
-	})
-	f(testCase{
-		start: func() *gateway {
-			return newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", "max-age=60")
-				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1<<20)), -1)
-				return nil
-			})
-		},
-		first:  "GET",
-		second: "GET",
-		want:   "size",
-	})
 }

@@ -1,8 +1,7 @@
 package cache_test
 
 import (
-	"context"
-	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,131 +13,139 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// tagged is an upstream whose responses have the tags "items" and the name of the item.
-func tagged(r *fasthttp.Request, resp *fasthttp.Response) error {
-	resp.Header.Set("Cache-Control", "max-age=86400")
-	resp.Header.Set("Surrogate-Key", "items "+strings.TrimPrefix(string(r.URI().Path()), "/items/"))
-	return nil
-}
-
-func isStored(t *testing.T, g *gateway, path string) bool {
-	t.Helper()
-	outcome, _, _ := send(t, g, "GET "+path+"\nCache-Control: only-if-cached")
-	return outcome == cache.Hit
-}
-
-func TestPurge(t *testing.T) {
+func TestPurgeRemovesWhatItSelects(t *testing.T) {
 	t.Parallel()
-	paths := []string{"/items/1", "/items/1/parts?a=b", "/items/2", "/items", "/itemsx"}
-	for _, test := range []struct {
-		name  string
-		purge cache.Purge
-		kept  string
-		err   bool
+	stored := []string{"/items/1", "/items/1/parts?a=b", "/items/2", "/items", "/itemsx"}
+	tests := []struct {
+		name     string
+		purge    cache.Purge
+		wantKept []string
+		wantErr  bool
 	}{
-		{name: "all", purge: cache.Purge{All: true}, kept: ""},
-		{name: "path", purge: cache.Purge{Path: "/items/1"}, kept: "/items/1/parts?a=b /items/2 /items /itemsx"},
+		{name: "all", purge: cache.Purge{All: true}},
 		{
-			name:  "path with a query",
-			purge: cache.Purge{Path: "/items/1/parts"},
-			kept:  "/items/1 /items/2 /items /itemsx",
+			name:     "path",
+			purge:    cache.Purge{Path: "/items/1"},
+			wantKept: []string{"/items/1/parts?a=b", "/items/2", "/items", "/itemsx"},
 		},
-		{name: "prefix", purge: cache.Purge{Path: "/items/*"}, kept: "/itemsx"},
-		{name: "root prefix", purge: cache.Purge{Path: "/*"}, kept: ""},
-		{name: "tag", purge: cache.Purge{Tag: "2"}, kept: "/items/1 /items/1/parts?a=b /items /itemsx"},
-		{name: "shared tag", purge: cache.Purge{Tag: "items"}, kept: ""},
-		{name: "empty", purge: cache.Purge{}, kept: strings.Join(paths, " "), err: true},
-		{name: "partial segment", purge: cache.Purge{Path: "/items*"}, kept: strings.Join(paths, " "), err: true},
-		{name: "relative path", purge: cache.Purge{Path: "items"}, kept: strings.Join(paths, " "), err: true},
-		{name: "path and tag", purge: cache.Purge{Path: "/items", Tag: "2"}, kept: strings.Join(paths, " "), err: true},
 		{
-			name:  "long tag",
-			purge: cache.Purge{Tag: strings.Repeat("a", 4097)},
-			kept:  strings.Join(paths, " "),
-			err:   true,
+			name:     "path with a query",
+			purge:    cache.Purge{Path: "/items/1/parts"},
+			wantKept: []string{"/items/1", "/items/2", "/items", "/itemsx"},
 		},
-	} {
+		{name: "prefix", purge: cache.Purge{Path: "/items/*"}, wantKept: []string{"/itemsx"}},
+		{name: "root prefix", purge: cache.Purge{Path: "/*"}},
+		{
+			name:     "tag of one item",
+			purge:    cache.Purge{Tag: "2"},
+			wantKept: []string{"/items/1", "/items/1/parts?a=b", "/items", "/itemsx"},
+		},
+		{name: "tag of all responses", purge: cache.Purge{Tag: "items"}},
+
+		{name: "empty", purge: cache.Purge{}, wantKept: stored, wantErr: true},
+		{name: "partial segment", purge: cache.Purge{Path: "/items*"}, wantKept: stored, wantErr: true},
+		{name: "relative path", purge: cache.Purge{Path: "items"}, wantKept: stored, wantErr: true},
+		{name: "path and tag", purge: cache.Purge{Path: "/items", Tag: "2"}, wantKept: stored, wantErr: true},
+		{name: "tag above 4 KiB", purge: cache.Purge{Tag: strings.Repeat("a", 4097)}, wantKept: stored, wantErr: true},
+	}
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			g := newGateway(1<<20, tagged)
-			for _, path := range paths {
-				_, _, _ = send(t, g, "GET "+path)
+			proxy := newGateway(1*MiB, respondWithTags)
+			defer proxy.cache.Close()
+			for _, path := range stored {
+				send(t, proxy, "GET "+path)
 			}
-			removed, _, err := g.cache.Purge(test.purge)
+
+			removed, _, err := proxy.cache.Purge(test.purge)
+
+			if (err != nil) != test.wantErr {
+				t.Errorf("got the error %v, want an error: %t", err, test.wantErr)
+			}
+			if want := len(stored) - len(test.wantKept); removed != want {
+				t.Errorf("the purge reports %d removed URLs, want %d", removed, want)
+			}
 			var kept []string
-			for _, path := range paths {
-				if isStored(t, g, path) {
+			for _, path := range stored {
+				if isStored(t, proxy, path) {
 					kept = append(kept, path)
 				}
 			}
-			if strings.Join(kept, " ") != test.kept || removed != len(paths)-len(kept) || (err != nil) != test.err {
-				t.Errorf("%+v: removed %d, kept %q, error %v; want %q", test.purge, removed, kept, err, test.kept)
+			if !slices.Equal(kept, test.wantKept) {
+				t.Errorf("%q are kept, want %q", kept, test.wantKept)
 			}
-			g.cache.Close()
 		})
 	}
 }
 
 // A response that arrives after a purge may predate it. Requests made after the purge must not get it.
-func TestPurgeDuringARequest(t *testing.T) {
+func TestResponseThatWasRequestedBeforeAPurgeIsNotShared(t *testing.T) {
 	t.Parallel()
-	for name, purge := range map[string]func(*gateway){
-		"path": func(g *gateway) { _, _, _ = g.cache.Purge(cache.Purge{Path: "/*"}) },
-		"tag":  func(g *gateway) { _, _, _ = g.cache.Purge(cache.Purge{Tag: "a"}) },
-		"more purges than the node keeps": func(g *gateway) {
-			for i := range 300 {
-				_, _, _ = g.cache.Purge(cache.Purge{Tag: "a" + strings.Repeat("x", i)})
-			}
-		},
-		"DELETE": func(g *gateway) {
-			var r fasthttp.Request
-			r.Header.SetMethod("DELETE")
-			r.SetRequestURI("http://shop.example/")
-			_, _ = g.respond(context.Background(), &r, &fasthttp.Response{})
-		},
-	} {
+	f := func(name string, purge func(*testing.T, *gateway)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var version atomic.Int32
-				g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+				// The old response takes 2 s and the new one 1 s, so the old one arrives last.
+				var requests atomic.Int32
+				proxy := newGateway(1*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 					if r.Header.IsDelete() {
 						return nil
 					}
-					n := version.Add(1)
-					resp.SetBodyString(fmt.Sprint(n))
-					time.Sleep(max(1, 3-time.Duration(n)) * time.Second) // the old response arrives last
 					resp.Header.Set("Cache-Control", "max-age=60")
 					resp.Header.Set("Cache-Tag", "a")
+					if requests.Add(1) == 1 {
+						time.Sleep(2 * time.Second)
+						resp.SetBodyString("old")
+					} else {
+						time.Sleep(time.Second)
+						resp.SetBodyString("new")
+					}
 					return nil
 				})
-				defer g.cache.Close()
-				before := connect(g)
+				defer proxy.cache.Close()
+
+				before := start(t, proxy, "GET /")
 				time.Sleep(time.Millisecond)
-				purge(g)
+				purge(t, proxy)
 				time.Sleep(time.Millisecond)
-				after := connect(g)
-				<-before.done
-				<-after.done
+				after := send(t, proxy, "GET /")
+				before.wait()
+				later := send(t, proxy, "GET /")
+
 				if after.took != time.Second {
-					t.Errorf("a request after the purge waited %s for the old response", after.took)
+					t.Errorf("the request after the purge took %s, want 1s without a wait for the old one", after.took)
 				}
-				last := connect(g)
-				<-last.done
-				got := string(before.response.Body()) + string(after.response.Body()) + string(last.response.Body())
-				if got != "122" {
-					t.Errorf("clients before, after and long after the purge got the versions %s, want 122", got)
+				got := []string{before.readBody(), after.readBody(), later.readBody()}
+				if want := []string{"old", "new", "new"}; !slices.Equal(got, want) {
+					t.Errorf("clients before, after and long after the purge got %q, want %q", got, want)
 				}
+				expectRequests(t, &requests, 2) // the last client got a hit
 			})
 		})
 	}
+
+	f("path", func(_ *testing.T, proxy *gateway) { _, _, _ = proxy.cache.Purge(cache.Purge{Path: "/*"}) })
+	f("tag", func(_ *testing.T, proxy *gateway) { _, _, _ = proxy.cache.Purge(cache.Purge{Tag: "a"}) })
+	f("the first of more purges than the 256 that a node keeps", func(_ *testing.T, proxy *gateway) {
+		for i := range 300 {
+			_, _, _ = proxy.cache.Purge(cache.Purge{Tag: "a" + strings.Repeat("x", i)})
+		}
+	})
+	f("DELETE", func(t *testing.T, proxy *gateway) {
+		t.Helper()
+		send(t, proxy, "DELETE /")
+	})
 }
 
 func TestRevalidatedResponseKeepsItsTags(t *testing.T) {
 	t.Parallel()
-	g := obedient(`no-cache|Etag: "a"|Surrogate-Key: shop item-42`)
-	defer g.cache.Close()
-	_, _, _ = send(t, g, "GET")
-	_, _, _ = send(t, g, "GET\nRespond: 304 Not Modified|Surrogate-Key: shop")
-	if removed, _, _ := g.cache.Purge(cache.Purge{Tag: "item-42"}); removed != 1 {
-		t.Errorf("the purge has removed %d URLs, want 1", removed)
+	proxy := newStaleIfErrorGateway(respondOK("Cache-Control: no-cache", `ETag: "a"`, "Surrogate-Key: shop item-42"))
+	defer proxy.cache.Close()
+	send(t, proxy, "GET /")
+
+	// The 304 names only one of the two tags.
+	send(t, proxy, "GET /", upstreamSends("304 Not Modified", "Surrogate-Key: shop"))
+
+	if removed, _, _ := proxy.cache.Purge(cache.Purge{Tag: "item-42"}); removed != 1 {
+		t.Errorf("the purge of the other tag has removed %d URLs, want 1", removed)
 	}
 }

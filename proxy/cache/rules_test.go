@@ -1,16 +1,8 @@
 package cache_test
 
 import (
-	"bufio"
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
-	"net/http"
-	"slices"
-	"strconv"
-	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,269 +12,208 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// script is an upstream that sends the given responses, one after the other. A response is a status line without
-// HTTP/1.1, then header lines. An empty one is a closed connection.
-type script struct {
-	mu        sync.Mutex
-	responses []string
-	requests  []*fasthttp.Request
-}
-
-func (s *script) forward(r *fasthttp.Request, resp *fasthttp.Response) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	received := &fasthttp.Request{}
-	r.CopyTo(received)
-	s.requests = append(s.requests, received)
-	next := "200 OK"
-	if len(s.responses) > 0 {
-		next = s.responses[0]
-		s.responses = s.responses[1:]
-	}
-	if next == "" {
-		return errors.New("connection reset")
-	}
-	body := "body of the upstream"
-	if strings.HasPrefix(next, "304") || strings.HasPrefix(next, "204") {
-		body = ""
-	}
-	if !strings.Contains(next, "Content-Length") {
-		next += "\nContent-Length: " + strconv.Itoa(len(body))
-	}
-	text := "HTTP/1.1 " + strings.ReplaceAll(next, "\n", "\r\n") + "\r\n\r\n" + body
-	return resp.Read(bufio.NewReader(strings.NewReader(text)))
-}
-
-// send sends a request. It is written like a response: a method and path, then header lines.
-func send(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthttp.Response, error) {
-	t.Helper()
-	var r fasthttp.Request
-	line, headers, _ := strings.Cut(text, "\n")
-	if !strings.Contains(line, " ") {
-		line += " /"
-	}
-	if headers != "" {
-		headers = strings.ReplaceAll(headers, "\n", "\r\n") + "\r\n"
-	}
-
-	raw := line + " HTTP/1.1\r\nHost: shop.example\r\n" + headers + "\r\n"
-	if err := r.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
-		t.Fatal(err)
-	}
-
-	resp := &fasthttp.Response{}
-	result, err := g.respond(context.Background(), &r, resp)
-	return result.Outcome, resp, err
-}
-
-// date returns the HTTP date that is the given number of seconds after the start of a test.
-func date(seconds int) string {
-	return time.Date(2000, 1, 1, 0, 0, seconds, 0, time.UTC).Format(http.TimeFormat)
-}
-
-// Each case sends a request, waits, and checks the outcome of a second request.
+// The upstream responds to a first request. Some time later, a second request is a hit only if it may reuse that
+// response.
 func TestWhichResponsesAreReused(t *testing.T) {
 	t.Parallel()
-	const minute = 60
-	ok := func(lines ...string) string { return "200 OK\n" + strings.Join(lines, "\n") }
-	for _, test := range []struct {
-		name     string
-		first    string // the first request; the default is "GET"
-		response string
-		after    int    // seconds until the second request
-		second   string // the default is "GET"
-		want     cache.Outcome
+	tests := []struct {
+		name          string
+		firstRequest  string // the default is "GET /"
+		response      string
+		afterSeconds  int
+		secondRequest string // the default is "GET /"
+		want          cache.Outcome
 	}{
 		{
-			name:     "a lifetime",
-			response: ok("Cache-Control: max-age=60"),
-			after:    59,
-			want:     cache.Hit,
+			name:         "a lifetime",
+			response:     okWith("Cache-Control: max-age=60"),
+			afterSeconds: 59,
+			want:         cache.Hit,
 		},
 		{
-			name:     "a lifetime that has passed",
-			response: ok("Cache-Control: max-age=60"),
-			after:    60,
-			want:     cache.Miss,
+			name:         "a lifetime that has passed",
+			response:     okWith("Cache-Control: max-age=60"),
+			afterSeconds: 60,
+			want:         cache.Miss,
 		},
 		{
 			name:     "no lifetime",
-			response: ok("Last-Modified: " + date(-10000)),
+			response: okWith("Last-Modified: " + date(-10000)),
 			want:     cache.Miss,
 		},
 		{
 			name:     "a lifetime of 0",
-			response: ok("Cache-Control: max-age=0"),
+			response: okWith("Cache-Control: max-age=0"),
 			want:     cache.Miss,
 		},
 		{
-			name:     "a lifetime for shared caches",
-			response: ok("Cache-Control: s-maxage=60, max-age=1"),
-			after:    30,
-			want:     cache.Hit,
+			name:         "a lifetime for shared caches",
+			response:     okWith("Cache-Control: s-maxage=60, max-age=1"),
+			afterSeconds: 30,
+			want:         cache.Hit,
 		},
 		{
-			name:     "a shorter lifetime for shared caches",
-			response: ok("Cache-Control: max-age=3600, s-maxage=1"),
-			after:    30,
-			want:     cache.Miss,
+			name:         "a shorter lifetime for shared caches",
+			response:     okWith("Cache-Control: max-age=3600, s-maxage=1"),
+			afterSeconds: 30,
+			want:         cache.Miss,
 		},
 		{
-			name:     "a lifetime that no number can hold",
-			response: ok("Cache-Control: max-age=99999999999999999999"),
-			after:    10 * minute,
-			want:     cache.Hit,
+			name:         "a lifetime that no number can hold",
+			response:     okWith("Cache-Control: max-age=99999999999999999999"),
+			afterSeconds: 600,
+			want:         cache.Hit,
 		},
 		{
-			name:     "the response is already old",
-			response: ok("Cache-Control: max-age=60", "Age: 50"),
-			after:    5,
-			want:     cache.Hit,
+			name:         "the response is already old",
+			response:     okWith("Cache-Control: max-age=60", "Age: 50"),
+			afterSeconds: 5,
+			want:         cache.Hit,
 		},
 		{
-			name:     "the response is already too old",
-			response: ok("Cache-Control: max-age=60", "Age: 50"),
-			after:    15,
-			want:     cache.Miss,
+			name:         "the response is already too old",
+			response:     okWith("Cache-Control: max-age=60", "Age: 50"),
+			afterSeconds: 15,
+			want:         cache.Miss,
 		},
 		{
-			name:     "an old Date",
-			response: ok("Cache-Control: max-age=60", "Date: "+date(-50)),
-			after:    15,
-			want:     cache.Miss,
+			name:         "an old Date",
+			response:     okWith("Cache-Control: max-age=60", "Date: "+date(-50)),
+			afterSeconds: 15,
+			want:         cache.Miss,
 		},
 		{
-			name:     "an invalid Age",
-			response: ok("Cache-Control: max-age=60", "Age: 50x"),
-			after:    15,
-			want:     cache.Hit,
+			name:         "an invalid Age",
+			response:     okWith("Cache-Control: max-age=60", "Age: 50x"),
+			afterSeconds: 15,
+			want:         cache.Hit,
 		},
 		{
-			name:     "several ages: the first counts",
-			response: ok("Cache-Control: max-age=60", "Age: 50, 0"),
-			after:    15,
-			want:     cache.Miss,
+			name:         "several ages: the first counts",
+			response:     okWith("Cache-Control: max-age=60", "Age: 50, 0"),
+			afterSeconds: 15,
+			want:         cache.Miss,
 		},
 
 		{
 			name:     "upper case",
-			response: ok("Cache-Control: MAX-AGE=60"),
+			response: okWith("Cache-Control: MAX-AGE=60"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "a quoted number",
-			response: ok(`Cache-Control: max-age="60"`),
+			response: okWith(`Cache-Control: max-age="60"`),
 			want:     cache.Hit,
 		},
 		{
 			name:     "a number in single quotes",
-			response: ok("Cache-Control: max-age='60'"),
+			response: okWith("Cache-Control: max-age='60'"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "a negative number",
-			response: ok("Cache-Control: max-age=-60"),
+			response: okWith("Cache-Control: max-age=-60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "a fraction",
-			response: ok("Cache-Control: max-age=60.5"),
+			response: okWith("Cache-Control: max-age=60.5"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "a space before =",
-			response: ok("Cache-Control: max-age =60"),
+			response: okWith("Cache-Control: max-age =60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "a space after =",
-			response: ok("Cache-Control: max-age= 60"),
+			response: okWith("Cache-Control: max-age= 60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "two lines",
-			response: ok("Cache-Control: foo", "Cache-Control: max-age=60"),
+			response: okWith("Cache-Control: foo", "Cache-Control: max-age=60"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "a directive in the text of another one",
-			response: ok(`Cache-Control: ext="no-store, \", private", max-age=60`),
+			response: okWith(`Cache-Control: ext="no-store, \", private", max-age=60`),
 			want:     cache.Hit,
 		},
 		{
-			name:     "two lifetimes: the shorter one counts",
-			response: ok("Cache-Control: max-age=60, max-age=1"),
-			after:    5,
-			want:     cache.Miss,
+			name:         "two lifetimes: the shorter one counts",
+			response:     okWith("Cache-Control: max-age=60, max-age=1"),
+			afterSeconds: 5,
+			want:         cache.Miss,
 		},
 
 		{
-			name:     "Expires",
-			response: ok("Expires: " + date(60)),
-			after:    30,
-			want:     cache.Hit,
+			name:         "Expires",
+			response:     okWith("Expires: " + date(60)),
+			afterSeconds: 30,
+			want:         cache.Hit,
 		},
 		{
-			name:     "Expires has passed",
-			response: ok("Expires: " + date(60)),
-			after:    61,
-			want:     cache.Miss,
+			name:         "Expires has passed",
+			response:     okWith("Expires: " + date(60)),
+			afterSeconds: 61,
+			want:         cache.Miss,
 		},
 		{
-			name:     "Expires counts from Date",
-			response: ok("Date: "+date(-100), "Expires: "+date(10)),
-			after:    30,
-			want:     cache.Miss,
+			name:         "Expires counts from Date",
+			response:     okWith("Date: "+date(-100), "Expires: "+date(10)),
+			afterSeconds: 30,
+			want:         cache.Miss,
 		},
 		{
 			name:     "Expires: 0",
-			response: ok("Expires: 0"),
+			response: okWith("Expires: 0"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "two Expires",
-			response: ok("Expires: "+date(60), "Expires: "+date(90)),
+			response: okWith("Expires: "+date(60), "Expires: "+date(90)),
 			want:     cache.Miss,
 		},
 		{
 			name:     "the format of RFC 850",
-			response: ok("Expires: Saturday, 01-Jan-00 01:00:00 GMT"),
+			response: okWith("Expires: Saturday, 01-Jan-00 01:00:00 GMT"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "the format of C",
-			response: ok("Expires: Sat Jan  1 01:00:00 2000"),
+			response: okWith("Expires: Sat Jan  1 01:00:00 2000"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "another time zone",
-			response: ok("Expires: Sat, 01 Jan 2000 01:00:00 CET"),
+			response: okWith("Expires: Sat, 01 Jan 2000 01:00:00 CET"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "max-age wins over Expires",
-			response: ok("Cache-Control: max-age=60", "Expires: 0"),
+			response: okWith("Cache-Control: max-age=60", "Expires: 0"),
 			want:     cache.Hit,
 		},
 
 		{
 			name:     "no-store",
-			response: ok("Cache-Control: no-store, max-age=60"),
+			response: okWith("Cache-Control: no-store, max-age=60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "private",
-			response: ok("Cache-Control: private, max-age=60"),
+			response: okWith("Cache-Control: private, max-age=60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "no-cache",
-			response: ok("Cache-Control: no-cache, max-age=60"),
+			response: okWith("Cache-Control: no-cache, max-age=60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "must-understand, with a known status",
-			response: ok("Cache-Control: must-understand, no-store, max-age=60"),
+			response: okWith("Cache-Control: must-understand, no-store, max-age=60"),
 			want:     cache.Hit,
 		},
 		{
@@ -292,38 +223,38 @@ func TestWhichResponsesAreReused(t *testing.T) {
 		},
 		{
 			name:     "Set-Cookie",
-			response: ok("Cache-Control: max-age=60", "Set-Cookie: a=b"),
+			response: okWith("Cache-Control: max-age=60", "Set-Cookie: a=b"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "an event stream",
-			response: ok("Cache-Control: max-age=60", "Content-Type: text/event-stream"),
+			response: okWith("Cache-Control: max-age=60", "Content-Type: text/event-stream"),
 			want:     cache.Miss,
 		},
 
 		{
 			name:     "CDN-Cache-Control wins",
-			response: ok("CDN-Cache-Control: max-age=60", "Cache-Control: no-store"),
+			response: okWith("CDN-Cache-Control: max-age=60", "Cache-Control: no-store"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "CDN-Cache-Control forbids",
-			response: ok("CDN-Cache-Control: no-store", "Cache-Control: max-age=60"),
+			response: okWith("CDN-Cache-Control: no-store", "Cache-Control: max-age=60"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "an invalid CDN-Cache-Control is ignored",
-			response: ok("CDN-Cache-Control: max-age=", "Cache-Control: max-age=60"),
+			response: okWith("CDN-Cache-Control: max-age=", "Cache-Control: max-age=60"),
 			want:     cache.Hit,
 		},
 		{
 			name:     "CDN-Cache-Control with text as a number",
-			response: ok(`CDN-Cache-Control: max-age="60"`, "Cache-Control: no-store"),
+			response: okWith(`CDN-Cache-Control: max-age="60"`, "Cache-Control: no-store"),
 			want:     cache.Miss,
 		},
 		{
 			name:     "CDN-Cache-Control without a lifetime",
-			response: ok("CDN-Cache-Control: foo", "Expires: "+date(60)),
+			response: okWith("CDN-Cache-Control: foo", "Expires: "+date(60)),
 			want:     cache.Miss,
 		},
 
@@ -353,10 +284,10 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Miss,
 		},
 		{
-			name:     "a client accepts only unknown formats",
-			first:    "GET\nAccept: a/b",
-			response: "406 Not Acceptable\nCache-Control: max-age=60",
-			want:     cache.Miss,
+			name:         "a client accepts only unknown formats",
+			firstRequest: "GET /\nAccept: a/b",
+			response:     "406 Not Acceptable\nCache-Control: max-age=60",
+			want:         cache.Miss,
 		},
 		{
 			name:     "a client has sent too large headers",
@@ -370,400 +301,409 @@ func TestWhichResponsesAreReused(t *testing.T) {
 		},
 
 		{
-			name:     "another query",
-			first:    "GET /?a=1",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET /?a=2",
-			want:     cache.Miss,
+			name:          "another query",
+			firstRequest:  "GET /?a=1",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /?a=2",
+			want:          cache.Miss,
 		},
 		{
-			name:     "another path",
-			first:    "GET /a",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET /b",
-			want:     cache.Miss,
+			name:          "another path",
+			firstRequest:  "GET /a",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /b",
+			want:          cache.Miss,
 		},
 		{
-			name:     "HEAD after GET",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "HEAD",
-			want:     cache.Hit,
+			name:          "HEAD after GET",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "HEAD /",
+			want:          cache.Hit,
 		},
 		{
-			name:     "GET after HEAD",
-			first:    "HEAD",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "GET after HEAD",
+			firstRequest: "HEAD /",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "POST after GET",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "POST",
-			want:     cache.Bypass,
+			name:          "POST after GET",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "POST /",
+			want:          cache.Bypass,
 		},
 		{
-			name:     "a range after GET",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nRange: bytes=0-3",
-			want:     cache.Hit,
+			name:          "a range after GET",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nRange: bytes=0-3",
+			want:          cache.Hit,
 		},
 		{
-			name:     "the client wants no old response",
-			response: ok("Cache-Control: max-age=60"),
-			after:    30,
-			second:   "GET\nCache-Control: no-cache, max-age=0",
-			want:     cache.Hit,
+			name:          "the client wants no old response",
+			response:      okWith("Cache-Control: max-age=60"),
+			afterSeconds:  30,
+			secondRequest: "GET /\nCache-Control: no-cache, max-age=0",
+			want:          cache.Hit,
 		},
 		{
-			name:     "the client forbids to store its response",
-			first:    "GET\nCache-Control: no-store",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "the client forbids to store its response",
+			firstRequest: "GET /\nCache-Control: no-store",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a header that replaces the path",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nX-Original-URL: /admin",
-			want:     cache.Miss,
+			name:          "a header that replaces the path",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nX-Original-URL: /admin",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a header that has replaced the path",
-			first:    "GET\nX-Rewrite-URL: /admin",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a header that has replaced the path",
+			firstRequest: "GET /\nX-Rewrite-URL: /admin",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a header that has replaced the path, with another spelling",
-			first:    "GET\nX_HTTP_METHOD_OVERRIDE: DELETE",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a header that has replaced the path, with another spelling",
+			firstRequest: "GET /\nX_HTTP_METHOD_OVERRIDE: DELETE",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a header that has replaced the host, behind an empty one",
-			first:    "GET\nX-Host:\nX-Host: evil.example",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a header that has replaced the host, behind an empty one",
+			firstRequest: "GET /\nX-Host:\nX-Host: evil.example",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "Vary, and another spelling of the header",
-			first:    "GET\nAccept_Language: de",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
-			want:     cache.Miss,
+			name:         "Vary, and another spelling of the header",
+			firstRequest: "GET /\nAccept_Language: de",
+			response:     okWith("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a client that closes its connection",
-			first:    "GET\nConnection: close",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nConnection: keep-alive, Upgrade\nUpgrade: h2c",
-			want:     cache.Hit,
+			name:          "a client that closes its connection",
+			firstRequest:  "GET /\nConnection: close",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nConnection: keep-alive, Upgrade\nUpgrade: h2c",
+			want:          cache.Hit,
 		},
 		{
-			name:     "a WebSocket",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nConnection: Upgrade\nUpgrade: WebSocket",
-			want:     cache.Bypass,
+			name:          "a WebSocket",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nConnection: Upgrade\nUpgrade: WebSocket",
+			want:          cache.Bypass,
 		},
 
 		{
-			name:     "Vary, and the same value",
-			first:    "GET\nA: 1",
-			response: ok("Cache-Control: max-age=60", "Vary: A"),
-			second:   "GET\nA: 1",
-			want:     cache.Hit,
+			name:          "Vary, and the same value",
+			firstRequest:  "GET /\nA: 1",
+			response:      okWith("Cache-Control: max-age=60", "Vary: A"),
+			secondRequest: "GET /\nA: 1",
+			want:          cache.Hit,
 		},
 		{
-			name:     "Vary, and another value",
-			first:    "GET\nA: 1",
-			response: ok("Cache-Control: max-age=60", "Vary: A"),
-			second:   "GET\nA: 2",
-			want:     cache.Miss,
+			name:          "Vary, and another value",
+			firstRequest:  "GET /\nA: 1",
+			response:      okWith("Cache-Control: max-age=60", "Vary: A"),
+			secondRequest: "GET /\nA: 2",
+			want:          cache.Miss,
 		},
 		{
-			name:     "Vary, and no value",
-			first:    "GET\nA: 1",
-			response: ok("Cache-Control: max-age=60", "Vary: A"),
-			want:     cache.Miss,
+			name:         "Vary, and no value",
+			firstRequest: "GET /\nA: 1",
+			response:     okWith("Cache-Control: max-age=60", "Vary: A"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "Vary, and no value before",
-			response: ok("Cache-Control: max-age=60", "Vary: A"),
-			second:   "GET\nA: 1",
-			want:     cache.Miss,
+			name:          "Vary, and no value before",
+			response:      okWith("Cache-Control: max-age=60", "Vary: A"),
+			secondRequest: "GET /\nA: 1",
+			want:          cache.Miss,
 		},
 		{
-			name:     "Vary, and other spaces and lines",
-			first:    "GET\nA: 1,  2\nA: 3",
-			response: ok("Cache-Control: max-age=60", "Vary: A"),
-			second:   "GET\nA: 1,2 ,3",
-			want:     cache.Hit,
+			name:          "Vary, and other spaces and lines",
+			firstRequest:  "GET /\nA: 1,  2\nA: 3",
+			response:      okWith("Cache-Control: max-age=60", "Vary: A"),
+			secondRequest: "GET /\nA: 1,2 ,3",
+			want:          cache.Hit,
 		},
 		{
-			name:     "Vary in two lines",
-			first:    "GET\nA: 1\nB: 1",
-			response: ok("Cache-Control: max-age=60", "Vary: A", "Vary: b"),
-			second:   "GET\nA: 1\nB: 2",
-			want:     cache.Miss,
+			name:          "Vary in two lines",
+			firstRequest:  "GET /\nA: 1\nB: 1",
+			response:      okWith("Cache-Control: max-age=60", "Vary: A", "Vary: b"),
+			secondRequest: "GET /\nA: 1\nB: 2",
+			want:          cache.Miss,
 		},
 		{
 			name:     "Vary: *",
-			response: ok("Cache-Control: max-age=60", "Vary: A, *"),
+			response: okWith("Cache-Control: max-age=60", "Vary: A, *"),
 			want:     cache.Miss,
 		},
 		{
-			name:     "the same encodings",
-			first:    "GET\nAccept-Encoding: gzip, deflate, br",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
-			second:   "GET\nAccept-Encoding: br;q=1.0, gzip; q=0.8, deflate",
-			want:     cache.Hit,
+			name:          "the same encodings",
+			firstRequest:  "GET /\nAccept-Encoding: gzip, deflate, br",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			secondRequest: "GET /\nAccept-Encoding: br;q=1.0, gzip; q=0.8, deflate",
+			want:          cache.Hit,
 		},
 		{
-			name:     "an encoding in a parameter, which nginx accepts",
-			first:    "GET\nAccept-Encoding: identity; gzip",
-			response: ok("Cache-Control: max-age=60", "Content-Encoding: gzip"),
-			second:   "GET\nAccept-Encoding: identity",
-			want:     cache.Miss,
+			name:          "an encoding in a parameter, which nginx accepts",
+			firstRequest:  "GET /\nAccept-Encoding: identity; gzip",
+			response:      okWith("Cache-Control: max-age=60", "Content-Encoding: gzip"),
+			secondRequest: "GET /\nAccept-Encoding: identity",
+			want:          cache.Miss,
 		},
 		{
-			name:     "nginx does not compress for proxies",
-			first:    "GET\nAccept-Encoding: gzip\nVia: 1.1 a",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nAccept-Encoding: gzip",
-			want:     cache.Miss,
+			name:          "nginx does not compress for proxies",
+			firstRequest:  "GET /\nAccept-Encoding: gzip\nVia: 1.1 a",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nAccept-Encoding: gzip",
+			want:          cache.Miss,
 		},
 		{
-			name:     "another proxy",
-			first:    "GET\nVia: 1.1 a",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nVia: 1.1 b",
-			want:     cache.Hit,
+			name:          "another proxy",
+			firstRequest:  "GET /\nVia: 1.1 a",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nVia: 1.1 b",
+			want:          cache.Hit,
 		},
 		{
-			name:     "a tab after an encoding",
-			first:    "GET\nAccept-Encoding: gzip\t, br",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
-			second:   "GET\nAccept-Encoding: gzip, br",
-			want:     cache.Miss,
+			name:          "a tab after an encoding",
+			firstRequest:  "GET /\nAccept-Encoding: gzip\t, br",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			secondRequest: "GET /\nAccept-Encoding: gzip, br",
+			want:          cache.Miss,
 		},
 		{
-			name:     "an invalid weight",
-			first:    "GET\nAccept-Encoding: gzip;q=x",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
-			second:   "GET\nAccept-Encoding: gzip",
-			want:     cache.Miss,
+			name:          "an invalid weight",
+			firstRequest:  "GET /\nAccept-Encoding: gzip;q=x",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			secondRequest: "GET /\nAccept-Encoding: gzip",
+			want:          cache.Miss,
 		},
 		{
-			name:     "an encoding in upper case, which many upstreams do not know",
-			first:    "GET\nAccept-Encoding: GZIP",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
-			second:   "GET\nAccept-Encoding: gzip",
-			want:     cache.Miss,
+			name:          "an encoding in upper case, which many upstreams do not know",
+			firstRequest:  "GET /\nAccept-Encoding: GZIP",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			secondRequest: "GET /\nAccept-Encoding: gzip",
+			want:          cache.Miss,
 		},
 		{
-			name:     "an upstream that repeats the origin *",
-			first:    "GET\nOrigin: *",
-			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
-			second:   "GET\nOrigin: https://shop.example",
-			want:     cache.Miss,
+			name:          "an upstream that repeats the origin *",
+			firstRequest:  "GET /\nOrigin: *",
+			response:      okWith("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
+			secondRequest: "GET /\nOrigin: https://shop.example",
+			want:          cache.Miss,
 		},
 		{
-			name:     "an encoding is forbidden",
-			first:    "GET\nAccept-Encoding: gzip, br",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
-			second:   "GET\nAccept-Encoding: gzip, br;q=0",
-			want:     cache.Miss,
+			name:          "an encoding is forbidden",
+			firstRequest:  "GET /\nAccept-Encoding: gzip, br",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
+			secondRequest: "GET /\nAccept-Encoding: gzip, br;q=0",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a compressed body without Vary, as nginx sends it",
-			first:    "GET\nAccept-Encoding: gzip",
-			response: ok("Cache-Control: max-age=60", "Content-Encoding: gzip"),
-			want:     cache.Miss,
+			name:         "a compressed body without Vary, as nginx sends it",
+			firstRequest: "GET /\nAccept-Encoding: gzip",
+			response:     okWith("Cache-Control: max-age=60", "Content-Encoding: gzip"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "an uncompressed body without Vary, for a client that accepts no compression",
-			first:    "GET\nAccept-Encoding: identity",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nAccept-Encoding: gzip",
-			want:     cache.Miss,
+			name:          "an uncompressed body without Vary, for a client that accepts no compression",
+			firstRequest:  "GET /\nAccept-Encoding: identity",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nAccept-Encoding: gzip",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a body that the upstream does not compress",
-			first:    "GET\nAccept-Encoding: br, gzip",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Hit,
+			name:         "a body that the upstream does not compress",
+			firstRequest: "GET /\nAccept-Encoding: br, gzip",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Hit,
 		},
 		{
-			name:     "languages in upper case",
-			first:    "GET\nAccept-Language: en-US",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
-			second:   "GET\nAccept-Language: EN-us",
-			want:     cache.Hit,
+			name:          "languages in upper case",
+			firstRequest:  "GET /\nAccept-Language: en-US",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			secondRequest: "GET /\nAccept-Language: EN-us",
+			want:          cache.Hit,
 		},
 		{
-			name:     "the same the other way round",
-			first:    "GET\nAccept-Language: EN-us, ZH-hANS;q=0.5",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Language"),
-			second:   "GET\nAccept-Language: en-US, zh-Hans;q=0.5",
-			want:     cache.Hit,
+			name:          "languages in upper case before",
+			firstRequest:  "GET /\nAccept-Language: EN-us, ZH-hANS;q=0.5",
+			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Language"),
+			secondRequest: "GET /\nAccept-Language: en-US, zh-Hans;q=0.5",
+			want:          cache.Hit,
 		},
 		{
-			name:     "an upstream that ignores the weight of an encoding",
-			first:    "GET\nAccept-Encoding: gzip;q=0",
-			response: ok("Cache-Control: max-age=60", "Vary: Accept-Encoding", "Content-Encoding: gzip"),
-			want:     cache.Miss,
+			name:         "an upstream that ignores the weight of an encoding",
+			firstRequest: "GET /\nAccept-Encoding: gzip;q=0",
+			response:     okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding", "Content-Encoding: gzip"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "no origin, and then one that needs permission",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nOrigin: http://a",
-			want:     cache.Miss,
+			name:          "no origin, and then one that needs permission",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nOrigin: http://a",
+			want:          cache.Miss,
 		},
 		{
-			name:     "every origin is allowed",
-			first:    "GET\nOrigin: http://a",
-			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
-			second:   "GET\nOrigin: http://b",
-			want:     cache.Hit,
+			name:          "every origin is allowed",
+			firstRequest:  "GET /\nOrigin: http://a",
+			response:      okWith("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
+			secondRequest: "GET /\nOrigin: http://b",
+			want:          cache.Hit,
 		},
 		{
-			name:     "an origin without Vary",
-			first:    "GET\nOrigin: http://a",
-			response: ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: http://a"),
-			second:   "GET\nOrigin: http://b",
-			want:     cache.Miss,
+			name:          "an origin without Vary",
+			firstRequest:  "GET /\nOrigin: http://a",
+			response:      okWith("Cache-Control: max-age=60", "Access-Control-Allow-Origin: http://a"),
+			secondRequest: "GET /\nOrigin: http://b",
+			want:          cache.Miss,
 		},
 
 		{
-			name:     "a user before",
-			first:    "GET\nAuthorization: a",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a user before",
+			firstRequest: "GET /\nAuthorization: a",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a user afterwards",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nAuthorization: a",
-			want:     cache.Miss,
+			name:          "a user afterwards",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nAuthorization: a",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a cookie afterwards",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nCookie: a=b",
-			want:     cache.Miss,
+			name:          "a cookie afterwards",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nCookie: a=b",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a cookie before, behind an empty one",
-			first:    "GET\nCookie:\nCookie: a=b",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a cookie before, behind an empty one",
+			firstRequest: "GET /\nCookie:\nCookie: a=b",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "an API key before, with another spelling",
-			first:    "GET\nX_API_KEY: a",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "an API key before, with another spelling",
+			firstRequest: "GET /\nX_API_KEY: a",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "an unusual name for credentials before",
-			first:    "GET\nPrivate-Token: a",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "an unusual name for credentials before",
+			firstRequest: "GET /\nPrivate-Token: a",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a browser",
-			first:    "GET\nSec-Fetch-User: ?1\nUser-Agent: a",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Hit,
+			name:         "a browser",
+			firstRequest: "GET /\nSec-Fetch-User: ?1\nUser-Agent: a",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Hit,
 		},
 		{
-			name:     "a user, and a public response",
-			first:    "GET\nAuthorization: a",
-			response: ok("Cache-Control: public, max-age=60"),
-			second:   "GET\nAuthorization: b",
-			want:     cache.Hit,
+			name:          "a user, and a public response",
+			firstRequest:  "GET /\nAuthorization: a",
+			response:      okWith("Cache-Control: public, max-age=60"),
+			secondRequest: "GET /\nAuthorization: b",
+			want:          cache.Hit,
 		},
 		{
-			name:     "a cookie that fasthttp cannot parse",
-			first:    "GET\nCookie: a={\"b\":1}",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a cookie that fasthttp cannot parse",
+			firstRequest: "GET /\nCookie: a={\"b\":1}",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a certificate",
-			first:    "GET\nSsl-Client-Subject-Dn: CN=a",
-			response: ok("Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a certificate",
+			firstRequest: "GET /\nSsl-Client-Subject-Dn: CN=a",
+			response:     okWith("Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
 			name:     "private fields for the gateway",
-			response: ok(`CDN-Cache-Control: max-age=60, private="X-Account"`),
+			response: okWith(`CDN-Cache-Control: max-age=60, private="X-Account"`),
 			want:     cache.Miss,
 		},
 		{
-			name:     "a space of Unicode",
-			first:    "GET\nOrigin: a\u00a0",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET\nOrigin: a",
-			want:     cache.Miss,
+			name:          "a space of Unicode",
+			firstRequest:  "GET /\nOrigin: a\u00a0",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /\nOrigin: a",
+			want:          cache.Miss,
 		},
 		{
-			name:     "cookies in two lines",
-			first:    "GET\nCookie: a=b\nCookie: c",
-			response: ok("Cache-Control: s-maxage=60", "Vary: Cookie"),
-			second:   "GET\nCookie: a=b,c",
-			want:     cache.Miss,
+			name:          "cookies in two lines",
+			firstRequest:  "GET /\nCookie: a=b\nCookie: c",
+			response:      okWith("Cache-Control: s-maxage=60", "Vary: Cookie"),
+			secondRequest: "GET /\nCookie: a=b,c",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a user, and proxy-revalidate",
-			first:    "GET\nAuthorization: a",
-			response: ok("Cache-Control: max-age=60, proxy-revalidate"),
-			want:     cache.Miss,
+			name:         "a user, and proxy-revalidate",
+			firstRequest: "GET /\nAuthorization: a",
+			response:     okWith("Cache-Control: max-age=60, proxy-revalidate"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "a user, and a lifetime for the gateway",
-			first:    "GET\nAuthorization: a",
-			response: ok("CDN-Cache-Control: max-age=60"),
-			want:     cache.Miss,
+			name:         "a user, and a lifetime for the gateway",
+			firstRequest: "GET /\nAuthorization: a",
+			response:     okWith("CDN-Cache-Control: max-age=60"),
+			want:         cache.Miss,
 		},
 		{
-			name:     "the same with public",
-			first:    "GET\nAuthorization: a",
-			response: ok("CDN-Cache-Control: max-age=60", "Cache-Control: public"),
-			want:     cache.Hit,
+			name:         "a user, a lifetime for the gateway, and public",
+			firstRequest: "GET /\nAuthorization: a",
+			response:     okWith("CDN-Cache-Control: max-age=60", "Cache-Control: public"),
+			want:         cache.Hit,
 		},
 		{
-			name:     "a user's page that looks like a file",
-			first:    "GET /account/x.css\nCookie: a=b",
-			response: ok("Cache-Control: max-age=60"),
-			second:   "GET /account/x.css",
-			want:     cache.Miss,
+			name:          "a user's response whose path looks like a file",
+			firstRequest:  "GET /account/x.css\nCookie: a=b",
+			response:      okWith("Cache-Control: max-age=60"),
+			secondRequest: "GET /account/x.css",
+			want:          cache.Miss,
 		},
 		{
-			name:     "a user, and s-maxage",
-			first:    "GET\nCookie: a=b",
-			response: ok("Cache-Control: s-maxage=60"),
-			want:     cache.Hit,
+			name:         "a user, and s-maxage",
+			firstRequest: "GET /\nCookie: a=b",
+			response:     okWith("Cache-Control: s-maxage=60"),
+			want:         cache.Hit,
 		},
 		{
-			name:     "a user, and must-revalidate",
-			first:    "GET\nX-API-Key: a",
-			response: ok("Cache-Control: max-age=60, must-revalidate"),
-			want:     cache.Miss,
+			name:         "a user, and must-revalidate",
+			firstRequest: "GET /\nX-API-Key: a",
+			response:     okWith("Cache-Control: max-age=60, must-revalidate"),
+			want:         cache.Miss,
 		},
-	} {
+	}
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				upstream := &script{responses: []string{test.response}}
-				g := newGateway(1<<20, upstream.forward)
-				defer g.cache.Close()
-				if _, _, err := send(t, g, cmp.Or(test.first, "GET")); err != nil {
-					t.Fatal(err)
+				proxy := newGateway(1*MiB, upstream.forward)
+				defer proxy.cache.Close()
+				if first := send(t, proxy, cmp.Or(test.firstRequest, "GET /")); first.err != nil {
+					t.Fatal(first.err)
 				}
-				time.Sleep(time.Duration(test.after) * time.Second)
-				if got, _, err := send(t, g, cmp.Or(test.second, "GET")); got != test.want || err != nil {
-					t.Errorf("the second response is a %s (error %v), want a %s", got, err, test.want)
+
+				time.Sleep(time.Duration(test.afterSeconds) * time.Second)
+				second := send(t, proxy, cmp.Or(test.secondRequest, "GET /"))
+
+				if second.outcome != test.want || second.err != nil {
+					t.Errorf("the second response is a %s (error %v), want a %s", second.outcome, second.err, test.want)
 				}
-				if sent, isHit := len(upstream.requests), test.want == cache.Hit; (sent == 1) != isHit {
-					t.Errorf("the upstream got %d requests", sent)
+				wantRequests := 2
+				if test.want == cache.Hit {
+					wantRequests = 1
+				}
+				if got := len(upstream.requests); got != wantRequests {
+					t.Errorf("the upstream got %d requests, want %d", got, wantRequests)
 				}
 			})
 		})
@@ -771,29 +711,35 @@ func TestWhichResponsesAreReused(t *testing.T) {
 }
 
 // A resource can change twice in a second. Then both versions have the same Last-Modified, and with nginx even the same
-// ETag.
+// ETag, so a 304 would prove nothing.
 func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		modified int // seconds before Date
-		want     bool
+	tests := []struct {
+		name            string
+		lastModified    string
+		wantConditional bool
 	}{
-		{modified: 0, want: false},
-		{modified: 1, want: true},
-	} {
-		t.Run(fmt.Sprint(test.modified, "s before Date"), func(t *testing.T) {
+		{name: "modified in the second of its Date", lastModified: date(0), wantConditional: false},
+		{name: "modified a second earlier", lastModified: date(-1), wantConditional: true},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				// The response has no lifetime, so each request reaches the upstream.
 				upstream := &script{responses: []string{
-					"200 OK\nETag: \"a\"\nLast-Modified: " + date(-test.modified) + "\nDate: " + date(0),
+					okWith(`ETag: "a"`, "Last-Modified: "+test.lastModified, "Date: "+date(0)),
 				}}
-				g := newGateway(1<<20, upstream.forward)
-				defer g.cache.Close()
-				_, _, _ = send(t, g, "GET")
-				_, _, _ = send(t, g, "GET")
-				h := &upstream.requests[1].Header
-				if got := len(h.Peek("If-None-Match"))+len(h.Peek("If-Modified-Since")) > 0; got != test.want {
-					t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t",
-						test.modified, got)
+				proxy := newGateway(1*MiB, upstream.forward)
+				defer proxy.cache.Close()
+
+				send(t, proxy, "GET /")
+				send(t, proxy, "GET /")
+
+				second := &upstream.requests[1].Header
+				got := len(second.Peek("If-None-Match")) > 0 || len(second.Peek("If-Modified-Since")) > 0
+				if got != test.wantConditional {
+					t.Errorf("the second request is conditional: %t, want %t\n%s", got, test.wantConditional, second)
 				}
 			})
 		})
@@ -804,66 +750,74 @@ func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 // header.
 func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		status string
-		want   int // what the next client gets
+	tests := []struct {
+		status         string
+		wantNextStatus int
 	}{
-		{status: "500 Internal Server Error", want: 200},
-		{status: "400 Bad Request", want: 200},
-		{status: "404 Not Found", want: 404},
-	} {
+		{status: "500 Internal Server Error", wantNextStatus: 200},
+		{status: "400 Bad Request", wantNextStatus: 200},
+		{status: "404 Not Found", wantNextStatus: 404}, // no error: the resource is gone
+	}
+
+	for _, test := range tests {
 		t.Run(test.status, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				upstream := &script{responses: []string{
 					"200 OK\nCache-Control: max-age=1",
 					test.status + "\nCache-Control: max-age=60",
+					"200 OK",
 				}}
-				g := newGateway(1<<20, upstream.forward)
-				g.policy.StaleIfError = time.Hour
-				defer g.cache.Close()
-				_, _, _ = send(t, g, "GET")
+				proxy := newStaleIfErrorGateway(upstream.forward)
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /")
+
+				// Once the 200 is stale, the upstream sends the cacheable error to one client.
 				time.Sleep(10 * time.Second)
-				_, _, _ = send(t, g, "GET")
-				if _, resp, err := send(t, g, "GET"); err != nil || resp.StatusCode() != test.want {
-					t.Errorf("after %s: got %d (error %v), want %d", test.status, resp.StatusCode(), err, test.want)
+				send(t, proxy, "GET /")
+
+				if next := send(t, proxy, "GET /"); next.err != nil || next.status() != test.wantNextStatus {
+					t.Errorf("the next client got %d (error %v), want %d", next.status(), next.err, test.wantNextStatus)
 				}
 			})
 		})
 	}
 }
 
-// A client that provokes an error must not cause stale responses for others. They get one only if errors are slow.
+// A client that provokes an error must not cause stale responses for others. Only an error that takes a second or more
+// marks the upstream as failing.
 func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		took time.Duration
-		want cache.Outcome
+	tests := []struct {
+		errorTakes time.Duration
+		wantNext   cache.Outcome
 	}{
-		{took: time.Millisecond, want: cache.Miss},
-		{took: 10 * time.Second, want: cache.Stale},
-	} {
-		t.Run(test.took.String(), func(t *testing.T) {
+		{errorTakes: time.Millisecond, wantNext: cache.Miss},
+		{errorTakes: 10 * time.Second, wantNext: cache.Stale},
+	}
+
+	for _, test := range tests {
+		t.Run(test.errorTakes.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+				proxy := newStaleIfErrorGateway(func(r *fasthttp.Request, resp *fasthttp.Response) error {
 					if len(r.Header.Peek("X-Bad")) > 0 {
-						time.Sleep(test.took)
+						time.Sleep(test.errorTakes)
 						resp.SetStatusCode(500)
 						return nil
 					}
 					resp.Header.Set("Cache-Control", "stale-if-error=3600")
 					return nil
 				})
-				g.policy.StaleIfError = time.Hour
-				defer g.cache.Close()
-				_, _, _ = send(t, g, "GET")
-				for _, after := range []time.Duration{0, 2 * time.Minute} { // at first, requests are not collapsed
-					time.Sleep(after)
-					_, _, _ = send(t, g, "GET\nX-Bad: 1")
-					if outcome, _, _ := send(t, g, "GET"); outcome != test.want {
-						t.Errorf("%s later, after an error that took %s: got a %s, want a %s",
-							after, test.took, outcome, test.want)
+				defer proxy.cache.Close()
+				send(t, proxy, "GET /")
+
+				// A response without a lifetime turns request collapsing off for a while. Try during and after that.
+				for _, pause := range []time.Duration{0, 2 * time.Minute} {
+					time.Sleep(pause)
+					send(t, proxy, "GET /", "X-Bad: 1")
+
+					if next := sendAndSettle(t, proxy, "GET /"); next.outcome != test.wantNext {
+						t.Errorf("after %s: the next client got a %s, want a %s", pause, next.outcome, test.wantNext)
 					}
-					synctest.Wait()
 				}
 			})
 		})
@@ -871,18 +825,18 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 }
 
 // Clients can invent any number of values for a header that Vary lists.
-func TestVariantsAreLimited(t *testing.T) {
+func TestAtMost16VariantsAreStored(t *testing.T) {
 	t.Parallel()
-	upstream := &script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 20)}
-	g := newGateway(1<<20, upstream.forward)
-	defer g.cache.Close()
+	proxy := newGateway(1*MiB, respondOK("Cache-Control: max-age=60", "Vary: A"))
+	defer proxy.cache.Close()
+
 	for i := range 20 {
-		_, _, _ = send(t, g, fmt.Sprintf("GET\nA: %d", i))
+		send(t, proxy, "GET /", fmt.Sprint("A: ", i))
 	}
+
 	stored := 0
 	for i := range 20 {
-		outcome, _, _ := send(t, g, fmt.Sprintf("GET\nCache-Control: only-if-cached\nA: %d", i))
-		if outcome == cache.Hit {
+		if send(t, proxy, "GET /", "Cache-Control: only-if-cached", fmt.Sprint("A: ", i)).outcome == cache.Hit {
 			stored++
 		}
 	}
@@ -895,64 +849,75 @@ func TestVariantsAreLimited(t *testing.T) {
 func TestConditionsOfUsersAreForwarded(t *testing.T) {
 	t.Parallel()
 	upstream := &script{responses: []string{"304 Not Modified"}}
-	g := newGateway(1<<20, upstream.forward)
-	defer g.cache.Close()
-	_, resp, err := send(t, g, "GET\nCookie: a=b\nIf-None-Match: \"a\"")
-	if err != nil || resp.StatusCode() != 304 || string(upstream.requests[0].Header.Peek("If-None-Match")) != `"a"` {
-		t.Errorf("got status %d (error %v)", resp.StatusCode(), err)
+	proxy := newGateway(1*MiB, upstream.forward)
+	defer proxy.cache.Close()
+
+	user := send(t, proxy, "GET /", "Cookie: a=b", `If-None-Match: "a"`)
+
+	if user.err != nil || user.status() != 304 {
+		t.Errorf("got status %d (error %v), want 304", user.status(), user.err)
+	}
+	if got := string(upstream.requests[0].Header.Peek("If-None-Match")); got != `"a"` {
+		t.Errorf(`the upstream got If-None-Match: %s, want "a"`, got)
 	}
 }
 
-// The gateway tells the upstream who the client is. The request does not have this value, so it cannot select a
-// variant.
-func TestVaryOnHeadersOfTheGateway(t *testing.T) {
+// The gateway adds headers that tell the upstream who the client is. The cache does not see their values, so it cannot
+// select a variant by them.
+func TestResponseThatVariesOnAHeaderOfTheGatewayIsNotShared(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
+	tests := []struct {
 		vary string
 		want cache.Outcome
 	}{
 		{"X-Real-Ip", cache.Miss},
 		{"X-Request-Id", cache.Miss},
-		{"X-Forwarded-Proto", cache.Hit}, // it is part of the URL
-	} {
+		{"X-Forwarded-Proto", cache.Hit}, // the exception: the scheme is part of the URL
+	}
+
+	for _, test := range tests {
 		t.Run(test.vary, func(t *testing.T) {
-			g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", "public, max-age=60")
-				resp.Header.Set("Vary", test.vary)
-				return nil
-			})
-			_, _, _ = send(t, g, "GET\nAuthorization: a")
-			if outcome, _, _ := send(t, g, "GET\nAuthorization: b"); outcome != test.want {
-				t.Errorf("Vary: %s: another user got a %s, want a %s", test.vary, outcome, test.want)
+			proxy := newGateway(1*MiB, respondOK("Cache-Control: public, max-age=60", "Vary: "+test.vary))
+			defer proxy.cache.Close()
+
+			send(t, proxy, "GET /", "Authorization: ann")
+			other := send(t, proxy, "GET /", "Authorization: bob")
+
+			if other.outcome != test.want {
+				t.Errorf("another user got a %s, want a %s", other.outcome, test.want)
 			}
-			g.cache.Close()
 		})
 	}
 }
 
-// The least recently used variant is evicted, not the oldest.
+// A URL has room for 16 variants. The least recently used one is evicted, not the oldest.
 func TestPopularVariantStays(t *testing.T) {
 	t.Parallel()
-	upstream := &script{responses: slices.Repeat([]string{"200 OK\nCache-Control: max-age=60\nVary: A"}, 50)}
-	g := newGateway(1<<20, upstream.forward)
-	defer g.cache.Close()
+	proxy := newGateway(1*MiB, respondOK("Cache-Control: max-age=60", "Vary: A"))
+	defer proxy.cache.Close()
+	send(t, proxy, "GET /", "A: popular")
+
 	for i := range 40 {
-		if outcome, _, _ := send(t, g, "GET\nA: popular"); i > 0 && outcome != cache.Hit {
-			t.Fatalf("after %d other variants, the popular one is a %s, want a hit", i, outcome)
+		send(t, proxy, "GET /", fmt.Sprint("A: ", i))
+
+		if popular := send(t, proxy, "GET /", "A: popular"); popular.outcome != cache.Hit {
+			t.Fatalf("after %d other variants, the popular one is a %s, want a hit", i+1, popular.outcome)
 		}
-		_, _, _ = send(t, g, fmt.Sprintf("GET\nA: %d", i))
 	}
 }
 
-func TestVaryOfTheRoute(t *testing.T) {
+func TestVaryOfThePolicySelectsVariantsThatTheUpstreamDoesNotName(t *testing.T) {
 	t.Parallel()
-	upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=60", "200 OK\nCache-Control: max-age=60"}}
-	g := newGateway(1<<20, upstream.forward)
-	g.policy.Vary = []string{"x-tenant"}
-	defer g.cache.Close()
-	for i, want := range []cache.Outcome{cache.Miss, cache.Miss, cache.Hit, cache.Hit} {
-		if outcome, _, _ := send(t, g, fmt.Sprint("GET\nX-Tenant: ", i%2)); outcome != want {
-			t.Errorf("request %d is a %s, want a %s", i, outcome, want)
+	proxy := newGateway(1*MiB, respondOK("Cache-Control: max-age=60"))
+	proxy.policy.Vary = []string{"x-tenant"}
+	defer proxy.cache.Close()
+
+	// Each tenant has a miss of its own, and then a hit.
+	for _, want := range []cache.Outcome{cache.Miss, cache.Hit} {
+		for _, tenant := range []string{"a", "b"} {
+			if got := send(t, proxy, "GET /", "X-Tenant: "+tenant).outcome; got != want {
+				t.Errorf("tenant %s got a %s, want a %s", tenant, got, want)
+			}
 		}
 	}
 }

@@ -1,49 +1,55 @@
 package cache_test
 
 import (
-	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The response to the attacker has no Vary, and a longer lifetime than the stored response.
+// The response to the attacker has no Vary, so it matches every request. It also outlives the visitor's response.
 func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"400 Bad Request", "404 Not Found", "301 Moved Permanently"} {
 		t.Run(status, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("s-maxage=60|Vary: Accept-Language")
-				defer g.cache.Close()
-				sendAndWait(t, g, "GET\nAccept-Language: de")
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: s-maxage=60", "Vary: Accept-Language"))
+				defer proxy.cache.Close()
+				sendAndSettle(t, proxy, "GET /", "Accept-Language: de")
 				time.Sleep(time.Second)
-				sendAndWait(t, g, "GET\nAccept-Language: xx\nRespond: "+status+"|Cache-Control: max-age=600")
+
+				sendAndSettle(t, proxy, "GET /", "Accept-Language: xx",
+					upstreamSends(status, "Cache-Control: max-age=600"))
 				time.Sleep(3 * time.Minute)
-				if _, resp := sendAndWait(t, g, "GET\nAccept-Language: de"); resp.StatusCode() != 200 {
-					t.Errorf("the visitor got status %d from an upstream that sends 200", resp.StatusCode())
+
+				if got := sendAndSettle(t, proxy, "GET /", "Accept-Language: de").status(); got != 200 {
+					t.Errorf("the visitor got status %d from an upstream that sends 200", got)
 				}
 			})
 		})
 	}
 }
 
-// The new response has a longer Vary, so the old response stays for other clients.
+// The new response has a longer Vary, so the old one stays stored for other clients. When the new one expires, its
+// visitor must not fall back to the old one, although stale-while-revalidate would still allow that.
 func TestReplacedResponseDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"410 Gone", "200 OK"} {
 		t.Run(status, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("max-age=60, stale-while-revalidate=86400|X-Old: yes")
-				defer g.cache.Close()
-				visit := "GET\nRespond: " + status + "|Cache-Control: s-maxage=60|Vary: Accept-Language"
-				sendAndWait(t, g, "GET")
+				old := respondOK("Cache-Control: max-age=60, stale-while-revalidate=86400", "X-Old: yes")
+				proxy := newStaleIfErrorGateway(old)
+				defer proxy.cache.Close()
+				sendAndSettle(t, proxy, "GET /")
 				time.Sleep(2 * time.Minute)
-				sendAndWait(t, g, visit) // triggers a background revalidation
+
+				// A revalidation in the background stores the new response, which then expires.
+				newResponse := upstreamSends(status, "Cache-Control: s-maxage=60", "Vary: Accept-Language")
+				sendAndSettle(t, proxy, "GET /", newResponse)
 				time.Sleep(3 * time.Minute)
-				if _, resp := sendAndWait(t, g, visit); len(resp.Header.Peek("X-Old")) > 0 {
+
+				if visitor := sendAndSettle(t, proxy, "GET /", newResponse); visitor.header("X-Old") != "" {
 					t.Errorf("after a %s, the visitor got the old response", status)
 				}
 			})
@@ -51,89 +57,97 @@ func TestReplacedResponseDoesNotReturn(t *testing.T) {
 	}
 }
 
-// The response to the attacker lacks "Vary: Authorization". It matches the users' requests only if the attacker sends
-// no Origin.
+// Each user has a variant of their own, so users gain nothing by waiting for each other. An attacker gets a response
+// without "Vary: Authorization", which must not make the cache think otherwise.
 func TestNobodyMakesUsersCollapse(t *testing.T) {
 	t.Parallel()
-	for _, origin := range []string{"\nOrigin: https://evil.example", ""} {
-		t.Run(testutil.CaseName(origin), func(t *testing.T) {
+	f := func(name, attack string) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("public, max-age=600|Vary: Authorization")
-				defer g.cache.Close()
-				delayUpstream(g)
-				sendAndWait(t, g, "GET\nAuthorization: first")
-				sendAndWait(t, g, "GET\nAuthorization: wrong"+origin+
-					"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=600", "Vary: Authorization"))
+				defer proxy.cache.Close()
+				delayUpstream(proxy, time.Second)
+				sendAndSettle(t, proxy, "GET /", "Authorization: first")
+				sendAndSettle(t, proxy, attack, upstreamSends("404 Not Found", "Cache-Control: public, max-age=5"))
 				time.Sleep(time.Minute)
+
 				var users []*client
-				for i := range byte(3) {
-					users = append(users, connectMany(g, 1, "Authorization", fmt.Sprint("user", i))...)
+				for _, name := range []string{"ann", "bob", "cay"} {
+					users = append(users, start(t, proxy, "GET /", "Authorization: "+name))
 				}
-				count(users)
+				waitForAll(users)
+
 				for i, user := range users {
 					if user.took != time.Second {
-						t.Errorf("%q: user %d waited %s, want 1s", origin, i, user.took)
+						t.Errorf("user %d waited %s, want the upstream's latency of 1s", i, user.took)
 					}
 				}
 			})
 		})
 	}
+
+	f("the attacker's variant matches the users' requests", "GET /\nAuthorization: wrong")
+	f("it is for another origin", "GET /\nAuthorization: wrong\nOrigin: https://evil.example")
 }
 
-// The attacker and the visitor get responses with different Vary headers, in either order.
+// An attacker gets a response with "Vary: User-Agent". Visitors who differ only in that header must still collapse.
 func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
-	const (
-		visit  = "GET\nAccept-Language: de"
-		attack = "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
-	)
-	for name, requests := range map[string][2]string{
-		"visitor first":  {visit, attack},
-		"attacker first": {attack, visit},
-	} {
+	f := func(name string, earlierRequests ...string) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("max-age=600|Vary: Accept-Language")
-				defer g.cache.Close()
-				delayUpstream(g)
-				sendAndWait(t, g, requests[0])
-				sendAndWait(t, g, requests[1])
-				var visitors []*client
-				for i := range byte(3) {
-					visitor := connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))
-					visitors = append(visitors, visitor...)
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=600", "Vary: Accept-Language"))
+				defer proxy.cache.Close()
+				delayUpstream(proxy, time.Second)
+				for _, request := range earlierRequests {
+					sendAndSettle(t, proxy, request)
 				}
-				if n := count(visitors); n[cache.Collapsed] != 2 {
-					t.Errorf("after %q: got %v, want one request for all", requests, n)
+
+				var visitors []*client
+				for _, agent := range []string{"a", "b", "c"} {
+					visitors = append(visitors, start(t, proxy, "GET /", "Accept-Language: en", "User-Agent: "+agent))
+				}
+
+				if got, want := waitForAll(visitors), (outcomes{miss: 1, collapsed: 2}); got != want {
+					t.Errorf("got %+v, want %+v", got, want)
 				}
 			})
 		})
 	}
+
+	visit := "GET /\nAccept-Language: de"
+	attack := "GET /\nUser-Agent: odd\n" +
+		upstreamSends("404 Not Found", "Cache-Control: max-age=5", "Vary: User-Agent")
+	f("visitor first", visit, attack)
+	f("attacker first", attack, visit)
 }
 
-// A stored response with "Vary: User-Agent" is left from a visitor who never returns. Later responses do not vary on
-// that header.
+// A response with "Vary: User-Agent" is left from a visitor who never returns. Later responses do not vary on that
+// header, so visitors who differ only in it must collapse.
 func TestExpiredResponseDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
-	for _, response := range []string{"200 OK|Vary: Accept-Language", "301 Moved Permanently", "404 Not Found"} {
+	for _, response := range []string{"200 OK\nVary: Accept-Language", "301 Moved Permanently", "404 Not Found"} {
 		t.Run(testutil.CaseName(response), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := obedient("max-age=60|Vary: User-Agent")
-				defer g.cache.Close()
-				delayUpstream(g)
-				sendAndWait(t, g, "GET\nUser-Agent: once")
+				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60", "Vary: User-Agent"))
+				defer proxy.cache.Close()
+				delayUpstream(proxy, time.Second)
+				sendAndSettle(t, proxy, "GET /", "User-Agent: once")
 				time.Sleep(24 * time.Hour)
-				response += "|Cache-Control: max-age=5"
-				sendAndWait(t, g, "GET\nRespond: "+response)
+
+				// The upstream's new response is stored, and becomes stale.
+				newResponse := upstreamSends(response, "Cache-Control: max-age=5")
+				sendAndSettle(t, proxy, "GET /", newResponse)
 				time.Sleep(10 * time.Second)
+
 				var visitors []*client
-				for i := range byte(3) {
-					visitor := connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i),
-						"Respond", response)
-					visitors = append(visitors, visitor...)
+				for _, agent := range []string{"a", "b", "c"} {
+					visitor := start(t, proxy, "GET /", "Accept-Language: en", "User-Agent: "+agent, newResponse)
+					visitors = append(visitors, visitor)
 				}
-				if n := count(visitors); n[cache.Collapsed] != 2 {
-					t.Errorf("%s: got %v, want one request for all", response, n)
+
+				if got, want := waitForAll(visitors), (outcomes{miss: 1, collapsed: 2}); got != want {
+					t.Errorf("got %+v, want %+v", got, want)
 				}
 			})
 		})

@@ -1,8 +1,6 @@
 package cache
 
 import (
-	"maps"
-	"slices"
 	"strings"
 	"testing"
 
@@ -11,29 +9,29 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestCanonicalizeLanguages(t *testing.T) {
+// Spellings of Accept-Language that differ only in case select the same variant.
+func TestLanguagesGetTheirUsualCase(t *testing.T) {
 	t.Parallel()
-	cases := map[string]string{
-		"DE":                               "de",
-		"de-DE,de;q=0.9":                   "de-DE,de;q=0.9",
-		"EN-us, ZH-hANS-cn;q=0.8, *;Q=0.5": "en-US, zh-Hans-CN;q=0.8, *;q=0.5",
-
-		"":       "",
-		"-":      "-",
-		"a-":     "a-",
-		"es-419": "es-419",
-		"\xff":   "\xff",
-	}
-	for _, in := range slices.Sorted(maps.Keys(cases)) {
-		t.Run(testutil.CaseName(in), func(t *testing.T) {
-			want := cases[in]
-			got := []byte(in)
+	f := func(value, want string) {
+		t.Run(testutil.CaseName(value), func(t *testing.T) {
+			got := []byte(value)
 			canonicalizeLanguages(got)
 			if string(got) != want {
-				t.Errorf("%q became %q, want %q", in, got, want)
+				t.Errorf("%q became %q, want %q", value, got, want)
 			}
 		})
 	}
+
+	f("DE", "de")
+	f("de-DE,de;q=0.9", "de-DE,de;q=0.9")
+	f("EN-us, ZH-hANS-cn;q=0.8, *;Q=0.5", "en-US, zh-Hans-CN;q=0.8, *;q=0.5")
+
+	// These have no case to correct.
+	f("", "")
+	f("-", "-")
+	f("a-", "a-")
+	f("es-419", "es-419")
+	f("\xff", "\xff")
 }
 
 // The time must grow with the number of values, not with its square.
