@@ -72,7 +72,7 @@ func TestSampleInterpolatesP99(t *testing.T) {
 	expect(0)
 }
 
-//nolint:paralleltest // counts allocations
+// This test is not parallel, because it counts allocations.
 func TestSampleDoesNotReadHistogramsOfIdleRoutes(t *testing.T) {
 	const routes = 2000
 	r := NewRequests(prometheus.NewRegistry())
