@@ -1,11 +1,9 @@
 package cluster
 
 import (
-	"net"
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/hashicorp/memberlist"
@@ -13,11 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func node(name string) *memberlist.Node {
-	return &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, 1), Port: 7946}
-}
-
-func TestSetAddrs(t *testing.T) {
+func TestAdvertisedAddressDefaultsToBindAddress(t *testing.T) {
 	t.Parallel()
 
 	type testCase struct {
@@ -50,46 +44,46 @@ func TestSetAddrs(t *testing.T) {
 }
 
 // Whatever networks the machine has, the advertised address is one of them and not 0.0.0.0.
-func TestReachable(t *testing.T) {
+func TestDetectedAddressIsNeverUnspecified(t *testing.T) {
 	t.Parallel()
-	for _, peers := range [][]string{nil, {"", "127.0.0.1:1", unknownHost + ":1"}, {"192.0.2.1:7946"}} {
-		t.Run(testutil.CaseName(peers), func(t *testing.T) {
-			if ip := detectAddr(peers); !ip.IsValid() || ip.IsUnspecified() {
-				t.Errorf("%q: got %v", peers, ip)
-			}
-		})
-	}
-}
-
-func TestShouldRebind(t *testing.T) {
-	t.Parallel()
-
-	type testCase struct {
-		name       string
-		advertised string
-		routes     string // the local address of each route to a peer
-		want       bool
-	}
-	f := func(test testCase) {
+	f := func(name string, peers []string) {
 		t.Helper()
-		t.Run(test.name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			var to []route
-			for _, r := range strings.Fields(test.routes) {
-				to = append(to, route{local: netip.MustParseAddr(r)})
-			}
-			if got := shouldRebind(netip.MustParseAddr(test.advertised), to); got != test.want {
-				t.Errorf("got %v, want %v", got, test.want)
+			if ip := detectAddr(peers); !ip.IsValid() || ip.IsUnspecified() {
+				t.Errorf("with the peers %q: got %v, want a specific address", peers, ip)
 			}
 		})
 	}
 
-	f(testCase{name: "the peers are reached from here", advertised: "10.0.0.1", routes: "10.0.0.1", want: false})
-	f(testCase{name: "one of them is", advertised: "10.0.0.1", routes: "10.9.0.1 10.0.0.1", want: false})
-	f(testCase{name: "another network", advertised: "10.0.0.1", routes: "10.9.0.1", want: true})
-	f(testCase{name: "no network at all", advertised: "10.0.0.1", want: false})
+	f("no peers", nil)
+	f("no usable peer", []string{"", "127.0.0.1:1", unknownHost + ":1"})
+	f("a peer in another network", []string{"192.0.2.1:7946"})
 }
 
+func TestNodeRebindsIfNoRouteToAPeerStartsAtItsAddress(t *testing.T) {
+	t.Parallel()
+	advertised := netip.MustParseAddr("10.0.0.1")
+	fromAdvertised := route{local: advertised}
+	fromElsewhere := route{local: netip.MustParseAddr("10.9.0.1")}
+
+	f := func(name string, routesToPeers []route, want bool) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			if got := shouldRebind(advertised, routesToPeers); got != want {
+				t.Errorf("with the routes %v: got %t, want %t", routesToPeers, got, want)
+			}
+		})
+	}
+
+	f("the peers are reached from here", []route{fromAdvertised}, false)
+	f("one of them is", []route{fromElsewhere, fromAdvertised}, false)
+	f("another network", []route{fromElsewhere}, true)
+	f("no network at all", nil, false)
+}
+
+// The join list may resolve to the node itself. That route says nothing about the network of the other peers.
 func TestOwnNameDoesNotConfirmWrongNetwork(t *testing.T) {
 	t.Parallel()
 
@@ -98,79 +92,85 @@ func TestOwnNameDoesNotConfirmWrongNetwork(t *testing.T) {
 		{peer: netip.MustParseAddrPort("10.0.1.2:7946"), local: netip.MustParseAddr("10.0.1.4")},
 		{peer: own, local: own.Addr()},
 	}
+
 	if !shouldRebind(own.Addr(), routes) {
 		t.Error("the node keeps an address from which it reaches only itself")
 	}
 }
 
-func TestProbe(t *testing.T) {
+func TestProbeSucceedsOnlyWhilePeerListens(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("a"))
-	there := route{peer: netip.MustParseAddrPort(p.Addr())}
+	peer := startPeer(t, peerOptions("a"))
+	toPeer := route{peer: netip.MustParseAddrPort(peer.Addr())}
+
 	testutil.Eventually(t, "the peer responds in time", func() bool {
-		local, ok := there.probe(t.Context())
+		local, ok := toPeer.probe(t.Context())
 		return ok && local == netip.MustParseAddr("127.0.0.1")
 	})
-	if got := count(t, p.metrics.rejected.WithLabelValues("key")); got != 0 {
+
+	// A probe connects without a key, but must not look like an intruder.
+	if got := counterValue(t, peer.metrics.rejected.WithLabelValues("key")); got != 0 {
 		t.Errorf("the probes were counted as %v rejected peers", got)
 	}
-	if err := p.Leave(t.Context()); err != nil {
+
+	if err := peer.Leave(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := there.probe(t.Context()); ok {
-		t.Errorf("%s responds after it left", there.peer)
+	if _, ok := toPeer.probe(t.Context()); ok {
+		t.Errorf("%s responds after it left", toPeer.peer)
 	}
 }
 
-func TestRoutesTo(t *testing.T) {
+func TestRoutesToPeersOmitLoopback(t *testing.T) {
 	t.Parallel()
 	if got := routesTo([]netip.AddrPort{netip.MustParseAddrPort("127.0.0.9:1")}); len(got) != 0 {
 		t.Errorf("got routes %v to loopback, want none: other machines cannot use them", got)
 	}
+
+	// The route to each other IPv4 address of this machine starts at that address.
 	for _, ip := range interfaceAddrs() {
 		if ip.IsLoopback() || !ip.Is4() {
 			continue
 		}
 		if got := routesTo([]netip.AddrPort{netip.AddrPortFrom(ip, 1)}); len(got) != 1 || got[0].local != ip {
-			t.Errorf("to itself at %s: got %v", ip, got)
+			t.Errorf("to itself at %s: got %v, want one route from there", ip, got)
 		}
 	}
 }
 
-func TestLocalAddrs(t *testing.T) {
+// A node must recognize its own addresses in the join list.
+func TestLocalAddrsAreTheBoundAndAdvertisedOnes(t *testing.T) {
 	t.Parallel()
-	before := interfaceAddrs()
-	everywhere := newLocalAddrs("0.0.0.0", 7946, "10.9.9.9:7000").withInterfaces()
-	one := newLocalAddrs("127.0.0.1", 7946, "127.0.0.1:7946").withInterfaces()
-	foreign := newLocalAddrs("", 0, "10.9.9.9:7000").withInterfaces()
+	interfacesBefore := interfaceAddrs()
 
-	type testCase struct {
-		local localAddrs
-		addr  string
-		want  bool
-	}
-	f := func(test testCase) {
+	// The arguments are the IP address and the port that the node listens on, and the address that it advertises.
+	allInterfaces := newLocalAddrs("0.0.0.0", 7946, "10.9.9.9:7000").withInterfaces()
+	onlyLoopback := newLocalAddrs("127.0.0.1", 7946, "127.0.0.1:7946").withInterfaces()
+	notListening := newLocalAddrs("", 0, "10.9.9.9:7000").withInterfaces()
+
+	f := func(local localAddrs, addr string, want bool) {
 		t.Helper()
-		t.Run(testutil.CaseName(test.addr, test.want), func(t *testing.T) {
+		t.Run(testutil.CaseName(addr, want), func(t *testing.T) {
 			t.Helper()
-			if got := test.local.has(netip.MustParseAddrPort(test.addr)); got != test.want {
-				t.Errorf("%v has %s: got %v, want %v", test.local.bind, test.addr, got, test.want)
+			if got := local.has(netip.MustParseAddrPort(addr)); got != want {
+				t.Errorf("%v has %s: got %v, want %v", local.bind, addr, got, want)
 			}
 		})
 	}
 
-	f(testCase{local: everywhere, addr: "10.9.9.9:7000", want: true})
-	f(testCase{local: everywhere, addr: "127.0.0.1:7946", want: true})
-	f(testCase{local: everywhere, addr: "127.0.0.1:7947", want: false})
-	f(testCase{local: everywhere, addr: "203.0.113.7:7946", want: false})
-	f(testCase{local: one, addr: "127.0.0.1:7946", want: true})
-	f(testCase{local: one, addr: "127.0.0.2:7946", want: false})
-	f(testCase{local: foreign, addr: "10.9.9.9:7000", want: true})
-	f(testCase{local: foreign, addr: "127.0.0.1:7946", want: false})
-	after := interfaceAddrs()
-	for _, ip := range before {
-		if slices.Contains(after, ip) { // other programs may add and remove interfaces meanwhile
-			f(testCase{local: everywhere, addr: netip.AddrPortFrom(ip, 7946).String(), want: true})
+	f(allInterfaces, "10.9.9.9:7000", true)
+	f(allInterfaces, "127.0.0.1:7946", true)
+	f(allInterfaces, "127.0.0.1:7947", false)
+	f(allInterfaces, "203.0.113.7:7946", false)
+	f(onlyLoopback, "127.0.0.1:7946", true)
+	f(onlyLoopback, "127.0.0.2:7946", false)
+	f(notListening, "10.9.9.9:7000", true)
+	f(notListening, "127.0.0.1:7946", false)
+
+	interfacesAfter := interfaceAddrs()
+	for _, ip := range interfacesBefore {
+		if slices.Contains(interfacesAfter, ip) { // other programs may add and remove interfaces meanwhile
+			f(allInterfaces, netip.AddrPortFrom(ip, 7946).String(), true)
 		}
 	}
 }
@@ -183,27 +183,32 @@ func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	if i < 0 {
 		t.Skip("this machine has only the loopback network")
 	}
-	right := addrs[i]
+	machineIP := addrs[i]
 
-	o := options("a")
-	o.Config.Bind = "0.0.0.0:" + strconv.Itoa(testutil.Ports(t, 1)[0])
-	o.Config.SecretKey = Keys{"a key of more than thirty-two bytes"}
-	p := start(t, o)
+	opts := peerOptions("a")
+	opts.Config.Bind = "0.0.0.0:" + strconv.Itoa(testutil.Ports(t, 1)[0])
+	opts.Config.SecretKey = Keys{"a key of more than thirty-two bytes"}
+	peer := startPeer(t, opts)
 
-	err := p.rebind(netip.MustParseAddr("127.0.0.1"))
-	if err != nil {
+	// The node advertises loopback, and has a member all the same.
+	if err := peer.rebind(netip.MustParseAddr("127.0.0.1")); err != nil {
 		t.Fatal(err)
 	}
-	p.table.record(p.table.reset(), node("b"))
+	peer.table.record(peer.table.reset(), newNode("b"))
 
-	peer := netip.AddrPortFrom(right, uint16(p.instance.Load().port))
-	err = p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer}, false)
-	if err != nil || p.Addr() == peer.String() {
-		t.Errorf("got %s and %v, want no change while some names do not resolve", p.Addr(), err)
+	// Its join list resolves to the machine's real network, where its own port answers the probe.
+	rightAddr := netip.AddrPortFrom(machineIP, uint16(peer.instance.Load().port))
+	joinAddrs := []netip.AddrPort{rightAddr}
+
+	allResolved := false
+	err := peer.checkAdvertisedAddr(t.Context(), joinAddrs, allResolved)
+	if err != nil || peer.Addr() == rightAddr.String() {
+		t.Errorf("got %s and %v, want no change while some names do not resolve", peer.Addr(), err)
 	}
 
+	allResolved = true
 	testutil.Eventually(t, "the node advertises the network of its peers", func() bool {
-		err := p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer}, true)
-		return err == nil && p.Addr() == peer.String()
+		err := peer.checkAdvertisedAddr(t.Context(), joinAddrs, allResolved)
+		return err == nil && peer.Addr() == rightAddr.String()
 	})
 }

@@ -11,29 +11,32 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
+// A lookup that outlasts one attempt to join goes on in the background, and the next attempt uses its answer.
 func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const delay = 5 * time.Second
-
-		p := newPeer(options("a", "b.test:1", "c.test:2", "d.test:3"))
-		p.instance.Store(&instance{})
-		p.joiner.resolver = dns.NewResolver(dns.Options{StaleDelay: staleDNSDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		const delay = 5 * time.Second // longer than lookupTimeout
+		slowLookup := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			if !deadline.Sleep(ctx, delay) {
 				return nil, ctx.Err()
 			}
 			return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
-		}})
-		defer p.joiner.resolver.Close()
-
-		start := time.Now()
-		p.joiner.resolvePeers(t.Context())
-		got, _ := p.joiner.resolvePeers(t.Context())
-		if len(got) != 3 || time.Since(start) != delay {
-			t.Errorf("got %v after %s, want three peers after %s", got, time.Since(start), delay)
 		}
 
-		got, _ = p.joiner.resolvePeers(t.Context())
+		peer := newPeer(peerOptions("a", "b.test:1", "c.test:2", "d.test:3"))
+		peer.instance.Store(&instance{})
+		peer.joiner.resolver = dns.NewResolver(dns.Options{StaleDelay: staleDNSDelay, Lookup: slowLookup})
+		defer peer.joiner.resolver.Close()
+
+		// The first attempt times out. The names are looked up in parallel, so the second ends after one delay.
+		began := time.Now()
+		peer.joiner.resolvePeers(t.Context())
+		got, _ := peer.joiner.resolvePeers(t.Context())
+		if len(got) != 3 || time.Since(began) != delay {
+			t.Errorf("got %v after %s, want three peers after %s", got, time.Since(began), delay)
+		}
+
+		got, _ = peer.joiner.resolvePeers(t.Context())
 		if len(got) != 3 {
 			t.Errorf("a later attempt got %v, want three peers", got)
 		}
@@ -49,6 +52,7 @@ func TestPeersAreFoundInPartialAnswer(t *testing.T) {
 	got, err := lookup(t.Context(), "b.test:1", func(context.Context, string) ([]netip.Addr, error) {
 		return []netip.Addr{answered, unconfirmed}, &dns.PartialError{Answered: []netip.Addr{answered}}
 	})
+
 	if len(got) != 1 || got[0].Addr() != answered || err == nil {
 		t.Errorf("got %v and %v, want only %s and an error", got, err, answered)
 	}

@@ -13,11 +13,13 @@ import (
 // Rotating the key in the documented steps loses no message. Afterwards, peers with the old key are rejected.
 func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 	t.Parallel()
-	const next = "the key that comes after, long enough"
+	const newKey = "the key that comes after, long enough"
 	peers, records, send := startThree(t, func(conf *memberlist.Config) {
 		fastGossip(conf)
 		conf.PushPullInterval = 0 // it would repair a lost message
 	})
+
+	// broadcast sends a record from each peer, and waits until all peers have all three.
 	broadcast := func(text string) {
 		t.Helper()
 		for i := range peers {
@@ -28,55 +30,66 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 			return payloads(records[0]) == want && payloads(records[1]) == want && payloads(records[2]) == want
 		})
 	}
-	for step, keys := range []Keys{{testKey, next}, {next, testKey}, {next}} {
-		for i, p := range peers {
-			if err := p.UseKeys(keys); err != nil {
+
+	steps := []Keys{
+		{testKey, newKey}, // accept the new key
+		{newKey, testKey}, // send with it
+		{newKey},          // drop the old key
+	}
+	for step, keys := range steps {
+		for i, peer := range peers {
+			if err := peer.UseKeys(keys); err != nil {
 				t.Fatal(err)
 			}
-			broadcast(fmt.Sprintf("%d of %d", i, step))
+			broadcast(fmt.Sprintf("step %d.%d", step, i))
 		}
 	}
-	if got := count(t, peers[0].metrics.rejected.WithLabelValues("key")); got != 0 {
+	if got := counterValue(t, peers[0].metrics.rejected.WithLabelValues("key")); got != 0 {
 		t.Errorf("%v messages were rejected", got)
 	}
-	old := start(t, options("old", peers[0].Addr()))
-	join(t, old)
-	o := options("new", peers[0].Addr())
-	o.Config.SecretKey = Keys{next}
-	join(t, start(t, o))
+
+	withOldKey := startPeer(t, peerOptions("old", peers[0].Addr()))
+	join(t, withOldKey)
+	opts := peerOptions("new", peers[0].Addr())
+	opts.Config.SecretKey = Keys{newKey}
+	join(t, startPeer(t, opts))
+
 	testutil.Eventually(t, "a peer with the new key has joined", func() bool {
-		return names(peers[1]) == "new node-0 node-1 node-2"
+		return memberNames(peers[1]) == "new node-0 node-1 node-2"
 	})
-	if old.Size() != 1 {
-		t.Errorf("a peer with the old key has joined: %s", names(old))
+	if withOldKey.Size() != 1 {
+		t.Errorf("a peer with the old key has joined: %s", memberNames(withOldKey))
 	}
 }
 
-func TestUseKeysErrors(t *testing.T) {
+func TestUseKeysCannotTurnEncryptionOnOrOff(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		running Keys
-		next    Keys
-		want    error
+	tests := []struct {
+		name          string
+		running, next Keys
+		wantErr       error
+	}{
+		{name: "turned on", next: Keys{testKey}, wantErr: ErrEncryptionFixed},
+		{name: "turned off", running: Keys{testKey}, wantErr: ErrEncryptionFixed},
+		{name: "stays off"},
+		{name: "stays on", running: Keys{testKey}, next: Keys{testKey}},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.running, test.next), func(t *testing.T) {
-			t.Helper()
-			o := options("one")
-			o.Config.SecretKey = test.running
-			if got := start(t, o).UseKeys(test.next); !errors.Is(got, test.want) {
-				t.Errorf("from %d to %d keys: got %v, want %v", len(test.running), len(test.next), got, test.want)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			opts := peerOptions("one")
+			opts.Config.SecretKey = test.running
+			peer := startPeer(t, opts)
+
+			if err := peer.UseKeys(test.next); !errors.Is(err, test.wantErr) {
+				t.Errorf("got %v, want %v", err, test.wantErr)
 			}
 		})
 	}
 
-	f(testCase{running: nil, next: Keys{testKey}, want: ErrEncryptionFixed})
-	f(testCase{running: Keys{testKey}, next: nil, want: ErrEncryptionFixed})
-	f(testCase{running: nil, next: nil})
-	f(testCase{running: Keys{testKey}, next: Keys{testKey}})
-	if err := start(t, Options{Name: "alone"}).UseKeys(Keys{testKey}); err != nil {
-		t.Errorf("without sockets: %v", err)
-	}
+	t.Run("a peer that does not gossip accepts any keys", func(t *testing.T) {
+		peer := startPeer(t, Options{Name: "alone"})
+		if err := peer.UseKeys(Keys{testKey}); err != nil {
+			t.Error(err)
+		}
+	})
 }

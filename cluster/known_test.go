@@ -8,11 +8,12 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-func TestKnownMembers(t *testing.T) {
+// The known members are this node, the other live members, and those that have failed recently without leaving.
+func TestFailedMemberStaysKnownForTenMinutes(t *testing.T) {
 	t.Parallel()
-	c := newClock()
-	started := c.Now()
-	table := newMemberTable(Member{Name: "self", Self: true}, c.Now)
+	clock := newClock()
+	started := clock.Now()
+	table := newMemberTable(Member{Name: "self", Self: true}, clock.Now)
 	join := func(name string, host byte) {
 		table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, host), Port: 7946})
 	}
@@ -22,10 +23,14 @@ func TestKnownMembers(t *testing.T) {
 			t.Errorf("%s: got %d known members, want %d", what, got, want)
 		}
 	}
+
+	// In its first ten minutes, the node also counts the two addresses of its join list.
 	table.setJoinAddrs([]string{"10.0.0.1:7946", "10.0.0.2:7946"}, true)
 	expect("started without a network", 3)
-	c.Advance(10 * time.Minute)
+	clock.Advance(10 * time.Minute)
 	expect("ten minutes later", 1)
+
+	// Three members join, which makes four. A restart at the same address does not add a fifth.
 	join("a", 1)
 	join("b", 2)
 	join("c", 3)
@@ -35,11 +40,14 @@ func TestKnownMembers(t *testing.T) {
 	expect("it is back under a new name", 4)
 	table.remove(0, "a restarted")
 	expect("it has failed again", 4)
+
 	table.markLeaving("b")
 	table.remove(0, "b")
 	expect("one has left", 3)
-	c.Advance(10*time.Minute - time.Second)
+
+	// Of self, c and the failed a, the last expires.
+	clock.Advance(10*time.Minute - time.Second)
 	expect("dead for less than ten minutes", 3)
-	c.Advance(time.Second)
+	clock.Advance(time.Second)
 	expect("dead for ten minutes", 2)
 }

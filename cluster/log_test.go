@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestLogWriter(t *testing.T) {
+func TestMemberlistLinesBecomeJSONWithTheirLevel(t *testing.T) {
 	t.Parallel()
 	f := func(line, want string) {
 		t.Helper()
@@ -29,6 +29,7 @@ func TestLogWriter(t *testing.T) {
 			}
 		})
 	}
+
 	f("[DEBUG] memberlist: text", `{"level":"debug","message":"text"}`)
 	f("[INFO] memberlist: text", `{"level":"info","message":"text"}`)
 	f("[WARN] memberlist: text", `{"level":"warn","message":"text"}`)
@@ -44,9 +45,11 @@ func TestLogWriterLimitsLines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // so that no time passes
 		var out bytes.Buffer
 		w := newWriter(&out, newMetrics(nil))
+
 		for i := range 50 * logBurst {
 			fmt.Fprintf(w, "[ERR] memberlist: garbage %d\n", i)
 		}
+
 		if got := bytes.Count(out.Bytes(), []byte("\n")); got != logBurst {
 			t.Errorf("got %d lines, want %d", got, logBurst)
 		}
@@ -72,12 +75,14 @@ func TestLogWriterCountsRejectedPeers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // so that no time passes
 		var out bytes.Buffer
-		m := newMetrics(nil)
-		w := newWriter(&out, m)
+		counters := newMetrics(nil)
+		w := newWriter(&out, counters)
+
 		for range 100 {
 			fmt.Fprintf(w, "[ERR] memberlist: discarding stream with unacceptable label \"other\": from=1.2.3.4:5\n")
 		}
-		if got := count(t, m.rejected.WithLabelValues("label")); got != 100 {
+
+		if got := counterValue(t, counters.rejected.WithLabelValues("label")); got != 100 {
 			t.Errorf("got %v rejections, want 100", got)
 		}
 		if got := bytes.Count(out.Bytes(), []byte("\n")); got != 1 {
@@ -91,9 +96,10 @@ func startWithLog(t *testing.T, o Options) (*Peer, *testutil.Buffer) {
 	t.Helper()
 	logs := &testutil.Buffer{}
 	o.Log = zerolog.New(logs)
-	return start(t, o), logs
+	return startPeer(t, o), logs
 }
 
+// waitForLine waits until the log has a line that contains all parts.
 func waitForLine(t *testing.T, logs *testutil.Buffer, parts ...string) {
 	t.Helper()
 	testutil.Eventually(t, fmt.Sprintf("the log has a line with %q", parts), func() bool {
@@ -109,17 +115,19 @@ func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 	conf.BindPort = 0
 	conf.Label = "test"
 	conf.LogOutput = io.Discard
-	other, err := memberlist.Create(conf)
+	plainMemberlist, err := memberlist.Create(conf)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer other.Shutdown()
+	defer plainMemberlist.Shutdown()
 
-	p, logs := startWithLog(t, options("home", other.LocalNode().Address()))
-	if _, err := other.Join([]string{p.Addr()}); err == nil {
+	// Each side tries to join the other.
+	peer, logs := startWithLog(t, peerOptions("home", plainMemberlist.LocalNode().Address()))
+	if _, err := plainMemberlist.Join([]string{peer.Addr()}); err == nil {
 		t.Fatal("the peer with another protocol has joined")
 	}
-	join(t, p)
+	join(t, peer)
+
 	waitForLine(t, logs, "rejected gossip from a peer with a different key, label or version",
 		"a version with a different gossip protocol")
 	waitForLine(t, logs, "cannot join peer", "a version with a different gossip protocol")
@@ -127,59 +135,89 @@ func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 
 func TestLogTellsCrashFromLeave(t *testing.T) {
 	t.Parallel()
-	f := func(name string, stop func(p *Peer, generation int), want ...string) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			p, logs := startWithLog(t, options("home"))
-			generation := p.table.reset()
-			p.table.record(generation, node(name))
-			stop(p, generation)
-			p.table.record(generation, node("after-"+name))
-			waitForLine(t, logs, "after-"+name)
-			for _, level := range want {
-				message := map[string]string{"info": "node left", "warn": "node lost"}[level]
-				if logs.Line(`"peer":"`+name, `"level":"`+level, message) == "" {
-					t.Errorf("%s: the log has no %q at level %s:\n%s", name, message, level, logs)
+	type line struct{ level, message string }
+	left := line{level: "info", message: "node left"}
+	lost := line{level: "warn", message: "node lost"}
+
+	tests := []struct {
+		name string
+		stop func(table *memberTable, generation int) // how the member "other" disappears
+		want []line
+	}{
+		{
+			name: "it crashes",
+			stop: func(table *memberTable, generation int) { table.remove(generation, "other") },
+			want: []line{lost},
+		},
+		{
+			name: "it announces that it leaves",
+			stop: func(table *memberTable, generation int) {
+				table.markLeaving("other")
+				table.remove(generation, "other")
+			},
+			want: []line{left},
+		},
+		{
+			name: "it drains, and its announcement comes late",
+			stop: func(table *memberTable, generation int) {
+				draining := newNode("other")
+				draining.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
+				table.record(generation, draining)
+				table.remove(generation, "other")
+				table.markLeaving("other")
+			},
+			want: []line{left},
+		},
+		{
+			name: "a late announcement corrects the warning",
+			stop: func(table *memberTable, generation int) {
+				table.remove(generation, "other")
+				table.markLeaving("other")
+			},
+			want: []line{lost, left},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			peer, logs := startWithLog(t, peerOptions("home"))
+			generation := peer.table.reset() // from now on, the table ignores the real memberlist
+			peer.table.record(generation, newNode("other"))
+
+			test.stop(peer.table, generation)
+
+			// Changes are logged in order, so the line about a later member shows that the log is complete.
+			peer.table.record(generation, newNode("marker"))
+			waitForLine(t, logs, "marker")
+
+			for _, want := range test.want {
+				if logs.Line(`"peer":"other"`, `"level":"`+want.level, want.message) == "" {
+					t.Errorf("the log has no %q at level %s:\n%s", want.message, want.level, logs)
 				}
 			}
-			if got := logs.Count(`"peer":"`+name, `"node l`); got != len(want) {
-				t.Errorf("%s: got %d lines, want %d:\n%s", name, got, len(want), logs)
+			got := logs.Count(`"peer":"other"`, left.message) + logs.Count(`"peer":"other"`, lost.message)
+			if got != len(test.want) {
+				t.Errorf("got %d lines about its end, want %d:\n%s", got, len(test.want), logs)
 			}
 		})
 	}
-	f("crashes", func(p *Peer, generation int) { p.table.remove(generation, "crashes") }, "warn")
-	f("leaves", func(p *Peer, generation int) {
-		p.table.markLeaving("leaves")
-		p.table.remove(generation, "leaves")
-	}, "info")
-	f("drains", func(p *Peer, generation int) {
-		draining := node("drains")
-		draining.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
-		p.table.record(generation, draining)
-		p.table.remove(generation, "drains")
-		p.table.markLeaving("drains")
-	}, "info")
-	f("late", func(p *Peer, generation int) {
-		p.table.remove(generation, "late")
-		p.table.markLeaving("late")
-	}, "warn", "info")
 }
 
 // When all nodes start together, the first ones cannot reach the others yet.
 func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 	t.Parallel()
-	o := options("first", "127.0.0.1:1")
+	opts := peerOptions("first", "127.0.0.1:1") // nothing listens there
 	clock := testutil.NewClock(time.Now())
-	o.Now = clock.Now
-	p, logs := startWithLog(t, o)
+	opts.Now = clock.Now
+	peer, logs := startWithLog(t, opts)
 
 	type lines struct{ infos, warnings int }
+
+	// expectLines waits for three more failed attempts, which must not repeat a line, and then checks the whole log.
 	expectLines := func(want lines) {
 		t.Helper()
-		before := count(t, p.metrics.joinFailures)
+		before := counterValue(t, peer.metrics.joinFailures)
 		testutil.Eventually(t, "more attempts fail", func() bool {
-			return count(t, p.metrics.joinFailures) >= before+3
+			return counterValue(t, peer.metrics.joinFailures) >= before+3
 		})
 		if logs.Count("cannot join peer", `"level":"info"`) != want.infos ||
 			logs.Count("cannot join peer", `"level":"warn"`) != want.warnings {
@@ -187,16 +225,19 @@ func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 		}
 	}
 
-	join(t, p)
+	join(t, peer)
 	expectLines(lines{infos: 1})
-	clock.Advance(30 * time.Second)
+
+	clock.Advance(30 * time.Second) // startupTime
 	expectLines(lines{infos: 1, warnings: 1})
 }
 
+// newWriter returns the writer for memberlist's log. It writes JSON lines to out, and counts rejected peers in m.
 func newWriter(out io.Writer, m *metrics) logWriter {
 	return newLogWriter(zerolog.New(out), newRejections(zerolog.New(out), m.rejected))
 }
 
+// memberlist cannot know that our transport does the encryption, and that it uses no UDP.
 func TestFalseWarningsOfMemberlistAreDropped(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
@@ -208,7 +249,8 @@ func TestFalseWarningsOfMemberlistAreDropped(t *testing.T) {
 	} {
 		_, _ = io.WriteString(w, "[WARN] memberlist: "+text)
 	}
+
 	if out.String() != "" {
-		t.Errorf("got %s", &out)
+		t.Errorf("got %s, want an empty log", &out)
 	}
 }

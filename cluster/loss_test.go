@@ -10,38 +10,44 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-func TestOnLoss(t *testing.T) {
+// A member that fails may take unsent messages with it. So may one that a new process replaces during a partition.
+func TestOnLossIsCalledWhenMessagesMayBeLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
 		var calls atomic.Int32
 		(&Peer{table: table}).OnLoss(func() { calls.Add(1) })
+
 		join := func(name string) {
 			table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, name[0]), Port: 7946})
 		}
-		expect := func(what string, want int32) {
+		expectNewCalls := func(what string, want int32) {
 			t.Helper()
 			synctest.Wait()
 			if got := calls.Swap(0); got != want {
 				t.Errorf("%s: got %d calls, want %d", what, got, want)
 			}
 		}
+
 		join("a")
 		join("b")
 		table.markLeaving("b")
 		table.remove(0, "b")
 		join("b restarted")
-		expect("a scale-up and a restart", 0)
+		expectNewCalls("a scale-up and a restart", 0)
+
 		table.remove(0, "a")
-		expect("a failure", 1)
+		expectNewCalls("a failure", 1)
 		join("a")
-		expect("the same process is back, and tells what it has sent", 0)
+		expectNewCalls("the same process is back, and tells what it has sent", 0)
+
 		table.remove(0, "a")
-		expect("another failure", 1)
+		expectNewCalls("another failure", 1)
 		join("a restarted")
-		expect("a new process is back", 1)
+		expectNewCalls("a new process is back", 1)
+
 		time.Sleep(lostTTL + time.Second)
-		table.lostAddrs()
+		table.lostAddrs() // expires the lost member
 		join("c")
-		expect("a scale-up much later", 0)
+		expectNewCalls("a scale-up much later", 0)
 	})
 }

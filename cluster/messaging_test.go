@@ -17,6 +17,7 @@ import (
 func TestMessagesUseOpenConnections(t *testing.T) {
 	t.Parallel()
 	const size = 6
+
 	var (
 		peers      []*Peer
 		recorders  []*recorder
@@ -24,30 +25,33 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 		broadcasts []func([]byte)
 		received   atomic.Int64 // bytes
 	)
+
 	for i, port := range testutil.Ports(t, size) {
-		o := options(fmt.Sprint("node-", i), addrs...)
-		o.Config.Bind = fmt.Sprint("127.0.0.1:", port)
-		r := startRecorder(t, o.Config.Bind)
-		o.Config.Advertise = r.addr
-		o.rejoin = time.Hour
-		o.tune = func(conf *memberlist.Config) { // nothing else opens connections
+		opts := peerOptions(fmt.Sprint("node-", i), addrs...)
+		opts.Config.Bind = fmt.Sprint("127.0.0.1:", port)
+		relay := startRecorder(t, opts.Config.Bind)
+		opts.Config.Advertise = relay.addr
+		opts.rejoin = time.Hour
+		opts.tune = func(conf *memberlist.Config) { // nothing else opens connections
 			fastGossip(conf)
 			conf.PushPullInterval = 0
 			conf.ProbeInterval = 0
 		}
-		p := start(t, o)
-		broadcasts = append(broadcasts, p.Handle("topic", func(msg []byte) error {
+
+		peer := startPeer(t, opts)
+		broadcasts = append(broadcasts, peer.Handle("topic", func(msg []byte) error {
 			received.Add(int64(len(msg)))
 			return nil
 		}))
-		join(t, p)
+		join(t, peer)
 
-		peers = append(peers, p)
-		recorders = append(recorders, r)
-		addrs = append(addrs, r.addr)
+		peers = append(peers, peer)
+		recorders = append(recorders, relay)
+		addrs = append(addrs, relay.addr)
 	}
-	for _, p := range peers {
-		testutil.Eventually(t, "the peer sees all members", func() bool { return p.Size() == size })
+
+	for _, peer := range peers {
+		testutil.Eventually(t, "the peer sees all members", func() bool { return peer.Size() == size })
 	}
 
 	type burst struct {
@@ -55,47 +59,56 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 		messages int // per sender
 		length   int // bytes per message
 	}
-	send := func(b burst) (connections int) {
+
+	// sendAndCountConnections broadcasts a burst, and returns how many connections were opened since the test began.
+	sendAndCountConnections := func(load burst) (connections int) {
 		t.Helper()
 		received.Store(0)
-		for _, broadcast := range broadcasts[:b.senders] {
-			for range b.messages {
-				broadcast(make([]byte, b.length))
+		for _, broadcast := range broadcasts[:load.senders] {
+			for range load.messages {
+				broadcast(make([]byte, load.length))
 			}
 		}
-		want := int64(b.senders * b.messages * b.length * (size - 1))
+
+		want := int64(load.senders * load.messages * load.length * (size - 1)) // each goes to all other peers
 		testutil.Eventually(t, "each message has arrived once", func() bool { return received.Load() == want })
-		for _, r := range recorders {
-			connections += len(r.streams())
+
+		for _, relay := range recorders {
+			connections += len(relay.streams())
 		}
 		return connections
 	}
 
-	open := send(burst{senders: size, messages: 1, length: 1})
-	for _, b := range []burst{
+	// The first messages open the connections. Neither many nor large messages may open more.
+	open := sendAndCountConnections(burst{senders: size, messages: 1, length: 1})
+	for _, load := range []burst{
 		{senders: size, messages: 100, length: 1 << 10},
 		{senders: size, messages: 2, length: 60 << 10},
 		{senders: 1, messages: 1, length: 4 << 20},
 	} {
-		if got := send(b); got != open {
-			t.Errorf("messages of %d bytes have opened %d connections, want 0", b.length, got-open)
+		if got := sendAndCountConnections(load); got != open {
+			t.Errorf("messages of %d bytes have opened %d connections, want 0", load.length, got-open)
 		}
 	}
 }
 
 func TestOversizedMessageIsCounted(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("a"))
+	p := startPeer(t, peerOptions("a"))
+
 	p.Send([]string{"b"}, "topic", make([]byte, MaxMessageBytes+1))
-	if got := count(t, p.metrics.dropped); got != 1 {
+
+	if got := counterValue(t, p.metrics.dropped); got != 1 {
 		t.Errorf("got %v dropped, want 1", got)
 	}
 }
 
 func TestTopicsAreNotPartOfTheFullState(t *testing.T) {
 	t.Parallel()
-	p := start(t, Options{Name: "a"})
+	p := startPeer(t, Options{Name: "a"})
 	p.Handle("topic", func([]byte) error { return nil })
+
+	// An empty state has only the version byte.
 	if got := p.fullState(); !bytes.Equal(got, []byte{wire.Version}) {
 		t.Errorf("got the full state %q, want an empty one", got)
 	}

@@ -6,42 +6,51 @@ import (
 	"time"
 )
 
-func TestReachability(t *testing.T) {
+// A node reports itself as unreachable after silentChecks checks in a row at which no member had contacted it.
+func TestNodeThatNoMemberReachesIsUnreachable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := newPeer(Options{Name: "self"})
-		defer p.stop()
-		defer p.joiner.resolver.Close()
+		peer := newPeer(Options{Name: "self"})
+		defer peer.stop()
+		defer peer.joiner.resolver.Close()
 
-		go p.watchReachability()
+		go peer.watchReachability()
 		time.Sleep(reachabilityInterval / 2) // look between two checks
 
-		expectAfter := func(checks time.Duration, situation string, want bool) {
+		waitForChecks := func(checks time.Duration) { time.Sleep(checks * reachabilityInterval) }
+		expectUnreachable := func(situation string, want bool) {
 			t.Helper()
-			time.Sleep(checks * reachabilityInterval)
-			if meta, _ := p.table.ownMeta(); meta.Unreachable != want {
+			if meta, _ := peer.table.ownMeta(); meta.Unreachable != want {
 				t.Errorf("%s: got unreachable %t, want %t", situation, meta.Unreachable, want)
 			}
 		}
 
-		expectAfter(2*silentChecks, "alone from the start", false)
+		waitForChecks(2 * silentChecks)
+		expectUnreachable("alone from the start", false)
 
-		p.table.record(0, node("other"))
-		expectAfter(silentChecks-1, "a short silence", false)
-		expectAfter(1, "a long silence", true)
+		peer.table.record(0, newNode("other"))
+		waitForChecks(silentChecks - 1)
+		expectUnreachable("a short silence", false)
+		waitForChecks(1)
+		expectUnreachable("a long silence", true)
 
-		p.table.remove(0, "other")
-		expectAfter(2*silentChecks, "the other node is lost", true)
+		peer.table.remove(0, "other")
+		waitForChecks(2 * silentChecks)
+		expectUnreachable("the other node is lost", true)
 
-		p.table.record(0, node("other"))
-		expectAfter(1, "the other node is back, but silent", true)
+		peer.table.record(0, newNode("other"))
+		waitForChecks(1)
+		expectUnreachable("the other node is back, but silent", true)
 
-		p.wasReached.Store(true)
-		expectAfter(1, "a probe has arrived", false)
-		expectAfter(silentChecks, "another long silence", true)
+		peer.wasReached.Store(true)
+		waitForChecks(1)
+		expectUnreachable("a probe has arrived", false)
+		waitForChecks(silentChecks)
+		expectUnreachable("another long silence", true)
 
-		p.table.markLeaving("other")
-		p.table.remove(0, "other")
-		expectAfter(1, "the other node has left", false)
+		peer.table.markLeaving("other")
+		peer.table.remove(0, "other")
+		waitForChecks(1)
+		expectUnreachable("the other node has left", false)
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"io"
 	"net"
-	"sync"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -14,12 +13,12 @@ import (
 // An attacker who records a node's traffic finds neither the state nor the names of the nodes in it.
 func TestRecordedGossipCannotBeRead(t *testing.T) {
 	t.Parallel()
-	receiver := start(t, options("the-receiver"))
+	receiver := startPeer(t, peerOptions("the-receiver"))
 	received := newRecords("the-receiver")
 	receiver.AddState("records", received)
 	recorder := startRecorder(t, receiver.Addr())
 
-	sender := start(t, options("the-sender", recorder.addr))
+	sender := startPeer(t, peerOptions("the-sender", recorder.addr))
 	sent := newRecords("the-sender")
 	sender.AddState("records", sent)
 	sent.Set([]byte("private"))
@@ -41,126 +40,64 @@ func TestRecordedGossipCannotBeRead(t *testing.T) {
 // An attacker can record a node's traffic. Replaying it after all nodes have restarted must have no effect.
 func TestRecordedGossipCannotBeReplayed(t *testing.T) {
 	t.Parallel()
-	before := start(t, options("before"))
-	received := newRecords("before")
-	before.AddState("records", received)
-	recorder := startRecorder(t, before.Addr())
-	sender := start(t, options("sender", recorder.addr))
+	receiver := startPeer(t, peerOptions("receiver"))
+	received := newRecords("receiver")
+	receiver.AddState("records", received)
+	recorder := startRecorder(t, receiver.Addr())
+
+	sender := startPeer(t, peerOptions("sender", recorder.addr))
 	sent := newRecords("sender")
 	sender.AddState("records", sent)
 	sent.Set([]byte("deleted"))
 	join(t, sender)
 	testutil.Eventually(t, "the record is received", func() bool { return payloads(received) == "sender=deleted" })
-	for _, p := range []*Peer{sender, before} {
+
+	// The whole cluster stops, and a new node with the same key gets the recorded traffic.
+	for _, p := range []*Peer{sender, receiver} {
 		if err := p.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	after := start(t, options("after"))
-	records := newRecords("after")
-	after.AddState("records", records)
+	restarted := startPeer(t, peerOptions("restarted"))
+	records := newRecords("restarted")
+	restarted.AddState("records", records)
+
 	for _, stream := range recorder.streams() {
-		conn := dialWithoutKey(t, after)
+		conn := dialWithoutKey(t, restarted)
 		_, _ = conn.Write(stream)
 		_ = conn.(*net.TCPConn).CloseWrite()
 		_, _ = io.Copy(io.Discard, conn) // until the node has handled it
 	}
+
 	if got := payloads(records); got != "" {
 		t.Errorf("replayed gossip has brought back %q", got)
 	}
-	if after.Size() != 1 {
-		t.Errorf("replayed gossip has added members: %s", names(after))
+	if restarted.Size() != 1 {
+		t.Errorf("replayed gossip has added members: %s", memberNames(restarted))
 	}
 }
 
-// recorder forwards connections to a peer and records what is sent to it.
-type recorder struct {
-	addr string
-
-	mu   sync.Mutex
-	sent []*bytes.Buffer // one per connection
-}
-
-func startRecorder(t *testing.T, target string) *recorder {
-	t.Helper()
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := &recorder{addr: port.Addr().String()}
-	var running sync.WaitGroup
-	t.Cleanup(func() {
-		_ = port.Close()
-		running.Wait()
-	})
-	running.Go(func() {
-		for {
-			from, err := port.Accept()
-			if err != nil {
-				return
-			}
-			to, err := net.Dial("tcp", target)
-			if err != nil {
-				_ = from.Close()
-				continue
-			}
-			sent := &bytes.Buffer{}
-			r.mu.Lock()
-			r.sent = append(r.sent, sent)
-			r.mu.Unlock()
-			running.Go(func() { forward(to, io.TeeReader(from, r.locked(sent)), from) })
-			running.Go(func() { forward(from, to, to) })
-		}
-	})
-	return r
-}
-
-func forward(to net.Conn, r io.Reader, from net.Conn) {
-	defer to.Close()
-	defer from.Close()
-	_, _ = io.Copy(to, r)
-}
-
-// locked returns a writer to a buffer that streams may read at the same time.
-func (r *recorder) locked(b *bytes.Buffer) io.Writer {
-	return writerFunc(func(p []byte) (int, error) {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		return b.Write(p)
-	})
-}
-
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
-
-// streams returns what was sent over each connection.
-func (r *recorder) streams() (all [][]byte) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, sent := range r.sent {
-		all = append(all, bytes.Clone(sent.Bytes()))
-	}
-	return all
-}
-
-// Idle connections without a key do not keep members out, however many there are.
-func TestConnectionsAreLimited(t *testing.T) {
+// The number of unfinished handshakes is limited, but connections without a key must not use up that limit for good.
+func TestIdleConnectionsDoNotKeepMembersOut(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("a"))
-	busy := p.metrics.rejected.WithLabelValues("busy")
+	peer := startPeer(t, peerOptions("a"))
+
+	// Open connections until the limit is reached.
+	busy := peer.metrics.rejected.WithLabelValues("busy")
 	testutil.Eventually(t, "a connection is rejected", func() bool {
-		dialWithoutKey(t, p)
-		return count(t, busy) > 0
+		dialWithoutKey(t, peer)
+		return counterValue(t, busy) > 0
 	})
-	b := start(t, options("b", p.Addr()))
-	join(t, b)
+
+	member := startPeer(t, peerOptions("b", peer.Addr()))
+	join(t, member)
 	testutil.Eventually(t, "a member can join while they are open", func() bool {
-		return p.Size() == 2 && b.Size() == 2
+		return peer.Size() == 2 && member.Size() == 2
 	})
 }
 
+// dialWithoutKey opens a plain TCP connection to a peer, and keeps it open until the test ends.
 func dialWithoutKey(t *testing.T, p *Peer) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", p.Addr())

@@ -13,34 +13,39 @@ import (
 // If one state cannot be encoded or merged, the others are still synced.
 func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	t.Parallel()
-	a := start(t, Options{Name: "a"})
-	b := start(t, Options{Name: "b"})
-	a.AddState("1-broken", &blob{fail: errors.New("boom")})
-	a.AddState("2-unknown-to-b", &blob{})
-	a.AddState("3-good", &blob{})
-	a.AddState("4-refused", &blob{})
+	sender := startPeer(t, Options{Name: "sender"})
+	sender.AddState("1-broken", &blob{fail: errors.New("cannot encode")})
+	sender.AddState("2-unknown-to-receiver", &blob{})
+	sender.AddState("3-good", &blob{})
+	sender.AddState("4-refused", &blob{})
+
 	good := &blob{}
-	b.AddState("1-broken", &blob{})
-	b.AddState("4-refused", &blob{fail: errors.New("boom")})
-	b.AddState("3-good", good)
-	b.dispatch(a.fullState())
+	receiver := startPeer(t, Options{Name: "receiver"})
+	receiver.AddState("1-broken", &blob{})
+	receiver.AddState("4-refused", &blob{fail: errors.New("cannot merge")})
+	receiver.AddState("3-good", good)
+
+	receiver.dispatch(sender.fullState())
+
 	if diff := cmp.Diff([]string{"full"}, good.got); diff != "" {
-		t.Errorf("merged differs (-want +got):\n%s", diff)
+		t.Errorf("what the good state has merged differs (-want +got):\n%s", diff)
 	}
 }
 
 func TestAddStatePanicsOnInvalidKey(t *testing.T) {
 	t.Parallel()
-	p := start(t, Options{Name: "a"})
-	p.AddState("taken", &blob{})
-	for _, key := range []string{"", "taken", string(make([]byte, 256))} {
+	peer := startPeer(t, Options{Name: "a"})
+	peer.AddState("taken", &blob{})
+
+	tooLong := string(make([]byte, 256))
+	for _, key := range []string{"", "taken", tooLong} {
 		t.Run(testutil.CaseName(len(key), "bytes"), func(t *testing.T) {
 			defer func() {
 				if recover() == nil {
 					t.Errorf("AddState(%q) did not panic", key)
 				}
 			}()
-			p.AddState(key, &blob{})
+			peer.AddState(key, &blob{})
 		})
 	}
 }
@@ -48,20 +53,24 @@ func TestAddStatePanicsOnInvalidKey(t *testing.T) {
 // The receive loop reuses its buffer and must not wait for a slow state.
 func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("a"))
+	peer := startPeer(t, peerOptions("a"))
 	slow := &blob{hold: make(chan struct{})}
-	p.AddState("k", slow)
-	d := delegate{p: p}
+	peer.AddState("k", slow)
+	receiver := delegate{p: peer}
 
+	// The first message blocks in Merge, and its buffer is overwritten.
 	msg := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: []byte("first")})
-	d.NotifyMsg(msg)
+	receiver.NotifyMsg(msg)
 	clear(msg)
+
+	// Of twice as many messages as the inbox holds, about half are dropped.
 	for range 2 * inboxSize {
-		d.NotifyMsg([]byte{wire.Version})
+		receiver.NotifyMsg([]byte{wire.Version})
 	}
-	if got := count(t, p.metrics.dropped); got < inboxSize-1 {
+	if got := counterValue(t, peer.metrics.dropped); got < inboxSize-1 {
 		t.Errorf("got %v dropped, want at least %d", got, inboxSize-1)
 	}
+
 	close(slow.hold)
 	testutil.Eventually(t, "the first message is merged unchanged", func() bool { return slow.has("first") })
 }
@@ -69,25 +78,30 @@ func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 // Memory stays bounded however much a member sends, and each dropped message is counted.
 func TestInboxIsBounded(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("a"))
+	peer := startPeer(t, peerOptions("a"))
 	slow := &blob{hold: make(chan struct{})}
-	p.AddState("k", slow)
-	d := delegate{p: p}
+	peer.AddState("k", slow)
+	receiver := delegate{p: peer}
+
+	// While Merge is blocked, 20 messages of 4 MiB arrive. The inbox of 16 MiB has room for at most 4 of them.
 	large := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: make([]byte, MaxMessageBytes)})
 	for range 20 {
-		d.NotifyMsg(large)
+		receiver.NotifyMsg(large)
 	}
-	if got := p.inbox.bytes.Load(); got > maxInboxBytes {
+	if got := peer.inbox.bytes.Load(); got > maxInboxBytes {
 		t.Errorf("%d bytes wait, want at most %d", got, maxInboxBytes)
 	}
-	if got := count(t, p.metrics.dropped); got < 16 {
-		t.Errorf("got %v dropped, want most of 20", got)
+	if got := counterValue(t, peer.metrics.dropped); got < 16 {
+		t.Errorf("got %v dropped, want at least 16 of 20", got)
 	}
+
 	close(slow.hold)
-	testutil.Eventually(t, "all messages are merged", func() bool { return p.inbox.bytes.Load() == 0 })
-	d.NotifyMsg([]byte{wire.Version, 1})
+	testutil.Eventually(t, "all messages are merged", func() bool { return peer.inbox.bytes.Load() == 0 })
+
+	// The inbox accepts messages again. This one is truncated.
+	receiver.NotifyMsg([]byte{wire.Version, 1})
 	testutil.Eventually(t, "malformed state is counted", func() bool {
-		return count(t, p.metrics.rejected.WithLabelValues("state")) == 1
+		return counterValue(t, peer.metrics.rejected.WithLabelValues("state")) == 1
 	})
 }
 
@@ -99,8 +113,11 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 	for i, p := range peers {
 		p.AddState("k", &received[i])
 	}
+
 	peers[0].Send([]string{"node-2", "gone"}, "k", []byte("for node-2"))
 	testutil.Eventually(t, "the member has the message", func() bool { return received[2].has("for node-2") })
+
+	// Messages arrive in order. Once node-1 has this one, it would also have the first.
 	peers[0].Send([]string{"node-1"}, "k", []byte("for node-1"))
 	testutil.Eventually(t, "the other member has the next one", func() bool { return received[1].has("for node-1") })
 	if received[1].has("for node-2") {
@@ -108,49 +125,47 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 	}
 }
 
-func TestDecodeParts(t *testing.T) {
+func TestDecodeEnvelopes(t *testing.T) {
 	t.Parallel()
+	envelopes := []envelope{{topic: "a", data: []byte("1")}, {topic: "b", data: []byte{}}}
+	message := []byte{wire.Version}
+	for _, e := range envelopes {
+		message = appendEnvelope(message, e)
+	}
 
-	type testCase struct {
-		in      []byte
+	tests := []struct {
+		name    string
+		message []byte
 		want    []envelope
 		wantErr string
+	}{
+		{name: "nothing"},
+		{name: "only the version", message: []byte{wire.Version}},
+		{name: "two envelopes", message: message, want: envelopes},
+		{name: "a later version", message: append([]byte{wire.Version + 1}, message[1:]...), want: envelopes},
+		{name: "the last byte is missing", message: message[:len(message)-1], wantErr: "message is truncated"},
+		{name: "version 0", message: []byte{0, 1}, wantErr: "message has no version"},
+		{
+			name:    "the largest varint as a length",
+			message: []byte{wire.Version, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x01, 0},
+			wantErr: "message is truncated",
+		},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.in), func(t *testing.T) {
-			t.Helper()
-			got, err := decodeEnvelopes(test.in)
-			if text := errText(err); text != test.wantErr {
-				t.Errorf("%x: got error %q, want %q", test.in, text, test.wantErr)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			got, err := decodeEnvelopes(test.message)
+
+			if errText(err) != test.wantErr {
+				t.Errorf("%x: got the error %v, want %q", test.message, err, test.wantErr)
 			}
-			if diff := cmp.Diff(test.want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
-				t.Errorf("%x: parts differ (-want +got):\n%s", test.in, diff)
+			if diff := cmp.Diff(test.want, got, cmp.AllowUnexported(envelope{})); err == nil && diff != "" {
+				t.Errorf("%x: envelopes differ (-want +got):\n%s", test.message, diff)
 			}
 		})
 	}
-
-	two := []envelope{{"a", []byte("1")}, {"b", []byte{}}}
-	whole := appendEnvelope(appendEnvelope([]byte{wire.Version}, two[0]), two[1])
-	f(testCase{in: nil})
-	f(testCase{in: []byte{wire.Version}})
-	f(testCase{in: whole, want: two})
-	f(testCase{in: whole[:len(whole)-1], wantErr: "message is truncated"})
-	f(testCase{in: append([]byte{wire.Version + 1}, whole[1:]...), want: two})
-	f(testCase{in: []byte{0, 1}, wantErr: "message has no version"})
-	f(testCase{
-		in:      []byte{wire.Version, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x01, 0},
-		wantErr: "message is truncated",
-	})
 }
 
-func errText(err error) string {
-	if err == nil {
-		return ""
-	}
-	return err.Error()
-}
-
+// Whatever can be decoded stays the same when it is encoded and decoded again.
 func FuzzDecodeParts(f *testing.F) {
 	f.Add(appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: []byte("data")}))
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -158,6 +173,7 @@ func FuzzDecodeParts(f *testing.F) {
 		if err != nil || len(parts) == 0 {
 			return
 		}
+
 		out := []byte{wire.Version}
 		for _, p := range parts {
 			out = appendEnvelope(out, p)

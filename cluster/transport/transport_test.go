@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// listen returns a transport without keys.
+// listen starts a transport without keys on loopback. The test fails if it rejects a connection.
 func listen(t *testing.T) *Transport {
 	t.Helper()
 	conf := &memberlist.Config{BindAddr: "127.0.0.1", TCPTimeout: time.Minute}
@@ -29,27 +29,32 @@ func listen(t *testing.T) *Transport {
 }
 
 // A connection from an address that the machine has lost does not report errors, so the next packet must use a new one.
-func TestReconnect(t *testing.T) {
+func TestPacketAfterReconnectUsesNewConnection(t *testing.T) {
 	t.Parallel()
 	transport := listen(t)
-	port, err := net.Listen("tcp", "127.0.0.1:0")
+	receiver, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer port.Close()
+	defer receiver.Close()
+
+	const want = "p\x00\x00\x00\x06packet" // the kind of connection, the length of the packet, and the packet
 	for range 2 {
-		if _, err := transport.WriteTo([]byte("packet"), port.Addr().String()); err != nil {
+		if _, err := transport.WriteTo([]byte("packet"), receiver.Addr().String()); err != nil {
 			t.Fatal(err)
 		}
-		conn, err := port.Accept()
+
+		// Without a new connection, the second round would hang here.
+		conn, err := receiver.Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		got := make([]byte, len("p\x00\x00\x00\x06packet"))
-		if _, err := io.ReadFull(conn, got); err != nil || string(got) != "p\x00\x00\x00\x06packet" {
-			t.Errorf("got %q, %v, want the packet", got, err)
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(conn, got); err != nil || string(got) != want {
+			t.Errorf("got %q, %v, want %q", got, err, want)
 		}
+
 		transport.Reconnect()
 	}
 }
@@ -58,7 +63,9 @@ func TestReconnect(t *testing.T) {
 func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 	t.Parallel()
 	transport := listen(t)
-	addSender := func() *packetSender {
+
+	// sendPacket returns the sender that has queued the packet.
+	sendPacket := func() *packetSender {
 		t.Helper()
 		if _, err := transport.WriteTo([]byte("packet"), "127.0.0.1:1"); err != nil {
 			t.Fatal(err)
@@ -67,19 +74,22 @@ func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 		defer transport.mu.Unlock()
 		return transport.senders["127.0.0.1:1"]
 	}
-	old := addSender()
+
+	old := sendPacket()
 	transport.Reconnect()
 	for range old.queue { // until it is empty, as after a minute without packets
 	}
-	current := addSender()
+	current := sendPacket()
+
 	transport.removeIdle(old)
-	if got := addSender(); got != current {
+
+	if got := sendPacket(); got != current {
 		t.Error("the old sender has removed the new one, which would never end")
 	}
 }
 
 // A member that accepts a connection and reads nothing costs bounded memory, and delays no other member.
-func TestHangingReceiver(t *testing.T) {
+func TestHangingReceiverDelaysNoOtherMember(t *testing.T) {
 	t.Parallel()
 	hanging, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -90,7 +100,9 @@ func TestHangingReceiver(t *testing.T) {
 	defer hanging.Close()
 	var dropped atomic.Int64
 	sender.onDrop = func() { dropped.Add(1) }
-	const sent, kept = 64, 32 // MiB; the kernel buffers some
+
+	// Of 64 packets of 1 MiB, the queue keeps 8. The rest of the allowance is for the kernel's buffers.
+	const sent, kept = 64, 32
 	packet := make([]byte, 1<<20)
 	for range sent {
 		if _, err := sender.WriteTo(packet, hanging.Addr().String()); err != nil {
@@ -100,6 +112,7 @@ func TestHangingReceiver(t *testing.T) {
 	if got := dropped.Load(); got < sent-kept {
 		t.Errorf("%d of %d packets were dropped, want at least %d", got, sent, sent-kept)
 	}
+
 	if _, err := sender.WriteTo([]byte("packet"), healthy.port.Addr().String()); err != nil {
 		t.Fatal(err)
 	}
@@ -118,14 +131,18 @@ func TestOversizedPacketIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer transport.Shutdown()
+
 	conn, err := net.Dial("tcp", transport.port.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if _, err := conn.Write([]byte("p\x00\x50\x00\x01")); err != nil { // 5 MiB and one byte
+
+	// "p" opens a connection for packets. The length that follows is one byte more than the maximum of 5 MiB.
+	if _, err := conn.Write([]byte("p\x00\x50\x00\x01")); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := <-reasons; got != "size" {
 		t.Errorf("got the reason %q, want size", got)
 	}
@@ -143,6 +160,7 @@ func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	useKeys(receiver, old)
 	useKeys(sender, old)
 	conn, err := sender.dial(receiver.port.Addr().String(), packetConn, sender.keys.tls.Load(), time.Minute)
@@ -150,30 +168,34 @@ func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	closed := make(chan struct{})
 	go func() {
 		_, _ = io.Copy(io.Discard, conn)
 		close(closed)
 	}()
+
+	// The receiver rotates its keys while the connection, which was opened with the old key, stays in use.
 	for _, step := range []struct {
-		keys Keys
-		want bool
+		keys          Keys
+		wantDelivered bool
 	}{
-		{keys: Keys{old}, want: true},
-		{keys: Keys{old, next}, want: true},
-		{keys: Keys{next, old}, want: true},
-		{keys: Keys{next}, want: false},
+		{keys: Keys{old}, wantDelivered: true},
+		{keys: Keys{old, next}, wantDelivered: true},
+		{keys: Keys{next, old}, wantDelivered: true},
+		{keys: Keys{next}, wantDelivered: false},
 	} {
 		useKeys(receiver, step.keys...)
-		_, _ = conn.Write([]byte("\x00\x00\x00\x06packet"))
+		_, _ = conn.Write([]byte("\x00\x00\x00\x06packet")) // the length, and the packet
+
 		delivered := false
 		select {
 		case <-receiver.PacketCh():
 			delivered = true
 		case <-closed:
 		}
-		if delivered != step.want {
-			t.Fatalf("with %d keys: delivered %t, want %t", len(step.keys), delivered, step.want)
+		if delivered != step.wantDelivered {
+			t.Fatalf("with %d keys: delivered %t, want %t", len(step.keys), delivered, step.wantDelivered)
 		}
 	}
 }
