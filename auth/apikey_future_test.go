@@ -10,6 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 )
 
+// A later release may restrict keys in ways that this one cannot enforce, and lists those under "requires". Such a key,
+// or one that cannot be read, must be refused, and an update or a rotation by this release must not lift that.
 func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 	t.Parallel()
 	const (
@@ -17,62 +19,62 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 		restricted = `{"name": "shop", "requires": {"allowed_ips": ["10.0.0.0/8"]}}`
 	)
 
-	// A later release writes the key, and then perhaps a change.
-	for name, c := range map[string]struct {
-		key, change string
-		want        error
+	tests := []struct {
+		name        string
+		key, change string // the entries that the later release writes
+		wantErr     error
 	}{
-		"other fields": {
-			key:    `{"name": "shop", "note": "a"}`,
-			change: `{"at": 1, "note": "b"}`,
-			want:   nil,
+		{name: "unknown fields are harmless", key: `{"name": "shop", "note": "a"}`, change: `{"at": 1, "note": "b"}`},
+		{name: "restricted from the start", key: restricted, wantErr: ErrOutdated},
+		{
+			name:    "restricted later",
+			key:     plain,
+			change:  `{"at": 1, "requires": {"allowed_ips": []}}`,
+			wantErr: ErrOutdated,
 		},
-		"from the start": {key: restricted, want: ErrOutdated},
-		"added later": {
-			key:    plain,
-			change: `{"at": 1, "requires": {"allowed_ips": []}}`,
-			want:   ErrOutdated,
+		{name: "the restriction is removed", key: restricted, change: `{"at": 1, "requires": {"allowed_ips": null}}`},
+		{
+			name:    "another restriction is removed",
+			key:     restricted,
+			change:  `{"at": 1, "requires": {"hours": null}}`,
+			wantErr: ErrOutdated,
 		},
-		"removed": {
-			key:    restricted,
-			change: `{"at": 1, "requires": {"allowed_ips": null}}`,
-			want:   nil,
+		{
+			name:    "restricted in a rotation",
+			key:     plain,
+			change:  `{"at": 1, "others_until": "2100-01-01T00:00:00Z", "requires": {"a": 1}}`,
+			wantErr: ErrOutdated,
 		},
-		"another is removed": {
-			key:    restricted,
-			change: `{"at": 1, "requires": {"hours": null}}`,
-			want:   ErrOutdated,
-		},
-		"in another form":   {key: `{"name": "shop", "requires": ["allowed_ips"]}`, want: ErrOutdated},
-		"unreadable field":  {key: plain, change: `{"at": 1, "requires": true}`, want: ErrOutdated},
-		"unreadable change": {key: plain, change: `{"at": "noon"}`, want: ErrOutdated},
-		"in a rotation": {
-			key:    plain,
-			change: `{"at": 1, "others_until": "2100-01-01T00:00:00Z", "requires": {"a": 1}}`,
-			want:   ErrOutdated,
-		},
-		"list as the scope": {key: `{"name": "shop", "scope": ["a"]}`, want: ErrOutdated},
-		"unreadable flag":   {key: `{"name": "shop", "deleted": 1}`, want: ErrOutdated},
-		"invalid claim":     {key: plain, change: `{"at": 1, "claims": {"team": "a\nb"}}`, want: ErrOutdated},
-	} {
-		t.Run(name, func(t *testing.T) {
-			at := newClock()
+		{name: "restrictions as a list", key: `{"name": "shop", "requires": ["allowed_ips"]}`, wantErr: ErrOutdated},
+		{name: "unreadable field", key: plain, change: `{"at": 1, "requires": true}`, wantErr: ErrOutdated},
+		{name: "unreadable change", key: plain, change: `{"at": "noon"}`, wantErr: ErrOutdated},
+		{name: "list as the scope", key: `{"name": "shop", "scope": ["a"]}`, wantErr: ErrOutdated},
+		{name: "unreadable flag", key: `{"name": "shop", "deleted": 1}`, wantErr: ErrOutdated},
+		{name: "invalid claim", key: plain, change: `{"at": 1, "claims": {"team": "a\nb"}}`, wantErr: ErrOutdated},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			clock := newClock()
 			network := replicatedtest.Cluster{}
-			id := sha256.Sum256([]byte("the-key"))
-			future := network.Add(at.Now).NewMap(replicated.MapOptions{Name: "api_keys", Capacity: 100})
-			store := apikeys.New(network.Add(at.Now), nil)
-			policy := policyWithStore(t, at, store)
-			first := Credentials{APIKey: []byte("the-key")}
+			laterRelease := network.Add(clock.Now).NewMap(replicated.MapOptions{Name: "api_keys", Capacity: 100})
+			store := apikeys.New(network.Add(clock.Now), nil)
+			policy := policyWithStore(t, clock, store)
+			key := Credentials{APIKey: []byte("the-key")}
+			want := authResult{err: test.wantErr}
 
-			_, _ = future.Set("k"+string(id[:]), []byte(c.key), time.Time{})
-			_, _ = future.Set("c"+string(id[:])+"future", []byte(c.change), time.Time{})
+			// The entry of a key is named "k" and its hash. A change has "c", the hash and a suffix.
+			hash := sha256.Sum256(key.APIKey)
+			_, _ = laterRelease.Set("k"+string(hash[:]), []byte(test.key), time.Time{})
+			_, _ = laterRelease.Set("c"+string(hash[:])+"future", []byte(test.change), time.Time{})
 			network.Sync()
-			expectKey(t, "at first", policy, first, keyResult{err: c.want})
+			expectAuth(t, "at first", policy, key, want)
 
-			later := at.Now().Add(time.Hour)
-			update(t, store, "shop", apikeys.Patch{Scope: new("a"), ExpiresAt: &later})
-			expectKey(t, "after an update", policy, first, keyResult{err: c.want})
-			expectKey(t, "after a rotation", policy, rotate(t, store, "shop", later), keyResult{err: c.want})
+			inAnHour := clock.Now().Add(time.Hour)
+			update(t, store, "shop", apikeys.Patch{Scope: new("a"), ExpiresAt: &inAnHour})
+			expectAuth(t, "after an update", policy, key, want)
+
+			rotated := rotate(t, store, "shop", inAnHour)
+			expectAuth(t, "after a rotation", policy, rotated, want)
 
 			if _, _, err := store.Delete("shop"); err != nil {
 				t.Errorf("the key cannot be deleted: %v", err)

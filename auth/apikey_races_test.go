@@ -1,188 +1,254 @@
 package auth
 
 import (
-	"fmt"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// partition is two nodes that both have the key "shop", and exchange nothing more until heal is called.
+// partition is two nodes that both have the key "shop", with the scope "read write" and the claims plan=pro and team=a.
+// They exchange nothing more until the test calls network.Sync or heal.
 type partition struct {
-	at      *testutil.Clock
+	clock   *testutil.Clock
 	network replicatedtest.Cluster
 	a, b    *apikeys.Store
-	first   Credentials
+	first   Credentials // the first secret of "shop"
 }
 
-// newPartition returns a partition in which the clock of a is ahead by skew.
-func newPartition(t *testing.T, skew time.Duration) *partition {
+// newPartition returns a partition whose nodes have the same time.
+func newPartition(t *testing.T) *partition {
 	t.Helper()
-	p := &partition{at: newClock()}
-	p.a = apikeys.New(p.network.Add(func() time.Time { return p.at.Now().Add(skew) }), nil)
-	p.b = apikeys.New(p.network.Add(p.at.Now), nil)
-	claims := map[string]string{"plan": "pro", "team": "a"}
-	p.first = addKey(t, p.a, apikeys.Info{Name: "shop", Scope: "read write", Claims: claims})
-	p.network.Sync()
-	return p
+	return newSkewedPartition(t, 0)
 }
 
-// heal returns both nodes, and a new one that gets the entries in another order.
+// newSkewedPartition returns a partition in which the clock of a is ahead by skew.
+func newSkewedPartition(t *testing.T, skew time.Duration) *partition {
+	t.Helper()
+	nodes := &partition{clock: newClock()}
+	nodes.a = apikeys.New(nodes.network.Add(func() time.Time { return nodes.clock.Now().Add(skew) }), nil)
+	nodes.b = apikeys.New(nodes.network.Add(nodes.clock.Now), nil)
+	claims := map[string]string{"plan": "pro", "team": "a"}
+	nodes.first = addKey(t, nodes.a, apikeys.Info{Name: "shop", Scope: "read write", Claims: claims})
+	nodes.network.Sync()
+	return nodes
+}
+
+// heal syncs the nodes. It returns a, b, and a newly joined node that gets the entries in another order.
 func (p *partition) heal() []*apikeys.Store {
-	joined := apikeys.New(p.network.Add(p.at.Now), nil)
+	joined := apikeys.New(p.network.Add(p.clock.Now), nil)
 	p.network.Sync()
 	return []*apikeys.Store{p.a, p.b, joined}
 }
 
-func TestConcurrentUpdates(t *testing.T) {
+// Two partitioned nodes update one key. Afterwards all nodes have both updates, and the later one wins a conflict.
+func TestConcurrentUpdatesAreMergedByField(t *testing.T) {
 	t.Parallel()
-	claim := func(name string, value *string) apikeys.Patch {
-		return apikeys.Patch{Claims: map[string]*string{name: value}}
+	type claims = map[string]string
+	type key struct {
+		Scope   string
+		Claims  claims
+		Expires bool
 	}
-	read := apikeys.Patch{Scope: new("read")}
-	team := claim("team", new("b"))
-	expire := apikeys.Patch{ExpiresAt: new(newClock().Now().Add(time.Hour))}
-	never := apikeys.Patch{ExpiresAt: &time.Time{}}
-	noClaims := apikeys.Patch{RemovesClaims: true}
+	scopeRead := apikeys.Patch{Scope: new("read")}
+	teamB := apikeys.Patch{Claims: map[string]*string{"team": new("b")}}
+	setExpiry := apikeys.Patch{ExpiresAt: new(newClock().Now().Add(time.Hour))}
+	removeClaims := apikeys.Patch{RemovesClaims: true}
 
-	for name, c := range map[string]struct {
+	// The key starts with the scope "read write", the claims plan=pro and team=a, and no expiry.
+	tests := []struct {
+		name           string
 		earlier, later apikeys.Patch
-		want           string // scope, claims, and whether the key expires
+		want           key
 	}{
-		"scope and claim":  {earlier: read, later: team, want: "read map[plan:pro team:b] false"},
-		"scope and expiry": {earlier: read, later: expire, want: "read map[plan:pro team:a] true"},
-		"expiry and claim": {earlier: expire, later: team, want: "read write map[plan:pro team:b] true"},
-		"two claims": {
-			earlier: claim("plan", new("")),
-			later:   team,
-			want:    "read write map[plan: team:b] false",
+		{
+			name:    "scope and claim",
+			earlier: scopeRead,
+			later:   teamB,
+			want:    key{Scope: "read", Claims: claims{"plan": "pro", "team": "b"}},
 		},
-		"removed claim":       {earlier: claim("plan", nil), later: team, want: "read write map[team:b] false"},
-		"no claims, then one": {earlier: noClaims, later: team, want: "read write map[team:b] false"},
-		"new claim, then none": {
-			earlier: claim("role", new("root")),
-			later:   noClaims,
-			want:    "read write map[] false",
+		{
+			name:    "scope and expiry",
+			earlier: scopeRead,
+			later:   setExpiry,
+			want:    key{Scope: "read", Claims: claims{"plan": "pro", "team": "a"}, Expires: true},
 		},
-		"one field twice": {
-			earlier: read,
+		{
+			name:    "expiry and claim",
+			earlier: setExpiry,
+			later:   teamB,
+			want:    key{Scope: "read write", Claims: claims{"plan": "pro", "team": "b"}, Expires: true},
+		},
+		{
+			name:    "two claims",
+			earlier: apikeys.Patch{Claims: map[string]*string{"plan": new("")}},
+			later:   teamB,
+			want:    key{Scope: "read write", Claims: claims{"plan": "", "team": "b"}},
+		},
+		{
+			name:    "removed claim",
+			earlier: apikeys.Patch{Claims: map[string]*string{"plan": nil}},
+			later:   teamB,
+			want:    key{Scope: "read write", Claims: claims{"team": "b"}},
+		},
+		{
+			name:    "no claims, then one",
+			earlier: removeClaims,
+			later:   teamB,
+			want:    key{Scope: "read write", Claims: claims{"team": "b"}},
+		},
+		{
+			name:    "new claim, then none",
+			earlier: apikeys.Patch{Claims: map[string]*string{"role": new("root")}},
+			later:   removeClaims,
+			want:    key{Scope: "read write"},
+		},
+		{
+			name:    "one field twice",
+			earlier: scopeRead,
 			later:   apikeys.Patch{Scope: new("")},
-			want:    " map[plan:pro team:a] false",
+			want:    key{Scope: "", Claims: claims{"plan": "pro", "team": "a"}},
 		},
-		"expiry is also removed": {earlier: expire, later: never, want: "read write map[plan:pro team:a] false"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			p := newPartition(t, 0)
-			p.at.Advance(time.Second)
-			update(t, p.a, "shop", c.earlier)
-			p.at.Advance(time.Second)
-			update(t, p.b, "shop", c.later)
+		{
+			name:    "expiry, then none",
+			earlier: setExpiry,
+			later:   apikeys.Patch{ExpiresAt: &time.Time{}},
+			want:    key{Scope: "read write", Claims: claims{"plan": "pro", "team": "a"}},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			nodes := newPartition(t)
 
-			for i, store := range p.heal() {
-				keys, _ := store.List(t.Context(), "", "", 1)
-				got := fmt.Sprintf("%s %v %v", keys[0].Scope, keys[0].Claims, !keys[0].ExpiresAt.IsZero())
-				if got != c.want {
-					t.Errorf("node %d has %q, want %q", i, got, c.want)
+			nodes.clock.Advance(time.Second)
+			update(t, nodes.a, "shop", test.earlier)
+			nodes.clock.Advance(time.Second)
+			update(t, nodes.b, "shop", test.later)
+
+			for i, store := range nodes.heal() {
+				listed, _ := store.List(t.Context(), "", "", 1)
+				got := key{Scope: listed[0].Scope, Claims: listed[0].Claims, Expires: !listed[0].ExpiresAt.IsZero()}
+				if diff := cmp.Diff(test.want, got, cmpopts.EquateEmpty()); diff != "" {
+					t.Errorf("the key on node %d differs (-want +got):\n%s", i, diff)
 				}
 			}
 		})
 	}
 }
 
+// The update on b happens later, although its clock shows an earlier time than the update on a.
 func TestUpdateReplacesWhatItHasSeenFromAClockThatIsAhead(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, time.Minute)
-	update(t, p.a, "shop", apikeys.Patch{Claims: map[string]*string{"role": new("root")}})
-	p.network.Sync()
-	if is := update(t, p.b, "shop", apikeys.Patch{RemovesClaims: true}); len(is.Claims) > 0 {
-		t.Errorf("the claims %v remain", is.Claims)
+	nodes := newSkewedPartition(t, time.Minute)
+	update(t, nodes.a, "shop", apikeys.Patch{Claims: map[string]*string{"role": new("root")}})
+	nodes.network.Sync()
+
+	updated := update(t, nodes.b, "shop", apikeys.Patch{RemovesClaims: true})
+
+	if len(updated.Claims) > 0 {
+		t.Errorf("the claims %v remain", updated.Claims)
 	}
 }
 
-func TestConcurrentRotations(t *testing.T) {
+func TestConcurrentRotationDoesNotReviveALeakedSecret(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, 0)
-	second := rotate(t, p.a, "shop", p.at.Now())
-	p.at.Advance(time.Second)
-	third := rotate(t, p.b, "shop", p.at.Now().Add(time.Hour))
+	nodes := newPartition(t)
 
-	stores := p.heal()
+	// Node a ends the leaked first secret at once. Node b does not know that, and rotates with an overlap of an hour.
+	second := rotate(t, nodes.a, "shop", nodes.clock.Now())
+	nodes.clock.Advance(time.Second)
+	third := rotate(t, nodes.b, "shop", nodes.clock.Now().Add(time.Hour))
+
+	stores := nodes.heal()
 	for _, store := range stores {
-		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the leaked secret", policy, p.first, keyResult{err: ErrOutdated})
-		expectKey(t, "the second secret during the overlap", policy, second, keyResult{plan: "pro"})
+		policy := policyWithStore(t, nodes.clock, store)
+		expectAuth(t, "the leaked secret", policy, nodes.first, authResult{err: ErrOutdated})
+		expectAuth(t, "the second secret during the overlap", policy, second, authResult{plan: "pro"})
 	}
 
-	p.at.Advance(time.Hour)
+	nodes.clock.Advance(time.Hour)
 	for _, store := range stores {
-		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the second secret after the overlap", policy, second, keyResult{err: ErrOutdated})
-		expectKey(t, "the third secret", policy, third, keyResult{plan: "pro"})
+		policy := policyWithStore(t, nodes.clock, store)
+		expectAuth(t, "the second secret after the overlap", policy, second, authResult{err: ErrOutdated})
+		expectAuth(t, "the third secret", policy, third, authResult{plan: "pro"})
 	}
 }
 
 func TestSimultaneousRotationsLeaveOneSecret(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, 0)
-	fromA := rotate(t, p.a, "shop", p.at.Now())
-	fromB := rotate(t, p.b, "shop", p.at.Now())
-	for i, store := range p.heal() {
-		policy := policyWithStore(t, p.at, store)
+	nodes := newPartition(t)
+	fromA := rotate(t, nodes.a, "shop", nodes.clock.Now())
+	fromB := rotate(t, nodes.b, "shop", nodes.clock.Now())
+
+	for i, store := range nodes.heal() {
+		policy := policyWithStore(t, nodes.clock, store)
 		_, errA := policy.Authenticate(fromA)
-		if _, errB := policy.Authenticate(fromB); (errA == nil) == (errB == nil) {
+		_, errB := policy.Authenticate(fromB)
+		if (errA == nil) == (errB == nil) {
 			t.Errorf("node %d: got %v and %v, want one valid secret", i, errA, errB)
 		}
 	}
 }
 
+// A rotation without overlap ends the old secret at once, also on a node whose clock has not reached that time yet.
 func TestRotationOnAClockThatIsAhead(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, time.Minute)
-	second := rotate(t, p.a, "shop", p.at.Now().Add(time.Minute)) // no overlap, by the clock of a
-	p.network.Sync()
+	nodes := newSkewedPartition(t, time.Minute)
+	second := rotate(t, nodes.a, "shop", nodes.clock.Now().Add(time.Minute)) // no overlap, by the clock of a
+	nodes.network.Sync()
 
-	policy := policyWithStore(t, p.at, p.b)
-	expectKey(t, "the first secret", policy, p.first, keyResult{err: ErrOutdated})
+	policy := policyWithStore(t, nodes.clock, nodes.b)
+	expectAuth(t, "the first secret", policy, nodes.first, authResult{err: ErrOutdated})
 
-	third := rotate(t, p.b, "shop", p.at.Now())
-	expectKey(t, "the second secret", policy, second, keyResult{err: ErrOutdated})
-	expectKey(t, "the third secret", policy, third, keyResult{plan: "pro"})
+	// The next rotation wins too, although the clock of b shows an earlier time.
+	third := rotate(t, nodes.b, "shop", nodes.clock.Now())
+	expectAuth(t, "the second secret", policy, second, authResult{err: ErrOutdated})
+	expectAuth(t, "the third secret", policy, third, authResult{plan: "pro"})
 }
 
+// Two partitioned nodes can each create a key with the same name.
 func TestRotationEndsBothKeysWithOneName(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, 0)
-	fromA := addKey(t, p.a, apikeys.Info{Name: "twice"})
-	fromB := addKey(t, p.b, apikeys.Info{Name: "twice"})
-	p.network.Sync()
+	nodes := newPartition(t)
+	fromA := addKey(t, nodes.a, apikeys.Info{Name: "twice"})
+	fromB := addKey(t, nodes.b, apikeys.Info{Name: "twice"})
+	nodes.network.Sync()
 
-	current := rotate(t, p.a, "twice", p.at.Now())
-	for _, store := range p.heal() {
-		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the key from a", policy, fromA, keyResult{err: ErrOutdated})
-		expectKey(t, "the key from b", policy, fromB, keyResult{err: ErrOutdated})
-		expectKey(t, "the new secret", policy, current, keyResult{err: nil})
+	current := rotate(t, nodes.a, "twice", nodes.clock.Now())
+
+	for _, store := range nodes.heal() {
+		policy := policyWithStore(t, nodes.clock, store)
+		expectAuth(t, "the key from a", policy, fromA, authResult{err: ErrOutdated})
+		expectAuth(t, "the key from b", policy, fromB, authResult{err: ErrOutdated})
+		expectAuth(t, "the new secret", policy, current, authResult{err: nil})
 	}
 }
 
+// The tombstones of old secrets expire after 400 days. That must neither revive a secret nor undo an update.
 func TestChangesOutlastTheEntriesThatExpire(t *testing.T) {
 	t.Parallel()
-	p := newPartition(t, 0)
-	soon := p.at.Now().Add(time.Hour)
-	update(t, p.a, "shop", apikeys.Patch{Claims: map[string]*string{"plan": new("free")}, ExpiresAt: &soon})
-	update(t, p.a, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
-	second := rotate(t, p.a, "shop", p.at.Now())
-	third := rotate(t, p.a, "shop", p.at.Now())
+	nodes := newPartition(t)
+	newlyJoined := func() *apikeys.Store { return nodes.heal()[2] }
 
-	p.at.Advance(399 * 24 * time.Hour)
-	expectKey(t, "the second secret", policyWithStore(t, p.at, p.heal()[2]), second, keyResult{err: ErrOutdated})
+	soon := nodes.clock.Now().Add(time.Hour)
+	update(t, nodes.a, "shop", apikeys.Patch{Claims: map[string]*string{"plan": new("free")}, ExpiresAt: &soon})
+	update(t, nodes.a, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
 
-	p.at.Advance(2 * 24 * time.Hour)
-	policy := policyWithStore(t, p.at, p.heal()[2])
-	expectKey(t, "the first secret", policy, p.first, keyResult{err: ErrOutdated})
-	expectKey(t, "the second secret, which is forgotten", policy, second, keyResult{err: errUnknownKey})
-	expectKey(t, "the third secret", policy, third, keyResult{plan: "free"})
+	second := rotate(t, nodes.a, "shop", nodes.clock.Now())
+	third := rotate(t, nodes.a, "shop", nodes.clock.Now())
+
+	nodes.clock.Advance(399 * 24 * time.Hour)
+	policy := policyWithStore(t, nodes.clock, newlyJoined())
+	expectAuth(t, "the second secret after 399 days", policy, second, authResult{err: ErrOutdated})
+
+	nodes.clock.Advance(2 * 24 * time.Hour)
+	policy = policyWithStore(t, nodes.clock, newlyJoined())
+	expectAuth(t, "the first secret", policy, nodes.first, authResult{err: ErrOutdated})
+	expectAuth(t, "the second secret, whose tombstone has expired", policy, second, authResult{err: errUnknownKey})
+	expectAuth(t, "the third secret", policy, third, authResult{plan: "free"})
 }

@@ -3,6 +3,7 @@ package auth
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -12,66 +13,43 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-func policyWithStore(tb testing.TB, at *testutil.Clock, store *apikeys.Store, configured ...APIKey) Policy {
-	tb.Helper()
-	store.SetConfigured(DescribeAPIKeys(configured))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now:        at.Now,
-		Keys:       newTestKeyring(tb, nil),
-		APIKeys:    configured,
-		StoredKeys: store,
-		Claims:     []string{"plan"},
-	})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return Policy{Verifier: v}
-}
-
-func addKey(tb testing.TB, store *apikeys.Store, info apikeys.Info) Credentials {
-	tb.Helper()
-	added, err := store.Add(info)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return Credentials{APIKey: []byte(added.Key)}
-}
 
 func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	store := newStore(at)
-	policy := policyWithStore(t, at, store, APIKey{Name: "file", Hash: hashOf("the-key")})
+	clock := newClock()
+	store := newStore(clock)
+	policy := policyWithStore(t, clock, store, APIKey{Name: "file", Hash: hashOf("the-key")})
 	shop := addKey(t, store, apikeys.Info{Name: "shop", Claims: map[string]string{"plan": "pro", "sub": "root"}})
-	trial := addKey(t, store, apikeys.Info{Name: "trial", ExpiresAt: at.Now().Add(time.Hour)})
+	trial := addKey(t, store, apikeys.Info{Name: "trial", ExpiresAt: clock.Now().Add(time.Hour)})
 
 	type outcome struct {
 		user string
 		plan string
 		err  error
 	}
-	expect := func(c Credentials, want outcome) {
+	expect := func(credentials Credentials, want outcome) {
 		t.Helper()
-		p, err := policy.Authenticate(c)
-		if p.User != want.user || p.Claim(0) != want.plan || !errors.Is(err, want.err) {
+		principal, err := policy.Authenticate(credentials)
+		if principal.User != want.user || principal.Claim(0) != want.plan || !errors.Is(err, want.err) {
 			t.Errorf("got user %q, plan %q and %v, want %q, %q and %v",
-				p.User, p.Claim(0), err, want.user, want.plan, want.err)
+				principal.User, principal.Claim(0), err, want.user, want.plan, want.err)
 		}
 	}
 
 	expect(shop, outcome{user: "key:shop", plan: "pro"})
 	expect(trial, outcome{user: "key:trial"})
-	if recent, _ := store.Recent(1); !recent[0].LastUsedAt.Equal(at.Now()) {
+
+	if recent, _ := store.Recent(1); !recent[0].LastUsedAt.Equal(clock.Now()) {
 		t.Errorf("got %+v, want a key that was used now", recent)
 	}
+
 	expect(Credentials{APIKey: []byte("the-key")}, outcome{user: "key:file"})
 
-	at.Advance(time.Hour)
+	clock.Advance(time.Hour)
 	expect(trial, outcome{err: ErrOutdated})
 
+	// A new key with the name of a deleted one does not revive the old secret.
 	if _, _, err := store.Delete("shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -79,17 +57,19 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 	expect(shop, outcome{err: ErrOutdated})
 	expect(again, outcome{user: "key:shop"})
 
-	at.Advance(30*24*time.Hour + time.Second)
+	// After 30 days, the expired key "trial" is no longer listed.
+	clock.Advance(30*24*time.Hour + time.Second)
 	list, _ := store.List(t.Context(), "", "", 10)
 	if len(list) != 2 || list[0].Source != "config" || list[1].Name != "shop" {
 		t.Errorf("got the keys %+v, want file and shop", list)
 	}
 }
 
+// storeWithKeys returns a policy with n stored keys, each of which has been used once, and the keys.
 func storeWithKeys(tb testing.TB, n int) (Policy, []Credentials) {
-	at := newClock()
-	store := newStore(at)
-	policy := policyWithStore(tb, at, store)
+	clock := newClock()
+	store := newStore(clock)
+	policy := policyWithStore(tb, clock, store)
 
 	var keys []Credentials
 	for i := range n {
@@ -104,9 +84,16 @@ func storeWithKeys(tb testing.TB, n int) (Policy, []Credentials) {
 
 func TestStoredKeysNeedNoAllocation(t *testing.T) {
 	policy, keys := storeWithKeys(t, 3000)
-	i := 0
-	if got := testing.AllocsPerRun(1000, func() { i++; _, _ = policy.Authenticate(keys[i]) }); got != 0 {
-		t.Errorf("got %v allocations, want 0", got)
+
+	// Each run uses another key, so that remembering only a few keys is not enough.
+	next := 0
+	allocations := testing.AllocsPerRun(1000, func() {
+		next++
+		_, _ = policy.Authenticate(keys[next])
+	})
+
+	if allocations != 0 {
+		t.Errorf("got %v allocations, want 0", allocations)
 	}
 }
 
@@ -121,73 +108,41 @@ func BenchmarkStoredKey(b *testing.B) {
 	}
 }
 
-func newStore(at *testutil.Clock) *apikeys.Store {
-	return apikeys.New(new(replicatedtest.Cluster).Add(at.Now), nil)
-}
-
-// keyResult is the outcome of an authentication. Without an error, the credentials are accepted.
-type keyResult struct {
-	plan string // the claim "plan"
-	err  error
-}
-
-func expectKey(t *testing.T, what string, p Policy, c Credentials, want keyResult) {
-	t.Helper()
-	if got, err := p.Authenticate(c); got.Claim(0) != want.plan || !errors.Is(err, want.err) {
-		t.Errorf("%s: got the plan %q and %v, want %q and %v", what, got.Claim(0), err, want.plan, want.err)
-	}
-}
-
-func rotate(t *testing.T, store *apikeys.Store, name string, oldUntil time.Time) Credentials {
-	t.Helper()
-	added, err := store.Rotate(name)
-	if err == nil {
-		_, err = added.EndOthers(oldUntil)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return Credentials{APIKey: []byte(added.Key)}
-}
-
-func update(t *testing.T, store *apikeys.Store, name string, patch apikeys.Patch) apikeys.Info {
-	t.Helper()
-	_, is, _, err := store.Update(name, patch)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return is
-}
-
 func TestUpdateChangesOnlyWhatItNames(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	store := newStore(at)
-	policy := policyWithStore(t, at, store)
+	clock := newClock()
+	store := newStore(clock)
+	policy := policyWithStore(t, clock, store)
 	key := addKey(t, store, apikeys.Info{
 		Name:      "shop",
 		Scope:     "a",
 		Claims:    map[string]string{"plan": "free", "team": "x", "old": "1"},
-		ExpiresAt: at.Now().Add(time.Hour),
+		ExpiresAt: clock.Now().Add(time.Hour),
 	})
-	expectKey(t, "at first", policy, key, keyResult{plan: "free"})
+	expectAuth(t, "at first", policy, key, authResult{plan: "free"})
 
-	is := update(t, store, "shop", apikeys.Patch{Claims: map[string]*string{"plan": new("pro"), "old": nil}})
-	if got := fmt.Sprint(is.Scope, is.Claims, is.ExpiresAt.IsZero()); got != "amap[plan:pro team:x] false" {
-		t.Errorf("got %s", got)
+	// One claim changes and one is removed. The third claim, the scope and the expiry stay.
+	updated := update(t, store, "shop", apikeys.Patch{Claims: map[string]*string{"plan": new("pro"), "old": nil}})
+	if want := map[string]string{"plan": "pro", "team": "x"}; !maps.Equal(updated.Claims, want) {
+		t.Errorf("got the claims %v, want %v", updated.Claims, want)
 	}
-	expectKey(t, "after an upgrade", policy, key, keyResult{plan: "pro"})
+	if updated.Scope != "a" || updated.ExpiresAt.IsZero() {
+		t.Errorf("got the scope %q and the expiry %v, want both unchanged", updated.Scope, updated.ExpiresAt)
+	}
+	expectAuth(t, "after an upgrade", policy, key, authResult{plan: "pro"})
 
-	at.Advance(time.Hour)
-	expectKey(t, "after its expiry", policy, key, keyResult{err: ErrOutdated})
+	clock.Advance(time.Hour)
+	expectAuth(t, "after its expiry", policy, key, authResult{err: ErrOutdated})
 	if _, err := store.Rotate("shop"); !errors.Is(err, apikeys.ErrExpired) {
 		t.Errorf("the rotation of an expired key returns %v", err)
 	}
 
+	// The zero time removes the expiry, which revives the key.
 	update(t, store, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
-	expectKey(t, "without an expiry", policy, key, keyResult{plan: "pro"})
+	expectAuth(t, "without an expiry", policy, key, authResult{plan: "pro"})
 
-	_, _, _, err := store.Update("shop", apikeys.Patch{Scope: new("a\nb"), ExpiresAt: new(at.Now())})
+	// An update with two invalid fields reports both.
+	_, _, _, err := store.Update("shop", apikeys.Patch{Scope: new("a\nb"), ExpiresAt: new(clock.Now())})
 	if !strings.Contains(fmt.Sprint(err), "scope: ") || !strings.Contains(err.Error(), "expires_at: ") {
 		t.Errorf("got %v, want errors about scope and expires_at", err)
 	}
@@ -195,132 +150,138 @@ func TestUpdateChangesOnlyWhatItNames(t *testing.T) {
 
 func TestRotatedSecretsOverlap(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	store := newStore(at)
-	policy := policyWithStore(t, at, store)
+	clock := newClock()
+	store := newStore(clock)
+	policy := policyWithStore(t, clock, store)
 
 	first := addKey(t, store, apikeys.Info{Name: "shop", Claims: map[string]string{"plan": "pro"}})
-	second := rotate(t, store, "shop", at.Now().Add(time.Hour))
-	third := rotate(t, store, "shop", at.Now().Add(2*time.Hour))
-	expectKey(t, "the first secret at once", policy, first, keyResult{plan: "pro"})
+	second := rotate(t, store, "shop", clock.Now().Add(time.Hour))
+	third := rotate(t, store, "shop", clock.Now().Add(2*time.Hour))
+	expectAuth(t, "the first secret at once", policy, first, authResult{plan: "pro"})
 
-	at.Advance(time.Hour)
-	expectKey(t, "the first secret, which the second rotation has not prolonged", policy, first, keyResult{
-		err: ErrOutdated,
-	})
-	expectKey(t, "the second secret", policy, second, keyResult{plan: "pro"})
-	if p, _ := policy.Authenticate(third); p.User != "key:shop" {
-		t.Errorf("the new secret is the user %q", p.User)
+	clock.Advance(time.Hour)
+	// The second rotation has not prolonged the first secret.
+	expectAuth(t, "the first secret after an hour", policy, first, authResult{err: ErrOutdated})
+	expectAuth(t, "the second secret", policy, second, authResult{plan: "pro"})
+	if principal, _ := policy.Authenticate(third); principal.User != "key:shop" {
+		t.Errorf("the new secret is the user %q", principal.User)
 	}
 
 	_, _, _ = store.Delete("shop")
-	expectKey(t, "the second secret of a deleted key", policy, second, keyResult{err: ErrOutdated})
-	expectKey(t, "the third secret of a deleted key", policy, third, keyResult{err: ErrOutdated})
+	expectAuth(t, "the second secret of a deleted key", policy, second, authResult{err: ErrOutdated})
+	expectAuth(t, "the third secret of a deleted key", policy, third, authResult{err: ErrOutdated})
 }
 
 // A partitioned node updates keys after the other nodes have deleted or rotated them.
 func TestLaterChangesDoNotRestoreAccess(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	network := replicatedtest.Cluster{}
-	a := apikeys.New(network.Add(at.Now), nil)
-	b := apikeys.New(network.Add(at.Now), nil)
-	deleted := addKey(t, a, apikeys.Info{Name: "deleted"})
-	rotated := addKey(t, a, apikeys.Info{Name: "rotated"})
-	twiceA := addKey(t, a, apikeys.Info{Name: "twice"})
-	twiceB := addKey(t, b, apikeys.Info{Name: "twice"})
+	nodeA := apikeys.New(network.Add(clock.Now), nil)
+	nodeB := apikeys.New(network.Add(clock.Now), nil)
+
+	deleted := addKey(t, nodeA, apikeys.Info{Name: "deleted"})
+	rotated := addKey(t, nodeA, apikeys.Info{Name: "rotated"})
+	twiceA := addKey(t, nodeA, apikeys.Info{Name: "twice"})
+	twiceB := addKey(t, nodeB, apikeys.Info{Name: "twice"})
 	network.Sync()
 
-	_, _, _ = a.Delete("deleted")
-	_, _, _ = a.Delete("twice")
-	current := rotate(t, a, "rotated", at.Now())
+	// During the partition, node A ends all of these secrets.
+	_, _, _ = nodeA.Delete("deleted")
+	_, _, _ = nodeA.Delete("twice")
+	current := rotate(t, nodeA, "rotated", clock.Now())
 
-	at.Advance(time.Minute)
-	update(t, b, "deleted", apikeys.Patch{Scope: new("a")})
-	update(t, b, "rotated", apikeys.Patch{Claims: map[string]*string{"plan": new("pro")}})
-	late := rotate(t, b, "deleted", at.Now().Add(time.Hour))
+	// A minute later, node B still believes in them.
+	clock.Advance(time.Minute)
+	update(t, nodeB, "deleted", apikeys.Patch{Scope: new("a")})
+	update(t, nodeB, "rotated", apikeys.Patch{Claims: map[string]*string{"plan": new("pro")}})
+	late := rotate(t, nodeB, "deleted", clock.Now().Add(time.Hour))
 	network.Sync()
 
-	for _, store := range []*apikeys.Store{a, b} {
-		policy := policyWithStore(t, at, store)
-		for i, key := range []Credentials{deleted, late, rotated, twiceA, twiceB} {
-			expectKey(t, fmt.Sprint("ended secret ", i), policy, key, keyResult{err: ErrOutdated})
-		}
-		expectKey(t, "the current secret", policy, current, keyResult{plan: "pro"})
+	for _, store := range []*apikeys.Store{nodeA, nodeB} {
+		policy := policyWithStore(t, clock, store)
+		expectAuth(t, "the deleted key", policy, deleted, authResult{err: ErrOutdated})
+		expectAuth(t, "its late secret", policy, late, authResult{err: ErrOutdated})
+		expectAuth(t, "the secret before the rotation", policy, rotated, authResult{err: ErrOutdated})
+		expectAuth(t, "the key twice from A", policy, twiceA, authResult{err: ErrOutdated})
+		expectAuth(t, "the key twice from B", policy, twiceB, authResult{err: ErrOutdated})
+		expectAuth(t, "the current secret", policy, current, authResult{plan: "pro"})
 	}
 }
 
+// A node that has not loaded the stored keys and the revocations cannot tell whether a key exists or a token is
+// revoked, and must say so. If it fails open, it accepts valid tokens all the same.
 func TestNotLoadedIsNotEmpty(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
-	group := replicated.NewGroup(replicated.Options{Now: at.Now, Store: inRedis})
+	group := replicated.NewGroup(replicated.Options{Now: clock.Now, Store: inRedis})
 	options := Options{
-		Now:         at.Now,
+		Now:         clock.Now,
 		Keys:        newTestKeyring(t, nil),
 		APIKeys:     []APIKey{{Name: "file", Hash: hashOf("the-key")}},
 		StoredKeys:  apikeys.New(group, nil),
 		Revocations: revocation.New(group),
 	}
-	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
+	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, clock.Now(), nil)
 	generated, _ := NewAPIKey("a")
 
 	for failsOpen, wantForToken := range map[bool]error{false: ErrNotLoaded, true: nil} {
 		t.Run(fmt.Sprint("fails open ", failsOpen), func(t *testing.T) {
 			options.FailsOpen = failsOpen
-			v, err := NewVerifier(Issuers{testConfig()}, options)
-			if err != nil {
-				t.Fatal(err)
-			}
-			policy := Policy{Verifier: v}
+			verifier := mustNewVerifier(t, Issuers{testConfig()}, options)
+			policy := Policy{Verifier: verifier}
 
-			valid := Credentials{Authorization: []byte("Bearer " + token)}
+			valid := bearer(token)
 			forged := Credentials{Authorization: []byte("Bearer " + token + "x")}
-			expectKey(t, "a valid token", policy, valid, keyResult{err: wantForToken})
-			expectKey(t, "a forged token", policy, forged, keyResult{err: ErrInvalid})
-			expectKey(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, keyResult{err: nil})
-			expectKey(t, "another key", policy, Credentials{APIKey: []byte(generated)}, keyResult{err: ErrNotLoaded})
-			if !v.IsAPIKey([]byte(generated)) || v.IsAPIKey([]byte("sk-of-the-upstream")) {
-				t.Error("upstreams must get their own keys, and none that may be one of the gateway")
+			expectAuth(t, "a valid token", policy, valid, authResult{err: wantForToken})
+			expectAuth(t, "a forged token", policy, forged, authResult{err: ErrInvalid})
+			expectAuth(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, authResult{err: nil})
+			expectAuth(t, "another key", policy, Credentials{APIKey: []byte(generated)}, authResult{err: ErrNotLoaded})
+
+			// A key that may be one of the gateway's must not reach upstreams, but their own keys must.
+			if !verifier.IsAPIKey([]byte(generated)) {
+				t.Error("a key in the gateway's format would be passed to upstreams")
+			}
+			if verifier.IsAPIKey([]byte("sk-of-the-upstream")) {
+				t.Error("the key of an upstream would be removed")
 			}
 		})
 	}
 }
 
+// Until a node knows which users are blocked, it accepts only the keys of its configuration file.
 func TestCredentialsWaitForTheBlocks(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	areLoaded := false
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now:             at.Now,
+	verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{
+		Now:             clock.Now,
 		Keys:            newTestKeyring(t, nil),
 		APIKeys:         []APIKey{{Name: "file", Hash: hashOf("the-key")}},
 		AreBlocksLoaded: func() bool { return areLoaded },
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	policy := Policy{Verifier: v}
-	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
-	valid := Credentials{Authorization: []byte("Bearer " + token)}
+	policy := Policy{Verifier: verifier}
+	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, clock.Now(), nil)
+	valid := bearer(token)
 	generated, _ := NewAPIKey("a")
 
-	expectKey(t, "a token", policy, valid, keyResult{err: ErrNotLoaded})
-	expectKey(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, keyResult{})
-	expectKey(t, "another key", policy, Credentials{APIKey: []byte(generated)}, keyResult{err: ErrNotLoaded})
+	expectAuth(t, "a token", policy, valid, authResult{err: ErrNotLoaded})
+	expectAuth(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, authResult{})
+	expectAuth(t, "another key", policy, Credentials{APIKey: []byte(generated)}, authResult{err: ErrNotLoaded})
 
 	areLoaded = true
-	expectKey(t, "a token afterwards", policy, valid, keyResult{})
+	expectAuth(t, "a token afterwards", policy, valid, authResult{})
 }
 
 func TestDryRunDoesNotGuessTheClaimsOfAKeyThatIsNotLoaded(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
-	group := replicated.NewGroup(replicated.Options{Now: at.Now, Store: inRedis})
+	group := replicated.NewGroup(replicated.Options{Now: clock.Now, Store: inRedis})
 
 	dryRun := &DryRun{Claims: map[string]string{"sub": "key:shop"}}
-	policy := dryRun.Policy(policyWithStore(t, at, apikeys.New(group, nil)))
+	policy := dryRun.Policy(policyWithStore(t, clock, apikeys.New(group, nil)))
 
 	_, err := policy.Authenticate(Credentials{Authorization: []byte(dryRun.Authorization())})
 	if !errors.Is(err, ErrNotLoaded) {
@@ -328,21 +289,23 @@ func TestDryRunDoesNotGuessTheClaimsOfAKeyThatIsNotLoaded(t *testing.T) {
 	}
 }
 
+// An operator can delete a leaked key by its name on a node that has not loaded the keys, and so does not know it.
 func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	network := replicatedtest.Cluster{}
-	group := network.Add(at.Now)
+	group := network.Add(clock.Now)
 	loaded := apikeys.New(group, nil)
-	policy := policyWithStore(t, at, loaded)
-	leaked := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: at.Now()})
-	rotated := rotate(t, loaded, "shop", at.Now().Add(time.Hour))
-	other := addKey(t, loaded, apikeys.Info{Name: "other", CreatedAt: at.Now()})
-	expectKey(t, "at first", policy, leaked, keyResult{err: nil})
+	policy := policyWithStore(t, clock, loaded)
+	leaked := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: clock.Now()})
+	rotated := rotate(t, loaded, "shop", clock.Now().Add(time.Hour))
+	other := addKey(t, loaded, apikeys.Info{Name: "other", CreatedAt: clock.Now()})
+	expectAuth(t, "at first", policy, leaked, authResult{err: nil})
 
+	// The cold node's clock is a minute ahead, and its messages reach the loaded node.
 	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
 	cold := replicated.NewGroup(replicated.Options{
-		Now:     func() time.Time { return at.Now().Add(time.Minute) },
+		Now:     func() time.Time { return clock.Now().Add(time.Minute) },
 		Store:   inRedis,
 		Members: func() []string { return []string{"0"} },
 		Send:    func(_ []string, message []byte) { _ = group.Merge(message) },
@@ -353,13 +316,14 @@ func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	}
 	cold.Publish(changes...)
 
-	again := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: at.Now()})
-	later := apikeys.New(network.Add(at.Now), nil)
+	// The deletion holds on the loaded node and on one that joins later, and spares a key created after it.
+	again := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: clock.Now()})
+	joinedLater := apikeys.New(network.Add(clock.Now), nil)
 	network.Sync()
-	for _, policy := range []Policy{policy, policyWithStore(t, at, later)} {
-		expectKey(t, "the deleted key", policy, leaked, keyResult{err: ErrOutdated})
-		expectKey(t, "its second secret", policy, rotated, keyResult{err: ErrOutdated})
-		expectKey(t, "another key", policy, other, keyResult{err: nil})
-		expectKey(t, "a new key with the name, from a clock that is behind", policy, again, keyResult{err: nil})
+	for _, policy := range []Policy{policy, policyWithStore(t, clock, joinedLater)} {
+		expectAuth(t, "the deleted key", policy, leaked, authResult{err: ErrOutdated})
+		expectAuth(t, "its second secret", policy, rotated, authResult{err: ErrOutdated})
+		expectAuth(t, "another key", policy, other, authResult{err: nil})
+		expectAuth(t, "a new key with the name, from a clock that is behind", policy, again, authResult{err: nil})
 	}
 }

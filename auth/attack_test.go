@@ -12,83 +12,35 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// everyWay returns a verifier that allows every algorithm and has a key for each.
-func everyWay(tb testing.TB, at *testutil.Clock, change func(*Config)) *Verifier {
-	tb.Helper()
-	k := testkeys.Private()
-	c := testConfig()
-	c.Algorithms = keys.Algorithms()
-	c.PublicKeyFile = testkeys.File(tb,
-		testkeys.Named("rsa", testkeys.PEM(tb, k.RSA.Public())),
-		testkeys.Named("p256", testkeys.PEM(tb, k.P256.Public())),
-		testkeys.Named("p384", testkeys.PEM(tb, k.P384.Public())),
-		testkeys.Named("p521", testkeys.PEM(tb, k.P521.Public())),
-		testkeys.Named("ed", testkeys.PEM(tb, k.Ed25519.Public())),
-	)
-
-	if change != nil {
-		change(&c)
-	}
-	return newTestVerifier(tb, c, at)
-}
-
-// forged builds a token from a header and claims, each an object or literal text. A nil key adds no
-// signature.
-func forged(tb testing.TB, header, claims any, method jwt.SigningMethod, key any) string {
-	tb.Helper()
-	segment := func(part any) string {
-		text, isText := part.(string)
-		if !isText {
-			encoded, err := json.Marshal(part)
-			if err != nil {
-				tb.Fatal(err)
-			}
-			text = string(encoded)
-		}
-		return base64.RawURLEncoding.EncodeToString([]byte(text))
-	}
-	signed := segment(header) + "." + segment(claims)
-	if key == nil {
-		return signed + "."
-	}
-	signature, err := method.Sign(signed, key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return signed + "." + base64.RawURLEncoding.EncodeToString(signature)
-}
-
-type fields = map[string]any
-
 func TestEveryAlgorithmVerifies(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := everyWay(t, at, nil)
-	k := testkeys.Private()
+	clock := newClock()
+	verifier := newVerifierWithAllKeys(t, clock, nil)
+	private := testkeys.Private()
 
 	type testCase struct {
 		algorithm string
 		key       any
 		kid       string // if empty, the token has no kid
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.algorithm, tc.kid), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.algorithm, test.kid), func(t *testing.T) {
 			t.Helper()
-			header := fields{"alg": tc.algorithm}
-			if tc.kid != "" {
-				header["kid"] = tc.kid
+			header := fields{"alg": test.algorithm}
+			if test.kid != "" {
+				header["kid"] = test.kid
 			}
+
 			for range 2 { // verified, then cached
-				token := forged(t, header, claimsAt(at, nil), jwt.GetSigningMethod(tc.algorithm), tc.key)
-				p, err := verify(v, token)
-				if err != nil || p.User != "alice" {
-					t.Errorf("%s: got %q, %v", tc.algorithm, p.User, err)
+				token := buildToken(t, header, validClaims(clock, nil), jwt.GetSigningMethod(test.algorithm), test.key)
+				principal, err := verify(verifier, token)
+				if err != nil || principal.User != "alice" {
+					t.Errorf("%s: got %q, %v", test.algorithm, principal.User, err)
 				}
 			}
 		})
@@ -99,61 +51,65 @@ func TestEveryAlgorithmVerifies(t *testing.T) {
 		f(testCase{algorithm: algorithm, key: []byte(testSecret), kid: "anything"})
 	}
 	for _, algorithm := range []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512"} {
-		f(testCase{algorithm: algorithm, key: k.RSA, kid: "rsa"})
-		f(testCase{algorithm: algorithm, key: k.RSA})
+		f(testCase{algorithm: algorithm, key: private.RSA, kid: "rsa"})
+		f(testCase{algorithm: algorithm, key: private.RSA})
 	}
-	f(testCase{algorithm: "ES256", key: k.P256, kid: "p256"})
-	f(testCase{algorithm: "ES384", key: k.P384})
-	f(testCase{algorithm: "ES512", key: k.P521, kid: "p521"})
-	f(testCase{algorithm: "EdDSA", key: k.Ed25519, kid: "ed"})
+	f(testCase{algorithm: "ES256", key: private.P256, kid: "p256"})
+	f(testCase{algorithm: "ES384", key: private.P384})
+	f(testCase{algorithm: "ES512", key: private.P521, kid: "p521"})
+	f(testCase{algorithm: "EdDSA", key: private.Ed25519, kid: "ed"})
 }
 
-// These are the known attacks on JWS and JWT libraries.
-func TestAttacks(t *testing.T) {
+// These are the known attacks on JWS and JWT libraries. Most try to pass the claims of the user "admin".
+func TestKnownAttacksAreRejected(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	k := testkeys.Private()
-	v := everyWay(t, at, nil)
+	clock := newClock()
+	private := testkeys.Private()
+	verifier := newVerifierWithAllKeys(t, clock, nil)
 
 	f := func(attack, token string) {
 		t.Helper()
 		t.Run(testutil.CaseName(attack), func(t *testing.T) {
 			t.Helper()
 			for range 2 { // the second time the token must not be in the cache
-				if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
-					t.Errorf("%s: got %+v, %v", attack, p, err)
+				if principal, err := verify(verifier, token); !errors.Is(err, ErrInvalid) || principal.User != "" {
+					t.Errorf("%s: got %+v, %v", attack, principal, err)
 				}
 			}
 		})
 	}
 
-	admin := claimsAt(at, jwt.MapClaims{"sub": "admin"})
-	mine := func(header fields) string { // signed by the attacker's own key
-		return forged(t, header, admin, jwt.SigningMethodES256, k.OtherP256)
+	admin := validClaims(clock, jwt.MapClaims{"sub": "admin"})
+	withoutSignature := func(header any) string { return buildToken(t, header, admin, nil, nil) }
+	signedByAttacker := func(header fields) string {
+		return buildToken(t, header, admin, jwt.SigningMethodES256, private.OtherP256)
+	}
+	signedByIssuer := func(header fields, claims any) string {
+		return buildToken(t, header, claims, jwt.SigningMethodRS256, private.RSA)
 	}
 	hs256 := func(header any, key string) string {
-		return forged(t, header, admin, jwt.SigningMethodHS256, []byte(key))
+		return buildToken(t, header, admin, jwt.SigningMethodHS256, []byte(key))
 	}
 	encode := base64.RawURLEncoding.EncodeToString
 
-	good := forged(t, fields{"alg": "RS256", "kid": "rsa"}, claimsAt(at, nil), jwt.SigningMethodRS256, k.RSA)
-	parts := strings.Split(good, ".")
-	if _, err := verify(v, good); err != nil {
+	good := signedByIssuer(fields{"alg": "RS256", "kid": "rsa"}, validClaims(clock, nil))
+	if _, err := verify(verifier, good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
 	}
 
+	// The token chooses no algorithm, or a misspelled one.
 	for _, none := range []string{"none", "None", "NONE", "nOnE", "", " none"} {
-		f("alg "+none, forged(t, fields{"alg": none}, admin, nil, nil))
-		f("alg "+none+" over a real signature",
-			forged(t, fields{"alg": none}, admin, jwt.SigningMethodHS256, []byte(testSecret)))
+		f("alg "+none, withoutSignature(fields{"alg": none}))
+		f("alg "+none+" over a real signature", hs256(fields{"alg": none}, testSecret))
 	}
-	f("no alg", forged(t, fields{"typ": "JWT"}, admin, nil, nil))
-	f("alg of a wrong type", forged(t, fields{"alg": []string{"none"}}, admin, nil, nil))
-	f("alg twice, the second none", forged(t, `{"alg":"HS256","alg":"none"}`, admin, nil, nil))
+	f("no alg", withoutSignature(fields{"typ": "JWT"}))
+	f("alg of a wrong type", withoutSignature(fields{"alg": []string{"none"}}))
+	f("alg twice, the second none", withoutSignature(`{"alg":"HS256","alg":"none"}`))
 	f("alg in another case", hs256(fields{"alg": "hs256"}, testSecret))
 	f("unknown alg", hs256(fields{"alg": "HS257"}, testSecret))
 
-	for _, public := range []crypto.PublicKey{k.RSA.Public(), k.P256.Public(), k.Ed25519.Public()} {
+	// The token chooses a key that the attacker knows, or that does not fit.
+	for _, public := range []crypto.PublicKey{private.RSA.Public(), private.P256.Public(), private.Ed25519.Public()} {
 		text := string(testkeys.PEM(t, public))
 		f("key confusion: the public key as HMAC secret", hs256(fields{"alg": "HS256"}, text))
 		f("key confusion: without the last newline", hs256(fields{"alg": "HS256"}, strings.TrimSpace(text)))
@@ -163,111 +119,123 @@ func TestAttacks(t *testing.T) {
 	f("a kid that leads to an empty file", hs256(fields{"alg": "HS256", "kid": "../../../../dev/null"}, ""))
 	f("a kid that is SQL", hs256(fields{"alg": "HS256", "kid": "x' UNION SELECT 'k' -- "}, "k"))
 	f("a kid that is a command", hs256(fields{"alg": "HS256", "kid": "|sleep 10"}, "k"))
-	f("a kid of a wrong type",
-		forged(t, fields{"alg": "RS256", "kid": []string{"rsa"}}, admin, jwt.SigningMethodRS256, k.RSA))
-	f("an unknown key ID", forged(t, fields{"alg": "RS256", "kid": "new"}, admin, jwt.SigningMethodRS256, k.RSA))
-	f("the kid of another key", forged(t, fields{"alg": "ES256", "kid": "rsa"}, admin, jwt.SigningMethodES256, k.P256))
+	f("a kid of a wrong type", signedByIssuer(fields{"alg": "RS256", "kid": []string{"rsa"}}, admin))
+	f("an unknown key ID", signedByIssuer(fields{"alg": "RS256", "kid": "new"}, admin))
+	f("the kid of another key",
+		buildToken(t, fields{"alg": "ES256", "kid": "rsa"}, admin, jwt.SigningMethodES256, private.P256))
 
-	f("a key in the header: jwk", mine(fields{"alg": "ES256", "jwk": testkeys.JWK(t, k.OtherP256.Public())}))
-	f("a key in the header: jku", mine(fields{"alg": "ES256", "jku": "https://evil.example/jwks.json"}))
-	f("a key in the header: x5u", mine(fields{"alg": "ES256", "x5u": "https://evil.example/chain.pem"}))
-	f("a key in the header: x5c", mine(fields{"alg": "ES256", "x5c": []string{"MIIB"}}))
-	f("a foreign key under a known kid", mine(fields{"alg": "ES256", "kid": "p256"}))
+	// The token brings its own key.
+	attackerKey := testkeys.JWK(t, private.OtherP256.Public())
+	f("a key in the header: jwk", signedByAttacker(fields{"alg": "ES256", "jwk": attackerKey}))
+	f("a key in the header: jku", signedByAttacker(fields{"alg": "ES256", "jku": "https://evil.example/jwks.json"}))
+	f("a key in the header: x5u", signedByAttacker(fields{"alg": "ES256", "x5u": "https://evil.example/chain.pem"}))
+	f("a key in the header: x5c", signedByAttacker(fields{"alg": "ES256", "x5c": []string{"MIIB"}}))
+	f("a foreign key under a known kid", signedByAttacker(fields{"alg": "ES256", "kid": "p256"}))
 
-	f("stripped signature", parts[0]+"."+parts[1]+".")
-	f("stripped signature and dot", parts[0]+"."+parts[1])
+	// The signature is missing, damaged or for another text.
+	parts := strings.Split(good, ".")
+	header, claims, signature := parts[0], parts[1], parts[2]
+	f("stripped signature", header+"."+claims+".")
+	f("stripped signature and dot", header+"."+claims)
 	f("claims exchanged under the signature",
-		parts[0]+"."+encode([]byte(`{"sub":"admin","iss":"api-gateway","exp":9999999999}`))+"."+parts[2])
+		header+"."+encode([]byte(`{"sub":"admin","iss":"api-gateway","exp":9999999999}`))+"."+signature)
 	f("header exchanged: another RSA algorithm",
-		encode([]byte(`{"alg":"PS256","kid":"rsa"}`))+"."+parts[1]+"."+parts[2])
-	unsigned := strings.TrimSuffix(forged(t, fields{"alg": "ES256"}, admin, nil, nil), ".")
-	f("psychic signature: r and s zero", unsigned+"."+encode(make([]byte, 64)))
-	f("an ASN.1 signature", unsigned+"."+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1}))
-	f("a signature of zeros", parts[0]+"."+parts[1]+"."+encode(make([]byte, 256)))
+		encode([]byte(`{"alg":"PS256","kid":"rsa"}`))+"."+claims+"."+signature)
+	unsigned := withoutSignature(fields{"alg": "ES256"}) // ends with the dot
+	f("psychic signature: r and s zero", unsigned+encode(make([]byte, 64)))
+	f("an ASN.1 signature", unsigned+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1}))
+	f("a signature of zeros", header+"."+claims+"."+encode(make([]byte, 256)))
 	f("a signature cut short", good[:len(good)-4])
 	f("a signature with other spare bits", good[:len(good)-1]+string(good[len(good)-1]+1))
 
-	f("a critical extension",
-		forged(t, fields{"alg": "RS256", "crit": []string{"exp"}}, admin, jwt.SigningMethodRS256, k.RSA))
+	// The token uses features of JOSE that the gateway does not support.
+	f("a critical extension", signedByIssuer(fields{"alg": "RS256", "crit": []string{"exp"}}, admin))
 	f("an unencoded payload (b64)",
-		forged(t, fields{"alg": "RS256", "b64": false, "crit": []string{"b64"}}, admin, jwt.SigningMethodRS256, k.RSA))
-	f("an encrypted token (JWE)", good+"."+parts[2]+"."+parts[2])
-	f("a JSON serialisation",
-		`{"payload":"`+parts[1]+`","signatures":[{"protected":"`+parts[0]+`","signature":"`+parts[2]+`"}]}`)
-	f("a nested token", forged(t, fields{"alg": "RS256", "cty": "JWT"}, good, jwt.SigningMethodRS256, k.RSA))
+		signedByIssuer(fields{"alg": "RS256", "b64": false, "crit": []string{"b64"}}, admin))
+	f("an encrypted token (JWE)", good+"."+signature+"."+signature)
+	f("a JSON serialization",
+		`{"payload":"`+claims+`","signatures":[{"protected":"`+header+`","signature":"`+signature+`"}]}`)
+	f("a nested token", signedByIssuer(fields{"alg": "RS256", "cty": "JWT"}, good))
 
-	keyUser := claimsAt(at, jwt.MapClaims{"sub": "key:billing"})
-	f("the user of an API key", forged(t, fields{"alg": "RS256"}, keyUser, jwt.SigningMethodRS256, k.RSA))
+	// Users that start with "key:" are reserved for API keys.
+	keyUser := validClaims(clock, jwt.MapClaims{"sub": "key:billing"})
+	f("the user of an API key", signedByIssuer(fields{"alg": "RS256"}, keyUser))
 }
 
 // A token with an algorithm that is not listed is rejected, even if its key is right.
-func TestAlgorithmsAreListed(t *testing.T) {
+func TestOnlyListedAlgorithmsAreAccepted(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	k := testkeys.Private()
+	clock := newClock()
+	private := testkeys.Private()
 
 	type testCase struct {
-		listed       string // separated by spaces
+		listed       []string
 		used         string
 		key          any
 		wantAccepted bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.listed, tc.used), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.listed, test.used), func(t *testing.T) {
 			t.Helper()
-			v := everyWay(t, at, func(c *Config) { c.Algorithms = strings.Fields(tc.listed) })
-			token := forged(t, fields{"alg": tc.used}, claimsAt(at, nil), jwt.GetSigningMethod(tc.used), tc.key)
-			if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
-				t.Errorf("%s with %s listed: got %v", tc.used, tc.listed, err)
+			verifier := newVerifierWithAllKeys(t, clock, func(c *Config) { c.Algorithms = test.listed })
+			method := jwt.GetSigningMethod(test.used)
+			token := buildToken(t, fields{"alg": test.used}, validClaims(clock, nil), method, test.key)
+
+			if _, err := verify(verifier, token); (err == nil) != test.wantAccepted {
+				t.Errorf("%s with %s listed: got %v, want accepted: %t", test.used, test.listed, err, test.wantAccepted)
 			}
 		})
 	}
 
-	f(testCase{listed: "RS256", used: "RS256", key: k.RSA, wantAccepted: true})
-	f(testCase{listed: "RS256", used: "PS256", key: k.RSA})
-	f(testCase{listed: "RS256", used: "RS512", key: k.RSA})
-	f(testCase{listed: "RS256", used: "HS256", key: []byte(testSecret)})
-	f(testCase{listed: "RS256 ES256", used: "ES256", key: k.P256, wantAccepted: true})
-	f(testCase{listed: "RS256", used: "EdDSA", key: k.Ed25519})
+	onlyRS256 := []string{"RS256"}
+	f(testCase{listed: onlyRS256, used: "RS256", key: private.RSA, wantAccepted: true})
+	f(testCase{listed: onlyRS256, used: "PS256", key: private.RSA})
+	f(testCase{listed: onlyRS256, used: "RS512", key: private.RSA})
+	f(testCase{listed: onlyRS256, used: "HS256", key: []byte(testSecret)})
+	f(testCase{listed: []string{"RS256", "ES256"}, used: "ES256", key: private.P256, wantAccepted: true})
+	f(testCase{listed: onlyRS256, used: "EdDSA", key: private.Ed25519})
 }
 
-// The client always receives the same error. The reason is only logged.
-func TestBadTokens(t *testing.T) {
+// The client always receives the same error. The reason is only logged, so it must not quote the token.
+func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	now := at.Now().Unix()
+	clock := newClock()
+	now := clock.Now().Unix()
 	c := testConfig()
 	c.Audience = []string{"shop"}
-	v := newTestVerifier(t, c, at)
+	verifier := newTestVerifier(t, c, clock)
+
 	f := func(what, token string) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			p, err := verify(v, token)
-			if !errors.Is(err, ErrInvalid) || p.User != "" {
-				t.Errorf("got %+v, %v", p, err)
+			principal, err := verify(verifier, token)
+			if !errors.Is(err, ErrInvalid) || principal.User != "" {
+				t.Errorf("got %+v, %v", principal, err)
 				return
 			}
-			if len(err.Error()) <= len(ErrInvalid.Error())+2 {
+			if len(err.Error()) <= len(ErrInvalid.Error()+": ") {
 				t.Errorf("the error gives no reason: %v", err)
 			}
-			if len(token) > 8 && strings.Contains(err.Error(), token) {
+			if len(token) > 8 && strings.Contains(err.Error(), token) { // a short one may be there by chance
 				t.Errorf("the error quotes the token: %v", err)
 			}
 		})
 	}
-	with := func(claims any) string {
-		return forged(t, fields{"alg": "HS256"}, claims, jwt.SigningMethodHS256, []byte(testSecret))
+
+	signClaims := func(claims any) string {
+		return buildToken(t, fields{"alg": "HS256"}, claims, jwt.SigningMethodHS256, []byte(testSecret))
 	}
-	claims := claimsAt(at, jwt.MapClaims{"aud": "shop"})
-	claim := func(name string, value any) string {
+	claims := validClaims(clock, jwt.MapClaims{"aud": "shop"})
+	withClaim := func(name string, value any) string {
 		changed := maps.Clone(claims)
 		changed[name] = value
-		return with(changed)
+		return signClaims(changed)
 	}
-	good := with(claims)
-	if _, err := verify(v, good); err != nil {
+
+	good := signClaims(claims)
+	if _, err := verify(verifier, good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
 	}
 
@@ -276,7 +244,7 @@ func TestBadTokens(t *testing.T) {
 	f("two segments", "abc.def")
 	f("four segments", good+".abc")
 	f("only dots", "..")
-	f("a million dots", strings.Repeat(".", 8000))
+	f("thousands of dots", strings.Repeat(".", 8000))
 	for i := 1; i < len(good); i += 7 {
 		f("truncated", good[:i])
 	}
@@ -287,65 +255,71 @@ func TestBadTokens(t *testing.T) {
 	f("a line break inside", good[:10]+"\r\n"+good[10:])
 	f("a NUL inside", good[:10]+"\x00"+good[10:])
 	f("bytes that are no UTF-8", "\xff\xfe."+good)
-	f("a header that is no JSON", forged(t, "alg=HS256", claims, jwt.SigningMethodHS256, []byte(testSecret)))
-	f("a header that is a list", forged(t, `["HS256"]`, claims, jwt.SigningMethodHS256, []byte(testSecret)))
-	f("a header that is null", forged(t, "null", claims, jwt.SigningMethodHS256, []byte(testSecret)))
-	f("claims that are no JSON", with("sub=alice"))
-	f("claims that are a list", with(`["alice"]`))
-	f("claims that are null", with("null"))
-	f("claims that are text", with(`"alice"`))
+
+	f("a header that is no JSON", buildToken(t, "alg=HS256", claims, jwt.SigningMethodHS256, []byte(testSecret)))
+	f("a header that is a list", buildToken(t, `["HS256"]`, claims, jwt.SigningMethodHS256, []byte(testSecret)))
+	f("a header that is null", buildToken(t, "null", claims, jwt.SigningMethodHS256, []byte(testSecret)))
+	f("claims that are no JSON", signClaims("sub=alice"))
+	f("claims that are a list", signClaims(`["alice"]`))
+	f("claims that are null", signClaims("null"))
+	f("claims that are text", signClaims(`"alice"`))
 	f("claims with text after them",
-		with(`{"sub":"alice","exp":9999999999,"iss":"api-gateway","aud":"shop"}{"sub":"admin"}`))
+		signClaims(`{"sub":"alice","exp":9999999999,"iss":"api-gateway","aud":"shop"}{"sub":"admin"}`))
 	f("claims that are no UTF-8",
-		with("{\"sub\":\"ali\xffce\",\"exp\":9999999999,\"iss\":\"api-gateway\",\"aud\":\"shop\"}"))
-	f("exp as text", claim("exp", "9999999999"))
-	f("exp as a list", claim("exp", []int64{now + 60}))
-	f("exp null", claim("exp", json.RawMessage("null")))
-	f("exp before now", claim("exp", now-31))
-	f("exp negative", claim("exp", -1))
-	f("exp beyond any time", claim("exp", json.RawMessage("1e300")))
-	f("nbf as text", claim("nbf", "0"))
-	f("nbf after now", claim("nbf", now+31))
-	f("iat as an object", claim("iat", fields{}))
-	f("iat after now", claim("iat", now+31))
-	f("iss of a wrong type", claim("iss", []string{"api-gateway"}))
-	f("iss with a space", claim("iss", "api-gateway "))
-	f("iss in another case", claim("iss", "API-Gateway"))
-	f("aud as an object", claim("aud", fields{"shop": true}))
-	f("sub as a list", claim("sub", []any{fields{}}))
-	f("sub empty", claim("sub", ""))
-	f("sub too much for a header line", claim("sub", "alice\r\nX-User-ID: admin"))
+		signClaims("{\"sub\":\"ali\xffce\",\"exp\":9999999999,\"iss\":\"api-gateway\",\"aud\":\"shop\"}"))
+
+	// The leeway is 30 s.
+	f("exp as text", withClaim("exp", "9999999999"))
+	f("exp as a list", withClaim("exp", []int64{now + 60}))
+	f("exp null", withClaim("exp", json.RawMessage("null")))
+	f("exp before now", withClaim("exp", now-31))
+	f("exp negative", withClaim("exp", -1))
+	f("exp beyond any time", withClaim("exp", json.RawMessage("1e300")))
+	f("nbf as text", withClaim("nbf", "0"))
+	f("nbf after now", withClaim("nbf", now+31))
+	f("iat as an object", withClaim("iat", fields{}))
+	f("iat after now", withClaim("iat", now+31))
+
+	f("iss of a wrong type", withClaim("iss", []string{"api-gateway"}))
+	f("iss with a space", withClaim("iss", "api-gateway "))
+	f("iss in another case", withClaim("iss", "API-Gateway"))
+	f("aud as an object", withClaim("aud", fields{"shop": true}))
+	f("sub as a list", withClaim("sub", []any{fields{}}))
+	f("sub empty", withClaim("sub", ""))
+	f("sub too much for a header line", withClaim("sub", "alice\r\nX-User-ID: admin"))
 }
 
-func TestLeeway(t *testing.T) {
+func TestTimeClaimsHaveALeewayOf30Seconds(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	now := at.Now()
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	now := clock.Now()
 
 	type testCase struct {
 		claim        string
 		fromNow      time.Duration
 		wantAccepted bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.claim, tc.fromNow), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.claim, test.fromNow), func(t *testing.T) {
 			t.Helper()
-			claims := claimsAt(at, jwt.MapClaims{tc.claim: now.Add(tc.fromNow).Unix()})
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claims)
-			for range 2 {
-				if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
-					t.Errorf("%s %s from now: got %v", tc.claim, tc.fromNow, err)
+			claims := validClaims(clock, jwt.MapClaims{test.claim: now.Add(test.fromNow).Unix()})
+			token := signHS256(t, claims)
+
+			for range 2 { // verified, then cached
+				if _, err := verify(verifier, token); (err == nil) != test.wantAccepted {
+					t.Errorf("%s %s from now: got %v, want accepted: %t",
+						test.claim, test.fromNow, err, test.wantAccepted)
 				}
 			}
 		})
 	}
 
 	f(testCase{claim: "exp", fromNow: -29 * time.Second, wantAccepted: true})
-	f(testCase{claim: "exp", fromNow: -30 * time.Second})
+	f(testCase{claim: "exp", fromNow: -30 * time.Second, wantAccepted: false})
 	f(testCase{claim: "nbf", fromNow: 30 * time.Second, wantAccepted: true})
-	f(testCase{claim: "nbf", fromNow: 31 * time.Second})
+	f(testCase{claim: "nbf", fromNow: 31 * time.Second, wantAccepted: false})
 	f(testCase{claim: "iat", fromNow: 30 * time.Second, wantAccepted: true})
-	f(testCase{claim: "iat", fromNow: 31 * time.Second})
+	f(testCase{claim: "iat", fromNow: 31 * time.Second, wantAccepted: false})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
+// base64Issuers returns an issuer with this secret and secret_is_base64.
 func base64Issuers(text string) Issuers {
 	c := DefaultConfig()
 	c.Secret = secret.List{secret.String(text)}
@@ -20,6 +21,7 @@ func TestBase64SecretIsCheckedAfterDecoding(t *testing.T) {
 	t.Parallel()
 	encode := base64.StdEncoding.EncodeToString
 
+	// These are not base64, or decode to nothing or to a PEM key.
 	for _, text := range []string{"not base64!", "====", "\n", encode([]byte("-----BEGIN PUBLIC KEY-----"))} {
 		err := base64Issuers(text).Validate()
 		if err == nil || strings.Contains(err.Error(), text) {
@@ -27,10 +29,11 @@ func TestBase64SecretIsCheckedAfterDecoding(t *testing.T) {
 		}
 	}
 
-	for length, want := range map[int]int{31: 1, 32: 0} {
+	// A secret of less than 32 bytes is weak, although its base64 text is longer than that.
+	for length, wantWeak := range map[int]int{31: 1, 32: 0} {
 		weak := base64Issuers(encode([]byte(testSecret[:length]))).WeakSecrets()
-		if len(weak) != want {
-			t.Errorf("%d bytes: got %v, want %d weak secrets", length, weak, want)
+		if len(weak) != wantWeak {
+			t.Errorf("%d bytes: got %v, want %d weak secrets", length, weak, wantWeak)
 		}
 	}
 }

@@ -10,29 +10,35 @@ import (
 
 // BenchmarkAdmit compares cached tokens with tokens that are verified each time.
 func BenchmarkAdmit(b *testing.B) {
-	at := newClock()
-	k := testkeys.Private()
-	for _, way := range []struct {
+	clock := newClock()
+	private := testkeys.Private()
+	tests := []struct {
 		algorithm string
 		key       any
-	}{{"HS256", []byte(testSecret)}, {"RS256", k.RSA}, {"ES256", k.P256}, {"EdDSA", k.Ed25519}} {
-		v := everyWay(b, at, nil)
-		method := jwt.GetSigningMethod(way.algorithm)
-		token := forged(b, fields{"alg": way.algorithm}, claimsAt(at, nil), method, way.key)
+	}{
+		{"HS256", []byte(testSecret)},
+		{"RS256", private.RSA},
+		{"ES256", private.P256},
+		{"EdDSA", private.Ed25519},
+	}
+	for _, test := range tests {
+		verifier := newVerifierWithAllKeys(b, clock, nil)
+		method := jwt.GetSigningMethod(test.algorithm)
+		token := buildToken(b, fields{"alg": test.algorithm}, validClaims(clock, nil), method, test.key)
 
-		b.Run(way.algorithm+"/remembered", func(b *testing.B) {
-			shown := Credentials{Authorization: []byte("Bearer " + token)}
+		b.Run(test.algorithm+"/remembered", func(b *testing.B) {
+			credentials := bearer(token)
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := (Policy{Verifier: v}).Authenticate(shown); err != nil {
+				if _, err := (Policy{Verifier: verifier}).Authenticate(credentials); err != nil {
 					b.Fatal(err)
 				}
 			}
 		})
-		b.Run(way.algorithm+"/verified", func(b *testing.B) {
+		b.Run(test.algorithm+"/verified", func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := v.verify(token, v.tokenVersion()); err != nil {
+				if _, err := verifier.verify(token, verifier.tokenVersion()); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -41,18 +47,16 @@ func BenchmarkAdmit(b *testing.B) {
 }
 
 func BenchmarkAdmitAPIKey(b *testing.B) {
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
+	verifier := mustNewVerifier(b, Issuers{testConfig()}, Options{
 		Now:     newClock().Now,
 		Keys:    newTestKeyring(b, nil),
 		APIKeys: []APIKey{{Name: "one", Hash: hashOf("key-one")}},
 	})
-	if err != nil {
-		b.Fatal(err)
-	}
-	shown := Credentials{APIKey: []byte("key-one")}
+	credentials := Credentials{APIKey: []byte("key-one")}
+
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := (Policy{Verifier: v}).Authenticate(shown); err != nil {
+		if _, err := (Policy{Verifier: verifier}).Authenticate(credentials); err != nil {
 			b.Fatal(err)
 		}
 	}

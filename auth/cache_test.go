@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// addUser caches a token for a user with a UUID, a token ID and a plan, and returns its key.
-func addUser(c *Cache, user int, groups string) cacheKey {
+// addUser caches a token for a user with a UUID, a token ID and one more claim, and returns its key.
+func addUser(c *Cache, user int, claim string) cacheKey {
 	uuid := func() string { return fmt.Sprintf("%08d-1111-2222-3333-444444444444", user) }
 	name := uuid()
 	key := tokenKey([]byte(name))
@@ -23,7 +23,7 @@ func addUser(c *Cache, user int, groups string) cacheKey {
 		principal: Principal{
 			User:        name,
 			Headers:     []Header{{Name: "X-User-ID", Value: name}},
-			claimValues: []string{strings.Clone(groups)},
+			claimValues: []string{strings.Clone(claim)},
 			tokenID:     uuid(),
 		},
 		validUntil: time.Unix(10, 0),
@@ -36,6 +36,7 @@ func isCached(c *Cache, key cacheKey) bool {
 	return err == nil
 }
 
+// heapBytes returns the size of the live heap.
 func heapBytes() int {
 	runtime.GC()
 	var stats runtime.MemStats
@@ -43,27 +44,29 @@ func heapBytes() int {
 	return int(stats.HeapAlloc)
 }
 
-// The test is not parallel, because it measures the heap of the whole process.
+// Both cases add several times as much as the cache may hold. The test is not parallel, because it measures the heap of
+// the whole process.
 func TestCacheIsBounded(t *testing.T) {
 	const maxBytes = 8 << 20
 
-	f := func(name string, users int, groups string) {
+	f := func(name string, users int, claim string) {
 		t.Run(name, func(t *testing.T) {
 			before := heapBytes()
-			c := NewCache(maxBytes)
+			cache := NewCache(maxBytes)
 			var newest cacheKey
 			for user := range users {
-				newest = addUser(c, user, groups)
+				newest = addUser(cache, user, claim)
 			}
 
-			if used := heapBytes() - before; used > maxBytes*11/10 {
+			if used := heapBytes() - before; used > maxBytes*11/10 { // the cache estimates its size
 				t.Errorf("the cache takes %d bytes of the heap, want about %d", used, maxBytes)
 			}
-			if !isCached(c, newest) {
+			if !isCached(cache, newest) {
 				t.Error("the newest entry was evicted")
 			}
 		})
 	}
+
 	f("small claims", 100_000, "pro")
 	f("large claims", 5000, strings.Repeat("x", 8<<10))
 }
@@ -71,46 +74,46 @@ func TestCacheIsBounded(t *testing.T) {
 // A container with 512 MiB gives the cache an eighth of its GOMEMLIMIT of 460 MiB.
 func TestCacheHolds100000UsersInTheDefaultContainer(t *testing.T) {
 	t.Parallel()
-	c := NewCache(460 << 20 / 8)
+	cache := NewCache(460 << 20 / 8)
 
-	oldest := addUser(c, 0, "pro")
+	oldest := addUser(cache, 0, "pro")
 	for user := 1; user < 100_000; user++ {
-		addUser(c, user, "pro")
+		addUser(cache, user, "pro")
 	}
 
-	if !isCached(c, oldest) {
-		t.Errorf("the cache holds only %d users", c.entries.Len())
+	if !isCached(cache, oldest) {
+		t.Errorf("the cache holds only %d users", cache.entries.Len())
 	}
 }
 
 func TestCacheEvictsTheLeastRecentlyUsedToken(t *testing.T) {
 	t.Parallel()
-	c := NewCache(10_000)
+	cache := NewCache(10_000) // bytes, for far fewer than 100 users
 
-	active := addUser(c, 0, "pro")
-	idle := addUser(c, 1, "pro")
+	active := addUser(cache, 0, "pro")
+	idle := addUser(cache, 1, "pro")
 	for user := 2; user < 100; user++ {
-		addUser(c, user, "pro")
-		if !isCached(c, active) {
+		addUser(cache, user, "pro")
+		if !isCached(cache, active) { // this lookup is what keeps the user active
 			t.Fatalf("the active user was evicted by user %d", user)
 		}
 	}
 
-	if isCached(c, idle) {
+	if isCached(cache, idle) {
 		t.Error("the idle user was not evicted")
 	}
 }
 
 func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
 	t.Parallel()
-	c := NewCache(10_000)
+	cache := NewCache(10_000) // bytes, for far fewer than 100 users
 
-	other := addUser(c, 0, "pro")
+	other := addUser(cache, 0, "pro")
 	for range 100 {
-		addUser(c, 1, "pro")
+		addUser(cache, 1, "pro")
 	}
 
-	if !isCached(c, other) {
+	if !isCached(cache, other) {
 		t.Error("one user has evicted another from a nearly empty cache")
 	}
 }
@@ -118,25 +121,26 @@ func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
 func TestExpiredTokensDoNotFillTheCache(t *testing.T) {
 	t.Parallel()
 	const users = 10
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
 
 	// In each round, all tokens have expired, and each user gets a new one.
 	for range 5 {
 		for user := range users {
-			claims := claimsAt(at, jwt.MapClaims{"sub": fmt.Sprint("user-", user)})
-			if _, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(testSecret), claims)); err != nil {
+			claims := validClaims(clock, jwt.MapClaims{"sub": fmt.Sprint("user-", user)})
+			if _, err := verify(verifier, signHS256(t, claims)); err != nil {
 				t.Fatal(err)
 			}
 		}
-		at.Advance(2 * time.Hour)
+		clock.Advance(2 * time.Hour)
 	}
 
-	if got := v.cache.entries.Len(); got != users {
+	if got := verifier.cache.entries.Len(); got != users {
 		t.Errorf("the cache has %d entries for %d users", got, users)
 	}
 }
 
+// A reload keeps the cached tokens, unless it changes how tokens are verified or what is kept of them.
 func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 	t.Parallel()
 
@@ -145,38 +149,35 @@ func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 		wantCached bool
 		wantErr    error
 	}
-	f := func(name string, tc testCase) {
+	f := func(name string, test testCase) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			at := newClock()
+			clock := newClock()
 			ring := newTestKeyring(t, nil)
 			cache := NewCache(DefaultCacheBytes)
 			newPolicy := func(change func(*Config, *Options)) Policy {
 				config := testConfig()
-				options := Options{Now: at.Now, Keys: ring, Cache: cache, Claims: []string{"plan"}}
+				options := Options{Now: clock.Now, Keys: ring, Cache: cache, Claims: []string{"plan"}}
 				change(&config, &options)
 
-				v, err := NewVerifier(Issuers{config}, options)
-				if err != nil {
-					t.Fatal(err)
-				}
-				return Policy{Verifier: v}
+				verifier := mustNewVerifier(t, Issuers{config}, options)
+				return Policy{Verifier: verifier}
 			}
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
-			credentials := Credentials{Authorization: []byte("Bearer " + token)}
+			token := signHS256(t, validClaims(clock, nil))
+			credentials := bearer(token)
 
 			// A request that still has the old configuration uses the cache after the reload.
 			before := newPolicy(func(*Config, *Options) {})
-			after := newPolicy(tc.change)
+			after := newPolicy(test.change)
 			if _, err := before.Authenticate(credentials); err != nil {
 				t.Fatal(err)
 			}
 
-			if got := after.IsKnown(credentials); got != tc.wantCached {
-				t.Errorf("the token is cached: got %t, want %t", got, tc.wantCached)
+			if got := after.IsKnown(credentials); got != test.wantCached {
+				t.Errorf("the token is cached: got %t, want %t", got, test.wantCached)
 			}
-			if _, err := after.Authenticate(credentials); !errors.Is(err, tc.wantErr) {
-				t.Errorf("got %v, want %v", err, tc.wantErr)
+			if _, err := after.Authenticate(credentials); !errors.Is(err, test.wantErr) {
+				t.Errorf("got %v, want %v", err, test.wantErr)
 			}
 		})
 	}
@@ -194,8 +195,12 @@ func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 		change:  func(c *Config, _ *Options) { c.Audience = []string{"shop"} },
 		wantErr: ErrInvalid,
 	})
-	f("another forwarded claim", testCase{change: func(c *Config, _ *Options) { c.ForwardClaims["email"] = "X-Email" }})
+	f("another forwarded claim", testCase{
+		change: func(c *Config, _ *Options) { c.ForwardClaims["email"] = "X-Email" },
+	})
 	f("another claim for limits", testCase{change: func(_ *Config, o *Options) { o.Claims = []string{"team"} }})
 	f("claims for middleware", testCase{change: func(_ *Config, o *Options) { o.KeepsAllClaims = true }})
-	f("a requirement", testCase{change: func(_ *Config, o *Options) { o.Requirements = []Requirement{{Scope: "admin"}} }})
+	f("a requirement", testCase{
+		change: func(_ *Config, o *Options) { o.Requirements = []Requirement{{Scope: "admin"}} },
+	})
 }

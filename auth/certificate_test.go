@@ -13,24 +13,28 @@ import (
 	"time"
 )
 
-func TestClientCertificates(t *testing.T) {
+// The user is the common name, or else the first URI, or else the first DNS name. The TLS handshake has already checked
+// the signature, so self-signed certificates do here.
+func TestClientCertificateNamesTheUser(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	clock := newClock()
+	verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{Now: clock.Now, Keys: newTestKeyring(t, nil)})
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	check := func(t *testing.T, what string, der []byte, want string) {
+	// expectUser expects ErrInvalid if want is empty.
+	expectUser := func(t *testing.T, what string, der []byte, want string) {
 		t.Helper()
+		var wantErr error
+		if want == "" {
+			wantErr = ErrInvalid
+		}
 		for range 2 { // the second result is from the cache
-			p, err := Policy{Verifier: v}.Authenticate(Credentials{Certificate: der})
-			if p.User != want || (want == "") != errors.Is(err, ErrInvalid) {
-				t.Errorf("%s: got the user %q and error %v, want %q", what, p.User, err, want)
+			principal, err := Policy{Verifier: verifier}.Authenticate(Credentials{Certificate: der})
+			if principal.User != want || !errors.Is(err, wantErr) {
+				t.Errorf("%s: got the user %q and %v, want %q and %v", what, principal.User, err, want, wantErr)
 			}
 		}
 	}
@@ -39,20 +43,22 @@ func TestClientCertificates(t *testing.T) {
 		certificate x509.Certificate
 		wantUser    string // if empty, the certificate is rejected
 	}
-	f := func(what string, tc testCase) {
+	f := func(what string, test testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			tc.certificate.SerialNumber = big.NewInt(1)
-			if tc.certificate.NotAfter.IsZero() {
-				tc.certificate.NotBefore = at.Now().Add(-time.Hour)
-				tc.certificate.NotAfter = at.Now().Add(time.Hour)
+			test.certificate.SerialNumber = big.NewInt(1)
+			if test.certificate.NotAfter.IsZero() {
+				test.certificate.NotBefore = clock.Now().Add(-time.Hour)
+				test.certificate.NotAfter = clock.Now().Add(time.Hour)
 			}
-			der, err := x509.CreateCertificate(rand.Reader, &tc.certificate, &tc.certificate, key.Public(), key)
+
+			der, err := x509.CreateCertificate(rand.Reader, &test.certificate, &test.certificate, key.Public(), key)
 			if err != nil {
 				t.Fatal(err)
 			}
-			check(t, what, der, tc.wantUser)
+
+			expectUser(t, what, der, test.wantUser)
 		})
 	}
 
@@ -72,20 +78,22 @@ func TestClientCertificates(t *testing.T) {
 		certificate: x509.Certificate{DNSNames: []string{"billing.example.com"}},
 		wantUser:    "cert:billing.example.com",
 	})
+
 	f("no name", testCase{certificate: x509.Certificate{}})
 	f("expired", testCase{
 		certificate: x509.Certificate{
 			DNSNames:  []string{"a"},
-			NotBefore: at.Now().Add(-2 * time.Hour),
-			NotAfter:  at.Now().Add(-time.Hour),
+			NotBefore: clock.Now().Add(-2 * time.Hour),
+			NotAfter:  clock.Now().Add(-time.Hour),
 		},
 	})
 	f("not valid yet", testCase{
 		certificate: x509.Certificate{
 			DNSNames:  []string{"a"},
-			NotBefore: at.Now().Add(time.Hour),
-			NotAfter:  at.Now().Add(2 * time.Hour),
+			NotBefore: clock.Now().Add(time.Hour),
+			NotAfter:  clock.Now().Add(2 * time.Hour),
 		},
 	})
-	check(t, "no certificate", []byte("garbage"), "")
+
+	expectUser(t, "no certificate", []byte("garbage"), "")
 }

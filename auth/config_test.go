@@ -15,7 +15,7 @@ func TestDefaultConfigIsValid(t *testing.T) {
 	}
 }
 
-func TestConfigValidate(t *testing.T) {
+func TestValidateNamesTheInvalidSetting(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*Config), want string) {
 		t.Helper()
@@ -28,10 +28,11 @@ func TestConfigValidate(t *testing.T) {
 			}
 		})
 	}
-	claim := func(name, header string) func(*Config) {
+
+	forwardClaim := func(name, header string) func(*Config) {
 		return func(c *Config) { c.ForwardClaims = map[string]string{name: header} }
 	}
-	const token = "must be a header name (letters, digits and !#$%&'*+-.^_`|~), got "
+	const notAName = "must be a header name (letters, digits and !#$%&'*+-.^_`|~), got "
 	const all = "HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA"
 	const reserved = "must not be a header that HTTP or the gateway itself uses, got "
 
@@ -50,41 +51,47 @@ func TestConfigValidate(t *testing.T) {
 		"secret[1]: must not be a PEM key, which belongs in public_key_file")
 	f(func(c *Config) { c.Secret = secret.List{testSecret, ""} }, "secret[1]: must not be empty in a list")
 
-	url := func(text string) func(*Config) {
+	jwksURL := func(text string) func(*Config) {
 		return func(c *Config) {
 			c.JWKSURL = text
 			c.Algorithms = []string{"RS256"}
 		}
 	}
-	const mustURL = "jwks_url: must be an https URL without user and password"
-	f(url("ftp://id.example/keys"), mustURL)
-	f(url("id.example/keys"), mustURL)
-	f(url("https:///keys"), mustURL)
-	f(url("https://user:planted@id.example/keys"), mustURL)
-	f(url("https://id.example/%zz"), mustURL)
+	const notHTTPS = "jwks_url: must be an https URL without user and password"
+	f(jwksURL("ftp://id.example/keys"), notHTTPS)
+	f(jwksURL("id.example/keys"), notHTTPS)
+	f(jwksURL("https:///keys"), notHTTPS)
+	f(jwksURL("https://user:planted@id.example/keys"), notHTTPS)
+	f(jwksURL("https://id.example/%zz"), notHTTPS)
 
 	f(func(c *Config) { c.LeewayS = -1 }, "leeway_s: must be between 0 and 300, got -1")
 	f(func(c *Config) { c.LeewayS = 301 }, "leeway_s: must be between 0 and 300, got 301")
 	f(func(c *Config) { c.UserClaim = "" }, `user_claim: must name a claim, got ""`)
 
-	f(claim("", "X-A"), `forward_claims[""]: must name a claim, got ""`)
-	f(claim("role", ""), "forward_claims.role: "+token+`""`)
-	f(claim("role", "X Role"), "forward_claims.role: "+token+`"X Role"`)
-	f(claim("role", "X-Role\r\nHost"), "forward_claims.role: "+token+`"X-Role\r\nHost"`)
-	f(claim("role", "X-Rôle"), "forward_claims.role: "+token+`"X-Rôle"`)
-	f(claim("role", "connection"), "forward_claims.role: "+reserved+`"connection"`)
-	f(claim("role", "HOST"), "forward_claims.role: "+reserved+`"HOST"`)
-	f(claim("role", "Content-Length"), "forward_claims.role: "+reserved+`"Content-Length"`)
-	f(claim("role", "Authorization"), "forward_claims.role: "+reserved+`"Authorization"`)
-	f(claim("role", "X-Forwarded-User"), "forward_claims.role: "+reserved+`"X-Forwarded-User"`)
-	f(claim("role", "X-Real-IP"), "forward_claims.role: "+reserved+`"X-Real-IP"`)
+	f(forwardClaim("", "X-A"), `forward_claims[""]: must name a claim, got ""`)
+	f(forwardClaim("role", ""), "forward_claims.role: "+notAName+`""`)
+	f(forwardClaim("role", "X Role"), "forward_claims.role: "+notAName+`"X Role"`)
+	f(forwardClaim("role", "X-Role\r\nHost"), "forward_claims.role: "+notAName+`"X-Role\r\nHost"`)
+	f(forwardClaim("role", "X-Rôle"), "forward_claims.role: "+notAName+`"X-Rôle"`)
+	f(forwardClaim("role", "connection"), "forward_claims.role: "+reserved+`"connection"`)
+	f(forwardClaim("role", "HOST"), "forward_claims.role: "+reserved+`"HOST"`)
+	f(forwardClaim("role", "Content-Length"), "forward_claims.role: "+reserved+`"Content-Length"`)
+	f(forwardClaim("role", "Authorization"), "forward_claims.role: "+reserved+`"Authorization"`)
+	f(forwardClaim("role", "X-Forwarded-User"), "forward_claims.role: "+reserved+`"X-Forwarded-User"`)
+	f(forwardClaim("role", "X-Real-IP"), "forward_claims.role: "+reserved+`"X-Real-IP"`)
 	f(func(c *Config) { c.ForwardClaims = map[string]string{"sub": "X-User", "uid": "x-user"} },
 		`forward_claims.uid: must be a distinct header, got "x-user", which forward_claims.sub uses`)
 }
 
 func TestConfigValidateReportsAll(t *testing.T) {
 	t.Parallel()
-	err := Issuers{{LeewayS: -1, ForwardClaims: map[string]string{"a": "Host"}}}.Validate()
+	invalid := Config{LeewayS: -1, ForwardClaims: map[string]string{"a": "Host"}} // and no algorithms or user claim
+
+	err := Issuers{invalid}.Validate()
+	if err == nil {
+		t.Fatal("the configuration is accepted")
+	}
+
 	for _, field := range []string{"algorithms: ", "leeway_s: ", "user_claim: ", "forward_claims.a: "} {
 		if !strings.Contains(err.Error(), field) {
 			t.Errorf("%q is not among the problems:\n%v", field, err)
@@ -92,6 +99,7 @@ func TestConfigValidateReportsAll(t *testing.T) {
 	}
 }
 
+// A secret must be as long as the hash of the strongest listed HMAC algorithm (RFC 7518 section 3.2).
 func TestWeakSecretReason(t *testing.T) {
 	t.Parallel()
 
@@ -100,12 +108,12 @@ func TestWeakSecretReason(t *testing.T) {
 		algorithms []string
 		want       string // empty if the secret is not weak
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.key, tc.algorithms), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.key, test.algorithms), func(t *testing.T) {
 			t.Helper()
-			if got := (Config{Algorithms: tc.algorithms}).weakSecretReason(tc.key); got != tc.want {
-				t.Errorf("got %q, want %q", got, tc.want)
+			if got := (Config{Algorithms: test.algorithms}).weakSecretReason(test.key); got != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
 	}
@@ -130,17 +138,18 @@ func TestWeakSecretReason(t *testing.T) {
 	f(testCase{key: DevSecret, algorithms: []string{"RS256"}}) // not used at all
 }
 
-func TestHasInsecureJWKS(t *testing.T) {
+func TestJWKSOverHTTPIsInsecureExceptOnLoopback(t *testing.T) {
 	t.Parallel()
 	f := func(url string, want bool) {
 		t.Helper()
 		t.Run(testutil.CaseName(url), func(t *testing.T) {
 			t.Helper()
 			if got := (Config{JWKSURL: url}).hasInsecureJWKS(); got != want {
-				t.Errorf("%s: got %v", url, got)
+				t.Errorf("%s: got insecure %t, want %t", url, got, want)
 			}
 		})
 	}
+
 	f("", false)
 	f("https://id.example/keys", false)
 	f("http://id.example/keys", true)

@@ -9,69 +9,59 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func twoIssuers() Issuers {
-	staff := testConfig()
-	partners := testConfig()
-
-	staff.Name = "staff"
-	staff.Issuer = "https://staff.example"
-
-	partners.Name = "partners"
-	partners.Issuer = "https://partners.example"
-	partners.Secret = secret.List{"another secret of more than thirty-two bytes"}
-	partners.UserClaim = "company"
-	partners.ForwardClaims = map[string]string{"company": "X-Company", "sub": "X-User-ID"}
-
-	return Issuers{staff, partners}
-}
-
 // The issuer in a token selects the entry. The keys of another entry cannot verify it.
 func TestIssuerOfTokenSelectsKeys(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	issuers := twoIssuers()
-	v, err := NewVerifier(issuers, Options{Now: at.Now, Keys: newTestKeyring(t, nil)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	verifier := mustNewVerifier(t, issuers, Options{Now: clock.Now, Keys: newTestKeyring(t, nil)})
+
+	staff, partners := issuers[0], issuers[1]
 
 	type testCase struct {
-		issuer   any    // the iss claim
-		signedBy int    // index in issuers
+		issuer   any // the iss claim
+		signedBy Config
 		wantUser string // if empty, the token is rejected
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.issuer, tc.signedBy), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.issuer, test.signedBy.Name), func(t *testing.T) {
 			t.Helper()
-			claims := claimsAt(at, jwt.MapClaims{"iss": tc.issuer, "company": "acme"})
-			p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[tc.signedBy].Secret[0]), claims))
-			if p.User != tc.wantUser || (tc.wantUser == "" && !errors.Is(err, ErrInvalid)) {
+			claims := validClaims(clock, jwt.MapClaims{"iss": test.issuer, "company": "acme"})
+			token := sign(t, jwt.SigningMethodHS256, []byte(test.signedBy.Secret[0]), claims)
+
+			principal, err := verify(verifier, token)
+
+			if principal.User != test.wantUser || (test.wantUser == "" && !errors.Is(err, ErrInvalid)) {
 				t.Errorf("issuer %v, signed by %s: got user %q and error %v",
-					tc.issuer, issuers[tc.signedBy].Name, p.User, err)
+					test.issuer, test.signedBy.Name, principal.User, err)
 			}
 		})
 	}
 
-	f(testCase{issuer: "https://staff.example", signedBy: 0, wantUser: "alice"})
-	f(testCase{issuer: "https://partners.example", signedBy: 1, wantUser: "acme"})
-	f(testCase{issuer: "https://staff.example", signedBy: 1})
-	f(testCase{issuer: "https://partners.example", signedBy: 0})
-	f(testCase{issuer: "https://other.example", signedBy: 0})
-	f(testCase{issuer: nil, signedBy: 0})
-	f(testCase{issuer: 42, signedBy: 0})
+	f(testCase{issuer: "https://staff.example", signedBy: staff, wantUser: "alice"})
+	f(testCase{issuer: "https://partners.example", signedBy: partners, wantUser: "acme"})
+	f(testCase{issuer: "https://staff.example", signedBy: partners})
+	f(testCase{issuer: "https://partners.example", signedBy: staff})
+	f(testCase{issuer: "https://other.example", signedBy: staff})
+	f(testCase{issuer: nil, signedBy: staff})
+	f(testCase{issuer: 42, signedBy: staff})
+}
 
-	if diff := cmp.Diff([]string{"X-User-ID", "X-Company"}, issuers.ClaimHeaders()); diff != "" {
+func TestClaimHeadersOfAllIssuersAreProtected(t *testing.T) {
+	t.Parallel()
+	want := []string{"X-User-ID", "X-Company"} // both forward the first, and only the partners the second
+
+	if diff := cmp.Diff(want, twoIssuers().ClaimHeaders()); diff != "" {
 		t.Errorf("headers that clients must not send (-want +got):\n%s", diff)
 	}
 }
 
-func TestIssuersValidate(t *testing.T) {
+func TestValidateChecksAListOfIssuers(t *testing.T) {
 	t.Parallel()
 	f := func(change func(Issuers), want string) {
 		t.Helper()
@@ -110,11 +100,10 @@ func TestIssuersShareKeySources(t *testing.T) {
 		issuers[i].Algorithms = []string{"RS256"}
 		issuers[i].JWKSURL = "https://id.example/jwks.json"
 	}
-	v, err := NewVerifier(issuers, Options{Now: newClock().Now, Keys: ring})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if v.issuers[0].sources[0] != v.issuers[1].sources[0] {
+
+	verifier := mustNewVerifier(t, issuers, Options{Now: newClock().Now, Keys: ring})
+
+	if verifier.issuers[0].sources[0] != verifier.issuers[1].sources[0] {
 		t.Error("each entry has its own keys, but only one of them would be refreshed")
 	}
 }
@@ -129,7 +118,7 @@ func TestEachProblemOfAKeyFileNamesTheSettingAndTheFile(t *testing.T) {
 	}
 	for _, err := range problems {
 		if !strings.HasPrefix(err.Error(), "jwt.public_key_file: ") || !strings.Contains(err.Error(), file) {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want the setting and the path %s", err, file)
 		}
 	}
 }

@@ -1,44 +1,34 @@
 package auth
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/golang-jwt/jwt/v5"
+	"github.com/prometheus/client_golang/prometheus"
 	promtest "github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func hashOf(key string) secret.String {
-	sum := sha256.Sum256([]byte(key))
-	return secret.String("sha256:" + hex.EncodeToString(sum[:]))
-}
-
-func TestCredentials(t *testing.T) {
+// A request may have a bearer token, an API key and a cookie, which count in this order.
+func TestFirstCredentialDecidesAndIsCounted(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	decisions := NewDecisions(prometheus.NewRegistry())
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now:       at.Now,
+	verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{
+		Now:       clock.Now,
 		Keys:      newTestKeyring(t, nil),
 		Decisions: decisions,
 		APIKeys:   []APIKey{{Name: "billing", Hash: hashOf("the-key")}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	good := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
+	token := signHS256(t, validClaims(clock, nil))
 
 	type testCase struct {
 		authorization string
@@ -48,37 +38,42 @@ func TestCredentials(t *testing.T) {
 		wantUser      string
 		wantErr       error
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		shown := Credentials{
-			Authorization: []byte(tc.authorization),
-			APIKey:        []byte(tc.apiKey),
-			Cookie:        []byte(tc.cookie),
+		credentials := Credentials{
+			Authorization: []byte(test.authorization),
+			APIKey:        []byte(test.apiKey),
+			Cookie:        []byte(test.cookie),
 		}
 		// Authenticate outside the subtest, for the totals below.
-		p, err := Policy{Verifier: v, Optional: tc.optional}.Authenticate(shown)
+		principal, err := Policy{Verifier: verifier, Optional: test.optional}.Authenticate(credentials)
 
 		name := fmt.Sprintf("%.14s key %.7s cookie %.3s optional %t",
-			tc.authorization, tc.apiKey, tc.cookie, tc.optional)
+			test.authorization, test.apiKey, test.cookie, test.optional)
 		t.Run(testutil.CaseName(name), func(t *testing.T) {
 			t.Helper()
-			if !errors.Is(err, tc.wantErr) || p.User != tc.wantUser {
-				t.Errorf("got %q, %v, want %q, %v", p.User, err, tc.wantUser, tc.wantErr)
+			if !errors.Is(err, test.wantErr) || principal.User != test.wantUser {
+				t.Errorf("got %q, %v, want %q, %v", principal.User, err, test.wantUser, test.wantErr)
 			}
 		})
 	}
 
+	// No credentials that the gateway understands.
 	f(testCase{wantErr: ErrMissing})
 	f(testCase{optional: true})
 	f(testCase{authorization: "Basic YTpi", wantErr: ErrMissing})
 	f(testCase{authorization: "Basic YTpi", optional: true})
-	f(testCase{authorization: "Bearer " + good, wantUser: "alice"})
-	f(testCase{authorization: "Bearer " + good, optional: true, wantUser: "alice"})
+
+	// Tokens.
+	f(testCase{authorization: "Bearer " + token, wantUser: "alice"})
+	f(testCase{authorization: "Bearer " + token, optional: true, wantUser: "alice"})
 	f(testCase{ // invalid credentials are rejected, even if none are required
 		authorization: "Bearer x",
 		optional:      true,
 		wantErr:       ErrInvalid,
 	})
+
+	// API keys.
 	f(testCase{apiKey: "the-key", wantUser: "key:billing"})
 	f(testCase{apiKey: "the-key", optional: true, wantUser: "key:billing"})
 	f(testCase{apiKey: "another", wantErr: ErrInvalid})
@@ -94,57 +89,64 @@ func TestCredentials(t *testing.T) {
 	f(testCase{authorization: "Bearer the-key", apiKey: "the-key", cookie: "x", wantUser: "key:billing"})
 	f(testCase{authorization: "Bearer " + string(hashOf("the-key")), wantErr: ErrInvalid})
 	f(testCase{authorization: "Basic the-key", wantErr: ErrMissing})
-	f(testCase{cookie: good, wantUser: "alice"})
+
+	// Tokens in a cookie.
+	f(testCase{cookie: token, wantUser: "alice"})
 	f(testCase{cookie: "x", optional: true, wantErr: ErrInvalid})
 
 	// Only the first credential counts. A second one cannot replace an invalid one.
-	f(testCase{authorization: "Bearer " + good, apiKey: "another", cookie: "x", wantUser: "alice"})
-	f(testCase{authorization: "Bearer x", apiKey: "the-key", cookie: good, wantErr: ErrInvalid})
-	f(testCase{apiKey: "another", cookie: good, wantErr: ErrInvalid})
+	f(testCase{authorization: "Bearer " + token, apiKey: "another", cookie: "x", wantUser: "alice"})
+	f(testCase{authorization: "Bearer x", apiKey: "the-key", cookie: token, wantErr: ErrInvalid})
+	f(testCase{apiKey: "another", cookie: token, wantErr: ErrInvalid})
 	f(testCase{authorization: "Basic YTpi", apiKey: "the-key", cookie: "x", wantUser: "key:billing"})
 
-	count := func(kind credentialKind, r result, want float64) {
+	// The metrics count the cases above. A bearer token that is no JWT counts as an API key, and a request without
+	// credentials is not counted if they are optional.
+	expectCounted := func(kind credentialKind, outcome result, want float64) {
 		t.Helper()
-		if got := promtest.ToFloat64(decisions[kind][r]); got != want {
-			t.Errorf("%s %s: counted %g, want %g", kind, r, got, want)
+		if got := promtest.ToFloat64(decisions[kind][outcome]); got != want {
+			t.Errorf("%s %s: counted %g, want %g", kind, outcome, got, want)
 		}
 	}
-	count(credentialNone, resultMissing, 3)
-	count(bearerToken, resultOK, 3)
-	count(apiKey, resultOK, 5)
-	count(apiKey, resultInvalid, 7)
-	count(cookieToken, resultOK, 1)
+	expectCounted(credentialNone, resultMissing, 3)
+	expectCounted(bearerToken, resultOK, 3)
+	expectCounted(apiKey, resultOK, 5)
+	expectCounted(apiKey, resultInvalid, 7) // "another" 3 times, "Bearer x" twice, and the hash twice
+	expectCounted(cookieToken, resultOK, 1)
 }
 
 func TestZeroPolicyNeedsNoCredentials(t *testing.T) {
 	t.Parallel()
-	if p, err := (Policy{}).Authenticate(Credentials{Authorization: []byte("Bearer x")}); err != nil || p.User != "" {
-		t.Errorf("got %q, %v", p.User, err)
+	principal, err := Policy{}.Authenticate(bearer("not checked"))
+
+	if err != nil || principal.User != "" {
+		t.Errorf("got the user %q and %v, want neither a user nor an error", principal.User, err)
 	}
 }
 
-func TestRequirements(t *testing.T) {
+func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	f := func(r Requirement, claims jwt.MapClaims, want error) {
-		t.Helper()
-		t.Run(testutil.CaseName(r, claims), func(t *testing.T) {
-			t.Helper()
-			v, err := NewVerifier(Issuers{testConfig()}, Options{
-				Now:          at.Now,
-				Keys:         newTestKeyring(t, nil),
-				Requirements: []Requirement{{Scope: "never"}, r},
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
+	clock := newClock()
 
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, claims))
-			shown := Credentials{Authorization: []byte("Bearer " + token)}
-			for range 2 {
-				p, err := Policy{Verifier: v, Require: 2}.Authenticate(shown)
-				if !errors.Is(err, want) || p.User != "alice" {
-					t.Errorf("%+v with %v: got %q, %v, want %v", r, claims, p.User, err, want)
+	f := func(required Requirement, claims jwt.MapClaims, want error) {
+		t.Helper()
+		t.Run(testutil.CaseName(required, claims), func(t *testing.T) {
+			t.Helper()
+			verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{
+				Now:          clock.Now,
+				Keys:         newTestKeyring(t, nil),
+				Requirements: []Requirement{{Scope: "never"}, required},
+			})
+
+			token := signHS256(t, validClaims(clock, claims))
+			credentials := bearer(token)
+
+			policy := Policy{Verifier: verifier, Require: 2} // the second requirement
+
+			for range 2 { // verified, then cached
+				principal, err := policy.Authenticate(credentials)
+				if !errors.Is(err, want) || principal.User != "alice" { // the user is known even without access
+					t.Errorf("%+v with %v: got %q, %v, want %v", required, claims, principal.User, err, want)
 				}
 			}
 		})
@@ -190,7 +192,7 @@ func TestRequirements(t *testing.T) {
 func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 	c := testConfig()
 	c.ForwardClaims = map[string]string{"sub": "X-User-ID", "tenant": "X-Tenant"}
-	v, err := NewVerifier(Issuers{c}, Options{
+	verifier := mustNewVerifier(t, Issuers{c}, Options{
 		Now:    newClock().Now,
 		Keys:   newTestKeyring(t, nil),
 		Claims: []string{"tenant"},
@@ -200,40 +202,37 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 		},
 		Requirements: []Requirement{{Scope: "b", Claims: map[string][]string{"tenant": {"acme"}}}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 
-	policy := Policy{Verifier: v, Require: 1}
-	p, err := policy.Authenticate(Credentials{APIKey: []byte("key-one")})
-	if err != nil || p.User != "key:one" || p.Claim(0) != "acme" {
-		t.Errorf("got %+v, %v", p, err)
+	policy := Policy{Verifier: verifier, Require: 1} // the first requirement
+	principal, err := policy.Authenticate(Credentials{APIKey: []byte("key-one")})
+	if err != nil || principal.User != "key:one" || principal.Claim(0) != "acme" {
+		t.Errorf("got %+v and %v, want the user key:one of the tenant acme", principal, err)
 	}
-	if len(p.Headers) != 2 ||
-		p.Headers[0] != (Header{"X-User-ID", "key:one"}) ||
-		p.Headers[1] != (Header{"X-Tenant", "acme"}) {
-		t.Errorf("headers are %v", p.Headers)
+	wantHeaders := []Header{{"X-User-ID", "key:one"}, {"X-Tenant", "acme"}}
+	if !slices.Equal(principal.Headers, wantHeaders) {
+		t.Errorf("got the headers %v, want %v", principal.Headers, wantHeaders)
 	}
 
 	if _, err := policy.Authenticate(Credentials{APIKey: []byte("key-two")}); !errors.Is(err, ErrForbidden) {
 		t.Errorf("a key without the scope: got %v", err)
 	}
 
-	shown := Credentials{APIKey: []byte("key-one")}
-	if n := testing.AllocsPerRun(100, func() { _, _ = policy.Authenticate(shown) }); n > 0 {
+	credentials := Credentials{APIKey: []byte("key-one")}
+	if n := testing.AllocsPerRun(100, func() { _, _ = policy.Authenticate(credentials) }); n > 0 {
 		t.Errorf("%g allocations per API key", n)
 	}
 }
 
 func TestValidateAPIKeys(t *testing.T) {
 	t.Parallel()
-	f := func(want string, keys ...APIKey) {
+	// "planted" stands for a real key that somebody has pasted in place of its hash. No error may quote it.
+	f := func(keys []APIKey, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(keys), func(t *testing.T) {
 			t.Helper()
 			err := ValidateAPIKeys(keys)
 			if err == nil || err.Error() != want {
-				t.Errorf("got  %v\nwant %s", err, want)
+				t.Fatalf("got  %v\nwant %s", err, want)
 			}
 			if strings.Contains(err.Error(), "planted") {
 				t.Errorf("the error quotes a key: %v", err)
@@ -241,80 +240,65 @@ func TestValidateAPIKeys(t *testing.T) {
 		})
 	}
 
-	a := APIKey{Name: "a", Hash: hashOf("a")}
-	const hash = "hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)"
-
-	b := APIKey{Name: "b", Hash: hashOf("b"), Claims: map[string]string{"tenant": "acme"}}
-	if err := ValidateAPIKeys([]APIKey{a, b}); err != nil {
+	valid := APIKey{Name: "a", Hash: hashOf("a")}
+	withClaim := APIKey{Name: "b", Hash: hashOf("b"), Claims: map[string]string{"tenant": "acme"}}
+	if err := ValidateAPIKeys([]APIKey{valid, withClaim}); err != nil {
 		t.Error(err)
 	}
 
-	f("api_keys[0].name: must be 1 to 64 letters, digits and -._, got \"\"", APIKey{Hash: hashOf("a")})
-	f("api_keys[0].name: must be 1 to 64 letters, digits and -._, got \"a b\"", APIKey{Name: "a b", Hash: hashOf("a")})
-	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: "planted-key"})
-	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: "sha256:planted"})
-	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: hashOf("b") + "00"})
-	f("api_keys[0].hash: must be the hash of a key, got the hash of an empty string",
-		APIKey{Name: "a", Hash: hashOf("")})
-	f("api_keys[1].name: must be unique, got \"a\" again", a, APIKey{Name: "a", Hash: hashOf("b")})
-	f("api_keys[1].hash: must be unique, got the same key again", a, APIKey{Name: "b", Hash: hashOf("a")})
-	f("api_keys[0].claims.tenant: must be plain text, got one that contains control characters",
-		APIKey{Name: "a", Hash: hashOf("a"), Claims: map[string]string{"tenant": "a\nb"}})
+	const notAName = "api_keys[0].name: must be 1 to 64 letters, digits and -._, got "
+	f([]APIKey{{Hash: hashOf("a")}}, notAName+`""`)
+	f([]APIKey{{Name: "a b", Hash: hashOf("a")}}, notAName+`"a b"`)
+
+	const notAHash = "api_keys[1].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)"
+	f([]APIKey{valid, {Name: "b", Hash: "planted-key"}}, notAHash)
+	f([]APIKey{valid, {Name: "b", Hash: "sha256:planted"}}, notAHash)
+	f([]APIKey{valid, {Name: "b", Hash: hashOf("b") + "00"}}, notAHash)
+	f([]APIKey{{Name: "a", Hash: hashOf("")}},
+		"api_keys[0].hash: must be the hash of a key, got the hash of an empty string")
+
+	f([]APIKey{valid, {Name: "a", Hash: hashOf("b")}}, `api_keys[1].name: must be unique, got "a" again`)
+	f([]APIKey{valid, {Name: "b", Hash: hashOf("a")}}, "api_keys[1].hash: must be unique, got the same key again")
+
+	f([]APIKey{{Name: "a", Hash: hashOf("a"), Claims: map[string]string{"tenant": "a\nb"}}},
+		"api_keys[0].claims.tenant: must be plain text, got one that contains control characters")
 }
 
 func TestRevokedTokensAreRejected(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	revocations := revocation.New(new(replicatedtest.Cluster).Add(at.Now))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now:         at.Now,
+	clock := newClock()
+	revocations := revocation.New(new(replicatedtest.Cluster).Add(clock.Now))
+	verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{
+		Now:         clock.Now,
 		Keys:        newTestKeyring(t, nil),
 		Revocations: revocations,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 
-	type testCase struct {
-		claims       jwt.MapClaims
-		wantAccepted bool
-	}
-	f := func(what string, tc testCase) {
+	expect := func(what string, claims jwt.MapClaims, wantErr error) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, tc.claims))
-			for range 2 { // the second time from the cache
-				_, err := verify(v, token)
-				if (err == nil) != tc.wantAccepted || (!tc.wantAccepted && !errors.Is(err, ErrOutdated)) {
-					t.Errorf("got %v, want accepted: %t", err, tc.wantAccepted)
-				}
+		token := signHS256(t, validClaims(clock, claims))
+		for range 2 { // the second time from the cache
+			if _, err := verify(verifier, token); !errors.Is(err, wantErr) {
+				t.Errorf("%s: got %v, want %v", what, err, wantErr)
 			}
-		})
+		}
 	}
 
-	issued := at.Now().Add(-time.Minute).Unix()
-	f("before", testCase{claims: jwt.MapClaims{"jti": "lost", "iat": issued}, wantAccepted: true})
+	issued := clock.Now().Add(-time.Minute).Unix()
+	expect("before the revocation", jwt.MapClaims{"jti": "lost", "iat": issued}, nil)
 
-	revoke := func(r revocation.Revocation) {
-		t.Helper()
-		if _, _, err := revocations.Revoke(r); err != nil {
+	// One token of alice is revoked, and all tokens that bob has got so far.
+	for _, revoked := range []revocation.Revocation{{TokenID: "lost"}, {User: "bob"}} {
+		if _, _, err := revocations.Revoke(revoked); err != nil {
 			t.Fatal(err)
 		}
 	}
-	revoke(revocation.Revocation{TokenID: "lost"})
-	revoke(revocation.Revocation{User: "bob"})
 
-	f("the revoked token", testCase{claims: jwt.MapClaims{"jti": "lost", "iat": issued}})
-	f("another token of the same user", testCase{
-		claims:       jwt.MapClaims{"jti": "kept", "iat": issued},
-		wantAccepted: true,
-	})
-	f("a token without ID", testCase{claims: jwt.MapClaims{"iat": issued}, wantAccepted: true})
-	f("a token of the revoked user", testCase{claims: jwt.MapClaims{"sub": "bob", "iat": issued}})
-	f("a token of the revoked user without time", testCase{claims: jwt.MapClaims{"sub": "bob"}})
-	f("a later token of the revoked user", testCase{
-		claims:       jwt.MapClaims{"sub": "bob", "iat": at.Now().Unix()},
-		wantAccepted: true,
-	})
+	expect("the revoked token", jwt.MapClaims{"jti": "lost", "iat": issued}, ErrOutdated)
+	expect("another token of the same user", jwt.MapClaims{"jti": "kept", "iat": issued}, nil)
+	expect("a token without ID", jwt.MapClaims{"iat": issued}, nil)
+
+	expect("a token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": issued}, ErrOutdated)
+	expect("a token of the revoked user without time", jwt.MapClaims{"sub": "bob"}, ErrOutdated)
+	expect("a later token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": clock.Now().Unix()}, nil)
 }

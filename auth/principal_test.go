@@ -11,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestPrincipal(t *testing.T) {
+func TestForwardedClaimsBecomeHeaders(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	c := testConfig()
 	c.UserClaim = "uid"
 	c.ForwardClaims = map[string]string{
@@ -24,57 +24,69 @@ func TestPrincipal(t *testing.T) {
 		"deep":    "X-Deep",
 		"mixed":   "X-Mixed",
 	}
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
-		"uid":   int64(9007199254740993),
+	token := signHS256(t, validClaims(clock, jwt.MapClaims{
+		"uid":   int64(9007199254740993), // 2^53 + 1, which a float64 would round
 		"roles": []any{"a", 2, true},
 		"vip":   false,
 		"deep":  map[string]any{"x": 1},
 		"mixed": []any{"a", map[string]any{}},
 	}))
-	got, err := verify(newTestVerifier(t, c, at), token)
+
+	got, err := verify(newTestVerifier(t, c, clock), token)
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// A claim that is missing, or is or contains an object, gets no header.
 	want := Principal{
 		User: "9007199254740993",
 		Headers: []Header{
-			{"X-Roles", "a,2,true"}, {"X-User-ID", "9007199254740993"}, {"X-VIP", "false"},
+			{"X-Roles", "a,2,true"},
+			{"X-User-ID", "9007199254740993"},
+			{"X-VIP", "false"},
 		},
 	}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(Principal{})); diff != "" {
-		t.Error(diff)
+		t.Errorf("the principal differs (-want +got):\n%s", diff)
 	}
 }
 
+// Claim(i) returns the claim Options.Claims[i] as text, without an allocation.
 func TestPrincipalKeepsClaims(t *testing.T) {
-	at := newClock()
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
+	clock := newClock()
+	token := signHS256(t, validClaims(clock, jwt.MapClaims{
 		"tenant": "acme",
 		"plan":   7,
 		"vip":    true,
 		"roles":  []any{"a", "c,d", "b"},
 		"org":    map[string]any{"id": 1},
 	}))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now:    at.Now,
+	verifier := mustNewVerifier(t, Issuers{testConfig()}, Options{
+		Now:    clock.Now,
 		Keys:   newTestKeyring(t, nil),
 		Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 
+	wantClaims := []string{
+		"acme",
+		"7",
+		"true",
+		"a,b", // "c,d" is left out, because it would look like two roles
+		"",    // an object has no text
+		"",    // the token has no claim "none"
+		"",    // an index beyond the list
+	}
 	for range 2 { // verified, then cached
-		p, err := verify(v, token)
+		principal, err := verify(verifier, token)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i, want := range []string{"acme", "7", "true", "a,b", "", "", ""} {
-			if got := p.Claim(i); got != want {
+		for i, want := range wantClaims {
+			if got := principal.Claim(i); got != want {
 				t.Errorf("claim %d is %q, want %q", i, got, want)
 			}
 		}
-		if n := testing.AllocsPerRun(100, func() { p.Claim(0) }); n > 0 {
+		if n := testing.AllocsPerRun(100, func() { principal.Claim(0) }); n > 0 {
 			t.Errorf("%g allocations", n)
 		}
 	}
@@ -84,7 +96,8 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	}
 }
 
-func TestNumbersInClaims(t *testing.T) {
+// Issuers write the number 20 in many ways. Upstreams get "20", and a requirement may name either spelling.
+func TestWholeNumbersInClaimsAreNormalized(t *testing.T) {
 	t.Parallel()
 	f := func(number json.Number, want string) {
 		t.Helper()
@@ -97,6 +110,7 @@ func TestNumbersInClaims(t *testing.T) {
 			}
 		}
 	}
+
 	f("20.0", "20")
 	f("2e1", "20")
 	f("2.0E+1", "20")
@@ -106,6 +120,7 @@ func TestNumbersInClaims(t *testing.T) {
 	f("9007199254740993.0", "9007199254740993")
 	f("1.8446744073709551617e19", "18446744073709551617")
 
+	// Plain integers, fractions, and numbers that would be expensive to expand stay as they are.
 	for _, unchanged := range []string{
 		"20", "9007199254740993", "1.10", "20.000000000000000000001",
 		"1e999999", "1e999999999", "1e-999999999", "1e99999999999999999999", "1." + strings.Repeat("0", 1000),
@@ -118,7 +133,7 @@ func TestNumbersInClaims(t *testing.T) {
 	}
 }
 
-func TestFindClaim(t *testing.T) {
+func TestDotsInAClaimNameSelectNestedClaims(t *testing.T) {
 	t.Parallel()
 	f := func(text, name string, want any) {
 		t.Helper()
@@ -133,13 +148,17 @@ func TestFindClaim(t *testing.T) {
 			}
 		})
 	}
+
 	f(`{"realm_access": {"roles": "a"}}`, "realm_access.roles", "a")
 	f(`{"https://example.com/roles": "a"}`, "https://example.com/roles", "a")
 	f(`{"https://example.com/app": {"role": "a"}}`, "https://example.com/app.role", "a")
 	f(`{"resource_access": {"shop.example": {"roles": "a"}, "shop": {}}}`, "resource_access.shop.example.roles", "a")
+
+	// A claim with exactly that name wins, unless the rest of the path is not in it.
 	f(`{"a.b": "exact", "a": {"b": "nested"}}`, "a.b", "exact")
 	f(`{"a.b": null, "a": {"b": "nested"}}`, "a.b", nil)
 	f(`{"a.b": {}, "a": {"b": {"c": "d"}}}`, "a.b.c", "d")
+
 	f(`{"a": "b"}`, "a.b", nil)
 	f(`{"a": [{"b": "c"}]}`, "a.b", nil)
 	f(`{"a": {"b": "c"}}`, ".a.b.", nil)
@@ -148,25 +167,30 @@ func TestFindClaim(t *testing.T) {
 // A claim that is not a valid header value is omitted. The token stays valid.
 func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	c := testConfig()
 	c.ForwardClaims = map[string]string{"roles": "X-Roles"}
+
 	f := func(roles any, want ...Header) {
 		t.Helper()
 		t.Run(testutil.CaseName(roles), func(t *testing.T) {
 			t.Helper()
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"roles": roles}))
-			p, err := verify(newTestVerifier(t, c, at), token)
-			if diff := cmp.Diff(want, p.Headers); err != nil || diff != "" {
+			token := signHS256(t, validClaims(clock, jwt.MapClaims{"roles": roles}))
+			principal, err := verify(newTestVerifier(t, c, clock), token)
+			if diff := cmp.Diff(want, principal.Headers); err != nil || diff != "" {
 				t.Errorf("%q: got %v, %s", roles, err, diff)
 			}
 		})
 	}
+
 	f("admin", Header{"X-Roles", "admin"})
 	f("admin, auditor", Header{"X-Roles", "admin, auditor"})
 	f([]string{"admin", "auditor"}, Header{"X-Roles", "admin,auditor"})
+
+	// An element with a comma would look like two roles.
 	f([]string{"user,admin"})
 	f([]string{"user", "CN=Admins,OU=Groups", "a\rb", "auditor"}, Header{"X-Roles", "user,auditor"})
+
 	f("admin\n")
 	f("admin\t")
 	f("admin ")

@@ -55,24 +55,23 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 		"wide":                  "[" + strings.Repeat(`{"a":0},`, 5500) + "0]",
 	}
 
+	// Each shape of JSON is tried in the header and in the claims of a token without a signature.
 	for _, setup := range setups {
 		ring := newTestKeyring(t, nil)
-		v, err := NewVerifier(setup.issuers, Options{Now: newClock().Now, Keys: ring})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ring.Retain(v.KeySources())
+		verifier := mustNewVerifier(t, setup.issuers, Options{Now: newClock().Now, Keys: ring})
+		ring.Retain(verifier.KeySources())
 
 		for shape, value := range values {
 			header := fmt.Sprintf(`{"alg":%q,"x":%%s}`, setup.algorithm)
 			claims := fmt.Sprintf(`{"iss":%q,"x":%%s}`, setup.issuers[0].Issuer)
 			tokens := map[string]string{
-				"header": forged(t, fmt.Sprintf(header, value), fmt.Sprintf(claims, "0"), nil, nil),
-				"claims": forged(t, fmt.Sprintf(header, "0"), fmt.Sprintf(claims, value), nil, nil),
+				"header": buildToken(t, fmt.Sprintf(header, value), fmt.Sprintf(claims, "0"), nil, nil),
+				"claims": buildToken(t, fmt.Sprintf(header, "0"), fmt.Sprintf(claims, value), nil, nil),
 			}
 
 			for part, token := range tokens {
-				got := memoryFor(func() { _, err = verify(v, token) })
+				var err error
+				got := memoryFor(func() { _, err = verify(verifier, token) })
 
 				want := 16*len(token) + 64<<10 // short-lived copies of the text, and a new span for the stack
 				if !errors.Is(err, ErrInvalid) || got > want {
@@ -84,14 +83,16 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 	}
 }
 
+// The limits on the size and depth of unverified JSON must leave room for the tokens of real identity providers.
 func TestLargeRealTokenPasses(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	var groups, permissions []any
 	for i := range 500 {
-		groups = append(groups, fmt.Sprintf("CN=[team %d,OU={groups", i))
+		groups = append(groups, fmt.Sprintf("CN=[team %d,OU={groups", i)) // brackets in strings are no nesting
 		permissions = append(permissions, fields{"rsname": fmt.Sprint(i), "scopes": []string{"read"}})
 	}
+
 	header := fields{
 		"alg": "HS256",
 		"typ": "at+jwt",
@@ -99,16 +100,16 @@ func TestLargeRealTokenPasses(t *testing.T) {
 		"x5c": []string{"leaf", "intermediate", "root"},
 		"jwk": fields{"kty": "EC", "crv": "P-256", "x": "x", "y": "y"},
 	}
-	claims := claimsAt(at, jwt.MapClaims{
+	claims := validClaims(clock, jwt.MapClaims{
 		"groups":          groups,
 		"authorization":   fields{"permissions": permissions},
 		"resource_access": fields{"shop": fields{"roles": []string{"admin"}}},
 	})
-	token := forged(t, header, claims, jwt.SigningMethodHS256, []byte(testSecret))
+	token := buildToken(t, header, claims, jwt.SigningMethodHS256, []byte(testSecret))
 
-	p, err := verify(newTestVerifier(t, testConfig(), at), token)
+	principal, err := verify(newTestVerifier(t, testConfig(), clock), token)
 
-	if err != nil || p.User != "alice" {
-		t.Errorf("got the user %q and %v, want alice", p.User, err)
+	if err != nil || principal.User != "alice" {
+		t.Errorf("got the user %q and %v, want alice", principal.User, err)
 	}
 }

@@ -5,9 +5,11 @@ import (
 	"testing"
 )
 
-func TestIsImitation(t *testing.T) {
+// The log shows a long or unprintable name as its start and its hash. If another user chose that text as their name,
+// blocking them would hit the first user.
+func TestNameThatLooksHashedIsAnImitation(t *testing.T) {
 	t.Parallel()
-	hashed := PrintableName("Ann\u00a0Lee")
+	hashed := PrintableName("Ann\u00a0Lee") // with a no-break space
 
 	for name, want := range map[string]bool{
 		hashed:                                  true,

@@ -3,7 +3,6 @@ package auth
 import (
 	"encoding/base64"
 	"errors"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -11,175 +10,111 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/google/go-cmp/cmp"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/auth/keys"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const testSecret = "a secret of more than thirty-two bytes"
-
-func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_000, 0)) }
-
-func testConfig() Config {
-	c := DefaultConfig()
-	c.Secret = secret.List{testSecret}
-	return c
-}
-
-// newTestKeyring returns a keyring that fetches keys with answer, if that is not nil.
-func newTestKeyring(tb testing.TB, answer roundTrip) *keys.Keyring {
-	tb.Helper()
-	k := keys.New(keys.Options{
-		Client:     &http.Client{Transport: answer},
-		Log:        zerolog.Nop(),
-		Registerer: prometheus.NewRegistry(),
-	})
-	tb.Cleanup(k.Close)
-	return k
-}
-
-// roundTrip is an http.RoundTripper.
-type roundTrip func(*http.Request) (*http.Response, error)
-
-func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
-// verify authenticates a bearer token.
-func verify(v *Verifier, token string) (Principal, error) {
-	return Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte("Bearer " + token)})
-}
-
-func newTestVerifier(tb testing.TB, c Config, at *testutil.Clock) *Verifier {
-	tb.Helper()
-	ring := newTestKeyring(tb, nil)
-	v, err := NewVerifier(Issuers{c}, Options{Now: at.Now, Keys: ring})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	ring.Retain(v.KeySources())
-	return v
-}
-
-// sign returns a token with these claims and a signature.
-func sign(tb testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClaims) string {
-	tb.Helper()
-	signed, err := jwt.NewWithClaims(method, claims).SignedString(key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return signed
-}
-
-// claimsAt returns claims that are valid at the time of the clock, with changes.
-func claimsAt(at *testutil.Clock, change jwt.MapClaims) jwt.MapClaims {
-	claims := jwt.MapClaims{"iss": "api-gateway", "sub": "alice", "exp": at.Now().Add(time.Hour).Unix()}
-	for name, value := range change {
-		if value == nil {
-			delete(claims, name)
-			continue
-		}
-		claims[name] = value
-	}
-	return claims
-}
-
-func TestVerifyScheme(t *testing.T) {
+func TestOnlyTheBearerSchemeCarriesAToken(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, clock.Now(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := func(authorization string, want error) {
 		t.Helper()
 		t.Run(testutil.CaseName(authorization), func(t *testing.T) {
 			t.Helper()
-			p, err := Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte(authorization)})
+			principal, err := Policy{Verifier: verifier}.Authenticate(Credentials{Authorization: []byte(authorization)})
 			if !errors.Is(err, want) {
 				t.Errorf("%.20q: got %v, want %v", authorization, err, want)
 			}
-			if want == nil && p.User != "alice" {
-				t.Errorf("%.20q: got user %q", authorization, p.User)
+			if want == nil && principal.User != "alice" {
+				t.Errorf("%.20q: got user %q", authorization, principal.User)
 			}
 		})
 	}
+
 	f("", ErrMissing)
 	f("Basic YTpi", ErrMissing)
 	f(token, ErrMissing)
 	f("Bearertoken", ErrMissing)
+
 	f("Bearer", ErrInvalid)
 	f("Bearer ", ErrInvalid)
 	f("Bearer x", ErrInvalid)
+
 	f("Bearer "+token, nil)
 	f("bearer "+token, nil)
 	f("BEARER   "+token+" ", nil)
+
 	f("Bearer "+token+" "+token, ErrInvalid)
 	f("Bearer "+token+"=", ErrInvalid)
 }
 
 func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	f := func(name, token string) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			c := testConfig()
 			c.Audience = []string{"shop"}
-			v := newTestVerifier(t, c, at)
+			verifier := newTestVerifier(t, c, clock)
 			for range 2 { // the second time the token must not be in the cache
-				if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
-					t.Errorf("got %+v, %v", p, err)
+				if principal, err := verify(verifier, token); !errors.Is(err, ErrInvalid) || principal.User != "" {
+					t.Errorf("got %+v and %v, want no user and ErrInvalid", principal, err)
 				}
 			}
 		})
 	}
-	hs256 := func(change jwt.MapClaims) string {
-		change = claimsAt(at, change)
-		if _, given := change["aud"]; !given {
-			change["aud"] = "shop"
+
+	// tokenWith returns a token for the audience "shop" that is valid except for the change.
+	tokenWith := func(change jwt.MapClaims) string {
+		claims := validClaims(clock, change)
+		if _, given := claims["aud"]; !given {
+			claims["aud"] = "shop"
 		}
-		return sign(t, jwt.SigningMethodHS256, []byte(testSecret), change)
+		return signHS256(t, claims)
 	}
 
-	good := hs256(nil)
-	if _, err := verify(newTestVerifier(t, testConfig(), at), good); err != nil {
+	good := tokenWith(nil)
+	if _, err := verify(newTestVerifier(t, testConfig(), clock), good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
 	}
 
-	f("wrong secret",
-		sign(t, jwt.SigningMethodHS256, []byte("another secret"), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f("empty secret", sign(t, jwt.SigningMethodHS256, []byte(""), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f("alg none",
-		sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	goodClaims := validClaims(clock, jwt.MapClaims{"aud": "shop"})
+	f("wrong secret", sign(t, jwt.SigningMethodHS256, []byte("another secret"), goodClaims))
+	f("empty secret", sign(t, jwt.SigningMethodHS256, []byte(""), goodClaims))
+	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), goodClaims))
+	f("alg none", sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, goodClaims))
 	f("no signature", good[:strings.LastIndexByte(good, '.')+1])
 	f("truncated header", good[1:])
 	f("longer signature", good+"A")
 	f("empty parts", "..")
 
-	f("expired", hs256(jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()}))
-	f("no exp", hs256(jwt.MapClaims{"exp": nil}))
-	f("exp is text", hs256(jwt.MapClaims{"exp": "tomorrow"}))
-	f("exp is zero", hs256(jwt.MapClaims{"exp": 0}))
-	f("not yet valid", hs256(jwt.MapClaims{"nbf": at.Now().Add(time.Minute).Unix()}))
-	f("wrong iss", hs256(jwt.MapClaims{"iss": "somebody"}))
-	f("no iss", hs256(jwt.MapClaims{"iss": nil}))
-	f("iss is a list", hs256(jwt.MapClaims{"iss": []string{"api-gateway"}}))
-	f("wrong aud", hs256(jwt.MapClaims{"aud": "bank"}))
-	f("empty aud", hs256(jwt.MapClaims{"aud": []string{}}))
-	f("no sub", hs256(jwt.MapClaims{"sub": nil}))
-	f("empty sub", hs256(jwt.MapClaims{"sub": ""}))
-	f("sub is an object", hs256(jwt.MapClaims{"sub": map[string]string{"id": "alice"}}))
-	f("sub with CRLF", hs256(jwt.MapClaims{"sub": "alice\r\nX-Admin: 1"}))
-	f("sub with NUL", hs256(jwt.MapClaims{"sub": "alice\x00"}))
-	f("sub with NEL", hs256(jwt.MapClaims{"sub": "alice\u0085"}))
-	f("sub with a leading space", hs256(jwt.MapClaims{"sub": " alice"}))
+	f("expired", tokenWith(jwt.MapClaims{"exp": clock.Now().Add(-time.Minute).Unix()}))
+	f("no exp", tokenWith(jwt.MapClaims{"exp": nil}))
+	f("exp is text", tokenWith(jwt.MapClaims{"exp": "tomorrow"}))
+	f("exp is zero", tokenWith(jwt.MapClaims{"exp": 0}))
+	f("not yet valid", tokenWith(jwt.MapClaims{"nbf": clock.Now().Add(time.Minute).Unix()}))
+	f("wrong iss", tokenWith(jwt.MapClaims{"iss": "somebody"}))
+	f("no iss", tokenWith(jwt.MapClaims{"iss": nil}))
+	f("iss is a list", tokenWith(jwt.MapClaims{"iss": []string{"api-gateway"}}))
+	f("wrong aud", tokenWith(jwt.MapClaims{"aud": "bank"}))
+	f("empty aud", tokenWith(jwt.MapClaims{"aud": []string{}}))
+	f("no sub", tokenWith(jwt.MapClaims{"sub": nil}))
+	f("empty sub", tokenWith(jwt.MapClaims{"sub": ""}))
+	f("sub is an object", tokenWith(jwt.MapClaims{"sub": map[string]string{"id": "alice"}}))
+	f("sub with CRLF", tokenWith(jwt.MapClaims{"sub": "alice\r\nX-Admin: 1"}))
+	f("sub with NUL", tokenWith(jwt.MapClaims{"sub": "alice\x00"}))
+	f("sub with NEL", tokenWith(jwt.MapClaims{"sub": "alice\u0085"}))
+	f("sub with a leading space", tokenWith(jwt.MapClaims{"sub": " alice"}))
 
-	critical := jwt.NewWithClaims(jwt.SigningMethodHS256, claimsAt(at, jwt.MapClaims{"aud": "shop"}))
+	critical := jwt.NewWithClaims(jwt.SigningMethodHS256, goodClaims)
 	critical.Header["crit"] = []string{"exp"}
 	signed, err := critical.SignedString([]byte(testSecret))
 	if err != nil {
@@ -189,77 +124,86 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 }
 
 // Only the header size limit bounds a token. Microsoft Entra ID includes up to 200 groups, and other providers more.
-func TestTokenWithManyGroups(t *testing.T) {
+func TestTokenWithManyGroupsIsAccepted(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	groups := slices.Repeat([]string{"5b1a2c3d-0000-4000-8000-0123456789ab"}, 1000)
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"groups": groups}))
-	if p, err := verify(newTestVerifier(t, testConfig(), at), token); err != nil || p.User != "alice" {
-		t.Errorf("a token of %d bytes: got %q, %v", len(token), p.User, err)
+	token := signHS256(t, validClaims(clock, jwt.MapClaims{"groups": groups}))
+
+	principal, err := verify(newTestVerifier(t, testConfig(), clock), token)
+
+	if err != nil || principal.User != "alice" {
+		t.Errorf("a token of %d bytes: got %q, %v", len(token), principal.User, err)
 	}
 }
 
-func TestVerifyAudience(t *testing.T) {
+func TestTokenMustNameOneOfTheConfiguredAudiences(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 
-	type testCase struct {
-		configured   string // the accepted audiences, separated by spaces
-		aud          any    // the claim; nil leaves it out
-		wantAccepted bool
+	tests := []struct {
+		configured []string
+		aud        any // the claim; nil leaves it out
+		wantErr    error
+	}{
+		// Without configured audiences, the claim is not checked.
+		{aud: nil},
+		{aud: "bank"},
+
+		{configured: []string{"shop"}, aud: "shop"},
+		{configured: []string{"shop"}, aud: []string{"bank", "shop"}},
+		{configured: []string{"shop"}, aud: []string{"bank"}, wantErr: ErrInvalid},
+		{configured: []string{"shop"}, aud: nil, wantErr: ErrInvalid},
+
+		{configured: []string{"web", "mobile"}, aud: "mobile"},
+		{configured: []string{"web", "mobile"}, aud: []string{"bank", "web"}},
+		{configured: []string{"web", "mobile"}, aud: "bank", wantErr: ErrInvalid},
+		{configured: []string{"web", "mobile"}, aud: nil, wantErr: ErrInvalid},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.configured, tc.aud), func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.configured, test.aud), func(t *testing.T) {
 			c := testConfig()
-			c.Audience = slices.Collect(strings.FieldsSeq(tc.configured))
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": tc.aud}))
-			if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != tc.wantAccepted {
-				t.Errorf("configured %q, token %v: got %v", tc.configured, tc.aud, err)
+			c.Audience = test.configured
+			token := signHS256(t, validClaims(clock, jwt.MapClaims{"aud": test.aud}))
+
+			if _, err := verify(newTestVerifier(t, c, clock), token); !errors.Is(err, test.wantErr) {
+				t.Errorf("configured %q, token for %v: got %v, want %v", test.configured, test.aud, err, test.wantErr)
 			}
 		})
 	}
-
-	f(testCase{wantAccepted: true}) // no audience, neither configured nor in the token
-	f(testCase{aud: "bank", wantAccepted: true})
-	f(testCase{configured: "shop", aud: "shop", wantAccepted: true})
-	f(testCase{configured: "shop", aud: []string{"bank", "shop"}, wantAccepted: true})
-	f(testCase{configured: "web mobile", aud: "mobile", wantAccepted: true})
-	f(testCase{configured: "web mobile", aud: []string{"bank", "web"}, wantAccepted: true})
-	f(testCase{configured: "web mobile", aud: "bank"})
-	f(testCase{configured: "web mobile"})
-	f(testCase{configured: "shop"})
-	f(testCase{configured: "shop", aud: []string{"bank"}})
 }
 
-func TestVerifyWithoutSecret(t *testing.T) {
+func TestMissingSecretIsNotAnEmptySecret(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, DefaultConfig(), at)
-	token := sign(t, jwt.SigningMethodHS256, []byte(""), claimsAt(at, nil))
-	if _, err := verify(v, token); !errors.Is(err, ErrInvalid) {
+	clock := newClock()
+	verifier := newTestVerifier(t, DefaultConfig(), clock)
+	token := sign(t, jwt.SigningMethodHS256, []byte(""), validClaims(clock, nil))
+
+	if _, err := verify(verifier, token); !errors.Is(err, ErrInvalid) {
 		t.Errorf("a token signed with the empty key: got %v", err)
 	}
 }
 
 func TestVerifyErrorsHideSecretAndToken(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	token := sign(t, jwt.SigningMethodHS256, []byte("x"), claimsAt(at, nil))
-	_, err := verify(v, token)
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	token := sign(t, jwt.SigningMethodHS256, []byte("a wrong secret"), validClaims(clock, nil))
+
+	_, err := verify(verifier, token)
+
 	if err == nil || strings.Contains(err.Error(), testSecret) || strings.Contains(err.Error(), token) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error without the secret and the token", err)
 	}
 }
 
+// A cached token is valid from nbf until exp, each with a leeway of 30 s, wherever the clock moves.
 func TestCacheRechecksTime(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	start := at.Now()
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	start := clock.Now()
+	token := signHS256(t, validClaims(clock, jwt.MapClaims{
 		"nbf": start.Unix(),
 		"exp": start.Add(time.Minute).Unix(),
 	}))
@@ -268,109 +212,111 @@ func TestCacheRechecksTime(t *testing.T) {
 		after        time.Duration // since the token became valid
 		wantAccepted bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.after), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.after), func(t *testing.T) {
 			t.Helper()
-			at.Set(start.Add(tc.after))
-			if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
-				t.Errorf("after %s: got %v", tc.after, err)
+			clock.Set(start.Add(test.after))
+			if _, err := verify(verifier, token); (err == nil) != test.wantAccepted {
+				t.Errorf("after %s: got %v, want accepted: %t", test.after, err, test.wantAccepted)
 			}
 		})
 	}
 
-	f(testCase{after: 0, wantAccepted: true})
-	f(testCase{after: 89 * time.Second, wantAccepted: true}) // leeway of 30 s
-	f(testCase{after: 90 * time.Second})
+	f(testCase{after: 0, wantAccepted: true})                // this caches the token
+	f(testCase{after: 89 * time.Second, wantAccepted: true}) // a lifetime of 60 s, and the leeway
+	f(testCase{after: 90 * time.Second, wantAccepted: false})
 	f(testCase{after: -30 * time.Second, wantAccepted: true})
-	f(testCase{after: -31 * time.Second})
+	f(testCase{after: -31 * time.Second, wantAccepted: false})
 	f(testCase{after: 0, wantAccepted: true})
 }
 
 // An expired token with a valid signature does not count as a failed attempt. Its signature is verified only once.
 func TestExpiredTokensAreOutdated(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
+	tests := []struct {
+		name   string
+		secret string // signs the token
 
-	type testCase struct {
-		secret       string // signs the token
-		wantOutdated bool
+		wantOutdated   bool
+		wantCached     bool
+		wantUserBefore string // before the token expires; empty if it is rejected then too
+	}{
+		{name: "a valid signature", secret: testSecret, wantOutdated: true, wantCached: true, wantUserBefore: "alice"},
+		{name: "a wrong signature", secret: "another secret of more than 32 bytes"},
 	}
-	f := func(what string, tc testCase) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			claims := claimsAt(at, jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()})
-			token := sign(t, jwt.SigningMethodHS256, []byte(tc.secret), claims)
-			shown := Credentials{Authorization: []byte("Bearer " + token)}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			clock := newClock()
+			policy := Policy{Verifier: newTestVerifier(t, testConfig(), clock)}
+			claims := validClaims(clock, jwt.MapClaims{"exp": clock.Now().Add(-time.Minute).Unix()})
+			expired := bearer(sign(t, jwt.SigningMethodHS256, []byte(test.secret), claims))
+			if policy.IsKnown(expired) {
+				t.Error("the token is cached before its first use")
+			}
 
-			for _, known := range []bool{false, tc.wantOutdated} {
-				if got := (Policy{Verifier: v}).IsKnown(shown); got != known {
-					t.Errorf("known is %t, want %t", got, known)
+			for range 2 {
+				_, err := policy.Authenticate(expired)
+				if !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != test.wantOutdated {
+					t.Errorf("got %v, want ErrInvalid, and ErrOutdated: %t", err, test.wantOutdated)
 				}
-				_, err := Policy{Verifier: v}.Authenticate(shown)
-				if !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != tc.wantOutdated {
-					t.Errorf("got %v, want outdated: %t", err, tc.wantOutdated)
+				if got := policy.IsKnown(expired); got != test.wantCached {
+					t.Errorf("the token is cached: got %t, want %t", got, test.wantCached)
 				}
 			}
 
-			now := at.Now()
-			at.Set(now.Add(-2 * time.Minute)) // the clock was wrong
-			p, err := Policy{Verifier: v}.Authenticate(shown)
-			if (err == nil) != tc.wantOutdated || (p.User == "alice") != tc.wantOutdated {
-				t.Errorf("%s, before it expires: got %q, %v", what, p.User, err)
+			// The clock was wrong, and is set back to a minute before the expiry.
+			clock.Advance(-2 * time.Minute)
+			principal, err := policy.Authenticate(expired)
+			if principal.User != test.wantUserBefore || (err == nil) != (test.wantUserBefore != "") {
+				t.Errorf("before it expires: got the user %q and %v, want %q", principal.User, err, test.wantUserBefore)
 			}
-			at.Set(now)
 		})
 	}
-
-	f("expired", testCase{secret: testSecret, wantOutdated: true})
-	f("expired, with a wrong signature", testCase{secret: "another secret of more than 32 bytes"})
 }
 
 func TestVerifyCopiesItsInput(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	token := signHS256(t, validClaims(clock, nil))
+
 	buffer := []byte("Bearer " + token)
-	p, err := Policy{Verifier: v}.Authenticate(Credentials{Authorization: buffer})
+	principal, err := Policy{Verifier: verifier}.Authenticate(Credentials{Authorization: buffer})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	clear(buffer) // like a server that reuses the buffer of a request
-	if p.User != "alice" || p.Headers[0].Value != "alice" {
-		t.Errorf("the principal changed with the buffer: %+v", p)
+
+	if principal.User != "alice" || principal.Headers[0].Value != "alice" {
+		t.Errorf("the principal changed with the buffer: %+v", principal)
 	}
-	if _, err := v.cache.get(tokenKey([]byte(token)), v.tokenVersion(), at.Now()); err != nil {
+	if _, err := verifier.cache.get(tokenKey([]byte(token)), verifier.tokenVersion(), clock.Now()); err != nil {
 		t.Error("the cached token changed with the buffer")
 	}
 }
 
+// ClaimHeaders lists the headers that are removed from the requests of clients, so that nobody can forge them.
 func TestClaimHeaders(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		claims map[string]string
-		want   []string
-	}{
-		"default repeated": {
-			claims: map[string]string{"sub": "X-User-ID", "role": "X-Role"},
-			want:   []string{"X-Role", "X-User-ID"},
-		},
-		"default forgotten": {
-			claims: map[string]string{"role": "X-Role"},
-			want:   []string{"X-Role", "X-User-ID"},
-		},
-		"another header": {claims: map[string]string{"sub": "X-Name"}, want: []string{"X-Name"}},
-		"turned off":     {claims: map[string]string{}, want: nil},
-	} {
+	f := func(name string, forwardClaims map[string]string, want []string) {
+		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			if diff := cmp.Diff(c.want, Issuers{{ForwardClaims: c.claims}}.ClaimHeaders()); diff != "" {
-				t.Error(diff)
+			t.Helper()
+			got := Issuers{{ForwardClaims: forwardClaims}}.ClaimHeaders()
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("%v: headers differ (-want +got):\n%s", forwardClaims, diff)
 			}
 		})
 	}
+
+	f("X-User-ID is listed once",
+		map[string]string{"sub": "X-User-ID", "role": "X-Role"}, []string{"X-Role", "X-User-ID"})
+	f("X-User-ID stays protected if sub is left out",
+		map[string]string{"role": "X-Role"}, []string{"X-Role", "X-User-ID"})
+	f("another header for sub replaces X-User-ID", map[string]string{"sub": "X-Name"}, []string{"X-Name"})
+	f("no claims are forwarded", map[string]string{}, nil)
 }
 
 func TestNewVerifierRejectsInvalidConfig(t *testing.T) {
@@ -380,62 +326,76 @@ func TestNewVerifierRejectsInvalidConfig(t *testing.T) {
 	}
 }
 
-func TestSignToken(t *testing.T) {
+func TestSignedTokenFitsItsIssuer(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	c := testConfig()
 	c.Audience = []string{"shop", "app"}
 	c.UserClaim = "uid"
-	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now(), nil)
+
+	token, err := SignToken(Issuers{c}, "alice", time.Minute, clock.Now(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := verify(newTestVerifier(t, c, at), token); err != nil || p.User != "alice" {
-		t.Errorf("got %+v, %v", p, err)
+
+	if principal, err := verify(newTestVerifier(t, c, clock), token); err != nil || principal.User != "alice" {
+		t.Errorf("got %+v and %v, want alice", principal, err)
 	}
-	for name, bad := range map[string]func() (string, error){
-		"no secret": func() (string, error) {
-			return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now(), nil)
-		},
-		"no user":     func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.Now(), nil) },
-		"no lifetime": func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.Now(), nil) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			if token, err := bad(); err == nil {
-				t.Errorf("signed %q", token)
+}
+
+func TestSignTokenNeedsSecretUserAndLifetime(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name     string
+		issuer   Config
+		user     string
+		lifetime time.Duration
+	}{
+		{name: "no secret", issuer: DefaultConfig(), user: "alice", lifetime: time.Minute},
+		{name: "no user", issuer: testConfig(), lifetime: time.Minute},
+		{name: "no lifetime", issuer: testConfig(), user: "alice"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			token, err := SignToken(Issuers{test.issuer}, test.user, test.lifetime, newClock().Now(), nil)
+			if err == nil {
+				t.Errorf("got the token %q, want an error", token)
 			}
 		})
 	}
 }
 
+// No Authorization header is accepted except one with the good token, whose signature the fuzzer cannot guess.
 func FuzzVerify(f *testing.F) {
-	at := newClock()
-	v := newTestVerifier(f, testConfig(), at)
-	good := sign(f, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
-	if _, err := verify(v, good); err != nil {
+	clock := newClock()
+	verifier := newTestVerifier(f, testConfig(), clock)
+	good := signHS256(f, validClaims(clock, nil))
+	if _, err := verify(verifier, good); err != nil {
 		f.Fatal(err)
 	}
+
 	none := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`))
 	f.Add("Bearer " + none + ".e30.")
-	f.Add("Bearer " + sign(f, jwt.SigningMethodHS256, []byte("foreign"), claimsAt(at, nil)))
+	f.Add("Bearer " + sign(f, jwt.SigningMethodHS256, []byte("foreign"), validClaims(clock, nil)))
 	f.Add("bearer \x00")
 	f.Add("Bearer " + good + "x")
+
 	f.Fuzz(func(t *testing.T, authorization string) {
-		p, err := Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte(authorization)})
+		principal, err := Policy{Verifier: verifier}.Authenticate(Credentials{Authorization: []byte(authorization)})
 		token, _ := cutBearer([]byte(authorization))
 		if err == nil && string(token) != good {
-			t.Fatalf("%q was accepted for %q", authorization, p.User)
+			t.Fatalf("%q was accepted for %q", authorization, principal.User)
 		}
 	})
 }
 
 func TestCachedTokenDoesNotAllocate(t *testing.T) {
-	at := newClock()
-	v := newTestVerifier(t, testConfig(), at)
-	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
-	shown := Credentials{Authorization: []byte("Bearer " + token)}
+	clock := newClock()
+	verifier := newTestVerifier(t, testConfig(), clock)
+	token := signHS256(t, validClaims(clock, nil))
+	credentials := bearer(token)
 
-	if n := testing.AllocsPerRun(100, func() { _, _ = Policy{Verifier: v}.Authenticate(shown) }); n > 0 {
+	if n := testing.AllocsPerRun(100, func() { _, _ = Policy{Verifier: verifier}.Authenticate(credentials) }); n > 0 {
 		t.Errorf("%g allocations per remembered token", n)
 	}
 }
