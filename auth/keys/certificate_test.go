@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
+// A key file may contain certificates. Of a chain, only the leaf may verify tokens, and not its certificate authority.
 func TestCertificateAsPublicKey(t *testing.T) {
 	t.Parallel()
 	issuerKey := testkeys.Private().P256
@@ -31,7 +32,7 @@ func TestCertificateAsPublicKey(t *testing.T) {
 	leaf := certificate("issuer", "root", issuerKey, rootKey)
 	root := certificate("root", "root", rootKey, rootKey)
 
-	f := func(name string, text []byte, want ...any) {
+	f := func(name string, text []byte, want []any) {
 		t.Helper()
 		keys, err := parsePEM(text)
 		got := candidates(keys, "ES256", "")
@@ -39,10 +40,13 @@ func TestCertificateAsPublicKey(t *testing.T) {
 			t.Errorf("%s: got %v and the error %v, want %v", name, got, err, want)
 		}
 	}
-	f("self-signed", selfSigned, issuerKey.Public())
-	f("chain", slices.Concat(leaf, root), issuerKey.Public())
-	f("reversed chain", slices.Concat(root, leaf), issuerKey.Public())
 
+	onlyIssuerKey := []any{issuerKey.Public()}
+	f("self-signed", selfSigned, onlyIssuerKey)
+	f("chain", slices.Concat(leaf, root), onlyIssuerKey)
+	f("reversed chain", slices.Concat(root, leaf), onlyIssuerKey)
+
+	// Two self-signed certificates with the same name are no chain, so both keys count.
 	next := certificate("issuer", "issuer", rootKey, rootKey)
-	f("rotation", slices.Concat(selfSigned, next), issuerKey.Public(), rootKey.Public())
+	f("rotation", slices.Concat(selfSigned, next), []any{issuerKey.Public(), rootKey.Public()})
 }

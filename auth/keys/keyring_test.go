@@ -3,247 +3,103 @@ package keys_test
 import (
 	"bytes"
 	"errors"
-	"io"
-	"net/http"
-	"net/http/httptrace"
 	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/rs/zerolog"
-
 	"github.com/golang-jwt/jwt/v5"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
-const jwksURL = "https://id.example/jwks.json"
-
-const testSecret = "a secret of more than thirty-two bytes"
-
-// verify authenticates a bearer token.
-func verify(v *auth.Verifier, token string) (auth.Principal, error) {
-	return auth.Policy{Verifier: v}.Authenticate(auth.Credentials{Authorization: []byte("Bearer " + token)})
-}
-
-// sign returns a token that is valid for a day.
-func sign(tb testing.TB, method jwt.SigningMethod, key any, kid, user string) string {
-	tb.Helper()
-	token := jwt.NewWithClaims(method, jwt.MapClaims{
-		"sub": user,
-		"iss": "api-gateway",
-		"exp": time.Now().Add(24 * time.Hour).Unix(),
-	})
-	token.Header["kid"] = kid
-	signed, err := token.SignedString(key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return signed
-}
-
-// keyServer simulates an identity provider that publishes keys and signs tokens with them.
-type keyServer struct {
-	tb      testing.TB
-	ring    *keys.Keyring
-	shared  *replicated.Group
-	plays   atomic.Pointer[part]
-	fetches atomic.Int64
-}
-
-// part is a response of a keyServer.
-type part struct {
-	body   []byte
-	status int // 0: the connection fails
-	takes  time.Duration
-	lookup time.Duration // how long DNS takes before that
-}
-
-// newKeyServer returns a keyServer that publishes the P-256 key as "a".
-func newKeyServer(tb testing.TB) *keyServer {
-	tb.Helper()
-	return newSharingKeyServer(tb, nil)
-}
-
-// newSharingKeyServer returns a keyServer whose keyring shares its documents.
-func newSharingKeyServer(tb testing.TB, shared *replicated.Group) *keyServer {
-	tb.Helper()
-	i := &keyServer{tb: tb, shared: shared}
-	i.publish(testkeys.JWK(tb, testkeys.Private().P256.Public(), "kid", "a"))
-	i.ring = keys.New(keys.Options{
-		Client:     &http.Client{Transport: i},
-		Log:        zerolog.Nop(),
-		Registerer: prometheus.NewRegistry(),
-		Shared:     shared,
-	})
-	tb.Cleanup(i.ring.Close)
-	return i
-}
-
-// publish makes the keyServer respond with these keys.
-func (i *keyServer) publish(keys ...map[string]any) {
-	i.plays.Store(&part{body: testkeys.JWKS(i.tb, keys...), status: 200})
-}
-
-// RoundTrip implements [http.RoundTripper].
-func (i *keyServer) RoundTrip(r *http.Request) (*http.Response, error) {
-	i.fetches.Add(1)
-	p := i.plays.Load()
-
-	trace := httptrace.ContextClientTrace(r.Context())
-	if trace != nil {
-		trace.DNSStart(httptrace.DNSStartInfo{})
-	}
-	time.Sleep(p.lookup)
-	if trace != nil {
-		trace.DNSDone(httptrace.DNSDoneInfo{})
-	}
-
-	select {
-	case <-time.After(p.takes):
-	case <-r.Context().Done():
-		return nil, r.Context().Err()
-	}
-	if p.status == 0 {
-		return nil, errors.New("connection refused")
-	}
-	return &http.Response{
-		StatusCode: p.status,
-		Header:     http.Header{},
-		Body:       io.NopCloser(bytes.NewReader(p.body)),
-		Request:    r,
-	}, nil
-}
-
-// verifier returns a verifier that uses the keys of the keyServer.
-func (i *keyServer) verifier(change func(*auth.Config)) *auth.Verifier {
-	i.tb.Helper()
-	c := auth.DefaultConfig()
-	c.Secret = secret.List{testSecret}
-	c.Algorithms = []string{"ES256", "HS256"}
-	c.JWKSURL = jwksURL
-	if change != nil {
-		change(&c)
-	}
-	v, err := auth.NewVerifier(auth.Issuers{c}, auth.Options{Now: time.Now, Keys: i.ring})
-	if err != nil {
-		i.tb.Fatal(err)
-	}
-	i.ring.Retain(v.KeySources())
-	return v
-}
-
-// token returns a token of the keyServer. Key "b" is the other P-256 key.
-func (i *keyServer) token(kid string) string {
-	key := testkeys.Private().P256
-	if kid == "b" {
-		key = testkeys.Private().OtherP256
-	}
-	return sign(i.tb, jwt.SigningMethodES256, key, kid, "alice")
-}
-
-func (i *keyServer) count(outcome string) float64 {
-	return testutil.ToFloat64(i.ring.JWKSFetches(outcome))
-}
-
-func (i *keyServer) expect(v *auth.Verifier, kid string, want error) {
-	i.tb.Helper()
-	if _, err := verify(v, i.token(kid)); !errors.Is(err, want) {
-		i.tb.Errorf("token of kid %q: got %v, want %v", kid, err, want)
-	}
-}
-
-// inBubble runs a test with a fake clock and stops what it started.
-func inBubble(t *testing.T, f func(t *testing.T, i *keyServer)) {
-	t.Helper()
-	testkeys.Private()
-	synctest.Test(t, func(t *testing.T) { f(t, newKeyServer(t)) })
-}
-
-func TestStartWithoutJWKSEndpoint(t *testing.T) {
+func TestNodeGetsKeysWhenEndpointComesUp(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{})
-		v := i.verifier(nil)
-		i.expect(v, "a", auth.ErrUnavailable)
-		if _, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(testSecret), "", "alice")); err != nil {
+	withNode(t, func(t *testing.T, node *testNode) {
+		node.takeProviderDown()
+		verifier := node.configure()
+		node.expectToken(verifier, "a", auth.ErrUnavailable)
+		if _, err := verify(verifier, sign(t, jwt.SigningMethodHS256, []byte(testSecret), "", "alice")); err != nil {
 			t.Errorf("a token that needs no public key: %v", err)
 		}
-		i.publish(testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"))
+
+		node.publish(keyA(t))
 		time.Sleep(keys.JWKSInterval)
-		i.expect(v, "a", nil)
-		i.expect(v, "b", auth.ErrInvalid)
+		node.expectToken(verifier, "a", nil)
+		node.expectToken(verifier, "b", auth.ErrInvalid)
 	})
 }
 
 // The first requests wait a short time for the first keys.
 func TestRequestsWaitForFirstKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{body: i.plays.Load().body, status: 200, takes: keys.MaxKeyWait / 2})
-		i.expect(i.verifier(nil), "a", nil)
+	t.Run("the keys arrive in time", func(t *testing.T) {
+		withNode(t, func(t *testing.T, node *testNode) {
+			node.response.Store(&jwksResponse{status: 200, body: testkeys.JWKS(t, keyA(t)), takes: keys.MaxKeyWait / 2})
+			verifier := node.configure()
+
+			node.expectToken(verifier, "a", nil)
+		})
 	})
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{takes: time.Hour})
-		v := i.verifier(nil)
-		start := time.Now()
-		i.expect(v, "a", auth.ErrUnavailable)
-		if took := time.Since(start); took > keys.MaxKeyWait {
-			t.Errorf("a request waited %s", took)
-		}
+
+	t.Run("the endpoint hangs", func(t *testing.T) {
+		withNode(t, func(t *testing.T, node *testNode) {
+			node.response.Store(&jwksResponse{takes: time.Hour})
+			verifier := node.configure()
+
+			start := time.Now()
+			node.expectToken(verifier, "a", auth.ErrUnavailable)
+			if took := time.Since(start); took > keys.MaxKeyWait {
+				t.Errorf("a request waited %s, want at most %s", took, keys.MaxKeyWait)
+			}
+		})
 	})
 }
 
-func TestKeyRotation(t *testing.T) {
+func TestUnknownKeyIDCausesARefresh(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		v := i.verifier(nil)
-		i.expect(v, "a", nil)
+	withNode(t, func(t *testing.T, node *testNode) {
+		verifier := node.configure()
+		node.expectToken(verifier, "a", nil)
 
-		time.Sleep(keys.JWKSInterval)
-		i.publish(
-			testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"),
-			testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "b"),
-		)
-		i.expect(v, "b", nil) // an unknown key ID causes a refresh
-		i.expect(v, "a", nil)
-		if n := i.fetches.Load(); n != 2 {
-			t.Errorf("%d fetches, want 2", n)
+		time.Sleep(keys.JWKSInterval) // the minimum time between two fetches
+		node.publish(keyA(t), keyB(t))
+
+		node.expectToken(verifier, "b", nil)
+		node.expectToken(verifier, "a", nil)
+		if n := node.fetches.Load(); n != 2 {
+			t.Errorf("%d fetches, want 2: one at the start, and one for the kid b", n)
 		}
 	})
 }
 
+// Otherwise, anybody could flood the identity provider by sending tokens with made-up key IDs.
 func TestUnknownKeyIDsCauseOneRefreshPerInterval(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		v := i.verifier(nil)
-		i.expect(v, "a", nil)
+	withNode(t, func(t *testing.T, node *testNode) {
+		verifier := node.configure()
+		node.expectToken(verifier, "a", nil)
 		time.Sleep(keys.JWKSInterval)
-		before := i.fetches.Load()
+
+		before := node.fetches.Load()
 		for range 100 {
-			i.expect(v, "made-up", auth.ErrInvalid)
+			node.expectToken(verifier, "made-up", auth.ErrInvalid)
 		}
 		time.Sleep(keys.JWKSInterval - time.Millisecond)
-		i.expect(v, "made-up", auth.ErrInvalid)
-		if n := i.fetches.Load() - before; n != 1 {
+		node.expectToken(verifier, "made-up", auth.ErrInvalid)
+		if n := node.fetches.Load() - before; n != 1 {
 			t.Errorf("%d fetches within an interval, want 1", n)
 		}
-		// Nor do tokens with symmetric algorithms cause one.
+
+		// In the next interval, tokens that need no public key cause no refresh at all.
 		time.Sleep(keys.JWKSInterval)
-		before = i.fetches.Load()
-		_, _ = verify(v, sign(t, jwt.SigningMethodHS256, []byte("x"), "made-up", "alice"))
-		_, _ = verify(v, sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "made-up", "alice"))
-		if n := i.fetches.Load() - before; n != 0 {
+		before = node.fetches.Load()
+		_, _ = verify(verifier, sign(t, jwt.SigningMethodHS256, []byte("x"), "made-up", "alice"))
+		_, _ = verify(verifier, sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "made-up", "alice"))
+		if n := node.fetches.Load() - before; n != 0 {
 			t.Errorf("%d fetches for tokens that need no public key", n)
 		}
 	})
@@ -251,79 +107,94 @@ func TestUnknownKeyIDsCauseOneRefreshPerInterval(t *testing.T) {
 
 func TestCachedKeysAreUsedWhileEndpointIsDown(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		v := i.verifier(nil)
-		i.expect(v, "a", nil)
-		i.plays.Store(&part{})
+	withNode(t, func(t *testing.T, node *testNode) {
+		verifier := node.configure()
+		node.expectToken(verifier, "a", nil)
+
+		node.takeProviderDown()
 		time.Sleep(48 * time.Hour)
-		i.expect(v, "a", nil)
-		if i.count("ok") != 1 || i.count("failed") < 100 {
-			t.Errorf("%g good and %g failed fetches are counted", i.count("ok"), i.count("failed"))
+
+		node.expectToken(verifier, "a", nil)
+		if got := node.countFetches("ok"); got != 1 {
+			t.Errorf("%g good fetches are counted, want 1", got)
+		}
+		if got := node.countFetches("failed"); got < 100 { // it keeps trying, at least every 5 minutes
+			t.Errorf("%g failed fetches are counted, want at least 100", got)
 		}
 	})
 }
 
 func TestTokensOfRemovedKeyAreRejected(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		v := i.verifier(nil)
-		token := i.token("a")
-		for range 2 {
-			if _, err := verify(v, token); err != nil {
+	withNode(t, func(t *testing.T, node *testNode) {
+		verifier := node.configure()
+		token := node.token("a")
+		for range 2 { // verified, then cached
+			if _, err := verify(verifier, token); err != nil {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(keys.JWKSRefresh) // the response still has the same keys
-		if !(auth.Policy{Verifier: v}).IsKnown(auth.Credentials{Authorization: []byte("Bearer " + token)}) {
+
+		// A refresh that brings the same keys keeps the token in the cache.
+		time.Sleep(keys.JWKSRefresh)
+		credentials := auth.Credentials{Authorization: []byte("Bearer " + token)}
+		if !(auth.Policy{Verifier: verifier}).IsKnown(credentials) {
 			t.Error("fetching the same keys dropped a verified token")
 		}
-		i.publish(testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "b"))
+
+		// A refresh without its key ends it.
+		node.publish(keyB(t))
 		time.Sleep(keys.JWKSRefresh)
 		synctest.Wait()
-		if _, err := verify(v, token); !errors.Is(err, auth.ErrInvalid) {
+		if _, err := verify(verifier, token); !errors.Is(err, auth.ErrInvalid) {
 			t.Errorf("a token of a key that is gone: got %v", err)
 		}
 	})
 }
 
+// After a bad refresh, the node keeps its old key "a", and does not use the key "b" from the bad response.
 func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 	t.Parallel()
-	k := testkeys.Private()
+	private := testkeys.Private()
 
 	type testCase struct {
-		response    part
+		response    jwksResponse
 		wantOutcome string // the label under which the fetch is counted
 	}
-	f := func(what string, tc testCase) {
+	f := func(what string, test testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			inBubble(t, func(t *testing.T, i *keyServer) {
-				v := i.verifier(nil)
-				i.expect(v, "a", nil)
-				i.plays.Store(&tc.response)
+			withNode(t, func(t *testing.T, node *testNode) {
+				verifier := node.configure()
+				node.expectToken(verifier, "a", nil)
+
+				node.response.Store(&test.response)
 				time.Sleep(keys.JWKSRefresh + keys.FetchTimeout)
 				synctest.Wait()
-				if i.count(tc.wantOutcome) != 1 {
-					t.Errorf("%g %s", i.count(tc.wantOutcome), tc.wantOutcome)
+
+				if got := node.countFetches(test.wantOutcome); got != 1 {
+					t.Errorf("%g fetches are counted as %s, want 1", got, test.wantOutcome)
 				}
-				i.expect(v, "a", nil)
-				i.expect(v, "b", auth.ErrInvalid)
+				node.expectToken(verifier, "a", nil)
+				node.expectToken(verifier, "b", auth.ErrInvalid)
 			})
 		})
 	}
 
-	b := testkeys.JWK(t, k.OtherP256.Public(), "kid", "b")
-	good := testkeys.JWKS(t, b)
-	answer := func(status int, body []byte) part { return part{status: status, body: body} }
-	set := func(keys ...map[string]any) part { return answer(200, testkeys.JWKS(t, keys...)) }
+	good := testkeys.JWKS(t, keyB(t))
+	answer := func(status int, body []byte) jwksResponse { return jwksResponse{status: status, body: body} }
+	set := func(keys ...map[string]any) jwksResponse { return answer(200, testkeys.JWKS(t, keys...)) }
 
 	f("10 MB", testCase{
 		response:    answer(200, append(good, bytes.Repeat([]byte(" "), 10<<20)...)),
 		wantOutcome: "invalid",
 	})
 	f("HTML", testCase{response: answer(200, []byte("<!doctype html><h1>Sign in</h1>")), wantOutcome: "invalid"})
-	f("weak RSA key", testCase{response: set(testkeys.JWK(t, k.WeakRSA.Public(), "kid", "b")), wantOutcome: "invalid"})
+	f("weak RSA key", testCase{
+		response:    set(testkeys.JWK(t, private.WeakRSA.Public(), "kid", "b")),
+		wantOutcome: "invalid",
+	})
 	f("secret", testCase{
 		response:    set(map[string]any{"kty": "oct", "k": "c2VjcmV0", "kid": "b"}),
 		wantOutcome: "invalid",
@@ -331,77 +202,92 @@ func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 	f("empty", testCase{response: set(), wantOutcome: "invalid"})
 	f("status 500", testCase{response: answer(500, good), wantOutcome: "failed"})
 	f("redirect", testCase{response: answer(302, good), wantOutcome: "failed"})
-	f("never ends", testCase{response: part{takes: time.Hour}, wantOutcome: "failed"})
+	f("never ends", testCase{response: jwksResponse{takes: time.Hour}, wantOutcome: "failed"})
 }
 
 func TestReloadKeepsKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.expect(i.verifier(nil), "a", nil)
-		i.plays.Store(&part{})
-		i.expect(i.verifier(func(c *auth.Config) { c.LeewayS = 5 }), "a", nil)
-		// A reload removes the URL, and another one adds it again: its keys are fetched again.
-		i.verifier(func(c *auth.Config) { c.JWKSURL = "" })
-		before := i.fetches.Load()
+	withNode(t, func(t *testing.T, node *testNode) {
+		node.expectToken(node.configure(), "a", nil)
+
+		// A reload that changes another setting keeps the keys, which could not be fetched now.
+		node.takeProviderDown()
+		reloaded := node.configure(func(c *auth.Config) { c.LeewayS = 5 })
+		node.expectToken(reloaded, "a", nil)
+
+		// A reload that removes the URL stops the fetches.
+		node.configure(func(c *auth.Config) { c.JWKSURL = "" })
+		before := node.fetches.Load()
 		time.Sleep(time.Hour)
-		if n := i.fetches.Load() - before; n != 0 {
+		if n := node.fetches.Load() - before; n != 0 {
 			t.Errorf("%d fetches of unused keys", n)
 		}
-		i.expect(i.verifier(nil), "a", auth.ErrUnavailable)
+
+		// It has also dropped the keys, so they are missing when the URL is back.
+		node.expectToken(node.configure(), "a", auth.ErrUnavailable)
 	})
 }
 
 func TestKeyFileIsReloaded(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		k := testkeys.Private()
-		path := testkeys.File(t, testkeys.Named("a", testkeys.PEM(t, k.P256.Public())))
-		v := i.verifier(func(c *auth.Config) {
+	withNode(t, func(t *testing.T, node *testNode) {
+		private := testkeys.Private()
+		path := testkeys.File(t, testkeys.Named("a", testkeys.PEM(t, private.P256.Public())))
+		verifier := node.configure(func(c *auth.Config) {
 			c.JWKSURL = ""
 			c.PublicKeyFile = path
 		})
-		write := func(text []byte) {
+		writeAndWait := func(text []byte) {
 			t.Helper()
 			if err := os.WriteFile(path, text, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * keys.FileInterval)
 		}
-		i.expect(v, "a", nil)
-		i.expect(v, "b", auth.ErrInvalid)
-		write([]byte("half a fi"))
-		i.expect(v, "a", nil)
-		write(testkeys.Named("b", testkeys.PEM(t, k.OtherP256.Public())))
-		i.expect(v, "a", auth.ErrInvalid)
-		i.expect(v, "b", nil)
+
+		node.expectToken(verifier, "a", nil)
+		node.expectToken(verifier, "b", auth.ErrInvalid)
+
+		// A half-written file is ignored.
+		writeAndWait([]byte("half a fi"))
+		node.expectToken(verifier, "a", nil)
+
+		writeAndWait(testkeys.Named("b", testkeys.PEM(t, private.OtherP256.Public())))
+		node.expectToken(verifier, "a", auth.ErrInvalid)
+		node.expectToken(verifier, "b", nil)
 	})
 }
 
 func TestUnreadableKeyFileIsAnError(t *testing.T) {
 	t.Parallel()
-	c := auth.DefaultConfig()
-	c.Algorithms = []string{"ES256"}
-	c.PublicKeyFile = testkeys.File(t, []byte("junk"))
-	_, err := auth.NewVerifier(auth.Issuers{c}, auth.Options{Now: time.Now, Keys: newKeyServer(t).ring})
+	config := auth.DefaultConfig()
+	config.Algorithms = []string{"ES256"}
+	config.PublicKeyFile = testkeys.File(t, []byte("junk"))
+
+	_, err := auth.NewVerifier(auth.Issuers{config}, auth.Options{Now: time.Now, Keys: newTestNode(t).ring})
+
 	if err == nil || !strings.Contains(err.Error(), "public_key_file: ") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error about public_key_file", err)
 	}
 }
 
 // An identity provider replaces a key and keeps its kid.
 func TestReplacedKeyIsFetched(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		v := i.verifier(nil)
-		i.expect(v, "a", nil)
+	withNode(t, func(t *testing.T, node *testNode) {
+		verifier := node.configure()
+		node.expectToken(verifier, "a", nil)
+
 		time.Sleep(keys.JWKSInterval)
-		i.publish(testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "a"))
+		node.publish(testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "a"))
+
+		// The wrong signature under a known kid causes a refresh, which ends the old key.
 		replaced := sign(t, jwt.SigningMethodES256, testkeys.Private().OtherP256, "a", "bob")
-		if p, err := verify(v, replaced); err != nil || p.User != "bob" {
+		if p, err := verify(verifier, replaced); err != nil || p.User != "bob" {
 			t.Errorf("a token of the new key: got %q, %v", p.User, err)
 		}
-		i.expect(v, "a", auth.ErrInvalid)
-		if n := i.fetches.Load(); n != 2 {
+		node.expectToken(verifier, "a", auth.ErrInvalid)
+		if n := node.fetches.Load(); n != 2 {
 			t.Errorf("%d fetches, want 2", n)
 		}
 	})
@@ -411,86 +297,99 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 // unready.
 func TestReadyWithoutKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{})
-		i.verifier(nil)
-		time.Sleep(keys.MaxStartTime - time.Millisecond)
-		if i.ring.IsReady() {
-			t.Error("ready too early")
-		}
-		time.Sleep(time.Millisecond)
-		if !i.ring.IsReady() {
-			t.Errorf("not ready after %s", keys.MaxStartTime)
-		}
+	t.Run("at the start", func(t *testing.T) {
+		withNode(t, func(t *testing.T, node *testNode) {
+			node.takeProviderDown()
+			node.configure()
+
+			time.Sleep(keys.MaxStartTime - time.Millisecond)
+			if node.ring.IsReady() {
+				t.Error("ready too early")
+			}
+
+			time.Sleep(time.Millisecond)
+			if !node.ring.IsReady() {
+				t.Errorf("not ready after %s", keys.MaxStartTime)
+			}
+		})
 	})
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{})
-		i.verifier(func(c *auth.Config) { c.JWKSURL = "" })
-		i.verifier(nil)
-		synctest.Wait()
-		if !i.ring.IsReady() {
-			t.Error("an issuer that a reload has added stops the node")
-		}
+
+	t.Run("a reload adds the provider", func(t *testing.T) {
+		withNode(t, func(t *testing.T, node *testNode) {
+			node.takeProviderDown()
+			node.configure(func(c *auth.Config) { c.JWKSURL = "" })
+
+			node.configure()
+			synctest.Wait()
+
+			if !node.ring.IsReady() {
+				t.Error("an issuer that a reload has added stops the node")
+			}
+		})
 	})
 }
 
 // Each candidate key costs a signature check, so only a few are tried for a token without a key ID.
 func TestTokenWithoutKidIsTriedWithFewKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
+	withNode(t, func(t *testing.T, node *testNode) {
+		// The signing key is published many times, with the kids x, xx, xxx and so on.
 		var many []map[string]any
 		for n := range keys.MaxTriedKeys + 1 {
 			many = append(many, testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", strings.Repeat("x", n+1)))
 		}
-		i.publish(many[:keys.MaxTriedKeys]...)
-		v := i.verifier(nil)
-		i.expect(v, "", nil)
-		i.publish(many...)
+
+		node.publish(many[:keys.MaxTriedKeys]...)
+		verifier := node.configure()
+		node.expectToken(verifier, "", nil)
+
+		// With one key too many, only a token that names its key is accepted.
+		node.publish(many...)
 		time.Sleep(keys.JWKSRefresh)
 		synctest.Wait()
-		i.expect(v, "", auth.ErrInvalid)
-		i.expect(v, "x", nil)
+		node.expectToken(verifier, "", auth.ErrInvalid)
+		node.expectToken(verifier, "x", nil)
 	})
 }
 
 func TestSlowDNSDoesNotUseUpTheFetchTimeout(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(_ *testing.T, i *keyServer) {
-		slow := *i.plays.Load()
-		slow.lookup = 25 * time.Second
+	withNode(t, func(_ *testing.T, node *testNode) {
+		slow := *node.response.Load()
+		slow.lookup = 25 * time.Second // five times keys.FetchTimeout
 		slow.takes = time.Second
-		i.plays.Store(&slow)
+		node.response.Store(&slow)
 
-		v := i.verifier(nil)
-		time.Sleep(27 * time.Second)
-		i.expect(v, "a", nil)
+		verifier := node.configure()
+		time.Sleep(27 * time.Second) // the lookup, the response, and a second to spare
+		node.expectToken(verifier, "a", nil)
 	})
 }
 
 // Only an issuer without any keys is a failure: not one that is still being asked, or whose earlier keys are in use.
-func TestFailure(t *testing.T) {
+func TestOnlyAnIssuerWithoutKeysIsAFailure(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		expect := func(when string, want bool) {
+	withNode(t, func(t *testing.T, node *testNode) {
+		expectFailure := func(when string, want bool) {
 			t.Helper()
 			synctest.Wait()
-			if got := i.ring.Failure(); (got != "") != want {
+			if got := node.ring.Failure(); (got != "") != want {
 				t.Errorf("%s: got the failure %q; want one: %t", when, got, want)
 			}
 		}
 
-		i.plays.Store(&part{status: 500, takes: time.Second})
-		i.verifier(nil)
-		expect("during the first fetch", false)
+		node.response.Store(&jwksResponse{status: 500, takes: time.Second})
+		node.configure()
+		expectFailure("during the first fetch", false)
 		time.Sleep(time.Second)
-		expect("after it has failed", true)
+		expectFailure("after it has failed", true)
 
-		i.publish(testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"))
+		node.publish(keyA(t))
 		time.Sleep(keys.JWKSInterval)
-		expect("with keys", false)
+		expectFailure("with keys", false)
 
-		i.plays.Store(&part{status: 500})
+		node.response.Store(&jwksResponse{status: 500})
 		time.Sleep(time.Hour)
-		expect("with old keys", false)
+		expectFailure("with old keys", false)
 	})
 }

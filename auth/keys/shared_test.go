@@ -13,143 +13,158 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
-// withNodes runs a test with a fake clock. Each node has a keyServer of its own, and no configuration yet.
-func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer)) {
+// withNodes runs a parallel test with a fake clock and n nodes that have no configuration yet. Each node has its own
+// view of the provider, which publishes key "a".
+func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode)) {
 	t.Helper()
 	t.Parallel()
 	testkeys.Private()
 	synctest.Test(t, func(t *testing.T) {
 		network := new(replicatedtest.Cluster)
-		nodes := make([]*keyServer, n)
+		nodes := make([]*testNode, n)
 		for i := range nodes {
-			nodes[i] = newSharingKeyServer(t, network.Add(time.Now))
+			nodes[i] = newSharingNode(t, network.Add(time.Now))
 		}
 		test(t, network, nodes)
 	})
 }
 
-func (i *keyServer) rotate() {
-	i.publish(testkeys.JWK(i.tb, testkeys.Private().OtherP256.Public(), "kid", "b"))
-}
-
-// wait advances the clock and waits for the fetches that are due.
+// wait advances the clock and waits for the fetches that are due. wait(0) only lets running fetches finish.
 func wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
 // A node that starts while the endpoint is down uses the keys of another node, until it can fetch them.
-func TestKeysOfOtherNodes(t *testing.T) {
-	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
+func TestStartingNodeUsesKeysOfOtherNodes(t *testing.T) {
+	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
 		running := nodes[0]
 		starting := nodes[1]
 		third := nodes[2]
-		running.expect(running.verifier(nil), "a", nil)
-		starting.plays.Store(&part{})
-		v := starting.verifier(nil)
-		starting.expect(v, "a", auth.ErrUnavailable)
+		running.expectToken(running.configure(), "a", nil)
+
+		starting.takeProviderDown()
+		verifier := starting.configure()
+		starting.expectToken(verifier, "a", auth.ErrUnavailable)
 		if starting.ring.IsReady() {
 			t.Error("a node without keys is ready")
 		}
+
+		// The broadcast is lost, but anti-entropy brings the keys.
 		wait(0)
 		network.Drop()
 		network.Pull(running.shared, starting.shared)
-		starting.expect(v, "a", nil)
+		starting.expectToken(verifier, "a", nil)
 		if !starting.ring.IsReady() {
 			t.Error("a node with the keys of another one is not ready")
 		}
 
-		network.Pull(starting.shared, third.shared) // before its configuration names the endpoint
-		third.plays.Store(&part{})
-		thirdVerifier := third.verifier(nil)
-		third.expect(thirdVerifier, "a", nil)
+		// The third node receives the keys before its configuration names the endpoint.
+		network.Pull(starting.shared, third.shared)
+		third.takeProviderDown()
+		thirdVerifier := third.configure()
+		third.expectToken(thirdVerifier, "a", nil)
 
-		starting.rotate()
+		// The endpoint is back for one node, with a new key. The third node gets that too.
+		starting.publish(keyB(t))
 		wait(keys.JWKSInterval)
 		network.Deliver()
-		for node, v := range map[*keyServer]*auth.Verifier{starting: v, third: thirdVerifier} {
-			node.expect(v, "b", nil)
-			node.expect(v, "a", auth.ErrInvalid) // the provider has removed it
+		for node, verifier := range map[*testNode]*auth.Verifier{starting: verifier, third: thirdVerifier} {
+			node.expectToken(verifier, "b", nil)
+			node.expectToken(verifier, "a", auth.ErrInvalid) // the provider has removed it
 		}
 	})
 }
 
 func TestOwnKeysWinAgainstSharedKeys(t *testing.T) {
-	withNodes(t, 2, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
-		v := nodes[0].verifier(nil)
+	withNodes(t, 2, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
+		node, other := nodes[0], nodes[1]
+		verifier := node.configure() // fetches key "a"
+
+		// A second later, the other node fetches key "b", and shares it.
 		wait(time.Second)
-		nodes[1].rotate()
-		nodes[1].verifier(nil)
+		other.publish(keyB(t))
+		other.configure()
 		wait(0)
 		network.Deliver()
-		nodes[0].expect(v, "a", nil)
-		nodes[0].expect(v, "b", auth.ErrInvalid)
+
+		node.expectToken(verifier, "a", nil)
+		node.expectToken(verifier, "b", auth.ErrInvalid)
 	})
 }
 
 func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
-	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
+	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
+		// The nodes start a second apart, and each fetches every 5 minutes for almost an hour. The shared document
+		// lasts an hour, and is renewed after half of that.
 		messages := 0
 		for second := range 3500 {
 			if second < len(nodes) {
-				nodes[second].verifier(nil)
+				nodes[second].configure()
 			}
 			wait(0)
 			messages += network.Deliver()
 			time.Sleep(time.Second)
 		}
-		if messages != 4 {
-			t.Errorf("36 fetches have caused %d messages, want the first document and one renewal for two nodes",
-				messages)
+
+		want := 4 // the first document and one renewal, each sent to the two other nodes
+		if messages != want {
+			t.Errorf("36 fetches have caused %d messages, want %d", messages, want)
 		}
 	})
 }
 
-// The node that cannot reach the endpoint has missed a rotation. It renews the newer document, not its own.
+// During an outage of the endpoint, the shared keys last as long as any node renews them, and an hour longer. A node
+// that has missed a rotation renews the newer document, not its own.
 func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
-	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
+	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
 		behind := nodes[0]
 		rotated := nodes[1]
 		early := nodes[2]
 		late := nodes[3]
-		behind.verifier(nil)
+
+		// One node fetches key "a". Another fetches key "b" a second later, and stops.
+		behind.configure()
 		wait(time.Second)
-		rotated.rotate()
-		rotated.verifier(nil)
+		rotated.publish(keyB(t))
+		rotated.configure()
 		wait(0)
 		rotated.ring.Close()
+
+		// After five hours of outage, a starting node still gets key "b".
 		for _, node := range nodes {
-			node.plays.Store(&part{})
+			node.takeProviderDown()
 		}
 		network.Deliver()
 		wait(5 * time.Hour)
 		network.Deliver()
-		v := early.verifier(nil)
-		early.expect(v, "b", nil)
-		early.expect(v, "a", auth.ErrInvalid)
+		verifier := early.configure()
+		early.expectToken(verifier, "b", nil)
+		early.expectToken(verifier, "a", auth.ErrInvalid)
 
+		// An hour after the last user has stopped, the document has expired.
 		behind.ring.Close()
 		early.ring.Close()
 		wait(time.Hour)
 		network.Deliver()
-		late.expect(late.verifier(nil), "b", auth.ErrUnavailable)
+		late.expectToken(late.configure(), "b", auth.ErrUnavailable)
 	})
 }
 
 func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
-	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
-		i := nodes[0]
+	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
+		node := nodes[0]
 		other := network.Add(time.Now)
 		documents := other.NewMap(replicated.MapOptions{Name: "jwks", Capacity: 10})
-		i.plays.Store(&part{})
-		v := i.verifier(nil)
+		node.takeProviderDown()
+		verifier := node.configure()
 
-		set := func(url string, value []byte) {
+		share := func(url string, value []byte) {
 			t.Helper()
 			if _, err := documents.Set("jwks "+url, value, time.Time{}); err != nil {
 				t.Fatal(err)
 			}
-			network.Pull(other, i.shared)
+			network.Pull(other, node.shared)
 		}
 		document := func(list ...map[string]any) []byte {
 			value, _ := json.Marshal(map[string]any{
@@ -161,13 +176,15 @@ func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
 		good := testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a")
 		weak := testkeys.JWK(t, testkeys.Private().WeakRSA.Public(), "kid", "b")
 
-		set("https://other.example", document(good))
+		// A good key for another endpoint does not help, nor does a document without a usable key.
+		share("https://other.example", document(good))
 		for _, value := range [][]byte{[]byte("junk"), document(weak), document()} {
-			set(jwksURL, value)
+			share(jwksURL, value)
 		}
-		i.expect(v, "a", auth.ErrUnavailable)
+		node.expectToken(verifier, "a", auth.ErrUnavailable)
 
-		set(jwksURL, document(weak, map[string]any{"kty": "EC"}, good))
-		i.expect(v, "a", nil)
+		// Invalid keys do not spoil a good one in the same document.
+		share(jwksURL, document(weak, map[string]any{"kty": "EC"}, good))
+		node.expectToken(verifier, "a", nil)
 	})
 }
