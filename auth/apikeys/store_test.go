@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -16,6 +18,7 @@ func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_0
 
 func newStore(at *testutil.Clock) *Store { return New(new(replicatedtest.Cluster).Add(at.Now), nil) }
 
+// addKey adds a key that must be valid.
 func addKey(t *testing.T, store *Store, info Info) {
 	t.Helper()
 	if _, err := store.Add(info); err != nil {
@@ -23,47 +26,59 @@ func addKey(t *testing.T, store *Store, info Info) {
 	}
 }
 
-func TestStoreErrors(t *testing.T) {
+func TestAddRejectsInvalidKeys(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	store := newStore(at)
+	clock := newClock()
+	store := newStore(clock)
 	store.SetConfigured([]Info{{Name: "file"}})
 	addKey(t, store, Info{Name: "shop"})
-	f := func(info Info, want string) {
+
+	f := func(info Info, wantPrefix string) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
+		t.Run(testutil.CaseName(wantPrefix), func(t *testing.T) {
 			t.Helper()
-			if _, err := store.Add(info); err == nil || !strings.HasPrefix(err.Error(), want) {
-				t.Errorf("%+v: got %v, want %s", info, err, want)
+			if _, err := store.Add(info); err == nil || !strings.HasPrefix(err.Error(), wantPrefix) {
+				t.Errorf("%+v: got %v, want %s", info, err, wantPrefix)
 			}
 		})
 	}
+
 	f(Info{Name: "shop"}, ErrExists.Error())
 	f(Info{Name: "file"}, ErrExists.Error())
 	f(Info{Name: "a b"}, "name: ")
 	f(Info{Name: ".."}, "name: ")
 	f(Info{Name: "a", Scope: "a\nb"}, "scope: ")
 	f(Info{Name: "a", Claims: map[string]string{"plan": "\r"}}, "claims.plan: ")
-	f(Info{Name: "a", ExpiresAt: at.Now()}, "expires_at: ")
+	f(Info{Name: "a", ExpiresAt: clock.Now()}, "expires_at: ")
+}
+
+func TestOnlyStoredKeysCanBeDeleted(t *testing.T) {
+	t.Parallel()
+	store := newStore(newClock())
+	store.SetConfigured([]Info{{Name: "file"}})
+	addKey(t, store, Info{Name: "shop"})
+
 	for name, want := range map[string]error{"file": ErrInConfig, "other": ErrNotFound} {
-		t.Run("delete "+name, func(t *testing.T) {
-			if _, _, err := store.Delete(name); !errors.Is(err, want) {
-				t.Errorf("Delete(%q) returns %v, want %v", name, err, want)
-			}
-		})
+		if _, _, err := store.Delete(name); !errors.Is(err, want) {
+			t.Errorf("Delete(%q) returns %v, want %v", name, err, want)
+		}
 	}
 }
 
 func TestUpdateKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
 	store := newStore(newClock())
+
+	// A later release has written a key with a field that this one does not know. The x's stand for its hash.
 	entry := keyEntry + strings.Repeat("x", 32)
 	_, _ = store.shared.Set(entry, []byte(`{"name": "shop", "only_from": "10.0.0.0/8"}`), time.Time{})
+
 	if _, _, _, err := store.Update("shop", Patch{Scope: new("a"), ExpiresAt: &time.Time{}}); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := string(store.shared.Get(entry)); !strings.Contains(got, `"only_from":"10.0.0.0/8"`) {
-		t.Errorf("got %s", got)
+		t.Errorf("got %s, want only_from to be kept", got)
 	}
 }
 
@@ -74,21 +89,29 @@ func TestListHasPages(t *testing.T) {
 	for _, name := range []string{"e", "a", "d", "b"} {
 		addKey(t, store, Info{Name: name})
 	}
-	got := ""
-	for after, isLast := "", false; !isLast; isLast = after == "" {
-		var keys []Listed
-		keys, after = store.List(t.Context(), "", after, 2)
-		for _, k := range keys {
-			got += k.Name
+
+	var pages [][]string
+	for after := ""; ; {
+		keys, next := store.List(t.Context(), "", after, 2)
+		var names []string
+		for _, key := range keys {
+			names = append(names, key.Name)
 		}
-		got += "|"
+		pages = append(pages, names)
+
+		if next == "" {
+			break
+		}
+		after = next
 	}
-	if got != "ab|cd|e|" {
-		t.Errorf("got the pages %s", got)
+
+	want := [][]string{{"a", "b"}, {"c", "d"}, {"e"}} // stored and configured keys are sorted together
+	if diff := cmp.Diff(want, pages); diff != "" {
+		t.Errorf("pages differ (-want +got):\n%s", diff)
 	}
 }
 
-// memoryUses is a [UseStore].
+// memoryUses is a [UseStore]. It stands for Redis, where all nodes record the last use of each key in Unix seconds.
 type memoryUses map[string]int64
 
 func (m memoryUses) Record(_ context.Context, times map[string]int64) error {
@@ -104,35 +127,41 @@ func (m memoryUses) Latest(context.Context, int) (map[string]int64, error) { ret
 
 func TestLastUseCountsAllNodes(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	network := replicatedtest.Cluster{}
 	uses := memoryUses{}
-	first := New(network.Add(at.Now), uses)
-	second := New(network.Add(at.Now), uses)
+	first := New(network.Add(clock.Now), uses)
+	second := New(network.Add(clock.Now), uses)
 	lastUse := func() time.Time {
 		keys, _ := first.List(t.Context(), "", "", 1)
 		return keys[0].LastUsedAt
 	}
-	addKey(t, first, Info{Name: "shop", CreatedAt: at.Now()})
+	addKey(t, first, Info{Name: "shop", CreatedAt: clock.Now()})
 	network.Sync()
-	first.RecordUse("shop", at.Now())
-	at.Advance(time.Minute)
-	second.RecordUse("shop", at.Now())
+
+	// The first node learns that the second one has seen the key a minute later.
+	first.RecordUse("shop", clock.Now())
+	clock.Advance(time.Minute)
+	second.RecordUse("shop", clock.Now())
 	second.exchangeUses(t.Context())
 	first.exchangeUses(t.Context())
-	if got := lastUse(); !got.Equal(at.Now()) {
-		t.Errorf("got the last use %v, want %v", got, at.Now())
+	if got := lastUse(); !got.Equal(clock.Now()) {
+		t.Errorf("got the last use %v, want %v", got, clock.Now())
 	}
-	uses["shop"] = at.Now().Unix() + 1
-	if got := lastUse(); !got.Equal(at.Now()) {
+
+	// A time in the future is not shown.
+	uses["shop"] = clock.Now().Unix() + 1
+	if got := lastUse(); !got.Equal(clock.Now()) {
 		t.Errorf("got the last use %v from the future", got)
 	}
+
+	// The last use ends with its key.
 	_, _, _ = first.Delete("shop")
 	first.exchangeUses(t.Context())
 	if len(first.uses.byName) > 0 {
 		t.Error("the use of a deleted key remains")
 	}
-	addKey(t, first, Info{Name: "shop", CreatedAt: at.Now().Add(time.Hour)})
+	addKey(t, first, Info{Name: "shop", CreatedAt: clock.Now().Add(time.Hour)})
 	if got := lastUse(); !got.IsZero() {
 		t.Errorf("a new key with the same name was used at %v", got)
 	}
@@ -140,19 +169,20 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 
 func TestUnknownPlansCountOnlyValidStoredKeys(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	store := newStore(at)
+	clock := newClock()
+	store := newStore(clock)
 	pro := map[string]string{"plan": "pro"}
 
 	store.SetConfigured([]Info{{Name: "file", Claims: pro}})
 	addKey(t, store, Info{Name: "shop", Claims: pro})
-	addKey(t, store, Info{Name: "trial", Claims: pro, ExpiresAt: at.Now().Add(time.Hour)})
-	addKey(t, store, Info{Name: "expired", Claims: pro, ExpiresAt: at.Now().Add(time.Second)})
+	addKey(t, store, Info{Name: "trial", Claims: pro, ExpiresAt: clock.Now().Add(time.Hour)})
+	addKey(t, store, Info{Name: "expired", Claims: pro, ExpiresAt: clock.Now().Add(time.Second)})
 	addKey(t, store, Info{Name: "without"})
-	at.Advance(time.Minute)
+	clock.Advance(time.Minute)
 
-	want := map[string]int{"pro": 2}
-	if got := store.CountUnknownPlans(func(string) bool { return false }); !maps.Equal(got, want) {
+	isKnown := func(string) bool { return false }
+	want := map[string]int{"pro": 2} // shop and trial
+	if got := store.CountUnknownPlans(isKnown); !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

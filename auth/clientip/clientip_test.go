@@ -8,95 +8,87 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func newTestAddresses(tb testing.TB, trusted ...string) *Resolver {
+// newTrusting returns a resolver that trusts the proxies in these networks.
+func newTrusting(tb testing.TB, trusted ...string) *Resolver {
 	tb.Helper()
-	a, err := NewResolver(trusted, DefaultIPv6Prefix)
+	resolver, err := NewResolver(trusted, DefaultIPv6Prefix)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return a
+	return resolver
 }
 
-func TestClientIP(t *testing.T) {
+// The client is the rightmost address that is not a trusted proxy, because a client can forge everything before it.
+func TestClientIsTheLastUntrustedAddress(t *testing.T) {
 	t.Parallel()
-	a := newTestAddresses(t, "10.0.0.0/8", "192.0.2.1", "fd00::/8", "fe80::/10", "::ffff:172.16.0.0/108")
+	resolver := newTrusting(t, "10.0.0.0/8", "192.0.2.1", "fd00::/8", "fe80::/10", "::ffff:172.16.0.0/108")
 
-	type testCase struct {
-		peer         string
-		forwardedFor []string // the lines of X-Forwarded-For
-		want         string
-	}
-	f := func(tc testCase) {
+	// forwardedFor has the lines of X-Forwarded-For.
+	f := func(peer string, forwardedFor []string, want string) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.peer, tc.forwardedFor, tc.want), func(t *testing.T) {
+		t.Run(testutil.CaseName(peer, forwardedFor, want), func(t *testing.T) {
 			t.Helper()
 			var header [][]byte
-			for _, line := range tc.forwardedFor {
+			for _, line := range forwardedFor {
 				header = append(header, []byte(line))
 			}
-			if got, _ := a.ClientIP(netip.MustParseAddr(tc.peer), header); got.String() != tc.want {
-				t.Errorf("got %s, want %s", got, tc.want)
+			if got, _ := resolver.ClientIP(netip.MustParseAddr(peer), header); got.String() != want {
+				t.Errorf("%q from %s: got %s, want %s", forwardedFor, peer, got, want)
 			}
 		})
 	}
+	const proxy = "10.0.0.1"
 
-	f(testCase{peer: "8.8.8.8", want: "8.8.8.8"})
-	f(testCase{ // not a trusted proxy: its header is ignored
-		peer:         "8.8.8.8",
-		forwardedFor: []string{"1.1.1.1"},
-		want:         "8.8.8.8",
-	})
-	f(testCase{peer: "10.0.0.1", want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{""}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{ // a forged entry to the left of the real one
-		peer:         "10.0.0.1",
-		forwardedFor: []string{"9.9.9.9, 1.1.1.1"},
-		want:         "1.1.1.1",
-	})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9,1.1.1.1, 10.0.0.2 ,192.0.2.1"}, want: "1.1.1.1"})
-	f(testCase{ // all trusted: the leftmost address
-		peer:         "10.0.0.1",
-		forwardedFor: []string{"10.0.0.3, 10.0.0.2"},
-		want:         "10.0.0.3",
-	})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk, 10.0.0.2"}, want: "10.0.0.2"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, unknown"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, 1.2.3"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, , 10.0.0.2,"}, want: "1.1.1.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9", "1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1", "10.0.0.2"}, want: "1.1.1.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9, 1.1.1.1, 10.0.0.3", "", "10.0.0.2"}, want: "1.1.1.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk", "10.0.0.2"}, want: "10.0.0.2"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1", "junk"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk, 10.0.0.4", "10.0.0.2"}, want: "10.0.0.4"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:4711"}, want: "1.1.1.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:http"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"2001:db8::1"}, want: "2001:db8::1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]"}, want: "2001:db8::1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]:443"}, want: "2001:db8::1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]443"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[]"}, want: "10.0.0.1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"2001:db8::1%eth0"}, want: "2001:db8::1"})
-	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"::ffff:1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{ // a trusted address in its IPv6 form
-		peer:         "10.0.0.1",
-		forwardedFor: []string{"1.1.1.1, ::ffff:10.0.0.2"},
-		want:         "1.1.1.1",
-	})
-	f(testCase{peer: "::ffff:10.0.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{peer: "::ffff:8.8.8.8", forwardedFor: []string{"1.1.1.1"}, want: "8.8.8.8"})
-	f(testCase{peer: "fe80::1%eth0", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{peer: "172.31.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
-	f(testCase{peer: "172.32.0.1", forwardedFor: []string{"1.1.1.1"}, want: "172.32.0.1"})
-	f(testCase{peer: "192.0.2.2", forwardedFor: []string{"1.1.1.1"}, want: "192.0.2.2"})
+	// Only the header of a trusted peer counts.
+	f("8.8.8.8", nil, "8.8.8.8")
+	f("8.8.8.8", []string{"1.1.1.1"}, "8.8.8.8")
+	f("::ffff:10.0.0.1", []string{"1.1.1.1"}, "1.1.1.1")
+	f("::ffff:8.8.8.8", []string{"1.1.1.1"}, "8.8.8.8")
+	f("fe80::1%eth0", []string{"1.1.1.1"}, "1.1.1.1")
+	f("172.31.0.1", []string{"1.1.1.1"}, "1.1.1.1") // ::ffff:172.16.0.0/108 is 172.16.0.0/12
+	f("172.32.0.1", []string{"1.1.1.1"}, "172.32.0.1")
+	f("192.0.2.2", []string{"1.1.1.1"}, "192.0.2.2")
+
+	// Trusted proxies and empty entries are skipped. 9.9.9.9 is forged by the client.
+	f(proxy, nil, proxy)
+	f(proxy, []string{""}, proxy)
+	f(proxy, []string{"1.1.1.1"}, "1.1.1.1")
+	f(proxy, []string{"9.9.9.9, 1.1.1.1"}, "1.1.1.1")
+	f(proxy, []string{"9.9.9.9,1.1.1.1, 10.0.0.2 ,192.0.2.1"}, "1.1.1.1")
+	f(proxy, []string{"10.0.0.3, 10.0.0.2"}, "10.0.0.3") // all trusted: the leftmost address
+	f(proxy, []string{"1.1.1.1, , 10.0.0.2,"}, "1.1.1.1")
+	f(proxy, []string{"1.1.1.1, ::ffff:10.0.0.2"}, "1.1.1.1")
+
+	// Several lines are one list.
+	f(proxy, []string{"9.9.9.9", "1.1.1.1"}, "1.1.1.1")
+	f(proxy, []string{"1.1.1.1", "10.0.0.2"}, "1.1.1.1")
+	f(proxy, []string{"9.9.9.9, 1.1.1.1, 10.0.0.3", "", "10.0.0.2"}, "1.1.1.1")
+
+	// The search stops at an entry that is no address, and the proxy to its right counts as the client.
+	f(proxy, []string{"1.1.1.1, junk, 10.0.0.2"}, "10.0.0.2")
+	f(proxy, []string{"1.1.1.1, unknown"}, proxy)
+	f(proxy, []string{"1.1.1.1, 1.2.3"}, proxy)
+	f(proxy, []string{"1.1.1.1, junk", "10.0.0.2"}, "10.0.0.2")
+	f(proxy, []string{"1.1.1.1", "junk"}, proxy)
+	f(proxy, []string{"1.1.1.1, junk, 10.0.0.4", "10.0.0.2"}, "10.0.0.4")
+
+	// Ports, brackets and zones are removed if they are well-formed.
+	f(proxy, []string{"1.1.1.1:4711"}, "1.1.1.1")
+	f(proxy, []string{"1.1.1.1:"}, proxy)
+	f(proxy, []string{"1.1.1.1:http"}, proxy)
+	f(proxy, []string{"2001:db8::1"}, "2001:db8::1")
+	f(proxy, []string{"[2001:db8::1]"}, "2001:db8::1")
+	f(proxy, []string{"[2001:db8::1]:443"}, "2001:db8::1")
+	f(proxy, []string{"[2001:db8::1"}, proxy)
+	f(proxy, []string{"[2001:db8::1]443"}, proxy)
+	f(proxy, []string{"[]"}, proxy)
+	f(proxy, []string{"2001:db8::1%eth0"}, "2001:db8::1")
+	f(proxy, []string{"::ffff:1.1.1.1"}, "1.1.1.1")
 }
 
-func TestNewResolverErrors(t *testing.T) {
+func TestNewResolverRejectsInvalidSettings(t *testing.T) {
 	t.Parallel()
-	f := func(want string, trusted ...string) {
+	f := func(trusted []string, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(trusted), func(t *testing.T) {
 			t.Helper()
@@ -105,12 +97,17 @@ func TestNewResolverErrors(t *testing.T) {
 			}
 		})
 	}
+
 	const must = "must be an address or a CIDR such as 10.0.0.0/8, got "
-	f("trusted_proxies[0]: "+must+`""`, "")
-	f("trusted_proxies[1]: "+must+`"10.0.0.0/33"`, "10.0.0.0/8", "10.0.0.0/33")
-	f("trusted_proxies[0]: "+must+`"proxy"`+"\ntrusted_proxies[2]: "+must+`"10/8"`, "proxy", "10.0.0.1", "10/8")
-	f("trusted_proxies[0]: "+must+`"fe80::1%eth0"`, "fe80::1%eth0")
-	f("trusted_proxies[0]: "+must+`"::ffff:0.0.0.0/95"`, "::ffff:0.0.0.0/95")
+	f([]string{""}, "trusted_proxies[0]: "+must+`""`)
+	f([]string{"10.0.0.0/8", "10.0.0.0/33"}, "trusted_proxies[1]: "+must+`"10.0.0.0/33"`)
+	f([]string{"proxy", "10.0.0.1", "10/8"},
+		"trusted_proxies[0]: "+must+`"proxy"`+"\n"+
+			"trusted_proxies[2]: "+must+`"10/8"`)
+	f([]string{"fe80::1%eth0"}, "trusted_proxies[0]: "+must+`"fe80::1%eth0"`)
+	f([]string{"::ffff:0.0.0.0/95"}, "trusted_proxies[0]: "+must+`"::ffff:0.0.0.0/95"`) // wider than all of IPv4
+
+	// The length of the IPv6 prefix must be from 32 to 128.
 	for _, prefix := range []int{0, 31, 129} {
 		t.Run(fmt.Sprint("IPv6 prefix ", prefix), func(t *testing.T) {
 			if _, err := NewResolver(nil, prefix); err == nil {
@@ -122,38 +119,42 @@ func TestNewResolverErrors(t *testing.T) {
 
 func TestIsTrustedProxy(t *testing.T) {
 	t.Parallel()
-	a := newTestAddresses(t, "10.1.2.3/8", "2001:db8::/32")
+	resolver := newTrusting(t, "10.1.2.3/8", "2001:db8::/32")
 	f := func(addr string, want bool) {
 		t.Helper()
 		t.Run(testutil.CaseName(addr), func(t *testing.T) {
 			t.Helper()
-			if got := a.IsTrustedProxy(netip.MustParseAddr(addr)); got != want {
-				t.Errorf("%s: got %v", addr, got)
+			if got := resolver.IsTrustedProxy(netip.MustParseAddr(addr)); got != want {
+				t.Errorf("%s: got %t, want %t", addr, got, want)
 			}
 		})
 	}
+
 	f("10.200.0.1", true)
 	f("11.0.0.1", false)
 	f("::ffff:10.0.0.1", true)
 	f("2001:db8::1%eth0", true)
 	f("2001:db9::1", false)
-	if a.IsTrustedProxy(netip.Addr{}) {
+
+	if resolver.IsTrustedProxy(netip.Addr{}) {
 		t.Error("no address at all is trusted")
 	}
 }
 
-func TestLimitKey(t *testing.T) {
+func TestLimitKeyOfIPv6ClientIsItsNetwork(t *testing.T) {
 	t.Parallel()
-	a := newTestAddresses(t)
+	resolver := newTrusting(t)
 	f := func(addr netip.Addr, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(addr), func(t *testing.T) {
 			t.Helper()
-			if got := a.LimitKey(addr); got != want {
+			if got := resolver.LimitKey(addr); got != want {
 				t.Errorf("got %s, want %s", got, want)
 			}
 		})
 	}
+
+	// The default prefix has 64 bits.
 	f(netip.MustParseAddr("1.2.3.4"), "1.2.3.4")
 	f(netip.MustParseAddr("::ffff:1.2.3.4"), "1.2.3.4")
 	f(netip.MustParseAddr("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::/64")
@@ -161,47 +162,53 @@ func TestLimitKey(t *testing.T) {
 	f(netip.MustParseAddr("2001:db8:1:3::1"), "2001:db8:1:3::/64")
 	f(netip.MustParseAddr("fe80::1%eth0"), "fe80::/64")
 	f(netip.Addr{}, "unknown")
-	a.prefix = 56
+
+	resolver.prefix = 56
 	f(netip.MustParseAddr("2001:db8:1:2ff::1"), "2001:db8:1:200::/56")
 	f(netip.MustParseAddr("1.2.3.4"), "1.2.3.4")
-	a.prefix = 128
+
+	resolver.prefix = 128
 	f(netip.MustParseAddr("2001:db8::1"), "2001:db8::1/128")
 }
 
 // Clients of one IPv6 network count as one. Trusted proxies are not counted.
 func TestLimitAddr(t *testing.T) {
 	t.Parallel()
-	a := newTestAddresses(t, "10.0.0.0/8")
+	resolver := newTrusting(t, "10.0.0.0/8")
 	f := func(addr, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(addr), func(t *testing.T) {
 			t.Helper()
-			if got := a.LimitAddr(netip.MustParseAddr(addr)); got.String() != want {
+			if got := resolver.LimitAddr(netip.MustParseAddr(addr)); got.String() != want {
 				t.Errorf("%s: got %s, want %s", addr, got, want)
 			}
 		})
 	}
+
 	f("1.2.3.4", "1.2.3.4")
 	f("::ffff:1.2.3.4", "1.2.3.4")
 	f("2001:db8:1:2:3:4:5:6", "2001:db8:1:2::")
 	f("fe80::1%eth0", "fe80::")
-	f("10.1.2.3", "invalid IP")
+	f("10.1.2.3", "invalid IP") // the zero Addr
 }
 
+// Whatever two lines of X-Forwarded-For contain, the result is a plain address.
 func FuzzClientIP(f *testing.F) {
-	a := newTestAddresses(f, "10.0.0.0/8", "fd00::/8")
+	resolver := newTrusting(f, "10.0.0.0/8", "fd00::/8")
 	peer := netip.MustParseAddr("10.0.0.1")
 	f.Add("1.1.1.1, 10.0.0.2", "[fd00::1]:80")
 	f.Add("a,b,,", "%")
 	f.Add("[", "]:")
+
 	f.Fuzz(func(t *testing.T, first, second string) {
-		got, _ := a.ClientIP(peer, [][]byte{[]byte(first), []byte(second)})
+		got, _ := resolver.ClientIP(peer, [][]byte{[]byte(first), []byte(second)})
 		if !got.IsValid() || got.Zone() != "" || got.Is4In6() {
 			t.Fatalf("got %v", got)
 		}
+
 		// The entry that a trusted proxy appends decides, whatever the client sends.
 		for _, appended := range []string{"1.2.3.4", "[1.2.3.4]:5, 10.9.9.9"} {
-			got, chain := a.ClientIP(peer, [][]byte{[]byte(first), []byte(second + "," + appended)})
+			got, chain := resolver.ClientIP(peer, [][]byte{[]byte(first), []byte(second + "," + appended)})
 			if got.String() != "1.2.3.4" || chain != appended {
 				t.Fatalf("%q, %q: got %v and the chain %q", first, second, got, chain)
 			}
@@ -210,11 +217,11 @@ func FuzzClientIP(f *testing.F) {
 }
 
 func BenchmarkClientIP(b *testing.B) {
-	a := newTestAddresses(b, "10.0.0.0/8", "192.168.0.0/16", "fd00::/8")
+	resolver := newTrusting(b, "10.0.0.0/8", "192.168.0.0/16", "fd00::/8")
 	peer := netip.MustParseAddr("10.0.0.1")
 	lines := [][]byte{[]byte("9.9.9.9, 203.0.113.7, 10.0.0.2")}
 	b.ReportAllocs()
 	for b.Loop() {
-		a.ClientIP(peer, lines)
+		resolver.ClientIP(peer, lines)
 	}
 }

@@ -12,52 +12,55 @@ import (
 
 func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_000, 0)) }
 
-func newTestList(at *testutil.Clock) *List { return New(new(replicatedtest.Cluster).Add(at.Now)) }
+func newTestList(clock *testutil.Clock) *List { return New(new(replicatedtest.Cluster).Add(clock.Now)) }
 
 func TestRevokeChecksInput(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	f := func(r Revocation, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(want), func(t *testing.T) {
 			t.Helper()
-			if _, _, err := newTestList(at).Revoke(r); err == nil || !strings.HasPrefix(err.Error(), want) {
+			if _, _, err := newTestList(clock).Revoke(r); err == nil || !strings.HasPrefix(err.Error(), want) {
 				t.Errorf("got %v, want %q", err, want)
 			}
 		})
 	}
+
 	f(Revocation{}, "jti: exactly one of jti and user must be set")
 	f(Revocation{TokenID: "a", User: "b"}, "jti: exactly one of jti and user must be set")
 	f(Revocation{TokenID: strings.Repeat("a", maxNameLength+1)}, "jti, user: must have at most 512 bytes, got 513")
-	f(Revocation{TokenID: "a", Until: at.Now()}, "exp: must be in the future, got 2023-")
-	f(Revocation{TokenID: "a", Until: at.Now().Add(2 * maxTime)}, "exp: must be at most a year from now, got 2025-")
-	f(Revocation{TokenID: "a", Until: at.Now().Add(maxTime + time.Second)},
+
+	// The clock shows November 2023, and maxTime is a year.
+	f(Revocation{TokenID: "a", Until: clock.Now()}, "exp: must be in the future, got 2023-")
+	f(Revocation{TokenID: "a", Until: clock.Now().Add(2 * maxTime)}, "exp: must be at most a year from now, got 2025-")
+	f(Revocation{TokenID: "a", Until: clock.Now().Add(maxTime + time.Second)},
 		"exp: must be at most a year from now, got 2024-")
 
-	longest := Revocation{TokenID: "a", Until: at.Now().Add(maxTime)}
-	revocations := newTestList(at)
+	longest := Revocation{TokenID: "a", Until: clock.Now().Add(maxTime)}
+	revocations := newTestList(clock)
 	if _, _, err := revocations.Revoke(longest); err != nil || len(revocations.All()) != 1 {
 		t.Errorf("a revocation for a year: got %v and %v", err, revocations.All())
 	}
 }
 
 // Client certificates are usually valid for longer than tokens.
-func TestRevocationOfCertificateLasts(t *testing.T) {
+func TestRevocationOfCertificateLastsLongerByDefault(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 
 	type testCase struct {
 		user     string
 		wantDays int
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.user), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.user), func(t *testing.T) {
 			t.Helper()
-			got, _, err := newTestList(at).Revoke(Revocation{User: tc.user})
-			want := at.Now().Add(time.Duration(tc.wantDays)*24*time.Hour + margin)
+			got, _, err := newTestList(clock).Revoke(Revocation{User: test.user})
+			want := clock.Now().Add(time.Duration(test.wantDays)*24*time.Hour + margin)
 			if err != nil || !got.Until.Equal(want) {
-				t.Errorf("%s: got %v, %v, want %v", tc.user, got.Until, err, want)
+				t.Errorf("%s: got %v, %v, want %v", test.user, got.Until, err, want)
 			}
 		})
 	}
@@ -66,84 +69,98 @@ func TestRevocationOfCertificateLasts(t *testing.T) {
 	f(testCase{user: "cert:billing", wantDays: 366})
 }
 
-func revoke(t *testing.T, l *List, v Revocation) {
+// revoke adds a revocation that must be valid.
+func revoke(t *testing.T, list *List, revocation Revocation) {
 	t.Helper()
-	if _, _, err := l.Revoke(v); err != nil {
+	if _, _, err := list.Revoke(revocation); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestRevocationLastsUntilItsTokenHasExpired(t *testing.T) {
 	t.Parallel()
-	at := newClock()
-	l := newTestList(at)
-	revoke(t, l, Revocation{TokenID: "a", Until: at.Now().Add(time.Hour)})
-	revoke(t, l, Revocation{TokenID: "a", Until: at.Now().Add(time.Minute)}) // does not shorten it
+	clock := newClock()
+	list := newTestList(clock)
+	revoke(t, list, Revocation{TokenID: "a", Until: clock.Now().Add(time.Hour)})
+	revoke(t, list, Revocation{TokenID: "a", Until: clock.Now().Add(time.Minute)}) // does not shorten it
 
-	at.Advance(time.Hour + margin/2) // tokens are accepted a little longer than their exp
-	if !l.IsRevoked("bob", "a", time.Time{}) || l.IsRevoked("bob", "", time.Time{}) {
-		t.Error("just after its exp, only the token a must be revoked")
+	clock.Advance(time.Hour + margin/2) // tokens are accepted a little longer than their exp
+	if !list.IsRevoked("bob", "a", time.Time{}) {
+		t.Error("just after its exp, the token is no longer revoked")
+	}
+	if list.IsRevoked("bob", "", time.Time{}) {
+		t.Error("a token without an ID is revoked too")
 	}
 
-	at.Advance(margin)
-	if l.IsRevoked("bob", "a", time.Time{}) || len(l.All()) > 0 {
-		t.Errorf("after the token has expired, there are the revocations %v", l.All())
+	clock.Advance(margin)
+	if list.IsRevoked("bob", "a", time.Time{}) || len(list.All()) > 0 {
+		t.Errorf("after the token has expired, there are the revocations %v", list.All())
 	}
 }
 
 // The last write wins on all nodes, even within one second and regardless of clock skew.
 func TestRevocationsCanBeDeleted(t *testing.T) {
 	t.Parallel()
-	for _, name := range []Revocation{{User: "bob"}, {TokenID: "a"}} {
-		for _, ahead := range []time.Duration{-15 * time.Minute, 0, 15 * time.Minute} {
-			t.Run(testutil.CaseName(name.Subject(), ahead), func(t *testing.T) {
-				at := newClock()
-				other := newClock()
+	for _, revocation := range []Revocation{{User: "bob"}, {TokenID: "a"}} {
+		for _, skew := range []time.Duration{-15 * time.Minute, 0, 15 * time.Minute} {
+			t.Run(testutil.CaseName(revocation.Subject(), skew), func(t *testing.T) {
+				skewed := newClock()
+				skewed.Advance(skew)
 				network := replicatedtest.Cluster{}
-				other.Set(at.Now().Add(ahead))
-				nodes := []*List{New(network.Add(at.Now)), New(network.Add(other.Now))}
+				nodes := []*List{New(network.Add(newClock().Now)), New(network.Add(skewed.Now))}
 
-				for step := range 5 {
-					decide := nodes[0].Revoke
-					if step%2 == 1 {
-						decide = nodes[1].Delete
+				// The nodes take turns: the first revokes, and the second deletes the revocation.
+				for step, wantRevoked := range []bool{true, false, true, false, true} {
+					write := nodes[1].Delete
+					if wantRevoked {
+						write = nodes[0].Revoke
 					}
-					if _, _, err := decide(name); err != nil {
+					if _, _, err := write(revocation); err != nil {
 						t.Fatal(err)
 					}
-
 					network.Sync()
-					for i, l := range nodes {
-						if got := l.IsRevoked("bob", "a", time.Time{}); got != (step%2 == 0) {
-							t.Errorf("%s, clock %s ahead: after step %d, node %d says %t",
-								name.Subject(), ahead, step, i, got)
+
+					for i, node := range nodes {
+						if got := node.IsRevoked("bob", "a", time.Time{}); got != wantRevoked {
+							t.Errorf("after step %d, node %d: got revoked %t, want %t", step, i, got, wantRevoked)
 						}
 					}
 				}
 			})
 		}
 	}
+}
 
-	if _, _, err := newTestList(newClock()).Delete(Revocation{User: "bob"}); !errors.Is(err, ErrNotRevoked) {
-		t.Errorf("nothing was revoked: got %v, want ErrNotRevoked", err)
+func TestDeletingAMissingRevocationFails(t *testing.T) {
+	t.Parallel()
+	empty := newTestList(newClock())
+
+	if _, _, err := empty.Delete(Revocation{User: "bob"}); !errors.Is(err, ErrNotRevoked) {
+		t.Errorf("got %v, want ErrNotRevoked", err)
 	}
 }
 
 func TestANodeThatLacksARevocationDoesNotShortenIt(t *testing.T) {
 	t.Parallel()
-	at := newClock()
+	clock := newClock()
 	network := replicatedtest.Cluster{}
-	first := New(network.Add(at.Now))
-	second := New(network.Add(at.Now))
+	first := New(network.Add(clock.Now))
+	second := New(network.Add(clock.Now))
 
-	revoke(t, first, Revocation{User: "bob", Until: at.Now().Add(100 * time.Hour)})
-	at.Advance(time.Hour)
-	revoke(t, second, Revocation{User: "bob", Until: at.Now().Add(time.Minute)})
+	revoke(t, first, Revocation{User: "bob", Until: clock.Now().Add(100 * time.Hour)})
+	clock.Advance(time.Hour)
+	revoke(t, second, Revocation{User: "bob", Until: clock.Now().Add(time.Minute)})
 	network.Sync()
 
 	all := second.All()
-	if len(all) != 1 || !all[0].Before.Equal(at.Now()) || all[0].Until.Before(at.Now().Add(99*time.Hour)) {
-		t.Errorf("got %v, want the later times of both", all)
+	if len(all) != 1 {
+		t.Fatalf("got %v, want one merged revocation", all)
+	}
+	if !all[0].Before.Equal(clock.Now()) {
+		t.Errorf("it covers tokens issued before %v, want the time of the second revocation", all[0].Before)
+	}
+	if want := clock.Now().Add(99 * time.Hour); all[0].Until.Before(want) { // one of the 100 hours has passed
+		t.Errorf("it lasts until %v, want at least %v", all[0].Until, want)
 	}
 
 	_, _, _ = second.Delete(Revocation{User: "bob"})
