@@ -21,11 +21,11 @@ func TestDefaultsAreValid(t *testing.T) {
 
 func TestLogConfigValidate(t *testing.T) {
 	t.Parallel()
-	f := func(c LogConfig, want string) {
+	f := func(config LogConfig, want string) {
 		t.Helper()
-		t.Run(testutil.CaseName(c), func(t *testing.T) {
+		t.Run(testutil.CaseName(config), func(t *testing.T) {
 			t.Helper()
-			if err := c.Validate(); err == nil || err.Error() != want {
+			if err := config.Validate(); err == nil || err.Error() != want {
 				t.Errorf("got  %v\nwant %s", err, want)
 			}
 		})
@@ -43,7 +43,7 @@ func TestLogConfigValidate(t *testing.T) {
 		`level: must be one of debug, info, warn, error, got ""`+"\n"+`access: must be one of all, errors, off, got ""`)
 }
 
-func TestLogsAccess(t *testing.T) {
+func TestAccessLogSamplesOnlySuccessfulRequests(t *testing.T) {
 	t.Parallel()
 	type testCase struct {
 		access     string
@@ -52,26 +52,29 @@ func TestLogsAccess(t *testing.T) {
 		random     float64 // the number that the sampling draws
 		wantLogged bool
 	}
-	f := func(c testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(c.access, c.ratio, c.random, c.status), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.access, test.ratio, test.random, test.status), func(t *testing.T) {
 			t.Helper()
-			config := LogConfig{Access: c.access, AccessSampleRatio: c.ratio}
-			if got := config.LogsAccess(c.status, func() float64 { return c.random }); got != c.wantLogged {
-				t.Errorf("%s of %g, %d: got %v", c.access, c.ratio, c.status, got)
+			config := LogConfig{Access: test.access, AccessSampleRatio: test.ratio}
+			if got := config.LogsAccess(test.status, func() float64 { return test.random }); got != test.wantLogged {
+				t.Errorf("%+v: got logged %t", test, got)
 			}
 		})
 	}
 
+	// With "all", a request below 400 is logged if the random number is below the ratio. Errors are always logged.
 	f(testCase{access: AccessAll, ratio: 1, status: 200, random: 0.99, wantLogged: true})
 	f(testCase{access: AccessAll, ratio: 0.1, status: 200, random: 0.09, wantLogged: true})
 	f(testCase{access: AccessAll, ratio: 0.1, status: 399, random: 0.1, wantLogged: false})
-	f(testCase{access: AccessAll, ratio: 0.1, status: 400, random: 0.99, wantLogged: true}) // errors always
+	f(testCase{access: AccessAll, ratio: 0.1, status: 400, random: 0.99, wantLogged: true})
 	f(testCase{access: AccessAll, ratio: 0, status: 200, random: 0, wantLogged: false})
 	f(testCase{access: AccessAll, ratio: 0, status: 502, random: 0.99, wantLogged: true})
+
 	f(testCase{access: AccessErrors, ratio: 1, status: 399, random: 0, wantLogged: false})
 	f(testCase{access: AccessErrors, ratio: 1, status: 400, random: 0.99, wantLogged: true})
 	f(testCase{access: AccessErrors, ratio: 0, status: 502, random: 0.99, wantLogged: true})
+
 	f(testCase{access: AccessOff, ratio: 1, status: 500, random: 0, wantLogged: false})
 	f(testCase{access: AccessOff, ratio: 1, status: 200, random: 0, wantLogged: false})
 }
@@ -108,14 +111,18 @@ func TestTraceConfigValidate(t *testing.T) {
 	f(func(c *TraceConfig) { c.SampleRatio = new(1.1) }, "sample_ratio: must be between 0 and 1, got 1.1")
 	f(func(c *TraceConfig) { c.SampleRatio = new(-1.0) }, "sample_ratio: must be between 0 and 1, got -1")
 	f(func(c *TraceConfig) { c.SampleRatio = new(math.NaN()) }, "sample_ratio: must be between 0 and 1, got NaN")
+}
 
+func TestEndpointWithPasswordIsRejectedWithoutShowingIt(t *testing.T) {
+	t.Parallel()
 	err := TraceConfig{Endpoint: "http://me:hidden@jaeger:4318", ServiceName: "x"}.Validate()
+
 	if err == nil || strings.Contains(err.Error(), "hidden") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error without the password", err)
 	}
 }
 
-func TestTraceConfigURL(t *testing.T) {
+func TestEndpointIsCompletedToTheTracesURL(t *testing.T) {
 	t.Parallel()
 	f := func(endpoint, want string) {
 		t.Helper()
@@ -126,6 +133,7 @@ func TestTraceConfigURL(t *testing.T) {
 			}
 		})
 	}
+
 	f("", "")
 	f("jaeger:4318", "http://jaeger:4318/v1/traces")
 	f("[::1]:4318", "http://[::1]:4318/v1/traces")

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"sync"
 	"testing"
@@ -14,29 +15,30 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestLogger(t *testing.T) {
+func TestLoggerWritesJSONWithUTCTime(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	at := time.Date(2026, 1, 2, 4, 4, 5, 67_000_000, time.FixedZone("CET", 3600))
 	log := newLogger(&out, NewLogLevel(LogConfig{Level: "info"}), func() time.Time { return at })
+
 	log.Debug().Msg("unseen")
 	log.Info().Str("key", "value").Msg("seen")
+
 	var line map[string]string
 	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
 		t.Fatalf("%v in %s", err, &out)
 	}
 	want := map[string]string{"level": "info", "time": "2026-01-02T03:04:05.067Z", "key": "value", "message": "seen"}
-	if fmt.Sprint(line) != fmt.Sprint(want) {
+	if !maps.Equal(line, want) {
 		t.Errorf("got %v, want %v", line, want)
 	}
 }
 
-func TestAccessLog(t *testing.T) {
+func TestAccessLogIsWrittenAtLevelInfo(t *testing.T) {
 	t.Parallel()
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	f := func(level, want string) {
@@ -45,12 +47,15 @@ func TestAccessLog(t *testing.T) {
 			t.Helper()
 			var out bytes.Buffer
 			log := NewAccessLog(&out, NewLogLevel(LogConfig{Level: level}))
+
 			log.Line(at).Str("request_id", "7").Send()
+
 			if out.String() != want {
-				t.Errorf("%s: got %q", level, out.String())
+				t.Errorf("%s: got %q, want %q", level, out.String(), want)
 			}
 		})
 	}
+
 	const line = `{"time":"2026-01-02T03:04:05.000Z","level":"info","request_id":"7"}` + "\n"
 	f("debug", line)
 	f("info", line)
@@ -61,7 +66,7 @@ func TestAccessLog(t *testing.T) {
 	f("WARNING", "")
 }
 
-func TestSanitize(t *testing.T) {
+func TestSanitizeReplacesControlCharactersAndTruncates(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
@@ -72,34 +77,26 @@ func TestSanitize(t *testing.T) {
 			}
 		})
 	}
+
 	f("", "")
 	f("/a b/~?é世", "/a b/~?é世")
 	f("a\nb\r\x00\x1b[31m\x7f", "a�b���[31m�")
 	f("\u0085\u2028\u202e\u200b\ufeff", "�����") // line breaks, text direction, zero-width characters
 	f("\xff\xc0\xaf", "���")
+
 	f(strings.Repeat("x", maxSanitizedBytes), strings.Repeat("x", maxSanitizedBytes))
 	f(strings.Repeat("x", maxSanitizedBytes+1), strings.Repeat("x", maxSanitizedBytes)+"…")
-	f(strings.Repeat("é", maxSanitizedBytes), strings.Repeat("é", maxSanitizedBytes/2)+"…")
+	f(strings.Repeat("é", maxSanitizedBytes), strings.Repeat("é", maxSanitizedBytes/2)+"…") // two bytes each
 }
 
-func TestLoggerAllocs(t *testing.T) {
+func TestLoggerDoesNotAllocate(t *testing.T) {
 	log := NewLogger(io.Discard, NewLogLevel(DefaultLogConfig()))
 	if n := testing.AllocsPerRun(100, func() { log.Info().Str("key", "value").Msg("") }); n > 0 {
 		t.Errorf("%g allocations per line", n)
 	}
 }
 
-// value reads a counter.
-func value(tb testing.TB, c prometheus.Counter) int {
-	tb.Helper()
-	var m dto.Metric
-	if err := c.Write(&m); err != nil {
-		tb.Fatal(err)
-	}
-	return int(m.GetCounter().GetValue())
-}
-
-// gatedWriter blocks every write until the gate is open.
+// gatedWriter blocks every write until the channel gate is closed.
 type gatedWriter struct {
 	gate chan struct{}
 
@@ -116,61 +113,87 @@ func (w *gatedWriter) Write(p []byte) (int, error) {
 	return w.text.Write(p)
 }
 
+// newOpenWriter returns a gatedWriter that does not block.
+func newOpenWriter() *gatedWriter {
+	w := newBlockedWriter()
+	close(w.gate)
+	return w
+}
+
+// newBlockedWriter returns a gatedWriter that blocks until the test closes its gate channel.
+func newBlockedWriter() *gatedWriter { return &gatedWriter{gate: make(chan struct{})} }
+
+// waitForFlush lets the fake clock run until the log writer has written its batch, or is blocked in writing it.
+func waitForFlush() {
+	time.Sleep(2 * flushDelay)
+	synctest.Wait()
+}
+
+// closeLog flushes and closes a log writer.
+func closeLog(t *testing.T, log *LogWriter) {
+	t.Helper()
+	if err := log.Close(t.Context()); err != nil {
+		t.Errorf("cannot close the log: %v", err)
+	}
+}
+
+// expectDroppedLines checks how many lines the log writer has dropped in all.
+func expectDroppedLines(t *testing.T, log *LogWriter, want int) {
+	t.Helper()
+	if got := counterValue(t, log.dropped); got != want {
+		t.Errorf("got %d dropped lines, want %d", got, want)
+	}
+}
+
 func TestLogWriterBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		close(out.gate)
-		l := NewLogWriter(out, 1000, prometheus.NewRegistry())
+		out := newOpenWriter()
+		log := NewLogWriter(out, 1000, prometheus.NewRegistry())
+
 		var want strings.Builder
 		for i := range 100 {
-			fmt.Fprintf(io.MultiWriter(l, &want), "line %d\n", i)
+			fmt.Fprintf(io.MultiWriter(log, &want), "line %d\n", i)
 		}
-		time.Sleep(2 * flushDelay) // by the clock of the bubble
-		synctest.Wait()
+		waitForFlush()
 		if out.writes != 1 || out.text.String() != want.String() {
-			t.Errorf("%d writes of %q", out.writes, out.text.String())
+			t.Errorf("got %d writes of %q, want one write of all lines", out.writes, out.text.String())
 		}
-		fmt.Fprintln(l, "last")
-		if err := l.Close(t.Context()); err != nil {
-			t.Error(err)
-		}
+
+		fmt.Fprintln(log, "last")
+		closeLog(t, log)
 		if got := out.text.String(); !strings.HasSuffix(got, "\nlast\n") {
 			t.Errorf("closing did not flush: %q", got)
 		}
-		if n := value(t, l.dropped); n != 0 {
-			t.Errorf("%d dropped", n)
-		}
+		expectDroppedLines(t, log, 0)
 	})
 }
 
 func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		l := NewLogWriter(out, 10, prometheus.NewRegistry())
-		fmt.Fprintln(l, "first")
-		time.Sleep(2 * flushDelay)
-		synctest.Wait() // the writer blocks in its first batch
-		for i := range 25 {
-			if n, err := fmt.Fprintf(l, "%d\n", i); n == 0 || err != nil {
-				t.Fatalf("got %d, %v", n, err)
+		const capacity = 10 // lines
+		out := newBlockedWriter()
+		log := NewLogWriter(out, capacity, prometheus.NewRegistry())
+		fmt.Fprintln(log, "first")
+		waitForFlush() // the output hangs with this line, and the buffer is empty again
+
+		for i := range capacity + 15 {
+			if n, err := fmt.Fprintf(log, "%d\n", i); n == 0 || err != nil {
+				t.Fatalf("line %d: got %d bytes and %v, want success", i, n, err)
 			}
 		}
-		if n := value(t, l.dropped); n != 15 {
-			t.Errorf("%d dropped, want 15", n)
-		}
+		expectDroppedLines(t, log, 15)
+
 		close(out.gate)
-		if err := l.Close(t.Context()); err != nil {
-			t.Error(err)
+		closeLog(t, log)
+		want := 1 + capacity // the first line, and a full buffer
+		if got := strings.Count(out.text.String(), "\n"); got != want {
+			t.Errorf("%d lines written, want %d", got, want)
 		}
-		if got := strings.Count(out.text.String(), "\n"); got != 11 {
-			t.Errorf("%d lines written, want 11", got)
-		}
-		fmt.Fprintln(l, "too late")
-		if n := value(t, l.dropped); n != 16 {
-			t.Errorf("%d dropped, want 16", n)
-		}
+
+		fmt.Fprintln(log, "too late")
+		expectDroppedLines(t, log, 16)
 	})
 }
 
@@ -178,27 +201,26 @@ func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 func TestLogWriterReservesSpaceForEvents(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		l := NewLogWriter(out, 10, prometheus.NewRegistry())
-		fmt.Fprintln(l, "first")
-		time.Sleep(2 * flushDelay)
-		synctest.Wait() // the writer blocks
-		for range 20 {
-			fmt.Fprintln(l, "access")
+		const capacity = 10 // lines
+		out := newBlockedWriter()
+		log := NewLogWriter(out, capacity, prometheus.NewRegistry())
+		fmt.Fprintln(log, "first")
+		waitForFlush() // the output hangs with this line, and the buffer is empty again
+
+		// Each kind of line gets twice as many as it has room for, so half are dropped.
+		for range 2 * capacity {
+			fmt.Fprintln(log, "access")
 		}
 		for range 2 * priorityReserve {
-			fmt.Fprintln(l.PriorityWriter(), "event")
+			fmt.Fprintln(log.PriorityWriter(), "event")
 		}
-		if n := value(t, l.dropped); n != 10+priorityReserve {
-			t.Errorf("%d dropped", n)
-		}
+		expectDroppedLines(t, log, capacity+priorityReserve)
+
 		close(out.gate)
-		if err := l.Close(t.Context()); err != nil {
-			t.Error(err)
-		}
-		want := "first\n" + strings.Repeat("access\n", 10) + strings.Repeat("event\n", priorityReserve)
-		if out.text.String() != want {
-			t.Errorf("got %q", out.text.String())
+		closeLog(t, log)
+		want := "first\n" + strings.Repeat("access\n", capacity) + strings.Repeat("event\n", priorityReserve)
+		if got := out.text.String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }
@@ -206,14 +228,15 @@ func TestLogWriterReservesSpaceForEvents(t *testing.T) {
 func TestEventsAreWrittenWithoutDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		close(out.gate)
-		l := NewLogWriter(out, 1000, prometheus.NewRegistry())
-		defer l.Close(t.Context())
-		fmt.Fprintln(l.PriorityWriter(), "event")
+		out := newOpenWriter()
+		log := NewLogWriter(out, 1000, prometheus.NewRegistry())
+		defer log.Close(t.Context())
+
+		fmt.Fprintln(log.PriorityWriter(), "event")
 		synctest.Wait() // no time passes
+
 		if out.text.String() != "event\n" {
-			t.Errorf("got %q", out.text.String())
+			t.Errorf("got %q, want the event", out.text.String())
 		}
 	})
 }
@@ -221,38 +244,43 @@ func TestEventsAreWrittenWithoutDelay(t *testing.T) {
 func TestLogWriterBoundsBytes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		close(out.gate)
-		l := NewLogWriter(out, 4, prometheus.NewRegistry())
+		// A buffer for 4 lines has 4 * avgLineBytes, which is enough for only one of these lines.
+		out := newOpenWriter()
+		log := NewLogWriter(out, 4, prometheus.NewRegistry())
 		long := bytes.Repeat([]byte("x"), 3*avgLineBytes)
+
 		for range 2 {
-			_, _ = l.Write(long)
+			_, _ = log.Write(long)
 		}
-		if err := l.Close(t.Context()); err != nil || out.text.Len() != len(long) || value(t, l.dropped) != 1 {
-			t.Errorf("%v, %d bytes, %d dropped", err, out.text.Len(), value(t, l.dropped))
+		closeLog(t, log)
+
+		if got := out.text.Len(); got != len(long) {
+			t.Errorf("%d bytes written, want %d", got, len(long))
 		}
+		expectDroppedLines(t, log, 1)
 	})
 }
 
+// An output that hangs must not keep the process from stopping.
 func TestLogWriterCloseGivesUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		out := &gatedWriter{gate: make(chan struct{})}
-		l := NewLogWriter(out, 10, prometheus.NewRegistry())
-		fmt.Fprintln(l, "hangs")
-		time.Sleep(2 * flushDelay)
-		synctest.Wait()
-		fmt.Fprintln(l, "left")
+		out := newBlockedWriter()
+		log := NewLogWriter(out, 10, prometheus.NewRegistry())
+		fmt.Fprintln(log, "hangs in the output")
+		waitForFlush()
+		fmt.Fprintln(log, "stays in the buffer")
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err := l.Close(ctx)
-		if !errors.Is(err, context.DeadlineExceeded) || value(t, l.dropped) != 1 {
-			t.Errorf("got %v, %d dropped", err, value(t, l.dropped))
+		if err := log.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want the error of the context", err)
 		}
+		expectDroppedLines(t, log, 1) // the line in the buffer
+
+		// Once the output works again, closing succeeds.
 		close(out.gate)
-		if err := l.Close(t.Context()); err != nil {
-			t.Errorf("closing again: %v", err)
-		}
+		closeLog(t, log)
 	})
 }
 
@@ -263,23 +291,25 @@ func (failingWriter) Write([]byte) (int, error) { return 0, errors.New("disk ful
 func TestLogWriterCountsFailedWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := NewLogWriter(failingWriter{}, 10, prometheus.NewRegistry())
-		fmt.Fprintln(l, "a")
-		fmt.Fprintln(l, "b")
-		if err := l.Close(t.Context()); err != nil || value(t, l.dropped) != 2 {
-			t.Errorf("%v, %d dropped", err, value(t, l.dropped))
-		}
+		log := NewLogWriter(failingWriter{}, 10, prometheus.NewRegistry())
+
+		fmt.Fprintln(log, "a")
+		fmt.Fprintln(log, "b")
+		closeLog(t, log)
+
+		expectDroppedLines(t, log, 2)
 	})
 }
 
 func BenchmarkLogWriter(b *testing.B) {
-	l := NewLogWriter(io.Discard, 8192, prometheus.NewRegistry())
-	defer l.Close(b.Context())
+	log := NewLogWriter(io.Discard, 8192, prometheus.NewRegistry())
+	defer log.Close(b.Context())
 	line := bytes.Repeat([]byte("x"), 400)
+
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			_, _ = l.Write(line)
+			_, _ = log.Write(line)
 		}
 	})
 }

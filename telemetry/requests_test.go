@@ -15,8 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// series returns the lines of the metrics page that begin with a prefix.
-func series(tb testing.TB, g prometheus.Gatherer, prefix string) []string {
+// scrapeLines returns the lines of the metrics page that begin with a prefix.
+func scrapeLines(tb testing.TB, g prometheus.Gatherer, prefix string) []string {
 	tb.Helper()
 	_, page, err := Scrape(g, "", "")
 	if err != nil {
@@ -31,59 +31,69 @@ func series(tb testing.TB, g prometheus.Gatherer, prefix string) []string {
 	return found
 }
 
-func TestRequestsCount(t *testing.T) {
+// Clients can send any method, so only the standard ones may become labels.
+func TestRequestsAreCountedByMethodAndStatusClass(t *testing.T) {
 	t.Parallel()
 	f := func(method string, status int, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(method), func(t *testing.T) {
 			t.Helper()
 			reg := prometheus.NewRegistry()
+
 			NewRequests(reg).Route("/users/{id}").Observe(method, status, 3*time.Millisecond, "")
-			got := slices.DeleteFunc(series(t, reg, "http_requests_total"), func(line string) bool {
+
+			// The series of errors exists before the first error.
+			got := slices.DeleteFunc(scrapeLines(t, reg, "http_requests_total"), func(line string) bool {
 				return strings.HasSuffix(line, `status="5xx"} 0`)
 			})
-			if len(got) != 1 || got[0] != `http_requests_total{method="`+want+` 1` {
-				t.Errorf("got %q", got)
+			if len(got) != 1 || got[0] != want {
+				t.Errorf("got %q, want only %s", got, want)
 			}
 		})
 	}
-	f("GET", 200, `GET",route="/users/{id}",status="2xx"}`)
-	f("HEAD", 304, `HEAD",route="/users/{id}",status="3xx"}`)
-	f("POST", 404, `POST",route="/users/{id}",status="4xx"}`)
-	f("PUT", 101, `PUT",route="/users/{id}",status="1xx"}`)
-	f("PATCH", 599, `PATCH",route="/users/{id}",status="5xx"}`)
-	f("DELETE", 0, `DELETE",route="/users/{id}",status="other"}`)
-	f("CONNECT", 600, `CONNECT",route="/users/{id}",status="other"}`)
-	f("OPTIONS", 204, `OPTIONS",route="/users/{id}",status="2xx"}`)
-	f("TRACE", 405, `TRACE",route="/users/{id}",status="4xx"}`)
-	f("BREW", 405, `OTHER",route="/users/{id}",status="4xx"}`)
-	f("get", 200, `OTHER",route="/users/{id}",status="2xx"}`)
+
+	f("GET", 200, `http_requests_total{method="GET",route="/users/{id}",status="2xx"} 1`)
+	f("HEAD", 304, `http_requests_total{method="HEAD",route="/users/{id}",status="3xx"} 1`)
+	f("POST", 404, `http_requests_total{method="POST",route="/users/{id}",status="4xx"} 1`)
+	f("PUT", 101, `http_requests_total{method="PUT",route="/users/{id}",status="1xx"} 1`)
+	f("PATCH", 599, `http_requests_total{method="PATCH",route="/users/{id}",status="5xx"} 1`)
+	f("DELETE", 0, `http_requests_total{method="DELETE",route="/users/{id}",status="other"} 1`)
+	f("CONNECT", 600, `http_requests_total{method="CONNECT",route="/users/{id}",status="other"} 1`)
+	f("OPTIONS", 204, `http_requests_total{method="OPTIONS",route="/users/{id}",status="2xx"} 1`)
+	f("TRACE", 405, `http_requests_total{method="TRACE",route="/users/{id}",status="4xx"} 1`)
+	f("BREW", 405, `http_requests_total{method="OTHER",route="/users/{id}",status="4xx"} 1`)
+	f("get", 200, `http_requests_total{method="OTHER",route="/users/{id}",status="2xx"} 1`)
 }
 
+// Prometheus's rate() would miss the first error if its series began at 1.
 func TestErrorsAreZeroBeforeTheFirst(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	route := NewRequests(reg).Route("/a")
-	expectAfter := func(status int, want string) {
+
+	observeAndExpectErrors := func(status int, want string) {
 		t.Helper()
 		route.Observe("GET", status, time.Millisecond, "")
 
-		got := series(t, reg, `http_requests_total{method="GET",route="/a",status="5xx"}`)
+		got := scrapeLines(t, reg, `http_requests_total{method="GET",route="/a",status="5xx"}`)
 		if len(got) != 1 || !strings.HasSuffix(got[0], " "+want) {
 			t.Errorf("after a %d: got %q, want %s", status, got, want)
 		}
 	}
-	expectAfter(200, "0")
-	expectAfter(502, "1")
-	expectAfter(404, "1")
+
+	observeAndExpectErrors(200, "0")
+	observeAndExpectErrors(502, "1")
+	observeAndExpectErrors(404, "1")
 }
 
-func TestRequestsDuration(t *testing.T) {
+func TestDurationAndInFlightAreExported(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	r := NewRequests(reg)
-	r.Route("/a").Observe(http.MethodGet, 200, 3*time.Millisecond, "")
-	r.InFlight().Inc()
+	requests := NewRequests(reg)
+
+	requests.Route("/a").Observe(http.MethodGet, 200, 3*time.Millisecond, "")
+	requests.InFlight().Inc()
+
 	for _, want := range []string{
 		`http_request_duration_seconds_bucket{route="/a",le="0.002"} 0`,
 		`http_request_duration_seconds_bucket{route="/a",le="0.005"} 1`,
@@ -91,8 +101,8 @@ func TestRequestsDuration(t *testing.T) {
 		`http_request_duration_seconds_sum{route="/a"} 0.003`,
 		`http_requests_in_flight 1`,
 	} {
-		if len(series(t, reg, want)) != 1 {
-			t.Errorf("no %s", want)
+		if len(scrapeLines(t, reg, want)) != 1 {
+			t.Errorf("the metrics lack %s", want)
 		}
 	}
 }
@@ -100,83 +110,95 @@ func TestRequestsDuration(t *testing.T) {
 func TestRouteHasNoSeriesBeforeUse(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	r := NewRequests(reg)
-	if first, second := r.Route("/a"), r.Route("/a"); first != second {
-		t.Error("one label, two routes")
+	requests := NewRequests(reg)
+
+	if first, second := requests.Route("/a"), requests.Route("/a"); first != second {
+		t.Error("the same label gives two different routes")
 	}
-	if got := series(t, reg, "http_request"); len(got) != 1 { // in flight
-		t.Errorf("got %q", got)
+
+	if got := scrapeLines(t, reg, "http_request"); len(got) != 1 {
+		t.Errorf("got %q, want only http_requests_in_flight", got)
 	}
 }
 
-func TestRetain(t *testing.T) {
+func TestRetainDeletesTheSeriesOfRemovedRoutes(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	r := NewRequests(reg)
-	kept := r.Route("/kept")
-	gone := r.Route("/gone")
-	unused := r.Route("/unused")
+	requests := NewRequests(reg)
+	kept := requests.Route("/kept")
+	gone := requests.Route("/gone")
+	unused := requests.Route("/unused")
 	kept.Observe("GET", 200, time.Millisecond, "")
 	gone.Observe("GET", 200, time.Millisecond, "")
-	if deleted := r.Retain(map[string]bool{"/kept": true}); len(deleted) != 2 || slices.Contains(deleted, "/kept") {
+
+	deleted := requests.Retain(map[string]bool{"/kept": true})
+	if len(deleted) != 2 || slices.Contains(deleted, "/kept") {
 		t.Errorf("deleted %q, want the two other routes", deleted)
 	}
+
 	// Requests that started before the reload end now. Their series may exist already or not.
 	gone.Observe("GET", 200, time.Millisecond, "")
 	gone.Observe("GET", 500, time.Millisecond, "")
 	unused.Observe("GET", 200, time.Millisecond, "")
 	kept.Observe("GET", 200, time.Millisecond, "")
+
 	want := []string{
 		`http_requests_total{method="GET",route="/kept",status="2xx"} 2`,
 		`http_requests_total{method="GET",route="/kept",status="5xx"} 0`,
 	}
-	if got := series(t, reg, "http_requests_total"); !slices.Equal(got, want) {
-		t.Errorf("got %q", got)
+	if got := scrapeLines(t, reg, "http_requests_total"); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := series(t, reg, "http_request_duration_seconds_count"); len(got) != 1 {
-		t.Errorf("got %q", got)
+	if got := scrapeLines(t, reg, "http_request_duration_seconds_count"); len(got) != 1 {
+		t.Errorf("got %q, want only the histogram of /kept", got)
 	}
-	r.Route("/gone").Observe("GET", 200, time.Millisecond, "")
-	if got := series(t, reg, `http_requests_total{method="GET",route="/gone",status="2xx"} 1`); len(got) != 1 {
-		t.Errorf("a route that came back: got %q", series(t, reg, "http_requests_total"))
+
+	// A route that comes back starts at zero.
+	requests.Route("/gone").Observe("GET", 200, time.Millisecond, "")
+	if got := scrapeLines(t, reg, `http_requests_total{method="GET",route="/gone",status="2xx"} 1`); len(got) != 1 {
+		t.Errorf("a route that came back: got %q", scrapeLines(t, reg, "http_requests_total"))
 	}
 }
 
-func TestRequestsConcurrently(t *testing.T) {
+func TestRetainIsSafeWhileRequestsAreCounted(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	r := NewRequests(reg)
+	requests := NewRequests(reg)
+
+	// Route /b is added and removed again and again, while /a stays.
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for range 200 {
-				r.Route("/a").Observe("GET", 200, time.Millisecond, "")
-				r.Route("/b").Observe("GET", 200, time.Millisecond, "")
-				r.Retain(map[string]bool{"/a": true})
+				requests.Route("/a").Observe("GET", 200, time.Millisecond, "")
+				requests.Route("/b").Observe("GET", 200, time.Millisecond, "")
+				requests.Retain(map[string]bool{"/a": true})
 			}
 		})
 	}
 	wg.Wait()
-	if got := series(t, reg, `http_requests_total{method="GET",route="/a",status="2xx"} 1600`); len(got) != 1 {
-		t.Errorf("got %q", series(t, reg, "http_requests_total"))
+
+	// No request of /a is lost: 8 goroutines have counted 200 each.
+	if got := scrapeLines(t, reg, `http_requests_total{method="GET",route="/a",status="2xx"} 1600`); len(got) != 1 {
+		t.Errorf("got %q", scrapeLines(t, reg, "http_requests_total"))
 	}
-	if got := series(t, reg, `http_requests_total{method="GET",route="/b"`); len(got) != 0 {
+	if got := scrapeLines(t, reg, `http_requests_total{method="GET",route="/b"`); len(got) != 0 {
 		t.Errorf("a retired route is back: %q", got)
 	}
 }
 
-func TestObserveAllocs(t *testing.T) {
-	rt := NewRequests(prometheus.NewRegistry()).Route("/a")
-	if n := testing.AllocsPerRun(100, func() { rt.Observe("GET", 200, time.Millisecond, "") }); n > 0 {
+func TestObserveDoesNotAllocate(t *testing.T) {
+	route := NewRequests(prometheus.NewRegistry()).Route("/a")
+	if n := testing.AllocsPerRun(100, func() { route.Observe("GET", 200, time.Millisecond, "") }); n > 0 {
 		t.Errorf("%g allocations per request", n)
 	}
 }
 
 func BenchmarkObserve(b *testing.B) {
-	rt := NewRequests(prometheus.NewRegistry()).Route("/a")
+	route := NewRequests(prometheus.NewRegistry()).Route("/a")
 	b.ReportAllocs()
 	for b.Loop() {
-		rt.Observe("GET", 200, 3*time.Millisecond, "")
+		route.Observe("GET", 200, 3*time.Millisecond, "")
 	}
 }
 
@@ -186,12 +208,12 @@ func TestBuildInfo(t *testing.T) {
 	RegisterBuildInfo(reg, "v1.2.3", "a26e2f0b2f54", "go1.26")
 
 	const want = `gateway_build_info{commit="a26e2f0b2f54",goversion="go1.26",version="v1.2.3"} 1`
-	if got := series(t, reg, want); len(got) != 1 {
-		t.Errorf("got %q", series(t, reg, "gateway"))
+	if got := scrapeLines(t, reg, want); len(got) != 1 {
+		t.Errorf("got %q, want %s", scrapeLines(t, reg, "gateway"), want)
 	}
 }
 
-func TestMetricsErrors(t *testing.T) {
+func TestScrapeReturnsNoPartialPage(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	RegisterBuildInfo(reg, "v1", "unknown", "go1")
@@ -202,18 +224,23 @@ func TestMetricsErrors(t *testing.T) {
 
 	_, page, err := Scrape(broken, "", "")
 	if err == nil || !strings.Contains(err.Error(), "half of it") || page != nil {
-		t.Errorf("got %v and %q", err, page)
+		t.Errorf("got %v and %q, want the error and no page", err, page)
 	}
 }
 
+// Quantiles are only as exact as their buckets, and an objective needs a bound at its round number of seconds.
 func TestDurationBucketsFitObjectives(t *testing.T) {
 	t.Parallel()
 	bounds := durationBuckets[:]
-	for i, bound := range bounds[1:] {
-		if bound > .001 && bound <= .1 && bound > 1.51*bounds[i] {
-			t.Errorf("from %g to %g is a step too wide", bounds[i], bound)
+
+	// From 1 to 100 ms, each bound is at most 1.5 times the previous one.
+	for i := 1; i < len(bounds); i++ {
+		previous, bound := bounds[i-1], bounds[i]
+		if bound > .001 && bound <= .1 && bound > 1.51*previous {
+			t.Errorf("from %g to %g is a step too wide", previous, bound)
 		}
 	}
+
 	for _, want := range []float64{.001, .01, .1, 120, 600} {
 		if !slices.Contains(bounds, want) {
 			t.Errorf("no bound at %g", want)
@@ -221,12 +248,13 @@ func TestDurationBucketsFitObjectives(t *testing.T) {
 	}
 }
 
-func TestExemplar(t *testing.T) {
+// The duration of a traced request has its trace ID as an exemplar. Of the text formats, only OpenMetrics shows that.
+func TestScrapeNegotiatesTheFormatAndItsExemplars(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	rt := NewRequests(reg).Route("/a")
-	rt.Observe("GET", 200, 3*time.Millisecond, testTrace)
-	rt.Observe("GET", 200, 30*time.Millisecond, "")
+	route := NewRequests(reg).Route("/a")
+	route.Observe("GET", 200, 3*time.Millisecond, testTrace)
+	route.Observe("GET", 200, 30*time.Millisecond, "")
 
 	type testCase struct {
 		accept        string
@@ -234,27 +262,30 @@ func TestExemplar(t *testing.T) {
 		wantExemplars int
 		wantEOF       bool // the last line is "# EOF"
 	}
-	f := func(c testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(c.accept), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.accept), func(t *testing.T) {
 			t.Helper()
-			header, page, err := Scrape(reg, c.accept, "")
+			header, page, err := Scrape(reg, test.accept, "")
 			if err != nil {
 				t.Fatal(err)
 			}
 
-			got := strings.Count(string(page), `# {trace_id="`+testTrace+`"} 0.003`)
-			hasType := strings.HasPrefix(header.Get("Content-Type"), c.wantType)
-			hasEOF := strings.HasSuffix(string(page), "# EOF\n")
-			if !hasType || got != c.wantExemplars || hasEOF != c.wantEOF {
-				t.Errorf("%q: %s, %d exemplars in\n%s", c.accept, header.Get("Content-Type"), got, string(page))
+			if got := header.Get("Content-Type"); !strings.HasPrefix(got, test.wantType) {
+				t.Errorf("got the type %s, want %s", got, test.wantType)
+			}
+			if got := strings.Count(string(page), `# {trace_id="`+testTrace+`"} 0.003`); got != test.wantExemplars {
+				t.Errorf("got %d exemplars, want %d:\n%s", got, test.wantExemplars, page)
+			}
+			if got := strings.HasSuffix(string(page), "# EOF\n"); got != test.wantEOF {
+				t.Errorf("the page ends with # EOF: got %t, want %t", got, test.wantEOF)
 			}
 		})
 	}
 
 	const (
-		text = "text/plain; version=0.0.4"
-		open = "application/openmetrics-text; version=1.0.0"
+		text        = "text/plain; version=0.0.4"
+		openMetrics = "application/openmetrics-text; version=1.0.0"
 	)
 	f(testCase{accept: "", wantType: text})
 	f(testCase{accept: "*/*", wantType: text})
@@ -265,14 +296,14 @@ func TestExemplar(t *testing.T) {
 	})
 	f(testCase{
 		accept:        "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5",
-		wantType:      open,
+		wantType:      openMetrics,
 		wantExemplars: 1,
 		wantEOF:       true,
 	})
 	f(testCase{
 		accept: "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6," +
 			"text/plain;version=0.0.4;q=0.3,*/*;q=0.2",
-		wantType:      open,
+		wantType:      openMetrics,
 		wantExemplars: 1,
 		wantEOF:       true,
 	})

@@ -9,18 +9,12 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"unsafe"
 
 	"github.com/rs/zerolog"
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-// aliased returns a string over a buffer, as fasthttp does.
-func aliased(buffer []byte) string { return unsafe.String(unsafe.SliceData(buffer), len(buffer)) }
 
 // newHangingCollector receives requests, reports each on reached and never responds.
 func newHangingCollector(tb testing.TB) (server *httptest.Server, reached chan struct{}) {
@@ -34,49 +28,53 @@ func newHangingCollector(tb testing.TB) (server *httptest.Server, reached chan s
 	return server, reached
 }
 
+// If nothing listens at the endpoint, each span is counted as dropped, and the failure is logged only once.
 func TestDeadCollector(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "10") // ms; by default, the exporter retries each batch for ten seconds
 
 	var log bytes.Buffer
 	tracing := newLoggedTracing(t, "127.0.0.1:1", 1, zerolog.New(&log))
-	for range 2 * maxQueuedSpans {
-		tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
-	}
-	if err := tracing.Close(t.Context()); err != nil {
-		t.Error(err)
-	}
-	if got := value(t, tracing.spans.dropped); got != 2*maxQueuedSpans {
-		t.Errorf("%d dropped, want %d", got, 2*maxQueuedSpans)
-	}
+
+	const requests = 2 * maxQueuedSpans
+	tracing.traceRequests(requests)
+	tracing.flushAndClose(t)
+
+	expectDroppedSpans(t, tracing, requests)
 	if got := strings.Count(log.String(), "\n"); got != 1 {
-		t.Errorf("%d lines logged", got)
+		t.Errorf("got %d lines in the log, want 1:\n%s", got, &log)
 	}
 }
 
+// expectDroppedSpans checks how many spans have been dropped in all.
+func expectDroppedSpans(t *testing.T, tracing testTracing, want int) {
+	t.Helper()
+	if got := counterValue(t, tracing.spans.dropped); got != want {
+		t.Errorf("got %d dropped spans, want %d", got, want)
+	}
+}
+
+// A collector that hangs delays no request. The spans that do not fit into the queue are dropped and counted.
 func TestSlowCollector(t *testing.T) {
 	t.Parallel()
 	server, reached := newHangingCollector(t)
-	tracing := newTestTracing(t, server.URL, 1)
-	end := func(n int) {
-		for range n {
-			tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
-		}
-	}
-	end(maxBatchSpans)
-	<-reached // the exporter waits for its first batch, and requests continue
-	end(2 * maxQueuedSpans)
-	if got := value(t, tracing.spans.dropped); got != maxQueuedSpans {
-		t.Errorf("%d dropped, want %d", got, maxQueuedSpans)
-	}
+	tracing := newTracing(t, server.URL)
+
+	// The first batch leaves the queue, and hangs.
+	tracing.traceRequests(maxBatchSpans)
+	<-reached
+
+	// Of twice as many spans as the queue holds, half are dropped.
+	tracing.traceRequests(2 * maxQueuedSpans)
+	expectDroppedSpans(t, tracing, maxQueuedSpans)
+
+	// A shutdown that cannot wait drops all the others. A span that ends later is dropped too.
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := tracing.Close(ctx); err == nil {
-		t.Error("closing lost spans without counting them")
+		t.Error("closing has lost spans, but returns no error")
 	}
-	end(1)
-	if got, want := value(t, tracing.spans.dropped), maxBatchSpans+2*maxQueuedSpans+1; got != want {
-		t.Errorf("%d dropped in the end, want %d", got, want)
-	}
+	tracing.traceRequests(1)
+	expectDroppedSpans(t, tracing, maxBatchSpans+2*maxQueuedSpans+1)
 }
 
 // However a collector fails, only spans are lost, and each lost span is counted.
@@ -86,28 +84,23 @@ func TestFaultyCollectors(t *testing.T) {
 		collector   http.HandlerFunc
 		wantDropped int
 	}
-	f := func(what string, c testCase) {
+	f := func(what string, test testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			server := httptest.NewServer(c.collector)
+			server := httptest.NewServer(test.collector)
 			defer server.Close()
 
-			tracing := newTestTracing(t, server.URL, 1)
-			for range 10 {
-				tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
-			}
-			if err := tracing.Close(t.Context()); err != nil {
-				t.Errorf("%v", err)
-			}
+			tracing := newTracing(t, server.URL)
+			tracing.traceRequests(10)
+			tracing.flushAndClose(t)
 
-			if got := value(t, tracing.spans.dropped); got != c.wantDropped {
-				t.Errorf("%d dropped, want %d", got, c.wantDropped)
-			}
+			expectDroppedSpans(t, tracing, test.wantDropped)
 		})
 	}
 
-	raw := func(answer string) http.HandlerFunc {
+	// respondRaw returns a collector that sends these bytes, and closes the connection.
+	respondRaw := func(answer string) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
 			conn, _, err := http.NewResponseController(w).Hijack()
@@ -132,32 +125,36 @@ func TestFaultyCollectors(t *testing.T) {
 		},
 		wantDropped: 10,
 	})
-	f("no HTTP", testCase{collector: raw("SSH-2.0-OpenSSH_9.6\r\n"), wantDropped: 10})
-	f("half an answer", testCase{collector: raw("HTTP/1.1 200"), wantDropped: 10})
-	f("nothing", testCase{collector: raw(""), wantDropped: 10})
-	f("200 and words", testCase{
-		collector:   raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"),
+	f("no HTTP", testCase{collector: respondRaw("SSH-2.0-OpenSSH_9.6\r\n"), wantDropped: 10})
+	f("half an answer", testCase{collector: respondRaw("HTTP/1.1 200"), wantDropped: 10})
+	f("nothing", testCase{collector: respondRaw(""), wantDropped: 10})
+	f("status 200 with a garbled body", testCase{
+		collector:   respondRaw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"),
 		wantDropped: 0,
 	})
 }
 
+// Protobuf cannot encode invalid UTF-8, so one client could otherwise destroy the spans of all others in the batch.
 func TestInvalidTextDoesNotCostTheBatch(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	tracing := newTestTracing(t, c.URL, 1)
-	tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", UserAgent: "\xff", Status: 200})
-	if err := tracing.Close(t.Context()); err != nil || len(c.spans()) != 1 {
-		t.Errorf("got %v and %d spans, want 1", err, len(c.spans()))
+	collector := newCollector(t)
+	tracing := newTracing(t, collector.URL)
+
+	tracing.Start(headers{}, untrusted).End(SpanEnd{Method: "GET", UserAgent: "\xff", Status: 200})
+	tracing.flushAndClose(t)
+
+	if got := len(collector.spans()); got != 1 {
+		t.Errorf("got %d spans, want 1", got)
 	}
 }
 
 // expectExported closes the traces, and checks that the collector has received all spans once.
-func expectExported(t *testing.T, traces *Traces, c *collector, want int) {
+func expectExported(t *testing.T, traces *Traces, collector *fakeCollector, want int) {
 	t.Helper()
 	if err := traces.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got, dropped := len(c.spans()), value(t, traces.spans.dropped); got != want || dropped != 0 {
+	if got, dropped := len(collector.spans()), counterValue(t, traces.spans.dropped); got != want || dropped != 0 {
 		t.Errorf("%d spans were exported and %d dropped, want %d and 0", got, dropped, want)
 	}
 }
@@ -165,61 +162,65 @@ func expectExported(t *testing.T, traces *Traces, c *collector, want int) {
 func TestNewCollectorGetsTheSpansOfOneThatHangs(t *testing.T) {
 	t.Parallel()
 	hanging, reached := newHangingCollector(t)
-	old := newTestTracing(t, hanging.URL, 1)
+	old := newTracing(t, hanging.URL)
+
+	// One batch hangs in the export, one span is in the queue, and one has not ended yet.
 	for range maxBatchSpans {
-		old.Start(headers{}, false).End(SpanEnd{})
+		old.Start(headers{}, untrusted).End(SpanEnd{})
 	}
 	testutil.Receive(t, "the export begins", reached)
-	old.Start(headers{}, false).End(SpanEnd{}) // stays in the queue
-	inProgress := old.Start(headers{}, false)
+	old.Start(headers{}, untrusted).End(SpanEnd{})
+	inProgress := old.Start(headers{}, untrusted)
 
-	c := newCollector(t)
-	configure(t, old.Traces, TraceConfig{Endpoint: c.URL})
+	collector := newCollector(t)
+	configure(t, old.Traces, TraceConfig{Endpoint: collector.URL})
 	inProgress.End(SpanEnd{})
 
-	expectExported(t, old.Traces, c, maxBatchSpans+2)
+	expectExported(t, old.Traces, collector, maxBatchSpans+2)
 }
 
 func TestSwitchingTracingOnAndOffLosesNoSpan(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	traces := newTestTracing(t, "", 1).Traces
+	collector := newCollector(t)
+	traces := newTracing(t, "").Traces
 	if traces.spans.batchProcessor != nil {
 		t.Error("the queue runs although tracing has never been on")
 	}
 
 	const reloads = 50
 	for range reloads {
-		on := configure(t, traces, TraceConfig{Endpoint: c.URL, SampleRatio: new(1.0)})
-		inProgress := on.Start(headers{}, false)
+		on := configure(t, traces, TraceConfig{Endpoint: collector.URL, SampleRatio: new(1.0)})
+		inProgress := on.Start(headers{}, untrusted)
 
 		off := configure(t, traces, TraceConfig{IsOff: true})
-		off.Start(headers{}, false).End(SpanEnd{})
+		off.Start(headers{}, untrusted).End(SpanEnd{})
 		inProgress.End(SpanEnd{})
 	}
 
-	expectExported(t, traces, c, reloads)
+	expectExported(t, traces, collector, reloads)
 }
 
 func TestRejectedConfigurationGetsNoSpans(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	tracing := newTestTracing(t, c.URL, 1)
+	collector := newCollector(t)
+	tracing := newTracing(t, collector.URL)
+
+	// A reload compiles another endpoint, but fails elsewhere, and so never uses it.
 	if _, err := tracing.Compile(TraceConfig{Endpoint: "127.0.0.1:1"}); err != nil {
 		t.Fatal(err)
 	}
 
-	tracing.Start(headers{}, false).End(SpanEnd{})
-	expectExported(t, tracing.Traces, c, 1)
+	tracing.Start(headers{}, untrusted).End(SpanEnd{})
+	expectExported(t, tracing.Traces, collector, 1)
 }
 
 // This test is not parallel, because it looks at all goroutines. Each connection has some, so it finds those too.
 func TestChangingTheEndpointLeaksNothing(t *testing.T) {
-	c := newCollector(t)
-	traces := newTestTracing(t, "", 1).Traces
+	collector := newCollector(t)
+	traces := newTracing(t, "").Traces
 	reloadAndExport := func(i int) {
-		tracing := configure(t, traces, TraceConfig{Endpoint: fmt.Sprint(c.URL, "/", i), SampleRatio: new(1.0)})
-		tracing.Start(headers{}, false).End(SpanEnd{})
+		tracing := configure(t, traces, TraceConfig{Endpoint: fmt.Sprint(collector.URL, "/", i), SampleRatio: new(1.0)})
+		tracing.Start(headers{}, untrusted).End(SpanEnd{})
 		if err := traces.spans.ForceFlush(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -230,5 +231,6 @@ func TestChangingTheEndpointLeaksNothing(t *testing.T) {
 	for i := range 50 {
 		reloadAndExport(i + 1)
 	}
+
 	testutil.Eventually(t, "no further goroutine is left", func() bool { return goleak.Find(before) == nil })
 }

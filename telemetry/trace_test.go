@@ -2,16 +2,10 @@ package telemetry
 
 import (
 	"bytes"
-	"compress/gzip"
-	"context"
 	"fmt"
-	"io"
-	"net/http"
-	"net/http/httptest"
-	"strings"
-	"sync"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,128 +13,18 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
-	collectorpb "go.opentelemetry.io/proto/otlp/collector/trace/v1"
-	commonpb "go.opentelemetry.io/proto/otlp/common/v1"
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const (
-	testTrace         = "0af7651916cd43dd8448eb211c80319c"
-	testParent        = "00-" + testTrace + "-b7ad6b7169203331-01"
-	testParentDropped = "00-" + testTrace + "-b7ad6b7169203331-00"
-)
-
-// headers has the names in lower case.
-type headers map[string]string
-
-func (h headers) Peek(name string) []byte { return []byte(h[strings.ToLower(name)]) }
-
-// collector stores the spans that it receives.
-type collector struct {
-	*httptest.Server
-
-	mu       sync.Mutex
-	requests []*collectorpb.ExportTraceServiceRequest
-	headers  http.Header
-	path     string
-}
-
-func newCollector(tb testing.TB) *collector {
-	c := &collector{}
-	c.Server = httptest.NewServer(http.HandlerFunc(c.receive))
-	tb.Cleanup(c.Close)
-	return c
-}
-
-func (c *collector) receive(w http.ResponseWriter, r *http.Request) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	reader := r.Body
-	if r.Header.Get("Content-Encoding") == "gzip" {
-		reader, _ = gzip.NewReader(r.Body)
-	}
-	body, _ := io.ReadAll(reader)
-	var request collectorpb.ExportTraceServiceRequest
-	if err := proto.Unmarshal(body, &request); err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
-		return
-	}
-	c.headers = r.Header
-	c.path = r.URL.Path
-	c.requests = append(c.requests, &request)
-}
-
-func (c *collector) spans() []*tracepb.Span {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	var spans []*tracepb.Span
-	for _, request := range c.requests {
-		for _, resource := range request.GetResourceSpans() {
-			for _, scope := range resource.GetScopeSpans() {
-				spans = append(spans, scope.GetSpans()...)
-			}
-		}
-	}
-	return spans
-}
-
-func newTestTracing(tb testing.TB, endpoint string, share float64) testTracing {
-	tb.Helper()
-	return newLoggedTracing(tb, endpoint, share, zerolog.Nop())
-}
-
-func newLoggedTracing(tb testing.TB, endpoint string, share float64, log zerolog.Logger) testTracing {
-	tb.Helper()
-	c := TraceConfig{Endpoint: endpoint, ServiceName: "test-gateway", SampleRatio: &share}
-	traces := NewTraces(Service{Instance: "node-1", Version: "v1"}, log, prometheus.NewRegistry())
-	tb.Cleanup(func() { _ = traces.Close(context.Background()) })
-	return configure(tb, traces, c)
-}
-
-// testTracing is the traces of a node with one of its configurations.
-type testTracing struct {
-	*Traces
-	*Tracing
-}
-
-// configure does what a node does when it loads a configuration.
-func configure(tb testing.TB, traces *Traces, c TraceConfig) testTracing {
-	tb.Helper()
-	tracing, err := traces.Compile(c)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	traces.Use(tracing)
-	return testTracing{traces, tracing}
-}
-
-// attributes renders a span's attributes as key=value.
-func attributes(list []*commonpb.KeyValue) map[string]string {
-	got := map[string]string{}
-	for _, kv := range list {
-		switch v := kv.GetValue().GetValue().(type) {
-		case *commonpb.AnyValue_StringValue:
-			got[kv.GetKey()] = v.StringValue
-		case *commonpb.AnyValue_IntValue:
-			got[kv.GetKey()] = fmt.Sprint(v.IntValue)
-		case *commonpb.AnyValue_BoolValue:
-			got[kv.GetKey()] = fmt.Sprint(v.BoolValue)
-		default:
-			got[kv.GetKey()] = fmt.Sprint(kv.GetValue())
-		}
-	}
-	return got
-}
-
-func TestTracingExports(t *testing.T) {
+func TestCollectorGetsTheSpansOfARequest(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	tracing := newTestTracing(t, c.URL, 1)
+	collector := newCollector(t)
+	tracing := newTracing(t, collector.URL)
 
-	span := tracing.Start(headers{"traceparent": testParent, "tracestate": "vendor=1"}, true)
+	// The request continues a caller's trace, and has a child span for its upstream.
+	span := tracing.Start(headers{"traceparent": sampledParent, "tracestate": "vendor=1"}, trusted)
 	_, child := tracing.Tracer().Start(span.Context(), "upstream", trace.WithSpanKind(trace.SpanKindClient))
 	child.AddEvent("retry", trace.WithAttributes(attribute.Bool("first", true)))
 	child.End()
@@ -155,22 +39,22 @@ func TestTracingExports(t *testing.T) {
 		Host:      "api.example:8080",
 		ErrorCode: "upstream_connect",
 	})
-	if err := tracing.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	tracing.flushAndClose(t)
 
-	if c.path != "/v1/traces" || c.headers.Get("Content-Type") != "application/x-protobuf" {
-		t.Errorf("posted to %s as %s", c.path, c.headers.Get("Content-Type"))
+	if collector.path != "/v1/traces" || collector.headers.Get("Content-Type") != "application/x-protobuf" {
+		t.Errorf("posted to %s as %s, want /v1/traces and protobuf",
+			collector.path, collector.headers.Get("Content-Type"))
 	}
-	spans := c.spans()
+	spans := collector.spans()
 	if len(spans) != 2 {
-		t.Fatalf("%d spans", len(spans))
+		t.Fatalf("got %d spans, want 2", len(spans))
 	}
-	up := spans[0]
+	upstream := spans[0]
 	server := spans[1]
 
+	// The server span describes the request.
 	if server.GetName() != "GET /users/{id}" || server.GetKind() != tracepb.Span_SPAN_KIND_SERVER {
-		t.Errorf("got %q, %s", server.GetName(), server.GetKind())
+		t.Errorf("got %q of the kind %s, want a server span named after the route", server.GetName(), server.GetKind())
 	}
 	want := map[string]string{
 		"http.request.method":       "GET",
@@ -186,39 +70,54 @@ func TestTracingExports(t *testing.T) {
 		"gateway.error_code":        "upstream_connect",
 	}
 	if diff := cmp.Diff(want, attributes(server.GetAttributes())); diff != "" {
-		t.Error(diff)
+		t.Errorf("attributes differ (-want +got):\n%s", diff)
 	}
 	if server.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR {
-		t.Errorf("status %s", server.GetStatus())
+		t.Errorf("got the status %s, want an error", server.GetStatus())
+	}
+	if start, end := server.GetStartTimeUnixNano(), server.GetEndTimeUnixNano(); start == 0 || end < start {
+		t.Errorf("the span lasts from %d to %d", start, end)
 	}
 
-	got := fmt.Sprintf("%x-%x %s", server.GetTraceId(), server.GetParentSpanId(), server.GetTraceState())
-	if got != testTrace+"-b7ad6b7169203331 vendor=1" {
-		t.Errorf("got %s", got)
+	// Its parent is the caller's span.
+	gotParent := fmt.Sprintf("00-%x-%x-01", server.GetTraceId(), server.GetParentSpanId())
+	if gotParent != sampledParent || server.GetTraceState() != "vendor=1" {
+		t.Errorf("got the parent %s and the state %q, want %s and vendor=1",
+			gotParent, server.GetTraceState(), sampledParent)
 	}
-	if server.GetFlags() != 0x301 || up.GetFlags() != 0x101 {
-		t.Errorf("flags %x and %x", server.GetFlags(), up.GetFlags())
-	}
-	if !bytes.Equal(up.GetParentSpanId(), server.GetSpanId()) || up.GetKind() != tracepb.Span_SPAN_KIND_CLIENT {
-		t.Errorf("the child is %s", up)
-	}
-	if len(up.GetEvents()) != 1 || attributes(up.GetEvents()[0].GetAttributes())["first"] != "true" {
-		t.Errorf("events %s", up.GetEvents())
+	const sampled, knowsIfRemote, hasRemoteParent = 0x001, 0x100, 0x200 // span flags of OTLP
+	if got, want := server.GetFlags(), uint32(sampled|knowsIfRemote|hasRemoteParent); got != want {
+		t.Errorf("the server span has the flags %#x, want %#x", got, want)
 	}
 
-	if server.GetStartTimeUnixNano() == 0 || server.GetEndTimeUnixNano() < server.GetStartTimeUnixNano() {
-		t.Errorf("from %d to %d", server.GetStartTimeUnixNano(), server.GetEndTimeUnixNano())
+	// The upstream span is its child.
+	if got, want := upstream.GetFlags(), uint32(sampled|knowsIfRemote); got != want {
+		t.Errorf("the upstream span has the flags %#x, want %#x", got, want)
+	}
+	isChild := bytes.Equal(upstream.GetParentSpanId(), server.GetSpanId())
+	if !isChild || upstream.GetKind() != tracepb.Span_SPAN_KIND_CLIENT {
+		t.Errorf("got %s, want a client span below the server span", upstream)
+	}
+	events := upstream.GetEvents()
+	if len(events) != 1 || attributes(events[0].GetAttributes())["first"] != "true" {
+		t.Errorf("got the events %s, want the retry", events)
 	}
 
-	resource := attributes(c.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
-	if resource["service.name"] != "test-gateway" ||
-		resource["service.instance.id"] != "node-1" ||
-		resource["service.version"] != "v1" {
-		t.Errorf("resource %v", resource)
+	// The resource names the node.
+	resource := attributes(collector.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
+	wantResource := map[string]string{
+		"service.name":        "test-gateway",
+		"service.instance.id": "node-1",
+		"service.version":     "v1",
+	}
+	for key, want := range wantResource {
+		if resource[key] != want {
+			t.Errorf("%s is %q, want %q", key, resource[key], want)
+		}
 	}
 }
 
-func TestSpanEnd(t *testing.T) {
+func TestSpanIsNamedAfterItsRouteAndFailsOnlyOn5xx(t *testing.T) {
 	t.Parallel()
 	type testCase struct {
 		end           SpanEnd
@@ -226,25 +125,25 @@ func TestSpanEnd(t *testing.T) {
 		wantErrorType string
 		wantStatus    codes.Code
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.wantName), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.wantName), func(t *testing.T) {
 			t.Helper()
-			c := newCollector(t)
-			tracing := newTestTracing(t, c.URL, 1)
-			tracing.Start(headers{}, false).End(tc.end)
-			if err := tracing.Close(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			collector := newCollector(t)
+			tracing := newTracing(t, collector.URL)
 
-			s := c.spans()[0]
+			tracing.Start(headers{}, untrusted).End(test.end)
+			tracing.flushAndClose(t)
+
+			span := collector.spans()[0]
 			status := codes.Unset
-			if s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR {
+			if span.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR {
 				status = codes.Error
 			}
-			got := attributes(s.GetAttributes())["error.type"]
-			if s.GetName() != tc.wantName || got != tc.wantErrorType || status != tc.wantStatus {
-				t.Errorf("got %q, %q, %s", s.GetName(), got, status)
+			got := attributes(span.GetAttributes())["error.type"]
+			if span.GetName() != test.wantName || got != test.wantErrorType || status != test.wantStatus {
+				t.Errorf("got the name %q, error type %q and status %s; want %q, %q and %s",
+					span.GetName(), got, status, test.wantName, test.wantErrorType, test.wantStatus)
 			}
 		})
 	}
@@ -265,24 +164,26 @@ func TestSpanEnd(t *testing.T) {
 	f(testCase{end: SpanEnd{Method: "BREW", Route: "/a", Status: 200}, wantName: "HTTP /a", wantStatus: codes.Unset})
 }
 
+// fasthttp reuses the buffers of a request long before its span is exported.
 func TestSpanCopiesItsInput(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	tracing := newTestTracing(t, c.URL, 1)
+	collector := newCollector(t)
+	tracing := newTracing(t, collector.URL)
+
 	buffer := []byte("/secret")
-	tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Path: aliased(buffer), Status: 200})
+	tracing.Start(headers{}, untrusted).End(SpanEnd{Method: "GET", Path: aliased(buffer), Status: 200})
 	copy(buffer, "xxxxxxx")
-	if err := tracing.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if got := attributes(c.spans()[0].GetAttributes())["url.path"]; got != "/secret" {
-		t.Errorf("got %q", got)
+	tracing.flushAndClose(t)
+
+	if got := attributes(collector.spans()[0].GetAttributes())["url.path"]; got != "/secret" {
+		t.Errorf("got the path %q, want /secret", got)
 	}
 }
 
-func TestTraceContext(t *testing.T) {
+// Each request has a trace ID for its upstream and the log. A valid traceparent is continued, with its tracestate.
+func TestTraceContextOfTheCallerIsContinued(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
+	collector := newCollector(t)
 
 	type testCase struct {
 		endpoint    string // empty if tracing is off
@@ -291,111 +192,122 @@ func TestTraceContext(t *testing.T) {
 		wantTrace   string // empty if a new trace must start
 		wantSampled bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.ratio, tc.parent, tc.wantSampled), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.ratio, test.parent, test.wantSampled), func(t *testing.T) {
 			t.Helper()
-			tracing := newTestTracing(t, tc.endpoint, tc.ratio)
-			if tracing.Enabled() != (tc.endpoint != "") {
-				t.Errorf("enabled: %v", tracing.Enabled())
+			tracing := newSampledTracing(t, test.endpoint, test.ratio)
+			if tracing.Enabled() != (test.endpoint != "") {
+				t.Errorf("with the endpoint %q: got enabled %t", test.endpoint, tracing.Enabled())
 			}
 
-			span := tracing.Start(headers{"traceparent": tc.parent, "tracestate": "vendor=1"}, false)
-			ids := span.SpanContext()
-			state := ids.TraceState().String()
-			if !ids.IsValid() || ids.TraceID().String() != span.TraceID() {
-				t.Errorf("%s: sent %v for %s", tc.parent, ids, span.TraceID())
+			span := tracing.Start(headers{"traceparent": test.parent, "tracestate": "vendor=1"}, untrusted)
+			defer span.End(SpanEnd{Method: "GET", Status: 200})
+
+			forwarded := span.SpanContext()
+			if !forwarded.IsValid() || forwarded.TraceID().String() != span.TraceID() {
+				t.Errorf("the upstream gets %v, want the trace %s", forwarded, span.TraceID())
 			}
-			if tc.wantTrace != "" && (span.TraceID() != tc.wantTrace || state != "vendor=1") {
-				t.Errorf("%s: trace %s, sent %v", tc.parent, span.TraceID(), state)
+
+			wantState := ""
+			if test.wantTrace != "" {
+				wantState = "vendor=1"
+				if span.TraceID() != test.wantTrace {
+					t.Errorf("got the trace %s, want %s", span.TraceID(), test.wantTrace)
+				}
 			}
-			if tc.wantTrace == "" && state != "" {
-				t.Errorf("%s: sent %v", tc.parent, state)
+			if got := forwarded.TraceState().String(); got != wantState {
+				t.Errorf("got the tracestate %q, want %q", got, wantState)
 			}
-			if span.Sampled() != tc.wantSampled {
-				t.Errorf("%s: sampled %v", tc.parent, span.Sampled())
+			if span.Sampled() != test.wantSampled {
+				t.Errorf("got sampled %t, want %t", span.Sampled(), test.wantSampled)
 			}
-			span.End(SpanEnd{Method: "GET", Status: 200})
 		})
 	}
 
 	// Tracing is off, and the headers are forwarded unchanged.
 	f(testCase{ratio: 1})
-	f(testCase{ratio: 1, parent: testParent, wantTrace: testTrace, wantSampled: true})
-	f(testCase{ratio: 1, parent: testParentDropped, wantTrace: testTrace})
+	f(testCase{ratio: 1, parent: sampledParent, wantTrace: testTrace, wantSampled: true})
+	f(testCase{ratio: 1, parent: unsampledParent, wantTrace: testTrace})
 	f(testCase{ratio: 1, parent: "00-junk"})
 	f(testCase{ratio: 1, parent: "00-00000000000000000000000000000000-b7ad6b7169203331-01"})
 
-	f(testCase{endpoint: c.URL, ratio: 1, wantSampled: true})
-	f(testCase{endpoint: c.URL, ratio: 0})
-	f(testCase{endpoint: c.URL, ratio: 1, parent: testParent, wantTrace: testTrace, wantSampled: true})
-	f(testCase{endpoint: c.URL, ratio: 0, parent: testParent, wantTrace: testTrace})
-	f(testCase{endpoint: c.URL, ratio: 1, parent: testParentDropped, wantTrace: testTrace})
-	f(testCase{endpoint: c.URL, ratio: 1, parent: "ff-" + testTrace + "-b7ad6b7169203331-01", wantSampled: true})
+	// Tracing is on. The ratio decides, unless the caller does not sample.
+	const invalidVersion = "ff-" + testTrace + "-b7ad6b7169203331-01"
+	f(testCase{endpoint: collector.URL, ratio: 1, wantSampled: true})
+	f(testCase{endpoint: collector.URL, ratio: 0})
+	f(testCase{endpoint: collector.URL, ratio: 1, parent: sampledParent, wantTrace: testTrace, wantSampled: true})
+	f(testCase{endpoint: collector.URL, ratio: 0, parent: sampledParent, wantTrace: testTrace})
+	f(testCase{endpoint: collector.URL, ratio: 1, parent: unsampledParent, wantTrace: testTrace})
+	f(testCase{endpoint: collector.URL, ratio: 1, parent: invalidVersion, wantSampled: true})
 }
 
-func TestSampleRatio(t *testing.T) {
+// Only a trusted caller can force sampling, but every caller can turn it off.
+func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 	t.Parallel()
-	tracing := newTestTracing(t, newCollector(t).URL, 0.25)
+	const requests = 4000
+	const byRatio = requests / 4
+	tracing := newSampledTracing(t, newCollector(t).URL, 0.25)
 
-	type testCase struct {
-		trusted      bool
-		parent       func() string
-		wantQuarters int // how many of every four requests are sampled
+	always := func(parent string) func() string { return func() string { return parent } }
+	tests := []struct {
+		name        string
+		trusted     bool
+		parent      func() string // the traceparent of the next request
+		wantSampled int
+	}{
+		{name: "no parent", parent: always(""), wantSampled: byRatio},
+		{name: "trusted, no parent", trusted: true, parent: always(""), wantSampled: byRatio},
+		{
+			name:        "sampled parents with random IDs",
+			parent:      func() string { return "00-" + randomTraceID().String() + "-b7ad6b7169203331-01" },
+			wantSampled: byRatio,
+		},
+		{
+			name:        "a trace ID that the sampler of the SDK would always select",
+			parent:      always("00-00000000000000000000000000000001-b7ad6b7169203331-01"),
+			wantSampled: byRatio,
+		},
+		{name: "trusted, sampled parent", trusted: true, parent: always(sampledParent), wantSampled: requests},
+		{name: "trusted, unsampled parent", trusted: true, parent: always(unsampledParent), wantSampled: 0},
+		{name: "unsampled parent", parent: always(unsampledParent), wantSampled: 0},
 	}
-	f := func(c testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(c.trusted, c.wantQuarters), func(t *testing.T) {
-			t.Helper()
-			const n = 4000
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			sampled := 0
-			for range n {
-				if tracing.Start(headers{"traceparent": c.parent()}, c.trusted).Sampled() {
+			for range requests {
+				if tracing.Start(headers{"traceparent": test.parent()}, test.trusted).Sampled() {
 					sampled++
 				}
 			}
 
-			if sampled < n*c.wantQuarters/4-200 || sampled > n*c.wantQuarters/4+200 { // 7 standard deviations
-				t.Errorf("%d of %d sampled", sampled, n)
+			const tolerance = 200 // 7 standard deviations
+			if sampled < test.wantSampled-tolerance || sampled > test.wantSampled+tolerance {
+				t.Errorf("%d of %d requests are sampled, want about %d", sampled, requests, test.wantSampled)
 			}
 		})
 	}
-
-	f(testCase{parent: func() string { return "" }, wantQuarters: 1})
-	f(testCase{trusted: true, parent: func() string { return "" }, wantQuarters: 1})
-	f(testCase{
-		parent:       func() string { return "00-" + randomTraceID().String() + "-b7ad6b7169203331-01" },
-		wantQuarters: 1,
-	})
-	// Clients cannot force sampling with a trace ID that the sampler of the SDK would always select.
-	f(testCase{
-		parent:       func() string { return "00-00000000000000000000000000000001-b7ad6b7169203331-01" },
-		wantQuarters: 1,
-	})
-	f(testCase{trusted: true, parent: func() string { return testParent }, wantQuarters: 4})
-	f(testCase{trusted: true, parent: func() string { return testParentDropped }, wantQuarters: 0})
-	f(testCase{parent: func() string { return testParentDropped }, wantQuarters: 0})
 }
 
 // If a trace is not sampled, its headers say so, even if the client asked for sampling. Otherwise upstreams
 // would record every request.
 func TestForcedFlagIsNotPassedOn(t *testing.T) {
 	t.Parallel()
-	tracing := newTestTracing(t, newCollector(t).URL, 0.5)
+	tracing := newSampledTracing(t, newCollector(t).URL, 0.5) // samples if the random number is below 0.5
 
 	type testCase struct {
 		random    float64 // the number that the sampling draws
 		trusted   bool
-		wantFlags string
+		wantFlags string // "01" means sampled
 	}
-	f := func(c testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(c.random, c.trusted), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.random, test.trusted), func(t *testing.T) {
 			t.Helper()
-			tracing.rand = func() float64 { return c.random }
-			span := tracing.Start(headers{"traceparent": testParent}, c.trusted)
-			if got := span.SpanContext().TraceFlags().String(); got != c.wantFlags {
-				t.Errorf("passes on flags %s, want %s", got, c.wantFlags)
+			tracing.rand = func() float64 { return test.random }
+			span := tracing.Start(headers{"traceparent": sampledParent}, test.trusted)
+			if got := span.SpanContext().TraceFlags().String(); got != test.wantFlags {
+				t.Errorf("passes on flags %s, want %s", got, test.wantFlags)
 			}
 			span.End(SpanEnd{Method: "GET", Status: 200})
 		})
@@ -406,25 +318,26 @@ func TestForcedFlagIsNotPassedOn(t *testing.T) {
 	f(testCase{random: 0.5, trusted: true, wantFlags: "01"})
 }
 
-func TestStep(t *testing.T) {
+func TestOnlySlowOrFailedStepsBecomeSpans(t *testing.T) {
 	t.Parallel()
-	c := newCollector(t)
-	tracing := newTestTracing(t, c.URL, 1)
+	collector := newCollector(t)
+	tracing := newTracing(t, collector.URL)
 
-	at := time.Unix(1_700_000_000, 0)
-	server := tracing.Start(headers{}, false)
-	server.Step("fast", at, at.Add(MinStepDuration-1), "")
-	server.Step("slow", at, at.Add(MinStepDuration), "")
-	server.Step("failed", at, at.Add(1), "redis_down")
-	tracing.Start(headers{"traceparent": testParentDropped}, true).Step("unrecorded", at, at.Add(time.Hour), "failed")
+	start := time.Unix(1_700_000_000, 0)
+	server := tracing.Start(headers{}, untrusted)
+	server.Step("fast", start, start.Add(MinStepDuration-1), "")
+	server.Step("slow", start, start.Add(MinStepDuration), "")
+	server.Step("failed", start, start.Add(time.Nanosecond), "redis_down")
 	server.End(SpanEnd{Method: "GET", Status: 200})
 
-	if err := tracing.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	spans := c.spans()
+	// In a request that is not sampled, not even such a step is recorded.
+	unsampled := tracing.Start(headers{"traceparent": unsampledParent}, trusted)
+	unsampled.Step("unrecorded", start, start.Add(time.Hour), "failed")
+
+	tracing.flushAndClose(t)
+	spans := collector.spans()
 	if len(spans) != 3 {
-		t.Fatalf("%d spans", len(spans))
+		t.Fatalf("got %d spans, want the slow step, the failed step and the server span", len(spans))
 	}
 
 	type step struct {
@@ -432,63 +345,67 @@ func TestStep(t *testing.T) {
 		errorType string
 		took      time.Duration
 	}
-	f := func(s *tracepb.Span, want step) {
+	f := func(span *tracepb.Span, want step) {
 		t.Helper()
 		t.Run(testutil.CaseName(want.name), func(t *testing.T) {
 			t.Helper()
-			errorType := attributes(s.GetAttributes())["error.type"]
-			isChildOfServer := bytes.Equal(s.GetParentSpanId(), spans[2].GetSpanId())
-			if s.GetName() != want.name || errorType != want.errorType || !isChildOfServer {
-				t.Errorf("got %s", s)
+			errorType := attributes(span.GetAttributes())["error.type"]
+			isChildOfServer := bytes.Equal(span.GetParentSpanId(), spans[2].GetSpanId())
+			if span.GetName() != want.name || errorType != want.errorType || !isChildOfServer {
+				t.Errorf("got %s, want %+v as a child of the server span", span, want)
 			}
 
-			failed := s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR
+			failed := span.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR
 			if failed != (want.errorType != "") {
-				t.Errorf("%s has status %s", want.name, s.GetStatus())
+				t.Errorf("%s has status %s", want.name, span.GetStatus())
 			}
 
-			took := s.GetEndTimeUnixNano() - s.GetStartTimeUnixNano()
-			if took != uint64(want.took) || s.GetStartTimeUnixNano() != uint64(at.UnixNano()) {
-				t.Errorf("%s took %d ns", want.name, took)
+			took := span.GetEndTimeUnixNano() - span.GetStartTimeUnixNano()
+			if took != uint64(want.took) || span.GetStartTimeUnixNano() != uint64(start.UnixNano()) {
+				t.Errorf("%s took %d ns from %d, want %s from %d",
+					want.name, took, span.GetStartTimeUnixNano(), want.took, start.UnixNano())
 			}
 		})
 	}
 
 	f(spans[0], step{name: "slow", took: MinStepDuration})
-	f(spans[1], step{name: "failed", errorType: "redis_down", took: 1})
+	f(spans[1], step{name: "failed", errorType: "redis_down", took: time.Nanosecond})
 }
 
 func TestTracingRejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
 	_, err := NewTraces(Service{}, zerolog.Nop(), prometheus.NewRegistry()).Compile(TraceConfig{Endpoint: "x"})
 	if err == nil {
-		t.Error("accepted")
+		t.Error("an endpoint without a port is accepted")
 	}
 }
 
 func BenchmarkStartEnd(b *testing.B) {
-	c := newCollector(b)
+	collector := newCollector(b)
 
 	type testCase struct {
 		endpoint string
 		parent   string
 		ratio    float64
 	}
-	f := func(name string, tc testCase) {
+	f := func(name string, test testCase) {
 		b.Run(name, func(b *testing.B) {
-			tracing := newTestTracing(b, tc.endpoint, tc.ratio)
-			h := headers{"traceparent": tc.parent}
+			tracing := newSampledTracing(b, test.endpoint, test.ratio)
+			h := headers{"traceparent": test.parent}
 			b.ReportAllocs()
 			for b.Loop() {
-				span := tracing.Start(h, false)
+				span := tracing.Start(h, untrusted)
 				span.End(SpanEnd{Method: "GET", Route: "/a", Path: "/a", Status: 200})
 			}
 		})
 	}
 
 	f("off", testCase{})
-	f("off, parent", testCase{parent: testParent})
-	f("unsampled", testCase{endpoint: c.URL})
-	f("unsampled, parent", testCase{endpoint: c.URL, parent: testParentDropped})
-	f("sampled", testCase{endpoint: c.URL, ratio: 1})
+	f("off, parent", testCase{parent: sampledParent})
+	f("unsampled", testCase{endpoint: collector.URL})
+	f("unsampled, parent", testCase{endpoint: collector.URL, parent: unsampledParent})
+	f("sampled", testCase{endpoint: collector.URL, ratio: 1})
 }
+
+// aliased returns a string over a buffer, as fasthttp does.
+func aliased(buffer []byte) string { return unsafe.String(unsafe.SliceData(buffer), len(buffer)) }

@@ -14,72 +14,96 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// traceWithVariables ends one request with these headers, and returns the log.
-func traceWithVariables(t *testing.T, c TraceConfig, h headers, variables ...string) string {
+// traceWithVariables sets the environment variables, which have the form NAME=value, and configures tracing. It traces
+// one request with these headers, exports its span, and returns the log.
+func traceWithVariables(t *testing.T, config TraceConfig, request headers, variables ...string) string {
 	t.Helper()
-	for _, v := range variables {
-		name, value, _ := strings.Cut(v, "=")
+	for _, variable := range variables {
+		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)
 	}
+
 	var log bytes.Buffer
-	tracing := configure(t, NewTraces(Service{}, zerolog.New(&log), prometheus.NewRegistry()), c)
-	tracing.Start(h, false).End(SpanEnd{Method: "GET", Status: 200})
-	if err := tracing.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	tracing := configure(t, NewTraces(Service{}, zerolog.New(&log), prometheus.NewRegistry()), config)
+	tracing.Start(request, untrusted).End(SpanEnd{Method: "GET", Status: 200})
+	tracing.flushAndClose(t)
 	return log.String()
 }
 
+// A hosted collector needs TLS, credentials and compression, which the standard OTEL_ variables provide. The
+// configuration file overrides them.
 func TestHostedCollector(t *testing.T) {
-	c := &collector{}
-	c.Server = httptest.NewTLSServer(http.HandlerFunc(c.receive))
-	defer c.Close()
+	collector := &fakeCollector{}
+	collector.Server = httptest.NewTLSServer(http.HandlerFunc(collector.receive))
+	defer collector.Close()
 
-	ca := filepath.Join(t.TempDir(), "ca.pem")
-	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate().Raw})
-	if err := os.WriteFile(ca, certificate, 0o600); err != nil {
+	caFile := filepath.Join(t.TempDir(), "ca.pem")
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: collector.Certificate().Raw})
+	if err := os.WriteFile(caFile, certificate, 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	f := func(file TraceConfig, want string) {
+	type export struct{ path, authorization, encoding, service, team, version string }
+	f := func(name string, file TraceConfig, want export) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			c.requests = nil
+			collector.requests = nil
 			log := traceWithVariables(t, file, nil,
-				"OTEL_EXPORTER_OTLP_ENDPOINT="+c.URL+"/otlp",
-				"OTEL_EXPORTER_OTLP_CERTIFICATE="+ca,
+				"OTEL_EXPORTER_OTLP_ENDPOINT="+collector.URL+"/otlp",
+				"OTEL_EXPORTER_OTLP_CERTIFICATE="+caFile,
 				"OTEL_EXPORTER_OTLP_HEADERS=Authorization=Basic%20a,malformed-secret",
 				"OTEL_EXPORTER_OTLP_COMPRESSION=gzip",
 				"OTEL_SERVICE_NAME=edge",
 				"OTEL_RESOURCE_ATTRIBUTES=team=web,service.version=7",
 				"OTEL_TRACES_SAMPLER=always_on")
 
-			warnsWithoutSecret := strings.Contains(log, "parse headers") && !strings.Contains(log, "malformed-secret")
-			if len(c.requests) != 1 || !warnsWithoutSecret {
-				t.Fatalf("got %d batches and the log %s", len(c.requests), log)
+			if !strings.Contains(log, "parse headers") || strings.Contains(log, "malformed-secret") {
+				t.Errorf("got the log %s, want a warning about the malformed header that does not quote it", log)
+			}
+			if len(collector.requests) != 1 {
+				t.Fatalf("got %d batches, want 1; the log has %s", len(collector.requests), log)
 			}
 
-			r := attributes(c.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
-			got := []string{
-				c.path, c.headers.Get("Authorization"), c.headers.Get("Content-Encoding"),
-				r["service.name"], r["team"], r["service.version"],
+			resource := attributes(collector.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
+			got := export{
+				path:          collector.path,
+				authorization: collector.headers.Get("Authorization"),
+				encoding:      collector.headers.Get("Content-Encoding"),
+				service:       resource["service.name"],
+				team:          resource["team"],
+				version:       resource["service.version"],
 			}
-			if strings.Join(got, "|") != want {
-				t.Errorf("got %q, want %s", got, want)
+			if got != want {
+				t.Errorf("got %+v, want %+v", got, want)
 			}
 		})
 	}
 
-	f(TraceConfig{}, "/otlp/v1/traces|Basic a|gzip|edge|web|7")
-	f(TraceConfig{
-		Endpoint:    c.URL + "/file",
+	f("only variables", TraceConfig{}, export{
+		path:          "/otlp/v1/traces",
+		authorization: "Basic a",
+		encoding:      "gzip",
+		service:       "edge",
+		team:          "web",
+		version:       "7",
+	})
+
+	file := TraceConfig{
+		Endpoint:    collector.URL + "/file",
 		ServiceName: "mine",
 		Headers:     map[string]secret.String{"Authorization": "Bearer b"},
-	}, "/file/v1/traces|Bearer b|gzip|mine|web|7")
+	}
+	f("the file wins", file, export{
+		path:          "/file/v1/traces",
+		authorization: "Bearer b",
+		encoding:      "gzip",
+		service:       "mine",
+		team:          "web",
+		version:       "7",
+	})
 }
 
 func TestVariablesDecideWhatIsRecorded(t *testing.T) {
@@ -89,35 +113,45 @@ func TestVariablesDecideWhatIsRecorded(t *testing.T) {
 		variables []string
 		wantSpans int
 	}
-	f := func(tc testCase) {
-		t.Run(strings.Join(tc.variables, " "), func(t *testing.T) {
-			c := newCollector(t)
-			file := TraceConfig{Endpoint: c.URL, SampleRatio: tc.ratio}
-			traceWithVariables(t, file, headers{"traceparent": tc.parent}, tc.variables...)
-			if got := len(c.spans()); got != tc.wantSpans {
-				t.Errorf("got %d spans, want %d", got, tc.wantSpans)
+	f := func(test testCase) {
+		t.Run(strings.Join(test.variables, " "), func(t *testing.T) {
+			collector := newCollector(t)
+			file := TraceConfig{Endpoint: collector.URL, SampleRatio: test.ratio}
+
+			traceWithVariables(t, file, headers{"traceparent": test.parent}, test.variables...)
+
+			if got := len(collector.spans()); got != test.wantSpans {
+				t.Errorf("got %d spans, want %d", got, test.wantSpans)
 			}
 		})
 	}
 
-	const sampler = "OTEL_TRACES_SAMPLER="
+	// Variables can turn tracing off.
 	f(testCase{ratio: new(1.0), variables: []string{"OTEL_SDK_DISABLED=TRUE"}, wantSpans: 0})
 	f(testCase{ratio: new(1.0), variables: []string{"OTEL_SDK_DISABLED=false"}, wantSpans: 1})
 	f(testCase{ratio: new(1.0), variables: []string{"OTEL_TRACES_EXPORTER=none"}, wantSpans: 0})
-	f(testCase{ratio: new(1.0), variables: []string{sampler + "always_off"}, wantSpans: 1})
-	f(testCase{ratio: new(0.0), variables: []string{sampler + "always_on"}, wantSpans: 0})
-	f(testCase{parent: testParentDropped, variables: []string{sampler + "always_on"}, wantSpans: 1})
-	f(testCase{parent: testParent, variables: []string{sampler + "always_off"}, wantSpans: 0})
-	f(testCase{parent: testParent, variables: []string{sampler + "parentbased_always_off"}, wantSpans: 1})
-	f(testCase{variables: []string{sampler + "traceidratio", "OTEL_TRACES_SAMPLER_ARG=1"}, wantSpans: 1})
-	f(testCase{variables: []string{sampler + "parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG=0"}, wantSpans: 0})
+
+	// A ratio in the file wins over the sampler.
+	f(testCase{ratio: new(1.0), variables: []string{"OTEL_TRACES_SAMPLER=always_off"}, wantSpans: 1})
+	f(testCase{ratio: new(0.0), variables: []string{"OTEL_TRACES_SAMPLER=always_on"}, wantSpans: 0})
+
+	// Without one, the sampler decides.
+	f(testCase{parent: unsampledParent, variables: []string{"OTEL_TRACES_SAMPLER=always_on"}, wantSpans: 1})
+	f(testCase{parent: sampledParent, variables: []string{"OTEL_TRACES_SAMPLER=always_off"}, wantSpans: 0})
+	f(testCase{parent: sampledParent, variables: []string{"OTEL_TRACES_SAMPLER=parentbased_always_off"}, wantSpans: 1})
+	f(testCase{variables: []string{"OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=1"}, wantSpans: 1})
+	f(testCase{
+		variables: []string{"OTEL_TRACES_SAMPLER=parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG=0"},
+		wantSpans: 0,
+	})
 }
 
-func TestUnknownNamesAreReported(t *testing.T) {
+func TestUnsupportedValuesOfVariablesAreLogged(t *testing.T) {
 	log := traceWithVariables(t, TraceConfig{Endpoint: newCollector(t).URL}, nil,
 		"OTEL_TRACES_SAMPLER=xray",
 		"OTEL_PROPAGATORS=jaeger",
 		"OTEL_EXPORTER_OTLP_PROTOCOL=grpc")
+
 	for _, want := range []string{"ignoring OTEL_TRACES_SAMPLER", `"name":"jaeger"`, `"protocol":"grpc"`} {
 		if !strings.Contains(log, want) {
 			t.Errorf("got the log %s, want %s", log, want)
@@ -125,6 +159,7 @@ func TestUnknownNamesAreReported(t *testing.T) {
 	}
 }
 
+// OTEL_EXPORTER_OTLP_ENDPOINT accepts the same forms as otel.endpoint, and rejects the same.
 func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 	for _, form := range []string{
 		"localhost:PORT",
@@ -133,12 +168,16 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 		"http://localhost:PORT/v1/traces",
 	} {
 		t.Run(form, func(t *testing.T) {
-			c := newCollector(t)
-			endpoint := strings.Replace(form, "PORT", c.URL[strings.LastIndex(c.URL, ":")+1:], 1)
+			collector := newCollector(t)
+			port := collector.URL[strings.LastIndex(collector.URL, ":")+1:]
+			endpoint := strings.Replace(form, "PORT", port, 1)
 			file := TraceConfig{SampleRatio: new(1.0)}
+
 			log := traceWithVariables(t, file, nil, "OTEL_EXPORTER_OTLP_ENDPOINT="+endpoint)
-			if len(c.spans()) != 1 || c.path != "/v1/traces" || log != "" {
-				t.Errorf("got %d spans at %s, and the log %s", len(c.spans()), c.path, log)
+
+			if len(collector.spans()) != 1 || collector.path != "/v1/traces" || log != "" {
+				t.Errorf("got %d spans at %s and the log %q, want one at /v1/traces and no log",
+					len(collector.spans()), collector.path, log)
 			}
 		})
 	}
@@ -153,14 +192,21 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 
 func TestOffWinsOverTheEndpointVariable(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318")
-	if !(TraceConfig{}).isEnabled() || (TraceConfig{IsOff: true}).isEnabled() {
-		t.Error("the variable must enable tracing, unless the file says otel: off")
+
+	if !(TraceConfig{}).isEnabled() {
+		t.Error("the variable does not enable tracing")
+	}
+	if (TraceConfig{IsOff: true}).isEnabled() {
+		t.Error("tracing is enabled although the file says otel: off")
 	}
 }
 
+// The exporter reads this variable itself, and needs a URL with a scheme.
 func TestInvalidTracesEndpointIsReported(t *testing.T) {
 	file := TraceConfig{Endpoint: newCollector(t).URL}
+
 	log := traceWithVariables(t, file, nil, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=127.0.0.1:4318")
+
 	if !strings.Contains(log, "parse url") {
 		t.Errorf("got the log %q, want a warning", log)
 	}
