@@ -15,14 +15,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
-func TestResolver(t *testing.T) {
+func TestLookupWaitsBrieflyAndThenUsesThePreviousAnswer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const staleDelay = 50 * time.Millisecond
 		const timeout = 200 * time.Millisecond
 
+		// Each DNS query hangs until the test sends its answer: an address, or else the text of an error.
 		answers := make(chan string, 1)
-		r := NewResolver(Options{StaleDelay: staleDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		query := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			select {
 			case text := <-answers:
 				ip, err := netip.ParseAddr(text)
@@ -33,41 +34,54 @@ func TestResolver(t *testing.T) {
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
-		}})
+		}
+		resolver := NewResolver(Options{StaleDelay: staleDelay, Lookup: query})
 
-		expect := func(want string, wantWait time.Duration) {
+		type result struct {
+			addr  string
+			err   string // a part of the error
+			after time.Duration
+		}
+		lookUpAndExpect := func(want result) {
 			t.Helper()
 			synctest.Wait()
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 
 			start := time.Now()
-			got := fmt.Sprint(r.Lookup(ctx, "redis"))
-			if !strings.Contains(got, want) || time.Since(start) != wantWait {
-				t.Errorf("got %s after %s, want %s after %s", got, time.Since(start), want, wantWait)
+			addrs, err := resolver.Lookup(ctx, "redis")
+			took := time.Since(start)
+
+			if joinSorted(addrs) != want.addr || took != want.after {
+				t.Errorf("got %v after %s, want [%s] after %s", addrs, took, want.addr, want.after)
+			}
+			if (err == nil) != (want.err == "") || !strings.Contains(fmt.Sprint(err), want.err) {
+				t.Errorf("got the error %v, want %q", err, want.err)
 			}
 		}
 
-		// A late error or answer serves the next callers, who share one lookup.
-		expect("no answer yet", timeout)
+		// Without a previous address, a caller waits until its timeout. A late error is reported to the next caller.
+		lookUpAndExpect(result{err: "no answer yet", after: timeout})
 		answers <- "no such host"
-		expect("[] no such host", timeout)
+		lookUpAndExpect(result{err: "no such host", after: timeout})
+
+		// A late address serves the next callers. They share one new query, and only wait until it is staleDelay old.
 		answers <- "10.0.0.1"
-		expect("10.0.0.1", staleDelay)
-		expect("10.0.0.1", 0)
+		lookUpAndExpect(result{addr: "10.0.0.1", after: staleDelay})
+		lookUpAndExpect(result{addr: "10.0.0.1", after: 0})
 
 		// A prompt answer wins over the previous one.
-		answers <- "10.0.0.1"
-		answers <- "10.0.0.2"
-		expect("10.0.0.2", 0)
+		answers <- "10.0.0.1" // ends the query that hangs
+		answers <- "10.0.0.2" // is ready for the next query
+		lookUpAndExpect(result{addr: "10.0.0.2", after: 0})
 
 		// A late error is reported too, together with the last known addresses.
-		expect("10.0.0.2", staleDelay)
+		lookUpAndExpect(result{addr: "10.0.0.2", after: staleDelay})
 		answers <- "no such host"
-		expect("[10.0.0.2] no such host", staleDelay)
+		lookUpAndExpect(result{addr: "10.0.0.2", err: "no such host", after: staleDelay})
 
-		r.Close()
-		expect("closed", 0)
+		resolver.Close()
+		lookUpAndExpect(result{err: "closed", after: 0})
 	})
 }
 
@@ -76,36 +90,40 @@ func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		movedAt := time.Now().Add(time.Minute)
-		r := NewResolver(Options{StaleDelay: 50 * time.Millisecond, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+
+		// Each answer comes just too late for the caller who has asked. Only the refresh in the background can help.
+		slowLookup := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			deadline.Sleep(ctx, 60*time.Millisecond)
 			if time.Now().Before(movedAt) {
 				return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
 			}
 			return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
-		}})
-		defer r.Close()
+		}
+		resolver := NewResolver(Options{StaleDelay: 50 * time.Millisecond, Lookup: slowLookup})
+		defer resolver.Close()
 
-		r.Prefetch("redis")
-		time.Sleep(time.Until(movedAt) + 6*time.Second)
+		resolver.Prefetch("redis")
+		time.Sleep(time.Until(movedAt) + RefreshInterval + time.Second)
 
-		got, err := r.Lookup(t.Context(), "redis")
-		if fmt.Sprint(got) != "[10.0.0.2]" {
+		got, err := resolver.Lookup(t.Context(), "redis")
+		if joinSorted(got) != "10.0.0.2" {
 			t.Errorf("got %v and %v, want the new address", got, err)
 		}
 	})
 }
 
-func TestDialerWhileDNSIsDown(t *testing.T) {
+func TestDialerUsesLastKnownAddressWhileDNSIsDown(t *testing.T) {
 	t.Parallel()
 	const staleDelay = 50 * time.Millisecond
 
 	for name, failsAfter := range map[string]time.Duration{"fails": 0, "hangs": 20 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				// DNS is down for an hour. After that, the name moves to another address.
 				downAt := time.Now().Add(time.Minute)
 				upAt := downAt.Add(time.Hour)
 				movedAt := upAt.Add(time.Minute + time.Second) // between two background lookups
-				r := NewResolver(Options{StaleDelay: staleDelay, Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				lookUp := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 					switch now := time.Now(); {
 					case now.After(downAt) && now.Before(upAt):
 						deadline.Sleep(ctx, failsAfter)
@@ -114,13 +132,15 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 						return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
 					}
 					return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
-				}})
-				defer r.Close()
+				}
+				resolver := NewResolver(Options{StaleDelay: staleDelay, Lookup: lookUp})
+				defer resolver.Close()
 
-				dial := r.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
+				// Each dial fails, with an error that shows the address.
+				dial := resolver.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
 					return nil, errors.New("dialed " + addr)
 				})
-				expectAt := func(at time.Time, want string) {
+				expectDialAt := func(at time.Time, want string) {
 					t.Helper()
 					time.Sleep(time.Until(at))
 
@@ -130,9 +150,9 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 					}
 				}
 
-				expectAt(time.Now(), "dialed 10.0.0.1:1")
-				expectAt(upAt.Add(-time.Minute), "dialed 10.0.0.1:1 (last known address; server misbehaving)")
-				expectAt(movedAt, "dialed 10.0.0.2:1")
+				expectDialAt(time.Now(), "dialed 10.0.0.1:1")
+				expectDialAt(upAt.Add(-time.Minute), "dialed 10.0.0.1:1 (last known address; server misbehaving)")
+				expectDialAt(movedAt, "dialed 10.0.0.2:1")
 			})
 		})
 	}
@@ -141,16 +161,18 @@ func TestDialerWhileDNSIsDown(t *testing.T) {
 func TestDialerTriesEveryAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewResolver(Options{StaleDelay: time.Second, Lookup: func(context.Context, string) ([]netip.Addr, error) {
+		lookUp := func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{
 				netip.IPv6Loopback(),
 				netip.MustParseAddr("10.0.0.1"),
 				netip.MustParseAddr("::ffff:10.0.0.2"),
 			}, nil
-		}})
-		defer r.Close()
+		}
+		resolver := NewResolver(Options{StaleDelay: time.Second, Lookup: lookUp})
+		defer resolver.Close()
 
-		dial := r.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
+		// On port 1, the first address hangs, the second fails at once, and the third connects. On port 2, all fail.
+		dial := resolver.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
 			switch addr {
 			case "[::1]:1":
 				deadline.Sleep(ctx, time.Hour)
@@ -160,6 +182,7 @@ func TestDialerTriesEveryAddress(t *testing.T) {
 			return nil, io.EOF
 		})
 
+		// Only the address that hangs costs time.
 		start := time.Now()
 		_, err := dial(t.Context(), "tcp", "redis:1")
 		if err != nil || time.Since(start) != attemptDelay {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -40,9 +41,10 @@ func (h *fakeHost) get() hostState {
 
 var errServerFailure = errors.New("server misbehaving")
 
-func (h *fakeHost) newResolver(distrusts bool) *Resolver {
+// newResolver returns a resolver that asks the host's name server. Of options, only DistrustAfterDialError counts.
+func (h *fakeHost) newResolver(options Options) *Resolver {
 	return NewResolver(Options{
-		DistrustAfterDialError: distrusts,
+		DistrustAfterDialError: options.DistrustAfterDialError,
 		StaleDelay:             50 * time.Millisecond,
 		Lookup: func(_ context.Context, host string) ([]netip.Addr, error) {
 			if state := h.get(); state.isDNSDown || state.container != host {
@@ -60,6 +62,7 @@ func (h *fakeHost) newResolver(distrusts bool) *Resolver {
 	})
 }
 
+// dial connects to whichever container is running, on any address and port.
 func (h *fakeHost) dial(context.Context, string, string) (net.Conn, error) {
 	if h.get().container == "" {
 		return nil, syscall.ECONNREFUSED
@@ -72,6 +75,7 @@ type fakeConn struct {
 	remote net.Addr
 }
 
+// newFakeConn returns an open connection that seems to lead to this address.
 func newFakeConn(ip string) net.Conn {
 	conn, _ := net.Pipe()
 	return fakeConn{Conn: conn, remote: &net.TCPAddr{IP: net.ParseIP(ip)}}
@@ -89,62 +93,79 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				host := &fakeHost{}
-				r := host.newResolver(distrusts)
-				defer r.Close()
+				resolver := host.newResolver(Options{DistrustAfterDialError: distrusts})
+				defer resolver.Close()
 
-				// step changes the host, waits, and then connects.
-				step := func(when string, state hostState, wait time.Duration, want bool) net.Conn {
+				dial := func(addr string) (net.Conn, error) {
+					defer synctest.Wait()
+					return resolver.Dialer(host.dial)(t.Context(), "tcp", addr)
+				}
+				expectConnects := func(when string, want bool) net.Conn {
 					t.Helper()
-					host.set(state)
-					time.Sleep(wait)
-
-					conn, err := r.Dialer(host.dial)(t.Context(), "tcp", "redis:6379")
-					synctest.Wait()
+					conn, err := dial("redis:6379")
 					if (err == nil) != want {
 						t.Fatalf("%s: got the error %v, want a connection: %t", when, err, want)
 					}
 					return conn
 				}
 
-				first := r.CloseWhenGone("redis:6379", step("at the start", hostState{container: "redis"}, 0, true))
-				step("while DNS is down", hostState{container: "redis", isDNSDown: true}, time.Hour, true)
-				if !isOpen(first) || len(r.Unresolved()) != 1 {
-					t.Errorf("while DNS is down, got open: %t and unresolved: %v", isOpen(first), r.Unresolved())
+				host.set(hostState{container: "redis"})
+				first := resolver.CloseWhenGone("redis:6379", expectConnects("at the start", true))
+
+				// An outage of DNS alone is reported, and harms no connection.
+				host.set(hostState{container: "redis", isDNSDown: true})
+				time.Sleep(time.Hour)
+				expectConnects("while DNS is down", true)
+				if !isOpen(first) || len(resolver.Unresolved()) != 1 {
+					t.Errorf("while DNS is down, got open: %t and unresolved: %v", isOpen(first), resolver.Unresolved())
 				}
 
-				step("during a restart", hostState{isDNSDown: true}, 0, false)
-				step("after a restart while DNS is down", hostState{container: "redis", isDNSDown: true}, 0, !distrusts)
-				if _, err := r.Dialer(host.dial)(t.Context(), "tcp", "redis:26379"); err != nil {
+				// After a failed dial, a distrustful resolver avoids that port until DNS confirms the address.
+				host.set(hostState{isDNSDown: true})
+				expectConnects("during a restart", false)
+				host.set(hostState{container: "redis", isDNSDown: true})
+				expectConnects("after a restart while DNS is down", !distrusts)
+				if _, err := dial("redis:26379"); err != nil {
 					t.Errorf("the restart has affected another port: %v", err)
 				}
 
-				step("after the outage", hostState{container: "redis"}, 0, true)
-				if len(r.Unresolved()) != 0 {
-					t.Errorf("after the outage, got unresolved: %v", r.Unresolved())
+				host.set(hostState{container: "redis"})
+				expectConnects("after the outage", true)
+				if len(resolver.Unresolved()) != 0 {
+					t.Errorf("after the outage, got unresolved: %v", resolver.Unresolved())
 				}
 
-				step("with a new owner", hostState{container: "stranger"}, 6*time.Second, false)
+				// Another container gets the address, which the next reverse lookup shows.
+				host.set(hostState{container: "stranger"})
+				time.Sleep(RefreshInterval + time.Second)
+				expectConnects("with a new owner", false)
 				if isOpen(first) {
 					t.Error("a connection that may have reached the new owner is still open")
 				}
-				step("when the service is back", hostState{container: "redis"}, 0, true)
+				host.set(hostState{container: "redis"})
+				expectConnects("when the service is back", true)
 
-				step("after a stop", hostState{}, 0, false)
-				step("before a new owner is noticed", hostState{container: "stranger"}, 0, !distrusts)
+				// Until that lookup, only distrust keeps a client from the stranger.
+				host.set(hostState{})
+				expectConnects("after a stop", false)
+				host.set(hostState{container: "stranger"})
+				expectConnects("before a new owner is noticed", !distrusts)
 			})
 		})
 	}
 }
 
+// To notice a new owner, the resolver must have learned the name of the old one, even if it failed to at first.
 func TestLostReverseLookupIsRepeated(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		host := &fakeHost{hostState: hostState{container: "web", isReverseDown: true}}
-		r := host.newResolver(false)
-		defer r.Close()
-		name := r.Watch("web", func() {})
+		resolver := host.newResolver(Options{})
+		defer resolver.Close()
+		name := resolver.Watch("web", func() {})
 		time.Sleep(RefreshInterval + time.Second)
 
+		// Reverse lookups work again. Later, another container takes the address, which "web" must then lose.
 		host.set(hostState{container: "web"})
 		time.Sleep(RefreshInterval)
 		host.set(hostState{container: "billing"})
@@ -160,16 +181,16 @@ func TestLostReverseLookupIsRepeated(t *testing.T) {
 func TestUnusedNameIsNotReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := new(fakeHost).newResolver(false)
-		defer r.Close()
+		resolver := new(fakeHost).newResolver(Options{})
+		defer resolver.Close()
 
-		_, err := r.Lookup(t.Context(), "redis")
-		if err == nil || len(r.Unresolved()) != 1 {
-			t.Fatalf("got %v and unresolved: %v", err, r.Unresolved())
+		_, err := resolver.Lookup(t.Context(), "redis") // fails, because no container is running
+		if err == nil || len(resolver.Unresolved()) != 1 {
+			t.Fatalf("got %v and unresolved: %v", err, resolver.Unresolved())
 		}
 
 		time.Sleep(recentUse)
-		if got := r.Unresolved(); len(got) != 0 {
+		if got := resolver.Unresolved(); len(got) != 0 {
 			t.Errorf("got %v, want no name", got)
 		}
 	})
@@ -177,31 +198,36 @@ func TestUnusedNameIsNotReported(t *testing.T) {
 
 // scriptedDNS answers with the values that a test has set last.
 type scriptedDNS struct {
-	mu     sync.Mutex
-	addrs  []netip.Addr
-	err    error
-	owners map[string]string // by address; the default is "redis"
+	mu sync.Mutex
+	dnsAnswer
 }
 
-func (d *scriptedDNS) set(err error, owners map[string]string, addrs ...string) {
+// dnsAnswer is what a scriptedDNS says about any name.
+type dnsAnswer struct {
+	addrs  []string
+	err    error
+	owners map[string]string // the results of reverse lookups, by address; the default is "redis"
+}
+
+func (d *scriptedDNS) set(answer dnsAnswer) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-
-	d.err = err
-	d.owners = owners
-	d.addrs = nil
-	for _, addr := range addrs {
-		d.addrs = append(d.addrs, netip.MustParseAddr(addr))
-	}
+	d.dnsAnswer = answer
 }
 
+// newResolver returns a resolver that asks d.
 func (d *scriptedDNS) newResolver() *Resolver {
 	return NewResolver(Options{
 		StaleDelay: time.Second,
 		Lookup: func(context.Context, string) ([]netip.Addr, error) {
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			return d.addrs, d.err
+
+			var addrs []netip.Addr
+			for _, addr := range d.addrs {
+				addrs = append(addrs, netip.MustParseAddr(addr))
+			}
+			return addrs, d.err
 		},
 		Reverse: func(_ context.Context, ip string) ([]string, error) {
 			d.mu.Lock()
@@ -216,57 +242,96 @@ func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 	t.Parallel()
 	notFound := &net.DNSError{Err: "no such host", IsNotFound: true}
 
-	f := func(name string, play func(d *scriptedDNS, lookUp func()), want string) {
-		t.Run(name, func(t *testing.T) {
+	tests := []struct {
+		name   string
+		change func(server *scriptedDNS, lookUp func())
+
+		wantAddrs []string
+		wantOpen  []string // the addresses whose connection stays open
+		wantErr   string
+	}{
+		{
+			name: "one address has a new owner",
+			change: func(server *scriptedDNS, _ func()) {
+				server.set(dnsAnswer{err: errServerFailure, owners: map[string]string{"10.0.0.1": "billing"}})
+				time.Sleep(time.Minute)
+			},
+			wantAddrs: []string{"10.0.0.2"},
+			wantOpen:  []string{"10.0.0.2"},
+			wantErr:   "lookup redis: no answer, and its address 10.0.0.1 now belongs to billing",
+		},
+		{
+			name: "the name moves after a failure, before a new owner is noticed",
+			change: func(server *scriptedDNS, lookUp func()) {
+				server.set(dnsAnswer{err: errServerFailure})
+				lookUp()
+				server.set(dnsAnswer{addrs: []string{"10.0.0.2", "10.0.0.3"}})
+			},
+			wantAddrs: []string{"10.0.0.2", "10.0.0.3"},
+			wantOpen:  []string{"10.0.0.2"},
+		},
+		{
+			name:      "healthy DNS returns another subset",
+			change:    func(server *scriptedDNS, _ func()) { server.set(dnsAnswer{addrs: []string{"10.0.0.3"}}) },
+			wantAddrs: []string{"10.0.0.3"},
+			wantOpen:  []string{"10.0.0.1", "10.0.0.2"},
+		},
+		{
+			name: "no such host for a moment",
+			change: func(server *scriptedDNS, lookUp func()) {
+				server.set(dnsAnswer{err: notFound})
+				lookUp()
+			},
+			wantAddrs: []string{"10.0.0.1", "10.0.0.2"},
+			wantOpen:  []string{"10.0.0.1", "10.0.0.2"},
+			wantErr:   "lookup : no such host",
+		},
+		{
+			name: "no such host for some seconds removes everything",
+			change: func(server *scriptedDNS, lookUp func()) {
+				server.set(dnsAnswer{err: notFound})
+				lookUp()
+				time.Sleep(3 * time.Second) // more than minNotFoundGap
+			},
+			wantErr: "lookup : no such host",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				d := &scriptedDNS{}
-				d.set(nil, nil, "10.0.0.1", "10.0.0.2")
-				r := d.newResolver()
-				defer r.Close()
+				server := &scriptedDNS{}
+				server.set(dnsAnswer{addrs: []string{"10.0.0.1", "10.0.0.2"}})
+				resolver := server.newResolver()
+				defer resolver.Close()
 
 				lookUp := func() {
-					_, _ = r.Lookup(t.Context(), "redis")
+					_, _ = resolver.Lookup(t.Context(), "redis")
 					synctest.Wait()
 				}
 				lookUp()
-				first := r.CloseWhenGone("redis:1", newFakeConn("10.0.0.1"))
-				second := r.CloseWhenGone("redis:1", newFakeConn("10.0.0.2"))
+				conns := map[string]net.Conn{
+					"10.0.0.1": resolver.CloseWhenGone("redis:1", newFakeConn("10.0.0.1")),
+					"10.0.0.2": resolver.CloseWhenGone("redis:1", newFakeConn("10.0.0.2")),
+				}
 
-				play(d, lookUp)
+				test.change(server, lookUp)
+				addrs, err := resolver.Lookup(t.Context(), "redis")
 
-				addrs, err := r.Lookup(t.Context(), "redis")
-				if got := fmt.Sprint(addrs, isOpen(first), isOpen(second), err); got != want {
-					t.Errorf("got the addresses, open connections and error %q, want %q", got, want)
+				hasText := func(addr netip.Addr, text string) bool { return addr.String() == text }
+				if !slices.EqualFunc(addrs, test.wantAddrs, hasText) {
+					t.Errorf("got the addresses %v, want %v", addrs, test.wantAddrs)
+				}
+				for addr, conn := range conns {
+					if got, want := isOpen(conn), slices.Contains(test.wantOpen, addr); got != want {
+						t.Errorf("the connection to %s: got open %t, want %t", addr, got, want)
+					}
+				}
+				if got, want := fmt.Sprint(err), cmp.Or(test.wantErr, "<nil>"); got != want {
+					t.Errorf("got the error %q, want %q", got, want)
 				}
 			})
 		})
 	}
-
-	f("one address has a new owner", func(d *scriptedDNS, _ func()) {
-		d.set(errServerFailure, map[string]string{"10.0.0.1": "billing"})
-		time.Sleep(time.Minute)
-	}, "[10.0.0.2] false true lookup redis: no answer, and its address 10.0.0.1 now belongs to billing")
-
-	f("the name moves before a new owner is noticed", func(d *scriptedDNS, lookUp func()) {
-		d.set(errServerFailure, nil)
-		lookUp()
-		d.set(nil, nil, "10.0.0.2", "10.0.0.3")
-	}, "[10.0.0.2 10.0.0.3] false true <nil>")
-
-	f("DNS returns another subset", func(d *scriptedDNS, _ func()) {
-		d.set(nil, nil, "10.0.0.3")
-	}, "[10.0.0.3] true true <nil>")
-
-	f("no such host for a moment", func(d *scriptedDNS, lookUp func()) {
-		d.set(notFound, nil)
-		lookUp()
-	}, "[10.0.0.1 10.0.0.2] true true lookup : no such host")
-
-	f("no such host for some seconds", func(d *scriptedDNS, lookUp func()) {
-		d.set(notFound, nil)
-		lookUp()
-		time.Sleep(3 * time.Second)
-	}, "[] false false lookup : no such host")
 }
 
 // Go's resolver would go on to the next search domain after REFUSED, and report its "no such host".
@@ -278,6 +343,7 @@ func TestRefusalCountsAsServerFailure(t *testing.T) {
 	}
 	defer server.Close()
 
+	// The name server refuses every query.
 	go func() {
 		message := make([]byte, 1500)
 		for {

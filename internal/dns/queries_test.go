@@ -83,6 +83,7 @@ func (z zone) respond(query []byte, isTCP bool) []byte {
 	return response
 }
 
+// addressRecord returns the A or AAAA record that answers a question.
 func addressRecord(asked dnsmessage.Question, addr netip.Addr) dnsmessage.Resource {
 	header := dnsmessage.ResourceHeader{Name: asked.Name, Class: asked.Class}
 	if addr.Is4() {
@@ -167,7 +168,8 @@ func newNameWithZones(t *testing.T) (name *Name, lookUpIn func(zone)) {
 	}
 }
 
-func sorted(addrs []netip.Addr) string {
+// joinSorted returns the addresses in sorted order, separated by spaces.
+func joinSorted(addrs []netip.Addr) string {
 	var texts []string
 	for _, addr := range addrs {
 		texts = append(texts, addr.Unmap().String())
@@ -182,7 +184,7 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const fqdn = "redis."
 		var hasMoved atomic.Bool
-		r := NewResolver(Options{
+		resolver := NewResolver(Options{
 			DistrustAfterDialError: true,
 			StaleDelay:             50 * time.Millisecond,
 			Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
@@ -192,14 +194,15 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 					return []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}, nil
 				}
 
+				// After the move, the AAAA query is always lost, and each lookup waits 10 s for it.
 				deadline.Sleep(ctx, 10*time.Second)
 				log.isAnswered[question{fqdn: fqdn, recordType: dnsmessage.TypeAAAA}] = false
 				return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
 			},
 		})
-		defer r.Close()
+		defer resolver.Close()
 
-		dialer := r.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
+		dialer := resolver.Dialer(func(_ context.Context, _, addr string) (net.Conn, error) {
 			if hasMoved.Load() && addr != "10.0.0.2:6379" {
 				return nil, syscall.ECONNREFUSED
 			}
@@ -212,12 +215,16 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 			return err
 		}
 
-		beforeErr := dial()
-		hasMoved.Store(true)
-		if movedErr := dial(); beforeErr != nil || movedErr == nil {
-			t.Fatalf("got %v before the move and %v right after it", beforeErr, movedErr)
+		if err := dial(); err != nil {
+			t.Fatalf("before the move: %v", err)
 		}
 
+		hasMoved.Store(true)
+		if err := dial(); err == nil {
+			t.Fatal("right after the move, the new address is known already")
+		}
+
+		// Once a partial answer has arrived, every dial works, although none can wait for a lookup.
 		time.Sleep(time.Minute)
 		for range 20 {
 			if err := dial(); err != nil {
@@ -228,25 +235,31 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 	})
 }
 
-func TestPartialAnswers(t *testing.T) {
+// The name "b" is searched in shop.test, and then in corp.test. If a query that used to work fails, its addresses are
+// kept and the error is reported: the name must neither lose an address family nor move to a wildcard in corp.test.
+// A query that has always failed is no reason to keep anything.
+func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 	testutil.WithOwnMounts(t, "DNS with search domains", func(t *testing.T) {
 		useSearchDomains(t)
 
-		// f compares the addresses after the last zone, followed by "error" if its lookup has failed.
-		f := func(name, want string, zones ...zone) {
+		type testCase struct {
+			lookups   []zone // what the name server says in each lookup
+			wantAddrs string // after the last lookup
+			wantErr   bool
+		}
+		f := func(name string, test testCase) {
 			t.Run(name, func(t *testing.T) {
-				b, lookUpIn := newNameWithZones(t)
-				for _, z := range zones {
+				watched, lookUpIn := newNameWithZones(t)
+				for _, z := range test.lookups {
 					lookUpIn(z)
 				}
 
-				state := b.State()
-				got := sorted(state.Addrs)
-				if state.Err != nil {
-					got += " error"
+				state := watched.State()
+				if got := joinSorted(state.Addrs); got != test.wantAddrs {
+					t.Errorf("got the addresses %q, want %q", got, test.wantAddrs)
 				}
-				if got != want {
-					t.Errorf("got %q (%v), want %q", got, state.Err, want)
+				if (state.Err != nil) != test.wantErr {
+					t.Errorf("got the error %v, want one: %t", state.Err, test.wantErr)
 				}
 			})
 		}
@@ -255,47 +268,97 @@ func TestPartialAnswers(t *testing.T) {
 
 		for _, fault := range []string{lost, servfail, refused, overTCP + lost, overTCP + servfail, overTCP + cutOff} {
 			noA := zone{shopA: fault, shopAAAA: "fd00::1"}
-			f("A is "+fault, "10.0.0.1 fd00::1 error", dualStack, noA, noA)
-			f("AAAA is "+fault, "10.0.0.1 fd00::1 error", dualStack, zone{shopA: "10.0.0.1", shopAAAA: fault})
+			f("A is "+fault, testCase{
+				lookups:   []zone{dualStack, noA, noA},
+				wantAddrs: "10.0.0.1 fd00::1",
+				wantErr:   true,
+			})
+			f("AAAA is "+fault, testCase{
+				lookups:   []zone{dualStack, {shopA: "10.0.0.1", shopAAAA: fault}},
+				wantAddrs: "10.0.0.1 fd00::1",
+				wantErr:   true,
+			})
 
 			wildcard := zone{shopA: fault, shopAAAA: fault, corpA: "10.9.9.9", corpAAAA: "fd00::9"}
-			f("the search domain is "+fault, "10.0.0.1 error", ipv4, wildcard, wildcard)
-			f("the search domain is back after "+fault, "10.0.0.2", ipv4, wildcard, zone{shopA: "10.0.0.2"})
+			f("the search domain is "+fault, testCase{
+				lookups:   []zone{ipv4, wildcard, wildcard},
+				wantAddrs: "10.0.0.1",
+				wantErr:   true,
+			})
+			f("the search domain is back after "+fault, testCase{
+				lookups:   []zone{ipv4, wildcard, {shopA: "10.0.0.2"}},
+				wantAddrs: "10.0.0.2",
+			})
 
-			f("the name moves, and AAAA is always "+fault, "10.0.0.2",
-				zone{shopA: "10.0.0.1", shopAAAA: fault},
-				zone{shopA: "10.0.0.2", shopAAAA: fault})
-			f("the name moves to a later search domain, and AAAA is always "+fault, "10.0.0.2",
-				zone{shopA: "10.0.0.1", shopAAAA: fault},
-				zone{shopA: nxdomain, shopAAAA: fault, corpA: "10.0.0.2", corpAAAA: fault})
-			f("the name moves, and AAAA has begun to be "+fault, "10.0.0.2 fd00::1 error",
-				dualStack,
-				zone{shopA: "10.0.0.2", shopAAAA: fault})
-			f("the name moves, and an earlier search domain is always "+fault, "10.0.0.2",
-				zone{shopA: fault, shopAAAA: fault, corpA: "10.0.0.1"},
-				zone{shopA: fault, shopAAAA: fault, corpA: "10.0.0.2"})
+			f("the name moves, and AAAA is always "+fault, testCase{
+				lookups:   []zone{{shopA: "10.0.0.1", shopAAAA: fault}, {shopA: "10.0.0.2", shopAAAA: fault}},
+				wantAddrs: "10.0.0.2",
+			})
+			f("the name moves to a later search domain, and AAAA is always "+fault, testCase{
+				lookups: []zone{
+					{shopA: "10.0.0.1", shopAAAA: fault},
+					{shopA: nxdomain, shopAAAA: fault, corpA: "10.0.0.2", corpAAAA: fault},
+				},
+				wantAddrs: "10.0.0.2",
+			})
+			f("the name moves, and AAAA has begun to be "+fault, testCase{
+				lookups:   []zone{dualStack, {shopA: "10.0.0.2", shopAAAA: fault}},
+				wantAddrs: "10.0.0.2 fd00::1",
+				wantErr:   true,
+			})
+			f("the name moves, and an earlier search domain is always "+fault, testCase{
+				lookups: []zone{
+					{shopA: fault, shopAAAA: fault, corpA: "10.0.0.1"},
+					{shopA: fault, shopAAAA: fault, corpA: "10.0.0.2"},
+				},
+				wantAddrs: "10.0.0.2",
+			})
 		}
 
-		f("TCP is blocked", "10.0.0.1 fd00::1 error", dualStack, zone{shopA: overTCP + blocked, shopAAAA: "fd00::1"})
-		f("only A is lost before a wildcard", "10.0.0.1 error", ipv4, zone{shopA: lost, corpA: "10.9.9.9"})
-		f("a later search domain has the same address", "10.0.0.1", ipv4, zone{shopA: lost, corpA: "10.0.0.1"})
-		f("the name loses IPv4", "fd00::1", dualStack, zone{shopAAAA: "fd00::1"})
-		f("the name moves to IPv6 before a wildcard", "fd00::1", ipv4, zone{shopAAAA: "fd00::1", corpA: "10.9.9.9"})
-		f("the name moves to a later search domain", "10.0.0.2", dualStack, zone{corpA: "10.0.0.2"})
-		f("the name moves to an earlier search domain", "10.0.0.1", zone{corpA: "10.0.0.2"}, ipv4)
-		f("the answers rotate", "10.0.0.3 10.0.0.4",
-			zone{shopA: "10.0.0.1 10.0.0.2"},
-			zone{shopA: "10.0.0.3 10.0.0.4"})
-		f("the answers rotate over TCP", "10.0.0.2",
-			zone{shopA: overTCP + "10.0.0.1"},
-			zone{shopA: overTCP + "10.0.0.2"})
+		f("TCP is blocked", testCase{
+			lookups:   []zone{dualStack, {shopA: overTCP + blocked, shopAAAA: "fd00::1"}},
+			wantAddrs: "10.0.0.1 fd00::1",
+			wantErr:   true,
+		})
+		f("only A is lost before a wildcard", testCase{
+			lookups:   []zone{ipv4, {shopA: lost, corpA: "10.9.9.9"}},
+			wantAddrs: "10.0.0.1",
+			wantErr:   true,
+		})
+		f("a later search domain has the same address", testCase{
+			lookups:   []zone{ipv4, {shopA: lost, corpA: "10.0.0.1"}},
+			wantAddrs: "10.0.0.1",
+		})
+
+		// If no query fails, the new answer replaces the old one.
+		f("the name loses IPv4", testCase{lookups: []zone{dualStack, {shopAAAA: "fd00::1"}}, wantAddrs: "fd00::1"})
+		f("the name moves to IPv6 before a wildcard", testCase{
+			lookups:   []zone{ipv4, {shopAAAA: "fd00::1", corpA: "10.9.9.9"}},
+			wantAddrs: "fd00::1",
+		})
+		f("the name moves to a later search domain", testCase{
+			lookups:   []zone{dualStack, {corpA: "10.0.0.2"}},
+			wantAddrs: "10.0.0.2",
+		})
+		f("the name moves to an earlier search domain", testCase{
+			lookups:   []zone{{corpA: "10.0.0.2"}, ipv4},
+			wantAddrs: "10.0.0.1",
+		})
+		f("the answers rotate", testCase{
+			lookups:   []zone{{shopA: "10.0.0.1 10.0.0.2"}, {shopA: "10.0.0.3 10.0.0.4"}},
+			wantAddrs: "10.0.0.3 10.0.0.4",
+		})
+		f("the answers rotate over TCP", testCase{
+			lookups:   []zone{{shopA: overTCP + "10.0.0.1"}, {shopA: overTCP + "10.0.0.2"}},
+			wantAddrs: "10.0.0.2",
+		})
 
 		t.Run("a distrusted address is not kept", func(t *testing.T) {
 			name, lookUpIn := newNameWithZones(t)
 			lookUpIn(dualStack)
 			name.distrust("6379")
 			lookUpIn(zone{shopA: lost, shopAAAA: "fd00::2"})
-			if got := sorted(name.State().Addrs); got != "fd00::2" {
+			if got := joinSorted(name.State().Addrs); got != "fd00::2" {
 				t.Errorf("got %q, want only the address that was answered", got)
 			}
 		})
