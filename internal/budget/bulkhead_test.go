@@ -10,9 +10,12 @@ import (
 	"time"
 )
 
+// anyClient is a client to which no limit per client applies.
+var anyClient netip.Addr
+
 // fill takes one unit after the other for an upstream until it is refused, and returns how many it has got.
-func fill(b *Budget, upstream string) (units int) {
-	for b.AcquireFor(netip.Addr{}, upstream, 1) == nil {
+func fill(budget *Budget, upstream string) (units int) {
+	for budget.AcquireFor(anyClient, upstream, 1) == nil {
 		units++
 	}
 	return units
@@ -33,9 +36,9 @@ func TestShareOfAnUpstream(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			b := New("test", test.limit, nil)
+			budget := New("test", test.limit, nil)
 
-			if got := fill(b, test.upstream); got != test.want {
+			if got := fill(budget, test.upstream); got != test.want {
 				t.Errorf("got %d units, want %d", got, test.want)
 			}
 		})
@@ -45,12 +48,12 @@ func TestShareOfAnUpstream(t *testing.T) {
 // These are the numbers in the package comment, and in docs/concepts/circuit-breakers.md.
 func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
 	t.Parallel()
-	b := New("test", Limit{Total: 1843}, nil)
+	budget := New("test", Limit{Total: 1843}, nil)
 
 	var left []int
 	for i := range 10 {
-		fill(b, fmt.Sprint("service-", i))
-		left = append(left, 1843-b.Used())
+		fill(budget, fmt.Sprint("service-", i))
+		left = append(left, 1843-budget.Used())
 	}
 
 	if want := []int{230, 72, 34, 20, 14, 10, 8, 6, 5, 4}; !slices.Equal(left, want) {
@@ -63,10 +66,10 @@ func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
 	for total := 8; total <= 100; total++ {
 		sevenEighths := 7 * total / 8
 		for others := range sevenEighths {
-			b := New("test", Limit{Total: total}, nil)
-			b.Force(netip.Addr{}, others)
+			budget := New("test", Limit{Total: total}, nil)
+			budget.Force(anyClient, others)
 
-			if err := b.AcquireFor(netip.Addr{}, "shop", sevenEighths-others); err != nil {
+			if err := budget.AcquireFor(anyClient, "shop", sevenEighths-others); err != nil {
 				t.Fatalf("of %d units, others hold %d: %v", total, others, err)
 			}
 		}
@@ -76,22 +79,24 @@ func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
 // A body takes many units at once, so what counts is what it would leave.
 func TestLargeRequestDoesNotTakeTheLastEighth(t *testing.T) {
 	t.Parallel()
-	b := New("test", Limit{Total: 800}, nil)
+	budget := New("test", Limit{Total: 800}, nil)
 
-	err := b.AcquireFor(netip.Addr{}, "shop", 701)
+	err := budget.AcquireFor(anyClient, "shop", 701) // one more than seven eighths
 
-	if _, isBulkhead := errors.AsType[*BulkheadError](err); !isBulkhead || b.Used() != 0 {
-		t.Errorf("got %v with %d units in use, want a BulkheadError and none", err, b.Used())
+	if _, isBulkhead := errors.AsType[*BulkheadError](err); !isBulkhead || budget.Used() != 0 {
+		t.Errorf("got %v with %d units in use, want a BulkheadError and none", err, budget.Used())
 	}
 }
 
+// These are the numbers in the package comment.
 func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	t.Parallel()
-	b := New("test", Limit{Total: 1843}, nil)
+	budget := New("test", Limit{Total: 1843}, nil)
 
+	// Three upstreams take turns at asking for a unit, and never release one.
 	held := make([]int, 3)
 	for i := range 3000 {
-		if b.AcquireFor(netip.Addr{}, fmt.Sprint("service-", i%3), 1) == nil {
+		if budget.AcquireFor(anyClient, fmt.Sprint("service-", i%3), 1) == nil {
 			held[i%3]++
 		}
 	}
@@ -106,8 +111,8 @@ func TestCulpritOfARefusal(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name      string
-		others    string
-		shopHolds time.Duration // each unit
+		others    string        // the upstream of the 600 units
+		shopHolds time.Duration // how long the shop holds each unit
 		want      string
 	}{
 		{
@@ -132,21 +137,21 @@ func TestCulpritOfARefusal(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := New("test", Limit{Total: 800}, nil)
-				if err := b.AcquireFor(netip.Addr{}, test.others, 600); err != nil {
+				budget := New("test", Limit{Total: 800}, nil)
+				if err := budget.AcquireFor(anyClient, test.others, 600); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(time.Hour)
 
 				// Each unit is replaced a hundred times.
-				units := fill(b, "shop")
+				units := fill(budget, "shop")
 				for range 100 * units {
 					time.Sleep(test.shopHolds / time.Duration(units))
-					b.ReleaseFor(netip.Addr{}, "shop", 1)
-					fill(b, "shop")
+					budget.ReleaseFor(anyClient, "shop", 1)
+					fill(budget, "shop")
 				}
 
-				if err := b.AcquireFor(netip.Addr{}, "shop", 1); err == nil || err.Error() != test.want {
+				if err := budget.AcquireFor(anyClient, "shop", 1); err == nil || err.Error() != test.want {
 					t.Errorf("got the error %v, want %s", err, test.want)
 				}
 			})
@@ -154,37 +159,39 @@ func TestCulpritOfARefusal(t *testing.T) {
 	}
 }
 
+// The blog has held one unit for an hour, but all its others are new. So the shop, which really hangs, is blamed.
 func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := New("test", Limit{Total: 800}, nil)
-		if err := b.AcquireFor(netip.Addr{}, "blog", 1); err != nil {
+		budget := New("test", Limit{Total: 800}, nil)
+		if err := budget.AcquireFor(anyClient, "blog", 1); err != nil {
 			t.Fatal(err)
 		}
-		fill(b, "shop")
+		fill(budget, "shop")
 		time.Sleep(time.Hour)
 
-		fill(b, "blog")
+		fill(budget, "blog")
 
 		const want = "upstream shop has used up its share of the node"
-		if err := b.AcquireFor(netip.Addr{}, "blog", 1); err == nil || err.Error() != want {
+		if err := budget.AcquireFor(anyClient, "blog", 1); err == nil || err.Error() != want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
 	})
 }
 
+// The only upstream of a node may use the whole budget. If another service then finds no room, the node is just full.
 func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
-		if err := b.AcquireFor(netip.Addr{}, "shop", 780); err != nil {
+		budget := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
+		if err := budget.AcquireFor(anyClient, "shop", 780); err != nil {
 			t.Fatal(err)
 		}
 
-		fill(b, "login")
+		fill(budget, "login")
 
 		const want = "the node is nearly full"
-		if err := b.AcquireFor(netip.Addr{}, "login", 1); err == nil || err.Error() != want {
+		if err := budget.AcquireFor(anyClient, "login", 1); err == nil || err.Error() != want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
 	})
@@ -193,29 +200,31 @@ func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
 // After a reload, more can be in use than the new limit allows.
 func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
 	t.Parallel()
-	b := New("test", Limit{Total: 800}, nil)
-	fill(b, "shop")
-	b.Force(netip.Addr{}, 1)
+	budget := New("test", Limit{Total: 800}, nil)
+	fill(budget, "shop")
+	budget.Force(anyClient, 1) // a unit without an upstream
 
-	b.SetLimit(Limit{Total: 8})
+	budget.SetLimit(Limit{Total: 8})
 
-	if err := b.Transfer(NoUpstream, "shop", 1); err == nil {
+	if err := budget.Transfer(NoUpstream, "shop", 1); err == nil {
 		t.Error("the upstream has got another unit")
 	}
 }
 
 func TestUpstreamWithoutUnitsIsForgotten(t *testing.T) {
 	t.Parallel()
-	b := New("test", Limit{Total: 800}, nil)
+	budget := New("test", Limit{Total: 800}, nil)
 
+	// One unit passes through two upstreams, and is released.
 	err := errors.Join(
-		b.Acquire(netip.Addr{}, 1),
-		b.Transfer(NoUpstream, "login", 1),
-		b.Transfer("login", "shop", 1),
+		budget.Acquire(anyClient, 1),
+		budget.Transfer(NoUpstream, "login", 1),
+		budget.Transfer("login", "shop", 1),
 	)
-	b.ReleaseFor(netip.Addr{}, "shop", 1)
+	budget.ReleaseFor(anyClient, "shop", 1)
 
-	if err != nil || b.Used() != 0 || len(b.byUpstream) != 0 {
-		t.Errorf("got the error %v, %d units in use and the upstreams %v, want none", err, b.Used(), b.byUpstream)
+	if err != nil || budget.Used() != 0 || len(budget.byUpstream) != 0 {
+		t.Errorf("got the error %v, %d units in use and the upstreams %v, want none",
+			err, budget.Used(), budget.byUpstream)
 	}
 }

@@ -26,36 +26,38 @@ func (p *parts) Read(b []byte) (int, error) {
 	return n, nil
 }
 
+// The buffer grows from 2 over 16 to 64 KiB while reads fill it, and shrinks to fit a smaller read.
 // The tests of Copy are not parallel, because they share its buffers.
 func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
 	type testCase struct {
 		sizes   []int // the most bytes that each Read returns
 		wantKiB []int // the size of the buffer for each Read
 	}
-	f := func(name string, tc testCase) {
+	f := func(name string, test testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			src := &parts{sizes: tc.sizes}
-			if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, tc.wantKiB) {
+			src := &parts{sizes: test.sizes}
+			if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, test.wantKiB) {
 				t.Errorf("parts of %v bytes: got buffers of %v KiB and %v, want %v",
-					tc.sizes, src.buffers, err, tc.wantKiB)
+					test.sizes, src.buffers, err, test.wantKiB)
 			}
 		})
 	}
 
-	const event, much = 100, 1 << 20
+	const event, much = 100, 1 << 20 // bytes
 	f("small parts", testCase{sizes: []int{event, event}, wantKiB: []int{2, 2}})
 	f("large parts", testCase{sizes: []int{much, much, much, much}, wantKiB: []int{2, 16, 64, 64}})
 	f("large then small", testCase{sizes: []int{much, much, 4000, event, event}, wantKiB: []int{2, 16, 64, 16, 2}})
 
+	// While other copies hold all large buffers, the medium one has to do.
 	for range largeCopyBuffers.Max {
 		defer largeCopyBuffers.Put(largeCopyBuffers.Get())
 	}
 	f("pool exhausted", testCase{sizes: []int{much, much, much}, wantKiB: []int{2, 16, 16}})
 }
 
-func TestCopyEnds(t *testing.T) {
+func TestCopyReportsItsEndAndReturnsItsBuffer(t *testing.T) {
 	text := strings.Repeat("0123456789", 20_000)
 	failure := errors.New("failure")
 
@@ -65,14 +67,15 @@ func TestCopyEnds(t *testing.T) {
 		wantBytes int
 		wantErr   error
 	}
-	f := func(name string, tc testCase) {
+	f := func(name string, test testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			if got, err := Copy(tc.dst, tc.src); int(got) != tc.wantBytes || !errors.Is(err, tc.wantErr) {
-				t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, tc.wantBytes, tc.wantErr)
+			if got, err := Copy(test.dst, test.src); int(got) != test.wantBytes || !errors.Is(err, test.wantErr) {
+				t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, test.wantBytes, test.wantErr)
 			}
-			if copied, ok := tc.dst.(*bytes.Buffer); ok && copied.String() != text {
+
+			if copied, ok := test.dst.(*bytes.Buffer); ok && copied.String() != text {
 				t.Error("the copy differs")
 			}
 			if inUse := largeCopyBuffers.inUse.Load(); inUse != 0 {
@@ -93,6 +96,7 @@ func TestCopyEnds(t *testing.T) {
 		wantErr:   failure,
 	})
 
+	// The receiver fails after 10,000 bytes.
 	r, w := io.Pipe()
 	defer w.Close()
 	go func() {

@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// touch changes the modification time of files and makes p check them at once.
-func touch(t *testing.T, p *Reloader, files ...string) {
+// touch changes the modification time of files, and makes the reloader check them at its next use.
+func touch(t *testing.T, reloader *Reloader, files ...string) {
 	t.Helper()
 	for i, name := range files {
 		when := time.Now().Add(time.Duration(i+1) * time.Minute)
@@ -17,40 +17,52 @@ func touch(t *testing.T, p *Reloader, files ...string) {
 			t.Fatal(err)
 		}
 	}
-	p.lastCheck = time.Time{}
+	reloader.lastCheck = time.Time{}
 }
 
+// A renewal replaces two files, one after the other. In between, the old certificate must stay in use.
 func TestReloaderReloadsFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	cert, key := testutil.WriteCertificate(t, dir, "one")
-	var reports []error
-	p, err := NewReloader(cert, key, func(err error) { reports = append(reports, err) })
+	certFile, keyFile := testutil.WriteCertificate(t, dir, "one")
+	var reports []error // the result of each reload
+	reloader, err := NewReloader(certFile, keyFile, func(err error) { reports = append(reports, err) })
 	if err != nil {
 		t.Fatal(err)
 	}
-	name := func() string { return p.Certificate().Leaf.Subject.CommonName }
+	nameInUse := func() string { return reloader.Certificate().Leaf.Subject.CommonName }
+
+	// The new certificate does not match the old key.
 	newCert, newKey := testutil.WriteCertificate(t, dir, "two")
-	if err := os.Rename(newCert, cert); err != nil {
+	if err := os.Rename(newCert, certFile); err != nil {
 		t.Fatal(err)
 	}
-	touch(t, p, cert)
-	if got := name(); got != "one" || len(reports) != 1 || reports[0] == nil {
-		t.Errorf("half replaced: %s in use, reports %v", got, reports)
+	touch(t, reloader, certFile)
+	if got := nameInUse(); got != "one" || len(reports) != 1 || reports[0] == nil {
+		t.Errorf("half replaced: got %s and the reports %v, want one and an error", got, reports)
 	}
-	p.lastCheck = time.Time{}
-	name()
+
+	// The next check finds the same files.
+	reloader.lastCheck = time.Time{}
+	nameInUse()
 	if len(reports) != 1 {
 		t.Errorf("the same fault is reported again: %v", reports)
 	}
-	if err := os.Rename(newKey, key); err != nil {
+
+	if err := os.Rename(newKey, keyFile); err != nil {
 		t.Fatal(err)
 	}
-	touch(t, p, key)
-	if got := name(); got != "two" || len(reports) != 2 || reports[1] != nil {
-		t.Errorf("replaced: %s in use, reports %v", got, reports)
+	touch(t, reloader, keyFile)
+	if got := nameInUse(); got != "two" || len(reports) != 2 || reports[1] != nil {
+		t.Errorf("replaced: got %s and the reports %v, want two and a success", got, reports)
 	}
-	if _, err := NewReloader(cert, "/absent", nil); err == nil {
-		t.Error("a pair without a key is taken")
+}
+
+func TestNewReloaderFailsWithoutTheKey(t *testing.T) {
+	t.Parallel()
+	certFile, _ := testutil.WriteCertificate(t, t.TempDir(), "one")
+
+	if _, err := NewReloader(certFile, "/absent", nil); err == nil {
+		t.Error("a certificate without its key is accepted")
 	}
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func start(t *testing.T) (*Server, *httptest.Server) {
+// startEcho starts an echo server with the name "one".
+func startEcho(t *testing.T) (*Server, *httptest.Server) {
 	t.Helper()
 	s := New("one")
 	web := httptest.NewServer(s)
@@ -27,6 +28,7 @@ func start(t *testing.T) (*Server, *httptest.Server) {
 	return s, web
 }
 
+// send makes a request, and returns the response and its whole body. headers are pairs of name and value.
 func send(t *testing.T, method, url, body string, headers ...string) (*http.Response, []byte) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
@@ -36,11 +38,13 @@ func send(t *testing.T, method, url, body string, headers ...string) (*http.Resp
 	for pair := range slices.Chunk(headers, 2) {
 		req.Header.Add(pair[0], pair[1])
 	}
+
 	resp, err := testutil.Client.Do(req)
 	if err != nil {
 		t.Fatalf("cannot %s %s: %v", method, url, err)
 	}
 	defer resp.Body.Close()
+
 	data, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatalf("cannot read the response to %s %s: %v", method, url, err)
@@ -48,10 +52,12 @@ func send(t *testing.T, method, url, body string, headers ...string) (*http.Resp
 	return resp, data
 }
 
-func TestEcho(t *testing.T) {
+func TestAnswerDescribesTheRequest(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
+
 	resp, data := send(t, "PUT", web.URL+"/a%2Fb/../c?x=1&x=2", "hello", "X-Two", "1", "X-Two", "2")
+
 	var got Answer
 	if err := json.Unmarshal(data, &got); err != nil {
 		t.Fatalf("cannot decode %q: %v", data, err)
@@ -78,65 +84,93 @@ func TestEcho(t *testing.T) {
 		t.Errorf("the response differs (-want +got):\n%s", diff)
 	}
 	if resp.StatusCode != 200 || got.Remote == "" || resp.Header.Get("Content-Type") != "application/json" {
-		t.Errorf("got status %d, remote %q, type %q", resp.StatusCode, got.Remote, resp.Header.Get("Content-Type"))
+		t.Errorf("got status %d, remote %q and type %q, want 200, an address and JSON",
+			resp.StatusCode, got.Remote, resp.Header.Get("Content-Type"))
 	}
 }
 
-func TestEchoBody(t *testing.T) {
+func TestBodyIsEchoedAsTextOrBase64(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
-	f := func(body, wantBody, wantEncoding string, wantBytes int64) {
-		t.Helper()
-		t.Run(testutil.CaseName(body), func(t *testing.T) {
-			t.Helper()
-			_, data := send(t, "POST", web.URL, body)
+	_, web := startEcho(t)
+
+	tests := []struct {
+		name         string
+		body         string
+		wantBody     string
+		wantEncoding string
+		wantBytes    int64
+	}{
+		{name: "empty"},
+		{name: "UTF-8", body: "grüße", wantBody: "grüße", wantBytes: 7}, // ü and ß have two bytes each
+		{name: "binary", body: "\xff\x00", wantBody: "/wA=", wantEncoding: "base64", wantBytes: 2},
+		{
+			name:      "a long body is truncated, but counted in full",
+			body:      strings.Repeat("x", maxBody+3),
+			wantBody:  strings.Repeat("x", maxBody),
+			wantBytes: maxBody + 3,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			_, data := send(t, "POST", web.URL, test.body)
+
 			var got Answer
 			if err := json.Unmarshal(data, &got); err != nil {
 				t.Fatal(err)
 			}
-			if got.Body != wantBody || got.BodyEncoding != wantEncoding || got.BodyBytes != wantBytes {
-				t.Errorf("got %d bytes as %q, %d sent; want %d as %q, %d sent",
-					len(got.Body), got.BodyEncoding, got.BodyBytes, len(wantBody), wantEncoding, wantBytes)
+			if got.Body != test.wantBody || got.BodyEncoding != test.wantEncoding {
+				t.Errorf("got %.20q (%d bytes) as %q, want %.20q (%d bytes) as %q",
+					got.Body, len(got.Body), got.BodyEncoding, test.wantBody, len(test.wantBody), test.wantEncoding)
+			}
+			if got.BodyBytes != test.wantBytes {
+				t.Errorf("got a count of %d bytes, want %d", got.BodyBytes, test.wantBytes)
 			}
 		})
 	}
-	f("", "", "", 0)
-	f("grüße", "grüße", "", 7)
-	f("\xff\x00", "/wA=", "base64", 2)
-	f(strings.Repeat("x", maxBody+3), strings.Repeat("x", maxBody), "", maxBody+3)
 }
 
-func TestStatusAndSize(t *testing.T) {
+func TestRequestChoosesStatusAndSize(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
-	f := func(query string, wantStatus, wantSize int, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(query), func(t *testing.T) {
-			t.Helper()
-			resp, data := send(t, "GET", web.URL+"/?"+query, "", headers...)
-			if resp.StatusCode != wantStatus || (wantSize >= 0 && len(data) != wantSize) {
-				t.Errorf("%s: got status %d, %d bytes; want %d, %d", query, resp.StatusCode, len(data), wantStatus, wantSize)
+	_, web := startEcho(t)
+
+	tests := []struct {
+		query      string
+		headers    []string
+		wantStatus int
+		wantSize   *int // of the body; nil: any
+	}{
+		{query: "status=503", wantStatus: 503},
+		{query: "status=204", wantStatus: 204, wantSize: new(0)},
+		{query: "size=0", wantStatus: 200, wantSize: new(0)},
+		{query: "size=100000", wantStatus: 200, wantSize: new(100000)},
+		{query: "size=7&status=500", wantStatus: 500, wantSize: new(7)},
+		{query: "delay_ms=1", wantStatus: 200},
+		{headers: []string{"X-Echo-Status", "418"}, wantStatus: 418},
+		{query: "status=502", headers: []string{"X-Echo-Status", "418"}, wantStatus: 502},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.query, test.headers), func(t *testing.T) {
+			resp, data := send(t, "GET", web.URL+"/?"+test.query, "", test.headers...)
+
+			if resp.StatusCode != test.wantStatus {
+				t.Errorf("got status %d, want %d", resp.StatusCode, test.wantStatus)
+			}
+			if test.wantSize != nil && len(data) != *test.wantSize {
+				t.Errorf("got %d bytes, want %d", len(data), *test.wantSize)
 			}
 		})
 	}
-	f("status=503", 503, -1)
-	f("status=204", 204, 0)
-	f("size=0", 200, 0)
-	f("size=100000", 200, 100000)
-	f("size=7&status=500", 500, 7)
-	f("delay_ms=1", 200, -1)
-	f("", 418, -1, "X-Echo-Status", "418")
-	f("status=502", 502, -1, "X-Echo-Status", "418")
 }
 
-func TestBadParameters(t *testing.T) {
+func TestInvalidParametersGet400(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
 	f := func(query, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
 			t.Helper()
 			resp, data := send(t, "GET", web.URL+"/?"+query, "")
+
 			var got struct{ Error string }
 			if err := json.Unmarshal(data, &got); err != nil {
 				t.Fatal(err)
@@ -146,6 +180,7 @@ func TestBadParameters(t *testing.T) {
 			}
 		})
 	}
+
 	f("delay_ms=-1", `delay_ms: must be a whole number from 0 to 600000, got "-1"`)
 	f("status=101", `status: must be a whole number from 200 to 599, got "101"`)
 	f("fail=many", `fail: must be a whole number from 0 to 1000000, got "many"`)
@@ -157,15 +192,16 @@ func TestBadParameters(t *testing.T) {
 	f("trailers=0", `trailers: must be one of 1, got "0"`)
 }
 
-func TestReset(t *testing.T) {
+func TestResetBreaksTheConnectionBeforeOrInTheResponse(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
 	_, err := client.Post(web.URL+"/?reset=1", "", nil)
 	if !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.EOF) {
 		t.Errorf("reset=1: got error %v, want a reset connection", err)
 	}
+
 	resp, err := client.Post(web.URL+"/?reset=mid", "", nil)
 	if err != nil {
 		t.Fatalf("reset=mid: got error %v, want the beginning of a response", err)
@@ -173,13 +209,15 @@ func TestReset(t *testing.T) {
 	defer resp.Body.Close()
 	data, err := io.ReadAll(resp.Body)
 	if err == nil || resp.ContentLength <= int64(len(data)) {
-		t.Errorf("reset=mid: got %d bytes of %d and error %v, want less than all and an error", len(data), resp.ContentLength, err)
+		t.Errorf("reset=mid: got %d bytes of %d and error %v, want less than all and an error",
+			len(data), resp.ContentLength, err)
 	}
 }
 
+// These parameters make the server misbehave on the raw connection, so that tests of the gateway can face that.
 func TestMalformedAndHalfClosed(t *testing.T) {
-	_, web := start(t)
-	f := func(query, want string) {
+	_, web := startEcho(t)
+	f := func(query, wantEnd string) {
 		t.Helper()
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
 			t.Helper()
@@ -188,65 +226,107 @@ func TestMalformedAndHalfClosed(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			_, _ = io.WriteString(conn, "POST /?"+query+" HTTP/1.1\r\nHost: x\r\nX-Request-Id: id-7\r\nContent-Length: 4\r\n\r\nbody")
+
+			_, _ = io.WriteString(conn, "POST /?"+query+" HTTP/1.1\r\n"+
+				"Host: x\r\n"+
+				"X-Request-Id: id-7\r\n"+
+				"Content-Length: 4\r\n"+
+				"\r\n"+
+				"body")
 			got, err := io.ReadAll(conn) // returns when the server closes its direction
-			if err != nil || !strings.HasSuffix(string(got), want) || (want == "" && len(got) > 0) {
-				t.Errorf("%s: got %q, %v; want %q", query, got, err, want)
+			if err != nil {
+				t.Fatalf("%s: got %q and %v", query, got, err)
+			}
+
+			if !strings.HasSuffix(string(got), wantEnd) || (wantEnd == "" && len(got) > 0) {
+				t.Errorf("%s: got %q, want it to end with %q", query, got, wantEnd)
 			}
 		})
 	}
+
 	f("malformed=1", "this is not HTTP\r\n\r\n")
-	f("half_close=1", "")
-	f("half_close=after", "\r\n\r\nid-7")
+	f("half_close=1", "")                 // no response at all
+	f("half_close=after", "\r\n\r\nid-7") // a response whose body is the request ID
 }
 
+// With fail=N, the first N requests for a path fail.
 func TestFailThenSucceed(t *testing.T) {
 	t.Parallel()
-	s, web := start(t)
-	var got []int
-	for _, url := range []string{"/a?fail=2", "/a?fail=2", "/b?fail=1&status=500", "/a?fail=2", "/b?fail=1&status=500"} {
-		resp, _ := send(t, "GET", web.URL+url, "", "X-Request-Id", "same")
-		got = append(got, resp.StatusCode)
+	server, web := startEcho(t)
+
+	f := func(uri string, want int) {
+		t.Helper()
+		if resp, _ := send(t, "GET", web.URL+uri, "", "X-Request-Id", "same"); resp.StatusCode != want {
+			t.Errorf("%s: got status %d, want %d", uri, resp.StatusCode, want)
+		}
 	}
-	if diff := cmp.Diff([]int{503, 503, 500, 200, 200}, got); diff != "" {
-		t.Errorf("statuses differ (-want +got):\n%s", diff)
+	f("/a?fail=2", 503)
+	f("/a?fail=2", 503)
+	f("/b?fail=1&status=500", 500)
+	f("/a?fail=2", 200)
+	f("/b?fail=1&status=500", 200)
+
+	expectCount := func(what string, got, want int) {
+		t.Helper()
+		if got != want {
+			t.Errorf("%s: counted %d requests, want %d", what, got, want)
+		}
 	}
-	counts := []int{s.Count(), s.CountPath("/a"), s.CountPath("/b"), s.CountID("same"), s.CountID("other")}
-	if diff := cmp.Diff([]int{5, 3, 2, 5, 0}, counts); diff != "" {
-		t.Errorf("counts differ (-want +got):\n%s", diff)
-	}
+	expectCount("in all", server.Count(), 5)
+	expectCount("for /a", server.CountPath("/a"), 3)
+	expectCount("for /b", server.CountPath("/b"), 2)
+	expectCount("with their ID", server.CountID("same"), 5)
+	expectCount("with another ID", server.CountID("other"), 0)
 }
 
-func TestFailSwitch(t *testing.T) {
+func TestFailSwitchFailsAllRequestsUntilHealed(t *testing.T) {
 	t.Parallel()
-	s, web := start(t)
+	server, web := startEcho(t)
 	expect := func(method, path string, want int) {
 		t.Helper()
 		if resp, data := send(t, method, web.URL+path, ""); resp.StatusCode != want {
 			t.Errorf("%s %s: got status %d (%s), want %d", method, path, resp.StatusCode, data, want)
 		}
 	}
+
 	expect("GET", "/x", 200)
+
+	// Invalid requests do not flip the switch.
 	expect("POST", "/_fail", 400)
 	expect("POST", "/_fail?status=9", 400)
 	expect("GET", "/_fail?status=503", 405)
 	expect("GET", "/x", 200)
+
+	// The switch wins over a request's own status, but spares the health check.
 	expect("POST", "/_fail?status=503", 200)
 	expect("GET", "/x", 503)
 	expect("GET", "/x?status=201", 503)
 	expect("GET", "/health", 200)
+
 	expect("POST", "/_heal", 200)
 	expect("GET", "/x", 200)
-	if got := s.Count(); got != 5 {
-		t.Errorf("got count %d, want 5: the switches must not count", got)
+
+	if got := server.Count(); got != 5 {
+		t.Errorf("got count %d, want 5: only the requests for /x count", got)
 	}
 }
 
-func TestStream(t *testing.T) {
+func TestSSEParameterStreamsEvents(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
+
 	resp, data := send(t, "GET", web.URL+"/?sse=3&every_ms=1", "")
-	want := "id: 1\ndata: {\"name\":\"one\",\"n\":1}\n\nid: 2\ndata: {\"name\":\"one\",\"n\":2}\n\nid: 3\ndata: {\"name\":\"one\",\"n\":3}\n\n"
+
+	const want = `id: 1
+data: {"name":"one","n":1}
+
+id: 2
+data: {"name":"one","n":2}
+
+id: 3
+data: {"name":"one","n":3}
+
+`
 	if diff := cmp.Diff(want, string(data)); diff != "" {
 		t.Errorf("events differ (-want +got):\n%s", diff)
 	}
@@ -258,12 +338,14 @@ func TestStream(t *testing.T) {
 // The client receives the first event at once. The second comes ten minutes later.
 func TestStreamFlushesEachEvent(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
+
 	resp, err := testutil.Client.Get(web.URL + "/?sse=2&every_ms=600000")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	first := make([]byte, len("id: 1\n"))
 	if _, err := io.ReadFull(resp.Body, first); err != nil || string(first) != "id: 1\n" {
 		t.Errorf("got %q, %v, want the first event", first, err)
@@ -272,11 +354,13 @@ func TestStreamFlushesEachEvent(t *testing.T) {
 
 func TestCloseAndTrailers(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
+
 	resp, _ := send(t, "GET", web.URL+"/?close=1", "")
 	if !resp.Close {
 		t.Error("close=1: got a connection to keep, want Connection: close")
 	}
+
 	resp, _ = send(t, "POST", web.URL+"/?trailers=1", "four")
 	want := http.Header{"X-Echo-Name": {"one"}, "X-Echo-Body-Bytes": {"4"}}
 	if diff := cmp.Diff(want, resp.Trailer); diff != "" {
@@ -286,15 +370,18 @@ func TestCloseAndTrailers(t *testing.T) {
 
 func TestDelayEndsWhenClientDisconnects(t *testing.T) {
 	t.Parallel()
-	s := New("one")
+	server := New("one")
 	ctx, disconnect := context.WithCancel(t.Context())
 	ended := make(chan struct{})
+
+	// The client disconnects as soon as its request has arrived.
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		disconnect()
-		s.ServeHTTP(w, r)
+		server.ServeHTTP(w, r)
 		close(ended)
 	}))
 	defer web.Close()
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, web.URL+"/?delay_ms=600000", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -302,7 +389,8 @@ func TestDelayEndsWhenClientDisconnects(t *testing.T) {
 	if _, err := testutil.Client.Do(req); err == nil {
 		t.Fatal("got a response, want an error")
 	}
-	<-ended
+
+	<-ended // long before the ten minutes are over
 }
 
 func BenchmarkEcho(b *testing.B) {

@@ -11,8 +11,11 @@ import (
 // dial opens a WebSocket as a page of another site does.
 func dial(t *testing.T) *websocket.Conn {
 	t.Helper()
-	_, web := start(t)
-	options := &websocket.DialOptions{HTTPClient: web.Client(), HTTPHeader: http.Header{"Origin": {"https://shop.example.com"}}}
+	_, web := startEcho(t)
+	options := &websocket.DialOptions{
+		HTTPClient: web.Client(),
+		HTTPHeader: http.Header{"Origin": {"https://shop.example.com"}},
+	}
 	conn, _, err := websocket.Dial(t.Context(), web.URL+"/ws", options)
 	if err != nil {
 		t.Fatal(err)
@@ -32,12 +35,14 @@ func TestWebSocketEcho(t *testing.T) {
 		}
 		gotKind, got, err := conn.Read(t.Context())
 		if err != nil || gotKind != kind || !bytes.Equal(got, message) {
-			t.Errorf("got %v with %d bytes and %v, want %v with the %d bytes back", gotKind, len(got), err, kind, len(message))
+			t.Errorf("got %v with %d bytes and %v, want %v with the %d bytes back",
+				gotKind, len(got), err, kind, len(message))
 		}
 	}
+
 	exchange(websocket.MessageText, []byte("hello"))
 	exchange(websocket.MessageBinary, nil)
-	exchange(websocket.MessageBinary, bytes.Repeat([]byte{8}, 70_000))
+	exchange(websocket.MessageBinary, bytes.Repeat([]byte{8}, 70_000)) // more than a 16-bit length
 
 	if err := conn.Close(websocket.StatusNormalClosure, ""); err != nil {
 		t.Errorf("the closing handshake failed: %v", err)
@@ -47,7 +52,9 @@ func TestWebSocketEcho(t *testing.T) {
 func TestWebSocketMessagesAreLimited(t *testing.T) {
 	t.Parallel()
 	conn := dial(t)
+
 	_ = conn.Write(t.Context(), websocket.MessageBinary, make([]byte, maxBody+1)) // the server may already have closed
+
 	if _, _, err := conn.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("got %v, want the status %v", err, websocket.StatusMessageTooBig)
 	}
@@ -55,7 +62,7 @@ func TestWebSocketMessagesAreLimited(t *testing.T) {
 
 func TestWebSocketNeedsUpgrade(t *testing.T) {
 	t.Parallel()
-	_, web := start(t)
+	_, web := startEcho(t)
 	if resp, _ := send(t, "GET", web.URL+"/ws", ""); resp.StatusCode != 426 {
 		t.Errorf("got status %d, want 426", resp.StatusCode)
 	}

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// add adds a key whose group is its first word, and trims the map. Keys that contain "pinned" are pinned.
+// add adds a key whose group is its first word, and trims the map to size values. Keys that contain "pinned" are
+// pinned.
 func add(m *Map[string], size int, key string) {
 	group, _, _ := strings.Cut(key, " ")
 	m.Add(group, key, key)
@@ -25,26 +26,28 @@ func has(m *Map[string], key string) bool { return m.Get([]byte(key)) == key }
 
 func TestFloodEvictsOnlyItsOwnGroup(t *testing.T) {
 	t.Parallel()
+	const size = 100
 	m := New[string]()
 
-	add(m, 100, "users ann")
+	add(m, size, "users ann")
 	for i := range 5000 {
-		add(m, 100, fmt.Sprint("flood ", i))
+		add(m, size, fmt.Sprint("flood ", i))
 	}
 
-	if !has(m, "users ann") || m.Len() != 100 {
-		t.Errorf("got %d values, with Ann's: %t; want 100 and true", m.Len(), has(m, "users ann"))
+	if !has(m, "users ann") || m.Len() != size {
+		t.Errorf("got %d values, with Ann's: %t; want %d and true", m.Len(), has(m, "users ann"), size)
 	}
 }
 
 func TestOnlyUseProtectsAValue(t *testing.T) {
 	t.Parallel()
+	const size = 100
 	m := New[string]()
 
-	add(m, 100, "users used")
-	add(m, 100, "users read")
+	add(m, size, "users used")
+	add(m, size, "users read")
 	for i := range 5000 {
-		add(m, 100, fmt.Sprint("users ", i))
+		add(m, size, fmt.Sprint("users ", i))
 		m.Use([]byte("users used"))
 		m.Get([]byte("users read"))
 	}
@@ -59,6 +62,7 @@ func TestMapGrowsForPinnedValuesAndShrinksAgain(t *testing.T) {
 	const size, pinned = 100, 300
 	m := New[string]()
 
+	// Pinned values are never evicted, but the others stay limited.
 	for i := range pinned {
 		add(m, size, fmt.Sprint("users pinned ", i))
 	}
@@ -69,6 +73,7 @@ func TestMapGrowsForPinnedValuesAndShrinksAgain(t *testing.T) {
 		}
 	}
 
+	// Once nothing is pinned, each addition evicts up to two values.
 	for i := range pinned {
 		m.Add("users", fmt.Sprint("later ", i), "")
 		m.Trim(size, func(string) Worth { return Useful }, func(string) {})
@@ -90,6 +95,8 @@ func TestDeletingTheLargestGroupMakesAnotherOneEvict(t *testing.T) {
 			m.Delete(key)
 		}
 	}
+
+	// Four values are one too many, and "medium" is now the largest group.
 	add(m, 3, "new 1")
 
 	if !has(m, "small 1") || !has(m, "new 1") || m.Len() != 3 {
@@ -103,6 +110,7 @@ type countingLock struct{ releases int }
 func (l *countingLock) Lock()   {}
 func (l *countingLock) Unlock() { l.releases++ }
 
+// A long iteration must let others use the map, so it releases the lock after every valuesPerLock values.
 func TestYieldingReleasesTheLock(t *testing.T) {
 	t.Parallel()
 	var lock countingLock

@@ -13,7 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestClassOf(t *testing.T) {
+// Upstreams may read x_real.ip as X-Real-IP, so both must have the same class. Class 0 is an ordinary header.
+func TestClassOfIgnoresCaseAndPunctuation(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]Class{
 		"X-Real-IP":               Forwarding,
@@ -31,10 +32,16 @@ func TestClassOf(t *testing.T) {
 			}
 		})
 	}
+}
 
+func TestEachHeaderInTheTableIsFound(t *testing.T) {
+	t.Parallel()
 	for name, class := range table {
-		if ClassOf(name) != class || (class.Has(Credential) && !IsCredential(name)) {
-			t.Errorf("%s cannot be found, or is not recognized as a credential", name)
+		if got := ClassOf(name); got != class {
+			t.Errorf("%s: got the class %b, want %b", name, got, class)
+		}
+		if class.Has(Credential) && !IsCredential(name) {
+			t.Errorf("%s is not recognized as a credential", name)
 		}
 	}
 }
@@ -59,26 +66,39 @@ func TestIsCredential(t *testing.T) {
 	}
 }
 
+// Cookies that fasthttp would rewrite, such as JSON or a name without a value, must reach the upstream as they were.
 func TestFieldsLeavesCookiesAsTheyAre(t *testing.T) {
 	t.Parallel()
-	const request = "GET / HTTP/1.1\r\nHost: a\r\nCookie: a={\"b\":1}\r\nX: 1\r\nCookie: c\r\n\r\n"
-	var h, copied fasthttp.RequestHeader
-	if err := h.Read(bufio.NewReader(strings.NewReader(request))); err != nil {
+	const request = "GET / HTTP/1.1\r\n" +
+		"Host: a\r\n" +
+		"Cookie: a={\"b\":1}\r\n" +
+		"X: 1\r\n" +
+		"Cookie: c\r\n" +
+		"\r\n"
+	var original, copied fasthttp.RequestHeader
+	if err := original.Read(bufio.NewReader(strings.NewReader(request))); err != nil {
 		t.Fatal(err)
 	}
 
-	Copy(&copied, &h, func([]byte, Class) bool { return false })
-	for _, h := range []*fasthttp.RequestHeader{&h, &copied} {
-		if got := string(Cookies(h)); got != `a={"b":1}; c` || string(h.Peek("X")) != "1" {
-			t.Errorf("got %s", h)
+	skipNone := func([]byte, Class) bool { return false }
+	Copy(&copied, &original, skipNone) // iterates with Fields
+
+	for name, h := range map[string]*fasthttp.RequestHeader{"the original": &original, "the copy": &copied} {
+		if got, want := string(Cookies(h)), `a={"b":1}; c`; got != want {
+			t.Errorf("%s has the cookies %s, want %s", name, got, want)
+		}
+		if got := string(h.Peek("X")); got != "1" {
+			t.Errorf("%s has X: %s, want 1", name, got)
 		}
 	}
 }
 
+// Parsing would allocate for each cookie, and a client can send thousands.
 func TestFieldsDoesNotParseCookies(t *testing.T) {
 	const cookies = 1000
 	var h fasthttp.RequestHeader
 	Add(&h, cookieName, []byte(strings.Repeat("a=b; ", cookies)))
+
 	allocations := testing.AllocsPerRun(1, func() {
 		runtime.GC() // two collections empty fasthttp's pools, which would hide the allocations
 		runtime.GC()
@@ -86,6 +106,7 @@ func TestFieldsDoesNotParseCookies(t *testing.T) {
 			continue
 		}
 	})
+
 	if allocations >= cookies {
 		t.Errorf("got %.0f allocations for %d cookies", allocations, cookies)
 	}
@@ -102,41 +123,55 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		return strings.ToLower(string(text))
 	}
 
+	var overrides []string
+	for name, class := range table {
+		if class.Has(URLOverride) {
+			overrides = append(overrides, name)
+		}
+	}
+	if len(overrides) == 0 {
+		t.Fatal("the table has no URL overrides")
+	}
+
+	// The FAQ's list must have exactly those that the gateway does not set itself.
 	_, answer, _ := strings.Cut(read("docs/faq.md"), "## what do i set behind cloudflare")
 	_, list, _ := strings.Cut(answer, "remove: [")
 	list, _, _ = strings.Cut(list, "]")
 	removed := strings.Fields(strings.ReplaceAll(list, ",", " "))
+	for _, name := range overrides {
+		want := !table[name].Has(Forwarding)
+		if got := MatchesOneOf([]byte(name), removed); got != want {
+			t.Errorf("docs/faq.md removes %s: got %t, want %t", name, got, want)
+		}
+	}
 
-	// Each of these files sets the headers in one block, beside the first directive for Host.
+	// nginx must set each of them once, in the block that has the first directive for Host.
 	nginxFiles := []struct{ path, module string }{
 		{path: "deploy/nginx/request-headers.inc", module: "proxy"},
 		{path: "deploy/nginx/request-headers.inc", module: "grpc"},
 		{path: "docs/operate/load-balancer.md", module: "proxy"},
 	}
+	for _, file := range nginxFiles {
+		_, block, _ := strings.Cut(read(file.path), file.module+"_set_header host ")
+		block, _, _ = strings.Cut(block, "}")
+		block = strings.Replace(block, "include /etc/nginx/conf.d/remove-headers.inc;",
+			read("deploy/nginx/remove-headers.inc"), 1)
 
-	for name, class := range table {
-		if !class.Has(URLOverride) {
-			continue
-		}
-		if MatchesOneOf([]byte(name), removed) == class.Has(Forwarding) {
-			t.Errorf("%s: docs/faq.md must remove exactly the URL overrides that the gateway does not set itself", name)
-		}
-
-		for _, file := range nginxFiles {
-			_, location, _ := strings.Cut(read(file.path), file.module+"_set_header host ")
-			location, _, _ = strings.Cut(location, "}")
-			location = strings.Replace(location, "include /etc/nginx/conf.d/remove-headers.inc;",
-				read("deploy/nginx/remove-headers.inc"), 1)
-			if line := file.module + "_set_header " + name + " "; strings.Count(location, line) != 1 {
+		for _, name := range overrides {
+			if line := file.module + "_set_header " + name + " "; strings.Count(block, line) != 1 {
 				t.Errorf("%s, with the file that it includes, must have one line %s", file.path, line)
 			}
 		}
+	}
 
-		for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/operate/load-balancer.md"} {
-			var patterns []string
-			for _, rule := range regexp.MustCompile(`del-header (\S+) -m reg`).FindAllStringSubmatch(read(path), -1) {
-				patterns = append(patterns, rule[1])
-			}
+	// HAProxy must have a del-header pattern that matches each of them.
+	for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/operate/load-balancer.md"} {
+		var patterns []string
+		for _, rule := range regexp.MustCompile(`del-header (\S+) -m reg`).FindAllStringSubmatch(read(path), -1) {
+			patterns = append(patterns, rule[1])
+		}
+
+		for _, name := range overrides {
 			if len(patterns) == 0 || !regexp.MustCompile(strings.Join(patterns, "|")).MatchString(name) {
 				t.Errorf("HAProxy in %s does not remove %s", path, name)
 			}

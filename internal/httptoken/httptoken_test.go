@@ -2,7 +2,7 @@ package httptoken
 
 import "testing"
 
-func TestIsValid(t *testing.T) {
+func TestOnlyHTTPTokensAreValid(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]bool{
 		"X-Request-ID": true,

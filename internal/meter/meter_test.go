@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestMeter(t *testing.T) {
+// The result must not depend on how the body is split into writes.
+func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 	t.Parallel()
 
 	type testCase struct {
@@ -20,20 +21,22 @@ func TestMeter(t *testing.T) {
 		want      int
 		wantFound bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.path, tc.body), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.path, test.body), func(t *testing.T) {
 			t.Helper()
-			for _, size := range []int{1, 3, len(tc.body) + 1} {
-				m := New(tc.path, strings.HasPrefix(tc.body, "data:") || strings.HasPrefix(tc.body, "event:"))
-				for rest := tc.body; rest != ""; {
+			isSSE := strings.HasPrefix(test.body, "data:") || strings.HasPrefix(test.body, "event:")
+			for _, size := range []int{1, 3, len(test.body) + 1} {
+				meter := New(test.path, isSSE)
+				for rest := test.body; rest != ""; {
 					n := min(size, len(rest))
-					_, _ = m.Write([]byte(rest[:n]))
+					_, _ = meter.Write([]byte(rest[:n]))
 					rest = rest[n:]
 				}
-				if got, ok := m.Value(); got != tc.want || ok != tc.wantFound {
+
+				if got, ok := meter.Value(); got != test.want || ok != test.wantFound {
 					t.Errorf("%s in %s, %d bytes at a time: got %d, %v; want %d, %v",
-						tc.path, tc.body, size, got, ok, tc.want, tc.wantFound)
+						test.path, test.body, size, got, ok, test.want, test.wantFound)
 				}
 			}
 		})
@@ -52,7 +55,7 @@ func TestMeter(t *testing.T) {
 		wantFound: true,
 	})
 	f(testCase{path: "total", body: `{"total":7}`, want: 7, wantFound: true})
-	f(testCase{path: "total", body: `{"total":7.2}`, want: 8, wantFound: true})
+	f(testCase{path: "total", body: `{"total":7.2}`, want: 8, wantFound: true}) // rounded up
 	f(testCase{path: "total", body: `{"total":1e3}`, want: 1000, wantFound: true})
 	f(testCase{path: "total", body: `{"\u0074otal":5}`, want: 5, wantFound: true})
 
@@ -69,7 +72,7 @@ func TestMeter(t *testing.T) {
 	f(testCase{path: "usage.total", body: `[[{"usage":{"total":1}}],{"a":[{"usage":{"total":1}}]}]`})
 	f(testCase{path: "total", body: `{"a":[1,2,3],"b":{"total":4}}`})
 
-	// Non-numeric values are ignored.
+	// Values that are no numbers or are negative are ignored, and a huge one is capped.
 	f(testCase{path: "total", body: `{"total":"7"}`})
 	f(testCase{path: "total", body: `{"total":null}`})
 	f(testCase{path: "total", body: `{"total":-7}`})
@@ -114,13 +117,13 @@ func TestMeter(t *testing.T) {
 		wantFound: true,
 	})
 
-	// Sums and alternatives.
+	// "+" adds the largest number of each path, and "|" takes the largest of its alternatives.
 	f(testCase{path: "u.in+u.out", body: `{"u":{"in":40,"out":2}}`, want: 42, wantFound: true})
 	f(testCase{path: "u.in+u.out", body: `{"u":{"in":null,"out":2}}`, want: 2, wantFound: true})
 	f(testCase{path: "u.in+u.out", body: `{"u":{"in":-40,"out":2}}`, want: 2, wantFound: true})
 	f(testCase{path: "u.in+u.out", body: `{"u":{"in":40,"out":1}} {"u":{"out":2}}`, want: 42, wantFound: true})
 	f(testCase{path: "a|b.c", body: `{"b":{"c":5}}`, want: 5, wantFound: true})
-	f(testCase{path: "a|b+c|d", body: `{"a":1,"b":2,"c":3,"d":4}`, want: 5, wantFound: true})
+	f(testCase{path: "a|b+c|d", body: `{"a":1,"b":2,"c":3,"d":4}`, want: 5, wantFound: true}) // b + c
 	f(testCase{path: "a|b+c", body: `{"d":4}`})
 }
 
@@ -129,50 +132,60 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(1, 2))
 	keys := []string{"a", "b", "usage", `q"`, "ü", ""}
-	var value func(depth int) any
-	value = func(depth int) any {
-		switch n := rng.IntN(10); {
-		case n < 5 && depth < 5:
+
+	// randomValue returns an object, an array, a string that looks like JSON, a literal or a number.
+	var randomValue func(depth int) any
+	randomValue = func(depth int) any {
+		switch kind := rng.IntN(10); {
+		case kind < 5 && depth < 5:
 			object := map[string]any{}
 			for range rng.IntN(4) {
-				object[keys[rng.IntN(len(keys))]] = value(depth + 1)
+				object[keys[rng.IntN(len(keys))]] = randomValue(depth + 1)
 			}
 			return object
-		case n < 6 && depth < 5:
-			return []any{value(depth + 1), value(depth + 1)}
-		case n < 7:
+		case kind < 6 && depth < 5:
+			return []any{randomValue(depth + 1), randomValue(depth + 1)}
+		case kind < 7:
 			return `{"a":{"b":1}}\`
-		case n < 8:
+		case kind < 8:
 			return []any{nil, true, false}[rng.IntN(3)]
 		}
 		return rng.IntN(1000)
 	}
+
 	found := 0
 	for range 50_000 {
-		document := value(0)
+		document := randomValue(0)
 		text, err := json.Marshal(document)
 		if err != nil {
 			t.Fatal(err)
 		}
+
+		// The path has one or two of the keys a, b and usage.
 		path := []string{keys[rng.IntN(3)], keys[rng.IntN(3)]}[:1+rng.IntN(2)]
+		if _, isArray := document.([]any); isArray {
+			continue // the meter reads an array at the top as a stream of documents
+		}
+
 		want := document
 		for _, key := range path {
 			object, _ := want.(map[string]any)
 			want = object[key]
 		}
-		if _, isStream := document.([]any); isStream {
-			continue
-		}
-		n, isNumber := want.(int)
-		m := New(strings.Join(path, "."), false)
-		_, _ = m.Write(text)
-		if got, ok := m.Value(); ok != isNumber || got != n {
-			t.Fatalf("%v in %s: got %d, %v; want %d, %v", path, text, got, ok, n, isNumber)
+		wantNumber, isNumber := want.(int)
+
+		const isSSE = false
+		meter := New(strings.Join(path, "."), isSSE)
+		_, _ = meter.Write(text)
+		if got, ok := meter.Value(); ok != isNumber || got != wantNumber {
+			t.Fatalf("%v in %s: got %d, %v; want %d, %v", path, text, got, ok, wantNumber, isNumber)
 		}
 		if isNumber {
 			found++
 		}
 	}
+
+	// The comparison would prove little if the path hardly ever led to a number.
 	if found < 500 {
 		t.Errorf("only %d documents have a number", found)
 	}

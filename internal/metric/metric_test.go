@@ -1,36 +1,46 @@
 package metric
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 )
 
 func TestMetricsAreRegistered(t *testing.T) {
 	t.Parallel()
-	r := prometheus.NewRegistry()
-	Counter(r, "a", "")
-	CounterVec(r, "b", "", "label").WithLabelValues("x")
-	Gauge(r, "c", "")
-	GaugeVec(r, "d", "", "label").WithLabelValues("x")
-	GaugeFunc(r, "e", "", func() float64 { return 5 })
-	BoolFunc(r, "f", "", func() bool { return true })
-	HistogramVec(r, "g", "", []float64{1}, "label").WithLabelValues("x")
-	families, err := r.Gather()
+	registry := prometheus.NewRegistry()
+
+	Counter(registry, "a", "")
+	CounterVec(registry, "b", "", "label").WithLabelValues("x")
+	Gauge(registry, "c", "")
+	GaugeVec(registry, "d", "", "label").WithLabelValues("x")
+	GaugeFunc(registry, "e", "", func() float64 { return 5 })
+	BoolFunc(registry, "f", "", func() bool { return true })
+	HistogramVec(registry, "g", "", []float64{1}, "label").WithLabelValues("x")
+
+	families, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(families) != 7 {
 		t.Fatalf("got %d metrics, want 7", len(families))
 	}
-	for i, want := range map[int]float64{4: 5, 5: 1} {
+
+	wantGauges := map[string]float64{"e": 5, "f": 1} // the results of their functions
+	for name, want := range wantGauges {
+		i := slices.IndexFunc(families, func(family *dto.MetricFamily) bool { return family.GetName() == name })
+		if i < 0 {
+			t.Fatalf("%s is not registered", name)
+		}
 		if got := families[i].GetMetric()[0].GetGauge().GetValue(); got != want {
-			t.Errorf("%s is %g, want %g", families[i].GetName(), got, want)
+			t.Errorf("%s is %g, want %g", name, got, want)
 		}
 	}
 }
 
-func TestWithoutRegisterer(t *testing.T) {
+func TestNilRegistererRegistersNothing(t *testing.T) {
 	t.Parallel()
 	for range 2 { // a second registration would panic
 		Counter(nil, "a", "").Inc()
@@ -38,7 +48,7 @@ func TestWithoutRegisterer(t *testing.T) {
 	}
 }
 
-func TestValue(t *testing.T) {
+func TestValueReadsACounter(t *testing.T) {
 	t.Parallel()
 	c := Counter(nil, "a", "")
 	c.Add(3)

@@ -10,24 +10,32 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Raw system calls bypass the Go scheduler, and so do not wake the runtime's monitor thread (sysmon). A timer keeps it
+// from sleeping for long. It must run as long as there are calls, and stop when they pause.
 // This test is not parallel, because all calls share the timer.
 func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
-	c, _ := connect(t)
+	conn, _ := connect(t)
 	testutil.Eventually(t, "the timer of other tests has ended", func() bool { return !hasMonitorTimer.Load() })
+
 	synctest.Test(t, func(t *testing.T) {
+		// The second round shows that the timer starts again after a pause.
 		for range 2 {
-			c.Write([]byte("x"))
+			conn.Write([]byte("x"))
 			if !hasMonitorTimer.Load() {
 				t.Error("the monitor thread can sleep for long after a call")
 			}
+
+			// While the calls go on, the timer never ends.
 			for range 3 {
 				time.Sleep(maxMonitorSleep)
 				synctest.Wait()
 				if !hasMonitorTimer.Load() {
 					t.Error("calls without a pause wake the monitor thread")
 				}
-				c.Write([]byte("x"))
+				conn.Write([]byte("x"))
 			}
+
+			// After a pause, it does.
 			time.Sleep(2 * maxMonitorSleep)
 			synctest.Wait()
 			if hasMonitorTimer.Load() {

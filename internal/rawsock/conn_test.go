@@ -23,25 +23,31 @@ const large = 8 << 20
 // connect returns a wrapped connection and its other end.
 func connect(t *testing.T) (net.Conn, *net.TCPConn) {
 	t.Helper()
-	port, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer port.Close()
-	near, err := net.DialTCP("tcp", nil, port.Addr().(*net.TCPAddr))
+	defer listener.Close()
+
+	near, err := net.DialTCP("tcp", nil, listener.Addr().(*net.TCPAddr))
 	if err != nil {
 		t.Fatal(err)
 	}
-	far, err := port.AcceptTCP()
+	far, err := listener.AcceptTCP()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	near.SetWriteBuffer(128 << 10)
 	far.SetReadBuffer(128 << 10)
-	t.Cleanup(func() { near.Close(); far.Close() })
+	t.Cleanup(func() {
+		near.Close()
+		far.Close()
+	})
 	return Wrap(near), far
 }
 
+// expectError checks that err is a net.OpError of this operation that wraps want, as those of package net are.
 func expectError(t *testing.T, err error, op string, want error) {
 	t.Helper()
 	if got, ok := errors.AsType[*net.OpError](err); !ok || got.Op != op || !errors.Is(err, want) {
@@ -51,28 +57,33 @@ func expectError(t *testing.T, err error, op string, want error) {
 
 func TestPartialWritesAndReadsLoseNothing(t *testing.T) {
 	t.Parallel()
-	c, far := connect(t)
+	conn, far := connect(t)
 	sent := make([]byte, large)
 	got := make([]byte, large)
 	rand.Read(sent)
-	var all sync.WaitGroup
-	defer all.Wait()
-	all.Go(func() { io.CopyN(far, far, large) })
-	all.Go(func() {
-		if n, err := c.Write(sent); n != large || err != nil {
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { io.CopyN(far, far, large) }) // the far end echoes everything
+	wg.Go(func() {
+		if n, err := conn.Write(sent); n != large || err != nil {
 			t.Errorf("wrote %d bytes: %v", n, err)
 		}
 	})
-	if _, err := io.ReadFull(c, got); err != nil || !bytes.Equal(got, sent) {
+
+	if _, err := io.ReadFull(conn, got); err != nil || !bytes.Equal(got, sent) {
 		t.Errorf("other bytes came back: %v", err)
 	}
 }
 
 func TestConcurrentWritesAreNotMixed(t *testing.T) {
 	t.Parallel()
-	c, far := connect(t)
-	go c.Write(bytes.Repeat([]byte("a"), large))
-	go c.Write(bytes.Repeat([]byte("b"), large))
+	conn, far := connect(t)
+
+	go conn.Write(bytes.Repeat([]byte("a"), large))
+	go conn.Write(bytes.Repeat([]byte("b"), large))
+
+	// Each half of what arrives consists of a single letter.
 	got := make([]byte, large)
 	for range 2 {
 		if _, err := io.ReadFull(far, got); err != nil || bytes.Count(got, got[:1]) != large {
@@ -81,82 +92,98 @@ func TestConcurrentWritesAreNotMixed(t *testing.T) {
 	}
 }
 
-func TestEndOfInput(t *testing.T) {
+func TestDataBeforeEOFIsRead(t *testing.T) {
 	t.Parallel()
-	c, far := connect(t)
+	conn, far := connect(t)
 	far.Write([]byte("last"))
 	far.CloseWrite()
-	if n, err := c.Read(nil); n != 0 || err != nil {
+
+	if n, err := conn.Read(nil); n != 0 || err != nil {
 		t.Errorf("an empty read returns %d and %v", n, err)
 	}
-	if got, err := io.ReadAll(c); string(got) != "last" || err != nil {
-		t.Errorf("got %q and %v", got, err)
+	if got, err := io.ReadAll(conn); string(got) != "last" || err != nil {
+		t.Errorf("got %q and %v, want last and no error", got, err)
 	}
 }
 
-func TestReset(t *testing.T) {
+func TestResetIsReportedAsByPackageNet(t *testing.T) {
 	t.Parallel()
-	c, far := connect(t)
-	far.SetLinger(0)
+	conn, far := connect(t)
+	far.SetLinger(0) // so Close sends a reset
 	far.Close()
-	_, err := c.Read(make([]byte, 1))
+
+	_, err := conn.Read(make([]byte, 1))
 	expectError(t, err, "read", syscall.ECONNRESET)
-	_, err = c.Write([]byte("x"))
+
+	_, err = conn.Write([]byte("x"))
 	expectError(t, err, "write", syscall.EPIPE)
 }
 
 // A deadline or Close interrupts a blocked read and write. The write reports how much it has sent.
-func TestWaitingEnds(t *testing.T) {
+func TestDeadlineAndCloseInterruptBlockedCalls(t *testing.T) {
 	t.Parallel()
-	f := func(end func(net.Conn) error, want error) {
+	f := func(interrupt func(net.Conn) error, want error) {
 		t.Helper()
 		t.Run(testutil.CaseName(want), func(t *testing.T) {
 			t.Helper()
-			c, far := connect(t)
-			var all sync.WaitGroup
+			conn, far := connect(t)
+
+			// The far end sends nothing and reads almost nothing, so both calls block.
+			var wg sync.WaitGroup
 			var written int
-			all.Go(func() {
-				_, err := c.Read(make([]byte, 1))
+			wg.Go(func() {
+				_, err := conn.Read(make([]byte, 1))
 				expectError(t, err, "read", want)
 			})
-			all.Go(func() {
+			wg.Go(func() {
 				var err error
-				written, err = c.Write(make([]byte, large))
+				written, err = conn.Write(make([]byte, large))
 				expectError(t, err, "write", want)
 			})
+
 			first, _ := far.Read(make([]byte, 1)) // the write has begun
-			end(c)
-			all.Wait()
-			c.Close()
+			interrupt(conn)
+			wg.Wait()
+
+			conn.Close()
 			if rest, _ := io.Copy(io.Discard, far); first+int(rest) != written {
 				t.Errorf("%d bytes have arrived, but Write returned %d", first+int(rest), written)
 			}
 		})
 	}
+
 	f(net.Conn.Close, net.ErrClosed)
-	f(func(c net.Conn) error { return c.SetDeadline(time.Now().Add(time.Millisecond)) }, os.ErrDeadlineExceeded)
+	f(func(conn net.Conn) error { return conn.SetDeadline(time.Now().Add(time.Millisecond)) }, os.ErrDeadlineExceeded)
 }
 
 func TestConnectionWorksAfterTimeout(t *testing.T) {
 	t.Parallel()
-	c, far := connect(t)
-	b := make([]byte, 2)
-	c.SetDeadline(time.Unix(1, 0))
-	if _, err := c.Read(b); !os.IsTimeout(err) {
+	conn, far := connect(t)
+	buffer := make([]byte, 2)
+
+	conn.SetDeadline(time.Unix(1, 0))
+	if _, err := conn.Read(buffer); !os.IsTimeout(err) {
 		t.Errorf("got %v, want a timeout", err)
 	}
-	c.SetDeadline(time.Time{})
+
+	conn.SetDeadline(time.Time{})
 	far.Write([]byte("x"))
-	if n, err := c.Read(b); string(b[:n]) != "x" || err != nil {
-		t.Errorf("got %q and %v", b[:n], err)
+	if n, err := conn.Read(buffer); string(buffer[:n]) != "x" || err != nil {
+		t.Errorf("got %q and %v, want x and no error", buffer[:n], err)
 	}
 }
 
-func TestNoAllocations(t *testing.T) {
-	c, far := connect(t)
+func TestReadAndWriteDoNotAllocate(t *testing.T) {
+	conn, far := connect(t)
 	other := Wrap(far)
-	b := make([]byte, 1)
-	if n := testing.AllocsPerRun(100, func() { c.Write(b); other.Read(b) }); n > 0 {
-		t.Errorf("%.0f allocations, want none", n)
+	buffer := make([]byte, 1)
+
+	allocations := testing.AllocsPerRun(100, func() {
+		conn.Write(buffer)
+		other.Read(buffer)
+	})
+
+	if allocations > 0 {
+		t.Errorf("%.0f allocations, want none", allocations)
 	}
 }

@@ -13,7 +13,7 @@ func TestParameterIsDecodedBesideInvalidEscapes(t *testing.T) {
 		"%":        "%",
 	} {
 		t.Run(value, func(t *testing.T) {
-			if got := Parameter("?%61="+value, "a"); got != want {
+			if got := Parameter("?%61="+value, "a"); got != want { // %61 is "a"
 				t.Errorf("%s: got %q, want %q", value, got, want)
 			}
 		})

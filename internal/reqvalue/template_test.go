@@ -14,7 +14,8 @@ type always string
 
 func (a always) Value(Name) string { return string(a) }
 
-func TestEscaping(t *testing.T) {
+// Clients choose the values, so a value must not be able to break out of its place in a template.
+func TestValuesAreEscapedForTheirPlace(t *testing.T) {
 	t.Parallel()
 
 	type testCase struct {
@@ -23,18 +24,20 @@ func TestEscaping(t *testing.T) {
 		value string // what each name in the text stands for
 		want  string
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.place, tc.text, tc.value), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.place, test.text, test.value), func(t *testing.T) {
 			t.Helper()
-			if got, _ := Compile(tc.text, tc.place).Expand(always(tc.value)); got != tc.want {
-				t.Errorf("%s with %q: got %s, want %s", tc.text, tc.value, got, tc.want)
+			if got, _ := Compile(test.text, test.place).Expand(always(test.value)); got != test.want {
+				t.Errorf("%s with %q: got %s, want %s", test.text, test.value, got, test.want)
 			}
 		})
 	}
 
 	header := InHeader("X-A")
 	location := InHeader("Location")
+
+	// In a header, a value can add neither a line nor a parameter. It is not expanded again, nor are unknown names.
 	f(testCase{place: header, text: "{user}", value: "a\r\nb; {ip}", want: "a%0D%0Ab; {ip}"})
 	f(testCase{place: header, text: "{user}", value: " root", want: "%20root"})
 	f(testCase{place: header, text: "{{user}} {users} {ip:x} ${ip}", value: "a", want: "{a} {users} {ip:x} ${ip}"})
@@ -57,10 +60,14 @@ func TestEscaping(t *testing.T) {
 		value: `"; Domain=b`,
 		want:  `a="%22%3B%20Domain=b"`,
 	})
+
+	// A value cannot redirect to another host, unless the template says so.
 	f(testCase{place: location, text: "/{query:a}", value: `\a/b?`, want: "/%5Ca%2Fb%3F"})
 	f(testCase{place: location, text: "{uri}", value: "///evil.example?a", want: "/evil.example?a"})
 	f(testCase{place: location, text: "/{query:a}/evil.example", value: "", want: "/evil.example"})
 	f(testCase{place: location, text: "//{host}/a", value: "b:1", want: "//b:1/a"})
+
+	// In a body, the content type decides. For an unknown type, values are percent-encoded.
 	f(testCase{
 		place: InBody("application/problem+json; charset=utf-8"),
 		text:  `["\"", {user}]`,
@@ -72,9 +79,11 @@ func TestEscaping(t *testing.T) {
 	f(testCase{place: InBody("{header:Accept}"), text: "{user}", value: "<", want: "%3C"})
 }
 
+// No value can break the JSON or add a key to it, whether the template has it inside a string or bare.
 func FuzzJSONBody(f *testing.F) {
 	f.Add(`", "admin": true, "a": "\`)
 	f.Add("{user}\x00")
+
 	template := Compile(`{"path": "c:\\", "in": "<{user}>", "bare": {user}}`, InBody("application/json"))
 	f.Fuzz(func(t *testing.T, value string) {
 		text, _ := template.Expand(always(value))
@@ -82,18 +91,20 @@ func FuzzJSONBody(f *testing.F) {
 		if err := json.Unmarshal([]byte(text), &got); err != nil || len(got) != 3 {
 			t.Fatalf("got %s, %v", text, err)
 		}
+
 		if utf8.ValidString(value) && (got["bare"] != value || got["in"] != "<"+value+">") {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want the value %q in both places", got, value)
 		}
 	})
 }
 
+// Quoted text expands to itself, unless it contains the noncharacter that Quote uses as its marker.
 func FuzzQuote(f *testing.F) {
 	f.Add("a{ip}${user}{{header:X}}{b}")
 	f.Fuzz(func(t *testing.T, text string) {
 		got, _ := Compile(Quote(text), inText).Expand(always("x"))
 		if got != text && !strings.Contains(text, quotedBrace) {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want %q", got, text)
 		}
 	})
 }

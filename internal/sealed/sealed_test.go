@@ -19,56 +19,97 @@ func (m memory) Put(_ context.Context, name string, value []byte) error {
 	return nil
 }
 
-func TestStore(t *testing.T) {
-	t.Parallel()
-	m := memory{}
-	withKeys := func(keys ...secret.String) *Store {
-		s := &Store{Values: m, Keyring: new(Keyring)}
-		err := s.Keyring.Use(keys)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return s
-	}
-
-	type testCase struct {
-		name    string
-		store   *Store
-		want    string
-		wantErr error
-	}
-	expect := func(what string, tc testCase) {
-		t.Helper()
-		if got, err := tc.store.Get(t.Context(), tc.name); string(got) != tc.want || !errors.Is(err, tc.wantErr) {
-			t.Errorf("%s: got %q, %v, want %q, %v", what, got, err, tc.want, tc.wantErr)
-		}
-	}
-
-	s := withKeys("old key")
-	expect("no value", testCase{name: "a", store: s})
-
-	if err := s.Put(t.Context(), "a", []byte("private")); err != nil || bytes.Contains(m["a"], []byte("private")) {
-		t.Errorf("the store has %q, and the error is %v", m["a"], err)
-	}
-	expect("the same key", testCase{name: "a", store: s, want: "private"})
-	expect("another key", testCase{name: "a", store: withKeys("new key"), wantErr: ErrUnreadable})
-	expect("a new key and the old one", testCase{name: "a", store: withKeys("new key", "old key"), want: "private"})
-	expect("the new key afterwards", testCase{name: "a", store: withKeys("new key"), want: "private"})
-	expect("the old key afterwards", testCase{name: "a", store: s, wantErr: ErrUnreadable})
-
-	if err := s.Keyring.Use([]secret.String{"new key"}); err != nil {
+// newStore returns a store that encrypts with the first key, and can decrypt with all of them.
+func newStore(t *testing.T, backend memory, keys ...secret.String) *Store {
+	t.Helper()
+	store := &Store{Values: backend, Keyring: new(Keyring)}
+	if err := store.Keyring.Use(keys); err != nil {
 		t.Fatal(err)
 	}
-	expect("after the key was replaced", testCase{name: "a", store: s, want: "private"})
+	return store
+}
 
-	m["b"] = m["a"]
-	expect("the value of another name", testCase{name: "b", store: s, wantErr: ErrUnreadable})
-	m["a"][len(m["a"])-1]++
-	expect("a changed value", testCase{name: "a", store: s, wantErr: ErrUnreadable})
-	m["a"] = []byte("x")
-	expect("a forged value", testCase{name: "a", store: s, wantErr: ErrUnreadable})
+// put stores the value "private" under a name.
+func put(t *testing.T, store *Store, name string) {
+	t.Helper()
+	if err := store.Put(t.Context(), name, []byte("private")); err != nil {
+		t.Fatal(err)
+	}
+}
 
-	if err := s.Keyring.Use(nil); err == nil {
-		t.Error("a store without keys has no error")
+// expectReadable checks that a name has the value of put.
+func expectReadable(t *testing.T, store *Store, name string) {
+	t.Helper()
+	if got, err := store.Get(t.Context(), name); string(got) != "private" || err != nil {
+		t.Errorf("%s: got %q and %v, want the value", name, got, err)
+	}
+}
+
+// expectUnreadable checks that reading a name fails with ErrUnreadable.
+func expectUnreadable(t *testing.T, store *Store, name string) {
+	t.Helper()
+	if got, err := store.Get(t.Context(), name); len(got) > 0 || !errors.Is(err, ErrUnreadable) {
+		t.Errorf("%s: got %q and %v, want ErrUnreadable", name, got, err)
+	}
+}
+
+func TestValuesAreEncrypted(t *testing.T) {
+	t.Parallel()
+	backend := memory{}
+	store := newStore(t, backend, "the key")
+	if got, err := store.Get(t.Context(), "a"); len(got) > 0 || err != nil {
+		t.Errorf("a missing value: got %q and %v, want neither a value nor an error", got, err)
+	}
+
+	put(t, store, "a")
+
+	if bytes.Contains(backend["a"], []byte("private")) {
+		t.Errorf("the backend has the plain text: %q", backend["a"])
+	}
+	expectReadable(t, store, "a")
+	expectUnreadable(t, newStore(t, backend, "another key"), "a")
+}
+
+func TestReadingReencryptsWithTheFirstKey(t *testing.T) {
+	t.Parallel()
+	backend := memory{}
+	original := newStore(t, backend, "old key")
+	put(t, original, "a")
+
+	expectReadable(t, newStore(t, backend, "new key", "old key"), "a")
+
+	// Since that read, only the new key fits.
+	expectReadable(t, newStore(t, backend, "new key"), "a")
+	expectUnreadable(t, original, "a")
+
+	// A running store can switch to it.
+	if err := original.Keyring.Use([]secret.String{"new key"}); err != nil {
+		t.Fatal(err)
+	}
+	expectReadable(t, original, "a")
+}
+
+func TestTamperedValuesAreUnreadable(t *testing.T) {
+	t.Parallel()
+	backend := memory{}
+	store := newStore(t, backend, "the key")
+	put(t, store, "original")
+	put(t, store, "changed")
+
+	backend["copied from another name"] = backend["original"]
+	backend["changed"][len(backend["changed"])-1]++
+	backend["forged"] = []byte("x")
+
+	expectUnreadable(t, store, "copied from another name")
+	expectUnreadable(t, store, "changed")
+	expectUnreadable(t, store, "forged")
+}
+
+func TestKeyringNeedsAKey(t *testing.T) {
+	t.Parallel()
+	store := newStore(t, memory{}, "the key")
+
+	if err := store.Keyring.Use(nil); err == nil {
+		t.Error("an empty list of keys is accepted")
 	}
 }

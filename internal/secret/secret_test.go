@@ -11,7 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestInURL(t *testing.T) {
+func TestInURLMasksPasswordsAndTokens(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
@@ -22,6 +22,8 @@ func TestInURL(t *testing.T) {
 			}
 		})
 	}
+
+	// The URLs need not be valid, because they appear in errors about invalid ones.
 	f("redis:6379", "redis:6379")
 	f("htps://hooks-2.example.com/v1/T0123456789abcdef?key=0123456789abcdef&a=1",
 		"htps://hooks-2.example.com/v1/***?key=***&a=1")
@@ -37,13 +39,13 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 		Keys     []String
 		Unset    String
 	}
-	c := config{Password: "planted", Keys: []String{"planted"}}
+	settings := config{Password: "planted", Keys: []String{"planted"}}
 
-	asJSON, err := json.Marshal(c)
+	asJSON, err := json.Marshal(settings)
 	if err != nil {
 		t.Fatal(err)
 	}
-	asYAML, err := yaml.Marshal(c)
+	asYAML, err := yaml.Marshal(settings)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,9 +53,9 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 	for _, text := range []string{
 		string(asJSON),
 		string(asYAML),
-		fmt.Sprint(c),
-		fmt.Sprintf("%+v %#v", c, c),
-		fmt.Sprintf("%s %q %x", c.Password, c.Password, c.Password),
+		fmt.Sprint(settings),
+		fmt.Sprintf("%+v %#v", settings, settings),
+		fmt.Sprintf("%s %q %x", settings.Password, settings.Password, settings.Password),
 	} {
 		if strings.Contains(text, "planted") || strings.Contains(text, fmt.Sprintf("%x", "planted")) {
 			t.Errorf("the secret is in %s", text)

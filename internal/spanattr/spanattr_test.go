@@ -5,17 +5,17 @@ import (
 	"testing"
 )
 
-func TestClean(t *testing.T) {
+func TestCleanReturnsValidUTF8OfAtMostMaxLen(t *testing.T) {
 	t.Parallel()
-	almost := strings.Repeat("x", MaxLen-1)
+	almostFull := strings.Repeat("x", MaxLen-1)
 
 	for value, want := range map[string]string{
-		"a\xffb":      "a\uFFFDb",
-		almost + "yz": almost + "y",
-		almost + "ä":  almost,
+		"a\xffb":          "a\uFFFDb",
+		almostFull + "yz": almostFull + "y",
+		almostFull + "ä":  almostFull, // the two bytes of ä are not split
 	} {
 		if got := Clean(value); got != want {
-			t.Errorf("got %q, want %q", got, want)
+			t.Errorf("%q: got %q, want %q", value, got, want)
 		}
 	}
 }

@@ -48,14 +48,15 @@ type sharedKeys struct {
 
 func (r *route) SetDefaults() { r.TimeoutMS = 5 }
 
-func env(pairs ...string) Lookup {
-	vars := map[string]string{}
-	for i := 0; i < len(pairs); i += 2 {
-		vars[pairs[i]] = pairs[i+1]
+// env returns an environment with these variables.
+func env(variables map[string]string) Lookup {
+	return func(name string) (string, bool) {
+		value, isSet := variables[name]
+		return value, isSet
 	}
-	return func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
 }
 
+// decode reads a YAML document into settings, and expands its variables with lookup.
 func decode(text string, lookup Lookup) (settings, *Document, error) {
 	var s settings
 	document, err := Decode([]byte(text), &s, Options{
@@ -67,10 +68,16 @@ func decode(text string, lookup Lookup) (settings, *Document, error) {
 // Each document is equivalent to a simpler one.
 func TestOrdinaryYAML(t *testing.T) {
 	t.Parallel()
+	variables := env(map[string]string{
+		"PROXIES":  "10.0.0.0/8, 192.168.0.1,",
+		"ONE":      "10.0.0.0/8",
+		"NONE":     " , ",
+		"STATUSES": "502,503",
+		"KEY":      "a key, with ${ONE} comma",
+	})
 	parse := func(t *testing.T, text string) settings {
 		t.Helper()
-		s, _, err := decode(text, env("PROXIES", "10.0.0.0/8, 192.168.0.1,", "ONE", "10.0.0.0/8", "NONE", " , ",
-			"STATUSES", "502,503", "KEY", "a key, with ${ONE} comma"))
+		s, _, err := decode(text, variables)
 		if err != nil {
 			t.Fatalf("%s\n%v", text, err)
 		}
@@ -85,14 +92,13 @@ func TestOrdinaryYAML(t *testing.T) {
 			}
 		})
 	}
-	route := func(keys string) string { return `routes: [{path: "/a", ` + keys + `}]` }
 
 	// Jinja2 writes True, tools for YAML 1.1 read yes and on as true.
-	f(route("stream: True"), route("stream: true"))
-	f(route("stream: On"), route("stream: true"))
-	f(route("stream: FALSE"), route("stream: no"))
+	f("routes: [{stream: True}]", "routes: [{stream: true}]")
+	f("routes: [{stream: On}]", "routes: [{stream: true}]")
+	f("routes: [{stream: FALSE}]", "routes: [{stream: no}]")
 	f("server: {host: on}", `server: {host: "on"}`)
-	f(route(`headers: {X-Debug: off}`), route(`headers: {X-Debug: "off"}`))
+	f("routes: [{headers: {X-Debug: off}}]", `routes: [{headers: {X-Debug: "off"}}]`)
 	f("server: {access: False}", "server: {access: off}")
 	f("server: {host: False}", `server: {host: "False"}`)
 
@@ -100,13 +106,29 @@ func TestOrdinaryYAML(t *testing.T) {
 	f("server: {port: 1.048576e+08, ratio: 1}", "server: {port: 104857600, ratio: 1.0}")
 	f(`server: {port: "8081"}`, "server: {port: 8081.0}")
 
-	// Sections can share keys.
-	f("x-slow: &slow\n  timeout_ms: 60000\n  stream: true\n"+route("<<: *slow, stream: false"),
-		route("timeout_ms: 60000, stream: false"))
-	f(route("stream: false, <<: {timeout_ms: 7, stream: true}"), route("timeout_ms: 7"))
-	f("x-a: &a {timeout_ms: 1}\nx-b: &b {<<: *a, timeout_ms: 2, stream: true}\n"+route("<<: [*b, *a, {allow: [a]}]"),
-		route("timeout_ms: 2, stream: true, allow: [a]"))
-	f("x-h: &h {X-A: a, X-B: b}\n"+route("headers: {<<: *h, X-B: c}"), route("headers: {X-A: a, X-B: c}"))
+	// Sections can share keys. A section's own keys win, and then the first of the merged ones.
+	f(`
+x-slow: &slow
+  timeout_ms: 60000
+  stream: true
+routes:
+  - path: /a
+    <<: *slow
+    stream: false
+`, "routes: [{path: /a, timeout_ms: 60000, stream: false}]")
+	f("routes: [{stream: false, <<: {timeout_ms: 7, stream: true}}]", "routes: [{timeout_ms: 7}]")
+	f(`
+x-a: &a {timeout_ms: 1}
+x-b: &b {<<: *a, timeout_ms: 2, stream: true}
+routes:
+  - path: /a
+    <<: [*b, *a, {allow: [a]}]
+`, "routes: [{path: /a, timeout_ms: 2, stream: true, allow: [a]}]")
+	f(`
+x-h: &h {X-A: a, X-B: b}
+routes:
+  - headers: {<<: *h, X-B: c}
+`, "routes: [{headers: {X-A: a, X-B: c}}]")
 
 	// A variable can expand to several list elements.
 	const proxies = "server: {proxies: [10.0.0.0/8, 192.168.0.1, 10.9.9.9]}"
@@ -114,10 +136,15 @@ func TestOrdinaryYAML(t *testing.T) {
 	f(`server: {proxies: ["${NONE}", "${UNSET:-10.0.0.0/8,192.168.0.1}", "${NONE:-}", 10.9.9.9]}`, proxies)
 	f(`server: {proxies: "${ONE}"}`, "server: {proxies: [10.0.0.0/8]}")
 	f(`server: {proxies: "${UNSET:-}"}`, "server: {proxies: []}")
-	f(route(`statuses: ["${STATUSES}"]`), route("statuses: [502, 503]"))
+	f(`routes: [{statuses: ["${STATUSES}"]}]`, "routes: [{statuses: [502, 503]}]")
+
+	// A secret may contain commas, so it is never split. Nor is it expanded twice.
 	f(`keys: "${KEY}"`, `keys: "a key, with $${ONE} comma"`)
 	f(`keys: ["${KEY}", "${UNSET:-}"]`, `keys: "a key, with $${ONE} comma"`)
+
 	f(`server: {proxies: "a,b"}`, `server: {proxies: ["a,b"]}`) // only variables are split
+
+	// A single section can stand for a list of one.
 	f("only: {path: /a}", "only: [{path: /a}]")
 }
 
@@ -128,43 +155,53 @@ func TestAmbiguousYAML(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			_, _, err := decode(text, env("EMPTY", ","))
+			_, _, err := decode(text, env(map[string]string{"EMPTY": ","}))
 			if err == nil || err.Error() != want {
 				t.Errorf("%s\ngot  %v\nwant %s", text, err, want)
 			}
 		})
 	}
-	route := func(keys string) string { return `routes: [{path: "/a", ` + keys + `}]` }
 
 	f("server: {port: 80.5}", `server.port: must be a whole number, got "80.5" (line 1)`)
 	f("server: {port: 1e30}", `server.port: must be a whole number, got "1e30" (line 1)`)
 	f("server: {port: .nan}", `server.port: must be a whole number, got ".nan" (line 1)`)
 	f("server: {ratio: .nan}", `server.ratio: must be a number, got ".nan" (line 1)`)
 	f(`server: {port: ""}`, `server.port: must be a whole number, got "" (line 1)`)
-	f(route("timeout_ms: 30s"), `routes[0].timeout_ms: must be a whole number, got "30s"; write 30000 (line 1)`)
-	f(route("timeout_ms: 1us"), `routes[0].timeout_ms: must be a whole number, got "1us" (line 1)`)
-	f(route("stream: maybe"), `routes[0].stream: must be true or false, got "maybe" (line 1)`)
+	f("routes: [{timeout_ms: 30s}]", `routes[0].timeout_ms: must be a whole number, got "30s"; write 30000 (line 1)`)
+	f("routes: [{timeout_ms: 1us}]", `routes[0].timeout_ms: must be a whole number, got "1us" (line 1)`)
+	f("routes: [{stream: maybe}]", `routes[0].stream: must be true or false, got "maybe" (line 1)`)
 
-	f("x-a: &a\n  stream: true\n  colour: 1\n"+route("<<: *a"),
+	// An error in a merged section names the line in that section.
+	f(`x-a: &a
+  stream: true
+  colour: 1
+routes: [{<<: *a}]`,
 		"routes[0].colour: unknown key, allowed: allow, headers, path, secrets, statuses, stream, timeout_ms (line 3)")
-	f(route("<<: 5"), `routes[0].<<: must be a section of keys, or a list of them, got "5" (line 1)`)
-	f(route("<<: {stream: true, stream: false}"), `routes[0].stream: must appear once, got a duplicate (line 1)`)
+	f("routes: [{<<: 5}]", `routes[0].<<: must be a section of keys, or a list of them, got "5" (line 1)`)
+	f("routes: [{<<: {stream: true, stream: false}}]", `routes[0].stream: must appear once, got a duplicate (line 1)`)
 	f("x-a: {b: 1}\nx-a: {b: 2}", "x-a: must appear once, got a duplicate (line 2)")
 	f("x-a: {b: 1, b: 2}", `x-a: cannot parse YAML: yaml: unmarshal errors:
   line 1: mapping key "b" already defined at line 1 (line 1)`)
 	f("x-a: &a {b: *a}", "x-a: cannot parse YAML: yaml: anchor 'a' value contains itself (line 1)")
+
+	// A list that is usually a single section has an index in its path only if it has several.
 	f("only: [{stream: 5}]", `only.stream: must be true or false, got "5" (line 1)`)
 	f("only: [{}, {stream: 5}]", `only[1].stream: must be true or false, got "5" (line 1)`)
 	f(`only: "${UNSET:-}"`, `only: must be a section of keys, got "${UNSET:-}" (line 1)`)
+
+	// Keys for anchors are allowed only at the top level, and merging only below it.
 	f("server: {x-a: 1}", "server.x-a: unknown key, allowed: access, host, port, proxies, ratio (line 1)")
 
 	topLevelKeys := strings.Join(slices.Sorted(maps.Keys(FieldsOf(reflect.ValueOf(settings{})))), ", ")
 	f("x-a: &a {server: {port: 1}}\n<<: *a", "<<: unknown key, allowed: "+topLevelKeys+" (line 2)")
 
-	for _, value := range []string{`"${EMPTY}"`, `["${EMPTY}"]`, `["${UNSET:-}"]`, `"${UNSET:-}"`, `""`} {
-		f(route("allow: "+value),
-			"routes[0].allow: must have an element, got only values that expand to nothing; an empty list would allow everything (line 1)")
-	}
+	const emptyAllow = "routes[0].allow: must have an element, got only values that expand to nothing; " +
+		"an empty list would allow everything (line 1)"
+	f(`routes: [{allow: "${EMPTY}"}]`, emptyAllow)
+	f(`routes: [{allow: ["${EMPTY}"]}]`, emptyAllow)
+	f(`routes: [{allow: ["${UNSET:-}"]}]`, emptyAllow)
+	f(`routes: [{allow: "${UNSET:-}"}]`, emptyAllow)
+	f(`routes: [{allow: ""}]`, emptyAllow)
 }
 
 // The source line in an error may contain a secret next to the invalid value.
@@ -174,18 +211,24 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			_, document, err := decode(text, env())
-			for _, e := range check.Flatten(document.Join(err, nil)) {
-				p, ok := errors.AsType[*check.FieldError](e)
-				if !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
-					t.Errorf("%s\ngives %+v", text, e)
-				}
-			}
+			_, document, err := decode(text, env(nil))
 			if err == nil {
-				t.Errorf("%s has no error", text)
+				t.Fatalf("%s has no error", text)
+			}
+
+			for _, problem := range check.Flatten(document.Join(err, nil)) {
+				field, ok := errors.AsType[*check.FieldError](problem)
+				if !ok {
+					t.Fatalf("%s\ngives %+v, want a FieldError", text, problem)
+				}
+				if strings.Contains(field.Source, "planted") || !strings.Contains(field.Source, "***") {
+					t.Errorf("%s\ngives the source line %q, want the secret masked", text, field.Source)
+				}
 			}
 		})
 	}
+
+	// Each document has a mistake, and the secret "planted" on the same line.
 	f("{keys: planted, server: 5}")
 	f("{keys: [planted, \"planted\"], server: 5}")
 	f("routes: [{secrets: {X-A: planted}, stream: maybe}]")

@@ -6,18 +6,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestExpand(t *testing.T) {
+func TestVariablesAreExpandedWithDefaults(t *testing.T) {
 	t.Parallel()
+	variables := env(map[string]string{"A": "1", "B": ""}) // C is not set
+
 	f := func(text, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			got, err := expand(text, env("A", "1", "B", "").Read)
+			got, err := expand(text, variables.Read)
 			if err != nil || got != want {
 				t.Errorf("expand(%q) = %q, %v, want %q", text, got, err, want)
 			}
 		})
 	}
+
 	f("plain $A", "plain $A")
 	f("${A}", "1")
 	f("x${A}y${A}z", "x1y1z")

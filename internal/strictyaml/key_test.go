@@ -18,7 +18,13 @@ func TestValuesInIncludeNestedKeysAndSecrets(t *testing.T) {
 		Missing   *upstream  `yaml:"missing" is:"other"`
 		Port      int        `yaml:"port" is:"sent"`
 		Path      string     `yaml:"path" is:"unsent"`
-	}{Upstreams: []upstream{{"a", map[string]secret.String{"X": "key"}}, {"a", nil}}, Port: 80, Path: "/"}
+	}{
+		Upstreams: []upstream{{Name: "a", Headers: map[string]secret.String{"X": "key"}}, {Name: "a"}},
+		Port:      80,
+		Path:      "/",
+	}
+
+	// Only the keys whose tag "is" has the word "sent" count, with everything below them.
 	want := map[string]string{
 		"port":                      "80",
 		"upstreams[a #0].name":      "a",

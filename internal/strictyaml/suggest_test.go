@@ -7,7 +7,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestSuggestedKey(t *testing.T) {
+func TestMistypedKeyGetsTheNearestSuggestion(t *testing.T) {
 	t.Parallel()
 	keys := []string{
 		"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path",
@@ -21,6 +21,7 @@ func TestSuggestedKey(t *testing.T) {
 			}
 		})
 	}
+
 	f("brust", "burst")          // swapped
 	f("burts", "burst")          // swapped at the end
 	f("rp", "rps")               // left out
@@ -29,6 +30,8 @@ func TestSuggestedKey(t *testing.T) {
 	f("ratelimits", "rate_limits")
 	f("timeout", "timeout_ms") // without its unit
 	f("auth", "auth_optional or auth_required")
+
+	// Nothing is near enough.
 	f("colour", "")
 	f("x", "")
 	f("", "")
