@@ -16,7 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-func TestSignatures(t *testing.T) {
+// A webhook that passes gets the name of its sender as its user.
+func TestWebhooksNeedAFreshValidSignature(t *testing.T) {
 	t.Parallel()
 	const ( // the test vector in GitHub's documentation
 		secret    = "It's a Secret to Everybody"
@@ -39,14 +40,15 @@ func TestSignatures(t *testing.T) {
 	}
 
 	now := fmt.Sprint(time.Now().Unix())
-	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix())
+	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix()) // five minutes are allowed
 
 	const refused = "401 Unauthorized"
-	for _, tt := range []struct {
+	tests := []struct {
 		name       string
 		middleware func(fiber.Ctx, settings) error
 		header     http.Header
-		body, want string
+		body       string
+		want       string // the status and the body of the response
 	}{
 		{name: "github", middleware: github, header: fromGitHub, body: body, want: "200 github"},
 		{name: "github, changed body", middleware: github, header: fromGitHub, body: "changed", want: refused},
@@ -60,14 +62,16 @@ func TestSignatures(t *testing.T) {
 		{name: "stripe, changed body", middleware: stripe, header: fromStripe(now), body: "changed", want: refused},
 		{name: "stripe, replayed", middleware: stripe, header: fromStripe(expired), body: body, want: refused},
 		{name: "stripe, unsigned", middleware: stripe, header: http.Header{}, body: body, want: refused},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			app := fiber.New()
-			app.Use(func(c fiber.Ctx) error { return tt.middleware(c, settings{Secret: secret}) })
-			app.Post("/", func(c fiber.Ctx) error { return c.SendString(gateway.User(c)) }) // stands in for the upstream
+			app.Use(func(c fiber.Ctx) error { return test.middleware(c, settings{Secret: secret}) })
+			// This handler stands in for the upstream.
+			app.Post("/", func(c fiber.Ctx) error { return c.SendString(gateway.User(c)) })
 
-			req := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(tt.body))
-			req.Header = tt.header.Clone()
+			req := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(test.body))
+			req.Header = test.header.Clone()
 			resp, err := app.Test(req, fiber.TestConfig{Timeout: 0}) // the default is too short for a busy machine
 			if err != nil {
 				t.Fatal(err)
@@ -75,8 +79,8 @@ func TestSignatures(t *testing.T) {
 			defer resp.Body.Close()
 
 			text, err := io.ReadAll(resp.Body)
-			if got := fmt.Sprintf("%d %s", resp.StatusCode, text); err != nil || got != tt.want {
-				t.Errorf("got %q, %v, want %q", got, err, tt.want)
+			if got := fmt.Sprintf("%d %s", resp.StatusCode, text); err != nil || got != test.want {
+				t.Errorf("got %q, %v, want %q", got, err, test.want)
 			}
 		})
 	}

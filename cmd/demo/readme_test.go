@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// readmeRow has the code spans of a row in the README's table "See each part work".
+// readmeRow has the code spans of a row in the README's table "See each part work": the commands to try, and what the
+// reader should then see.
 type readmeRow struct{ try, see []string }
 
 // readmeRows returns the table's rows that need no Docker, in order. adapt is applied to the commands.
@@ -52,61 +53,74 @@ func TestREADME(t *testing.T) {
 	requireCurl(t)
 
 	// The limit does not refill, so that the counts do not depend on the speed of the machine. It keeps its leases.
-	d := startDemoWithFlags(t, nil, "", "rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false")
-	rows := d.readmeRows(strings.NewReplacer(
-		"127.0.0.1:8080", d.gateway,
-		"127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
-		":9001", d.find(`users +http://[\d.]+(:\d+)`),
-		"bin/demo/", d.dir+"/",
+	session := startDemo(t, demoOptions{
+		hasVisitors:   true,
+		configChanges: []string{"rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false"},
+	})
+	rows := session.readmeRows(strings.NewReplacer(
+		"127.0.0.1:8080", session.gateway,
+		"127.0.0.1:8081", session.find(`node-1 +(http://\S+)`),
+		":9001", session.find(`users +http://[\d.]+(:\d+)`),
+		"bin/demo/", session.dir+"/",
 	))
 	expectOutput := func(command, want string) {
 		t.Helper()
-		if got := strings.TrimSpace(d.runShell(command)); got != want {
+		if got := strings.TrimSpace(session.runShell(command)); got != want {
 			t.Errorf("%s: got %q, want %q", command, got, want)
 		}
 	}
 
+	// A request passes with the token, and gets 401 without it.
 	jwt := rows[0]
-	expectOutput(jwt.try[0], d.span(jwt.see, 0))
+	expectOutput(jwt.try[0], session.span(jwt.see, 0))
 	expectOutput(regexp.MustCompile(`--oauth2-bearer ".*"`).ReplaceAllString(jwt.try[0], ""), "401")
 
+	// The second row adds an option to that request, which makes the upstream fail twice.
 	retries := rows[1]
-	expectOutput(jwt.try[0]+" "+retries.try[0], d.span(retries.see, 0))
+	expectOutput(jwt.try[0]+" "+retries.try[0], session.span(retries.see, 0))
 
+	metrics := rows[2]
 	oneLine := regexp.MustCompile(`^gateway_upstream_retries_total\S+ 2\n$`)
 	testutil.Eventually(t, "the metrics have one line with two retries", func() bool {
-		return oneLine.MatchString(d.runShell(rows[2].try[0]))
+		return oneLine.MatchString(session.runShell(metrics.try[0]))
 	})
 
+	// A flood gets at most the burst, with and without Redis.
+	rateLimit, redisOutage := rows[3], rows[4]
 	expectAdmitted := func(least int) {
 		t.Helper()
-		output := d.runShell(rows[3].try[0])
+		output := session.runShell(rateLimit.try[0])
 		if admitted, err := strconv.Atoi(strings.TrimSpace(output)); err != nil || admitted < least || admitted > 250 {
 			t.Errorf("got %q, want a count from %d to the burst of 250", output, least)
 		}
 	}
 	expectAdmitted(200) // a node may keep some leased tokens
 
-	d.enter(rows[4].try[0], "redis is stopped")
-	expectAdmitted(0)
+	session.enter(redisOutage.try[0], "redis is stopped")
+	expectAdmitted(0) // the first flood has used up the burst
 
+	// The upstream fails, and the visitors' requests open its breakers.
 	breakers := rows[5]
-	d.enter(breakers.try[0], "upstream users responds with 503")
+	session.enter(breakers.try[0], "upstream users responds with 503")
 	testutil.Eventually(t, "each node has an open breaker", func() bool {
-		fmt.Fprintln(d.input, d.span(breakers.try, 1))
-		isOpenOn := func(node string) bool { return d.output.Line(node, "up, ", d.span(breakers.see, 0)) != "" }
+		fmt.Fprintln(session.input, session.span(breakers.try, 1))
+		isOpenOn := func(node string) bool {
+			return session.output.Line(node, "up, ", session.span(breakers.see, 0)) != ""
+		}
 		return isOpenOn("node-1") && isOpenOn("node-2") && isOpenOn("node-3")
 	})
 
+	// A change of one node's file is reported.
 	versions := rows[6]
 	expectOutput(versions.try[0], "")
-	d.waitFor(d.span(versions.see, 0))
+	session.waitFor(session.span(versions.see, 0))
 
+	// The upstream heals, and a node is killed.
 	membership := rows[7]
-	d.enter(membership.try[0], "upstream users works again")
-	d.enter(d.span(membership.try, 1), d.span(membership.see, 0))
+	session.enter(membership.try[0], "upstream users works again")
+	session.enter(session.span(membership.try, 1), session.span(membership.see, 0))
 	testutil.Eventually(t, "the other nodes serve the request of the first row", func() bool {
-		return strings.TrimSpace(d.runShell(jwt.try[0])) == d.span(jwt.see, 0)
+		return strings.TrimSpace(session.runShell(jwt.try[0])) == session.span(jwt.see, 0)
 	})
 }
 

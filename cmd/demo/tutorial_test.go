@@ -1,9 +1,7 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,14 +24,22 @@ type step struct {
 // startDemo.
 func TestTutorial(t *testing.T) {
 	requireCurl(t)
-	d := startDemo(t, "", "open_ms: 5000", "open_ms: 3600000") // the breaker stays open however long the commands take
+
+	// The breaker stays open however long the commands take.
+	session := startDemo(t, demoOptions{configChanges: []string{"open_ms: 5000", "open_ms: 3600000"}})
 
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
+	usageReport := `^key,used,limit,plan,quota
+acme,180,searches,pro,200
+globex,110,searches,enterprise,unlimited
+initech,50,searches,default,50
+hooli,21,`
+
+	// There is one step for each block of commands in the tutorial, in order.
 	steps := []step{
 		{want: allNodes},
-		{want: []string{`^key,used,limit,plan,quota\nacme,180,searches,pro,200\nglobex,110,searches,enterprise,unlimited\n` +
-			`initech,50,searches,default,50\nhooli,21,`}},
+		{want: []string{usageReport}},
 		{want: []string{`200\n200\n200`}},
 		{
 			command: "fail public",
@@ -49,7 +55,7 @@ func TestTutorial(t *testing.T) {
 			command: "fail users",
 			result:  "upstream users responds with 503",
 			want:    breakerOpen,
-			run:     d.tripBreaker,
+			run:     session.tripBreaker,
 		},
 		{
 			command: "heal users",
@@ -66,38 +72,18 @@ func TestTutorial(t *testing.T) {
 
 	// The first block stays within the burst: unlike a reader, the test would not leave the bucket time to refill.
 	adapt := strings.NewReplacer(
-		"http://127.0.0.1:8080", d.gateway,
-		"http://127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
-		"http://127.0.0.1:9901/", d.find(`cluster page (http://\S+)`),
+		"http://127.0.0.1:8080", session.gateway,
+		"http://127.0.0.1:8081", session.find(`node-1 +(http://\S+)`),
+		"http://127.0.0.1:9901/", session.find(`cluster page (http://\S+)`),
 		"[1-1000]", "[1-100]",
-		" bin/demo/", " "+d.dir+"/",
+		" bin/demo/", " "+session.dir+"/",
 	)
 
 	exports := "" // from earlier blocks: the reader runs all of them in one terminal
 	for i, block := range blocks {
 		script := adapt.Replace(block)
-		d.runStep(steps[i], exports, script)
+		session.runStep(steps[i], exports, script)
 		exports += strings.Join(regexp.MustCompile(`(?m)^export .*\n`).FindAllString(script, -1), "")
-	}
-}
-
-// requireCurl skips the test without curl 7.84, the first version that knows %header{}.
-func requireCurl(t *testing.T) {
-	t.Helper()
-	const part = "tutorials of the documentation"
-	harness.Require(t, part, "bash", "curl")
-
-	out, err := exec.Command("curl", "--version").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	var major, minor int
-	if _, err := fmt.Sscanf(string(out), "curl %d.%d", &major, &minor); err != nil {
-		t.Fatalf("cannot read the version of curl in %q: %v", out, err)
-	}
-	if major < 7 || (major == 7 && minor < 84) {
-		harness.NotRun(t, part, fmt.Sprintf("curl %d.%d is older than 7.84", major, minor))
 	}
 }
 
@@ -162,21 +148,4 @@ func (d *demoSession) waitForMetric(name string, want float64, label string) {
 			return harness.ParseMetrics(harness.Request(d.t, "GET", url, "").Body).Sum(name, label) == want
 		})
 	}
-}
-
-// runShell returns what a script prints. Some of its commands are expected to fail.
-func (d *demoSession) runShell(script string) string {
-	d.t.Helper()
-	ctx, cancel := context.WithTimeout(d.t.Context(), testutil.Timeout)
-	defer cancel()
-
-	cmd := exec.CommandContext(ctx, "bash", "-c", script)
-	cmd.WaitDelay = testutil.Timeout   // a child of the killed shell can keep the output open
-	cmd.Env = harness.Command(nil).Env // without variables such as HTTP_PROXY
-
-	output, err := cmd.CombinedOutput()
-	if cmd.ProcessState == nil {
-		d.t.Fatal(err)
-	}
-	return string(output)
 }

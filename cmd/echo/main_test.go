@@ -13,7 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestParse(t *testing.T) {
+func TestFlagsWinOverVariablesAndDefaults(t *testing.T) {
 	f := func(env map[string]string, args string, want options) {
 		t.Helper()
 		t.Run(testutil.CaseName(env, args), func(t *testing.T) {
@@ -39,11 +39,12 @@ func TestParse(t *testing.T) {
 	f(env, "-addr :1 -name a -healthcheck", options{addr: ":1", name: "a", healthcheck: true})
 	f(map[string]string{"ECHO_LOGIN_ADDR": ":2"}, "", options{addr: "127.0.0.1:9001", name: "echo", loginAddr: ":2"})
 
+	// The demo's login page is never served in production.
 	production := map[string]string{"ECHO_LOGIN_ADDR": ":2", "GATEWAY_ENV": "production"}
 	f(production, "", options{addr: "127.0.0.1:9001", name: "echo"})
 }
 
-func TestParseErrors(t *testing.T) {
+func TestInvalidArgumentsAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{"-nope", "stray", "-healthcheck=maybe"} {
 		t.Run(args, func(t *testing.T) {
@@ -58,23 +59,25 @@ func TestParseErrors(t *testing.T) {
 func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 	t.Parallel()
 	// The last health check must fail, but another test could get an ephemeral port once it is closed.
-	ln, err := net.Listen("tcp", testutil.Loopback(testutil.Ports(t, 1)[0]))
+	listener, err := net.Listen("tcp", testutil.Loopback(testutil.Ports(t, 1)[0]))
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- serve(ctx, ln, "one") }()
+	go func() { ended <- serve(ctx, listener, "one") }()
 
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
-	for _, addr := range []string{ln.Addr().String(), ":" + port, "0.0.0.0:" + port} {
+	// The health check accepts each form of the listen address.
+	_, port, _ := net.SplitHostPort(listener.Addr().String())
+	for _, addr := range []string{listener.Addr().String(), ":" + port, "0.0.0.0:" + port} {
 		testutil.Eventually(t, "the server is healthy at "+addr, func() bool { // the check has a timeout
 			return run(t.Context(), []string{"-healthcheck", "-addr", addr}, io.Discard) == nil
 		})
 	}
 
-	resp, err := testutil.Client.Get("http://" + ln.Addr().String() + "/?sse=2&every_ms=50")
+	// The server is stopped between the two events of a stream.
+	resp, err := testutil.Client.Get("http://" + listener.Addr().String() + "/?sse=2&every_ms=50")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,20 +93,20 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		t.Errorf("serve: %v", err)
 	}
 
-	if err := checkHealth(t.Context(), ln.Addr().String()); err == nil {
+	if err := checkHealth(t.Context(), listener.Addr().String()); err == nil {
 		t.Error("got no error from the health check of a stopped server")
 	}
 }
 
-func TestAddressInUse(t *testing.T) {
+func TestAddressInUseNamesTheFlag(t *testing.T) {
 	t.Parallel()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ln.Close()
+	defer taken.Close()
 
-	err = run(t.Context(), []string{"-addr", ln.Addr().String()}, io.Discard)
+	err = run(t.Context(), []string{"-addr", taken.Addr().String()}, io.Discard)
 	if err == nil || !strings.Contains(err.Error(), "-addr or ECHO_ADDR") {
 		t.Errorf("got %v, want an error that names the flag", err)
 	}

@@ -25,6 +25,7 @@ func TestOnlySampledTracesAreContinued(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The PATCH request belongs to a sampled trace, and the OPTIONS request to none.
 	traced := httptest.NewRequest(http.MethodPatch, "/", nil)
 	traced.Header.Set("Traceparent", "00-"+hex.EncodeToString([]byte("a-16-byte-trace!"))+"-b7ad6b7169203331-01")
 	handler.ServeHTTP(httptest.NewRecorder(), traced)
@@ -32,7 +33,8 @@ func TestOnlySampledTracesAreContinued(t *testing.T) {
 	flush(time.Hour)
 
 	// Protobuf stores IDs and names as they are.
-	for text, want := range map[string]bool{"a-16-byte-trace!": true, "users-service": true, "PATCH": true, "OPTIONS": false} {
+	wantExported := map[string]bool{"a-16-byte-trace!": true, "users-service": true, "PATCH": true, "OPTIONS": false}
+	for text, want := range wantExported {
 		if got := strings.Contains(exported.String(), text); got != want {
 			t.Errorf("the export contains %q: %t, want %t", text, got, want)
 		}
