@@ -88,6 +88,7 @@ func TestFaultyCollectors(t *testing.T) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
+			t.Parallel() // the exporter retries a broken connection for ten seconds
 			server := httptest.NewServer(test.collector)
 			defer server.Close()
 
