@@ -6,47 +6,46 @@ import (
 	"io"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := revocationConfig(t, redis)
+	config := nodeConfig(redis.Addr, privateRoute)
 	nodes := harness.StartCluster(t, 2, config)
 
 	stays := addKey(t, nodes[0], `{"name": "stays"}`)
 	leaks := addKey(t, nodes[1], `{"name": "leaks"}`)
-	awaitKey(t, leaks, 200, nodes...)
-	awaitKey(t, stays, 200, nodes...)
+	waitForKeyStatus(t, leaks, 200, nodes...)
+	waitForKeyStatus(t, stays, 200, nodes...)
 
+	// Without Redis, a deletion reaches all nodes, but it is not durable.
 	redis.Stop()
-	resp := nodes[0].AdminRequest("DELETE", "/keys/leaks", "")
-	if resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
-		t.Errorf("a deletion without Redis: got %d %s, want 202", resp.Status, resp.Body)
-	}
-	awaitKey(t, leaks, 401, nodes...)
+	deletion := expectAdmin(t, nodes[0], "DELETE /keys/leaks", "", 202)
+	expectContains(t, "a deletion without Redis", deletion, `"durable": false`)
+	waitForKeyStatus(t, leaks, 401, nodes...)
 
-	for path, body := range map[string]string{"/keys": `{"name": "late"}`, "/keys/stays/rotate": `{"overlap_s": 0}`} {
-		if resp := nodes[1].AdminRequest("POST", path, body); resp.Status != 503 {
-			t.Errorf("a new secret without Redis: got %d %s, want 503", resp.Status, resp.Body)
-		}
-	}
+	// No new secret is issued, because it could get lost.
+	expectAdmin(t, nodes[1], "POST /keys", `{"name": "late"}`, 503)
+	expectAdmin(t, nodes[1], "POST /keys/stays/rotate", `{"overlap_s": 0}`, 503)
 
+	// A new node gets the keys from its peers.
 	joining := config
 	joining.Join = nodes[0].Cluster().Own().Address
-	nodes = append(nodes, startNode(t, joining, joining.YAML()))
-	awaitKey(t, stays, 200, nodes...)
+	nodes = append(nodes, startNode(t, joining))
+	waitForKeyStatus(t, stays, 200, nodes...)
 
+	// Redis comes back empty. A node whose breaker never opened may not have reconnected yet, and still responds 202.
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
-	// A node whose breaker never opened may not have reconnected yet. Until it has, changes get a 202.
 	testutil.Eventually(t, "the deletion is durable", func() bool {
 		return nodes[0].AdminRequest("DELETE", "/keys/leaks", "").Status == 200
 	})
@@ -55,60 +54,65 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	})
 	late := addKey(t, nodes[1], `{"name": "late"}`)
 
-	for _, n := range nodes {
-		n.Stop()
+	// After all nodes have stopped, a new one finds the keys and the audit log in Redis.
+	for _, node := range nodes {
+		node.Stop()
 	}
-	n := startNode(t, config, config.YAML())
+	node := startNode(t, config)
 
-	for key, want := range map[string]int{stays: 200, late: 200, leaks: 401} {
-		if got := n.Get("/private", "X-API-Key", key).Status; got != want {
-			t.Errorf("after a restart of all nodes: got status %d, want %d", got, want)
-		}
-	}
+	expectStatus(t, "the key from before the outage", node.Get("/private", "X-API-Key", stays), 200)
+	expectStatus(t, "the key from after the outage", node.Get("/private", "X-API-Key", late), 200)
+	expectStatus(t, "the deleted key", node.Get("/private", "X-API-Key", leaks), 401)
+	expectContains(t, "the audit log", node.AdminRequest("GET", "/cluster", "").Body, `"action": "delete_key"`)
 
-	var page struct {
+	var list struct {
 		Keys []struct {
 			Name       string
 			LastUsedAt string `json:"last_used_at"`
 		}
 	}
-	resp = n.AdminRequest("GET", "/keys", "")
-	resp.JSON(t, &page)
-	list := page.Keys
-	if len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
-		t.Errorf("got %s, want late and stays with their last use, and without hashes", resp.Body)
+	resp := node.AdminRequest("GET", "/keys", "")
+	resp.JSON(t, &list)
+	if len(list.Keys) != 2 || list.Keys[0].Name != "late" || list.Keys[0].LastUsedAt == "" {
+		t.Errorf("got %s, want late and stays with their last use", resp.Body)
 	}
-
-	cluster := n.AdminRequest("GET", "/cluster", "").Body
-	if !strings.Contains(cluster, `"action": "delete_key"`) {
-		t.Errorf("the changes are lost: %s", cluster)
+	if strings.Contains(resp.Body, "sha256") {
+		t.Errorf("the list shows hashes: %s", resp.Body)
 	}
 }
 
 func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 	t.Parallel()
-	upstream := harness.StartUpstream(t)
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.More = "plans: {default: [{quota: 5, per: month}], pro: [{quota: 777, per: month}]}"
-	config.Routes = []string{
-		fmt.Sprintf(`path: "/orders", upstream: %q, auth_required: true, issuers: [api_keys], require: {scope: orders}`,
-			upstream.URL),
-		fmt.Sprintf(`path: "/public", upstream: %q`, upstream.URL),
-	}
-	n := startNode(t, config, strings.Replace(config.YAML(), harness.Secret, "", 1))
+	config := nodeConfig(harness.StartRedis(t).Addr, `
+plans:
+  default: [{quota: 5, per: month}]
+  pro: [{quota: 777, per: month}]
+routes:
+  - path: /orders
+    upstream: ${UPSTREAM}
+    auth_required: true
+    issuers: [api_keys]
+    require: {scope: orders}
+  - path: /public
+    upstream: ${UPSTREAM}
+`)
+	config.Upstream = harness.StartUpstream(t).URL
+	config.JWT = `secret: ""` // API keys are the only credentials
+	node := startNode(t, config)
 
-	key := addKey(t, n, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`)
-	other := addKey(t, n, `{"name": "other"}`)
+	key := addKey(t, node, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`)
+	other := addKey(t, node, `{"name": "other"}`)
 
-	resp := n.Get("/orders", "X-API-Key", key)
+	resp := node.Get("/orders", "X-API-Key", key)
 	if resp.Status != 200 || !strings.Contains(resp.Header.Get("Ratelimit-Policy"), "q=777") {
 		t.Errorf("got status %d and %v, want the plan pro", resp.Status, resp.Header)
 	}
-	if got := n.Get("/orders", "X-API-Key", other).Status; got != 403 {
+	if got := node.Get("/orders", "X-API-Key", other).Status; got != 403 {
 		t.Errorf("a key without the scope: got status %d, want 403", got)
 	}
 
-	deleteKey(t, n, "other")
+	// Neither a valid key nor a deleted one reaches the upstream, even on a public route.
+	deleteKey(t, node, "other")
 	for _, headers := range [][]string{
 		{"X-API-Key", key},
 		{"Authorization", "Bearer " + key},
@@ -116,72 +120,91 @@ func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
 		{"X-API-Key", key, "X-API-Key", other},
 	} {
 		for _, path := range []string{"/orders", "/public"} {
-			if body := n.Get(path, headers...).Body; strings.Contains(body, key) || strings.Contains(body, other) {
+			if body := node.Get(path, headers...).Body; strings.Contains(body, key) || strings.Contains(body, other) {
 				t.Errorf("%s with %s: the upstream has received a key: %s", path, headers[0], body)
 			}
 		}
 	}
 
-	var received echoserver.Answer
-	n.Get("/public", "X-API-Key", "of-the-upstream").JSON(t, &received)
-	if fmt.Sprint(received.Headers["X-Api-Key"]) != "[of-the-upstream]" {
+	// A value that is not a key of the gateway is passed on.
+	received := nodetest.Received(t, node.Get("/public", "X-API-Key", "of-the-upstream"))
+	if !slices.Equal(received.Headers["X-Api-Key"], []string{"of-the-upstream"}) {
 		t.Errorf("the upstream has not received its own key: %v", received.Headers)
 	}
 
-	text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body
+	text := node.Log.String() + node.AdminRequest("GET", "/cluster", "").Body
 	if strings.Contains(text, key) {
 		t.Error("the log or the page contains the key")
 	}
 }
 
-func TestKeyErrors(t *testing.T) {
+func TestInvalidKeyRequestsSayWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("a")))
-	n := startNode(t, config, config.YAML())
+	node := startNode(t, nodeConfig(harness.StartRedis(t).Addr, `
+api_keys:
+  - {name: file, hash: "`+nodetest.KeyHash("a")+`"}
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+`))
 
-	f := func(method, path, body string, status int, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(method, path, body), func(t *testing.T) {
-			t.Helper()
-			resp := n.For(t).AdminRequest(method, path, body)
-			if resp.Status != status || !strings.Contains(resp.Body, want) {
-				t.Errorf("%s %s %s: got %d %s, want %d with %s",
-					method, path, body, resp.Status, resp.Body, status, want)
-			}
+	tests := []struct {
+		request, body string
+		wantStatus    int
+		wantText      string
+	}{
+		{request: "POST /keys", body: `{}`, wantStatus: 400, wantText: `"field":"name"`},
+		{
+			request:    "POST /keys",
+			body:       `{"name": "a", "scopes": "b"}`,
+			wantStatus: 400,
+			wantText:   `unknown field \"scopes\"`,
+		},
+		{
+			request:    "POST /keys",
+			body:       `{"name": "a", "claims": {"rpm": 60}}`, // the value is not a string
+			wantStatus: 400,
+			wantText:   `"field":"claims`,
+		},
+		{
+			request:    "POST /keys",
+			body:       `{"name": "a", "expires_at": "2001-01-01T00:00:00Z"}`,
+			wantStatus: 400,
+			wantText:   "must be in the future",
+		},
+		{request: "PATCH /keys/a", body: `{"name": "b"}`, wantStatus: 400, wantText: `unknown field \"name\"`},
+		{request: "POST /keys/a/rotate", body: `{}`, wantStatus: 400, wantText: "must be from 0 to 31622400, got null"},
+		{request: "GET /keys?limit=0", wantStatus: 400, wantText: "must be from 1 to 1000"},
+
+		// No key has the name "a".
+		{request: "DELETE /keys/a", wantStatus: 404, wantText: "no API key"},
+		{request: "POST /keys/a/rotate", body: `{"overlap_s": 1}`, wantStatus: 404, wantText: "no API key"},
+
+		// The admin API cannot change a key of the configuration file.
+		{request: "POST /keys", body: `{"name": "file"}`, wantStatus: 409, wantText: "already exists"},
+		{request: "DELETE /keys/file", wantStatus: 409, wantText: "in the configuration"},
+		{request: "PATCH /keys/file", body: `{"scope": "a"}`, wantStatus: 409, wantText: "in the configuration"},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.request, test.body), func(t *testing.T) {
+			response := expectAdmin(t, node, test.request, test.body, test.wantStatus)
+			expectContains(t, "the error", response, test.wantText)
 		})
 	}
-
-	f("POST", "/keys", `{}`, 400, `"field":"name"`)
-	f("POST", "/keys", `{"name": "file"}`, 409, "already exists")
-	f("POST", "/keys", `{"name": "a", "scopes": "b"}`, 400, `unknown field \"scopes\"`)
-	f("POST", "/keys", `{"name": "a", "claims": {"rpm": 60}}`, 400, `"field":"claims`)
-	f("POST", "/keys", `{"name": "a", "expires_at": "2001-01-01T00:00:00Z"}`, 400, "must be in the future")
-	f("DELETE", "/keys/file", "", 409, "in the configuration")
-	f("DELETE", "/keys/a", "", 404, "no API key")
-	f("PATCH", "/keys/file", `{"scope": "a"}`, 409, "in the configuration")
-	f("PATCH", "/keys/a", `{"name": "b"}`, 400, `unknown field \"name\"`)
-	f("POST", "/keys/a/rotate", `{}`, 400, "must be from 0 to 31622400, got null")
-	f("POST", "/keys/a/rotate", `{"overlap_s": 1}`, 404, "no API key")
-	f("GET", "/keys?limit=0", "", 400, "must be from 1 to 1000")
 }
 
 func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
 	t.Parallel()
-	n := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
-	change := func(method, path, body string) {
-		t.Helper()
-		resp := n.AdminRequest(method, path, body)
-		if resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
-			t.Errorf("%s %s: got %d %s, want 202 and not durable", method, path, resp.Status, resp.Body)
-		}
-	}
+	node := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
 
-	change("POST", "/keys", `{"name": "a"}`)
-	change("DELETE", "/keys/a", "")
+	addition := expectAdmin(t, node, "POST /keys", `{"name": "a"}`, 202)
+	deletion := expectAdmin(t, node, "DELETE /keys/a", "", 202)
+
+	expectContains(t, "the addition", addition, `"durable": false`)
+	expectContains(t, "the deletion", deletion, `"durable": false`)
 }
 
-// The first node of a cluster needs no cluster.join. The node that it has lost may only be cut off, and still accept the key.
+// The first node of a cluster has no cluster.join, like a single node. But the peer that it has lost may only be cut
+// off, and still accept a deleted key. So the response to the deletion must not say that the node is alone.
 func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken})
@@ -196,109 +219,162 @@ func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
 	}
 }
 
-// Each kind of change is one line in the log of every node, and one row of its page.
+// Each kind of change is one line in the log of every node, and one row of the audit log on its cluster page.
 func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.Routes = []string{
-		fmt.Sprintf(`path: "/a", upstream: %q, timeout_ms: 5001, cache: {}, `+
-			`rate_limit: {name: daily, quota: 9, per: month, key_by: global}`, upstream.URL),
-	}
+	config := nodeConfig(harness.StartRedis(t).Addr, `
+routes:
+  - path: /a
+    upstream: ${UPSTREAM}
+    timeout_ms: 5001
+    cache: {}
+    rate_limit: {name: daily, quota: 9, per: month, key_by: global}
+`)
+	config.Upstream = upstream.URL
 	nodes := harness.StartCluster(t, 2, config)
-	n := nodes[0]
+	first := nodes[0]
 
-	hash := sha256.Sum256([]byte("token-of-ann"))
-	ann := fmt.Sprintf(`tokens: [{name: ann, hash: "sha256:%x", role: admin}], token:`, hash)
-	edit(t, n, "token:", ann)
-	if err := n.Gateway.Reload(); err != nil {
+	// The administrator ann gets a token of her own on the first node, and makes all changes there.
+	ann := fmt.Sprintf(`tokens: [{name: ann, hash: %q, role: admin}]`, nodetest.KeyHash("token-of-ann"))
+	editConfigFile(t, first, "token:", ann+", token:")
+	if err := first.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	n.Token = "token-of-ann"
-	n.Get("/a")
+	first.Token = "token-of-ann"
+	first.Get("/a") // so that there is a token to refund
 
-	count := 0
-	change := func(method, path, body, want string) {
-		t.Helper()
-		if resp := n.AdminRequest(method, path, body); resp.Status > 299 {
-			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
+	// row is a row of the audit log. In the steps below, Old and New are regular expressions.
+	type row struct{ ID, Action, Subject, Old, New string }
+	steps := []struct {
+		method, path, body string
+		want               row
+	}{
+		{
+			method: "POST",
+			path:   "/cluster/breakers",
+			body:   `{"backend": "` + upstream.Addr + `", "state": "open", "for_s": 600}`,
+			want:   row{Action: "override_breaker", Subject: upstream.Addr, Old: "auto", New: "open for 600 s"},
+		},
+		{
+			method: "POST",
+			path:   "/limits/daily",
+			body:   `{"return": 1}`,
+			want:   row{Action: "return_tokens", Subject: "daily", Old: "1 used", New: "0 used, 1 refunded"},
+		},
+		{
+			method: "POST",
+			path:   "/cache/purge",
+			body:   `{"route": "/a"}`,
+			want:   row{Action: "purge", Subject: "route /a", Old: `\d URLs on this node`, New: "none"},
+		},
+		{
+			method: "POST",
+			path:   "/auth/revocations",
+			body:   `{"user": "eve"}`,
+			want:   row{Action: "revoke", Subject: "user eve", Old: "accepted", New: "revoked until 2.*"},
+		},
+		{
+			method: "DELETE",
+			path:   "/auth/revocations",
+			body:   `{"user": "eve"}`,
+			want:   row{Action: "delete_revocation", Subject: "user eve", Old: "revoked until .*", New: "accepted"},
+		},
+		{
+			method: "POST",
+			path:   "/keys",
+			body:   `{"name": "shop", "scope": "a"}`,
+			want:   row{Action: "add_key", Subject: "shop", Old: "none", New: "scope a; never expires"},
+		},
+		{
+			method: "DELETE",
+			path:   "/keys/shop",
+			want:   row{Action: "delete_key", Subject: "shop", Old: "scope a; never expires", New: "none"},
+		},
+	}
+	matches := func(pattern, text string) bool { return regexp.MustCompile("^" + pattern + "$").MatchString(text) }
+
+	for i, step := range steps {
+		if resp := first.AdminRequest(step.method, step.path, step.body); resp.Status > 299 {
+			t.Fatalf("%s %s: got %d %s", step.method, step.path, resp.Status, resp.Body)
 		}
-		count++
+		changes := i + 1
+		want := step.want
 
 		for _, node := range nodes {
-			testutil.Eventually(t, "the node logs "+want, func() bool {
-				return strings.Count(node.Log.String(), "changed by an administrator") == count
+			testutil.Eventually(t, "the node logs "+want.Action, func() bool {
+				return strings.Count(node.Log.String(), "changed by an administrator") == changes
 			})
-			var page struct{ Changes []map[string]string }
-			node.AdminRequest("GET", "/cluster", "").JSON(t, &page)
-			c := page.Changes[0]
-			line := node.Log.Line(c["id"])
 
-			got := fmt.Sprintf("%s|%s|%s|%s", c["action"], c["subject"], c["old"], c["new"])
-			matches := regexp.MustCompile("^" + want).MatchString(got)
-			if len(page.Changes) != count || !matches || !strings.Contains(line, `"who":"ann","address":"127.0.0.1"`) {
-				t.Errorf("got %s and the line %s, want %s", got, line, want)
+			var page struct{ Changes []row }
+			node.AdminRequest("GET", "/cluster", "").JSON(t, &page)
+			if len(page.Changes) != changes {
+				t.Fatalf("got the rows %+v, want %d", page.Changes, changes)
 			}
+
+			newest := page.Changes[0]
+			if newest.Action != want.Action || newest.Subject != want.Subject {
+				t.Errorf("got the action and the subject of %+v, want those of %+v", newest, want)
+			}
+			if !matches(want.Old, newest.Old) || !matches(want.New, newest.New) {
+				t.Errorf("got the old and the new value of %+v, want those of %+v", newest, want)
+			}
+			expectContains(t, "the log line", node.Log.Line(newest.ID), `"who":"ann","address":"127.0.0.1"`)
 		}
 	}
-
-	change("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`,
-		`override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
-	change("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 refunded`)
-	change("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
-	change("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
-	change("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
-	change("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|scope a; never expires`)
-	change("DELETE", "/keys/shop", "", `delete_key\|shop\|scope a; never expires\|none`)
 }
 
 // Bucket names appear on the cluster page, in the audit log and in Redis, so they must not contain API keys.
 func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := revocationConfig(t, redis)
-	config.Routes = []string{
-		`path: "/private", auth_required: true, respond: {status: 200}, ` +
-			`rate_limit: {name: a, key_by: "header:X-API-Key", quota: 1, per: month}`,
-		`path: "/bearer", auth_required: true, respond: {status: 200}, ` +
-			`rate_limit: {key_by: [ip, "header:authorization"], quota: 1, per: month}`,
-	}
-	n := startNode(t, config, config.YAML())
-	harness.WaitForRedis(t, n)
+	node := startNodeWithRedis(t, nodeConfig(redis.Addr, `
+routes:
+  - path: /private
+    auth_required: true
+    respond: {status: 200}
+    rate_limit: {name: a, key_by: "header:X-API-Key", quota: 1, per: month}
+  - path: /bearer
+    auth_required: true
+    respond: {status: 200}
+    rate_limit: {key_by: [ip, "header:authorization"], quota: 1, per: month}
+`))
+	key := addKey(t, node, `{"name": "shop"}`)
+	other := addKey(t, node, `{"name": "other"}`)
 
-	key := addKey(t, n, `{"name": "shop"}`)
-	other := addKey(t, n, `{"name": "other"}`)
-	for i, k := range []string{key, other, key} {
-		if got := n.Get("/private", "X-API-Key", k).Status; (got == 429) != (i == 2) {
-			t.Errorf("request %d: got status %d, want one request for each key", i, got)
-		}
-		n.Get("/bearer", "Authorization", "Bearer "+k)
+	expectStatus(t, "the first request of a key", node.Get("/private", "X-API-Key", key), 200)
+	expectStatus(t, "the first request of another key", node.Get("/private", "X-API-Key", other), 200)
+	expectStatus(t, "the second request of a key", node.Get("/private", "X-API-Key", key), 429)
+	for _, secret := range []string{key, other, key} {
+		node.Get("/bearer", "Authorization", "Bearer "+secret)
 	}
 
-	page := n.AdminRequest("GET", "/cluster", "").Body
+	page := node.AdminRequest("GET", "/cluster", "").Body
 	names := fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val())
 	if strings.Contains(page, key) || strings.Contains(names, key) {
 		t.Errorf("the page or Redis contains the key: %s", names)
 	}
 
+	// An operator finds the bucket by the first 16 bytes of the key's hash.
 	hash := fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(key)))
-	used := n.AdminRequest("GET", "/limits/a?key="+hash, "").Body
+	used := node.AdminRequest("GET", "/limits/a?key="+hash, "").Body
 	if !strings.Contains(used, `"used": 1`) {
 		t.Errorf("an operator cannot find the bucket %s: %s", hash, used)
 	}
 }
 
-// Redis can be empty after a failover.
+// Redis can be empty after a failover. A new node then waits for the keys of its peer before it serves a request, even
+// if gossip is slow.
 func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	first := startNode(t, config, config.YAML())
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	first := startNode(t, config)
 	key := addKey(t, first, `{"name": "shop"}`)
 
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join = gossip.Addr
-	config.RedisMore = "key_prefix: empty"
+	config.RedisMore = "key_prefix: empty" // under another prefix, Redis looks empty
 
 	start := time.Now()
 	second := harness.Start(t, config.YAML())
@@ -309,49 +385,46 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 }
 
 // A customer upgrades, and then replaces a secret. The quota belongs to the name, so its usage carries over.
-func TestKeyLifeCycle(t *testing.T) {
+func TestKeyKeepsItsUsageThroughUpgradeAndRotation(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.More = "plans: {default: [{key_by: user, quota: 1, per: month}], pro: [{key_by: user, quota: 3, per: month}]}"
-	n := startNode(t, config, config.YAML())
-	harness.WaitForRedis(t, n)
+	config := nodeConfig(harness.StartRedis(t).Addr, `
+plans:
+  default: [{key_by: user, quota: 1, per: month}]
+  pro: [{key_by: user, quota: 3, per: month}]
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+`)
+	node := startNodeWithRedis(t, config)
+	getWith := func(secret string) harness.Response { return node.Get("/private", "X-API-Key", secret) }
 
-	send := func(method, path, body string, status int, want string) (key string) {
-		t.Helper()
-		var answer struct{ Key string }
-		resp := n.AdminRequest(method, path, body)
-		resp.JSON(t, &answer)
-		if resp.Status != status || !strings.Contains(resp.Body, want) {
-			t.Fatalf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
-		}
-		return answer.Key
-	}
+	added := expectAdmin(t, node, "POST /keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201)
+	expectContains(t, "the new key", added, `"durable": true`)
+	first := secretIn(t, added)
+	expectStatus(t, "the default plan", getWith(first), 200)
 
-	expect := func(what, key string, status int) {
-		t.Helper()
-		if got := n.Get("/private", "X-API-Key", key).Status; got != status {
-			t.Errorf("%s: got status %d, want %d", what, got, status)
-		}
-	}
+	// A patch is validated, and changes only the fields that it names.
+	mistyped := expectAdmin(t, node, "PATCH /keys/shop", `{"claims": {"plan": "por"}}`, 400)
+	expectContains(t, "a mistyped plan", mistyped, `must be one of default, pro, got \"por\"`)
+	upgraded := expectAdmin(t, node, "PATCH /keys/shop", `{"claims": {"plan": "pro"}}`, 200)
+	expectContains(t, "the expiry after the upgrade", upgraded, "2100-01-01")
+	permanent := expectAdmin(t, node, "PATCH /keys/shop", `{"expires_at": null}`, 200)
+	expectContains(t, "the plan, and no expiry behind it", permanent, "\"pro\"\n  },\n  \"created_at\"")
 
-	first := send("POST", "/keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201, `"durable": true`)
-	expect("the default plan", first, 200)
+	// Both secrets work during the overlap, and share the two requests that are left of pro's three.
+	rotated := expectAdmin(t, node, "POST /keys/shop/rotate", `{"overlap_s": 3600}`, 200)
+	expectContains(t, "the rotated key", rotated, `"name": "shop"`)
+	second := secretIn(t, rotated)
+	expectStatus(t, "the old secret during the overlap", getWith(first), 200)
+	expectStatus(t, "the new secret", getWith(second), 200)
+	expectStatus(t, "the fourth request of the name", getWith(second), 429)
 
-	send("PATCH", "/keys/shop", `{"claims": {"plan": "por"}}`, 400, `must be one of default, pro, got \"por\"`)
-	send("PATCH", "/keys/shop", `{"claims": {"plan": "pro"}}`, 200, "2100-01-01")
-	send("PATCH", "/keys/shop", `{"expires_at": null}`, 200, "\"pro\"\n  },\n  \"created_at\"")
-
-	second := send("POST", "/keys/shop/rotate", `{"overlap_s": 3600}`, 200, `"name": "shop"`)
-	expect("the old secret during the overlap", first, 200)
-	expect("the new secret", second, 200)
-	expect("the fourth request of the name", second, 429)
-
-	third := send("POST", "/keys/shop/rotate", `{"overlap_s": 0}`, 200, "")
-	n.Stop()
-	n = startNode(t, config, config.YAML())
-	expect("the first secret after a restart", first, 401)
-	expect("the second secret after a restart", second, 401)
-	if got := n.Get("/private", "X-API-Key", third).Status; got == 401 {
+	// A rotation without an overlap ends both earlier secrets for good.
+	third := rotateKey(t, node, "shop", `{"overlap_s": 0}`)
+	node.Stop()
+	node = startNode(t, config)
+	expectStatus(t, "the first secret after a restart", getWith(first), 401)
+	expectStatus(t, "the second secret after a restart", getWith(second), 401)
+	if got := getWith(third).Status; got == 401 { // a 429 is fine, because the quota is used up
 		t.Error("the current secret is refused after a restart")
 	}
 }
@@ -359,80 +432,84 @@ func TestKeyLifeCycle(t *testing.T) {
 // The answer comes when Redis has the change, so nothing is lost if the node dies in the same instant.
 func TestDeletionSurvivesACrashRightAfterTheAnswer(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	n := harness.StartProcesses(t, 1, config)[0]
-	key := addKey(t, n, `{"name": "shop"}`)
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	node := harness.StartProcesses(t, 1, config)[0]
+	key := addKey(t, node, `{"name": "shop"}`)
 
-	deleteKey(t, n, "shop")
-	n.Kill()
+	deleteKey(t, node, "shop")
+	node.Kill()
 
-	n = startNode(t, config, config.YAML())
-	awaitKey(t, key, 401, n)
-	cluster := n.AdminRequest("GET", "/cluster", "").Body
+	node = startNode(t, config)
+	waitForKeyStatus(t, key, 401, node)
+	cluster := node.AdminRequest("GET", "/cluster", "").Body
 	if !strings.Contains(cluster, `"action": "delete_key"`) {
 		t.Errorf("the audit event is lost: %s", cluster)
 	}
 }
 
-func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
+func TestBreakerOverrideSurvivesRestartOfAllNodes(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.Routes = []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)}
-	n := startNode(t, config, config.YAML())
+	config := nodeConfig(harness.StartRedis(t).Addr, `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}"}
+`)
+	config.Upstream = upstream.URL
+	node := startNode(t, config)
 
-	for _, step := range []struct {
-		state  string
-		status int
-	}{
-		{"open", 503},
-		{"auto", 200},
-	} {
-		body := fmt.Sprintf(`{"backend": %q, "state": %q, "for_s": 3600}`, upstream.Addr, step.state)
-		if resp := n.AdminRequest("POST", "/cluster/breakers", body); resp.Status != 200 {
-			t.Fatalf("%s: got %d %s, want a durable override", step.state, resp.Status, resp.Body)
-		}
-
-		n.Stop()
-		n = startNode(t, config, config.YAML())
-		if got := n.Get("/").Status; got != step.status {
-			t.Errorf("%s: got status %d after the restart, want %d", step.state, got, step.status)
-		}
+	overrideAndRestart := func(state string) {
+		t.Helper()
+		body := fmt.Sprintf(`{"backend": %q, "state": %q, "for_s": 3600}`, upstream.Addr, state)
+		expectAdmin(t, node, "POST /cluster/breakers", body, 200)
+		node.Stop()
+		node = startNode(t, config)
 	}
+
+	overrideAndRestart("open")
+	expectStatus(t, "with an open breaker", node.Get("/"), 503)
+
+	overrideAndRestart("auto")
+	expectStatus(t, "after the end of the override", node.Get("/"), 200)
 }
 
 func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	a := startNode(t, config, config.YAML())
-	b := startNode(t, config, config.YAML()) // they do not gossip
-	b.Get("/ready")
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	adder := startNode(t, config)
+	deleter := startNode(t, config) // they share only Redis
+	deleter.Get("/ready")           // returns once the node has loaded the keys, so it misses the next one
 
-	key := addKey(t, a, `{"name": "shop"}`)
-	deleteKey(t, b, "shop")
-	awaitKey(t, key, 401, a, b)
+	key := addKey(t, adder, `{"name": "shop"}`)
+	deleteKey(t, deleter, "shop")
+	waitForKeyStatus(t, key, 401, adder, deleter)
 }
 
-// The node waits for a member that does not respond, so it has not checked its configuration and its revocations.
+// A starting node holds requests back until a member has told it the revocations. If it is stopped meanwhile, it must
+// not serve them on its way out.
 func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, harness.Config{
+	node := harness.Start(t, harness.Config{
 		Bind:   "127.0.0.1:0",
-		Join:   "127.0.0.1:1",
+		Join:   "127.0.0.1:1", // never responds
 		Server: "drain_delay_ms: 300",
-		Routes: []string{`path: "/a", respond: {}`},
+		Sections: `
+routes:
+  - {path: /a, respond: {}}
+`,
 	}.YAML())
 
-	conn, err := net.Dial("tcp", n.Addr)
+	conn, err := net.Dial("tcp", node.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
 
-	n.Stop()
+	node.Stop()
+
 	response, _ := io.ReadAll(conn)
-	if len(response) > 0 && n.Log.Line("no other node has answered") == "" {
-		t.Errorf("got %s", response)
+	hasGivenUpWaiting := node.Log.Line("no other node has answered") != "" // possible on a busy machine
+	if len(response) > 0 && !hasGivenUpWaiting {
+		t.Errorf("got %s, want no response", response)
 	}
 }

@@ -7,11 +7,10 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// newKey returns a key and its line for the configuration.
-func newKey(t *testing.T, name string) (key, line string) {
+// generateKey runs `gateway keys generate`, and returns the secret and its line for the configuration.
+func generateKey(t *testing.T, name string) (key, line string) {
 	t.Helper()
 	out := harness.Run(t, nil, "keys", "generate", name)
 	parts := regexp.MustCompile(`(?s)^key, shown only once:\n(\w+)\n.*\n(- .*\n)$`).FindStringSubmatch(out.Stdout)
@@ -24,39 +23,35 @@ func newKey(t *testing.T, name string) (key, line string) {
 // A node notices when the file with the API keys changes.
 func TestAPIKeysFile(t *testing.T) {
 	t.Parallel()
+	first, firstLine := generateKey(t, "first")
+	second, secondLine := generateKey(t, "second")
+
 	dir := t.TempDir()
-	write := func(name, text string) string {
-		t.Helper()
-		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
+	keysFile := filepath.Join(dir, "keys.yaml")
+	configFile := filepath.Join(dir, "config.yaml")
+	writeFile(t, keysFile, firstLine)
+	writeFile(t, configFile, `
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0, token: `+adminToken+`}
+api_keys_file: keys.yaml
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+`)
+	node := harness.StartFile(t, configFile)
 
-	first, firstLine := newKey(t, "first")
-	second, secondLine := newKey(t, "second")
-	write("keys.yaml", firstLine)
-	routes := "api_keys_file: keys.yaml\nroutes: [{path: /a, auth_required: true, respond: {status: 200}}]\n"
-	accepts := func(n *harness.Node, key string) func() bool {
-		return func() bool { return n.Get("/a", "X-API-Key", key).Status == 200 }
-	}
+	expectStatus(t, "the key in the file", node.Get("/private", "X-API-Key", first), 200)
+	expectStatus(t, "another key", node.Get("/private", "X-API-Key", second), 401)
 
-	own := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0, token: " + adminToken + "}\n"
-	alone := harness.StartFile(t, write("config.yaml", own+routes))
-	if !accepts(alone, first)() || accepts(alone, second)() {
-		t.Error("the node does not accept the key in the file, or another one")
-	}
+	// The second key is added.
+	writeFile(t, keysFile, firstLine+secondLine)
+	waitForKeyStatus(t, second, 200, node)
 
-	write("keys.yaml", firstLine+secondLine)
-	testutil.Eventually(t, "the node accepts the new key", accepts(alone, second))
-
-	// Atomically, because the node would refuse both keys if it read the truncated file.
-	if err := os.Rename(write("next", secondLine), filepath.Join(dir, "keys.yaml")); err != nil {
+	// The first key is removed atomically, because the node would refuse both keys if it read a truncated file.
+	next := filepath.Join(dir, "next")
+	writeFile(t, next, secondLine)
+	if err := os.Rename(next, keysFile); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "the node refuses the removed key", func() bool { return !accepts(alone, first)() })
-	if !accepts(alone, second)() {
-		t.Error("the node refuses the key that is still in the file")
-	}
+	waitForKeyStatus(t, first, 401, node)
+	expectStatus(t, "the key that is still in the file", node.Get("/private", "X-API-Key", second), 200)
 }

@@ -43,17 +43,17 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 
 	upstream.Fail("status=500")
 	sendFor(6)
-	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" knows that all nodes have opened the breaker", func() bool {
-			return len(n.Cluster().Breaker(upstream.Addr).By) == len(nodes)
+	for _, node := range nodes {
+		testutil.Eventually(t, node.Addr+" knows that all nodes have opened the breaker", func() bool {
+			return len(node.Cluster().Breaker(upstream.Addr).By) == len(nodes)
 		})
 	}
 
-	// In ten seconds, each node may send ten trials and two probes.
+	const maxReached = 3 * (10 + 2) // in ten seconds, each of three nodes may send ten trials and two probes
 	before := upstream.Count()
 	statuses := sendFor(10)
-	if reached := upstream.Count() - before; reached > 36 {
-		t.Errorf("%d requests reached the upstream, want at most 36; the users got %v", reached, statuses)
+	if reached := upstream.Count() - before; reached > maxReached {
+		t.Errorf("%d requests reached the upstream, want at most %d; the users got %v", reached, maxReached, statuses)
 	}
 
 	upstream.Heal()

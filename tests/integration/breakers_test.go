@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -22,32 +22,38 @@ const (
 	forever   = 3_600_000 // ms that a breaker stays open, so that no probe disturbs a test
 )
 
+// startBreakers starts three nodes in front of one upstream. The breaker of a node opens after [threshold] failures,
+// and stays open for openMS.
 func startBreakers(t *testing.T, openMS int) (*harness.Upstream, []*harness.Node) {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
 	return upstream, harness.StartCluster(t, 3, harness.Config{
-		Token: adminToken,
-		Routes: []string{
-			fmt.Sprintf(`path: "/*", upstream: %q, breaker: {failures: %d, open_ms: %d}`,
-				upstream.URL, threshold, openMS),
-		},
+		Token:    adminToken,
+		Upstream: upstream.URL,
+		Sections: fmt.Sprintf(`
+routes:
+  - path: "/*"
+    upstream: ${UPSTREAM}
+    breaker: {failures: %d, open_ms: %d}
+`, threshold, openMS),
 	})
 }
 
 // waitForBreakers waits until the nodes show this state for the upstream.
 func waitForBreakers(t *testing.T, upstream *harness.Upstream, state string, nodes ...*harness.Node) {
 	t.Helper()
-	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" has the breaker "+state, func() bool {
-			return n.Cluster().Breaker(upstream.Addr).State == state
+	for _, node := range nodes {
+		testutil.Eventually(t, node.Addr+" has the breaker "+state, func() bool {
+			return node.Cluster().Breaker(upstream.Addr).State == state
 		})
 	}
 }
 
-func checkStatus(t *testing.T, n *harness.Node, want int) {
+// requestExpecting sends one request through a node, and checks its status.
+func requestExpecting(t *testing.T, node *harness.Node, want int) {
 	t.Helper()
-	if status := n.Get("/").Status; status != want {
-		t.Errorf("%s responds %d, want %d", n.Addr, status, want)
+	if status := node.Get("/").Status; status != want {
+		t.Errorf("%s responds %d, want %d", node.Addr, status, want)
 	}
 }
 
@@ -56,9 +62,10 @@ func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, forever)
 
+	// Only the first node sees the failures. The others learn of them by gossip.
 	upstream.Fail("status=503")
 	for range threshold {
-		checkStatus(t, nodes[0], http.StatusServiceUnavailable)
+		requestExpecting(t, nodes[0], http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "open", nodes[0])
 	waitForBreakers(t, upstream, "suspect", nodes[1:]...)
@@ -67,15 +74,18 @@ func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 		t.Errorf("opened by %v, want the first node", by)
 	}
 
-	for _, n := range nodes[1:] {
-		checkStatus(t, n, http.StatusServiceUnavailable)
+	// One failure each is enough for the others.
+	for _, node := range nodes[1:] {
+		requestExpecting(t, node, http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "open", nodes...)
 
-	for _, n := range nodes {
-		checkStatus(t, n, http.StatusServiceUnavailable)
+	// These requests no longer reach the upstream.
+	for _, node := range nodes {
+		requestExpecting(t, node, http.StatusServiceUnavailable)
 	}
-	if got, want := upstream.Count(), threshold+2; got != want {
+	want := threshold + 2 // and one from each other node
+	if got := upstream.Count(); got != want {
 		t.Errorf("the upstream received %d requests, want %d", got, want)
 	}
 }
@@ -88,6 +98,7 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 	isolated := nodes[2]
 	healthy := nodes[:2]
 
+	// The upstream fails all requests of the isolated node, and one more request whenever failOnce is set.
 	var failOnce atomic.Bool
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Forwarded-Host") == isolated.Addr || failOnce.Swap(false) {
@@ -96,20 +107,21 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 	})
 
 	for range threshold {
-		checkStatus(t, isolated, http.StatusServiceUnavailable)
+		requestExpecting(t, isolated, http.StatusServiceUnavailable)
 	}
 	waitForBreakers(t, upstream, "suspect", healthy...)
 
-	for _, n := range healthy {
-		checkStatus(t, n, http.StatusOK)
+	// After a success of its own, a node no longer opens its breaker at the first failure.
+	for _, node := range healthy {
+		requestExpecting(t, node, http.StatusOK)
 		failOnce.Store(true)
-		checkStatus(t, n, http.StatusServiceUnavailable)
+		requestExpecting(t, node, http.StatusServiceUnavailable)
 		for range 2 * threshold {
-			checkStatus(t, n, http.StatusOK)
+			requestExpecting(t, node, http.StatusOK)
 		}
 	}
 
-	checkStatus(t, isolated, http.StatusServiceUnavailable)
+	requestExpecting(t, isolated, http.StatusServiceUnavailable)
 	waitForBreakers(t, upstream, "open", isolated)
 }
 
@@ -121,8 +133,8 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 
 	ctx, stop := context.WithCancel(t.Context())
 	load := harness.Load{Count: 50_000, Rate: 100} // more than the test needs
-	for _, n := range nodes {
-		load.URLs = append(load.URLs, n.URL("/"))
+	for _, node := range nodes {
+		load.URLs = append(load.URLs, node.URL("/"))
 	}
 
 	var results harness.Results
@@ -131,13 +143,12 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 	defer running.Wait()
 	defer stop()
 
-	opened := func(n *harness.Node) bool { return n.Log.Line("breaker changed", `"state":"open"`) != "" }
 	testutil.Eventually(t, "the upstream receives requests", func() bool { return upstream.Count() > 50 })
 
 	upstream.Fail("status=503")
-	testutil.Eventually(t, "all breakers have opened", func() bool {
-		return !slices.ContainsFunc(nodes, func(n *harness.Node) bool { return !opened(n) })
-	})
+	for _, node := range nodes {
+		nodetest.WaitForLog(t, node, "breaker changed", `"state":"open"`)
+	}
 
 	probed := upstream.Count()
 	testutil.Eventually(t, "the upstream is probed", func() bool { return upstream.Count() >= probed+3 })
@@ -159,38 +170,31 @@ func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, 1000)
 
-	override := func(n *harness.Node, body string, status int) string {
-		t.Helper()
-		resp := n.AdminRequest("POST", "/cluster/breakers", body)
-		if resp.Status != status {
-			t.Fatalf("got status %d for %s, want %d: %s", resp.Status, body, status, resp.Body)
-		}
-		return resp.Body
-	}
-
 	waitForStatus := func(status int) {
 		t.Helper()
-		for _, n := range nodes {
-			testutil.Eventually(t, fmt.Sprintf("%s responds %d", n.Addr, status), func() bool {
-				return n.Get("/").Status == status
+		for _, node := range nodes {
+			testutil.Eventually(t, fmt.Sprintf("%s responds %d", node.Addr, status), func() bool {
+				return node.Get("/").Status == status
 			})
 		}
 	}
 
-	override(nodes[0], fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 86400}`, upstream.Addr), http.StatusOK)
+	open := fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 86400}`, upstream.Addr)
+	expectAdmin(t, nodes[0], "POST /cluster/breakers", open, http.StatusOK)
 	waitForStatus(http.StatusServiceUnavailable)
 
 	before := upstream.Count()
-	checkStatus(t, nodes[1], http.StatusServiceUnavailable)
+	requestExpecting(t, nodes[1], http.StatusServiceUnavailable)
 	if upstream.Count() != before {
 		t.Error("the upstream receives requests although its breaker is open")
 	}
 
-	override(nodes[1], fmt.Sprintf(`{"backend": %q, "state": "auto"}`, upstream.Addr), http.StatusOK)
+	auto := fmt.Sprintf(`{"backend": %q, "state": "auto"}`, upstream.Addr)
+	expectAdmin(t, nodes[1], "POST /cluster/breakers", auto, http.StatusOK)
 	waitForStatus(http.StatusOK)
 
-	text := override(nodes[0], `{"backend": "unknown:80", "state": "open", "for_s": 1}`, http.StatusNotFound)
-	if !strings.Contains(text, `no backend \"unknown:80\"`) {
-		t.Errorf("got %s, want the name of the backend in it", text)
-	}
+	// A backend that no route has cannot be overridden.
+	const unknown = `{"backend": "unknown:80", "state": "open", "for_s": 1}`
+	response := expectAdmin(t, nodes[0], "POST /cluster/breakers", unknown, http.StatusNotFound)
+	expectContains(t, "the error", response, `no backend \"unknown:80\"`)
 }

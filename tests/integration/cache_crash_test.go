@@ -15,8 +15,15 @@ func TestCrashOfAMemberMarksResponsesAsStale(t *testing.T) {
 		t.Skip("waits for the failure detection")
 	}
 
-	route := `path: "/*", upstream: "` + harness.StartUpstream(t).URL + `", cache: {ttl_s: 3600}`
-	nodes := harness.StartProcesses(t, 2, harness.Config{Routes: []string{route}})
+	nodes := harness.StartProcesses(t, 2, harness.Config{
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `
+routes:
+  - path: "/*"
+    upstream: ${UPSTREAM}
+    cache: {ttl_s: 3600}
+`,
+	})
 
 	isHit := func() bool { return strings.Contains(nodes[0].Get("/a").Header.Get("Cache-Status"), "hit") }
 	testutil.Eventually(t, "the response is stored", isHit)

@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startCaches runs three nodes with a cache in front of one upstream, and returns the upstream's request counter.
+// startCaches runs three nodes with a cache in front of one upstream, and returns the upstream's request counter. The
+// upstream responds with the path. Each response may be stored for ten minutes, and has its path as a tag.
 func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstream, requests *atomic.Int64) {
 	t.Helper()
 	upstream = harness.StartUpstream(t)
@@ -24,17 +25,19 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 		fmt.Fprint(w, r.URL.Path)
 	})
 
-	c := harness.Config{
-		Bind:   "127.0.0.1:0",
-		Token:  "a-token-for-the-admin-port",
-		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, cache: {}`, upstream.URL)},
-	}
-	c.Server = slowClients
+	config := nodeConfig(noRedis, `
+routes:
+  - path: "/*"
+    upstream: ${UPSTREAM}
+    cache: {}
+`)
+	config.Upstream = upstream.URL
+	config.Server = slowClients
 
 	for range 3 {
-		n := startNode(t, c, c.YAML())
-		c.Join = n.Cluster().Own().Address
-		nodes = append(nodes, n)
+		node := startNode(t, config)
+		config.Join = node.Cluster().Own().Address
+		nodes = append(nodes, node)
 	}
 	harness.WaitForMembers(t, nodes)
 	return nodes, upstream, requests
@@ -43,77 +46,79 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 // Both a purge and a POST invalidate stored responses on all nodes.
 func TestChangesReachAllCaches(t *testing.T) {
 	t.Parallel()
-	nodes, _, requests := startCaches(t)
+	nodes, _, upstreamRequests := startCaches(t)
 
-	send := func(t *testing.T, n *harness.Node, method string) {
+	// All requests have the same Host, so that all nodes store the response under the same URL.
+	const (
+		get  = "GET /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+		post = "POST /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+	)
+	getFromEachNode := func(t *testing.T) {
 		t.Helper()
-		harness.RequestRaw(t, n.Addr,
-			method+" /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
-	}
-
-	load := func(t *testing.T) {
-		t.Helper()
-		for _, n := range nodes {
-			send(t, n, "GET")
+		for _, node := range nodes {
+			harness.RequestRaw(t, node.Addr, get)
 		}
 	}
+	purge := func(body string) func(*testing.T) {
+		return func(t *testing.T) { expectAdmin(t, nodes[1], "POST /cache/purge", body, 200) }
+	}
 
-	f := func(name string, remove func(*testing.T)) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			load(t)
-			before := requests.Load()
-			load(t)
-			if requests.Load() != before {
+	tests := []struct {
+		name       string
+		invalidate func(*testing.T)
+	}{
+		{"path", purge(`{"path": "/items/*"}`)},
+		{"tag", purge(`{"tag": "items/1"}`)},
+		{"route", purge(`{"route": "/*"}`)},
+		{"everything", purge(`{"all": true}`)},
+		{"POST", func(t *testing.T) { harness.RequestRaw(t, nodes[2].Addr, post) }},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			getFromEachNode(t)
+			before := upstreamRequests.Load()
+			getFromEachNode(t)
+			if upstreamRequests.Load() != before {
 				t.Error("the response is not stored")
 			}
 
-			remove(t)
-			before = requests.Load()
-			testutil.Eventually(t, "all nodes ask the upstream again", func() bool {
-				load(t)
-				return requests.Load() == before+3
+			test.invalidate(t)
+
+			before = upstreamRequests.Load()
+			testutil.Eventually(t, "each of the three nodes asks the upstream once more", func() bool {
+				getFromEachNode(t)
+				return upstreamRequests.Load() == before+3
 			})
-		})
-	}
-
-	purge := func(body string) func(*testing.T) {
-		return func(t *testing.T) {
-			t.Helper()
-			if resp := nodes[1].For(t).AdminRequest("POST", "/cache/purge", body); resp.Status != 200 {
-				t.Errorf("%s: got status %d and %s", body, resp.Status, resp.Body)
-			}
-		}
-	}
-
-	f("path", purge(`{"path": "/items/*"}`))
-	f("tag", purge(`{"tag": "items/1"}`))
-	f("route", purge(`{"route": "/*"}`))
-	f("everything", purge(`{"all": true}`))
-	f("POST", func(t *testing.T) { send(t, nodes[2], "POST") })
-
-	for _, body := range []string{
-		`{}`,
-		`{"path": "items"}`,
-		`{"path": "/a", "all": true}`,
-		`{"route": "/unknown"}`,
-		`{"paths": "/a"}`,
-		`x`,
-	} {
-		t.Run(testutil.CaseName("invalid", body), func(t *testing.T) {
-			if resp := nodes[0].For(t).AdminRequest("POST", "/cache/purge", body); resp.Status != 400 {
-				t.Errorf("%s: got status %d and %s, want 400", body, resp.Status, resp.Body)
-			}
 		})
 	}
 }
 
+func TestInvalidPurgeIsRejected(t *testing.T) {
+	t.Parallel()
+	node := startNode(t, nodeConfig(noRedis, `
+routes:
+  - path: "/*"
+    upstream: http://127.0.0.1:1
+    cache: {}
+`))
+
+	f := func(name, body string) {
+		t.Run(name, func(t *testing.T) { expectAdmin(t, node, "POST /cache/purge", body, 400) })
+	}
+
+	f("nothing is selected", `{}`)
+	f("a path without a slash", `{"path": "items"}`)
+	f("two selections", `{"path": "/a", "all": true}`)
+	f("an unknown route", `{"route": "/unknown"}`)
+	f("an unknown field", `{"paths": "/a"}`)
+	f("not JSON", `x`)
+}
+
 // A thousand clients request the same URL at the same moment, and then the upstream dies. It is not parallel: beside
 // other tests and with the race detector, clients run into timeouts.
-func TestCacheUnderLoad(t *testing.T) {
+func TestCacheCollapsesRequestsAndOutlivesItsUpstream(t *testing.T) {
 	nodes, upstream, requests := startCaches(t)
-	loadAll := func(name string) {
+	requestAllAtOnce := func(name string) {
 		var all sync.WaitGroup
 		for i := range 1000 {
 			all.Go(func() {
@@ -125,34 +130,35 @@ func TestCacheUnderLoad(t *testing.T) {
 		all.Wait()
 	}
 
-	loadAll("cold")
+	requestAllAtOnce("cold")
 	if requests.Load() > 3 {
 		t.Errorf("the upstream got %d requests, want one from each node", requests.Load())
 	}
 
 	upstream.Stop()
-	loadAll("upstream is down")
+	requestAllAtOnce("upstream is down")
 }
 
 // A purge matches the path in every spelling that the gateway treats as the same.
 func TestPurgeMatchesEverySpelling(t *testing.T) {
 	t.Parallel()
 	nodes, _, requests := startCaches(t)
+
 	for _, path := range []string{"/café/a/b", "/caf%c3%a9/a/b", "/%63af%C3%A9/a/b", "/café/*"} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			n := nodes[0].For(t)
-			n.Get("/caf%C3%A9/a/b")
+			node := nodes[0].For(t)
+
+			// Two spellings of /café/a/b share one stored response.
+			node.Get("/caf%C3%A9/a/b")
 			before := requests.Load()
-			n.Get("/caf%c3%a9/%61/b")
+			node.Get("/caf%c3%a9/%61/b")
 			if requests.Load() != before {
 				t.Errorf("%s: the upstream got a request for a stored response", path)
 			}
 
-			if resp := n.AdminRequest("POST", "/cache/purge", `{"path": "`+path+`"}`); resp.Status != 200 {
-				t.Errorf("%s: got status %d and %s", path, resp.Status, resp.Body)
-			}
+			expectAdmin(t, node, "POST /cache/purge", `{"path": "`+path+`"}`, 200)
 
-			n.Get("/caf%C3%A9/a/b")
+			node.Get("/caf%C3%A9/a/b")
 			if requests.Load() != before+1 {
 				t.Errorf("%s: the response is still stored", path)
 			}
@@ -163,23 +169,19 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 // Without Redis, a purge is durable once another member has it, even a member without a cache.
 func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
 	t.Parallel()
-	c := harness.Config{
-		Bind:   "127.0.0.1:0",
-		Token:  "a-token-for-the-admin-port",
-		Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`},
-	}
-	n := startNode(t, c, c.YAML())
+	config := nodeConfig(noRedis, `
+routes:
+  - {path: "/*", upstream: "http://127.0.0.1:1"}
+`)
+	node := startNode(t, config)
+	expectAdmin(t, node, "POST /cache/purge", `{"all": true}`, 202) // not durable while the node is alone
 
-	if resp := n.AdminRequest("POST", "/cache/purge", `{"all": true}`); resp.Status != 202 {
-		t.Errorf("alone: got %d %s, want 202", resp.Status, resp.Body)
-	}
-
-	c.Join = n.Cluster().Own().Address
-	c.Server = "drain_delay_ms: 0, max_cache_bytes: 0"
-	withoutCache := startNode(t, c, c.YAML())
-	harness.WaitForMembers(t, []*harness.Node{n, withoutCache})
+	config.Join = node.Cluster().Own().Address
+	config.Server = "drain_delay_ms: 0, max_cache_bytes: 0"
+	withoutCache := startNode(t, config)
+	harness.WaitForMembers(t, []*harness.Node{node, withoutCache})
 
 	testutil.Eventually(t, "the purge is durable", func() bool {
-		return n.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
+		return node.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
 	})
 }

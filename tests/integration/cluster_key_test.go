@@ -9,82 +9,87 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// oldClusterKey is the cluster.secret_key that [harness.Config] writes. The key also protects what nodes keep in Redis.
 const oldClusterKey, newClusterKey = `"one-key-for-all-nodes"`, `"the-next-key-of-all"`
 
-func withClusterKeys(c harness.Config, keys ...string) string {
-	return strings.Replace(c.YAML(), oldClusterKey, "["+strings.Join(keys, ", ")+"]", 1)
+// withClusterKeys returns the configuration file with these keys as cluster.secret_key. A node writes with the first
+// key, and reads with all of them.
+func withClusterKeys(config harness.Config, keys ...string) string {
+	return strings.Replace(config.YAML(), oldClusterKey, "["+strings.Join(keys, ", ")+"]", 1)
 }
 
 // A rollout with a wrong key must stop at its first node. Until Redis responds, the node cannot know about its key.
 func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := revocationConfig(t, redis)
-	n := startNode(t, config, config.YAML())
-	decide(t, n, "POST")
-	n.Stop()
+	config := nodeConfig(redis.Addr, privateRoute)
 
+	// Redis gets data that was written with the old key.
+	node := startNode(t, config)
+	revokeStolenToken(t, node)
+	node.Stop()
+
+	// A node with another key starts while Redis is down. It accepts no tokens, because it lacks the revocations.
 	relay := harness.StartRelay(t, redis.Addr)
 	clock := testutil.NewRunningClock()
 	relay.Close()
 	config.Redis = relay.Addr
-	n = harness.StartWithClock(t, withClusterKeys(config, newClusterKey), clock.Now)
-	expectStatus(t, 503, n)
+	node = harness.StartWithClock(t, withClusterKeys(config, newClusterKey), clock.Now)
+	waitForStolenTokenStatus(t, 503, node)
 
+	// It becomes ready once it has given up waiting for Redis.
 	clock.Set(time.Now().Add(time.Hour))
-	resp := n.Get("/ready")
-	if resp.Status != 200 || strings.Contains(n.Log.String(), "different cluster.secret_key") {
+	resp := node.Get("/ready")
+	if resp.Status != 200 || strings.Contains(node.Log.String(), "different cluster.secret_key") {
 		t.Errorf("while Redis is down: got %d %s, want 200 and no word about the key", resp.Status, resp.Body)
 	}
 
+	// Redis reveals that the key is wrong.
 	relay.Open()
 	const record = "gateway:value:owner"
 	testutil.Eventually(t, "the log names the way out", func() bool {
-		return strings.Contains(n.Log.String(), "delete "+record+" in Redis")
+		return strings.Contains(node.Log.String(), "delete "+record+" in Redis")
 	})
-	if resp := n.Get("/ready"); resp.Status != 503 {
-		t.Errorf("with a wrong key: got %d %s, want 503", resp.Status, resp.Body)
-	}
+	expectStatus(t, "readiness with a wrong key", node.Get("/ready"), 503)
 
-	n.Stop()
+	// The operator follows the advice in the log. The node then starts afresh, without the revocation.
+	node.Stop()
 	redis.Client.Del(t.Context(), record)
-	n = startNode(t, config, withClusterKeys(config, newClusterKey))
-	expectStatus(t, 200, n)
+	node = startNodeFromYAML(t, withClusterKeys(config, newClusterKey))
+	waitForStolenTokenStatus(t, 200, node)
 }
 
 // The operator puts the right key behind a mistyped one, or skips the first step of a rotation on one node.
 func TestNodeThatCannotJoinDoesNotChangeTheKeyInRedis(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	config.Bind = "127.0.0.1:0"
-	healthy := startNode(t, config, withClusterKeys(config, oldClusterKey))
-	decide(t, healthy, "POST")
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	healthy := startNodeFromYAML(t, withClusterKeys(config, oldClusterKey))
+	revokeStolenToken(t, healthy)
 
+	// The healthy node cannot read the gossip of this one, which is encrypted with the new key.
 	config.Join = healthy.Cluster().Own().Address
-	stranger := startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey))
-	stranger.Stop() // which compares with Redis
+	stranger := startNodeFromYAML(t, withClusterKeys(config, newClusterKey, oldClusterKey))
+	stranger.Stop() // a node that stops writes its state to Redis
 
-	if resp := healthy.AdminRequest("POST", "/auth/revocations", `{"user": "bob"}`); resp.Status != 200 {
-		t.Errorf("a revocation: got %d %s, want 200", resp.Status, resp.Body)
-	}
+	// Redis still has the key of the healthy node, so its changes are durable.
+	expectAdmin(t, healthy, "POST /auth/revocations", `{"user": "bob"}`, 200)
 }
 
+// Once Redis has the new cluster key, what a node with only the old key writes there would be lost.
 func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	missed := startNode(t, config, config.YAML())
-	decide(t, missed, "POST")
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	missed := startNode(t, config)
+	revokeStolenToken(t, missed)
 
-	rotated := startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey))
-	expectStatus(t, 401, rotated)
+	// Another node reads the revocation with the old key, and changes Redis to the new key.
+	rotated := startNodeFromYAML(t, withClusterKeys(config, newClusterKey, oldClusterKey))
+	waitForStolenTokenStatus(t, 401, rotated)
 	rotated.Stop()
 
-	if resp := missed.AdminRequest("POST", "/auth/revocations", `{"user": "bob"}`); resp.Status != 202 {
-		t.Errorf("a revocation: got %d %s, want 202", resp.Status, resp.Body)
-	}
-	if resp := missed.Get("/ready"); resp.Status != 200 {
-		t.Errorf("readiness: got %d %s, want 200", resp.Status, resp.Body)
-	}
+	// The first node keeps serving, but responds "202 not durable" and reports why.
+	expectAdmin(t, missed, "POST /auth/revocations", `{"user": "bob"}`, 202)
+	expectStatus(t, "readiness", missed.Get("/ready"), 200)
 
 	var view struct{ Problems []struct{ Text string } }
 	missed.AdminRequest("GET", "/cluster", "").JSON(t, &view)
@@ -92,7 +97,7 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 		t.Errorf("got the problems %+v, want the first to name cluster.secret_key", view.Problems)
 	}
 
-	missed.Stop() // it compares with Redis once more, and must not lock out the new key
-	rotated = startNode(t, config, withClusterKeys(config, newClusterKey))
-	expectStatus(t, 401, rotated)
+	missed.Stop() // it tries to write its state to Redis, which must not lock out the new key
+	rotated = startNodeFromYAML(t, withClusterKeys(config, newClusterKey))
+	waitForStolenTokenStatus(t, 401, rotated)
 }

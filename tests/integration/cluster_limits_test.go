@@ -8,27 +8,39 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// burst is the limit of each test. Nothing is refilled while it runs.
+// burst is the limit of each route in [limitedConfig]. Nothing is refilled while a test runs.
 const burst = 32
 
-// limitedConfig has two routes with a limit each. The retries are for busy machines, on which a
-// connection to the upstream may take longer than the gateway waits.
+// limitedConfig has the routes /limited and /other, each with its own limit of [burst] requests.
 func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
-	route := fmt.Sprintf(`upstream: %q, retry: {attempts: 10}, `+
-		`rate_limit: {rate: 1, per: hour, burst: %d, key_by: ip, strict: false}`, upstream.URL, burst)
-	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
+	return harness.Config{
+		Redis:    redis,
+		Upstream: upstream.URL,
+		Sections: fmt.Sprintf(`
+routes:
+  - path: /limited
+    upstream: ${UPSTREAM}
+    retry: {attempts: 10} # on a busy machine, connecting may take longer than the gateway waits
+    rate_limit: {rate: 1, per: hour, burst: %[1]d, key_by: ip, strict: false}
+  - path: /other
+    upstream: ${UPSTREAM}
+    retry: {attempts: 10}
+    rate_limit: {rate: 1, per: hour, burst: %[1]d, key_by: ip, strict: false}
+`, burst),
+	}
 }
 
-// loseRedis sends the requests after which nodes notice that Redis is unavailable. They are admitted.
-func loseRedis(t *testing.T, nodes ...*harness.Node) {
+// noticeOutage sends requests for /other until the nodes notice that Redis is unavailable. All must be admitted.
+func noticeOutage(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()
-	for _, n := range nodes {
-		for range 5 {
-			if status := n.Get("/other").Status; status != http.StatusOK {
+	for _, node := range nodes {
+		for range redisclient.FailuresToOpen {
+			if status := node.Get("/other").Status; status != http.StatusOK {
 				t.Errorf("got status %d while Redis is unavailable, want 200", status)
 			}
 		}
@@ -40,13 +52,13 @@ func loseRedis(t *testing.T, nodes ...*harness.Node) {
 	})
 }
 
-// admit sends requests to one node after the other and returns how many each node admitted.
-func admit(t *testing.T, nodes []*harness.Node, requestsEach int) []int {
+// admittedByEach sends requests for /limited to the nodes in turn, and returns how many each node admitted.
+func admittedByEach(t *testing.T, nodes []*harness.Node, requestsEach int) []int {
 	t.Helper()
 	admitted := make([]int, len(nodes))
 	for range requestsEach {
-		for i, n := range nodes {
-			switch status := n.Get("/limited").Status; status {
+		for i, node := range nodes {
+			switch status := node.Get("/limited").Status; status {
 			case http.StatusOK:
 				admitted[i]++
 			case http.StatusTooManyRequests:
@@ -58,14 +70,16 @@ func admit(t *testing.T, nodes []*harness.Node, requestsEach int) []int {
 	return admitted
 }
 
+// sum adds up the counts.
 func sum(counts []int) int {
 	total := 0
-	for _, n := range counts {
-		total += n
+	for _, count := range counts {
+		total += count
 	}
 	return total
 }
 
+// Three nodes get 30 requests each, and together admit the burst of 32.
 func TestRateLimitIsSharedByCluster(t *testing.T) {
 	t.Parallel()
 	const requestsEach = 30
@@ -74,12 +88,11 @@ func TestRateLimitIsSharedByCluster(t *testing.T) {
 	nodes := harness.StartCluster(t, 3, limitedConfig(redis.Addr, upstream))
 	harness.WaitForRedis(t, nodes...)
 
-	scripts := redis.Scripts()
+	scriptsBefore := redis.Scripts()
 	start := time.Now()
-	admitted := admit(t, nodes, requestsEach)
-	scripts = redis.Scripts() - scripts
-	// While a node has no requests, it checks Redis every second.
-	checks := len(nodes) * (int(time.Since(start).Seconds()) + 2)
+	admitted := admittedByEach(t, nodes, requestsEach)
+	scripts := redis.Scripts() - scriptsBefore
+	seconds := int(time.Since(start).Seconds()) + 2 // the first and the last second may be partial
 
 	if upstream.Count() != sum(admitted) {
 		t.Errorf("the upstream received %d requests, but %v were answered 200", upstream.Count(), admitted)
@@ -87,18 +100,21 @@ func TestRateLimitIsSharedByCluster(t *testing.T) {
 	if slices.Contains(admitted, 0) {
 		t.Errorf("the nodes admitted %v, want some each", admitted)
 	}
-	if scripts == 0 || scripts > len(nodes)*requestsEach+checks {
-		t.Errorf("Redis ran %d scripts, want some, and at most one for each request and %d checks", scripts, checks)
+
+	// A node runs at most one script for each request, and one a second to check Redis while it has no requests.
+	maxScripts := len(nodes) * (requestsEach + seconds)
+	if scripts == 0 || scripts > maxScripts {
+		t.Errorf("Redis ran %d scripts, want from 1 to %d", scripts, maxScripts)
 	}
 
 	local := 0 // requests that Redis did not decide within a second: each may change the sum by one
-	for i, n := range nodes {
-		testutil.Eventually(t, n.Addr+" has counted its requests", func() bool {
-			m := n.Metrics()
-			return m.Sum("http_requests_total", `route="/limited"`) == requestsEach &&
-				m.Sum("http_requests_total", `route="/limited"`, `status="2xx"`) == float64(admitted[i])
+	for i, node := range nodes {
+		testutil.Eventually(t, node.Addr+" has counted its requests", func() bool {
+			metrics := node.Metrics()
+			return metrics.Sum("http_requests_total", `route="/limited"`) == requestsEach &&
+				metrics.Sum("http_requests_total", `route="/limited"`, `status="2xx"`) == float64(admitted[i])
 		})
-		local += int(n.Metrics().Sum("gateway_limiter_decisions_total", `source="local"`))
+		local += int(node.Metrics().Sum("gateway_limiter_decisions_total", `source="local"`))
 	}
 	if got := sum(admitted); got < burst-local || got > burst+local {
 		t.Errorf("the nodes admitted %v, want %d in total, or up to %d more or less", admitted, burst, local)
@@ -111,15 +127,13 @@ func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 	redis := harness.StartRedis(t)
 	upstream := harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 3, limitedConfig(redis.Addr, upstream))
-	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" would divide the limit by three", func() bool {
-			return n.Metrics().Sum("gateway_limiter_divisor") == 3
-		})
-	}
+	waitForDivisor(t, nodes)
 
 	redis.Stop()
-	loseRedis(t, nodes...)
-	if got, want := admit(t, nodes, 20), []int{burst / 3, burst / 3, burst / 3}; !slices.Equal(got, want) {
+	noticeOutage(t, nodes...)
+
+	want := []int{burst / 3, burst / 3, burst / 3}
+	if got := admittedByEach(t, nodes, 20); !slices.Equal(got, want) {
 		t.Errorf("the nodes admitted %v without Redis, want %v", got, want)
 	}
 
@@ -136,6 +150,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	config := limitedConfig(redis.Addr, upstream)
 	peers := harness.StartCluster(t, 2, config)
 
+	// Only the third node reaches Redis through the relay.
 	config.Redis = relay.Addr
 	config.Bind = "127.0.0.1:0"
 	config.Join = peers[0].Cluster().Own().Address
@@ -145,9 +160,10 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 
 	waitForReserved := func(shares float64) {
 		t.Helper()
-		for _, n := range peers {
-			testutil.Eventually(t, fmt.Sprintf("%s uses Redis and reserves %v shares", n.Addr, shares), func() bool {
-				return n.Metrics().Sum("gateway_limiter_nodes_without_redis") == shares && n.Ready().Limits == "redis"
+		for _, node := range peers {
+			testutil.Eventually(t, fmt.Sprintf("%s uses Redis and reserves %v shares", node.Addr, shares), func() bool {
+				reserved := node.Metrics().Sum("gateway_limiter_nodes_without_redis")
+				return reserved == shares && node.Ready().Limits == "redis"
 			})
 		}
 	}
@@ -155,7 +171,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	waitForReserved(0)
 
 	relay.Close()
-	loseRedis(t, lost)
+	noticeOutage(t, lost)
 	waitForReserved(1)
 
 	relay.Open()
@@ -166,7 +182,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
-	const last = 2
+	const last = 2 // the index of the third node, which alone reaches Redis through the relay
 	redis := harness.StartRedis(t)
 	upstream := harness.StartUpstream(t)
 	relay := harness.StartRelay(t, redis.Addr)
@@ -188,11 +204,12 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	relay.Close()
 	isolated := nodes[last:]
 	others := nodes[:last]
-	loseRedis(t, isolated...)
+	noticeOutage(t, isolated...)
 	harness.WaitForMembers(t, isolated)
 	harness.WaitForMembers(t, others)
 
-	if got := admit(t, isolated, burst)[0]; got != burst/3 {
+	// It sees only itself, but remembers that there were three nodes.
+	if got := admittedByEach(t, isolated, burst)[0]; got != burst/3 {
 		t.Errorf("the isolated node admitted %d requests, want %d", got, burst/3)
 	}
 

@@ -2,51 +2,55 @@ package integration
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestClusterShowsConfigOfEachNode(t *testing.T) {
 	t.Parallel()
-	nodes := harness.StartCluster(t, 3, harness.Config{Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}})
+	nodes := harness.StartCluster(t, 3, harness.Config{Sections: `
+routes:
+  - {path: "/*", upstream: "http://127.0.0.1:1"}
+`})
 
 	waitForConfigs := func(count int) {
 		t.Helper()
 		testutil.Eventually(t, fmt.Sprintf("every node sees %d configurations", count), func() bool {
-			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
+			return !slices.ContainsFunc(nodes, func(node *harness.Node) bool {
 				hashes := map[string]bool{}
-				for _, m := range n.Cluster().Members {
+				for _, m := range node.Cluster().Members {
 					hashes[m.Config.Hash] = true
 				}
-				return len(hashes) != count || n.Metrics().Sum("gateway_cluster_config_versions") != float64(count)
+				return len(hashes) != count || node.Metrics().Sum("gateway_cluster_config_versions") != float64(count)
 			})
 		})
 	}
 
-	waitForLog := func(message string) {
-		t.Helper()
-		testutil.Eventually(t, "the log says: "+message, func() bool { return nodes[0].Log.Line(message) != "" })
-	}
 	waitForConfigs(1)
 
-	edit(t, nodes[1], `path: "/*"`, `path: "/changed"`)
+	// One node gets another file, and then the first one again.
+	editConfigFile(t, nodes[1], `path: "/*"`, `path: "/changed"`)
 	waitForConfigs(2)
-	waitForLog("nodes run different configurations")
+	nodetest.WaitForLog(t, nodes[0], "nodes run different configurations")
 
-	edit(t, nodes[1], `path: "/changed"`, `path: "/*"`)
+	editConfigFile(t, nodes[1], `path: "/changed"`, `path: "/*"`)
 	waitForConfigs(1)
-	waitForLog("all nodes run the same configuration")
+	nodetest.WaitForLog(t, nodes[0], "all nodes run the same configuration")
 
+	// An invalid file does not count as a load.
 	loads := nodes[1].Cluster().Own().Config.Loads
-	edit(t, nodes[1], `path: "/*"`, `path: [broken`)
+	editConfigFile(t, nodes[1], `path: "/*"`, `path: [broken`)
 	testutil.Eventually(t, "another node sees that the file was rejected", func() bool {
 		return slices.ContainsFunc(nodes[0].Cluster().Members, func(m harness.Member) bool {
-			return m.Name == nodes[1].Cluster().Self && m.Config.Result == "rejected" && m.Config.Loads == loads
+			isEdited := m.Name == nodes[1].Cluster().Self
+			return isEdited && m.Config.Result == "rejected" && m.Config.Loads == loads
 		})
 	})
 }
@@ -58,12 +62,16 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 	redis := harness.StartRedis(t)
 	upstream := harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 2, harness.Config{
-		Redis:  redis.Addr,
-		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)},
+		Redis:    redis.Addr,
+		Upstream: upstream.URL,
+		Sections: `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}"}
+`,
 	})
 
 	name := nodes[1].Cluster().Self
-	var got map[string]any
+	var member map[string]any // the second node, as the first one shows it
 	testutil.Eventually(t, "one node shows the requests and the mode of the other", func() bool {
 		nodes[1].Get("/")
 
@@ -74,32 +82,33 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 			return false
 		}
 
-		got = cluster.Members[i]
-		rps, _ := got["rps"].(float64) // null if the status has not arrived in time
-		p99, _ := got["p99_ms"].(float64)
-		return rps > 0 && p99 > 0 && got["mode"] == "redis" && got["redis_ms"] != nil
+		member = cluster.Members[i]
+		rps, _ := member["rps"].(float64) // null if the status has not arrived in time
+		p99, _ := member["p99_ms"].(float64)
+		return rps > 0 && p99 > 0 && member["mode"] == "redis" && member["redis_ms"] != nil
 	})
 
-	want := []string{
-		"address", "responses_4xx", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode",
-		"name", "p99_ms", "redis_ms", "rps", "uptime_s", "version",
+	wantFields := []string{
+		"address", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms",
+		"redis_ms", "responses_4xx", "rps", "uptime_s", "version",
 	}
-	for _, key := range want {
-		if _, found := got[key]; !found {
-			t.Errorf("no %s in %v", key, got)
-		}
+	if got := slices.Sorted(maps.Keys(member)); !slices.Equal(got, wantFields) {
+		t.Errorf("got the fields %q, want %q", got, wantFields)
 	}
-	if len(got) != len(want) || got["version"] != "test" {
-		t.Errorf("got %v, want the keys %v and version test", got, want)
+	if member["version"] != "test" {
+		t.Errorf("got the version %v, want test", member["version"])
 	}
 
-	config, _ := got["config"].(map[string]any)
-	loaded, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
-	loadedAtStart := err == nil && !loaded.Before(start) && !loaded.After(time.Now())
-	if config["loads"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || !loadedAtStart {
-		t.Errorf("got config %v, want 1 load, a hash, result ok, and the time of the start", config)
+	config, _ := member["config"].(map[string]any)
+	if config["loads"] != 1.0 || config["hash"] == "" || config["result"] != "ok" {
+		t.Errorf("got the config %v, want 1 load, a hash and the result ok", config)
+	}
+	loadedAt, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
+	if err != nil || loadedAt.Before(start) || loadedAt.After(time.Now()) {
+		t.Errorf("got loaded_at %v, want a time between %s and now", config["loaded_at"], start)
 	}
 
+	// The second node's own metric has the same hash.
 	info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `loads="1"`)
 	if info != 1 {
 		t.Errorf("gateway_config_info of hash %s is %v, want 1", config["hash"], info)
@@ -113,25 +122,26 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	const next = "the-second-key-for-all-nodes"
 	nodes := harness.StartCluster(t, 3, harness.Config{})
 
-	steps := []string{
-		`"one-key-for-all-nodes"`,
+	secretKeys := []string{
+		`"one-key-for-all-nodes"`, // at the start
 		`["one-key-for-all-nodes", "` + next + `"]`,
 		`["` + next + `", "one-key-for-all-nodes"]`,
 		`["` + next + `"]`,
 	}
-	for i := range steps[1:] {
-		for _, n := range nodes {
-			edit(t, n, steps[i], steps[i+1])
-			testutil.Eventually(t, n.Addr+" uses the keys", func() bool {
-				return n.Log.Count("gossip keys replaced") == i+1
+	for step := 1; step < len(secretKeys); step++ {
+		for _, node := range nodes {
+			editConfigFile(t, node, secretKeys[step-1], secretKeys[step])
+			testutil.Eventually(t, node.Addr+" uses the keys", func() bool {
+				return node.Log.Count("gossip keys replaced") == step
 			})
 		}
 
 		// Once the new versions have arrived, so have all messages that were encrypted with the previous key.
-		isBehind := func(m harness.Member) bool { return m.Config.Loads != i+2 }
+		wantLoads := 1 + step // the start was a load too
+		isBehind := func(m harness.Member) bool { return m.Config.Loads != wantLoads }
 		testutil.Eventually(t, "all nodes know that all use the keys", func() bool {
-			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
-				return slices.ContainsFunc(n.Cluster().Members, isBehind)
+			return !slices.ContainsFunc(nodes, func(node *harness.Node) bool {
+				return slices.ContainsFunc(node.Cluster().Members, isBehind)
 			})
 		})
 	}
@@ -140,20 +150,21 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	nodes = nodes[:2]
 	harness.WaitForMembers(t, nodes)
 
-	for _, n := range nodes {
+	for _, node := range nodes {
 		testutil.Eventually(t, "the metric counts two members", func() bool {
-			return n.Metrics().Sum("gateway_cluster_nodes") == 2
+			return node.Metrics().Sum("gateway_cluster_nodes") == 2
 		})
-		if rejected := n.Metrics().Sum("gateway_cluster_rejected_total", `reason="key"`); rejected != 0 {
-			t.Errorf("%s rejected %v messages because of their key", n.Addr, rejected)
+		if rejected := node.Metrics().Sum("gateway_cluster_rejected_total", `reason="key"`); rejected != 0 {
+			t.Errorf("%s rejected %v messages because of their key", node.Addr, rejected)
 		}
-		if n.Log.Line(next) != "" || n.Log.Line("one-key-for-all-nodes") != "" {
+		if node.Log.Line(next) != "" || node.Log.Line("one-key-for-all-nodes") != "" {
 			t.Error("a key is in the log")
 		}
 	}
 }
 
-// A node whose gossip port is closed is dropped by the others, and then rejoins by itself, again and again.
+// A node whose gossip port is closed is dropped by the others, and then rejoins by itself, again and again. The status
+// must show a problem in every phase, or an operator who looks at the wrong moment sees a healthy cluster.
 func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 	t.Parallel()
 	ports := testutil.Ports(t, 4)
@@ -166,17 +177,20 @@ func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 			Bind:      addrs[i],
 			Advertise: advertised,
 			Join:      addrs[0],
-			Routes:    []string{`path: "/", respond: {body: ok}`},
+			Sections: `
+routes:
+  - {path: /, respond: {body: ok}}
+`,
 		}
 		nodes = append(nodes, harness.Start(t, config.YAML()))
 	}
 
 	// problemsOf returns what a node's status says about the closed port.
-	problemsOf := func(n *harness.Node) (texts string) {
+	problemsOf := func(node *harness.Node) (texts string) {
 		var view struct {
 			Problems []struct{ Text, Cause string }
 		}
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 		for _, p := range view.Problems {
 			if strings.Contains(p.Cause, closedPort) {
 				texts += p.Text
@@ -190,9 +204,11 @@ func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 	})
 	testutil.Eventually(t, "the first node reports the port", func() bool { return problemsOf(nodes[0]) != "" })
 
+	// waitWhileDegraded waits until the first node has logged an event, and fails as soon as its status has no problem.
 	// The log shows each phase, however short it is.
-	isDegradedAnd := func(event string, times int) func() bool {
-		return func() bool {
+	waitWhileDegraded := func(event string, times int) {
+		t.Helper()
+		testutil.Eventually(t, fmt.Sprintf("the first node has logged %q %d times", event, times), func() bool {
 			hasHappened := strings.Count(nodes[0].Log.String(), `"message":"`+event+`"`) >= times
 
 			var view struct{ Problems []any }
@@ -201,8 +217,8 @@ func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 				t.Fatal("the status of the first node is ok")
 			}
 			return hasHappened
-		}
+		})
 	}
-	testutil.Eventually(t, "the first node drops the third", isDegradedAnd("node lost", 1))
-	testutil.Eventually(t, "the third node rejoins", isDegradedAnd("node joined", 3))
+	waitWhileDegraded("node lost", 1)
+	waitWhileDegraded("node joined", 3) // the second node, the third one, and the third one again
 }

@@ -10,7 +10,6 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -127,16 +126,14 @@ func (n names) addJSONOutput(t *testing.T) {
 redis: {addrs: [%q], timeout_ms: 1000}
 `, harness.StartRedis(t).Addr))
 
-	writeFile := func(content string) string {
+	writeSample := func(content string) string {
 		path := filepath.Join(t.TempDir(), "sample.yaml")
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, path, content)
 		return path
 	}
-	valid := writeFile(text)
-	invalid := writeFile("server: {port: none}") // its error has all the optional fields
-	tests := writeFile(`[{request: "GET /private", status: 401}]`)
+	valid := writeSample(text)
+	invalid := writeSample("server: {port: none}") // its error has all the optional fields
+	tests := writeSample(`[{request: "GET /private", status: 401}]`)
 
 	// The order matters: the changes come before the commands that list them.
 	samples := []jsonSample{
@@ -300,6 +297,7 @@ type adminRecorder struct {
 	response string
 }
 
+// startAdminRecorder starts a recorder in front of the admin port of a node.
 func startAdminRecorder(t *testing.T, node *harness.Node) *adminRecorder {
 	t.Helper()
 	recorder := &adminRecorder{}

@@ -9,7 +9,6 @@ import (
 	"go/token"
 	"go/types"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -60,6 +59,7 @@ var diagnosticOutputs = map[string][]string{
 	"json gateway events: ":               nil,
 }
 
+// isPromised reports whether a name must stay. Only some fields of [diagnosticOutputs] need not.
 func isPromised(name string) bool {
 	for prefix, promised := range diagnosticOutputs {
 		if field, ok := strings.CutPrefix(name, prefix); ok {
@@ -75,9 +75,10 @@ var addNames = flag.Bool("add-names", false, "let TestStableNames add the new na
 // list, but never removes one: that takes an edit by hand, which a reviewer sees.
 func TestStableNames(t *testing.T) {
 	t.Parallel()
-	g := startGateway(t)
-	g.updateAllMetrics(t)
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
 
+	// Collect the names from the code, from the schemas and from running nodes.
 	actual := names{}
 	actual.addSettings(t)
 	actual.addCommand(t, nil)
@@ -86,7 +87,7 @@ func TestStableNames(t *testing.T) {
 	actual.addResponseHeaders(t)
 	actual.addAdminAPI(t)
 	actual.addErrors(t)
-	actual.addMetrics(t, g)
+	actual.addMetrics(t, node)
 	actual.addLogs(t)
 	actual.addEnvironment(t)
 	actual.addLibrary(t)
@@ -99,9 +100,7 @@ func TestStableNames(t *testing.T) {
 	if *addNames {
 		maps.Copy(listed, actual)
 		text := strings.Join(listed.sorted(), "\n") + "\n"
-		if err := os.WriteFile(stableNamesFile, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, stableNamesFile, text)
 	}
 
 	for _, name := range listed.sorted() {
@@ -202,6 +201,7 @@ func (n names) addAdminAPI(t *testing.T) {
 	n.addProperties("admin error ", api, api.child("components").child("schemas").child("Errors"))
 }
 
+// addErrors adds the status and the code of each error response, and the fields of its body.
 func (n names) addErrors(t *testing.T) {
 	t.Helper()
 	for _, p := range problem.All() {
@@ -242,6 +242,7 @@ routes: [{path: /a, respond: {}, middleware: [next]}]
 	}
 }
 
+// addLogs adds the fields of the access log and of the audit log, and the actions in the audit log.
 func (n names) addLogs(t *testing.T) {
 	t.Helper()
 	for _, field := range pipeline.AccessLogFields() {
@@ -338,6 +339,7 @@ func (n names) addProperties(prefix string, document, schema object) {
 // object is a JSON object. Its methods skip values that are missing or have another type.
 type object map[string]any
 
+// parseObject decodes a JSON object. Numbers keep their spelling.
 func parseObject(t *testing.T, text string) (o object) {
 	t.Helper()
 	decoder := json.NewDecoder(strings.NewReader(text))
@@ -348,11 +350,13 @@ func parseObject(t *testing.T, text string) (o object) {
 	return o
 }
 
+// child returns the object under a key.
 func (o object) child(key string) object {
 	child, _ := o[key].(map[string]any)
 	return child
 }
 
+// children returns the values that are objects, by their keys.
 func (o object) children() map[string]object {
 	children := map[string]object{}
 	for key := range o {
@@ -363,6 +367,7 @@ func (o object) children() map[string]object {
 	return children
 }
 
+// list returns the objects in the list under a key.
 func (o object) list(key string) (list []object) {
 	elements, _ := o[key].([]any)
 	for _, element := range elements {

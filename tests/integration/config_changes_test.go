@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// machineCommands stand for ssh and systemctl. A machine is the directory of a node, and the variable gw1 has the first.
+// machineCommands are shell functions that replace ssh and systemctl. A machine is the directory of a node. The
+// variables gw1, gw2 and gw3 hold these directories.
 const machineCommands = `
 gateway() { "$PROGRAM" "$@"; }
 systemctl() { RELOAD_SOCKET=$sockets/$name gateway reload; }
@@ -26,25 +27,29 @@ ssh() (
 )
 `
 
-// The commands of "Change three machines" in the guide, with three processes.
+// The commands of "Change three machines" in the guide roll a valid file out to three processes. With an invalid file,
+// they stop at the first one.
 func TestChangeThreeMachines(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "the guide for a change on three machines", "sh", "cat", "install", "mv", "sed")
 	sockets := t.TempDir()
 	work := t.TempDir()
 	env := []string{"PROGRAM=" + os.Args[0], "ADMIN_TOKEN=" + adminToken, "sockets=" + sockets}
-	file := func(route string) string {
-		return harness.Config{Token: adminToken, Bind: "127.0.0.1:0", Join: "${JOIN}", Routes: []string{route}}.YAML()
+
+	fileWith := func(routes string) string {
+		return harness.Config{Token: adminToken, Bind: "127.0.0.1:0", Join: "${JOIN}", Sections: routes}.YAML()
 	}
+	private := fileWith(`routes: [{path: /a, respond: {}, auth_required: true}]`)
+	public := fileWith(`routes: [{path: /a, respond: {}}]`)
+	invalid := fileWith(`routes: [{path: /a, respond: {}, colour: red}]`)
 
 	machines := 0
 	nodes := harness.StartClusterWith(t, 3, harness.Config{Token: adminToken}, func(c harness.Config) *harness.Node {
 		machines++
 		name := fmt.Sprint("gw", machines)
-		n := harness.StartProcess(t, file(`path: /a, respond: {}, auth_required: true`),
-			"JOIN="+c.Join, "RELOAD_SOCKET="+filepath.Join(sockets, name))
-		env = append(env, name+"="+filepath.Dir(n.File))
-		return n
+		node := harness.StartProcess(t, private, "JOIN="+c.Join, "RELOAD_SOCKET="+filepath.Join(sockets, name))
+		env = append(env, name+"="+filepath.Dir(node.File))
+		return node
 	})
 
 	blocks := harness.CommandBlocks(t, "../../docs/operate/config-changes.md", "Change three machines")
@@ -52,6 +57,7 @@ func TestChangeThreeMachines(t *testing.T) {
 	copyAndReload := blocks[1]
 	status := strings.ReplaceAll(blocks[2], "gw1:9901", nodes[0].Admin)
 
+	// prints runs commands of the guide, and reports whether their output matches a pattern.
 	prints := func(commands, pattern string) bool {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", machineCommands+commands)
 		cmd.Dir = work
@@ -60,27 +66,24 @@ func TestChangeThreeMachines(t *testing.T) {
 		t.Logf("%s", out)
 		return regexp.MustCompile(pattern).Match(out)
 	}
-
-	deploy := func(text, pattern string, statuses ...int) {
+	deploy := func(file, wantOutput string) {
 		t.Helper()
-		if err := os.WriteFile(filepath.Join(work, "config.yaml"), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if !prints(diff+copyAndReload, pattern) {
-			t.Fatalf("the commands do not print %s", pattern)
-		}
-
-		for i, n := range nodes {
-			if got := n.Get("/a").Status; got != statuses[i] {
-				t.Errorf("node %d: got status %d, want %d", i+1, got, statuses[i])
-			}
+		writeFile(t, filepath.Join(work, "config.yaml"), file)
+		if !prints(diff+copyAndReload, wantOutput) {
+			t.Fatalf("the commands do not print %s", wantOutput)
 		}
 	}
 
-	deploy(file(`path: /a, respond: {}`), `may open access: GET /a loses auth_required .*\n1 change\n`, 200, 200, 200)
+	deploy(public, `may open access: GET /a loses auth_required .*\n1 change\n`)
+	for _, node := range nodes {
+		expectStatus(t, "a request without a token to "+node.Addr, node.Get("/a"), 200)
+	}
 	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
-	deploy(file(`path: /a, respond: {}, colour: red`), `unknown key`, 200, 200, 200)
+	deploy(invalid, `unknown key`)
+	for _, node := range nodes {
+		expectStatus(t, "after the rejection, a request to "+node.Addr, node.Get("/a"), 200)
+	}
 	testutil.Eventually(t, "the first node is named", func() bool {
 		return prints(status, `reload has failed on node `+nodes[0].Cluster().Self)
 	})

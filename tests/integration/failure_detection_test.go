@@ -16,13 +16,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// settledPeers returns n peers that have seen each other for a while, in the order of their addresses.
-func settledPeers(t *testing.T, net *network, n int) (peers []*cluster.Peer) {
+// startSettledPeers starts the peers 1 to count, and returns when they have seen each other for five seconds.
+func startSettledPeers(t *testing.T, net *network, count int) (peers []*cluster.Peer) {
 	t.Helper()
-	for i := range n {
-		peers = append(peers, net.startPeer(t, i+1, 1))
+	for i := range count {
+		peers = append(peers, net.startPeer(t, i+1, seed(1)))
 	}
-	waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
+	waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, count) })
 	time.Sleep(5 * time.Second)
 	return peers
 }
@@ -30,32 +30,36 @@ func settledPeers(t *testing.T, net *network, n int) (peers []*cluster.Peer) {
 // A crashed peer sends and receives nothing. Members that have left cannot confirm a suspicion, which must not delay
 // it. The order of probes is random, but the limit also holds for the worst order.
 func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
-	for _, c := range []struct{ size, left, crashed int }{
-		{size: 3, left: 0, crashed: 1},
-		{size: 5, left: 0, crashed: 1},
+	tests := []struct{ size, left, crashed int }{
+		{size: 3, crashed: 1},
+		{size: 5, crashed: 1},
 		{size: 4, left: 2, crashed: 1},
 		{size: 5, left: 2, crashed: 1},
 		{size: 12, left: 9, crashed: 1},
-		{size: 4, left: 0, crashed: 2},
-		{size: 5, left: 0, crashed: 3},
-	} {
-		t.Run(fmt.Sprintf("of %d, %d leave and %d crash", c.size, c.left, c.crashed), func(t *testing.T) {
+		{size: 4, crashed: 2},
+		{size: 5, crashed: 3},
+	}
+	for _, test := range tests {
+		t.Run(fmt.Sprintf("of %d, %d leave and %d crash", test.size, test.left, test.crashed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := newNetwork(t)
-				peers := settledPeers(t, net, c.size)
+				peers := startSettledPeers(t, net, test.size)
 
-				for _, p := range peers[c.size-c.left:] {
-					if err := p.Leave(t.Context()); err != nil {
+				// The last peers leave in good order.
+				remaining := test.size - test.left
+				for _, peer := range peers[remaining:] {
+					if err := peer.Leave(t.Context()); err != nil {
 						t.Fatal(err)
 					}
 				}
 
-				survivors := peers[:c.size-c.left-c.crashed]
-				groups := map[string]int{}
-				for i := range c.crashed {
-					groups[address(len(survivors)+i+1)] = i + 1
+				// The last of the remaining peers crash: each ends up alone on its own side of a partition.
+				survivors := peers[:remaining-test.crashed]
+				sides := map[string]int{}
+				for number := len(survivors) + 1; number <= remaining; number++ {
+					sides[address(number)] = number
 				}
-				net.Partition(groups)
+				net.Partition(sides)
 
 				waitWithin(t, 12*time.Second, "the survivors see only each other", func() bool {
 					return allSee(survivors, len(survivors))
@@ -73,10 +77,11 @@ func TestStalledPeerStaysMember(t *testing.T) {
 	for range clusters {
 		synctest.Test(t, func(t *testing.T) {
 			net := newNetwork(t)
-			peers := settledPeers(t, net, 5)
+			peers := startSettledPeers(t, net, 5)
 
-			net.stall(5, 4500*time.Millisecond)
-			for range 1200 {
+			const lastPeer = 5
+			net.stall(lastPeer, 4500*time.Millisecond)
+			for range 1200 { // watch for 12 s, in which a crash would be noticed
 				time.Sleep(10 * time.Millisecond)
 				if !allSee(peers, 5) {
 					dropped++
@@ -96,29 +101,21 @@ func TestStalledPeerStaysMember(t *testing.T) {
 func TestStateCrossesBrokenLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
-		peers := settledPeers(t, net, 3)
+		peers := startSettledPeers(t, net, 3)
 
-		var groups []*breaker.Group
-		for _, p := range peers {
-			g := breaker.NewGroup(breaker.Options{Self: p.Name(), Members: p.Names})
-			g.SetBroadcast(p.AddState("breakers", g))
-			groups = append(groups, g)
+		var breakers []*breaker.Group // of each peer
+		for _, peer := range peers {
+			group := breaker.NewGroup(breaker.Options{Self: peer.Name(), Members: peer.Names})
+			group.SetBroadcast(peer.AddState("breakers", group))
+			breakers = append(breakers, group)
 		}
+		hasReportOfFirst := func(group *breaker.Group) bool { return slices.Contains(openedBy(group), "node-1") }
 
 		net.BreakLink(address(1), address(2))
-		b := groups[0].Add(breaker.Backend{Name: "backend", Config: breaker.DefaultConfig()})
-		for range breaker.DefaultConfig().Failures {
-			ticket, _ := b.Admit()
-			b.Done(ticket, breaker.Failure)
-		}
+		openBreaker(breakers[0], "backend")
 
-		hasReport := func(g *breaker.Group) bool {
-			return slices.ContainsFunc(g.Status(), func(s breaker.Status) bool {
-				return slices.Contains(s.By, "node-1")
-			})
-		}
 		synctest.Wait()
-		if !hasReport(groups[2]) {
+		if !hasReportOfFirst(breakers[2]) {
 			t.Error("the third peer does not have the report at once")
 		}
 
@@ -126,8 +123,8 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 			if !allSee(peers, 3) {
 				t.Fatalf("the peers see %v members, want 3", sizes(peers))
 			}
-			groups[0].Tick() // renews the report
-			return hasReport(groups[1])
+			breakers[0].Tick() // renews the report
+			return hasReportOfFirst(breakers[1])
 		})
 	})
 }
@@ -137,43 +134,45 @@ func TestWrongClockIsReported(t *testing.T) {
 		net := newNetwork(t)
 		logs := &testutil.Buffer{}
 		registry := prometheus.NewRegistry()
-		observer := net.startPeerWith(t, func(o *cluster.Options) {
+		observer := net.startPeerWith(t, 1, func(o *cluster.Options) {
 			o.Log = zerolog.New(logs)
 			o.Registerer = registry
-		}, 1)
+		})
 
 		clock := testutil.NewRunningClock()
-		other := net.startPeerWith(t, func(o *cluster.Options) {
+		skewed := net.startPeerWith(t, 2, func(o *cluster.Options) {
+			o.Config.Join = []string{address(1)}
 			o.Now = clock.Now
-		}, 2, 1)
+		})
 
-		for _, step := range []struct {
-			offset, want time.Duration
-			warnings     int
+		steps := []struct {
+			offset       time.Duration
+			wantOffset   time.Duration
+			wantWarnings int // so far
 		}{
-			{offset: 4 * time.Second, want: 0, warnings: 0},
-			{offset: 15 * time.Minute, want: 15 * time.Minute, warnings: 1},
-			{offset: 0, want: 0, warnings: 1},
-			{offset: -6 * time.Second, want: -6 * time.Second, warnings: 2},
-		} {
+			{offset: 4 * time.Second, wantOffset: 0, wantWarnings: 0}, // too little to be reported
+			{offset: 15 * time.Minute, wantOffset: 15 * time.Minute, wantWarnings: 1},
+			{offset: 0, wantOffset: 0, wantWarnings: 1},
+			{offset: -6 * time.Second, wantOffset: -6 * time.Second, wantWarnings: 2},
+		}
+		for _, step := range steps {
 			clock.Set(time.Now().Add(step.offset))
 			time.Sleep(time.Minute)
-			other.SetMeta(func(f *cluster.Meta) { f.WithoutRedis = !f.WithoutRedis }) // must not reset the offset
+
+			// New metadata must not reset the offset.
+			skewed.SetMeta(func(meta *cluster.Meta) { meta.WithoutRedis = !meta.WithoutRedis })
 			time.Sleep(200 * time.Millisecond)
 
-			if got := observer.Members()[1].ClockOffset; got != step.want {
-				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.want)
+			if got := observer.Members()[1].ClockOffset; got != step.wantOffset {
+				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.wantOffset)
 			}
-			if got := strings.Count(logs.String(), "node clock is skewed"); got != step.warnings {
-				t.Errorf("clock off by %s: got %d warnings so far, want %d", step.offset, got, step.warnings)
+			if got := strings.Count(logs.String(), "node clock is skewed"); got != step.wantWarnings {
+				t.Errorf("clock off by %s: got %d warnings so far, want %d", step.offset, got, step.wantWarnings)
 			}
 
-			families, _ := registry.Gather()
-			for _, family := range families {
-				got := family.GetMetric()[0].GetGauge().GetValue()
-				if family.GetName() == "gateway_cluster_clock_offset_seconds" && got != step.want.Abs().Seconds() {
-					t.Errorf("clock off by %s: the metric is %v", step.offset, got)
-				}
+			want := step.wantOffset.Abs().Seconds()
+			if got := gatherMetrics(t, registry).Sum("gateway_cluster_clock_offset_seconds"); got != want {
+				t.Errorf("clock off by %s: the metric is %v, want %v", step.offset, got, want)
 			}
 		}
 	})

@@ -17,6 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -30,6 +31,12 @@ var record = flag.Bool("record", false, "let TestRecordFormats write "+recording
 
 // recordedAt replaces the present in these tests, so that no recorded entry expires.
 var recordedAt = time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC)
+
+// These are the times at which nodes run, relative to recordedAt.
+const (
+	whileRecording time.Duration = 0
+	twoHoursLater                = 2 * time.Hour
+)
 
 // Nothing listens on these backends. One fails, and an administrator has stopped the other.
 const failedBackend, stoppedBackend = "127.0.0.1:1", "127.0.0.1:2"
@@ -48,39 +55,35 @@ type recording struct {
 	SortedSets map[string][]redis.Z         `json:"sorted_sets"`
 }
 
-// startFormatsNode starts a node whose clock shows a time after recordedAt.
-func startFormatsNode(t *testing.T, redisAddr, upstream string, after time.Duration) *harness.Node {
+// startFormatsNode starts a node with a route for each kind of shared state. Its clock shows recordedAt plus after.
+func startFormatsNode(t *testing.T, redisAddr string, after time.Duration) *harness.Node {
 	t.Helper()
-	config := harness.Config{
-		Redis: redisAddr,
-		Token: "a-token-for-the-admin-port",
-		Bind:  "127.0.0.1:0",
-		Routes: []string{
-			`path: /private, auth_required: true, respond: {}`,
-			`path: /limited, rate_limit: {name: calls, concurrency: 1}, upstream: "` + upstream + `"`,
-			`path: /failed, upstream: "http://` + failedBackend + `"`,
-			`path: /stopped, upstream: "http://` + stoppedBackend + `"`,
-			`path: "/items/*", cache: {ttl_s: 600}, upstream: "` + upstream + `"`,
-		},
-	}
+	config := nodeConfig(redisAddr, `
+routes:
+  - {path: /private, auth_required: true, respond: {}}
+  - {path: /limited, upstream: "${UPSTREAM}", rate_limit: {name: calls, concurrency: 1}}
+  - {path: /failed, upstream: "http://`+failedBackend+`"}
+  - {path: /stopped, upstream: "http://`+stoppedBackend+`"}
+  - {path: "/items/*", upstream: "${UPSTREAM}", cache: {ttl_s: 600}}
+`)
+	config.Upstream = harness.StartUpstream(t).URL
 
 	clock := testutil.NewRunningClock()
 	clock.Set(recordedAt.Add(-time.Hour)) // a node ignores purges from before its start
-	n := harness.StartWithClock(t, config.YAML(), clock.Now)
-	n.Token = config.Token
+	node := startNodeWithClock(t, config, clock)
 
-	testutil.Eventually(t, "the node is ready", func() bool { return n.Get("/ready").Status == 200 })
+	testutil.Eventually(t, "the node is ready", func() bool { return node.Get("/ready").Status == 200 })
 	clock.Set(recordedAt.Add(after))
-	return n
+	return node
 }
 
 // makeChanges changes each kind of shared state, and returns the secrets of the API keys.
-func makeChanges(t *testing.T, n *harness.Node) map[string]string {
+func makeChanges(t *testing.T, node *harness.Node) map[string]string {
 	t.Helper()
 	admin := func(method, path, body string) string {
 		t.Helper()
 		var result struct{ Key string }
-		resp := n.AdminRequest(method, path, body)
+		resp := node.AdminRequest(method, path, body)
 		resp.JSON(t, &result)
 		if resp.Status != 200 && resp.Status != 201 {
 			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
@@ -107,18 +110,20 @@ func makeChanges(t *testing.T, n *harness.Node) map[string]string {
 	admin("POST", "/cluster/breakers", `{"backend": "`+stoppedBackend+`", "state": "open", "for_s": 86400}`)
 	admin("POST", "/cache/purge", `{"path": "/items/purged"}`)
 
-	awaitKey(t, secrets["patched"], 200, n) // a use is stored too
+	waitForKeyStatus(t, secrets["patched"], 200, node) // a use is stored too
 	return secrets
 }
 
 // expectChanges checks that the changes of makeChanges are in effect, two hours later.
-func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
+func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) {
 	t.Helper()
-	if got := n.Metrics().Sum("gateway_cache_purges_total"); got != 1 {
+	if got := node.Metrics().Sum("gateway_cache_purges_total"); got != 1 {
 		t.Errorf("the node has applied %v purges, want 1", got)
 	}
-	if got := strings.Count(n.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != 14 {
-		t.Errorf("the audit log has %d events, want 14", got)
+
+	const wantEvents = 15 - 1 // all changes but the block of a network, which only its own node logs
+	if got := strings.Count(node.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != wantEvents {
+		t.Errorf("the audit log has %d events, want %d", got, wantEvents)
 	}
 
 	for name, want := range map[string]int{
@@ -129,53 +134,45 @@ func expectChanges(t *testing.T, n *harness.Node, secrets map[string]string) {
 		"overlapping": 200,
 		"current":     200,
 	} {
-		if got := n.Get("/private", "X-API-Key", secrets[name]).Status; got != want {
-			t.Errorf("the %s secret: got %d, want %d", name, got, want)
-		}
+		expectStatus(t, "the "+name+" secret", node.Get("/private", "X-API-Key", secrets[name]), want)
 	}
+	keys := node.AdminRequest("GET", "/keys", "").Body
+	expectContains(t, "the patched key", keys, `"scope": "read"`, `"plan": "gold"`)
 
-	keys := n.AdminRequest("GET", "/keys", "").Body
-	if !strings.Contains(keys, `"scope": "read"`) || !strings.Contains(keys, `"plan": "gold"`) {
-		t.Errorf("the patched key lacks its scope or its claim: %s", keys)
-	}
-
-	for _, c := range []struct {
+	tokens := []struct {
 		user, jti string
 		want      int
 	}{
 		{user: "alice", jti: "valid", want: 200},
-		{user: "alice", jti: "stolen", want: 401},
-		{user: "mallory", jti: "valid", want: 401},
-		{user: "trudy", jti: "valid", want: 403},
-	} {
-		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-			"iss": "api-gateway",
-			"sub": c.user,
-			"jti": c.jti,
+		{user: "alice", jti: "stolen", want: 401},  // the token is revoked
+		{user: "mallory", jti: "valid", want: 401}, // the user is revoked
+		{user: "trudy", jti: "valid", want: 403},   // the user is blocked
+	}
+	for _, token := range tokens {
+		header := nodetest.TokenWith(t, map[string]any{
+			"sub": token.user,
+			"jti": token.jti,
 			"iat": recordedAt.Add(-time.Hour).Unix(),
 			"exp": recordedAt.Add(3 * time.Hour).Unix(),
 		})
-		if got := n.Get("/private", "Authorization", "Bearer "+token).Status; got != c.want {
-			t.Errorf("the token %s of %s: got %d, want %d", c.jti, c.user, got, c.want)
-		}
+		resp := node.Get("/private", "Authorization", header)
+		expectStatus(t, "the token "+token.jti+" of "+token.user, resp, token.want)
 	}
 
-	if blocks := n.AdminRequest("GET", "/blocks", "").Body; !strings.Contains(blocks, "203.0.113.0/24") {
-		t.Errorf("the network is not blocked: %s", blocks)
-	}
-	if got := n.Get("/limited").Header.Get("RateLimit-Policy"); got != `"calls";q=500` {
+	expectContains(t, "the blocks", node.AdminRequest("GET", "/blocks", "").Body, "203.0.113.0/24")
+	if got := node.Get("/limited").Header.Get("RateLimit-Policy"); got != `"calls";q=500` {
 		t.Errorf("the limit is %s, want the override of 500", got)
 	}
 
-	if got := n.Cluster().Breaker(stoppedBackend); got.Override == nil || got.State != "open" {
+	if got := node.Cluster().Breaker(stoppedBackend); got.Override == nil || got.State != "open" {
 		t.Errorf("the stopped backend: got %+v, want an override", got)
 	}
-	if got := n.Metrics().Sum("gateway_cluster_rejected_total"); got != 0 {
+	if got := node.Metrics().Sum("gateway_cluster_rejected_total"); got != 0 {
 		t.Errorf("the node has rejected %v messages", got)
 	}
 }
 
-// forEachRecording runs a test with the recording of each release.
+// forEachRecording makes t parallel, and runs a test with the recording of each release.
 func forEachRecording(t *testing.T, test func(*testing.T, recording)) {
 	t.Parallel()
 	files, _ := filepath.Glob("testdata/formats/*.json") // the pattern is valid
@@ -185,35 +182,33 @@ func forEachRecording(t *testing.T, test func(*testing.T, recording)) {
 
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
-			var r recording
-			text, err := os.ReadFile(file)
-			if err == nil {
-				err = json.Unmarshal(text, &r)
-			}
-			if err != nil {
+			var recorded recording
+			if err := json.Unmarshal([]byte(readFile(t, file)), &recorded); err != nil {
 				t.Fatal(err)
 			}
 
-			test(t, r)
+			test(t, recorded)
 		})
 	}
 }
 
+// A node that starts with the Redis of an earlier release has all changes that were made there.
 func TestRecordedRedisEntries(t *testing.T) {
-	forEachRecording(t, func(t *testing.T, r recording) {
+	forEachRecording(t, func(t *testing.T, recorded recording) {
 		server := harness.StartRedis(t)
+
 		ctx := t.Context()
-		_, err := server.Client.Pipelined(ctx, func(p redis.Pipeliner) error {
-			for key, value := range r.Strings {
-				p.Set(ctx, key, value, 0)
+		_, err := server.Client.Pipelined(ctx, func(pipe redis.Pipeliner) error {
+			for key, value := range recorded.Strings {
+				pipe.Set(ctx, key, value, 0)
 			}
-			for key, fields := range r.Hashes {
+			for key, fields := range recorded.Hashes {
 				for name, value := range fields {
-					p.HSet(ctx, key, name, value)
+					pipe.HSet(ctx, key, name, value)
 				}
 			}
-			for key, members := range r.SortedSets {
-				p.ZAdd(ctx, key, members...)
+			for key, members := range recorded.SortedSets {
+				pipe.ZAdd(ctx, key, members...)
 			}
 			return nil
 		})
@@ -221,23 +216,27 @@ func TestRecordedRedisEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		n := startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 2*time.Hour)
-		expectChanges(t, n, r.Secrets)
+		node := startFormatsNode(t, server.Addr, twoHoursLater)
+		expectChanges(t, node, recorded.Secrets)
 	})
 }
 
+// A node applies the gossip messages of an earlier release. [replay] checks the changes of administrators.
 func TestRecordedMessages(t *testing.T) {
-	forEachRecording(t, func(t *testing.T, r recording) {
-		n, _ := replay(t, r, r.Meta, r.Messages)
-		if got := n.Cluster().Breaker(failedBackend); !slices.Contains(got.By, r.Name) {
-			t.Errorf("the failed backend: got %+v, want a report of %s", got, r.Name)
+	forEachRecording(t, func(t *testing.T, recorded recording) {
+		node, _ := replay(t, recorded, recorded.Meta, recorded.Messages)
+
+		if got := node.Cluster().Breaker(failedBackend); !slices.Contains(got.By, recorded.Name) {
+			t.Errorf("the failed backend: got %+v, want a report of %s", got, recorded.Name)
 		}
 	})
 }
 
+// A node learns all changes from the anti-entropy of an earlier release too, and answers its pull.
 func TestRecordedAntiEntropy(t *testing.T) {
-	forEachRecording(t, func(t *testing.T, r recording) {
-		_, peer := replay(t, r, r.Meta, r.Sync)
+	forEachRecording(t, func(t *testing.T, recorded recording) {
+		_, peer := replay(t, recorded, recorded.Meta, recorded.Sync)
+
 		peer.await(t, "the node has answered the recorded pull", kindPage, "")
 	})
 }
@@ -245,23 +244,25 @@ func TestRecordedAntiEntropy(t *testing.T) {
 // A peer from the future sends the recorded messages with a higher version, more fields, and kinds, maps and topics
 // that this release does not have. The node applies what it knows, and passes the fields on.
 func TestPeerFromTheFuture(t *testing.T) {
-	forEachRecording(t, func(t *testing.T, r recording) {
-		const unknownCommit = 1001
-		entry := encode("key", "value", 0, 1, 1, 0)
+	forEachRecording(t, func(t *testing.T, recorded recording) {
+		// Each message is a version, a topic and its data. The data begins with a version too.
+		const version, unknownKind, unknownCommit = 2, 99, 1001
+		entry := encode("key", "value", 0, 1, 1, 0) // any valid entry of a map
 		messages := [][]byte{
-			encode(2, "a later topic", "anything"),
-			encode(2, "maps", encode(2, 99, r.Name, "a later kind")),
-			encode(2, "cache", encode(2, 99, "a later kind")),
-			encode(2, "breakers", encode(2, encode(99, "a later kind"))),
-			encode(2, "maps", encode(2, kindChanges, r.Name, unknownCommit, "a later map", entry)),
+			encode(version, "a later topic", "anything"),
+			encode(version, "maps", encode(version, unknownKind, recorded.Name, "a later kind")),
+			encode(version, "cache", encode(version, unknownKind, "a later kind")),
+			encode(version, "breakers", encode(version, encode(unknownKind, "a later kind"))),
+			encode(version, "maps", encode(version, kindChanges, recorded.Name, unknownCommit, "a later map", entry)),
 		}
 
-		for _, message := range slices.Concat(r.Messages, r.Sync) {
+		for _, message := range slices.Concat(recorded.Messages, recorded.Sync) {
 			messages = append(messages, fromTheFuture(message))
 		}
 
-		meta := strings.Replace(r.Meta, `"protocol":`, `"zone":{"a":1},"protocol":2`, 1)
-		_, peer := replay(t, r, meta, messages)
+		// The metadata gets an unknown field, and the protocol level 21 instead of 1.
+		meta := strings.Replace(recorded.Meta, `"protocol":`, `"zone":{"a":1},"protocol":2`, 1)
+		_, peer := replay(t, recorded, meta, messages)
 
 		if peer.find(kindConfirm, string(encode(unknownCommit))) != nil {
 			t.Error("the node has confirmed a change of a map that it does not have")
@@ -275,14 +276,16 @@ func TestPeerFromTheFuture(t *testing.T) {
 	})
 }
 
-// replay sends messages to a new node without Redis, in the name of the recorded node, and checks the result.
-func replay(t *testing.T, r recording, meta string, messages [][]byte) (*harness.Node, *rawPeer) {
+// replay sends messages to a new node without Redis, in the name of the recorded node. It checks that the node
+// understands the metadata, and that all changes of [makeChanges] are then in effect.
+func replay(t *testing.T, recorded recording, meta string, messages [][]byte) (*harness.Node, *rawPeer) {
 	t.Helper()
-	n := startFormatsNode(t, "", harness.StartUpstream(t).URL, 2*time.Hour)
-	peer := startRawPeer(t, n, r.Name, meta)
+	node := startFormatsNode(t, noRedis, twoHoursLater)
+	peer := startRawPeer(t, node, recorded.Name, meta)
 
-	members := n.Cluster().Members
-	if !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Name == r.Name && m.Version == "test" }) {
+	members := node.Cluster().Members
+	isRecordedNode := func(m harness.Member) bool { return m.Name == recorded.Name && m.Version == "test" }
+	if !slices.ContainsFunc(members, isRecordedNode) {
 		t.Errorf("the node has not understood the metadata %s: got %+v", meta, members)
 	}
 
@@ -290,18 +293,19 @@ func replay(t *testing.T, r recording, meta string, messages [][]byte) (*harness
 		// Messages can overtake each other. But the node handles them one at a time, so it has handled this message
 		// when it confirms an empty commit that is attached to it.
 		commit := 1<<20 + i
-		peer.send(slices.Concat(message, encode("maps", encode(1, kindChanges, r.Name, commit))))
+		peer.send(slices.Concat(message, encode("maps", encode(1, kindChanges, recorded.Name, commit))))
 		peer.await(t, "the node has handled a message", kindConfirm, string(encode(commit)))
 	}
 
-	expectChanges(t, n, r.Secrets)
-	return n, peer
+	expectChanges(t, node, recorded.Secrets)
+	return node, peer
 }
 
+// A later release needs the level to know what its peers understand.
 func TestNodeMetadataHasAProtocolLevel(t *testing.T) {
 	t.Parallel()
-	n := startFormatsNode(t, "", harness.StartUpstream(t).URL, 0)
-	peer := startRawPeer(t, n, "peer", "{}")
+	node := startFormatsNode(t, noRedis, whileRecording)
+	peer := startRawPeer(t, node, "peer", "{}")
 
 	var meta struct{ Protocol int }
 	if err := json.Unmarshal(peer.node.Meta, &meta); err != nil || meta.Protocol != 1 {
@@ -311,23 +315,24 @@ func TestNodeMetadataHasAProtocolLevel(t *testing.T) {
 
 // A release that renames a key starts without the data of the others. Package limiter pins its own keys, and
 // packages acme and redisclient pin the keys of certificates.
-func TestNamesOfRedisKeys(t *testing.T) {
+func TestNamesOfRedisKeysStayTheSame(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	provider := harness.StartUpstream(t)
-	n := startFormatsNode(t, server.Addr, provider.URL, 0)
-	makeChanges(t, n)
-	n.Stop()
+	node := startFormatsNode(t, server.Addr, whileRecording)
+	makeChanges(t, node)
+	node.Stop()
 
+	// A node with an identity provider also stores that provider's public keys.
+	provider := harness.StartUpstream(t)
 	provider.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"keys": [{"kty": "OKP", "crv": "Ed25519",
 			"x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`)
 	})
-	config := strings.Replace(revocationConfig(t, server).YAML(), `jwt: {secret: "`+harness.Secret+`"}`,
-		fmt.Sprintf(`jwt: {issuer: partner, audience: api, algorithms: [EdDSA], jwks_url: %q}`, provider.URL), 1)
-	n = harness.Start(t, config)
-	testutil.Eventually(t, "the node has the issuer's keys", func() bool { return n.Get("/ready").Status == 200 })
-	n.Stop()
+	config := nodeConfig(server.Addr, privateRoute)
+	config.JWT = fmt.Sprintf(`issuer: partner, audience: api, algorithms: [EdDSA], jwks_url: %q`, provider.URL)
+	node = startNode(t, config)
+	testutil.Eventually(t, "the node has the issuer's keys", func() bool { return node.Get("/ready").Status == 200 })
+	node.Stop()
 
 	const fingerprint = "4edeb3bc" // of the cluster key of package harness
 	want := []string{
@@ -357,26 +362,28 @@ func sharedKeys(t *testing.T, server *harness.Redis) []string {
 	return slices.DeleteFunc(keys, func(key string) bool { return strings.HasPrefix(key, "gateway:probes:") })
 }
 
-// TestRecordFormats always records, so that it keeps working. It writes the file only with -record.
+// TestRecordFormats makes the recording that the other tests of this file replay. It always records, so that it keeps
+// working, but it writes the file only with -record.
 func TestRecordFormats(t *testing.T) {
 	if !*record { // otherwise, it must end before the other tests read the file
 		t.Parallel()
 	}
 
 	server := harness.StartRedis(t)
-	n := startFormatsNode(t, server.Addr, harness.StartUpstream(t).URL, 0)
-	peer := startRawPeer(t, n, "recorder", "{}")
-	r := recording{
+	node := startFormatsNode(t, server.Addr, whileRecording)
+	peer := startRawPeer(t, node, "recorder", "{}")
+	recorded := recording{
 		Name:       peer.node.Name,
 		Meta:       string(peer.node.Meta),
-		Secrets:    makeChanges(t, n),
+		Secrets:    makeChanges(t, node),
 		Strings:    map[string]string{},
 		Hashes:     map[string]map[string][]byte{},
 		SortedSets: map[string][]redis.Z{},
 	}
 
-	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/failed").Status == 503 })
-	harness.Request(t, "POST", n.URL("/items/changed"), "") // an invalidation
+	// Provoke a message for each topic that the changes have not used.
+	testutil.Eventually(t, "the breaker is open", func() bool { return node.Get("/failed").Status == 503 })
+	harness.Request(t, "POST", node.URL("/items/changed"), "") // an invalidation
 	peer.send(encode(1, "node_status", `{"from":"recorder"}`))
 	for _, topic := range []string{"breakers", "cache", "node_status"} {
 		hasTopic := func(m []byte) bool { return bytes.HasPrefix(m, encode(1, topic)) }
@@ -384,29 +391,34 @@ func TestRecordFormats(t *testing.T) {
 			return slices.ContainsFunc(peer.received(), hasTopic)
 		})
 	}
-	r.Messages = peer.received()
+	recorded.Messages = peer.received()
 
-	r.Sync = [][]byte{peer.join(t)}
+	// Record the anti-entropy: the full state, and the first page of each map.
+	recorded.Sync = [][]byte{peer.join(t)}
 	for _, name := range []string{"api_keys", "revocations", "exceptions", "overrides", "purges", "audit"} {
 		peer.pull(name)
-		r.Sync = append(r.Sync, peer.await(t, "a page of "+name, kindPage, string(encode(name))))
+		recorded.Sync = append(recorded.Sync, peer.await(t, "a page of "+name, kindPage, string(encode(name))))
 	}
 
+	// A digest that differs makes the node pull, and an empty commit makes it confirm.
 	peer.send(encode(1, "maps", encode(1, kindDigests, "recorder", "audit", encode(0, 1))))
 	peer.send(encode(1, "maps", encode(1, kindChanges, "recorder", 1)))
-	r.Sync = append(r.Sync, peer.await(t, "a pull", kindPull, ""), peer.await(t, "a confirmation", kindConfirm, ""))
+	recorded.Sync = append(recorded.Sync, peer.await(t, "a pull", kindPull, ""))
+	recorded.Sync = append(recorded.Sync, peer.await(t, "a confirmation", kindConfirm, ""))
 
-	n.Stop()
+	// Record what the node leaves in Redis.
+	node.Stop()
+	ctx := t.Context()
 	for _, key := range sharedKeys(t, server) {
-		switch ctx := t.Context(); server.Client.Type(ctx, key).Val() {
+		switch server.Client.Type(ctx, key).Val() {
 		case "string":
-			r.Strings[key] = server.Client.Get(ctx, key).Val()
+			recorded.Strings[key] = server.Client.Get(ctx, key).Val()
 		case "zset":
-			r.SortedSets[key] = server.Client.ZRangeWithScores(ctx, key, 0, -1).Val()
+			recorded.SortedSets[key] = server.Client.ZRangeWithScores(ctx, key, 0, -1).Val()
 		case "hash":
-			r.Hashes[key] = map[string][]byte{}
+			recorded.Hashes[key] = map[string][]byte{}
 			for name, value := range server.Client.HGetAll(ctx, key).Val() {
-				r.Hashes[key][name] = []byte(value)
+				recorded.Hashes[key][name] = []byte(value)
 			}
 		default:
 			t.Errorf("cannot record the type of %s", key)
@@ -414,7 +426,7 @@ func TestRecordFormats(t *testing.T) {
 	}
 
 	if *record && !t.Failed() {
-		text, _ := json.MarshalIndent(r, "", "  ") // cannot fail
+		text, _ := json.MarshalIndent(recorded, "", "  ") // cannot fail
 		if err := os.WriteFile(recordingFile, append(text, '\n'), 0o600); err != nil {
 			t.Fatal(err)
 		}

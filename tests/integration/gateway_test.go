@@ -1,38 +1,23 @@
 package integration
 
 import (
-	"fmt"
 	"regexp"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/go-redis/redis_rate/v10"
 
-	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startWithRedis runs a node with three routes and a global limit of 20 requests.
-func startWithRedis(t *testing.T) (*harness.Node, *harness.Redis, *harness.Upstream) {
-	t.Helper()
-	redis := harness.StartRedis(t)
-	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{
-		Redis:     redis.Addr,
-		RedisMore: `key_prefix: "rate:gateway"`,
-		Global:    "rate: 1, per: hour, burst: 20",
-		Routes: []string{
-			fmt.Sprintf(`path: "/users/*", upstream: %q, auth_required: true, `+
-				`rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}`, upstream.URL),
-			fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL),
-		},
-	}.YAML())
-	harness.WaitForRedis(t, n)
-	return n, redis, upstream
-}
-
-const anHour = `^3\d{3}$` // in seconds; a slow machine may need some of them
+// These are patterns for [checkHeaders].
+const (
+	anHour = `^3\d{3}$` // in seconds; a slow machine may need some of them
+	absent = `^$`
+)
 
 // checkHeaders matches headers with regular expressions.
 func checkHeaders(t *testing.T, resp harness.Response, want map[string]string) {
@@ -45,24 +30,26 @@ func checkHeaders(t *testing.T, resp harness.Response, want map[string]string) {
 }
 
 // Each user has a bucket in Redis. Programs that use redis_rate, which begins all keys with "rate:", share it.
-func TestUserRateLimitInRedis(t *testing.T) {
+func TestUserRateLimitIsSharedWithRedisRate(t *testing.T) {
 	t.Parallel()
-	const burst = 100_000 // more than this test can send
 	redis := harness.StartRedis(t)
-	n := harness.Start(t, harness.Config{
+	node := startNode(t, harness.Config{
 		Redis:     redis.Addr,
 		RedisMore: `key_prefix: "rate:gateway"`,
-		Routes: []string{
-			fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, `+
-				`rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
-		},
-	}.YAML())
+		Sections: `
+routes:
+  - path: "/users/*"
+    respond: {}
+    auth_required: true
+    rate_limit: {rate: 20, per: hour, burst: 100000, key_by: user, strict: true}
+`,
+	})
+	const burst = 100_000 // as above; more than this test can send
 
-	get := func(user string) int {
-		return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, user)).Status
+	statusOf := func(user string) int {
+		return node.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, user)).Status
 	}
-
-	take := func(user string, tokens int) (left int) {
+	takeWithRedisRate := func(user string, tokens int) (left int) {
 		key := "gateway:{/users/*|user/hour:" + user + "}" // prefix, limit, user
 		limit := redis_rate.Limit{Rate: 20, Burst: burst, Period: time.Hour}
 		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, limit, tokens)
@@ -71,36 +58,61 @@ func TestUserRateLimitInRedis(t *testing.T) {
 		}
 		return got.Remaining
 	}
+	tokensLeftFor := func(user string) int { return takeWithRedisRate(user, 0) }
 
-	take("ada", burst)
+	takeWithRedisRate("ada", burst)
 	testutil.Eventually(t, "the node sees that redis_rate has emptied the bucket", func() bool {
-		return get("ada") == 429
+		return statusOf("ada") == 429
 	})
+
 	testutil.Eventually(t, "redis_rate sees the requests of another user", func() bool {
-		return get("eve") == 200 && take("eve", 0) < burst-1
+		return statusOf("eve") == 200 && tokensLeftFor("eve") < burst-1 // redis_rate may round one token off
 	})
 }
 
-func TestHeadersOfAUserRateLimit(t *testing.T) {
+// startWithUserAndGlobalLimit runs a node with Redis. It admits 20 requests in all, and 3 of each user for /users/*.
+// Both limits refill one token an hour.
+func startWithUserAndGlobalLimit(t *testing.T) (*harness.Node, *harness.Upstream) {
+	t.Helper()
+	redis := harness.StartRedis(t)
+	upstream := harness.StartUpstream(t)
+	node := startNodeWithRedis(t, harness.Config{
+		Redis:     redis.Addr,
+		RedisMore: `key_prefix: "rate:gateway"`,
+		Upstream:  upstream.URL,
+		Sections: `
+global_rate_limit: {rate: 1, per: hour, burst: 20}
+routes:
+  - path: "/users/*"
+    upstream: ${UPSTREAM}
+    auth_required: true
+    rate_limit: {rate: 1, per: hour, burst: 3, key_by: user}
+  - path: "/free/*"
+    upstream: ${UPSTREAM}
+`,
+	})
+	return node, upstream
+}
+
+func TestUserRateLimitTellsClientsWhatIsLeft(t *testing.T) {
 	t.Parallel()
-	n, _, _ := startWithRedis(t)
-	get := func() harness.Response { return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "ada")) }
+	node, _ := startWithUserAndGlobalLimit(t)
+	token := "Bearer " + harness.Token(t, "ada")
+	get := func() harness.Response { return node.Get("/users/7", "Authorization", token) }
 
 	first := get()
 	get()
 	get()
-	denied := get()
+	denied := get() // the burst is 3
 
-	if first.Status != 200 {
-		t.Errorf("got status %d, want 200", first.Status)
-	}
+	expectStatus(t, "the first request", first, 200)
 	checkHeaders(t, first, map[string]string{
 		"X-Ratelimit-Limit":     "^3$",
 		"X-Ratelimit-Remaining": "^2$",
 		"X-Ratelimit-Reset":     anHour,
-		"Ratelimit-Policy":      `^"user-hour";q=3;w=10800$`,
+		"Ratelimit-Policy":      `^"user-hour";q=3;w=10800$`, // three tokens take three hours to refill
 		"Ratelimit":             `^"user-hour";r=2;t=3\d{3}$`,
-		"Retry-After":           "^$",
+		"Retry-After":           absent,
 	})
 
 	denied.CheckProblem(t, 429, "rate-limited")
@@ -110,64 +122,65 @@ func TestHeadersOfAUserRateLimit(t *testing.T) {
 		"X-Ratelimit-Remaining": "^0$",
 	})
 
-	if got := n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "eve")).Status; got != 200 {
+	if got := node.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "eve")).Status; got != 200 {
 		t.Errorf("another user got status %d, want 200", got)
 	}
 }
 
 // Clients learn nothing about the global limit, except when to try again.
-func TestGlobalRateLimitInRedis(t *testing.T) {
+func TestGlobalRateLimitRevealsOnlyRetryAfter(t *testing.T) {
 	t.Parallel()
-	n, _, upstream := startWithRedis(t)
+	node, upstream := startWithUserAndGlobalLimit(t)
 
 	var denied harness.Response
 	testutil.Eventually(t, "the limit is reached", func() bool {
-		denied = n.Get("/free/x")
+		denied = node.Get("/free/x")
 		return denied.Status != 200
 	})
 
 	denied.CheckProblem(t, 429, "rate-limited")
 	checkHeaders(t, denied, map[string]string{
 		"Retry-After":           anHour,
-		"X-Ratelimit-Limit":     "^$",
-		"X-Ratelimit-Remaining": "^$",
-		"X-Ratelimit-Reset":     "^$",
-		"Ratelimit-Policy":      "^$",
-		"Ratelimit":             "^$",
+		"X-Ratelimit-Limit":     absent,
+		"X-Ratelimit-Remaining": absent,
+		"X-Ratelimit-Reset":     absent,
+		"Ratelimit-Policy":      absent,
+		"Ratelimit":             absent,
 	})
 
-	if got := upstream.Count(); got != 20 && n.Metrics().LateChecks() == 0 {
+	isExact := node.Metrics().LateChecks() == 0 // on a busy machine, Redis may not have decided every request
+	if got := upstream.Count(); isExact && got != 20 {
 		t.Errorf("the upstream received %d requests, want 20", got)
 	}
-	if got := n.Get("/health").Status; got != 200 {
+	if got := node.Get("/health").Status; got != 200 {
 		t.Errorf("/health returned status %d, want 200: it is not limited", got)
 	}
 }
 
 func TestInvalidRequestIDIsReplaced(t *testing.T) {
 	t.Parallel()
-	n, _, _ := startWithRedis(t)
+	node, _ := startWithUserAndGlobalLimit(t)
 
-	resp := n.Get("/free/x", "X-Request-ID", "no spaces")
-	var received echoserver.Answer
-	resp.JSON(t, &received)
+	resp := node.Get("/free/x", "X-Request-ID", "no spaces")
 
 	id := resp.Header.Get("X-Request-Id")
-	forwarded := received.Headers["X-Request-Id"]
-	if !regexp.MustCompile(`^[0-9a-f]{32}$`).MatchString(id) || fmt.Sprint(forwarded) != "["+id+"]" {
-		t.Errorf("the client received request id %q and the upstream %v, want the same new one", id, forwarded)
+	if !regexp.MustCompile(`^[0-9a-f]{32}$`).MatchString(id) {
+		t.Errorf("the client received the request ID %q, want a new one of 32 hexadecimal digits", id)
+	}
+	if got := nodetest.Received(t, resp).Headers["X-Request-Id"]; !slices.Equal(got, []string{id}) {
+		t.Errorf("the upstream received the request IDs %q, want only %q", got, id)
 	}
 }
 
-func TestMissingAndInvalidTokens(t *testing.T) {
+func TestMissingAndInvalidTokensGetAChallenge(t *testing.T) {
 	t.Parallel()
-	n, _, upstream := startWithRedis(t)
+	node, upstream := startWithUserAndGlobalLimit(t)
 
-	resp := n.Get("/users/7")
+	resp := node.Get("/users/7")
 	resp.CheckProblem(t, 401, "token-missing")
 	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway"$`})
 
-	resp = n.Get("/users/7", "Authorization", "Bearer invalid")
+	resp = node.Get("/users/7", "Authorization", "Bearer invalid")
 	resp.CheckProblem(t, 401, "token-invalid")
 	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway", error="invalid_token"$`})
 

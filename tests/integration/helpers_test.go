@@ -10,65 +10,109 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/common/expfmt"
+
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// adminToken is the token of the admin port, for the nodes that have one.
 const adminToken = "a-token-for-the-tests"
 
 // slowClients has the server settings for tests with so many clients that one may wait seconds for the CPU.
 const slowClients = "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000"
 
-func revocationConfig(t *testing.T, redis *harness.Redis) harness.Config {
-	t.Helper()
-	return harness.Config{
-		Redis:  redis.Addr,
-		Token:  "a-token-for-the-admin-port",
-		Bind:   "127.0.0.1:0",
-		Routes: []string{`path: "/private", auth_required: true, respond: {status: 200}`},
-	}
+// privateRoute responds 200 to a valid token or API key. [waitForKeyStatus] and [waitForStolenTokenStatus] need it.
+const privateRoute = `
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+`
+
+// nodeConfig returns the configuration of a node with these sections, an admin token and a gossip port. The node has no
+// Redis if redisAddr is [noRedis]. Nodes gossip with each other only if the test sets Join or starts them as a cluster.
+func nodeConfig(redisAddr, sections string) harness.Config {
+	return harness.Config{Redis: redisAddr, Token: adminToken, Bind: "127.0.0.1:0", Sections: sections}
 }
 
-// callsConfig has one route with the limit "calls".
-func callsConfig(redisAddr, limit string) harness.Config {
+// These name arguments that would otherwise be empty strings.
+const (
+	noRedis = ""
+	noPlan  = ""
+)
+
+// limitConfig returns the configuration of a node with the route /a, which has this rate_limit and also serves
+// anonymous clients. The plans default and pro exist, but have no limits of their own. The node trusts X-Forwarded-For.
+func limitConfig(redisAddr, rateLimit string) harness.Config {
+	return proxiedConfig(redisAddr, `
+plans: {default: [], pro: []}
+routes:
+  - path: /a
+    respond: {}
+    auth_optional: true
+    rate_limit: `+rateLimit)
+}
+
+// proxiedConfig returns the configuration of a node that has these sections and an admin token, and that trusts
+// X-Forwarded-For.
+func proxiedConfig(redisAddr, sections string) harness.Config {
 	return harness.Config{
-		Token:  "a-token-for-the-admin-port",
-		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
-		Redis:  redisAddr,
-		More:   "plans: {default: [], pro: []}",
-		Routes: []string{`path: /a, respond: {}, auth_optional: true, rate_limit: {name: calls, ` + limit + `}`},
+		Token:    adminToken,
+		Server:   "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
+		Redis:    redisAddr,
+		Sections: sections,
 	}
 }
 
 // inRedisCluster has the settings for [startRedisCluster], whose user has only the documented rights.
 const inRedisCluster = `mode: cluster, username: gateway, password: secret, key_prefix: "rate:test"`
 
-func startNode(t *testing.T, c harness.Config, text string) *harness.Node {
+// startNode starts a node whose AdminRequest sends the admin token.
+func startNode(t *testing.T, config harness.Config) *harness.Node {
 	t.Helper()
-	n := harness.Start(t, text)
-	n.Token = c.Token
-	return n
+	node := harness.Start(t, config.YAML())
+	node.Token = config.Token
+	return node
 }
 
-// startCalls starts a node with [callsConfig].
-func startCalls(t *testing.T, config harness.Config) *harness.Node {
+// startNodeFromYAML is like [startNode], for a file that has [adminToken].
+func startNodeFromYAML(t *testing.T, file string) *harness.Node {
 	t.Helper()
-	n := startNode(t, config, config.YAML())
-	harness.WaitForRedis(t, n)
-	return n
+	node := harness.Start(t, file)
+	node.Token = adminToken
+	return node
 }
 
-// edit replaces a part of a node's configuration file.
-func edit(t *testing.T, n *harness.Node, old, replacement string) {
+// startNodeWithClock is like [startNode], but the node reads the time from clock.
+func startNodeWithClock(t *testing.T, config harness.Config, clock *testutil.Clock) *harness.Node {
 	t.Helper()
-	text := readFile(t, n.File)
+	node := harness.StartWithClock(t, config.YAML(), clock.Now)
+	node.Token = config.Token
+	return node
+}
+
+// startNodeWithRedis is like [startNode], and waits until the node uses Redis for its limits.
+func startNodeWithRedis(t *testing.T, config harness.Config) *harness.Node {
+	t.Helper()
+	node := startNode(t, config)
+	harness.WaitForRedis(t, node)
+	return node
+}
+
+// editConfigFile replaces the first occurrence of a text in a node's configuration file. The node reloads by itself.
+func editConfigFile(t *testing.T, node *harness.Node, old, replacement string) {
+	t.Helper()
+	text := readFile(t, node.File)
 	if !strings.Contains(text, old) {
 		t.Fatalf("no %q in the configuration:\n%s", old, text)
 	}
-	n.Replace(strings.Replace(text, old, replacement, 1))
+	node.Replace(strings.Replace(text, old, replacement, 1))
 }
 
+// readFile returns the text of a file that must exist.
 func readFile(t *testing.T, path string) string {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -78,13 +122,44 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
+// writeFile creates or overwrites a file.
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// adminEnv returns the environment in which the command line administers a node.
+func adminEnv(node *harness.Node) []string {
+	return []string{"GATEWAY_ADMIN=" + node.Admin, "ADMIN_TOKEN=" + node.Token}
+}
+
+// expectContains checks that a text contains all parts. what names the text in the failure.
+func expectContains(t *testing.T, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%s: got %s, want it to contain %s", what, text, part)
+		}
+	}
+}
+
+// expectStatus checks the status of a response. what names the request in the failure.
+func expectStatus(t *testing.T, what string, resp harness.Response, want int) {
+	t.Helper()
+	if resp.Status != want {
+		t.Errorf("%s: got %d %s, want %d", what, resp.Status, resp.Body, want)
+	}
+}
+
 // waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis
 // before that assumes that it is alone.
 func waitForDivisor(t *testing.T, nodes []*harness.Node) {
 	t.Helper()
-	for _, n := range nodes {
-		testutil.Eventually(t, n.Addr+" divides its limits by all nodes", func() bool {
-			return n.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes))
+	for _, node := range nodes {
+		testutil.Eventually(t, node.Addr+" divides its limits by all nodes", func() bool {
+			return node.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes))
 		})
 	}
 }
@@ -105,100 +180,113 @@ func countAdmitted(t *testing.T, nodes []*harness.Node, path string, requests in
 }
 
 // expectAdmin sends a request such as "POST /keys" to the admin port, checks the status and returns the body.
-func expectAdmin(t *testing.T, n *harness.Node, request, body string, want int) string {
+//
+// The status of a change is 200 or 201 if the change is durable, because Redis or another member has it. It is 202 if
+// the change is in effect but not durable, and 503 if the node refuses to make it.
+func expectAdmin(t *testing.T, node *harness.Node, request, body string, want int) string {
 	t.Helper()
-
 	method, path, _ := strings.Cut(request, " ")
-	resp := n.For(t).AdminRequest(method, path, body)
+
+	resp := node.For(t).AdminRequest(method, path, body)
 	if resp.Status != want {
-		t.Fatalf("%s: got %d %s, want %d", request, resp.Status, resp.Body, want)
-	}
-
-	return resp.Body
-}
-
-// administer sends a request such as "POST /blocks" to the admin port. It must succeed, and reach all nodes.
-func administer(t *testing.T, n *harness.Node, request, body string) string {
-	t.Helper()
-	method, path, _ := strings.Cut(request, " ")
-
-	resp := n.AdminRequest(method, path, body)
-	if resp.Status != http.StatusOK || strings.Contains(resp.Body, "unconfirmed") {
-		t.Fatalf("%s %s: got %d %s", request, body, resp.Status, resp.Body)
+		t.Fatalf("%s %s: got %d %s, want %d", request, body, resp.Status, resp.Body, want)
 	}
 	return resp.Body
 }
 
-func addKey(t *testing.T, n *harness.Node, body string) string {
+// administer is like [expectAdmin] for a request that must get a 200, and that all nodes must have confirmed.
+func administer(t *testing.T, node *harness.Node, request, body string) string {
 	t.Helper()
-	var added struct{ Key string }
-	resp := n.AdminRequest("POST", "/keys", body)
-	resp.JSON(t, &added)
-	if resp.Status != 201 {
-		t.Fatalf("POST /keys %s: got %d %s", body, resp.Status, resp.Body)
+	response := expectAdmin(t, node, request, body, http.StatusOK)
+	if strings.Contains(response, "unconfirmed") {
+		t.Fatalf("%s %s: got %s, want that all nodes have confirmed it", request, body, response)
 	}
-	return added.Key
+	return response
 }
 
-func deleteKey(t *testing.T, n *harness.Node, name string) {
+// addKey adds an API key, which must be durable, and returns its secret.
+func addKey(t *testing.T, node *harness.Node, body string) string {
 	t.Helper()
-	if resp := n.AdminRequest("DELETE", "/keys/"+name, ""); resp.Status != 200 {
-		t.Fatalf("DELETE /keys/%s: got %d %s", name, resp.Status, resp.Body)
-	}
+	return secretIn(t, expectAdmin(t, node, "POST /keys", body, http.StatusCreated))
 }
 
-// awaitKey waits until all nodes respond to a key with this status.
-func awaitKey(t *testing.T, key string, status int, nodes ...*harness.Node) {
+// rotateKey gives an API key a new secret, which must be durable, and returns it.
+func rotateKey(t *testing.T, node *harness.Node, name, body string) string {
 	t.Helper()
-	for i, n := range nodes {
+	return secretIn(t, expectAdmin(t, node, "POST /keys/"+name+"/rotate", body, http.StatusOK))
+}
+
+// secretIn returns the secret of an API key in a response of the admin port.
+func secretIn(t *testing.T, body string) string {
+	t.Helper()
+	var response struct{ Key string }
+	harness.Response{Body: body}.JSON(t, &response)
+	return response.Key
+}
+
+// deleteKey deletes an API key. The deletion must be durable.
+func deleteKey(t *testing.T, node *harness.Node, name string) {
+	t.Helper()
+	expectAdmin(t, node, "DELETE /keys/"+name, "", http.StatusOK)
+}
+
+// waitForKeyStatus waits until all nodes respond with this status to a request for /private with an API key.
+func waitForKeyStatus(t *testing.T, key string, status int, nodes ...*harness.Node) {
+	t.Helper()
+	for i, node := range nodes {
 		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {
-			return n.Get("/private", "X-API-Key", key).Status == status
+			return node.Get("/private", "X-API-Key", key).Status == status
 		})
 	}
 }
 
-// decide revokes a token, or deletes that revocation.
-func decide(t *testing.T, n *harness.Node, method string) {
+// revokeStolenToken revokes the token whose ID is "stolen". The revocation must be durable.
+func revokeStolenToken(t *testing.T, node *harness.Node) {
 	t.Helper()
-	if resp := n.AdminRequest(method, "/auth/revocations", `{"jti": "stolen"}`); resp.Status != 200 {
-		t.Fatalf("%s: got %d %s", method, resp.Status, resp.Body)
-	}
+	expectAdmin(t, node, "POST /auth/revocations", `{"jti": "stolen"}`, http.StatusOK)
 }
 
-// expectStatus waits until all nodes respond to the token with this status.
-func expectStatus(t *testing.T, status int, nodes ...*harness.Node) {
+// deleteRevocation undoes [revokeStolenToken]. The deletion must be durable.
+func deleteRevocation(t *testing.T, node *harness.Node) {
 	t.Helper()
-	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway",
-		"sub": "alice",
-		"jti": "stolen",
-		"exp": time.Now().Add(time.Hour).Unix(),
-	})
+	expectAdmin(t, node, "DELETE /auth/revocations", `{"jti": "stolen"}`, http.StatusOK)
+}
 
-	for i, n := range nodes {
+// waitForStolenTokenStatus waits until all nodes respond with this status to a request for /private with the token
+// whose ID is "stolen". It is valid unless [revokeStolenToken] has revoked it.
+func waitForStolenTokenStatus(t *testing.T, status int, nodes ...*harness.Node) {
+	t.Helper()
+	token := nodetest.TokenWith(t, map[string]any{"sub": "alice", "jti": "stolen"})
+
+	for i, node := range nodes {
 		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool {
-			return n.Get("/private", "Authorization", "Bearer "+token).Status == status
+			return node.Get("/private", "Authorization", token).Status == status
 		})
 	}
 }
 
-// callAs sends requests for a user with a plan, and returns the last response.
-func callAs(t *testing.T, n *harness.Node, user, plan string, requests int) (last harness.Response) {
+// getAs requests /a with the token of a user who has a plan.
+func getAs(t *testing.T, node *harness.Node, user, plan string) harness.Response {
 	t.Helper()
-	claims := map[string]any{"iss": "api-gateway", "sub": user, "plan": plan, "exp": time.Now().Add(time.Hour).Unix()}
-	for range requests {
-		last = n.Get("/a", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
+	return node.Get("/a", "Authorization", nodetest.TokenWith(t, map[string]any{"sub": user, "plan": plan}))
+}
+
+// sendRequests repeats [getAs], and returns the last response.
+func sendRequests(t *testing.T, node *harness.Node, count int, user, plan string) (last harness.Response) {
+	t.Helper()
+	for range count {
+		last = getAs(t, node, user, plan)
 	}
 	return last
 }
 
-// expectServed sends 30 requests for a user to the nodes in turn, and checks how many are served.
-func expectServed(t *testing.T, nodes []*harness.Node, user, plan string, want int) {
+// expectServedOutOf30 sends 30 requests for /a as a user, to the nodes in turn, and checks how many get a 200.
+func expectServedOutOf30(t *testing.T, nodes []*harness.Node, user, plan string, want int) {
 	t.Helper()
 
 	served := 0
 	for i := range 30 {
-		if callAs(t, nodes[i%len(nodes)], user, plan, 1).Status == http.StatusOK {
+		if getAs(t, nodes[i%len(nodes)], user, plan).Status == http.StatusOK {
 			served++
 		}
 	}
@@ -212,16 +300,19 @@ type usageList struct {
 	Period, Warning   string
 	Provisional, More bool
 	CountingSince     time.Time `json:"counting_since"`
-	Callers           []struct {
-		Key, Limit string
-		Used       int
-	}
+	Callers           []usageRow
 }
 
-// listUsage returns the usage of the limit "calls".
-func listUsage(tb testing.TB, n *harness.Node, query string) (list usageList) {
+// usageRow is what one caller has used.
+type usageRow struct {
+	Key, Limit string
+	Used       int
+}
+
+// listUsage returns the usage of the limit "calls", which is what its callers are billed for.
+func listUsage(tb testing.TB, node *harness.Node, query string) (list usageList) {
 	tb.Helper()
-	resp := n.For(tb).AdminRequest(http.MethodGet, "/limits/calls/usage?"+query, "")
+	resp := node.For(tb).AdminRequest(http.MethodGet, "/limits/calls/usage?"+query, "")
 	if resp.Status != http.StatusOK {
 		tb.Fatalf("%s: got %d %s, want 200", query, resp.Status, resp.Body)
 	}
@@ -229,6 +320,7 @@ func listUsage(tb testing.TB, n *harness.Node, query string) (list usageList) {
 	return list
 }
 
+// counts returns the used tokens by caller.
 func (l usageList) counts() map[string]int {
 	counts := map[string]int{}
 	for _, caller := range l.Callers {
@@ -237,6 +329,7 @@ func (l usageList) counts() map[string]int {
 	return counts
 }
 
+// String returns the callers and their used tokens in the order of the list, as in "ann 3, bob 2".
 func (l usageList) String() string {
 	var rows []string
 	for _, caller := range l.Callers {
@@ -245,10 +338,19 @@ func (l usageList) String() string {
 	return strings.Join(rows, ", ")
 }
 
-func newRedisClient(t *testing.T, c redisclient.Config) *redisclient.Client {
+// expectUsage checks the current usage of the limit "calls". want is in the form of [usageList.String].
+func expectUsage(t *testing.T, node *harness.Node, want string) {
 	t.Helper()
-	c.TimeoutMS = noTimeout
-	client, err := redisclient.New(c, nil)
+	if got := listUsage(t, node, "").String(); got != want {
+		t.Errorf("got the usage %q, want %q", got, want)
+	}
+}
+
+// newRedisClient returns a client whose calls do not time out, and closes it when the test ends.
+func newRedisClient(t *testing.T, config redisclient.Config) *redisclient.Client {
+	t.Helper()
+	config.TimeoutMS = noTimeout
+	client, err := redisclient.New(config, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -256,18 +358,19 @@ func newRedisClient(t *testing.T, c redisclient.Config) *redisclient.Client {
 	return client
 }
 
+// redisAt returns the settings for a single server, with the longest timeout that a configuration file allows.
 func redisAt(addr string) redisclient.Config {
-	c := redisclient.DefaultConfig()
-	c.Addrs = []string{addr}
-	c.TimeoutMS = longTimeout
-	return c
+	config := redisclient.DefaultConfig()
+	config.Addrs = []string{addr}
+	config.TimeoutMS = longTimeout
+	return config
 }
 
 // reliableRedisAt is for tests that count exactly, so that no call may time out when the machine stalls.
 func reliableRedisAt(addr string) redisclient.Config {
-	c := redisAt(addr)
-	c.TimeoutMS = noTimeout
-	return c
+	config := redisAt(addr)
+	config.TimeoutMS = noTimeout
+	return config
 }
 
 // requireRedisSetting skips the test if redis-server is missing, too old or built without a feature.
@@ -281,7 +384,7 @@ func requireRedisSetting(t *testing.T, part, setting string) {
 	}
 }
 
-// waitForReplica waits until the replica of a server has everything that was written so far.
+// waitForReplica waits until the replica of a server has everything that was written so far. It writes key to find out.
 func waitForReplica(t *testing.T, server *harness.Redis, key string) {
 	t.Helper()
 	testutil.Eventually(t, "the replica is up to date", func() bool {
@@ -289,8 +392,8 @@ func waitForReplica(t *testing.T, server *harness.Redis, key string) {
 		pipe.Set(t.Context(), key, "", time.Minute)
 		replicas := pipe.Do(t.Context(), "wait", 1, 100)
 		_, err := pipe.Exec(t.Context())
-		n, _ := replicas.Int()
-		return err == nil && n > 0
+		count, _ := replicas.Int()
+		return err == nil && count > 0
 	})
 }
 
@@ -300,4 +403,50 @@ func captures(pattern, text string) (groups []string) {
 		groups = append(groups, match[1])
 	}
 	return groups
+}
+
+// gatherMetrics returns the current metrics of a registry.
+func gatherMetrics(t *testing.T, registry *prometheus.Registry) harness.Samples {
+	t.Helper()
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var text strings.Builder
+	for _, family := range families {
+		if _, err := expfmt.MetricFamilyToText(&text, family); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return harness.ParseMetrics(text.String())
+}
+
+// openBreaker adds a backend to a group, and lets requests fail until its breaker opens.
+func openBreaker(group *breaker.Group, name string) {
+	backend := group.Add(breaker.Backend{Name: name, Config: breaker.DefaultConfig()})
+	for range breaker.DefaultConfig().Failures {
+		ticket, _ := backend.Admit()
+		backend.Done(ticket, breaker.Failure)
+	}
+}
+
+// openedBy returns the nodes that have opened a breaker, as far as a group knows.
+func openedBy(group *breaker.Group) (nodes []string) {
+	for _, status := range group.Status() {
+		nodes = append(nodes, status.By...)
+	}
+	return nodes
+}
+
+// setRedisUser runs ACL SETUSER with a name and rules, as in "default -scan".
+func setRedisUser(t *testing.T, server *harness.Redis, nameAndRules string) {
+	t.Helper()
+	args := []any{"acl", "setuser"}
+	for word := range strings.FieldsSeq(nameAndRules) {
+		args = append(args, word)
+	}
+	if err := server.Client.Do(t.Context(), args...).Err(); err != nil {
+		t.Fatalf("ACL SETUSER %s: %v", nameAndRules, err)
+	}
 }

@@ -27,7 +27,8 @@ func startNodeJS(t *testing.T) string {
 	return addr
 }
 
-// startGoHTTP2 is startNodeJS with Go's server.
+// startGoHTTP2 runs an HTTP/2 server of Go, and returns its address. Like the server of Node.js, it never reads a
+// request for /unread, takes a second for /slow, and responds to all others at once.
 func startGoHTTP2(t *testing.T) string {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
@@ -54,25 +55,32 @@ func TestClientCannotBlockHTTP2Upstream(t *testing.T) {
 			node := harness.Start(t, fmt.Sprintf(`
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, trusted_proxies: [127.0.0.0/8]}
 admin: {port: 0}
-routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 5000}]
+routes:
+  - path: "/*"
+    upstream: h2c://%s
+    auth_required: false
+    timeout_ms: 5000
 `, start(t)))
 
 			ctx, stop := context.WithCancel(t.Context())
 			var attack sync.WaitGroup
 			defer attack.Wait()
 			defer stop()
-			attack.Go(func() { sendAs(ctx, node, "GET", "/unread", strings.Repeat("x", 1<<20)) })
+
+			// The attacker sends a large body that is never read, too many header fields, and requests that it cancels.
+			attack.Go(func() { attackWith(ctx, node, "/unread", strings.Repeat("x", 1<<20)) })
 			for range 20 {
 				attack.Go(func() {
 					for range 20 {
-						sendAs(ctx, node, "GET", "/", "", manyFields()...)
+						attackWith(ctx, node, "/", "", manyFields()...)
 						givenUp, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
-						sendAs(givenUp, node, "GET", "/slow", "")
+						attackWith(givenUp, node, "/slow", "")
 						cancel()
 					}
 				})
 			}
 
+			// Meanwhile, another client sends a mix of requests. All must succeed.
 			for i := range 100 {
 				method := "GET"
 				path := "/"
@@ -95,9 +103,9 @@ routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 50
 	}
 }
 
-// sendAs sends a request of the attacker, and ignores the response.
-func sendAs(ctx context.Context, node *harness.Node, method, path, body string, fields ...string) {
-	req, err := http.NewRequestWithContext(ctx, method, node.URL(path), strings.NewReader(body))
+// attackWith sends a GET request from the address of the attacker, with these header fields. It ignores the response.
+func attackWith(ctx context.Context, node *harness.Node, path, body string, fields ...string) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, node.URL(path), strings.NewReader(body))
 	if err != nil {
 		return
 	}

@@ -21,9 +21,11 @@ func TestPagesWithEarlyHintsLoadBehindNginx(t *testing.T) {
 		_, _ = io.WriteString(w, "the page")
 	})
 
-	gateway := harness.Start(t, `server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, trusted_proxies: [127.0.0.1]}
+	gateway := harness.Start(t, `
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, trusted_proxies: [127.0.0.1]}
 admin: {port: 0}
-routes: [{path: "/*", upstream: "`+upstream.URL+`"}]
+routes:
+  - {path: "/*", upstream: "`+upstream.URL+`"}
 `)
 
 	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
@@ -36,8 +38,9 @@ server {
 `), "nginx", nginxArgs()...)
 
 	for range 2 { // the second request uses the same connection to the gateway
-		if resp := harness.Request(t, "GET", "http://"+addr+"/", ""); resp.Status != 200 || resp.Body != "the page" {
-			t.Errorf("got status %d and %q", resp.Status, resp.Body)
+		resp := harness.Request(t, "GET", "http://"+addr+"/", "")
+		if resp.Status != 200 || resp.Body != "the page" {
+			t.Errorf("got status %d and %q, want 200 and the page", resp.Status, resp.Body)
 		}
 	}
 }

@@ -8,54 +8,41 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// A node that cannot ask Redis does not know whether a key exists. A 404 would tell the operator that a leaked key is
+// gone, although it still works.
 func TestDeletionSays404OnlyIfRedisLacksTheKey(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	cutOff := config
-	relay := harness.StartRelay(t, config.Redis)
-	cutOff.Redis = relay.Addr
-	first := startNode(t, config, config.YAML())
-	second := startNode(t, cutOff, cutOff.YAML()) // they share only Redis
-	harness.WaitForRedis(t, first, second)
-	addKey(t, second, `{"name": "loaded"}`)
+	redis := harness.StartRedis(t)
+	relay := harness.StartRelay(t, redis.Addr)
+	direct := startNode(t, nodeConfig(redis.Addr, privateRoute))
+	relayed := startNode(t, nodeConfig(relay.Addr, privateRoute)) // they share only Redis
+	harness.WaitForRedis(t, direct, relayed)
+	addKey(t, relayed, `{"name": "loaded"}`) // proves that the node has loaded the keys
 
-	if resp := second.AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 404 {
-		t.Errorf("with Redis: got %d %s, want 404", resp.Status, resp.Body)
-	}
+	expectAdmin(t, relayed, "DELETE /keys/shop", "", 404)
 
 	relay.Close()
-	addKey(t, first, `{"name": "shop"}`)
-	if resp := second.AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 503 {
-		t.Errorf("without Redis: got %d %s, want 503", resp.Status, resp.Body)
-	}
+	addKey(t, direct, `{"name": "shop"}`)
+	expectAdmin(t, relayed, "DELETE /keys/shop", "", 503)
 }
 
+// Two nodes rotate the same key, one after the other. The later rotation wins, although its node has not heard of the
+// earlier one, and although the clock of the other node is an hour ahead.
 func TestRotationFollowsOneThatOnlyRedisHas(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
 	clock := testutil.NewRunningClock()
 	clock.Set(time.Now().Add(time.Hour))
-	ahead := harness.StartWithClock(t, config.YAML(), clock.Now)
-	ahead.Token = config.Token
+	ahead := startNodeWithClock(t, config, clock)
 	harness.WaitForRedis(t, ahead)
 	first := addKey(t, ahead, `{"name": "shop"}`)
 
-	other := startNode(t, config, config.YAML()) // they share only Redis
-	awaitKey(t, first, 200, other)
+	other := startNode(t, config) // they share only Redis
+	waitForKeyStatus(t, first, 200, other)
 
-	rotate := func(n *harness.Node) string {
-		t.Helper()
-		var rotated struct{ Key string }
-		resp := n.AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
-		resp.JSON(t, &rotated)
-		if resp.Status != 200 {
-			t.Fatalf("got %d %s", resp.Status, resp.Body)
-		}
-		return rotated.Key
-	}
+	second := rotateKey(t, ahead, "shop", `{"overlap_s": 0}`)
+	third := rotateKey(t, other, "shop", `{"overlap_s": 0}`)
 
-	second := rotate(ahead)
-	third := rotate(other)
-	awaitKey(t, second, 401, ahead, other)
-	awaitKey(t, third, 200, ahead, other)
+	waitForKeyStatus(t, second, 401, ahead, other)
+	waitForKeyStatus(t, third, 200, ahead, other)
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-redis/redis_rate/v10"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/common/expfmt"
 	"github.com/redis/go-redis/v9"
 	"github.com/rs/zerolog"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// These are timeouts for calls to Redis.
 const (
 	noTimeout    = 60_000 // ms; outlasts any stall, but is not valid in a configuration file
 	longTimeout  = 1000   // ms; the maximum of redis.timeout_ms
@@ -41,52 +41,63 @@ func testRights(t *testing.T) string {
 }
 
 // startLimiter runs a limiter until the test ends.
-func startLimiter(t *testing.T, c redisclient.Config, now func() time.Time) *testLimiter {
+func startLimiter(t *testing.T, config redisclient.Config) *testLimiter {
 	t.Helper()
-	c.KeyPrefix = "rate:test" // redis_rate can read these keys
-	client, err := redisclient.New(c, nil)
+	return startLimiterWithClock(t, config, nil)
+}
+
+// startLimiterWithClock is like [startLimiter], but the limiter reads the time from now, unless that is nil.
+func startLimiterWithClock(t *testing.T, config redisclient.Config, now func() time.Time) *testLimiter {
+	t.Helper()
+	config.KeyPrefix = "rate:test" // redis_rate can read these keys
+	client, err := redisclient.New(config, nil)
 	if err != nil {
 		t.Fatalf("cannot use Redis: %v", err)
 	}
 
-	l := &testLimiter{t: t, registry: prometheus.NewRegistry()}
-	l.Limiter = limiter.New(limiter.Options{Redis: client, Registerer: l.registry, Log: zerolog.New(&l.log), Now: now})
+	rateLimiter := &testLimiter{t: t, registry: prometheus.NewRegistry()}
+	rateLimiter.Limiter = limiter.New(limiter.Options{
+		Redis:      client,
+		Registerer: rateLimiter.registry,
+		Log:        zerolog.New(&rateLimiter.log),
+		Now:        now,
+	})
 	t.Cleanup(func() {
-		l.Close()
+		rateLimiter.Close()
 		if err := client.Close(); err != nil {
 			t.Errorf("cannot close the connections to Redis: %v", err)
 		}
 	})
-	return l
+	return rateLimiter
 }
 
-// startLimiterWithRedis returns when the limiter uses Redis.
-func startLimiterWithRedis(t *testing.T, addr string, timeout int) *testLimiter {
+// startLimiterWithRedis runs a limiter for a single server, and returns when the limiter uses it.
+func startLimiterWithRedis(t *testing.T, addr string, timeoutMS int) *testLimiter {
 	t.Helper()
-	c := redisclient.DefaultConfig()
-	c.Addrs = []string{addr}
-	c.TimeoutMS = timeout
-	l := startLimiter(t, c, nil)
-	l.waitForRedis()
-	return l
+	config := redisclient.DefaultConfig()
+	config.Addrs = []string{addr}
+	config.TimeoutMS = timeoutMS
+	rateLimiter := startLimiter(t, config)
+	rateLimiter.waitForRedis()
+	return rateLimiter
 }
 
 // waitForRedis waits until Redis decides.
 func (l *testLimiter) waitForRedis() {
 	l.t.Helper()
-	b := limiter.Bucket{Limit: hourly("wait-for-redis", 10_000)}
+	bucket := limiter.Bucket{Limit: hourly("wait-for-redis", 10_000)}
 	testutil.Eventually(l.t, "Redis decides", func() bool {
-		d := l.Check(l.t.Context(), []limiter.Bucket{b}, nil)
-		return d.Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
+		decision := l.Check(l.t.Context(), []limiter.Bucket{bucket}, nil)
+		return decision.Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
 	})
 }
 
 // waitForOutage sends checks until the limiter has noticed that Redis is unavailable. It returns how
 // many it sent. All must pass.
-func (l *testLimiter) waitForOutage(b ...limiter.Bucket) (sent int) {
+func (l *testLimiter) waitForOutage(buckets ...limiter.Bucket) (sent int) {
 	l.t.Helper()
 	testutil.Eventually(l.t, "the limiter stops asking Redis", func() bool {
-		if l.allow(1, b...) == 0 {
+		if l.allow(1, buckets...) == 0 {
 			l.t.Error("a request was denied when Redis failed")
 		}
 		sent++
@@ -102,30 +113,20 @@ func (l *testLimiter) waitForOutage(b ...limiter.Bucket) (sent int) {
 // Metrics returns the metrics of the limiter.
 func (l *testLimiter) Metrics() harness.Samples {
 	l.t.Helper()
-	families, err := l.registry.Gather()
-	if err != nil {
-		l.t.Fatal(err)
-	}
-
-	var text strings.Builder
-	for _, family := range families {
-		if _, err := expfmt.MetricFamilyToText(&text, family); err != nil {
-			l.t.Fatal(err)
-		}
-	}
-	return harness.ParseMetrics(text.String())
+	return gatherMetrics(l.t, l.registry)
 }
 
-// allow sends checks and returns how many passed.
-func (l *testLimiter) allow(checks int, b ...limiter.Bucket) (allowed int) {
-	allowed, _ = l.decide(checks, b...)
+// allow checks a number of requests against the buckets, and returns how many passed.
+func (l *testLimiter) allow(checks int, buckets ...limiter.Bucket) (allowed int) {
+	allowed, _ = l.decide(checks, buckets...)
 	return allowed
 }
 
-// decide sends checks and returns how many passed, and how many of these Redis decided.
-func (l *testLimiter) decide(checks int, b ...limiter.Bucket) (allowed, byRedis int) {
+// decide is like allow, and also returns how many of the requests that passed were decided by Redis.
+func (l *testLimiter) decide(checks int, buckets ...limiter.Bucket) (allowed, byRedis int) {
 	for range checks {
-		if d := l.Check(l.t.Context(), slices.Clone(b), nil); d.Allowed {
+		d := l.Check(l.t.Context(), slices.Clone(buckets), nil)
+		if d.Allowed {
 			allowed++
 			if d.Source == limiter.SourceRedis {
 				byRedis++
@@ -145,18 +146,18 @@ func hourly(id string, burst int) *limiter.Limit {
 func bucketKey(b limiter.Bucket) string { return "test:{" + b.Limit.ID + ":" + b.Key + "}" }
 
 // tokensLeft reads a bucket as other programs do, with redis_rate.
-func tokensLeft(t *testing.T, server *harness.Redis, b limiter.Bucket) int {
+func tokensLeft(t *testing.T, server *harness.Redis, bucket limiter.Bucket) int {
 	t.Helper()
-	limit := redis_rate.Limit{Rate: b.Limit.Rate, Burst: b.Limit.Capacity, Period: b.Limit.Period}
-	got, err := redis_rate.NewLimiter(server.Client).AllowN(t.Context(), bucketKey(b), limit, 0)
+	limit := redis_rate.Limit{Rate: bucket.Limit.Rate, Burst: bucket.Limit.Capacity, Period: bucket.Limit.Period}
+	got, err := redis_rate.NewLimiter(server.Client).AllowN(t.Context(), bucketKey(bucket), limit, 0)
 	if err != nil {
-		t.Fatalf("cannot read bucket %s: %v", bucketKey(b), err)
+		t.Fatalf("cannot read bucket %s: %v", bucketKey(bucket), err)
 	}
 
 	// Refunded tokens have a separate key, see limiter/gcra.lua.
-	refunded, err := server.Client.Get(t.Context(), "rate:"+bucketKey(b)+":refunded").Float64()
+	refunded, err := server.Client.Get(t.Context(), "rate:"+bucketKey(bucket)+":refunded").Float64()
 	if err != nil && !errors.Is(err, redis.Nil) {
-		t.Fatalf("cannot read the refunds of %s: %v", bucketKey(b), err)
+		t.Fatalf("cannot read the refunds of %s: %v", bucketKey(bucket), err)
 	}
 	return got.Remaining + int(math.Round(refunded*float64(limit.Rate)/limit.Period.Seconds()))
 }
@@ -172,24 +173,24 @@ type outage struct {
 //
 // Whether Redis has charged a check that failed or timed out cannot be known. So the bounds differ by
 // the few checks until the limiter stops asking Redis.
-func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
+func checkOutage(t *testing.T, rateLimiter *testLimiter, fault outage, buckets ...limiter.Bucket) {
 	t.Helper()
 	const checks = 20
-	before, charged := l.decide(checks, b...)
+	before, charged := rateLimiter.decide(checks, buckets...)
 
-	o.begin()
-	unknown := l.waitForOutage(b...)
-	during := l.allow(checks, b...)
-	failed := l.Metrics().FailedCalls()
+	fault.begin()
+	unknown := rateLimiter.waitForOutage(buckets...)
+	during := rateLimiter.allow(checks, buckets...)
+	failed := rateLimiter.Metrics().FailedCalls()
 
-	o.end()
+	fault.end()
 	testutil.Eventually(t, "Redis decides again", func() bool {
-		if m := l.Metrics(); m.Sum("gateway_limiter_breaker_state") != 0 {
+		if m := rateLimiter.Metrics(); m.Sum("gateway_limiter_breaker_state") != 0 {
 			failed = m.FailedCalls()
 		}
-		return l.Mode() == limiter.ModeRedis
+		return rateLimiter.Mode() == limiter.ModeRedis
 	})
-	after, chargedAfter := l.decide(checks, b...)
+	after, chargedAfter := rateLimiter.decide(checks, buckets...)
 
 	if before != checks || during != checks || after != checks {
 		t.Errorf("before, during and after the outage %d, %d and %d of %d passed, want all",
@@ -200,11 +201,11 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 	// failed is not repeated.
 	charged += during + chargedAfter - 1
 	passed := before + unknown + during + after
-	for i, bucket := range b {
+	for i, bucket := range buckets {
 		var got int
 		testutil.Eventually(t, "bucket "+bucketKey(bucket)+" was charged", func() bool {
-			got = bucket.Limit.Capacity - tokensLeft(t, o.servers[i], bucket)
-			return got >= charged || l.Metrics().FailedCalls() != failed
+			got = bucket.Limit.Capacity - tokensLeft(t, fault.servers[i], bucket)
+			return got >= charged || rateLimiter.Metrics().FailedCalls() != failed
 		})
 		if got > passed {
 			t.Errorf("bucket %s was charged %d times for %d requests", bucketKey(bucket), got, passed)
@@ -213,6 +214,6 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 
 	for _, line := range []string{"limiter: redis unavailable", "limiter: redis available again"} {
 		// The limiter logs a change of mode after it has taken effect.
-		testutil.Eventually(t, "the log says "+line, func() bool { return l.log.Count(line) > 0 })
+		testutil.Eventually(t, "the log says "+line, func() bool { return rateLimiter.log.Count(line) > 0 })
 	}
 }

@@ -20,31 +20,35 @@ import (
 func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
-	f := func(program, heading string, wrap func(string) string, args ...string) {
-		t.Run(program, func(t *testing.T) {
+
+	tests := []struct {
+		program  string
+		args     []string
+		heading  string                      // of the example on the page
+		complete func(example string) string // returns a whole configuration file
+	}{
+		{program: "nginx", args: nginxArgs(), heading: "nginx", complete: nginxConfig},
+		{
+			program: "haproxy",
+			args:    []string{"-db", "-f", "config"},
+			heading: "HAProxy",
+			// Another thread may still count the last request as in progress. Then hash-balance-factor can choose
+			// another node.
+			complete: func(example string) string { return "global\n    nbthread 1\n" + example },
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.program, func(t *testing.T) {
 			t.Parallel()
-			harness.Require(t, "choosing the node by user with "+program, program)
-			b := startBalancedNodes(t)
+			harness.Require(t, "choosing the node by user with "+test.program, test.program)
+			balanced := startBalancedNodes(t)
+			example := documentedExample(t, "operate/load-balancer.md", test.heading, test.program)
+			startProxy(t, balanced.addr, test.complete(balanced.adapt(example)), test.program, test.args...)
 
-			config := documentedExample(t, "operate/load-balancer.md", heading, program)
-			replace := []string{"listen 80;", "listen " + b.addr + ";", "bind :80", "bind " + b.addr}
-			for i, n := range b.nodes {
-				replace = append(replace, fmt.Sprintf("10.0.0.1%d:8080", i+1), n.Addr)
-			}
-			config = strings.NewReplacer(replace...).Replace(config)
-			// A node that nginx has taken out must stay out until the test has noticed.
-			config = strings.ReplaceAll(config, "fail_timeout=1s", "fail_timeout=1h")
-			startProxy(t, b.addr, wrap(config), program, args...)
-
-			checkLargeHeaders(t, b.addr)
-			b.check()
+			checkLargeHeaders(t, balanced.addr)
+			balanced.checkCallersKeepTheirNode()
 		})
 	}
-
-	f("nginx", "nginx", nginxConfig, nginxArgs()...)
-	// Another thread may still count the last request as in progress. Then hash-balance-factor can choose another node.
-	withOneThread := func(config string) string { return "global\n    nbthread 1\n" + config }
-	f("haproxy", "HAProxy", withOneThread, "-db", "-f", "config")
 }
 
 // balancedNodes are three gateways and the address of the load balancer in front of them.
@@ -60,10 +64,12 @@ type balancedNodes struct {
 // caller is a client whose requests must all reach the same node.
 type caller struct{ name, header, value, address string }
 
+// startBalancedNodes starts three nodes as the page says, and makes 80 callers of each of four kinds. Each node names
+// itself in the response header X-Node.
 func startBalancedNodes(t *testing.T) *balancedNodes {
 	t.Helper()
 	const perKind = 80 // enough that each node has some of each kind, although the hashes differ in each run
-	b := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
+	balanced := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
 
 	keys := ""
 	for i := range perKind {
@@ -72,7 +78,7 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 		token := harness.Token(t, fmt.Sprintf("user-%d", i))
 		session := harness.Token(t, fmt.Sprintf("browser-%d", i))
 		ip := fmt.Sprintf("127.0.1.%d", i+1)
-		b.callers = append(b.callers,
+		balanced.callers = append(balanced.callers,
 			caller{name: fmt.Sprintf("user %d", i), header: "Authorization", value: "Bearer " + token},
 			caller{name: fmt.Sprintf("browser %d", i), header: "Cookie", value: "theme=dark; session=" + session},
 			caller{name: fmt.Sprintf("partner %d", i), header: "X-API-Key", value: key},
@@ -95,12 +101,27 @@ api_keys:
   - {path: "/*", upstream: %q, response_headers: {set: {X-Node: "%d"}}}
   - {path: "/login", upstream: %q}
 `, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t))
-		b.nodes = append(b.nodes, harness.Start(t, config, fmt.Sprint("NODE_PORT=", port)))
+		balanced.nodes = append(balanced.nodes, harness.Start(t, config, fmt.Sprint("NODE_PORT=", port)))
 	}
-	return b
+	return balanced
 }
 
-func (b *balancedNodes) check() {
+// adapt returns an example of the page with the addresses of this test.
+func (b *balancedNodes) adapt(example string) string {
+	replacements := []string{
+		"listen 80;", "listen " + b.addr + ";",
+		"bind :80", "bind " + b.addr,
+		"fail_timeout=1s", "fail_timeout=1h", // a node that nginx has taken out stays out until the test has noticed
+	}
+	for i, node := range b.nodes {
+		replacements = append(replacements, fmt.Sprintf("10.0.0.1%d:8080", i+1), node.Addr)
+	}
+	return strings.NewReplacer(replacements...).Replace(example)
+}
+
+// checkCallersKeepTheirNode checks that the callers are spread over all nodes, and that a caller moves to another node
+// only if its own has stopped.
+func (b *balancedNodes) checkCallersKeepTheirNode() {
 	b.t.Helper()
 	before := b.nodeOfEach()
 
@@ -113,12 +134,13 @@ func (b *balancedNodes) check() {
 		}
 	}
 
+	const kinds = 4 // user, browser, partner and address
 	used := map[string]bool{}
 	for name, node := range before {
 		kind, _, _ := strings.Cut(name, " ")
 		used[kind+" on "+node] = true
 	}
-	if len(used) != 4*len(b.nodes) {
+	if len(used) != kinds*len(b.nodes) {
 		b.t.Errorf("got %v, want callers of each kind on each node", used)
 	}
 

@@ -18,21 +18,28 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// testLockout is one of three nodes.
+// testLockout is the lockout of one node in a cluster of three, without the gateway.
 type testLockout struct {
 	*lockout.Lockout
 
-	isLocal atomic.Bool
+	isLocal atomic.Bool // while it is true, the node decides without Redis
 }
 
 func (*testLockout) CountCall(error) {}
 
 func (*testLockout) CountCheck(limiter.Source, time.Duration) {}
 
-func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc) *testLockout {
+// startLockout runs the lockout of a node until the test ends.
+func startLockout(t *testing.T, config redisclient.Config) *testLockout {
 	t.Helper()
-	c.KeyPrefix = "rate:test"
-	client, err := redisclient.New(c, dial)
+	return startLockoutWithDialer(t, config, nil)
+}
+
+// startLockoutWithDialer is like [startLockout], but opens its connections with dial, unless that is nil.
+func startLockoutWithDialer(t *testing.T, config redisclient.Config, dial redisclient.DialFunc) *testLockout {
+	t.Helper()
+	config.KeyPrefix = "rate:test"
+	client, err := redisclient.New(config, dial)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,99 +48,103 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 	health := redisclient.NewHealth(client, redisclient.HealthOptions{
 		Now: func() int64 { return int64(time.Since(start)) },
 	})
-	l := &testLockout{}
-	l.Lockout = lockout.New(lockout.Options{
+	node := &testLockout{}
+	node.Lockout = lockout.New(lockout.Options{
 		Redis:   client,
 		Health:  health,
-		Metrics: l,
-		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3, Local: l.isLocal.Load()} },
+		Metrics: node,
+		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3, Local: node.isLocal.Load()} },
 	})
 	t.Cleanup(func() {
-		l.Close()
+		node.Close()
 		_ = client.Close()
 	})
-	return l
+	return node
 }
 
+// failuresOf returns the bucket of a caller: six failed logins an hour, and then a lockout of 15 minutes.
 func failuresOf(key string) lockout.Bucket {
 	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 6, Capacity: 6, Period: time.Hour}
 	return lockout.Bucket{Limit: limit, Key: key, Block: 15 * time.Minute}
 }
 
+// login attempts a login with this outcome against the bucket [failuresOf], and returns whether it was admitted.
 func (l *testLockout) login(key string, outcome lockout.Outcome) limiter.Decision {
-	a, _ := l.Begin(failuresOf(key), lockout.Request{CanFail: true})
-	defer a.End(outcome)
-	return a.Check()
+	attempt, _ := l.Begin(failuresOf(key), lockout.Request{CanFail: true})
+	defer attempt.End(outcome)
+	return attempt.Check()
 }
 
-// checkLockoutIsShared uses every command that the package sends.
+// checkLockoutIsShared locks a caller out on the first node, and checks that the second node rejects the caller and can
+// refund failures. That uses every command that the package sends.
 func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) {
 	t.Helper()
-	for i := range 6 {
-		if d := first.login(key, lockout.Failed); !d.Allowed || d.Remaining != 5-i || d.Source != limiter.SourceRedis {
-			t.Fatalf("failure %d of %s: got %+v", i+1, key, d)
+	for failures := 1; failures <= 6; failures++ {
+		got := first.login(key, lockout.Failed)
+		if !got.Allowed || got.Remaining != 6-failures || got.Source != limiter.SourceRedis {
+			t.Fatalf("failure %d of %s: got %+v, want it allowed by Redis, and %d left", failures, key, got, 6-failures)
 		}
 	}
 
-	d := second.login(key, lockout.Succeeded)
-	if d.Allowed || d.RetryAfter < 14*time.Minute || d.RetryAfter > 15*time.Minute {
-		t.Errorf("the other node got %+v, want a lockout of 15 minutes", d)
+	got := second.login(key, lockout.Succeeded)
+	if got.Allowed || got.RetryAfter < 14*time.Minute || got.RetryAfter > 15*time.Minute {
+		t.Errorf("the other node got %+v, want a lockout of 15 minutes", got)
 	}
 
 	testutil.Must(second.Refund(failuresOf(key), 2))
 	// A read that overlaps with the refresh in the background does not lower the debt.
-	testutil.Eventually(t, "the first node sees the refund of 2", func() bool { return first.used(key) == 4 })
+	testutil.Eventually(t, "the first node sees the refund of 2", func() bool { return first.used(key) == 6-2 })
 }
 
-func testLockoutInCluster(t *testing.T, c *redisCluster) {
-	config := redisclient.DefaultConfig()
-	config.Mode = redisclient.ModeCluster
-	config.Addrs = testutil.Addresses(c.ports[:2])
-	config.Username = "gateway"
-	config.Password = "secret"
-	config.TimeoutMS = noTimeout
+// Two nodes share their lockouts through a Redis Cluster, whichever master has the caller.
+func testLockoutInCluster(t *testing.T, shards *redisCluster) {
+	first := startLockout(t, shards.clientConfig())
+	second := startLockout(t, shards.clientConfig())
 
-	first := startLockout(t, config, nil)
-	second := startLockout(t, config, nil)
-
-	for i := range 10 { // on all masters
-		checkLockoutIsShared(t, first, second, strconv.Itoa(i))
+	for caller := range 10 { // enough to have some on each master
+		checkLockoutIsShared(t, first, second, strconv.Itoa(caller))
 	}
 }
 
 func TestLockoutKeysHaveThePrefixAndExpire(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	c := reliableRedisAt(server.Addr)
+	config := reliableRedisAt(server.Addr)
 
-	checkLockoutIsShared(t, startLockout(t, c, nil), startLockout(t, c, nil), "ann")
+	checkLockoutIsShared(t, startLockout(t, config), startLockout(t, config), "ann")
 
+	// The key has the prefix, the limit, the caller, and the ms in which one of six tokens an hour is refilled.
 	const want = "rate:test:rate:{login:ann}600000"
-	got := server.Client.Keys(t.Context(), "*").Val()
-	if !slices.Equal(got, []string{want}) || server.Client.TTL(t.Context(), want).Val() <= 0 {
-		t.Errorf("Redis has the keys %q, want %s with an expiry", got, want)
+	if got := server.Client.Keys(t.Context(), "*").Val(); !slices.Equal(got, []string{want}) {
+		t.Errorf("Redis has the keys %q, want only %s", got, want)
+	}
+	if ttl := server.Client.TTL(t.Context(), want).Val(); ttl <= 0 {
+		t.Errorf("got the TTL %d, want that the key expires", ttl)
 	}
 }
 
+// used returns how many failures of a caller the node knows of.
 func (l *testLockout) used(key string) int { return testutil.Must(l.State(failuresOf(key))).Used }
 
+// Without Redis, one of three nodes allows a third of the six failures. Afterwards, it reports the two that happened,
+// and not the whole limit that they have used up locally.
 func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	c := reliableRedisAt(server.Addr)
-	cutOff := startLockout(t, c, nil)
-	other := startLockout(t, c, nil)
+	config := reliableRedisAt(server.Addr)
+	cutOff := startLockout(t, config)
+	other := startLockout(t, config)
 	other.login("ann", lockout.Failed)
 
 	cutOff.isLocal.Store(true)
-	for i := range 3 {
-		if d := cutOff.login("ann", lockout.Failed); d.Allowed != (i < 2) {
-			t.Errorf("failure %d got %+v, want that a third of 6 is allowed", i+1, d)
+	for i, wantAllowed := range []bool{true, true, false} {
+		if got := cutOff.login("ann", lockout.Failed); got.Allowed != wantAllowed {
+			t.Errorf("failure %d: got %+v, want allowed: %t", i+1, got, wantAllowed)
 		}
 	}
 
 	cutOff.isLocal.Store(false)
-	testutil.Eventually(t, "both nodes know of three failures", func() bool {
+	testutil.Eventually(t, "both nodes know of 1 + 2 failures", func() bool {
 		return other.used("ann") == 3 && cutOff.used("ann") == 3
 	})
 }
@@ -141,13 +152,14 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	c := reliableRedisAt(server.Addr)
-	cutOff := startLockout(t, c, nil)
-	other := startLockout(t, c, nil)
+	config := reliableRedisAt(server.Addr)
+	cutOff := startLockout(t, config)
+	other := startLockout(t, config)
 	for range 5 {
 		other.login("ann", lockout.Failed)
 	}
 
+	// Without Redis, the other node sees the sixth failure, and refuses to refund all six.
 	cutOff.isLocal.Store(true)
 	cutOff.login("ann", lockout.Failed)
 	_, err := cutOff.Refund(failuresOf("ann"), 6)
@@ -161,32 +173,35 @@ func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	})
 }
 
-// In random order, 100 per second, the reports would take minutes.
+// After an outage, a node sends Redis the failures that it has counted on its own. It also refreshes its lockouts from
+// Redis, but only 100 a second. If 250 failures had to wait among 40,000 lockouts, that would take minutes.
 func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	l := startLockout(t, reliableRedisAt(server.Addr), nil)
+	node := startLockout(t, reliableRedisAt(server.Addr))
 
-	l.isLocal.Store(true)
+	node.isLocal.Store(true)
 	for i := range 40_000 {
-		l.Charge(failuresOf("flood "+strconv.Itoa(i)), 6)
+		node.Charge(failuresOf("flood "+strconv.Itoa(i)), 6) // locks the caller out, and leaves nothing to send
 	}
 	for i := range 250 {
-		l.login(strconv.Itoa(i), lockout.Failed)
+		node.login(strconv.Itoa(i), lockout.Failed)
 	}
 
-	l.isLocal.Store(false)
-	testutil.Eventually(t, "Redis knows of all failures", func() bool {
+	node.isLocal.Store(false)
+	testutil.Eventually(t, "Redis has a key for each of the 250 failed logins", func() bool {
 		return server.Client.DBSize(t.Context()).Val() == 250
 	})
 }
 
+// An operator ends a lockout through another node. The first node must not restore the old lockout when Redis comes
+// back empty.
 func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	c := reliableRedisAt(server.Addr)
-	first := startLockout(t, c, nil)
-	second := startLockout(t, c, nil)
+	config := reliableRedisAt(server.Addr)
+	first := startLockout(t, config)
+	second := startLockout(t, config)
 	for range 6 {
 		first.login("ann", lockout.Failed)
 	}
@@ -198,8 +213,8 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	})
 
 	server.Stop()
-	if d := first.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
-		t.Errorf("during the restart: got %+v", d)
+	if got := first.login("ann", lockout.Succeeded); !got.Allowed || got.Source != limiter.SourceLocal {
+		t.Errorf("during the restart: got %+v, want that the node itself allows the login", got)
 	}
 
 	server.Start() // without data and scripts
@@ -211,12 +226,14 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 
 func TestLockoutWithAWrongPasswordForRedisCountsLocally(t *testing.T) {
 	t.Parallel()
-	c := redisAt(harness.StartRedis(t).Addr)
-	c.Username = "nobody"
-	c.Password = "wrong"
+	config := redisAt(harness.StartRedis(t).Addr)
+	config.Username = "nobody"
+	config.Password = "wrong"
 
-	if d := startLockout(t, c, nil).login("ann", lockout.Failed); !d.Allowed || d.Source != limiter.SourceLocal {
-		t.Errorf("got %+v", d)
+	got := startLockout(t, config).login("ann", lockout.Failed)
+
+	if !got.Allowed || got.Source != limiter.SourceLocal {
+		t.Errorf("got %+v, want that the node itself allows the login", got)
 	}
 }
 
@@ -226,6 +243,7 @@ type distantConn struct {
 	roundTrips *atomic.Int64
 }
 
+// Write counts a round trip, and delays it.
 func (c distantConn) Write(b []byte) (int, error) {
 	c.roundTrips.Add(1)
 	time.Sleep(30 * time.Millisecond)
@@ -236,8 +254,8 @@ func (c distantConn) Write(b []byte) (int, error) {
 // the longest redis.timeout_ms. The test is not parallel, so that the logins start together.
 func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 	var roundTrips atomic.Int64
-	c := reliableRedisAt(harness.StartRedis(t).Addr)
-	l := startLockout(t, c, func(ctx context.Context, network, addr string) (net.Conn, error) {
+	config := reliableRedisAt(harness.StartRedis(t).Addr)
+	node := startLockoutWithDialer(t, config, func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 		return distantConn{Conn: conn, roundTrips: &roundTrips}, err
 	})
@@ -245,8 +263,9 @@ func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 500 {
 		all.Go(func() {
-			if d := l.login(strconv.Itoa(i), lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceRedis {
-				t.Errorf("login %d: got %+v", i, d)
+			got := node.login(strconv.Itoa(i), lockout.Succeeded)
+			if !got.Allowed || got.Source != limiter.SourceRedis {
+				t.Errorf("login %d: got %+v, want that Redis allows it", i, got)
 			}
 		})
 	}

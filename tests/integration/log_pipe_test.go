@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startWithPipe starts a node whose log goes to a pipe.
-func startWithPipe(t *testing.T) (n *harness.Node, reader *os.File) {
+// startWithFullLogPipe starts a node whose log goes to a pipe that is full, and that nobody reads.
+func startWithFullLogPipe(t *testing.T) (node *harness.Node, reader *os.File) {
 	t.Helper()
 	reader, writer, err := os.Pipe()
 	if err != nil {
@@ -20,13 +20,14 @@ func startWithPipe(t *testing.T) (n *harness.Node, reader *os.File) {
 	t.Cleanup(func() { _ = reader.Close() })
 	fill(writer)
 
-	ports := testutil.Ports(t, 2)
-	return harness.StartProcessWithLog(t, harness.Config{
-		Port:      ports[0],
-		AdminPort: ports[1],
-		Server:    "drain_delay_ms: 0, drain_timeout_ms: 600000",
-		Routes:    []string{`path: "/", upstream: "http://127.0.0.1:1"`},
-	}, writer), reader
+	config := harness.Config{
+		Server: "drain_delay_ms: 0, drain_timeout_ms: 600000",
+		Sections: `
+routes:
+  - {path: /, upstream: "http://127.0.0.1:1"}
+`,
+	}
+	return harness.StartProcessWithLog(t, config.WithFreePorts(t), writer), reader
 }
 
 // fill writes to a pipe until it is full.
@@ -42,24 +43,25 @@ func fill(pipe *os.File) {
 // The log reader of a container engine or of a shell pipe can end before the gateway.
 func TestNodeSurvivesEndOfLogReader(t *testing.T) {
 	t.Parallel()
-	n, reader := startWithPipe(t)
+	node, reader := startWithFullLogPipe(t)
 
 	_ = reader.Close()
+
 	testutil.Eventually(t, "log lines are dropped and counted", func() bool {
-		n.Get("/")
-		return n.Metrics().Sum("gateway_log_dropped_total") > 0
+		node.Get("/")
+		return node.Metrics().Sum("gateway_log_dropped_total") > 0
 	})
-	if got := n.Get("/health").Status; got != 200 {
+	if got := node.Get("/health").Status; got != 200 {
 		t.Errorf("/health: got status %d, want 200", got)
 	}
 }
 
 func TestFullLogPipeDoesNotPreventStop(t *testing.T) {
 	t.Parallel()
-	n, _ := startWithPipe(t)
+	node, _ := startWithFullLogPipe(t)
 
-	n.Stop()
-	if code := n.ExitCode(); code != 0 {
+	node.Stop()
+	if code := node.ExitCode(); code != 0 {
 		t.Errorf("got exit code %d, want 0; below 0, the node did not stop and had to be killed", code)
 	}
 }

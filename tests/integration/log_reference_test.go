@@ -13,7 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// TestAccessLogHasTheDeclaredFields in tests/node/virtual compares the declared fields with real lines.
+// docs/reference/logs.md lists exactly the fields and the actions that the code has, in the same order.
+// TestAccessLogHasTheDeclaredFields compares the declared fields with real lines.
 func TestReferenceOfLogs(t *testing.T) {
 	t.Parallel()
 
@@ -32,18 +33,19 @@ func TestReferenceOfLogs(t *testing.T) {
 	}
 
 	const firstColumn = `(?m)^\|([^|]+)\|`
+	const rowOfAction = "(?m)^\\| `action` \\|(.+)$"
 	expect("Access log", firstColumn, pipeline.AccessLogFields())
 	expect("Audit log", firstColumn, auditLogFields(t))
-	expect("Audit log", "(?m)^\\| `action` \\|(.+)$", audit.Actions())
+	expect("Audit log", rowOfAction, audit.Actions())
 }
 
 // auditLogFields returns the fields of a real line of the audit log, without those that every event has.
 func auditLogFields(t *testing.T) []string {
 	t.Helper()
 
-	n := harness.Start(t, harness.Config{Token: sampleSecret}.YAML())
-	n.AdminRequest("POST", "/blocks", `{"user": "ann", "for_s": 60}`, "Authorization", "Bearer "+sampleSecret)
-	fields, _ := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, "changed by an administrator"))
+	node := harness.Start(t, harness.Config{Token: sampleSecret}.YAML())
+	node.AdminRequest("POST", "/blocks", `{"user": "ann", "for_s": 60}`, "Authorization", "Bearer "+sampleSecret)
+	fields, _ := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, "changed by an administrator"))
 
 	isCommon := func(field string) bool { return slices.Contains([]string{"time", "level", "node", "message"}, field) }
 	return slices.DeleteFunc(fields, isCommon)

@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,10 +15,10 @@ import (
 // The rules are those of `promtool check metrics`.
 func TestMetricsFollowPrometheusConventions(t *testing.T) {
 	t.Parallel()
-	g := startGateway(t)
-	g.updateAllMetrics(t)
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
 
-	problems, err := promlint.New(strings.NewReader(g.metricsPage(t))).Lint()
+	problems, err := promlint.New(strings.NewReader(node.metricsPage(t))).Lint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,27 +36,24 @@ const (
 // docs/reference/metrics.md lists exactly the metrics that exist.
 func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
-	g := startGateway(t)
-	g.updateAllMetrics(t)
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
 
-	text, err := os.ReadFile("../../docs/reference/metrics.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	// The first column of each table has the names, as code spans.
 	documented := map[string]bool{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `.*").FindAllString(string(text), -1) {
-		first, _, _ := strings.Cut(row[1:], "|")
-		for _, name := range regexp.MustCompile("`((?:gateway|http)_[a-z0-9_]+)`").FindAllStringSubmatch(first, -1) {
-			documented[name[1]] = true
+	for _, cell := range captures("(?m)^\\| (`[^|\n]*)", readFile(t, "../../docs/reference/metrics.md")) {
+		for _, name := range captures("`((?:gateway|http)_[a-z0-9_]+)`", cell) {
+			documented[name] = true
 		}
 	}
 
-	existing := metricNames(g.metricsPage(t))
+	existing := metricNames(node.metricsPage(t))
 	existing[onlyWithTLS] = true
 	existing[onlyWithMiddleware] = true
 
 	for name := range existing {
-		if !documented[name] && !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
+		isOfRuntime := strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_")
+		if !documented[name] && !isOfRuntime {
 			t.Errorf("%s is not documented", name)
 		}
 	}
@@ -81,36 +77,44 @@ func metricNames(page string) map[string]bool {
 func TestSeriesDoNotGrowWithClients(t *testing.T) {
 	t.Parallel()
 	const clients = 20
-	g := startGateway(t)
-	g.updateAllMetrics(t)
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
 
-	// countSeries sends the requests of some new clients first.
-	countSeries := func(round int) int {
+	// countSeriesAfter lets 20 new clients put their ID, such as x1-7, into every part of a request. It returns the
+	// number of series afterwards.
+	countSeriesAfter := func(round int) int {
 		t.Helper()
 		for i := range clients {
 			id := fmt.Sprintf("x%d-%d", round, i)
-			g.Get("/open/"+id, "X-Tenant", id, "X-Forwarded-For", fmt.Sprintf("10.%d.0.%d", round, i))
-			g.Get("/"+id, "User-Agent", id, "Traceparent", id)
-			g.Get("/users/"+id, "Authorization", bearer(t, id), "X-Tenant", id)
-			g.Get("/users/"+id, "X-API-Key", id)
-			g.Get("/users/"+id, "Authorization", id)
-			harness.Request(t, "OPTIONS", g.URL("/"+id), "",
+			node.Get("/open/"+id, "X-Tenant", id, "X-Forwarded-For", fmt.Sprintf("10.%d.0.%d", round, i))
+			node.Get("/"+id, "User-Agent", id, "Traceparent", id)
+			node.Get("/users/"+id, "Authorization", bearer(t, id), "X-Tenant", id)
+			node.Get("/users/"+id, "X-API-Key", id)
+			node.Get("/users/"+id, "Authorization", id)
+			harness.Request(t, "OPTIONS", node.URL("/"+id), "",
 				"Origin", "https://"+id, "Access-Control-Request-Method", strings.ToUpper(id))
-			harness.RequestRaw(t, g.Addr, strings.ToUpper(id)+" /open/1 HTTP/1.1\r\nHost: a\r\n\r\n")
-			harness.RequestRaw(t, g.Addr, "GET /open/1 HTTP/1.1\r\nHost: "+id+".example\r\nConnection: close\r\n\r\n")
-			harness.RequestRaw(t, g.Addr, "GET http://"+id+"/open/1 HTTP/1.1\r\nHost: a\r\n\r\n")
-			harness.RequestRaw(t, g.Addr, id+"\r\n\r\n")
+
+			for _, request := range []string{
+				strings.ToUpper(id) + " /open/1 HTTP/1.1\r\nHost: a\r\n\r\n",
+				"GET /open/1 HTTP/1.1\r\nHost: " + id + ".example\r\nConnection: close\r\n\r\n",
+				"GET http://" + id + "/open/1 HTTP/1.1\r\nHost: a\r\n\r\n",
+				id + "\r\n\r\n",
+			} {
+				harness.RequestRaw(t, node.Addr, request)
+			}
 		}
-		return len(harness.ParseMetrics(g.metricsPage(t)))
+		return len(harness.ParseMetrics(node.metricsPage(t)))
 	}
 
-	g.metricsPage(t) // creates the series of /metrics itself
-	before := countSeries(1)
-	// A busy machine may add a few series, such as one for status 5xx.
-	if after := countSeries(2); after >= before+clients {
+	node.metricsPage(t) // creates the series of /metrics itself
+	before := countSeriesAfter(1)
+	after := countSeriesAfter(2)
+
+	// A busy machine may add a few series, such as one for status 5xx, but not one for each client.
+	if after >= before+clients {
 		t.Errorf("got %d series after %d new clients, and %d before", after, clients, before)
 	}
-	if line := regexp.MustCompile(`(?i).*x[12]-\d.*`).FindString(g.metricsPage(t)); line != "" {
+	if line := regexp.MustCompile(`(?i).*x[12]-\d.*`).FindString(node.metricsPage(t)); line != "" {
 		t.Errorf("a label has a value that a client sent: %s", line)
 	}
 }
@@ -118,33 +122,34 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 // A reload removes the series of deleted routes and upstreams. The other series keep their values.
 func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	t.Parallel()
-	g := startGateway(t)
-	g.updateAllMetrics(t)
-	g.Get("/health")
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
+	node.Get("/health")
 
 	deleted := []string{
 		`="/dead"`,
 		`="127.0.0.1:1"`,
 		`="/checked"`,
 		`="/stored"`,
-		`="` + g.checked + `"`,
+		`="` + node.checked + `"`,
 		`source="jwks"`,
 	}
 	for _, label := range deleted {
 		testutil.Eventually(t, "there is a series with "+label, func() bool {
-			return strings.Contains(g.metricsPage(t), label)
+			return strings.Contains(node.metricsPage(t), label)
 		})
 	}
-	before := g.Metrics()
+	before := node.Metrics()
 
+	// The new file lacks the JWKS and the last three routes: /checked, /stored and /dead.
 	text := strings.Replace(allFeatures, `, jwks_url: "${KEYS}"`, "", 1)
-	text, _, _ = strings.Cut(text, `  - {path: "/checked"`)
-	g.Replace(text)
+	text, _, _ = strings.Cut(text, "  - path: /checked")
+	node.Replace(text)
 	testutil.Eventually(t, "the node has reloaded", func() bool {
-		return g.Metrics().Sum("gateway_config_info", `loads="2"`) == 1
+		return node.Metrics().Sum("gateway_config_info", `loads="2"`) == 1
 	})
 
-	for line := range strings.Lines(g.metricsPage(t)) {
+	for line := range strings.Lines(node.metricsPage(t)) {
 		for _, label := range deleted {
 			if strings.Contains(line, label) {
 				t.Errorf("a deleted series still exists: %s", line)
@@ -152,7 +157,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 		}
 	}
 
-	after := g.Metrics()
+	after := node.Metrics()
 	for _, label := range []string{`route="/users/*"`, `route="/health"`, `route="unmatched"`, `route="preflight"`} {
 		got := after.Sum("http_requests_total", label)
 		want := before.Sum("http_requests_total", label)

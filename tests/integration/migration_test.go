@@ -3,8 +3,8 @@ package integration
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -19,43 +19,52 @@ import (
 )
 
 const (
+	noBody   = 0 // bytes
 	mebibyte = 1 << 20
 
+	// These are the credentials in the examples. The consumer acme has two keys.
 	acmeKey       = "X-API-Key: example-key-of-acme"
 	secondAcmeKey = "X-API-Key: second-key-of-acme"
 	guestKey      = "X-API-Key: example-key-of-guest"
 	session       = "Cookie: session=ann"
 )
 
-// The example of docs/migrate/kong.md behaves as the page says.
+// The example of docs/migrate/kong.md behaves as the page says. It has a public catalog with CORS and retries, and
+// orders that need a key of the right group, with a limit of five requests a minute and bodies up to 1 MiB.
 func TestMigrationFromKong(t *testing.T) {
 	t.Parallel()
-	e := newMigrationExample(t)
-	e.startGateway(documentedExample(t, "migrate/kong.md", "After", "yaml"))
+	example := newMigrationExample(t)
+	example.startGateway(documentedExample(t, "migrate/kong.md", "After", "yaml"))
 
-	e.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1") // a retry
-	e.get("/catalog/b?fail=1").hasStatus(503)                                          // no retry
-	e.get("/catalog", "Origin: https://shop.example.com").
+	// fail=1 makes the upstream fail once. A reset connection is retried, and a 503 is not.
+	example.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1")
+	example.get("/catalog/b?fail=1").hasStatus(503)
+
+	example.get("/catalog", "Origin: https://shop.example.com").
 		reaches("catalog", "/catalog").
 		clientGets("Access-Control-Allow-Origin", "https://shop.example.com")
-	e.send("OPTIONS", "/catalog", 0, "Origin: https://shop.example.com", "Access-Control-Request-Method: GET").
-		hasStatus(204)
-	e.get("/catalog", "X-Consumer-Username: acme", "X-Consumer-ID: 1").
+	preflight := []string{"Origin: https://shop.example.com", "Access-Control-Request-Method: GET"}
+	example.send("OPTIONS", "/catalog", noBody, preflight...).hasStatus(204)
+
+	// A client cannot forge the header that the gateway sets. Kong's other headers pass through.
+	example.get("/catalog", "X-Consumer-Username: acme", "X-Consumer-ID: 1").
 		upstreamGets("X-Consumer-Username", "").
 		upstreamGets("X-Consumer-ID", "1")
-	e.get("/catalogue").hasStatus(404)
-	e.send("POST", "/catalog", 0).hasStatus(405)
-	e.get("/catalog/../orders").hasStatus(400)
-	e.get("/metrics").hasStatus(404)
 
-	e.get("/orders/7").hasStatus(401)
-	e.get("/orders/7", "apikey: example-key-of-acme").hasStatus(401)
-	e.get("/orders/7?apikey=example-key-of-acme").hasStatus(401)
-	e.get("/orders/7", guestKey).hasStatus(403)
-	e.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
+	example.get("/catalogue").hasStatus(404)
+	example.send("POST", "/catalog", noBody).hasStatus(405)
+	example.get("/catalog/../orders").hasStatus(400)
+	example.get("/metrics").hasStatus(404)
+
+	// The gateway does not look for a key where Kong does.
+	example.get("/orders/7").hasStatus(401)
+	example.get("/orders/7", "apikey: example-key-of-acme").hasStatus(401)
+	example.get("/orders/7?apikey=example-key-of-acme").hasStatus(401)
+	example.get("/orders/7", guestKey).hasStatus(403)
+	example.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
 
 	// Both keys of the consumer share five requests.
-	e.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").
+	example.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").
 		reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").
 		upstreamGets("X-Consumer-Groups", "").
@@ -63,31 +72,27 @@ func TestMigrationFromKong(t *testing.T) {
 		clientGets("X-RateLimit-Remaining", "4").
 		clientGets("X-RateLimit-Remaining-Minute", "").
 		clientGets("RateLimit-Remaining", "")
-	e.get("/orders/7", "Authorization: Bearer example-key-of-acme").reaches("orders", "/v1/7")
-	e.send("POST", "/orders/7", mebibyte, acmeKey).reaches("orders", "/v1/7")
-	e.get("/orders", secondAcmeKey).reaches("orders", "/v1/")
-	e.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
-	e.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12")
+	example.get("/orders/7", "Authorization: Bearer example-key-of-acme").reaches("orders", "/v1/7")
+	example.send("POST", "/orders/7", mebibyte, acmeKey).reaches("orders", "/v1/7")
+	example.get("/orders", secondAcmeKey).reaches("orders", "/v1/")
+	example.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
+	example.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12") // 60 s / 5
 
-	e.clock.Advance(12 * time.Second)
-	e.get("/orders/7", acmeKey).hasStatus(200)
-	e.get("/orders/7", acmeKey).hasStatus(429)
+	example.clock.Advance(12 * time.Second)
+	example.get("/orders/7", acmeKey).hasStatus(200)
+	example.get("/orders/7", acmeKey).hasStatus(429)
 }
 
 // The commands of the page convert the keys of Kong, and its setting lets clients keep the header of Kong.
 func TestMigrationOfAPIKeys(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "API keys of Kong", "sh", "sha256sum")
-	e := newMigrationExample(t)
+	example := newMigrationExample(t)
 	dir := t.TempDir()
-	write := func(name, text string) {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
 
-	// Editors can omit the last line break.
-	write("keys.txt", strings.TrimSpace(documentedExample(t, "migrate/kong.md", "API keys", "text")))
+	// The commands convert keys.txt to keys.yaml, even if an editor has omitted the last line break.
+	keys := documentedExample(t, "migrate/kong.md", "API keys", "text")
+	writeFile(t, filepath.Join(dir, "keys.txt"), strings.TrimSpace(keys))
 	commands := harness.CommandBlocks(t, "../../docs/migrate/kong.md", "API keys")
 	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(commands, ""))
 	cmd.Dir = dir
@@ -95,165 +100,181 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 		t.Fatalf("cannot convert the keys: %v\n%s", err, out)
 	}
 
+	// The main example runs with that file instead of its own keys, and with the setting for Kong's header.
 	after := documentedExample(t, "migrate/kong.md", "After", "yaml")
 	withFile := regexp.MustCompile(`(?m)^api_keys:\n( .*\n)+`).ReplaceAllString(after, "api_keys_file: keys.yaml\n")
 	if withFile == after {
 		t.Fatal("the example has no section api_keys")
 	}
-	write("config.yaml", e.localGateway(withFile+documentedExample(t, "migrate/kong.md", "API keys", "yaml")))
-	e.addr = harness.StartFile(t, filepath.Join(dir, "config.yaml")).Addr
+	setting := documentedExample(t, "migrate/kong.md", "API keys", "yaml")
+	configFile := filepath.Join(dir, "config.yaml")
+	writeFile(t, configFile, example.localGateway(withFile+setting))
+	example.addr = harness.StartFile(t, configFile).Addr
 
-	e.get("/orders/7", "apikey: example-key-of-acme").
+	example.get("/orders/7", "apikey: example-key-of-acme").
 		reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").
 		upstreamGets("apikey", "")
-	e.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
-	e.get("/orders/7", guestKey).hasStatus(403)
-	e.get("/orders/7?apikey=example-key-of-acme").reaches("orders", "/v1/7")
-	e.get("/orders/7", "apikey: unknown").hasStatus(401)
+	example.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
+	example.get("/orders/7", guestKey).hasStatus(403)
+	example.get("/orders/7?apikey=example-key-of-acme").reaches("orders", "/v1/7")
+	example.get("/orders/7", "apikey: unknown").hasStatus(401)
 }
 
-// The example of docs/migrate/traefik.md behaves as the page says.
+// The example of docs/migrate/traefik.md behaves as the page says. It has a shop, and an API with a login service, two
+// servers with the weights 3 and 1, and a limit of one request a second with a burst of 10.
 func TestMigrationFromTraefik(t *testing.T) {
 	t.Parallel()
-	e := newMigrationExample(t)
-	e.startGateway(documentedExample(t, "migrate/traefik.md", "After", "yaml"))
+	example := newMigrationExample(t)
+	example.startGateway(documentedExample(t, "migrate/traefik.md", "After", "yaml"))
 
-	e.get("/basket", "X-Debug: 1", "X-User: root").
+	example.get("/basket", "X-Debug: 1", "X-User: root").
 		reaches("shop", "/basket").
 		upstreamGets("Host", "shop.example.com").
 		upstreamGets("X-Debug", "").
 		upstreamGets("X-User", "").
 		clientGets("X-Frame-Options", "DENY")
-	e.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload")
-	e.get("/apiary").reaches("shop", "/apiary")
-	e.get("/internal/users").hasStatus(403)
-	e.get("//internal/users").hasStatus(400)
-	e.get("/a/../basket").hasStatus(400)
-	e.get("/basket", "Host: other.example.com").hasStatus(404)
-	e.get("/metrics", "Host: other.example.com").hasStatus(404)
+	example.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload") // above the gateway's default limit
+	example.get("/apiary").reaches("shop", "/apiary")
+	example.get("/internal/users").hasStatus(403)
+	example.get("//internal/users").hasStatus(400)
+	example.get("/a/../basket").hasStatus(400)
+	example.get("/basket", "Host: other.example.com").hasStatus(404)
+	example.get("/metrics", "Host: other.example.com").hasStatus(404)
 
-	e.checkShares("/api/users", map[string]int{"api-1": 3, "api-2": 1}, session)
-	e.get("/api/users", session, "X-User: root", "X-Tenant: acme").
+	// The API gets the user from the login service, and the path without its prefix.
+	example.checkShares("/api/users", map[string]int{"api-1": 3, "api-2": 1}, session)
+	example.get("/api/users", session, "X-User: root", "X-Tenant: acme").
 		reaches("api", "/users").
 		upstreamGets("X-User", "ann").
 		upstreamGets("X-Forwarded-Prefix", "/api")
-	if got := *e.loginHeader.Load(); got.Get("X-Forwarded-Uri") != "/api/users" || got.Get("X-Tenant") != "" {
+	got := *example.loginHeader.Load()
+	if got.Get("X-Forwarded-Uri") != "/api/users" || got.Get("X-Tenant") != "" {
 		t.Errorf("the login service received %v, want the path with its prefix, and no X-Tenant", got)
 	}
 
-	e.get("/api/a?status=503", session).hasStatus(503)
-	if got := e.upstreams["api-1"].CountPath("/a") + e.upstreams["api-2"].CountPath("/a"); got != 1 {
-		t.Errorf("a request with status 503 was sent %d times, want once", got)
+	// A 503 is not retried.
+	example.get("/api/a?status=503", session).hasStatus(503)
+	attempts := example.upstreams["api-1"].CountPath("/a") + example.upstreams["api-2"].CountPath("/a")
+	if attempts != 1 {
+		t.Errorf("a request with status 503 was sent %d times, want once", attempts)
 	}
 
-	e.upstreams["api-1"].Stop()
+	// A failed connection is retried on the other server. So far, 4 + 1 + 1 requests have used the burst.
+	example.upstreams["api-1"].Stop()
 	for range 4 { // the rest of the burst
-		e.get("/api/users", session).reaches("api-2", "/users")
+		example.get("/api/users", session).reaches("api-2", "/users")
 	}
-	e.get("/api/limited", session).hasStatus(429)
-	if e.upstreams["login"].Count() != 11 {
-		t.Errorf("the login service received %d requests, want 11, with the one above the limit",
-			e.upstreams["login"].Count())
+	example.get("/api/limited", session).hasStatus(429)
+	if got := example.upstreams["login"].Count(); got != 11 {
+		t.Errorf("the login service received %d requests, want the burst of 10 and the one above the limit", got)
 	}
 
-	e.clock.Advance(2 * time.Second)
-	e.get("/api/users").hasStatus(401)
-	e.get("/api/users", session).hasStatus(200)
+	example.clock.Advance(2 * time.Second)
+	example.get("/api/users").hasStatus(401)
+	example.get("/api/users", session).hasStatus(200)
 }
 
 // nginx and the gateway give the same results with the examples of docs/migrate/nginx.md, except where the page says
-// so.
+// so. Each subtest sends the nine requests for which they differ, and then those of [checkSameAsNginx].
 func TestMigrationFromNginx(t *testing.T) {
 	t.Parallel()
 	t.Run("nginx", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "migration from nginx", "nginx")
-		e := newMigrationExample(t)
-		e.startNginx(documentedExample(t, "migrate/nginx.md", "Before", "nginx"))
+		example := newMigrationExample(t)
+		example.startNginx(documentedExample(t, "migrate/nginx.md", "Before", "nginx"))
 
-		e.get("/api/orders").hasStatus(301)
-		e.get("/internal").hasStatus(301)
-		e.get("//internal/users").hasStatus(403)
-		e.get("/INTERNAL/users").reaches("shop", "/INTERNAL/users")
-		e.get("/login/").reaches("shop", "/login/")
-		e.get("/a/../basket").hasStatus(200)
-		e.get("/basket", "Host: other.example.com").hasStatus(200)
-		e.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "").upstreamGets("X-User", "root")
-		e.get("/account/me", "Cookie: session=expired").hasStatus(500)
-		checkSameAsNginx(e)
+		example.get("/api/orders").hasStatus(301)
+		example.get("/internal").hasStatus(301)
+		example.get("//internal/users").hasStatus(403)
+		example.get("/INTERNAL/users").reaches("shop", "/INTERNAL/users")
+		example.get("/login/").reaches("shop", "/login/")
+		example.get("/a/../basket").hasStatus(200)
+		example.get("/basket", "Host: other.example.com").hasStatus(200)
+		example.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "").upstreamGets("X-User", "root")
+		example.get("/account/me", "Cookie: session=expired").hasStatus(500)
+
+		checkSameAsNginx(example)
 	})
+
 	t.Run("gateway", func(t *testing.T) {
 		t.Parallel()
-		e := newMigrationExample(t)
-		e.startGateway(documentedExample(t, "migrate/nginx.md", "After", "yaml"))
+		example := newMigrationExample(t)
+		example.startGateway(documentedExample(t, "migrate/nginx.md", "After", "yaml"))
 
-		e.get("/api/orders").reaches("orders", "/v2")
-		e.get("/internal").hasStatus(403)
-		e.get("//internal/users").hasStatus(400)
-		e.get("/INTERNAL/users").hasStatus(400)
-		e.get("/login/").hasStatus(400)
-		e.get("/a/../basket").hasStatus(400)
-		e.get("/basket", "Host: other.example.com").hasStatus(404)
-		e.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "1").upstreamGets("X-User", "")
-		e.get("/account/me", "Cookie: session=expired").
+		example.get("/api/orders").reaches("orders", "/v2")
+		example.get("/internal").hasStatus(403)
+		example.get("//internal/users").hasStatus(400)
+		example.get("/INTERNAL/users").hasStatus(400)
+		example.get("/login/").hasStatus(400)
+		example.get("/a/../basket").hasStatus(400)
+		example.get("/basket", "Host: other.example.com").hasStatus(404)
+		example.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "1").upstreamGets("X-User", "")
+		example.get("/account/me", "Cookie: session=expired").
 			hasStatus(302).
 			clientGets("Location", "https://login.example.com/")
-		checkSameAsNginx(e)
+
+		checkSameAsNginx(example)
 	})
 }
 
-func checkSameAsNginx(e *migrationExample) {
-	e.get("/basket?a=1", "X-Forwarded-For: 10.0.0.1").
+// checkSameAsNginx sends the requests that nginx and the gateway must treat alike.
+func checkSameAsNginx(example *migrationExample) {
+	example.get("/basket?a=1", "X-Forwarded-For: 10.0.0.1").
 		reaches("shop", "/basket?a=1").
 		clientGets("X-Frame-Options", "DENY").
 		upstreamGets("Host", "shop.example.com").
 		upstreamGets("X-Forwarded-For", "127.0.0.1")
-	e.get("/metrics").reaches("shop", "/metrics")
-	e.get("/jobs").
+	example.get("/metrics").reaches("shop", "/metrics")
+	example.get("/jobs").
 		hasStatus(301).
 		clientGets("Location", "https://jobs.example.com/").
 		clientGets("X-Frame-Options", "DENY")
-	e.get("/internal/users", "X-Forwarded-For: 10.0.0.1").hasStatus(403).clientGets("X-Frame-Options", "DENY")
-	e.get("/account/me").hasStatus(401)
-	e.get("/account/me", session, "X-User: root").
+	example.get("/internal/users", "X-Forwarded-For: 10.0.0.1").hasStatus(403).clientGets("X-Frame-Options", "DENY")
+	example.get("/account/me").hasStatus(401)
+	example.get("/account/me", session, "X-User: root").
 		reaches("shop", "/account/me").
 		upstreamGets("X-User", "ann").
 		upstreamGets("Host", "shop.example.com")
 
+	// The login has a burst of five.
 	for range 5 {
-		e.send("POST", "/login", 10).reaches("shop", "/login")
+		example.send("POST", "/login", 10).reaches("shop", "/login")
 	}
-	e.send("POST", "/login", 10).hasStatus(429)
+	example.send("POST", "/login", 10).hasStatus(429)
 
-	e.send("POST", "/upload", mebibyte).reaches("shop", "/upload")
-	e.send("POST", "/upload", mebibyte+1).hasStatus(413)
-	e.send("POST", "/api/orders/", 2*mebibyte).reaches("orders", "/v2/")
-	e.send("POST", "/api/orders/", 2*mebibyte+1).hasStatus(413)
+	// Bodies may have 1 MiB, and 2 MiB for orders.
+	example.send("POST", "/upload", mebibyte).reaches("shop", "/upload")
+	example.send("POST", "/upload", mebibyte+1).hasStatus(413)
+	example.send("POST", "/api/orders/", 2*mebibyte).reaches("orders", "/v2/")
+	example.send("POST", "/api/orders/", 2*mebibyte+1).hasStatus(413)
 
-	e.get("/api/orders/7?a=1").reaches("orders", "/v2/7?a=1")
-	e.checkShares("/api/orders/7", map[string]int{"orders-1": 3, "orders-2": 1})
-	e.upstreams["orders-1"].Stop()
-	e.checkShares("/api/orders/7", map[string]int{"orders-2": 4})
-	e.upstreams["orders-2"].Stop()
-	e.get("/api/orders/7").reaches("orders-3", "/v2/7")
+	// Orders go to two servers with the weights 3 and 1, and to the backup only when both are down.
+	example.get("/api/orders/7?a=1").reaches("orders", "/v2/7?a=1")
+	example.checkShares("/api/orders/7", map[string]int{"orders-1": 3, "orders-2": 1})
+	example.upstreams["orders-1"].Stop()
+	example.checkShares("/api/orders/7", map[string]int{"orders-2": 4})
+	example.upstreams["orders-2"].Stop()
+	example.get("/api/orders/7").reaches("orders-3", "/v2/7")
 }
 
-// The example for ingress-nginx behaves as its annotations are documented.
+// The example of docs/migrate/ingress-nginx.md behaves as the annotations that it replaces: it strips /orders, accepts
+// bodies up to 2 MiB, and has a burst of 11 requests.
 func TestMigrationFromIngressNginx(t *testing.T) {
 	t.Parallel()
-	e := newMigrationExample(t)
-	e.startGateway("server:\n  port: 8080\n" + documentedExample(t, "migrate/ingress-nginx.md", "After", "yaml"))
+	example := newMigrationExample(t)
+	example.startGateway("server:\n  port: 8080\n" + documentedExample(t, "migrate/ingress-nginx.md", "After", "yaml"))
 
-	e.get("/ordersX").hasStatus(404)
-	e.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
-	e.get("/orders").reaches("orders", "/").upstreamGets("Host", "shop.example.com")
-	e.get("/orders/").reaches("orders", "/")
+	example.get("/ordersX").hasStatus(404)
+	example.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
+	example.get("/orders").reaches("orders", "/").upstreamGets("Host", "shop.example.com")
+	example.get("/orders/").reaches("orders", "/")
 
-	for range 9 {
-		e.get("/orders/7").reaches("orders", "/7")
+	for range 11 - 2 { // two requests have reached the upstream so far
+		example.get("/orders/7").reaches("orders", "/7")
 	}
-	e.get("/orders/7").hasStatus(429)
+	example.get("/orders/7").hasStatus(429)
 }
 
 // migrationExample is a proxy that runs an example of docs/migrate, with an upstream for each host name in it.
@@ -285,6 +306,7 @@ func (e *migrationExample) withUpstreams(config string) string {
 	})
 }
 
+// serveLogin is the login service. It accepts ann's session, redirects an expired one, and rejects all others.
 func (e *migrationExample) serveLogin(w http.ResponseWriter, r *http.Request) {
 	e.loginHeader.Store(new(r.Header.Clone()))
 	switch r.Header.Get("Cookie") {
@@ -305,11 +327,13 @@ func (e *migrationExample) localGateway(config string) string {
 	return e.withUpstreams(config) + "admin: {port: 0}\n"
 }
 
+// startGateway runs an example in a gateway whose clock stands still.
 func (e *migrationExample) startGateway(config string) {
 	e.clock = testutil.NewClock(time.Now())
 	e.addr = harness.StartWithClock(e.t, e.localGateway(config), e.clock.Now).Addr
 }
 
+// startNginx runs an example in nginx.
 func (e *migrationExample) startNginx(config string) {
 	config = e.withUpstreams(config)
 	e.addr = testutil.Loopback(testutil.Ports(e.t, 1)[0])
@@ -317,9 +341,10 @@ func (e *migrationExample) startNginx(config string) {
 	startProxy(e.t, e.addr, nginxConfig(config), "nginx", nginxArgs()...)
 }
 
+// get sends a GET request. Headers are written as in the request: "Name: value".
 func (e *migrationExample) get(path string, headers ...string) exchange {
 	e.t.Helper()
-	return e.send("GET", path, 0, headers...)
+	return e.send("GET", path, noBody, headers...)
 }
 
 // send sends a request without normalizing its path. The host is shop.example.com, unless the first header is another
@@ -343,7 +368,7 @@ func (e *migrationExample) checkShares(path string, want map[string]int, headers
 	for range 4 {
 		got[e.get(path, headers...).answer().Name]++
 	}
-	if fmt.Sprint(got) != fmt.Sprint(want) {
+	if !maps.Equal(got, want) {
 		e.t.Errorf("requests for %s went to %v, want %v", path, got, want)
 	}
 }
@@ -355,6 +380,7 @@ type exchange struct {
 	resp    harness.Response
 }
 
+// hasStatus checks the status of the response.
 func (x exchange) hasStatus(want int) exchange {
 	x.t.Helper()
 	if x.resp.Status != want {
@@ -379,6 +405,7 @@ func (x exchange) reaches(upstream, uri string) exchange {
 	return x
 }
 
+// upstreamGets checks a header that the upstream has received. An empty value means that it must be absent.
 func (x exchange) upstreamGets(header, want string) exchange {
 	x.t.Helper()
 	answer := x.answer()
@@ -392,6 +419,7 @@ func (x exchange) upstreamGets(header, want string) exchange {
 	return x
 }
 
+// clientGets checks a header of the response. An empty value means that it must be absent.
 func (x exchange) clientGets(header, want string) exchange {
 	x.t.Helper()
 	if got := strings.Join(x.resp.Header.Values(header), ", "); got != want {

@@ -42,6 +42,7 @@ type port struct {
 
 var _ memberlist.Transport = (*port)(nil)
 
+// newNetwork returns a network without peers. It must be called inside [synctest.Test].
 func newNetwork(t *testing.T) *network {
 	// Runs after the peers have left. By then the last attempts of memberlist to connect have ended.
 	t.Cleanup(func() { time.Sleep(time.Minute) })
@@ -50,6 +51,7 @@ func newNetwork(t *testing.T) *network {
 	return n
 }
 
+// attach returns a new port at an address.
 func (n *network) attach(addr string) *port {
 	p := &port{
 		net:     n,
@@ -96,6 +98,7 @@ func (p *port) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return p.addr.Addr().AsSlice(), int(p.addr.Port()), nil
 }
 
+// WriteTo sends a packet, which is lost if the receiver cannot be reached.
 func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 	p.net.bytes.Add(int64(len(b)))
 	if dst := p.net.reach(p.addr.String(), to); dst != nil {
@@ -111,6 +114,7 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 	return time.Now(), nil
 }
 
+// DialTimeout opens a stream, or waits for the timeout if the receiver cannot be reached or is stalled.
 func (p *port) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	dst := p.net.reach(p.addr.String(), to)
 	if dst == nil || p.net.delay(p.addr.String(), to) > 0 {
@@ -137,6 +141,7 @@ func (p *port) accept(conn net.Conn) {
 func (p *port) PacketCh() <-chan *memberlist.Packet { return p.packets }
 func (p *port) StreamCh() <-chan net.Conn           { return p.streams }
 
+// Shutdown detaches the port from the network.
 func (p *port) Shutdown() error {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
@@ -153,47 +158,50 @@ type countedConn struct {
 	net *network
 }
 
+// Write adds to the bytes of the network.
 func (c *countedConn) Write(b []byte) (int, error) {
 	c.net.bytes.Add(int64(len(b)))
 	return c.Conn.Write(b)
 }
 
-// startPeer starts a peer at address i with the timeouts of production. It joins the cluster of the
-// given peers and leaves when the test ends.
-func (n *network) startPeer(t *testing.T, i int, peers ...int) *cluster.Peer {
+// seed is the number of a peer in a join list.
+type seed int
+
+// startPeer starts the peer with a number and a join list, and with the timeouts of production. It leaves when the test
+// ends.
+func (n *network) startPeer(t *testing.T, number int, join ...seed) *cluster.Peer {
 	t.Helper()
-	return n.startPeerWith(t, func(*cluster.Options) {}, i, peers...)
+	return n.startPeerWith(t, number, func(o *cluster.Options) {
+		for _, other := range join {
+			o.Config.Join = append(o.Config.Join, address(int(other)))
+		}
+	})
 }
 
-// startPeerWith is startPeer with modified options.
-func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i int, peers ...int) *cluster.Peer {
+// startPeerWith is like startPeer, but change sets the join list and any other options.
+func (n *network) startPeerWith(t *testing.T, number int, change func(*cluster.Options)) *cluster.Peer {
 	t.Helper()
-	var join []string
-	for _, peer := range peers {
-		join = append(join, address(peer))
-	}
-
-	o := cluster.Options{
+	options := cluster.Options{
 		Config: cluster.Config{
-			Bind:      address(i),
+			Bind:      address(number),
 			Label:     "test",
 			SecretKey: cluster.Keys{"a passphrase for the tests alone"},
-			Join:      join,
 		},
-		Name:      fmt.Sprintf("node-%d", i),
+		Name:      fmt.Sprintf("node-%d", number),
 		Version:   "v1",
 		Log:       zerolog.New(os.Stderr).Level(zerolog.Disabled),
-		Transport: n.attach(address(i)),
+		Transport: n.attach(address(number)),
 	}
-	change(&o)
+	change(&options)
 
-	p, err := cluster.New(o)
+	peer, err := cluster.New(options)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = p.Leave(context.Background()) })
-	p.Join(t.Context())
-	return p
+	t.Cleanup(func() { _ = peer.Leave(context.Background()) })
+	peer.Join(t.Context())
+	return peer
 }
 
-func address(i int) string { return fmt.Sprintf("10.0.0.%d:7946", i) }
+// address returns the gossip address of the peer with a number, from 1.
+func address(number int) string { return fmt.Sprintf("10.0.0.%d:7946", number) }

@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // nextRelease simulates a member that runs a later release. Its metadata has another field, its messages have a newer
@@ -26,6 +27,7 @@ func (n *nextRelease) NodeMeta(int) []byte {
 	return []byte(`{"version":"v2","zone":"eu-1","without_redis":true,"started":1}`)
 }
 
+// LocalState returns the full state for a push/pull, which begins with a state that this release does not have.
 func (n *nextRelease) LocalState(bool) []byte {
 	out := newerMessage("a state of the next release", []byte{wire.Version, 1, 1})
 	for key, s := range n.states {
@@ -56,6 +58,7 @@ func (n *nextRelease) broadcast(key string) func([]byte) {
 	}
 }
 
+// NotifyMsg merges a message of this release into the states.
 func (n *nextRelease) NotifyMsg(message []byte) {
 	for r := wire.Open(message); r.More(); {
 		key := r.Bytes()
@@ -70,6 +73,7 @@ func (n *nextRelease) MergeRemoteState(state []byte, _ bool) { n.NotifyMsg(state
 
 func (n *nextRelease) GetBroadcasts(int, int) [][]byte { return nil }
 
+// names returns the members that the next release sees.
 func (n *nextRelease) names() []string {
 	var names []string
 	for _, m := range n.list.Members() {
@@ -78,7 +82,8 @@ func (n *nextRelease) names() []string {
 	return names
 }
 
-// During an upgrade, nodes of two releases are members of one cluster.
+// During an upgrade, nodes of two releases are members of one cluster. They read each other's metadata and share their
+// breakers.
 func TestNextReleaseJoinsThisOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
@@ -89,6 +94,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		next.states = map[string]cluster.State{"breakers": nextBreakers}
 		thisBreakers.SetBroadcast(this.AddState("breakers", thisBreakers))
 
+		// The next release is a bare memberlist, which joins the peer of this release.
 		conf := memberlist.DefaultLANConfig()
 		conf.Name = "next"
 		conf.Label = "test"
@@ -96,10 +102,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		conf.Delegate = next
 		conf.Logger = log.New(io.Discard, "", 0)
 
-		var err error
-		if next.list, err = memberlist.Create(conf); err != nil {
-			t.Fatal(err)
-		}
+		next.list = testutil.Must(memberlist.Create(conf))
 		t.Cleanup(func() { next.list.Shutdown() })
 
 		if _, err := next.list.Join([]string{address(1)}); err != nil {
@@ -114,25 +117,12 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 			t.Errorf("got %+v, want version v2 without Redis", got)
 		}
 
-		fail := func(g *breaker.Group, backend string) {
-			b := g.Add(breaker.Backend{Name: backend, Config: breaker.DefaultConfig()})
-			for range breaker.DefaultConfig().Failures {
-				ticket, _ := b.Admit()
-				b.Done(ticket, breaker.Failure)
-			}
-		}
-		fail(thisBreakers, "a")
-		fail(nextBreakers, "b")
+		openBreaker(thisBreakers, "a")
+		openBreaker(nextBreakers, "b")
 		synctest.Wait()
 
-		openedBy := func(g *breaker.Group) (by []string) {
-			for _, s := range g.Status() {
-				by = append(by, s.By...)
-			}
-			return by
-		}
-		for name, g := range map[string]*breaker.Group{"this": thisBreakers, "the next": nextBreakers} {
-			if got := openedBy(g); !slices.Equal(got, []string{"node-1", "next"}) {
+		for name, group := range map[string]*breaker.Group{"this": thisBreakers, "the next": nextBreakers} {
+			if got := openedBy(group); !slices.Equal(got, []string{"node-1", "next"}) {
 				t.Errorf("%s release knows breakers that %q opened, want one of each", name, got)
 			}
 		}

@@ -4,9 +4,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
@@ -22,13 +22,32 @@ api_keys: [{name: billing, hash: "sha256:000000000000000000000000000000000000000
 cors: {allow_origins: ["https://a"]}
 global_rate_limit: {rps: 100000}
 routes:
-  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, retry: {attempts: 2, backoff_ms: 1},
-     rate_limit: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
-  - {path: "/open/*", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, rate: 100000, per: day}]}
-  - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: hour, burst: 1}, {rate: 1, per: day, shadow: true}]}
-  - {path: "/checked", upstream: "${CHECKED}", health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
-  - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, failure_ratio: 1, open_ms: 60000}} # failure_ratio allows no trials
+  - path: "/users/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    retry: {attempts: 2, backoff_ms: 1}
+    rate_limit:
+      - {key_by: user, rps: 1000}
+      - {key_by: ip, rps: 5000}
+      - {key_by: "header:X-Tenant", rps: 5000}
+      - {key_by: "claim:plan", rps: 5000}
+  - path: "/open/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: ip, rate: 100000, per: day}]
+  - path: /tight
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {rate: 1, per: hour, burst: 1}
+      - {rate: 1, per: day, shadow: true}
+  - path: /checked
+    upstream: "${CHECKED}"
+    health_check: {path: /health, interval_ms: 1000, timeout_ms: 1000}
+  - path: /stored
+    upstream: "${UPSTREAM}"
+    cache: {}
+  - path: /dead
+    upstream: http://127.0.0.1:1
+    breaker: {failures: 2, failure_ratio: 1, open_ms: 60000} # failure_ratio allows no trials
 `
 
 // gateway is a node with [allFeatures].
@@ -38,7 +57,8 @@ type gateway struct {
 	checked string // host:port of the upstream with health checks
 }
 
-func startGateway(t *testing.T) gateway {
+// startWithAllFeatures starts a node with [allFeatures], and all the services that it needs.
+func startWithAllFeatures(t *testing.T) gateway {
 	t.Helper()
 	jwks := testkeys.JWKS(t, testkeys.JWK(t, testkeys.Private().RSA.Public())) // without a key, the start waits 30 s
 	keys := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -46,10 +66,16 @@ func startGateway(t *testing.T) gateway {
 	}))
 	t.Cleanup(keys.Close)
 	checked := harness.StartUpstream(t)
-	n := harness.Start(t, allFeatures, "REDIS="+harness.StartRedis(t).Addr, "COLLECTOR="+startCollector(t).URL,
-		"SECRET="+harness.Secret, "KEYS="+keys.URL, "UPSTREAM="+harness.StartUpstream(t).URL, "CHECKED="+checked.URL)
-	harness.WaitForRedis(t, n)
-	return gateway{n, checked.Addr}
+
+	node := harness.Start(t, allFeatures,
+		"REDIS="+harness.StartRedis(t).Addr,
+		"COLLECTOR="+startCollector(t).URL,
+		"SECRET="+harness.Secret,
+		"KEYS="+keys.URL,
+		"UPSTREAM="+harness.StartUpstream(t).URL,
+		"CHECKED="+checked.URL)
+	harness.WaitForRedis(t, node)
+	return gateway{Node: node, checked: checked.Addr}
 }
 
 // metricsPage returns the metrics in Prometheus' text format.
@@ -61,12 +87,7 @@ func (g gateway) metricsPage(t *testing.T) string {
 // bearer returns an Authorization header for a user. The claim "plan" is the user as well.
 func bearer(t *testing.T, user string) string {
 	t.Helper()
-	return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss":  "api-gateway",
-		"sub":  user,
-		"plan": user,
-		"exp":  time.Now().Add(time.Hour).Unix(),
-	})
+	return nodetest.TokenWith(t, map[string]any{"sub": user, "plan": user})
 }
 
 // updateAllMetrics sends requests that change every metric.

@@ -14,12 +14,7 @@ import (
 // documentedExample returns the first code block in a language below a heading of a page in docs.
 func documentedExample(t *testing.T, page, heading, language string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../../docs", page))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
+	_, section, _ := strings.Cut(readFile(t, filepath.Join("../../docs", page)), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	match := regexp.MustCompile("(?ms)^```" + language + "(?: title=\\S+)?\n(.*?)^```").FindStringSubmatch(section)
 	if match == nil {
@@ -43,6 +38,7 @@ func nginxConfig(http string) string {
 		"http {\naccess_log off;\n" + http + "}\n"
 }
 
+// nginxArgs returns the arguments of nginx for [startProxy].
 func nginxArgs() []string { return []string{"-p", ".", "-c", "config", "-e", "stderr"} }
 
 // startProxy runs another proxy until the test ends. Its configuration is the file "config" in its directory. It
@@ -50,9 +46,7 @@ func nginxArgs() []string { return []string{"-p", ".", "-c", "config", "-e", "st
 func startProxy(t *testing.T, addr, config, program string, args ...string) {
 	t.Helper()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "config"), []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, filepath.Join(dir, "config"), config)
 
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Dir = dir

@@ -58,15 +58,18 @@ func waitWithin(t *testing.T, limit time.Duration, condition string, ok func() b
 	return time.Since(start)
 }
 
-// startPeers starts n peers. Each knows only the address of the next one, which does not run yet.
-func startPeers(t *testing.T, net *network, n int) (peers []*cluster.Peer) {
+// startPeers starts the peers from count down to 1. Each knows only the address of the next one, which does not run
+// yet.
+func startPeers(t *testing.T, net *network, count int) (peers []*cluster.Peer) {
 	t.Helper()
-	for i := n; i > 0; i-- {
-		peers = append(peers, net.startPeer(t, i, max(i-1, 1)))
+	for i := count; i > 0; i-- {
+		peers = append(peers, net.startPeer(t, i, seed(max(i-1, 1))))
 	}
 	return peers
 }
 
+// Nine peers start in the worst order: each before the only peer in its join list. Gossip is random, so three clusters
+// are formed.
 func TestPeersFormClusterInAnyOrder(t *testing.T) {
 	var times []time.Duration
 	for range 3 {
@@ -76,21 +79,24 @@ func TestPeersFormClusterInAnyOrder(t *testing.T) {
 			times = append(times, took)
 		})
 	}
+
 	checkConvergence(t, times)
 }
 
+// However long a partition has lasted, the peers find each other again, usually within 20 seconds.
 func TestClusterMergesAfterPartition(t *testing.T) {
 	var times []time.Duration
 	for _, duration := range []time.Duration{3 * time.Second, time.Minute, 30 * time.Minute} {
 		t.Run(duration.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { times = append(times, checkPartition(t, duration)) })
+			synctest.Test(t, func(t *testing.T) { times = append(times, splitAndMerge(t, duration)) })
 		})
 	}
+
 	checkConvergence(t, times)
 }
 
-// checkPartition returns how long the cluster needed to merge.
-func checkPartition(t *testing.T, duration time.Duration) time.Duration {
+// splitAndMerge cuts three of nine peers off for a time, and returns how long the cluster then needed to merge.
+func splitAndMerge(t *testing.T, duration time.Duration) time.Duration {
 	net := newNetwork(t)
 	peers := startPeers(t, net, 9)
 	waitWithin(t, convergence, "every peer sees nine members", func() bool { return allSee(peers, 9) })
@@ -98,7 +104,7 @@ func checkPartition(t *testing.T, duration time.Duration) time.Duration {
 
 	net.Partition(map[string]int{address(1): 1, address(2): 1, address(3): 1})
 	time.Sleep(duration)
-	if duration >= time.Minute {
+	if duration >= time.Minute { // a shorter partition may end before anybody is dropped
 		waitWithin(t, convergence, "the six and the three peers see only each other", func() bool {
 			return slices.Equal(sizes(peers), []int{6, 6, 6, 6, 6, 6, 3, 3, 3})
 		})
@@ -120,15 +126,15 @@ func checkPartition(t *testing.T, duration time.Duration) time.Duration {
 func TestClusterMergesWithoutSeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
-		seed := net.startPeer(t, 1)
-		pair := []*cluster.Peer{net.startPeer(t, 2, 1), net.startPeer(t, 3, 1)}
+		first := net.startPeer(t, 1)
+		pair := []*cluster.Peer{net.startPeer(t, 2, seed(1)), net.startPeer(t, 3, seed(1))}
 		waitWithin(t, usualConvergence, "both see three members", func() bool { return allSee(pair, 3) })
 
-		if err := seed.Leave(t.Context()); err != nil {
+		if err := first.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 
-		net.Partition(map[string]int{address(3): 1})
+		net.Partition(map[string]int{address(3): 1}) // cuts the third peer off
 		waitWithin(t, 30*time.Second, "each sees only itself", func() bool { return allSee(pair, 1) })
 		time.Sleep(10 * time.Minute)
 
@@ -143,8 +149,8 @@ func TestClusterMergesWithoutSeed(t *testing.T) {
 func TestPeersNoticeLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
-		others := []*cluster.Peer{net.startPeer(t, 1), net.startPeer(t, 2, 1)}
-		leaver := net.startPeer(t, 3, 1)
+		others := []*cluster.Peer{net.startPeer(t, 1), net.startPeer(t, 2, seed(1))}
+		leaver := net.startPeer(t, 3, seed(1))
 		waitWithin(t, usualConvergence, "each peer sees three members", func() bool {
 			return allSee(others, 3) && leaver.Size() == 3
 		})
@@ -157,7 +163,7 @@ func TestPeersNoticeLeave(t *testing.T) {
 		send := leaver.Handle("notes", func([]byte) error { return nil })
 		send([]byte("the last"))
 
-		for range 2 {
+		for range 2 { // leaving again does no harm
 			if err := leaver.Leave(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -167,9 +173,11 @@ func TestPeersNoticeLeave(t *testing.T) {
 			t.Error("the last message of the peer that left is lost")
 		}
 
+		// A peer that has left can neither join nor send.
 		leaver.Join(t.Context())
-		send([]byte("after leaving")) // must do nothing
+		send([]byte("after leaving"))
 
+		// A stranger without a join list gets the same address. Nobody contacts it.
 		next := net.startPeer(t, 3)
 		time.Sleep(10 * time.Minute)
 		if next.Size() != 1 || !allSee(others, 2) {
@@ -179,64 +187,66 @@ func TestPeersNoticeLeave(t *testing.T) {
 	})
 }
 
-// Without Redis, each node enforces its part of a limit. After a scale-down, the join lists still name the nodes that
-// have left.
+// Without Redis, each node divides a limit by the number of nodes that it expects. After a scale-down, the join lists
+// still name the nodes that have left, but these must no longer get a share.
 func TestPeersThatLeftAreNotExpected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
+		all := []seed{1, 2, 3, 4, 5}
 		var peers []*cluster.Peer
 		for i := range 5 {
-			peers = append(peers, net.startPeer(t, i+1, 1, 2, 3, 4, 5))
+			peers = append(peers, net.startPeer(t, i+1, all...))
 		}
 
 		expect := func(want int, when string) {
 			t.Helper()
 			waitWithin(t, convergence, "every peer sees all others", func() bool { return allSee(peers, len(peers)) })
 			time.Sleep(time.Minute) // several lookups of the join list
-			for _, p := range peers {
-				if got := p.Expected(); got != want {
-					t.Errorf("%s: %s expects %d nodes, want %d", when, p.Name(), got, want)
+			for _, peer := range peers {
+				if got := peer.Expected(); got != want {
+					t.Errorf("%s: %s expects %d nodes, want %d", when, peer.Name(), got, want)
 				}
 			}
 		}
 
 		expect(5, "at first")
 
-		for _, p := range peers[3:] {
-			if err := p.Leave(t.Context()); err != nil {
+		for _, peer := range peers[3:] {
+			if err := peer.Leave(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		peers = peers[:3]
 		expect(3, "after two have left")
 
-		peers = append(peers, net.startPeer(t, 4, 1))
+		peers = append(peers, net.startPeer(t, 4, seed(1)))
 		expect(4, "after one has come back")
 
+		// A peer that is cut off has not left. It may still admit requests, so it keeps its share.
 		net.Partition(map[string]int{address(4): 1})
 		peers = peers[:3]
 		expect(4, "while it is isolated")
 	})
 }
 
-// Measures what gossip sends while nothing happens.
-func TestIdleGossipTraffic(t *testing.T) {
-	const n, duration = 9, 2 * time.Minute
+func TestIdlePeerSendsAtMost2000BytesASecond(t *testing.T) {
+	const size, duration = 9, 2 * time.Minute
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
-		peers := startPeers(t, net, n)
-		waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
+		peers := startPeers(t, net, size)
+		waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, size) })
 		time.Sleep(time.Minute) // until the messages about joining have ended
 
-		bytes := net.bytes.Load()
-		packets := net.Sent()
+		bytesBefore := net.bytes.Load()
+		packetsBefore := net.Sent()
 		time.Sleep(duration)
 
-		perSecond := func(sent int64) float64 { return float64(sent) / duration.Seconds() / n }
-		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s",
-			perSecond(net.bytes.Load()-bytes), perSecond(int64(net.Sent()-packets)))
-		if got := perSecond(net.bytes.Load() - bytes); got > 2_000 {
-			t.Errorf("a peer sends %.0f bytes/s, want at most 2,000", got)
+		perPeerAndSecond := func(sent int64) float64 { return float64(sent) / duration.Seconds() / size }
+		byteRate := perPeerAndSecond(net.bytes.Load() - bytesBefore)
+		packetRate := perPeerAndSecond(int64(net.Sent() - packetsBefore))
+		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s", byteRate, packetRate)
+		if byteRate > 2_000 {
+			t.Errorf("a peer sends %.0f bytes/s, want at most 2,000", byteRate)
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"net/http"
 	"sync"
 	"testing"
@@ -13,35 +12,31 @@ import (
 
 // These tests sell an API with a table of four plans and four routes, on three nodes.
 
+// planTable has a rate, a quota, a quota with a cost, and a concurrency limit. None of them lists the plan trial, so it
+// gets the number of the limit itself.
 const planTable = `
 plans: {default: [], trial: [], pro: [], office: []}
 plan_rules:
   - {plan: pro, claims: {groups: premium}}
-  - {plan: office, addresses: 10.0.0.0/8}`
-
-// planRoutes has a rate, a quota, a quota with a cost, and a concurrency limit. None of them lists the plan trial.
-var planRoutes = map[string]string{
-	"/search": "rate: 3, per: day, by_plan: {default: 6, pro: 30, office: unlimited}",
-	"/lookup": "quota: 2, per: day, by_plan: {default: 5, pro: 20, office: 600}",
-	"/export": "quota: 10, per: month, cost: 10, by_plan: {default: 35, pro: 120, office: unlimited}",
-	"/render": "concurrency: 3, by_plan: {default: 6, pro: 9, office: unlimited}",
-}
+  - {plan: office, addresses: 10.0.0.0/8}
+defaults: {auth_required: true}
+routes:
+  - path: /search
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: user, rate: 3, per: day, by_plan: {default: 6, pro: 30, office: unlimited}}
+  - path: /lookup
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: user, quota: 2, per: day, by_plan: {default: 5, pro: 20, office: 600}}
+  - path: /export
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: user, quota: 10, per: month, cost: 10, by_plan: {default: 35, pro: 120, office: unlimited}}
+  - path: /render
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: user, concurrency: 3, by_plan: {default: 6, pro: 9, office: unlimited}}
+`
 
 // requestsPerCell is how many requests each caller sends to each route. A caller without a limit gets all of them.
 const requestsPerCell = 60
-
-// planCells has the number of requests that each route admits for each plan.
-var planCells = map[string]map[string]int{
-	"trial":   {"/search": 3, "/lookup": 2, "/export": 1, "/render": 3},
-	"default": {"/search": 6, "/lookup": 5, "/export": 3, "/render": 6},
-	"pro":     {"/search": 30, "/lookup": 20, "/export": 12, "/render": 9},
-	"office": {
-		"/search": requestsPerCell,
-		"/lookup": requestsPerCell,
-		"/export": requestsPerCell,
-		"/render": requestsPerCell,
-	},
-}
 
 // planCluster is a cluster with the table.
 type planCluster struct {
@@ -50,19 +45,16 @@ type planCluster struct {
 	nodes    []*harness.Node
 }
 
+// startPlanCluster starts three nodes with [planTable] and Redis.
 func startPlanCluster(t *testing.T) *planCluster {
 	t.Helper()
 	c := &planCluster{redis: harness.StartRedis(t), upstream: harness.StartUpstream(t)}
 
 	config := harness.Config{
-		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
-		Redis:  c.redis.Addr,
-		More:   planTable,
-	}
-	for path, limit := range planRoutes {
-		route := fmt.Sprintf("path: %s, upstream: %q, auth_required: true, rate_limit: {key_by: user, %s}",
-			path, c.upstream.URL, limit)
-		config.Routes = append(config.Routes, route)
+		Server:   "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
+		Redis:    c.redis.Addr,
+		Upstream: c.upstream.URL,
+		Sections: planTable,
 	}
 
 	c.nodes = harness.StartCluster(t, 3, config)
@@ -87,9 +79,9 @@ func callerWithPlan(t *testing.T, plan string) []string {
 	return []string{"Authorization", nodetest.TokenWith(t, claims), "X-Forwarded-For", address}
 }
 
-// admitted sends the requests of one cell to the nodes in turn, and returns how many reach the upstream. The upstream
-// responds only at the end, so all admitted requests are in progress at once.
-func (c *planCluster) admitted(t *testing.T, plan, path string) (count int) {
+// countAdmitted sends the requests of one cell to the nodes in turn, and returns how many reach the upstream. The
+// upstream responds only at the end, so all admitted requests are in progress at once.
+func (c *planCluster) countAdmitted(t *testing.T, plan, path string) (count int) {
 	t.Helper()
 	wasAdmitted := make(chan bool, requestsPerCell)
 	release := make(chan struct{})
@@ -124,48 +116,52 @@ func (c *planCluster) admitted(t *testing.T, plan, path string) (count int) {
 	return count
 }
 
-func TestTableOfPlansAndRoutes(t *testing.T) {
-	t.Parallel()
-	c := startPlanCluster(t)
-
-	for plan, row := range planCells {
+// expectAdmitted checks how many of [requestsPerCell] requests are admitted, by plan and route.
+func (c *planCluster) expectAdmitted(t *testing.T, table map[string]map[string]int) {
+	t.Helper()
+	for plan, row := range table {
 		for path, want := range row {
-			if got := c.admitted(t, plan, path); got != want {
+			if got := c.countAdmitted(t, plan, path); got != want {
 				t.Errorf("%s with the plan %s: admitted %d, want %d", path, plan, got, want)
 			}
 		}
 	}
 }
 
-// The bounds are those in "Shares" of limiter/DESIGN.md.
+// Each plan gets the numbers of [planTable] on each route. A request for /export costs 10, so it gets a tenth.
+func TestTableOfPlansAndRoutes(t *testing.T) {
+	t.Parallel()
+	cluster := startPlanCluster(t)
+
+	const all = requestsPerCell
+	cluster.expectAdmitted(t, map[string]map[string]int{
+		"trial":   {"/search": 3, "/lookup": 2, "/export": 1, "/render": 3},
+		"default": {"/search": 6, "/lookup": 5, "/export": 3, "/render": 6},
+		"pro":     {"/search": 30, "/lookup": 20, "/export": 12, "/render": 9},
+		"office":  {"/search": all, "/lookup": all, "/export": all, "/render": all},
+	})
+}
+
+// Without Redis, the three nodes keep to the bounds in "Shares" of limiter/DESIGN.md.
 func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
 	t.Parallel()
-	c := startPlanCluster(t)
+	cluster := startPlanCluster(t)
 
-	c.redis.Stop()
-	for _, n := range c.nodes {
+	cluster.redis.Stop()
+	for _, node := range cluster.nodes {
 		testutil.Eventually(t, "the node notices the outage", func() bool {
-			n.Get("/lookup", callerWithPlan(t, "other")...)
-			return n.Ready().Limits == "local"
+			node.Get("/lookup", callerWithPlan(t, "other")...)
+			return node.Ready().Limits == "local"
 		})
 	}
 
-	for plan, row := range planCells {
-		for path, number := range row {
-			// Each node admits a third of a rate or of a concurrency limit. Their numbers are multiples of 3.
-			want := number
-
-			// Together, they admit 5 % of a quota, but at least one request each.
-			isQuota := path == "/lookup" || path == "/export"
-			if plan == "office" && path == "/lookup" {
-				want = 600 * 5 / 100
-			} else if isQuota && number < requestsPerCell {
-				want = len(c.nodes)
-			}
-
-			if got := c.admitted(t, plan, path); got != want {
-				t.Errorf("%s with the plan %s: admitted %d, want %d", path, plan, got, want)
-			}
-		}
-	}
+	// Each node admits a third of a rate (/search) and of a concurrency limit (/render), so these numbers stay as they
+	// are. Of a quota (/lookup and /export), the nodes admit 5 % together, but at least one request each.
+	const all, onePerNode = requestsPerCell, 3
+	cluster.expectAdmitted(t, map[string]map[string]int{
+		"trial":   {"/search": 3, "/lookup": onePerNode, "/export": onePerNode, "/render": 3},
+		"default": {"/search": 6, "/lookup": onePerNode, "/export": onePerNode, "/render": 6},
+		"pro":     {"/search": 30, "/lookup": onePerNode, "/export": onePerNode, "/render": 9},
+		"office":  {"/search": all, "/lookup": 600 * 5 / 100, "/export": all, "/render": all},
+	})
 }

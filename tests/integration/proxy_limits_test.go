@@ -5,7 +5,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,39 +18,16 @@ func TestHAProxyLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
 	harness.Require(t, "limits per client in HAProxy", "haproxy")
-	file, err := os.ReadFile("../../deploy/machines/haproxy.cfg")
-	if err != nil {
-		t.Fatal(err)
-	}
 
-	checkLimitOfTwoRequests(t, func(gateway string) string {
-		addr := testutil.Loopback(testutil.Ports(t, 1)[0])
-		config, _, _ := strings.Cut(string(file), "server gateway-1")
-		config = strings.NewReplacer(
-			"user haproxy", "nbthread 1",
-			"group haproxy", "maxconn 100",
-			"bind :80", "bind "+addr,
-			"bind :443", "#",
-			"http-request redirect", "#",
-			"sc1_conn_cur gt 1024", "sc1_conn_cur gt 2",
-		).Replace(config)
-
-		startProxy(t, addr, config+"server gateway "+gateway+" no-check\n", "haproxy", "-db", "-f", "config")
-		return addr
-	})
-}
-
-// checkLimitOfTwoRequests starts a proxy with start, which returns the address of the proxy.
-func checkLimitOfTwoRequests(t *testing.T, start func(gateway string) string) {
-	t.Helper()
 	var arrived atomic.Int32
 	gateway := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		arrived.Add(1)
 		_, _ = io.Copy(io.Discard, r.Body)
 	}))
 	t.Cleanup(gateway.Close)
-	addr := start(gateway.Listener.Addr().String())
+	addr := startHAProxyWithLimitOfTwo(t, gateway.Listener.Addr().String())
 
+	// The attacker begins two uploads, and never finishes them.
 	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	for range 2 {
 		conn, err := attacker.DialContext(t.Context(), "tcp", addr)
@@ -73,10 +49,28 @@ func checkLimitOfTwoRequests(t *testing.T, start func(gateway string) string) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusTooManyRequests {
-		t.Errorf("the third request got status %d, want 429", resp.StatusCode)
+		t.Errorf("the attacker's third request got status %d, want 429", resp.StatusCode)
 	}
 
-	if got := harness.Request(t, "GET", "http://"+addr, "").Status; got != http.StatusOK {
-		t.Errorf("another client got status %d, want 200", got)
-	}
+	expectStatus(t, "another client", harness.Request(t, "GET", "http://"+addr, ""), http.StatusOK)
+}
+
+// startHAProxyWithLimitOfTwo runs deploy/machines/haproxy.cfg in front of one gateway, without TLS and with a limit of
+// 2 instead of 1024 for each client. It returns the address of the proxy.
+func startHAProxyWithLimitOfTwo(t *testing.T, gateway string) string {
+	t.Helper()
+	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
+
+	config, _, _ := strings.Cut(readFile(t, "../../deploy/machines/haproxy.cfg"), "server gateway-1")
+	config = strings.NewReplacer(
+		"user haproxy", "nbthread 1",
+		"group haproxy", "maxconn 100",
+		"bind :80", "bind "+addr,
+		"bind :443", "#",
+		"http-request redirect", "#",
+		"sc1_conn_cur gt 1024", "sc1_conn_cur gt 2",
+	).Replace(config)
+
+	startProxy(t, addr, config+"server gateway "+gateway+" no-check\n", "haproxy", "-db", "-f", "config")
+	return addr
 }

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"net/http"
 	"sync"
 	"testing"
@@ -12,17 +11,24 @@ import (
 // Parallel clients keep trying on all nodes while one upstream is down. They pay only for the other upstream.
 func TestOutageUsesNoQuota(t *testing.T) {
 	t.Parallel()
-	const clients, failuresEach = 6, 25
-	// The last quota uses write-behind.
-	for _, limit := range []string{"quota: 100", "quota: 100, strict: false", "quota: 1000000"} {
-		t.Run(limit, func(t *testing.T) {
+	const clients, failuresEach = 6, 25 // 150 failures would use up the small quotas
+
+	tests := []struct{ name, limit string }{
+		{"a small quota, which is strict", "{name: monthly, quota: 100, per: month}"},
+		{"a small quota that is not strict", "{name: monthly, quota: 100, per: month, strict: false}"},
+		{"a large quota, which uses write-behind", "{name: monthly, quota: 1000000, per: month}"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			config := harness.Config{
-				Redis:  harness.StartRedis(t).Addr,
-				Global: "name: monthly, " + limit + ", per: month",
-				Routes: []string{
-					`path: /down, upstream: "http://127.0.0.1:1"`,
-					fmt.Sprintf("path: /up, upstream: %q", harness.StartUpstream(t).URL),
-				},
+				Redis:    harness.StartRedis(t).Addr,
+				Upstream: harness.StartUpstream(t).URL,
+				Sections: `
+global_rate_limit: ` + test.limit + `
+routes:
+  - {path: /down, upstream: "http://127.0.0.1:1"}
+  - {path: /up, upstream: "${UPSTREAM}"}
+`,
 			}
 			nodes := harness.StartCluster(t, 3, config)
 			harness.WaitForRedis(t, nodes...)
@@ -38,13 +44,14 @@ func TestOutageUsesNoQuota(t *testing.T) {
 			all.Wait()
 
 			served := 0
-			for _, n := range nodes {
-				if n.Get("/up").Status == http.StatusOK {
+			for _, node := range nodes {
+				if node.Get("/up").Status == http.StatusOK {
 					served++
 				}
-				n.Stop() // reports its usage
+				node.Stop() // reports its usage
 			}
 
+			// A new node knows only what Redis has.
 			observer := harness.Start(t, config.YAML())
 			harness.WaitForRedis(t, observer)
 

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,8 +12,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The script does what its comment says, for random requests with several quotas, even if Redis loses its data.
-func TestQuotaScript(t *testing.T) {
+// For random requests with several quotas, the script returns the same as a simple model in Go, even if Redis loses its
+// data.
+func TestQuotaScriptAgreesWithAModel(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
@@ -34,109 +36,126 @@ type modelQuota struct {
 	taken, refunded int64
 }
 
-func compareQuotaScript(t *testing.T, run scriptRunner) {
+// compareQuotaScript runs 80 random calls for each of four seeds, and compares each result with [modelQuota].
+func compareQuotaScript(t *testing.T, script scriptRunner) {
 	t.Helper()
 	asNumber := map[bool]int64{false: 0, true: 1}
 
 	// The larger unit shows whether a number loses digits, or gets an exponent.
 	for seed, unit := range []int64{1, 1, 1, 99_999_989} {
-		rng := rand.New(rand.NewPCG(uint64(seed), 7))
-		quotas := []modelQuota{{size: 60 * unit}, {size: 90 * unit}, {size: 20 * unit, onlyCounts: true}}
+		random := rand.New(rand.NewPCG(uint64(seed), 7))
+		quotas := []*modelQuota{{size: 60 * unit}, {size: 90 * unit}, {size: 20 * unit, onlyCounts: true}}
 
 		for step := range 80 {
-			// Usually, the node has not seen the totals. After a data loss, it has.
-			hasLostData := rng.IntN(20) == 0
+			hasLostData := random.IntN(20) == 0
 			if hasLostData {
-				run(t, nil, nil)
+				script.deleteAllData(t)
 			}
 
 			var keys []string
 			var args []any
 			var needs []int64
 			isGranted := true
-			for i := range quotas {
-				q := &quotas[i]
-				need := rng.Int64N(4) * unit
-				report := (rng.Int64N(7) - 3) * unit
+			for i, quota := range quotas {
+				need := random.Int64N(4) * unit
+				report := (random.Int64N(7) - 3) * unit // admitted without a call; negative for a refund
 				needs = append(needs, need)
+
+				// Usually, the node has not seen the totals. After a data loss, it has, and restores them.
+				var known modelQuota
+				if hasLostData {
+					known = *quota
+				}
 
 				key := fmt.Sprintf("{quota:%d:%d}", seed, i)
 				keys = append(keys, key, key+":receipts")
 				args = append(args, fmt.Sprintf(`{"Quota": %d, "OnlyCounts": %t, "TTL": 3600, `+
 					`"Need": %d, "Report": %d, "Taken": %d, "Refunded": %d, `+
 					`"Receipt": {"ID": %d, "KeepFrom": 1}, "Terms": {"At": 1, "Quota": %[1]d}}`,
-					q.size, q.onlyCounts, need, report,
-					q.taken*asNumber[hasLostData], q.refunded*asNumber[hasLostData], 1+step))
+					quota.size, quota.onlyCounts, need, report, known.taken, known.refunded, 1+step))
 
-				q.taken += max(report, 0)
-				q.refunded = min(q.refunded+max(-report, 0), q.taken)
-				isGranted = isGranted && (q.fits(need) || q.onlyCounts)
+				// A report always counts.
+				quota.taken += max(report, 0)
+				quota.refunded = min(quota.refunded+max(-report, 0), quota.taken)
+				isGranted = isGranted && (quota.fits(need) || quota.onlyCounts)
 			}
 
+			// The request takes its tokens from all quotas, or from none.
 			var want []int64
-			for i := range quotas {
-				q := &quotas[i]
-				fits := q.fits(needs[i])
-				q.taken += needs[i] * asNumber[isGranted]
-				want = append(want, asNumber[fits], asNumber[isGranted], q.taken, q.refunded)
+			for i, quota := range quotas {
+				fits := quota.fits(needs[i])
+				if isGranted {
+					quota.taken += needs[i]
+				}
+				want = append(want, asNumber[fits], asNumber[isGranted], quota.taken, quota.refunded)
 			}
 
-			if got := run(t, keys, args)[1:]; !slices.Equal(got, want) {
+			got := script(t, keys, args)[1:] // without the time
+			if !slices.Equal(got, want) {
 				t.Fatalf("seed %d, step %d, with %s: got %v, want %v", seed, step, args, got, want)
 			}
 		}
 	}
 }
 
+// fits reports whether the quota has this many tokens left.
 func (q *modelQuota) fits(need int64) bool { return need == 0 || q.taken-q.refunded+need <= q.size }
 
+// A node that has lost the reply to a call does not know whether Redis has run it. So its next call rolls that call
+// back by its ID, and repeats what must still count. Each charge then counts once, in whatever order the calls arrive.
 func TestQuotaScriptRollsBackCalls(t *testing.T) {
 	t.Parallel()
 
 	server := harness.StartRedis(t)
 	run := runInRedis(t, server, "quota/receipts.lua", "quota/quota.lua")
 	keys := []string{"quota", "quota:receipts"}
-	server.Client.Set(t.Context(), keys[1], "written by somebody else", 0)
+	server.Client.Set(t.Context(), keys[1], "written by somebody else", 0) // the script must replace it
 
+	// An ID is a time in microseconds. KeepFrom is the oldest call whose receipt the node may still need.
 	const ignored = -1
-	for _, call := range []struct {
-		about        string
-		receipt      string
-		take, report int
-		wantUsed     int64
+	calls := []struct {
+		name     string
+		receipt  string
+		need     int // tokens for a request
+		report   int // tokens that were admitted without a call; negative for a refund
+		wantUsed int64
 	}{
-		{about: "a charge", receipt: `"ID": 1, "KeepFrom": 1`, take: 10, wantUsed: 10},
-		{about: "a charge whose reply is lost", receipt: `"ID": 2, "KeepFrom": 2`, take: 4, wantUsed: 14},
-		{about: "its rollback", receipt: `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, report: 1, wantUsed: 11},
+		{name: "a charge", receipt: `{"ID": 1, "KeepFrom": 1}`, need: 10, wantUsed: 10},
+		{name: "a charge whose reply is lost", receipt: `{"ID": 2, "KeepFrom": 2}`, need: 4, wantUsed: 10 + 4},
+		{name: "its rollback", receipt: `{"ID": 3, "KeepFrom": 2, "RollBack": [2]}`, report: 1, wantUsed: 10 + 1},
 		{
-			about:    "that reply is lost too",
-			receipt:  `"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]`,
+			name:     "the reply to the rollback is lost too",
+			receipt:  `{"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]}`,
 			report:   1,
-			wantUsed: 11,
+			wantUsed: 10 + 1,
 		},
 
-		{about: "a refund", receipt: `"ID": 5, "KeepFrom": 5`, report: -3, wantUsed: 8},
-		{about: "the refund again", receipt: `"ID": 6, "KeepFrom": 5, "RollBack": [5]`, report: -3, wantUsed: 8},
+		{name: "a refund", receipt: `{"ID": 5, "KeepFrom": 5}`, report: -3, wantUsed: 11 - 3},
+		{name: "the refund again", receipt: `{"ID": 6, "KeepFrom": 5, "RollBack": [5]}`, report: -3, wantUsed: 11 - 3},
 
-		{about: "a rollback that overtakes its call", receipt: `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, wantUsed: 8},
-		{about: "another call", receipt: `"ID": 9, "KeepFrom": 9`, take: 1, wantUsed: 9},
-		{about: "the overtaken call", receipt: `"ID": 7, "KeepFrom": 7`, take: 5, wantUsed: ignored},
+		{name: "a rollback that overtakes its call", receipt: `{"ID": 8, "KeepFrom": 7, "RollBack": [7]}`, wantUsed: 8},
+		{name: "another call", receipt: `{"ID": 9, "KeepFrom": 9}`, need: 1, wantUsed: 9},
+		{name: "the overtaken call", receipt: `{"ID": 7, "KeepFrom": 7}`, need: 5, wantUsed: ignored},
 
-		{about: "a rollback after a long outage", receipt: `"ID": 9e7, "KeepFrom": 10, "RollBack": [10]`, wantUsed: 9},
-		{about: "a second later", receipt: `"ID": 9.1e7, "KeepFrom": 9.1e7`, take: 1, wantUsed: 10},
-		{about: "the call from before the outage", receipt: `"ID": 10, "KeepFrom": 10`, take: 5, wantUsed: ignored},
-		{about: "much later", receipt: `"ID": 2e8, "KeepFrom": 2e8`, take: 1, wantUsed: 11},
-	} {
-		arg := fmt.Sprintf(`{"Quota": 1000, "TTL": 3600, "Need": %d, "Report": %d, "Receipt": {%s}}`,
-			call.take, call.report, call.receipt)
+		// The tombstone of a call is kept for a minute after its rollback, however old the call is.
+		{name: "a rollback after 90 s", receipt: `{"ID": 9e7, "KeepFrom": 10, "RollBack": [10]}`, wantUsed: 9},
+		{name: "a second later", receipt: `{"ID": 9.1e7, "KeepFrom": 9.1e7}`, need: 1, wantUsed: 10},
+		{name: "the call from 91 s ago", receipt: `{"ID": 10, "KeepFrom": 10}`, need: 5, wantUsed: ignored},
+		{name: "much later", receipt: `{"ID": 2e8, "KeepFrom": 2e8}`, need: 1, wantUsed: 11},
+	}
+	for _, call := range calls {
+		arg := fmt.Sprintf(`{"Quota": 1000, "TTL": 3600, "Need": %d, "Report": %d, "Receipt": %s}`,
+			call.need, call.report, call.receipt)
 		result := run(t, keys, []any{arg})
 
 		used := int64(ignored)
 		if len(result) > 0 {
-			used = result[3] - result[4]
+			taken := result[3]
+			refunded := result[4]
+			used = taken - refunded
 		}
 		if used != call.wantUsed {
-			t.Errorf("%s: %d tokens are used, want %d", call.about, used, call.wantUsed)
+			t.Errorf("%s: %d tokens are used, want %d", call.name, used, call.wantUsed)
 		}
 	}
 
@@ -145,43 +164,70 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 	}
 }
 
+// quotaReport is a call of the quota script that reports tokens which a node has admitted on its own.
+type quotaReport struct {
+	id       int
+	tokens   int
+	rollBack string // the IDs of earlier calls, as JSON; empty: none
+}
+
+// arg returns the call as the argument for one quota.
+func (r quotaReport) arg() string {
+	const format = `{"Quota": 1000, "TTL": 3600, "Report": %d, "Receipt": {"ID": %d, "KeepFrom": 1, "RollBack": %s}}`
+	return fmt.Sprintf(format, r.tokens, r.id, cmp.Or(r.rollBack, "[]"))
+}
+
+// withoutCommand runs call while an ACL forbids a command, and returns its error.
+func withoutCommand(t *testing.T, server *harness.Redis, command string, call func() error) error {
+	t.Helper()
+	setRedisUser(t, server, "default -"+command)
+	err := call()
+	setRedisUser(t, server, "default +"+command)
+	return err
+}
+
 // An ACL aborts the script at one of its commands. The node repeats the charges and the rollbacks of that call. It also
 // rolls the call back if a proxy has hidden the error. Either way, each charge must count once.
 func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
-
-	client := harness.StartRedis(t).Client
+	server := harness.StartRedis(t)
 	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
 
 	f := func(command, lastRollBack string) {
-		t.Helper()
-		key := command + lastRollBack
-		run := func(id, report int, rollBack string) error {
-			arg := fmt.Sprintf(`{"Quota": 1000, "TTL": 3600, "Report": %d, "Receipt": {"ID": %d, "KeepFrom": 1, "RollBack": %s}}`,
-				report, id, rollBack)
-			return client.Eval(t.Context(), script, []string{key, key + ":receipts"}, arg).Err()
-		}
+		t.Run(testutil.CaseName(command, lastRollBack), func(t *testing.T) {
+			key := command + lastRollBack // holds "TAKEN REFUNDED"
+			send := func(report quotaReport) error {
+				return server.Client.Eval(t.Context(), script, []string{key, key + ":receipts"}, report.arg()).Err()
+			}
 
-		// The reply to the first call is lost, so the next ones roll it back and repeat its charge.
-		testutil.Must(0, run(1, 4, "[]"))
+			// The reply to the first call is lost, so the next ones roll it back and repeat its 4 tokens.
+			if err := send(quotaReport{id: 1, tokens: 4}); err != nil {
+				t.Fatal(err)
+			}
 
-		testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "-"+command).Result())
-		err := run(2, 4+1, "[1]")
-		testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "+"+command).Result())
+			err := withoutCommand(t, server, command, func() error {
+				return send(quotaReport{id: 2, tokens: 4 + 1, rollBack: "[1]"})
+			})
+			if !redisclient.WasNotExecuted(err) {
+				t.Errorf("got the error %v, want a refusal", err)
+			}
+			if count := server.Client.Get(t.Context(), key).Val(); count != "4 0" {
+				t.Errorf("after the aborted call: got the count %q, want still 4 tokens", count)
+			}
 
-		if count := client.Get(t.Context(), key).Val(); !redisclient.WasNotExecuted(err) || count != "4 0" {
-			t.Errorf("without %s: got the error %v and the count %q, want a refusal and no change", command, err, count)
-		}
-
-		testutil.Must(0, run(3, 4+1+2, lastRollBack))
-		if count := client.Get(t.Context(), key).Val(); count != "7 0" {
-			t.Errorf("without %s, and the rollback of %s: got the count %q, want 7 tokens", command, lastRollBack, count)
-		}
+			if err := send(quotaReport{id: 3, tokens: 4 + 1 + 2, rollBack: lastRollBack}); err != nil {
+				t.Fatal(err)
+			}
+			if count := server.Client.Get(t.Context(), key).Val(); count != "7 0" {
+				t.Errorf("after the last call: got the count %q, want 7 tokens", count)
+			}
+		})
 	}
+
 	for _, command := range []string{"mget", "zscore", "zrange", "zremrangebyscore", "zadd", "expire", "set"} {
-		f(command, "[1]")
-		f(command, "[1, 2]")
+		f(command, "[1]")    // the node has seen the refusal of call 2
+		f(command, "[1, 2]") // a proxy has hidden it
 	}
 }
 
@@ -195,31 +241,41 @@ func TestFullRedisRefusesTheQuotaScript(t *testing.T) {
 
 	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
 	arg := `{"Quota": 1000, "TTL": 3600, "Need": 1, "Receipt": {"ID": 1, "KeepFrom": 1}}`
-	if err := server.Client.Eval(t.Context(), script, []string{"quota", "receipts"}, arg).Err(); !redisclient.WasNotExecuted(err) {
+	err := server.Client.Eval(t.Context(), script, []string{"quota", "receipts"}, arg).Err()
+
+	if !redisclient.WasNotExecuted(err) {
 		t.Errorf("got the error %v, want a refusal", err)
 	}
 }
 
-// The rollback of the first quota leaves its count as it is, and the script is aborted at SET for the second one.
+// A call for two quotas rolls an earlier call back. The count of quota a stays as it is, so the script first needs SET
+// for quota b, and is aborted there. If it had already used up the receipt of a, the next call would charge a twice.
 func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
-
-	client := harness.StartRedis(t).Client
+	server := harness.StartRedis(t)
 	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
-	run := func(id int, rollBack string) error {
-		const arg = `{"Quota": 1000, "TTL": 3600, "Report": %d, "Receipt": {"ID": %d, "KeepFrom": 1, "RollBack": %s}}`
-		return client.Eval(t.Context(), script, []string{"a", "a:receipts", "b", "b:receipts"},
-			fmt.Sprintf(arg, 4, id, rollBack), fmt.Sprintf(arg, id, id, rollBack)).Err()
+	send := func(forA, forB quotaReport) error {
+		keys := []string{"a", "a:receipts", "b", "b:receipts"}
+		return server.Client.Eval(t.Context(), script, keys, forA.arg(), forB.arg()).Err()
 	}
 
-	testutil.Must(0, run(1, "[]"))
-	testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "-set").Result())
-	err := run(2, "[1]")
-	testutil.Must(client.Do(t.Context(), "ACL", "SETUSER", "default", "+set").Result())
-	testutil.Must(0, run(3, "[1]"))
+	if err := send(quotaReport{id: 1, tokens: 4}, quotaReport{id: 1, tokens: 1}); err != nil {
+		t.Fatal(err)
+	}
 
-	if count := client.Get(t.Context(), "a").Val(); err == nil || count != "4 0" {
-		t.Errorf("got the error %v and the count %q, want an error and 4 tokens", err, count)
+	err := withoutCommand(t, server, "set", func() error {
+		return send(quotaReport{id: 2, tokens: 4, rollBack: "[1]"}, quotaReport{id: 2, tokens: 2, rollBack: "[1]"})
+	})
+	if err == nil {
+		t.Error("the script has succeeded without SET, want an error")
+	}
+
+	err = send(quotaReport{id: 3, tokens: 4, rollBack: "[1]"}, quotaReport{id: 3, tokens: 3, rollBack: "[1]"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if count := server.Client.Get(t.Context(), "a").Val(); count != "4 0" {
+		t.Errorf("quota a has the count %q, want 4 tokens taken and 0 refunded", count)
 	}
 }

@@ -41,12 +41,14 @@ func encode(values ...any) (out []byte) {
 // decoder reads what encode writes.
 type decoder []byte
 
+// number reads a varint.
 func (d *decoder) number() int {
 	n, size := binary.Uvarint(*d)
 	*d = (*d)[size:]
 	return int(n)
 }
 
+// bytes reads a length and that many bytes.
 func (d *decoder) bytes() []byte {
 	n := d.number()
 	data := (*d)[:n:n]
@@ -110,14 +112,15 @@ type rawPeer struct {
 	state    []byte // the node's last full state
 }
 
-func startRawPeer(t *testing.T, n *harness.Node, name, meta string) *rawPeer {
+// startRawPeer starts a peer with this name and metadata, and returns when it is a member of the node's cluster.
+func startRawPeer(t *testing.T, node *harness.Node, name, meta string) *rawPeer {
 	t.Helper()
-	p := &rawPeer{name: name, meta: meta}
+	peer := &rawPeer{name: name, meta: meta}
 	conf := memberlist.DefaultLANConfig()
 	keys := new(transport.Keyring)
 	conf.Name = name
 	conf.Label = "gateway"
-	conf.Delegate = p
+	conf.Delegate = peer
 	conf.Logger = log.New(io.Discard, "", 0)
 	conf.BindAddr = "127.0.0.1"
 	conf.AdvertiseAddr = "127.0.0.1"
@@ -130,21 +133,21 @@ func startRawPeer(t *testing.T, n *harness.Node, name, meta string) *rawPeer {
 		conf.Transport, err = transport.Listen(conf, keys, func(_, _ string) {}, func() {})
 	}
 	if err == nil {
-		p.list, err = memberlist.Create(conf)
+		peer.list, err = memberlist.Create(conf)
 	}
 	if err == nil {
-		t.Cleanup(func() { _ = p.list.Shutdown() })
-		_, err = p.list.Join([]string{n.Cluster().Own().Address})
+		t.Cleanup(func() { _ = peer.list.Shutdown() })
+		_, err = peer.list.Join([]string{node.Cluster().Own().Address})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	members := p.list.Members()
+	members := peer.list.Members()
 	other := slices.IndexFunc(members, func(m *memberlist.Node) bool { return m.Name != name })
-	p.node = *members[other]
-	testutil.Eventually(t, "the node has two members", func() bool { return len(n.Cluster().Members) == 2 })
-	return p
+	peer.node = *members[other]
+	testutil.Eventually(t, "the node has two members", func() bool { return len(node.Cluster().Members) == 2 })
+	return peer
 }
 
 // join runs a push/pull, and returns the node's full state.
@@ -158,13 +161,15 @@ func (p *rawPeer) join(t *testing.T) []byte {
 	return p.state
 }
 
-func (p *rawPeer) send(message []byte) { _ = p.list.SendBestEffort(&p.node, message) } // the tests check the effect
+// send sends a message to the node. It ignores errors, because the tests check the effect.
+func (p *rawPeer) send(message []byte) { _ = p.list.SendBestEffort(&p.node, message) }
 
 // pull asks for the first page of a map.
 func (p *rawPeer) pull(name string) {
 	p.send(encode(1, "maps", encode(1, kindPull, p.name, name, 0, "", 1, "")))
 }
 
+// received returns the messages that the node has sent so far.
 func (p *rawPeer) received() [][]byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -181,7 +186,7 @@ func (p *rawPeer) find(kind int, text string) []byte {
 	return nil
 }
 
-// await waits until find has a result.
+// await waits until the node has sent a message about maps of this kind that contains text, and returns it.
 func (p *rawPeer) await(t *testing.T, what string, kind int, text string) []byte {
 	t.Helper()
 	testutil.Eventually(t, what, func() bool { return p.find(kind, text) != nil })
@@ -201,6 +206,7 @@ func openMapsMessage(message []byte) (kind int, rest decoder) {
 	return kind, rest
 }
 
+// NotifyMsg keeps a message, and confirms it if it is a change of a map.
 func (p *rawPeer) NotifyMsg(message []byte) {
 	p.mu.Lock()
 	p.messages = append(p.messages, bytes.Clone(message))
@@ -211,6 +217,7 @@ func (p *rawPeer) NotifyMsg(message []byte) {
 	}
 }
 
+// MergeRemoteState keeps the node's full state.
 func (p *rawPeer) MergeRemoteState(state []byte, _ bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -25,19 +25,20 @@ type movingRedis struct {
 	log    *testutil.Buffer
 }
 
-func startMovingRedis(t *testing.T, hasTLS bool) *movingRedis {
+// startMovingRedis starts both servers, with the address at the old one. protocol is "TCP" or "TLS".
+func startMovingRedis(t *testing.T, protocol string) *movingRedis {
 	t.Helper()
 	harness.Require(t, "an address that passes to another Redis", "redis-server")
 
-	c := redisclient.DefaultConfig()
+	config := redisclient.DefaultConfig()
 	start := func() (server *harness.Redis, addr string) {
 		server = harness.StartRedisServer(t, testutil.Ports(t, 1)[0])
 		return server, server.Addr
 	}
-	if hasTLS {
+	if protocol == "TLS" {
 		requireRedisSetting(t, "Redis over TLS", "tls-port")
 		certificate, key := testutil.WriteCertificate(t, t.TempDir(), "redis")
-		c.TLS = redisclient.TLSConfig{Enabled: true, CAFile: certificate}
+		config.TLS = redisclient.TLSConfig{Enabled: true, CAFile: certificate}
 		start = func() (server *harness.Redis, addr string) {
 			ports := testutil.Ports(t, 2)
 			server = harness.StartRedisServer(t, ports[0], "--tls-port", strconv.Itoa(ports[1]),
@@ -49,8 +50,8 @@ func startMovingRedis(t *testing.T, hasTLS bool) *movingRedis {
 	old, oldAddr := start()
 	next, nextAddr := start()
 	relay := harness.StartRelay(t, oldAddr)
-	c.Addrs = []string{relay.Addr}
-	client := newRedisClient(t, c)
+	config.Addrs = []string{relay.Addr}
+	client := newRedisClient(t, config)
 
 	log := new(testutil.Buffer)
 	options := redisclient.HealthOptions{Now: func() int64 { return 0 }, Log: zerolog.New(log)}
@@ -77,6 +78,7 @@ func (m *movingRedis) openBreaker(call func() error) {
 	}
 }
 
+// write sends one command that a full Redis refuses.
 func (m *movingRedis) write() error { return m.client.Incr(m.t.Context(), "writes").Err() }
 
 // writeOnEveryConn writes once on each connection that the pool can hold, and returns how many writes have failed.
@@ -93,64 +95,74 @@ func (m *movingRedis) writeOnEveryConn() (failed int) {
 	return failed
 }
 
+// An operator replaces a full Redis behind the same address. Open connections still lead to the old server, so the
+// client must replace all of them.
 func TestClientLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 	t.Parallel()
-	for name, hasTLS := range map[string]bool{"TCP": false, "TLS": true} {
-		t.Run(name, func(t *testing.T) {
+	for _, protocol := range []string{"TCP", "TLS"} {
+		t.Run(protocol, func(t *testing.T) {
 			t.Parallel()
-			m := startMovingRedis(t, hasTLS)
+			moving := startMovingRedis(t, protocol)
 
-			m.old.Configure("maxmemory", "1")
-			m.openBreaker(m.write)
-			if m.health.Recover(t.Context()) {
+			moving.old.Configure("maxmemory", "1")
+			moving.openBreaker(moving.write)
+			if moving.health.Recover(t.Context()) {
 				t.Fatal("a full Redis counts as available")
 			}
-			m.writeOnEveryConn() // these connections are newer than the last attempt
+			moving.writeOnEveryConn() // these connections are newer than the last attempt
 
-			m.move()
-			if !m.health.Recover(t.Context()) {
-				t.Fatalf("the recovery has failed: %s", m.health.Failure())
+			moving.move()
+			if !moving.health.Recover(t.Context()) {
+				t.Fatalf("the recovery has failed: %s", moving.health.Failure())
 			}
-			if failed := m.writeOnEveryConn(); failed > 0 {
+			if failed := moving.writeOnEveryConn(); failed > 0 {
 				t.Errorf("%d connections have stayed with the old server", failed)
 			}
 		})
 	}
 }
 
+// A subscription has a connection of its own, which must move to the new server too.
 func TestSubscriptionLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 	t.Parallel()
-	m := startMovingRedis(t, false)
+	moving := startMovingRedis(t, "TCP")
 	hasSubscriber := func(server *harness.Redis) func() bool {
-		return func() bool { return server.Client.Publish(t.Context(), m.client.Prefix+"news", "hello").Val() == 1 }
+		return func() bool {
+			receivers := server.Client.Publish(t.Context(), moving.client.Prefix+"news", "hello").Val()
+			return receivers == 1
+		}
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	var listening sync.WaitGroup
-	listening.Go(func() { m.client.Listen(ctx, "news", zerolog.Nop(), func(string) {}) })
+	listening.Go(func() { moving.client.Listen(ctx, "news", zerolog.Nop(), func(string) {}) })
 	defer listening.Wait()
 	defer cancel()
-	testutil.Eventually(t, "the old server has the subscription", hasSubscriber(m.old))
+	testutil.Eventually(t, "the old server has the subscription", hasSubscriber(moving.old))
 
-	m.old.Configure("maxmemory", "1")
-	m.openBreaker(m.write)
-	m.move()
-	m.health.Recover(t.Context())
-	testutil.Eventually(t, "the new server has the subscription", hasSubscriber(m.next))
+	moving.old.Configure("maxmemory", "1")
+	moving.openBreaker(moving.write)
+	moving.move()
+	moving.health.Recover(t.Context())
+
+	testutil.Eventually(t, "the new server has the subscription", hasSubscriber(moving.next))
 }
 
 // Only a refused call is a reason for new connections. Nodes that moved for any other would split the counts.
 func TestClientStaysWithRedisThatAcceptsWrites(t *testing.T) {
 	t.Parallel()
-	m := startMovingRedis(t, false)
-	m.writeOnEveryConn()
+	moving := startMovingRedis(t, "TCP")
+	moving.writeOnEveryConn() // fills the pool with connections to the old server
 
-	m.openBreaker(func() error { return redis.ErrClosed })
-	m.move()
-	if !m.health.Recover(t.Context()) {
-		t.Fatalf("the recovery has failed: %s", m.health.Failure())
+	// The outage has another cause than a refusal.
+	moving.openBreaker(func() error { return redis.ErrClosed })
+	moving.move()
+	if !moving.health.Recover(t.Context()) {
+		t.Fatalf("the recovery has failed: %s", moving.health.Failure())
 	}
-	if keys := m.next.Client.DBSize(t.Context()).Val(); keys > 0 {
+
+	// The recovery has written its probe to the old server.
+	if keys := moving.next.Client.DBSize(t.Context()).Val(); keys > 0 {
 		t.Errorf("the new server has %d keys, want none", keys)
 	}
 }
@@ -158,18 +170,19 @@ func TestClientStaysWithRedisThatAcceptsWrites(t *testing.T) {
 // After a change of the password, only the old connections work.
 func TestClientKeepsConnectionsThatItCannotReplace(t *testing.T) {
 	t.Parallel()
-	m := startMovingRedis(t, false)
-	m.writeOnEveryConn()
+	moving := startMovingRedis(t, "TCP")
+	moving.writeOnEveryConn() // fills the pool
 
-	m.old.Configure("requirepass", "new")
-	m.old.Configure("maxmemory", "1")
-	m.openBreaker(m.write)
-	m.old.Configure("maxmemory", "0")
+	// Redis is full for a moment, which would normally make the client replace its connections.
+	moving.old.Configure("requirepass", "new")
+	moving.old.Configure("maxmemory", "1")
+	moving.openBreaker(moving.write)
+	moving.old.Configure("maxmemory", "0")
 
-	if !m.health.Recover(t.Context()) {
-		t.Errorf("the recovery has failed: %s", m.health.Failure())
+	if !moving.health.Recover(t.Context()) {
+		t.Errorf("the recovery has failed: %s", moving.health.Failure())
 	}
-	if m.log.Line("new connections fail", "NOAUTH", "redis.password") == "" {
-		t.Errorf("the log does not say why the connections stay:\n%s", m.log)
+	if moving.log.Line("new connections fail", "NOAUTH", "redis.password") == "" {
+		t.Errorf("the log does not say why the connections stay:\n%s", moving.log)
 	}
 }

@@ -12,10 +12,11 @@ import (
 func TestChecksAreChargedOnceWhenRedisHangs(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	l := startLimiterWithRedis(t, redis.Addr, shortTimeout)
-	b := limiter.Bucket{Limit: hourly("hanging", 1000), Key: "ann"}
+	rateLimiter := startLimiterWithRedis(t, redis.Addr, shortTimeout)
+	bucket := limiter.Bucket{Limit: hourly("hanging", 1000), Key: "ann"}
 
-	checkOutage(t, l, outage{begin: redis.Pause, end: redis.Resume, servers: []*harness.Redis{redis}}, b)
+	hang := outage{begin: redis.Pause, end: redis.Resume, servers: []*harness.Redis{redis}}
+	checkOutage(t, rateLimiter, hang, bucket)
 }
 
 // Redis without its data, or with old data, learns from the node how many tokens are left.
@@ -23,15 +24,16 @@ func TestFlushedRedisAllowsNoMoreRequests(t *testing.T) {
 	t.Parallel()
 	const burst = 20
 	redis := harness.StartRedis(t)
-	l := startLimiterWithRedis(t, redis.Addr, noTimeout)
-	b := limiter.Bucket{Limit: hourly("flushed", burst), Key: "ann"}
+	rateLimiter := startLimiterWithRedis(t, redis.Addr, noTimeout)
+	bucket := limiter.Bucket{Limit: hourly("flushed", burst), Key: "ann"}
 
-	before := l.allow(burst/2, b)
+	before := rateLimiter.allow(burst/2, bucket)
 	if err := redis.Client.FlushAll(t.Context()).Err(); err != nil {
 		t.Fatal(err)
 	}
+	after := rateLimiter.allow(2*burst, bucket)
 
-	if after := l.allow(2*burst, b); before != burst/2 || after != burst/2 {
+	if before != burst/2 || after != burst/2 {
 		t.Errorf("%d requests passed before and %d after the buckets were deleted, want %d each",
 			before, after, burst/2)
 	}
@@ -44,28 +46,28 @@ func TestEvictionPolicyIsLoggedOnce(t *testing.T) {
 	const warning = "limiter: redis may evict buckets"
 
 	redis := harness.StartRedis(t)
-	l := startLimiterWithRedis(t, redis.Addr, longTimeout)
-	if l.log.Count(warning) != 0 {
-		t.Errorf("got a warning for a Redis without a memory limit:\n%s", l.log.String())
+	rateLimiter := startLimiterWithRedis(t, redis.Addr, longTimeout)
+	if rateLimiter.log.Count(warning) != 0 {
+		t.Errorf("got a warning for a Redis without a memory limit:\n%s", rateLimiter.log.String())
 	}
 
-	setRedis(t, redis, "maxmemory", "100mb")
-	setRedis(t, redis, "maxmemory-policy", "allkeys-lru")
-	l = startLimiterWithRedis(t, redis.Addr, longTimeout)
-	fail := func() {
-		setRedis(t, redis, "maxmemory", "1") // no command that writes succeeds
-		l.waitForOutage(limiter.Bucket{Limit: hourly("evicted", 100_000)})
-		setRedis(t, redis, "maxmemory", "100mb")
-		l.waitForRedis()
+	// With these settings, Redis evicts keys when it is full.
+	redis.Configure("maxmemory", "100mb", "maxmemory-policy", "allkeys-lru")
+	rateLimiter = startLimiterWithRedis(t, redis.Addr, longTimeout)
+	failAndRecover := func() {
+		redis.Configure("maxmemory", "1") // no command that writes succeeds
+		rateLimiter.waitForOutage(limiter.Bucket{Limit: hourly("evicted", 100_000)})
+		redis.Configure("maxmemory", "100mb")
+		rateLimiter.waitForRedis()
 	}
 
 	testutil.Eventually(t, "a warning", func() bool {
-		fail() // the limiter reads the policy whenever it connects, but does not wait long for the reply
-		return l.log.Count(warning) > 0
+		failAndRecover() // the limiter reads the policy whenever it connects, but does not wait long for the reply
+		return rateLimiter.log.Count(warning) > 0
 	})
 
-	fail()
-	if got := l.log.Count(warning); got != 1 {
-		t.Errorf("got %d warnings, want one:\n%s", got, l.log.String())
+	failAndRecover()
+	if got := rateLimiter.log.Count(warning); got != 1 {
+		t.Errorf("got %d warnings, want one:\n%s", got, rateLimiter.log.String())
 	}
 }

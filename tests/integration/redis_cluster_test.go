@@ -30,25 +30,26 @@ type redisCluster struct {
 	servers []*harness.Redis
 }
 
+// startRedisCluster starts the servers. Each has the user "gateway", with only the documented rights.
 func startRedisCluster(t *testing.T) *redisCluster {
 	t.Helper()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 
-	c := &redisCluster{t: t}
+	shards := &redisCluster{t: t}
 	for range masters + 1 {
 		ports := testutil.Ports(t, 2) // for clients and for the other servers
-		c.ports = append(c.ports, ports[0])
-		c.servers = append(c.servers, harness.StartRedisServer(t, ports[0], "--cluster-enabled", "yes",
+		shards.ports = append(shards.ports, ports[0])
+		shards.servers = append(shards.servers, harness.StartRedisServer(t, ports[0], "--cluster-enabled", "yes",
 			"--cluster-port", strconv.Itoa(ports[1]), "--cluster-announce-ip", "127.0.0.1",
 			"--cluster-node-timeout", "600000", // only the test starts a failover
 			"--repl-diskless-sync-delay", "0"))
 	}
 
-	c.form()
-	for _, server := range c.servers {
+	shards.form()
+	for _, server := range shards.servers {
 		addRedisUser(t, server, testRights(t)+" "+documentedRights(t, rightsInCluster))
 	}
-	return c
+	return shards
 }
 
 // form makes the servers one cluster.
@@ -88,11 +89,13 @@ func (c *redisCluster) do(server int, args ...any) *redis.Cmd {
 	return cmd
 }
 
+// id returns the name of a server in the cluster.
 func (c *redisCluster) id(server int) string {
 	c.t.Helper()
 	return fmt.Sprint(c.do(server, "cluster", "myid").Val())
 }
 
+// slot returns the hash slot of a key.
 func (c *redisCluster) slot(key string) int64 {
 	c.t.Helper()
 	slot, err := c.servers[0].Client.ClusterKeySlot(c.t.Context(), key).Result()
@@ -106,34 +109,41 @@ func (c *redisCluster) slot(key string) int64 {
 func (c *redisCluster) bucketOn(master int, limit *limiter.Limit) limiter.Bucket {
 	c.t.Helper()
 	for i := 0; ; i++ {
-		b := limiter.Bucket{Limit: limit, Key: strconv.Itoa(i)}
-		if int(c.slot("rate:"+bucketKey(b)))*masters/slots == master {
-			return b
+		bucket := limiter.Bucket{Limit: limit, Key: strconv.Itoa(i)}
+		if int(c.slot("rate:"+bucketKey(bucket)))*masters/slots == master {
+			return bucket
 		}
 	}
 }
 
-// startLimiter runs a limiter that knows two of the servers and has to find the others.
-func (c *redisCluster) startLimiter(t *testing.T, now func() time.Time) *testLimiter {
-	t.Helper()
+// clientConfig returns the settings of a client that knows two of the servers and has to find the others.
+func (c *redisCluster) clientConfig() redisclient.Config {
 	config := redisclient.DefaultConfig()
 	config.Mode = redisclient.ModeCluster
 	config.Addrs = testutil.Addresses(c.ports[:2])
 	config.TimeoutMS = noTimeout
 	config.Username = "gateway"
 	config.Password = "secret"
-
-	l := startLimiter(t, config, now)
-	l.waitForRedis()
-	return l
+	return config
 }
 
+// startLimiter runs a limiter, and returns when it uses the cluster.
+func (c *redisCluster) startLimiter(t *testing.T) *testLimiter {
+	t.Helper()
+	rateLimiter := startLimiter(t, c.clientConfig())
+	rateLimiter.waitForRedis()
+	return rateLimiter
+}
+
+// The subtests run one after the other on the same Redis Cluster, because it takes seconds to form one. Each of them
+// has its own comment.
 func TestRedisCluster(t *testing.T) {
 	t.Parallel()
-	c := startRedisCluster(t)
-	for _, test := range []struct {
+	shards := startRedisCluster(t)
+
+	tests := []struct {
 		name string
-		run  func(t *testing.T, c *redisCluster)
+		run  func(t *testing.T, shards *redisCluster)
 	}{
 		{name: "DenialIsChargedNowhere", run: testDenialIsChargedNowhere},
 		{name: "TwoLimitersAdmitExactly", run: testTwoLimitersAdmitExactly},
@@ -143,9 +153,10 @@ func TestRedisCluster(t *testing.T) {
 		{name: "SlotMoves", run: testSlotMoves},
 		{name: "SlotIsHalfMoved", run: testSlotIsHalfMoved},
 		{name: "MasterIsKilled", run: testMasterIsKilled}, // last: the master stays dead
-	} {
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			own := *c
+			own := *shards // reports its failures to the subtest
 			own.t = t
 			test.run(t, &own)
 		})
@@ -154,48 +165,56 @@ func TestRedisCluster(t *testing.T) {
 
 // A request with buckets on three masters passes only if none of them is empty. Otherwise the other buckets are
 // refunded.
-func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
+func testDenialIsChargedNowhere(t *testing.T, shards *redisCluster) {
 	const burst = 5
-	l := c.startLimiter(t, nil)
-	other := c.startLimiter(t, nil)
+	rateLimiter := shards.startLimiter(t)
+	other := shards.startLimiter(t)
 
-	for empty := range 1 << masters { // one bit for each master
+	// Try each combination of empty buckets. The number has one bit for each master.
+	for empty := range 1 << masters {
+		isEmpty := func(master int) bool { return empty&(1<<master) != 0 }
+		wantAllowed := empty == 0
+
 		var buckets []limiter.Bucket
-		for i := range masters {
-			b := c.bucketOn(i, hourly(fmt.Sprintf("denial%d-%d", empty, i), burst))
-			if empty&(1<<i) != 0 {
-				other.allow(burst, b) // l has to find out
+		for master := range masters {
+			bucket := shards.bucketOn(master, hourly(fmt.Sprintf("denial%d-%d", empty, master), burst))
+			if isEmpty(master) {
+				other.allow(burst, bucket) // the first limiter has to find out from Redis
 			}
-			buckets = append(buckets, b)
+			buckets = append(buckets, bucket)
 		}
 
-		if d := l.Check(t.Context(), buckets, nil); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
-			t.Fatalf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, d, empty == 0)
+		got := rateLimiter.Check(t.Context(), buckets, nil)
+		if got.Source != limiter.SourceRedis || got.Allowed != wantAllowed {
+			t.Fatalf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, got, wantAllowed)
 		}
 
-		for i, b := range buckets {
+		for master, bucket := range buckets {
 			want := burst
-			if empty&(1<<i) != 0 {
+			if isEmpty(master) {
 				want = 0
-			} else if empty == 0 {
+			} else if wantAllowed {
 				want = burst - 1
 			}
-			testutil.Eventually(t, fmt.Sprintf("empty buckets %03b: bucket %d has %d tokens", empty, i, want),
-				func() bool { return tokensLeft(t, c.servers[i], b) == want })
+			testutil.Eventually(t, fmt.Sprintf("empty buckets %03b: bucket %d has %d tokens", empty, master, want),
+				func() bool { return tokensLeft(t, shards.servers[master], bucket) == want })
 		}
 	}
 }
 
 // The smaller of two buckets on different masters decides. The larger one is refunded for the denied requests.
-func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
+func testTwoLimitersAdmitExactly(t *testing.T, shards *redisCluster) {
 	const small, large, workers, each = 50, 1000, 8, 20
-	limiters := []*testLimiter{c.startLimiter(t, nil), c.startLimiter(t, nil)}
-	b := []limiter.Bucket{c.bucketOn(0, hourly("small", small)), c.bucketOn(1, hourly("large", large))}
+	limiters := []*testLimiter{shards.startLimiter(t), shards.startLimiter(t)}
+	buckets := []limiter.Bucket{
+		shards.bucketOn(0, hourly("small", small)),
+		shards.bucketOn(1, hourly("large", large)),
+	}
 
 	var allowed atomic.Int64
 	var all sync.WaitGroup
 	for i := range workers {
-		all.Go(func() { allowed.Add(int64(limiters[i%2].allow(each, b...))) })
+		all.Go(func() { allowed.Add(int64(limiters[i%2].allow(each, buckets...))) })
 	}
 	all.Wait()
 
@@ -203,31 +222,34 @@ func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
 		t.Fatalf("%d of %d requests passed, want %d", allowed.Load(), workers*each, small)
 	}
 	testutil.Eventually(t, "the tokens are refunded", func() bool {
-		return tokensLeft(t, c.servers[1], b[1]) == large-small
+		return tokensLeft(t, shards.servers[1], buckets[1]) == large-small
 	})
 }
 
-func testMissingScriptIsSentAgain(t *testing.T, c *redisCluster) {
-	l := c.startLimiter(t, nil)
-	b := []limiter.Bucket{c.bucketOn(0, hourly("script", 5)), c.bucketOn(2, hourly("script", 5))}
+// Redis forgets its scripts when it restarts. Each of five requests finds none, and is still charged exactly once.
+func testMissingScriptIsSentAgain(t *testing.T, shards *redisCluster) {
+	rateLimiter := shards.startLimiter(t)
+	buckets := []limiter.Bucket{shards.bucketOn(0, hourly("script", 5)), shards.bucketOn(2, hourly("script", 5))}
 
 	for want := 4; want >= 0; want-- {
 		for i := range masters {
-			c.do(i, "script", "flush")
+			shards.do(i, "script", "flush")
 		}
-		if d := l.Check(t.Context(), b, nil); d.Source != limiter.SourceRedis || d.Remaining != want {
-			t.Fatalf("got %+v, want %d left, by Redis", d, want)
+
+		got := rateLimiter.Check(t.Context(), buckets, nil)
+		if got.Source != limiter.SourceRedis || got.Remaining != want {
+			t.Fatalf("got %+v, want %d left, by Redis", got, want)
 		}
 	}
 }
 
 // A limiter leases tokens, so that most requests need no round trip. The size of a lease depends on the requests per
 // second, so its clock stands still.
-func testLeasesSaveRoundTrips(t *testing.T, c *redisCluster) {
+func testLeasesSaveRoundTrips(t *testing.T, shards *redisCluster) {
 	const checks, fewScripts = 1000, 200
-	start := time.Now()
-	l := c.startLimiter(t, func() time.Time { return start })
-	b := c.bucketOn(1, &limiter.Limit{
+	rateLimiter := startLimiterWithClock(t, shards.clientConfig(), testutil.NewClock(time.Now()).Now)
+	rateLimiter.waitForRedis()
+	bucket := shards.bucketOn(1, &limiter.Limit{
 		ID:       "busy",
 		Scope:    limiter.ScopeUser,
 		Rate:     1000,
@@ -235,23 +257,24 @@ func testLeasesSaveRoundTrips(t *testing.T, c *redisCluster) {
 		Period:   time.Second,
 	})
 
-	before := c.servers[1].Scripts()
-	if got := l.allow(checks, b); got != checks {
+	before := shards.servers[1].Scripts()
+	if got := rateLimiter.allow(checks, bucket); got != checks {
 		t.Errorf("%d of %d requests passed, want all", got, checks)
 	}
-	if got := c.servers[1].Scripts() - before; got > fewScripts {
+	if got := shards.servers[1].Scripts() - before; got > fewScripts {
 		t.Errorf("%d scripts for %d requests, want at most %d", got, checks, fewScripts)
 	}
 }
 
 // A bucket moves to another master and back while it is used. The server that says that a bucket has
 // moved has not charged it, so the limiter may send the request to the other one.
-func testSlotMoves(t *testing.T, c *redisCluster) {
+func testSlotMoves(t *testing.T, shards *redisCluster) {
 	const burst = 1_000_000
-	l := c.startLimiter(t, nil)
-	b := c.bucketOn(1, hourly("moving", burst))
-	passed, byRedis := l.decide(1, b) // creates the bucket
+	rateLimiter := shards.startLimiter(t)
+	bucket := shards.bucketOn(1, hourly("moving", burst))
+	passed, byRedis := rateLimiter.decide(1, bucket) // creates the bucket
 
+	// Send checks without a pause, until the bucket has moved from master 1 to master 2 and back.
 	checks := 1
 	moved := make(chan struct{})
 	stopped := make(chan struct{})
@@ -263,42 +286,48 @@ func testSlotMoves(t *testing.T, c *redisCluster) {
 				isMoving = false // one more check, after the move
 			default:
 			}
-			allowed, decided := l.decide(1, b)
+			allowed, decided := rateLimiter.decide(1, bucket)
 			passed += allowed
 			byRedis += decided
 		}
 	}()
 
-	c.move("rate:"+bucketKey(b), 1, 2)
-	c.move("rate:"+bucketKey(b), 2, 1)
+	shards.move("rate:"+bucketKey(bucket), 1, 2)
+	shards.move("rate:"+bucketKey(bucket), 2, 1)
 	close(moved)
 	<-stopped
 
-	charged := burst - tokensLeft(t, c.servers[1], b)
-	if charged < byRedis || charged > passed || passed != checks {
-		t.Errorf("%d of %d requests passed, %d of them by Redis, and %d were charged", passed, checks, byRedis, charged)
+	charged := burst - tokensLeft(t, shards.servers[1], bucket)
+	if passed != checks {
+		t.Errorf("%d of %d requests passed, want all", passed, checks)
+	}
+	if charged < byRedis || charged > passed {
+		t.Errorf("%d requests were charged, want from %d (decided by Redis) to %d (all)", charged, byRedis, passed)
 	}
 }
 
 // An interrupted resharding leaves a slot on two masters. Only the callers of that slot are decided locally.
-func testSlotIsHalfMoved(t *testing.T, c *redisCluster) {
-	l := c.startLimiter(t, nil)
-	stuck := c.bucketOn(1, hourly("half-moved", 1000))
-	other := c.bucketOn(1, hourly("beside-half-moved", 1000))
+func testSlotIsHalfMoved(t *testing.T, shards *redisCluster) {
+	rateLimiter := shards.startLimiter(t)
+	stuck := shards.bucketOn(1, hourly("half-moved", 1000))
+	other := shards.bucketOn(1, hourly("beside-half-moved", 1000))
 
-	slot := c.slot("rate:" + bucketKey(stuck))
-	c.do(2, "cluster", "setslot", slot, "importing", c.id(1))
-	c.do(1, "cluster", "setslot", slot, "migrating", c.id(2))
-	defer c.do(2, "cluster", "setslot", slot, "stable")
-	defer c.do(1, "cluster", "setslot", slot, "stable")
+	slot := shards.slot("rate:" + bucketKey(stuck))
+	shards.do(2, "cluster", "setslot", slot, "importing", shards.id(1))
+	shards.do(1, "cluster", "setslot", slot, "migrating", shards.id(2))
+	defer shards.do(2, "cluster", "setslot", slot, "stable")
+	defer shards.do(1, "cluster", "setslot", slot, "stable")
 
-	if _, byRedis := l.decide(4*redisclient.FailuresToOpen, stuck); byRedis > 0 {
+	// These errors are four times as many as would otherwise mean an outage.
+	if _, byRedis := rateLimiter.decide(4*redisclient.FailuresToOpen, stuck); byRedis > 0 {
 		t.Fatalf("Redis has decided %d requests, so the slot causes no errors", byRedis)
 	}
-	if allowed, byRedis := l.decide(1, other); allowed != 1 || byRedis != 1 {
+	if allowed, byRedis := rateLimiter.decide(1, other); allowed != 1 || byRedis != 1 {
 		t.Errorf("of another caller's request, %d passed and Redis decided %d, want 1 and 1", allowed, byRedis)
 	}
-	if log := l.log.String(); strings.Contains(log, "redis unavailable") || strings.Count(log, "TRYAGAIN") != 1 {
+
+	log := rateLimiter.log.String()
+	if strings.Contains(log, "redis unavailable") || strings.Count(log, "TRYAGAIN") != 1 {
 		t.Errorf("got the log %s, want one line about the key and none about an outage", log)
 	}
 }
@@ -315,32 +344,38 @@ func (c *redisCluster) move(key string, from, to int) {
 }
 
 // The limiter uses Redis again only when all masters respond, not while one is missing.
-func testMasterIsKilled(t *testing.T, c *redisCluster) {
-	l := c.startLimiter(t, nil)
-	b := []limiter.Bucket{c.bucketOn(0, hourly("killed", 1000)), c.bucketOn(1, hourly("alive", 1000))}
+func testMasterIsKilled(t *testing.T, shards *redisCluster) {
+	rateLimiter := shards.startLimiter(t)
+	buckets := []limiter.Bucket{
+		shards.bucketOn(0, hourly("killed", 1000)),
+		shards.bucketOn(1, hourly("alive", 1000)),
+	}
+	const replica = masters // the last server, which replicates the first
 
-	checkOutage(t, l, outage{
+	checkOutage(t, rateLimiter, outage{
 		begin: func() {
-			waitForReplica(t, c.servers[0], "rate:"+bucketKey(b[0])+":replicated") // braces: in the same slot
-			c.servers[0].Stop()
+			inSameSlot := "rate:" + bucketKey(buckets[0]) + ":replicated"
+			waitForReplica(t, shards.servers[0], inSameSlot)
+			shards.servers[0].Stop()
 		},
 		end: func() {
-			returns := l.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`)
+			// Three of the limiter's probes reach a healthy master. They must not end the outage.
+			returns := rateLimiter.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`)
 			probes := regexp.MustCompile(`cmdstat_incr:calls=\d+`)
 			for range 3 {
-				before := probes.FindString(c.servers[1].Info("commandstats"))
+				before := probes.FindString(shards.servers[1].Info("commandstats"))
 				testutil.Eventually(t, "the limiter uses the other masters", func() bool {
-					return probes.FindString(c.servers[1].Info("commandstats")) != before
+					return probes.FindString(shards.servers[1].Info("commandstats")) != before
 				})
 			}
-			if l.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`) != returns {
+			if rateLimiter.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`) != returns {
 				t.Error("the limiter used Redis again while a master was missing")
 			}
 
-			c.do(masters, "cluster", "failover", "takeover")
+			shards.do(replica, "cluster", "failover", "takeover")
 		},
-		servers: []*harness.Redis{c.servers[masters], c.servers[1]},
-	}, b...)
+		servers: []*harness.Redis{shards.servers[replica], shards.servers[1]},
+	}, buckets...)
 }
 
 // Calls for all shards travel in one batch, such as the usage that a stopping node reports.
@@ -348,12 +383,15 @@ func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 
-	servers := harness.StartRedisCluster(t, 3, "--cluster-require-full-coverage", "no", "--cluster-node-timeout", "3000")
+	servers := harness.StartRedisCluster(t, masters,
+		"--cluster-require-full-coverage", "no",
+		"--cluster-node-timeout", "3000")
 	healthy := servers[0]
 	servers[2].Stop()
 	testutil.Eventually(t, "the cluster has given up on its last master", func() bool {
 		info := healthy.Client.ClusterInfo(t.Context()).Val()
-		return strings.Contains(info, "cluster_slots_fail:5462") && strings.Contains(info, "cluster_state:ok")
+		hasLostAThird := strings.Contains(info, "cluster_slots_fail:5462") // of 16,384 slots
+		return hasLostAThird && strings.Contains(info, "cluster_state:ok")
 	})
 
 	config := redisclient.DefaultConfig()
@@ -361,6 +399,7 @@ func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
 	config.Addrs = []string{healthy.Addr}
 	config.TimeoutMS = noTimeout
 
+	// The key "a" belongs to the last master, and "b" to the first.
 	onFailed := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "a"})
 	onHealthy := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "b"})
 	redisclient.SendOnce(t.Context(), newRedisClient(t, config), []redisclient.Call{onFailed, onHealthy})

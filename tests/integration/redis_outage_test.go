@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"sync"
 	"testing"
 
@@ -16,50 +15,58 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 	t.Run("Killed", func(t *testing.T) {
 		t.Parallel()
 		redis := harness.StartRedis(t)
-		checkGatewayOutage(t, redis, longTimeout, redis.Stop, redis.Start)
+		checkGatewayOutage(t, redis, longTimeout, outage{begin: redis.Stop, end: redis.Start})
 	})
 
 	t.Run("Hanging", func(t *testing.T) {
 		t.Parallel()
 		redis := harness.StartRedis(t)
-		checkGatewayOutage(t, redis, shortTimeout, redis.Pause, redis.Resume)
+		checkGatewayOutage(t, redis, shortTimeout, outage{begin: redis.Pause, end: redis.Resume})
 	})
 
 	t.Run("OutOfMemory", func(t *testing.T) {
 		t.Parallel()
 		harness.RequireRealRedis(t, "Redis out of memory")
 		redis := harness.StartRedis(t)
-		begin := func() { setRedis(t, redis, "maxmemory", "1") }
-		end := func() { setRedis(t, redis, "maxmemory", "0") }
-		checkGatewayOutage(t, redis, longTimeout, begin, end)
+		checkGatewayOutage(t, redis, longTimeout, outage{
+			begin: func() { redis.Configure("maxmemory", "1") },
+			end:   func() { redis.Configure("maxmemory", "0") },
+		})
 	})
 }
 
-func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, end func()) {
+// checkGatewayOutage takes two nodes through an outage of Redis. It counts what a limit of 40 requests admits before,
+// during and after the outage, while two clients keep another route busy.
+func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeoutMS int, fault outage) {
 	t.Helper()
 	const burst, load = 40, 150
 	upstream := harness.StartUpstream(t)
-	// On a busy machine it may take seconds to connect to the upstream. That must not fail a request.
-	common := fmt.Sprintf(`upstream: %q, timeout_ms: 60000, retry: {attempts: 5}, breaker: {failures: 1000}`,
-		upstream.URL)
 	nodes := harness.StartCluster(t, 2, harness.Config{
 		Redis:        redis.Addr,
-		RedisTimeout: timeout,
-		Routes: []string{
-			fmt.Sprintf(`path: "/limited", %s, rate_limit: {rate: 1, per: hour, burst: %d, strict: true}`,
-				common, burst),
-			fmt.Sprintf(`path: "/busy", %s, rate_limit: {rate: 1, per: hour, burst: 8000, strict: false}`, common),
-		},
+		RedisTimeout: timeoutMS,
+		Upstream:     upstream.URL,
+		Sections: `
+defaults: # on a busy machine, it may take seconds to connect to the upstream
+  timeout_ms: 60000
+  retry: {attempts: 5}
+  breaker: {failures: 1000}
+routes:
+  - path: /limited
+    upstream: ${UPSTREAM}
+    rate_limit: {rate: 1, per: hour, burst: 40, strict: true}
+  - path: /busy
+    upstream: ${UPSTREAM}
+    rate_limit: {rate: 1, per: hour, burst: 8000, strict: false}
+`,
 	})
-
-	for _, n := range nodes {
-		testutil.Eventually(t, "the local limit is half of the limit", func() bool {
-			return n.Metrics().Sum("gateway_limiter_divisor") == 2
-		})
-	}
+	waitForDivisor(t, nodes)
 	harness.WaitForRedis(t, nodes...)
 
 	before := countAdmitted(t, nodes, "/limited", 10)
+	if before != 10 {
+		t.Errorf("%d requests were admitted before the outage, want all 10", before)
+	}
+
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
@@ -70,21 +77,21 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	}
 	testutil.Eventually(t, "the load has started", func() bool { return upstream.CountPath("/busy") > 0 })
 
-	begin()
-	for _, n := range nodes {
+	fault.begin()
+	for _, node := range nodes {
 		testutil.Eventually(t, "the node limits locally", func() bool {
-			countAdmitted(t, []*harness.Node{n}, "/busy", 1) // the node notices when checks fail
-			return n.Ready() == harness.Ready{Status: "degraded", Limits: "local"}
+			countAdmitted(t, []*harness.Node{node}, "/busy", 1) // the node notices when checks fail
+			return node.Ready() == harness.Ready{Status: "degraded", Limits: "local"}
 		})
 	}
 
+	// Without Redis, the nodes admit about what was left of the burst, and never more.
 	during := countAdmitted(t, nodes, "/limited", 2*burst)
-	if before != 10 || before+during > burst || during < burst/2 {
-		t.Errorf("%d requests were admitted before and %d during the outage, want 10 and about %d",
-			before, during, burst-10)
+	if most := burst - before; during < burst/2 || during > most {
+		t.Errorf("%d requests were admitted during the outage, want from %d to %d", during, burst/2, most)
 	}
 
-	end()
+	fault.end()
 	failedCalls := func() float64 { return nodes[0].Metrics().FailedCalls() + nodes[1].Metrics().FailedCalls() }
 	failedBefore := failedCalls()
 	harness.WaitForRedis(t, nodes...)
@@ -98,13 +105,5 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	}
 	if got := upstream.CountPath("/limited"); got != before+during+after {
 		t.Errorf("the upstream received %d requests, want %d", got, before+during+after)
-	}
-}
-
-// setRedis changes a setting of redis-server.
-func setRedis(t *testing.T, redis *harness.Redis, name, value string) {
-	t.Helper()
-	if err := redis.Client.ConfigSet(t.Context(), name, value).Err(); err != nil {
-		t.Fatal(err)
 	}
 }

@@ -2,14 +2,12 @@ package integration
 
 import (
 	"context"
-	"fmt"
-	"net"
-	"os"
-	"regexp"
+	"net/url"
 	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -20,14 +18,10 @@ const (
 	rightsOfSentinel = "On the sentinels, the user needs\n`"
 )
 
+// documentedRights returns the ACL rules that follow a text in docs/operate/redis.md.
 func documentedRights(t *testing.T, after string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/operate/redis.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, rights, found := strings.Cut(string(page), after)
+	_, rights, found := strings.Cut(readFile(t, "../../docs/operate/redis.md"), after)
 	if !found {
 		t.Fatalf("docs/operate/redis.md does not contain %q", after)
 	}
@@ -38,13 +32,7 @@ func documentedRights(t *testing.T, after string) string {
 // permissions.
 func addRedisUser(t *testing.T, server *harness.Redis, rights string) {
 	t.Helper()
-	args := []any{"acl", "setuser", "gateway", "on", ">secret"}
-	for _, right := range strings.Fields(rights) {
-		args = append(args, right)
-	}
-	if err := server.Client.Do(t.Context(), args...).Err(); err != nil {
-		t.Fatalf("%q: %v", rights, err)
-	}
+	setRedisUser(t, server, "gateway on >secret "+rights)
 
 	t.Cleanup(func() {
 		for _, denied := range server.Client.ACLLog(context.Background(), 10).Val() {
@@ -53,8 +41,9 @@ func addRedisUser(t *testing.T, server *harness.Redis, rights string) {
 	})
 }
 
-// Everything that uses Redis works with the documented ACL rules, and needs all of them.
-func TestDocumentedRedisRights(t *testing.T) {
+// Everything that uses Redis works with the documented ACL rules, and needs all of them. The test uses each feature
+// once. [addRedisUser] fails it if Redis has denied anything.
+func TestDocumentedRedisRightsAreEnoughAndAllNeeded(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
 	redis := harness.StartRedis(t)
@@ -62,81 +51,77 @@ func TestDocumentedRedisRights(t *testing.T) {
 	addRedisUser(t, redis, rights)
 
 	upstream := harness.StartUpstream(t)
-	c := harness.Config{
-		Redis:     redis.Addr,
-		RedisMore: "username: gateway, password: secret",
-		Bind:      "127.0.0.1:0",
-		Token:     "a-token-for-the-admin-port",
-		Routes: []string{
-			`path: "/a", respond: {status: 200}, rate_limit: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: month}]`,
-			fmt.Sprintf(`path: "/b", upstream: %q, rate_limit: {key_by: ip, concurrency: 1}`, upstream.URL),
-			`path: "/queue", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
-			fmt.Sprintf(`path: "/permits", upstream: %q, `+
-				`rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),
-		},
-	}
+	config := nodeConfig(redis.Addr, `
+routes:
+  - path: /a
+    respond: {status: 200}
+    rate_limit:
+      - {key_by: ip, rps: 100}
+      - {key_by: ip, quota: 5, per: month}
+  - path: /b
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: ip, concurrency: 1}
+  - path: /queue
+    respond: {status: 200}
+    rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}
+  - path: /permits
+    upstream: ${UPSTREAM}
+    rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}
+`)
+	config.Upstream = upstream.URL
+	config.RedisMore = "username: gateway, password: secret"
 
-	start := func(server string) *harness.Node {
-		c.Server = server
-		n := startNode(t, c, c.YAML())
-		c.Join = n.Cluster().Own().Address
-		return n
-	}
-	first := start("")
-	second := start("")
+	first := startNode(t, config)
+	config.Join = first.Cluster().Own().Address
+	second := startNode(t, config)
 	harness.WaitForRedis(t, first, second)
 
-	decide(t, first, "POST")
+	// Revocations and API keys, and a forged entry, which the nodes delete.
+	revokeStolenToken(t, first)
 	addKey(t, first, `{"name": "shop"}`)
 	first.AdminRequest("GET", "/keys", "")
 	revocations := redis.Client.Keys(t.Context(), "*:map:revocations:*").Val()[0]
-	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x") // the nodes delete it
+	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x")
 
+	// A rate, a quota with its list of callers, and a concurrency limit.
 	first.Get("/a")
 	redis.Client.ScriptFlush(t.Context()) // as after a restart of Redis
 	second.Get("/a")
-	expectAdmin(t, second, "GET /limits/%2Fa%7Cip%2Fquota-month/usage", "", 200)
-	if got := second.Get("/b").Status; got != 200 {
-		t.Errorf("got status %d, want 200", got)
-	}
+	expectAdmin(t, second, "GET /limits/"+url.PathEscape("/a|ip/quota-month")+"/usage", "", 200)
+	expectStatus(t, "/b", second.Get("/b"), 200)
 
-	send := func(n *harness.Node, path string, hasArrived func() bool) net.Conn {
-		client, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		fmt.Fprintf(client, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
-		testutil.Eventually(t, "a request for "+path+" has arrived", hasArrived)
-		return client
-	}
-	isQueuedAt := func(n *harness.Node) func() bool {
-		return func() bool { return n.Metrics().Sum("gateway_limiter_waiting_requests") == 1 }
-	}
-
+	// A request leaves the queue of a rate limit. The other nodes get a message about that.
 	first.Get("/queue")
-	queued := send(first, "/queue", isQueuedAt(first))
-	_ = queued.Close() // the other nodes get a message, because the request has left the queue
+	queued, _ := nodetest.Dial(t, first, "GET /queue HTTP/1.1\r\nHost: a\r\n\r\n")
+	testutil.Eventually(t, "a request waits for a token", nodetest.IsWaiting(first, 1))
+	_ = queued.Close()
 
+	// A permit passes from one request to a queued one.
 	upstream.Fail("delay_ms=600000")
 	served := upstream.Count()
-	holder := send(second, "/permits", func() bool { return upstream.Count() > served })
-	next := send(second, "/permits", isQueuedAt(second))
+	holder, _ := nodetest.Dial(t, second, "GET /permits HTTP/1.1\r\nHost: a\r\n\r\n")
+	testutil.Eventually(t, "a request holds the permit", func() bool { return upstream.Count() > served })
+	next, _ := nodetest.Dial(t, second, "GET /permits HTTP/1.1\r\nHost: a\r\n\r\n")
+	testutil.Eventually(t, "a request waits for the permit", nodetest.IsWaiting(second, 1))
 	_ = holder.Close()
 	testutil.Eventually(t, "the queued request gets the permit", func() bool { return upstream.Count() > served+1 })
 	_ = next.Close()
 
-	third := start(`drain_delay_ms: 0, tls: {acme: {domains: [a.example], directory_url: "https://127.0.0.1:1/"}}`)
+	// A third node takes the lock for ordering a certificate.
+	config.Join = second.Cluster().Own().Address
+	config.Server = `drain_delay_ms: 0, tls: {acme: {domains: [a.example], directory_url: "https://127.0.0.1:1/"}}`
+	third := startNode(t, config)
 	testutil.Eventually(t, "the node orders a certificate", func() bool {
 		return len(redis.Client.Keys(t.Context(), "*:lock:*").Val()) > 0
 	})
 	third.Stop()
 
-	for _, command := range regexp.MustCompile(`\+\S+`).FindAllString(rights, -1) {
-		if command == "+script|load" {
+	for _, command := range captures(`\+(\S+)`, rights) {
+		if command == "script|load" {
 			continue // a node uses it only when it starts, and on a busy machine it gives up
 		}
 		testutil.Eventually(t, command+" is used", func() bool {
-			return strings.Contains(redis.Info("commandstats"), "cmdstat_"+command[1:]+":")
+			return strings.Contains(redis.Info("commandstats"), "cmdstat_"+command+":")
 		})
 	}
 

@@ -21,15 +21,11 @@ import (
 // tokenInterval is so long that no token is refilled during the test.
 const tokenInterval = 10 * time.Hour
 
-// readScript returns the text of a script that has these parts.
+// readScript returns the text of a script that consists of these files of package limiter.
 func readScript(t *testing.T, files ...string) (script string) {
 	t.Helper()
 	for _, file := range files {
-		part, err := os.ReadFile(filepath.Join("../../limiter", file))
-		if err != nil {
-			t.Fatal(err)
-		}
-		script += string(part)
+		script += readFile(t, filepath.Join("../../limiter", file))
 	}
 	return script
 }
@@ -66,8 +62,15 @@ func scriptArg(t *testing.T, limit, request, known, lease argGroup) string {
 // scriptRunner runs the script with keys and arguments. Without keys, it deletes all data.
 type scriptRunner func(t *testing.T, keys []string, args []any) []int64
 
-// The script does what its comment says, for random requests with several buckets, even if Redis loses its data.
-func TestLimiterScript(t *testing.T) {
+// deleteAllData simulates a data loss of Redis.
+func (run scriptRunner) deleteAllData(t *testing.T) {
+	t.Helper()
+	run(t, nil, nil)
+}
+
+// For random requests with several buckets, the script takes the same tokens as a simple model in Go, even if Redis
+// loses its data.
+func TestLimiterScriptAgreesWithAModel(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
@@ -82,6 +85,7 @@ func TestLimiterScript(t *testing.T) {
 	})
 }
 
+// runInRedis returns a runner for the script that consists of these files.
 func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunner {
 	t.Helper()
 	script := readScript(t, files...)
@@ -102,12 +106,11 @@ func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunne
 	}
 }
 
+// runInLua is like [runInRedis], but runs the script in lua5.4, with the imitation of Redis in testdata/redis.lua.
 func runInLua(t *testing.T, files ...string) scriptRunner {
 	t.Helper()
 	script := filepath.Join(t.TempDir(), "script.lua")
-	if err := os.WriteFile(script, []byte(readScript(t, files...)), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, script, readScript(t, files...))
 
 	cmd := exec.CommandContext(t.Context(), "lua5.4", "testdata/redis.lua", script)
 	cmd.Stderr = os.Stderr
@@ -155,63 +158,65 @@ func runInLua(t *testing.T, files ...string) scriptRunner {
 	}
 }
 
+// compareScript runs 80 random calls for each of eight seeds, and compares each result with [expectedResult]. Each call
+// is for three buckets, and the last of them has a queue.
 func compareScript(t *testing.T, run scriptRunner) {
 	t.Helper()
 	for seed := range uint64(8) {
-		rng := rand.New(rand.NewPCG(seed, 7))
-		burst := 1 + rng.IntN(30)
+		random := rand.New(rand.NewPCG(seed, 7))
+		burst := 1 + random.IntN(30)
 		buckets := []scriptBucket{{}, {}, {wait: 2}}
 		for step := range 80 {
-			if rng.IntN(20) == 0 {
-				run(t, nil, nil)
+			if random.IntN(20) == 0 {
+				run.deleteAllData(t)
 			}
 
 			var keys []string
 			var args []any
 			var items []scriptItem
-			for i, b := range buckets {
-				it := scriptItem{required: rng.IntN(4) > 0}
-				if rng.IntN(5) > 0 {
-					it.need = 1 + rng.IntN(min(burst, 4))
-					it.want = it.need + rng.IntN(3)
+			for i, bucket := range buckets {
+				item := scriptItem{required: random.IntN(4) > 0}
+				if random.IntN(5) > 0 {
+					item.need = 1 + random.IntN(min(burst, 4))
+					item.want = item.need + random.IntN(3)
 				}
-				if rng.IntN(5) == 0 {
-					it.debt = rng.IntN(9) - 4
+				if random.IntN(5) == 0 {
+					item.debt = random.IntN(9) - 4
 				}
 
-				it.extra = rng.IntN(10) * min(it.need, 1)
-				if b.wait > 0 {
-					it.want = it.need
-					it.extra = 0 // such limits have no leases
+				item.extra = random.IntN(10) * min(item.need, 1)
+				if bucket.wait > 0 {
+					item.want = item.need
+					item.extra = 0 // such limits have no leases
 				}
-				items = append(items, it)
+				items = append(items, item)
 
 				key := fmt.Sprintf("rate:model:%d:%d", seed, i)
 				keys = append(keys, key, "{"+key+"}:refunded", "{"+key+"}:leases")
 				interval := int64(tokenInterval)
 				fill := interval * int64(burst)
-				wait := interval * int64(b.wait)
+				wait := interval * int64(bucket.wait)
 				args = append(args, scriptArg(t,
 					argGroup{
 						"Interval":    interval,
 						"BurstOffset": fill,
 						"MaxOffset":   fill + wait,
 						"IdleTimeout": 20 * time.Second,
-						"IsShadow":    !it.required && b.wait == 0,
+						"IsShadow":    !item.required && bucket.wait == 0,
 					},
-					argGroup{"Need": it.need, "Want": it.want, "MaxDelay": wait},
+					argGroup{"Need": item.need, "Want": item.want, "MaxDelay": wait},
 					argGroup{
-						"Offset":   interval * int64(b.used),
-						"Refunded": interval * int64(b.refunded),
-						"Unsynced": interval * int64(it.debt),
+						"Offset":   interval * int64(bucket.used),
+						"Refunded": interval * int64(bucket.refunded),
+						"Unsynced": interval * int64(item.debt),
 						"Position": "0",
 					},
 					argGroup{
-						"RenewedAt": b.renewedAt,
-						"Leased":    interval * int64(b.leased),
+						"RenewedAt": bucket.renewedAt,
+						"Leased":    interval * int64(bucket.leased),
 						"Unused":    0,
-						"Missing":   interval * int64(min(b.leased, b.used)),
-						"Extra":     it.extra,
+						"Missing":   interval * int64(min(bucket.leased, bucket.used)),
+						"Extra":     item.extra,
 					}))
 			}
 
@@ -219,15 +224,17 @@ func compareScript(t *testing.T, run scriptRunner) {
 			want := expectedResult(buckets, items, burst)
 			got := run(t, keys, args)
 
-			for i, it := range items {
-				taken := int(got[1+4*i])
+			for i, item := range items {
+				taken := int(got[1+4*i]) // the time is followed by four numbers for each bucket
 				untilFull := time.Duration(got[2+4*i]) * time.Microsecond
-				buckets[i].leased = max(taken-it.need, 0)
+				buckets[i].leased = max(taken-item.need, 0)
 				buckets[i].renewedAt = got[0]
-				if taken != want[i] || (untilFull-time.Duration(buckets[i].used)*tokenInterval).Abs() > time.Hour {
+
+				wantUntilFull := time.Duration(buckets[i].used) * tokenInterval
+				if taken != want[i] || (untilFull-wantUntilFull).Abs() > time.Hour {
 					t.Fatalf("seed %d, step %d, burst %d, bucket %d of %s, %+v: "+
 						"the script took %d tokens and the bucket is full in %s; want %d, and %d tokens used",
-						seed, step, burst, i, before, it, taken, untilFull, want[i], buckets[i].used)
+						seed, step, burst, i, before, item, taken, untilFull, want[i], buckets[i].used)
 				}
 			}
 		}
@@ -237,29 +244,42 @@ func compareScript(t *testing.T, run scriptRunner) {
 // expectedResult returns the tokens that the script should take, and updates the buckets.
 func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (taken []int) {
 	rejected := false
-	for i, it := range items {
-		b := &buckets[i]
-		refunded := min(max(-it.debt, 0), b.used)
-		b.used = min(b.used+max(it.debt, 0), burst+b.wait) - refunded
-		b.refunded += refunded
+	for i, item := range items {
+		bucket := &buckets[i]
+		refunded := min(max(-item.debt, 0), bucket.used)
+		bucket.used = min(bucket.used+max(item.debt, 0), burst+bucket.wait) - refunded
+		bucket.refunded += refunded
 
-		left := burst - b.used
+		left := burst - bucket.used
 		taken = append(taken, 0)
-		if it.need > 0 && it.need <= left+b.wait {
-			half := int(math.Floor((float64(left-it.need) - float64(burst)/2) / 2)) // of what is above the middle
-			taken[i] = max(it.need, min(it.want, left), it.need+min(it.extra, half))
-		} else if it.need > 0 && (it.required || b.wait > 0) {
+		if item.need > 0 && item.need <= left+bucket.wait {
+			half := int(math.Floor((float64(left-item.need) - float64(burst)/2) / 2)) // of what is above the middle
+			taken[i] = max(item.need, min(item.want, left), item.need+min(item.extra, half))
+		} else if item.need > 0 && (item.required || bucket.wait > 0) {
 			rejected = true
 		}
 	}
 
 	for i := range items {
 		if rejected && taken[i] > 0 {
-			taken[i] = -1
+			taken[i] = -1 // this bucket has enough tokens, but another one has not
 		}
 		buckets[i].used += max(taken[i], 0)
 	}
 	return taken
+}
+
+// aList is a value for [overwrite] that gives the key the wrong type.
+const aList = "a list"
+
+// overwrite sets a key that does not exist yet to a string, or to [aList].
+func overwrite(t *testing.T, server *harness.Redis, key, value string) {
+	t.Helper()
+	if value == aList {
+		server.Client.RPush(t.Context(), key, "x")
+		return
+	}
+	server.Client.Set(t.Context(), key, value, 0)
 }
 
 // The limit holds after somebody has replaced what Redis knows about a bucket of one token. At worst, the token is used
@@ -269,6 +289,7 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 	server := harness.StartRedis(t)
 	run := runInRedis(t, server, "leases.lua", "gcra.lua")
 
+	// Each call asks for the only token, from a node that knows nothing about the bucket.
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
 	args := []any{scriptArg(t,
@@ -281,62 +302,79 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
 		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
 		argGroup{"RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
+	const taken, microsUntilFull = 1, 2 // positions in the result
+
+	// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
+	values := []string{aList, "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"}
+	farFuture := []string{"inf", "1.0e300", "1.0e18"}
 
 	for _, key := range keys {
-		// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
-		values := []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"}
 		for _, value := range values {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
 				if value == "inf" {
 					harness.RequireRealRedis(t, "infinite numbers in Redis")
 				}
-
-				run(t, nil, nil)
-				if value == "" {
-					server.Client.RPush(t.Context(), key, "x")
-				} else {
-					server.Client.Set(t.Context(), key, value, 0)
-				}
+				run.deleteAllData(t)
+				overwrite(t, server, key, value)
 
 				first := run(t, keys, args)
 				second := run(t, keys, args)
-				isFull := key == keys[0] && slices.Contains([]string{"inf", "1.0e300", "1.0e18"}, value)
-				if (first[1] == 1) == isFull || second[1] != 0 {
-					t.Errorf("%s is %q: the first call took %d tokens, the second one %d",
-						key, value, first[1], second[1])
+
+				// The bucket's own key is the time at which it is full again, so the far future means that it is empty.
+				wantFirst := int64(1)
+				if key == "rate:bucket" && slices.Contains(farFuture, value) {
+					wantFirst = 0
 				}
-				untilFull := time.Duration(second[2]) * time.Microsecond
+				if first[taken] != wantFirst || second[taken] != 0 {
+					t.Errorf("the calls took %d and %d tokens, want %d and 0", first[taken], second[taken], wantFirst)
+				}
+
+				untilFull := time.Duration(second[microsUntilFull]) * time.Microsecond
 				if (untilFull - tokenInterval).Abs() > time.Hour {
-					t.Errorf("%s is %q: the bucket is full in %s, want %s", key, value, untilFull, tokenInterval)
+					t.Errorf("the bucket is full in %s, want %s", untilFull, tokenInterval)
 				}
 			})
 		}
 	}
 }
 
-// A semaphore with one permit also survives manipulated keys: the first request gets the permit, and the second one
-// waits.
+// A semaphore with one permit also survives manipulated keys: the first request gets the permit, and the next ones
+// wait.
 func TestSemaphoreAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	run := runInRedis(t, server, "semaphore/semaphore.lua")
 	keys := []string{"rate:permits", "rate:permits:queue", "rate:permits:nodes"}
 
-	for _, key := range keys {
-		for _, value := range []string{"", "x"} {
-			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
-				run(t, nil, nil)
-				if value == "" {
-					server.Client.RPush(t.Context(), key, "x")
-				} else {
-					server.Client.Set(t.Context(), key, value, 0)
-				}
+	type result struct{ lost, inUse, waiting, answer int64 }
+	const granted, queued = 1, 2
+	acquire := func(t *testing.T, permit string) result {
+		t.Helper()
+		const permits, maxQueue, ttlSeconds = 1, 5, 3
+		const held, released, renewed = 0, 0, 0
 
-				for i := range int64(3) {
-					got := run(t, keys, []any{"node", 1, 5, 3, 0, 0, 0, fmt.Sprint("node:", i)})
-					if want := []int64{0, 1, i, min(i+1, 2)}; !slices.Equal(got, want) {
-						t.Errorf("%s is %q: call %d returned %v, want %v", key, value, i, got, want)
-					}
+		got := run(t, keys, []any{"node", permits, maxQueue, ttlSeconds, held, released, renewed, permit})
+		if len(got) != 4 {
+			t.Fatalf("got %v, want four numbers", got)
+		}
+		return result{lost: got[0], inUse: got[1], waiting: got[2], answer: got[3]}
+	}
+
+	for _, key := range keys {
+		for _, value := range []string{aList, "x"} {
+			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
+				run.deleteAllData(t)
+				overwrite(t, server, key, value)
+
+				got := []result{acquire(t, "node:0"), acquire(t, "node:1"), acquire(t, "node:2")}
+
+				want := []result{
+					{inUse: 1, answer: granted},
+					{inUse: 1, waiting: 1, answer: queued},
+					{inUse: 1, waiting: 2, answer: queued},
+				}
+				if !slices.Equal(got, want) {
+					t.Errorf("got %+v, want %+v", got, want)
 				}
 			})
 		}

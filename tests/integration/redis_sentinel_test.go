@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -20,47 +19,46 @@ type sentinelSetup struct {
 	sentinels       []*harness.Redis
 }
 
+// startSentinels returns when both sentinels know the replica and each other. They call the master "main".
 func startSentinels(t *testing.T) *sentinelSetup {
 	t.Helper()
 	ports := testutil.Ports(t, 4)
-	s := &sentinelSetup{
+	setup := &sentinelSetup{
 		t:       t,
 		master:  harness.StartRedisServer(t, ports[0], "--repl-diskless-sync-delay", "0"),
 		replica: harness.StartRedisServer(t, ports[1], "--replicaof", "127.0.0.1", fmt.Sprint(ports[0])),
 	}
-	waitForReplica(t, s.master, "replicated") // a sentinel looks for replicas only every 10 seconds
+	waitForReplica(t, setup.master, "replicated") // a sentinel looks for replicas only every 10 seconds
 
 	for _, port := range ports[2:] {
 		config := filepath.Join(t.TempDir(), "sentinel.conf")
 		// Only the test starts a failover, however slowly the master responds.
 		text := fmt.Sprintf("sentinel monitor main 127.0.0.1 %d 1\nsentinel down-after-milliseconds main 600000\n",
 			ports[0])
-		if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		s.sentinels = append(s.sentinels, harness.StartRedisServer(t, port, config, "--sentinel"))
+		writeFile(t, config, text)
+		setup.sentinels = append(setup.sentinels, harness.StartRedisServer(t, port, config, "--sentinel"))
 	}
 
-	for _, sentinel := range s.sentinels {
+	for _, sentinel := range setup.sentinels {
 		testutil.Eventually(t, "the sentinel knows the replica and the other sentinel", func() bool {
 			return strings.Contains(sentinel.Info("sentinel"), "slaves=1,sentinels=2")
 		})
 	}
-	return s
+	return setup
 }
 
 // startLimiter runs a limiter. It returns the sentinel that the limiter listens to first, and the other.
-func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.Redis) {
+func (s *sentinelSetup) startLimiter() (rateLimiter *testLimiter, first, second *harness.Redis) {
 	s.t.Helper()
-	c := redisclient.DefaultConfig()
-	c.Mode = redisclient.ModeSentinel
-	c.MasterName = "main"
-	c.TimeoutMS = shortTimeout
-	c.Addrs = []string{s.sentinels[0].Addr, s.sentinels[1].Addr}
-	c.Username = "gateway"
-	c.Password = "secret"
-	c.SentinelUsername = "gateway"
-	c.SentinelPassword = "secret"
+	config := redisclient.DefaultConfig()
+	config.Mode = redisclient.ModeSentinel
+	config.MasterName = "main"
+	config.TimeoutMS = shortTimeout
+	config.Addrs = []string{s.sentinels[0].Addr, s.sentinels[1].Addr}
+	config.Username = "gateway"
+	config.Password = "secret"
+	config.SentinelUsername = "gateway"
+	config.SentinelPassword = "secret"
 
 	for _, server := range []*harness.Redis{s.master, s.replica} {
 		addRedisUser(s.t, server, testRights(s.t))
@@ -69,8 +67,8 @@ func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.R
 		addRedisUser(s.t, sentinel, documentedRights(s.t, rightsOfSentinel))
 	}
 
-	l = startLimiter(s.t, c, nil)
-	l.waitForRedis()
+	rateLimiter = startLimiter(s.t, config)
+	rateLimiter.waitForRedis()
 	testutil.Eventually(s.t, "the limiter listens to a sentinel", func() bool {
 		for i, sentinel := range s.sentinels {
 			list, err := sentinel.Client.Do(s.t.Context(), "client", "list", "type", "pubsub").Text()
@@ -81,7 +79,7 @@ func (s *sentinelSetup) startLimiter() (l *testLimiter, first, second *harness.R
 		}
 		return first != nil
 	})
-	return l, first, second
+	return rateLimiter, first, second
 }
 
 // failOver makes the replica the master.
@@ -92,51 +90,54 @@ func (s *sentinelSetup) failOver(sentinel *harness.Redis) {
 	})
 }
 
+// The master fails, and a sentinel promotes the replica. No request is denied, and the new master is charged for each
+// request once: see [checkOutage].
 func TestLimiterFollowsSentinelFailover(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Redis Sentinel", "redis-server")
-	b := limiter.Bucket{Limit: hourly("failover", 1000), Key: "ann"}
+	bucket := limiter.Bucket{Limit: hourly("failover", 1000), Key: "ann"}
 
 	t.Run("MasterIsKilled", func(t *testing.T) {
 		t.Parallel()
-		s := startSentinels(t)
-		l, _, sentinel := s.startLimiter()
+		setup := startSentinels(t)
+		rateLimiter, _, sentinel := setup.startLimiter()
 
-		checkOutage(t, l, outage{
+		checkOutage(t, rateLimiter, outage{
 			begin: func() {
-				waitForReplica(t, s.master, "replicated")
-				s.master.Stop()
+				waitForReplica(t, setup.master, "replicated")
+				setup.master.Stop()
 			},
-			end:     func() { s.failOver(sentinel) },
-			servers: []*harness.Redis{s.replica},
-		}, b)
+			end:     func() { setup.failOver(sentinel) },
+			servers: []*harness.Redis{setup.replica},
+		}, bucket)
 	})
 
 	// Connections to a machine that hangs stay open. The limiter has to leave the old master and its
 	// sentinel by itself.
 	t.Run("MasterAndSentinelHang", func(t *testing.T) {
 		t.Parallel()
-		s := startSentinels(t)
-		l, hanging, sentinel := s.startLimiter()
+		setup := startSentinels(t)
+		rateLimiter, hanging, sentinel := setup.startLimiter()
 
-		checkOutage(t, l, outage{
+		checkOutage(t, rateLimiter, outage{
 			begin: func() {
-				waitForReplica(t, s.master, "replicated")
-				s.master.Pause()
+				waitForReplica(t, setup.master, "replicated")
+				setup.master.Pause()
 				hanging.Pause()
 			},
-			end:     func() { s.failOver(sentinel) },
-			servers: []*harness.Redis{s.replica},
-		}, b)
+			end:     func() { setup.failOver(sentinel) },
+			servers: []*harness.Redis{setup.replica},
+		}, bucket)
 
-		before := tokensLeft(t, s.replica, b)
+		// When the old master is back, the limiter must stay with the new one.
+		before := tokensLeft(t, setup.replica, bucket)
 		hanging.Resume()
-		s.master.Resume() // it still acts as the master
+		setup.master.Resume() // it still acts as the master
 		testutil.Eventually(t, "the new master decides", func() bool {
-			if l.allow(1, b) == 0 {
+			if rateLimiter.allow(1, bucket) == 0 {
 				t.Error("a request was denied after the old master was back")
 			}
-			return tokensLeft(t, s.replica, b) < before
+			return tokensLeft(t, setup.replica, bucket) < before
 		})
 	})
 }

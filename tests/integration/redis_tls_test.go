@@ -1,12 +1,10 @@
 package integration
 
 import (
-	"strconv"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -14,68 +12,70 @@ import (
 // falls back to plain text.
 func TestRedisOverTLS(t *testing.T) {
 	t.Parallel()
-	requireRedisSetting(t, "Redis over TLS", "tls-port")
-
 	const burst = 10
-	trusted, key := testutil.WriteCertificate(t, t.TempDir(), "redis")
-	untrusted, _ := testutil.WriteCertificate(t, t.TempDir(), "redis")
-	ports := testutil.Ports(t, 2)
-	tlsPort := ports[1]
-	redis := harness.StartRedisServer(t, ports[0], "--tls-port", strconv.Itoa(tlsPort),
-		"--tls-auth-clients", "no", "--tls-cert-file", trusted, "--tls-key-file", key)
+	redis, tlsAddr, certificate := startRedisWithTLS(t)
+	otherCertificate, _ := testutil.WriteCertificate(t, t.TempDir(), "redis")
 
-	start := func(t *testing.T, port int, caFile string, timeout int) *testLimiter {
+	startWithTLS := func(t *testing.T, addr, caFile string, timeoutMS int) *testLimiter {
 		t.Helper()
-		c := redisclient.DefaultConfig()
-		c.Addrs = []string{testutil.Loopback(port)}
-		c.TimeoutMS = timeout
-		c.TLS = redisclient.TLSConfig{Enabled: true, CAFile: caFile}
-		return startLimiter(t, c, nil)
+		config := redisclient.DefaultConfig()
+		config.Addrs = []string{addr}
+		config.TimeoutMS = timeoutMS
+		config.TLS = redisclient.TLSConfig{Enabled: true, CAFile: caFile}
+		return startLimiter(t, config)
 	}
 
 	t.Run("TrustedCertificate", func(t *testing.T) {
 		t.Parallel()
-		l := start(t, tlsPort, trusted, noTimeout)
-		l.waitForRedis()
+		rateLimiter := startWithTLS(t, tlsAddr, certificate, noTimeout)
+		rateLimiter.waitForRedis()
+		bucket := limiter.Bucket{Limit: hourly("trusted", burst), Key: "ann"}
 
-		b := limiter.Bucket{Limit: hourly("trusted", burst), Key: "ann"}
-		if got := l.allow(2*burst, b); got != burst || tokensLeft(t, redis, b) != 0 {
-			t.Errorf("%d requests passed and Redis has %d tokens left, want %d and 0",
-				got, tokensLeft(t, redis, b), burst)
+		if got := rateLimiter.allow(2*burst, bucket); got != burst {
+			t.Errorf("%d requests passed, want %d", got, burst)
+		}
+		if left := tokensLeft(t, redis, bucket); left != 0 {
+			t.Errorf("Redis has %d tokens left, want 0", left)
 		}
 	})
 
-	for _, test := range []struct {
-		name, caFile, cause string
-		port, timeout       int
+	failures := []struct {
+		name         string
+		addr, caFile string
+		timeoutMS    int
+		wantInLog    string // besides the line about the outage
 	}{
 		{
-			name:    "UntrustedCertificate",
-			caFile:  untrusted,
-			cause:   "certificate signed by unknown authority",
-			port:    tlsPort,
-			timeout: longTimeout,
+			name:      "UntrustedCertificate",
+			addr:      tlsAddr,
+			caFile:    otherCertificate,
+			timeoutMS: longTimeout,
+			wantInLog: "certificate signed by unknown authority",
 		},
 		{
-			name:    "PlainText",
-			caFile:  trusted,
-			port:    ports[0],
-			timeout: 10, // times out: Redis waits for the end of a line
+			name:      "PlainText",
+			addr:      redis.Addr,
+			caFile:    certificate,
+			timeoutMS: 10, // times out: Redis waits for the end of a line
 		},
-	} {
+	}
+	for _, test := range failures {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			l := start(t, test.port, test.caFile, test.timeout)
-			b := limiter.Bucket{Limit: hourly(test.name, burst), Key: "ann"}
+			rateLimiter := startWithTLS(t, test.addr, test.caFile, test.timeoutMS)
+			bucket := limiter.Bucket{Limit: hourly(test.name, burst), Key: "ann"}
 
-			if got := l.allow(2*burst, b); got != burst {
+			if got := rateLimiter.allow(2*burst, bucket); got != burst {
 				t.Errorf("%d requests passed, want %d by the local limit", got, burst)
 			}
 			testutil.Eventually(t, "the log says why", func() bool {
-				return l.log.Count("limiter: redis unavailable") == 1 && l.log.Count(test.cause) > 0
+				log := &rateLimiter.log
+				return log.Count("limiter: redis unavailable") == 1 && log.Count(test.wantInLog) > 0
 			})
-			if got, err := redis.Client.Exists(t.Context(), "rate:"+bucketKey(b)).Result(); err != nil || got != 0 {
-				t.Errorf("Redis was charged (%v)", err)
+
+			keys, err := redis.Client.Exists(t.Context(), "rate:"+bucketKey(bucket)).Result()
+			if err != nil || keys != 0 {
+				t.Errorf("got %d keys for the bucket and the error %v, want that Redis was not charged", keys, err)
 			}
 		})
 	}

@@ -19,10 +19,10 @@ import (
 func TestManipulatedRedisRecovers(t *testing.T) {
 	t.Parallel()
 	text := func(value string) func(redis.Pipeliner, string) {
-		return func(p redis.Pipeliner, key string) { p.Set(t.Context(), key, value, 0) }
+		return func(pipe redis.Pipeliner, key string) { pipe.Set(t.Context(), key, value, 0) }
 	}
 
-	for name, write := range map[string]func(redis.Pipeliner, string){
+	writers := map[string]func(redis.Pipeliner, string){
 		"a text":              text("x"),
 		"a long text":         text(strings.Repeat("x", 9<<20)),
 		"not a number":        text("nan"),
@@ -30,11 +30,12 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 		"a high number":       text("1.0e300"),
 		"a low number":        text("-1.0e300"),
 		"the highest integer": text(fmt.Sprint(math.MaxInt64)),
-		"a list":              func(p redis.Pipeliner, key string) { p.RPush(t.Context(), key, "x") },
-		"permits that never expire": func(p redis.Pipeliner, key string) {
-			p.ZAdd(t.Context(), key, redis.Z{Score: math.Inf(1), Member: "x"})
+		"a list":              func(pipe redis.Pipeliner, key string) { pipe.RPush(t.Context(), key, "x") },
+		"permits that never expire": func(pipe redis.Pipeliner, key string) {
+			pipe.ZAdd(t.Context(), key, redis.Z{Score: math.Inf(1), Member: "x"})
 		},
-	} {
+	}
+	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			checkManipulatedRedis(t, write)
@@ -42,48 +43,54 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 	}
 }
 
-func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key string)) {
+// checkManipulatedRedis lets write replace each key of a running node, and checks that the node recovers.
+func checkManipulatedRedis(t *testing.T, write func(pipe redis.Pipeliner, key string)) {
 	t.Helper()
 	server := harness.StartRedis(t)
-	config := revocationConfig(t, server)
-	config.Routes = append(config.Routes, fmt.Sprintf(
-		`path: "/limited", upstream: %q, rate_limit: [{key_by: global, rps: 20}, {key_by: ip, concurrency: 1}]`,
-		harness.StartUpstream(t).URL))
-	n := startNode(t, config, config.YAML())
-	harness.WaitForRedis(t, n)
+	config := nodeConfig(server.Addr, `
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+  - path: /limited
+    upstream: ${UPSTREAM}
+    rate_limit:
+      - {key_by: global, rps: 20}
+      - {key_by: ip, concurrency: 1}
+`)
+	config.Upstream = harness.StartUpstream(t).URL
+	node := startNodeWithRedis(t, config)
 
-	decide(t, n, "POST")
+	revokeStolenToken(t, node)
 	var keys []string
 	testutil.Eventually(t, "Redis has a value of each kind", func() bool {
-		n.Get("/limited")
+		node.Get("/limited")
 		keys = server.Client.Keys(t.Context(), "*").Val()
 		return len(keys) >= 4
 	})
 
-	const untouched = "a key that no node uses"
-	_, err := server.Client.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
+	const untouched = "a key that no node uses" // keeps the manipulated value, for comparison
+	_, err := server.Client.TxPipelined(t.Context(), func(pipe redis.Pipeliner) error {
 		for _, key := range keys {
-			p.Del(t.Context(), key)
-			write(p, key)
+			pipe.Del(t.Context(), key)
+			write(pipe, key)
 		}
-		write(p, untouched)
+		write(pipe, untouched)
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	decide(t, n, "POST")
+	revokeStolenToken(t, node)
 	for _, key := range keys {
 		testutil.Eventually(t, key+" has another value, or expires", func() bool {
-			n.Get("/limited")
+			node.Get("/limited")
 			expires := server.Client.TTL(t.Context(), key).Val() != -1
 			return expires || valueOf(t, server, key) != valueOf(t, server, untouched)
 		})
 	}
 
-	harness.WaitForRedis(t, n)
-	testutil.Eventually(t, "requests are admitted", func() bool { return n.Get("/limited").Status == 200 })
+	harness.WaitForRedis(t, node)
+	testutil.Eventually(t, "requests are admitted", func() bool { return node.Get("/limited").Status == 200 })
 }
 
 // valueOf returns a string, a list or a sorted set as text. The embedded Redis can DUMP only strings.
@@ -102,16 +109,13 @@ func valueOf(t *testing.T, server *harness.Redis, key string) string {
 func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	config := revocationConfig(t, server)
-	config.Routes = []string{
-		`path: "/a", respond: {status: 200}, rate_limit: [{name: "monthly", key_by: global, quota: 5, per: month}]`,
-	}
-	n := startNode(t, config, config.YAML())
-	harness.WaitForRedis(t, n)
-
-	if got := n.Get("/a").Status; got != 200 {
-		t.Fatalf("got status %d, want 200", got)
-	}
+	node := startNodeWithRedis(t, nodeConfig(server.Addr, `
+routes:
+  - path: /a
+    respond: {status: 200}
+    rate_limit: {name: monthly, key_by: global, quota: 5, per: month}
+`))
+	expectStatus(t, "at first", node.Get("/a"), 200)
 
 	var key string
 	testutil.Eventually(t, "the quota is in Redis", func() bool {
@@ -123,67 +127,76 @@ func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 	})
 
 	server.Client.Set(t.Context(), key, "1.0e300", 0)
-	testutil.Eventually(t, "the quota is used up", func() bool { return n.Get("/a").Status == 429 })
+	testutil.Eventually(t, "the quota is used up", func() bool { return node.Get("/a").Status == 429 })
 
-	if resp := n.AdminRequest("POST", "/limits/monthly", `{"return": 100000000000}`); resp.Status != 200 {
-		t.Fatalf("cannot refund tokens: %d %s", resp.Status, resp.Body)
-	}
-	if got := n.Get("/a").Status; got != 200 {
-		t.Errorf("after the refund: got status %d, want 200", got)
-	}
+	expectAdmin(t, node, "POST /limits/monthly", `{"return": 100000000000}`, 200)
+	expectStatus(t, "after the refund", node.Get("/a"), 200)
 }
 
-// Shared values in Redis can be overwritten, and locks expire, whatever somebody else has written.
-func TestSharedValuesAfterManipulation(t *testing.T) {
+// A shared value that somebody else has written reads as missing, and can be overwritten.
+func TestManipulatedSharedValueCountsAsMissing(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	ctx := t.Context()
 	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
 
-	get := func(what, want string) {
+	const missing = ""
+	expectValue := func(when, want string) {
 		t.Helper()
 		if got, err := values.Get(ctx, "a"); string(got) != want || err != nil {
-			t.Errorf("%s: got %.9q and %v, want %q", what, got, err, want)
+			t.Errorf("%s: got %.9q and %v, want %q", when, got, err, want)
 		}
 	}
-	put := func() {
+	put := func(value string) {
 		t.Helper()
-		if err := values.Put(ctx, "a", []byte("x")); err != nil {
+		if err := values.Put(ctx, "a", []byte(value)); err != nil {
 			t.Error(err)
 		}
 	}
 
-	get("no value", "")
-	put()
-	get("after Put", "x")
-
+	expectValue("at first", missing)
+	put("x")
+	expectValue("after Put", "x")
 	key := server.Client.Keys(ctx, "*:a").Val()[0]
+
 	server.Client.Set(ctx, key, strings.Repeat("x", 9<<20), 0)
-	get("a value that is too long", "")
+	expectValue("with a value that is too long", missing)
 
 	server.Client.Del(ctx, key)
 	server.Client.RPush(ctx, key, "x")
-	get("a list", "")
-	put()
-	get("after the next Put", "x")
+	expectValue("with a list", missing)
 
-	lock := func(what string, want bool) {
-		t.Helper()
-		if got, err := values.Lock(ctx, "b", time.Hour); got != want || err != nil {
-			t.Errorf("%s: got %t and %v, want %t", what, got, err, want)
-		}
+	put("x")
+	expectValue("after the next Put", "x")
+}
+
+// A lock expires, whatever somebody else has done to its expiry. Otherwise no node could ever take it again.
+func TestManipulatedLockStillExpires(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	ctx := t.Context()
+	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
+	tryLock := func() bool { return testutil.Must(values.Lock(ctx, "b", time.Hour)) }
+
+	if !tryLock() {
+		t.Fatal("cannot take a free lock")
 	}
-	lock("the first one", true)
+	key := server.Client.Keys(ctx, "*:b").Val()[0]
 
-	key = server.Client.Keys(ctx, "*:b").Val()[0]
+	// A failed attempt leaves a shorter expiry as it is.
 	server.Client.Expire(ctx, key, time.Minute)
-	lock("the second one", false)
+	if tryLock() {
+		t.Error("the lock was taken twice")
+	}
 	if left := server.Client.TTL(ctx, key).Val(); left > time.Minute {
 		t.Errorf("whoever waits for a lock has extended it to %s", left)
 	}
 
+	// It restores an expiry that is missing.
 	server.Client.Persist(ctx, key)
-	lock("a lock without an expiry", false)
+	if tryLock() {
+		t.Error("a lock without an expiry was taken twice")
+	}
 	if left := server.Client.TTL(ctx, key).Val(); left <= 0 || left > time.Hour {
 		t.Errorf("the lock expires in %s, want an hour", left)
 	}
@@ -191,5 +204,7 @@ func TestSharedValuesAfterManipulation(t *testing.T) {
 	if err := values.Unlock(ctx, "b"); err != nil {
 		t.Error(err)
 	}
-	lock("after Unlock", true)
+	if !tryLock() {
+		t.Error("cannot take the lock after Unlock")
+	}
 }

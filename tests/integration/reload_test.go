@@ -1,9 +1,11 @@
 package integration
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -11,34 +13,42 @@ import (
 // metrics and in its log.
 func TestRejectedReloadIsReported(t *testing.T) {
 	t.Parallel()
-	config := func(rate string) string {
-		route := `path: "/a", upstream: "http://127.0.0.1:1", rate_limit: {rps: ` + rate + `}`
-		return harness.Config{Routes: []string{route}}.YAML()
-	}
-	n := harness.Start(t, config("5"))
+	const file = `server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, builtin: {metrics: admin}}
+admin: {port: 0}
+routes:
+  - path: /a
+    upstream: http://127.0.0.1:1
+    rate_limit: {rps: %d}
+`
+	node := harness.Start(t, fmt.Sprintf(file, 5))
 
-	check := func(rate, result string, loads int, rejected, success float64) {
+	type report struct {
+		result      string  // in /cluster
+		loads       int     // in /cluster; the start is the first one
+		failures    float64 // gateway_config_reload_failures_total
+		lastSuccess float64 // gateway_config_last_reload_success
+	}
+	expectReport := func(want report) {
 		t.Helper()
-		n.Replace(config(rate))
-		testutil.Eventually(t, "the reload with rate "+rate+" is "+result, func() bool {
-			own := n.Cluster().Own().Config
-			return own.Result == result && own.Loads == loads
+		testutil.Eventually(t, fmt.Sprintf("/cluster shows %q and %d loads", want.result, want.loads), func() bool {
+			own := node.Cluster().Own().Config
+			return own.Result == want.result && own.Loads == want.loads
 		})
 
-		m := n.Metrics()
-		gotRejected := m.Sum("gateway_config_reload_failures_total")
-		gotSuccess := m.Sum("gateway_config_last_reload_success")
-		if gotRejected != rejected || gotSuccess != success {
-			t.Errorf("got %v rejected reloads and last success %v, want %v and %v",
-				gotRejected, gotSuccess, rejected, success)
+		metrics := node.Metrics()
+		if got := metrics.Sum("gateway_config_reload_failures_total"); got != want.failures {
+			t.Errorf("got %v failed reloads, want %v", got, want.failures)
+		}
+		if got := metrics.Sum("gateway_config_last_reload_success"); got != want.lastSuccess {
+			t.Errorf("got %v as the success of the last reload, want %v", got, want.lastSuccess)
 		}
 	}
 
-	check("-1", "rejected", 1, 1, 0)
-	testutil.Eventually(t, "the log names the file, the value and the line", func() bool {
-		const want = "routes[0].rate_limit.rps: must be at least 1, got -1 (line 6)"
-		return n.Log.Line(`"level":"error"`, want, n.File) != ""
-	})
+	node.Replace(fmt.Sprintf(file, -1))
+	expectReport(report{result: "rejected", loads: 1, failures: 1, lastSuccess: 0})
+	const wantError = "routes[0].rate_limit.rps: must be at least 1, got -1 (line 6)"
+	nodetest.WaitForLog(t, node, `"level":"error"`, wantError, node.File)
 
-	check("6", "ok", 2, 1, 1)
+	node.Replace(fmt.Sprintf(file, 6))
+	expectReport(report{result: "ok", loads: 2, failures: 1, lastSuccess: 1})
 }

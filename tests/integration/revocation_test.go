@@ -2,7 +2,6 @@ package integration
 
 import (
 	"bufio"
-	"crypto/sha256"
 	"fmt"
 	"net"
 	"net/http"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -20,21 +20,21 @@ import (
 // again.
 func TestRevocationReachesAllNodes(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
 	nodes := harness.StartCluster(t, 2, config)
 	harness.WaitForRedis(t, nodes...)
-	expectStatus(t, 200, nodes...)
+	waitForStolenTokenStatus(t, 200, nodes...)
 
-	decide(t, nodes[0], "POST")
+	revokeStolenToken(t, nodes[0])
 	config.Join = nodes[0].Cluster().Own().Address
-	nodes = append(nodes, startNode(t, config, config.YAML()))
-	expectStatus(t, 401, nodes...)
+	nodes = append(nodes, startNode(t, config))
+	waitForStolenTokenStatus(t, 401, nodes...)
 
-	decide(t, nodes[2], "DELETE")
-	expectStatus(t, 200, nodes...)
+	deleteRevocation(t, nodes[2])
+	waitForStolenTokenStatus(t, 200, nodes...)
 
-	decide(t, nodes[1], "POST")
-	expectStatus(t, 401, nodes...)
+	revokeStolenToken(t, nodes[1])
+	waitForStolenTokenStatus(t, 401, nodes...)
 }
 
 // Redis keeps revocations while no node is running, even if cluster.secret_key was changed in the three documented
@@ -42,129 +42,136 @@ func TestRevocationReachesAllNodes(t *testing.T) {
 func TestRevocationSurvivesKeyChangeAndRestart(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := revocationConfig(t, redis)
-	withKeys := func(keys string) string { return strings.Replace(config.YAML(), `"one-key-for-all-nodes"`, keys, 1) }
-	n := startNode(t, config, config.YAML())
-	decide(t, n, "POST")
+	config := nodeConfig(redis.Addr, privateRoute)
+	node := startNode(t, config)
+	revokeStolenToken(t, node)
 
-	for _, keys := range []string{
-		`["one-key-for-all-nodes", "the-next-key-of-all"]`,
-		`["the-next-key-of-all", "one-key-for-all-nodes"]`,
-		`"the-next-key-of-all"`,
+	for _, keys := range [][]string{
+		{oldClusterKey, newClusterKey},
+		{newClusterKey, oldClusterKey},
+		{newClusterKey},
 	} {
-		n.Replace(withKeys(keys))
-		if err := n.Gateway.Reload(); err != nil {
+		node.Replace(withClusterKeys(config, keys...))
+		if err := node.Gateway.Reload(); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	n.Stop()
-	n = startNode(t, config, withKeys(`"the-next-key-of-all"`))
-	expectStatus(t, 401, n)
+	node.Stop()
+	node = startNodeFromYAML(t, withClusterKeys(config, newClusterKey))
+	waitForStolenTokenStatus(t, 401, node)
 
-	decide(t, n, "DELETE")
-	n.Stop()
-	n = startNode(t, config, withKeys(`"the-next-key-of-all"`))
-	expectStatus(t, 200, n)
+	// A deletion is stored with the new key too.
+	deleteRevocation(t, node)
+	node.Stop()
+	node = startNodeFromYAML(t, withClusterKeys(config, newClusterKey))
+	waitForStolenTokenStatus(t, 200, node)
 }
 
-// Whoever can write to Redis can neither revoke tokens, nor keep the nodes from storing revocations.
+// Whoever can write to Redis can neither undo a revocation, nor keep the nodes from storing revocations. A node writes
+// its own entries over the garbage, at the latest when it stops.
 func TestGarbageInRedisIsReplaced(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := revocationConfig(t, redis)
-	n := startNode(t, config, config.YAML())
-	decide(t, n, "POST")
+	config := nodeConfig(redis.Addr, privateRoute)
+	node := startNode(t, config)
+	revokeStolenToken(t, node)
 
+	// The revocations are a hash. Its field "" is the digest, and its only other field is the revocation.
 	hash := redis.Client.Keys(t.Context(), "gateway:map:revocations:*").Val()[0]
-	field := slices.Max(redis.Client.HKeys(t.Context(), hash).Val())
+	revocation := slices.Max(redis.Client.HKeys(t.Context(), hash).Val())
 	for _, damage := range [][]any{
 		{"set", hash, "another type"},
-		{"hset", hash, field, strings.Repeat("9", 28) + "forged", "", "no digest", "short", "x"},
+		{
+			"hset", hash,
+			revocation, strings.Repeat("9", 28) + "forged",
+			"", "no digest",
+			"short", "x",
+		},
 	} {
 		if err := redis.Client.Do(t.Context(), damage...).Err(); err != nil {
 			t.Fatal(err)
 		}
 
-		n.Stop()
-		n = startNode(t, config, config.YAML())
-		expectStatus(t, 401, n)
+		node.Stop()
+		node = startNode(t, config)
+		waitForStolenTokenStatus(t, 401, node)
 	}
 }
 
-// After a power failure, the gateways start before Redis.
+// After a power failure, the gateways start before Redis. Until they have the revocations and the keys, they respond
+// 503 to each credential that may have been revoked or added.
 func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	relay := harness.StartRelay(t, config.Redis)
-	config.Redis = relay.Addr
-	config.Routes = append(config.Routes, `path: "/open", respond: {}`)
-	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("of-the-file")))
+	relay := harness.StartRelay(t, harness.StartRedis(t).Addr)
+	config := nodeConfig(relay.Addr, `
+api_keys:
+  - {name: file, hash: "`+nodetest.KeyHash("of-the-file")+`"}
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+  - {path: /open, respond: {}}
+`)
 
-	n := startNode(t, config, config.YAML())
-	key := addKey(t, n, `{"name": "shop"}`)
-	leaked := addKey(t, n, `{"name": "leaked"}`)
-	decide(t, n, "POST")
-	n.Stop()
+	// Redis gets two keys and a revocation, and then becomes unreachable.
+	node := startNode(t, config)
+	key := addKey(t, node, `{"name": "shop"}`)
+	leaked := addKey(t, node, `{"name": "leaked"}`)
+	revokeStolenToken(t, node)
+	node.Stop()
 	relay.Close()
 
 	clock := testutil.NewRunningClock()
-	n = harness.StartWithClock(t, config.YAML(), clock.Now)
-	n.Token = config.Token
-
-	expect := func(what string, resp harness.Response, status int, body string) {
-		t.Helper()
-		if resp.Status != status || !strings.Contains(resp.Body, body) {
-			t.Errorf("%s: got %d %s, want %d with %s", what, resp.Status, resp.Body, status, body)
-		}
-	}
+	node = startNodeWithClock(t, config, clock)
 
 	for range 30 { // more than the limit for failed logins
-		expect("a stored key", n.Get("/private", "X-API-Key", key), 503, "keys-unavailable")
+		node.Get("/private", "X-API-Key", key).CheckProblem(t, 503, "keys-unavailable")
 	}
-	expectStatus(t, 503, n)
-	expect("a key of the file", n.Get("/private", "X-API-Key", "of-the-file"), 200, "")
-	expect("an open route", n.Get("/open"), 200, "")
-	expect("the list", n.AdminRequest("GET", "/keys", ""), 503, "not loaded")
-	expect("a deletion", n.AdminRequest("DELETE", "/keys/leaked", ""), 202, `"durable": false`)
+	waitForStolenTokenStatus(t, 503, node)
+	expectStatus(t, "a key of the file", node.Get("/private", "X-API-Key", "of-the-file"), 200)
+	expectStatus(t, "an open route", node.Get("/open"), 200)
 
+	// An operator cannot list the keys, but can delete one.
+	expectContains(t, "the list", expectAdmin(t, node, "GET /keys", "", 503), "not loaded")
+	expectContains(t, "a deletion", expectAdmin(t, node, "DELETE /keys/leaked", "", 202), `"durable": false`)
+
+	// After 30 s, the node becomes ready all the same, so that it can serve its open routes.
 	clock.Set(time.Now().Add(-time.Hour)) // however slow this machine is
-	expect("readiness at first", n.Get("/ready"), 503, "starting")
+	atFirst := node.Get("/ready")
+	expectStatus(t, "readiness at first", atFirst, 503)
+	expectContains(t, "readiness at first", atFirst.Body, "starting")
+
 	clock.Set(time.Now().Add(30 * time.Second))
-	expect("readiness after 30 s", n.Get("/ready"), 200, "degraded")
+	later := node.Get("/ready")
+	expectStatus(t, "readiness after 30 s", later, 200)
+	expectContains(t, "readiness after 30 s", later.Body, "degraded")
 
+	// A node that is configured to fail open accepts the revoked token.
 	config.RedisMore = "on_revocations_missing: open"
-	expectStatus(t, 200, startNode(t, config, config.YAML()))
+	waitForStolenTokenStatus(t, 200, startNode(t, config))
 
+	// With Redis, the first node has everything, and the deletion from the outage holds.
 	relay.Open()
-	expectStatus(t, 401, n)
-	awaitKey(t, key, 200, n)
-	expect("the deleted key", n.Get("/private", "X-API-Key", leaked), 401, "")
-	expect("the deletion again", n.AdminRequest("DELETE", "/keys/leaked", ""), 200, `"durable": true`)
+	waitForStolenTokenStatus(t, 401, node)
+	waitForKeyStatus(t, key, 200, node)
+	expectStatus(t, "the deleted key", node.Get("/private", "X-API-Key", leaked), 401)
+	expectContains(t, "the deletion again", expectAdmin(t, node, "DELETE /keys/leaked", "", 200), `"durable": true`)
 }
 
+// A new node holds its first request back until it has the revocations of its peer, even if gossip is slow.
 func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	t.Parallel()
-	config := harness.Config{
-		Token:  "a-token-for-the-admin-port",
-		Bind:   "127.0.0.1:0",
-		Routes: []string{`path: "/private", auth_required: true, respond: {}`},
-	}
-	first := startNode(t, config, config.YAML())
+	config := nodeConfig(noRedis, privateRoute)
+	first := startNode(t, config)
 	first.AdminRequest("POST", "/auth/revocations", `{"user": "alice"}`)
 
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join = gossip.Addr
-	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"iss": "api-gateway",
-		"sub": "alice",
-		"exp": time.Now().Add(time.Hour).Unix(),
-	})
+	token := nodetest.TokenWith(t, map[string]any{"sub": "alice"})
 
 	start := time.Now()
 	second := harness.Start(t, config.YAML())
-	got := second.Get("/private", "Authorization", "Bearer "+token).Status
+	got := second.Get("/private", "Authorization", token).Status
 	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 401", got)
 	}
@@ -173,28 +180,29 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 // The body of a revocation arrives while the node stops. Either it gets no answer, or the revocation persists.
 func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	t.Parallel()
-	config := revocationConfig(t, harness.StartRedis(t))
-	n := startNode(t, config, config.WithFreePorts(t).YAML()) // no other test may get the admin port once it is closed
-	expectStatus(t, 200, n)
+	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
+	node := startNode(t, config.WithFreePorts(t)) // no other test may get the admin port once it is closed
+	waitForStolenTokenStatus(t, 200, node)
 
-	conn, err := net.Dial("tcp", n.Admin)
+	conn, err := net.Dial("tcp", node.Admin)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 
+	// Send only the headers. "100 Continue" says that the handler waits for the body.
 	const body = `{"jti": "stolen"}`
 	fmt.Fprintf(conn, "POST /auth/revocations HTTP/1.1\r\nHost: %s\r\nAuthorization: Bearer %s\r\n"+
-		"Expect: 100-continue\r\nContent-Length: %d\r\n\r\n", n.Admin, n.Token, len(body))
+		"Expect: 100-continue\r\nContent-Length: %d\r\n\r\n", node.Admin, node.Token, len(body))
 	responses := bufio.NewReader(conn)
-	if _, err := http.ReadResponse(responses, nil); err != nil { // the handler reads the body
+	if _, err := http.ReadResponse(responses, nil); err != nil {
 		t.Fatal(err)
 	}
 
 	var stopping sync.WaitGroup
-	stopping.Go(n.Stop)
+	stopping.Go(node.Stop)
 	testutil.Eventually(t, "the admin port is closed", func() bool {
-		other, err := net.Dial("tcp", n.Admin)
+		other, err := net.Dial("tcp", node.Admin)
 		return err != nil || other.Close() != nil
 	})
 
@@ -202,40 +210,35 @@ func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	resp, err := http.ReadResponse(responses, nil)
 	stopping.Wait()
 
-	if err == nil && resp.StatusCode == 200 {
-		expectStatus(t, 401, startNode(t, config, config.YAML()))
+	// Both outcomes are correct. But what the node has confirmed, the next node must know.
+	isConfirmed := err == nil && resp.StatusCode == 200
+	if isConfirmed {
+		waitForStolenTokenStatus(t, 401, startNode(t, config))
 	}
 }
 
-func TestRevocationErrors(t *testing.T) {
+func TestInvalidRevocationIsRejected(t *testing.T) {
 	t.Parallel()
-	n := harness.StartCluster(t, 1, harness.Config{Token: "a-token-for-the-admin-port"})[0]
+	node := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
 
-	expect := func(t *testing.T, method, body string, status int) {
-		t.Helper()
-		if resp := n.For(t).AdminRequest(method, "/auth/revocations", body); resp.Status != status {
-			t.Errorf("%s %s: got %d %s, want %d", method, body, resp.Status, resp.Body, status)
-		}
-	}
-	f := func(method, body string) {
-		t.Helper()
-		t.Run(testutil.CaseName(method, body), func(t *testing.T) {
-			t.Helper()
-			expect(t, method, body, 400)
-		})
+	f := func(name, method, body string) {
+		t.Run(name, func(t *testing.T) { expectAdmin(t, node, method+" /auth/revocations", body, 400) })
 	}
 
-	f("POST", `{"user": "key:shop"}`)
-	f("POST", `{"user": "alice", "jti": "a"}`)
-	f("POST", `{"jti": "a", "exp": 1}`)
-	f("POST", `{"jti": 1}`)
-	f("POST", `{"token": "a"}`)
-	f("POST", ``)
-	f("DELETE", `{"name": "alice"}`)
+	f("an API key as the user", "POST", `{"user": "key:shop"}`)
+	f("both a user and a token", "POST", `{"user": "alice", "jti": "a"}`)
+	f("an expiry in the past", "POST", `{"jti": "a", "exp": 1}`)
+	f("a number as the ID", "POST", `{"jti": 1}`)
+	f("an unknown field", "POST", `{"token": "a"}`)
+	f("no body", "POST", ``)
+	f("an unknown field in a deletion", "DELETE", `{"name": "alice"}`)
+}
 
-	t.Run("deleted twice", func(t *testing.T) {
-		expect(t, "POST", `{"user": "alice"}`, 202)
-		expect(t, "DELETE", `{"user": "alice"}`, 202)
-		expect(t, "DELETE", `{"user": "alice"}`, 404)
-	})
+func TestRevocationCanBeDeletedOnlyOnce(t *testing.T) {
+	t.Parallel()
+	node := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
+	expectAdmin(t, node, "POST /auth/revocations", `{"user": "alice"}`, 202) // not durable, because there is no Redis
+
+	expectAdmin(t, node, "DELETE /auth/revocations", `{"user": "alice"}`, 202)
+	expectAdmin(t, node, "DELETE /auth/revocations", `{"user": "alice"}`, 404)
 }

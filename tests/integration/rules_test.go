@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -20,13 +19,10 @@ type ruleFile struct {
 	}
 }
 
+// readYAML decodes a file.
 func readYAML(t *testing.T, path string, into any) {
 	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := yaml.Unmarshal(text, into); err != nil {
+	if err := yaml.Unmarshal([]byte(readFile(t, path)), into); err != nil {
 		t.Fatalf("%s: %v", path, err)
 	}
 }
@@ -34,11 +30,11 @@ func readYAML(t *testing.T, path string, into any) {
 // Every metric in an alert rule or a dashboard panel exists, or another rule records it.
 func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	t.Parallel()
-	g := startGateway(t)
-	g.updateAllMetrics(t)
+	node := startWithAllFeatures(t)
+	node.updateAllMetrics(t)
 
-	existing := map[string]bool{"up": true, onlyWithTLS: true}
-	for name := range metricNames(g.metricsPage(t)) {
+	existing := map[string]bool{"up": true, onlyWithTLS: true} // Prometheus itself adds "up"
+	for name := range metricNames(node.metricsPage(t)) {
 		existing[name] = true
 		existing[name+"_bucket"] = true
 		existing[name+"_count"] = true
@@ -48,19 +44,19 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	var file ruleFile
 	readYAML(t, "../../deploy/prometheus/rules.yml", &file)
 	queries := map[string]string{} // by the name of the rule or panel
-	for _, g := range file.Groups {
-		for _, r := range g.Rules {
-			existing[r.Record] = true
-			queries[r.Record+r.Alert] = r.Expr
+	for _, group := range file.Groups {
+		for _, rule := range group.Rules {
+			existing[rule.Record] = true
+			queries[rule.Record+rule.Alert] = rule.Expr // a rule has only one of these names
 		}
 	}
 
 	panels, variables := harness.Dashboard(t, "../../deploy/grafana/dashboards/gateway.json")
-	for _, p := range append(panels, variables...) {
-		queries[p.Title] = strings.Join(p.Queries, " + ")
+	for _, panel := range append(panels, variables...) {
+		queries[panel.Title] = strings.Join(panel.Queries, " + ")
 	}
 	if len(queries) < 40 {
-		t.Fatalf("found only %d rules and panels", len(queries))
+		t.Fatalf("found only %d rules and panels, so the files were not read correctly", len(queries))
 	}
 
 	for title, query := range queries {
@@ -97,7 +93,8 @@ func selectedMetrics(expr string) []string {
 	return names
 }
 
-func TestSelectedMetrics(t *testing.T) {
+// The test above would miss a metric that its helper overlooks.
+func TestSelectedMetricsIgnoresLabelsAndFunctions(t *testing.T) {
 	t.Parallel()
 	f := func(expr string, want ...string) {
 		t.Helper()
@@ -114,52 +111,61 @@ func TestSelectedMetrics(t *testing.T) {
 	f(`label_values(up{job="gateway"}, instance)`, "up")
 }
 
-// rules_test.yml has a case in which each alert fires and one in which it does not. The runbook
-// docs/operate/alerts.md describes each alert.
+// rules_test.yml has a case in which each alert fires and one in which it does not, and it checks a value of each
+// recording rule. The runbook docs/operate/alerts.md describes each alert.
 func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 	t.Parallel()
-	runbook, err := os.ReadFile("../../docs/operate/alerts.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	runbook := readFile(t, "../../docs/operate/alerts.md")
 
-	var file ruleFile
-	readYAML(t, "../../deploy/prometheus/rules.yml", &file)
+	var rules ruleFile
+	readYAML(t, "../../deploy/prometheus/rules.yml", &rules)
+
 	var cases struct {
 		Tests []struct {
 			Alerts []struct {
-				Name   string `yaml:"alertname"`
-				Alerts []any  `yaml:"exp_alerts"`
+				Name     string `yaml:"alertname"`
+				Expected []any  `yaml:"exp_alerts"`
 			} `yaml:"alert_rule_test"`
 			Values []struct{ Expr string } `yaml:"promql_expr_test"`
 		}
 	}
 	readYAML(t, "../../deploy/prometheus/rules_test.yml", &cases)
 
+	// Collect what the cases cover, by the name of the rule.
 	fires := map[string]bool{}
-	silent := map[string]bool{"": true}
-	for _, c := range cases.Tests {
-		for _, a := range c.Alerts {
-			if len(a.Alerts) > 0 {
-				fires[a.Name] = true
+	staysSilent := map[string]bool{}
+	hasValue := map[string]bool{}
+	for _, test := range cases.Tests {
+		for _, alert := range test.Alerts {
+			if len(alert.Expected) > 0 {
+				fires[alert.Name] = true
 			} else {
-				silent[a.Name] = true
+				staysSilent[alert.Name] = true
 			}
 		}
-		for _, v := range c.Values {
-			recorded, _, _ := strings.Cut(strings.TrimPrefix(v.Expr, "round("), ",") // values are compared rounded
-			fires[recorded] = true
+		for _, value := range test.Values {
+			name, _, _ := strings.Cut(strings.TrimPrefix(value.Expr, "round("), ",") // values are compared rounded
+			hasValue[name] = true
 		}
 	}
 
-	for _, g := range file.Groups {
-		for _, r := range g.Rules {
-			if !strings.Contains(string(runbook), r.Alert) {
-				t.Errorf("%s is not in docs/operate/alerts.md", r.Alert)
+	for _, group := range rules.Groups {
+		for _, rule := range group.Rules {
+			if rule.Alert == "" {
+				if !hasValue[rule.Record] {
+					t.Errorf("no case checks the value of %s", rule.Record)
+				}
+				continue
 			}
-			if !fires[r.Alert+r.Record] || !silent[r.Alert] {
-				t.Errorf("%s: a case in which it fires: %t, one in which it does not: %t",
-					r.Alert+r.Record, fires[r.Alert+r.Record], silent[r.Alert])
+
+			if !strings.Contains(runbook, rule.Alert) {
+				t.Errorf("%s is not in docs/operate/alerts.md", rule.Alert)
+			}
+			if !fires[rule.Alert] {
+				t.Errorf("%s has no case in which it fires", rule.Alert)
+			}
+			if !staysSilent[rule.Alert] {
+				t.Errorf("%s has no case in which it does not fire", rule.Alert)
 			}
 		}
 	}

@@ -1,138 +1,174 @@
 package integration
 
 import (
-	"maps"
 	"net/http"
 	"strconv"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startThreeWithLimit starts three nodes with [callsConfig].
-func startThreeWithLimit(t *testing.T, limit string) []*harness.Node {
+// By default, Redis decides each request for a small limit: a rate below 20 a second, or a quota below a million. Such
+// a limit is called strict. Its headers are exact on all nodes.
+
+// startThreeWithLimit starts three nodes with Redis and [limitConfig].
+func startThreeWithLimit(t *testing.T, rateLimit string) []*harness.Node {
 	t.Helper()
-	nodes := harness.StartCluster(t, 3, callsConfig(harness.StartRedis(t).Addr, "key_by: user, "+limit))
+	nodes := harness.StartCluster(t, 3, limitConfig(harness.StartRedis(t).Addr, rateLimit))
 	harness.WaitForRedis(t, nodes...)
 	return nodes
 }
 
-// expectRemaining sends one request as Ann, with more claims, and checks that it is served with this header.
-func expectRemaining(t *testing.T, n *harness.Node, claims map[string]any, want int) {
+// expectRemaining sends one request with a token, and checks that it is served with this X-RateLimit-Remaining.
+func expectRemaining(t *testing.T, node *harness.Node, token string, want int) {
 	t.Helper()
-
-	all := map[string]any{"iss": "api-gateway", "sub": "ann", "exp": time.Now().Add(time.Hour).Unix()}
-	maps.Copy(all, claims)
-	resp := n.Get("/a", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, all))
-
+	resp := node.Get("/a", "Authorization", token)
 	if got := resp.Header.Get("X-RateLimit-Remaining"); resp.Status != http.StatusOK || got != strconv.Itoa(want) {
 		t.Errorf("got %d with X-RateLimit-Remaining: %s, want 200 with %d", resp.Status, got, want)
 	}
 }
 
-// The client uses the nodes in turn, as behind a load balancer.
+// The client uses the nodes in turn, as behind a load balancer, and each response has one token less. What counts as
+// small is the caller's own number, wherever it comes from.
 func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 	t.Parallel()
-
-	for _, test := range []struct {
-		limit    string
-		claims   map[string]any
-		override string
-		number   int // the caller's own
+	tests := []struct {
+		name       string
+		rateLimit  string
+		claims     map[string]any // of ann's token
+		override   string
+		wantNumber int // ann's own limit
 	}{
-		{limit: "rate: 100, per: hour", number: 100},
-		{limit: "quota: 1000, per: month", number: 1000},
-		{limit: "rate: 900000, per: hour, by_plan: {pro: 100}", claims: map[string]any{"plan": "pro"}, number: 100},
-		{limit: `rate: 900000, per: hour, number_from: "claim:n"`, claims: map[string]any{"n": 100}, number: 100},
-		{limit: "quota: unlimited, per: month", override: `"number": 1000`, number: 1000},
-	} {
-		t.Run(testutil.CaseName(test.limit), func(t *testing.T) {
-			nodes := startThreeWithLimit(t, test.limit)
+		{name: "a rate", rateLimit: "{name: calls, key_by: user, rate: 100, per: hour}", wantNumber: 100},
+		{name: "a quota", rateLimit: "{name: calls, key_by: user, quota: 1000, per: month}", wantNumber: 1000},
+		{
+			name:       "a small plan of a large rate",
+			rateLimit:  "{name: calls, key_by: user, rate: 900000, per: hour, by_plan: {pro: 100}}",
+			claims:     map[string]any{"plan": "pro"},
+			wantNumber: 100,
+		},
+		{
+			name:       "a small claim for a large rate",
+			rateLimit:  `{name: calls, key_by: user, rate: 900000, per: hour, number_from: "claim:n"}`,
+			claims:     map[string]any{"n": 100},
+			wantNumber: 100,
+		},
+		{
+			name:       "a small override of an unlimited quota",
+			rateLimit:  "{name: calls, key_by: user, quota: unlimited, per: month}",
+			override:   `{"limit": "calls", "key": "ann", "number": 1000}`,
+			wantNumber: 1000,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			nodes := startThreeWithLimit(t, test.rateLimit)
 			if test.override != "" {
-				administer(t, nodes[0], "POST /overrides", `{"limit": "calls", "key": "ann", `+test.override+`}`)
+				administer(t, nodes[0], "POST /overrides", test.override)
 			}
+			token := nodetest.TokenWith(t, test.claims)
 
 			for i := range 6 {
-				expectRemaining(t, nodes[i%len(nodes)], test.claims, test.number-1-i)
+				sent := i + 1
+				expectRemaining(t, nodes[i%len(nodes)], token, test.wantNumber-sent)
 			}
 		})
 	}
 }
 
+// If the first node had leased tokens, they would be missing on the second one.
 func TestClientThatChangesNodesGetsItsWholeSmallLimit(t *testing.T) {
 	t.Parallel()
-	nodes := startThreeWithLimit(t, "rate: 100, per: day") // no token is refilled during the test
+	nodes := startThreeWithLimit(t, "{name: calls, key_by: user, rate: 100, per: day}") // no refill during the test
+	token := "Bearer " + harness.Token(t, "ann")
 
-	n := nodes[0]
-	for sent := range 100 {
-		if sent == 34 {
-			n = nodes[1]
-		}
-		expectRemaining(t, n, nil, 99-sent)
+	// A third of the requests go to one node, and the rest to another.
+	for sent := 1; sent <= 34; sent++ {
+		expectRemaining(t, nodes[0], token, 100-sent)
+	}
+	for sent := 35; sent <= 100; sent++ {
+		expectRemaining(t, nodes[1], token, 100-sent)
 	}
 
-	expectServed(t, nodes, "ann", "default", 0)
+	expectServedOutOf30(t, nodes, "ann", "default", 0)
 }
 
+// From a million on, a node counts requests itself and reports them to Redis later. A user whose plan changes between a
+// small and a large quota still has one count.
 func TestQuotaKeepsItsCountAcrossTheThresholdForWriteBehind(t *testing.T) {
 	t.Parallel()
-	n := startThreeWithLimit(t, "quota: 1000, per: month, by_plan: {pro: 2000000}")[0]
-	pro := map[string]any{"plan": "pro"}
+	node := startThreeWithLimit(t, "{name: calls, key_by: user, quota: 1000, per: month, by_plan: {pro: 2000000}}")[0]
+	small := nodetest.TokenWith(t, map[string]any{"sub": "ann"})
+	large := nodetest.TokenWith(t, map[string]any{"sub": "ann", "plan": "pro"})
 
-	expectRemaining(t, n, nil, 999)
-	expectRemaining(t, n, pro, 1_999_998)
-	expectRemaining(t, n, pro, 1_999_997)
-	expectRemaining(t, n, nil, 996)
+	expectRemaining(t, node, small, 1000-1)
+	expectRemaining(t, node, large, 2_000_000-2)
+	expectRemaining(t, node, large, 2_000_000-3)
+	expectRemaining(t, node, small, 1000-4)
 
-	testutil.Eventually(t, "the large plan has used write-behind", func() bool {
-		return strings.Contains(n.Log.String(), `"limit_source":"write_behind"`)
-	})
+	nodetest.WaitForLog(t, node, `"limit_source":"write_behind"`)
 }
 
+// Unless the file says otherwise, a rate is strict below 20 a second, and a quota below a million. Each plan is judged
+// by its own number. Neither an unlimited plan nor a concurrency limit is ever strict.
 func TestAdminAPISaysForWhomALimitIsStrict(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		rateLimit        string
+		wantStrict       bool
+		wantStrictForPro bool
+	}{
+		{rateLimit: "{rps: 10, by_plan: {pro: 100}}", wantStrict: true},
+		{rateLimit: "{rps: 100, by_plan: {pro: 10}}", wantStrictForPro: true},
+		{rateLimit: "{rps: 10, by_plan: {pro: 5}, strict: false}"},
+		{rateLimit: "{rps: 10, by_plan: {pro: unlimited}, strict: true}", wantStrict: true},
+		{rateLimit: "{quota: 10, per: day, by_plan: {pro: unlimited}}", wantStrict: true},
+		{rateLimit: "{concurrency: 1, by_plan: {pro: 2}}"},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.rateLimit), func(t *testing.T) {
+			node := startNode(t, proxiedConfig(noRedis, `
+plans: {default: [], pro: []}
+routes:
+  - path: /a
+    upstream: http://127.0.0.1:1
+    auth_required: true
+    rate_limit: `+test.rateLimit))
 
-	f := func(limit string, want, wantForPro bool) {
-		t.Helper()
-		config := callsConfig("", limit)
-		config.Routes = []string{`path: /a, upstream: "http://127.0.0.1:1", auth_required: true, rate_limit: {` + limit + `}`}
-		n := harness.Start(t, config.YAML())
-		n.Token = config.Token
-
-		var view struct {
-			Routes []struct {
-				Limits []struct {
-					Strict bool            `json:"strict"`
-					ByPlan map[string]bool `json:"strict_by_plan"`
+			var view struct {
+				Routes []struct {
+					Limits []struct {
+						Strict bool            `json:"strict"`
+						ByPlan map[string]bool `json:"strict_by_plan"`
+					}
 				}
 			}
-		}
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+			node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 
-		if got := view.Routes[0].Limits[0]; got.Strict != want || got.ByPlan["pro"] != wantForPro {
-			t.Errorf("%s: got %+v, want %t, and %t for pro", limit, got, want, wantForPro)
-		}
+			got := view.Routes[0].Limits[0]
+			if got.Strict != test.wantStrict || got.ByPlan["pro"] != test.wantStrictForPro {
+				t.Errorf("got %+v, want %t, and %t for pro", got, test.wantStrict, test.wantStrictForPro)
+			}
+		})
 	}
-	f("rps: 10, by_plan: {pro: 100}", true, false)
-	f("rps: 100, by_plan: {pro: 10}", false, true)
-	f("rps: 10, by_plan: {pro: 5}, strict: false", false, false)
-	f("rps: 10, by_plan: {pro: unlimited}, strict: true", true, false)
-	f("quota: 10, per: day, by_plan: {pro: unlimited}", true, false)
-	f("concurrency: 1, by_plan: {pro: 2}", false, false)
 }
 
+// A rate is strict below 20 a second. For a caller with an override, its number decides.
 func TestAdminAPISaysWhetherALimitIsStrictForACaller(t *testing.T) {
 	t.Parallel()
-	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: user, rps: 10"))
+	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, "{name: calls, key_by: user, rps: 10}"))
 
-	for override, want := range map[string]bool{`"number": 19`: true, `"number": 20`: false, `"unlimited": true`: false} {
-		administer(t, n, "POST /overrides", `{"limit": "calls", "key": "ann", "for_s": 3600, `+override+`}`)
+	for override, want := range map[string]bool{
+		`{"limit": "calls", "key": "ann", "for_s": 3600, "number": 19}`:      true,
+		`{"limit": "calls", "key": "ann", "for_s": 3600, "number": 20}`:      false,
+		`{"limit": "calls", "key": "ann", "for_s": 3600, "unlimited": true}`: false,
+	} {
+		administer(t, node, "POST /overrides", override)
 
 		var usage map[string]any
-		n.AdminRequest("GET", "/limits/calls?key=ann", "").JSON(t, &usage)
+		node.AdminRequest("GET", "/limits/calls?key=ann", "").JSON(t, &usage)
 		if got := usage["strict"]; got != want {
 			t.Errorf("with %s: got strict: %v, want %t", override, got, want)
 		}

@@ -8,104 +8,119 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const (
-	writeRoute = `path: /private, auth_required: true, require: {scope: write}, respond: {}`
-	readOnly   = `{"scope": "read"}`
-)
+// In these tests, an operator uses a stale node: one that has missed a change on another node. That other node's clock
+// is ahead, so its older change would win if only timestamps decided.
 
-func addWriteKey(t *testing.T, n *harness.Node, name string) string {
+// writeRoute responds 200 to a key with the scope "write", 403 to a key without it, and 401 to an unknown key.
+const writeRoute = `
+routes:
+  - path: /private
+    auth_required: true
+    require: {scope: write}
+    respond: {}
+`
+
+// addWriteKey adds a key with the scope "write", and returns its secret.
+func addWriteKey(t *testing.T, node *harness.Node, name string) string {
 	t.Helper()
 
-	return addKey(t, n, `{"name": "`+name+`", "scope": "write"}`)
+	return addKey(t, node, `{"name": "`+name+`", "scope": "write"}`)
 }
 
+// startWithClockAhead starts a node whose clock is 25 seconds ahead.
 func startWithClockAhead(t *testing.T, config harness.Config) *harness.Node {
 	t.Helper()
-
 	clock := testutil.NewRunningClock()
 	clock.Set(time.Now().Add(25 * time.Second))
-
-	n := harness.StartWithClock(t, config.YAML(), clock.Now)
-	n.Token = config.Token
-
-	return n
+	return startNodeWithClock(t, config, clock)
 }
 
 // staleCase is a request to a node that has missed a change to the same key.
 type staleCase struct {
 	name         string // of the key
-	missed       string // "add", "replace" or "patch"
-	method, body string
-	inSplit      int // the status of the request if the node cannot catch up
-	effect       int // the status that the key gets once the request has taken effect
+	missed       string // what has happened to the key on the other node: "add", "replace" or "patch"
+	method, body string // of the request to the stale node
+
+	wantInSplit   int // the status of that request if the node cannot catch up
+	wantKeyStatus int // what the key gets from [writeRoute] once the request has taken effect
 }
 
+// staleCases delete a key, or take its scope away. A node that cannot catch up applies that to a key that it knows
+// (202), and cannot say anything about one that it has never seen (503).
 func staleCases() []staleCase {
+	const readOnly = `{"scope": "read"}`
 	return []staleCase{
-		{name: "delete-replaced", missed: "replace", method: "DELETE", inSplit: 202, effect: 401},
-		{name: "patch-replaced", missed: "replace", method: "PATCH", body: readOnly, inSplit: 202, effect: 403},
-		{name: "delete-added", missed: "add", method: "DELETE", inSplit: 503, effect: 401},
-		{name: "patch-added", missed: "add", method: "PATCH", body: readOnly, inSplit: 503, effect: 403},
-		{name: "patch-patched", missed: "patch", method: "PATCH", body: readOnly, inSplit: 202, effect: 403},
+		{name: "delete-replaced", missed: "replace", method: "DELETE", wantInSplit: 202, wantKeyStatus: 401},
+		{
+			name:          "patch-replaced",
+			missed:        "replace",
+			method:        "PATCH",
+			body:          readOnly,
+			wantInSplit:   202,
+			wantKeyStatus: 403,
+		},
+		{name: "delete-added", missed: "add", method: "DELETE", wantInSplit: 503, wantKeyStatus: 401},
+		{name: "patch-added", missed: "add", method: "PATCH", body: readOnly, wantInSplit: 503, wantKeyStatus: 403},
+		{name: "patch-patched", missed: "patch", method: "PATCH", body: readOnly, wantInSplit: 202, wantKeyStatus: 403},
 	}
 }
 
 // prepare adds the key that all nodes know, if there is one, and returns its secret.
-func (c staleCase) prepare(t *testing.T, n *harness.Node) string {
+func (c staleCase) prepare(t *testing.T, node *harness.Node) string {
 	t.Helper()
 
 	if c.missed == "add" {
 		return ""
 	}
 
-	return addWriteKey(t, n, c.name)
+	return addWriteKey(t, node, c.name)
 }
 
-// makeMissedChange returns the secret that is valid afterwards. status is expected of a DELETE or PATCH.
-func (c staleCase) makeMissedChange(t *testing.T, n *harness.Node, secret string, status int) string {
+// makeMissedChange makes the change that the stale node misses, and returns the secret that is valid afterwards. status
+// is expected of its DELETE or PATCH.
+func (c staleCase) makeMissedChange(t *testing.T, node *harness.Node, secret string, status int) string {
 	t.Helper()
 
 	switch c.missed {
 	case "patch":
-		expectAdmin(t, n, "PATCH /keys/"+c.name, `{"scope": "write more"}`, status)
+		expectAdmin(t, node, "PATCH /keys/"+c.name, `{"scope": "write more"}`, status)
 		return secret
 	case "replace":
-		expectAdmin(t, n, "DELETE /keys/"+c.name, "", status)
+		expectAdmin(t, node, "DELETE /keys/"+c.name, "", status)
 	}
 
-	return addWriteKey(t, n, c.name)
+	return addWriteKey(t, node, c.name)
 }
 
+// A node that does not gossip reads Redis before it changes a key. So its change wins over the one that it has missed.
 func TestKeyChangeThroughNodeThatSharesOnlyRedis(t *testing.T) {
 	t.Parallel()
 
-	for _, c := range staleCases() {
-		t.Run(c.name, func(t *testing.T) {
+	for _, test := range staleCases() {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 
-			config := revocationConfig(t, harness.StartRedis(t))
-			config.Routes = []string{writeRoute}
+			config := nodeConfig(harness.StartRedis(t).Addr, writeRoute)
 			ahead := startWithClockAhead(t, config)
-			secret := c.prepare(t, ahead)
+			secret := test.prepare(t, ahead)
 
-			stale := startNode(t, config, config.YAML())
+			// The second node loads the keys, and then misses a change.
+			stale := startNode(t, config)
 			expectAdmin(t, stale, "GET /keys", "", 200)
-			secret = c.makeMissedChange(t, ahead, secret, 200)
+			secret = test.makeMissedChange(t, ahead, secret, 200)
 
-			expectAdmin(t, stale, c.method+" /keys/"+c.name, c.body, 200)
+			expectAdmin(t, stale, test.method+" /keys/"+test.name, test.body, 200)
 
 			// A new node loads what both have stored.
-			witness := startNode(t, config, config.YAML())
+			witness := startNode(t, config)
 			expectAdmin(t, witness, "GET /keys", "", 200)
-
-			got := witness.Get("/private", "X-API-Key", secret).Status
-			if got != c.effect {
-				t.Errorf("the key gets %d, want %d", got, c.effect)
-			}
+			expectStatus(t, "the key", witness.Get("/private", "X-API-Key", secret), test.wantKeyStatus)
 		})
 	}
 }
 
+// Four nodes without Redis split into two halves. The stale half must not call a change of a key durable, because it
+// may have missed another. After the split, repeating the request makes it take effect everywhere.
 func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	t.Parallel()
 
@@ -114,44 +129,45 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	}
 	testutil.RequireLinux(t, "several loopback addresses")
 
-	network := harness.StartTopology(t, 4, harness.Config{
-		Token:  "a-token-for-the-admin-port",
-		Routes: []string{writeRoute},
-	})
+	network := harness.StartTopology(t, 4, harness.Config{Token: adminToken, Sections: writeRoute})
 	nodes := []*harness.Node{startWithClockAhead(t, network.Configs[0])}
 	for _, config := range network.Configs[1:] {
-		nodes = append(nodes, startNode(t, config, config.YAML()))
+		nodes = append(nodes, startNode(t, config))
 	}
 	harness.WaitForMembers(t, nodes)
 
 	ahead := nodes[0]
 	stale := nodes[2]
 	secrets := map[string]string{}
-	for _, c := range staleCases() {
-		secrets[c.name] = c.prepare(t, ahead)
-		if secrets[c.name] != "" {
-			awaitKey(t, secrets[c.name], 200, nodes...)
+	for _, test := range staleCases() {
+		secrets[test.name] = test.prepare(t, ahead)
+		if secrets[test.name] != "" {
+			waitForKeyStatus(t, secrets[test.name], 200, nodes...)
 		}
 	}
 
+	// Nodes 0 and 1 lose contact with nodes 2 and 3.
 	gossip := network.Gossip
 	heals := []func(){gossip.Cut(0, 2), gossip.Cut(0, 3), gossip.Cut(1, 2), gossip.Cut(1, 3)}
 	harness.WaitForMembers(t, nodes[:2])
 	harness.WaitForMembers(t, nodes[2:])
 
-	for _, c := range staleCases() {
-		known := secrets[c.name]
-		secrets[c.name] = c.makeMissedChange(t, ahead, known, 202)
+	for _, test := range staleCases() {
+		known := secrets[test.name]
+		secrets[test.name] = test.makeMissedChange(t, ahead, known, 202)
 
-		expectAdmin(t, stale, "POST /keys/"+c.name+"/rotate", `{"overlap_s": 0}`, 503)
-		for range 2 { // repeating it does not make it certain
-			expectAdmin(t, stale, c.method+" /keys/"+c.name, c.body, c.inSplit)
+		// The stale half issues no new secret. And repeating a request does not make it any more certain.
+		expectAdmin(t, stale, "POST /keys/"+test.name+"/rotate", `{"overlap_s": 0}`, 503)
+		for range 2 {
+			expectAdmin(t, stale, test.method+" /keys/"+test.name, test.body, test.wantInSplit)
 		}
 
 		if known != "" { // a key can be revoked during the split
-			awaitKey(t, known, c.effect, nodes[2:]...)
+			waitForKeyStatus(t, known, test.wantKeyStatus, nodes[2:]...)
 		}
 	}
+
+	// The node cannot know whether the other half has this revocation, so it does not say 404.
 	expectAdmin(t, stale, "DELETE /auth/revocations", `{"jti": "stolen"}`, 503)
 
 	// This half makes a revocation durable, but the other half still accepts the token.
@@ -166,26 +182,31 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	}
 	harness.WaitForMembers(t, nodes)
 
-	for _, c := range staleCases() {
-		testutil.Eventually(t, c.name+" is durable", func() bool {
-			return stale.AdminRequest(c.method, "/keys/"+c.name, c.body).Status == 200
+	for _, test := range staleCases() {
+		testutil.Eventually(t, test.name+" is durable", func() bool {
+			return stale.AdminRequest(test.method, "/keys/"+test.name, test.body).Status == 200
 		})
-		awaitKey(t, secrets[c.name], c.effect, nodes...)
+		waitForKeyStatus(t, secrets[test.name], test.wantKeyStatus, nodes...)
 	}
 }
 
+// A node that does not gossip reads Redis before each kind of change, so it can undo what it has never heard of. The
+// helpers check that each change succeeds and is durable.
 func TestOtherChangesThroughNodeThatSharesOnlyRedis(t *testing.T) {
 	t.Parallel()
 
 	f := func(name string, test func(t *testing.T, ahead, stale *harness.Node)) {
 		t.Run(name, func(t *testing.T) {
-			config := revocationConfig(t, harness.StartRedis(t))
-			config.Routes = append(config.Routes, `path: /a, upstream: "http://127.0.0.1:1"`)
+			config := nodeConfig(harness.StartRedis(t).Addr, `
+routes:
+  - {path: /private, auth_required: true, respond: {status: 200}}
+  - {path: /a, upstream: "http://127.0.0.1:1"}
+`)
 			ahead := startWithClockAhead(t, config)
 			addWriteKey(t, ahead, "shop")
 
-			stale := startNode(t, config, config.YAML())
-			expectAdmin(t, stale, "GET /keys", "", 200)
+			stale := startNode(t, config)
+			expectAdmin(t, stale, "GET /keys", "", 200) // it has loaded the state, and misses what follows
 
 			test(t, ahead, stale)
 		})
@@ -195,10 +216,12 @@ func TestOtherChangesThroughNodeThatSharesOnlyRedis(t *testing.T) {
 		deleteKey(t, ahead, "shop")
 		addWriteKey(t, stale, "shop")
 	})
+
 	f("delete a new revocation", func(t *testing.T, ahead, stale *harness.Node) {
-		decide(t, ahead, "POST")
-		decide(t, stale, "DELETE")
+		revokeStolenToken(t, ahead)
+		deleteRevocation(t, stale)
 	})
+
 	f("end a new override", func(t *testing.T, ahead, stale *harness.Node) {
 		const request = "POST /cluster/breakers"
 		expectAdmin(t, ahead, request, `{"backend": "127.0.0.1:1", "state": "open", "for_s": 3600}`, 200)
@@ -212,23 +235,22 @@ func TestOtherChangesThroughNodeThatSharesOnlyRedis(t *testing.T) {
 	})
 }
 
+// An operator gives a key an expiry while Redis does not respond. The change is not durable, but it takes effect.
 // TestExpiryMayPassDuringAPatch in node/admin covers an expiry that passes while the node still waits.
 func TestKeyCanBeSuspendedWhileRedisHangs(t *testing.T) {
 	t.Parallel()
 
-	config := revocationConfig(t, harness.StartRedis(t))
-	relay := harness.StartRelay(t, config.Redis)
-	config.Redis = relay.Addr
+	relay := harness.StartRelay(t, harness.StartRedis(t).Addr)
 	clock := testutil.NewRunningClock()
-	n := harness.StartWithClock(t, config.YAML(), clock.Now)
-	n.Token = config.Token
-	secret := addWriteKey(t, n, "shop")
+	node := startNodeWithClock(t, nodeConfig(relay.Addr, privateRoute), clock)
+	secret := addWriteKey(t, node, "shop")
 
 	heal := relay.Cut()
 	defer heal()
 
 	expiry := clock.Now().Add(time.Hour)
-	expectAdmin(t, n, "PATCH /keys/shop", `{"expires_at": "`+expiry.Format(time.RFC3339Nano)+`"}`, 202)
+	expectAdmin(t, node, "PATCH /keys/shop", `{"expires_at": "`+expiry.Format(time.RFC3339Nano)+`"}`, 202)
+
 	clock.Set(expiry)
-	awaitKey(t, secret, 401, n)
+	waitForKeyStatus(t, secret, 401, node)
 }

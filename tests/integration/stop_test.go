@@ -61,24 +61,24 @@ func (c *strictClient) useConnection() error {
 
 	reader := bufio.NewReader(conn)
 	previous := time.Now()
-	for n := 1; ; n++ {
+	for request := 1; ; request++ {
 		sent := time.Now()
 		resp, err := c.send(conn, reader)
-		if n == 1 && errors.Is(err, syscall.ECONNRESET) {
+		if request == 1 && errors.Is(err, syscall.ECONNRESET) {
 			return errNeverAccepted
 		}
 		if err != nil && time.Since(previous) > drainDelay {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("no response to request %d of a connection: %w", n, err)
+			return fmt.Errorf("no response to request %d of a connection: %w", request, err)
 		}
 
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-			return fmt.Errorf("incomplete response to request %d of a connection: %w", n, err)
+			return fmt.Errorf("incomplete response to request %d of a connection: %w", request, err)
 		}
 		if resp.StatusCode != http.StatusOK {
-			return fmt.Errorf("request %d of a connection: status %d", n, resp.StatusCode)
+			return fmt.Errorf("request %d of a connection: status %d", request, resp.StatusCode)
 		}
 
 		c.responses.Add(1)
@@ -89,6 +89,7 @@ func (c *strictClient) useConnection() error {
 	}
 }
 
+// send sends one request, and reads the head of its response.
 func (c *strictClient) send(conn net.Conn, reader *bufio.Reader) (*http.Response, error) {
 	_ = conn.SetDeadline(time.Now().Add(time.Minute))
 	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: test\r\n\r\n", c.path); err != nil {
@@ -97,15 +98,21 @@ func (c *strictClient) send(conn net.Conn, reader *bufio.Reader) (*http.Response
 	return http.ReadResponse(reader, nil)
 }
 
+// Eight clients keep sending until the port is closed. Each request gets its response, and the node exits normally.
 func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	n := harness.StartProcess(t, harness.Config{
-		Server: fmt.Sprintf("drain_delay_ms: %d, drain_timeout_ms: 60000", drainDelay.Milliseconds()),
-		Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)},
-	}.WithFreePorts(t).YAML()) // no other test may get the port once it is closed
+	config := harness.Config{
+		Server:   fmt.Sprintf("drain_delay_ms: %d, drain_timeout_ms: 60000", drainDelay.Milliseconds()),
+		Upstream: upstream.URL,
+		Sections: `
+routes:
+  - {path: "/free/*", upstream: "${UPSTREAM}"}
+`,
+	}
+	node := harness.StartProcess(t, config.WithFreePorts(t).YAML()) // no other test may get the port once it is closed
 
-	client := strictClient{addr: n.Addr, path: "/free/x?delay_ms=20"}
+	client := strictClient{addr: node.Addr, path: "/free/x?delay_ms=20"}
 	var clients sync.WaitGroup
 	for range 8 {
 		clients.Go(func() {
@@ -116,8 +123,8 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 	}
 	testutil.Eventually(t, "clients receive responses", func() bool { return client.responses.Load() > 50 })
 
-	n.Signal(syscall.SIGTERM)
-	if code := n.ExitCode(); code != 0 {
+	node.Signal(syscall.SIGTERM)
+	if code := node.ExitCode(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0", code)
 	}
 
@@ -132,7 +139,11 @@ func TestKilledNodeIsRemovedFromCluster(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
 	nodes := harness.StartProcesses(t, 2, harness.Config{
-		Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)},
+		Upstream: upstream.URL,
+		Sections: `
+routes:
+  - {path: "/free/*", upstream: "${UPSTREAM}"}
+`,
 	})
 
 	nodes[1].Kill()

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -30,6 +31,7 @@ type collector struct {
 	spans []*tracepb.Span
 }
 
+// startCollector runs an OTLP collector until the test ends.
 func startCollector(t *testing.T) *collector {
 	t.Helper()
 	c := &collector{}
@@ -55,57 +57,74 @@ func startCollector(t *testing.T) *collector {
 	return c
 }
 
-// waitForTrace waits for the span of the request itself, which ends last. It returns the spans of the
-// trace in the order in which they ended.
-func (c *collector) waitForTrace(t *testing.T, id string) []string {
-	t.Helper()
-	var found []string
-	testutil.Eventually(t, "the collector has the trace "+id, func() bool {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		found = nil
-		for _, span := range c.spans {
-			if fmt.Sprintf("%x", span.GetTraceId()) != id {
-				continue
-			}
-			// Authentication and the limiter also have spans if they are slow, as they can be on a busy machine.
-			if text := describe(span); text != "internal limiter" && text != "internal auth" {
-				found = append(found, text)
-			}
-			if span.GetKind() == tracepb.Span_SPAN_KIND_SERVER {
-				return true
-			}
-		}
-		return false
-	})
-	return found
+// received returns all spans so far, in the order in which they ended.
+func (c *collector) received() []*tracepb.Span {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.spans)
 }
 
-// describe returns the kind and the name of a span, and its most important attributes.
-func describe(span *tracepb.Span) string {
-	kind := strings.ToLower(strings.TrimPrefix(span.GetKind().String(), "SPAN_KIND_"))
-	out := kind + " " + span.GetName()
-	for _, key := range []string{"http.route", "http.request.resend_count", "http.response.status_code", "error.type"} {
-		for _, kv := range span.GetAttributes() {
-			if kv.GetKey() != key {
-				continue
-			}
-			if text := kv.GetValue().GetStringValue(); text != "" {
-				out += " " + text
-			} else {
-				out += fmt.Sprint(" ", kv.GetValue().GetIntValue())
+// waitForTrace waits for the span of the request itself, which ends last. It returns the spans of the trace in the
+// order in which they ended.
+func (c *collector) waitForTrace(t *testing.T, id string) (spans []*tracepb.Span) {
+	t.Helper()
+	isOfOtherTrace := func(span *tracepb.Span) bool { return fmt.Sprintf("%x", span.GetTraceId()) != id }
+	isOfRequest := func(span *tracepb.Span) bool { return span.GetKind() == tracepb.Span_SPAN_KIND_SERVER }
+
+	testutil.Eventually(t, "the collector has the trace "+id, func() bool {
+		spans = slices.DeleteFunc(c.received(), isOfOtherTrace)
+		return slices.ContainsFunc(spans, isOfRequest)
+	})
+	return spans
+}
+
+// spanSummary is the kind and the name of a span, and its most important attributes. One that is missing is empty.
+type spanSummary struct {
+	Kind, Name string
+
+	Route       string // http.route
+	ResendCount string // http.request.resend_count
+	Status      string // http.response.status_code
+	Error       string // error.type
+}
+
+// summarize returns the summaries of spans. It leaves out authentication and the limiter if they have succeeded,
+// because they then have spans only if they are slow, as they can be on a busy machine.
+func summarize(spans []*tracepb.Span) (summaries []spanSummary) {
+	for _, span := range spans {
+		summary := spanSummary{
+			Kind: strings.ToLower(strings.TrimPrefix(span.GetKind().String(), "SPAN_KIND_")),
+			Name: span.GetName(),
+		}
+		for _, attribute := range span.GetAttributes() {
+			value := attribute.GetValue()
+			switch attribute.GetKey() {
+			case "http.route":
+				summary.Route = value.GetStringValue()
+			case "http.request.resend_count":
+				summary.ResendCount = fmt.Sprint(value.GetIntValue())
+			case "http.response.status_code":
+				summary.Status = fmt.Sprint(value.GetIntValue())
+			case "error.type":
+				summary.Error = value.GetStringValue()
 			}
 		}
+
+		isOnlySlow := summary == spanSummary{Kind: "internal", Name: "limiter"} ||
+			summary == spanSummary{Kind: "internal", Name: "auth"}
+		if !isOnlySlow {
+			summaries = append(summaries, summary)
+		}
 	}
-	return out
+	return summaries
 }
 
 // traceID reads the trace id from the access log line of a request.
-func traceID(t *testing.T, n *harness.Node, requestID string) string {
+func traceID(t *testing.T, node *harness.Node, requestID string) string {
 	t.Helper()
 	var text string
 	testutil.Eventually(t, "the access log has the request "+requestID, func() bool {
-		text = n.Log.Line(`"request_id":"`+requestID+`"`, `"bytes_in"`)
+		text = node.Log.Line(`"request_id":"`+requestID+`"`, `"bytes_in"`)
 		return text != ""
 	})
 
@@ -122,41 +141,44 @@ func traceID(t *testing.T, n *harness.Node, requestID string) string {
 // trace has a span for each attempt.
 func TestTraceHasEveryAttempt(t *testing.T) {
 	t.Parallel()
-	c := startCollector(t)
-	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{
-		Otel: c.URL,
-		Routes: []string{
-			`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true, retry: {attempts: 2, backoff_ms: 1}`,
-		},
-	}.YAML())
+	traces := startCollector(t)
+	node := startNode(t, harness.Config{
+		Otel:     traces.URL,
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `
+routes:
+  - path: "/users/*"
+    upstream: ${UPSTREAM}
+    auth_required: true
+    retry: {attempts: 2, backoff_ms: 1}
+`,
+	})
 
-	resp := n.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
+	// The upstream fails twice with a 503.
+	resp := node.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
 	if resp.Status != http.StatusOK {
 		t.Fatalf("got status %d, want 200", resp.Status)
 	}
 
-	id := traceID(t, n, "traced")
-	want := []string{
-		"client GET 503 503",
-		"client GET 1 503 503",
-		"client GET 2 200",
-		"server GET /users/* /users/* 200",
+	id := traceID(t, node, "traced")
+	want := []spanSummary{
+		{Kind: "client", Name: "GET", Status: "503", Error: "503"},
+		{Kind: "client", Name: "GET", ResendCount: "1", Status: "503", Error: "503"},
+		{Kind: "client", Name: "GET", ResendCount: "2", Status: "200"},
+		{Kind: "server", Name: "GET /users/*", Route: "/users/*", Status: "200"},
 	}
-	if diff := cmp.Diff(want, c.waitForTrace(t, id)); diff != "" {
+	if diff := cmp.Diff(want, summarize(traces.waitForTrace(t, id))); diff != "" {
 		t.Errorf("spans differ (-want +got):\n%s", diff)
 	}
 
 	exemplar := regexp.MustCompile(
 		`http_request_duration_seconds_bucket\{route="/users/\*",le="[^"]+"\} 1 # \{trace_id="` + id + `"\}`)
-	page := n.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body
+	page := node.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body
 	if !exemplar.MatchString(page) {
 		t.Errorf("no exemplar has the trace id %s", id)
 	}
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, span := range c.spans {
+	for _, span := range traces.received() {
 		if strings.Contains(span.String(), "hidden") {
 			t.Errorf("a span reveals the query: %s", span)
 		}
@@ -166,75 +188,87 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 // Steps that succeed quickly have no span of their own. Steps that fail have one.
 func TestTraceShowsFailedStep(t *testing.T) {
 	t.Parallel()
-	c := startCollector(t)
-	upstream := harness.StartUpstream(t)
+	traces := startCollector(t)
 	config := harness.Config{
-		Otel: c.URL,
-		Routes: []string{
-			`path: "/open/*", upstream: "` + upstream.URL + `", rate_limit: {rps: 1000, key_by: ip}`,
-			`path: "/users/*", upstream: "` + upstream.URL + `", auth_required: true`,
-			`path: "/dead", upstream: "http://127.0.0.1:1", retry: {attempts: 0}`,
-		},
+		Otel:     traces.URL,
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `
+routes:
+  - {path: "/open/*", upstream: "${UPSTREAM}", rate_limit: {rps: 1000, key_by: ip}}
+  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}
+  - {path: /dead, upstream: "http://127.0.0.1:1", retry: {attempts: 0}}
+`,
 	}
 	local := harness.Start(t, config.YAML())
-	config.Redis = "127.0.0.1:1"
+	config.Redis = "127.0.0.1:1" // nothing listens there
 	withoutRedis := harness.Start(t, config.YAML())
 
 	tests := []struct {
 		requestID string
 		node      *harness.Node
 		path      string
-		want      []string
+		want      []spanSummary
 	}{
 		{
 			requestID: "ok",
 			node:      local,
 			path:      "/open/1",
-			want:      []string{"client GET 200", "server GET /open/* /open/* 200"},
+			want: []spanSummary{
+				{Kind: "client", Name: "GET", Status: "200"},
+				{Kind: "server", Name: "GET /open/*", Route: "/open/*", Status: "200"},
+			},
 		},
 		{
 			requestID: "no-token",
 			node:      local,
 			path:      "/users/1",
-			want:      []string{"internal auth token-missing", "server GET /users/* /users/* 401"},
+			want: []spanSummary{
+				{Kind: "internal", Name: "auth", Error: "token-missing"},
+				{Kind: "server", Name: "GET /users/*", Route: "/users/*", Status: "401"},
+			},
 		},
 		{
 			requestID: "no-route",
 			node:      local,
 			path:      "/unknown",
-			want:      []string{"server GET 404"},
+			want:      []spanSummary{{Kind: "server", Name: "GET", Status: "404"}},
 		},
 		{
 			requestID: "connect-failed",
 			node:      local,
 			path:      "/dead",
-			want:      []string{"client GET connect_failed", "server GET /dead /dead 502 upstream-failed"},
+			want: []spanSummary{
+				{Kind: "client", Name: "GET", Error: "connect_failed"},
+				{Kind: "server", Name: "GET /dead", Route: "/dead", Status: "502", Error: "upstream-failed"},
+			},
 		},
 		{
 			requestID: "redis-down",
 			node:      withoutRedis,
 			path:      "/open/1",
-			want:      []string{"internal limiter redis_down", "client GET 200", "server GET /open/* /open/* 200"},
+			want: []spanSummary{
+				{Kind: "internal", Name: "limiter", Error: "redis_down"},
+				{Kind: "client", Name: "GET", Status: "200"},
+				{Kind: "server", Name: "GET /open/*", Route: "/open/*", Status: "200"},
+			},
 		},
 	}
 
 	local.Get("/health")
-	for _, tt := range tests { // before the subtests, so that one export has all traces
-		tt.node.Get(tt.path, "X-Request-ID", tt.requestID)
+	for _, test := range tests { // before the subtests, so that one export has all traces
+		test.node.Get(test.path, "X-Request-ID", test.requestID)
 	}
 
-	for _, tt := range tests {
-		t.Run(tt.requestID, func(t *testing.T) {
-			id := traceID(t, tt.node, tt.requestID)
-			if diff := cmp.Diff(tt.want, c.waitForTrace(t, id)); diff != "" {
+	for _, test := range tests {
+		t.Run(test.requestID, func(t *testing.T) {
+			id := traceID(t, test.node, test.requestID)
+			if diff := cmp.Diff(test.want, summarize(traces.waitForTrace(t, id))); diff != "" {
 				t.Errorf("spans differ (-want +got):\n%s", diff)
 			}
 		})
 	}
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, span := range c.spans {
+	for _, span := range traces.received() {
 		if strings.Contains(span.GetName(), "/health") {
 			t.Errorf("health checks are traced: %s", span)
 		}
@@ -244,40 +278,43 @@ func TestTraceShowsFailedStep(t *testing.T) {
 // The spans of a slow request have the same durations as the fields of its log line.
 func TestTraceAgreesWithAccessLog(t *testing.T) {
 	t.Parallel()
-	c := startCollector(t)
-	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{
-		Otel: c.URL,
-		Routes: []string{`path: "/*", upstream: "` + upstream.URL + `", ` +
-			`forward_auth: {url: "` + upstream.URL + `/check?delay_ms=20", timeout_ms: 30000}, ` +
-			`rate_limit: {rps: 1, burst: 1, key_by: global, wait_ms: 30000}`},
-	}.YAML())
+	traces := startCollector(t)
+	node := startNode(t, harness.Config{
+		Otel:     traces.URL,
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `
+routes:
+  - path: "/*"
+    upstream: ${UPSTREAM}
+    forward_auth: {url: "${UPSTREAM}/check?delay_ms=20", timeout_ms: 30000}
+    rate_limit: {rps: 1, burst: 1, key_by: global, wait_ms: 30000}
+`,
+	})
 
-	// On a busy machine, the token may be back before the next request arrives.
+	// Authentication takes 20 ms, and the second request also waits for a token. On a busy machine, the token may be
+	// back before it arrives, so more requests may be needed.
 	var line map[string]any
 	requests := 0
 	testutil.Eventually(t, "a request has waited in the queue", func() bool {
 		requests++
 		id := fmt.Sprint("request-", requests)
-		n.Get("/", "X-Request-ID", id)
-		_, line = nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"request_id":"`+id+`"`))
+		node.Get("/", "X-Request-ID", id)
+		_, line = nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"request_id":"`+id+`"`))
 		return line["queue_ms"].(float64) > 10
 	})
-	id := line["trace_id"].(string)
-	c.waitForTrace(t, id)
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	spanMS := map[string]float64{}
-	for _, span := range c.spans {
-		if fmt.Sprintf("%x", span.GetTraceId()) == id {
-			spanMS[span.GetName()] += float64(span.GetEndTimeUnixNano()-span.GetStartTimeUnixNano()) / 1e6
-		}
+	for _, span := range traces.waitForTrace(t, line["trace_id"].(string)) {
+		spanMS[span.GetName()] += float64(span.GetEndTimeUnixNano()-span.GetStartTimeUnixNano()) / 1e6
 	}
 
-	// The log has whole microseconds, and spans have the time of the wall clock.
+	// They may differ by a tenth: the log has whole microseconds, and spans have the time of the wall clock.
 	for _, step := range []string{"auth", "queue"} {
-		if logged := line[step+"_ms"].(float64); logged < 10 || math.Abs(spanMS[step]-logged) > logged/10 {
+		logged := line[step+"_ms"].(float64)
+		if logged < 10 {
+			t.Errorf("the log says that %s took %g ms, want at least 10", step, logged)
+		}
+		if math.Abs(spanMS[step]-logged) > logged/10 {
 			t.Errorf("the span %s takes %g ms, and the log says %g ms", step, spanMS[step], logged)
 		}
 	}
@@ -286,32 +323,35 @@ func TestTraceAgreesWithAccessLog(t *testing.T) {
 // A trace can be found by what a client reports: the request ID, and the code of the error.
 func TestSpanHasRequestIDAndRefusal(t *testing.T) {
 	t.Parallel()
-	c := startCollector(t)
-	n := harness.Start(t, harness.Config{
-		Otel:   c.URL,
-		Routes: []string{`path: /a, respond: {}, rate_limit: {name: daily, rate: 1, per: day, burst: 1, key_by: ip}`},
-	}.YAML())
+	traces := startCollector(t)
+	node := startNode(t, harness.Config{
+		Otel: traces.URL,
+		Sections: `
+routes:
+  - path: /a
+    respond: {}
+    rate_limit: {name: daily, rate: 1, per: day, burst: 1, key_by: ip}
+`,
+	})
 
+	// f sends a request, and compares the attributes of its trace that begin with "gateway.".
 	f := func(requestID string, want map[string]string) {
 		t.Helper()
-		n.Get("/a", "X-Request-ID", requestID)
-		id := traceID(t, n, requestID)
-		c.waitForTrace(t, id)
+		node.Get("/a", "X-Request-ID", requestID)
 
-		c.mu.Lock()
-		defer c.mu.Unlock()
 		got := map[string]string{}
-		for _, span := range c.spans {
-			for _, kv := range span.GetAttributes() {
-				if name, isOwn := strings.CutPrefix(kv.GetKey(), "gateway."); isOwn && fmt.Sprintf("%x", span.GetTraceId()) == id {
-					got[name] = kv.GetValue().GetStringValue()
+		for _, span := range traces.waitForTrace(t, traceID(t, node, requestID)) {
+			for _, attribute := range span.GetAttributes() {
+				if name, isOwn := strings.CutPrefix(attribute.GetKey(), "gateway."); isOwn {
+					got[name] = attribute.GetValue().GetStringValue()
 				}
 			}
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("attributes differ (-want +got):\n%s", diff)
+			t.Errorf("the attributes of %s differ (-want +got):\n%s", requestID, diff)
 		}
 	}
-	f("served", map[string]string{"request_id": "served"})
+
+	f("served", map[string]string{"request_id": "served"}) // takes the only token
 	f("refused", map[string]string{"request_id": "refused", "error_code": "rate-limited", "limit_name": "daily"})
 }

@@ -7,41 +7,43 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-func usageConfig() harness.Config {
-	return harness.Config{
-		Token: "a-token-for-the-admin-port",
-		Routes: []string{
-			`path: /quota, respond: {}, rate_limit: {name: quota, key_by: ip, quota: 10, per: month, strict: true}`,
-			`path: /permits, upstream: "http://127.0.0.1:1", rate_limit: {name: permits, key_by: ip, concurrency: 1}`,
-			`path: /login, upstream: "http://127.0.0.1:1", ` +
-				`rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}`,
-		},
-	}
-}
+// threeKindsOfLimits has a quota, a concurrency limit and a lockout.
+const threeKindsOfLimits = `
+routes:
+  - path: /quota
+    respond: {}
+    rate_limit: {name: quota, key_by: ip, quota: 10, per: month, strict: true}
+  - path: /permits
+    upstream: http://127.0.0.1:1
+    rate_limit: {name: permits, key_by: ip, concurrency: 1}
+  - path: /login
+    upstream: http://127.0.0.1:1
+    rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}
+`
 
-func expectUnknownUsage(t *testing.T, n *harness.Node) {
+// expectUnknownUsage checks that a node neither shows (GET) nor refunds (POST) the usage of [threeKindsOfLimits], and
+// names Redis as the cause.
+func expectUnknownUsage(t *testing.T, node *harness.Node) {
 	t.Helper()
-
 	for _, request := range []string{
 		"POST /limits/quota", "GET /limits/permits", "POST /limits/login", "GET /limits/quota", "GET /limits/login",
 	} {
-		body := expectAdmin(t, n, request+"?key=127.0.0.1", `{"return": 10}`, 503)
-		if !strings.Contains(body, "Redis") {
-			t.Errorf("%s: got %s, want the cause", request, body)
-		}
+		body := expectAdmin(t, node, request+"?key=127.0.0.1", `{"return": 10}`, 503)
+		expectContains(t, request, body, "Redis")
 	}
 }
 
+// One node serves a caller, and an operator asks another one, which has lost Redis. It must not answer with its own
+// count of zero.
 func TestUsageIsUnknownWhileRedisIsDown(t *testing.T) {
 	t.Parallel()
 
-	config := usageConfig()
-	config.Redis = harness.StartRedis(t).Addr
-	served := startNode(t, config, config.YAML())
+	config := harness.Config{Token: adminToken, Redis: harness.StartRedis(t).Addr, Sections: threeKindsOfLimits}
+	served := startNode(t, config)
 
 	relay := harness.StartRelay(t, config.Redis)
 	config.Redis = relay.Addr
-	operated := startNode(t, config, config.YAML())
+	operated := startNode(t, config)
 	harness.WaitForRedis(t, served, operated)
 
 	for range 10 {
@@ -62,8 +64,10 @@ func TestUsageIsUnknownWhileRedisIsDown(t *testing.T) {
 	}
 }
 
+// Without Redis, each node of a cluster knows only its own part of the usage.
 func TestUsageIsUnknownInClusterWithoutRedis(t *testing.T) {
 	t.Parallel()
+	nodes := harness.StartCluster(t, 2, harness.Config{Token: adminToken, Sections: threeKindsOfLimits})
 
-	expectUnknownUsage(t, harness.StartCluster(t, 2, usageConfig())[0])
+	expectUnknownUsage(t, nodes[0])
 }

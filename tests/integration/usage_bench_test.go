@@ -24,15 +24,15 @@ func BenchmarkListUsage(b *testing.B) {
 
 	harness.RequireRealRedis(b, "benchmark of the usage")
 	server := harness.StartRedis(b)
-	config := callsConfig(server.Addr, "key_by: user, quota: 1000000000, per: month, strict: true")
+	config := limitConfig(server.Addr, "{name: calls, key_by: user, quota: 1000000000, per: month, strict: true}")
 	config.RedisTimeout = 50 // the default
-	config.More += "\nlog: {access: off}"
-	n := harness.StartProcess(b, config.YAML())
-	n.Token = config.Token
-	harness.WaitForRedis(b, n)
+	config.Sections += "\nlog: {access: off}"
+	node := harness.StartProcess(b, config.YAML())
+	node.Token = config.Token
+	harness.WaitForRedis(b, node)
 
 	// Each caller has a UUID, usage in two months, a refund, a plan, and the receipts of three nodes.
-	months := []string{listUsage(b, n, "period=previous").Period, listUsage(b, n, "").Period}
+	months := []string{listUsage(b, node, "period=previous").Period, listUsage(b, node, "").Period}
 	_, err := server.Client.Pipelined(b.Context(), func(pipe redis.Pipeliner) error {
 		for i := range callers {
 			var key string
@@ -60,13 +60,13 @@ func BenchmarkListUsage(b *testing.B) {
 	var client sync.WaitGroup
 	client.Go(func() {
 		for ctx.Err() == nil {
-			n.Get("/a")
+			node.Get("/a")
 		}
 	})
 
-	memoryBefore := peakMiB(n)
+	memoryBefore := peakMiB(node)
 	for b.Loop() {
-		resp := n.AdminRequest(http.MethodGet, "/limits/calls/usage?top=all&anonymous=false", "")
+		resp := node.AdminRequest(http.MethodGet, "/limits/calls/usage?top=all&anonymous=false", "")
 		if got := strings.Count(resp.Body, `"key"`); got != callers {
 			b.Errorf("got %d callers and the status %d, want %d", got, resp.Status, callers)
 		}
@@ -75,14 +75,14 @@ func BenchmarkListUsage(b *testing.B) {
 	client.Wait()
 
 	const decisions = "gateway_limiter_decisions_total"
-	b.ReportMetric(peakMiB(n)-memoryBefore, "MiB-more")
-	b.ReportMetric(n.Metrics().Sum(decisions, `source="redis"`), "redis-decisions")
-	b.ReportMetric(n.Metrics().Sum(decisions, `source="local"`), "local-decisions")
+	b.ReportMetric(peakMiB(node)-memoryBefore, "MiB-more")
+	b.ReportMetric(node.Metrics().Sum(decisions, `source="redis"`), "redis-decisions")
+	b.ReportMetric(node.Metrics().Sum(decisions, `source="local"`), "local-decisions")
 }
 
 // peakMiB returns the peak resident memory of a node's process. It returns 0 on other systems than Linux.
-func peakMiB(n *harness.Node) float64 {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID()))
+func peakMiB(node *harness.Node) float64 {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.PID()))
 	match := regexp.MustCompile(`VmHWM:\s*(\d+) kB`).FindSubmatch(status)
 	if match == nil {
 		return 0

@@ -3,7 +3,6 @@ package integration
 import (
 	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
@@ -22,28 +21,33 @@ func inBothOrders(t *testing.T, test func(t *testing.T, keyBy string)) {
 	}
 }
 
+// A quota whose key includes the user belongs to that customer, wherever the user stands in key_by. So its count
+// carries over to a new plan, and is kept long enough to be billed.
 func TestOrderOfKeysChangesNoQuota(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, keyBy string) {
 		t.Helper()
 		redis := harness.StartRedis(t)
-		n := startCalls(t, harness.Config{
-			Redis:  redis.Addr,
-			Routes: []string{`path: /a, respond: {}, auth_required: true`},
-			More: fmt.Sprintf(`plans:
+		node := startNodeWithRedis(t, harness.Config{
+			Redis: redis.Addr,
+			Sections: fmt.Sprintf(`
+plans:
   default: {key_by: %[1]s, quota: 5, per: month, strict: true}
-  pro: {key_by: %[1]s, quota: 8, per: month, strict: true}`, keyBy),
+  pro: {key_by: %[1]s, quota: 8, per: month, strict: true}
+routes:
+  - {path: /a, respond: {}, auth_required: true}
+`, keyBy),
 		})
 
 		admitted := 0
 		for _, plan := range []string{"default", "pro"} {
 			for range 10 {
-				if callAs(t, n, "ann", plan, 1).Status == http.StatusOK {
+				if getAs(t, node, "ann", plan).Status == http.StatusOK {
 					admitted++
 				}
 			}
 		}
-		if admitted != 8 {
+		if admitted != 8 { // 5 before the upgrade, and 3 after it
 			t.Errorf("admitted %d requests before and after an upgrade, want 8", admitted)
 		}
 
@@ -57,26 +61,29 @@ func TestOrderOfKeysChangesNoQuota(t *testing.T) {
 	})
 }
 
+// A limit counts by user and project. A user who omits the project is still billed, in a row of its own. A client
+// without a token is anonymous, even with a project.
 func TestCustomerWithoutAHeaderIsNotAnonymous(t *testing.T) {
 	t.Parallel()
 	inBothOrders(t, func(t *testing.T, keyBy string) {
 		t.Helper()
-		n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "key_by: "+keyBy+", quota: unlimited, per: month"))
+		limit := "{name: calls, key_by: " + keyBy + ", quota: unlimited, per: month}"
+		node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
 
 		for range 5 {
-			n.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Project", "shop")
+			node.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Project", "shop")
 		}
-		callAs(t, n, "ann", "", 20)
-		n.Get("/a", "X-Project", "shop")
+		sendRequests(t, node, 20, "ann", noPlan)
+		node.Get("/a", "X-Project", "shop")
 
-		customers := listUsage(t, n, "anonymous=false")
-		if rows := customers.Callers; len(rows) != 2 || rows[0].Used != 20 || rows[1].Used != 5 {
+		customers := listUsage(t, node, "anonymous=false")
+		rows := customers.Callers
+		if len(rows) != 2 || rows[0].Used != 20 || rows[1].Used != 5 {
 			t.Fatalf("got %s, want 20 and 5 requests of ann", customers)
 		}
 
-		body := expectAdmin(t, n, "GET /limits/calls?key="+customers.Callers[0].Key, "", 200)
-		if !strings.Contains(body, `"used": 20`) {
-			t.Errorf("got %s for the first row, want 20 used", body)
-		}
+		// The key of the row without a project can be looked up.
+		body := expectAdmin(t, node, "GET /limits/calls?key="+rows[0].Key, "", 200)
+		expectContains(t, "the first row", body, `"used": 20`)
 	})
 }

@@ -13,6 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The export of the usage is what an operator bills. These tests check that it warns whenever requests may be missing,
+// and only then.
+
 // These are parts of the warnings in a list of the usage.
 const (
 	noWarning   = ""
@@ -21,7 +24,8 @@ const (
 	notReported = "has not reported"
 )
 
-const countedCalls = "key_by: user, quota: unlimited, per: month"
+// countedCalls is a rate limit that only counts each user's requests.
+const countedCalls = "{name: calls, key_by: user, quota: unlimited, per: month}"
 
 // seller is two gateway processes that count the requests of customers. They reach Redis through a relay. They have no
 // cluster key, because a bill must not depend on one.
@@ -36,20 +40,20 @@ type seller struct {
 // newSeller returns a seller whose nodes are not started yet.
 func newSeller(t *testing.T, redis *harness.Redis) *seller {
 	t.Helper()
-	s := &seller{t: t, redis: redis, relay: harness.StartRelay(t, redis.Addr)}
-	s.config = callsConfig(s.relay.Addr, countedCalls)
-	s.config.NoClusterKey = true
-	return s
+	shop := &seller{t: t, redis: redis, relay: harness.StartRelay(t, redis.Addr)}
+	shop.config = limitConfig(shop.relay.Addr, countedCalls)
+	shop.config.NoClusterKey = true
+	return shop
 }
 
-// startSeller returns a running seller that has served 60 customers once.
+// startSeller returns a running seller that has served 60 customers once each, and so has a bill of 60 requests.
 func startSeller(t *testing.T, redis *harness.Redis) *seller {
 	t.Helper()
-	s := newSeller(t, redis)
-	s.start()
-	s.serve()
-	s.expectBill(60, noWarning)
-	return s
+	shop := newSeller(t, redis)
+	shop.start()
+	shop.serve60Requests()
+	shop.expectBill(60, noWarning)
+	return shop
 }
 
 // startRedisProcess starts a Redis that can save its data and have replicas.
@@ -59,19 +63,22 @@ func startRedisProcess(t *testing.T) *harness.Redis {
 	return harness.StartRedisServer(t, testutil.Ports(t, 1)[0], "--repl-diskless-sync-delay", "0")
 }
 
+// start starts two new nodes.
 func (s *seller) start() { s.nodes = harness.StartProcesses(s.t, 2, s.config) }
 
+// stop stops all nodes. Each reports its usage first, if it can reach Redis.
 func (s *seller) stop() {
-	for _, n := range s.nodes {
-		n.Stop()
+	for _, node := range s.nodes {
+		node.Stop()
 	}
 }
 
-// serve sends one request for each of 60 customers.
-func (s *seller) serve() {
+// serve60Requests sends one request for each of 60 customers, to the nodes in turn.
+func (s *seller) serve60Requests() {
 	s.t.Helper()
 	for i := range 60 {
-		if got := callAs(s.t, s.nodes[i%len(s.nodes)], fmt.Sprint("customer", i), "", 1).Status; got != http.StatusOK {
+		node := s.nodes[i%len(s.nodes)]
+		if got := getAs(s.t, node, fmt.Sprint("customer", i), noPlan).Status; got != http.StatusOK {
 			s.t.Fatalf("got %d, want 200", got)
 		}
 	}
@@ -92,23 +99,25 @@ func (s *seller) replaceOldest() {
 	s.nodes = s.nodes[1:]
 }
 
-func (s *seller) deploy() {
+// replaceAllNodes is a rolling deployment. Each new node joins the cluster before an old one stops.
+func (s *seller) replaceAllNodes() {
 	for range len(s.nodes) {
 		s.replaceOldest()
 	}
 }
 
+// cutOffRedis closes the relay, and waits until the nodes have noticed.
 func (s *seller) cutOffRedis() {
 	s.relay.Close()
 	harness.WaitForLocalLimits(s.t, s.nodes...)
 }
 
 // list returns a node's list of a period, once it knows that all nodes have Redis.
-func (s *seller) list(n *harness.Node, period string) (list usageList) {
+func (s *seller) list(node *harness.Node, period string) (list usageList) {
 	s.t.Helper()
 	harness.WaitForRedis(s.t, s.nodes...)
 	testutil.Eventually(s.t, "all nodes have Redis", func() bool {
-		list = listUsage(s.t, n, "top=all&period="+period)
+		list = listUsage(s.t, node, "top=all&period="+period)
 		return !strings.Contains(list.Warning, "cannot reach Redis")
 	})
 	return list
@@ -117,41 +126,43 @@ func (s *seller) list(n *harness.Node, period string) (list usageList) {
 // expectBill checks the sum of all requests and the warning on each node, and the exit code of the export.
 func (s *seller) expectBill(wantRequests int, wantWarning string) {
 	s.t.Helper()
-	for _, n := range s.nodes {
-		s.list(n, "current") // makes the node report its usage now
+	for _, node := range s.nodes {
+		s.list(node, "current") // makes the node report its usage now
 	}
 
-	for _, n := range s.nodes {
-		list := s.list(n, "current")
+	for _, node := range s.nodes {
+		list := s.list(node, "current")
 
 		requests := 0
 		for _, caller := range list.Callers {
 			requests += caller.Used
 		}
-		isWarned := strings.Contains(list.Warning, wantWarning) && (list.Warning == "") == (wantWarning == noWarning)
-		if requests != wantRequests || !isWarned {
-			s.t.Fatalf("got %d requests and the warning %q, want %d and %q", requests, list.Warning, wantRequests, wantWarning)
+		if requests != wantRequests {
+			s.t.Fatalf("got %d requests and the warning %q, want %d requests", requests, list.Warning, wantRequests)
+		}
+		if !strings.Contains(list.Warning, wantWarning) || (wantWarning == noWarning && list.Warning != "") {
+			s.t.Fatalf("got the warning %q, want %q", list.Warning, wantWarning)
 		}
 	}
 
-	wantCode := 3
+	wantCode := 3 // the export has a warning
 	if wantWarning == noWarning {
 		wantCode = 0
 	}
-	env := []string{"GATEWAY_ADMIN=" + s.nodes[0].Admin, "ADMIN_TOKEN=" + s.config.Token}
+	env := adminEnv(s.nodes[0])
 	if got := harness.Run(s.t, env, "limits", "usage", "calls", "--csv"); got.Code != wantCode {
 		s.t.Errorf("got %+v, want the exit code %d", got, wantCode)
 	}
 }
 
-// expectLastingBill restarts all nodes at once, so that only Redis can remember, and then checks the bill.
-func (s *seller) expectLastingBill(wantRequests int, wantWarning string) {
+// expectBillAfterRestart restarts all nodes at once, so that only Redis can remember, and then checks the bill.
+func (s *seller) expectBillAfterRestart(wantRequests int, wantWarning string) {
 	s.t.Helper()
 
 	// The mode does not show that an outage is over, because a new node may never have noticed it.
-	for _, n := range s.nodes {
+	for _, node := range s.nodes {
 		testutil.Eventually(s.t, "the node reaches Redis", func() bool {
-			return n.AdminRequest(http.MethodGet, "/limits/calls?key=nobody", "").Status == http.StatusOK
+			return node.AdminRequest(http.MethodGet, "/limits/calls?key=nobody", "").Status == http.StatusOK
 		})
 	}
 
@@ -162,96 +173,109 @@ func (s *seller) expectLastingBill(wantRequests int, wantWarning string) {
 
 func TestExportRaisesNoFalseAlarm(t *testing.T) {
 	t.Parallel()
-	s := newSeller(t, harness.StartRedis(t))
+	shop := newSeller(t, harness.StartRedis(t))
 
 	// Redis is late for the first start.
-	s.relay.Close()
-	s.start()
-	s.serve()
-	harness.WaitForLocalLimits(t, s.nodes...)
-	s.relay.Open()
-	since := s.list(s.nodes[1], "current").CountingSince
-	s.expectBill(60, noWarning)
+	shop.relay.Close()
+	shop.start()
+	shop.serve60Requests()
+	harness.WaitForLocalLimits(t, shop.nodes...)
+	shop.relay.Open()
+	since := shop.list(shop.nodes[1], "current").CountingSince
+	shop.expectBill(60, noWarning)
 
-	// A deployment loses nothing, and neither does one in an outage without requests.
-	s.deploy()
-	s.serve()
-	s.expectBill(120, noWarning)
-	s.cutOffRedis()
-	s.deploy()
-	s.relay.Open()
-	s.expectLastingBill(120, noWarning)
+	// A deployment loses nothing.
+	shop.replaceAllNodes()
+	shop.serve60Requests()
+	shop.expectBill(120, noWarning)
 
-	previous := s.list(s.nodes[0], "previous")
-	if previous.Warning != "" || !previous.CountingSince.Equal(since) || time.Since(since) > time.Hour {
-		t.Errorf("got the warning %q and the start %s, want none and %s", previous.Warning, previous.CountingSince, since)
+	// Neither does a deployment in an outage without requests.
+	shop.cutOffRedis()
+	shop.replaceAllNodes()
+	shop.relay.Open()
+	shop.expectBillAfterRestart(120, noWarning)
+
+	// Redis has been counting since the first start, which is no loss for the month before.
+	previous := shop.list(shop.nodes[0], "previous")
+	if previous.Warning != "" {
+		t.Errorf("got the warning %q for the previous month, want none", previous.Warning)
+	}
+	if !previous.CountingSince.Equal(since) || time.Since(since) > time.Hour {
+		t.Errorf("counting since %s, and at first since %s; want the start of this test", previous.CountingSince, since)
 	}
 }
 
+// Redis restarts without its data. The nodes that served the 60 requests are gone, so nobody can restore them.
 func TestExportWarnsOfAnEmptyRedis(t *testing.T) {
 	t.Parallel()
-	s := startSeller(t, harness.StartRedis(t))
+	shop := startSeller(t, harness.StartRedis(t))
 
-	s.deploy()
-	s.cutOffRedis()
-	s.redis.Stop()
-	s.redis.Start()
-	s.relay.Open()
+	shop.replaceAllNodes()
+	shop.cutOffRedis()
+	shop.redis.Stop()
+	shop.redis.Start()
+	shop.relay.Open()
 
-	s.expectLastingBill(0, lostData)
-	if got := s.list(s.nodes[0], "previous").Warning; !strings.Contains(got, lostData) {
+	shop.expectBillAfterRestart(0, lostData)
+	if got := shop.list(shop.nodes[0], "previous").Warning; !strings.Contains(got, lostData) {
 		t.Errorf("got %q for the previous month, want a warning", got)
 	}
 }
 
-// No node that has seen the newer data is left when the backup appears.
+// Redis restarts from a backup that has 60 of 120 requests. No node that has seen the other 60 is left by then.
 func TestExportWarnsOfARestoredBackup(t *testing.T) {
 	t.Parallel()
-	s := startSeller(t, startRedisProcess(t))
-	s.redis.Client.Save(t.Context())
-	s.serve()
-	s.expectBill(120, noWarning)
+	shop := startSeller(t, startRedisProcess(t))
+	shop.redis.Client.Save(t.Context())
+	shop.serve60Requests()
+	shop.expectBill(120, noWarning)
 
-	s.cutOffRedis()
-	s.deploy()
-	s.redis.Stop()
-	s.redis.Start()
-	s.relay.Open()
+	shop.cutOffRedis()
+	shop.replaceAllNodes()
+	shop.redis.Stop()
+	shop.redis.Start()
+	shop.relay.Open()
 
-	s.expectLastingBill(60, lostData)
+	shop.expectBillAfterRestart(60, lostData)
 }
 
-// Redis comes back without the last requests, but with all counters that could reveal it.
+// Redis comes back without the customers' counts, but with all the bookkeeping that would otherwise reveal a loss. The
+// nodes still know the counts, and must write them again after any restart.
 func TestNodesRestoreWhatARestartHasLostUnnoticed(t *testing.T) {
 	t.Parallel()
-	s := startSeller(t, startRedisProcess(t))
+	shop := startSeller(t, startRedisProcess(t))
 
-	s.cutOffRedis()
-	s.redis.Client.Del(t.Context(), s.redis.Client.Keys(t.Context(), "*customer*").Val()...)
-	s.redis.Client.Save(t.Context())
-	s.redis.Stop()
-	s.redis.Start()
-	s.relay.Open()
+	shop.cutOffRedis()
+	shop.redis.Client.Del(t.Context(), shop.redis.Client.Keys(t.Context(), "*customer*").Val()...)
+	shop.redis.Client.Save(t.Context())
+	shop.redis.Stop()
+	shop.redis.Start()
+	shop.relay.Open()
 
-	testutil.Eventually(t, "all customers are back", func() bool { return len(s.list(s.nodes[0], "current").Callers) == 60 })
-	s.expectBill(60, noWarning)
+	testutil.Eventually(t, "all customers are back", func() bool {
+		return len(shop.list(shop.nodes[0], "current").Callers) == 60
+	})
+	shop.expectBill(60, noWarning)
 }
 
+// The nodes serve 60 more requests without Redis, and are replaced before they can report them. The bill has only the
+// first 60, and says so.
 func TestExportWarnsOfADeploymentInAnOutage(t *testing.T) {
 	t.Parallel()
-	s := startSeller(t, harness.StartRedis(t))
+	shop := startSeller(t, harness.StartRedis(t))
 
-	s.cutOffRedis()
-	s.serve()
-	s.deploy()
-	s.relay.Open()
+	shop.cutOffRedis()
+	shop.serve60Requests()
+	shop.replaceAllNodes()
+	shop.relay.Open()
 
-	s.expectLastingBill(60, notReported)
-	if got := s.list(s.nodes[0], "previous").Warning; got != "" {
+	shop.expectBillAfterRestart(60, notReported)
+	if got := shop.list(shop.nodes[0], "previous").Warning; got != "" {
 		t.Errorf("got %q for the previous month, which has lost nothing", got)
 	}
 }
 
+// Redis evicts the counts after the nodes that knew them have been replaced.
 func TestExportWarnsOfEvictions(t *testing.T) {
 	t.Parallel()
 	redis := startRedisProcess(t)
@@ -266,134 +290,132 @@ func TestExportWarnsOfEvictions(t *testing.T) {
 	// What Redis has evicted before the first start is no reason for a warning.
 	redis.Client.Set(t.Context(), "another program's customer", "", time.Hour)
 	evictAll()
-	s := startSeller(t, redis)
+	shop := startSeller(t, redis)
 
-	s.deploy()
-	s.cutOffRedis()
+	shop.replaceAllNodes()
+	shop.cutOffRedis()
 	evictAll()
-	s.relay.Open()
-	s.expectBill(0, evictedKeys)
+	shop.relay.Open()
+	shop.expectBill(0, evictedKeys)
 
+	// The warning stays when the statistics of Redis no longer show the evictions.
 	redis.Client.ConfigResetStat(t.Context())
-	s.expectLastingBill(0, evictedKeys)
+	shop.expectBillAfterRestart(0, evictedKeys)
 }
 
+// Each seller has a bill of 60 requests when it moves. Only the documented way loses none, and gets no warning.
 func TestExportAfterAMoveToAnotherRedis(t *testing.T) {
 	t.Parallel()
-	startReplica := func(s *seller) *harness.Redis {
-		replica := startRedisProcess(s.t)
-		host, port, _ := net.SplitHostPort(s.redis.Addr)
-		replica.Client.Do(s.t.Context(), "replicaof", host, port)
-		testutil.Eventually(s.t, "the replica has the data", func() bool {
+	startReplica := func(shop *seller) *harness.Redis {
+		replica := startRedisProcess(shop.t)
+		host, port, _ := net.SplitHostPort(shop.redis.Addr)
+		replica.Client.Do(shop.t.Context(), "replicaof", host, port)
+		testutil.Eventually(shop.t, "the replica has the data", func() bool {
 			isUp := strings.Contains(replica.Info("replication"), "master_link_status:up")
-			return isUp && strings.Contains(s.redis.Info("replication"), "state=online")
+			return isUp && strings.Contains(shop.redis.Info("replication"), "state=online")
 		})
 		return replica
 	}
 
 	t.Run("an empty one, by a deployment", func(t *testing.T) {
 		t.Parallel()
-		s := startSeller(t, harness.StartRedis(t))
+		shop := startSeller(t, harness.StartRedis(t))
 
-		s.config.Redis = harness.StartRedis(t).Addr
-		s.deploy()
+		shop.config.Redis = harness.StartRedis(t).Addr
+		shop.replaceAllNodes()
 
-		s.expectLastingBill(0, lostData)
+		shop.expectBillAfterRestart(0, lostData)
 	})
 
 	t.Run("a promoted replica, by a deployment", func(t *testing.T) {
 		t.Parallel()
-		s := startSeller(t, startRedisProcess(t))
-		replica := startReplica(s)
+		shop := startSeller(t, startRedisProcess(t))
+		replica := startReplica(shop)
 
+		// Halfway through the deployment, each node has another master. The old one gets 30 of the 60 new requests.
 		replica.Client.Do(t.Context(), "replicaof", "no", "one")
-		s.config.Redis = replica.Addr
-		s.replaceOldest()
-		s.serve()
-		s.replaceOldest()
+		shop.config.Redis = replica.Addr
+		shop.replaceOldest()
+		shop.serve60Requests()
+		shop.replaceOldest()
 
-		s.expectLastingBill(90, lostData)
+		shop.expectBillAfterRestart(60+30, lostData)
 	})
 
 	t.Run("as documented", func(t *testing.T) {
 		t.Parallel()
-		s := startSeller(t, startRedisProcess(t))
-		replica := startReplica(s)
+		shop := startSeller(t, startRedisProcess(t))
+		replica := startReplica(shop)
 
-		s.redis.Client.Do(t.Context(), "failover")
+		// The old master becomes read-only, so the nodes keep the next 60 requests until the address has moved.
+		shop.redis.Client.Do(t.Context(), "failover")
 		testutil.Eventually(t, "the replica is the master", func() bool {
 			return strings.Contains(replica.Info("replication"), "role:master")
 		})
-		s.serve()
-		harness.WaitForLocalLimits(t, s.nodes...)
-		s.relay.SetTarget(replica.Addr)
-		s.redis.Stop()
+		shop.serve60Requests()
+		harness.WaitForLocalLimits(t, shop.nodes...)
+		shop.relay.SetTarget(replica.Addr)
+		shop.redis.Stop()
 
-		s.expectLastingBill(120, noWarning)
+		shop.expectBillAfterRestart(60+60, noWarning)
 	})
 }
 
+// A node without redis.mode: cluster talks to one shard. That works while the shard has all slots. Otherwise the list
+// would lack the callers on the other shards, so it must fail and name the setting.
 func TestOneShardIsNotTakenForAllOfRedis(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 	shard := harness.StartRedisCluster(t, 1)[0]
 	shard.Configure("cluster-require-full-coverage", "no")
 
-	n := startCalls(t, callsConfig(shard.Addr, countedCalls))
-	callAs(t, n, "ann", "", 2)
-	if got := listUsage(t, n, "").String(); got != "ann 2" {
-		t.Errorf("got %s from the only shard, want ann 2", got)
-	}
+	node := startNodeWithRedis(t, limitConfig(shard.Addr, countedCalls))
+	sendRequests(t, node, 2, "ann", noPlan)
+	expectUsage(t, node, "ann 2")
 
 	// Take away the slot of ann's bucket, which no other call needs.
 	bucket := shard.Client.Keys(t.Context(), "*ann*:count").Val()[0]
 	shard.Client.ClusterDelSlots(t.Context(), int(shard.Client.ClusterKeySlot(t.Context(), bucket).Val()))
 
-	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "redis.mode") {
-		t.Errorf("got %s, want the setting", got)
-	}
+	expectContains(t, "the error", expectAdmin(t, node, "GET /limits/calls/usage", "", 503), "redis.mode")
 }
 
+// A client in standalone mode must refuse to list the keys of one of two shards, even if it may not ask INFO whether
+// the server is part of a cluster.
 func TestOneShardIsRecognizedWithoutInfo(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 	shard := harness.StartRedisCluster(t, 2)[0]
-	shard.Client.Do(t.Context(), "acl", "setuser", "default", "-info")
+	setRedisUser(t, shard, "default -info")
+	client := newRedisClient(t, redisAt(shard.Addr))
 
-	config := redisclient.DefaultConfig()
-	config.Addrs = []string{shard.Addr}
-	config.TimeoutMS = 10_000
-	client, err := redisclient.New(config, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
+	err := client.ScanKeys(t.Context(), redisclient.KeyScan{})
 
-	err = client.ScanKeys(t.Context(), redisclient.KeyScan{})
 	if err == nil || !strings.Contains(err.Error(), "redis.mode") {
 		t.Errorf("got %v, want an error that names the setting", err)
 	}
 }
 
-// No node runs while the shard is emptied.
+// If any shard is emptied while no node runs, the list must say that Redis has been counting only since then.
 func TestCountingSinceCoversEveryShard(t *testing.T) {
 	t.Parallel()
-	c := startRedisCluster(t)
-	config := callsConfig(c.servers[0].Addr, countedCalls)
+	shards := startRedisCluster(t)
+	config := limitConfig(shards.servers[0].Addr, countedCalls)
 	config.RedisMore = inRedisCluster
 	config.NoClusterKey = true
 
+	// countingSince runs a node just long enough to ask it.
 	countingSince := func() time.Time {
-		n := startCalls(t, config)
-		defer n.Stop()
+		node := startNodeWithRedis(t, config)
+		defer node.Stop()
 
-		return listUsage(t, n, "").CountingSince
+		return listUsage(t, node, "").CountingSince
 	}
 
 	before := countingSince()
 	for shard := range masters {
 		time.Sleep(time.Until(before.Add(time.Second))) // the list has whole seconds
-		c.do(shard, "flushall")
+		shards.do(shard, "flushall")
 
 		after := countingSince()
 		if !after.After(before) {

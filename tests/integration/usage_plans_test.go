@@ -1,73 +1,75 @@
 package integration
 
 import (
-	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// A bill needs each caller's plan and quota. Redis keeps those of the last request, so a node that has never seen the
+// caller can show them.
 func TestUsageHasPlanAndQuotaAfterADeployment(t *testing.T) {
 	t.Parallel()
-	const limit = `key_by: user, quota: 2, per: month, number_from: "claim:quota", by_plan: {pro: 5000, vip: unlimited}`
 
-	f := func(t *testing.T, config harness.Config, servers ...*redis.Client) {
-		t.Helper()
+	// The limits of pro put more keys behind the quota's in the same call to Redis.
+	const sections = `
+plans:
+  default: []
+  vip: []
+  "=trial": []
+  pro: [{name: daily, quota: 70, per: day}, {rps: 900}]
+routes:
+  - path: /a
+    respond: {}
+    auth_optional: true
+    rate_limit: {name: calls, key_by: user, quota: 2, per: month, number_from: "claim:quota",
+                 by_plan: {pro: 5000, vip: unlimited}}
+`
 
-		// The limits of pro put keys behind the quota's in the same call.
-		config.More = `plans: {default: [], vip: [], "=trial": [], pro: [{name: daily, quota: 70, per: day}, {rps: 900}]}`
-		old := startCalls(t, config)
-
-		callAs(t, old, "ann", "pro", 6)
-		callAs(t, old, "bob", "vip", 5)
-		callAs(t, old, "downgraded", "pro", 4)
-		if got := callAs(t, old, "downgraded", "default", 1).Status; got != http.StatusTooManyRequests {
-			t.Errorf("after the downgrade: got %d, want 429", got)
-		}
-		callAs(t, old, "earlier", "pro", 3)
-		callAs(t, old, "unlisted", "=trial", 2)
-		claims := map[string]any{"iss": "api-gateway", "sub": "own", "quota": 77, "exp": time.Now().Add(time.Hour).Unix()}
-		old.Get("/a", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
-		old.Get("/a")
+	run := func(t *testing.T, config harness.Config, servers ...*redis.Client) {
+		old := startNodeWithRedis(t, config)
+		sendRequests(t, old, 6, "ann", "pro")
+		sendRequests(t, old, 5, "bob", "vip")
+		sendRequests(t, old, 4, "downgraded", "pro")
+		expectStatus(t, "after the downgrade", getAs(t, old, "downgraded", "default"), 429)
+		sendRequests(t, old, 3, "earlier", "pro")
+		sendRequests(t, old, 2, "unlisted", "=trial")
+		old.Get("/a", "Authorization", nodetest.TokenWith(t, map[string]any{"sub": "own", "quota": 77}))
+		old.Get("/a") // anonymous
 		old.Stop()
 
+		// The caller "earlier" keeps only its count, as after a node has restored it without knowing the plan.
 		for _, server := range servers {
-			// A node can restore a count without knowing the terms of the caller's last request.
 			for _, key := range server.Keys(t.Context(), "*:earlier:*:count").Val() {
 				server.Set(t.Context(), key, "3 0", time.Hour)
 			}
 		}
 
-		n := startCalls(t, config)
-		expect := func(path string, wantParts ...string) {
-			t.Helper()
-			body := n.AdminRequest(http.MethodGet, path, "").Body
-			for _, want := range wantParts {
-				if !strings.Contains(body, want) {
-					t.Errorf("%s: got %s, want it to contain %s", path, body, want)
-				}
+		node := startNodeWithRedis(t, config)
+		get := func(path string) string { return node.AdminRequest(http.MethodGet, path, "").Body }
+
+		// lookup has JSON values, so a field that the response omits is nil.
+		type lookup struct{ Plan, Capacity, Remaining, Unlimited any }
+		for user, want := range map[string]lookup{
+			"ann":        {Plan: "pro", Capacity: 5000.0, Remaining: 5000.0 - 6},
+			"bob":        {Plan: "vip", Unlimited: true},
+			"downgraded": {Plan: "default", Capacity: 2.0, Remaining: 0.0},
+			"earlier":    {},
+		} {
+			var got lookup
+			node.AdminRequest(http.MethodGet, "/limits/calls?key="+user, "").JSON(t, &got)
+			if got != want {
+				t.Errorf("%s: got %+v, want %+v", user, got, want)
 			}
 		}
 
-		lookUp := func(user, want string) {
-			t.Helper()
-			var b map[string]any
-			n.AdminRequest(http.MethodGet, "/limits/calls?key="+user, "").JSON(t, &b)
-			if got := fmt.Sprint([]any{b["plan"], b["capacity"], b["remaining"], b["unlimited"]}); got != want {
-				t.Errorf("%s: got %s, want %s", user, got, want)
-			}
-		}
-		lookUp("ann", "[pro 5000 4994 <nil>]")
-		lookUp("bob", "[vip <nil> <nil> true]")
-		lookUp("downgraded", "[default 2 0 <nil>]")
-		lookUp("earlier", "[<nil> <nil> <nil> <nil>]")
-
-		expect("/limits/calls/usage?format=csv", `key,used,limit,plan,quota
+		// The apostrophe keeps a spreadsheet from taking =trial for a formula.
+		expectContains(t, "the CSV file", get("/limits/calls/usage?format=csv"), `key,used,limit,plan,quota
 ann,6,calls,pro,5000
 bob,5,calls,vip,unlimited
 downgraded,4,calls,default,2
@@ -76,25 +78,25 @@ unlisted,2,calls,'=trial,2
 127.0.0.1,1,ip:name:calls,,2
 own,1,calls,default,77
 `)
-		expect("/limits/calls/usage",
+		expectContains(t, "the JSON list", get("/limits/calls/usage"),
 			`{"key":"ann","used":6,"limit":"calls","plan":"pro","quota":5000,`+
 				`"allowance":{"number":5000,"source":"plan"}}`,
 			`{"key":"bob","used":5,"limit":"calls","unlimited":true,"plan":"vip","quota":null,`+
 				`"allowance":{"unlimited":true,"source":"plan"}}`,
 			`{"key":"earlier","used":3,"limit":"calls","quota":null}`)
-		expect("/limits/daily/usage?format=csv", "ann,6,daily,pro,70\n")
+		expectContains(t, "the quota of the plan", get("/limits/daily/usage?format=csv"), "ann,6,daily,pro,70\n")
 	}
 
 	t.Run("one server", func(t *testing.T) {
 		t.Parallel()
 		server := harness.StartRedis(t)
-		f(t, callsConfig(server.Addr, limit), server.Client)
+		run(t, proxiedConfig(server.Addr, sections), server.Client)
 	})
 	t.Run("Redis Cluster", func(t *testing.T) {
 		t.Parallel()
 		servers := startRedisCluster(t).servers
-		config := callsConfig(servers[0].Addr, limit)
+		config := proxiedConfig(servers[0].Addr, sections)
 		config.RedisMore = inRedisCluster
-		f(t, config, servers[0].Client, servers[1].Client, servers[2].Client)
+		run(t, config, servers[0].Client, servers[1].Client, servers[2].Client)
 	})
 }

@@ -7,8 +7,10 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -67,6 +69,7 @@ func (c *billedCluster) send(users []string) {
 	all.Wait()
 }
 
+// sendOne sends a request to the node whose turn it is, and counts it for the day that the node has charged.
 func (c *billedCluster) sendOne(user string, turn int) {
 	c.balancer.RLock()
 	defer c.balancer.RUnlock()
@@ -114,14 +117,39 @@ func (c *billedCluster) sendDuringRestart(users []string) {
 	c.replaceOldest()
 }
 
+// waitForExactUsage waits until the list of a period is what the sender has counted. It fails a minute after the last
+// request. Meanwhile, it keeps looking up the heaviest caller on each node, as an operator might.
+func (c *billedCluster) waitForExactUsage(period string, lastRequest time.Time) {
+	c.t.Helper()
+	const heaviest = "user:}*0"
+	want := c.sent[period]
+
+	for {
+		isDue := time.Since(lastRequest) > time.Minute
+		for _, node := range c.nodes {
+			expectAdmin(c.t, node, "GET /limits/calls?key="+url.QueryEscape(heaviest), "", 200)
+		}
+
+		got := listUsage(c.t, c.nodes[0], "top=all&period="+period).counts()
+		if maps.Equal(got, want) {
+			return
+		}
+		if isDue {
+			c.t.Fatalf("%s: the list has %d callers, and %d requests for the heaviest; want %d and %d",
+				period, len(got), got[heaviest], len(want), want[heaviest])
+		}
+		time.Sleep(time.Second)
+	}
+}
+
 // The usage is exactly what the sender has counted, although nodes report it late, all of them are replaced, and the
 // day ends. An operator keeps looking, which must change nothing.
 func TestUsageIsExact(t *testing.T) {
 	t.Parallel()
 
-	// A few callers send thousands of requests, and most send one or two.
-	random := rand.New(rand.NewPCG(1, 2))
-	zipf := rand.NewZipf(random, 1.1, 1, 4999)
+	// This is the user of each request. A few send thousands, and most send one or two. Their names have characters
+	// with a meaning in Redis.
+	zipf := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 1, 4999)
 	users := make([]string, 10_000)
 	if testing.Short() {
 		users = users[:1000]
@@ -130,142 +158,136 @@ func TestUsageIsExact(t *testing.T) {
 		users[i] = fmt.Sprint("user:}*", zipf.Uint64())
 	}
 
-	f := func(t *testing.T, config harness.Config) {
-		t.Helper()
+	run := func(t *testing.T, config harness.Config) {
+		// The nodes run in a time zone in which the day ends in ten seconds.
 		midnight := time.Now().Add(10 * time.Second).Truncate(time.Second)
-		c := &billedCluster{
+		billed := &billedCluster{
 			t:      t,
 			config: config,
 			zone:   writeZone(t, midnight),
 			sent:   map[string]map[string]int{"previous": {}, "current": {}},
 		}
-		c.config.Bind = "127.0.0.1:0"
-		c.nodes = harness.StartClusterWith(t, 3, config, func(config harness.Config) *harness.Node {
-			return harness.StartProcess(t, config.YAML(), c.zone)
+		billed.config.Bind = "127.0.0.1:0"
+		billed.nodes = harness.StartClusterWith(t, 3, config, func(config harness.Config) *harness.Node {
+			return harness.StartProcess(t, config.YAML(), billed.zone)
 		})
-		harness.WaitForRedis(t, c.nodes...)
+		harness.WaitForRedis(t, billed.nodes...)
 
+		// A third of the requests come before midnight, a third around it, and a third after it. One of the three nodes
+		// is replaced during each.
 		third := len(users) / 3
-		c.sendDuringRestart(users[:third])
+		billed.sendDuringRestart(users[:third])
 		time.Sleep(time.Until(midnight) - 200*time.Millisecond)
-		c.sendDuringRestart(users[third : 2*third])
+		billed.sendDuringRestart(users[third : 2*third])
 		time.Sleep(time.Until(midnight))
-		c.sendDuringRestart(users[2*third:])
-		stopped := time.Now()
+		billed.sendDuringRestart(users[2*third:])
+		lastRequest := time.Now()
 
-		for period, want := range c.sent {
-			for {
-				isDue := time.Since(stopped) > time.Minute
-				for _, n := range c.nodes {
-					expectAdmin(t, n, "GET /limits/calls?key=user:%7D*0", "", 200)
-				}
+		billed.waitForExactUsage("previous", lastRequest)
+		billed.waitForExactUsage("current", lastRequest)
 
-				got := listUsage(t, c.nodes[0], "top=all&period="+period).counts()
-				if maps.Equal(got, want) {
-					break
-				}
-				if isDue {
-					t.Fatalf("%s: a minute after the last request, the list has %d callers, and %d for the heaviest; want %d and %d",
-						period, len(got), got["user:}*0"], len(want), want["user:}*0"])
-				}
-				time.Sleep(time.Second)
-			}
-		}
-		if len(c.sent["previous"]) == 0 {
+		if len(billed.sent["previous"]) == 0 {
 			t.Skip("the counts are exact, but the nodes took so long to start that no request was sent before midnight")
 		}
 		t.Logf("exact after %s, with %d callers yesterday and %d today",
-			time.Since(stopped).Round(time.Second), len(c.sent["previous"]), len(c.sent["current"]))
+			time.Since(lastRequest).Round(time.Second), len(billed.sent["previous"]), len(billed.sent["current"]))
 	}
 
-	const limit = "key_by: user, quota: 1000000, per: day, time_zone: Test"
+	// A quota of a million uses write-behind, so the nodes report late.
+	const limit = "{name: calls, key_by: user, quota: 1000000, per: day, time_zone: Test}"
 	t.Run("one Redis", func(t *testing.T) {
 		t.Parallel()
 		harness.RequireRealRedis(t, "exact usage of 10,000 requests")
-		f(t, callsConfig(harness.StartRedis(t).Addr, limit))
+		run(t, limitConfig(harness.StartRedis(t).Addr, limit))
 	})
 	t.Run("Redis Cluster", func(t *testing.T) {
 		t.Parallel()
-		config := callsConfig(startRedisCluster(t).servers[0].Addr, limit)
+		config := limitConfig(startRedisCluster(t).servers[0].Addr, limit)
 		config.RedisMore = inRedisCluster
-		f(t, config)
+		run(t, config)
 	})
 }
 
+// An unlimited plan is counted for the bill, but never refused: not even without Redis, by a limit that fails closed.
 func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
 	relay := harness.StartRelay(t, redis.Addr)
-	n := startCalls(t, callsConfig(relay.Addr,
-		"key_by: user, quota: 3, per: month, strict: true, on_redis_down: closed, by_plan: {pro: unlimited}"))
+	node := startNodeWithRedis(t, limitConfig(relay.Addr, `{name: calls, key_by: user, quota: 3, per: month,
+      strict: true, on_redis_down: closed, by_plan: {pro: unlimited}}`))
 
-	callAs(t, n, "ann", "default", 5)
-	if resp := callAs(t, n, "bob", "pro", 7); resp.Status != 200 || resp.Header.Get("RateLimit") != "" {
+	sendRequests(t, node, 5, "ann", "default") // only 3 are served
+	resp := sendRequests(t, node, 7, "bob", "pro")
+	if resp.Status != 200 || resp.Header.Get("RateLimit") != "" {
 		t.Errorf("got %d with the headers %v, want 200 without a limit", resp.Status, resp.Header)
 	}
 
 	relay.Close()
-	harness.WaitForLocalLimits(t, n)
-	if got := callAs(t, n, "bob", "pro", 10).Status; got != 200 {
-		t.Errorf("without Redis: got %d, want 200", got)
-	}
-	expectAdmin(t, n, "GET /limits/calls/usage", "", 503)
+	harness.WaitForLocalLimits(t, node)
+	expectStatus(t, "the last of 10 requests without Redis", sendRequests(t, node, 10, "bob", "pro"), 200)
+	expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
 
 	relay.Open()
-	harness.WaitForRedis(t, n)
-	if got, want := listUsage(t, n, "").String(), "bob 17, ann 3"; got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
+	harness.WaitForRedis(t, node)
+	expectUsage(t, node, "bob 17, ann 3")
 
 	// After a downgrade, the usage so far counts.
-	if got := callAs(t, n, "bob", "default", 1).Status; got != 429 {
-		t.Errorf("after a downgrade: got %d, want 429", got)
-	}
+	expectStatus(t, "after a downgrade", getAs(t, node, "bob", "default"), 429)
 }
 
+// A shadow quota serves and bills the requests above it, and reports how many it would have rejected.
 func TestShadowQuotaCountsTheOverage(t *testing.T) {
 	t.Parallel()
-	config := callsConfig(harness.StartRedis(t).Addr, "key_by: user, quota: 20, per: month, shadow: true, strict: false")
-	nodes := harness.StartCluster(t, 2, config)
+	const limit = "{name: calls, key_by: user, quota: 20, per: month, shadow: true, strict: false}"
+	nodes := harness.StartCluster(t, 2, limitConfig(harness.StartRedis(t).Addr, limit))
 	harness.WaitForRedis(t, nodes...)
 
-	callAs(t, nodes[0], "ann", "", 25)
-	callAs(t, nodes[1], "ann", "", 25)
-	callAs(t, nodes[1], "bob", "", 20)
+	sendRequests(t, nodes[0], 25, "ann", noPlan)
+	sendRequests(t, nodes[1], 25, "ann", noPlan)
+	sendRequests(t, nodes[1], 20, "bob", noPlan)
 
 	listUsage(t, nodes[1], "") // makes that node report its usage now
-	if got, want := listUsage(t, nodes[0], "").String(), "ann 50, bob 20"; got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
+	expectUsage(t, nodes[0], "ann 50, bob 20")
 
-	env := []string{"GATEWAY_ADMIN=" + nodes[0].Admin, "ADMIN_TOKEN=" + config.Token}
+	const want = "rejected 30 requests on the running nodes, lately of ann\n" // her 50, less the quota of 20
 	testutil.Eventually(t, "the result is the sum of both nodes", func() bool {
-		return strings.Contains(harness.Run(t, env, "limits", "list").Stdout, "rejected 30 requests on the running nodes, lately of ann\n")
+		return strings.Contains(harness.Run(t, adminEnv(nodes[0]), "limits", "list").Stdout, want)
 	})
 }
 
-func TestUsageQueries(t *testing.T) {
+func TestUsageListFollowsItsQuery(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	config := callsConfig(redis.Addr, "key_by: user, quota: unlimited, per: month")
-	config.RedisMore = `key_prefix: "g[a-z]*"`
-	config.Routes = append(config.Routes,
-		`path: /rate, respond: {}, rate_limit: {name: rate, rps: 1}`,
-		`path: /other, respond: {}, rate_limit: {name: calls2, quota: 9, per: month}`)
-	n := startCalls(t, config)
+	config := proxiedConfig(redis.Addr, `
+routes:
+  - path: /a
+    respond: {}
+    auth_optional: true
+    rate_limit: {name: calls, key_by: user, quota: unlimited, per: month}
+  - {path: /rate, respond: {}, rate_limit: {name: rate, rps: 1}}
+  - {path: /other, respond: {}, rate_limit: {name: calls2, quota: 9, per: month}}
+`)
+	config.RedisMore = `key_prefix: "g[a-z]*"` // the search for keys must not take it for a pattern
+	node := startNodeWithRedis(t, config)
 
-	callAs(t, n, "ann", "", 3)
-	callAs(t, n, "203.0.113.1", "", 2)
-	callAs(t, n, "refunded", "", 1)
-	n.Get("/a", "X-Forwarded-For", "203.0.113.1")
-	n.Get("/other")
-	expectAdmin(t, n, "POST /limits/calls?key=refunded", `{"return": 1}`, 200)
+	// Three callers get a row: ann, a user whose name looks like an address, and an anonymous client at that address.
+	sendRequests(t, node, 3, "ann", noPlan)
+	sendRequests(t, node, 2, "203.0.113.1", noPlan)
+	node.Get("/a", "X-Forwarded-For", "203.0.113.1")
 
-	current := listUsage(t, n, "")
-	if !current.Provisional || current.More || current.Callers[2].Limit != "ip:name:calls" {
-		t.Errorf("got %+v, want a complete provisional list in which the address has its own limit", current)
+	// A caller of another limit gets none, and neither does one whose request was refunded.
+	node.Get("/other")
+	getAs(t, node, "refunded", noPlan)
+	expectAdmin(t, node, "POST /limits/calls?key=refunded", `{"return": 1}`, 200)
+
+	current := listUsage(t, node, "")
+	if !current.Provisional || current.More {
+		t.Errorf("got provisional: %t and more: %t, want true and false", current.Provisional, current.More)
 	}
-	if !listUsage(t, n, "top=2").More {
+	if got := current.Callers[2].Limit; got != "ip:name:calls" {
+		t.Errorf("the anonymous client has the limit %s, want ip:name:calls", got)
+	}
+	if !listUsage(t, node, "top=2").More {
 		t.Error("the top 2 of 3 callers do not say that there are more")
 	}
 
@@ -276,21 +298,20 @@ func TestUsageQueries(t *testing.T) {
 		"period=previous":          "",
 		"period=" + current.Period: "ann 3, 203.0.113.1 2, 203.0.113.1 1",
 	} {
-		if got := listUsage(t, n, query).String(); got != want {
+		if got := listUsage(t, node, query).String(); got != want {
 			t.Errorf("%s: got %s, want %s", query, got, want)
 		}
 	}
 
-	for target, want := range map[string]string{
-		"calls/usage?period=2020-01": current.Period + " (current) or ",
-		"calls/usage?period=*":       current.Period + " (current) or ",
-		"calls/usage?top=0":          "or all",
-		"calls/usage?format=xml":     "json, csv",
-		"rate/usage":                 "quota: unlimited",
+	// An invalid query gets an error that says what is allowed.
+	for request, want := range map[string]string{
+		"GET /limits/calls/usage?period=2020-01": current.Period + " (current) or ",
+		"GET /limits/calls/usage?period=*":       current.Period + " (current) or ",
+		"GET /limits/calls/usage?top=0":          "or all",
+		"GET /limits/calls/usage?format=xml":     "json, csv",
+		"GET /limits/rate/usage":                 "quota: unlimited", // only a quota has a list
 	} {
-		if got := expectAdmin(t, n, "GET /limits/"+target, "", 400); !strings.Contains(got, want) {
-			t.Errorf("%s: got %s, want %q", target, got, want)
-		}
+		expectContains(t, request, expectAdmin(t, node, request, "", 400), want)
 	}
 
 	// The previous month can be listed until this one ends, and this one until the next one ends.
@@ -300,64 +321,88 @@ func TestUsageQueries(t *testing.T) {
 	}
 }
 
+// In a quota by address, each plan has buckets of its own. They are still billed when the plan has left the limit.
 func TestUsageIncludesRemovedPlans(t *testing.T) {
 	t.Parallel()
-	const limit = "key_by: ip, quota: 10, per: month, strict: true"
+	const (
+		withPro    = "{name: calls, key_by: ip, quota: 10, per: month, strict: true, by_plan: {pro: 20}}"
+		withoutPro = "{name: calls, key_by: ip, quota: 10, per: month, strict: true}"
+	)
 	redis := harness.StartRedis(t)
-	before := startCalls(t, callsConfig(redis.Addr, limit+", by_plan: {pro: 20}"))
-	callAs(t, before, "ann", "pro", 2)
-	callAs(t, before, "bob", "default", 1)
+	before := startNodeWithRedis(t, limitConfig(redis.Addr, withPro))
+	sendRequests(t, before, 2, "ann", "pro")
+	getAs(t, before, "bob", "default")
 
-	after := startCalls(t, callsConfig(redis.Addr, limit))
-	const want = "[{127.0.0.1 name:calls@pro 2} {127.0.0.1 calls 1}]"
-	if got := fmt.Sprint(listUsage(t, after, "").Callers); got != want {
-		t.Errorf("got %s, want %s", got, want)
+	after := startNodeWithRedis(t, limitConfig(redis.Addr, withoutPro))
+
+	want := []usageRow{
+		{Key: "127.0.0.1", Limit: "name:calls@pro", Used: 2},
+		{Key: "127.0.0.1", Limit: "calls", Used: 1},
+	}
+	if got := listUsage(t, after, "").Callers; !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
+// A count stops at 100 billion tokens, so a bill that reaches it is too low. The second request of 60 billion does.
 func TestUsageWarnsAtTheMaximum(t *testing.T) {
 	t.Parallel()
-	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, "quota: unlimited, per: month, cost: 60000000000"))
+	const limit = "{name: calls, quota: unlimited, per: month, cost: 60000000000}"
+	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
 
-	for _, wantWarning := range []bool{false, true} {
-		n.Get("/a")
-		download := n.AdminRequest(http.MethodGet, "/limits/calls/usage?format=csv", "")
-		warning := download.Header.Get("X-Usage-Warning")
-		if (warning != "") != wantWarning || download.Header.Get("X-Usage-Provisional") != "true" {
-			t.Errorf("got the headers %v for %s, want provisional and a warning: %t", download.Header, download.Body, wantWarning)
+	requestAndDownload := func() (warning string) {
+		t.Helper()
+		node.Get("/a")
+		download := node.AdminRequest(http.MethodGet, "/limits/calls/usage?format=csv", "")
+		if got := download.Header.Get("X-Usage-Provisional"); got != "true" {
+			t.Errorf("got X-Usage-Provisional: %q, want true, because the month has not ended", got)
 		}
+		return download.Header.Get("X-Usage-Warning")
+	}
+
+	if warning := requestAndDownload(); warning != "" {
+		t.Errorf("below the maximum: got the warning %q, want none", warning)
+	}
+	if warning := requestAndDownload(); warning == "" {
+		t.Error("at the maximum: got no warning")
 	}
 }
 
-func TestUsageWithKeysThatClientsChoose(t *testing.T) {
+// Clients choose the values of a query parameter, and an operator opens the export in a spreadsheet or a terminal. So
+// it must contain no formulas, no control characters and no secrets.
+func TestUsageEscapesKeysThatClientsChoose(t *testing.T) {
 	t.Parallel()
-	config := callsConfig(harness.StartRedis(t).Addr, `key_by: "query:tenant", quota: unlimited, per: day`)
-	n := startCalls(t, config)
+	const limit = `{name: calls, key_by: "query:tenant", quota: unlimited, per: day}`
+	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
 
-	want := map[string]bool{"key": true}
-	for sent, shown := range map[string]string{
-		"acme":                    "acme",
-		"a,b":                     "a,b",
-		"%3D1%2B1":                "'=1+1",
-		"%20@SUM(A1)":             "' @SUM(A1)",
-		"a%3B-1":                  "a;'-1",
-		"%1B[2J":                  `'"\x1b[2J"`,
-		"a%C2%9Bb%E2%80%AE":       `'"a\u009bb\u202e"`,
-		"%FF":                     `'"\xff"`,
-		"sk_live_0123456789abcde": "hash:1dbb65c2a331045557126abd05e48359",
-	} {
-		n.Get("/a?tenant=" + sent)
-		want[shown] = true
+	tenants := []struct{ sent, wantShown string }{
+		{"acme", "acme"},
+		{"a,b", "a,b"},
+
+		// Formulas
+		{"%3D1%2B1", "'=1+1"},
+		{"%20@SUM(A1)", "' @SUM(A1)"},
+		{"a%3B-1", "a;'-1"}, // some spreadsheets begin a cell at a semicolon
+
+		// Control characters and invalid UTF-8
+		{"%1B[2J", `'"\x1b[2J"`},
+		{"a%C2%9Bb%E2%80%AE", `'"a\u009bb\u202e"`},
+		{"%FF", `'"\xff"`},
+
+		// What looks like a secret
+		{"sk_live_0123456789abcde", "hash:1dbb65c2a331045557126abd05e48359"},
+	}
+	want := map[string]bool{"key": true} // the heading of the column
+	for _, tenant := range tenants {
+		node.Get("/a?tenant=" + tenant.sent)
+		want[tenant.wantShown] = true
 	}
 
-	env := []string{"GATEWAY_ADMIN=" + n.Admin, "ADMIN_TOKEN=" + config.Token}
-	file := harness.Run(t, env, "limits", "usage", "calls", "--csv")
-	if download := expectAdmin(t, n, "GET /limits/calls/usage?format=csv", "", 200); download != file.Stdout {
+	file := harness.Run(t, adminEnv(node), "limits", "usage", "calls", "--csv")
+	if download := expectAdmin(t, node, "GET /limits/calls/usage?format=csv", "", 200); download != file.Stdout {
 		t.Errorf("the download is\n%s\nbut the command prints\n%s", download, file.Stdout)
 	}
-	if !strings.Contains(file.Stderr, "(provisional): 9 callers") {
-		t.Errorf("got %q on standard error, want the period and the number of callers", file.Stderr)
-	}
+	expectContains(t, "standard error", file.Stderr, "(provisional): 9 callers")
 
 	records, err := csv.NewReader(strings.NewReader(file.Stdout)).ReadAll()
 	if err != nil {
@@ -371,122 +416,141 @@ func TestUsageWithKeysThatClientsChoose(t *testing.T) {
 		t.Errorf("got the keys\n%v\nwant\n%v", got, want)
 	}
 
+	// The other formats of the command are safe too.
 	for _, flag := range []string{"--all", "--json"} {
-		output := harness.Run(t, env, "limits", "usage", "calls", flag).Stdout
-		if strings.ContainsAny(output, "\x1b\u009b\u202e") || strings.Contains(output, "sk_live") || !strings.Contains(output, "acme") {
-			t.Errorf("%s: got %q, want acme, and neither control characters nor the secret", flag, output)
+		output := harness.Run(t, adminEnv(node), "limits", "usage", "calls", flag).Stdout
+		expectContains(t, flag, output, "acme")
+		if strings.ContainsAny(output, "\x1b\u009b\u202e") {
+			t.Errorf("%s prints control characters: %q", flag, output)
+		}
+		if strings.Contains(output, "sk_live") {
+			t.Errorf("%s prints the secret: %q", flag, output)
 		}
 	}
 }
 
+// The list shows a header value as a hash if it is long or looks like a secret. Each value must still get its own row,
+// which names the user.
 func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
 	t.Parallel()
-	n := startCalls(t, callsConfig(harness.StartRedis(t).Addr, `key_by: [user, "header:X-Tool"], quota: unlimited, per: day`))
-	send := func(tool string) { n.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Tool", tool) }
+	const limit = `{name: calls, key_by: [user, "header:X-Tool"], quota: unlimited, per: day}`
+	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
+	send := func(tool string) { node.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Tool", tool) }
 
 	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a")
-	_, masked, _ := strings.Cut(listUsage(t, n, "").Callers[0].Key, ",")
-	send(masked)
+	_, itsHash, _ := strings.Cut(listUsage(t, node, "").Callers[0].Key, ",")
+	send(itsHash) // tries to share the first row
 	send(strings.Repeat("x", 200))
-	send(strings.Repeat("%", 40) + "y")
+	send(strings.Repeat("%", 40) + "y") // short, but its escaped form in a bucket's key is long
 
-	counts := listUsage(t, n, "").counts()
+	counts := listUsage(t, node, "").counts()
 	for key, used := range counts {
 		if !strings.HasPrefix(key, "ann,hash:") || used != 1 {
 			t.Errorf("got %v, want four different rows of ann", counts)
 		}
 	}
 
-	body := expectAdmin(t, n, "GET /limits/calls?key=ann,"+strings.Repeat("x", 200), "", 200)
-	if !strings.Contains(body, `"used": 1`) {
-		t.Errorf("got %s for the long value, want 1 used", body)
-	}
+	// An operator can look a row up by the original value.
+	body := expectAdmin(t, node, "GET /limits/calls?key=ann,"+strings.Repeat("x", 200), "", 200)
+	expectContains(t, "the long value", body, `"used": 1`)
 }
 
-// The nodes still believe in Redis, because their timeout is long. Only the listing notices the fault.
+// If a part of a Redis Cluster cannot be read, the list fails, because a shorter one would look like a complete bill.
+// The node still believes in Redis, because its timeout is long. Only the listing notices the fault.
 func TestUsageIsNeverAShorterList(t *testing.T) {
 	t.Parallel()
-	f := func(name string, fault func(c *redisCluster)) {
+	f := func(name string, fault func(shards *redisCluster)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := startRedisCluster(t)
-			config := callsConfig(c.servers[0].Addr, "key_by: user, quota: unlimited, per: month")
+			shards := startRedisCluster(t)
+			config := limitConfig(shards.servers[0].Addr, countedCalls)
 			config.RedisMore = inRedisCluster
-			n := startCalls(t, config)
+			node := startNodeWithRedis(t, config)
 
 			for i := range 30 {
-				callAs(t, n, fmt.Sprint("user", i), "", 1)
+				getAs(t, node, fmt.Sprint("user", i), noPlan)
 			}
-			if got := len(listUsage(t, n, "top=all").Callers); got != 30 {
+			if got := len(listUsage(t, node, "top=all").Callers); got != 30 {
 				t.Fatalf("got %d callers, want 30", got)
 			}
 
-			fault(c)
-			expectAdmin(t, n, "GET /limits/calls/usage?top=all", "", 503)
+			fault(shards)
+			expectAdmin(t, node, "GET /limits/calls/usage?top=all", "", 503)
 		})
 	}
 
-	f("a shard has stopped", func(c *redisCluster) { c.servers[1].Stop() })
-	f("a shard hangs", func(c *redisCluster) {
-		c.servers[2].Pause()
-		c.t.Cleanup(c.servers[2].Resume)
+	f("a shard has stopped", func(shards *redisCluster) { shards.servers[1].Stop() })
+	f("a shard hangs", func(shards *redisCluster) {
+		shards.servers[2].Pause()
+		shards.t.Cleanup(shards.servers[2].Resume)
 	})
-	f("a slot is migrating", func(c *redisCluster) {
-		target := c.servers[1].Client.Do(c.t.Context(), "cluster", "myid").Val()
-		c.do(0, "cluster", "setslot", 0, "migrating", target)
+	f("a slot is migrating", func(shards *redisCluster) {
+		const slot = 0 // of the first server
+		shards.do(0, "cluster", "setslot", slot, "migrating", shards.id(1))
 	})
-	f("the cluster has forgotten a shard", func(c *redisCluster) {
-		id := c.servers[1].Client.Do(c.t.Context(), "cluster", "myid").Val()
-		c.servers[1].Stop()
+	f("the cluster has forgotten a shard", func(shards *redisCluster) {
+		id := shards.id(1)
+		shards.servers[1].Stop()
 		for _, i := range []int{0, 2, 3} {
-			c.do(i, "config", "set", "cluster-require-full-coverage", "no")
-			c.do(i, "cluster", "forget", id)
+			shards.do(i, "config", "set", "cluster-require-full-coverage", "no")
+			shards.do(i, "cluster", "forget", id)
 		}
 	})
 }
 
-func TestUsageWithSentinel(t *testing.T) {
+func TestUsageCanBeListedThroughSentinel(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Sentinel", "redis-server")
-	s := startSentinels(t)
-	config := callsConfig(s.sentinels[0].Addr, "key_by: user, quota: unlimited, per: month")
+	setup := startSentinels(t)
+	config := limitConfig(setup.sentinels[0].Addr, "{name: calls, key_by: user, quota: unlimited, per: month}")
 	config.RedisMore = "mode: sentinel, master_name: main"
-	n := startCalls(t, config)
+	node := startNodeWithRedis(t, config)
 
-	callAs(t, n, "ann", "", 2)
-	if got := listUsage(t, n, "").String(); got != "ann 2" {
-		t.Errorf("got %s, want ann 2", got)
+	sendRequests(t, node, 2, "ann", noPlan)
+
+	expectUsage(t, node, "ann 2")
+}
+
+// The node restores the counts that it knows, but cannot know whether they are all.
+func TestUsageWarnsAfterRedisWasFlushed(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "lost usage")
+	redis := harness.StartRedis(t)
+	node := startNodeWithRedis(t, limitConfig(redis.Addr, countedCalls))
+	sendRequests(t, node, 2, "ann", noPlan)
+	testutil.Eventually(t, "the node has written the probe by which it notices a data loss", func() bool {
+		return len(redis.Client.Keys(t.Context(), "*probes*").Val()) > 0
+	})
+
+	redis.Client.FlushAll(t.Context())
+
+	testutil.Eventually(t, "the list warns of the data loss, and is restored", func() bool {
+		list := listUsage(t, node, "")
+		return strings.Contains(list.Warning, "lost data") && list.String() == "ann 2"
+	})
+	export := harness.Run(t, adminEnv(node), "limits", "usage", "calls", "--csv")
+	if export.Code != 3 || !strings.Contains(export.Stdout, "ann,2") {
+		t.Errorf("got %+v, want the list, and the exit code 3 for its warning", export)
 	}
 }
 
-func TestUsageSaysWhatIsWrong(t *testing.T) {
+func TestUsageErrorNamesTheMissingRight(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
 	redis := harness.StartRedis(t)
-	n := startCalls(t, callsConfig(redis.Addr, "key_by: user, quota: unlimited, per: month"))
+	node := startNodeWithRedis(t, limitConfig(redis.Addr, countedCalls))
+	setRedisUser(t, redis, "default -scan")
 
-	callAs(t, n, "ann", "", 2)
-	testutil.Eventually(t, "the node has probed Redis", func() bool {
-		return len(redis.Client.Keys(t.Context(), "*probes*").Val()) > 0
-	})
-	redis.Client.FlushAll(t.Context())
-	testutil.Eventually(t, "the list warns of the data loss, and is restored", func() bool {
-		list := listUsage(t, n, "")
-		return strings.Contains(list.Warning, "lost data") && list.String() == "ann 2"
-	})
+	response := expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
 
-	env := []string{"GATEWAY_ADMIN=" + n.Admin, "ADMIN_TOKEN=" + n.Token}
-	if got := harness.Run(t, env, "limits", "usage", "calls", "--csv"); got.Code != 3 || !strings.Contains(got.Stdout, "ann,2") {
-		t.Errorf("got %+v, want the list and the exit code 3", got)
-	}
+	expectContains(t, "the error", response, "ACL permissions")
+}
 
-	redis.Client.Do(t.Context(), "acl", "setuser", "default", "-scan")
-	if got := expectAdmin(t, n, "GET /limits/calls/usage", "", 503); !strings.Contains(got, "ACL permissions") {
-		t.Errorf("got %s, want advice about the ACL", got)
-	}
+func TestUsageErrorWithoutRedisNamesTheSetting(t *testing.T) {
+	t.Parallel()
+	node := startNode(t, limitConfig(noRedis, countedCalls))
 
-	config := callsConfig("", "key_by: user, quota: unlimited, per: month")
-	if got := expectAdmin(t, startNode(t, config, config.YAML()), "GET /limits/calls/usage", "", 503); !strings.Contains(got, "redis.url") {
-		t.Errorf("without Redis: got %s, want the setting", got)
-	}
+	response := expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
+
+	expectContains(t, "the error", response, "redis.url")
 }
