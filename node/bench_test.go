@@ -36,7 +36,9 @@ func BenchmarkChain(b *testing.B) {
 			}
 		})
 	}
-	f("get", "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAccept: */*\r\nAuthorization: Bearer "+token+"\r\n\r\n")
+
+	f("get", "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAccept: */*\r\n"+
+		"Authorization: Bearer "+token+"\r\n\r\n")
 	f("three backends", "GET /pool/1 HTTP/1.1\r\nHost: a.example\r\n\r\n") // their latencies are compared
 	f("post", "POST /api/1 HTTP/1.1\r\nHost: a.example\r\nUser-Agent: bench\r\nAuthorization: Bearer "+token+
 		"\r\nContent-Type: text/plain\r\nContent-Length: 16\r\n\r\n0123456789abcdef")
@@ -97,21 +99,24 @@ func BenchmarkReload(b *testing.B) {
 			for i := range 3000 {
 				text = fmt.Appendf(text, "  - {%s}\n", route(i))
 			}
-			n := runNode(b, string(text))
+			node := runNode(b, string(text))
+
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				changed := fmt.Appendf(text, "  - {path: /new/%d, upstream: \"http://127.0.0.1:2\"}\n", i)
-				if err := errors.Join(os.WriteFile(n.options.Path, changed, 0o600), n.Reload()); err != nil {
+				if err := errors.Join(os.WriteFile(node.options.Path, changed, 0o600), node.Reload()); err != nil {
 					b.Fatal(err)
 				}
 			}
 		})
 	}
+
 	const upstream = `, upstream: "http://127.0.0.1:1"`
 	const rules = "auth_required: true, retry: {attempts: 2}, " +
 		"rate_limit: [{name: users, key_by: user, rps: 100}, {name: addresses, key_by: ip, rps: 100}]"
 	path := func(i int) string { return fmt.Sprintf("path: /route/%d/*", i) }
 	caFile, _ := testutil.WriteCertificate(b, b.TempDir(), "ca")
+
 	f("paths", "{}", func(i int) string { return path(i) + upstream + ", " + rules })
 	f("defaults", "{"+rules+"}", func(i int) string { return path(i) + upstream })
 	f("hosts", "{"+rules+"}", func(i int) string {
@@ -126,6 +131,7 @@ func BenchmarkReload(b *testing.B) {
 	})
 }
 
+// benchmarkToken returns a token that benchmarkNode accepts.
 func benchmarkToken(b *testing.B) string {
 	cfg := auth.DefaultConfig()
 	cfg.Secret = secret.List{testSecret}
@@ -139,29 +145,41 @@ func benchmarkToken(b *testing.B) string {
 // benchmarkNode returns a node with all features except Redis, and a connection to it.
 func benchmarkNode(b *testing.B) (*Node, net.Conn) {
 	startUpstream := func() (url string) {
-		up, err := net.Listen("tcp", "127.0.0.1:0")
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			b.Fatal(err)
 		}
-		go respondRaw(up)
-		b.Cleanup(func() { _ = up.Close() })
-		return "http://" + up.Addr().String()
+		go respondRaw(listener)
+		b.Cleanup(func() { _ = listener.Close() })
+		return "http://" + listener.Addr().String()
 	}
 	pool := fmt.Sprintf("[{url: %q}, {url: %q}, {url: %q}]", startUpstream(), startUpstream(), startUpstream())
 
-	text := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nlog: {access: all}\n" +
-		"jwt: {secret: " + testSecret + "}\ncors: {allow_origins: [\"https://app.example\"]}\n" +
-		"global_rate_limit: {rps: 100000, burst: 100000000, key_by: global}\n" +
-		"routes: [{path: /pool/*, upstreams: " + pool + "},\n" +
-		"  {path: /api/*, upstream: \"" + startUpstream() + "\", auth_required: true, strip_prefix: /api,\n" +
-		"  rate_limit: [{rps: 100000, burst: 100000000, key_by: user}, {rps: 100000, burst: 100000000, key_by: ip}]}]\n"
-	n := runNode(b, text)
-	conn, err := net.Dial("tcp", n.Addr())
+	node := runNode(b, `
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0}
+log: {access: all}
+jwt: {secret: `+testSecret+`}
+cors: {allow_origins: ["https://app.example"]}
+global_rate_limit: {rps: 100000, burst: 100000000, key_by: global}
+routes:
+  - path: /pool/*
+    upstreams: `+pool+`
+  - path: /api/*
+    upstream: "`+startUpstream()+`"
+    auth_required: true
+    strip_prefix: /api
+    rate_limit:
+      - {rps: 100000, burst: 100000000, key_by: user}
+      - {rps: 100000, burst: 100000000, key_by: ip}
+`)
+
+	conn, err := net.Dial("tcp", node.Addr())
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { _ = conn.Close() })
-	return n, conn
+	return node, conn
 }
 
 // runNode runs a node until the benchmark ends.
@@ -170,7 +188,7 @@ func runNode(b *testing.B, text string) *Node {
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		b.Fatal(err)
 	}
-	n, err := New(Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
+	n, err := New(Options{Path: path, Log: io.Discard, Lookup: noVariables})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -214,6 +232,7 @@ func newRawClient(conn net.Conn, request string) *rawClient {
 	return &rawClient{conn: conn, request: []byte(request), r: bufio.NewReader(conn)}
 }
 
+// run sends the request once, and reads the response of respondRaw.
 func (c *rawClient) run(b *testing.B) {
 	if _, err := c.conn.Write(c.request); err != nil {
 		b.Fatal(err)
@@ -222,12 +241,12 @@ func (c *rawClient) run(b *testing.B) {
 	if err != nil || !bytes.HasPrefix(line, []byte("HTTP/1.1 200")) {
 		b.Fatalf("got %q, %v", line, err)
 	}
-	for len(line) > 2 {
+	for len(line) > len("\r\n") {
 		if line, err = c.r.ReadSlice('\n'); err != nil {
 			b.Fatal(err)
 		}
 	}
-	if _, err := c.r.Discard(2); err != nil {
+	if _, err := c.r.Discard(len("ok")); err != nil {
 		b.Fatal(err)
 	}
 }

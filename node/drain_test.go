@@ -19,13 +19,13 @@ func TestLogWaitsForAbortedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const abortedAfter = 3 * time.Second // the last quarter of drain_timeout_ms is for the teardown
 		var log testutil.Buffer
-		n, err := New(Options{
+		node, err := New(Options{
 			Text: []byte(`
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, drain_timeout_ms: 4000}
 admin: {port: 0}
 routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 			Log:    &log,
-			Lookup: func(string) (string, bool) { return "", false },
+			Lookup: noVariables,
 			Middleware: middleware.NewSet(middleware.Handlers{"slow": func(fiber.Ctx) error {
 				time.Sleep(abortedAfter + 100*time.Millisecond)
 				return nil
@@ -34,11 +34,15 @@ routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		request := server.Simulated{Header: "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n", Peer: netip.IPv6Loopback()}
-		go n.pipeline.Handle(request.Read(0, 4096, n.pipeline.Snapshot().Proxies))
-		n.teardown.push("requests", n.drain) // as Run does, which would wait for the network
-		if err := n.stop(); err != nil || log.Line(`"path":"/slow"`) == "" {
-			t.Errorf("got %v and the log\n%s\nwant a line for the request", err, log.Tail())
+		go node.pipeline.Handle(request.Read(0, 4096, node.pipeline.Snapshot().Proxies))
+
+		node.teardown.push("requests", node.drain) // as Run does, which would wait for the network
+		must(t, node.stop())
+
+		if log.Line(`"path":"/slow"`) == "" {
+			t.Errorf("got the log\n%s\nwant a line for the request", log.Tail())
 		}
 	})
 }

@@ -18,7 +18,8 @@ func (n *Node) BlockMetrics() (reached <-chan struct{}, release func()) {
 	waiting := make(chan struct{})
 	released := make(chan struct{})
 	once := sync.OnceFunc(func() { close(waiting) })
-	n.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "blocked", Help: "Blocks."}, func() float64 {
+	opts := prometheus.GaugeOpts{Name: "blocked", Help: "Blocks."}
+	n.registry.MustRegister(prometheus.NewGaugeFunc(opts, func() float64 {
 		once()
 		<-released
 		return 0

@@ -14,12 +14,14 @@ import (
 
 func TestPanicReturns500(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, nodetest.BasicRoutes)
-	n.Gateway.BreakRoute(2)
-	n.Get("/dead").CheckProblem(t, 500, "internal")
-	nodetest.WaitForLog(t, n, "panic in request handler", "nil pointer")
-	if got := n.Get("/open/x").Status; got != 200 {
-		t.Errorf("status %d after a panic", got)
+	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
+	node.Gateway.BreakRoute(2) // /dead
+
+	node.Get("/dead").CheckProblem(t, 500, "internal")
+	nodetest.WaitForLog(t, node, "panic in request handler", "nil pointer")
+
+	if got := node.Get("/open/x").Status; got != 200 {
+		t.Errorf("another route has status %d after a panic, want 200", got)
 	}
 }
 
@@ -27,16 +29,23 @@ func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {
 	t.Parallel()
 	reader, log := io.Pipe() // every write blocks until the reader is closed
 	defer reader.Close()
-	gateway, stop := nodetest.Run(t, nodetest.ConfigFile("routes: [{path: /dead, upstream: \"http://127.0.0.1:1\", breaker: {failures: 2}}, {path: /panic, upstream: \"http://127.0.0.1:1\"}]\n", "drain_timeout_ms: 1000"), log)
+	gateway, stop := nodetest.Run(t, nodetest.ConfigFile(`
+routes:
+  - {path: /dead, upstream: "http://127.0.0.1:1", breaker: {failures: 2}}
+  - {path: /panic, upstream: "http://127.0.0.1:1"}
+`, "drain_timeout_ms: 1000"), log)
 	gateway.BreakRoute(1)
+
+	// Failed upstreams, an opening breaker and panics all write to the log.
 	for range 20 {
 		if got := harness.Request(t, "GET", "http://"+gateway.Addr()+"/dead", "").Status; got != 502 && got != 503 {
-			t.Errorf("/dead: status %d", got)
+			t.Errorf("/dead: got status %d, want 502, or 503 from the breaker", got)
 		}
 		if got := harness.Request(t, "GET", "http://"+gateway.Addr()+"/panic", "").Status; got != 500 {
-			t.Errorf("/panic: status %d", got)
+			t.Errorf("/panic: got status %d, want 500", got)
 		}
 	}
+
 	if err := stop(); err != nil {
 		t.Errorf("stopped with %v, want no error for lost lines", err)
 	}
@@ -45,7 +54,10 @@ func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {
 // A node that has stopped must not respond, even if its process still runs.
 func TestStopAbortsRequestsAfterTheDrainTimeout(t *testing.T) {
 	t.Parallel()
-	gateway, stop := nodetest.Run(t, nodetest.ConfigFile("routes: []", "drain_timeout_ms: 400", nodetest.PublicMetrics), io.Discard)
+	config := nodetest.ConfigFile("routes: []", "drain_timeout_ms: 400", nodetest.PublicMetrics)
+	gateway, stop := nodetest.Run(t, config, io.Discard)
+
+	// A request for the metrics hangs for longer than the drain may take.
 	received, release := gateway.BlockMetrics()
 	conn, err := net.Dial("tcp", gateway.Addr())
 	if err != nil {
@@ -54,10 +66,12 @@ func TestStopAbortsRequestsAfterTheDrainTimeout(t *testing.T) {
 	defer conn.Close()
 	_, _ = io.WriteString(conn, "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-received
+
 	if err := stop(); err != nil && strings.Contains(err.Error(), "cannot stop requests") {
 		t.Error(err)
 	}
 	release()
+
 	if got, _ := io.ReadAll(conn); len(got) > 0 {
 		t.Errorf("the node responded after it had stopped: %s", got)
 	}

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -46,21 +45,13 @@ func writeConfigWithFiles(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // expectMountWarnings builds a node from config.yaml in dir, and compares the files that it warns of.
 func expectMountWarnings(t *testing.T, dir string, want ...string) {
 	t.Helper()
 	var log testutil.Buffer
-	noVariables := func(string) (string, bool) { return "", false }
-	n, err := New(Options{Path: filepath.Join(dir, "config.yaml"), Log: &log, Lookup: noVariables})
+	node, err := New(Options{Path: filepath.Join(dir, "config.yaml"), Log: &log, Lookup: noVariables})
 	must(t, err)
-	must(t, n.teardown.run(context.Background()))
+	must(t, node.teardown.run(context.Background()))
 
 	var got []string
 	for line := range strings.Lines(log.String()) {
@@ -75,7 +66,8 @@ func expectMountWarnings(t *testing.T, dir string, want ...string) {
 	}
 }
 
-// All mounts are from the same file system, so the device does not reveal them.
+// A file that is mounted on its own keeps its old contents when the host replaces it, so the node would never reload
+// it. All mounts here are from the same file system, so the device does not reveal them.
 func TestWarningOfMountedFiles(t *testing.T) {
 	t.Parallel()
 	testutil.WithOwnMounts(t, "files that are mounted on their own", func(t *testing.T) {
@@ -104,7 +96,8 @@ func TestWarningOfMountedFiles(t *testing.T) {
 		t.Run("a ConfigMap", func(t *testing.T) {
 			host := t.TempDir()
 			version := filepath.Join(host, "..2026_01_01")
-			must(t, errors.Join(os.Mkdir(version, 0o700), os.Symlink("..2026_01_01", filepath.Join(host, "..data"))))
+			must(t, os.Mkdir(version, 0o700))
+			must(t, os.Symlink("..2026_01_01", filepath.Join(host, "..data")))
 			for _, name := range writeConfigWithFiles(t, version) {
 				must(t, os.Symlink("..data/"+name, filepath.Join(host, name)))
 			}

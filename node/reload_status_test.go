@@ -13,66 +13,71 @@ import (
 
 func TestInvalidConfigIsReported(t *testing.T) {
 	t.Parallel()
-	n := newOfflineNode(t)
-	if err := n.edit("routes: ["); err == nil || n.reloader.status().Result != "rejected" || !n.hasRoute("/first") {
-		t.Errorf("an invalid file returns %v, %+v", err, n.reloader.status())
+	node := newOfflineNode(t)
+	expectResult := func(file string, err error, want string) {
+		t.Helper()
+		if got := node.reloader.status().Result; got != want || (err == nil) != (want == "ok") {
+			t.Errorf("%s: got the result %q and the error %v, want %q", file, got, err, want)
+		}
 	}
-	if err := n.edit(firstConfig); err != nil || n.reloader.status().Result != "ok" {
-		t.Errorf("the old file returns %v, %+v", err, n.reloader.status())
+
+	expectResult("an invalid file", node.edit("routes: ["), "rejected")
+	if !node.hasRoute("/first") {
+		t.Error("an invalid file has removed the old route")
 	}
-	if err := os.Remove(n.options.Path); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.Reload(); err == nil || n.reloader.status().Result != "rejected" {
-		t.Errorf("a missing file returns %v, %+v", err, n.reloader.status())
-	}
-	if err := n.edit(firstConfig); err != nil || n.reloader.status().Result != "ok" {
-		t.Errorf("the old file returns %v, %+v", err, n.reloader.status())
-	}
+	expectResult("the old file", node.edit(firstConfig), "ok")
+
+	must(t, os.Remove(node.options.Path))
+	expectResult("a missing file", node.Reload(), "rejected")
+	expectResult("the old file again", node.edit(firstConfig), "ok")
 }
 
 func TestShownErrorsAreBounded(t *testing.T) {
 	t.Parallel()
-	n := newOfflineNode(t)
-	_ = n.edit("routes:\n" + strings.Repeat("  - {path: /a, upstream: 'http://a', timeout_ms: soon}\n", 3000))
-	if got := n.reloader.status().Errors; len(got) != maxShownErrors+1 || !strings.HasSuffix(got[maxShownErrors], "more in the log") {
+	node := newOfflineNode(t)
+
+	_ = node.edit("routes:\n" + strings.Repeat("  - {path: /a, upstream: 'http://a', timeout_ms: soon}\n", 3000))
+	got := node.reloader.status().Errors
+	if len(got) != maxShownErrors+1 || !strings.HasSuffix(got[maxShownErrors], "more in the log") {
 		t.Errorf("got %.500q, want the first errors and the number of the others", got)
 	}
-	if err := n.edit(firstConfig); err != nil || n.reloader.status().Errors != nil {
-		t.Errorf("the old file returns %v, %+v", err, n.reloader.status())
+
+	must(t, node.edit(firstConfig))
+	if got := node.reloader.status().Errors; got != nil {
+		t.Errorf("got the errors %.500q after a valid file, want none", got)
 	}
 }
 
-// An operator repairs a certificate and sends SIGHUP.
+// An operator supplies a missing key and sends SIGHUP. The configuration file itself has not changed.
 func TestReloadRetriesRejectedFile(t *testing.T) {
 	t.Parallel()
-	n := newOfflineNode(t)
-	key := filepath.Join(t.TempDir(), "key.pem")
-	withKey := firstConfig + "\njwt: {issuer: api-gateway, public_key_file: " + key + ", algorithms: [EdDSA]}\n"
-	if err := n.edit(withKey); err == nil {
+	node := newOfflineNode(t)
+	keyFile := filepath.Join(t.TempDir(), "key.pem")
+	withKey := firstConfig + "jwt: {issuer: api-gateway, public_key_file: " + keyFile + ", algorithms: [EdDSA]}\n"
+	if err := node.edit(withKey); err == nil {
 		t.Fatal("a missing key file is no error")
 	}
+
 	public, _, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	der, err := x509.MarshalPKIXPublicKey(public)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(key, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.Reload(); err != nil || n.reloader.status().Result != "ok" {
-		t.Errorf("after the key file was created: %v, %+v", err, n.reloader.status())
+	must(t, err)
+	must(t, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600))
+
+	if err := node.Reload(); err != nil || node.reloader.status().Result != "ok" {
+		t.Errorf("after the key file was created: got %v and %+v, want ok", err, node.reloader.status())
 	}
 }
 
 func TestUnchangedFileIsNotReloaded(t *testing.T) {
 	t.Parallel()
-	n := newOfflineNode(t)
-	before := n.pipeline.Snapshot()
-	if err := n.reloader.reload(false); err != nil || n.pipeline.Snapshot() != before {
-		t.Errorf("an unchanged file was reloaded: %v", err)
+	node := newOfflineNode(t)
+	before := node.pipeline.Snapshot()
+
+	const force = false // only an operator's reload is forced
+	must(t, node.reloader.reload(force))
+
+	if node.pipeline.Snapshot() != before {
+		t.Error("an unchanged file was reloaded")
 	}
 }

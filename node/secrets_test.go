@@ -25,6 +25,7 @@ func TestSecretsNeverLeak(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer redis.Close()
+
 	secret := planted + "-hmac-secret-of-more-than-thirty-two-bytes"
 	adminToken := planted + "-admin-token"
 	text := `
@@ -39,7 +40,10 @@ api_keys: [{name: billing, hash: "` + nodetest.KeyHash(planted+"-api-key") + `"}
 routes:
   - {path: "/users/*", upstream: "http://127.0.0.1:1", auth_required: true}
 `
-	n := harness.Start(t, text)
+	node := harness.Start(t, text)
+	noVariables := func(string) (string, bool) { return "", false }
+
+	// output collects every response, error and log line. The end of the test searches it for secrets.
 	var output strings.Builder
 	send := func(addr, method, path string, form url.Values, headers ...string) harness.Response {
 		t.Helper()
@@ -50,6 +54,7 @@ routes:
 		return resp
 	}
 
+	// Requests with valid and invalid credentials of each kind.
 	good := harness.SignToken(t, "HS256", secret, map[string]any{
 		"iss": "api-gateway",
 		"sub": "alice",
@@ -65,61 +70,68 @@ routes:
 		{"X-API-Key", planted + "-api-key"},
 		{"X-API-Key", planted},
 	} {
-		send(n.Addr, "GET", "/users/1?access_token="+planted, nil, credential...)
+		send(node.Addr, "GET", "/users/1?access_token="+planted, nil, credential...)
 	}
+
+	// The pages of both ports.
 	for _, page := range []string{"/health", "/ready", "/metrics", "/openapi.json", "/docs"} {
-		send(n.Addr, "GET", page, nil)
+		send(node.Addr, "GET", page, nil)
 	}
-	for _, page := range []string{"/", "/cluster", "/refusals", "/routes/0", "/config", "/debug/pprof/cmdline", "/login"} {
-		if resp := send(n.Admin, "GET", page, nil, "Authorization", "Bearer "+adminToken); resp.Status != 200 {
+	adminPages := []string{"/", "/cluster", "/refusals", "/routes/0", "/config", "/debug/pprof/cmdline", "/login"}
+	for _, page := range adminPages {
+		if resp := send(node.Admin, "GET", page, nil, "Authorization", "Bearer "+adminToken); resp.Status != 200 {
 			t.Errorf("%s of the admin port has status %d", page, resp.Status)
 		}
 	}
-	send(n.Admin, "GET", "/config", nil, "Authorization", "Bearer "+planted+"-wrong")
-	send(n.Admin, "POST", "/login", url.Values{"token": {planted + "-wrong"}}, "Origin", "http://"+n.Admin)
-	send(n.Admin, "POST", "/login", url.Values{"token": {adminToken}}, "Origin", "http://"+n.Admin)
+	send(node.Admin, "GET", "/config", nil, "Authorization", "Bearer "+planted+"-wrong")
+	send(node.Admin, "POST", "/login", url.Values{"token": {planted + "-wrong"}}, "Origin", "http://"+node.Admin)
+	send(node.Admin, "POST", "/login", url.Values{"token": {adminToken}}, "Origin", "http://"+node.Admin)
 
 	// An invalid API key causes a warning in the log.
-	n.Replace(strings.Replace(text, nodetest.KeyHash(planted+"-api-key"), planted+"-api-key", 1))
-	if err := n.Gateway.Reload(); err != nil {
+	node.Replace(strings.Replace(text, nodetest.KeyHash(planted+"-api-key"), planted+"-api-key", 1))
+	if err := node.Gateway.Reload(); err != nil {
 		t.Errorf("one invalid API key prevents a reload: %v", err)
 	}
-	_, err = config.Load(n.File, func(string) (string, bool) { return "", false })
+	_, err = config.Load(node.File, noVariables)
 	fmt.Fprintln(&output, err)
 
 	// Each file has an error in or next to a secret.
-	for _, fault := range [][2]string{
-		{"secret: \"" + secret, "secret: \"${" + planted},
+	const upstream = `upstream: "http://127.0.0.1:1"`
+	for _, mistake := range []struct{ right, wrong string }{
+		{`secret: "` + secret, `secret: "${` + planted},
 		{"-redis}", "-redis, db: x}"},
 		{adminToken, planted},
 		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"},
-		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"http://user:" + planted + "@127.0.0.1:1\""},
+		{upstream, `upstream: "http://user:` + planted + `@127.0.0.1:1"`},
 		{planted + "-gossip-key", planted},
 		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
 		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
-		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"ftp://127.0.0.1:1/hooks/" + planted + "0123456789?key=" + planted + "0123456789\""},
+		{upstream, `upstream: "ftp://127.0.0.1:1/hooks/` + planted + `0123456789?key=` + planted + `0123456789"`},
 		{"password: ", "pasword: "},
 		{"\nroutes:", "\nforward_auth: {url: \"http://gateway:" + planted + "@auth\"}\nroutes:"},
 	} {
-		before := n.Metrics().Sum("gateway_config_reload_failures_total")
-		n.Replace(strings.Replace(text, fault[0], fault[1], 1))
-		_ = n.Gateway.Reload() // counted and logged
-		if n.Metrics().Sum("gateway_config_reload_failures_total") == before {
-			t.Errorf("a file with %.20q is accepted", fault[1])
+		before := node.Metrics().Sum("gateway_config_reload_failures_total")
+		node.Replace(strings.Replace(text, mistake.right, mistake.wrong, 1))
+		_ = node.Gateway.Reload() // counted and logged
+		if node.Metrics().Sum("gateway_config_reload_failures_total") == before {
+			t.Errorf("a file with %.20q is accepted", mistake.wrong)
 		}
-		_, err := config.Load(n.File, func(string) (string, bool) { return "", false })
-		fmt.Fprintln(&output, err)
-		output.WriteString(strings.Join(n.Gateway.ReloadErrors(), "\n"))
-	}
-	testutil.Eventually(t, "the cluster page has the errors", func() bool {
-		return strings.Contains(send(n.Admin, "GET", "/cluster", nil, "Authorization", "Bearer "+adminToken).Body, "forward_auth.url")
-	})
-	n.Stop()
 
-	output.WriteString(n.Log.String())
+		_, err := config.Load(node.File, noVariables)
+		fmt.Fprintln(&output, err)
+		output.WriteString(strings.Join(node.Gateway.ReloadErrors(), "\n"))
+	}
+	testutil.Eventually(t, "the cluster page has the last error", func() bool {
+		page := send(node.Admin, "GET", "/cluster", nil, "Authorization", "Bearer "+adminToken)
+		return strings.Contains(page.Body, "forward_auth.url")
+	})
+	node.Stop()
+
+	output.WriteString(node.Log.String())
 	signature := good[strings.LastIndexByte(good, '.')+1:]
+	keyHash := strings.TrimPrefix(nodetest.KeyHash(planted+"-api-key"), "sha256:")
 	for line := range strings.Lines(output.String()) {
-		for _, secret := range []string{planted, signature, strings.TrimPrefix(nodetest.KeyHash(planted+"-api-key"), "sha256:")} {
+		for _, secret := range []string{planted, signature, keyHash} {
 			if strings.Contains(line, secret) {
 				t.Errorf("a secret is in the output: %.300s", line)
 			}

@@ -20,13 +20,16 @@ func TestTeardownRunsInReverseAndNamesFailures(t *testing.T) {
 			return nil
 		})
 	}
+
 	err := stack.run(t.Context())
-	if !slices.Equal(order, []string{"third", "second", "first"}) {
-		t.Errorf("the steps ran in the order %v", order)
+
+	if want := []string{"third", "second", "first"}; !slices.Equal(order, want) {
+		t.Errorf("the steps ran in the order %v, want %v", order, want)
 	}
-	if err == nil || err.Error() != "cannot stop second: stuck" {
-		t.Errorf("error is %v", err)
+	if want := "cannot stop second: stuck"; err == nil || err.Error() != want {
+		t.Errorf("got the error %v, want %s", err, want)
 	}
+
 	if stack.run(t.Context()) != nil || len(order) != 3 {
 		t.Error("a second run repeats the steps")
 	}
