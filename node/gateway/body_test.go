@@ -30,7 +30,8 @@ func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
 		}
 		return reportBodySize(c)
 	}
-	n, upstream := start(t, gateway.Middleware{"read": reportBodySize, "peek": peek}, ", max_body_bytes: 10000000")
+	handlers := gateway.Middleware{"read": reportBodySize, "peek": peek}
+	node, upstream := startRoutePerMiddleware(t, handlers, "max_body_bytes: 10000000")
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := io.Copy(io.Discard, r.Body)
 		fmt.Fprint(w, size)
@@ -45,30 +46,33 @@ func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
 			fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, body),
 			fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", size, body),
 		} {
-			resp := harness.RequestRaw(t, n.Addr, "POST "+path+" HTTP/1.1\r\nHost: a\r\n"+framed)
+			resp := harness.RequestRaw(t, node.Addr, "POST "+path+" HTTP/1.1\r\nHost: a\r\n"+framed)
 			if seen := resp.Header.Get("X-Seen"); seen != want || resp.Body != want {
 				t.Errorf("%s with %.14s: the middleware saw %s bytes, and the upstream %s; want %s",
 					path, framed, seen, resp.Body, want)
 			}
 		}
 	}
-	f("/read/a", fiber.DefaultBodyLimit+1)
-	f("/peek/a", 100_000)
+
+	f("/read/a", fiber.DefaultBodyLimit+1) // the route's limit applies, not Fiber's
+	f("/peek/a", 100_000)                  // the first 512 bytes were already taken from the stream
 }
 
 // Once a middleware has read the raw bytes as the reference describes, c.Body decompresses them.
 func TestDecompressionByMiddlewareIsBounded(t *testing.T) {
 	t.Parallel()
 
-	n, _ := start(t, gateway.Middleware{"raw": func(c fiber.Ctx) error {
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"raw": func(c fiber.Ctx) error {
 		c.Request().Header.Del("Content-Encoding")
 		c.Request().Body()
 		c.Request().Header.Set("Content-Encoding", "gzip")
 		return c.SendString(strconv.Itoa(len(c.Body())))
-	}}, "")
+	}})
 
 	bomb := fasthttp.AppendGzipBytes(nil, make([]byte, fiber.DefaultBodyLimit+1))
-	if resp := harness.Request(t, "POST", n.URL("/raw/a"), string(bomb), "Content-Encoding", "gzip"); resp.Status != 413 {
+	resp := harness.Request(t, "POST", node.URL("/raw/a"), string(bomb), "Content-Encoding", "gzip")
+
+	if resp.Status != 413 {
 		t.Errorf("got %d, and the middleware saw %s bytes; want 413", resp.Status, resp.Body)
 	}
 }

@@ -7,13 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/helmet"
@@ -21,13 +19,11 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// say adds what a middleware sees to the response.
-func say(c fiber.Ctx, values ...any) { c.Set("X-Seen", strings.TrimSpace(fmt.Sprintln(values...))) }
-
-// Middleware sees the request as it would in a Fiber application. It cannot change the parts that select the route.
+// Middleware sees the request as it would in a Fiber application, and the upstream gets it exactly once afterwards.
 func TestRequestInMiddleware(t *testing.T) {
 	t.Parallel()
 	type order struct {
@@ -35,11 +31,11 @@ func TestRequestInMiddleware(t *testing.T) {
 	}
 	handlers := gateway.Middleware{
 		"url": func(c fiber.Ctx) error {
-			say(c, c.Method(), c.Path(), c.OriginalURL(), c.Query("id"), c.IP(), c.Scheme(), c.Cookies("a"))
+			reportSeen(c, c.Method(), c.Path(), c.OriginalURL(), c.Query("id"), c.IP(), c.Scheme(), c.Cookies("a"))
 			return c.Next()
 		},
 		"params": func(c fiber.Ctx) error {
-			say(c, c.Params("id", "none"), c.Params("*"))
+			reportSeen(c, c.Params("id", "none"), c.Params("*"))
 			return c.Next()
 		},
 		"change": func(c fiber.Ctx) error {
@@ -49,7 +45,7 @@ func TestRequestInMiddleware(t *testing.T) {
 		"bind": func(c fiber.Ctx) error {
 			var body, query order
 			err := errors.Join(c.Bind().Body(&body), c.Bind().Query(&query))
-			say(c, body, query, err)
+			reportSeen(c, body, query, err)
 			return c.Next()
 		},
 		"body": func(c fiber.Ctx) error {
@@ -61,55 +57,95 @@ func TestRequestInMiddleware(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			say(c, file.Filename, file.Size)
+			reportSeen(c, file.Filename, file.Size)
 			return c.Next()
 		},
 		"twice": func(c fiber.Ctx) error {
 			first := c.Next()
 			second := c.Next()
-			say(c, first, second != nil)
+			reportSeen(c, first, second != nil)
 			return nil
 		},
 	}
-	n, upstream := start(t, handlers, "")
+	node, upstream := startRoutePerMiddleware(t, handlers)
+
 	const json = `{"id":7}`
-	form := func(size int) string {
-		return "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.txt\"\r\n\r\n" + strings.Repeat("x", size) + "\r\n--b--\r\n"
+	form := func(fileSize int) string {
+		return "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.txt\"\r\n\r\n" +
+			strings.Repeat("x", fileSize) + "\r\n--b--\r\n"
 	}
-	for _, test := range []struct{ name, contentType, body, seen, forwarded string }{
-		{"url", "", "", "POST /url/a /url/a?id=1 1 127.0.0.1 http b", ""},
-		{"params", "", "", "none a", ""},
-		{"change", "", json, "", json},
-		{"bind", "application/json", json, "{7} {1} <nil>", json},
-		{"bind", "application/x-www-form-urlencoded", "id=7", "{7} {1} <nil>", "id=7"},
-		{"body", "", "abc", "", "ABC"},
-		{"form", "multipart/form-data; boundary=b", form(5), "a.txt 5", form(5)},
-		{"form", "multipart/form-data; boundary=b", form(50_000), "a.txt 50000", form(50_000)},
-		{"twice", "", json, "<nil> true", json},
-	} {
-		t.Run(testutil.CaseName(test.name, test.contentType, len(test.body)), func(t *testing.T) {
-			for _, http2 := range []bool{false, true} {
+	tests := []struct {
+		middleware, contentType, body string
+
+		wantSeen            string // what the middleware reports
+		wantBody, wantAdded string // the body and X-Added at the upstream
+	}{
+		{middleware: "url", wantSeen: "POST /url/a /url/a?id=1 1 127.0.0.1 http b"},
+		{middleware: "params", wantSeen: "none a"},
+		{middleware: "change", body: json, wantBody: json, wantAdded: "1"},
+		{middleware: "bind", contentType: "application/json", body: json, wantSeen: "{7} {1} <nil>", wantBody: json},
+		{
+			middleware:  "bind",
+			contentType: "application/x-www-form-urlencoded",
+			body:        "id=7",
+			wantSeen:    "{7} {1} <nil>",
+			wantBody:    "id=7",
+		},
+		{middleware: "body", body: "abc", wantBody: "ABC"},
+		{
+			middleware:  "form",
+			contentType: "multipart/form-data; boundary=b",
+			body:        form(5),
+			wantSeen:    "a.txt 5",
+			wantBody:    form(5),
+		},
+		{
+			middleware:  "form",
+			contentType: "multipart/form-data; boundary=b",
+			body:        form(50_000),
+			wantSeen:    "a.txt 50000",
+			wantBody:    form(50_000),
+		},
+		{middleware: "twice", body: json, wantSeen: "<nil> true", wantBody: json}, // the second c.Next fails
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.middleware, test.contentType, len(test.body)), func(t *testing.T) {
+			target := "/" + test.middleware + "/a?id=1"
+			for _, protocol := range bothProtocols {
 				before := upstream.Count()
-				resp := send(t, client(t, http2), "POST", n.URL("/"+test.name+"/a?id=1"), test.body, "Content-Type", test.contentType, "Cookie", "a=b")
-				got := received(t, resp)
-				if seen := resp.Header.Get("X-Seen"); seen != test.seen || got.Body != test.forwarded || upstream.Count() != before+1 {
-					t.Errorf("%s: the middleware saw %q, and the upstream got %.200q, want %q and %.200q", test.name, seen, got.Body, test.seen, test.forwarded)
+
+				resp := send(t, newClient(t, protocol), "POST", node.URL(target), test.body, "Content-Type",
+					test.contentType, "Cookie", "a=b")
+
+				if seen := resp.Header.Get("X-Seen"); seen != test.wantSeen {
+					t.Errorf("%s: the middleware saw %q, want %q", protocol, seen, test.wantSeen)
 				}
-				if isChanged := http.Header(got.Headers).Get("X-Added") != ""; got.Method != "POST" || got.URI != "/"+test.name+"/a?id=1" || isChanged != (test.name == "change") {
-					t.Errorf("%s: the upstream got %+v", test.name, got)
+				if count := upstream.Count() - before; count != 1 {
+					t.Errorf("%s: the upstream got %d requests, want 1", protocol, count)
+				}
+
+				got := nodetest.Received(t, resp)
+				if got.Method != "POST" || got.URI != target {
+					t.Errorf("%s: the upstream got %s %s, want POST %s", protocol, got.Method, got.URI, target)
+				}
+				if got.Body != test.wantBody {
+					t.Errorf("%s: the upstream got %.200q, want %.200q", protocol, got.Body, test.wantBody)
+				}
+				if added := http.Header(got.Headers).Get("X-Added"); added != test.wantAdded {
+					t.Errorf("%s: the upstream got X-Added: %q, want %q", protocol, added, test.wantAdded)
 				}
 			}
 		})
 	}
 }
 
-func TestResponsesOfMiddleware(t *testing.T) {
+func TestMiddlewareCanRespondInEveryWayOfFiber(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "a.txt")
 	if err := os.WriteFile(file, []byte("from a file"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n, upstream := start(t, gateway.Middleware{
+	node, upstream := startRoutePerMiddleware(t, gateway.Middleware{
 		"json":     func(c fiber.Ctx) error { return c.Status(201).JSON(fiber.Map{"id": 1}) },
 		"redirect": func(c fiber.Ctx) error { return c.Redirect().To("/login") },
 		"file":     func(c fiber.Ctx) error { return c.SendFile(file) },
@@ -124,30 +160,67 @@ func TestResponsesOfMiddleware(t *testing.T) {
 			}
 			return c.Status(202).SendString(fmt.Sprint(len(c.Response().Body())))
 		},
-	}, "")
-	for _, test := range []struct {
-		name, body string
-		status     int
-		header     string
-		forwarded  int
+	})
+
+	tests := []struct {
+		middleware string
+
+		wantStatus           int
+		wantBody, wantHeader string
+		wantForwarded        int // requests to the upstream
 	}{
-		{"json", `{"id":1}`, 201, "Content-Type: application/json; charset=utf-8", 0},
-		{"redirect", "", 303, "Location: /login", 0},
-		{"file", "from a file", 200, "Content-Type: text/plain; charset=utf-8", 0},
-		{"download", "from a file", 200, `Content-Disposition: attachment; filename="a.txt"`, 0},
-		{"stream", "from a stream", 200, "", 0},
-		{"sse", "data: an event\n\n", 200, "Content-Type: text/event-stream", 0},
-		{"replace", "100000", 202, "Content-Length: 6", 1},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			for _, http2 := range []bool{false, true} {
+		{
+			middleware: "json",
+			wantStatus: 201,
+			wantBody:   `{"id":1}`,
+			wantHeader: "Content-Type: application/json; charset=utf-8",
+		},
+		{middleware: "redirect", wantStatus: 303, wantHeader: "Location: /login"},
+		{
+			middleware: "file",
+			wantStatus: 200,
+			wantBody:   "from a file",
+			wantHeader: "Content-Type: text/plain; charset=utf-8",
+		},
+		{
+			middleware: "download",
+			wantStatus: 200,
+			wantBody:   "from a file",
+			wantHeader: `Content-Disposition: attachment; filename="a.txt"`,
+		},
+		{middleware: "stream", wantStatus: 200, wantBody: "from a stream"},
+		{
+			middleware: "sse",
+			wantStatus: 200,
+			wantBody:   "data: an event\n\n",
+			wantHeader: "Content-Type: text/event-stream",
+		},
+		{
+			middleware:    "replace",
+			wantStatus:    202,
+			wantBody:      "100000", // the size of the upstream's response
+			wantHeader:    "Content-Length: 6",
+			wantForwarded: 1,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.middleware, func(t *testing.T) {
+			for _, protocol := range bothProtocols {
+				client := newClient(t, protocol)
+				client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 				before := upstream.Count()
-				c := client(t, http2)
-				c.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-				resp := send(t, c, "GET", n.URL("/"+test.name+"/a?size=100000"), "")
-				name, value, _ := strings.Cut(test.header, ": ")
-				if resp.Status != test.status || resp.Body != test.body || resp.Header.Get(name) != value || upstream.Count() != before+test.forwarded {
-					t.Errorf("%s: got status %d, %q and the headers %v, want %d, %q and %s", test.name, resp.Status, resp.Body, resp.Header, test.status, test.body, test.header)
+
+				resp := send(t, client, "GET", node.URL("/"+test.middleware+"/a?size=100000"), "")
+
+				if resp.Status != test.wantStatus || resp.Body != test.wantBody {
+					t.Errorf("%s: got %d and %q, want %d and %q",
+						protocol, resp.Status, resp.Body, test.wantStatus, test.wantBody)
+				}
+				if name, value, _ := strings.Cut(test.wantHeader, ": "); resp.Header.Get(name) != value {
+					t.Errorf("%s: got the headers %v, want %s", protocol, resp.Header, test.wantHeader)
+				}
+				if got := upstream.Count() - before; got != test.wantForwarded {
+					t.Errorf("%s: the upstream got %d requests, want %d", protocol, got, test.wantForwarded)
 				}
 			}
 		})
@@ -155,11 +228,11 @@ func TestResponsesOfMiddleware(t *testing.T) {
 }
 
 // The context of a stream that a middleware sends ends with the client, and not with the middleware.
-func TestEventsOfMiddleware(t *testing.T) {
+func TestEventStreamOfMiddlewareLastsUntilTheClientLeaves(t *testing.T) {
 	t.Parallel()
 	next := make(chan struct{})
 	ended := make(chan struct{})
-	n, _ := start(t, gateway.Middleware{"events": sse.New(sse.Config{Handler: func(_ fiber.Ctx, stream *sse.Stream) error {
+	sendEvents := func(_ fiber.Ctx, stream *sse.Stream) error {
 		for {
 			select {
 			case <-stream.Context().Done():
@@ -171,10 +244,14 @@ func TestEventsOfMiddleware(t *testing.T) {
 				}
 			}
 		}
-	}})}, "")
-	for _, http2 := range []bool{false, true} {
-		resp := open(t, client(t, http2), "GET", n.URL("/events/a"), "")
+	}
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"events": sse.New(sse.Config{Handler: sendEvents})})
+
+	for _, protocol := range bothProtocols {
+		resp := openResponse(t, newClient(t, protocol), "GET", node.URL("/events/a"), "")
 		events := bufio.NewReader(resp.Body)
+
+		// The middleware has returned by now, and its stream still sends an event whenever the test asks for one.
 		for range 3 {
 			select {
 			case next <- struct{}{}:
@@ -184,32 +261,33 @@ func TestEventsOfMiddleware(t *testing.T) {
 			if line, err := events.ReadString('\n'); line != "data: an event\n" {
 				t.Fatalf("got %q and %v, want an event", line, err)
 			}
-			_, _ = events.ReadString('\n')
+			_, _ = events.ReadString('\n') // the empty line after an event
 		}
+
 		_ = resp.Body.Close()
-		<-ended
+		testutil.Receive(t, "the context of the stream ends", ended)
 	}
 }
 
 func TestWebSocketPassesMiddleware(t *testing.T) {
 	t.Parallel()
-	n := startRoutes(t, harness.StartUpstream(t), fibersMiddleware(), `[{path: "/ws", upstream: "${UPSTREAM}", middleware: [compress, etag, helmet, requestid]}]`)
-	conn, err := net.Dial("tcp", n.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
-	fmt.Fprint(conn, "GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+	node := startRoutes(t, harness.StartUpstream(t), fibersMiddleware(), `
+routes:
+  - {path: /ws, upstream: "${UPSTREAM}", middleware: [compress, etag, helmet, requestid]}
+`)
+
+	conn, reader := nodetest.Dial(t, node, "GET /ws HTTP/1.1\r\nHost: a\r\n"+
+		"Connection: Upgrade\r\nUpgrade: websocket\r\n"+
 		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n")
-	received := bufio.NewReader(conn)
-	resp, err := http.ReadResponse(received, nil)
+	defer conn.Close()
+	resp, err := http.ReadResponse(reader, nil)
 	if err != nil || resp.StatusCode != 101 || resp.Header.Get("X-Frame-Options") == "" {
 		t.Fatalf("got %+v, %v, want 101 and the headers of helmet", resp, err)
 	}
+
 	_, _ = io.WriteString(conn, "\x81\x82\x00\x00\x00\x00hi") // a masked text frame
 	frame := make([]byte, 4)
-	if _, err := io.ReadFull(received, frame); err != nil || string(frame) != "\x81\x02hi" {
+	if _, err := io.ReadFull(reader, frame); err != nil || string(frame) != "\x81\x02hi" {
 		t.Errorf("got %q, %v, want the message back", frame, err)
 	}
 }
@@ -226,7 +304,7 @@ func TestContextEndsWithTheClient(t *testing.T) {
 		ended <- struct{}{}
 		return c.Context().Err()
 	}
-	n, _ := start(t, gateway.Middleware{
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
 		"before": wait,
 		"after": func(c fiber.Ctx) error {
 			if err := c.Next(); err != nil {
@@ -234,19 +312,21 @@ func TestContextEndsWithTheClient(t *testing.T) {
 			}
 			return wait(c)
 		},
-	}, "")
+	})
+
 	for _, path := range []string{"/before/a", "/after/a", "/after/a?size=1000000"} {
-		for _, http2 := range []bool{false, true} {
+		for _, protocol := range bothProtocols {
 			ctx, cancel := context.WithCancel(t.Context())
-			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, n.URL(path), nil)
+			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, node.URL(path), nil)
 			go func() {
-				if resp, err := client(t, http2).Do(req); err == nil {
+				if resp, err := newClient(t, protocol).Do(req); err == nil {
 					_, _ = io.Copy(io.Discard, resp.Body)
 				}
 			}()
-			<-started
+
+			testutil.Receive(t, "the middleware waits", started)
 			cancel()
-			<-ended
+			testutil.Receive(t, "the context of the middleware ends", ended)
 		}
 	}
 }
@@ -258,14 +338,28 @@ func TestMiddlewareSeesTLS(t *testing.T) {
 		c.Set("X-Version", tls.VersionName(c.RequestCtx().TLSConnectionState().Version))
 		return c.Next()
 	}
-	middleware := gateway.Middleware{"helmet": helmet.New(helmet.Config{HSTSMaxAge: 60}), "version": version}
-	n := startRoutes(t, harness.StartUpstream(t), middleware, `[{path: "/*", upstream: "${UPSTREAM}", middleware: [helmet, version]}]`, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", cert, key))
-	for _, http2 := range []bool{false, true} {
-		transport := &http.Transport{ForceAttemptHTTP2: http2, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	handlers := gateway.Middleware{"helmet": helmet.New(helmet.Config{HSTSMaxAge: 60}), "version": version}
+	node := startRoutes(t, harness.StartUpstream(t), handlers, `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}", middleware: [helmet, version]}
+`, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", cert, key))
+
+	for _, protocol := range bothProtocols {
+		transport := &http.Transport{
+			ForceAttemptHTTP2: protocol == http2,
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
+		}
 		t.Cleanup(transport.CloseIdleConnections)
-		resp := open(t, &http.Client{Transport: transport}, "GET", "https://"+n.Addr+"/a", "")
-		if h := resp.Header; resp.StatusCode != 200 || h.Get("Strict-Transport-Security") != "max-age=60; includeSubDomains" || h.Get("X-Version") != "TLS 1.3" {
-			t.Errorf("%s: got status %d and headers %v", resp.Proto, resp.StatusCode, h)
+
+		resp := openResponse(t, &http.Client{Transport: transport}, "GET", "https://"+node.Addr+"/a", "")
+
+		if got := resp.Header.Get("X-Version"); resp.StatusCode != 200 || got != "TLS 1.3" {
+			t.Errorf("%s: got status %d and the version %q, want 200 and TLS 1.3", protocol, resp.StatusCode, got)
+		}
+
+		// helmet sends this header only if it sees HTTPS.
+		if got, want := resp.Header.Get("Strict-Transport-Security"), "max-age=60; includeSubDomains"; got != want {
+			t.Errorf("%s: got Strict-Transport-Security: %q, want %q", protocol, got, want)
 		}
 	}
 }
@@ -279,14 +373,15 @@ func TestMiddlewareCannotUseTheConnection(t *testing.T) {
 		}
 		return c.Next()
 	}
-	n, _ := start(t, gateway.Middleware{
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
 		"drop":  func(c fiber.Ctx) error { return c.Drop() },
 		"end":   func(c fiber.Ctx) error { return c.End() },
 		"hints": hints,
-	}, "")
-	for _, http2 := range []bool{false, true} {
-		send(t, client(t, http2), "GET", n.URL("/drop/a"), "").CheckProblem(t, 500, "internal")
-		send(t, client(t, http2), "GET", n.URL("/end/a"), "").CheckProblem(t, 500, "internal")
-		received(t, send(t, client(t, http2), "GET", n.URL("/hints/a"), ""))
+	})
+
+	for _, protocol := range bothProtocols {
+		send(t, newClient(t, protocol), "GET", node.URL("/drop/a"), "").CheckProblem(t, 500, "internal")
+		send(t, newClient(t, protocol), "GET", node.URL("/end/a"), "").CheckProblem(t, 500, "internal")
+		nodetest.Received(t, send(t, newClient(t, protocol), "GET", node.URL("/hints/a"), ""))
 	}
 }

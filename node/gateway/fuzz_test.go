@@ -26,6 +26,7 @@ import (
 // come from the cache. It must be what the middleware has just seen, what net/url finds in the client's target, and on
 // the route that the router has chosen.
 func FuzzOneReading(f *testing.F) {
+	// Each seed has a method, a target, a host and further header lines.
 	for _, seed := range [][4]string{
 		{"GET", "/a/x?q", "h", "X-Other: 1"},
 		{"GET", "/a/x?r", "h", "X-Original-URL: /b"},
@@ -42,6 +43,7 @@ func FuzzOneReading(f *testing.F) {
 	} {
 		f.Add(seed[0], seed[1], seed[2], seed[3])
 	}
+
 	upstream := harness.StartUpstream(f)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		host := r.Host
@@ -59,26 +61,37 @@ func FuzzOneReading(f *testing.F) {
 			}
 		}
 		w.Header().Set("Cache-Control", "public, max-age=600")
-		w.Header().Set("Upstream-Saw", strings.Join([]string{r.Method, strings.ToLower(host), url.QueryEscape(target)}, " "))
+		reading := []string{r.Method, strings.ToLower(host), url.QueryEscape(target)}
+		w.Header().Set("Upstream-Saw", strings.Join(reading, " "))
 	})
+
 	show := func(c fiber.Ctx) error {
 		c.Set("Middleware-Saw", strings.Join([]string{c.Method(), c.Host(), url.QueryEscape(c.OriginalURL())}, " "))
 		c.Set("Middleware-Path", c.Path())
 		return c.Next()
 	}
-	route := func(name, keys string) string {
-		return `  - {upstream: "${UPSTREAM}", preserve_host: true, allow_ambiguous_path: true, cache: {}, middleware: [show], ` +
-			`response_headers: {set: {Route: ` + name + `}}, ` + keys + "}\n"
-	}
 	readTimeout := "60000"
 	if flag.Lookup("test.fuzz").Value.String() != "" {
 		readTimeout = "1000" // generated requests can announce a body that never comes
 	}
-	n := harness.StartWithMiddleware(f, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, read_timeout_ms: "+readTimeout+"}\nadmin: {port: 0}\nlog: {access: \"off\"}\nroutes:\n"+
-		route("rest", `path: "/*"`)+route("delete", `path: "/a/*", methods: [DELETE]`)+route("other", `path: "/*", hosts: [other]`),
-		gateway.Middleware{"show": show}, "UPSTREAM="+upstream.URL)
+	node := startRoutes(f, upstream, gateway.Middleware{"show": show}, `
+log: {access: "off"}
+defaults:
+  upstream: "${UPSTREAM}"
+  preserve_host: true
+  allow_ambiguous_path: true
+  cache: {}
+  middleware: [show]
+routes:
+  - {path: "/*", response_headers: {set: {Route: rest}}}
+  - {path: "/a/*", methods: [DELETE], response_headers: {set: {Route: delete}}}
+  - {path: "/*", hosts: [other], response_headers: {set: {Route: other}}}
+`, "read_timeout_ms: "+readTimeout)
+
+	// routeOf is the test's own router for these three routes.
 	routeOf := func(method, host, path string) string {
-		switch host, _, _ = strings.Cut(host, ":"); {
+		host, _, _ = strings.Cut(host, ":")
+		switch {
 		case strings.TrimSuffix(host, ".") == "other":
 			return "other"
 		case method == "DELETE" && strings.HasPrefix(path+"/", "/a/"):
@@ -89,7 +102,7 @@ func FuzzOneReading(f *testing.F) {
 
 	send := func(tb testing.TB, method, target, host, lines string) (*http.Response, error) {
 		tb.Helper()
-		conn, err := net.Dial("tcp", n.Addr)
+		conn, err := net.Dial("tcp", node.Addr)
 		if err != nil {
 			tb.Fatal(err)
 		}
@@ -99,10 +112,13 @@ func FuzzOneReading(f *testing.F) {
 		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
 		return http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
 	}
+
 	// Rejected inputs are skipped below, so check that not all are.
-	if resp, err := send(f, "GET", "/a/x?first", "h", "X-Other: 1"); err != nil || resp.Header.Get("Upstream-Saw") == "" {
+	resp, err := send(f, "GET", "/a/x?first", "h", "X-Other: 1")
+	if err != nil || resp.Header.Get("Upstream-Saw") == "" {
 		f.Fatalf("an ordinary request got %v and %v", resp, err)
 	}
+
 	f.Fuzz(func(t *testing.T, method, target, host, lines string) {
 		if strings.ContainsAny(method+target+host, " \t\r\n") || host == "" {
 			return // the request would have other parts than this test believes
@@ -111,24 +127,33 @@ func FuzzOneReading(f *testing.F) {
 		if err != nil || resp.Header.Get("Upstream-Saw") == "" {
 			return
 		}
-		h := resp.Header
+
 		path := resp.Header.Get("Middleware-Path")
-		saw := h.Get("Upstream-Saw")
+		saw := resp.Header.Get("Upstream-Saw")
 		if method == "HEAD" {
 			saw = "HEAD" + saw[strings.Index(saw, " "):] // a stored response to GET answers it too
 		}
-		if saw != h.Get("Middleware-Saw") || !strings.HasPrefix(saw, method+" "+strings.ToLower(host)+" "+url.QueryEscape(path)) {
-			t.Errorf("the upstream saw %q, and the middleware %q with the path %q (%s)", saw, h.Get("Middleware-Saw"), path, h.Get("Cache-Status"))
+		if middlewareSaw := resp.Header.Get("Middleware-Saw"); saw != middlewareSaw {
+			t.Errorf("the upstream saw %q, and the middleware %q (%s)",
+				saw, middlewareSaw, resp.Header.Get("Cache-Status"))
 		}
+		if want := method + " " + strings.ToLower(host) + " " + url.QueryEscape(path); !strings.HasPrefix(saw, want) {
+			t.Errorf("the upstream saw %q, want it to begin with %q", saw, want)
+		}
+
 		withoutFragment, _, _ := strings.Cut(target, "#")
 		if sent, err := url.ParseRequestURI(withoutFragment); err == nil {
 			if decoded, _ := url.PathUnescape(path); decoded != cmp.Or(sent.Path, "/") {
 				t.Errorf("the client sent the path %q, and the others saw %q", sent.Path, decoded)
 			}
 		}
-		for _, method := range append(h.Values("Upstream-Overrides"), strings.ToUpper(method)) {
-			if want := routeOf(method, strings.ToLower(host), path); h.Get("Route") != want {
-				t.Errorf("the upstream can see %s %s %s, which belongs to the route %s, but the request took %s", method, host, path, want, h.Get("Route"))
+
+		// Whichever method the upstream believes, it must belong to the route that the request took.
+		took := resp.Header.Get("Route")
+		for _, method := range append(resp.Header.Values("Upstream-Overrides"), strings.ToUpper(method)) {
+			if want := routeOf(method, strings.ToLower(host), path); took != want {
+				t.Errorf("the upstream can see %s %s %s, which belongs to the route %s, but the request took %s",
+					method, host, path, want, took)
 			}
 		}
 	})

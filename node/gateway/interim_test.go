@@ -7,39 +7,43 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestInterimResponsesPassMiddleware(t *testing.T) {
 	t.Parallel()
-	next := func(c fiber.Ctx) error { return c.Next() }
-	n, upstream := start(t, gateway.Middleware{"next": next, "timeout": timeout.New(next, timeout.Config{Timeout: time.Minute})}, ", retry: {attempts: 1}")
+	handlers := gateway.Middleware{"next": passOn, "timeout": timeout.New(passOn, timeout.Config{Timeout: time.Minute})}
+	node, upstream := startRoutePerMiddleware(t, handlers, "retry: {attempts: 1}")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) })
-	for _, http2 := range []bool{false, true} {
-		c := client(t, http2)
-		get := func(path string) (status, hints int) {
-			ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
-				hints++
+
+	// navigate requests a page as a browser does, and counts the 1xx responses before the final one.
+	navigate := func(client *http.Client, path string) (status, interim int) {
+		ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{
+			Got1xxResponse: func(int, textproto.MIMEHeader) error {
+				interim++
 				return nil
-			}})
-			req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.URL(path), nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			req.Header.Set("Sec-Fetch-Mode", "navigate")
-			resp, err := c.Do(req)
-			if err != nil {
-				t.Fatal(err)
-			}
-			_ = resp.Body.Close()
-			return resp.StatusCode, hints
+			},
+		})
+		req := testutil.Must(http.NewRequestWithContext(ctx, http.MethodGet, node.URL(path), nil))
+		req.Header.Set("Sec-Fetch-Mode", "navigate")
+
+		resp, err := client.Do(req)
+		if err != nil {
+			t.Fatal(err)
 		}
+		_ = resp.Body.Close()
+		return resp.StatusCode, interim
+	}
+
+	for _, protocol := range bothProtocols {
+		client := newClient(t, protocol)
 		for _, path := range []string{"/next/a", "/timeout/a"} {
-			if status, hints := get(path); status != 200 || hints != 1 {
-				t.Errorf("%s, HTTP/2 %t: got status %d after %d 1xx responses, want 200 after 1", path, http2, status, hints)
+			if status, interim := navigate(client, path); status != 200 || interim != 1 {
+				t.Errorf("%s, %s: got status %d after %d 1xx responses, want 200 after 1",
+					path, protocol, status, interim)
 			}
 		}
 	}

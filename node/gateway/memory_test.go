@@ -1,8 +1,6 @@
 package gateway_test
 
 import (
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -11,6 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -20,7 +19,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	waiting := make(chan struct{}, 100)
 	release := make(chan struct{})
 	middleware := gateway.Middleware{
-		"ignores": func(c fiber.Ctx) error { return c.Next() },
+		"ignores": passOn,
 		"reads": func(c fiber.Ctx) error {
 			c.Body()
 			if c.Query("wait") != "" {
@@ -35,26 +34,21 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 			return err
 		},
 	}
-	upstream := harness.StartUpstream(t)
-	config := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_buffered_bytes: 1048576}\nadmin: {port: 0}\nroutes:\n"
-	for _, name := range slices.Sorted(maps.Keys(middleware)) {
-		config += `  - {path: "/` + name + `", upstream: "` + upstream.URL + `", middleware: [` + name + `], max_body_bytes: unlimited}` + "\n"
-	}
-	n := harness.StartWithMiddleware(t, config, middleware)
+	routes := routePerMiddleware(middleware, "max_body_bytes: unlimited")
+	node := startRoutes(t, harness.StartUpstream(t), middleware, routes, "max_buffered_bytes: 1048576")
 	send := func(path string, size int) harness.Response {
-		return harness.Request(t, "POST", n.URL(path), strings.Repeat("x", size))
+		return harness.Request(t, "POST", node.URL(path), strings.Repeat("x", size))
 	}
-	// A request releases its memory only after the client has received the whole response.
-	waitForMemory := func() {
-		t.Helper()
-		testutil.Eventually(t, "there is enough memory", func() bool {
-			return send("/reads", 100_000).Status == 200
-		})
+
+	// 100 kB need 200 kB and fit, and a second time only if the first request has released them. It does so after the
+	// client has received the whole response, so the test has to wait.
+	for range 2 {
+		testutil.Eventually(t, "there is enough memory", func() bool { return send("/reads", 100_000).Status == 200 })
 	}
-	waitForMemory()
-	waitForMemory()
+
+	// 200 kB need 400 kB and never fit, but only a body that a middleware reads needs memory.
 	testutil.Eventually(t, "200 kB need too much memory", func() bool { return send("/reads", 200_000).Status == 413 })
-	if got := received(t, send("/ignores", 500_000)); got.BodyBytes != 500_000 {
+	if got := nodetest.Received(t, send("/ignores", 500_000)); got.BodyBytes != 500_000 {
 		t.Errorf("a body that no middleware reads was not forwarded: %d bytes", got.BodyBytes)
 	}
 
@@ -76,17 +70,21 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 		t.Errorf("the first body got %d", status)
 	}
 
+	// A response needs each byte once, so 200 kB fit and 300 kB do not.
 	testutil.Eventually(t, "a middleware can read a response, and the client gets it, too", func() bool {
-		resp := n.Get("/response?size=200000")
+		resp := node.Get("/response?size=200000")
 		return resp.Header.Get("X-Size") == "200000" && len(resp.Body) == 200_000
 	})
-	testutil.Eventually(t, "a response that can never fit is a 500", func() bool { return n.Get("/response?size=300000").Status == 500 })
-	testutil.Eventually(t, "the log says why", func() bool { return n.Log.Line("a middleware reads a response that is too large") != "" })
+	testutil.Eventually(t, "a response that can never fit is a 500", func() bool {
+		return node.Get("/response?size=300000").Status == 500
+	})
+	nodetest.WaitForLog(t, node, "a middleware reads a response that is too large")
 }
 
-func TestTimeLimitOfMiddleware(t *testing.T) {
+// Each middleware waits until the route's timeout cancels its context: before the upstream, instead of it, or after it.
+func TestRouteTimeoutEndsMiddlewareWithA504(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
 		"slow": func(c fiber.Ctx) error {
 			<-c.Context().Done()
 			return c.Next()
@@ -102,9 +100,10 @@ func TestTimeLimitOfMiddleware(t *testing.T) {
 			<-c.Context().Done()
 			return c.Context().Err()
 		},
-	}, ", timeout_ms: 50")
+	}, "timeout_ms: 50")
+
 	for _, path := range []string{"/slow/a", "/returns/a", "/late/a"} {
-		if resp := n.Get(path); resp.Status != 504 {
+		if resp := node.Get(path); resp.Status != 504 {
 			t.Errorf("%s: got %d, want 504", path, resp.Status)
 		}
 	}
@@ -113,24 +112,36 @@ func TestTimeLimitOfMiddleware(t *testing.T) {
 // Otherwise, each request would wait for an upstream that does not respond any more.
 func TestBreakerOpensAfterTimeoutsBehindMiddleware(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"next": func(c fiber.Ctx) error { return c.Next() }}, ", timeout_ms: 50")
-	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/next/a?delay_ms=60000").Status == 503 })
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn}, "timeout_ms: 50")
+
+	// Each request times out with a 504, until the breaker opens and responds with 503.
+	testutil.Eventually(t, "the breaker is open",
+		func() bool { return node.Get("/next/a?delay_ms=60000").Status == 503 })
 }
 
-// A form of 100 kB can have 50,000 fields, and each needs about 150 bytes when a middleware reads one.
+// Each field of a form needs memory of its own when a middleware reads one. A client can use 1 MiB here.
 func TestMemoryForFormsIsBounded(t *testing.T) {
 	t.Parallel()
-	n := harness.StartWithMiddleware(t, `
+	readForm := func(c fiber.Ctx) error { return c.SendString(c.FormValue("last")) }
+	node := harness.StartWithMiddleware(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_buffered_bytes: 4194304}
 admin: {port: 0}
 routes: [{path: /form, respond: {}, middleware: [form]}]
-`, gateway.Middleware{"form": func(c fiber.Ctx) error { return c.SendString(c.FormValue("last")) }})
-	for field, want := range map[string]int{"a=" + strings.Repeat("x", 100) + "&": 200, "a&": 413} {
-		t.Run(testutil.CaseName(field), func(t *testing.T) {
+`, gateway.Middleware{"form": readForm})
+
+	f := func(name, field string, want int) {
+		t.Run(name, func(t *testing.T) {
+			const contentType = "Application/x-www-form-urlencoded-1" // an odd spelling must not avoid the bound
 			body := strings.Repeat(field, 100_000/len(field)) + "last=1"
-			if resp := harness.Request(t, "POST", n.URL("/form"), body, "Content-Type", "Application/x-www-form-urlencoded-1"); resp.Status != want {
-				t.Errorf("fields like %.10s: got %d, want %d", field, resp.Status, want)
+
+			resp := harness.Request(t, "POST", node.URL("/form"), body, "Content-Type", contentType)
+
+			if resp.Status != want {
+				t.Errorf("got %d, want %d", resp.Status, want)
 			}
 		})
 	}
+
+	f("100 kB in long fields", "a="+strings.Repeat("x", 100)+"&", 200) // 970 fields
+	f("100 kB in tiny fields", "a&", 413)                              // 50,000 fields, at 100 bytes each
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
+// Many upstreams ignore case or a trailing slash. Such a path must not slip through the route /*, so it gets a 400.
 func TestSpellingDoesNotAvoidMiddlewareThatDecidesByTheRoute(t *testing.T) {
 	t.Parallel()
 	acl := func(c fiber.Ctx) error {
@@ -17,10 +18,13 @@ func TestSpellingDoesNotAvoidMiddlewareThatDecidesByTheRoute(t *testing.T) {
 		}
 		return c.Next()
 	}
-	n := harness.StartWithMiddleware(t, localPorts+`
-defaults: {upstream: "`+harness.StartUpstream(t).URL+`", middleware: [acl]}
-routes: [{path: /*}, {name: admin, path: /admin}, {path: "/users/:id"}]
-`, gateway.Middleware{"acl": acl})
+	node := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"acl": acl}, `
+defaults: {upstream: "${UPSTREAM}", middleware: [acl]}
+routes:
+  - {path: /*}
+  - {path: /admin, name: admin}
+  - {path: "/users/:id"}
+`)
 
 	for path, want := range map[string]int{
 		"/users/ann":  200,
@@ -29,7 +33,7 @@ routes: [{path: /*}, {name: admin, path: /admin}, {path: "/users/:id"}]
 		"/admin":      403,
 		"/ADMIN":      400,
 	} {
-		if got := n.Get(path).Status; got != want {
+		if got := node.Get(path).Status; got != want {
 			t.Errorf("%s: got %d, want %d", path, got, want)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -38,35 +39,36 @@ func (p panicker) Close() error {
 // This code of a middleware runs after the handler has returned, or in another goroutine.
 func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 	t.Parallel()
+	panics := func(*bufio.Writer) { panic("in the writer") }
 	middleware := gateway.Middleware{
-		"read":   func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
-		"close":  func(c fiber.Ctx) error { return c.SendStream(panicker("Close")) },
-		"writer": func(c fiber.Ctx) error { return c.SendStreamWriter(func(*bufio.Writer) { panic("in the writer") }) },
-		"writer-status": func(c fiber.Ctx) error {
-			return c.Status(200).Type("txt").SendStreamWriter(func(*bufio.Writer) { panic("in the writer") })
-		},
-		"writer-res": func(c fiber.Ctx) error {
-			return c.Res().SendStreamWriter(func(*bufio.Writer) { panic("in the writer") })
-		},
+		"read":          func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
+		"close":         func(c fiber.Ctx) error { return c.SendStream(panicker("Close")) },
+		"writer":        func(c fiber.Ctx) error { return c.SendStreamWriter(panics) },
+		"writer-status": func(c fiber.Ctx) error { return c.Status(200).Type("txt").SendStreamWriter(panics) },
+		"writer-res":    func(c fiber.Ctx) error { return c.Res().SendStreamWriter(panics) },
 		"locals": func(c fiber.Ctx) error {
 			c.Locals("closer", panicker("Close"))
 			return c.SendStream(panicker(""))
 		},
 	}
-	n, _ := start(t, middleware, "")
+	node, _ := startRoutePerMiddleware(t, middleware)
+
 	for _, name := range slices.Sorted(maps.Keys(middleware)) {
-		for _, http2 := range []bool{false, true} {
-			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, n.URL("/"+name+"/a"), nil)
-			resp, err := client(t, http2).Do(req)
+		// If the panic interrupts the body, the client must notice that.
+		interruptsBody := name == "read" || strings.HasPrefix(name, "writer")
+		for _, protocol := range bothProtocols {
+			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, node.URL("/"+name+"/a"), nil)
+			resp, err := newClient(t, protocol).Do(req)
 			if err == nil {
 				_, err = io.ReadAll(resp.Body)
 				_ = resp.Body.Close()
 			}
-			if (name == "read" || strings.HasPrefix(name, "writer")) && err == nil {
-				t.Errorf("HTTP/2 %t: the response looks complete", http2)
+			if interruptsBody && err == nil {
+				t.Errorf("%s, %s: the response looks complete", name, protocol)
 			}
 		}
-		conn, err := net.Dial("tcp", n.Addr) // a stream for HTTP/1.0 is sent by a goroutine of its own
+
+		conn, err := net.Dial("tcp", node.Addr) // a stream for HTTP/1.0 is sent by a goroutine of its own
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -74,8 +76,11 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 		_, _ = io.Copy(io.Discard, conn)
 		_ = conn.Close()
 	}
-	testutil.Eventually(t, "all requests have ended", func() bool { return n.Metrics().Sum("http_requests_in_flight") == 1 })
-	if resp := n.Get("/health"); resp.Status != 200 {
+
+	testutil.Eventually(t, "only the request for the metrics is in flight", func() bool {
+		return node.Metrics().Sum("http_requests_in_flight") == 1
+	})
+	if resp := node.Get("/health"); resp.Status != 200 {
 		t.Errorf("got status %d afterwards", resp.Status)
 	}
 }
@@ -90,11 +95,14 @@ func TestNilPointerAsErrorReleasesTheUpstreamConnection(t *testing.T) {
 		}
 	}
 	middleware := gateway.Middleware{"fiber": failWith((*fiber.Error)(nil)), "unwrap": failWith((*fs.PathError)(nil))}
-	n, _ := start(t, middleware, ", connections: {max: 1, max_per_client: 1}")
+	node, _ := startRoutePerMiddleware(t, middleware, "connections: {max: 1, max_per_client: 1}")
+
+	// There is one connection, so the second request gets through only if the first has released it.
 	for _, name := range slices.Sorted(maps.Keys(middleware)) {
 		for range 2 {
-			n.Get("/"+name+"/a?size=100000").CheckProblem(t, 500, "internal")
+			node.Get("/"+name+"/a?size=100000").CheckProblem(t, 500, "internal")
 		}
 	}
-	testutil.Eventually(t, "the log names the middleware", func() bool { return n.Log.Line("middleware fiber: <nil>") != "" })
+
+	nodetest.WaitForLog(t, node, "middleware fiber: <nil>")
 }

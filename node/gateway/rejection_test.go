@@ -2,23 +2,23 @@ package gateway_test
 
 import (
 	"errors"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestErrorsOfMiddleware(t *testing.T) {
+// A client sees the message of a fiber.Error. Any other error, and a panic, goes only to the log.
+func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"fails": func(c fiber.Ctx) error {
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"fails": func(c fiber.Ctx) error {
 		c.Set("X-Before", "1")
 		switch c.Query("how") {
 		case "teapot":
@@ -46,37 +46,57 @@ func TestErrorsOfMiddleware(t *testing.T) {
 			_ = c.Next()
 		}
 		return c.Next()
-	}}, "")
-	for how, want := range map[string]struct {
-		status int
-		text   string
-		header string
+	}})
+
+	const internal = "Internal gateway error."
+	tests := []struct {
+		query string
+
+		wantStatus                          int
+		wantText, wantHeader, wantChallenge string
 	}{
-		"teapot":                {418, "I am a teapot.", "X-Before"},
-		"secret":                {500, "Internal gateway error.", "X-Before"},
-		"panic":                 {500, "Internal gateway error.", ""},
-		"challenge":             {401, "Unauthorized", "X-Before"},
-		"late&size=1000000":     {502, "The response is wrong.", "X-Before"},
-		"status&reset=1":        {502, "The upstream could not be reached", "X-Status"},
-		"twice":                 {500, "Internal gateway error.", "X-Before"},
-		"fine&status=503&fail=": {503, "", "X-Before"},
-	} {
-		t.Run(testutil.CaseName(how), func(t *testing.T) {
-			resp := n.For(t).Get("/fails/a?how=" + how)
-			if resp.Status != want.status || !strings.Contains(resp.Body, want.text) || (want.header != "" && resp.Header.Get(want.header) == "") {
-				t.Errorf("%s: got %d, %s and %v, want %+v", how, resp.Status, resp.Body, resp.Header, want)
+		{query: "how=teapot", wantStatus: 418, wantText: "I am a teapot.", wantHeader: "X-Before"},
+		{query: "how=secret", wantStatus: 500, wantText: internal, wantHeader: "X-Before"},
+		{query: "how=panic", wantStatus: 500, wantText: internal},
+		{
+			query:         "how=challenge",
+			wantStatus:    401,
+			wantText:      "Unauthorized",
+			wantHeader:    "X-Before",
+			wantChallenge: "Signature",
+		},
+		{query: "how=late&size=1000000", wantStatus: 502, wantText: "The response is wrong.", wantHeader: "X-Before"},
+		{
+			query:      "how=status&reset=1", // c.Next returns a failure of the upstream as a fiber.Error
+			wantStatus: 502,
+			wantText:   "The upstream could not be reached",
+			wantHeader: "X-Status",
+		},
+		{query: "how=twice", wantStatus: 500, wantText: internal, wantHeader: "X-Before"},
+		{query: "how=fine&status=503&fail=", wantStatus: 503, wantHeader: "X-Before"}, // the upstream's own 503
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.query), func(t *testing.T) {
+			resp := node.For(t).Get("/fails/a?" + test.query)
+
+			if resp.Status != test.wantStatus || !strings.Contains(resp.Body, test.wantText) {
+				t.Errorf("got %d and %s, want %d and %q", resp.Status, resp.Body, test.wantStatus, test.wantText)
 			}
-			if how == "challenge" && resp.Header.Get("WWW-Authenticate") != "Signature" {
-				t.Errorf("the challenge is %q, want that of the middleware", resp.Header.Get("WWW-Authenticate"))
+			if test.wantHeader != "" && resp.Header.Get(test.wantHeader) == "" {
+				t.Errorf("got the headers %v, want %s", resp.Header, test.wantHeader)
+			}
+			if got := resp.Header.Get("WWW-Authenticate"); got != test.wantChallenge {
+				t.Errorf("got the challenge %q, want %q", got, test.wantChallenge)
 			}
 		})
 	}
-	n.Get("/fails/a?how=secret")
-	n.Get("/fails/a?how=panic")
-	testutil.Eventually(t, "the log has the causes", func() bool {
-		return n.Log.Line("middleware fails: the password is 1234") != "" && n.Log.Line("panic in request handler") != ""
-	})
-	if resp := n.Get("/fails/a"); resp.Status != 200 {
+
+	node.Get("/fails/a?how=secret")
+	node.Get("/fails/a?how=panic")
+	nodetest.WaitForLog(t, node, "middleware fails: the password is 1234")
+	nodetest.WaitForLog(t, node, "panic in request handler")
+
+	if resp := node.Get("/fails/a"); resp.Status != 200 {
 		t.Errorf("after the errors, a request got %d", resp.Status)
 	}
 }
@@ -94,23 +114,30 @@ func TestLogNamesTheMiddlewareThatFailed(t *testing.T) {
 		}
 		return c.SendString("done")
 	}
-	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"outer": outer, "inner": inner}, `[{path: "/*", upstream: "${UPSTREAM}", middleware: [outer, inner]}]`)
-	for _, path := range []string{"/responds", "/returns?fails=1"} {
-		n.Get(path)
-		testutil.Eventually(t, "the log names the outer middleware for "+path, func() bool {
-			return n.Log.Line(strings.Split(path, "?")[0], "middleware outer: no reason") != ""
-		})
-	}
+	node := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"outer": outer, "inner": inner}, `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}", middleware: [outer, inner]}
+`)
+
+	node.Get("/responds")
+	nodetest.WaitForLog(t, node, "/responds", "middleware outer: no reason")
+
+	node.Get("/returns?fails=1")
+	nodetest.WaitForLog(t, node, "/returns", "middleware outer: no reason")
 }
 
 func TestUnknownMiddlewareIsRejected(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"known": func(c fiber.Ctx) error { return c.Next() }}, "")
-	n.Replace("server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nroutes: [{path: /, respond: {}, middleware: [known, unknown]}]")
-	if err := n.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), `routes[0].middleware[1]: must be a middleware in this binary (known), got "unknown"`) {
-		t.Errorf("got the error %v", err)
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"known": passOn})
+
+	node.Replace(localPorts + "routes: [{path: /, respond: {}, middleware: [known, unknown]}]")
+	err := node.Gateway.Reload()
+
+	const want = `routes[0].middleware[1]: must be a middleware in this binary (known), got "unknown"`
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %v, want %s", err, want)
 	}
-	if resp := n.Get("/known/a"); resp.Status != 200 {
+	if resp := node.Get("/known/a"); resp.Status != 200 {
 		t.Errorf("the old configuration is not in use: got %d", resp.Status)
 	}
 }
@@ -120,41 +147,46 @@ func TestUnknownMiddlewareIsRejected(t *testing.T) {
 func TestRejectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	calls := 0
-	start := time.Now()
-	n := harness.StartWithOptions(t, `
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
+	rejectAll := func(fiber.Ctx) error {
+		calls++
+		return fiber.ErrUnauthorized
+	}
+	node, _ := startWithClock(t, gateway.Middleware{"guard": rejectAll}, `
 routes:
   - {path: /limited, respond: {}, middleware: [guard], rate_limit: {key_by: ip, rate: 1, per: day, burst: 3}}
   - {path: /unlimited, respond: {}, middleware: [guard]}
-`, node.Options{
-		Now: func() time.Time { return start },
-		Middleware: middleware.NewSet(gateway.Middleware{"guard": func(fiber.Ctx) error {
-			calls++
-			return fiber.ErrUnauthorized
-		}}),
-	})
-	for _, test := range []struct {
-		path        string
-		want, calls int
+`)
+
+	tests := []struct {
+		path               string
+		want401, wantCalls int
 	}{
-		{"/limited", 3, 3},
-		{"/unlimited", 20, 120}, // after 100 more failed attempts, the middleware is no longer called
-	} {
+		{path: "/limited", want401: 3, wantCalls: 3}, // the burst
+
+		// Without a limit, 20 failed attempts get a 401. After 100 more, the middleware is no longer called.
+		{path: "/unlimited", want401: 20, wantCalls: 120},
+	}
+	for _, test := range tests {
 		t.Run(testutil.CaseName(test.path), func(t *testing.T) {
+			const requests = 150
 			calls = 0
-			count := map[int]int{}
-			for range 150 {
-				count[n.For(t).Get(test.path).Status]++
+
+			statuses := map[int]int{}
+			for range requests {
+				statuses[node.For(t).Get(test.path).Status]++
 			}
-			if count[401] != test.want || count[429] != 150-test.want || calls != test.calls {
-				t.Errorf("%s: got the statuses %v after %d calls, want %+v", test.path, count, calls, test)
+
+			if want := map[int]int{401: test.want401, 429: requests - test.want401}; !maps.Equal(statuses, want) {
+				t.Errorf("got the statuses %v, want %v", statuses, want)
+			}
+			if calls != test.wantCalls {
+				t.Errorf("the middleware was called %d times, want %d", calls, test.wantCalls)
 			}
 		})
 	}
 }
 
-func TestIdentityOfMiddleware(t *testing.T) {
+func TestMiddlewareSetsAndSeesTheUser(t *testing.T) {
 	t.Parallel()
 	middleware := gateway.Middleware{
 		"partner": func(c fiber.Ctx) error {
@@ -167,37 +199,43 @@ func TestIdentityOfMiddleware(t *testing.T) {
 			return c.SendString(gateway.User(c) + " " + c.Get("X-User-Id"))
 		},
 	}
-	upstream := harness.StartUpstream(t)
-	n := harness.StartWithMiddleware(t, `
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
+	node := startRoutes(t, harness.StartUpstream(t), middleware, `
 jwt: {secret: `+harness.Secret+`, forward_claims: {sub: X-User-ID}}
 plans:
   gold: [{key_by: user, rate: 1, per: day, burst: 5}]
   default: [{key_by: user, rate: 1, per: day, burst: 2}]
 routes:
-  - {path: /partner, upstream: "`+upstream.URL+`", middleware: [partner]}
+  - {path: /partner, upstream: "${UPSTREAM}", middleware: [partner]}
   - {path: /show, respond: {}, auth_optional: true, middleware: [partner, show]}
-`, middleware)
-	partner := func(name, plan string) harness.Response { return n.Get("/partner", "X-Partner", name, "X-Plan", plan) }
-	if got := received(t, partner("acme", "gold")); got.Headers["X-User-Id"][0] != "acme" {
+`)
+	getAsPartner := func(name, plan string) harness.Response {
+		return node.Get("/partner", "X-Partner", name, "X-Plan", plan)
+	}
+
+	// The upstream gets a user from SetUser like one from a token.
+	if got := nodetest.Received(t, getAsPartner("acme", "gold")); got.Headers["X-User-Id"][0] != "acme" {
 		t.Errorf("the upstream got the headers %v, want the user acme", got.Headers)
 	}
-	for name, want := range map[string]int{"gold": 5, "": 2} {
-		count := 0
+
+	// The claim plan selects the burst. Each plan is tried by a new user.
+	for plan, want := range map[string]int{"gold": 5, "": 2} {
+		admitted := 0
 		for range 10 {
-			if partner("plan"+name, name).Status == 200 {
-				count++
+			if getAsPartner("user-of-"+plan, plan).Status == 200 {
+				admitted++
 			}
 		}
-		if count != want {
-			t.Errorf("plan %q: %d requests were admitted, want %d", name, count, want)
+		if admitted != want {
+			t.Errorf("plan %q: %d requests were admitted, want %d", plan, admitted, want)
 		}
 	}
-	if resp := n.Get("/show", "Authorization", "Bearer "+harness.Token(t, "alice"), "X-User-ID", "forged"); resp.Body != "alice alice" {
+
+	// A middleware sees the user of a token, and never a user that the client has written into the header.
+	resp := node.Get("/show", "Authorization", "Bearer "+harness.Token(t, "alice"), "X-User-ID", "forged")
+	if resp.Body != "alice alice" {
 		t.Errorf("the middleware sees %q, want alice in both", resp.Body)
 	}
-	if resp := n.Get("/show", "X-User-ID", "forged"); resp.Body != " " {
+	if resp := node.Get("/show", "X-User-ID", "forged"); resp.Body != " " {
 		t.Errorf("without a token, the middleware sees %q, want nothing", resp.Body)
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
@@ -19,12 +18,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const localPorts = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n"
-
 func TestMiddlewareKnowsUserAndRoute(t *testing.T) {
 	t.Parallel()
 	const secret = "a-secret-of-more-than-thirty-two-bytes"
-	n := harness.StartWithMiddleware(t, localPorts+`
+	node := harness.StartWithMiddleware(t, localPorts+`
 jwt: {secret: `+secret+`}
 defaults: {respond: {}, middleware: [show]}
 routes:
@@ -37,7 +34,8 @@ routes:
 		},
 		"show": func(c fiber.Ctx) error {
 			clear(gateway.Claims(c)) // must not reach the cached token
-			return c.SendString(fmt.Sprintf("%s %v %v %d %s %s", gateway.RouteName(c), gateway.Claims(c)["org"], gateway.Scopes(c),
+			return c.SendString(fmt.Sprintf("route=%s org=%v scopes=%v number=%d id=%s rest=%s",
+				gateway.RouteName(c), gateway.Claims(c)["org"], gateway.Scopes(c),
 				fiber.Params[int](c, "id"), c.Req().Params("id"), c.Params("*", "none")))
 		},
 	})
@@ -47,24 +45,27 @@ routes:
 		"exp":   time.Now().Add(time.Hour).Unix(),
 		"scope": "read write",
 		"scp":   []string{"admin"},
-		"org":   map[string]any{"id": 1<<53 + 1},
+		"org":   map[string]any{"id": 9007199254740993}, // 2^53 + 1, which a float64 cannot hold
 	})
 	f := func(path, want string, headers ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			t.Helper()
-			if got := n.For(t).Get(path, headers...).Body; got != want {
+			if got := node.For(t).Get(path, headers...).Body; got != want {
 				t.Errorf("%s: got %q, want %q", path, got, want)
 			}
 		})
 	}
-	for range 2 {
-		f("/users/7/a%20b/c", "users map[id:9007199254740993] [read write admin] 7 7 a%20b/c", "Authorization", token)
+
+	for range 2 { // the second time, the token comes from the cache
+		const want = "route=users org=map[id:9007199254740993] scopes=[read write admin] number=7 id=7 rest=a%20b/c"
+		f("/users/7/a%20b/c", want, "Authorization", token)
 	}
-	f("/old/people/8", "users <nil> [] 8 8 none")
-	f("/partner", "/partner <nil> [hooks] 0  none")
+	f("/old/people/8", "route=users org=<nil> scopes=[] number=8 id=8 rest=none")
+	f("/partner", "route=/partner org=<nil> scopes=[hooks] number=0 id= rest=none")
 }
 
+// greeting has the settings of the middleware greet.
 type greeting struct {
 	Text  string `yaml:"text"`
 	Times int    `yaml:"times"`
@@ -83,12 +84,13 @@ func (g *greeting) Validate() error {
 	return nil
 }
 
+// greeters returns the middleware tenant, which takes no settings, and greet, which responds with a text several times.
 func greeters() middleware.Set {
 	greet := func(c fiber.Ctx, g greeting) error { return c.SendString(strings.Repeat(g.Text, g.Times)) }
 	return middleware.NewSet(gateway.Middleware{"tenant": tenant}, middleware.WithSettings("greet", greet))
 }
 
-func TestMiddlewareSettings(t *testing.T) {
+func TestMiddlewareGetsTheSettingsOfItsRoute(t *testing.T) {
 	t.Parallel()
 	text := localPorts + `
 defaults: {respond: {}, middleware: [greet], middleware_settings: {greet: {text: default}}}
@@ -98,45 +100,55 @@ routes:
   - {path: /own, middleware_settings: {greet: {text: "${TEXT}", times: 2}}}
   - {path: /own, headers: {X-Variant: "1"}}
 `
-	n := harness.StartWithOptions(t, text, node.Options{
-		Middleware: greeters(),
-		Lookup:     func(name string) (string, bool) { return "hi", name == "TEXT" },
-	})
+	node := startWithSet(t, text, greeters(), map[string]string{"TEXT": "hi"})
 	expect := func(path, want string, headers ...string) {
 		t.Helper()
-		if got := n.Get(path, headers...).Body; got != want {
+		if got := node.Get(path, headers...).Body; got != want {
 			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
+
 	expect("/default", "default")
 	expect("/none", "")
 	expect("/own", "hihi")
-	expect("/own", "hihi", "X-Variant", "1")
+	expect("/own", "hihi", "X-Variant", "1") // a variant inherits the settings
 
-	n.Replace(strings.Replace(text, "times: 2", "times: 0", 1))
-	if err := n.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), "routes[2].middleware_settings.greet.times: must be at least 1") {
-		t.Errorf("got %v, want an error for the setting", err)
+	// A reload with invalid settings keeps the old ones.
+	node.Replace(strings.Replace(text, "times: 2", "times: 0", 1))
+	const want = "routes[2].middleware_settings.greet.times: must be at least 1"
+	if err := node.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %s", err, want)
 	}
 	expect("/own", "hihi")
-	n.Replace(strings.Replace(text, "times: 2", "times: 3", 1))
-	if err := n.Gateway.Reload(); err != nil {
+
+	node.Replace(strings.Replace(text, "times: 2", "times: 3", 1))
+	if err := node.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
 	expect("/own", "hihihi")
 }
 
+// An error names its line, and shows no other value of the settings, which can be secrets.
 func TestMiddlewareSettingsAreChecked(t *testing.T) {
 	t.Parallel()
 	f := func(middleware, settings, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(middleware, settings), func(t *testing.T) {
 			t.Helper()
-			text := []byte("routes:\n- path: /a\n  respond: {}\n  middleware: [" + middleware + "]\n  middleware_settings:\n    " + settings)
-			cfg, err := config.ParseIncomplete(file.Contents{Text: text}, nil)
+			text := `routes:
+- path: /a
+  respond: {}
+  middleware: [` + middleware + `]
+  middleware_settings:
+    ` + settings // in line 6
+			cfg, err := config.ParseIncomplete(file.Contents{Text: []byte(text)}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err = cfg.CheckMiddleware(greeters()); err == nil || err.Error() != want {
+
+			err = cfg.CheckMiddleware(greeters())
+
+			if err == nil || err.Error() != want {
 				t.Fatalf("got %v, want %s", err, want)
 			}
 			shown, _ := json.Marshal([]any{cfg.Redacted(), err.(interface{ Unwrap() []error }).Unwrap()})
@@ -145,14 +157,21 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 			}
 		})
 	}
+
 	const at = "routes[0].middleware_settings."
-	f("greet", "greet:\n      text: a\n      tines: s3cret", at+"greet.tines: unknown key, did you mean times? (line 8)")
+	f("greet", `greet:
+      text: a
+      tines: s3cret`, at+"greet.tines: unknown key, did you mean times? (line 8)")
 	f("greet", "greet: {text: s3cret, times: often}", at+`greet.times: must be a whole number, got "often" (line 6)`)
-	f("greet", "greet:\n      text: s3cret\n      times: 0", at+"greet.times: must be at least 1, got 0 (line 8)")
-	f("greet", "greet: {small: 1}", at+"greet: cannot be read into *gateway_test.greeting: BUG: config field of kind uint8 (line 6)")
+	f("greet", `greet:
+      text: s3cret
+      times: 0`, at+"greet.times: must be at least 1, got 0 (line 8)")
+	f("greet", "greet: {small: 1}",
+		at+"greet: cannot be read into *gateway_test.greeting: BUG: config field of kind uint8 (line 6)")
 	f("greet", "{}", at+"greet: needs a text (line 6)")
 	f("tenant", "greet: {text: a}", at+"greet: must name a middleware of the route, which has [tenant] (line 6)")
-	f("tenant", "tenant: {a: [s3cret]}", at+"tenant: must name a middleware in this binary that takes settings; see docs/guides/middleware.md (line 6)")
+	f("tenant", "tenant: {a: [s3cret]}",
+		at+"tenant: must name a middleware in this binary that takes settings; see docs/guides/middleware.md (line 6)")
 }
 
 func TestNameCannotBeRegisteredTwice(t *testing.T) {
@@ -167,30 +186,35 @@ func TestNameCannotBeRegisteredTwice(t *testing.T) {
 	middleware.NewSet(gateway.Middleware{"tenant": tenant}, middleware.WithSettings("tenant", other))
 }
 
+// Fiber runs middleware only for methods that it knows. Another method, such as BAN, must not bypass the middleware.
 func TestUnknownMethodOnRouteWithMiddleware(t *testing.T) {
 	t.Parallel()
 
-	n := harness.StartWithMiddleware(t, localPorts+`
+	node := harness.StartWithMiddleware(t, localPorts+`
 routes:
   - {path: /guarded, respond: {body: served}, middleware: [next]}
   - {path: /both, respond: {body: served}, methods: [GET], middleware: [next]}
   - {path: /both, respond: {body: served}, methods: [BAN], middleware: [], allow: [127.0.0.1]}
-`, gateway.Middleware{"next": func(c fiber.Ctx) error { return c.Next() }})
+`, gateway.Middleware{"next": passOn})
 
-	f := func(method, path string, status int, want string) {
-		t.Helper()
-
-		resp := harness.Request(t, method, n.URL(path), "")
-		if resp.Status != status || !strings.Contains(resp.Body, want) {
-			t.Errorf("%s %s: got %d %s, want %d with %s", method, path, resp.Status, resp.Body, status, want)
+	tests := []struct {
+		method, path string
+		wantStatus   int
+		wantBody     string
+	}{
+		{method: "BAN", path: "/guarded", wantStatus: 405, wantBody: `"code":"method-not-allowed"`},
+		{method: "PROPFIND", path: "/guarded", wantStatus: 200, wantBody: "served"},
+		{method: "BAN", path: "/both", wantStatus: 200, wantBody: "served"}, // on the route without middleware
+	}
+	for _, test := range tests {
+		resp := harness.Request(t, test.method, node.URL(test.path), "")
+		if resp.Status != test.wantStatus || !strings.Contains(resp.Body, test.wantBody) {
+			t.Errorf("%s %s: got %d %s, want %d with %s",
+				test.method, test.path, resp.Status, resp.Body, test.wantStatus, test.wantBody)
 		}
 	}
 
-	f("BAN", "/guarded", 405, `"code":"method-not-allowed"`)
-	f("PROPFIND", "/guarded", 200, "served")
-	f("BAN", "/both", 200, "served")
-
-	allowed := harness.Request(t, "BAN", n.URL("/guarded"), "").Header.Get("Allow")
+	allowed := harness.Request(t, "BAN", node.URL("/guarded"), "").Header.Get("Allow")
 	if !strings.HasPrefix(allowed, "GET, HEAD, POST") || strings.Contains(allowed, "TRACE") {
 		t.Errorf("got Allow: %s, want the methods that the route serves", allowed)
 	}

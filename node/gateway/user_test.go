@@ -20,10 +20,13 @@ func TestUserWithoutAGateway(t *testing.T) {
 		gateway.SetUser(c, "partner", nil)
 		return c.SendString(before + ";" + gateway.User(c))
 	})
-	resp, err := app.Test(httptest.NewRequest("GET", "/", nil), fiber.TestConfig{Timeout: time.Minute, FailOnTimeout: true})
+
+	patient := fiber.TestConfig{Timeout: time.Minute, FailOnTimeout: true}
+	resp, err := app.Test(httptest.NewRequest("GET", "/", nil), patient)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if body, _ := io.ReadAll(resp.Body); string(body) != ";partner" {
 		t.Errorf("got %d and the users %q, want none, and then partner", resp.StatusCode, body)
 	}

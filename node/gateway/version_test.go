@@ -5,13 +5,15 @@ import (
 	"testing"
 )
 
-func TestVersionOf(t *testing.T) {
+// A user's own program has the gateway as a dependency.
+func TestVersionOfTheLibrary(t *testing.T) {
 	t.Parallel()
 	library := debug.Module{Path: "github.com/go-api-gateway-pro/gateway", Version: "v1.2.3"}
 	other := debug.Module{Path: "github.com/gofiber/fiber/v3", Version: "v3.5.0"}
 	replaced := library
 	replaced.Replace = &debug.Module{Path: "../gateway"}
-	for _, tt := range []struct {
+
+	for _, test := range []struct {
 		name      string
 		libraries []*debug.Module
 		want      string
@@ -20,9 +22,9 @@ func TestVersionOf(t *testing.T) {
 		{"replaced library", []*debug.Module{&other, &replaced}, "dev"},
 		{"main module", nil, "dev"}, // the program of this repository
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			if got := versionOf(&debug.BuildInfo{Deps: tt.libraries}, true); got != tt.want {
-				t.Errorf("got %q, want %q", got, tt.want)
+		t.Run(test.name, func(t *testing.T) {
+			if got := versionOf(&debug.BuildInfo{Deps: test.libraries}, true); got != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
 	}

@@ -2,8 +2,6 @@ package gateway_test
 
 import (
 	"context"
-	"fmt"
-	"net"
 	"sync"
 	"testing"
 	"time"
@@ -12,47 +10,47 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func next(c fiber.Ctx) error { return c.Next() }
-
-// slowQueue is a limit under which a caller's second request would wait for seven minutes.
-const slowQueue = `, rate_limit: {key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}`
+// slowQueue is a limit under which a caller's second request would wait for seven minutes, which is a day / 200.
+const slowQueue = `rate_limit: {key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}`
 
 // A client that leaves the queue must not use up the global limit.
 func TestLeavingTheQueueDoesNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n := harness.StartWithMiddleware(t, `
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
+	node := harness.StartWithMiddleware(t, localPorts+`
 global_rate_limit: {rate: 1, per: day, burst: 3}
-routes: [{path: /a, respond: {}, middleware: [next]`+slowQueue+`}]
-`, gateway.Middleware{"next": next})
-	isWaiting := func(want float64) func() bool {
-		return func() bool { return n.Metrics().Sum("gateway_limiter_waiting_requests") == want }
-	}
-	n.Get("/a", "X-Caller", "ann")
+routes:
+  - path: /a
+    respond: {}
+    middleware: [next]
+    `+slowQueue, gateway.Middleware{"next": passOn})
+
+	// Ann's first request takes one global token. Two more wait and give up, and would have taken the other two.
+	node.Get("/a", "X-Caller", "ann")
 	for range 2 {
-		client, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		fmt.Fprint(client, "GET /a HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
-		testutil.Eventually(t, "a request waits", isWaiting(1))
-		_ = client.Close()
-		testutil.Eventually(t, "no request waits", isWaiting(0))
+		conn, _ := nodetest.Dial(t, node, "GET /a HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
+		testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
+		_ = conn.Close()
+		testutil.Eventually(t, "no request waits", nodetest.IsWaiting(node, 0))
 	}
-	testutil.Eventually(t, "another client is served", func() bool { return n.Get("/a", "X-Caller", "bob").Status == 200 })
+
+	testutil.Eventually(t, "another client is served", func() bool {
+		return node.Get("/a", "X-Caller", "bob").Status == 200
+	})
 }
 
 // A request is not queued if its reservation is due after the middleware's deadline.
 func TestTimeLimitOfMiddlewareHoldsInQueue(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowQueue)
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowQueue)
+
+	// The first request takes the burst. The second would wait for seven minutes, but has only ten seconds.
 	for _, want := range []int{200, 429} {
-		if resp := n.Get("/timeout/a", "X-Caller", "ann"); resp.Status != want {
+		if resp := node.Get("/timeout/a", "X-Caller", "ann"); resp.Status != want {
 			t.Errorf("got %d and %s, want %d", resp.Status, resp.Body, want)
 		}
 	}
@@ -61,11 +59,15 @@ func TestTimeLimitOfMiddlewareHoldsInQueue(t *testing.T) {
 // A slow upstream causes a 504 whether or not the request was queued.
 func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"next": next}, `, timeout_ms: 50, rate_limit: {key_by: "header:X-Caller", rps: 50, burst: 1, wait_ms: 60000}`)
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn},
+		"timeout_ms: 50",
+		`rate_limit: {key_by: "header:X-Caller", rps: 50, burst: 1, wait_ms: 60000}`)
+
+	// One request passes at once, and the other three wait in the queue first.
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
-			if resp := n.Get("/next/a?delay_ms=60000", "X-Caller", "ann"); resp.Status != 504 {
+			if resp := node.Get("/next/a?delay_ms=60000", "X-Caller", "ann"); resp.Status != 504 {
 				t.Errorf("got %d and %s, want 504", resp.Status, resp.Body)
 			}
 		})
@@ -77,30 +79,35 @@ func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 // extra token.
 func TestQueueTimeoutCreatesNoTokens(t *testing.T) {
 	t.Parallel()
-	upstream := harness.StartUpstream(t)
-	n := harness.StartWithMiddleware(t, `
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
-global_rate_limit: {`+harness.QuotasAtNoon("quota: 10, per: month")+`}
+	node := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn}, harness.QuotasAtNoon(`
+global_rate_limit: {quota: 10, per: month}
 routes:
-  - {path: /queue, upstream: "`+upstream.URL+`", middleware: [next], rate_limit: {key_by: ip, concurrency: 1, wait_ms: 10}}
+  - path: /queue
+    upstream: "${UPSTREAM}"
+    middleware: [next]
+    rate_limit: {key_by: ip, concurrency: 1, wait_ms: 10}
   - {path: /other, respond: {}}
-`, gateway.Middleware{"next": next})
-	open(t, client(t, false), "GET", n.URL("/queue?sse=1000&every_ms=1000"), "") // keeps the only permit
+`))
+
+	// A long stream keeps the only permit.
+	openResponse(t, newClient(t, http1), "GET", node.URL("/queue?sse=1000&every_ms=1000"), "")
 	admitted := 1
+
 	for range 20 {
-		if resp := n.Get("/queue"); resp.Status != 429 {
+		if resp := node.Get("/queue"); resp.Status != 429 {
 			t.Fatalf("got status %d, want 429", resp.Status)
 		}
-		if n.Get("/other").Status == 200 {
+		if node.Get("/other").Status == 200 {
 			admitted++
 		}
 	}
+
 	if admitted != 10 {
 		t.Errorf("%d requests were admitted, want the 10 of the quota", admitted)
 	}
 }
 
+// withDeadline returns a middleware that gives the rest of the request a deadline.
 func withDeadline(timeout time.Duration) fiber.Handler {
 	return func(c fiber.Ctx) error {
 		ctx, cancel := context.WithTimeout(c.Context(), timeout)
@@ -111,11 +118,16 @@ func withDeadline(timeout time.Duration) fiber.Handler {
 }
 
 // The deadline applies until the response begins. Its body is sent after the middleware has cancelled its context.
-func TestDeadlineOfMiddleware(t *testing.T) {
+func TestDeadlineOfMiddlewareEndsWithTheResponseHeader(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"short": withDeadline(10 * time.Millisecond), "long": withDeadline(time.Minute)}, "")
-	n.Get("/short/a?delay_ms=600000").CheckProblem(t, 504, "upstream-timeout")
-	if resp := n.Get("/long/a?size=5000000"); len(resp.Body) != 5_000_000 {
-		t.Errorf("got status %d and %d bytes", resp.Status, len(resp.Body))
+	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
+		"short": withDeadline(10 * time.Millisecond),
+		"long":  withDeadline(time.Minute),
+	})
+
+	node.Get("/short/a?delay_ms=600000").CheckProblem(t, 504, "upstream-timeout")
+
+	if resp := node.Get("/long/a?size=5000000"); len(resp.Body) != 5_000_000 {
+		t.Errorf("got status %d and %d bytes, want the whole body", resp.Status, len(resp.Body))
 	}
 }
