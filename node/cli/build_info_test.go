@@ -14,8 +14,9 @@ func TestBuildInfoHasTheCommitOfTheLinker(t *testing.T) {
 	if got := harness.Run(t, nil, "version").Stdout; !strings.Contains(got, commit) {
 		t.Fatalf("gateway version prints %q, want the commit %s", got, commit)
 	}
-	n := harness.StartProcess(t, harness.Config{}.YAML())
-	if got := n.Metrics().Sum("gateway_build_info", `commit="`+commit+`"`); got != 1 {
+
+	node := harness.StartProcess(t, harness.Config{}.YAML())
+	if got := node.Metrics().Sum("gateway_build_info", `commit="`+commit+`"`); got != 1 {
 		t.Errorf("gateway_build_info does not have the commit %s", commit)
 	}
 }

@@ -24,18 +24,27 @@ func (s *signatureSettings) Validate() error {
 	return nil
 }
 
+// The placeholder for a variable that is not set must not fail the middleware's own validation. A written value must.
 func TestCheckOfMiddlewareSettingsWithoutEnvironment(t *testing.T) {
 	t.Parallel()
 	handler := middleware.WithSettings("sign", func(c fiber.Ctx, _ signatureSettings) error { return c.Next() })
-	for secret, want := range map[string]int{"${SECRET}": 0, "wrong": 1} {
+	for secret, want := range map[string]int{"${SECRET}": 0, "wrong": exitFailure} {
 		t.Run(testutil.CaseName(secret), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "config.yaml")
-			text := `routes: [{path: /a, respond: {}, middleware: [sign], middleware_settings: {sign: {secret: "` + secret + `"}}}]`
+			text := `
+routes:
+  - path: /a
+    respond: {}
+    middleware: [sign]
+    middleware_settings: {sign: {secret: "` + secret + `"}}
+`
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
+			program := Program{Middleware: middleware.NewSet(nil, handler)}
+
 			var out strings.Builder
-			if got := Run([]string{"check", path, "--no-env"}, &out, &out, Program{Middleware: middleware.NewSet(nil, handler)}); got != want {
+			if got := Run([]string{"check", path, "--no-env"}, &out, &out, program); got != want {
 				t.Errorf("%s: got exit code %d, want %d: %s", secret, got, want, &out)
 			}
 		})

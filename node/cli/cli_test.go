@@ -7,8 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
@@ -21,107 +19,91 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
-
-// writeConfig writes a configuration file and returns its path.
-func writeConfig(t *testing.T, text string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "gateway.yaml")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
-// expect runs a command, and returns its stdout without the line break. pattern must match stdout followed by stderr.
-func expect(t *testing.T, env []string, code int, pattern string, args ...string) string {
-	t.Helper()
-	out := harness.Run(t, env, args...)
-	if out.Code != code || !regexp.MustCompile(pattern).MatchString(out.Stdout+out.Stderr) {
-		t.Errorf("%v: got exit code %d and\n%s%s\nwant %d and %s", args, out.Code, out.Stdout, out.Stderr, code, pattern)
-	}
-	return strings.TrimSpace(out.Stdout)
-}
-
 func TestHelpAndCompletion(t *testing.T) {
 	t.Parallel()
-	expect(t, nil, 0, `(?s)-config FILE.*Exit codes.*ADMIN_TOKEN.*\n  status `, "--help")
-	expect(t, nil, 0, `(?s)gateway keys add NAME.*--claim NAME=VALUE`, "help", "keys", "add")
-	expect(t, nil, 0, `__start_gateway`, "completion", "bash")
-	expect(t, nil, 2, `one of bash, fish, powershell, zsh, got "csh"`, "completion", "csh")
-	expect(t, nil, 2, `unknown command "bogus"`, "help", "bogus")
-	expect(t, nil, 0, `^rotate\t`, "__complete", "keys", "ro")
-	expect(t, nil, 2, `Did you mean this\?\s+status`, "stats")
+	expectOutput(t, exitOK, `(?s)-config FILE.*Exit codes.*ADMIN_TOKEN.*\n  status `, "--help")
+	expectOutput(t, exitOK, `(?s)gateway keys add NAME.*--claim NAME=VALUE`, "help", "keys", "add")
+	expectOutput(t, exitOK, `__start_gateway`, "completion", "bash")
+	expectOutput(t, exitUsage, `one of bash, fish, powershell, zsh, got "csh"`, "completion", "csh")
+	expectOutput(t, exitUsage, `unknown command "bogus"`, "help", "bogus")
+	expectOutput(t, exitOK, `^rotate\t`, "__complete", "keys", "ro")
+	expectOutput(t, exitUsage, `Did you mean this\?\s+status`, "stats")
 }
 
-func TestVersion(t *testing.T) {
+func TestVersionNamesTheCommitAndTheGoRelease(t *testing.T) {
 	t.Parallel()
-	out := harness.Run(t, nil, "version")
-	line := regexp.MustCompile(`^gateway \S+ \(commit \S+, (go\S+) \w+/\w+\)\n$`).FindStringSubmatch(out.Stdout)
-	if out.Code != 0 || line == nil || line[1] != runtime.Version() {
-		t.Errorf("got exit code %d and %q, want 0 and a line with version, commit and %s", out.Code, out.Stdout, runtime.Version())
-	}
-	expect(t, nil, 0, "^"+regexp.QuoteMeta(out.Stdout)+"$", "--version")
-	expect(t, nil, 0, "^"+regexp.QuoteMeta(out.Stdout)+"$", "-version")
+	pattern := `^gateway \S+ \(commit \S+, ` + regexp.QuoteMeta(runtime.Version()) + ` \w+/\w+\)\n$`
+	line := expectOutput(t, exitOK, pattern, "version")
+
+	sameLine := "^" + regexp.QuoteMeta(line) + "\n$"
+	expectOutput(t, exitOK, sameLine, "--version")
+	expectOutput(t, exitOK, sameLine, "-version")
 }
 
 func TestExitCodes(t *testing.T) {
 	t.Parallel()
-	valid := writeConfig(t, "routes: [{path: /a, upstream: \"http://127.0.0.1:1\"}]\n")
+	valid := writeConfig(t, `routes: [{path: /a, upstream: "http://127.0.0.1:1"}]`)
 	invalid := writeConfig(t, "routes: 5\n")
+	withoutPaths := strings.NewReplacer(valid, "valid", invalid, "invalid")
 	f := func(want int, args ...string) {
 		t.Helper()
-		t.Run(testutil.CaseName(strings.NewReplacer(valid, "valid", invalid, "invalid").Replace(strings.Join(args, " "))), func(t *testing.T) {
+		t.Run(testutil.CaseName(withoutPaths.Replace(strings.Join(args, " "))), func(t *testing.T) {
 			t.Helper()
 			out := harness.Run(t, nil, args...)
 			if out.Code != want {
 				t.Errorf("%v: got exit code %d, want %d: %s%s", args, out.Code, want, out.Stdout, out.Stderr)
 			}
-			if want != 0 && out.Stderr == "" {
+			if want != exitOK && out.Stderr == "" {
 				t.Errorf("%v: got exit code %d and nothing on stderr", args, out.Code)
 			}
 		})
 	}
-	f(0, "check", valid)
-	f(0, "check", "--config", valid)
-	f(0, "check", "-c", valid)
-	f(1, "check", invalid)
-	f(1, "check", invalid+".missing")
-	f(1, "-config", invalid)
-	f(1, "-config="+invalid)
-	f(1, "run", "--config", invalid)
-	f(1, "token", "alice", "--config", invalid)
-	f(1, "token", "alice", "--config", valid) // there is no secret
-	f(1, "healthcheck", "--config", invalid+".missing")
-	f(0, "diff", valid, valid)
-	f(1, "diff", valid, invalid)
-	f(2, "diff", valid)
-	f(0, "admins", "generate", "ann@example.com", "--role", "operator")
-	f(1, "keys", "list", "--admin", "127.0.0.1:1")
-	f(2, "admins", "generate", "ann", "--role", "root")
-	f(2, "status", "--admin", "")
-	f(2, "status", "--admin", "ftp://a")
-	f(2, "keys")
-	f(2, "keys", "ad", "a")
-	f(2, "keys", "delete", "")
-	f(2, "keys", "update", "a")
-	f(2, "keys", "add", "a", "--expires", "soon")
-	f(2, "keys", "add", "a", "--claim", "pro")
-	f(2, "keys", "generate", "a", "--scope", "orders") // the key would not have it
-	f(2, "token", "alice", "--ttl", "0s")
-	f(2, "token", "alice", "--ttl", "999999d")
-	f(2, "cache", "purge")
-	f(2, "revoke", "--user", "a", "--jti", "b")
-	f(2, "proxy")
-	f(2, "proxy", "--to", "no-url")
-	f(2, "proxy", "--to", "http://a", "--rate", "5")
-	f(2, "--nope")
-	f(2, "-healthcheck")
-	f(1, "check") // there is no config.yaml
-	f(2, "check", valid, "--config", valid)
-	f(2, "argument")
-	f(2, "") // a script with an unset variable must not start a node
-	f(2, "check", valid, "argument")
+
+	// Commands that read a file.
+	f(exitOK, "check", valid)
+	f(exitOK, "check", "--config", valid)
+	f(exitOK, "check", "-c", valid)
+	f(exitFailure, "check", invalid)
+	f(exitFailure, "check", invalid+".missing")
+	f(exitFailure, "-config", invalid)
+	f(exitFailure, "-config="+invalid)
+	f(exitFailure, "run", "--config", invalid)
+	f(exitFailure, "token", "alice", "--config", invalid)
+	f(exitFailure, "token", "alice", "--config", valid) // there is no secret
+	f(exitFailure, "healthcheck", "--config", invalid+".missing")
+	f(exitOK, "diff", valid, valid)
+	f(exitFailure, "diff", valid, invalid)
+	f(exitUsage, "diff", valid)
+
+	// Commands for the admin port, and for credentials.
+	f(exitOK, "admins", "generate", "ann@example.com", "--role", "operator")
+	f(exitFailure, "keys", "list", "--admin", "127.0.0.1:1")
+	f(exitUsage, "admins", "generate", "ann", "--role", "root")
+	f(exitUsage, "status", "--admin", "")
+	f(exitUsage, "status", "--admin", "ftp://a")
+	f(exitUsage, "keys")
+	f(exitUsage, "keys", "ad", "a")
+	f(exitUsage, "keys", "delete", "")
+	f(exitUsage, "keys", "update", "a")
+	f(exitUsage, "keys", "add", "a", "--expires", "soon")
+	f(exitUsage, "keys", "add", "a", "--claim", "pro")
+	f(exitUsage, "keys", "generate", "a", "--scope", "orders") // the key would not have it
+	f(exitUsage, "token", "alice", "--ttl", "0s")
+	f(exitUsage, "token", "alice", "--ttl", "999999d")
+	f(exitUsage, "cache", "purge")
+	f(exitUsage, "revoke", "--user", "a", "--jti", "b")
+
+	// Flags and arguments that are missing, unknown or too many.
+	f(exitUsage, "proxy")
+	f(exitUsage, "proxy", "--to", "no-url")
+	f(exitUsage, "proxy", "--to", "http://a", "--rate", "5")
+	f(exitUsage, "--nope")
+	f(exitUsage, "-healthcheck")
+	f(exitFailure, "check") // there is no config.yaml
+	f(exitUsage, "check", valid, "--config", valid)
+	f(exitUsage, "argument")
+	f(exitUsage, "") // a script with an unset variable must not start a node
+	f(exitUsage, "check", valid, "argument")
 }
 
 func TestFileAsArgumentOrFlag(t *testing.T) {
@@ -129,10 +111,11 @@ func TestFileAsArgumentOrFlag(t *testing.T) {
 	invalid := writeConfig(t, "routes: 5\n")
 	for _, command := range []string{"run", "check"} {
 		for _, form := range [][]string{{invalid}, {"--config", invalid}, {"-c", invalid}} {
-			expect(t, nil, 1, `gateway.yaml:1:9: error: routes`, append([]string{command}, form...)...)
+			expectOutput(t, exitFailure, `gateway.yaml:1:9: error: routes`, append([]string{command}, form...)...)
 		}
 	}
-	expect(t, nil, 1, `missing.yaml`, "healthcheck", "missing.yaml")
+
+	expectOutput(t, exitFailure, `missing.yaml`, "healthcheck", "missing.yaml")
 }
 
 // Otherwise, Docker would replace all nodes after a typo, and the new ones could not start.
@@ -140,33 +123,44 @@ func TestHealthcheckWithInvalidFile(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, harness.Config{}.YAML())
 	host, port, _ := strings.Cut(node.Addr, ":")
+
 	for _, text := range []string{
+		// An unknown key, and an invalid value.
 		"server: {host: " + host + ", port: " + port + ", prot: 1}\nroutes: 5\n",
+
+		// A syntax error before the server section, which has an empty line or ends the file.
 		"jwt: {secret: x\nserver:\n  host: " + host + "\n\n  port: " + port + "\nroutes: []\n",
 		"jwt: {secret: x\nserver:\n  host: " + host + "\n  port: " + port,
 	} {
-		if out := harness.Run(t, nil, "healthcheck", "--config", writeConfig(t, text)); out.Code != 0 {
+		if out := harness.Run(t, nil, "healthcheck", "--config", writeConfig(t, text)); out.Code != exitOK {
 			t.Errorf("got exit code %d, want 0: %s", out.Code, out.Stderr)
 		}
 	}
 }
 
-func TestToken(t *testing.T) {
+func TestTokenHasTheScopesClaimsAndLifetimeOfItsFlags(t *testing.T) {
 	t.Parallel()
-	node := harness.Start(t, harness.Config{Routes: []string{
-		`path: /a, auth_required: true, require: {scope: "read write", claims: {team: "a,b"}}, respond: {}`,
-	}}.YAML())
-	issue := func(status int, flags ...string) string {
+	node := harness.Start(t, harness.Config{Sections: `
+routes:
+  - path: /a
+    auth_required: true
+    require: {scope: "read write", claims: {team: "a,b"}}
+    respond: {}
+`}.YAML())
+	issueAndUse := func(wantStatus int, flags ...string) string {
 		t.Helper()
-		token := expect(t, nil, 0, `^[\w-]+\.[\w-]+\.[\w-]+\n$`, append([]string{"token", "ann", "--config", node.File}, flags...)...)
-		if got := node.Get("/a", "Authorization", "Bearer "+token).Status; got != status {
-			t.Errorf("%v: got status %d, want %d", flags, got, status)
+		const onlyAJWT = `^[\w-]+\.[\w-]+\.[\w-]+\n$`
+		token := expectOutput(t, exitOK, onlyAJWT, append([]string{"token", "ann", "--config", node.File}, flags...)...)
+		if got := node.Get("/a", "Authorization", "Bearer "+token).Status; got != wantStatus {
+			t.Errorf("%v: got status %d, want %d", flags, got, wantStatus)
 		}
 		return token
 	}
-	issue(403, "--scope", "read", "--claim", "team=a,b")
-	issue(403, "--scope", "read", "--scope", "write")
-	token := issue(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "30d")
+
+	issueAndUse(403, "--scope", "read", "--claim", "team=a,b")
+	issueAndUse(403, "--scope", "read", "--scope", "write")
+	token := issueAndUse(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "30d")
+
 	var claims struct{ Iat, Exp int64 }
 	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
 	if err := json.Unmarshal(payload, &claims); err != nil || claims.Exp-claims.Iat != 30*24*3600 {
@@ -174,13 +168,16 @@ func TestToken(t *testing.T) {
 	}
 }
 
-func TestProxy(t *testing.T) {
+// gateway proxy needs no file, no temporary directory and no secret, even in production.
+func TestProxyForwardsEveryPathUpToItsRate(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
 	var log testutil.Buffer
 	cmd := harness.Command([]string{"TMPDIR=/missing", "GATEWAY_ENV=production"},
 		"proxy", "--to", upstream.URL, "--host", "127.0.0.1", "--port", "0", "--rate", "2/d")
-	cmd.Stdout, cmd.Stderr, cmd.Dir = &log, &log, t.TempDir()
+	cmd.Stdout = &log
+	cmd.Stderr = &log
+	cmd.Dir = t.TempDir()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -189,15 +186,23 @@ func TestProxy(t *testing.T) {
 			t.Errorf("%v:\n%s", err, log.String())
 		}
 	}()
+
 	var serving struct{ Addr, Admin string }
 	testutil.Eventually(t, "the proxy logs its addresses", func() bool {
 		return json.Unmarshal([]byte(log.Line(`"message":"serving"`)), &serving) == nil
 	})
-	for i, path := range []string{"/ready", "/metrics", "/a"} {
-		if got, want := harness.Request(t, "GET", "http://"+serving.Addr+path, "").Status, []int{200, 200, 429}[i]; got != want {
+
+	// Paths that are otherwise built in belong to the upstream, and use up the two requests of the day.
+	expectGet := func(path string, want int) {
+		t.Helper()
+		if got := harness.Request(t, "GET", "http://"+serving.Addr+path, "").Status; got != want {
 			t.Errorf("%s: got status %d, want %d", path, got, want)
 		}
 	}
+	expectGet("/ready", 200)
+	expectGet("/metrics", 200)
+	expectGet("/a", 429)
+
 	if upstream.Count() != 2 {
 		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
 	}
@@ -208,9 +213,14 @@ func TestProxy(t *testing.T) {
 
 func TestAdminPortWithoutATokenIsReadOnly(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nroutes: {path: /, respond: true}")
-	expect(t, nil, 0, `^ok: 1 node, 1 route\n`, "status", "--admin", n.Admin)
-	expect(t, nil, 1, `read-only without admin.token`, "keys", "add", "a", "--admin", n.Admin)
+	node := harness.Start(t, `
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0}
+routes: {path: /, respond: true}
+`)
+
+	expectOutput(t, exitOK, `^ok: 1 node, 1 route\n`, "status", "--admin", node.Admin)
+	expectOutput(t, exitFailure, `read-only without admin.token`, "keys", "add", "a", "--admin", node.Admin)
 }
 
 // runOnTerminal returns what the gateway prints to a terminal.
@@ -222,6 +232,7 @@ func runOnTerminal(t *testing.T, env []string, args ...string) string {
 		t.Fatal(err)
 	}
 	defer terminal.Close()
+
 	var out strings.Builder
 	buffer := make([]byte, 4096)
 	for {
@@ -238,19 +249,24 @@ func TestColorOnlyOnTerminal(t *testing.T) {
 	t.Parallel()
 	invalid := writeConfig(t, "routes: 5\n")
 	const escape = "\x1b["
+
 	if got := runOnTerminal(t, nil, "check", invalid); !strings.Contains(got, escape) {
 		t.Errorf("got no colors on a terminal: %q", got)
 	}
+
 	for _, env := range []string{"NO_COLOR=1", "TERM=dumb"} {
-		if got := runOnTerminal(t, []string{env}, "check", invalid); strings.Contains(got, escape) || !strings.Contains(got, "routes[0]: must be a section") {
+		got := runOnTerminal(t, []string{env}, "check", invalid)
+		if strings.Contains(got, escape) || !strings.Contains(got, "routes[0]: must be a section") {
 			t.Errorf("%s: got %q, want the error without colors", env, got)
 		}
 	}
+
 	if out := harness.Run(t, []string{"TERM=xterm"}, "check", invalid); strings.Contains(out.Stderr, escape) {
 		t.Errorf("got colors in a pipe: %q", out.Stderr)
 	}
 }
 
+// A proxy in front of the admin port can respond with JSON of its own, which must not be read as an empty result.
 func TestErrorOfAProxyIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -259,7 +275,9 @@ func TestErrorOfAProxyIsNoSuccess(t *testing.T) {
 		_, _ = io.WriteString(w, `{"message": "ask the platform team"}`)
 	}))
 	defer proxy.Close()
+
 	for _, command := range []string{"status", "keys list", "keys delete shop"} {
-		expect(t, nil, 1, `403 Forbidden: .*ask the platform team`, append(strings.Fields(command), "--admin", proxy.URL)...)
+		args := append(strings.Fields(command), "--admin", proxy.URL)
+		expectOutput(t, exitFailure, `403 Forbidden: .*ask the platform team`, args...)
 	}
 }

@@ -25,44 +25,100 @@ routes:
   - {path: /rate, rate_limit: {name: speed, rps: 5}}
 `
 
-	// f replaces a text, and expects one warning that matches want, or none if want is empty.
-	f := func(name, from, to, want string) {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			after := strings.Replace(before, from, to, 1)
+	// Each case replaces the first "from" in the file by "to". want matches the only warning about customers.
+	tests := []struct{ name, from, to, want string }{
+		// These changes keep every count and every plan.
+		{name: "number", from: "quota: 30", to: "quota: unlimited"},
+		{name: "new quota", from: "rps: 5", to: "quota: 5, per: day"},
+		{name: "new plan", from: "team: []", to: "team: []\n  gold: {quota: 99, per: day}"},
+		{name: "number for a plan", from: "per: month", to: "per: month, by_plan: {pro: 99}"},
+		{name: "path of a named quota", from: "/named", to: "/other"},
+		{name: "path of a named route", from: "/orders", to: "/other"},
+		{name: "name of a rate", from: "speed", to: "other"},
+		{name: "default time zone written out", from: "per: month", to: "per: month, time_zone: UTC"},
+		{name: "default prefix written out", from: "redis: {", to: "redis: {key_prefix: one, "},
 
+		{name: "name of a plan", from: "pro:", to: "business:", want: "the plan pro is removed or renamed: .* default"},
+		{
+			name: "name of a quota",
+			from: "calls",
+			to:   "other",
+			want: "the count of the quota calls ends: .* starts at 0",
+		},
+		{name: "name of a global quota", from: "total", to: "other", want: "the count of the quota total ends"},
+		{
+			name: "name from a variable",
+			from: `name: "${SECRET}"`,
+			to:   "name: other",
+			want: `the count of the quota \$\{SECRET\} ends`,
+		},
+		{name: "period", from: "per: month", to: "per: day", want: "the count of the quota calls ends"},
+		{
+			name: "path",
+			from: "/unnamed",
+			to:   "/other",
+			want: `the count of the quota in the old routes\[1\].rate_limit ends`,
+		},
+		{
+			name: "name of a route",
+			from: "shop",
+			to:   "other",
+			want: `the count of the quota in the old routes\[2\].rate_limit ends`,
+		},
+		{
+			name: "one of two plans",
+			from: "quota: 20",
+			to:   "name: own, quota: 20",
+			want: "plans.pro gets a count of its own, which starts at 0",
+		},
+		{
+			name: "plan gets buckets",
+			from: "team: 60",
+			to:   "team: 60, pro: 70",
+			want: "the quota .* counts the plan pro in other buckets",
+		},
+		{
+			name: "plan loses buckets",
+			from: ", by_plan: {team: 60}",
+			to:   "",
+			want: "the quota .* counts the plan team in other buckets",
+		},
+		{name: "key_by", from: "key_by: user", to: `key_by: "claim:org"`, want: "the quota calls gets another key_by"},
+		{
+			name: "time zone",
+			from: "per: month",
+			to:   "per: month, time_zone: Asia/Tokyo",
+			want: "the quota calls gets another time_zone",
+		},
+		{
+			name: "unit",
+			from: "per: month",
+			to:   "per: month, cost_from: bytes",
+			want: "the quota calls gets another cost_from",
+		},
+		{name: "prefix", from: "label: one", to: "label: two", want: "redis.key_prefix .* all quotas start at 0"},
+		{
+			name: "server",
+			from: "redis:6379",
+			to:   "other:6379",
+			want: "the address or database of Redis .* all quotas start at 0",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			after := strings.Replace(before, test.from, test.to, 1)
+
+			// Besides the warning, the output has only changed keys, other warnings, and the number of changes.
 			const otherLines = `(([-+~] |warning: may open|warning: needs a).*\n)*`
-			if want != "" {
-				want = "warning: affects customers: " + want + `.*\n`
+			warning := ""
+			if test.want != "" {
+				warning = "warning: affects customers: " + test.want + `.*\n`
 			}
-			output := "^" + otherLines + want + otherLines + `[1-9]\d* changes?\n$`
-			expect(t, []string{"SECRET=hunter2"}, 0, output, "diff", writeConfig(t, before), writeConfig(t, after))
+			pattern := "^" + otherLines + warning + otherLines + `[1-9]\d* changes?\n$`
+
+			expectOutputWithEnv(t, []string{"SECRET=hunter2"}, exitOK, pattern, "diff", writeConfig(t, before),
+				writeConfig(t, after))
 		})
 	}
-
-	f("number", "quota: 30", "quota: unlimited", "")
-	f("new quota", "rps: 5", "quota: 5, per: day", "")
-	f("new plan", "team: []", "team: []\n  gold: {quota: 99, per: day}", "")
-	f("number for a plan", "per: month", "per: month, by_plan: {pro: 99}", "")
-	f("path of a named quota", "/named", "/other", "")
-	f("path of a named route", "/orders", "/other", "")
-	f("name of a rate", "speed", "other", "")
-	f("default time zone written out", "per: month", "per: month, time_zone: UTC", "")
-	f("default prefix written out", "redis: {", "redis: {key_prefix: one, ", "")
-
-	f("name of a plan", "pro:", "business:", "the plan pro is removed or renamed: .* default")
-	f("name of a quota", "calls", "other", "the count of the quota calls ends: .* starts at 0")
-	f("name of a global quota", "total", "other", "the count of the quota total ends")
-	f("name from a variable", `name: "${SECRET}"`, "name: other", `the count of the quota \$\{SECRET\} ends`)
-	f("period", "per: month", "per: day", "the count of the quota calls ends")
-	f("path", "/unnamed", "/other", `the count of the quota in the old routes\[1\].rate_limit ends`)
-	f("name of a route", "shop", "other", `the count of the quota in the old routes\[2\].rate_limit ends`)
-	f("one of two plans", "quota: 20", "name: own, quota: 20", "plans.pro gets a count of its own, which starts at 0")
-	f("plan gets buckets", "team: 60", "team: 60, pro: 70", "the quota .* counts the plan pro in other buckets")
-	f("plan loses buckets", ", by_plan: {team: 60}", "", "the quota .* counts the plan team in other buckets")
-	f("key_by", "key_by: user", `key_by: "claim:org"`, "the quota calls gets another key_by")
-	f("time zone", "per: month", "per: month, time_zone: Asia/Tokyo", "the quota calls gets another time_zone")
-	f("unit", "per: month", "per: month, cost_from: bytes", "the quota calls gets another cost_from")
-	f("prefix", "label: one", "label: two", "redis.key_prefix .* all quotas start at 0")
-	f("server", "redis:6379", "other:6379", "the address or database of Redis .* all quotas start at 0")
 }

@@ -5,50 +5,90 @@ import (
 	"testing"
 )
 
-func TestDiff(t *testing.T) {
+// The variable SECRET is set, and its value must not be printed. The two files are in different folders.
+func TestDiffPrintsChangesAndWarnings(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ before, after, want string }{
-		"layout": {"routes: [{path: /a, respond: {}}]", `{"routes": [{"respond": {}, "path": "/a"}]}`, "0 changes\n"},
-		"access": {
-			"routes: [{path: /a, respond: {}, allow: [10.0.0.0/8]}]", "routes: [{path: /a, respond: {}}]",
-			"- routes[/a].allow: 10.0.0.0/8\nwarning: may open access: GET /a loses allow (route /a)\n1 change\n",
+	tests := []struct{ name, before, after, want string }{
+		{
+			name:   "layout",
+			before: "routes: [{path: /a, respond: {}}]",
+			after:  `{"routes": [{"respond": {}, "path": "/a"}]}`,
+			want:   "0 changes\n",
 		},
-		"restart": {
-			"server: {port: 1}", "server: {port: 2}",
-			"~ server.port: 1 -> 2\nwarning: needs a restart: server.port\n1 change\n",
+		{
+			name:   "access",
+			before: "routes: [{path: /a, respond: {}, allow: [10.0.0.0/8]}]",
+			after:  "routes: [{path: /a, respond: {}}]",
+			want: "- routes[/a].allow: 10.0.0.0/8\n" +
+				"warning: may open access: GET /a loses allow (route /a)\n" +
+				"1 change\n",
 		},
-		"secret": {
-			"jwt: {secret: hunter1}", `jwt: {secret: "${SECRET}"}`,
-			"~ jwt[0].secret: *** -> ***\nwarning: may open access: jwt[0].secret changes\n1 change\n",
+		{
+			name:   "restart",
+			before: "server: {port: 1}",
+			after:  "server: {port: 2}",
+			want:   "~ server.port: 1 -> 2\nwarning: needs a restart: server.port\n1 change\n",
 		},
-		"variables": {
-			`routes: [{path: /a, upstream: "${UNSET}"}]`, `routes: [{path: /a, upstream: "http://a/${SECRET}"}]`,
-			"~ routes[/a].upstream: ${UNSET} -> http://a/${SECRET}\n1 change\n",
+		{
+			name:   "secret",
+			before: "jwt: {secret: hunter1}",
+			after:  `jwt: {secret: "${SECRET}"}`,
+			want:   "~ jwt[0].secret: *** -> ***\nwarning: may open access: jwt[0].secret changes\n1 change\n",
 		},
-		"a boolean that is not set": {
-			"routes: [{path: /a, respond: {}, auth_required: true}]\njwt: {secret: s}", "routes: [{path: /a, respond: {}, auth_required: '${UNSET}'}]\njwt: {secret: s}",
-			"warning: a placeholder was compared, because a variable is not set: routes[0].auth_required\n0 changes\n",
+		{
+			name:   "variables",
+			before: `routes: [{path: /a, upstream: "${UNSET}"}]`,
+			after:  `routes: [{path: /a, upstream: "http://a/${SECRET}"}]`,
+			want:   "~ routes[/a].upstream: ${UNSET} -> http://a/${SECRET}\n1 change\n",
 		},
-		"a name and a host": {
-			`routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}, allow: [10.0.0.0/8]}]`,
-			`routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}}]`,
-			"- routes[${SECRET}].allow: 10.0.0.0/8\nwarning: may open access: GET ${SECRET}/a loses allow (route ${SECRET})\n1 change\n",
+		{
+			name:   "a boolean that is not set",
+			before: "routes: [{path: /a, respond: {}, auth_required: true}]\njwt: {secret: s}",
+			after:  "routes: [{path: /a, respond: {}, auth_required: '${UNSET}'}]\njwt: {secret: s}",
+			want: "warning: a placeholder was compared, because a variable is not set: routes[0].auth_required\n" +
+				"0 changes\n",
 		},
-		"a path that is not set": {`routes: [{path: "${UNSET}", respond: {}}]`, `routes: [{path: "${UNSET}", respond: {}}]`, "0 changes\n"},
-		"a new file of keys": {
-			"routes: []", "api_keys_file: keys.yaml",
-			"+ api_keys_file: keys.yaml\nwarning: may open access: api_keys_file changes\n1 change\n",
+		{
+			name:   "a name and a host",
+			before: `routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}, allow: [10.0.0.0/8]}]`,
+			after:  `routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}}]`,
+			want: "- routes[${SECRET}].allow: 10.0.0.0/8\n" +
+				"warning: may open access: GET ${SECRET}/a loses allow (route ${SECRET})\n" +
+				"1 change\n",
 		},
-		"a relative file name in two folders": {
-			"server: {tls: {cert_file: a.pem, key_file: a.key}}", "server: {tls: {cert_file: a.pem, key_file: a.key}}", "0 changes\n",
+		{
+			name:   "a path that is not set",
+			before: `routes: [{path: "${UNSET}", respond: {}}]`,
+			after:  `routes: [{path: "${UNSET}", respond: {}}]`,
+			want:   "0 changes\n",
 		},
-		"a missing file of keys": {"api_keys_file: missing.yaml", "api_keys_file: missing.yaml", "0 changes\n"},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{
+			name:   "a new file of keys",
+			before: "routes: []",
+			after:  "api_keys_file: keys.yaml",
+			want:   "+ api_keys_file: keys.yaml\nwarning: may open access: api_keys_file changes\n1 change\n",
+		},
+		{
+			name:   "a relative file name in two folders",
+			before: "server: {tls: {cert_file: a.pem, key_file: a.key}}",
+			after:  "server: {tls: {cert_file: a.pem, key_file: a.key}}",
+			want:   "0 changes\n",
+		},
+		{
+			name:   "a missing file of keys",
+			before: "api_keys_file: missing.yaml",
+			after:  "api_keys_file: missing.yaml",
+			want:   "0 changes\n",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			before := writeConfig(t, c.before)
-			after := writeConfig(t, c.after)
-			expect(t, []string{"SECRET=hunter2"}, 0, "^"+regexp.QuoteMeta(c.want)+"$", "diff", before, after)
+			before := writeConfig(t, test.before)
+			after := writeConfig(t, test.after)
+
+			exactly := "^" + regexp.QuoteMeta(test.want) + "$"
+			expectOutputWithEnv(t, []string{"SECRET=hunter2"}, exitOK, exactly, "diff", before, after)
 		})
 	}
 }
@@ -57,6 +97,7 @@ func TestDiffNamesTheInvalidFile(t *testing.T) {
 	t.Parallel()
 	valid := writeConfig(t, "routes: []")
 	invalid := writeConfig(t, "rutes: []")
-	expect(t, nil, 1, regexp.QuoteMeta(invalid)+`:1:1`, "diff", valid, invalid)
-	expect(t, nil, 1, regexp.QuoteMeta(invalid)+`:1:1`, "diff", invalid, valid)
+
+	expectOutput(t, exitFailure, regexp.QuoteMeta(invalid)+`:1:1`, "diff", valid, invalid)
+	expectOutput(t, exitFailure, regexp.QuoteMeta(invalid)+`:1:1`, "diff", invalid, valid)
 }

@@ -18,17 +18,21 @@ func TestDocumentationAndHelp(t *testing.T) {
 		t.Fatal(err)
 	}
 	rows := regexp.MustCompile("(?m)^\\| `(gateway [^`]+)`").FindAllStringSubmatch(string(page), -1)
+
+	// check visits a command and its subcommands, and removes their rows.
 	var check func(cmd *cobra.Command)
 	check = func(cmd *cobra.Command) {
 		for line := range strings.Lines(cmd.Long + "\n" + cmd.Short + "\n" + cmd.UsageString()) {
-			if len(line) > 81 {
+			if len(strings.TrimSuffix(line, "\n")) > 80 {
 				t.Errorf("%s: this line of the help has more than 80 columns: %s", cmd.CommandPath(), line)
 			}
 		}
 		for _, sub := range cmd.Commands() {
 			check(sub)
 		}
-		if cmd.HasSubCommands() || cmd.Name() == "version" { // it is in the text
+
+		// Groups of commands have no row, and version is described in the text.
+		if cmd.HasSubCommands() || cmd.Name() == "version" {
 			return
 		}
 		use := cmd.Parent().CommandPath() + " " + cmd.Use
@@ -42,6 +46,7 @@ func TestDocumentationAndHelp(t *testing.T) {
 		}
 		rows = slices.Delete(rows, i, i+1)
 	}
+
 	check(new(app).root())
 	for _, row := range rows {
 		t.Errorf("docs/reference/cli.md has a row for a command that does not exist: %s", row[1])
@@ -52,5 +57,6 @@ func TestDocumentationAndHelp(t *testing.T) {
 func flagsIn(text string) []string {
 	flags := regexp.MustCompile(`--[a-z-]+`).FindAllString(text, -1)
 	slices.Sort(flags)
-	return slices.DeleteFunc(slices.Compact(flags), func(flag string) bool { return flag == "--admin" || flag == "--json" })
+	isCommon := func(flag string) bool { return flag == "--admin" || flag == "--json" }
+	return slices.DeleteFunc(slices.Compact(flags), isCommon)
 }

@@ -8,160 +8,191 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// untilAndBy matches the end and the author of a block or an override.
+// untilAndBy matches the expiry and the author of a block or an override.
 const untilAndBy = ` until \d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ, set by admin.token`
 
-// startSeller starts a node with each kind of limit. It also returns the secret of the API key shop, whose org is acme.
+// startSeller starts a node whose route /a has three limits. calls allows each org one request a month, which costs its
+// whole quota of 2. search allows each user 10 a day. login counts the failed logins of each address. It also returns
+// the secret of the API key shop, whose org is acme.
+//
+// A row of "limits show" has the limit, the key, what is used, the capacity, and what remains.
 func startSeller(t *testing.T) (_ operator, key string) {
 	t.Helper()
 	return startSellerWith(t, harness.StartRedis(t))
 }
 
+// startSellerWith is startSeller for a test that stops Redis.
 func startSellerWith(t *testing.T, redis *harness.Redis) (_ operator, key string) {
 	t.Helper()
 	config := harness.Config{
-		Token:  adminToken,
-		Redis:  redis.Addr,
-		Server: "drain_delay_ms: 0, trusted_proxies: [10.1.0.0/16]",
-		Global: "name: all, rps: 1000",
-		More:   "plans: {default: [], pro: []}",
-		Routes: []string{`path: /a, auth_required: true, upstream: "` + harness.StartUpstream(t).URL + `", rate_limit: [
-			{name: calls, key_by: "claim:org", quota: 2, per: month, cost: 2},
-			{name: search, key_by: user, rate: 10, per: day, by_plan: {pro: 50}, strict: true},
-			{name: login, rate: 5, per: day, cost_from: "status:401"}]`},
+		Token:    adminToken,
+		Redis:    redis.Addr,
+		Server:   "drain_delay_ms: 0, trusted_proxies: [10.1.0.0/16]",
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `
+global_rate_limit: {name: all, rps: 1000}
+plans: {default: [], pro: []}
+routes:
+  - path: /a
+    auth_required: true
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {name: calls, key_by: "claim:org", quota: 2, per: month, cost: 2}
+      - {name: search, key_by: user, rate: 10, per: day, by_plan: {pro: 50}, strict: true}
+      - {name: login, rate: 5, per: day, cost_from: "status:401"}
+`,
 	}
-	o := operator{harness.Start(t, config.YAML()), t}
-	harness.WaitForRedis(t, o.Node)
+	admin := operator{harness.Start(t, config.YAML()), t}
+	harness.WaitForRedis(t, admin.Node)
 
-	return o, strings.TrimSpace(o.run("keys add shop --claim org=acme", 0, ""))
+	return admin, admin.succeeds("keys add shop --claim org=acme", anyOutput)
 }
 
-func TestOverrides(t *testing.T) {
+func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 	t.Parallel()
-	o, key := startSeller(t)
-	o.expectStatus(200, key)
-	o.run("limits show calls key:shop", 0, `\ncalls +acme +2 +2 +0 `)
-	o.run("limits show calls shop", 0, `warning: the API key "shop" is counted under its claim org, which is "acme"`)
-	o.run("limits show calls key:typo", 0, `warning: this node knows no API key "typo" with the claim org`)
+	admin, key := startSeller(t)
 
-	o.run("limits set calls acme 4", 0, `^calls acme: 4`+untilAndBy+`\n$`)
-	o.run("limits show calls acme", 0, `\ncalls +acme +2 +4 +2 .*\n\noverride: 4`+untilAndBy)
-	o.expectStatus(200, key)
-	o.expectStatus(429, key)
-	o.await("refusals", 0, `override is 4`+untilAndBy)
+	// One request uses up the quota of acme. The commands help to find that name from the API key.
+	admin.expectStatusWith(200, key)
+	admin.succeeds("limits show calls key:shop", `\ncalls +acme +2 +2 +0 `)
+	admin.succeeds("limits show calls shop",
+		`warning: the API key "shop" is counted under its claim org, which is "acme"`)
+	admin.succeeds("limits show calls key:typo", `warning: this node knows no API key "typo" with the claim org`)
 
-	o.run("limits set search key:shop 20 --for 2h", 0, `^search key:shop: 20`+untilAndBy+`\n$`)
-	o.run("limits show search key:shop", 0, `\nsearch +key:shop +0 +20 +20 `)
-	o.run("limits set search key:shop unlimited --for 1h", 0, `warning: this replaces "20`+untilAndBy)
-	o.run("limits overrides", 0, `\ncalls +acme +4 +\S+ +admin.token +in effect\nsearch +key:shop +unlimited `)
-	o.run("route GET /a --admin "+o.Admin+" -H X-API-Key:"+key, 0,
+	// An override of 4 allows one more request.
+	admin.succeeds("limits set calls acme 4", `^calls acme: 4`+untilAndBy+`\n$`)
+	admin.succeeds("limits show calls acme", `\ncalls +acme +2 +4 +2 .*\n\noverride: 4`+untilAndBy)
+	admin.expectStatusWith(200, key)
+	admin.expectStatusWith(429, key)
+	admin.await("refusals", exitOK, `override is 4`+untilAndBy)
+
+	// A rate needs a duration, and a second override replaces the first.
+	admin.succeeds("limits set search key:shop 20 --for 2h", `^search key:shop: 20`+untilAndBy+`\n$`)
+	admin.succeeds("limits show search key:shop", `\nsearch +key:shop +0 +20 +20 `)
+	admin.succeeds("limits set search key:shop unlimited --for 1h", `warning: this replaces "20`+untilAndBy)
+	admin.succeeds("limits overrides", `\ncalls +acme +4 +\S+ +admin.token +in effect\nsearch +key:shop +unlimited `)
+	admin.succeeds("route GET /a --admin "+admin.Admin+" -H X-API-Key:"+key,
 		`override is 4`+untilAndBy+`\n.*override is unlimited`+untilAndBy)
 
-	o.run("limits unset search key:shop", 0, `^ended the override of search key:shop\n$`)
-	o.run("limits show search key:shop", 0, `\nsearch +key:shop +0 +10 +10 `)
-	o.run("limits unset name:calls acme", 0, `^ended the override of calls acme\n$`)
-	o.run("audit", 0, `(?s)delete_override +calls acme.*set_override +calls acme`)
-	o.run("limits reset calls acme", 0, `warning: this has lowered the caller's bill by 4; .* gateway limits set`)
+	// The configured numbers return.
+	admin.succeeds("limits unset search key:shop", `^ended the override of search key:shop\n$`)
+	admin.succeeds("limits show search key:shop", `\nsearch +key:shop +0 +10 +10 `)
+	admin.succeeds("limits unset name:calls acme", `^ended the override of calls acme\n$`)
+	admin.succeeds("audit", `(?s)delete_override +calls acme.*set_override +calls acme`)
+
+	admin.succeeds("limits reset calls acme", `warning: this has lowered the caller's bill by 4; .* gateway limits set`)
 }
 
+// An org may be called key:shop. Commands for it must not affect acme, which is the org of the API key shop.
 func TestOrgNamedLikeAPIKey(t *testing.T) {
 	t.Parallel()
-	o, key := startSeller(t)
-	o.expectStatus(200, key)
-	o.expectStatus(200, strings.TrimSpace(o.run("keys add other --claim org=key:shop", 0, "")))
-	o.run("limits set calls acme 4", 0, "")
+	admin, key := startSeller(t)
+	admin.expectStatusWith(200, key)
+	admin.expectStatusWith(200, admin.succeeds("keys add other --claim org=key:shop", anyOutput))
+	admin.succeeds("limits set calls acme 4", anyOutput)
 
-	o.run("limits set calls key:shop 6", 0, `^calls key:shop: 6`)
-	o.run("limits reset calls key:shop", 0, `\ncalls +key:shop +0 +6 +6 `)
-	o.run("limits unset calls key:shop", 0, `^ended the override of calls key:shop\n$`)
+	admin.succeeds("limits set calls key:shop 6", `^calls key:shop: 6`)
+	admin.succeeds("limits reset calls key:shop", `\ncalls +key:shop +0 +6 +6 `)
+	admin.succeeds("limits unset calls key:shop", `^ended the override of calls key:shop\n$`)
 
-	o.run("limits show calls acme", 0, `\ncalls +acme +2 +4 +2 `)
+	admin.succeeds("limits show calls acme", `\ncalls +acme +2 +4 +2 `)
 }
 
+// The limit counts by org, so a change for key:shop would have no effect. The command says which name to use.
 func TestAPIKeyInsteadOfItsClaim(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	o, key := startSellerWith(t, redis)
-	o.expectStatus(200, key)
+	admin, key := startSellerWith(t, redis)
+	admin.expectStatusWith(200, key)
 
 	const useClaim = `must be a value of the claim org, got the API key "key:shop", whose org is "acme"`
-	o.run("limits reset calls key:shop", 1, useClaim)
-	o.run("limits set calls key:shop 4", 1, useClaim)
-	o.run("limits unset calls key:shop", 1, `nothing is set for calls key:shop`)
+	admin.fails("limits reset calls key:shop", useClaim)
+	admin.fails("limits set calls key:shop 4", useClaim)
+	admin.fails("limits unset calls key:shop", `nothing is set for calls key:shop`)
 
+	// It does so without Redis too.
 	redis.Stop()
-	o.run("limits set calls key:shop 4", 1, useClaim)
-	o.run("limits overrides --json", 0, `^\[\]\n$`)
-	o.run("limits set calls acme 4", 3, `^calls acme: 4`) // in effect, but not durable
+	admin.fails("limits set calls key:shop 4", useClaim)
+	admin.succeeds("limits overrides --json", `^\[\]\n$`)
+	admin.run("limits set calls acme 4", exitPartial, `^calls acme: 4`) // in effect, but not durable
 }
 
-func TestBlocks(t *testing.T) {
+func TestBlocksOfUsersAndNetworks(t *testing.T) {
 	t.Parallel()
-	o, key := startSeller(t)
+	admin, key := startSeller(t)
 
-	o.run("blocks add --user key:shop --for 7d", 0, `^user key:shop: blocked`+untilAndBy+`\n$`)
-	o.expectStatus(403, key)
-	o.run("limits show calls key:shop", 0, `\nuser key:shop: blocked`+untilAndBy)
-	o.await("refusals", 0, `user key:shop is blocked`+untilAndBy)
+	admin.succeeds("blocks add --user key:shop --for 7d", `^user key:shop: blocked`+untilAndBy+`\n$`)
+	admin.expectStatusWith(403, key)
+	admin.succeeds("limits show calls key:shop", `\nuser key:shop: blocked`+untilAndBy)
+	admin.await("refusals", exitOK, `user key:shop is blocked`+untilAndBy)
 
-	o.run("blocks add --address 203.0.113.0/24 --for 1h", 0, `^address 203.0.113.0/24: blocked`+untilAndBy+`\n$`)
-	o.run("route GET /a --ip 203.0.113.9 --admin "+o.Admin, 0, `address 203.0.113.0/24 is blocked`+untilAndBy)
-	o.run("limits show login 203.0.113.9", 0, `\naddress 203.0.113.0/24: blocked`+untilAndBy)
-	o.run("blocks list", 0, `\nkey:shop +- +\S+ +admin.token\n- +203.0.113.0/24 +\S+ +admin.token\n$`)
+	admin.succeeds("blocks add --address 203.0.113.0/24 --for 1h", `^address 203.0.113.0/24: blocked`+untilAndBy+`\n$`)
+	admin.succeeds("route GET /a --ip 203.0.113.9 --admin "+admin.Admin, `address 203.0.113.0/24 is blocked`+untilAndBy)
+	admin.succeeds("limits show login 203.0.113.9", `\naddress 203.0.113.0/24: blocked`+untilAndBy)
+	admin.succeeds("blocks list", `\nkey:shop +- +\S+ +admin.token\n- +203.0.113.0/24 +\S+ +admin.token\n$`)
 
+	// Ending the block of an address does not help while its network is blocked.
 	const wider = `the wider network 203.0.113.0/24 is still blocked`
-	o.run("blocks delete --address 203.0.113.9", 1, `nothing is set for address 203.0.113.9/32; `+wider)
-	o.run("blocks add --address 203.0.113.9 --for 1h", 0, "")
-	o.run("blocks delete --address 203.0.113.9", 0, `warning: `+wider)
+	admin.fails("blocks delete --address 203.0.113.9", `nothing is set for address 203.0.113.9/32; `+wider)
+	admin.succeeds("blocks add --address 203.0.113.9 --for 1h", anyOutput)
+	admin.succeeds("blocks delete --address 203.0.113.9", `warning: `+wider)
 
-	o.run("blocks delete --user key:shop", 0, `^ended the block of user key:shop\n$`)
-	o.expectStatus(200, key)
+	admin.succeeds("blocks delete --user key:shop", `^ended the block of user key:shop\n$`)
+	admin.expectStatusWith(200, key)
 
-	// Thousands of addresses must not evict the other changes.
-	nodetest.WaitForLog(t, o.Node, `"action":"add_block"`, "203.0.113.0/24")
-	if audit := o.run("audit", 0, `add_block +user key:shop`); strings.Contains(audit, "203.0.113") {
+	// Blocks of addresses are only logged. Thousands of them must not evict the other changes from the audit list.
+	nodetest.WaitForLog(t, admin.Node, `"action":"add_block"`, "203.0.113.0/24")
+	if audit := admin.succeeds("audit", `add_block +user key:shop`); strings.Contains(audit, "203.0.113") {
 		t.Errorf("the shared list has an address: %s", audit)
 	}
 }
 
-func TestMistakesInBlocksAndOverrides(t *testing.T) {
+func TestMistakesInBlocks(t *testing.T) {
 	t.Parallel()
-	o, key := startSeller(t)
+	admin, key := startSeller(t)
 
-	o.run("blocks add --user ann", 2, `"for"`)
-	o.run("blocks add --user ann --for 367d", 1, `--for \(in seconds\): must be between 1 and 31622400`)
-	o.run("blocks add --for 1h --address 8.0.0.0/7", 1, `no wider than /8`)
-	o.run("blocks add --for 1h --address 2001::/23", 1, `/24 for IPv6`)
-	o.run("blocks add --for 1h --address 10.0.0.0/8", 1, `must not overlap server.trusted_proxies`)
-	o.run("blocks add --for 1h --address example.com", 1, `must be an address or a CIDR`)
-	o.run("blocks add --for 1h --user "+key, 1, `got an API key`)
-	o.run("blocks add --for 1h --user "+harness.Token(t, "ann"), 1, `got a whole JWT`)
-	o.run("blocks add --for 1h --user "+strings.Repeat("a", 513), 1, `at most 512 bytes`)
-	o.run("blocks delete --user ann", 1, `nothing is set for user ann`)
-	o.run("blocks list --json", 0, `^\[\]\n$`)
+	// These are errors, and block nobody.
+	admin.run("blocks add --user ann", exitUsage, `"for"`)
+	admin.fails("blocks add --user ann --for 367d", `--for \(in seconds\): must be between 1 and 31622400`)
+	admin.fails("blocks add --for 1h --address 8.0.0.0/7", `no wider than /8`)
+	admin.fails("blocks add --for 1h --address 2001::/23", `/24 for IPv6`)
+	admin.fails("blocks add --for 1h --address 10.0.0.0/8", `must not overlap server.trusted_proxies`)
+	admin.fails("blocks add --for 1h --address example.com", `must be an address or a CIDR`)
+	admin.fails("blocks add --for 1h --user "+key, `got an API key`)
+	admin.fails("blocks add --for 1h --user "+harness.Token(t, "ann"), `got a whole JWT`)
+	admin.fails("blocks add --for 1h --user "+strings.Repeat("a", 513), `at most 512 bytes`)
+	admin.fails("blocks delete --user ann", `nothing is set for user ann`)
+	admin.succeeds("blocks list --json", `^\[\]\n$`)
 
-	o.run("blocks add --for 1h --user shop", 0, `warning: .* the user key:shop`)
-	o.run("blocks add --for 1h --user acme", 0, `warning: API keys whose claim org is "acme" are not blocked`)
-	o.run("blocks add --for 1h --user 192.0.2.1", 0, `warning: .* not the address`)
+	// These are valid names of users, but probably not what was meant.
+	admin.succeeds("blocks add --for 1h --user shop", `warning: .* the user key:shop`)
+	admin.succeeds("blocks add --for 1h --user acme", `warning: API keys whose claim org is "acme" are not blocked`)
+	admin.succeeds("blocks add --for 1h --user 192.0.2.1", `warning: .* not the address`)
 	for _, command := range []string{"blocks add --for 1h", "revoke"} {
-		o.run(command+" --user *@spam.example", 0, `warning: there are no wildcards`)
-		o.run(command+" --user sha256:wSywJKLlVRzKDgj86PHF4x", 0, `warning: .* hashed or quoted`)
+		admin.succeeds(command+" --user *@spam.example", `warning: there are no wildcards`)
+		admin.succeeds(command+" --user sha256:wSywJKLlVRzKDgj86PHF4x", `warning: .* hashed or quoted`)
 	}
+}
 
-	o.run("limits set other acme 5", 1, `no limit "other"`)
-	o.run("limits set all acme 5 --for 1h", 1, `all callers share this limit`)
-	o.run("limits set login 192.0.2.1 5 --for 1h", 1, `must not count failed logins`)
-	o.run("limits set name:search@pro ann 5 --for 1h", 1, `without @pro`)
-	o.run("limits set search ann 5", 1, `--for \(in seconds\): must be set`)
-	o.run("limits set calls acme 5 --for 0s", 1, `--for \(in seconds\): must be between`)
-	o.run("limits set calls acme 0", 1, `gateway blocks add`)
-	o.run("limits set calls acme 1", 1, `from 2 to 100000000000, got 1\n`)
-	o.run("limits set calls acme many", 2, `NUMBER: must be`)
-	o.run("limits set calls "+key+" 5", 1, `got an API key`)
-	o.run("limits unset calls acme", 1, `nothing is set for calls acme`)
-	o.run("limits overrides --json", 0, `^\[\]\n$`)
+func TestMistakesInOverrides(t *testing.T) {
+	t.Parallel()
+	admin, key := startSeller(t)
 
-	o.run("limits set calls acmee 5", 0, `warning: "acmee" has used nothing`)
+	// These are errors, and set nothing.
+	admin.fails("limits set other acme 5", `no limit "other"`)
+	admin.fails("limits set all acme 5 --for 1h", `all callers share this limit`)
+	admin.fails("limits set login 192.0.2.1 5 --for 1h", `must not count failed logins`)
+	admin.fails("limits set name:search@pro ann 5 --for 1h", `without @pro`)
+	admin.fails("limits set search ann 5", `--for \(in seconds\): must be set`)
+	admin.fails("limits set calls acme 5 --for 0s", `--for \(in seconds\): must be between`)
+	admin.fails("limits set calls acme 0", `gateway blocks add`)
+	admin.fails("limits set calls acme 1", `from 2 to 100000000000, got 1\n`) // one request costs 2
+	admin.run("limits set calls acme many", exitUsage, `NUMBER: must be`)
+	admin.fails("limits set calls "+key+" 5", `got an API key`)
+	admin.fails("limits unset calls acme", `nothing is set for calls acme`)
+	admin.succeeds("limits overrides --json", `^\[\]\n$`)
 
-	o.run("limits set search eve_...hash:5d41402abc4b2a76 5 --for 1h", 0, `warning: .* hashed or quoted`)
+	// These are valid keys, but probably a typo, and a shortened name from a report.
+	admin.succeeds("limits set calls acmee 5", `warning: "acmee" has used nothing`)
+	admin.succeeds("limits set search eve_...hash:5d41402abc4b2a76 5 --for 1h", `warning: .* hashed or quoted`)
 }

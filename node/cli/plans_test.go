@@ -3,29 +3,31 @@ package cli_test
 import (
 	"strings"
 	"testing"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
+// Each plan in by_plan counts in a limit of its own, here name:search@pro. The commands must lead the operator there.
 func TestOperatorFindsTheRateOfAPlan(t *testing.T) {
 	t.Parallel()
-	config := harness.Config{
-		Token: adminToken,
-		More:  "plans: {default: [], pro: [], office: []}",
-		Routes: []string{`path: /a, auth_required: true, respond: {}, ` +
-			`rate_limit: {name: search, key_by: user, rate: 1, per: day, by_plan: {pro: 2, office: unlimited}}`},
-	}
-	o := operator{harness.Start(t, config.YAML()), t}
+	admin := startOperatorWithoutRedis(t, `
+plans: {default: [], pro: [], office: []}
+routes:
+  - path: /a
+    auth_required: true
+    respond: {}
+    rate_limit: {name: search, key_by: user, rate: 1, per: day, by_plan: {pro: 2, office: unlimited}}
+`)
 
-	key := strings.TrimSpace(o.run("keys add shop --claim plan=pro", 0, `^\S+\n`))
-	for range 3 {
-		o.Get("/a", "X-API-Key", strings.Fields(key)[0])
+	key := admin.succeeds("keys add shop --claim plan=pro", `^\S+\n`)
+	for range 3 { // the third is refused
+		admin.Get("/a", "X-API-Key", strings.Fields(key)[0])
 	}
 
-	o.run("route GET /a --claim sub=key:shop --admin "+o.Admin, 0, `plan +pro \(by claim\)`)
-	o.run("refusals", 0, `key:shop \(plan pro\) .* for the plan pro`)
-	o.run("limits list", 0, `search .*; by plan: office unlimited, pro 2\nname:search@pro `)
-	o.run("limits show search key:shop", 0, `warning: .*"name:search@pro"`)
-	o.run("limits show name:search@pro key:shop", 0, ` 2 +2 +0 `)
-	o.run("limits reset name:search@pro key:shop", 0, ` 0 +2 +2 `)
+	admin.succeeds("route GET /a --claim sub=key:shop --admin "+admin.Admin, `plan +pro \(by claim\)`)
+	admin.succeeds("refusals", `key:shop \(plan pro\) .* for the plan pro`)
+	admin.succeeds("limits list", `search .*; by plan: office unlimited, pro 2\nname:search@pro `)
+	admin.succeeds("limits show search key:shop", `warning: .*"name:search@pro"`)
+
+	// A row has what is used, the capacity, and what remains.
+	admin.succeeds("limits show name:search@pro key:shop", ` 2 +2 +0 `)
+	admin.succeeds("limits reset name:search@pro key:shop", ` 0 +2 +2 `)
 }

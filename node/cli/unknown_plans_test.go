@@ -3,39 +3,37 @@ package cli_test
 import (
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// After a plan is renamed, its API keys would silently drop to the default plan.
 func TestStatusNamesUnknownPlansOfKeys(t *testing.T) {
 	t.Parallel()
-	config := harness.Config{Token: adminToken, Routes: []string{`path: /a, auth_required: true, respond: {}`}}
-	o := operator{harness.Start(t, config.YAML()), t}
-	reload := func(plans string) {
-		config.More = plans
-		nodetest.Reload(t, o.Node, config.YAML())
-	}
+	admin := startOperatorWithoutRedis(t, protectedRoute)
+	reload := func(plans string) { nodetest.Reload(t, admin.Node, configWithoutRedis(protectedRoute+plans)) }
 
-	o.run("keys add shop --claim plan=pro", 0, ``)
-	o.run("keys add blog --claim plan=pro", 0, ``)
-	o.run("keys add without-plan", 0, ``)
-	o.run("status", 0, `^ok`) // without plans, the claim is the application's own
+	admin.succeeds("keys add shop --claim plan=pro", anyOutput)
+	admin.succeeds("keys add blog --claim plan=pro", anyOutput)
+	admin.succeeds("keys add without-plan", anyOutput)
+	admin.succeeds("status", `^ok`) // without plans, the claim is the application's own
 
 	reload("plans: {default: [], pro: []}")
-	o.run("status", 0, `^ok`)
+	admin.succeeds("status", `^ok`)
 
 	const renamed = "plans: {default: [], business: []}\n"
 	reload(renamed)
-	o.run("status", 1, `2 API keys name the unknown plan "pro": .*gateway keys update`)
+	admin.fails("status", `2 API keys name the unknown plan "pro": .*gateway keys update`)
 
+	// A rule that maps the old name solves that.
 	reload(renamed + "plan_rules: [{plan: business, claims: {plan: pro}}]")
-	o.run("route GET /a --claim sub=key:shop --admin "+o.Admin, 0, `plan +business`)
-	o.run("status", 0, `^ok`)
+	admin.succeeds("route GET /a --claim sub=key:shop --admin "+admin.Admin, `plan +business`)
+	admin.succeeds("status", `^ok`)
 
+	// A rule for only some addresses does not, so each key has to be updated or deleted.
 	reload(renamed + "plan_rules: [{plan: business, claims: {plan: pro}, addresses: 192.0.2.0/24}]")
-	o.run("keys update shop --claim plan=business", 0, ``)
-	o.run("status", 1, `1 API key names the unknown plan "pro"`)
+	admin.succeeds("keys update shop --claim plan=business", anyOutput)
+	admin.fails("status", `1 API key names the unknown plan "pro"`)
 
-	o.run("keys delete blog", 0, ``)
-	o.run("status", 0, `^ok`)
+	admin.succeeds("keys delete blog", anyOutput)
+	admin.succeeds("status", `^ok`)
 }
