@@ -22,11 +22,16 @@ func TestEveryQueryParameterIsInTheOpenAPIDocument(t *testing.T) {
 
 	sources, _ := filepath.Glob("*.go")
 	readsParameter := regexp.MustCompile(`\w\.Query\("(\w+)"`)
+	found := 0
 	for _, source := range sources {
 		for _, match := range readsParameter.FindAllStringSubmatch(read(source), -1) {
+			found++
 			if !regexp.MustCompile(`name: ` + match[1] + `,?\s+in: query`).MatchString(read(file)) {
 				t.Errorf("%s lacks the query parameter %s, which %s reads", file, match[1], source)
 			}
 		}
+	}
+	if found == 0 {
+		t.Error("found no code that reads a query parameter")
 	}
 }
