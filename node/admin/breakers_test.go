@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,59 +13,90 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
-func TestOverride(t *testing.T) {
+// startWithBreakers starts a port whose node accepts the override of any backend except "unknown" and "full". It also
+// returns the overrides that the port has passed on to the node.
+func startWithBreakers(t *testing.T) (*testPort, *[]Override) {
+	t.Helper()
+	var passedOn []Override
+	shared := replicated.NewGroup(replicated.Options{Now: time.Now}).NewMap(replicated.MapOptions{Capacity: 1})
+
+	apply := func(override Override) (string, replicated.Change, error) {
+		passedOn = append(passedOn, override)
+		switch override.Backend {
+		case "unknown":
+			return "", replicated.Change{}, fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
+		case "full":
+			return "", replicated.Change{}, errors.New("cannot override: too many")
+		}
+		change, err := shared.Set(override.Backend, []byte(override.State), time.Time{})
+		return "auto", change, err
+	}
+	return startWith(t, Options{Access: withToken(adminToken), Override: apply}), &passedOn
+}
+
+// postOverride sends an override, and checks the status of the response and parts of its body.
+func (p *testPort) postOverride(body string, wantStatus int, wantParts ...string) response {
+	p.t.Helper()
+	resp := p.send("POST /cluster/breakers", body, bearer(adminToken))
+	if resp.Code != wantStatus {
+		p.t.Errorf("%s: got %d %s, want %d", body, resp.Code, resp.Body, wantStatus)
+	}
+	for _, want := range wantParts {
+		if !strings.Contains(resp.Body, want) {
+			p.t.Errorf("%s: got %s, want %s in it", body, resp.Body, want)
+		}
+	}
+	return resp
+}
+
+func TestOverrideOfABreakerIsPassedOnToTheNode(t *testing.T) {
 	t.Parallel()
-	var got []Override
-	overrides := replicated.NewGroup(replicated.Options{Now: time.Now}).NewMap(replicated.MapOptions{Capacity: 1})
-	s := startWith(t, Options{
-		Access: withToken(adminToken),
-		Override: func(o Override) (string, replicated.Change, error) {
-			got = append(got, o)
-			switch o.Backend {
-			case "unknown":
-				return "", replicated.Change{}, fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
-			case "full":
-				return "", replicated.Change{}, errors.New("cannot override: too many")
-			}
-			change, err := overrides.Set(o.Backend, []byte(o.State), time.Time{})
-			return "auto", change, err
-		},
-	})
-	post := func(body string, status int, want ...string) {
+	port, passedOn := startWithBreakers(t)
+
+	// Without Redis, a change is accepted but not durable.
+	port.postOverride(`{"backend": "a:80", "state": "open", "for_s": 60}`, 202, `"durable": false`, `"state": "open"`,
+		`"for_s": 60`)
+	port.postOverride(`{"backend": "a:80", "state": "auto"}`, 202, `"durable": false`, `"state": "auto"`)
+
+	// The node's errors get a status of their own.
+	port.postOverride(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
+	port.postOverride(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
+
+	want := []Override{
+		{Backend: "a:80", State: "open", Hold: time.Minute},
+		{Backend: "a:80", State: "auto"},
+		{Backend: "unknown", State: "open", Hold: time.Second},
+		{Backend: "full", State: "open", Hold: time.Second},
+	}
+	if !slices.Equal(*passedOn, want) {
+		t.Errorf("the node got %v, want %v", *passedOn, want)
+	}
+}
+
+func TestInvalidOverrideOfABreakerGetsOneError(t *testing.T) {
+	t.Parallel()
+	port, passedOn := startWithBreakers(t)
+	f := func(body, want string) {
 		t.Helper()
-		resp := s.send("POST /cluster/breakers", body, bearer(adminToken))
-		text := resp.Body
-		if resp.Code != status {
-			t.Errorf("%s: %d %s, want %d", body, resp.Code, text, status)
-		}
-		for _, w := range want {
-			if !strings.Contains(text, w) {
-				t.Errorf("%s: %s, want %s in it", body, text, w)
-			}
-		}
-		if n := strings.Count(text, `"field"`); status == http.StatusBadRequest && n != len(want) {
-			t.Errorf("%s: %d faults, want %d: %s", body, n, len(want), text)
+		resp := port.postOverride(body, http.StatusBadRequest, want)
+		if count := strings.Count(resp.Body, `"field"`); count != 1 {
+			t.Errorf("%s: got %d errors, want 1: %s", body, count, resp.Body)
 		}
 	}
-	post(`{"backend": "a:80", "state": "open", "for_s": 60}`, 202, `"durable": false`, `"state": "open"`, `"for_s": 60`)
-	post(`{"backend": "a:80", "state": "auto"}`, 202, `"durable": false`, `"state": "auto"`)
-	if len(got) != 2 || got[0] != (Override{"a:80", "open", time.Minute}) || got[1] != (Override{"a:80", "auto", 0}) {
-		t.Errorf("got %v", got)
-	}
-	post(``, 400, "must be one JSON object")
-	post(`[]`, 400, "must be one JSON object")
-	post(`{} {}`, 400, "must be one JSON object")
-	post(`{}`, 400, `open, closed, auto, got \"\"`)
-	post(`{"backend": 7, "state": "open", "for_s": 1}`, 400, `"field":"backend"`)
-	post(`{"backend": "a:80", "state": "shut", "for_s": 1}`, 400, `open, closed, auto, got \"shut\"`)
-	post(`{"backend": "a:80", "state": "open"}`, 400, "between 1 and 86400, got 0")
-	post(`{"backend": "a:80", "state": "open", "for_s": 86401}`, 400, "between 1 and 86400, got 86401")
-	post(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, 400, `"field":"for_s"`)
-	post(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, 400, `unknown field \"for\"`)
-	post(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
-	post(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
-	post(`{"backend": "`+strings.Repeat("a", maxBodyBytes)+`"}`, 400, "at most 4096 bytes")
-	if len(got) != 4 {
-		t.Errorf("%d overrides passed on, want 4", len(got))
+
+	f(``, "must be one JSON object")
+	f(`[]`, "must be one JSON object")
+	f(`{} {}`, "must be one JSON object")
+	f(`{}`, `open, closed, auto, got \"\"`)
+	f(`{"backend": 7, "state": "open", "for_s": 1}`, `"field":"backend"`)
+	f(`{"backend": "a:80", "state": "shut", "for_s": 1}`, `open, closed, auto, got \"shut\"`)
+	f(`{"backend": "a:80", "state": "open"}`, "between 1 and 86400, got 0")
+	f(`{"backend": "a:80", "state": "open", "for_s": 86401}`, "between 1 and 86400, got 86401")
+	f(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, `"field":"for_s"`)
+	f(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, `unknown field \"for\"`)
+	f(`{"backend": "`+strings.Repeat("a", maxBodyBytes)+`"}`, "at most 4096 bytes")
+
+	if len(*passedOn) != 0 {
+		t.Errorf("the node got the invalid overrides %v", *passedOn)
 	}
 }

@@ -24,6 +24,7 @@ type openPage struct {
 	lines *bufio.Scanner
 }
 
+// listen opens an event stream as the cluster page does. It fails the test if the port refuses.
 func (p *testPort) listen(headers ...string) *openPage {
 	p.t.Helper()
 
@@ -36,7 +37,7 @@ func (p *testPort) listen(headers ...string) *openPage {
 	return &openPage{t: p.t, conn: conn, lines: bufio.NewScanner(resp.Body)}
 }
 
-// next returns the number of keys in the next state.
+// next waits for the next state, and returns its number of keys; see startCounting. ok is false at the stream's end.
 func (o *openPage) next() (n int, ok bool) {
 	o.t.Helper()
 
@@ -65,67 +66,70 @@ func startCounting(t *testing.T) (*testPort, *atomic.Int64) {
 }
 
 // A state is rendered once for all clients, and not at all without clients.
-func TestEvents(t *testing.T) {
+func TestStateIsRenderedOnceForAllEventStreams(t *testing.T) {
 	t.Parallel()
 
-	p, rendered := startCounting(t)
-	p.server.Publish()
-	p.send("HEAD /events", "")
+	port, rendered := startCounting(t)
+	port.server.Publish()
+	port.send("HEAD /events", "")
 	if rendered.Load() != 0 {
 		t.Error("a state is rendered without clients")
 	}
 
-	a := p.listen()
-	b := p.listen()
+	first := port.listen()
+	second := port.listen()
 	for want := 1; want < 5; want++ {
-		na, _ := a.next()
-		nb, _ := b.next()
-		if na != want || nb != want {
-			t.Fatalf("states %d and %d, want %d", na, nb, want)
+		gotFirst, _ := first.next()
+		gotSecond, _ := second.next()
+		if gotFirst != want || gotSecond != want {
+			t.Fatalf("the pages get the renderings %d and %d, want %d for both", gotFirst, gotSecond, want)
 		}
-		p.server.Publish()
+		port.server.Publish()
 	}
 }
 
 func TestNumberOfEventStreamsIsLimited(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p, _ := startCounting(t)
+		port, _ := startCounting(t)
 		all := make([]*openPage, maxSubscribers)
 		for i := range all {
-			all[i] = p.listen()
+			all[i] = port.listen()
 			if n, ok := all[i].next(); !ok || n != 1 {
 				t.Fatalf("page %d gets %d", i, n)
 			}
 		}
 
-		resp := p.send("GET /events", "")
+		resp := port.send("GET /events", "")
 		if resp.Code != 503 || resp.Header.Get("Retry-After") == "" || !strings.Contains(resp.Body, "too many") {
-			t.Errorf("one more: %d %q", resp.Code, resp.Body)
+			t.Errorf("one more stream: got %d %q, want a 503 with Retry-After", resp.Code, resp.Body)
 		}
 
 		_ = all[0].conn.Close()
 		synctest.Wait()
-		p.listen() // replaces the client that has disconnected
+		port.listen() // replaces the client that has disconnected
 	})
 }
 
 func TestStreamLastsWhileItIsRead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p, _ := startCounting(t)
-		page := p.listen()
+		port, _ := startCounting(t)
+		page := port.listen()
+
+		// A stream outlasts all timeouts of the port.
 		for second := range 200 {
 			if _, ok := page.next(); !ok {
 				t.Fatalf("the stream ends after %d s", second)
 			}
 			time.Sleep(time.Second)
-			p.server.Publish()
+			port.server.Publish()
 		}
 
+		// The client stops reading, for a second more than the 5 s of sendTimeout.
 		for range 6 {
 			time.Sleep(time.Second)
-			p.server.Publish()
+			port.server.Publish()
 		}
 		time.Sleep(time.Millisecond)
 		if _, err := page.conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -140,15 +144,15 @@ func TestUnreadStreamsShareTheState(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		state := status.View{Self: strings.Repeat("x", stateBytes)}
-		p := startWith(t, Options{Page: func() status.View { return state }})
+		port := startWith(t, Options{Page: func() status.View { return state }})
 		before := liveHeap()
 
 		for range maxSubscribers {
-			p.listen()
+			port.listen()
 		}
 		for range 4 {
 			synctest.Wait()
-			p.server.Publish()
+			port.server.Publish()
 		}
 		synctest.Wait()
 
@@ -171,12 +175,12 @@ func liveHeap() int64 {
 func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := start(t, "")
-		page := p.listen()
+		port := start(t, noToken)
+		page := port.listen()
 		page.next()
 
 		closed := make(chan error, 1)
-		go func() { closed <- p.server.Close(t.Context()) }()
+		go func() { closed <- port.server.Close(t.Context()) }()
 		if _, ok := page.next(); ok || page.lines.Err() != nil {
 			t.Errorf("the stream ends with %v", page.lines.Err())
 		}
@@ -189,14 +193,14 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 func TestStreamEndsWithItsSession(t *testing.T) {
 	t.Parallel()
 
-	p := start(t, adminToken)
-	page := p.listen(p.logIn(adminToken))
+	port := start(t, adminToken)
+	page := port.listen(port.logIn(adminToken))
 	if _, ok := page.next(); !ok {
 		t.Fatal("no state in an open session")
 	}
 
-	p.clock.Advance(sessionTTL)
-	p.server.Publish()
+	port.clock.Advance(sessionTTL)
+	port.server.Publish()
 	if _, ok := page.next(); ok {
 		t.Error("a state after the end of the session")
 	}

@@ -3,6 +3,7 @@ package admin
 import (
 	"bufio"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"net"
@@ -41,11 +42,43 @@ func TestMain(m *testing.M) {
 const (
 	adminToken = "a-token-for-the-test"
 	otherToken = "another-token-for-the-test"
+	noToken    = "" // the port needs no login, and is read-only
 	ownOrigin  = "Origin: http://127.0.0.1:9901"
 	formType   = "Content-Type: application/x-www-form-urlencoded"
 	someClient = "192.0.2.9"
+	ssoProxy   = "192.0.2.1" // see team
 )
 
+// hashOf returns the hash of a token as the configuration has it.
+func hashOf(token string) secret.String {
+	return secret.String(fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(token))))
+}
+
+// team has a token for each role, which is the name of the role. The administrator ann@example.com has no token:
+// ssoProxy names her in the header X-Email.
+func team() *config.AdminAccess {
+	return &config.AdminAccess{
+		UserHeader:     "X-Email",
+		TrustedProxies: []string{ssoProxy},
+		Tokens: []config.Account{
+			{Name: "vera", Hash: hashOf("viewer"), Role: config.RoleViewer},
+			{Name: "otto", Hash: hashOf("operator"), Role: config.RoleOperator},
+			{Name: "ada", Hash: hashOf("admin"), Role: config.RoleAdmin},
+			{Name: "ann@example.com", Role: config.RoleAdmin},
+		},
+	}
+}
+
+// onlyTheViewer is the team after a reload that has removed everybody else.
+func onlyTheViewer() *config.AdminAccess { return &config.AdminAccess{Tokens: team().Tokens[:1]} }
+
+// withTeam returns Options.Access for the team.
+func withTeam() func() *config.AdminAccess {
+	access := team()
+	return func() *config.AdminAccess { return access }
+}
+
+// withToken returns Options.Access for one shared token.
 func withToken(token string) func() *config.AdminAccess {
 	access := &config.AdminAccess{Token: secret.String(token)}
 	return func() *config.AdminAccess { return access }
@@ -62,6 +95,7 @@ type testPort struct {
 	logs    testutil.Buffer
 }
 
+// start serves a port with one shared token, or with noToken, until the test ends.
 func start(t *testing.T, token string) *testPort {
 	t.Helper()
 	return startWith(t, Options{Access: withToken(token)})
@@ -89,6 +123,7 @@ func startWith(t *testing.T, o Options) *testPort {
 	return p
 }
 
+// withDefaults fills in a node named "me" with the configuration of compileExample. It is alone unless Shared is set.
 func withDefaults(o Options) Options {
 	if o.Started == nil {
 		started := make(chan struct{})
@@ -215,10 +250,12 @@ func (p *testPort) receive(conn net.Conn, request string) response {
 	return response{Code: resp.StatusCode, Header: resp.Header, Cookies: resp.Cookies(), Body: string(body)}
 }
 
+// sendFrom sends a request such as "GET /keys" from an IP address, and returns the response. Headers are "Name: value".
 func (p *testPort) sendFrom(from, request, body string, headers ...string) response {
 	return p.receive(p.begin(from, request, body, headers...), request)
 }
 
+// send is sendFrom for someClient.
 func (p *testPort) send(request, body string, headers ...string) response {
 	return p.sendFrom(someClient, request, body, headers...)
 }
@@ -235,4 +272,5 @@ func (p *testPort) logIn(token string) string {
 	return "Cookie: " + sessionCookie + "=" + resp.Cookies[0].Value
 }
 
+// bearer returns the Authorization header for a token.
 func bearer(token string) string { return "Authorization: Bearer " + token }

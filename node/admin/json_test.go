@@ -21,13 +21,13 @@ import (
 func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		access := team()
 		var rendered atomic.Int32
-		s := startWith(t, Options{
-			Access:  func() *config.AdminAccess { return access },
-			Cluster: func() status.View { rendered.Add(1); return largeView() },
-		})
-		request := func(token string) net.Conn { return s.begin(someClient, "GET /cluster", "", bearer(token)) }
+		render := func() status.View {
+			rendered.Add(1)
+			return largeView()
+		}
+		port := startWith(t, Options{Access: withTeam(), Cluster: render})
+		request := func(token string) net.Conn { return port.begin(someClient, "GET /cluster", "", bearer(token)) }
 		expect := func(when string, want int32) {
 			synctest.Wait()
 			if rendered.Load() != want {
@@ -35,23 +35,25 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 			}
 		}
 
-		for range 8 {
+		// Nobody reads a response. Half of the viewer's requests have to wait.
+		for range 2 * maxResponses {
 			request("viewer")
 		}
-		expect("for one user", 4)
+		expect("for one user", maxResponses)
 
 		impatient := request("viewer")
 		synctest.Wait()
 		_ = impatient.Close() // gets no response
 
 		request("admin")
-		expect("with another user", 5)
+		expect("with another user", maxResponses+1)
+
+		// The unread responses time out after 45 s, and the waiting requests get theirs.
+		time.Sleep(time.Minute)
+		expect("after the timeout", 2*maxResponses+1)
 
 		time.Sleep(time.Minute)
-		expect("after the timeout", 9)
-
-		time.Sleep(time.Minute)
-		expect("at the end", 9)
+		expect("at the end", 2*maxResponses+1)
 	})
 }
 
@@ -64,14 +66,15 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var access atomic.Pointer[config.AdminAccess]
 		access.Store(team())
-		s := startWith(t, Options{Access: access.Load, Cluster: largeView})
+		port := startWith(t, Options{Access: access.Load, Cluster: largeView})
 		for range maxResponses {
-			s.begin(someClient, "GET /cluster", "", bearer("operator"))
+			port.begin(someClient, "GET /cluster", "", bearer("operator"))
 		}
 		synctest.Wait()
 
-		time.AfterFunc(time.Second, func() { access.Store(&config.AdminAccess{Tokens: team().Tokens[:1]}) })
-		if got := s.send("GET /config", "", bearer("operator")); got.Code != http.StatusUnauthorized {
+		// This request waits behind the unread responses, and its user is removed meanwhile.
+		time.AfterFunc(time.Second, func() { access.Store(onlyTheViewer()) })
+		if got := port.send("GET /config", "", bearer("operator")); got.Code != http.StatusUnauthorized {
 			t.Errorf("got %d %s, want 401", got.Code, got.Body)
 		}
 	})
@@ -79,48 +82,66 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 
 func TestEveryErrorHasTheSameForm(t *testing.T) {
 	t.Parallel()
-	access := team()
-	s := startWith(t, Options{
-		Access: func() *config.AdminAccess { return access },
+	port := startWith(t, Options{
+		Access: withTeam(),
 		Builtin: map[string]fiber.Handler{
 			"/metrics": func(fiber.Ctx) error { return fiber.ErrBadGateway },
 		},
 	})
-	f := func(s *testPort, request, body string, status int, headers ...string) {
+	expect := func(wantStatus int, request string, headers ...string) {
 		t.Helper()
-		got := s.send(request, body, headers...)
-		var problem struct {
-			Status int
-			Errors []check.FieldError
-		}
-		err := json.Unmarshal([]byte(got.Body), &problem)
-		if err != nil || got.Code != status || got.Header.Get("Content-Type") != "application/problem+json" ||
-			problem.Status != status || len(problem.Errors) == 0 || problem.Errors[0].Text == "" {
-			t.Errorf("%s: got %d %v %s, want %d and a list of errors", request, got.Code, got.Header, got.Body, status)
-		}
+		checkProblem(t, request, port.send(request, "", headers...), wantStatus)
 	}
-	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"
+
+	// Each endpoint without a token, with a wrong method, with too low a role, and with an invalid body.
 	for pattern, role := range neededRoles(t) {
 		if role == public {
 			continue
 		}
-
 		request := exampleOf(pattern)
 		method, path, _ := strings.Cut(request, " ")
-		f(s, request, "", http.StatusUnauthorized)
-		f(s, "PUT "+path, "", http.StatusMethodNotAllowed, asAdmin)
+
+		expect(http.StatusUnauthorized, request)
+		expect(http.StatusMethodNotAllowed, "PUT "+path, bearer("admin"))
 		if role != config.RoleViewer {
-			f(s, request, "", http.StatusForbidden, asViewer)
+			expect(http.StatusForbidden, request, bearer("viewer"))
 		}
-		if method != http.MethodGet && path != "/logout" && pattern != "DELETE /keys/:name" {
-			f(s, request, "{", http.StatusBadRequest, asAdmin)
+
+		readsBody := method != http.MethodGet && path != "/logout" && pattern != "DELETE /keys/:name"
+		if readsBody {
+			checkProblem(t, request, port.send(request, "{", bearer("admin")), http.StatusBadRequest)
 		}
 	}
+
 	for _, path := range []string{"/nothing", "/page/nothing.js", "/routes/x", "/debug/pprof/nothing"} {
-		f(s, "GET "+path, "", http.StatusNotFound, asAdmin)
+		expect(http.StatusNotFound, "GET "+path, bearer("admin"))
 	}
-	f(s, "GET /debug/pprof/trace?seconds=61", "", http.StatusBadRequest, asAdmin)
-	f(s, "GET /metrics", "", http.StatusBadGateway, asAdmin)
-	f(s, "POST /login", "", http.StatusForbidden)
-	f(start(t, ""), "POST /keys", "{}", http.StatusForbidden)
+	expect(http.StatusBadRequest, "GET /debug/pprof/trace?seconds=61", bearer("admin"))
+	expect(http.StatusBadGateway, "GET /metrics", bearer("admin"))
+	expect(http.StatusForbidden, "POST /login") // without an origin
+
+	readOnly := start(t, noToken)
+	checkProblem(t, "POST /keys", readOnly.send("POST /keys", "{}"), http.StatusForbidden)
+}
+
+// checkProblem checks that a response is a JSON problem with this status and a list of errors.
+func checkProblem(t *testing.T, request string, got response, wantStatus int) {
+	t.Helper()
+	if got.Code != wantStatus {
+		t.Errorf("%s: got %d %s, want %d", request, got.Code, got.Body, wantStatus)
+	}
+	if contentType := got.Header.Get("Content-Type"); contentType != "application/problem+json" {
+		t.Errorf("%s: got Content-Type: %s, want application/problem+json", request, contentType)
+	}
+
+	var problem struct {
+		Status int
+		Errors []check.FieldError
+	}
+	if err := json.Unmarshal([]byte(got.Body), &problem); err != nil || problem.Status != wantStatus {
+		t.Errorf("%s: got %s, want JSON with the status %d", request, got.Body, wantStatus)
+	}
+	if len(problem.Errors) == 0 || problem.Errors[0].Text == "" {
+		t.Errorf("%s: got %s, want a list of errors", request, got.Body)
+	}
 }

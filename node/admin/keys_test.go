@@ -16,18 +16,21 @@ import (
 
 func TestNullRemovesAllClaims(t *testing.T) {
 	t.Parallel()
-	s := start(t, "token")
-	send := func(method, path, body string, wantClaims int) {
+	port := start(t, "token")
+	expectClaims := func(request, body string, want int) {
 		t.Helper()
-		got := s.send(method+" "+path, body, bearer("token"))
-		if keys, _ := s.options.Keys.Recent(1); got.Code != http.StatusAccepted || len(keys[0].Claims) != wantClaims {
-			t.Errorf("%s: got %d and %+v, want %d claims", body, got.Code, keys, wantClaims)
+		got := port.send(request, body, bearer("token"))
+		if keys, _ := port.options.Keys.Recent(1); got.Code != http.StatusAccepted || len(keys[0].Claims) != want {
+			t.Errorf("%s: got %d and %+v, want 202 and %d claims", body, got.Code, keys, want)
 		}
 	}
-	send("POST", "/keys", `{"name": "shop", "claims": {"plan": "pro", "team": "a"}}`, 2)
-	send("PATCH", "/keys/shop", `{"scope": "a"}`, 2)
-	send("PATCH", "/keys/shop", `{"claims": {}}`, 2)
-	send("PATCH", "/keys/shop", `{"claims": null}`, 0)
+	expectClaims("POST /keys", `{"name": "shop", "claims": {"plan": "pro", "team": "a"}}`, 2)
+
+	// A patch changes only the claims that it names.
+	expectClaims("PATCH /keys/shop", `{"scope": "a"}`, 2)
+	expectClaims("PATCH /keys/shop", `{"claims": {}}`, 2)
+
+	expectClaims("PATCH /keys/shop", `{"claims": null}`, 0)
 }
 
 // The node waits for a silent member until after the new expiry, which must not make the patch invalid.
@@ -40,40 +43,43 @@ func TestExpiryMayPassDuringAPatch(t *testing.T) {
 			Members: func() []string { return []string{"a", "silent"} },
 			Send:    func([]string, []byte) {},
 		})
-		s := startWith(t, Options{Access: withToken("token"), Shared: group})
-		if _, err := s.options.Keys.Add(apikeys.Info{Name: "shop"}); err != nil {
+		port := startWith(t, Options{Access: withToken("token"), Shared: group})
+		if _, err := port.options.Keys.Add(apikeys.Info{Name: "shop"}); err != nil {
 			t.Fatal(err)
 		}
 
 		expiry := time.Now().Add(time.Millisecond).Format(time.RFC3339Nano)
-		got := s.send("PATCH /keys/shop", `{"expires_at": "`+expiry+`"}`, bearer("token"))
+		got := port.send("PATCH /keys/shop", `{"expires_at": "`+expiry+`"}`, bearer("token"))
 		if got.Code != http.StatusAccepted {
 			t.Errorf("got %d %s, want 202", got.Code, got.Body)
 		}
 	})
 }
 
-// There is no Redis. A partition has just healed, and only the other member has the key "shop".
+// There is no Redis. A partition has just healed, and only the member b has the key "shop". Node a may report that a
+// key does not exist only if all members have answered.
 func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 	t.Parallel()
-	for what, c := range map[string]struct {
-		members  []string
-		name     string
-		wantCode int
+	tests := []struct {
+		name       string
+		members    []string // that the nodes know of
+		key        string
+		wantStatus int
 	}{
-		"the member has it":   {[]string{"a", "b"}, "shop", http.StatusOK},
-		"nobody has it":       {[]string{"a", "b"}, "other", http.StatusNotFound},
-		"a member is silent":  {[]string{"a", "b", "silent"}, "other", http.StatusServiceUnavailable},
-		"the node is cut off": {[]string{"a"}, "shop", http.StatusServiceUnavailable},
-	} {
-		t.Run(what, func(t *testing.T) {
+		{name: "the member has it", members: []string{"a", "b"}, key: "shop", wantStatus: 200},
+		{name: "nobody has it", members: []string{"a", "b"}, key: "other", wantStatus: 404},
+		{name: "a member is silent", members: []string{"a", "b", "silent"}, key: "other", wantStatus: 503},
+		{name: "the node is cut off", members: []string{"a"}, key: "shop", wantStatus: 503},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				groups := map[string]*replicated.Group{}
 				for _, name := range []string{"a", "b"} {
 					groups[name] = replicated.NewGroup(replicated.Options{
 						Self:    name,
 						Now:     time.Now,
-						Members: func() []string { return c.members },
+						Members: func() []string { return test.members },
 						Send: func(to []string, message []byte) {
 							if g := groups[to[0]]; g != nil {
 								go func() { _ = g.Merge(message) }()
@@ -81,15 +87,17 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 						},
 					})
 				}
+
+				// Member b has no admin port, only the shared lists.
 				if _, err := apikeys.New(groups["b"], nil).Add(apikeys.Info{Name: "shop"}); err != nil {
 					t.Fatal(err)
 				}
 				audit.New(groups["b"], "b", zerolog.Nop())
 				revocation.New(groups["b"])
 
-				s := startWith(t, Options{Access: withToken("token"), Shared: groups["a"]})
-				if got := s.send("DELETE /keys/"+c.name, "", bearer("token")); got.Code != c.wantCode {
-					t.Errorf("got %d %s, want %d", got.Code, got.Body, c.wantCode)
+				port := startWith(t, Options{Access: withToken("token"), Shared: groups["a"]})
+				if got := port.send("DELETE /keys/"+test.key, "", bearer("token")); got.Code != test.wantStatus {
+					t.Errorf("got %d %s, want %d", got.Code, got.Body, test.wantStatus)
 				}
 			})
 		})

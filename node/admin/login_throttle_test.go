@@ -16,38 +16,44 @@ import (
 func TestFailedLoginsAreThrottled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		d := start(t, adminToken)
+		port := start(t, adminToken)
 		const attacker, attempts = "203.0.113.1", 100
 		other := attacker
-		for i := 2; d.lockFor(other) == d.lockFor(attacker); i++ { // some addresses share a lock
+		for i := 2; port.lockFor(other) == port.lockFor(attacker); i++ { // some addresses share a lock
 			other = fmt.Sprintf("203.0.113.%d", i)
 		}
+
 		began := time.Now()
 		var guessing sync.WaitGroup
 		for range attempts {
 			guessing.Go(func() {
-				if got := d.login(attacker, otherToken); got != http.StatusUnauthorized {
+				if got := port.login(attacker, otherToken); got != http.StatusUnauthorized {
 					t.Errorf("a wrong token: got status %d, want 401", got)
 				}
 			})
 		}
 		synctest.Wait()
+
 		expect := func(who, from string, longest time.Duration) {
 			t.Helper()
 			start := time.Now()
-			if got := d.login(from, adminToken); got != http.StatusSeeOther || time.Since(start) > longest {
+			if got := port.login(from, adminToken); got != http.StatusSeeOther || time.Since(start) > longest {
 				t.Errorf("%s: got status %d after %v, want 303 after at most %v", who, got, time.Since(start), longest)
 			}
 		}
+
+		// Another address need not wait. The attacker's address waits behind the attempts, but is not locked out.
 		expect("the operator", other, 0)
 		expect("the operator with the address of the attacker", attacker, attempts*failureDelay)
+
 		guessing.Wait()
 		if got := time.Since(began); got < (attempts-1)*failureDelay {
-			t.Errorf("%d tokens are checked within %v", attempts, got)
+			t.Errorf("%d tokens are checked within %v, want %v between any two", attempts, got, failureDelay)
 		}
 	})
 }
 
+// lockFor returns the lock behind which the logins from an address wait.
 func (p *testPort) lockFor(from string) chan struct{} {
 	return p.server.auth.throttle.lockFor(netip.MustParseAddr(from))
 }
@@ -57,7 +63,8 @@ func (p *testPort) login(from, token string) int {
 	return p.sendFrom(from, "POST /login", "token="+token, ownOrigin, formType).Code
 }
 
-func TestClientAddr(t *testing.T) {
+// One client usually has a whole /64, so it must not get a new allowance for each of its IPv6 addresses.
+func TestThrottleCountsIPv6ClientsByTheirNetwork(t *testing.T) {
 	t.Parallel()
 	for remote, want := range map[string]string{
 		"192.0.2.1:4711":              "192.0.2.1",

@@ -23,6 +23,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 var updateSchema = flag.Bool("update-schema", false, "write openapi.json")
@@ -45,6 +46,7 @@ func responseTypes() map[string]any {
 
 type object = map[string]any
 
+// openapi.json is generated from openapi.yaml, the Go types of the responses, and the roles that the port enforces.
 func TestDocumentIsCurrent(t *testing.T) {
 	t.Parallel()
 	source, err := os.ReadFile("openapi.yaml")
@@ -55,6 +57,7 @@ func TestDocumentIsCurrent(t *testing.T) {
 	if err := yaml.Unmarshal(source, &doc); err != nil {
 		t.Fatal(err)
 	}
+
 	doc["info"].(object)["version"] = "dev"
 	schemas := doc["components"].(object)["schemas"].(object)
 	for name, value := range responseTypes() {
@@ -62,14 +65,13 @@ func TestDocumentIsCurrent(t *testing.T) {
 	}
 	addRoles(t, doc)
 
-	text, err := json.MarshalIndent(doc, "", "  ")
-	if text = append(text, '\n'); err == nil && *updateSchema {
-		err = os.WriteFile("openapi.json", text, 0o644)
+	text := append(testutil.Must(json.MarshalIndent(doc, "", "  ")), '\n')
+	if *updateSchema {
+		if err := os.WriteFile("openapi.json", text, 0o644); err != nil {
+			t.Fatal(err)
+		}
 	} else if string(text) != string(document) {
 		t.Error("openapi.json is out of date: run make schema")
-	}
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -133,6 +135,7 @@ func schemaOf(t reflect.Type) object {
 	return object{"nullable": true} // any value
 }
 
+// schemaOfStruct describes the exported fields of a struct. A field is required unless it can be omitted.
 func schemaOfStruct(t reflect.Type) object {
 	properties := object{}
 	required := []string{}

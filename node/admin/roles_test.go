@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
+// public is the role of an endpoint that needs no login.
 const public config.Role = "public"
 
 var roleOrder = []config.Role{config.RoleViewer, config.RoleOperator, config.RoleAdmin}
@@ -45,11 +46,10 @@ func neededRoles(t *testing.T) map[string]config.Role {
 func startAllRoutes(t *testing.T) *testPort {
 	t.Helper()
 
-	access := team()
 	metrics := func(c fiber.Ctx) error { return c.SendString("up 1") }
 
 	return startWith(t, Options{
-		Access:  func() *config.AdminAccess { return access },
+		Access:  withTeam(),
 		Builtin: map[string]fiber.Handler{"/metrics": metrics},
 	})
 }
@@ -61,20 +61,22 @@ func exampleOf(pattern string) string {
 
 // statusOf returns the status for a request with an invalid body, so that nothing changes. Only the login accepts it.
 func (p *testPort) statusOf(request string, headers ...string) int {
-	conn := p.begin("192.0.2.1", request, "token=viewer", append(headers, ownOrigin, formType)...)
+	conn := p.begin(ssoProxy, request, "token=viewer", append(headers, ownOrigin, formType)...)
 	defer conn.Close()
 
 	return p.receiveHeader(conn, request).StatusCode
 }
 
+// Each registered endpoint admits exactly the role that the OpenAPI document publishes, and the higher ones.
 func TestEveryRouteWithEveryRole(t *testing.T) {
 	t.Parallel()
 
-	p := startAllRoutes(t)
+	port := startAllRoutes(t)
 	roles := neededRoles(t)
 
+	const admitted = 0 // in place of the status of a refusal; the handler may still reject the request
 	unregistered := maps.Clone(roles)
-	for _, route := range p.server.app.GetRoutes(true) {
+	for _, route := range port.server.app.GetRoutes(true) {
 		pattern := strings.Replace(route.Method, "HEAD", "GET", 1) + " " + route.Path
 		delete(unregistered, pattern)
 
@@ -85,28 +87,35 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 		}
 
 		request := route.Method + " " + exampleOf(route.Path)
-		expect := func(who string, refusal int, headers ...string) {
-			got := p.statusOf(request, headers...)
-			isRefused := got == http.StatusUnauthorized || got == http.StatusForbidden
-			if (isRefused && got != refusal) || (!isRefused && refusal != 0) || got == 405 || got >= 500 {
+		expect := func(who string, wantRefusal int, headers ...string) {
+			got := port.statusOf(request, headers...)
+			if got == http.StatusMethodNotAllowed || got >= 500 {
+				t.Errorf("%s by %s: got status %d", request, who, got)
+			}
+
+			gotRefusal := admitted
+			if got == http.StatusUnauthorized || got == http.StatusForbidden {
+				gotRefusal = got
+			}
+			if gotRefusal != wantRefusal {
 				t.Errorf("%s by %s: got status %d, but it needs the role %s", request, who, got, needed)
 			}
 		}
 
 		if needed == public {
-			expect("a stranger", 0)
+			expect("a stranger", admitted)
 			continue
 		}
 
 		expect("a stranger", http.StatusUnauthorized)
 		expect("a user without a role", http.StatusForbidden, "X-Email: eve@example.com")
 		for rank, role := range roleOrder {
-			refusal := 0
+			refusal := admitted
 			if rank < slices.Index(roleOrder, needed) {
 				refusal = http.StatusForbidden
 			}
 			expect("the token of "+string(role), refusal, bearer(string(role)))
-			expect("the session of "+string(role), refusal, p.logIn(string(role)))
+			expect("the session of "+string(role), refusal, port.logIn(string(role)))
 		}
 	}
 
@@ -119,7 +128,7 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 func TestOtherSpellingsDoNotAvoidARole(t *testing.T) {
 	t.Parallel()
 
-	p := startAllRoutes(t)
+	port := startAllRoutes(t)
 
 	for _, path := range []string{"/config", "/debug/pprof/cmdline"} {
 		for _, target := range []string{
@@ -128,9 +137,9 @@ func TestOtherSpellingsDoNotAvoidARole(t *testing.T) {
 			path + "/../login", path + "?/login", "http://127.0.0.1" + path, "*",
 		} {
 			for _, header := range []string{"X-Nobody: 1", bearer("viewer")} {
-				got := p.send("GET "+target, "", header, "X-HTTP-Method-Override: POST")
+				got := port.send("GET "+target, "", header, "X-HTTP-Method-Override: POST")
 				if got.Code < 400 || got.Code >= 500 {
-					t.Errorf("%s with %s: got %d %.80s", target, header, got.Code, got.Body)
+					t.Errorf("%s with %s: got %d %.80s, want a 4xx", target, header, got.Code, got.Body)
 				}
 			}
 		}

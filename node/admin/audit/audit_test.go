@@ -11,6 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Even at the level error, each node logs the changes that happen while it runs. A node that joins later lists them,
+// but does not log them again.
 func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	t.Parallel()
 	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
@@ -22,6 +24,8 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	}
 	first, firstLines := start("first")
 	second, secondLines := start("second")
+
+	// There are more changes than the list keeps. Each nearly fills a field, because é has two bytes.
 	const changes = maxEvents + 10
 	difference := strings.Repeat("é", maxFieldBytes/2-10) + "the end"
 	for i := range changes {
@@ -29,14 +33,25 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 		network.Sync()
 		clock.Advance(time.Second)
 	}
+
 	later, laterLines := start("later")
 	network.Sync()
-	for _, l := range []*Log{first, second, later} {
-		recent := l.Recent()
-		if c := recent[0]; len(recent) != maxEvents || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxFieldBytes {
-			t.Errorf("%s has %d changes, and the first is %.200v", l.self, len(recent), fmt.Sprint(c))
+
+	for _, log := range []*Log{first, second, later} {
+		recent := log.Recent()
+		if len(recent) != maxEvents {
+			t.Fatalf("%s lists %d changes, want %d", log.self, len(recent), maxEvents)
+		}
+
+		newest := recent[0]
+		if newest.Subject != fmt.Sprint(changes-1) || newest.Through != "first" {
+			t.Errorf("%s lists change %s through %s first, want the last one", log.self, newest.Subject, newest.Through)
+		}
+		if len(newest.New) > maxFieldBytes {
+			t.Errorf("%s keeps a field of %d bytes, want at most %d", log.self, len(newest.New), maxFieldBytes)
 		}
 	}
+
 	for lines, want := range map[*testutil.Buffer]int{firstLines: changes, secondLines: changes, laterLines: 0} {
 		if got := lines.Count("changed by an administrator", difference); got != want {
 			t.Errorf("got %d lines with the whole difference, want %d", got, want)

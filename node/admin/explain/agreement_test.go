@@ -17,12 +17,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
 // dice makes random configurations and requests.
 type dice struct{ *rand.Rand }
 
+// one returns one of the options.
 func (d dice) one(options ...string) string { return options[d.IntN(len(options))] }
 
 // some returns each option with a chance of one in n. An option can have alternatives between "|".
@@ -35,6 +36,7 @@ func (d dice) some(n int, options ...string) (chosen []string) {
 	return chosen
 }
 
+// config returns a configuration with up to 14 random routes. Routes that would make it invalid are left out.
 func (d dice) config(upstream *harness.Upstream) string {
 	text := fmt.Sprintf(`server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_header_bytes: 2048,
   read_timeout_ms: 60000, write_timeout_ms: 60000, trusted_proxies: [%s]}
@@ -48,13 +50,16 @@ defaults: {timeout_ms: 60000}
 routes:
 `, d.one("", "127.0.0.1"), harness.Secret, d.one("true", "false"), keyHash, d.one("true", "false"),
 		d.one("off", `{allow_origins: "https://app.test"}`))
+
 	var match []string
 	for range 14 {
 		keys := d.some(1, "headers: {X-Beta: yes}|query: {v: '2'}") // a variant of the route before
 		if match == nil || d.IntN(4) > 0 {
-			keys, match = nil, d.some(3, `hosts: [a.test]|hosts: ["*.test"]`, "methods: [GET]|methods: [POST, COPY]")
+			keys = nil
+			match = d.some(3, `hosts: [a.test]|hosts: ["*.test"]`, "methods: [GET]|methods: [POST, COPY]")
 			match = append(match, d.one("path: /*", "path: /a/*", "path: /a/b", "path: /a/:id", "path: [/b/*, /a]"))
 		}
+
 		keys = slices.Concat(match, keys, d.some(4,
 			"allow: [10.0.0.0/8]|deny: [10.0.0.0/8]", "trailing_slash: remove|allow_ambiguous_path: true",
 			"max_body_bytes: 3",
@@ -62,17 +67,22 @@ routes:
 			"auth_required: true|auth_optional: true|auth_required: true, require: {scope: read}|"+
 				"auth_required: true, issuers: [api_keys]|auth_required: true, require: {claims: {team: red}}",
 		))
+
 		// The limit by address replaces the one for failed logins, which would be used up.
 		keys = append(keys, "rate_limit: [{key_by: ip, rps: 100000}, {rps: 100000, "+d.one("key_by: user",
 			`key_by: "header:X-Beta"`, `key_by: "query:v"`, `key_by: user, cost_from: "json:n"`)+"}]")
+
 		if d.IntN(5) == 0 {
 			keys = append(keys, d.one(`redirect: "https://new.test{uri}"`, "respond: {status: 418}"))
 		} else {
 			keys = append(keys, fmt.Sprintf("upstream: %q", upstream.URL+d.one("", "/base")))
-			keys = append(keys, d.some(2, `strip_prefix: /a|rewrite: "/new/*?who={user}"|rewrite: "?v="`,
+			keys = append(keys, d.some(2,
+				`strip_prefix: /a|rewrite: "/new/*?who={user}"|rewrite: "?v="`,
 				"preserve_host: true|upstream_host: b.internal|translate_destination: true",
-				`request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}, add: {X-From: "{ip}"}, remove: [X-Beta]}`)...)
+				`request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}, add: {X-From: "{ip}"}, remove: [X-Beta]}`,
+			)...)
 		}
+
 		longer := text + "  - {" + strings.Join(keys, ", ") + "}\n"
 		if _, err := config.Parse([]byte(longer), nil); err == nil {
 			text = longer
@@ -87,7 +97,7 @@ func (d dice) request(t *testing.T, id string) (explain.Request, string) {
 	target := d.one("/", "/a", "/a/", "/a/b", "/a/1", "/a/b/", "/b", "/b/%63", "/c", "/a/b/c",
 		d.one("//a/b", "/A/b", "/b/../a/b", "/a%2Fb", "/a/%zz", "/a/b;x", "/docs")) +
 		d.one("", "", "?v=2", "?v=1&v=2", "?q=a%20b", "?k="+apiKey)
-	r := explain.Request{
+	request := explain.Request{
 		Method: d.one("GET", "GET", "GET", "POST", "OPTIONS", "COPY"),
 		URL:    "http://" + host + target,
 		IP:     "127.0.0.1",
@@ -99,6 +109,7 @@ func (d dice) request(t *testing.T, id string) (explain.Request, string) {
 		), d.some(2, "Origin: https://app.test", "Access-Control-Request-Method: GET"),
 			d.some(40, "X-Long: "+strings.Repeat("x", 2048), "Trailer: X-Sum", "X-Api-Key: wrong")),
 	}
+
 	claims := map[string]string{"sub": "ann", "scope": d.one("read", "write"), "team": d.one("red", "blue")}
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
 		"iss":   "api-gateway",
@@ -107,20 +118,27 @@ func (d dice) request(t *testing.T, id string) (explain.Request, string) {
 		"scope": claims["scope"],
 		"team":  claims["team"],
 	})
-	lines := []string{r.Method + " " + target + " HTTP/1.1", "Host: " + host}
+
+	lines := []string{request.Method + " " + target + " HTTP/1.1", "Host: " + host}
+
+	// The explainer gets either claims that stand for the client's credentials, or the credentials themselves.
+	hasOtherKey := strings.Contains(target, apiKey) || slices.Contains(request.Headers, "X-Api-Key: wrong")
 	switch n := d.IntN(5); {
 	case n < 2:
-		r.Claims, lines = claims, append(lines, "Authorization: Bearer "+token)
-	case n == 2 && !strings.Contains(target, apiKey) && !slices.Contains(r.Headers, "X-Api-Key: wrong"):
-		r.Claims, lines = map[string]string{"sub": "key:ci"}, append(lines, "Authorization: Bearer "+apiKey)
+		request.Claims = claims
+		lines = append(lines, "Authorization: Bearer "+token)
+	case n == 2 && !hasOtherKey:
+		request.Claims = map[string]string{"sub": "key:ci"}
+		lines = append(lines, "Authorization: Bearer "+apiKey)
 	case n == 3:
-		r.Headers = append(r.Headers, "Authorization: Bearer "+d.one(token, token+"A", apiKey))
+		request.Headers = append(request.Headers, "Authorization: Bearer "+d.one(token, token+"A", apiKey))
 	}
-	sent := strings.Join(append(lines, r.Headers...), "\r\n") + "\r\n\r\n"
-	if slices.Contains(r.Headers, "Content-Length: 5") {
+
+	sent := strings.Join(append(lines, request.Headers...), "\r\n") + "\r\n\r\n"
+	if slices.Contains(request.Headers, "Content-Length: 5") {
 		sent += "hello"
 	}
-	return r, sent
+	return request, sent
 }
 
 // observation is what the client, the access log and the upstream have seen of a request.
@@ -151,64 +169,75 @@ func startRecordingUpstream(t *testing.T) *recordingUpstream {
 	return u
 }
 
-func observe(t *testing.T, gateway *harness.Node, upstream *recordingUpstream, resp harness.Response) (o observation) {
-	var line string
-	testutil.Eventually(t, "the log has the request", func() bool {
-		line = gateway.Log.Line(`"` + resp.Header.Get("X-Request-Id") + `"`)
-		return line != ""
-	})
-	if err := json.Unmarshal([]byte(line), &o); err != nil {
+// observe collects what became of a request. It masks credentials as an explanation does.
+func observe(t *testing.T, gateway *harness.Node, upstream *recordingUpstream, resp harness.Response) observation {
+	id := resp.Header.Get("X-Request-Id")
+
+	var seen observation
+	if err := json.Unmarshal([]byte(nodetest.WaitForLog(t, gateway, `"`+id+`"`)), &seen); err != nil {
 		t.Fatal(err)
 	}
-	o.Status, o.Origin = resp.Status, resp.Header.Get("Access-Control-Allow-Origin")
-	o.Location = strings.ReplaceAll(resp.Header.Get("Location"), apiKey, "***")
-	body, wasForwarded := upstream.bodies.LoadAndDelete(resp.Header.Get("X-Request-Id"))
+	seen.Status = resp.Status
+	seen.Origin = resp.Header.Get("Access-Control-Allow-Origin")
+	seen.Location = strings.ReplaceAll(resp.Header.Get("Location"), apiKey, "***")
+
+	body, wasForwarded := upstream.bodies.LoadAndDelete(id)
 	if !wasForwarded {
-		return o
+		return seen
 	}
 	var received echoserver.Answer
 	if err := json.Unmarshal(body.([]byte), &received); err != nil {
 		t.Fatal(err)
 	}
-	o.URL = upstream.URL + strings.ReplaceAll(received.URI, apiKey, "***")
-	o.Headers = received.Headers
-	o.Headers["Host"] = []string{received.Host}
-	delete(o.Headers, "Content-Length")
+
+	seen.URL = upstream.URL + strings.ReplaceAll(received.URI, apiKey, "***")
+	seen.Headers = received.Headers
+	seen.Headers["Host"] = []string{received.Host}
+	delete(seen.Headers, "Content-Length")
 	for _, name := range []string{"Authorization", "Cookie", "X-Api-Key"} {
-		for i := range o.Headers[name] {
-			o.Headers[name][i] = "***"
+		for i := range seen.Headers[name] {
+			seen.Headers[name][i] = "***"
 		}
 	}
-	return o
+	return seen
 }
 
+// predict returns the observation that an explanation promises.
+func predict(result *explain.Result) observation {
+	promised := observation{
+		Route:    result.Route,
+		User:     result.User,
+		Error:    result.Reason,
+		Status:   result.Status,
+		ClientIP: result.ClientIP,
+		URL:      result.UpstreamURL,
+		Location: http.Header(result.ResponseHeaders).Get("Location"),
+		Origin:   http.Header(result.ResponseHeaders).Get("Access-Control-Allow-Origin"),
+	}
+	if len(result.Upstreams) > 0 {
+		promised.Headers = result.Upstreams[0].Headers
+	}
+	return promised
+}
+
+// For 20 random configurations and 150 random requests each, the explanation is what a real gateway does.
 func TestAgreesWithARunningGateway(t *testing.T) {
 	t.Parallel()
 	upstream := startRecordingUpstream(t)
 	statuses := map[int]int{}
+
 	for seed := range uint64(20) {
-		d := dice{rand.New(rand.NewPCG(seed, 0))}
-		text := d.config(upstream.Upstream)
+		random := dice{rand.New(rand.NewPCG(seed, 0))}
+		text := random.config(upstream.Upstream)
 		gateway := harness.Start(t, text)
 		explainer := load(t, text)
+
 		var checks []func() // they run after the last request, so that none waits for the log
 		for i := range 150 {
-			request, sent := d.request(t, fmt.Sprint("request-", i))
+			request, sent := random.request(t, fmt.Sprint("request-", i))
 			resp := harness.RequestRaw(t, gateway.Addr, sent)
-			r := ask(t, explainer, request)
-			got := observation{
-				Route:    r.Route,
-				User:     r.User,
-				Error:    r.Reason,
-				Status:   r.Status,
-				ClientIP: r.ClientIP,
-				URL:      r.UpstreamURL,
-				Location: http.Header(r.ResponseHeaders).Get("Location"),
-				Origin:   http.Header(r.ResponseHeaders).Get("Access-Control-Allow-Origin"),
-			}
-			if len(r.Upstreams) > 0 {
-				got.Headers = r.Upstreams[0].Headers
-			}
+			got := predict(ask(t, explainer, request))
+
 			statuses[resp.Status]++
 			checks = append(checks, func() {
 				if want := observe(t, gateway, upstream, resp); !reflect.DeepEqual(got, want) {
@@ -216,11 +245,13 @@ func TestAgreesWithARunningGateway(t *testing.T) {
 				}
 			})
 		}
+
 		for _, check := range checks {
 			check()
 		}
 		gateway.Stop()
 	}
+
 	t.Log("requests by status:", statuses)
 	for _, status := range []int{200, 204, 308, 400, 401, 403, 404, 405, 413, 418, 431} {
 		if statuses[status] < 10 {

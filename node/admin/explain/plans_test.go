@@ -16,29 +16,30 @@ routes:
   - {path: /search, rate_limit: {key_by: user, rps: 1, by_plan: {pro: 20, office: unlimited}}}
   - {path: /billing, plans: off}`
 
-func TestPlans(t *testing.T) {
+func TestExplanationNamesThePlanAndItsLimits(t *testing.T) {
 	t.Parallel()
-	e := load(t, plansConfig)
+	explainer := load(t, plansConfig)
 
-	expect(t, e, as("/search", "sub=ann"), "plan      default (by default)\n",
+	expect(t, explainer, getWithClaims("/search", "sub=ann"), "plan      default (by default)\n",
 		"1 requests per second for each user, burst 1, strict; counted as ann", "plans.default: 9 requests")
-	expect(t, e, as("/search", "sub=ann", "plan=pro"), "plan      pro (by claim)\n")
-	expect(t, e, as("/search", "sub=ann", "groups=premium"), "plan      pro (by plan_rules[0])\n",
+	expect(t, explainer, getWithClaims("/search", "sub=ann", "plan=pro"), "plan      pro (by claim)\n")
+	expect(t, explainer, getWithClaims("/search", "sub=ann", "groups=premium"), "plan      pro (by plan_rules[0])\n",
 		"20 requests per second for each user, burst 20, for the plan pro; counted as ann")
 
 	inOffice := get("/search")
 	inOffice.IP = "10.0.0.1"
-	expect(t, e, inOffice, "plan      office (by plan_rules[1])\n", "rate_limit: unlimited for the plan office\n")
+	expect(t, explainer, inOffice, "plan      office (by plan_rules[1])\n",
+		"rate_limit: unlimited for the plan office\n")
 
-	if text := ask(t, e, get("/search")).Text(); strings.Contains(text, "\nplan ") {
+	if text := ask(t, explainer, get("/search")).Text(); strings.Contains(text, "\nplan ") {
 		t.Errorf("an anonymous caller has a plan:\n%s", text)
 	}
-	if limits := ask(t, e, as("/billing", "sub=ann")).Limits; len(limits) > 0 {
+	if limits := ask(t, explainer, getWithClaims("/billing", "sub=ann")).Limits; len(limits) > 0 {
 		t.Errorf("a route with plans: off has the limits %+v", limits)
 	}
 }
 
-func TestExpectedPlan(t *testing.T) {
+func TestExpectationCanNameAPlan(t *testing.T) {
 	t.Parallel()
 	const tests = `
 - {request: GET /search, claims: {groups: premium}, plan: pro}
@@ -55,7 +56,8 @@ func TestExpectedPlan(t *testing.T) {
 	for _, outcome := range outcomes {
 		got = append(got, strings.Join(outcome.Failures, ""))
 	}
-	if want := []string{"", "", "plan: got default, want pro", "plan: got office, want none"}; !slices.Equal(got, want) {
+	want := []string{"", "", "plan: got default, want pro", "plan: got office, want none"} // the first two pass
+	if !slices.Equal(got, want) {
 		t.Errorf("got the failures %q, want %q", got, want)
 	}
 }

@@ -30,6 +30,7 @@ func TestFullBulkheadHidesOnlyTheRoutesThatItRefuses(t *testing.T) {
 		subjects = append(subjects, problem.Subject)
 	}
 
+	// The hanging upstream explains the shop and the blog. The cart fails for a reason of its own.
 	if want := []string{"shop:80", "cart"}; !slices.Equal(subjects, want) {
 		t.Errorf("got problems for %q, want %q", subjects, want)
 	}

@@ -20,7 +20,7 @@ func running(hash string) cluster.Member {
 	return cluster.Member{Address: "10.0.0.1:7946", Meta: cluster.Meta{ConfigHash: hash}}
 }
 
-func TestEvents(t *testing.T) {
+func TestEachChangeOfTheClusterIsAnEvent(t *testing.T) {
 	t.Parallel()
 	unchanged := func() clusterState {
 		return clusterState{
@@ -31,6 +31,8 @@ func TestEvents(t *testing.T) {
 			unresolved: map[string]string{"gone:80": "no such host"},
 		}
 	}
+
+	// Each event reads "KIND SEVERITY: SUBJECT TEXT". A change without a wanted event is not worth one.
 	f := func(name string, change func(s *clusterState), want ...string) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
@@ -38,6 +40,7 @@ func TestEvents(t *testing.T) {
 			before := unchanged()
 			after := unchanged()
 			change(&after)
+
 			var got []string
 			for _, e := range diffStates(before, after, new(zerolog.Nop())) {
 				got = append(got, fmt.Sprintf("%s %s: %s %s", e.Kind, e.Severity, e.Subject, e.Text))
@@ -47,18 +50,34 @@ func TestEvents(t *testing.T) {
 			}
 		})
 	}
+	changeMember := func(name string, change func(m *cluster.Member)) func(*clusterState) {
+		return func(s *clusterState) {
+			member := s.members[name]
+			change(&member)
+			s.members[name] = member
+		}
+	}
 	until := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 
+	// Members. Gossip reports b as lost when it is gone, and a as having left.
 	f("nothing", func(*clusterState) {})
-	f("a new member", func(s *clusterState) { s.members["c"] = cluster.Member{Address: "10.0.0.3:7946"} }, "node ok: c joined the cluster at 10.0.0.3:7946")
+	f("a new member", func(s *clusterState) { s.members["c"] = cluster.Member{Address: "10.0.0.3:7946"} },
+		"node ok: c joined the cluster at 10.0.0.3:7946")
 	f("a failed member", func(s *clusterState) { delete(s.members, "b") }, "node error: b failed")
-	f("a member that drains between two snapshots", func(s *clusterState) { delete(s.members, "a") }, "node info: a left the cluster")
-	f("a drain", func(s *clusterState) { m := s.members["b"]; m.Draining = true; s.members["b"] = m }, "node info: b is draining")
-	f("a member without Redis", func(s *clusterState) { m := s.members["b"]; m.WithoutRedis = true; s.members["b"] = m }, "redis error: b Redis unavailable, using local limits")
+	f("a member that drains between two snapshots", func(s *clusterState) { delete(s.members, "a") },
+		"node info: a left the cluster")
+	f("a drain", changeMember("b", func(m *cluster.Member) { m.Draining = true }), "node info: b is draining")
+	f("a member without Redis", changeMember("b", func(m *cluster.Member) { m.WithoutRedis = true }),
+		"redis error: b Redis unavailable, using local limits")
 	f("a member of an earlier release", func(s *clusterState) { s.members["b"] = cluster.Member{} })
+
+	// Configurations.
 	f("another configuration", func(s *clusterState) { s.members["b"] = running("h2345678abc") },
 		"config info: b loaded configuration h2345678", "config error: cluster nodes run 2 different configurations")
-	f("an invalid file", func(s *clusterState) { m := s.members["a"]; m.Rejected = true; s.members["a"] = m }, "config error: a rejected a changed file, keeping the current configuration")
+	f("an invalid file", changeMember("a", func(m *cluster.Member) { m.Rejected = true }),
+		"config error: a rejected a changed file, keeping the current configuration")
+
+	// Breakers.
 	f("an open breaker", func(s *clusterState) { s.breakers["up:80"] = Breaker{State: "open", By: []string{"a", "b"}} },
 		"breaker error: up:80 breaker opened, by a, b")
 	f("a suspect breaker", func(s *clusterState) { s.breakers["up:80"] = Breaker{State: "suspect"} })
@@ -66,11 +85,15 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
+
+	// DNS.
 	f("a name that does not resolve", func(s *clusterState) { s.unresolved["up:80"] = "no such host" },
 		"backend error: up:80 does not resolve: no such host")
 	f("a name with another error", func(s *clusterState) { s.unresolved["gone:80"] = "timeout" })
 	f("a name that resolves again", func(s *clusterState) { clear(s.unresolved) },
 		"backend info: gone:80 no longer fails to resolve")
+
+	// Slowness and the cache.
 	f("a slow Redis", func(s *clusterState) {
 		s.slow = slowParts{node: "a", redis: redisclient.RoundTrip{Median: 40 * time.Millisecond, IsSlow: true}}
 	}, "redis error: a Redis takes 40 ms")
@@ -103,15 +126,22 @@ func TestEventsOfRecovery(t *testing.T) {
 		isLost:   func(string) bool { return false },
 		slow:     slowParts{node: "a"},
 	}
+
 	var got []string
 	for _, e := range diffStates(before, after, new(zerolog.Nop())) {
 		got = append(got, e.Subject+" "+e.Text)
 	}
+
 	want := []string{
-		"c left the cluster", "a Redis available again", "b loaded configuration h1",
+		"c left the cluster",
+		"a Redis available again",
+		"b loaded configuration h1",
 		"cluster all nodes run the same configuration",
-		"up:80 breaker closed", "up:80 no longer forced open", "gone:80 no longer in use, its breaker was open",
-		"a Redis no longer counts as slow", "up:80 no longer counts as slow",
+		"up:80 breaker closed",
+		"up:80 no longer forced open",
+		"gone:80 no longer in use, its breaker was open",
+		"a Redis no longer counts as slow",
+		"up:80 no longer counts as slow",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,101 +14,153 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// TestStatusNamesWhatIsDegraded in node/cli stages the other problems on a running cluster.
-func TestFindProblems(t *testing.T) {
-	t.Parallel()
-	now := time.Now()
-	f := func(view View, want string) {
+// expectFindings checks in a subtest the problems that a view has, followed by its notes. Each reads "TEXT: CAUSE", and
+// a note begins with "note: ". TestStatusNamesWhatIsDegraded in node/cli stages other problems on a running cluster.
+func expectFindings(t *testing.T, name string, view View, want ...string) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
-			t.Helper()
-			view.Now = now
-			var texts []string
-			for _, p := range findProblems(&view, 0) {
-				texts = append(texts, p.Text+withPrefix(": ", p.Cause))
-			}
-			for _, p := range findNotes(&view) {
-				texts = append(texts, "note: "+p.Text+withPrefix(": ", p.Cause))
-			}
-			if got := strings.Join(texts, "; "); got != want {
-				t.Errorf("got %q, want %q", got, want)
-			}
-		})
-	}
-	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
-	f(View{routing: Responses{Requests: 9, ClientErrors: 5}}, "note: 5 of 9 requests match no route: gateway refusals shows what they ask for, or why they are invalid")
-	f(View{routing: Responses{Requests: 10, ClientErrors: 5}}, "")
-	f(View{routing: Responses{Requests: 4, ClientErrors: 4}}, "")
-	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "the configuration of node a differs from the majority")
-	f(View{
+		view.Now = time.Now()
+
+		var got []string
+		for _, problem := range findProblems(&view, 0) {
+			got = append(got, problem.Text+withPrefix(": ", problem.Cause))
+		}
+		for _, note := range findNotes(&view) {
+			got = append(got, "note: "+note.Text+withPrefix(": ", note.Cause))
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
+
+// It takes at least five unmatched requests, which are more than half of all.
+func TestManyUnmatchedRequestsAreANote(t *testing.T) {
+	t.Parallel()
+	expectFindings(t, "five of nine", View{routing: Responses{Requests: 9, ClientErrors: 5}},
+		"note: 5 of 9 requests match no route: gateway refusals shows what they ask for, or why they are invalid")
+	expectFindings(t, "only half", View{routing: Responses{Requests: 10, ClientErrors: 5}})
+	expectFindings(t, "only four", View{routing: Responses{Requests: 4, ClientErrors: 4}})
+}
+
+func TestProblemsOfNodes(t *testing.T) {
+	t.Parallel()
+	expectFindings(t, "Redis is not configured", View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}})
+
+	expectFindings(t, "no Redis", View{
 		Redis: Redis{Configured: true},
 		Members: []Member{
 			{Name: "a", Mode: limiter.ModeLocal}, // its status has not arrived
-			{Name: "b", Mode: limiter.ModeLocal, Stats: Stats{RedisFailure: "redis:6379: EOF"}}, {Name: "c", Mode: limiter.ModeRedis},
+			{Name: "b", Mode: limiter.ModeLocal, Stats: Stats{RedisFailure: "redis:6379: EOF"}},
+			{Name: "c", Mode: limiter.ModeRedis},
 		},
 	}, "no Redis on 2 nodes, so limits are local: redis:6379: EOF")
-	f(View{
-		Redis:   Redis{Configured: true},
-		Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisLookupFailure: "lookup redis: timeout"}}},
+
+	expectFindings(t, "no address for Redis", View{
+		Redis: Redis{Configured: true},
+		Members: []Member{
+			{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisLookupFailure: "lookup redis: timeout"}},
+		},
 	}, "the name of Redis does not resolve on node a: lookup redis: timeout")
+
+	expectFindings(t, "another configuration", View{Members: []Member{{Name: "a", Drifted: true}}},
+		"the configuration of node a differs from the majority")
+
 	rejected := func(name string, errs ...string) Member {
 		return Member{Name: name, Drifted: true, Config: ConfigStatus{Result: ResultRejected, Errors: errs}}
 	}
-	f(View{Members: []Member{rejected("a", "x", "y"), rejected("b", "z"), rejected("c", "x", "y")}},
-		"the reload has failed on 2 nodes: x\ny; the reload has failed on node b: z")
-	f(View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
+	expectFindings(t, "failed reloads are grouped by their errors",
+		View{Members: []Member{rejected("a", "x", "y"), rejected("b", "z"), rejected("c", "x", "y")}},
+		"the reload has failed on 2 nodes: x\ny",
+		"the reload has failed on node b: z")
+
+	expectFindings(t, "an expired certificate", View{Certificates: []acme.Expiry{
+		{Domain: "a", Expires: time.Now().Add(time.Hour)},
+		{Domain: "b", Expires: time.Now().Add(-time.Hour)},
+	}}, "there is no valid certificate for b")
+}
+
+func TestProblemsOfBackends(t *testing.T) {
+	t.Parallel()
+	expectFindings(t, "a half-open breaker counts, but not a suspect one",
+		View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
 		"the breaker of b is open")
+
 	inUse := Backend{BackendStatus: pool.BackendStatus{Backend: "a"}, Load: Load{Recent: Responses{Requests: 1}}}
-	f(View{Backends: []Backend{inUse}, Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}},
+	expectFindings(t, "a breaker that is open on another node",
+		View{Backends: []Backend{inUse}, Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}},
 		"the breaker of a is open on two")
 
-	// Only another member sees that the backend is down. Its open breaker is not reported as a second problem.
+	// Only another member sees that the backend is down.
 	backends := mergeBackends([]pool.BackendStatus{{Backend: "b", Health: pool.Healthy}}, "self", map[string]Status{
 		"other": {Backends: []pool.BackendStatus{
-			{Backend: "b", Health: pool.Unreachable, LastError: "EOF", LastErrorAt: now},
+			{Backend: "b", Health: pool.Unreachable, LastError: "EOF", LastErrorAt: time.Now()},
 		}},
 	})
-	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b", State: "open"}}}, "backend b cannot be reached: EOF")
+	expectFindings(t, "the breaker of an unreachable backend is no second problem",
+		View{Backends: backends, Breakers: []Breaker{{Backend: "b", State: "open"}}},
+		"backend b cannot be reached: EOF")
+}
 
-	// Slowness is named once, with the longest time. A worse problem of the same node or backend replaces it.
+// Slowness is named once, with the longest time. A worse problem of the same node or backend replaces it.
+func TestSlownessIsAProblem(t *testing.T) {
+	t.Parallel()
 	slowRedis := func(name, mode string, ms float64) Member {
 		return Member{Name: name, Mode: mode, Stats: Stats{RedisMS: ms, IsRedisSlow: true}}
 	}
 	const overAQuarter = "that is over a quarter of redis.timeout_ms, and each check in Redis waits for it"
-	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisMS: 40}}}}, "")
-	f(View{Members: []Member{slowRedis("a", limiter.ModeRedis, 20), slowRedis("b", limiter.ModeRedis, 40.2)}},
+
+	expectFindings(t, "the node does not find Redis slow",
+		View{Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisMS: 40}}}})
+	expectFindings(t, "Redis is slow on two nodes",
+		View{Members: []Member{slowRedis("a", limiter.ModeRedis, 20), slowRedis("b", limiter.ModeRedis, 40.2)}},
 		"Redis takes up to 40 ms on 2 nodes: "+overAQuarter+" (a 20 ms, b 40 ms)")
-	f(View{
+	expectFindings(t, "one of them has lost Redis", View{
 		Redis:   Redis{Configured: true},
 		Members: []Member{slowRedis("a", limiter.ModeRedis, 20), slowRedis("b", limiter.ModeLocal, 80)},
-	}, "no Redis on node b, so limits are local; Redis takes 20 ms on node a: "+overAQuarter)
+	}, "no Redis on node b, so limits are local", "Redis takes 20 ms on node a: "+overAQuarter)
 
-	slowBackend := func(s *pool.Slowness) []pool.BackendStatus {
-		return []pool.BackendStatus{{Backend: "b/1", Upstream: "b", Health: pool.Healthy, Slow: s}}
+	// Two other members find a backend slow, and this one does not.
+	backendWith := func(slowness *pool.Slowness) []pool.BackendStatus {
+		return []pool.BackendStatus{{Backend: "b/1", Upstream: "b", Health: pool.Healthy, Slow: slowness}}
 	}
-	backends = mergeBackends(slowBackend(nil), "self", map[string]Status{
-		"one": {Backends: slowBackend(&pool.Slowness{MS: 1500, OthersMS: 7, IsAvoided: true})},
-		"two": {Backends: slowBackend(&pool.Slowness{MS: 900, OthersMS: 8})},
+	backends := mergeBackends(backendWith(nil), "self", map[string]Status{
+		"one": {Backends: backendWith(&pool.Slowness{MS: 1500, OthersMS: 7, IsAvoided: true})},
+		"two": {Backends: backendWith(&pool.Slowness{MS: 900, OthersMS: 8})},
 	})
-	f(View{Backends: backends, Routes: []Route{{Route: "tiles", Upstreams: []string{"b"}}}},
+	expectFindings(t, "a slow backend",
+		View{Backends: backends, Routes: []Route{{Route: "tiles", Upstreams: []string{"b"}}}},
 		"backend b/1 (route tiles) takes 1.5 s, and the others 7.0 ms; it gets few requests")
-	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b/1", State: "half_open"}}}, "the breaker of b/1 is open")
+	expectFindings(t, "a slow backend with an open breaker",
+		View{Backends: backends, Breakers: []Breaker{{Backend: "b/1", State: "half_open"}}},
+		"the breaker of b/1 is open")
+}
+
+func TestProblemsOfRoutes(t *testing.T) {
+	t.Parallel()
 
 	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
 	failing := func(label string, upstreams ...string) Route {
-		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0, 0, 0}}, Failing: "5xx"}
+		load := Load{Recent: Responses{Requests: 10, Errors: 10}}
+		return Route{Route: label, Upstreams: upstreams, Load: load, Failing: "5xx"}
 	}
-	f(View{
+	view := View{
 		Routes: []Route{failing("/dead", "a"), failing("/half", "a", "b")},
 		Backends: []Backend{
 			{BackendStatus: pool.BackendStatus{Backend: "a/1", Upstream: "a", Health: pool.Unreachable}},
 			{BackendStatus: pool.BackendStatus{Backend: "b/1", Upstream: "b", Health: pool.Healthy}},
 		},
-	}, "backend a/1 cannot be reached (routes /dead and /half); route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
+	}
+	expectFindings(t, "5xx", view,
+		"backend a/1 cannot be reached (routes /dead and /half)",
+		"route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
 
-	route := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0, 0, 0}}, Failing: "4xx"}
+	// A label gets one note, which names its most frequent recent refusal of the same class.
+	route := Route{Route: "/a", Load: Load{Recent: Responses{Requests: 10, ClientErrors: 9, Errors: 1}}, Failing: "4xx"}
 	kind := refusal.Kind{Route: "/a"}
-	f(View{
+	now := time.Now()
+	expectFindings(t, "4xx", View{
 		Routes: []Route{route, {Route: "/b"}, route},
 		Refusals: []refusal.Refusal{
 			{Kind: kind, At: now, Status: 403, Cause: "rare", Count: 1},
@@ -116,20 +169,23 @@ func TestFindProblems(t *testing.T) {
 			{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
 		},
 	}, "note: route /a answers 9 of 10 requests with 4xx: 401 expired")
-	f(View{Certificates: []acme.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
-		"there is no valid certificate for b")
 }
 
-func TestFailingClass(t *testing.T) {
+// A route fails after at least five errors: with 5xx if they are half of its requests, and with 4xx if nine tenths of
+// its requests fail in any way.
+func TestWhenARouteCountsAsFailing(t *testing.T) {
 	t.Parallel()
+	const healthy = ""
+
 	for recent, want := range map[Responses]string{
-		{4, 0, 4, 0, 0, 0}:  "",
-		{11, 0, 5, 0, 0, 0}: "",
-		{10, 0, 5, 0, 0, 0}: "5xx",
-		{4, 4, 0, 0, 0, 0}:  "",
-		{10, 8, 0, 0, 0, 0}: "",
-		{10, 9, 0, 0, 0, 0}: "4xx",
-		{10, 6, 4, 0, 0, 0}: "4xx",
+		{Requests: 4, Errors: 4}:  healthy,
+		{Requests: 11, Errors: 5}: healthy,
+		{Requests: 10, Errors: 5}: "5xx",
+
+		{Requests: 4, ClientErrors: 4}:             healthy,
+		{Requests: 10, ClientErrors: 8}:            healthy,
+		{Requests: 10, ClientErrors: 9}:            "4xx",
+		{Requests: 10, ClientErrors: 6, Errors: 4}: "4xx",
 	} {
 		t.Run(testutil.CaseName(recent), func(t *testing.T) {
 			if got := failingClass(recent); got != want {
@@ -139,8 +195,9 @@ func TestFailingClass(t *testing.T) {
 	}
 }
 
-// The test in tests/system/status has these cases with real clients.
-func TestClientsGiveUp(t *testing.T) {
+// A route fails with 499 if at least ten clients have given up within a minute, over a span of at least 30 s, and nine
+// have done so for each one that got an answer. The test in tests/system/status has these cases with real clients.
+func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 	t.Parallel()
 	type phase struct {
 		seconds         int
@@ -149,23 +206,28 @@ func TestClientsGiveUp(t *testing.T) {
 		refused         uint64 // by the gateway, with 4xx
 		everySeconds    int    // 0: each second has requests
 	}
+	const degraded, fine = true, false
 	f := func(name string, isDegraded bool, phases ...phase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			var history traffic
 			var second uint32
-			for _, p := range phases {
-				for i := range p.seconds {
-					var r Responses
-					if i%max(p.everySeconds, 1) == 0 {
-						r = Responses{GivenUp: p.givenUp, Rejected: p.rejected, ClientErrors: p.givenUp + p.rejected + p.refused}
-						r.Requests = r.ClientErrors + p.served
+			for _, phase := range phases {
+				busy := Responses{GivenUp: phase.givenUp, Rejected: phase.rejected}
+				busy.ClientErrors = phase.givenUp + phase.rejected + phase.refused
+				busy.Requests = busy.ClientErrors + phase.served
+
+				for i := range phase.seconds {
+					var responses Responses
+					if i%max(phase.everySeconds, 1) == 0 {
+						responses = busy
 					}
 					second++
-					history = history.next(second, r)
+					history = history.next(second, responses)
 				}
 			}
+
 			if got := failingClass(history.recent(second)); (got == "499") != isDegraded {
 				t.Errorf("got the class %q; want 499: %t", got, isDegraded)
 			}
@@ -174,23 +236,26 @@ func TestClientsGiveUp(t *testing.T) {
 	healthy := phase{seconds: 100, served: 10}
 	hanging := phase{seconds: 31, givenUp: 10}
 
-	f("all give up", true, healthy, hanging)
-	f("for less than 30 s", false, healthy, phase{seconds: 30, givenUp: 10})
-	f("and then are served", false, hanging, phase{seconds: 1, served: 10})
-	f("and then stay away", false, hanging, phase{seconds: 30})
-	f("in one burst", false, phase{seconds: 1, givenUp: 1000}, phase{seconds: 40})
-	f("in one burst, and then one is served", false,
+	f("all give up", degraded, healthy, hanging)
+	f("for less than 30 s", fine, healthy, phase{seconds: 30, givenUp: 10})
+	f("and then are served", fine, hanging, phase{seconds: 1, served: 10})
+	f("and then stay away", fine, hanging, phase{seconds: 30})
+	f("in one burst", fine, phase{seconds: 1, givenUp: 1000}, phase{seconds: 40})
+	f("in one burst, and then one is served", fine,
 		phase{seconds: 1, givenUp: 50}, phase{seconds: 30}, phase{seconds: 1, served: 1})
-	f("a few, while the upstream sends 404s", false, phase{seconds: 60, givenUp: 1, rejected: 100})
-	f("all that a concurrency limit admits", true, phase{seconds: 60, givenUp: 1, refused: 100})
-	f("nine of ten", true, phase{seconds: 60, givenUp: 9, served: 1})
-	f("eight of ten", false, phase{seconds: 60, givenUp: 8, served: 2})
-	f("eight of ten, and all in the last seconds", false,
+
+	f("a few, while the upstream sends 404s", fine, phase{seconds: 60, givenUp: 1, rejected: 100})
+	f("all that a concurrency limit admits", degraded, phase{seconds: 60, givenUp: 1, refused: 100})
+	f("nine of ten", degraded, phase{seconds: 60, givenUp: 9, served: 1})
+	f("eight of ten", fine, phase{seconds: 60, givenUp: 8, served: 2})
+	f("eight of ten, and all in the last seconds", fine,
 		phase{seconds: 60, givenUp: 8, served: 2}, phase{seconds: 5, givenUp: 10})
-	f("twelve in a minute", true, phase{seconds: 60, givenUp: 1, everySeconds: 5})
-	f("six in a minute", false, phase{seconds: 60, givenUp: 1, everySeconds: 10})
+
+	f("twelve in a minute", degraded, phase{seconds: 60, givenUp: 1, everySeconds: 5})
+	f("six in a minute", fine, phase{seconds: 60, givenUp: 1, everySeconds: 10})
 }
 
+// The thresholds apply to the sum of all nodes: ten clients, and nine tenths of the requests.
 func TestClientsOfSeveralNodesGiveUp(t *testing.T) {
 	t.Parallel()
 	f := func(name, want string, nodes ...Responses) {
@@ -204,18 +269,23 @@ func TestClientsOfSeveralNodesGiveUp(t *testing.T) {
 		}
 	}
 	few := Responses{Requests: 4, ClientErrors: 4, GivenUp: 4}
+	allGiveUp := Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}
 
 	f("a few on each node", "499", few, few, few)
-	f("all on one node of three", "", Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}, Responses{Requests: 200})
+	f("all on one node of three", "", allGiveUp, Responses{Requests: 200})
 }
 
+// Only a/1 can get the route's requests: a/2 is unhealthy, b is a backup that is not needed, and c is another route's.
 func TestGivingUpNamesWhatClientsWaitFor(t *testing.T) {
 	t.Parallel()
 	backend := func(name string, health pool.Health) Backend {
 		return Backend{BackendStatus: pool.BackendStatus{Backend: name, Upstream: name[:1], Health: health}}
 	}
 	view := &View{Backends: []Backend{
-		backend("a/1", pool.Unknown), backend("a/2", pool.Unhealthy), backend("b/1", pool.Healthy), backend("c/1", pool.Healthy),
+		backend("a/1", pool.Unknown),
+		backend("a/2", pool.Unhealthy),
+		backend("b/1", pool.Healthy),
+		backend("c/1", pool.Healthy),
 	}}
 	route := &Route{Upstreams: []string{"a"}, Backups: []string{"b"}, Access: []string{"forward_auth"}}
 
@@ -224,7 +294,9 @@ func TestGivingUpNamesWhatClientsWaitFor(t *testing.T) {
 	}
 }
 
-func TestSplitRedis(t *testing.T) {
+// Each node remembers the last two random values that it has read from Redis. Nodes on one server have one in common.
+// The nodes here are called a, b and c.
+func TestNodesOnDifferentRedisServersAreAProblem(t *testing.T) {
 	t.Parallel()
 	f := func(name, wantCause string, nonces ...redisclient.Nonces) {
 		t.Helper()
@@ -253,24 +325,43 @@ func TestSplitRedis(t *testing.T) {
 func TestBreakerWithoutRequestsIsOnlyANote(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	f := func(name string, b Breaker, requests uint64, isProblem bool) {
-		t.Helper()
-		b.Backend = "a"
-		backend := Backend{Load: Load{Recent: Responses{Requests: requests}}}
-		backend.Backend = "a"
-		view := &View{Now: now, Breakers: []Breaker{b}, Backends: []Backend{backend}}
-
-		problems, notes := findProblems(view, 0), findNotes(view)
-		if len(problems)+len(notes) != 1 || (len(problems) == 1) != isProblem {
-			t.Errorf("%s: got the problems %v and the notes %v", name, problems, notes)
-		}
-	}
 	due := now.Add(-time.Second)
 
-	f("no requests", Breaker{State: "open", NextProbe: due}, 0, false)
-	f("no requests, open on another node", Breaker{State: "suspect", By: []string{"b"}}, 0, false)
-	f("a recent request", Breaker{State: "open", NextProbe: due}, 1, true)
-	f("it refuses requests", Breaker{State: "open", NextProbe: now.Add(time.Second)}, 0, true)
-	f("its probe hangs", Breaker{State: "half_open"}, 0, true)
-	f("an override", Breaker{State: "open", Override: &Override{State: "open"}}, 0, true)
+	tests := []struct {
+		name           string
+		breaker        Breaker
+		recentRequests uint64
+		wantProblem    bool // otherwise, a note
+	}{
+		{name: "no requests", breaker: Breaker{State: "open", NextProbe: due}},
+		{name: "no requests, open on another node", breaker: Breaker{State: "suspect", By: []string{"b"}}},
+		{
+			name:           "a recent request",
+			breaker:        Breaker{State: "open", NextProbe: due},
+			recentRequests: 1,
+			wantProblem:    true,
+		},
+		{
+			name:        "it refuses requests",
+			breaker:     Breaker{State: "open", NextProbe: now.Add(time.Second)},
+			wantProblem: true,
+		},
+		{name: "its probe hangs", breaker: Breaker{State: "half_open"}, wantProblem: true},
+		{name: "an override", breaker: Breaker{State: "open", Override: &Override{State: "open"}}, wantProblem: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.breaker.Backend = "a"
+			backend := Backend{Load: Load{Recent: Responses{Requests: test.recentRequests}}}
+			backend.Backend = "a"
+			view := &View{Now: now, Breakers: []Breaker{test.breaker}, Backends: []Backend{backend}}
+
+			problems, notes := findProblems(view, 0), findNotes(view)
+
+			if len(problems)+len(notes) != 1 || (len(problems) == 1) != test.wantProblem {
+				t.Errorf("got the problems %v and the notes %v, want one; a problem: %t",
+					problems, notes, test.wantProblem)
+			}
+		})
+	}
 }

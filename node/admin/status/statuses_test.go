@@ -80,6 +80,7 @@ func (c *fakeCluster) start(t *testing.T, name string, requests uint64) *fakePee
 	return p
 }
 
+// sentWithin lets time pass, and returns how many messages were sent meanwhile.
 func (c *fakeCluster) sentWithin(d time.Duration) int {
 	before := c.network.Sent()
 	time.Sleep(d)
@@ -90,67 +91,77 @@ func (c *fakeCluster) sentWithin(d time.Duration) int {
 func TestStatusesAreSentOnDemand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300
-		c := newFakeCluster()
+		fake := newFakeCluster()
 		for i := range size {
-			c.start(t, fmt.Sprint("node-", i), uint64(i))
+			fake.start(t, fmt.Sprint("node-", i), uint64(i))
 		}
-		if sent := c.sentWithin(time.Minute); sent != 0 {
+		if sent := fake.sentWithin(time.Minute); sent != 0 {
 			t.Errorf("%d messages were sent while nobody looked", sent)
 		}
 
-		viewer := c.members["node-7"].statuses
+		// One request for the cluster's state gets all statuses at once.
+		viewer := fake.members["node-7"].statuses
 		start := time.Now()
 		viewer.wait()
-		if took, got := time.Since(start), viewer.current(); took > 10*time.Millisecond || len(got) != size || *got["node-299"].RPS != 299 {
-			t.Errorf("got %d statuses after %s, want %d at once", len(got), took, size)
+		if took := time.Since(start); took > 10*time.Millisecond {
+			t.Errorf("the statuses took %s, want them at once", took)
+		}
+		if got := viewer.current(); len(got) != size || *got["node-299"].RPS != 299 {
+			t.Errorf("got %d statuses, want the own status of each of %d members", len(got), size)
 		}
 
 		time.Sleep(subscriptionTime + time.Second)
-		if sent := c.sentWithin(time.Minute); sent != 0 {
+		if sent := fake.sentWithin(time.Minute); sent != 0 {
 			t.Errorf("%d messages were sent after the answer", sent)
 		}
 
+		// An open page keeps asking, and gets a status from each member every second.
 		viewer.wait()
-		for range 60 { // an open page
+		for range 60 {
 			time.Sleep(time.Second)
 			viewer.ask()
 			if got := len(viewer.current()); got != size {
 				t.Fatalf("the page shows %d statuses, want %d", got, size)
 			}
 		}
-		if perSecond := c.sentWithin(time.Second) / (size - 1); perSecond != 1 {
+		if perSecond := fake.sentWithin(time.Second) / (size - 1); perSecond != 1 {
 			t.Errorf("each member sends %d messages a second to the page, want 1", perSecond)
 		}
 	})
 }
 
 // A member that does not answer delays GET /cluster by one second, and its metrics are missing.
-func TestMissingStatus(t *testing.T) {
+func TestSilentMemberDelaysTheViewOnlyBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newFakeCluster()
-		a := c.start(t, "a", 1)
-		b := c.start(t, "b", 2)
-		c.start(t, "c", 3)
+		fake := newFakeCluster()
+		viewer := fake.start(t, "a", 1).statuses
+		fake.start(t, "b", 2)
+		fake.start(t, "c", 3)
 		expect := func(want time.Duration, names ...string) {
 			t.Helper()
 			start := time.Now()
-			a.statuses.wait()
-			got := slices.Sorted(maps.Keys(a.statuses.current()))
+			viewer.wait()
+			got := slices.Sorted(maps.Keys(viewer.current()))
 			if took := time.Since(start).Truncate(100 * time.Millisecond); took != want || !slices.Equal(got, names) {
 				t.Errorf("got the statuses of %v after %s, want %v after %s", got, took, names, want)
 			}
 		}
+
 		time.Sleep(time.Millisecond)
 		expect(0, "a", "b", "c")
-		c.network.DropIf(func(_, to string) bool { return to == b.name }) // like a node that hangs
+
+		fake.network.DropIf(func(_, to string) bool { return to == "b" }) // like a node that hangs
 		time.Sleep(time.Minute)
 		expect(maxWait, "a", "c")
-		if row := newMember(cluster.Member{Name: "b"}, a.statuses.current()["b"]); row.RPS != nil || row.Config.Loads != nil {
+
+		row := newMember(cluster.Member{Name: "b"}, viewer.current()["b"])
+		if row.RPS != nil || row.Config.Loads != nil {
 			t.Errorf("got %+v, want no metrics", row)
 		}
 	})
 }
 
+// The field "loads" was called "version". During a rolling upgrade, nodes must still exchange it under that name.
 func TestLoadsAreExchangedWithOlderNodes(t *testing.T) {
 	t.Parallel()
 	const fromOlderNode = `{"config": {"version": 3, "hash": "", "loaded_at": "2026-01-02T03:04:05Z", "result": ""}}`

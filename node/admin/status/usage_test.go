@@ -8,35 +8,51 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // While a collector is open, each member sends its status every second.
 func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	t.Parallel()
-	s := &sample{backends: map[string]routeUsage{}}
+	busy := &sample{backends: map[string]routeUsage{}}
 	for i := range 3000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999, 999_999_999, 0, 0}})
-		s.backends[name] = routeUsage{
+		busy.routes = append(busy.routes, routeUsage{
+			label:    name,
+			requests: 9999,
+			recent:   Responses{Requests: 49999, ClientErrors: 999, Errors: 999, Micros: 999_999_999},
+		})
+		busy.backends[name] = routeUsage{
 			label:    backendPrefix + name,
 			requests: 9999,
-			recent:   Responses{49999, 0, 0, 999_999_999, 0, 0},
+			recent:   Responses{Requests: 49999, Micros: 999_999_999},
 		}
 	}
-	slow := routeUsage{label: "slow", recent: Responses{1, 0, 0, 2_000_000, 0, 0}}
-	s.routes, s.backends["slow"] = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0, 0, 0, 0}}, slow), slow
-	got := s.share(100)
-	if text, err := json.Marshal(got); err != nil || len(text) > 2500 || got.Routes[0][0] != nameHash("/quiet") {
-		t.Errorf("got %d bytes, want at most 2500 that begin with the failing route (%v): %s", len(text), err, text)
+
+	// These have hardly any requests, but an operator must see them.
+	failing := routeUsage{label: "/quiet", recent: Responses{Requests: 5, ClientErrors: 5}}
+	slow := routeUsage{label: "slow", recent: Responses{Requests: 1, Micros: 2_000_000}}
+	busy.routes = append(busy.routes, failing, slow)
+	busy.backends["slow"] = slow
+
+	const members = 100
+	got := busy.share(members)
+
+	if text := testutil.Must(json.Marshal(got)); len(text) > 2500 {
+		t.Errorf("got %d bytes, want at most 2500: %s", len(text), text)
+	}
+	if got.Routes[0][sharedNameHash] != nameHash("/quiet") {
+		t.Errorf("the routes begin with %v, want the failing one", got.Routes[0])
 	}
 	for _, list := range [][]sharedRoute{got.Routes, got.Backends} {
-		if !slices.ContainsFunc(list, func(r sharedRoute) bool { return r[0] == nameHash("slow") }) {
+		if !slices.ContainsFunc(list, func(r sharedRoute) bool { return r[sharedNameHash] == nameHash("slow") }) {
 			t.Errorf("the slowest one is missing in %v", list)
 		}
 	}
 }
 
-func TestTraffic(t *testing.T) {
+// The recent requests are those of the last 5 s. If there are fewer than 20, the period grows up to a minute.
+func TestRecentRequestsOfARoute(t *testing.T) {
 	t.Parallel()
 	var history traffic
 	var second uint32
@@ -47,65 +63,107 @@ func TestTraffic(t *testing.T) {
 			history = history.next(second, each)
 		}
 		if got := history.recent(second); got != wantRecent {
-			t.Errorf("second %d: got %v, want %v", second, got, wantRecent)
+			t.Errorf("second %d: got %+v, want %+v", second, got, wantRecent)
 		}
 	}
-	advance(400, Responses{100, 0, 0, 0, 0, 0}, Responses{500, 0, 0, 0, 0, 0})
-	advance(5, Responses{100, 0, 100, 0, 0, 0}, Responses{500, 0, 500, 0, 0, 0})
-	chart := history.chart(second)
-	if len(history) != 300 || chart[0] != (Responses{500, 0, 0, 0, 0, 0}) || chart[59] != (Responses{500, 0, 500, 0, 0, 0}) {
-		t.Errorf("%d seconds are kept, and the chart is %v", len(history), chart)
+
+	// A busy route is healthy for longer than the chart covers, and then fails for 5 s.
+	healthy := Responses{Requests: 5 * 100}
+	failing := Responses{Requests: 5 * 100, Errors: 5 * 100}
+	advance(400, Responses{Requests: 100}, healthy)
+	advance(5, Responses{Requests: 100, Errors: 100}, failing)
+
+	if len(history) != chartSeconds {
+		t.Errorf("%d seconds are kept, want %d", len(history), chartSeconds)
 	}
-	advance(30, Responses{1, 1, 0, 0, 0, 0}, Responses{20, 20, 0, 0, 0, 0})
-	advance(59, Responses{}, Responses{1, 1, 0, 0, 0, 0})
+	if chart := history.chart(second); chart[0] != healthy || chart[chartPoints-1] != failing {
+		t.Errorf("the chart is %v, want it to begin with %v and end with %v", chart, healthy, failing)
+	}
+
+	// At one request a second, it takes 20 s to have enough.
+	advance(30, Responses{Requests: 1, ClientErrors: 1}, Responses{Requests: 20, ClientErrors: 20})
+
+	// The last request stays recent for a minute.
+	advance(59, Responses{}, Responses{Requests: 1, ClientErrors: 1})
 	advance(1, Responses{}, Responses{})
 }
 
-func TestUsageMeter(t *testing.T) {
+func TestUsageMeterTurnsCountersIntoRates(t *testing.T) {
 	t.Parallel()
-	m := &usageMeter{now: map[string]uint64{}}
-	nextSecond := func() { m.before, m.now = m.now, map[string]uint64{} }
-	expect := func(value, want uint64) {
+	meter := &usageMeter{now: map[string]uint64{}}
+	nextSecond := func() {
+		meter.before = meter.now
+		meter.now = map[string]uint64{}
+	}
+	expectRate := func(counter, want uint64) {
 		t.Helper()
 		nextSecond()
-		if got := m.delta("a", value); got != want {
-			t.Errorf("%d since the last second, want %d", got, want)
+		if got := meter.delta("a", counter); got != want {
+			t.Errorf("the counter %d gives the rate %d, want %d", counter, got, want)
 		}
 	}
-	expect(5, 5)
-	expect(5, 0)
-	expect(9, 4)
-	expect(2, 2) // restarted
+
+	expectRate(5, 5)
+	expectRate(5, 0)
+	expectRate(9, 4)
+
+	// A counter that has fallen, or was absent for a second, has started again at zero.
+	expectRate(2, 2)
 	nextSecond()
-	expect(7, 7) // was absent for a second
+	expectRate(7, 7)
 }
 
-// Routes that this node does not know are ignored.
+// A node adds the reports of the other members to its own counts. It ignores its own report, and unknown routes.
 func TestUsageOfAllMembersIsAdded(t *testing.T) {
 	t.Parallel()
-	statuses := map[string]Status{
-		"self": {Usage: usage{Routes: []sharedRoute{{nameHash("/a"), 1000, 1000, 1000}}}},
-		"other": {Usage: usage{
-			Routes: []sharedRoute{{nameHash("/a"), 7, 2, 4, 30, 0, 0, 50_000}, {nameHash("/removed"), 1, 1, 1}},
-		}},
+	own := routeUsage{requests: 3, errors: 1, fromCache: 1, recent: Responses{Requests: 10, Micros: 250_000}}
+	reported := sharedRoute{
+		sharedNameHash:       nameHash("/a"),
+		sharedRequests:       7,
+		sharedErrors:         2,
+		sharedFromCache:      4,
+		sharedRecentRequests: 30,
+		sharedRecentMicros:   50_000,
 	}
-	route := routeUsage{requests: 3, errors: 1, fromCache: 1, recent: Responses{10, 0, 0, 250_000, 0, 0}}
-	route = newReports(statuses, "self").addTo(route, "/a")
-	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{40, 0, 0, 300_000, 0, 0}}) || route.load().MeanMS != 7.5 {
-		t.Errorf("the route has %+v", route)
+	statuses := map[string]Status{
+		"self":  {Usage: usage{Routes: []sharedRoute{{nameHash("/a"), 1000, 1000, 1000}}}},
+		"other": {Usage: usage{Routes: []sharedRoute{reported, {nameHash("/removed"), 1, 1, 1}}}},
+	}
+
+	got := newReports(statuses, "self").addTo(own, "/a")
+
+	want := routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{Requests: 40, Micros: 300_000}}
+	if got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+	if mean := got.load().MeanMS; mean != 7.5 { // 300 ms for 40 requests
+		t.Errorf("got a mean of %v ms, want 7.5", mean)
 	}
 }
 
+// Each failed probe opens the breaker again. The page must still show when the outage began.
 func TestProbesDoNotShortenAnOutage(t *testing.T) {
 	t.Parallel()
+	const notOpen = 0
+
 	var since map[string]time.Time
-	for second, c := range []struct {
-		state string
-		want  int64 // 0: not open
-	}{{"closed", 0}, {"open", 1}, {"half_open", 1}, {"open", 1}, {"closed", 0}, {"open", 5}} {
-		since = openSince(since, []breaker.Status{{Backend: "a:80", State: c.state, Since: time.Unix(int64(second), 0)}})
-		if got, isOpen := since["a:80"]; isOpen != (c.want > 0) || (isOpen && got.Unix() != c.want) {
-			t.Errorf("second %d: got %v, want open since second %d", second, since, c.want)
+	for second, step := range []struct {
+		state     string
+		wantSince int64 // a second
+	}{
+		0: {"closed", notOpen},
+		1: {"open", 1},
+		2: {"half_open", 1},
+		3: {"open", 1},
+		4: {"closed", notOpen},
+		5: {"open", 5},
+	} {
+		status := breaker.Status{Backend: "a:80", State: step.state, Since: time.Unix(int64(second), 0)}
+		since = openSince(since, []breaker.Status{status})
+
+		got, isOpen := since["a:80"]
+		if isOpen != (step.wantSince != notOpen) || (isOpen && got.Unix() != step.wantSince) {
+			t.Errorf("second %d: got %v, want open since second %d", second, since, step.wantSince)
 		}
 	}
 }

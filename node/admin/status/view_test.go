@@ -14,6 +14,8 @@ import (
 // If two configurations are equally common, the older one wins.
 func TestMajorityHash(t *testing.T) {
 	t.Parallel()
+
+	// The members have loaded their configurations in the order of hashes. An empty hash is not known.
 	f := func(want string, hashes ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(hashes), func(t *testing.T) {
@@ -31,12 +33,17 @@ func TestMajorityHash(t *testing.T) {
 			}
 		})
 	}
-	f("")
-	f("", "")
+
 	f("a", "a")
 	f("b", "a", "b", "b")
+
+	// A tie.
 	f("a", "a", "b")
 	f("b", "b", "a")
+
+	// No members, and members without a hash.
+	f("")
+	f("", "")
 	f("c", "", "", "c")
 }
 
