@@ -120,7 +120,8 @@ routes:
 		{"X-API-Key", key, "X-API-Key", other},
 	} {
 		for _, path := range []string{"/orders", "/public"} {
-			if body := node.Get(path, headers...).Body; strings.Contains(body, key) || strings.Contains(body, other) {
+			body := node.Get(path, headers...).Body // the upstream echoes the request
+			if strings.Contains(body, key) || strings.Contains(body, other) {
 				t.Errorf("%s with %s: the upstream has received a key: %s", path, headers[0], body)
 			}
 		}

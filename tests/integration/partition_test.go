@@ -184,6 +184,9 @@ func TestPeersNoticeLeave(t *testing.T) {
 			t.Errorf("the others joined the next peer at the address: it sees %d members, they see %v",
 				next.Size(), sizes(others))
 		}
+		if len(received) > 0 {
+			t.Errorf("the peer that left has still sent %q", <-received)
+		}
 	})
 }
 

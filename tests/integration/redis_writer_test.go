@@ -105,7 +105,8 @@ func valueOf(t *testing.T, server *harness.Redis, key string) string {
 	)
 }
 
-// Somebody has used up a monthly quota many times over. An operator can refund it.
+// Somebody has overwritten the count of a monthly quota in Redis. Garbage counts as no usage. A valid count can use the
+// quota up many times over, but an operator can refund it.
 func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
@@ -117,17 +118,18 @@ routes:
 `))
 	expectStatus(t, "at first", node.Get("/a"), 200)
 
-	var key string
-	testutil.Eventually(t, "the quota is in Redis", func() bool {
-		keys := server.Client.Keys(t.Context(), "*monthly*").Val()
-		if len(keys) > 0 {
-			key = keys[0]
-		}
-		return len(keys) > 0
+	var keys []string
+	testutil.Eventually(t, "the count is in Redis", func() bool {
+		keys = server.Client.Keys(t.Context(), "*monthly*:count").Val()
+		return len(keys) == 1
 	})
+	countKey := keys[0]
 
-	server.Client.Set(t.Context(), key, "1.0e300", 0)
-	testutil.Eventually(t, "the quota is used up", func() bool { return node.Get("/a").Status == 429 })
+	server.Client.Set(t.Context(), countKey, "1.0e300", 0)
+	expectStatus(t, "with garbage as the count", node.Get("/a"), 200)
+
+	server.Client.Set(t.Context(), countKey, "100000000000 0", 0) // tokens taken and refunded
+	expectStatus(t, "with the highest possible usage", node.Get("/a"), 429)
 
 	expectAdmin(t, node, "POST /limits/monthly", `{"return": 100000000000}`, 200)
 	expectStatus(t, "after the refund", node.Get("/a"), 200)

@@ -444,9 +444,12 @@ func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
 	send(strings.Repeat("%", 40) + "y") // short, but its escaped form in a bucket's key is long
 
 	counts := listUsage(t, node, "").counts()
+	if len(counts) != 4 {
+		t.Errorf("got the rows %v, want one for each of the four values", counts)
+	}
 	for key, used := range counts {
 		if !strings.HasPrefix(key, "ann,hash:") || used != 1 {
-			t.Errorf("got %v, want four different rows of ann", counts)
+			t.Errorf("got the row %s with %d requests, want ann and a hash with 1", key, used)
 		}
 	}
 
