@@ -1,7 +1,6 @@
 package config
 
 import (
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,27 +14,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// env returns a lookup function for variables, given as names and values.
-func env(pairs ...string) func(string) (string, bool) {
-	vars := map[string]string{}
-	for i := 0; i < len(pairs); i += 2 {
-		vars[pairs[i]] = pairs[i+1]
-	}
-	return func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
-}
-
 func TestShippedConfigIsValid(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../config.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg, err := Parse(text, env())
-	if err != nil {
-		t.Fatalf("the shipped config.yaml is rejected: %v", err)
-	}
-	if len(cfg.Redis.Addrs) != 0 || len(cfg.Server.TrustedProxies) != 0 || len(cfg.Cluster.Join) != 0 {
-		t.Errorf("unset variables leave list elements: %v %v %v", cfg.Redis.Addrs, cfg.Server.TrustedProxies, cfg.Cluster.Join)
+	cfg := mustParse(t, readFile(t, "../../config.yaml"))
+
+	for key, list := range map[string][]string{
+		"redis.addrs":            cfg.Redis.Addrs,
+		"server.trusted_proxies": cfg.Server.TrustedProxies,
+		"cluster.join":           cfg.Cluster.Join,
+	} {
+		if len(list) != 0 {
+			t.Errorf("without variables, %s is %q, want an empty list", key, list)
+		}
 	}
 }
 
@@ -43,22 +33,28 @@ func TestShippedConfigIsValid(t *testing.T) {
 // LOG_LEVEL.
 func TestShippedConfigWithVariablesOfOthers(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../config.yaml")
-	if err != nil {
-		t.Fatal(err)
+	cfg := mustParse(t, readFile(t, "../../config.yaml"),
+		"HOST", "x86_64-conda-linux-gnu",
+		"HOSTNAME", "web-1",
+		"LOG_LEVEL", "INFO",
+		"PORT", "5000",
+		"TRUSTED_PROXIES", "10.0.0.0/8,192.168.0.0/16")
+
+	if got := cfg.Server.Host; got != "0.0.0.0" {
+		t.Errorf("got the host %s, want 0.0.0.0 whatever HOST says", got)
 	}
-	cfg, err := Parse(text, env("HOST", "x86_64-conda-linux-gnu", "HOSTNAME", "web-1", "LOG_LEVEL", "INFO", "PORT", "5000",
-		"TRUSTED_PROXIES", "10.0.0.0/8,192.168.0.0/16"))
-	if err != nil {
-		t.Fatal(err)
+
+	// These two variables are meant for the gateway.
+	if got := cfg.Server.Port; got != 5000 {
+		t.Errorf("got the port %d, want 5000", got)
 	}
-	if s := cfg.Server; s.Host != "0.0.0.0" || s.Port != 5000 || len(s.TrustedProxies) != 2 {
-		t.Errorf("got %s, %d and %q", s.Host, s.Port, s.TrustedProxies)
+	if got := cfg.Server.TrustedProxies; len(got) != 2 {
+		t.Errorf("got the trusted proxies %q, want two", got)
 	}
 }
 
-// firstDescription is the oldest documented configuration. It must always work.
-const firstDescription = `
+// oldestConfig is the oldest documented configuration. It must always work.
+const oldestConfig = `
 server: {host: "0.0.0.0", port: 8080, read_timeout_ms: 5000, write_timeout_ms: 5000}
 jwt: {secret: "a-secret-of-more-than-thirty-two-bytes", issuer: "api-gateway"}
 otel: {endpoint: "jaeger:4318", service_name: "api-gateway"}
@@ -82,192 +78,299 @@ routes:
 
 func TestOldestConfigIsStillValid(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte(firstDescription), env())
-	if err != nil {
-		t.Fatal(err)
-	}
-	users := cfg.Routes[0]
+	users := mustParse(t, oldestConfig).Routes[0]
+
 	want := RateLimit{KeyBy: KeyBy{"user"}, RPS: 100, Burst: 150}
 	if diff := cmp.Diff(want, users.RateLimits[0]); diff != "" {
 		t.Error(diff)
 	}
-	if users.Retry.Attempts != 3 || users.StripPrefix != "/api/users" || !users.AuthRequired || users.TimeoutMS != 5000 {
-		t.Errorf("route is %+v", users)
+	if users.Retry.Attempts != 3 || users.TimeoutMS != 5000 {
+		t.Errorf("got %d attempts and a timeout of %d ms, want 3 and 5000", users.Retry.Attempts, users.TimeoutMS)
+	}
+	if users.StripPrefix != "/api/users" {
+		t.Errorf("got strip_prefix %q, want /api/users", users.StripPrefix)
+	}
+	if !users.AuthRequired {
+		t.Error("auth_required is lost")
 	}
 }
 
 // Helm and other tools for YAML 1.1 replace off by false.
 func TestOffCanBeFalse(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte("server: {builtin: {docs: false}}\nlog: {access: False}\nforward_auth: false"), env())
-	if err != nil {
-		t.Fatal(err)
-	}
+	cfg := mustParse(t, `
+server: {builtin: {docs: false}}
+log: {access: False}
+forward_auth: false
+`)
+
 	if cfg.Server.Builtin.Docs != "off" || cfg.Log.Access != "off" || cfg.ForwardAuth != nil {
 		t.Errorf("got %q, %q and %v, want off", cfg.Server.Builtin.Docs, cfg.Log.Access, cfg.ForwardAuth)
 	}
 }
 
-func TestInvalidConfigs(t *testing.T) {
-	t.Parallel()
-	const route = `{path: "/a", upstream: "http://a"}`
-	f := func(text string, want ...string) {
+// expectErrors checks in a subtest that a file has these errors, in this order, and no others. Each want is a part of
+// its error. The variable SET is x, EMPTY is empty, and no other is set.
+func expectErrors(t *testing.T, text string, want ...string) {
+	t.Helper()
+	t.Run(testutil.CaseName(text), func(t *testing.T) {
 		t.Helper()
-		t.Run(testutil.CaseName(text), func(t *testing.T) {
-			t.Helper()
-			_, err := Parse([]byte(text), env("SET", "x", "EMPTY", ""))
-			if err == nil {
-				t.Errorf("%q is accepted, want %q", text, want)
-				return
+		_, err := Parse([]byte(text), env("SET", "x", "EMPTY", ""))
+		if err == nil {
+			t.Fatalf("%q is accepted, want %q", text, want)
+		}
+
+		got := strings.Split(err.Error(), "\n")
+		if len(got) != len(want) {
+			t.Fatalf("%q gives %d errors, want %d:\n%s", text, len(got), len(want), err)
+		}
+		for i := range want {
+			if !strings.Contains(got[i], want[i]) {
+				t.Errorf("%q: error %d is %q, want %q in it", text, i, got[i], want[i])
 			}
-			got := strings.Split(err.Error(), "\n")
-			if len(got) != len(want) {
-				t.Errorf("%q gives %d faults, want %d:\n%s", text, len(got), len(want), err)
-				return
-			}
-			for i := range want {
-				if !strings.Contains(got[i], want[i]) {
-					t.Errorf("%q: fault %d is %q, want %q in it", text, i, got[i], want[i])
-				}
-			}
-		})
-	}
-	for _, key := range []string{"allow", "hosts", "methods"} {
-		f(`routes: [{path: "/a", upstream: "http://a", `+key+`: ["${EMPTY}", "${NONE:-}"]}]`,
-			"routes[0]."+key+": must have an element, got only values that expand to nothing")
-	}
-	f(`routes: [{path: "/a", upstream: "http://a", auth_required: "${EMPTY}"}]`,
-		"routes[0].auth_required: must have a value, got only variables that expand to nothing")
-	f(`jwt: {secret: a}
-routes: [{path: "/a", upstream: "http://a", auth_required: true, require: {scope: "${NONE:-}", claims: {a: b}}}]`,
-		"routes[0].require.scope: must have a value, got only variables that expand to nothing")
-	f("sever: {port: 1}", "sever: unknown key, did you mean server?")
-	f("server: {prot: 1}", "server.prot: unknown key, did you mean port? (line 1)")
-	f("server: {colour: 1}", "server.colour: unknown key, allowed: builtin,")
-	f("server: {port: eighty}", `server.port: must be a whole number, got "eighty" (line 1)`)
-	f("server: {port: 70000}", "server.port: must be between 0 and 65535, got 70000 (line 1)")
-	f("jwt_cookie: a=b", `jwt_cookie: must be a cookie name, got "a=b"`)
-	f("server: [1]", "server: must be a section of keys, got a list")
-	f("server: {host: example.com}", `server.host: must be an IP address or localhost, got "example.com"`)
-	f("server: {trusted_proxies: [10.0.0.0/33]}", "server.trusted_proxies[0]: ")
-	f("server: {drain_delay_ms: 130000}", "server.drain_delay_ms: must be less than drain_timeout_ms (130000), got 130000")
-	f("server: {builtin: {docs: maybe}}", `server.builtin.docs: must be one of data, admin, off, got "maybe"`)
-	f("server: {port: 1, port: 2}", "server.port: must appear once")
-	f("server: {max_in_flight: -1}", "server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
-	f("routes: 5", `routes[0]: must be a section of keys, got "5"`)
-	f("server: {tls: {cert_file: a}}", `server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
-	f("server: {tls: {cert_file: /absent, key_file: /absent}}", "server.tls.cert_file: cannot use the certificate in /absent")
-	const headers = `, headers: {X-Beta: "1"}`
-	f(`routes: [{path: "/a", upstream: "http://a"`+headers+`}]`, "routes[0].headers: needs a route without headers")
-	f(`routes: [`+route+`, {path: "/a", upstream: "http://b"`+headers+`}, {path: "/a", upstream: "http://c"`+headers+`}]`,
-		"routes[2].headers: must differ from the conditions of routes[1], got the same")
-	f(`jwt: {secret: a}
-routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", upstream: "http://b", auth_required: false`+headers+`}]`,
-		"routes[1].auth_required: must not switch off or change what routes[0] requires")
-	f(`server: {tls: {acme: {domains: [a.example]}}}`, "server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
-	f(`server: {tls: {acme: {domains: ["*.example"]}}}`, "server.tls.acme.domains[0]: must be a domain in lower case",
-		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
-	const acme = `tls: {acme: {domains: [a.example], storage_dir: /var/lib/gateway}}`
-	f(`server: {port: 80, http_port: 80, `+acme+`}`, "server.http_port: must differ from port, got 80")
-	f(`server: {http_port: 80}`, "server.http_port: needs tls.cert_file or tls.acme, or trusted_proxies for a load balancer with the certificate, got 80")
-	f(`server: {port: 80, http_port: 80, trusted_proxies: [10.0.0.1]}`, "server.http_port: must differ from port, got 80")
-	f(`{server: {`+acme+`}, cluster: {bind: "127.0.0.1:0", join: ["127.0.0.1:1"]}}`,
-		"server.tls.acme.storage_dir: must be empty if cluster.join is set")
-	f(`routes: [{path: "/a", upstream: "http://a", balance: random}]`, `routes[0].balance: must be one of p2c, round_robin, hash, got "random" (line 1)`)
-	f(`routes: [{path: "/a", upstreams: [{url: "http://a"}, {url: "b"}]}]`, `routes[0].upstreams[1].url: must be an http, https, h2c or h2 URL with a host, got "b"`)
-	f(`routes: [{path: "/a", upstream: "http://a", health_check: {path: "x"}}]`, `routes[0].health_check.path: must be a canonical path such as /health, got "x"`)
-	f(`routes: [{path: "/a", upstream: "http://u", connections: {max: 1}}, {path: "/b", upstreams: [{url: "http://u"}], connections: {max: 2}}]`,
-		`routes[1].connections: must be the same as in routes[0], which has the same upstream http://u`)
-	f(`routes: [{path: "/a", upstream: "http://a", retry: {statuses: [x]}}]`, `routes[0].retry.statuses[0]: must be a whole number, got "x"`)
-	f(`routes: [{path: "/a", upstream: "http://a", allow: ["10.0.0.0/8", "x"], deny: ["y"]}]`, `routes[0].allow[1]: must be an address or a CIDR such as 10.0.0.0/8, got "x"`, `routes[0].deny[0]: `)
-	f(`routes: [{path: "/a/:x", upstream: "http://a", rewrite: "/b/:y"}]`, `routes[0].rewrite: must name parameters of path only, not :y`)
-	f(`routes: [{path: "/a", upstream: "http://a", rewrite: "/b", strip_prefix: "/a"}]`, `routes[0].rewrite: must not be used together with strip_prefix, got both`)
-	f(`routes: [{path: "/a", upstream: "http://a", cors: {allow_origins: [x]}}]`, `routes[0].cors.allow_origins[0]: must be * or scheme`)
-	f(`routes: [{path: "/a", upstream: "http://a", max_body_bytes: some}]`, `routes[0].max_body_bytes: must be `)
-	f(`routes: [{path: "/a", upstream: "http://a", response_headers: {set: {Content-Length: "1"}}}]`, `routes[0].response_headers.set.Content-Length: must not be a field`)
-	f(`routes: [{path: "/a", upstream: "http://a", request_headers: {set: {X: "s\necret"}}}]`, `routes[0].request_headers.set.X: must be text without line breaks`)
-	f(`routes: [{path: "/a", upstream: "ftp://a"}]`, "routes[0].upstream: ")
-	f(`routes: [{path: "/a", upstream: "no url"}]`, "routes[0].upstream: ")
-	f(`routes: [{path: "/a", upstream: "http://a", methods: [get]}]`, `routes[0].methods[0]: must be a method such as GET`)
-	f("routes: ["+route+", "+route+"]", "routes[1].path: ")
-	f(`routes: [{path: "/a", upstream: "http://a", hosts: ["a.com:80"]}]`, `routes[0].hosts[0]: must be a name such as api.example.com`)
-	f(`routes: [{path: "/a/:x", upstream: "http://a"}, {path: "/a/:y", upstream: "http://a"}]`, `routes[1].path: must differ from the path of routes[0]`)
-	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: -5}}]`, "routes[0].rate_limit.rps: must be at least 1, got -5")
-	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: 5, key_by: team}}]`, `routes[0].rate_limit.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "team"`)
-	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: 5, burst: -1}}]`, "routes[0].rate_limit.burst: must be at least 1, got -1")
-	f(`routes: [{path: "/a", upstream: "http://a", auth_required: true}]`, "jwt.secret: must be set when a route has auth_required or auth_optional, unless")
-	f(`routes: [{path: "/a", upstream: "http://a", auth_optional: true}]`, "jwt.secret: must be set when a route has auth_required or auth_optional, unless")
-	const known = "jwt: {secret: x}\nroutes: [{path: /a, upstream: \"http://a\", "
-	f(known+"auth_required: true, auth_optional: true}]", "routes[0].auth_optional: must be false if auth_required is true, got true")
-	f(known+"stream_requests: true, buffer_requests: true}]", "routes[0].buffer_requests: must be false if stream_requests is true")
-	f(known+"require: {scope: a}}]", "routes[0].require: needs auth_required: true")
-	f(known+"auth_required: true, require: {}}]", "routes[0].require.scope: must name a scope unless claims does, got nothing")
-	f(known+`auth_required: true, require: {claims: {team: ""}}}]`, `routes[0].require.claims.team: must name a claim and one or more values, got []`)
-	f(known+`auth_required: true, require: {claims: {team: []}}}]`, `routes[0].require.claims.team: must name a claim and one or more values, got []`)
-	f(known+`auth_required: true, require: {claims: {team: }}}]`, `routes[0].require.claims.team: must `)
-	f(`jwt: {secret: a, audience: ""}`, "jwt.audience: must have an element")
-	f(`jwt: {secret: a, audience: "${NONE:-}"}`, "jwt.audience: must have an element")
-	f(`jwt: {secret: a, audience: [a, ""]}`, "jwt.audience: must be one or more values, got [")
-	f(known+"auth_required: true, require: {scope: b, role: a}}]", "routes[0].require.role: unknown key, allowed: claims, scope")
-	f("api_keys: [{name: a, hash: planted}]", "api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 1)")
-	f("server: {ipv6_prefix: 20}", "server.ipv6_prefix: must be between 32 and 128, got 20")
-	f("jwt: {algorithms: [none]}", `jwt.algorithms[0]: `)
-	f("log: {level: loud}", "log.level: ")
-	f("otel: {trusted_callers: [office]}", "otel.trusted_callers[0]: ")
-	f("otel: {sample_ratio: 2}", "otel.sample_ratio: ")
-	f("log: {access: some}", "log.access: must be one of all, errors, off, got \"some\"")
-	f("log: {access_sample_ratio: 2}", "log.access_sample_ratio: must be between 0 and 1, got 2")
-	f("redis: {mode: ring}", "redis.mode: ")
-	f("redis: {addrs: [nowhere]}", "redis.addrs[0]: ")
-	f(`cluster: {bind: "0.0.0.0:7946"}`, "cluster.bind: ")
-	f("cors: {allow_origins: [example.com]}", `cors.allow_origins[0]: must be * or scheme://host[:port] as browsers write it, got "example.com"`)
-	const asBrowsers = "cors.allow_origins[0]: must be * or scheme://host[:port] as browsers write it, got "
-	f("cors: {allow_origins: [\"null\"]}", asBrowsers+`"null"`)
-	f("cors: {allow_origins: [\"https://example.com/\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"https://Example.com\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"https://example.com:443\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"http://example.com:80\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"https://user@example.com\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"https://*.com\", \"file://\"]}", `cors.allow_origins[0]`, `cors.allow_origins[1]`)
-	f("cors: {allow_origins: [\"https://a.example\"], allow_credentials: true, allow_headers: [\"*\"]}", "cors.allow_headers[0]: must be a name when allow_credentials is true")
-	f(`cors: {allow_origins: ["*"], allow_credentials: true}`, "cors.allow_credentials: must be false while allow_origins has")
-	f("admin: {host: 0.0.0.0}", `admin.token: must be set when host is not loopback, got none with host "0.0.0.0"`)
-	f("admin: {host: gateway.internal}", `admin.token: must be set when host is not loopback, got none with host "gateway.internal"`)
-	f("admin: {host: \"a b\", token: 0123456789abcdef}", `admin.host: must be an IP address or a host name, got "a b"`)
-	f("admin: {host: \"10.0.0\", token: 0123456789abcdef}", `admin.host: must be an IP address or a host name, got "10.0.0"`)
-	f("admin: {token: short}", "admin.token: must have at least 16 characters, got 5")
-	f(`jwt: {secret: "${UNSET}"}`, "jwt.secret: environment variable UNSET is not set and ${UNSET} gives no default")
-	f(`jwt: {secret: "${SET"}`, "jwt.secret: must close ${ with }, or write $${ for a literal ${")
-	f(`server: {port: "${SET}"}`, `server.port: must be a whole number, got "x"`)
-	f("", "must hold a configuration, got an empty file")
-	f(" \n", "must hold a configuration, got an empty file")
-	f("a: {b: 1\n", "cannot parse YAML: ")
-	f("log: {level: info}\n---\nlog: {}", "must hold one YAML document")
-	f("log: {level: info}\n---\nlog: {level: [", "line 3")
-	f("server: {prot: 1, port: x}\nlog: {level: loud}\n", "server.prot", "server.port", "log.level")
+		}
+	})
 }
 
-// A single limit needs no list, and the key has two names.
-func TestRateLimitSpellings(t *testing.T) {
+// A variable that somebody forgot to set must not switch off an access rule.
+func TestAccessRuleThatExpandsToNothingIsAnError(t *testing.T) {
 	t.Parallel()
-	f := func(limits string, want ...int) {
+	for _, key := range []string{"allow", "hosts", "methods"} {
+		expectErrors(t, routeWith(key+`: ["${EMPTY}", "${NONE:-}"]`),
+			"routes[0]."+key+": must have an element, got only values that expand to nothing")
+	}
+	expectErrors(t, routeWith(`auth_required: "${EMPTY}"`),
+		"routes[0].auth_required: must have a value, got only variables that expand to nothing")
+	expectErrors(t, `jwt: {secret: a}
+routes: [{path: "/a", upstream: "http://a", auth_required: true, require: {scope: "${NONE:-}", claims: {a: b}}}]`,
+		"routes[0].require.scope: must have a value, got only variables that expand to nothing")
+}
+
+func TestInvalidServerSection(t *testing.T) {
+	t.Parallel()
+	expectErrors(t, "sever: {port: 1}", "sever: unknown key, did you mean server?")
+	expectErrors(t, "server: {prot: 1}", "server.prot: unknown key, did you mean port? (line 1)")
+	expectErrors(t, "server: {colour: 1}", "server.colour: unknown key, allowed: builtin,")
+	expectErrors(t, "server: {port: eighty}", `server.port: must be a whole number, got "eighty" (line 1)`)
+	expectErrors(t, "server: {port: 70000}", "server.port: must be between 0 and 65535, got 70000 (line 1)")
+	expectErrors(t, "server: [1]", "server: must be a section of keys, got a list")
+	expectErrors(t, "server: {host: example.com}", `server.host: must be an IP address or localhost, got "example.com"`)
+	expectErrors(t, "server: {trusted_proxies: [10.0.0.0/33]}", "server.trusted_proxies[0]: ")
+	expectErrors(t, "server: {drain_delay_ms: 130000}",
+		"server.drain_delay_ms: must be less than drain_timeout_ms (130000), got 130000")
+	expectErrors(t, "server: {builtin: {docs: maybe}}",
+		`server.builtin.docs: must be one of data, admin, off, got "maybe"`)
+	expectErrors(t, "server: {port: 1, port: 2}", "server.port: must appear once")
+	expectErrors(t, "server: {max_in_flight: -1}",
+		"server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
+
+	// TLS and the port for plain HTTP.
+	expectErrors(t, "server: {tls: {cert_file: a}}",
+		`server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
+	expectErrors(t, "server: {tls: {cert_file: /absent, key_file: /absent}}",
+		"server.tls.cert_file: cannot use the certificate in /absent")
+	expectErrors(t, `server: {tls: {acme: {domains: [a.example]}}}`, "server.tls.acme: needs redis.addrs",
+		"server.tls.acme: needs cluster.secret_key")
+	expectErrors(t, `server: {tls: {acme: {domains: ["*.example"]}}}`,
+		"server.tls.acme.domains[0]: must be a domain in lower case",
+		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
+	expectErrors(t, `server: {port: 80, http_port: 80, tls: {acme: {domains: [a.example], storage_dir: /data}}}`,
+		"server.http_port: must differ from port, got 80")
+	expectErrors(t, `server: {http_port: 80}`, "server.http_port: needs tls.cert_file or tls.acme, "+
+		"or trusted_proxies for a load balancer with the certificate, got 80")
+	expectErrors(t, `server: {port: 80, http_port: 80, trusted_proxies: [10.0.0.1]}`,
+		"server.http_port: must differ from port, got 80")
+	expectErrors(t, `
+server: {tls: {acme: {domains: [a.example], storage_dir: /var/lib/gateway}}}
+cluster: {bind: "127.0.0.1:0", join: ["127.0.0.1:1"]}`,
+		"server.tls.acme.storage_dir: must be empty if cluster.join is set")
+}
+
+func TestRoutesThatContradictEachOther(t *testing.T) {
+	t.Parallel()
+	expectErrors(t, `
+routes:
+  - {path: /a, upstream: "http://a"}
+  - {path: /a, upstream: "http://a"}`,
+		"routes[1].path: ")
+	expectErrors(t, `
+routes:
+  - {path: "/a/:x", upstream: "http://a"}
+  - {path: "/a/:y", upstream: "http://a"}`,
+		"routes[1].path: must differ from the path of routes[0]")
+	expectErrors(t, `
+routes:
+  - {path: /a, upstream: "http://u", connections: {max: 1}}
+  - {path: /b, upstreams: [{url: "http://u"}], connections: {max: 2}}`,
+		"routes[1].connections: must be the same as in routes[0], which has the same upstream http://u")
+
+	// Variants, which differ from their base route in a condition.
+	expectErrors(t, routeWith(`headers: {X-Beta: "1"}`), "routes[0].headers: needs a route without headers")
+	expectErrors(t, `
+routes:
+  - {path: /a, upstream: "http://a"}
+  - {path: /a, upstream: "http://b", headers: {X-Beta: "1"}}
+  - {path: /a, upstream: "http://c", headers: {X-Beta: "1"}}`,
+		"routes[2].headers: must differ from the conditions of routes[1], got the same")
+	expectErrors(t, `
+jwt: {secret: a}
+routes:
+  - {path: /a, upstream: "http://a", auth_required: true}
+  - {path: /a, upstream: "http://b", auth_required: false, headers: {X-Beta: "1"}}`,
+		"routes[1].auth_required: must not switch off or change what routes[0] requires")
+}
+
+func TestInvalidRoute(t *testing.T) {
+	t.Parallel()
+	expectErrors(t, "routes: 5", `routes[0]: must be a section of keys, got "5"`)
+	expectErrors(t, routeWith(`stream_requests: true, buffer_requests: true`),
+		"routes[0].buffer_requests: must be false if stream_requests is true")
+
+	// Upstreams.
+	expectErrors(t, `routes: [{path: /a, upstream: "ftp://a"}]`, "routes[0].upstream: ")
+	expectErrors(t, `routes: [{path: /a, upstream: "no url"}]`, "routes[0].upstream: ")
+	expectErrors(t, routeWith(`balance: random`),
+		`routes[0].balance: must be one of p2c, round_robin, hash, got "random" (line 1)`)
+	expectErrors(t, `routes: [{path: "/a", upstreams: [{url: "http://a"}, {url: "b"}]}]`,
+		`routes[0].upstreams[1].url: must be an http, https, h2c or h2 URL with a host, got "b"`)
+	expectErrors(t, routeWith(`health_check: {path: "x"}`),
+		`routes[0].health_check.path: must be a canonical path such as /health, got "x"`)
+	expectErrors(t, routeWith(`retry: {statuses: [x]}`), `routes[0].retry.statuses[0]: must be a whole number, got "x"`)
+
+	// What happens to requests and responses.
+	expectErrors(t, routeWith(`allow: ["10.0.0.0/8", "x"], deny: ["y"]`),
+		`routes[0].allow[1]: must be an address or a CIDR such as 10.0.0.0/8, got "x"`, `routes[0].deny[0]: `)
+	expectErrors(t, `routes: [{path: "/a/:x", upstream: "http://a", rewrite: "/b/:y"}]`,
+		`routes[0].rewrite: must name parameters of path only, not :y`)
+	expectErrors(t, routeWith(`rewrite: "/b", strip_prefix: "/a"`),
+		`routes[0].rewrite: must not be used together with strip_prefix, got both`)
+	expectErrors(t, routeWith(`cors: {allow_origins: [x]}`), `routes[0].cors.allow_origins[0]: must be * or scheme`)
+	expectErrors(t, routeWith(`max_body_bytes: some`), `routes[0].max_body_bytes: must be `)
+	expectErrors(t, routeWith(`response_headers: {set: {Content-Length: "1"}}`),
+		`routes[0].response_headers.set.Content-Length: must not be a field`)
+	expectErrors(t, routeWith(`request_headers: {set: {X: "s\necret"}}`),
+		`routes[0].request_headers.set.X: must be text without line breaks`)
+
+	// Conditions and limits.
+	expectErrors(t, routeWith(`methods: [get]`), `routes[0].methods[0]: must be a method such as GET`)
+	expectErrors(t, routeWith(`hosts: ["a.com:80"]`), `routes[0].hosts[0]: must be a name such as api.example.com`)
+	expectErrors(t, routeWith(`rate_limit: {rps: -5}`), "routes[0].rate_limit.rps: must be at least 1, got -5")
+	expectErrors(t, routeWith(`rate_limit: {rps: 5, key_by: team}`),
+		"routes[0].rate_limit.key_by: must be one of global, "+reqvalue.Allowed+
+			`, or a list without global, got "team"`)
+	expectErrors(t, routeWith(`rate_limit: {rps: 5, burst: -1}`),
+		"routes[0].rate_limit.burst: must be at least 1, got -1")
+}
+
+func TestInvalidAuthentication(t *testing.T) {
+	t.Parallel()
+	const needsSecret = "jwt.secret: must be set when a route has auth_required or auth_optional, unless"
+	expectErrors(t, routeWith(`auth_required: true`), needsSecret)
+	expectErrors(t, routeWith(`auth_optional: true`), needsSecret)
+
+	// With an issuer, only the keys of the route are wrong.
+	f := func(keys, want string) {
+		t.Helper()
+		expectErrors(t, "jwt: {secret: x}\n"+routeWith(keys), want)
+	}
+	const needsValues = "routes[0].require.claims.team: must name a claim and one or more values, got []"
+	f(`auth_required: true, auth_optional: true`,
+		"routes[0].auth_optional: must be false if auth_required is true, got true")
+	f(`require: {scope: a}`, "routes[0].require: needs auth_required: true")
+	f(`auth_required: true, require: {}`, "routes[0].require.scope: must name a scope unless claims does, got nothing")
+	f(`auth_required: true, require: {claims: {team: ""}}`, needsValues)
+	f(`auth_required: true, require: {claims: {team: []}}`, needsValues)
+	f(`auth_required: true, require: {claims: {team: }}`, "routes[0].require.claims.team: must ")
+	f(`auth_required: true, require: {scope: b, role: a}`,
+		"routes[0].require.role: unknown key, allowed: claims, scope")
+
+	expectErrors(t, "jwt_cookie: a=b", `jwt_cookie: must be a cookie name, got "a=b"`)
+	expectErrors(t, "jwt: {algorithms: [none]}", "jwt.algorithms[0]: ")
+	expectErrors(t, `jwt: {secret: a, audience: ""}`, "jwt.audience: must have an element")
+	expectErrors(t, `jwt: {secret: a, audience: "${NONE:-}"}`, "jwt.audience: must have an element")
+	expectErrors(t, `jwt: {secret: a, audience: [a, ""]}`, "jwt.audience: must be one or more values, got [")
+	expectErrors(t, "api_keys: [{name: a, hash: planted}]",
+		"api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 1)")
+}
+
+func TestInvalidSettingsOfANode(t *testing.T) {
+	t.Parallel()
+	expectErrors(t, "server: {ipv6_prefix: 20}", "server.ipv6_prefix: must be between 32 and 128, got 20")
+	expectErrors(t, "log: {level: loud}", "log.level: ")
+	expectErrors(t, "otel: {trusted_callers: [office]}", "otel.trusted_callers[0]: ")
+	expectErrors(t, "otel: {sample_ratio: 2}", "otel.sample_ratio: ")
+	expectErrors(t, "log: {access: some}", "log.access: must be one of all, errors, off, got \"some\"")
+	expectErrors(t, "log: {access_sample_ratio: 2}", "log.access_sample_ratio: must be between 0 and 1, got 2")
+	expectErrors(t, "redis: {mode: ring}", "redis.mode: ")
+	expectErrors(t, "redis: {addrs: [nowhere]}", "redis.addrs[0]: ")
+	expectErrors(t, `cluster: {bind: "0.0.0.0:7946"}`, "cluster.bind: ")
+
+	expectErrors(t, "admin: {host: 0.0.0.0}",
+		`admin.token: must be set when host is not loopback, got none with host "0.0.0.0"`)
+	expectErrors(t, "admin: {host: gateway.internal}",
+		`admin.token: must be set when host is not loopback, got none with host "gateway.internal"`)
+	expectErrors(t, "admin: {host: \"a b\", token: 0123456789abcdef}",
+		`admin.host: must be an IP address or a host name, got "a b"`)
+	expectErrors(t, "admin: {host: \"10.0.0\", token: 0123456789abcdef}",
+		`admin.host: must be an IP address or a host name, got "10.0.0"`)
+	expectErrors(t, "admin: {token: short}", "admin.token: must have at least 16 characters, got 5")
+}
+
+func TestInvalidCORS(t *testing.T) {
+	t.Parallel()
+	const asBrowsers = "cors.allow_origins[0]: must be * or scheme://host[:port] as browsers write it, got "
+	expectErrors(t, `cors: {allow_origins: [example.com]}`, asBrowsers+`"example.com"`)
+	expectErrors(t, `cors: {allow_origins: ["null"]}`, asBrowsers+`"null"`)
+	expectErrors(t, `cors: {allow_origins: ["https://example.com/"]}`, asBrowsers)
+	expectErrors(t, `cors: {allow_origins: ["https://Example.com"]}`, asBrowsers)
+	expectErrors(t, `cors: {allow_origins: ["https://example.com:443"]}`, asBrowsers)
+	expectErrors(t, `cors: {allow_origins: ["http://example.com:80"]}`, asBrowsers)
+	expectErrors(t, `cors: {allow_origins: ["https://user@example.com"]}`, asBrowsers)
+	expectErrors(t, `cors: {allow_origins: ["https://*.com", "file://"]}`, "cors.allow_origins[0]",
+		"cors.allow_origins[1]")
+
+	// With credentials, browsers accept no wildcard.
+	expectErrors(t, `cors: {allow_origins: ["https://a.example"], allow_credentials: true, allow_headers: ["*"]}`,
+		"cors.allow_headers[0]: must be a name when allow_credentials is true")
+	expectErrors(t, `cors: {allow_origins: ["*"], allow_credentials: true}`,
+		"cors.allow_credentials: must be false while allow_origins has")
+}
+
+func TestInvalidVariablesAndSyntax(t *testing.T) {
+	t.Parallel()
+	expectErrors(t, `jwt: {secret: "${UNSET}"}`,
+		"jwt.secret: environment variable UNSET is not set and ${UNSET} gives no default")
+	expectErrors(t, `jwt: {secret: "${SET"}`, "jwt.secret: must close ${ with }, or write $${ for a literal ${")
+	expectErrors(t, `server: {port: "${SET}"}`, `server.port: must be a whole number, got "x"`)
+
+	expectErrors(t, "", "must hold a configuration, got an empty file")
+	expectErrors(t, " \n", "must hold a configuration, got an empty file")
+	expectErrors(t, "a: {b: 1\n", "cannot parse YAML: ")
+	expectErrors(t, "log: {level: info}\n---\nlog: {}", "must hold one YAML document")
+	expectErrors(t, "log: {level: info}\n---\nlog: {level: [", "line 3")
+
+	// All errors are reported at once.
+	expectErrors(t, "server: {prot: 1, port: x}\nlog: {level: loud}\n", "server.prot", "server.port", "log.level")
+}
+
+func TestSingleRateLimitNeedsNoList(t *testing.T) {
+	t.Parallel()
+	f := func(limits string, wantRPS ...int) {
 		t.Helper()
 		t.Run(testutil.CaseName(limits), func(t *testing.T) {
 			t.Helper()
-			cfg, err := Parse([]byte(`{routes: [{path: "/a", upstream: "http://a", `+limits+`}]}`), env())
-			if err != nil {
-				t.Errorf("%s: %v", limits, err)
-				return
-			}
+			cfg := mustParse(t, routeWith(limits))
+
 			var got []int
-			for _, l := range cfg.Routes[0].RateLimits {
-				got = append(got, l.RPS)
+			for _, limit := range cfg.Routes[0].RateLimits {
+				got = append(got, limit.RPS)
 			}
-			if !slices.Equal(got, want) {
-				t.Errorf("%s: got the limits %v, want %v", limits, got, want)
+			if !slices.Equal(got, wantRPS) {
+				t.Errorf("%s: got the limits %v, want %v", limits, got, wantRPS)
 			}
 		})
 	}
+
 	f("rate_limit: {rps: 5}", 5)
 	f("rate_limit: [{rps: 5}]", 5)
 	f("rate_limit: [{rps: 5}, {rps: 6, key_by: user}]", 5, 6)
@@ -276,34 +379,43 @@ func TestRateLimitSpellings(t *testing.T) {
 
 func TestInvalidLimits(t *testing.T) {
 	t.Parallel()
+
+	// Each want is the beginning of an error, after routes[0].rate_limit. Limits without a want are valid.
 	f := func(limits string, want ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(limits), func(t *testing.T) {
 			t.Helper()
-			_, err := Parse([]byte(`routes: [{path: "/a", upstream: "http://a", rate_limit: [`+limits+`]}]`), env())
+			_, err := Parse([]byte(routeWith("rate_limit: ["+limits+"]")), env())
+
 			got := check.Flatten(err)
 			if len(got) != len(want) {
-				t.Fatalf("%s: got %v, want %d faults", limits, err, len(want))
+				t.Fatalf("%s: got %v, want %d errors", limits, err, len(want))
 			}
 			for i := range want {
 				if !strings.HasPrefix(got[i].Error(), "routes[0].rate_limit"+want[i]) {
-					t.Errorf("%s: fault %d is %q, want %q", limits, i, got[i], want[i])
+					t.Errorf("%s: error %d is %q, want %q", limits, i, got[i], want[i])
 				}
 			}
 		})
 	}
-	f(`{rps: 1, key_by: user}, {rate: 100, per: hour, key_by: user}, {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
+
+	f(`{rps: 1, key_by: user}, {rate: 100, per: hour, key_by: user},
+	   {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
+
+	// Rates and waiting.
 	f(`{rps: 1, cost: 2}`, ".cost: must be from 1 to the burst 1, got 2")
 	f(`{rps: 1, cost: -1}`, ".cost: must be from 1 to the burst 1, got -1")
 	f(`{rate: 5, per: week}`, `.per: must be one of second, minute, hour, day, got "week"`)
 	f(`{rps: 5, per: hour}`, `.per: needs rate or quota, got "hour" without them`)
 	f(`{rps: 5, rate: 5}`, ".rate: must not be used together with rps, got both")
 	f(`{rate: -5, per: day}`, ".rate: must be at least 1, got -5")
-	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 100000 per second, got 100000")
+	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 100000 per second, got 100000") // 60 times that, and 1
 	f(`{}`, ".rps: must be at least 1, got 0")
 	f(`{quota: 5, per: day, burst: 2}`, ".burst: must not be used together with quota, got 2")
 	f(`{rps: 5, wait_ms: 600001}`, `.wait_ms: must be from 0 to 600000, got 600001`)
 	f(`{quota: 5, per: day, wait_ms: 5}`, `.wait_ms: must not be used with a quota, got 5`)
+
+	// Limits that count failed attempts.
 	f(`{rps: 5, cost_from: "status:401,403", block_s: 900}`)
 	f(`{rps: 5, cost_from: "status:401,200"}`, `.cost_from: must be one of`)
 	f(`{rps: 5, cost_from: "status:401", cost: 2}`, `.cost: must not be used together with cost_from: status:CODES`)
@@ -311,34 +423,51 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, cost_from: "status:401", wait_ms: 5}`, `.cost_from: status:CODES needs a rate`)
 	f(`{rps: 5, block_s: 900}`, `.block_s: needs a rate and cost_from: status:CODES`)
 	f(`{rps: 5, cost_from: "status:401", block_s: 86401}`, `.block_s: must be from 0 to 86400, got 86401`)
-	f(`{rps: 5, cost_from: "status:401", block_s: 5, wait_ms: 5}`, `.block_s: needs a rate and cost_from: status:CODES, and must not be used together with wait_ms`)
+	f(`{rps: 5, cost_from: "status:401", block_s: 5, wait_ms: 5}`,
+		`.block_s: needs a rate and cost_from: status:CODES, and must not be used together with wait_ms`)
+
+	// Exceptions, quotas and concurrency.
 	f(`{rps: 5, except: [10.0.0.0/99]}`, `.except[0]: must be`)
 	f(`{rps: 5, number_from: rpm}`, `.number_from: must be claim:NAME, got "rpm"`)
 	f(`{quota: 5}`, `.per: must be day, week or month for a quota, got ""`)
 	f(`{quota: 5, per: hour}`, `.per: must be day, week or month for a quota, got "hour"`)
-	f(`{quota: 5, per: day, time_zone: Europe/Berlim}`, `.time_zone: must be an IANA time zone, such as Europe/Berlin, got "Europe/Berlim"`)
+	f(`{quota: 5, per: day, time_zone: Europe/Berlim}`,
+		`.time_zone: must be an IANA time zone, such as Europe/Berlin, got "Europe/Berlim"`)
 	f(`{rps: 5, time_zone: Europe/Berlin}`, `.time_zone: must only be used with quota, got "Europe/Berlin"`)
 	f(`{quota: 5, per: day, cost: 6}`, ".cost: must be from 1 to the quota 5, got 6")
 	f(`{concurrency: 5, per: day}`, ".concurrency: must not be used together with per, cost or cost_from")
 	f(`{concurrency: -5}`, ".concurrency: must be from 1 to")
+
+	// Costs from the response.
 	f(`{rps: 5, cost_from: "json:a.b+c|d"}`)
 	f(`{rps: 5, cost_from: "json:a+"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: "json:a | b"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: llm_tokens}`, ".cost: must be set with llm_tokens")
-	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got \"json:\"")
-	f(`{rps: 5, key_by: [user, global]}`, ".key_by: must be one of global, "+reqvalue.Allowed+", or a list without global, got \"user+global\"")
+	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, "+
+		"json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, "+
+		`status:CODES such as status:401,403, got "json:"`)
+
+	// Keys and names.
+	f(`{rps: 5, key_by: [user, global]}`,
+		".key_by: must be one of global, "+reqvalue.Allowed+", or a list without global, got \"user+global\"")
 	f(`{rps: 5, name: "a b"}`, `.name: must be up to 64 letters, digits, dots, dashes or underscores, got "a b"`)
 	f(`{rps: 5, on_redis_down: panic}`, `.on_redis_down: must be one of share, closed, open, got "panic"`)
-	f(`{rps: 5, key_by: "header:"}`, `.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "header:"`)
+	f(`{rps: 5, key_by: "header:"}`,
+		`.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "header:"`)
 	f(`{rps: 5, key_by: "header:X Y"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: "ip:x"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: claim}`, ".key_by: must be one of")
+
+	// Several limits of one route.
 	f(`{quota: 5, per: month}, {quota: 6, per: month, time_zone: Asia/Tokyo}`,
 		`[1].key_by: must differ from the other limits`)
 	f(`{rps: 5, key_by: ip}, {rps: 6, key_by: ip}`, `[1].key_by: must differ from the other limits here`)
-	f(`{rps: 5, key_by: ip, name: a}, {rps: 6, key_by: user, name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit that has different settings, got "a"`)
-	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit`)
-	f(strings.Repeat(`{rps: 5},`, 9), ": must have at most 8 elements, got 9", "[1].key", "[2].key", "[3].key", "[4].key", "[5].key", "[6].key", "[7].key", "[8].key")
+	f(`{rps: 5, key_by: ip, name: a}, {rps: 6, key_by: user, name: a}`, `[1].key_by: must differ`,
+		`[1].name: must not be shared with a limit that has different settings, got "a"`)
+	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`,
+		`[1].name: must not be shared with a limit`)
+	f(strings.Repeat(`{rps: 5},`, 9), ": must have at most 8 elements, got 9", "[1].key", "[2].key", "[3].key",
+		"[4].key", "[5].key", "[6].key", "[7].key", "[8].key")
 }
 
 func TestInvalidPlans(t *testing.T) {
@@ -348,13 +477,14 @@ func TestInvalidPlans(t *testing.T) {
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
 			_, err := Parse([]byte(text+"\nroutes: []"), env())
-			if err == nil || !strings.HasPrefix(err.Error(), want) {
-				t.Errorf("%s: got %v, want %s", text, err, want)
-			}
+			checkErrorPrefix(t, text, err, want)
 		})
 	}
-	f(`plans: {pro: [{rps: 5}]}`, "plans.default: must be set for users without a plan; for no limits, write default: []")
-	f(`plans: {default: [{rps: 5, quota: 5, per: day}]}`, "plans.default.rps: must not be used together with quota, got 5")
+
+	f(`plans: {pro: [{rps: 5}]}`,
+		"plans.default: must be set for users without a plan; for no limits, write default: []")
+	f(`plans: {default: [{rps: 5, quota: 5, per: day}]}`,
+		"plans.default.rps: must not be used together with quota, got 5")
 	f(`plans: {default: [{rps: 5}, {rps: 6}]}`, "plans.default[1].key_by: must differ from the other limits here")
 }
 
@@ -365,89 +495,122 @@ func TestInvalidResponses(t *testing.T) {
 		t.Run(testutil.CaseName(route), func(t *testing.T) {
 			t.Helper()
 			_, err := Parse([]byte(`routes: [{path: "/a", `+route+`}]`), env())
-			if err == nil || !strings.HasPrefix(err.Error(), "routes[0]."+want) {
-				t.Errorf("%s: got %v, want %s", route, err, want)
-			}
+			checkErrorPrefix(t, route, err, "routes[0]."+want)
 		})
 	}
+
 	f(`respond: {status: 99}`, "respond.status: must be between 200 and 599, got 99")
 	f(`respond: {status: 204, body: x}`, `respond.body: must be empty if the status is 204, got "x"`)
 	f(`respond: {headers: {"a b": c}}`, `respond.headers.a b: must be a valid header name, got "a b"`)
 	f(`respond: {}, upstream: "http://a"`, "respond: must not be used together with upstream, got both")
-	f(`respond: {}, rate_limit: {concurrency: 4}`, "respond: must not be used with limits on the response of an upstream, got a limit of 4 concurrent requests for each IP address")
+	f(`respond: {}, rate_limit: {concurrency: 4}`, "respond: must not be used with limits on the response of an "+
+		"upstream, got a limit of 4 concurrent requests for each IP address")
 	f(`retry: {attempts: 1}`, "upstream: ")
 }
 
-func TestLimitDescription(t *testing.T) {
+func TestLimitDescribesItselfInWords(t *testing.T) {
 	t.Parallel()
-	l := RateLimit{KeyBy: KeyBy{"ip", "header:X-Recipient"}, Quota: 5, Per: "day"}
-	if got, want := l.String(), "5 requests in each calendar day for each IP address and header:X-Recipient"; got != want {
+	limit := RateLimit{KeyBy: KeyBy{"ip", "header:X-Recipient"}, Quota: 5, Per: "day"}
+
+	want := "5 requests in each calendar day for each IP address and header:X-Recipient"
+	if got := limit.String(); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
+// Without key_by, the global limit counts all requests together, and the limit of a route counts each IP address.
+// Without burst, a bucket holds the rate of one period.
 func TestLimitDefaults(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte(`{global_rate_limit: {rps: 5}, routes: [{path: /a, upstream: "http://a", rate_limit: {rps: 7}}]}`), env())
-	if err != nil {
-		t.Fatal(err)
+	cfg := mustParse(t, `
+global_rate_limit: {rps: 5}
+routes:
+  - {path: /a, upstream: "http://a", rate_limit: {rps: 7}}
+`)
+
+	global := cfg.GlobalRateLimit[0].Limit("global")
+	if global.Scope != "global" || global.Capacity != 5 {
+		t.Errorf("the global limit is %+v, want the scope global and the capacity 5", global)
 	}
-	if got := cfg.GlobalRateLimit[0].Limit("g"); got.Scope != "global" || got.Capacity != 5 {
-		t.Errorf("the cluster's limit is %+v", got)
-	}
-	if got := cfg.Routes[0].RateLimits[0].Limit("r"); got.Scope != "ip" || got.Capacity != 7 || got.Period != time.Second {
-		t.Errorf("the route's limit is %+v", got)
-	}
-	hourly := RateLimit{KeyBy: KeyBy{"header:X-Tenant"}, Rate: 500, Per: "hour"}
-	if got := hourly.Limit("r"); got.Scope != "header" || got.Capacity != 500 || got.Period != time.Hour || got.ID != "r|header:X-Tenant/hour" {
-		t.Errorf("the hourly limit is %+v", got)
-	}
-	named := RateLimit{KeyBy: KeyBy{"user"}, RPS: 5, Name: "team"}
-	if a, b := named.Limit("a"), named.Limit("b"); a != b || a.ID != "name:team" {
-		t.Errorf("two limits of one name are %+v and %+v", a, b)
+
+	route := cfg.Routes[0].RateLimits[0].Limit("route")
+	if route.Scope != "ip" || route.Capacity != 7 || route.Period != time.Second {
+		t.Errorf("the route's limit is %+v, want the scope ip and 7 a second", route)
 	}
 }
 
+func TestIDOfALimitHasItsOwnerKeyAndPeriod(t *testing.T) {
+	t.Parallel()
+	hourly := RateLimit{KeyBy: KeyBy{"header:X-Tenant"}, Rate: 500, Per: "hour"}
+
+	got := hourly.Limit("orders")
+
+	if want := "orders|header:X-Tenant/hour"; got.ID != want {
+		t.Errorf("got the ID %q, want %q", got.ID, want)
+	}
+	if got.Scope != "header" || got.Capacity != 500 || got.Period != time.Hour {
+		t.Errorf("got %+v, want the scope header and 500 an hour", got)
+	}
+}
+
+func TestRoutesShareANamedLimit(t *testing.T) {
+	t.Parallel()
+	named := RateLimit{KeyBy: KeyBy{"user"}, RPS: 5, Name: "team"}
+
+	orders, invoices := named.Limit("orders"), named.Limit("invoices")
+
+	if orders != invoices || orders.ID != "name:team" {
+		t.Errorf("got %+v and %+v, want one limit with the ID name:team", orders, invoices)
+	}
+}
+
+// Nodes compare their hashes to see whether they enforce the same rules.
 func TestHashIgnoresLayoutAndNodeSections(t *testing.T) {
 	t.Parallel()
-	parse := func(text string) string {
+	hash := func(text string) string {
 		t.Helper()
-		cfg, err := Parse([]byte(text), env("S", "some-secret"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return cfg.Hash()
+		return mustParse(t, text, "SECRET", "some-secret").Hash()
 	}
-	base := parse("jwt: {secret: \"${S}\", issuer: a}\nglobal_rate_limit: {rps: 5, key_by: global}\n")
-	same := parse("# comment\nserver: {port: 1}\nglobal_rate_limit:\n  key_by: global\n  rps: 5\njwt: {issuer: a, secret: \"${S}\"}\n")
-	other := parse("jwt: {secret: \"${S}\", issuer: a}\nglobal_rate_limit: {rps: 6, key_by: global}\n")
-	if base != same {
-		t.Errorf("order, layout or node-local sections change the hash: %s, %s", base, same)
+
+	base := hash(`
+jwt: {secret: "${SECRET}", issuer: a}
+global_rate_limit: {rps: 5, key_by: global}
+`)
+	sameRules := hash(`
+# comment
+server: {port: 1}
+global_rate_limit:
+  key_by: global
+  rps: 5
+jwt: {issuer: a, secret: "${SECRET}"}
+`)
+	otherRate := hash(`
+jwt: {secret: "${SECRET}", issuer: a}
+global_rate_limit: {rps: 6, key_by: global}
+`)
+
+	if base != sameRules {
+		t.Errorf("order, layout or node-local sections change the hash: %s, %s", base, sameRules)
 	}
-	if base == other {
+	if base == otherRate {
 		t.Error("another rate has the same hash")
 	}
 }
 
 func TestSettingsThatNeedARestart(t *testing.T) {
 	t.Parallel()
+
+	// A node runs with the defaults, and reloads text. Without wanted keys, it needs no restart.
 	f := func(text string, want ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			base, err := Parse([]byte("{}"), env())
-			if err != nil {
-				t.Fatal(err)
-			}
-			next, err := Parse([]byte(text), env())
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := RestartRequired(base, next); !slices.Equal(want, got) {
-				t.Errorf("%q: frozen are %v, want %v", text, got, want)
+			if got := RestartRequired(mustParse(t, "{}"), mustParse(t, text)); !slices.Equal(want, got) {
+				t.Errorf("%q needs a restart for %v, want %v", text, got, want)
 			}
 		})
 	}
+
 	f("server: {port: 81}", "server.port")
 	f("server: {trusted_proxies: [10.0.0.0/8], drain_delay_ms: 5, ipv6_prefix: 56}")
 	f("redis: {addrs: [\"r:6379\"]}\nlog: {level: debug}", "redis.addrs")
@@ -463,48 +626,62 @@ func TestGossipKeysNeedNoRestart(t *testing.T) {
 	t.Parallel()
 	parse := func(t *testing.T, keys string) *Config {
 		t.Helper()
-		cfg, err := Parse([]byte("cluster: {bind: \"127.0.0.1:0\", secret_key: "+keys+"}"), env("K", "the-first-key-of-all"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return cfg
+		return mustParse(t, `cluster: {bind: "127.0.0.1:0", secret_key: `+keys+`}`, "KEY", "the-first-key-of-all")
 	}
 	f := func(running, next string, want ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(running, next), func(t *testing.T) {
 			t.Helper()
 			if got := RestartRequired(parse(t, running), parse(t, next)); !slices.Equal(want, got) {
-				t.Errorf("%s to %s: frozen are %v, want %v", running, next, got, want)
+				t.Errorf("%s to %s needs a restart for %v, want %v", running, next, got, want)
 			}
 		})
 	}
-	f(`"${K}"`, `["${K}", the-second-key-of-all]`)
-	f("[the-first-key-of-all]", `"${K}"`)
-	f(`"${K}"`, `""`, "cluster.secret_key")
-	f(`"${NONE:-}"`, `["${K}"]`, "cluster.secret_key")
+
+	// A key is added, or written differently.
+	f(`"${KEY}"`, `["${KEY}", the-second-key-of-all]`)
+	f("[the-first-key-of-all]", `"${KEY}"`)
+
+	// Encryption is switched off, and on.
+	f(`"${KEY}"`, `""`, "cluster.secret_key")
+	f(`"${NONE:-}"`, `["${KEY}"]`, "cluster.secret_key")
 }
 
 func TestRedactedHidesSecrets(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte("jwt: {secret: planted-secret}\nadmin: {token: planted-secret-token}\nredis: {addrs: [a:1], password: planted-secret}\n"+
-		"cluster: {secret_key: [planted-secret-key, planted-second-key]}\n"+
-		"api_keys: [{name: one, hash: \"sha256:"+strings.Repeat("b1a57ed0", 8)+"\"}]"), env())
-	if err != nil {
-		t.Fatal(err)
+	cfg := mustParse(t, `
+jwt: {secret: planted-secret}
+admin: {token: planted-secret-token}
+redis: {addrs: [a:1], password: planted-secret}
+cluster: {secret_key: [planted-secret-key, planted-second-key]}
+api_keys:
+  - {name: one, hash: "sha256:b1a57ed0b1a57ed0b1a57ed0b1a57ed0b1a57ed0b1a57ed0b1a57ed0b1a57ed0"}
+`)
+
+	shown := cmp.Diff(nil, cfg.Redacted()) // prints the nested values
+
+	if strings.Contains(shown, "planted") || strings.Contains(shown, "b1a57ed0") {
+		t.Errorf("a secret is shown: %s", shown)
 	}
-	shown := cfg.Redacted()
-	if text := cmp.Diff(nil, shown); strings.Contains(text, "planted") || strings.Contains(text, "b1a57ed0") || !strings.Contains(text, "***") {
-		t.Errorf("a secret is shown: %s", text)
+	if !strings.Contains(shown, "***") {
+		t.Errorf("no secret is shown as ***: %s", shown)
 	}
-	if cfg.JWT[0].Secret[0] != "planted-secret" || cfg.Cluster.SecretKey[1] != "planted-second-key" || !strings.Contains(string(cfg.APIKeys[0].Hash), "b1a57ed0") {
-		t.Error("redacting changed the running configuration")
+
+	// The running configuration keeps its secrets.
+	if cfg.JWT[0].Secret[0] != "planted-secret" || cfg.Cluster.SecretKey[1] != "planted-second-key" {
+		t.Error("redacting changed a list of secrets")
+	}
+	if !strings.Contains(string(cfg.APIKeys[0].Hash), "b1a57ed0") {
+		t.Error("redacting changed an API key")
 	}
 }
 
+// Parse returns either a configuration or an error, and never panics.
 func FuzzParse(f *testing.F) {
-	f.Add(firstDescription)
+	f.Add(oldestConfig)
 	f.Add("a: &a [*a]")
 	f.Add("routes: [{path: ${A:-x}}]")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		cfg, err := Parse([]byte(text), env())
 		if (cfg == nil) == (err == nil) {
@@ -513,43 +690,39 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
+// YAML reads the header name 1 as a number, and JSON cannot encode such a key. All such files would get one hash.
 func TestHashIncludesKeysThatAreNotStrings(t *testing.T) {
 	t.Parallel()
 	hash := func(path string) string {
-		c, err := Parse([]byte(`routes: [{path: `+path+`, upstream: "http://a", request_headers: {set: {1: x}}}]`), env())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c.Hash()
+		return mustParse(t, `routes: [{path: `+path+`, upstream: "http://a", request_headers: {set: {1: x}}}]`).Hash()
 	}
+
 	if a, b := hash("/a"), hash("/b"); a == "" || a == b {
 		t.Errorf("two configurations have the hashes %q and %q", a, b)
 	}
 }
 
 // The examples on these pages are complete configuration files.
-func TestExamples(t *testing.T) {
+func TestExamplesInTheDocumentationAreValid(t *testing.T) {
 	t.Parallel()
-	var examples [][][]byte
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "gateway")
+	realFiles := strings.NewReplacer("gateway.crt", certFile, "clients.crt", certFile, "gateway.key", keyFile)
+	variables := env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key")
+	yamlBlock := regexp.MustCompile("(?ms)^```yaml\n(.*?)^```")
+
 	for _, page := range []string{
 		"guides/forward-auth.md", "guides/language-models.md", "reference/plans-and-usage.md",
 		"guides/rate-limits.md", "reference/http.md", "guides/https.md",
 	} {
-		text, err := os.ReadFile("../../docs/" + page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		found := regexp.MustCompile("(?ms)^```yaml\n(.*?)^```").FindAllSubmatch(text, -1)
-		if len(found) == 0 {
+		examples := yamlBlock.FindAllStringSubmatch(readFile(t, "../../docs/"+page), -1)
+		if len(examples) == 0 {
 			t.Errorf("docs/%s has no examples", page)
 		}
-		examples = append(examples, found...)
-	}
-	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "gateway")
-	files := strings.NewReplacer("gateway.crt", certFile, "clients.crt", certFile, "gateway.key", keyFile)
-	for _, example := range examples {
-		if _, err := Parse([]byte(files.Replace(string(example[1]))), env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key")); err != nil {
-			t.Errorf("%s\n%v", example[1], err)
+
+		for _, example := range examples {
+			if _, err := Parse([]byte(realFiles.Replace(example[1])), variables); err != nil {
+				t.Errorf("docs/%s:\n%s\n%v", page, example[1], err)
+			}
 		}
 	}
 }

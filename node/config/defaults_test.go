@@ -6,63 +6,157 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // A file with defaults has the same routes as one that spells them out.
-func TestDefaults(t *testing.T) {
+func TestDefaultsFillInWhatARouteOmits(t *testing.T) {
 	t.Parallel()
-	routesOf := func(t *testing.T, defaults, routes string) any {
-		t.Helper()
-		cfg, err := Parse([]byte("jwt: {secret: a}\ndefaults: {"+defaults+"}\nroutes: [{path: /a, "+routes+"}]"), env())
-		if err != nil {
-			t.Errorf("%s and %s: %v", defaults, routes, err)
-			return nil
-		}
-		return cfg.Redacted()["routes"]
+	const (
+		everyKind = `upstream: "http://a", hosts: [h], preserve_host: true, rate_limit: {rps: 5}, cache: {},
+  translate_destination: false`
+		claims = `upstream: "http://a", auth_required: true, require: {claims: {tenant: a}}`
+		strict = `auth_required: true, require: {scope: a}, issuers: [api_keys]`
+	)
+
+	// routes and want have the keys of each route.
+	tests := []struct {
+		name, defaults string
+		routes, want   []string
+	}{
+		{
+			name:     "every kind of value",
+			defaults: everyKind,
+			routes:   []string{`path: /a`},
+			want:     []string{`path: /a, ` + everyKind},
+		},
+		{
+			name:     "false and an empty list override a default",
+			defaults: `preserve_host: true, timeout_ms: 5, methods: [GET]`,
+			routes:   []string{`path: /a, upstream: "http://a", preserve_host: false, methods: []`},
+			want:     []string{`path: /a, upstream: "http://a", timeout_ms: 5, methods: []`},
+		},
+		{
+			name:     "an empty variable counts as omitted",
+			defaults: `allow: [10.0.0.0/8], timeout_ms: 5`,
+			routes:   []string{`path: /a, upstream: "http://a", timeout_ms: "${NONE:-}"`},
+			want:     []string{`path: /a, upstream: "http://a", allow: [10.0.0.0/8], timeout_ms: 5`},
+		},
+		{
+			name:     "sections are merged",
+			defaults: `retry: {attempts: 2, backoff_ms: 5}`,
+			routes:   []string{`path: /a, upstream: "http://a", retry: {backoff_ms: 7}`},
+			want:     []string{`path: /a, upstream: "http://a", retry: {attempts: 2, backoff_ms: 7}`},
+		},
+		{
+			name:     "merging does not change the defaults for the next route",
+			defaults: `upstream: "http://a", cache: {ttl_s: 5}`,
+			routes:   []string{`path: /a, cache: {vary: [X]}`, `path: /b`},
+			want: []string{
+				`path: /a, upstream: "http://a", cache: {ttl_s: 5, vary: [X]}`,
+				`path: /b, upstream: "http://a", cache: {ttl_s: 5}`,
+			},
+		},
+		{
+			name:     "an empty section drops the default",
+			defaults: `retry: {attempts: 2}`,
+			routes:   []string{`path: /a, upstream: "http://a", retry: {}`},
+			want:     []string{`path: /a, upstream: "http://a"`},
+		},
+		{
+			name:     "off and false drop the default",
+			defaults: `cache: {ttl_s: 5}, health_check: {path: /h}`,
+			routes:   []string{`path: /a, upstream: "http://a", cache: off, health_check: false`},
+			want:     []string{`path: /a, upstream: "http://a", cache: off, health_check: off`},
+		},
+		{
+			name:     "claims are merged by name",
+			defaults: claims,
+			routes:   []string{`path: /a, require: {claims: {role: b}}`},
+			want: []string{
+				`path: /a, upstream: "http://a", auth_required: true, require: {claims: {tenant: a, role: b}}`,
+			},
+		},
+		{
+			name:     "a claim of the same name is replaced",
+			defaults: claims,
+			routes:   []string{`path: /a, require: {claims: {tenant: b}}`},
+			want:     []string{`path: /a, upstream: "http://a", auth_required: true, require: {claims: {tenant: b}}`},
+		},
+		{
+			name:     "empty claims drop the default",
+			defaults: claims,
+			routes:   []string{`path: /a, require: {scope: b, claims: {}}`},
+			want:     []string{`path: /a, upstream: "http://a", auth_required: true, require: {scope: b, claims: {}}`},
+		},
+		{
+			name:     "settings of middleware are merged by name",
+			defaults: `upstream: "http://a", middleware: [a, b], middleware_settings: {a: 1}`,
+			routes:   []string{`path: /a, middleware_settings: {b: 2}`},
+			want:     []string{`path: /a, upstream: "http://a", middleware: [a, b], middleware_settings: {a: 1, b: 2}`},
+		},
+		{
+			name:     "respond excludes the default upstream",
+			defaults: `upstream: "http://a"`,
+			routes:   []string{`path: /a, respond: {}`},
+			want:     []string{`path: /a, respond: {}`},
+		},
+		{
+			name:     "upstreams exclude the default upstream",
+			defaults: `upstream: "http://a"`,
+			routes:   []string{`path: /a, upstreams: [{url: "http://b"}]`},
+			want:     []string{`path: /a, upstreams: [{url: "http://b"}]`},
+		},
+		{
+			name:     "rewrite excludes the default strip_prefix",
+			defaults: `strip_prefix: /a`,
+			routes:   []string{`path: /a, upstream: "http://a", rewrite: /b`},
+			want:     []string{`path: /a, upstream: "http://a", rewrite: /b`},
+		},
+		{
+			name:     "a public route takes no rules for tokens",
+			defaults: strict,
+			routes:   []string{`path: /a, upstream: "http://a", auth_required: false`},
+			want:     []string{`path: /a, upstream: "http://a"`},
+		},
+		{
+			name:     "auth_optional takes only the issuers",
+			defaults: strict,
+			routes:   []string{`path: /a, upstream: "http://a", auth_optional: true`},
+			want:     []string{`path: /a, upstream: "http://a", auth_optional: true, issuers: [api_keys]`},
+		},
+		{
+			name:     "auth_optional that is false excludes nothing",
+			defaults: strict,
+			routes:   []string{`path: /a, upstream: "http://a", auth_optional: false`},
+			want:     []string{`path: /a, upstream: "http://a", ` + strict},
+		},
+		{
+			name:     "for a variant, the access rules of its base win over the defaults",
+			defaults: `upstream: "http://a", allow: [10.0.0.0/8]`,
+			routes:   []string{`path: /a, allow: [10.1.0.0/16]`, `path: /a, query: {a: b}`},
+			want: []string{
+				`path: /a, upstream: "http://a", allow: [10.1.0.0/16]`,
+				`path: /a, upstream: "http://a", query: {a: b}, allow: [10.1.0.0/16]`,
+			},
+		},
 	}
-	f := func(defaults, routes, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(defaults, routes), func(t *testing.T) {
-			t.Helper()
-			if diff := cmp.Diff(routesOf(t, "", want), routesOf(t, defaults, routes)); diff != "" {
-				t.Errorf("%s and %s: %s", defaults, routes, diff)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			parseRoutes := func(defaults string, routes []string) any {
+				text := "jwt: {secret: a}\ndefaults: {" + defaults + "}\nroutes:\n"
+				for _, route := range routes {
+					text += "  - {" + route + "}\n"
+				}
+				return mustParse(t, text).Redacted()["routes"]
+			}
+
+			got := parseRoutes(test.defaults, test.routes)
+			want := parseRoutes("", test.want)
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("routes (-want +got):\n%s", diff)
 			}
 		})
 	}
-	const up, next = `upstream: "http://a", `, `}, {path: /a, `
-	const many = up + `hosts: [h], preserve_host: true, rate_limit: {rps: 5}, cache: {}, translate_destination: false`
-	f(many, ``, many)
-	f(`preserve_host: true, timeout_ms: 5, methods: [GET]`, up+`preserve_host: false, methods: []`, up+`timeout_ms: 5, methods: []`)
-	f(`allow: [10.0.0.0/8], timeout_ms: 5`, up+`timeout_ms: "${NONE:-}"`, up+`allow: [10.0.0.0/8], timeout_ms: 5`)
-
-	// Sections are merged, without changing the defaults for the next route.
-	f(`retry: {attempts: 2, backoff_ms: 5}`, up+`retry: {backoff_ms: 7}`, up+`retry: {attempts: 2, backoff_ms: 7}`)
-	f(up+`cache: {ttl_s: 5}`, `cache: {vary: [X]}}, {path: /b`, up+`cache: {ttl_s: 5, vary: [X]}}, {path: /b, `+up+`cache: {ttl_s: 5}`)
-	f(`retry: {attempts: 2}`, up+`retry: {}`, up)
-	f(`cache: {ttl_s: 5}, health_check: {path: /h}`, up+`cache: off, health_check: false`, up+`cache: off, health_check: off`)
-
-	// Claims and the settings of middleware are merged by name.
-	const require = up + `auth_required: true, require: `
-	f(require+`{claims: {tenant: a}}`, `require: {claims: {role: b}}`, require+`{claims: {tenant: a, role: b}}`)
-	f(require+`{claims: {tenant: a}}`, `require: {claims: {tenant: b}}`, require+`{claims: {tenant: b}}`)
-	f(require+`{claims: {tenant: a}}`, `require: {scope: b, claims: {}}`, require+`{scope: b, claims: {}}`)
-	const settings = up + `middleware: [a, b], middleware_settings: `
-	f(settings+`{a: 1}`, `middleware_settings: {b: 2}`, settings+`{a: 1, b: 2}`)
-
-	// Defaults that conflict with the route are ignored.
-	f(up, `respond: {}`, `respond: {}`)
-	f(up, `upstreams: [{url: "http://b"}]`, `upstreams: [{url: "http://b"}]`)
-	f(`strip_prefix: /a`, up+`rewrite: /b`, up+`rewrite: /b`)
-	const strict = `auth_required: true, require: {scope: a}, issuers: [api_keys]`
-	f(strict, up+`auth_required: false`, up)
-	f(strict, up+`auth_optional: true`, up+`auth_optional: true, issuers: [api_keys]`)
-	f(strict, up+`auth_optional: false`, up+strict)
-
-	// The access rules of a base route win over the defaults.
-	f(up+`allow: [10.0.0.0/8]`, `allow: [10.1.0.0/16]`+next+`query: {a: b}`,
-		up+`allow: [10.1.0.0/16]`+next+up+`query: {a: b}, allow: [10.1.0.0/16]`)
 }
 
 func TestErrorsInDefaultsHaveTheirLine(t *testing.T) {
@@ -81,7 +175,7 @@ routes:
   - {path: /b, upstream: "http://a", timeout_ms: -1}
   - {path: /b, upstream: "http://a", headers: {A: b}}
 `
-	want := map[string]int{
+	wantLines := map[string]int{
 		"routes[0].timeout_ms":                2,
 		"routes[0].retry.attempts":            3,
 		"routes[0].allow[0]":                  4,
@@ -92,7 +186,10 @@ routes:
 		"routes[0].retry.backoff_ms":          11,
 		"routes[1].timeout_ms":                12,
 	}
+
 	_, err := Parse([]byte(text), env())
+
+	// Each error reads "PATH: what is wrong (line N)".
 	got := map[string]int{}
 	for line := range strings.SplitSeq(fmt.Sprint(err), "\n") {
 		var number int
@@ -100,7 +197,7 @@ routes:
 		path, _, _ := strings.Cut(line, ": ")
 		got[path] = number
 	}
-	if diff := cmp.Diff(want, got); diff != "" {
+	if diff := cmp.Diff(wantLines, got); diff != "" {
 		t.Errorf("%s\n%v", diff, err)
 	}
 }

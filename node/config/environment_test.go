@@ -3,16 +3,18 @@ package config
 import (
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
-// deployment returns variables like those of Docker Compose, and more names and values.
+// deployment returns variables like those of Docker Compose. More names and values add to them or replace them. Each
+// secret contains the word "hidden".
 func deployment(more ...string) strictyaml.Lookup {
 	return env(append([]string{
 		"TRUSTED_PROXIES", "10.0.0.1, 10.0.0.2",
@@ -27,21 +29,31 @@ func deployment(more ...string) strictyaml.Lookup {
 	}, more...)...)
 }
 
-func TestEnvironmentMakesFirstDescriptionACluster(t *testing.T) {
+// The file says nothing about Redis, the cluster or the admin port.
+func TestEnvironmentTurnsTheOldestConfigIntoACluster(t *testing.T) {
 	t.Parallel()
+	tokenFile := writeTempFile(t, "hidden-in-a-secret-file")
+	lookup := deployment("PORT", "1234", "ADMIN_TOKEN", "", "ADMIN_TOKEN_FILE", tokenFile)
 
-	lookup := deployment("PORT", "1234", "ADMIN_TOKEN", "", "ADMIN_TOKEN_FILE", writeTempFile(t, "hidden-in-a-secret-file"))
-	cfg, err := Parse([]byte(firstDescription), lookup)
+	cfg, err := Parse([]byte(oldestConfig), lookup)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	got := fmt.Sprintln(cfg.Server.Port, cfg.Server.TrustedProxies, string(cfg.Admin.Token),
-		cfg.Redis.Addrs, cfg.Cluster.Join, string(cfg.Cluster.SecretKey[0]), cfg.Log.Level)
-	want := "8080 [10.0.0.1 10.0.0.2] hidden-in-a-secret-file [redis:6379] [gateway:7946] hidden,cluster,key info\n"
-	if got != want {
-		t.Errorf("got %q, want %q", got, want)
+	expect := func(key string, got, want any) {
+		t.Helper()
+		if !cmp.Equal(got, want) {
+			t.Errorf("%s is %v, want %v", key, got, want)
+		}
 	}
+	expect("server.port", cfg.Server.Port, 8080) // the file wins over PORT
+	expect("server.trusted_proxies", cfg.Server.TrustedProxies, []string{"10.0.0.1", "10.0.0.2"})
+	expect("admin.token", string(cfg.Admin.Token), "hidden-in-a-secret-file")
+	expect("redis.addrs", cfg.Redis.Addrs, []string{"redis:6379"})
+	expect("cluster.join", cfg.Cluster.Join, []string{"gateway:7946"})
+	expect("cluster.secret_key", string(cfg.Cluster.SecretKey[0]), "hidden,cluster,key") // not split at commas
+	expect("log.level", cfg.Log.Level, "info")                                           // LOG_LEVEL is empty
+
 	if shown := fmt.Sprint(cfg.Redacted()); strings.Contains(shown, "hidden") {
 		t.Errorf("a secret is shown: %s", shown)
 	}
@@ -79,6 +91,7 @@ func TestFileWinsOverEnvironment(t *testing.T) {
 		administrators:                     "ADMIN_TOKEN",
 	} {
 		t.Run(text, func(t *testing.T) {
+			// A variable is ignored if it is used with an empty configuration, but not with this one.
 			used := usedVariables(t, text)
 			ignored := slices.DeleteFunc(usedVariables(t, "routes: []"), func(name string) bool {
 				return slices.Contains(used, name)
@@ -103,12 +116,14 @@ func TestErrorInDefaultNamesItsVariable(t *testing.T) {
 		"TRUSTED_PROXIES":    "10.0.0.1,nginx",
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := Parse([]byte(firstDescription), deployment(name, value))
+			_, err := Parse([]byte(oldestConfig), deployment(name, value))
 
 			got := fmt.Sprint(err)
-			namesVariable := strings.HasSuffix(got, "(from the environment variable "+name+")")
-			if !namesVariable || strings.Count(got, name) != 1 || strings.Contains(got, "hidden") {
-				t.Errorf("got %s", got)
+			if !strings.HasSuffix(got, "(from the environment variable "+name+")") || strings.Count(got, name) != 1 {
+				t.Errorf("got %s, want an error that names %s once, at its end", got, name)
+			}
+			if strings.Contains(got, "hidden") {
+				t.Errorf("the error shows a secret: %s", got)
 			}
 		})
 	}
@@ -127,6 +142,7 @@ func TestIncompleteCheckAllowsForEnvironmentDefaults(t *testing.T) {
 	}
 }
 
+// The health check needs only the port, and must find it even while the rest of the file is broken.
 func TestHealthCheckFindsPortInEnvironment(t *testing.T) {
 	t.Setenv("PORT", "1234")
 
@@ -148,12 +164,7 @@ func TestEnvironmentDefaultsAreDocumentedAndPassedOn(t *testing.T) {
 
 	expect := func(path, want string) {
 		t.Helper()
-
-		text, err := os.ReadFile("../../" + path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !strings.Contains(string(text), want) {
+		if !strings.Contains(readFile(t, "../../"+path), want) {
 			t.Errorf("%s lacks %q", path, want)
 		}
 	}
@@ -183,6 +194,7 @@ func linkVariables(service, protocol string) []string {
 	}
 }
 
+// A Service called "admin" makes Kubernetes set ADMIN_PORT=tcp://10.96.0.7:80, which is not meant for the gateway.
 func TestServiceLinksAreIgnored(t *testing.T) {
 	t.Parallel()
 
@@ -211,6 +223,7 @@ func TestServiceLinksAreIgnored(t *testing.T) {
 		}
 	}
 
+	// A number in the same variable is a setting.
 	cfg, err := Load("../../config.yaml", env("ADMIN_PORT", "1234"))
 	if err != nil {
 		t.Fatal(err)
@@ -226,6 +239,7 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 	const hidden = "hidden-in-a-secret-file"
 	path := writeTempFile(t, hidden)
 
+	// Every variable gets a twin that ends in _FILE. Only the secrets may be read from it.
 	variables := []string{"ADMIN_TOKEN", "", "REDIS_PASSWORD", "", "CLUSTER_SECRET_KEY", "", "LOG_LEVEL", "warn"}
 	empty := Config{source: new(strictyaml.Document)}
 	for _, setting := range empty.environmentDefaults() {
@@ -237,54 +251,66 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cfg.Admin.Token != hidden || cfg.Redis.Password != hidden || cfg.Cluster.SecretKey[0] != hidden {
-		t.Error("a secret was not read from its file")
+	for key, got := range map[string]string{
+		"admin.token":        string(cfg.Admin.Token),
+		"redis.password":     string(cfg.Redis.Password),
+		"cluster.secret_key": string(cfg.Cluster.SecretKey[0]),
+	} {
+		if got != hidden {
+			t.Errorf("%s is %q, want %q from the file", key, got, hidden)
+		}
 	}
 	if cfg.Log.Level != "warn" {
 		t.Errorf("got the log level %q, want warn", cfg.Log.Level)
 	}
 
 	// A variable that the configuration names can always come from a file.
-	cfg, err = Parse([]byte(`log: {level: "${LOG_LEVEL}"}`), env("LOG_LEVEL_FILE", writeTempFile(t, "debug")))
-	if err != nil {
-		t.Fatal(err)
-	}
+	cfg = mustParse(t, `log: {level: "${LOG_LEVEL}"}`, "LOG_LEVEL_FILE", writeTempFile(t, "debug"))
 	if cfg.Log.Level != "debug" {
 		t.Errorf("got the log level %q, want debug", cfg.Log.Level)
 	}
 }
 
+// If every address is a trusted proxy, any client can forge its address. A variable may be meant for another program,
+// so that is an error there. What the operator has written into the file gets a warning.
 func TestTrustingEveryAddress(t *testing.T) {
 	t.Parallel()
-	f := func(name, text, variable, want string) {
-		t.Run(name, func(t *testing.T) {
-			cfg, err := Parse([]byte(text), deployment("TRUSTED_PROXIES", variable))
+	const refused = "server.trusted_proxies: must list only your proxies"
+	const warned = "server.trusted_proxies has a /0"
 
-			got := fmt.Sprint("error: ", err)
-			if err == nil {
-				got = fmt.Sprint("warnings: ", cfg.Warnings())
+	tests := []struct {
+		name, text           string
+		variable             string // TRUSTED_PROXIES
+		wantErr, wantWarning string
+	}{
+		{name: "default", text: "routes: []", variable: "0.0.0.0/0", wantErr: refused},
+		{name: "default with IPv6", text: "routes: []", variable: "10.0.0.1, ::/0", wantErr: refused},
+		{name: "default with mapped IPv4", text: "routes: []", variable: "::ffff:0.0.0.0/96", wantErr: refused},
+		{name: "default with a private network", text: "routes: []", variable: "10.0.0.0/8"},
+		{name: "unused default", text: "server: {trusted_proxies: []}", variable: "0.0.0.0/0"},
+		{name: "written", text: "server: {trusted_proxies: [0.0.0.0/0]}", wantWarning: warned},
+		{
+			name:        "written variable",
+			text:        `server: {trusted_proxies: "${TRUSTED_PROXIES}"}`,
+			variable:    "0.0.0.0/0",
+			wantWarning: warned,
+		},
+		{
+			name:        "admin port",
+			text:        "admin: {trusted_proxies: [0.0.0.0/0]}",
+			wantWarning: "admin.trusted_proxies has a /0",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cfg, err := Parse([]byte(test.text), deployment("TRUSTED_PROXIES", test.variable))
+
+			checkErrorPrefix(t, test.text, err, test.wantErr)
+			if err != nil {
+				checkErrorContains(t, test.text, err, "from the environment variable TRUSTED_PROXIES")
+				return
 			}
-			if !strings.HasPrefix(got, want) {
-				t.Errorf("got %s, want %s", got, want)
-			}
-			if err != nil && !strings.Contains(got, "from the environment variable TRUSTED_PROXIES") {
-				t.Errorf("the error does not name the variable: %v", err)
-			}
+			checkFirstWarning(t, cfg, test.wantWarning)
 		})
 	}
-	const (
-		omitted  = "routes: []"
-		refused  = "error: server.trusted_proxies: must list only your proxies"
-		warned   = "warnings: [server.trusted_proxies has a /0"
-		accepted = "warnings: []"
-	)
-
-	f("default", omitted, "0.0.0.0/0", refused)
-	f("default with IPv6", omitted, "10.0.0.1, ::/0", refused)
-	f("default with mapped IPv4", omitted, "::ffff:0.0.0.0/96", refused)
-	f("default with a private network", omitted, "10.0.0.0/8", accepted)
-	f("unused default", "server: {trusted_proxies: []}", "0.0.0.0/0", accepted)
-	f("written", "server: {trusted_proxies: [0.0.0.0/0]}", "", warned)
-	f("written variable", `server: {trusted_proxies: "${TRUSTED_PROXIES}"}`, "0.0.0.0/0", warned)
-	f("admin port", "admin: {trusted_proxies: [0.0.0.0/0]}", "", "warnings: [admin.trusted_proxies has a /0")
 }

@@ -5,35 +5,48 @@ import (
 	"testing"
 )
 
+// An upstream that accepts connections but never responds keeps its share of the requests, unless a health check or a
+// timeout notices it.
 func TestWarningIfNothingNoticesAFrozenUpstream(t *testing.T) {
 	t.Parallel()
-	f := func(want bool, keys, otherRoute string) {
-		t.Helper()
-		text := "routes: [{path: /a, " + keys + "}, " + otherRoute + "]"
-		cfg, err := loadText([]byte(text), env())
-		if err != nil {
-			t.Fatal(err)
-		}
+	const (
+		two        = `upstreams: [{url: "http://a"}, {url: "http://b"}]`
+		withBackup = `upstreams: [{url: "http://a"}, {url: "http://b", backup: true}]`
+		checksA    = `{path: /b, upstream: "http://a:80/b", health_check: {path: /health}}`
+	)
 
-		warnings := strings.Join(cfg.Warnings(), "\n")
-		if strings.Contains(warnings, "routes[0] has several upstreams") != want {
-			t.Errorf("%s: got the warnings %q, want one: %v", text, warnings, want)
-		}
+	tests := []struct {
+		name            string
+		upstreams, keys string // of the first route
+		secondRoute     string
+		wantWarning     bool
+	}{
+		{name: "a retry without a timeout", upstreams: withBackup, keys: "retry: {attempts: 1}", wantWarning: true},
+		{name: "no check", upstreams: two, wantWarning: true},
+		{name: "another route checks one of two", upstreams: two, secondRoute: checksA, wantWarning: true},
+		{name: "an unlimited timeout", upstreams: two, keys: "timeout_ms: unlimited", wantWarning: true},
+		{
+			name:        "an unlimited timeout for each try",
+			upstreams:   two,
+			keys:        "retry: {attempts: 1, try_timeout_ms: unlimited}",
+			wantWarning: true,
+		},
+
+		{name: "another route checks all but the backup", upstreams: withBackup, secondRoute: checksA},
+		{name: "a health check", upstreams: two, keys: "health_check: {path: /health}"},
+		{name: "a timeout", upstreams: two, keys: "timeout_ms: 5000"},
+		{name: "a timeout for each try", upstreams: two, keys: "retry: {attempts: 1, try_timeout_ms: 1500}"},
+		{name: "one upstream", upstreams: `upstream: "http://a"`},
+		{name: "one upstream with a weight", upstreams: `upstreams: [{url: "http://a"}, {url: "http://b", weight: 0}]`},
 	}
-	const backup = `upstreams: [{url: "http://a"}, {url: "http://b", backup: true}]`
-	const two = `upstreams: [{url: "http://a"}, {url: "http://b"}]`
-	const checksA = `{path: /b, upstream: "http://a:80/b", health_check: {path: /health}}`
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cfg := mustLoad(t, "routes: [{path: /a, "+test.upstreams+", "+test.keys+"}, "+test.secondRoute+"]")
 
-	f(true, backup+", retry: {attempts: 1}", "")
-	f(true, two, "")
-	f(true, two, checksA)
-	f(true, two+", timeout_ms: unlimited", "")
-	f(true, two+", retry: {attempts: 1, try_timeout_ms: unlimited}", "")
-
-	f(false, backup, checksA)
-	f(false, two+", health_check: {path: /health}", "")
-	f(false, two+", timeout_ms: 5000", "")
-	f(false, two+", retry: {attempts: 1, try_timeout_ms: 1500}", "")
-	f(false, `upstream: "http://a"`, "")
-	f(false, `upstreams: [{url: "http://a"}, {url: "http://b", weight: 0}]`, "")
+			warnings := strings.Join(cfg.Warnings(), "\n")
+			if strings.Contains(warnings, "routes[0] has several upstreams") != test.wantWarning {
+				t.Errorf("got the warnings %q, want one: %v", warnings, test.wantWarning)
+			}
+		})
+	}
 }

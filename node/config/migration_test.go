@@ -2,7 +2,6 @@ package config
 
 import (
 	"errors"
-	"os"
 	"reflect"
 	"regexp"
 	"strings"
@@ -14,21 +13,26 @@ import (
 func TestMigrationTables(t *testing.T) {
 	t.Parallel()
 	for _, page := range []string{"kong.md", "traefik.md", "nginx.md", "ingress-nginx.md"} {
-		text, err := os.ReadFile("../../docs/migrate/" + page)
-		if err != nil {
-			t.Fatal(err)
-		}
+		text := readFile(t, "../../docs/migrate/"+page)
+
+		// The minimum for each title shows that the tables are still found.
 		columns := map[string]int{"this gateway": 40, "default of this gateway": 4}
 		if page == "ingress-nginx.md" {
 			columns = map[string]int{"this gateway": 20}
 		}
+
 		for title, atLeast := range columns {
-			found := codeInLastColumn(string(text), title)
+			check := checkDocumented
+			if strings.HasPrefix(title, "default") {
+				check = checkIsDefault
+			}
+
+			found := codeInLastColumn(text, title)
 			if len(found) < atLeast {
 				t.Errorf("%s has only %d keys in the columns %q", page, len(found), title)
 			}
 			for _, code := range found {
-				if err := checkDocumented(code, strings.HasPrefix(title, "default")); err != nil {
+				if err := check(code); err != nil {
 					t.Errorf("%s: `%s`: %v", page, code, err)
 				}
 			}
@@ -36,18 +40,20 @@ func TestMigrationTables(t *testing.T) {
 	}
 }
 
+// TestMigrationTables would prove nothing if its checks accepted everything.
 func TestWrongKeysInMigrationTablesAreFound(t *testing.T) {
 	t.Parallel()
 	for _, code := range []string{
-		"strip_path", "server.tls.cert", "retry.attempts.max", "tls.cert_file", "retry: {tries: 1}", "balance: least_conn",
-		"rate_limit: {quota: 5, per: year}",
+		"strip_path", "server.tls.cert", "retry.attempts.max", "tls.cert_file",
+		"retry: {tries: 1}", "balance: least_conn", "rate_limit: {quota: 5, per: year}",
 	} {
-		if checkDocumented(code, false) == nil {
+		if checkDocumented(code) == nil {
 			t.Errorf("`%s` is accepted", code)
 		}
 	}
+
 	for _, code := range []string{"timeout_ms: 60000", "server: {read_timeout_ms: 60000}"} {
-		if checkDocumented(code, false) != nil || checkDocumented(code, true) == nil {
+		if checkDocumented(code) != nil || checkIsDefault(code) == nil {
 			t.Errorf("`%s` must be valid, but not the default", code)
 		}
 	}
@@ -72,36 +78,56 @@ func codeInLastColumn(page, title string) (found []string) {
 
 // checkDocumented checks a key such as retry.attempts, or a setting such as "retry: {attempts: 1}". Both can belong to
 // a route or to the top of the file.
-func checkDocumented(code string, isDefault bool) error {
-	if !strings.Contains(code, ":") {
-		key := strings.ReplaceAll(code, ".", ": {") + ": null" + strings.Repeat("}", strings.Count(code, "."))
-		_, _, inRoute := decode("routes: [{" + key + "}]")
-		_, _, atTop := decode(key)
-		if inRoute == nil || atTop == nil {
-			return nil
-		}
-		return errors.Join(inRoute, atTop)
+func checkDocumented(code string) error {
+	if strings.Contains(code, ":") {
+		_, err := parseSetting(code)
+		return err
 	}
+
+	// retry.attempts becomes "retry: {attempts: null}".
+	key := strings.ReplaceAll(code, ".", ": {") + ": null" + strings.Repeat("}", strings.Count(code, "."))
+	_, _, inRoute := decode("routes: [{" + key + "}]")
+	_, _, atTop := decode(key)
+	if inRoute == nil || atTop == nil {
+		return nil
+	}
+	return errors.Join(inRoute, atTop)
+}
+
+// checkIsDefault is like checkDocumented, but a setting must also change nothing.
+func checkIsDefault(code string) error {
+	if !strings.Contains(code, ":") {
+		return checkDocumented(code)
+	}
+
+	got, err := parseSetting(code)
+	defaults, defaultsErr := parseSetting("")
+	if err := errors.Join(err, defaultsErr); err != nil {
+		return err
+	}
+	if !reflect.DeepEqual(got.Redacted(), defaults.Redacted()) {
+		return errors.New("is not the default")
+	}
+	return nil
+}
+
+// parseSetting parses a minimal file with a setting in its route or, if that fails, at its top level.
+func parseSetting(setting string) (*Config, error) {
 	required := `path: "/*", upstream: "http://a"`
-	if strings.HasPrefix(code, "respond:") || strings.HasPrefix(code, "redirect:") || strings.HasPrefix(code, "upstreams:") {
+	if key, _, _ := strings.Cut(setting, ":"); key == "respond" || key == "redirect" || key == "upstreams" {
 		required = `path: "/*"`
 	}
 	parse := func(top, route string) (*Config, error) {
 		return Parse([]byte("jwt: {secret: a}\nroutes: [{<<: {"+required+"}, "+route+"}]\n"+top), env())
 	}
-	got, inRoute := parse("", code)
-	if inRoute != nil {
-		var atTop error
-		if got, atTop = parse(code, ""); atTop != nil {
-			return errors.Join(inRoute, atTop)
-		}
+
+	cfg, inRoute := parse("", setting)
+	if inRoute == nil {
+		return cfg, nil
 	}
-	if !isDefault {
-		return nil
+	cfg, atTop := parse(setting, "")
+	if atTop == nil {
+		return cfg, nil
 	}
-	defaults, err := parse("", "")
-	if err == nil && !reflect.DeepEqual(got.Redacted(), defaults.Redacted()) {
-		err = errors.New("is not the default")
-	}
-	return err
+	return nil, errors.Join(inRoute, atTop)
 }

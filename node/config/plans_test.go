@@ -31,37 +31,37 @@ func TestMistakesInPlans(t *testing.T) {
 			}
 
 			_, err := Parse([]byte(text), env())
-			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("got %v, want an error with %q", err, want)
-			}
+			checkErrorContains(t, text, err, want)
 		})
 	}
-	byPlan := func(limit string) string { return twoPlans + routeWithLimit("key_by: user, "+limit) }
-	rule := func(rule string) string { return twoPlans + "plan_rules: [" + rule + "]" }
+	withLimit := func(limit string) string { return twoPlans + routeWithLimit("key_by: user, "+limit) }
+	withRule := func(rule string) string { return twoPlans + "plan_rules: [" + rule + "]" }
 
-	f("undeclared plan in by_plan", byPlan("rps: 1, by_plan: {por: 5}"),
+	// by_plan gives a limit another number for some plans.
+	f("undeclared plan in by_plan", withLimit("rps: 1, by_plan: {por: 5}"),
 		`rate_limit.by_plan.por: must be one of the plans default, pro, got "por"; to declare a plan, write NAME: []`)
 	f("by_plan without plans", routeWithLimit("rps: 1, by_plan: {pro: 5}"),
 		"write plans: {default: [], NAME: []}")
-	f("zero", byPlan("rps: 1, by_plan: {pro: 0}"),
+	f("zero", withLimit("rps: 1, by_plan: {pro: 0}"),
 		"by_plan.pro: must be above 0, got 0; to keep callers out, require a claim on the route")
-	f("off as the number", byPlan("rps: 1, by_plan: {pro: off}"),
+	f("off as the number", withLimit("rps: 1, by_plan: {pro: off}"),
 		`by_plan.pro: must be a whole number or unlimited, got "off"`)
-	f("no number of its own", byPlan("per: minute, by_plan: {default: 1, pro: 2}"),
+	f("no number of its own", withLimit("per: minute, by_plan: {default: 1, pro: 2}"),
 		"by_plan: needs rps, rate, quota or concurrency beside it")
-	f("a negative number", byPlan("rps: 1, by_plan: {pro: -1}"),
+	f("a negative number", withLimit("rps: 1, by_plan: {pro: -1}"),
 		"by_plan.pro: must be between 1 and 100000, or unlimited, got -1")
-	f("too large a number", byPlan("concurrency: 1, by_plan: {pro: 10001}"),
+	f("too large a number", withLimit("concurrency: 1, by_plan: {pro: 10001}"),
 		"by_plan.pro: must be between 1 and 10000, or unlimited")
-	f("an empty variable as the number", byPlan(`rps: 1, by_plan: {pro: "${NONE:-}"}`),
+	f("an empty variable as the number", withLimit(`rps: 1, by_plan: {pro: "${NONE:-}"}`),
 		"by_plan.pro: must be between 1")
-	f("a quota below the cost", byPlan("quota: 100, per: day, cost: 10, by_plan: {default: 9}"),
+	f("a quota below the cost", withLimit("quota: 100, per: day, cost: 10, by_plan: {default: 9}"),
 		"by_plan.default: must allow one request with the cost 10, got 9")
-	f("a scaled burst below the cost", byPlan("rps: 100, burst: 10, cost: 5, by_plan: {default: 20}"),
+	f("a scaled burst below the cost", // a fifth of the rate, so a fifth of the burst of 10
+		withLimit("rps: 100, burst: 10, cost: 5, by_plan: {default: 20}"),
 		"got 20, which allows 2 at once")
 	f("by_plan in a plan", "plans: {default: [{rps: 1, by_plan: {default: 2}}]}",
 		"plans.default.by_plan: must not be used in a plan")
-	f("by_plan in a lockout", byPlan(`rps: 1, cost_from: "status:401", by_plan: {pro: 5}`),
+	f("by_plan in a lockout", withLimit(`rps: 1, cost_from: "status:401", by_plan: {pro: 5}`),
 		"by_plan: must not be used with cost_from: status:401")
 	f("by_plan in a global limit", twoPlans+"global_rate_limit: {rps: 1, by_plan: {pro: 5}}",
 		"global_rate_limit.by_plan: must not be used with key_by: global")
@@ -70,27 +70,29 @@ func TestMistakesInPlans(t *testing.T) {
   - {path: /b, respond: {}, auth_required: true, rate_limit: {name: q, rps: 1, by_plan: {pro: 6}}}`,
 		"only cost and except may differ")
 
-	f("undeclared plan in a rule", rule("{plan: gold, addresses: 10.0.0.0/8}"),
+	// plan_rules assign a plan to callers.
+	f("undeclared plan in a rule", withRule("{plan: gold, addresses: 10.0.0.0/8}"),
 		`plan_rules[0].plan: must be one of the plans default, pro, got "gold"`)
-	f("a rule without a plan", rule("{addresses: 10.0.0.0/8}"),
+	f("a rule without a plan", withRule("{addresses: 10.0.0.0/8}"),
 		"plan_rules[0].plan: must be one of the plans")
-	f("a rule without a condition", rule("{plan: pro}"),
+	f("a rule without a condition", withRule("{plan: pro}"),
 		"plan_rules[0]: must have claims, issuers or addresses")
-	f("a rule with empty conditions", rule("{plan: pro, claims: {}, addresses: []}"),
+	f("a rule with empty conditions", withRule("{plan: pro, claims: {}, addresses: []}"),
 		"plan_rules[0]: must have claims, issuers or addresses")
-	f("addresses that a variable has emptied", rule(`{plan: pro, claims: {a: b}, addresses: "${NONE:-}"}`),
+	f("addresses that a variable has emptied", withRule(`{plan: pro, claims: {a: b}, addresses: "${NONE:-}"}`),
 		"plan_rules[0].addresses: must have an element")
-	f("a claim that a variable has emptied", rule(`{plan: pro, claims: {groups: "${NONE:-}"}}`),
+	f("a claim that a variable has emptied", withRule(`{plan: pro, claims: {groups: "${NONE:-}"}}`),
 		"plan_rules[0].claims.groups: must name a claim and one or more values")
-	f("an invalid address", rule("{plan: pro, addresses: office}"),
+	f("an invalid address", withRule("{plan: pro, addresses: office}"),
 		"plan_rules[0].addresses[0]: must be an address or a CIDR")
-	f("a condition on headers", rule("{plan: pro, headers: {User-Agent: app}}"),
+	f("a condition on headers", withRule("{plan: pro, headers: {User-Agent: app}}"),
 		"plan_rules[0].headers: unknown key")
-	f("claims of any issuer", twoIssuers+rule("{plan: pro, claims: {groups: premium}}"),
+	f("claims of any issuer", twoIssuers+withRule("{plan: pro, claims: {groups: premium}}"),
 		"plan_rules[0].issuers: must name the entries of jwt whose claims can select the plan")
-	f("an unknown issuer", twoIssuers+rule("{plan: pro, issuers: [stuff]}"),
+	f("an unknown issuer", twoIssuers+withRule("{plan: pro, issuers: [stuff]}"),
 		"plan_rules[0].issuers[0]: must be one of staff, partners")
 
+	// A route can opt out of the plans.
 	f("plans: off without plans", "routes: [{path: /a, respond: {}, plans: off}]",
 		"routes[0].plans: has no effect without plans at the top level")
 	f("a variant that escapes the plans", twoPlans+`routes:
@@ -101,19 +103,17 @@ func TestMistakesInPlans(t *testing.T) {
 
 func TestRoutesInheritPlansOff(t *testing.T) {
 	t.Parallel()
-	c, err := Parse([]byte(twoPlans+`defaults: {upstream: "http://a", plans: off}
+	cfg := mustParse(t, twoPlans+`defaults: {upstream: "http://a", plans: off}
 routes:
   - {path: /free}
   - {path: /free, headers: {A: b}}
   - {path: /paid, plans: true}
-  - {path: /paid, headers: {A: b}}`), env())
-	if err != nil {
-		t.Fatal(err)
-	}
+  - {path: /paid, headers: {A: b}}`)
 
+	// Each variant follows its base, even against the default.
 	var got []bool
-	for _, r := range c.Routes {
-		got = append(got, r.Plans)
+	for _, route := range cfg.Routes {
+		got = append(got, route.Plans)
 	}
 	if want := []bool{false, false, true, true}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
@@ -122,116 +122,175 @@ routes:
 
 func TestWarningsAndNotesAboutPlans(t *testing.T) {
 	t.Parallel()
-
-	f := func(name, text, part string, want bool) {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c, err := Parse([]byte(oneIssuer+twoPlans+text), env())
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			all := strings.Join(slices.Concat(c.Warnings(), c.Notes()), "\n")
-			if strings.Contains(all, part) != want {
-				t.Errorf("has %q: got %t, want %t:\n%s", part, !want, want, all)
-			}
-		})
-	}
 	const (
 		publicRoute = "routes: [{path: /a, respond: {}, rate_limit: {rps: 1, by_plan: {pro: 5}}}]\n"
 		officeRule  = "plan_rules: [{plan: pro, addresses: 10.0.0.0/8}]\n"
-		noEffect    = "by_plan has no effect"
 	)
 
-	f("by_plan on a public route", publicRoute, noEffect, true)
-	f("by_plan on a public route with a rule by address", publicRoute+officeRule, noEffect, false)
-
-	f("a private network", officeRule, "server.trusted_proxies", true)
-	f("a private network behind a trusted proxy", officeRule+"server: {trusted_proxies: [10.0.0.1]}",
-		"server.trusted_proxies", false)
-
-	withMiddleware := func(limits string) string {
-		return "routes: [{path: /a, respond: {}, middleware: [login], rate_limit: [" + limits + "]}]"
-	}
-	const byAddress = "{key_by: ip, rps: 1, by_plan: {pro: 5}}"
-	f("middleware behind by_plan", withMiddleware(byAddress), "does not protect the middleware", true)
-	f("middleware behind two limits", withMiddleware(byAddress+", {key_by: ip, rate: 600, per: minute}"),
-		"does not protect the middleware", false)
-
-	f("an API key with an undeclared plan",
-		`api_keys: [{name: shop, hash: "sha256:`+strings.Repeat("ab", 32)+`", claims: {plan: por}}]`,
-		`the API key shop has the plan "por"`, true)
-
-	f("a budget with unlimited concurrency", `routes:
+	// A warning or a note must contain want, and none may contain wantNot.
+	tests := []struct{ name, text, want, wantNot string }{
+		{name: "by_plan on a public route", text: publicRoute, want: "by_plan has no effect"},
+		{
+			name:    "by_plan on a public route with a rule by address",
+			text:    publicRoute + officeRule,
+			wantNot: "by_plan has no effect",
+		},
+		{name: "a private network", text: officeRule, want: "server.trusted_proxies"},
+		{
+			name:    "a private network behind a trusted proxy",
+			text:    officeRule + "server: {trusted_proxies: [10.0.0.1]}",
+			wantNot: "server.trusted_proxies",
+		},
+		{
+			name: "middleware behind by_plan",
+			text: `
+routes:
+  - path: /a
+    respond: {}
+    middleware: [login]
+    rate_limit: [{key_by: ip, rps: 1, by_plan: {pro: 5}}]`,
+			want: "does not protect the middleware",
+		},
+		{
+			name: "middleware behind two limits",
+			text: `
+routes:
+  - path: /a
+    respond: {}
+    middleware: [login]
+    rate_limit:
+      - {key_by: ip, rps: 1, by_plan: {pro: 5}}
+      - {key_by: ip, rate: 600, per: minute}`,
+			wantNot: "does not protect the middleware",
+		},
+		{
+			name: "an API key with an undeclared plan",
+			text: `api_keys: [{name: shop, hash: "sha256:` + strings.Repeat("ab", 32) + `", claims: {plan: por}}]`,
+			want: `the API key shop has the plan "por"`,
+		},
+		{
+			name: "a budget with unlimited concurrency",
+			text: `
+routes:
   - path: /a
     upstream: "http://a"
     auth_required: true
     rate_limit:
       - {key_by: user, quota: 1000, per: day, cost_from: bytes}
-      - {key_by: user, concurrency: 4, by_plan: {pro: unlimited}}`, "parallel requests", true)
-}
-
-func TestDiffOfPlans(t *testing.T) {
-	t.Parallel()
-
-	f := func(name, before, after, want string) {
-		t.Run(name, func(t *testing.T) {
+      - {key_by: user, concurrency: 4, by_plan: {pro: unlimited}}`,
+			want: "parallel requests",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			diff := diffOf(t, before+"\n"+twoPlans, after+"\n"+twoPlans)
-			if got := strings.Join(diff.OpensAccess, "; "); got != want {
-				t.Errorf("got %q, want %q", got, want)
+			cfg := mustParse(t, oneIssuer+twoPlans+test.text)
+
+			got := strings.Join(slices.Concat(cfg.Warnings(), cfg.Notes()), "\n")
+			if !strings.Contains(got, test.want) {
+				t.Errorf("got %q, want %q in it", got, test.want)
+			}
+			if test.wantNot != "" && strings.Contains(got, test.wantNot) {
+				t.Errorf("got %q, want no %q in it", got, test.wantNot)
 			}
 		})
 	}
-	limit := func(more string) string { return "[{path: /a, rate_limit: {rps: 1" + more + "}}]" }
-	rules := func(list string) string { return "[]\nplan_rules: [" + list + "]" }
-	const premium = "{plan: pro, claims: {groups: premium}}"
-
-	f("a new number", limit(""), limit(", by_plan: {pro: unlimited}"), "routes[/a].rate_limit[0].by_plan.pro changes")
-	f("another number", limit(", by_plan: {pro: 2}"), limit(", by_plan: {pro: 3}"),
-		"routes[/a].rate_limit[0].by_plan.pro changes")
-	f("a new rule", rules(""), rules(premium), "plan_rules[0] is added")
-	f("a removed rule", rules(premium), rules(""), "plan_rules[0] is removed")
-	f("another claim", rules(premium), rules("{plan: pro, claims: {groups: all}}"), "plan_rules[0].claims.groups changes")
-	f("a claim that becomes false", rules(premium), rules("{plan: pro, claims: {groups: false}}"),
-		"plan_rules[0].claims.groups changes")
-	f("a removed condition", rules("{plan: pro, claims: {groups: premium}, addresses: 10.0.0.0/8}"), rules(premium),
-		"plan_rules[0].addresses changes")
-	f("plans: off", "[{path: /a}]", "[{path: /a, plans: off}]", "GET /a loses plans (route /a)")
-	f("a new route with plans: off", "[{path: /*}]", "[{path: /*}, {path: /a, plans: off}]", "GET /a loses plans (route /a)")
-	f("plans are turned on", "[{path: /a, plans: off}]", "[{path: /a}]", "")
 }
 
+func TestDiffNamesChangesOfPlansThatOpenAccess(t *testing.T) {
+	t.Parallel()
+	const premium = `plan_rules: [{plan: pro, claims: {groups: premium}}]`
+
+	tests := []struct{ name, before, after, want string }{
+		{
+			name:   "a new number",
+			before: `routes: [{path: /a, rate_limit: {rps: 1}}]`,
+			after:  `routes: [{path: /a, rate_limit: {rps: 1, by_plan: {pro: unlimited}}}]`,
+			want:   "routes[/a].rate_limit[0].by_plan.pro changes",
+		},
+		{
+			name:   "another number",
+			before: `routes: [{path: /a, rate_limit: {rps: 1, by_plan: {pro: 2}}}]`,
+			after:  `routes: [{path: /a, rate_limit: {rps: 1, by_plan: {pro: 3}}}]`,
+			want:   "routes[/a].rate_limit[0].by_plan.pro changes",
+		},
+		{name: "a new rule", before: `plan_rules: []`, after: premium, want: "plan_rules[0] is added"},
+		{name: "a removed rule", before: premium, after: `plan_rules: []`, want: "plan_rules[0] is removed"},
+		{
+			name:   "another claim",
+			before: premium,
+			after:  `plan_rules: [{plan: pro, claims: {groups: all}}]`,
+			want:   "plan_rules[0].claims.groups changes",
+		},
+		{
+			name:   "a claim that becomes false",
+			before: premium,
+			after:  `plan_rules: [{plan: pro, claims: {groups: false}}]`,
+			want:   "plan_rules[0].claims.groups changes",
+		},
+		{
+			name:   "a removed condition",
+			before: `plan_rules: [{plan: pro, claims: {groups: premium}, addresses: 10.0.0.0/8}]`,
+			after:  premium,
+			want:   "plan_rules[0].addresses changes",
+		},
+		{
+			name:   "plans: off",
+			before: `routes: [{path: /a}]`,
+			after:  `routes: [{path: /a, plans: off}]`,
+			want:   "GET /a loses plans (route /a)",
+		},
+		{
+			name:   "a new route with plans: off",
+			before: `routes: [{path: /*}]`,
+			after:  `routes: [{path: /*}, {path: /a, plans: off}]`,
+			want:   "GET /a loses plans (route /a)",
+		},
+		{name: "plans are turned on", before: `routes: [{path: /a, plans: off}]`, after: `routes: [{path: /a}]`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			diff := diffOf(t, twoPlans+test.before, twoPlans+test.after)
+
+			if got := strings.Join(diff.OpensAccess, "; "); got != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+// A user keeps the same counter after a change of plan, so both plans must count the same thing in the same window.
 func TestQuotasThatPlansShareMustAgree(t *testing.T) {
 	t.Parallel()
 	f := func(inDefault, inPro, wantError string) {
 		t.Helper()
-		plans := "plans: {default: {quota: 5, per: day, " + inDefault + "}, pro: {quota: 8, per: day, " + inPro + "}}\n"
+		plans := `
+plans:
+  default: {quota: 5, per: day, ` + inDefault + `}
+  pro: {quota: 8, per: day, ` + inPro + `}
+`
 
 		_, err := Parse([]byte(oneIssuer+plans+routeWithLimit("rps: 1")), env())
-		if (err == nil) != (wantError == "") || (err != nil && !strings.Contains(err.Error(), wantError)) {
-			t.Errorf("%sgot the error %v, want %q", plans, err, wantError)
-		}
+		checkErrorContains(t, plans, err, wantError)
 	}
 
 	f("", "time_zone: Asia/Tokyo", "plans.pro.time_zone: must be UTC as in plans.default")
 	f("cost_from: bytes", "", "plans.pro.cost_from: must be bytes as in plans.default")
 	f(`key_by: [user, "header:A"]`, `key_by: ["header:A", user]`, "plans.pro.key_by: must be user, header:A as in")
 
-	f("", "time_zone: UTC, cost: 2, strict: true, shadow: true", "")
-	f("name: calls", "name: traffic, cost_from: bytes", "")
-	f("key_by: ip", "key_by: ip, time_zone: Asia/Tokyo", "")
+	// These differences do not affect the counter, or the quotas do not share one.
+	f("", "time_zone: UTC, cost: 2, strict: true, shadow: true", valid)
+	f("name: calls", "name: traffic, cost_from: bytes", valid)
+	f("key_by: ip", "key_by: ip, time_zone: Asia/Tokyo", valid)
 }
 
+// Tokens with the claim plan: pro stay in use after that plan is renamed. Their owners would drop to the default plan.
 func TestDiffWarnsWhenThePlanOfAClaimIsGone(t *testing.T) {
 	t.Parallel()
 	parse := func(plans string) *Config {
 		t.Helper()
-		c, err := Parse([]byte(oneIssuer+plans+routeWithLimit("rps: 1")), env())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c
+		return mustParse(t, oneIssuer+plans+routeWithLimit("rps: 1"))
 	}
 
 	const renamed = "plans: {default: [], business: []}\n"

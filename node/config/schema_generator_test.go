@@ -12,8 +12,8 @@ import (
 type schemaOptions struct {
 	strictyaml.Options
 
-	// Shared has a path for each section that occurs in several places or in a list, which also accepts a single value.
-	// The schema describes it once, at that path.
+	// Shared has a path for each section that occurs in several places or in a list, which also accepts a single
+	// value. The schema describes it once, at that path.
 	Shared map[reflect.Type]string
 	// Describe returns the description of the key at a path.
 	Describe func(path string) string
@@ -22,8 +22,8 @@ type schemaOptions struct {
 // schema is a JSON Schema.
 type schema = map[string]any
 
-// generateSchema returns a JSON Schema (draft 2020-12) for the files that [strictyaml.Decode] decodes into a struct with
-// these defaults. It covers keys and types, not ranges or rules between keys.
+// generateSchema returns a JSON Schema (draft 2020-12) for the files that [strictyaml.Decode] decodes into a struct
+// with these defaults. It covers keys and types, not ranges or rules between keys.
 func generateSchema(defaults any, options schemaOptions) map[string]any {
 	// Any value can be empty, quoted or a variable.
 	scalar := func(typ, quoted string) schema {
@@ -41,6 +41,7 @@ func generateSchema(defaults any, options schemaOptions) map[string]any {
 	for typ, path := range options.Shared {
 		definitions[definitionName(path)] = options.section(newValue(typ).Elem(), path)
 	}
+
 	root := options.section(reflect.ValueOf(defaults), "")
 	maps.Copy(root, schema{
 		"$schema":           "https://json-schema.org/draft/2020-12/schema",
@@ -52,6 +53,7 @@ func generateSchema(defaults any, options schemaOptions) map[string]any {
 
 func definitionName(path string) string { return strings.ReplaceAll(path, "[]", "") }
 
+// refTo refers to the definition of a shared section or of a kind of value.
 func refTo(path string) schema { return schema{"$ref": "#/$defs/" + definitionName(path)} }
 
 func anyOf(alternatives ...schema) schema { return schema{"anyOf": alternatives} }
@@ -61,6 +63,7 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 	if v.Kind() == reflect.Pointer {
 		v = newValue(v.Type().Elem()).Elem()
 	}
+
 	alternatives := []schema{o.plainValue(v, key, path)}
 	isNumber := v.Kind() != reflect.Map // the properties of a map are meant for its entries
 	if isNumber && (key.Is("unlimited") || key.Is("automatic") || key.Is("amount")) {
@@ -69,6 +72,7 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 	if isNumber && key.Is("unlimited") {
 		alternatives = append(alternatives, schema{"const": "unlimited"})
 	}
+
 	if (v.Kind() == reflect.Struct && hasKeys(v.Type())) || (v.Kind() == reflect.Map && key.Is("off")) {
 		alternatives = append(alternatives, refTo("variable"))
 		if key.Is("off") {
@@ -78,6 +82,7 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 			alternatives = append(alternatives, refTo("on"))
 		}
 	}
+
 	if len(alternatives) == 1 {
 		return alternatives[0]
 	}
@@ -113,10 +118,12 @@ func (o *schemaOptions) plainValue(v reflect.Value, key strictyaml.Key, path str
 	}
 }
 
+// section describes a struct with its keys.
 func (o *schemaOptions) section(v reflect.Value, path string) schema {
 	if v.Type() == reflect.TypeFor[strictyaml.Deferred]() {
 		return schema{}
 	}
+
 	properties := map[string]schema{}
 	for _, f := range (strictyaml.Key{}).Fields(v) {
 		key := f.Name
@@ -129,6 +136,7 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 		}
 		properties[key] = property
 	}
+
 	section := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
 	if short, ok := v.Interface().(interface{ Shorthand() string }); ok {
 		value := schema{"allOf": []schema{properties[short.Shorthand()], {"not": refTo("on")}}}
@@ -161,6 +169,7 @@ func newValue(t reflect.Type) reflect.Value {
 
 func joinPath(path, key string) string { return strings.TrimPrefix(path+"."+key, ".") }
 
+// hasKeys reports whether a type is a section or a map, or a list of them.
 func hasKeys(t reflect.Type) bool {
 	if t.Kind() == reflect.Slice {
 		return hasKeys(t.Elem())

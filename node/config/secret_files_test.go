@@ -2,21 +2,9 @@ package config
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
-
-func writeTempFile(t *testing.T, contents string) string {
-	t.Helper()
-
-	path := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
 
 func TestVariableIsReadFromFile(t *testing.T) {
 	t.Parallel()
@@ -32,10 +20,8 @@ func TestVariableIsReadFromFile(t *testing.T) {
 		"empty file name": {"KEY_FILE", "", "KEY", value},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg, err := Parse([]byte(text), env(variables...))
-			if err != nil {
-				t.Fatal(err)
-			}
+			cfg := mustParse(t, text, variables...)
+
 			if got := string(cfg.JWT[0].Secret[0]); got != value {
 				t.Errorf("got %q, want %q", got, value)
 			}
@@ -56,11 +42,12 @@ func TestUnusableFileOfVariableIsAnError(t *testing.T) {
 		"KEY_FILE must name a file with a value":        {"KEY_FILE", writeTempFile(t, "\n")},
 	} {
 		t.Run(want, func(t *testing.T) {
-			_, err := Parse([]byte(`jwt: {secret: ["${KEY:-a-default}"]}`), env(variables...))
+			const text = `jwt: {secret: ["${KEY:-a-default}"]}`
+			_, err := Parse([]byte(text), env(variables...))
 
-			got := fmt.Sprint(err)
-			if !strings.HasPrefix(got, "jwt.secret: "+want) || strings.Contains(got, "hidden") {
-				t.Errorf("got %s", got)
+			checkErrorPrefix(t, text, err, "jwt.secret: "+want)
+			if strings.Contains(fmt.Sprint(err), "hidden") {
+				t.Errorf("the error shows a value, which may be a secret: %v", err)
 			}
 		})
 	}

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,15 +15,17 @@ func TestInvalidRedirectsAndValues(t *testing.T) {
 		t.Run(testutil.CaseName(route), func(t *testing.T) {
 			t.Helper()
 			_, err := Parse([]byte(`routes: [{path: "/a/:id", `+route+`}]`), env())
-			if err == nil || !strings.HasPrefix(err.Error(), "routes[0]."+want) {
-				t.Errorf("%s: got %v, want %s", route, err, want)
-			}
+			checkErrorPrefix(t, route, err, "routes[0]."+want)
 		})
 	}
+
+	// A client must not be able to choose where it is redirected to.
 	for _, to := range []string{
-		"", "?a=b", "new", "{query:to}", "https://{header:X}/", "https://a.example{query:x}", "https://a@{host}/", "{header:X}://a/", "ftp://a/",
+		"", "?a=b", "new", "{query:to}", "https://{header:X}/", "https://a.example{query:x}", "https://a@{host}/",
+		"{header:X}://a/", "ftp://a/",
 	} {
-		f(`redirect: "`+to+`"`, "redirect: must be a path or an http(s) URL with only {scheme} and {host} before the path")
+		f(`redirect: "`+to+`"`,
+			"redirect: must be a path or an http(s) URL with only {scheme} and {host} before the path")
 	}
 	f(`redirect: "//b.example/"`, "redirect: must be a canonical path")
 	f(`redirect: "https://:id.example/:other"`, "redirect: must")
@@ -33,6 +34,7 @@ func TestInvalidRedirectsAndValues(t *testing.T) {
 	f(`redirect: /b, respond: {}`, "redirect: must not be used together with respond or rewrite")
 	f(`respond: {headers: {Location: "https://{query:to}/"}}`,
 		"respond.headers.Location: must have only {scheme} and {host} before the path, got {query:to}")
+
 	f(`upstream: "http://a", rewrite: "/b?a=b c"`, "rewrite: must have an encoded query")
 	f(`upstream: "http://a", rewrite: "/b?{query:a}=1"`, "rewrite: must have an encoded query")
 	f(`upstream: "http://a", rewrite: "/b?a=:other"`, "rewrite: must name parameters of path only")
@@ -42,44 +44,39 @@ func TestInvalidRedirectsAndValues(t *testing.T) {
 
 func TestInvalidKeyAuth(t *testing.T) {
 	t.Parallel()
-	for section, want := range map[string]string{
-		"{headers: [Cookie]}": "api_key_auth.headers[0]: must not be a header that HTTP or the gateway itself uses",
-		`{query: "a b"}`:      `api_key_auth.query: must be the name of a parameter such as apikey, got "a b"`,
-	} {
-		t.Run(testutil.CaseName(section), func(t *testing.T) {
-			if _, err := Parse([]byte("api_key_auth: "+section), env()); err == nil || !strings.HasPrefix(err.Error(), want) {
-				t.Errorf("%s: got %v, want %s", section, err, want)
-			}
-		})
-	}
+	expectErrorPrefix(t, `api_key_auth: {headers: [Cookie]}`,
+		"api_key_auth.headers[0]: must not be a header that HTTP or the gateway itself uses")
+	expectErrorPrefix(t, `api_key_auth: {query: "a b"}`,
+		`api_key_auth.query: must be the name of a parameter such as apikey, got "a b"`)
 }
 
-func TestWarningsAboutUnknownValues(t *testing.T) {
+// {usr} and {heder:X} are misspelled request values. Braces in JSON, in CSS and in variables are not.
+func TestMisspelledRequestValuesAreWarnings(t *testing.T) {
 	t.Parallel()
-	c, err := Parse([]byte(`
+	cfg := mustParse(t, `
 routes:
   - path: /a
     upstream: "http://a"
     request_headers: {set: {A: "{usr}", B: "{heder:X}", C: '{"a": {}} {ip} ${SECRET} $${HOME}'}}
-  - {path: /b, respond: {body: "<style>p{margin:0}</style>"}}`), env("SECRET", "a{b}c"))
-	if err != nil {
-		t.Fatal(err)
+  - {path: /b, respond: {body: "<style>p{margin:0}</style>"}}`, "SECRET", "a{b}c")
+
+	got := strings.Join(cfg.Warnings(), "\n")
+	if strings.Count(got, "sent as it is") != 2 {
+		t.Errorf("got %q, want two warnings about values", got)
 	}
-	got := strings.Join(c.Warnings(), "\n")
-	if strings.Count(got, "sent as it is") != 2 ||
-		!strings.Contains(got, "routes[0].request_headers.set.A has {usr}") || !strings.Contains(got, "set.B has {heder:X}") {
-		t.Errorf("got %s", got)
+	for _, want := range []string{"routes[0].request_headers.set.A has {usr}", "set.B has {heder:X}"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q in it", got, want)
+		}
 	}
 }
 
-func TestExampleOfRequestValues(t *testing.T) {
+func TestDocumentedExampleUsesOnlyKnownRequestValues(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../docs/reference/request-values.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	example := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindSubmatch(text)[1]
-	if c, err := Parse(example, env()); err != nil || len(c.valueWarnings()) > 0 {
-		t.Errorf("the example is invalid or has unknown values: %v", err)
+	page := readFile(t, "../../docs/reference/request-values.md")
+	example := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(page)[1]
+
+	if got := mustParse(t, example).valueWarnings(); len(got) > 0 {
+		t.Errorf("the example has unknown values: %q", got)
 	}
 }
