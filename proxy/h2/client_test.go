@@ -9,8 +9,9 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/netip"
 	"os"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,19 +20,19 @@ import (
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// connect connects a client to a server of Go's standard library.
-func connect(t *testing.T, handler http.HandlerFunc) *Client {
+// connectToHandler connects a client to a server of Go's standard library.
+func connectToHandler(t *testing.T, handler http.HandlerFunc) *Client {
 	t.Helper()
 	server := httptest.NewUnstartedServer(handler)
 	server.Config.Protocols = new(http.Protocols)
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
 	server.Start()
 	t.Cleanup(server.Close)
+
 	conn, err := net.Dial("tcp", server.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -40,263 +41,249 @@ func connect(t *testing.T, handler http.HandlerFunc) *Client {
 	return NewClient(conn, testLimits)
 }
 
-// newRequest returns a request with pairs of names and values in its header.
-func newRequest(method, path, body string, header ...string) *fasthttp.Request {
-	req := new(fasthttp.Request)
-	req.Header.SetMethod(method)
-	req.SetRequestURI(path)
-	req.Header.SetHost("api.example")
-	req.SetBodyString(body)
-	for i := 0; i+1 < len(header); i += 2 {
-		req.Header.Add(header[i], header[i+1])
-	}
-	return req
-}
-
-// roundTrip sends a request and reads the whole response.
-func roundTrip(t *testing.T, c *Client, req *fasthttp.Request) (*fasthttp.ResponseHeader, string) {
+// roundTrip sends a request and reads the whole response. The header includes the trailers.
+func roundTrip(t *testing.T, client *Client, req *fasthttp.Request) (header *fasthttp.ResponseHeader, body string) {
 	t.Helper()
-	s := c.Open(req, "http", time.Minute)
-	if s == nil {
+	stream := openStream(client, req)
+	if stream == nil {
 		t.Fatal("the connection accepts no request")
 	}
-	defer s.Close()
-	header := new(fasthttp.ResponseHeader)
-	if err := s.ReadHeader(header); err != nil {
+	defer stream.Close()
+
+	header = new(fasthttp.ResponseHeader)
+	if err := stream.ReadHeader(header); err != nil {
 		t.Fatal(err)
 	}
-	body, err := io.ReadAll(s)
+	data, err := io.ReadAll(stream)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.CopyTrailers(header)
-	return header, string(body)
+	stream.CopyTrailers(header)
+	return header, string(data)
 }
 
-func TestClient(t *testing.T) {
+func TestClientExchangesHeadersBodiesAndTrailersWithAStandardServer(t *testing.T) {
 	t.Parallel()
-	c := connect(t, func(w http.ResponseWriter, r *http.Request) {
+	client := connectToHandler(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Got-Request", fmt.Sprintf("%s %s%s", r.Method, r.Host, r.URL))
+		w.Header().Set("Got-Length", strconv.FormatInt(r.ContentLength, 10))
+		w.Header().Set("Got-X-A", strings.Join(r.Header["X-A"], " and "))
+		w.Header().Set("Got-Connection", r.Header.Get("Connection"))
 		w.Header().Set("Trailer", "Sum")
-		got := fmt.Sprint(r.Method, " ", r.URL, " ", r.Host, " ",
-			r.Header["X-A"], r.Header["Connection"], r.ContentLength)
-		w.Header().Add("X-Got", got)
 		w.WriteHeader(http.StatusEarlyHints)
 		w.WriteHeader(http.StatusCreated)
 		_, _ = io.Copy(w, r.Body)
 		w.Header().Set("Sum", "42")
 	})
-	for range 3 {
-		req := newRequest("POST", "/a?b=c", "hello", "X-A", "1", "X-A", "2", "Connection", "x")
-		header, body := roundTrip(t, c, req)
-		if got := string(header.Peek("X-Got")); got != "POST /a?b=c api.example [1 2] [] 5" {
-			t.Errorf("the server got %q", got)
+	wantFields := map[string]string{
+		"Got-Request":    "POST api.example/a?b=c",
+		"Got-Length":     "5",
+		"Got-X-A":        "1 and 2",
+		"Got-Connection": "", // HTTP/2 forbids it
+		"Sum":            "42",
+	}
+
+	for range 3 { // later requests use the HPACK table
+		req := newRequest("POST", "/a?b=c")
+		req.Header.Add("X-A", "1")
+		req.Header.Add("X-A", "2")
+		req.Header.Add("Connection", "x")
+		req.SetBodyString("hello")
+
+		header, body := roundTrip(t, client, req)
+
+		if header.StatusCode() != 201 || body != "hello" {
+			t.Errorf(`got %d with the body %q, want 201 with "hello"`, header.StatusCode(), body)
 		}
-		if header.StatusCode() != 201 || body != "hello" || string(header.Peek("Sum")) != "42" {
-			t.Errorf("got %q and the body %q", header, body)
+		for name, want := range wantFields {
+			if got := string(header.Peek(name)); got != want {
+				t.Errorf("got %s: %q, want %q", name, got, want)
+			}
 		}
 	}
-	if header, body := roundTrip(t, c, newRequest("HEAD", "/", "")); header.StatusCode() != 201 || body != "" {
-		t.Errorf("HEAD: got %q and the body %q", header, body)
+
+	if header, body := roundTrip(t, client, newRequest("HEAD", "/")); header.StatusCode() != 201 || body != "" {
+		t.Errorf("HEAD: got %d with the body %q, want 201 without one", header.StatusCode(), body)
 	}
 }
 
-// Many requests with large bodies use one connection at the same time.
-func TestClientStreamsBodies(t *testing.T) {
+func TestClientStreamsManyBodiesInBothDirectionsAtOnce(t *testing.T) {
 	t.Parallel()
-	c := connect(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
-	var all sync.WaitGroup
-	start := make(chan struct{}) // while bodies are sent, the connection may have no room for another one
-	for range 20 {
-		sent := make([]byte, rand.IntN(500_000))
-		for i := range sent {
-			sent[i] = byte(rand.Uint32())
+	client := connectToHandler(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
+	expectEcho := func(stream *ClientStream, body io.Reader, want []byte) {
+		uploaded := make(chan error, 1)
+		go func() { uploaded <- stream.SendBody(body, time.Minute) }()
+
+		if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); err != nil {
+			t.Error(err)
+			return
 		}
-		req := newRequest("PUT", "/", "")
-		req.SetBodyStream(bytes.NewReader(sent), -1)
-		s := c.Open(req, "http", time.Minute)
-		if s == nil {
+		if got, err := io.ReadAll(stream); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("got %d bytes and %v, want the %d that were sent", len(got), err, len(want))
+		}
+		if err := <-uploaded; err != nil {
+			t.Error(err)
+		}
+	}
+
+	// All streams are opened first. While bodies are sent, the connection may have no room for another one.
+	random := rand.New(rand.NewPCG(rand.Uint64(), 0))
+	allOpen := make(chan struct{})
+	var transfers sync.WaitGroup
+	for range 20 {
+		data := randomBytes(random, 500_000)
+		req := newRequest("PUT", "/")
+		req.SetBodyStream(bytes.NewReader(data), unknownLength)
+		stream := openStream(client, req)
+		if stream == nil {
 			t.Fatal("the connection accepts no request")
 		}
-		defer s.Close()
-		all.Go(func() {
-			uploaded := make(chan error, 1)
-			<-start
-			go func() { uploaded <- s.SendBody(req.BodyStream(), time.Minute) }()
-			header := new(fasthttp.ResponseHeader)
-			if err := s.ReadHeader(header); err != nil {
-				t.Error(err)
-				return
-			}
-			got, err := io.ReadAll(s)
-			if err != nil || !bytes.Equal(got, sent) {
-				t.Errorf("got %d bytes and %v, want the %d that were sent", len(got), err, len(sent))
-			}
-			if err := <-uploaded; err != nil {
-				t.Error(err)
-			}
+		defer stream.Close()
+
+		transfers.Go(func() {
+			<-allOpen
+			expectEcho(stream, req.BodyStream(), data)
 		})
 	}
-	close(start)
-	all.Wait()
+
+	close(allOpen)
+	transfers.Wait()
 }
 
-// A stream ends on both sides when the server resets it, or when the client aborts or times out.
-func TestClientIsInterrupted(t *testing.T) {
+func TestInterruptedStreamEndsOnBothSides(t *testing.T) {
 	t.Parallel()
-	aborted := make(chan struct{}, 2)
-	c := connect(t, func(w http.ResponseWriter, r *http.Request) {
+	handlerCanceled := make(chan struct{}, 2)
+	client := connectToHandler(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/panic" {
 			_ = http.NewResponseController(w).Flush()
 			panic(http.ErrAbortHandler)
 		}
 		<-r.Context().Done()
-		aborted <- struct{}{}
+		handlerCanceled <- struct{}{}
 	})
-	s := c.Open(newRequest("GET", "/panic", ""), "http", time.Minute)
-	if err := s.ReadHeader(new(fasthttp.ResponseHeader)); err != nil {
+
+	// The server resets the stream after the header.
+	stream := openStream(client, newRequest("GET", "/panic"))
+	if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := io.ReadAll(s); !errors.Is(err, resetError{internalError}) {
-		t.Errorf("got %v, want that the stream was reset", err)
+	if _, err := io.ReadAll(stream); !errors.Is(err, resetError{internalError}) {
+		t.Errorf("got %v, want a reset with INTERNAL_ERROR", err)
 	}
-	s.Close()
+	stream.Close()
 
-	s = c.Open(newRequest("GET", "/", ""), "http", time.Minute)
-	go s.Abort()
-	if err := s.ReadHeader(new(fasthttp.ResponseHeader)); err == nil {
+	// The client aborts while it waits for the header.
+	stream = openStream(client, newRequest("GET", "/"))
+	go stream.Abort()
+	if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); err == nil {
 		t.Error("got a response to a request that was aborted")
 	}
-	s.Close()
-	<-aborted
+	stream.Close()
+	testutil.Receive(t, "the end of the aborted request's handler", handlerCanceled)
 
-	s = c.Open(newRequest("GET", "/", ""), "http", time.Minute)
-	s.SetHeaderDeadline(time.Now().Add(20 * time.Millisecond))
-	if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, os.ErrDeadlineExceeded) {
+	// The client's deadline passes.
+	stream = openStream(client, newRequest("GET", "/"))
+	stream.SetHeaderDeadline(time.Now().Add(20 * time.Millisecond))
+	if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("got %v, want a timeout", err)
 	}
-	s.Close()
-	<-aborted
+	stream.Close()
+	testutil.Receive(t, "the end of the timed-out request's handler", handlerCanceled)
 }
 
-// readRequest reads until the header of a request, and returns its stream.
-func readRequest(t *testing.T, f *http2.Framer, conn io.Reader) uint32 {
-	t.Helper()
-	for {
-		frame, err := f.ReadFrame()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if h, ok := frame.(*http2.MetaHeadersFrame); ok {
-			return h.StreamID
-		}
-	}
-}
-
-// Requests that the server has not processed can be retried.
+// Requests that the server has not processed can be retried, even a POST.
 func TestClientLearnsWhatWasNotProcessed(t *testing.T) {
 	t.Parallel()
-	f := func(what string, respond func(f *http2.Framer, id uint32) error) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			here, there := net.Pipe()
-			defer there.Close()
-			c := NewClient(here, testLimits)
-			go func() {
-				_, _ = io.ReadFull(there, make([]byte, len(Preface)))
-				f := http2.NewFramer(there, there)
-				f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-				id := readRequest(t, f, there)
-				go func() { _, _ = io.Copy(io.Discard, there) }()
-				_ = f.WriteSettings()
-				_ = respond(f, id) // the client checks the result
-			}()
-			s := c.Open(newRequest("POST", "/", ""), "http", time.Minute)
-			defer s.Close()
-			if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrNotProcessed) {
-				t.Errorf("got %v, want %v", err, ErrNotProcessed)
-			}
+	f := func(name string, respond func(server *http2.Framer) error) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, stream, server := openOnPipe(t, testLimits, newRequest("POST", "/"))
+				defer stream.Close()
+				discardInput(server)
+
+				if err := respond(http2.NewFramer(server, nil)); err != nil {
+					t.Fatal(err)
+				}
+
+				if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrNotProcessed) {
+					t.Errorf("got %v, want %v", err, ErrNotProcessed)
+				}
+			})
 		})
 	}
-	f("REFUSED_STREAM", func(f *http2.Framer, id uint32) error {
-		return f.WriteRSTStream(id, http2.ErrCodeRefusedStream)
+
+	f("REFUSED_STREAM", func(server *http2.Framer) error {
+		return server.WriteRSTStream(1, http2.ErrCodeRefusedStream)
 	})
-	f("GOAWAY", func(f *http2.Framer, _ uint32) error { return f.WriteGoAway(0, http2.ErrCodeNo, nil) })
+	f("GOAWAY before the first stream", func(server *http2.Framer) error {
+		const lastProcessedStream = 0
+		return server.WriteGoAway(lastProcessedStream, http2.ErrCodeNo, nil)
+	})
 }
 
-// Without the error, a response that lacks its declared body would be a complete one with an empty body.
+// Each response ends with its header. If it declares a body, it must not pass for a complete one with an empty body.
 func TestClientRejectsInvalidResponses(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		method        string
+		status        string
+		contentLength string
+		wantErr       bool
+	}{
+		{method: "GET", status: "200", contentLength: "1000", wantErr: true},
+		{method: "GET", status: "200", contentLength: "0"},
 
-	type testCase struct {
-		method  string
-		status  string
-		length  string // Content-Length; the response has no body
-		isValid bool
+		// These never have a body.
+		{method: "HEAD", status: "200", contentLength: "1000"},
+		{method: "GET", status: "204", contentLength: "1000"},
+		{method: "GET", status: "304", contentLength: "1000"},
+
+		// The transport would read this one again and again, waiting for a final response.
+		{method: "GET", status: "099", contentLength: "0", wantErr: true},
 	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.method, test.length, test.status), func(t *testing.T) {
-			t.Helper()
-			here, there := net.Pipe()
-			defer there.Close()
-			c := NewClient(here, testLimits)
-			go func() {
-				_, _ = io.ReadFull(there, make([]byte, len(Preface)))
-				f := http2.NewFramer(there, there)
-				f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-				id := readRequest(t, f, there)
-				go func() { _, _ = io.Copy(io.Discard, there) }()
-				var block bytes.Buffer
-				encoder := hpack.NewEncoder(&block)
-				_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: test.status})
-				_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: test.length})
-				_ = f.WriteSettings()
-				_ = f.WriteHeaders(http2.HeadersFrameParam{
-					StreamID:      id,
-					BlockFragment: block.Bytes(),
-					EndStream:     true,
-					EndHeaders:    true,
-				})
-			}()
-			s := c.Open(newRequest(test.method, "/", ""), "http", time.Minute)
-			defer s.Close()
-			if err := s.ReadNextHeader(new(fasthttp.ResponseHeader)); (err == nil) != test.isValid {
-				t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t",
-					test.method, test.status, test.length, err, test.isValid)
-			}
+
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.method, test.contentLength, test.status), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, stream, server := openOnPipe(t, testLimits, newRequest(test.method, "/"))
+				defer stream.Close()
+				discardInput(server)
+
+				_, _ = io.WriteString(server, wire(rawFrame{
+					kind:    frameHeaders,
+					flags:   flagEndHeaders | flagEndStream,
+					stream:  1,
+					payload: headerBlockOf(":status", test.status, "content-length", test.contentLength),
+				}))
+
+				if err := stream.ReadNextHeader(new(fasthttp.ResponseHeader)); (err != nil) != test.wantErr {
+					t.Errorf("got %v, want an error: %t", err, test.wantErr)
+				}
+			})
 		})
 	}
-
-	f(testCase{method: "GET", status: "200", length: "1000", isValid: false})
-	f(testCase{method: "GET", status: "200", length: "0", isValid: true})
-	f(testCase{method: "HEAD", status: "200", length: "1000", isValid: true})
-	f(testCase{method: "GET", status: "204", length: "1000", isValid: true})
-	f(testCase{method: "GET", status: "304", length: "1000", isValid: true})
-	f(testCase{ // the transport would read it again and again, waiting for a final response
-		method:  "GET",
-		status:  "099",
-		length:  "0",
-		isValid: false,
-	})
 }
 
 // A connection that was idle for too long is not used again.
 func TestIdleClientConnectionEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{Limits: fixed(testLimits), Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.SetBodyString("ok") }}
-		here, there := net.Pipe()
-		go func() { _ = s.ServeConn(there, netip.Addr{}) }() // the test checks what the client sees
+		clientEnd, serverEnd := net.Pipe()
+		serve(newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) { ctx.SetBodyString("ok") }), serverEnd)
 		limits := testLimits
 		limits.IdleTimeout = time.Second
-		c := NewClient(here, limits)
-		if _, body := roundTrip(t, c, newRequest("GET", "/", "")); body != "ok" {
-			t.Errorf("got %q", body)
+		client := NewClient(clientEnd, limits)
+		if _, body := roundTrip(t, client, newRequest("GET", "/")); body != "ok" {
+			t.Errorf(`got %q, want "ok"`, body)
 		}
+
 		time.Sleep(2 * limits.IdleTimeout)
-		if !c.HasEnded() || c.Open(newRequest("GET", "/", ""), "http", time.Minute) != nil {
-			t.Error("the connection accepts requests after the idle timeout")
+
+		if !client.HasEnded() {
+			t.Error("the connection has not ended after its idle timeout")
+		}
+		if openStream(client, newRequest("GET", "/")) != nil {
+			t.Error("the connection accepts a request after its idle timeout")
 		}
 		time.Sleep(time.Minute) // until the server has ended
 	})
@@ -304,32 +291,38 @@ func TestIdleClientConnectionEnds(t *testing.T) {
 
 // Whatever a server sends, the client neither crashes nor hangs.
 func FuzzClient(f *testing.F) {
-	frame := func(kind frameType, flags uint8, stream uint32, payload string) string {
-		return string(appendFrameHeader(nil, len(payload), kind, flags, stream)) + payload
-	}
-	var block bytes.Buffer
-	encoder := hpack.NewEncoder(&block)
-	_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: "200"})
-	_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: "4"})
-	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()) + frame(frameData, flagEndStream, 1, "body")))
-	f.Add([]byte(frame(frameHeaders, flagEndHeaders, 1, block.String()[:1]) +
-		frame(frameHeaders, flagEndHeaders|flagEndStream, 1, "\x00\x01a\x01b")))
-	f.Add([]byte(frame(frameGoAway, 0, 0, "\x00\x00\x00\x00\x00\x00\x00\x00") +
-		frame(frameReset, 0, 1, "\x00\x00\x00\x07")))
-	f.Fuzz(func(t *testing.T, frames []byte) {
-		here, there := net.Pipe()
-		c := NewClient(here, testLimits)
-		go func() { _, _ = io.Copy(io.Discard, there) }()
+	header := headerBlockOf(":status", "200", "content-length", "4")
+	f.Add([]byte(wire(
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 1, payload: header},
+		rawFrame{kind: frameData, flags: flagEndStream, stream: 1, payload: "body"},
+	)))
+	const trailers = "\x00\x01a\x01b" // a: b
+	f.Add([]byte(wire(
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 1, payload: headerBlockOf(":status", "200")},
+		rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagEndStream, stream: 1, payload: trailers},
+	)))
+	f.Add([]byte(wire(
+		rawFrame{kind: frameGoAway, payload: "\x00\x00\x00\x00\x00\x00\x00\x00"},
+		rawFrame{kind: frameReset, stream: 1, payload: "\x00\x00\x00\x07"},
+	)))
+
+	f.Fuzz(func(_ *testing.T, frames []byte) {
+		clientEnd, server := net.Pipe()
+		client := NewClient(clientEnd, testLimits)
+		discardInput(server)
 		go func() {
-			_, _ = io.WriteString(there, frame(frameSettings, 0, 0, ""))
-			_, _ = there.Write(frames)
-			_ = there.Close()
+			_, _ = io.WriteString(server, wire(rawFrame{kind: frameSettings}))
+			_, _ = server.Write(frames)
+			_ = server.Close()
 		}()
-		if s := c.Open(newRequest("GET", "/", ""), "http", time.Minute); s != nil {
-			if s.ReadHeader(new(fasthttp.ResponseHeader)) == nil {
-				_, _ = io.Copy(io.Discard, s)
-			}
-			s.Close()
+
+		stream := openStream(client, newRequest("GET", "/"))
+		if stream == nil {
+			return // the frames have already ended the connection
+		}
+		defer stream.Close()
+		if stream.ReadHeader(new(fasthttp.ResponseHeader)) == nil {
+			_, _ = io.Copy(io.Discard, stream)
 		}
 	})
 }
@@ -339,18 +332,20 @@ func FuzzClient(f *testing.F) {
 func TestLateIdleTimeoutSparesAStream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
-		defer there.Close()
-		go func() { _, _ = io.Copy(io.Discard, there) }()
-		c := NewClient(here, testLimits)
-		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
-		defer s.Close()
-		c.Close()
+		clientEnd, server := net.Pipe()
+		defer server.Close()
+		discardInput(server)
+		client := NewClient(clientEnd, testLimits)
+		stream := openStream(client, newRequest("GET", "/"))
+		defer stream.Close()
+		client.Close()
 		synctest.Wait()
 
-		_ = here.SetReadDeadline(time.Now())
-		s.SetHeaderDeadline(time.Now().Add(time.Second))
-		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); errors.Is(err, ErrConnectionEnded) {
+		_ = clientEnd.SetReadDeadline(time.Now()) // the reader sees this as its idle timeout
+
+		// The server never responds, so the stream must end with its own deadline.
+		stream.SetHeaderDeadline(time.Now().Add(time.Second))
+		if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); errors.Is(err, ErrConnectionEnded) {
 			t.Errorf("got %v, want the stream to wait for its response", err)
 		}
 	})
@@ -360,27 +355,34 @@ func TestLateIdleTimeoutSparesAStream(t *testing.T) {
 func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
+		clientEnd, server := net.Pipe()
 		var sawGoAway atomic.Bool
 		go func() {
-			_, _ = io.CopyN(io.Discard, there, int64(len(Preface)))
-			framer := http2.NewFramer(nil, there)
-			for f, err := framer.ReadFrame(); err == nil; f, err = framer.ReadFrame() {
-				if f.Header().Type == http2.FrameGoAway {
+			_, _ = io.CopyN(io.Discard, server, int64(len(Preface)))
+			framer := http2.NewFramer(nil, server)
+			for {
+				frame, err := framer.ReadFrame()
+				if err != nil {
+					return
+				}
+				if frame.Header().Type == http2.FrameGoAway {
 					sawGoAway.Store(true)
 				}
 			}
 		}()
-		c := NewClient(here, testLimits)
-		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
+		client := NewClient(clientEnd, testLimits)
+		stream := openStream(client, newRequest("GET", "/"))
 
-		c.Close()
+		client.Close()
 		synctest.Wait()
-		if !c.HasEnded() || sawGoAway.Load() {
-			t.Error("with an open stream, want neither new requests nor GOAWAY")
+		if !client.HasEnded() {
+			t.Error("the closed client still accepts requests")
+		}
+		if sawGoAway.Load() {
+			t.Error("got a GOAWAY while a stream is open")
 		}
 
-		s.Close()
+		stream.Close()
 		synctest.Wait()
 		if !sawGoAway.Load() {
 			t.Error("the connection has ended without GOAWAY")
@@ -392,23 +394,18 @@ func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
 func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
-		defer there.Close()
-		c := NewClient(here, testLimits)
-		go func() { _, _ = io.Copy(io.Discard, there) }()
-		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
-		defer s.Close()
-		var block bytes.Buffer
-		encoder := hpack.NewEncoder(&block)
-		framer := http2.NewFramer(there, nil)
-		_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: "200"})
-		_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: "4"})
-		_ = framer.WriteSettings()
-		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true})
-		_ = framer.WriteData(1, false, []byte("bo"))
-		_ = framer.WriteData(1, true, []byte("dy and more"))
+		_, stream, server := openOnPipe(t, testLimits, newRequest("GET", "/"))
+		defer stream.Close()
+		discardInput(server)
+
+		_, _ = io.WriteString(server, wireResponse("200", "content-length", "4"))
+		_, _ = io.WriteString(server, wire(
+			rawFrame{kind: frameData, stream: 1, payload: "bo"},
+			rawFrame{kind: frameData, flags: flagEndStream, stream: 1, payload: "dy and more"},
+		))
 		synctest.Wait()
-		if body, err := io.ReadAll(s); string(body) != "bo" || err == nil {
+
+		if body, err := io.ReadAll(stream); string(body) != "bo" || err == nil {
 			t.Errorf("got %q and %v, want the first frame and an error", body, err)
 		}
 	})
@@ -419,25 +416,19 @@ func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 func TestFailedWriteEndsTheConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		local, remote := net.Pipe()
-		defer remote.Close()
-		c := NewClient(local, testLimits)
-		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute) // the server does not read, so the write times out
-		defer s.Close()
-		if err := http2.NewFramer(remote, nil).WriteSettings(); err != nil {
+		clientEnd, server := net.Pipe()
+		defer server.Close()
+		client := NewClient(clientEnd, testLimits)
+
+		// The server does not read, so the write of the request times out.
+		stream := openStream(client, newRequest("GET", "/"))
+		defer stream.Close()
+		if err := http2.NewFramer(server, nil).WriteSettings(); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrConnectionEnded) {
+
+		if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrConnectionEnded) {
 			t.Errorf("got %v, want %v", err, ErrConnectionEnded)
 		}
 	})
-}
-
-// ReadHeader waits for the header of the final response.
-func (s *ClientStream) ReadHeader(h *fasthttp.ResponseHeader) error {
-	for {
-		if err := s.ReadNextHeader(h); err != nil || h.StatusCode() >= fasthttp.StatusOK {
-			return err
-		}
-	}
 }

@@ -12,169 +12,184 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// proxyConn is a connection from a proxy, whose requests identify their clients. The handler for /wait returns when its
-// request is canceled, and the handler for /slow when slow is closed.
+// proxyConn is a connection from a trusted proxy, whose requests name their clients in X-Forwarded-For.
 type proxyConn struct {
 	*rawConn
-	next uint32 // stream
-	slow chan struct{}
+	nextStream  uint32
+	releaseSlow chan struct{}
 }
 
+// dialAsProxy connects to a new server with a header limit of 1 KiB, in a synctest bubble. A blocked client gets a 429.
+// Otherwise, the handler for /wait returns when its request is canceled, the one for /slow when releaseSlow is closed,
+// and all others at once.
 func dialAsProxy(t *testing.T) *proxyConn {
 	t.Helper()
-	slow := make(chan struct{})
+	releaseSlow := make(chan struct{})
 	limits := testLimits
 	limits.MaxHeaderBytes = 1 << 10
-	s := &Server{
+
+	server := &Server{
 		Limits: fixed(limits),
 		ClientOf: func(_ net.Conn, h *fasthttp.RequestHeader) netip.Addr {
 			return netip.MustParseAddr(string(h.Peek("X-Forwarded-For")))
 		},
+		Handler: func(stream *Stream, ctx *fasthttp.RequestCtx) {
+			switch {
+			case stream.IsBlocked():
+				ctx.SetStatusCode(429)
+			case string(ctx.Path()) == "/wait":
+				canceled := make(chan struct{})
+				stream.OnAbort(func() { close(canceled) })
+				<-canceled
+			case string(ctx.Path()) == "/slow":
+				<-releaseSlow
+			}
+		},
 	}
-	s.Handler = func(stream *Stream, ctx *fasthttp.RequestCtx) {
-		switch {
-		case stream.IsBlocked():
-			ctx.SetStatusCode(429)
-		case string(ctx.Path()) == "/wait":
-			canceled := make(chan struct{})
-			stream.OnAbort(func() { close(canceled) })
-			<-canceled
-		case string(ctx.Path()) == "/slow":
-			<-slow
-		}
-	}
-	client, server := net.Pipe()
-	t.Cleanup(func() {
-		_ = client.Close()
-		time.Sleep(time.Minute) // until the handlers have ended
-	})
-	go func() { _ = s.ServeConn(server, netip.Addr{}) }() // the test checks what the proxy sees
-	return &proxyConn{rawConn: newRawConn(t, client), next: 1, slow: slow}
+	return &proxyConn{rawConn: dialPipe(t, server), nextStream: 1, releaseSlow: releaseSlow}
 }
 
-// send sends a request and returns its stream.
-func (c *proxyConn) send(client, path string, more ...string) uint32 {
+// takeStream returns the ID for a new stream.
+func (c *proxyConn) takeStream() uint32 {
+	stream := c.nextStream
+	c.nextStream += 2
+	return stream
+}
+
+// forward sends a GET request of a client, and returns its stream.
+func (c *proxyConn) forward(client, path string, more ...string) uint32 {
 	c.t.Helper()
-	fields := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", path, "x-forwarded-for", client}
-	fields = append(fields, more...)
-	c.must(c.request(c.next, fields...))
-	c.next += 2
-	return c.next - 2
+	stream := c.takeStream()
+	c.get(stream, path, append([]string{"x-forwarded-for", client}, more...)...)
+	return stream
 }
 
-// cancel sends requests and resets them while their handlers run.
-func (c *proxyConn) cancel(client, path string, n int) {
+// forwardAndCancel sends n requests of a client, and resets each while its handler runs.
+func (c *proxyConn) forwardAndCancel(client, path string, n int) {
 	c.t.Helper()
 	for range n {
-		stream := c.send(client, path)
+		stream := c.forward(client, path)
 		synctest.Wait()
 		c.must(c.WriteRSTStream(stream, http2.ErrCodeCancel))
 	}
 }
 
-func (c *proxyConn) check(client, want string) {
+// expectStatus checks what a new request of the client gets.
+func (c *proxyConn) expectStatus(client, want string) {
 	c.t.Helper()
-	if got := c.result(c.send(client, "/")); got != want {
+	if got := c.nextEvent(c.forward(client, "/")); got != want {
 		c.t.Errorf("%s: got %s, want %s", client, got, want)
 	}
 }
 
-const attacker, other = "192.0.2.1", "192.0.2.2"
-
-// A proxy multiplexes all its clients over one connection. One client must not abort the requests of the others.
+// A proxy multiplexes all its clients over one connection. One client must not abort the requests of the others. Each
+// reset is a glitch, and more than maxGlitches would close the connection of a direct client.
 func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		c.check(other, "200")
+		proxy := dialAsProxy(t)
+		proxy.expectStatus(bystander, "200")
+
+		// The server resets these requests, because their declared body is missing.
 		for range 2 * maxGlitches {
-			c.send(attacker, "/", "content-length", "1") // too short, so the server resets it
+			proxy.forward(attacker, "/", "content-length", "1")
 		}
-		c.check(other, "200")
+		proxy.expectStatus(bystander, "200")
+
+		// These resets are for a closed stream, as if clients canceled just when their responses were sent.
 		for range 2 * maxGlitches {
-			// The client has canceled the request just when the response was sent.
-			c.must(c.WriteRSTStream(1, http2.ErrCodeCancel))
+			proxy.must(proxy.WriteRSTStream(1, http2.ErrCodeCancel))
 		}
-		c.check(other, "200")
+		proxy.expectStatus(bystander, "200")
 	})
 }
 
-func TestClientBehindProxyCancelsTooMuch(t *testing.T) {
+func TestClientBehindProxyThatCancelsTooMuchIsBlockedForAWhile(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		c.cancel(attacker, "/wait", maxGlitches+1)
-		c.check(attacker, "429")
-		c.check(other, "200")
-		time.Sleep(2 * time.Second)
-		c.check(attacker, "200")
+		proxy := dialAsProxy(t)
+
+		proxy.forwardAndCancel(attacker, "/wait", maxGlitches+1)
+
+		proxy.expectStatus(attacker, "429")
+		proxy.expectStatus(bystander, "200")
+
+		time.Sleep(2 * time.Second) // the bucket drains by 200 glitches a second
+		proxy.expectStatus(attacker, "200")
 	})
 }
 
 // Handlers can take a while to end. Until then, they use up the streams of their client only.
-func TestCancelledRequestsBehindProxyStillRun(t *testing.T) {
+func TestCanceledRequestsBehindProxyCountWhileTheirHandlersRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		c.cancel(attacker, "/slow", maxStreams)
-		c.check(attacker, "429")
-		c.check(other, "200")
-		close(c.slow)
+		proxy := dialAsProxy(t)
+
+		proxy.forwardAndCancel(attacker, "/slow", maxStreams)
+
+		proxy.expectStatus(attacker, "429")
+		proxy.expectStatus(bystander, "200")
+
+		close(proxy.releaseSlow)
 		synctest.Wait()
-		c.check(attacker, "200")
+		proxy.expectStatus(attacker, "200")
 	})
 }
 
-// The address of the client can be in the part of the header that is missing.
+// A header that is too large is truncated, and the address that the proxy has added can be in the missing part.
 func TestLargeHeaderBehindProxyBlocksNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
+		proxy := dialAsProxy(t)
+
+		// The attacker claims to be the bystander, and pushes its real address beyond the limit of 1 KiB.
 		for range 2 * maxGlitches {
-			stream := c.send(other, "/wait", "x-large", strings.Repeat("x", 1<<10), "x-forwarded-for", attacker)
-			c.must(c.WriteRSTStream(stream, http2.ErrCodeCancel))
+			padding := strings.Repeat("x", 1<<10)
+			stream := proxy.forward(bystander, "/wait", "x-large", padding, "x-forwarded-for", attacker)
+			proxy.must(proxy.WriteRSTStream(stream, http2.ErrCodeCancel))
 		}
-		c.check(other, "200")
+
+		proxy.expectStatus(bystander, "200")
 	})
 }
 
-// Trailers can be in flight when the server resets a stream, and a client can repeat that any number of times.
-func TestTrailersAfterManyResetsBehindProxy(t *testing.T) {
+// Trailers can be in flight when the server resets a stream. The server remembers only its last 64 resets, and a client
+// can cause more than that.
+func TestTrailersAfterManyResetsDoNotCloseTheConnectionOfAProxy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		fields := []string{
-			":method", "POST", ":scheme", "http", ":authority", "a", ":path", "/",
-			"x-forwarded-for", attacker,
-		}
+		proxy := dialAsProxy(t)
+
+		// The handler responds before each request is complete, so the server resets its stream.
 		for range maxStreams {
-			headers := http2.HeadersFrameParam{StreamID: c.next, BlockFragment: c.fields(fields...), EndHeaders: true}
-			c.must(c.WriteHeaders(headers))
-			if first, second := c.result(c.next), c.result(c.next); first != "200" || second != "NO_ERROR" {
-				t.Fatalf("got %s and %s, want the response and then a reset", first, second)
-			}
-			c.next += 2
+			stream := proxy.takeStream()
+			proxy.beginPost(stream, "/", "x-forwarded-for", attacker)
+			proxy.expect(stream, "200", "NO_ERROR")
 		}
-		result := make(chan string, 1)
-		next := c.next
-		go func() { result <- c.result(next) }()
-		c.must(c.request(1, "x-sum", "1"))
-		c.send(other, "/")
-		if got := <-result; got != "200" {
-			t.Errorf("the next request: got %s, want 200", got)
+
+		// The trailers of the very first request arrive, followed by a request of somebody else.
+		event := make(chan string, 1)
+		bystandersStream := proxy.nextStream
+		go func() { event <- proxy.nextEvent(bystandersStream) }()
+		proxy.must(proxy.writeLastHeader(1, []string{"x-sum", "1"}))
+		proxy.forward(bystander, "/")
+
+		if got := <-event; got != "200" {
+			t.Errorf("the bystander got %s, want 200", got)
 		}
 	})
 }
 
+// A proxy is excused for the streams of its clients, but not for errors of the connection itself.
 func TestProtocolErrorEndsConnectionOfProxy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		c.check(other, "200")
-		c.must(c.WriteWindowUpdate(0, 1<<31-1))
-		if got := c.result(1); got != "GOAWAY FLOW_CONTROL_ERROR" {
-			t.Errorf("got %s, want the end of the connection", got)
-		}
+		proxy := dialAsProxy(t)
+		proxy.expectStatus(bystander, "200")
+
+		proxy.must(proxy.WriteWindowUpdate(0, maxWindow)) // overflows the window of the connection
+
+		proxy.expect(1, "GOAWAY FLOW_CONTROL_ERROR")
 	})
 }
 
@@ -182,29 +197,38 @@ func TestProtocolErrorEndsConnectionOfProxy(t *testing.T) {
 func TestDownloadIsNoFlood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := dialAsProxy(t)
-		result := make(chan string, 1)
-		go func() { result <- c.result(1) }()
-		for range int(1.1 * maxGlitches / pingGlitches) {
-			c.must(c.WriteWindowUpdate(0, minWindowUpdate))
+		proxy := dialAsProxy(t)
+		event := make(chan string, 1)
+		go func() { event <- proxy.nextEvent(1) }()
+
+		const updates = 1.1 * maxGlitches / pingGlitches // 10 % more than would be a flood if they were smaller
+		for range int(updates) {
+			proxy.must(proxy.WriteWindowUpdate(0, minWindowUpdate))
 		}
-		c.send(other, "/")
-		if got := <-result; got != "200" {
+		proxy.forward(bystander, "/")
+
+		if got := <-event; got != "200" {
 			t.Errorf("got %s, want 200", got)
 		}
 	})
 }
 
-// However many clients there are, the memory for them is bounded.
-func TestClientsBehindProxyAreEvicted(t *testing.T) {
+// guardOfClient returns the guard that a proxy's connection uses for a request of client number i.
+func guardOfClient(conn *serverConn, i int) *floodGuard {
+	addr := netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
+	conn.server.ClientOf = func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }
+	return conn.guardOf(new(fasthttp.RequestHeader))
+}
+
+func TestMemoryForClientsBehindProxyIsBounded(t *testing.T) {
 	t.Parallel()
-	c := &serverConn{conn: &conn{}, server: &Server{}}
+	proxy := &serverConn{conn: &conn{}, server: &Server{}}
+
 	for i := range 3 * maxProxiedClients {
-		addr := netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
-		c.server.ClientOf = func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }
-		_ = c.guardOf(nil).add(1)
-		if len(c.proxied) > maxProxiedClients {
-			t.Fatalf("%d clients are known, want at most %d", len(c.proxied), maxProxiedClients)
+		_ = guardOfClient(proxy, i).add(resetGlitches) // a client with a glitch is worth remembering
+
+		if len(proxy.proxied) > maxProxiedClients {
+			t.Fatalf("%d clients are known, want at most %d", len(proxy.proxied), maxProxiedClients)
 		}
 	}
 }
@@ -212,19 +236,19 @@ func TestClientsBehindProxyAreEvicted(t *testing.T) {
 // Otherwise, a client behind a proxy could keep starting requests while its canceled requests are still running.
 func TestBusyClientsBehindProxyAreNotEvicted(t *testing.T) {
 	t.Parallel()
-	var addr netip.Addr
-	clientOf := func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }
-	c := &serverConn{conn: &conn{}, server: &Server{ClientOf: clientOf}}
-	guardOf := func(i int) *floodGuard {
-		addr = netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
-		return c.guardOf(nil)
-	}
-	busy := guardOf(0)
+	proxy := &serverConn{conn: &conn{}, server: &Server{}}
+	busy := guardOfClient(proxy, 0)
 	busy.running = maxStreams
+
+	// The last client finds the table full, which evicts all idle ones.
 	for i := range maxProxiedClients + 1 {
-		guardOf(i)
+		guardOfClient(proxy, i)
 	}
-	if len(c.proxied) != 2 || guardOf(0) != busy {
-		t.Errorf("%d clients are known, want the busy one and the last one", len(c.proxied))
+
+	if got := len(proxy.proxied); got != 2 {
+		t.Errorf("%d clients are known, want the busy one and the last one", got)
+	}
+	if guardOfClient(proxy, 0) != busy {
+		t.Error("the busy client has a new guard")
 	}
 }

@@ -3,10 +3,10 @@
 package h2
 
 import (
-	"bytes"
 	"io"
 	"net"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 )
@@ -29,6 +29,7 @@ func keptBytes(create func() any) int {
 		runtime.ReadMemStats(&stats)
 		return int(stats.HeapAlloc)
 	}
+
 	all := make([]any, 200)
 	before := liveHeap()
 	for i := range all {
@@ -39,17 +40,21 @@ func keptBytes(create func() any) int {
 }
 
 func TestIdleConnectionDoesNotKeepItsLargestFrame(t *testing.T) {
-	sent := appendFrameHeader(appendFrameHeader(nil, 0, frameSettings, 0, 0), maxFrame, frameData, 0, 1)
-	sent = append(sent, make([]byte, maxFrame)...)
+	sent := wire(
+		rawFrame{kind: frameSettings},
+		rawFrame{kind: frameData, stream: 1, payload: strings.Repeat("a", maxFrame)},
+	)
+
 	got := keptBytes(func() any {
-		c := newConn(replayedConn{sent: bytes.NewReader(sent)}, testLimits, nil)
-		for _, want := range []error{nil, nil, io.EOF} {
-			if _, err := c.readFrame(); err != want { //nolint:errorlint // it is not wrapped
+		conn := newConn(replayedConn{sent: strings.NewReader(sent)}, testLimits, nil)
+		for _, want := range []error{nil, nil, io.EOF} { // both frames, and then the wait for a third
+			if _, err := conn.readFrame(); err != want { //nolint:errorlint // it is not wrapped
 				t.Fatalf("got %v, want %v", err, want)
 			}
 		}
-		return c
+		return conn
 	})
+
 	if got >= maxFrame {
 		t.Errorf("the connection keeps %d bytes, want less than a frame", got)
 	}
@@ -57,29 +62,35 @@ func TestIdleConnectionDoesNotKeepItsLargestFrame(t *testing.T) {
 
 // A language model streams its answer for minutes after a large prompt.
 func TestStreamDoesNotKeepABodyThatWasRead(t *testing.T) {
-	c := newConn(discardingConn{}, testLimits, nil)
+	conn := newConn(discardingConn{}, testLimits, nil)
 	data := make([]byte, maxFrame)
-	for name, length := range map[string]int64{
-		"known length":   maxFrame,
-		"unknown length": -1,
-		"unfinished":     2 * maxFrame,
-	} {
-		got := keptBytes(func() any {
-			s := c.newStream(1)
-			s.remaining = length
-			_ = s.receive(&frame{payload: data}, maxFrame) // after an error, nothing can be read
-			_ = s.SetReadDeadline(time.Now().Add(time.Minute))
-			if _, err := io.ReadFull(&s, data); err != nil {
-				t.Fatal(err)
+	f := func(name string, contentLength int64) {
+		t.Run(name, func(t *testing.T) {
+			// Each stream receives one full frame, and all of it is read.
+			got := keptBytes(func() any {
+				stream := conn.newStream(1)
+				stream.remaining = contentLength
+				_ = stream.receive(&frame{payload: data}, maxFrame) // after an error, nothing can be read
+				_ = stream.SetReadDeadline(time.Now().Add(time.Minute))
+				if _, err := io.ReadFull(&stream, data); err != nil {
+					t.Fatal(err)
+				}
+
+				// Only without a length does a reader go on until the end of the stream.
+				if contentLength == unknownLength {
+					_ = stream.endBody()
+					_, _ = stream.Read(data)
+				}
+				return &stream
+			})
+
+			if got >= maxFrame {
+				t.Errorf("the stream keeps %d bytes, want less than its body", got)
 			}
-			if length < 0 { // otherwise, readers need not wait for the end of the stream
-				_ = s.endBody()
-				_, _ = s.Read(data)
-			}
-			return &s
 		})
-		if got >= maxFrame {
-			t.Errorf("%s: the stream keeps %d bytes, want less than its body", name, got)
-		}
 	}
+
+	f("known length", maxFrame)
+	f("unknown length", unknownLength)
+	f("unfinished", 2*maxFrame)
 }

@@ -3,60 +3,23 @@ package h2
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
-	"maps"
 	"net"
 	"os"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Only one stream is woken when the output buffer has room. Whatever happens to it, the next stream must be woken too.
-func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
-	t.Parallel()
-	f := func(name string, send func(*stream), change func(first *stream), want string) {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				client, server := net.Pipe()
-				c := newConn(server, testLimits, nil)
-				c.sendWindow = 1 << 30
-				c.output = make([]byte, maxQueued) // full until the test flushes it
-				c.willFlush = true
-
-				first := c.newStream(1)
-				second := c.newStream(3)
-				first.sendWindow, second.sendWindow = 1<<20, 1<<20
-				var running sync.WaitGroup
-				running.Go(func() { send(&first) })
-				synctest.Wait()
-				// The test checks what arrives, and not the error.
-				running.Go(func() { _ = second.send([]byte("second"), false, time.Minute) })
-				synctest.Wait()
-				change(&first)
-				running.Go(func() { _ = c.flush() })
-				var received bytes.Buffer
-				_ = client.SetReadDeadline(time.Now().Add(time.Second))
-				_, _ = io.Copy(&received, client) // until the deadline
-				if got := bytes.Map(onlyLetters, received.Bytes()); string(got) != want {
-					t.Errorf("got %q, want %q", got, want)
-				}
-				_ = client.Close()
-				running.Wait()
-			})
-		})
-	}
-	body := func(s *stream) { _ = s.send([]byte("first"), false, time.Minute) }
-	header := func(s *stream) { _ = s.lockForHeader() }
-	f("it sends", body, func(*stream) {}, "firstsecond")
-	f("it has no window", body, func(s *stream) { s.sendWindow = 0 }, "second")
-	f("it was reset", body, func(s *stream) { s.err = net.ErrClosed }, "second")
-	f("it was reset before its header", header, func(s *stream) { s.err = net.ErrClosed }, "second")
+// fillOutput fills the output buffer of a connection, so that streams must wait for room until the test calls flush.
+func fillOutput(c *conn) {
+	c.output = make([]byte, maxQueued)
+	c.willFlush = true
 }
 
+// onlyLetters is a mapping for [bytes.Map] that drops frame headers and the zeros of [fillOutput].
 func onlyLetters(r rune) rune {
 	if r < 'a' || r > 'z' {
 		return -1
@@ -64,24 +27,76 @@ func onlyLetters(r rune) rune {
 	return r
 }
 
+// Only one stream is woken when the output buffer has room. Whatever happens to it, the next stream must be woken too.
+func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
+	t.Parallel()
+	sendBody := func(s *stream) { _ = s.send([]byte("first"), moreFollows, time.Minute) }
+	sendHeader := func(s *stream) { _ = s.lockForHeader() }
+	reset := func(s *stream) { s.err = net.ErrClosed }
+	tests := []struct {
+		name      string
+		waitTo    func(first *stream)
+		meanwhile func(first *stream)
+		wantSent  string
+	}{
+		{name: "the first one sends", waitTo: sendBody, meanwhile: func(*stream) {}, wantSent: "firstsecond"},
+		{
+			name:      "it has lost its window",
+			waitTo:    sendBody,
+			meanwhile: func(s *stream) { s.sendWindow = 0 },
+			wantSent:  "second",
+		},
+		{name: "it was reset", waitTo: sendBody, meanwhile: reset, wantSent: "second"},
+		{name: "it was reset before its header", waitTo: sendHeader, meanwhile: reset, wantSent: "second"},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				peer, link := net.Pipe()
+				conn := newSendingConn(link)
+				fillOutput(conn)
+				first := newSendingStream(conn, 1, ampleWindow)
+				second := newSendingStream(conn, 3, ampleWindow)
+
+				// Both streams queue up. The test checks what arrives, and not their errors.
+				var running sync.WaitGroup
+				running.Go(func() { test.waitTo(first) })
+				synctest.Wait()
+				running.Go(func() { _ = second.send([]byte("second"), moreFollows, time.Minute) })
+				synctest.Wait()
+
+				test.meanwhile(first)
+				running.Go(func() { _ = conn.flush() })
+
+				_ = peer.SetReadDeadline(time.Now().Add(time.Second))
+				received, _ := io.ReadAll(peer) // until the deadline
+				if got := string(bytes.Map(onlyLetters, received)); got != test.wantSent {
+					t.Errorf("got %q, want %q", got, test.wantSent)
+				}
+				_ = peer.Close()
+				running.Wait()
+			})
+		})
+	}
+}
+
 // The output has room as soon as a write begins. After the write, a download may have filled it again.
 func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		client, server := net.Pipe()
-		defer client.Close()
-		c := newConn(server, testLimits, nil)
-		c.sendWindow = 1 << 30
-		c.output = make([]byte, maxQueued) // full until the test flushes it
-		c.willFlush = true
-
-		waiting := c.newStream(1)
-		waiting.sendWindow = 1
+		peer, link := net.Pipe()
+		defer peer.Close()
+		conn := newSendingConn(link)
+		fillOutput(conn)
+		waiting := newSendingStream(conn, 1, ampleWindow)
 		sent := make(chan error, 1)
-		go func() { sent <- waiting.send([]byte("x"), false, time.Minute) }()
+		go func() { sent <- waiting.send([]byte("x"), moreFollows, time.Minute) }()
 		synctest.Wait()
-		go c.flush() // blocks, because the client does not read
+
+		go conn.flush() // blocks, because the peer does not read
 		synctest.Wait()
+
 		if len(sent) == 0 {
 			t.Error("the stream still waits although the output is empty, so another one can fill it first")
 		}
@@ -90,12 +105,13 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 
 // slowLink sends 100 kB/s to a client that replenishes the connection window as it reads.
 type slowLink struct {
-	net.Conn
+	discardingConn
 	conn *conn
 }
 
 func (l *slowLink) Write(b []byte) (int, error) {
 	time.Sleep(time.Duration(len(b)) * time.Second / 100_000)
+
 	l.conn.mu.Lock()
 	defer l.conn.mu.Unlock()
 	if l.conn.sendWindow < defaultWindow {
@@ -105,32 +121,41 @@ func (l *slowLink) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (*slowLink) SetReadDeadline(time.Time) error { return nil }
+// addResponse registers a stream that sends a response, for which the client has granted window bytes.
+func addResponse(c *conn, id uint32, window int64) *stream {
+	s := newSendingStream(c, id, window)
+	s.isResponse = true
+	c.streams[id] = s
+	return s
+}
 
-// On a slow link, 50 downloads are queued for much longer than the timeout. Only a stream that the client does not read
-// times out.
+// 50 downloads of 128 KiB take 65 s at 100 kB/s, so they are queued for much longer than the timeout. Only a stream
+// that the client does not read may time out.
 func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 	t.Parallel()
-	const downloads, timeout = 50, 5 * time.Second
-	f := func(name string, window int64) {
+	const timeout = 5 * time.Second
+	f := func(name string, connWindow int64) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				link := &slowLink{}
-				c := newConn(link, testLimits, nil)
-				link.conn = c
-				c.sendWindow = window
-				var running sync.WaitGroup
-				errs := make([]error, downloads+1)
-				for i := range errs {
-					s := new(c.newStream(uint32(2*i + 1)))
-					s.isResponse = true
-					c.streams[s.id], s.sendWindow = s, int64(min(i, 1))<<30 // the first one has no window
+				conn := newSendingConn(link)
+				conn.sendWindow = connWindow
+				link.conn = conn
+
+				const noWindow = 0
+				streams := []*stream{addResponse(conn, 1, noWindow)}
+				for i := range uint32(50) {
+					streams = append(streams, addResponse(conn, 2*i+3, ampleWindow))
 				}
-				for _, s := range maps.Clone(c.streams) {
-					running.Go(func() { errs[s.id/2] = s.send(make([]byte, 2*maxQueued), false, timeout) })
+
+				errs := make([]error, len(streams))
+				var downloads sync.WaitGroup
+				for i, stream := range streams {
+					downloads.Go(func() { errs[i] = stream.send(make([]byte, 2*maxQueued), moreFollows, timeout) })
 				}
-				running.Wait()
+				downloads.Wait()
 				time.Sleep(timeout) // the last write ends
+
 				if !errors.Is(errs[0], os.ErrDeadlineExceeded) {
 					t.Errorf("the stream without a window: got %v, want a timeout", errs[0])
 				}
@@ -140,58 +165,60 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 			})
 		})
 	}
-	f("the socket is full", 1<<30)
+
+	f("the socket is full", ampleWindow)
 	f("the window of the connection is used up", defaultWindow)
 }
 
-// Each stream here waits for the window of its connection, while another one sends something.
+// A stream waits for the window of its connection. Halfway through its timeout, another stream sends something. That
+// extends the wait only if both are responses and body bytes were sent, which is not so here.
 func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second
-
-	type testCase struct {
+	tests := []struct {
 		name       string
-		isResponse bool          // the waiting stream sends a response
-		progress   func(*stream) // what the other stream does
+		isResponse bool // the waiting stream sends a response
+		otherSends func(other *stream)
+	}{
+		{
+			name:       "a response without a body",
+			isResponse: true,
+			otherSends: func(other *stream) { _ = other.send(nil, moreFollows, timeout) },
+		},
+		{
+			name: "the request of another client",
+			otherSends: func(other *stream) {
+				other.conn.mu.Lock()
+				other.conn.sendWindow = 1
+				other.conn.mu.Unlock()
+				_ = other.send([]byte("x"), moreFollows, timeout)
+			},
+		},
 	}
-	f := func(test testCase) {
+
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newConn(&slowLink{}, testLimits, nil)
-				c.sendWindow = 0
-				c.willFlush = true // nothing is written
-				waiting := c.newStream(1)
-				other := c.newStream(3)
-				waiting.sendWindow = 1
+				conn := newSendingConn(discardingConn{})
+				conn.sendWindow = 0
+				conn.willFlush = true // nothing is written
+				waiting := newSendingStream(conn, 1, ampleWindow)
 				waiting.isResponse = test.isResponse
-				other.sendWindow = 1
+				other := newSendingStream(conn, 3, ampleWindow)
 
-				time.AfterFunc(timeout/2, func() { test.progress(&other) })
-				start := time.Now()
-				if err := waiting.send([]byte("x"), false, timeout); err == nil || time.Since(start) != timeout {
-					t.Errorf("got %v after %s, want an error after %s", err, time.Since(start), timeout)
+				time.AfterFunc(timeout/2, func() { test.otherSends(other) })
+				began := time.Now()
+				err := waiting.send([]byte("x"), moreFollows, timeout)
+
+				if took := time.Since(began); err == nil || took != timeout {
+					t.Errorf("got %v after %s, want an error after %s", err, took, timeout)
 				}
 			})
 		})
 	}
-
-	f(testCase{
-		name:       "a response without a body",
-		isResponse: true,
-		progress:   func(s *stream) { _ = s.send(nil, false, timeout) },
-	})
-	f(testCase{
-		name: "the request of another client",
-		progress: func(s *stream) {
-			s.conn.mu.Lock()
-			s.conn.sendWindow = 1
-			s.conn.mu.Unlock()
-			_ = s.send([]byte("x"), false, timeout)
-		},
-	})
 }
 
-// busyLink is a connection on which a download fills the output again during each write.
+// busyLink is a connection on which a download fills the output again during each of the first 99 writes.
 type busyLink struct {
 	net.Conn
 	conn   *conn
@@ -203,7 +230,8 @@ func (l *busyLink) Write(b []byte) (int, error) {
 	defer l.conn.mu.Unlock()
 	l.writes++
 	if l.writes < 100 {
-		l.conn.output, l.conn.willFlush = append(l.conn.output, "download"...), true // as after flushSoon
+		l.conn.output = append(l.conn.output, "download"...)
+		l.conn.willFlush = true // as after flushSoon
 	}
 	return len(b), nil
 }
@@ -213,42 +241,51 @@ func (l *busyLink) Write(b []byte) (int, error) {
 func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
 	t.Parallel()
 	link := &busyLink{}
-	link.conn = newConn(link, testLimits, nil)
-	s := link.conn.newStream(1)
-	if err := s.send(nil, true, time.Minute); err != nil || link.writes != 1 {
+	link.conn = newSendingConn(link)
+	stream := link.conn.newStream(1)
+
+	err := stream.send(nil, isLastPart, time.Minute)
+
+	if err != nil || link.writes != 1 {
 		t.Errorf("got %v after %d writes, want one", err, link.writes)
 	}
 }
 
-// It is not parallel, because it uses up the large buffers.
+// It is not parallel, because it uses up the 64 large buffers that all connections share.
 func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		// 200 clients have two downloads each, and read nothing.
 		body := bytes.Repeat([]byte("x"), 4*maxQueued)
 		var conns []*conn
 		var clients []net.Conn
 		for range 200 {
-			client, server := net.Pipe()
-			c := newConn(server, testLimits, nil)
-			c.sendWindow = 1 << 30
+			client, link := net.Pipe()
+			conn := newSendingConn(link)
 			for _, id := range []uint32{1, 3} {
-				s := c.newStream(id)
-				s.sendWindow, c.streams[id] = 1<<30, &s
-				go func() { _ = s.send(body, false, time.Minute) }() // the test checks what arrives
+				stream := newSendingStream(conn, id, ampleWindow)
+				conn.streams[id] = stream
+				go func() { _ = stream.send(body, moreFollows, time.Minute) }() // the test checks what arrives
 				synctest.Wait()
 			}
-			conns, clients = append(conns, c), append(clients, client)
+			conns = append(conns, conn)
+			clients = append(clients, client)
 		}
-		if b := conns[199].buffers; b.queued != nil || len(*b.writing) != smallOutputs.Size {
+
+		// The last connection makes do with one small buffer, and still delivers both bodies.
+		if last := conns[199].buffers; last.queued != nil || len(*last.writing) != smallOutputs.Size {
 			t.Error("the last connection has more than one small buffer")
 		}
 		_ = clients[199].SetReadDeadline(time.Now().Add(time.Second))
-		if got, _ := io.ReadAll(clients[199]); bytes.Count(got, []byte("x")) != 2*len(body) { // until the deadline
-			t.Errorf("without a large buffer, %d bytes have arrived, want two bodies of %d", len(got), len(body))
+		received, _ := io.ReadAll(clients[199]) // until the deadline
+		if got := bytes.Count(received, []byte("x")); got != 2*len(body) {
+			t.Errorf("without a large buffer, %d bytes have arrived, want two bodies of %d", got, len(body))
 		}
-		for i, c := range conns {
+
+		// When the connections end, they return all large buffers.
+		for i, conn := range conns {
 			_ = clients[i].Close()
 			synctest.Wait()
-			c.terminate(io.EOF, net.ErrClosed)
+			conn.terminate(io.EOF, net.ErrClosed)
 		}
 		for i := range largeOutputs.Max {
 			buffer := largeOutputs.Get()
@@ -268,45 +305,39 @@ func (delayedConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// It is not parallel, because it uses up the large buffers.
+// A small body must not wait for the end of a large one, however that is passed in and whatever buffers are free. The
+// test is not parallel, because it uses up the large buffers.
 func TestStreamsTakeTurns(t *testing.T) {
-	const size = 16 << 20 // takes seconds to send
-
-	type testCase struct {
-		freeBuffers int32
-		part        int // bytes of the large body per call of send
-	}
-	f := func(test testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(test.freeBuffers, test.part), func(t *testing.T) {
-			t.Helper()
-			for range largeOutputs.Max - test.freeBuffers {
-				defer largeOutputs.Put(largeOutputs.Get())
-			}
-			synctest.Test(t, func(t *testing.T) {
-				c := newConn(delayedConn{}, testLimits, nil)
-				large := c.newStream(1)
-				small := c.newStream(3)
-				c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
-				go func() {
-					data := make([]byte, test.part)
-					for range size / test.part {
-						_ = large.send(data, false, time.Minute)
-					}
-				}()
-				time.Sleep(105 * time.Millisecond)
-				if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
-					t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v",
-						test.freeBuffers, test.part, err)
-				}
-				time.Sleep(time.Minute)
-			})
-		})
-	}
+	const largeBody = 16 << 20 // takes seconds, at 10 ms for about 64 KiB
 
 	for _, freeBuffers := range []int32{0, 1, largeOutputs.Max} {
-		f(testCase{freeBuffers: freeBuffers, part: maxFrame}) // as a body without a length
-		f(testCase{freeBuffers: freeBuffers, part: size})
+		for _, partSize := range []int{maxFrame, largeBody} { // a body without a length comes frame by frame
+			t.Run(fmt.Sprintf("%d free buffers, parts of %d bytes", freeBuffers, partSize), func(t *testing.T) {
+				// Take all other buffers until this case ends.
+				for range largeOutputs.Max - freeBuffers {
+					buffer := largeOutputs.Get()
+					defer largeOutputs.Put(buffer)
+				}
+
+				synctest.Test(t, func(t *testing.T) {
+					conn := newSendingConn(delayedConn{})
+					large := newSendingStream(conn, 1, ampleWindow)
+					small := newSendingStream(conn, 3, ampleWindow)
+					go func() {
+						part := make([]byte, partSize)
+						for range largeBody / partSize {
+							_ = large.send(part, moreFollows, time.Minute)
+						}
+					}()
+					time.Sleep(105 * time.Millisecond) // into the middle of a write
+
+					if err := small.send(make([]byte, 20<<10), moreFollows, time.Second); err != nil {
+						t.Errorf("got %v, want the small body to be sent within a second", err)
+					}
+					time.Sleep(time.Minute) // until the large body is sent
+				})
+			})
+		}
 	}
 }
 
@@ -314,116 +345,111 @@ func TestStreamsTakeTurns(t *testing.T) {
 func TestSmallPartsShareAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newConn(delayedConn{}, testLimits, nil)
-		c.sendWindow = 1 << 30
-		c.output = make([]byte, maxQueued) // full until the test flushes it
-		c.willFlush = true
-
-		start := time.Now()
-		var running sync.WaitGroup
+		conn := newSendingConn(delayedConn{})
+		fillOutput(conn)
+		var senders sync.WaitGroup
 		for i := range uint32(20) {
-			s := c.newStream(2*i + 1)
-			s.sendWindow = 100
+			stream := newSendingStream(conn, 2*i+1, ampleWindow)
 			// The test checks how long it takes, and not the error.
-			running.Go(func() { _ = s.send(make([]byte, 100), false, time.Minute) })
+			senders.Go(func() { _ = stream.send(make([]byte, 100), moreFollows, time.Minute) })
 		}
 		synctest.Wait()
-		go c.flush()
-		running.Wait()
-		if time.Since(start) > 0 {
-			t.Errorf("the last stream has waited %s, want room for all during the first write", time.Since(start))
+
+		began := time.Now()
+		go conn.flush()
+		senders.Wait()
+
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the last stream has waited %s, want room for all during the first write", took)
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // until the writes have ended
 	})
 }
 
-// On a connection to an upstream, the streams belong to different clients.
+// A stream that gives up must leave the queue for the output, or the room would be offered to it instead of the next
+// one. On a connection to an upstream, the streams belong to different clients.
 func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newConn(delayedConn{}, testLimits, nil)
-		c.sendWindow = 1 << 30
-		c.output = make([]byte, maxQueued) // full until the test flushes it
-		c.willFlush = true
+		conn := newSendingConn(delayedConn{})
+		fillOutput(conn)
+		first := newSendingStream(conn, 1, ampleWindow)
+		second := newSendingStream(conn, 3, ampleWindow)
 
-		first := c.newStream(1)
-		second := c.newStream(3)
-		first.sendWindow, second.sendWindow = 1, 1
-		if err := first.send([]byte("x"), false, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
+		if err := first.send([]byte("x"), moreFollows, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("the first stream: got %v, want a timeout", err)
 		}
-		time.AfterFunc(time.Second, func() { _ = c.flush() })
-		if err := second.send([]byte("x"), false, time.Minute); err != nil {
+
+		time.AfterFunc(time.Second, func() { _ = conn.flush() })
+		if err := second.send([]byte("x"), moreFollows, time.Minute); err != nil {
 			t.Errorf("the second stream: %v", err)
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // until the writes have ended
 	})
 }
 
-// fastLink accepts all bytes at once.
-type fastLink struct{ slowLink }
-
-func (*fastLink) Write(b []byte) (int, error) { return len(b), nil }
-
-// A client must not keep a response open by granting a few bytes now and then (CVE-2019-9511), but it may pause.
+// A client must not keep a response open by granting a few bytes now and then (CVE-2019-9511), but it may pause. It
+// starts with one timeout of credit, and earns another for each 16 KiB, up to twelve. See package minrate.
 func TestResponseNeedsAMinimumRate(t *testing.T) {
 	t.Parallel()
-	const timeout = 5 * time.Second
+	const (
+		timeout = 5 * time.Second
+		grants  = 10
+	)
 	windows := map[string]func(*stream) *int64{
 		"stream":     func(s *stream) *int64 { return &s.sendWindow },
 		"connection": func(s *stream) *int64 { return &s.conn.sendWindow },
 	}
+	tests := []struct {
+		name       string
+		grantBytes int64
+		every      time.Duration
 
-	type testCase struct {
-		name        string
-		grant       int64 // bytes that the client grants, ten times
-		every       time.Duration
-		cutOffAfter time.Duration // 0 if the client gets all of them
+		wantCutOffAfter time.Duration // 0 if the client gets the whole response
+	}{
+		{name: "a trickle", grantBytes: 1, every: 2 * time.Second, wantCutOffAfter: timeout},
+		{name: "40 kbit per second", grantBytes: 5000, every: time.Second},
+		{name: "pauses", grantBytes: 1 << 20, every: 30 * time.Second},
+		{name: "a stall", grantBytes: 1 << 20, every: time.Hour, wantCutOffAfter: 12 * timeout},
 	}
-	f := func(test testCase) {
+
+	for _, test := range tests {
 		for owner, windowOf := range windows {
-			t.Run(test.name+" of the "+owner, func(t *testing.T) {
+			t.Run(test.name+" in the window of the "+owner, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c := newConn(&fastLink{}, testLimits, nil)
-					c.sendWindow = 1 << 30
-					s := new(c.newStream(1))
-					s.isResponse = true
-					s.sendWindow = 1 << 30
-					c.streams[s.id] = s
-					*windowOf(s) = 0
+					conn := newSendingConn(discardingConn{})
+					response := addResponse(conn, 1, ampleWindow)
+					window := windowOf(response)
+					*window = 0
 
 					var client sync.WaitGroup
 					defer client.Wait()
 					client.Go(func() {
-						for range 10 {
-							c.mu.Lock()
-							*windowOf(s) += test.grant
-							c.wakeWriters()
-							c.mu.Unlock()
+						for range grants {
+							conn.mu.Lock()
+							*window += test.grantBytes
+							conn.wakeWriters()
+							conn.mu.Unlock()
 							time.Sleep(test.every)
 						}
 					})
 
-					start := time.Now()
+					// The response needs all the grants.
+					began := time.Now()
 					var err error
-					for part := 0; part < 10 && err == nil; part++ {
-						err = s.send(make([]byte, test.grant), false, timeout)
+					for part := 0; part < grants && err == nil; part++ {
+						err = response.send(make([]byte, test.grantBytes), moreFollows, timeout)
 					}
 
-					var failedAfter time.Duration
+					var cutOffAfter time.Duration
 					if err != nil {
-						failedAfter = time.Since(start).Round(time.Second)
+						cutOffAfter = time.Since(began).Round(time.Second)
 					}
-					if failedAfter != test.cutOffAfter {
-						t.Errorf("got %v after %s, want a failure after %s", err, failedAfter, test.cutOffAfter)
+					if cutOffAfter != test.wantCutOffAfter {
+						t.Errorf("got %v after %s, want a failure after %s", err, cutOffAfter, test.wantCutOffAfter)
 					}
 				})
 			})
 		}
 	}
-
-	f(testCase{name: "a trickle in the window", grant: 1, every: 2 * time.Second, cutOffAfter: timeout})
-	f(testCase{name: "40 kbit per second in the window", grant: 5000, every: time.Second})
-	f(testCase{name: "pauses in the window", grant: 1 << 20, every: 30 * time.Second})
-	f(testCase{name: "a stall in the window", grant: 1 << 20, every: time.Hour, cutOffAfter: time.Minute})
 }

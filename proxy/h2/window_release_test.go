@@ -2,14 +2,11 @@ package h2
 
 import (
 	"io"
-	"net"
-	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/valyala/fasthttp"
-	"golang.org/x/net/http2"
 )
 
 // slowCleanup is a user value that takes a minute to close.
@@ -20,32 +17,35 @@ func (slowCleanup) Close() error {
 	return nil
 }
 
+// The buffer of a request body lives as long as its request, so the budget must count a grown window until then.
 func TestWindowCountsUntilTheRequestIsCleanedUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		limits := testLimits
-		limits.Windows = NewWindows(64 << 20)
-		s := &Server{Limits: fixed(limits), Handler: func(stream *Stream, ctx *fasthttp.RequestCtx) {
-			_, _ = io.Copy(io.Discard, stream)
-			ctx.SetUserValue("cleanup", slowCleanup{})
-		}}
-		client, server := net.Pipe()
-		go func() { _ = s.ServeConn(server, netip.Addr{}) }()
+		limits := limitsWithGrowingWindows()
+		conn := dialPipe(t, &Server{
+			Limits: fixed(limits),
+			Handler: func(stream *Stream, ctx *fasthttp.RequestCtx) {
+				_, _ = io.Copy(io.Discard, stream)
+				ctx.SetUserValue("cleanup", slowCleanup{})
+			},
+		})
 
-		c := newRawConn(t, client)
-		fields := c.fields(":method", "POST", ":scheme", "http", ":authority", "a", ":path", "/")
-		c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: fields, EndHeaders: true}))
+		// The handler keeps up with an upload, so its window grows. Then the client disconnects.
+		conn.beginPost(1, "/")
 		for range 3 {
-			c.must(c.WriteData(1, false, make([]byte, maxFrame)))
+			conn.must(conn.WriteData(1, moreFollows, make([]byte, maxFrame)))
 			synctest.Wait()
 		}
-		_ = client.Close()
+		_ = conn.Close()
 
 		time.Sleep(time.Second)
-		during := limits.Windows.Used()
+		if limits.Windows.Used() == 0 {
+			t.Error("the window is not counted during the cleanup")
+		}
+
 		time.Sleep(2 * time.Minute)
-		if after := limits.Windows.Used(); during == 0 || after != 0 {
-			t.Errorf("the window counts %d bytes during the cleanup and %d after it, want some and none", during, after)
+		if got := limits.Windows.Used(); got != 0 {
+			t.Errorf("the window counts %d bytes after the cleanup, want none", got)
 		}
 	})
 }

@@ -12,9 +12,21 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-const maxWindows = 64 << 20
+const (
+	// windowBudget is by how many bytes all windows together may grow.
+	windowBudget = 64 << 20
 
-const delay = 25 * time.Millisecond // in each direction
+	// delay is the latency of a [distantPipe] in each direction.
+	delay         = 25 * time.Millisecond
+	roundTripTime = 2 * delay
+)
+
+// limitsWithGrowingWindows returns testLimits with a new budget of windowBudget.
+func limitsWithGrowingWindows() Limits {
+	limits := testLimits
+	limits.Windows = NewWindows(windowBudget)
+	return limits
+}
 
 // distantPipe returns the ends of a connection on which everything arrives after a delay.
 func distantPipe() (client, server net.Conn) {
@@ -37,23 +49,26 @@ func distantPipe() (client, server net.Conn) {
 				onTheWay <- part{buffer[:n], time.Now().Add(delay)}
 			}
 		}()
+
 		for p := range onTheWay {
 			time.Sleep(time.Until(p.at))
 			_, _ = to.Write(p.data)
 		}
 		_ = to.Close()
 	}
+
 	go forward(nearClient, nearServer)
 	go forward(nearServer, nearClient)
 	return client, server
 }
 
 // upload sends a body and returns the stream when the response begins.
-func upload(t *testing.T, c *Client, body []byte) *ClientStream {
+func upload(t *testing.T, client *Client, body []byte) *ClientStream {
 	t.Helper()
-	req := newRequest("POST", "/", "")
+	req := newRequest("POST", "/")
 	req.SetBodyStream(bytes.NewReader(body), len(body))
-	stream := c.Open(req, "http", time.Minute)
+
+	stream := openStream(client, req)
 	if err := stream.SendBody(req.BodyStream(), time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -63,78 +78,101 @@ func upload(t *testing.T, c *Client, body []byte) *ClientStream {
 	return stream
 }
 
-// Large bodies need few round trips in either direction, compared to 128 with the smallest window. The exact number
+// With the initial window of 64 KiB, a body of 8 MiB would need 128 round trips. The exact number with a growing window
 // depends on goroutine scheduling.
-func TestLargeBodiesOverLongDistances(t *testing.T) {
+func TestLargeBodiesNeedFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		limits := testLimits
-		limits.Windows = NewWindows(maxWindows)
+		const maxTime = 10 * roundTripTime
 		body := make([]byte, 8<<20)
-		s := &Server{
+		limits := limitsWithGrowingWindows()
+		server := &Server{
 			Limits: fixed(limits),
 			Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
-				n, err := io.Copy(io.Discard, ctx.RequestBodyStream())
-				if err != nil || n != int64(len(body)) {
-					t.Errorf("got %d bytes and %v, want %d", n, err, len(body))
+				if n, err := io.Copy(io.Discard, ctx.RequestBodyStream()); err != nil || n != int64(len(body)) {
+					t.Errorf("the handler got %d bytes and %v, want %d", n, err, len(body))
 				}
 				ctx.SetBody(body)
 			},
 		}
-		local, remote := distantPipe()
-		go func() { _ = s.ServeConn(remote, netip.Addr{}) }()
-		c := NewClient(local, limits)
-		start := time.Now()
-		stream := upload(t, c, body)
-		uploaded := time.Since(start)
+		clientEnd, serverEnd := distantPipe()
+		serve(server, serverEnd)
+		client := NewClient(clientEnd, limits)
+
+		began := time.Now()
+		stream := upload(t, client, body)
+		if took := time.Since(began); took > maxTime {
+			t.Errorf("the upload took %v, want at most %v", took, maxTime)
+		}
+
+		began = time.Now()
 		if n, err := io.Copy(io.Discard, stream); err != nil || n != int64(len(body)) {
-			t.Errorf("got %d bytes and %v, want %d", n, err, len(body))
+			t.Errorf("the client got %d bytes and %v, want %d", n, err, len(body))
 		}
-		downloaded := time.Since(start) - uploaded
-		if limit := 20 * delay; uploaded > limit || downloaded > limit {
-			t.Errorf("the upload took %v and the download %v, want at most %v", uploaded, downloaded, limit)
+		if took := time.Since(began); took > maxTime {
+			t.Errorf("the download took %v, want at most %v", took, maxTime)
 		}
+
 		stream.Close()
-		c.Close()
+		client.Close()
 		time.Sleep(time.Second) // until both sides have closed the connection
-		if n := limits.Windows.Used(); n != 0 {
-			t.Errorf("%d bytes are still reserved", n)
+		if got := limits.Windows.Used(); got != 0 {
+			t.Errorf("%d bytes are still reserved", got)
 		}
 	})
 }
 
-// The window of an unread body does not grow, and one client cannot take all the memory.
-func TestWindowsAreBounded(t *testing.T) {
+// growFully returns a stream of the client whose window has had enough chances to reach its maximum.
+func growFully(c *conn, client string) *stream {
+	s := new(c.newStream(1))
+	s.Client = netip.MustParseAddr(client)
+	s.wasEmptied = true // its reader keeps up
+	for range 5 {
+		s.growWindow()
+	}
+	return s
+}
+
+func TestWindowOfAnUnreadBodyDoesNotGrow(t *testing.T) {
 	t.Parallel()
-	c := &conn{limits: Limits{Windows: NewWindows(maxWindows)}}
-	grow := func(client byte, unread int) *stream {
-		s := c.newStream(1)
-		s.Client = netip.AddrFrom4([4]byte{192, 0, 2, client})
-		s.wasEmptied = unread == 0
-		for range 5 {
-			s.growWindow()
-		}
-		return &s
+	conn := &conn{limits: limitsWithGrowingWindows()}
+	stream := conn.newStream(1)
+	stream.Client = netip.MustParseAddr(attacker)
+	stream.wasEmptied = false
+
+	for range 5 {
+		stream.growWindow()
 	}
-	if s := grow(1, streamWindow/2); s.window != streamWindow {
-		t.Errorf("the window of a body that is not read is %d, want %d", s.window, streamWindow)
+
+	if stream.window != streamWindow {
+		t.Errorf("the window is %d, want the initial %d", stream.window, streamWindow)
 	}
+}
+
+func TestOneClientGetsAQuarterOfTheMemoryForWindows(t *testing.T) {
+	t.Parallel()
+	conn := &conn{limits: limitsWithGrowingWindows()}
+	budget := conn.limits.Windows
+
+	// These windows would grow to 4 MiB each.
 	var streams []*stream
 	for range 1000 {
-		streams = append(streams, grow(1, 0))
+		streams = append(streams, growFully(conn, attacker))
 	}
-	if c.limits.Windows.Used() > maxWindows/4 {
-		t.Errorf("one client uses %d bytes, want at most %d", c.limits.Windows.Used(), maxWindows/4)
+	if got := budget.Used(); got > windowBudget/4 {
+		t.Errorf("one client uses %d bytes, want at most %d", got, windowBudget/4)
 	}
-	other := grow(2, 0)
+
+	other := growFully(conn, bystander)
 	if other.window != maxStreamWindow {
 		t.Errorf("the window of another client is %d, want %d", other.window, maxStreamWindow)
 	}
-	for _, s := range append(streams, other) {
-		s.releaseWindow()
+
+	for _, stream := range append(streams, other) {
+		stream.releaseWindow()
 	}
-	if n := c.limits.Windows.Used(); n != 0 {
-		t.Errorf("%d bytes are still reserved", n)
+	if got := budget.Used(); got != 0 {
+		t.Errorf("%d bytes are still reserved", got)
 	}
 }
 
@@ -146,30 +184,33 @@ func (slowWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// The window grows whatever size the reads have.
+// With the initial window of 64 KiB, an upload of 2 MiB would need 32 round trips.
 func TestWindowGrowsWithReadsOfAnySize(t *testing.T) {
 	t.Parallel()
-	for size := 1 << 10; size <= 40<<10; size += 1 << 10 {
+	const maxTime = 6 * roundTripTime
+
+	for readSize := 1 << 10; readSize <= 40<<10; readSize += 1 << 10 {
 		synctest.Test(t, func(t *testing.T) {
-			limits := testLimits
-			limits.Windows = NewWindows(maxWindows)
-			s := &Server{
+			limits := limitsWithGrowingWindows()
+			server := &Server{
 				Limits: fixed(limits),
 				Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
-					_, _ = io.CopyBuffer(slowWriter{}, struct{ io.Reader }{ctx.RequestBodyStream()}, make([]byte, size))
+					body := struct{ io.Reader }{ctx.RequestBodyStream()} // hides WriteTo, so that the buffer is used
+					_, _ = io.CopyBuffer(slowWriter{}, body, make([]byte, readSize))
 				},
 			}
-			local, remote := distantPipe()
-			go func() { _ = s.ServeConn(remote, netip.Addr{}) }()
-			c := NewClient(local, limits)
-			body := make([]byte, 2<<20)
-			start := time.Now()
-			stream := upload(t, c, body)
-			if took := time.Since(start); took > 12*delay {
-				t.Errorf("reads of %d bytes: the upload took %v, want at most %v", size, took, 12*delay)
+			clientEnd, serverEnd := distantPipe()
+			serve(server, serverEnd)
+			client := NewClient(clientEnd, limits)
+
+			began := time.Now()
+			stream := upload(t, client, make([]byte, 2<<20))
+
+			if took := time.Since(began); took > maxTime {
+				t.Errorf("reads of %d bytes: the upload took %v, want at most %v", readSize, took, maxTime)
 			}
 			stream.Close()
-			c.Close()
+			client.Close()
 			time.Sleep(time.Second) // until both sides have closed the connection
 		})
 	}
