@@ -28,55 +28,75 @@ func (s *stack) testAdminPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &adminClient{t: t, url: s.adminURL, http: &http.Client{Jar: jar}}
-	c.logIn()
-	responded := map[string]bool{}
+	browser := &adminClient{t: t, url: s.adminURL, http: &http.Client{Jar: jar}}
+
+	browser.logIn()
+
+	responded := map[string]bool{} // by the name of the gateway
 	testutil.Eventually(t, "each gateway accepts the session", func() bool {
-		var cluster harness.Cluster
-		c.expect(200, "GET", "/cluster", "").JSON(t, &cluster)
-		responded[cluster.Self] = true
+		responded[browser.getCluster().Self] = true
 		return len(responded) == 3
 	})
-	c.overrideBreaker()
-	c.readEvents()
+
+	browser.checkOnlyOwnOriginMayWrite()
+	browser.checkEventsAreNotBuffered()
 }
 
+// logIn follows the redirect to the login form, and submits the admin token. The session is then in the cookie jar.
 func (c *adminClient) logIn() {
 	c.t.Helper()
-	if _, path := c.send("GET", "/admin", "", "Accept", "text/html"); path != "/login" {
-		c.t.Errorf("/admin redirects to %s, want /admin/login", path)
+
+	_, path := c.send("GET", "/admin", "", "Accept", "text/html")
+	if path != "/login" {
+		c.t.Errorf("/admin redirects to %s, want /login", path)
 	}
+
 	resp, path := c.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(),
-		"Origin", c.url, "Content-Type", "application/x-www-form-urlencoded")
-	if resp.Status != 200 || path != "/" || !strings.Contains(resp.Body, "<h1>Gateway cluster</h1>") {
+		"Origin", c.url,
+		"Content-Type", "application/x-www-form-urlencoded")
+	showsClusterPage := path == "/" && strings.Contains(resp.Body, "<h1>Gateway cluster</h1>")
+	if resp.Status != http.StatusOK || !showsClusterPage {
 		c.t.Fatalf("the login ends at %s with status %d: %.200s", path, resp.Status, resp.Body)
 	}
 }
 
-// overrideBreaker sends several requests, so that some reach a gateway that did not handle the login.
-func (c *adminClient) overrideBreaker() {
+// getCluster returns the cluster as the next gateway sees it.
+func (c *adminClient) getCluster() (cluster harness.Cluster) {
 	c.t.Helper()
-	var cluster harness.Cluster
-	testutil.Eventually(c.t, "the cluster page lists a circuit breaker", func() bool {
-		c.expect(200, "GET", "/cluster", "").JSON(c.t, &cluster)
-		return len(cluster.Breakers) > 0
-	})
-	body := `{"backend": "` + cluster.Breakers[0].Backend + `", "state": "auto"}`
-	for range 6 {
-		c.expect(200, "POST", "/cluster/breakers", body, "Origin", c.url)
-	}
-	c.expect(403, "POST", "/cluster/breakers", body, "Origin", "http://other.example")
-	c.expect(403, "POST", "/cluster/breakers", body)
-	c.expect(421, "GET", "/cluster", "", "Host", "other.example")
+	c.expect(http.StatusOK, "GET", "/cluster", "").JSON(c.t, &cluster)
+	return cluster
 }
 
-// readEvents receives three events of a stream that does not end: nginx does not buffer them.
-func (c *adminClient) readEvents() {
+// checkOnlyOwnOriginMayWrite overrides a circuit breaker with the session, from the cluster page and from elsewhere.
+func (c *adminClient) checkOnlyOwnOriginMayWrite() {
 	c.t.Helper()
+
+	var cluster harness.Cluster
+	testutil.Eventually(c.t, "the cluster page lists a circuit breaker", func() bool {
+		cluster = c.getCluster()
+		return len(cluster.Breakers) > 0
+	})
+	override := `{"backend": "` + cluster.Breakers[0].Backend + `", "state": "auto"}`
+
+	// Several requests, so that some reach a gateway that did not handle the login.
+	for range 6 {
+		c.expect(http.StatusOK, "POST", "/cluster/breakers", override, "Origin", c.url)
+	}
+
+	c.expect(http.StatusForbidden, "POST", "/cluster/breakers", override, "Origin", "http://other.example")
+	c.expect(http.StatusForbidden, "POST", "/cluster/breakers", override)                   // no Origin
+	c.expect(http.StatusMisdirectedRequest, "GET", "/cluster", "", "Host", "other.example") // DNS rebinding
+}
+
+// checkEventsAreNotBuffered receives three events of a stream that does not end.
+func (c *adminClient) checkEventsAreNotBuffered() {
+	c.t.Helper()
+
 	resp := c.do("GET", "/events", "")
 	defer resp.Body.Close()
 	lines := bufio.NewScanner(resp.Body)
 	lines.Buffer(nil, 1<<20)
+
 	for events := 0; events < 3; {
 		if !lines.Scan() {
 			c.t.Fatalf("the stream ends after %d events: %v", events, lines.Err())
@@ -85,6 +105,7 @@ func (c *adminClient) readEvents() {
 		if !ok {
 			continue
 		}
+
 		var cluster harness.Cluster
 		if err := json.Unmarshal([]byte(data), &cluster); err != nil || len(cluster.Members) == 0 {
 			c.t.Fatalf("got the event %.200s (%v), want members", data, err)
@@ -93,6 +114,7 @@ func (c *adminClient) readEvents() {
 	}
 }
 
+// expect sends a request, and ends the test unless the last response has this status.
 func (c *adminClient) expect(status int, method, path, body string, headers ...string) harness.Response {
 	c.t.Helper()
 	resp, _ := c.send(method, path, body, headers...)
@@ -114,6 +136,7 @@ func (c *adminClient) send(method, path, body string, headers ...string) (harnes
 	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(text)}, resp.Request.URL.Path
 }
 
+// do follows redirects, and leaves the body to the caller. headers are pairs of a name and a value.
 func (c *adminClient) do(method, path, body string, headers ...string) *http.Response {
 	c.t.Helper()
 	req, err := http.NewRequestWithContext(c.t.Context(), method, c.url+path, strings.NewReader(body))

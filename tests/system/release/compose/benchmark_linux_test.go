@@ -16,11 +16,12 @@ import (
 )
 
 var (
-	binary      = flag.String("binary", "", "the gateway that BenchmarkStack measures; default: one without profile optimization")
+	binary = flag.String("binary", "",
+		"the gateway that BenchmarkStack measures; default: one without profile optimization")
 	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
 )
 
-// leastGain is how many times the GETs the stack must serve with the pool.
+// leastGain is the smallest allowed ratio of GET requests per second with the pool to those without it.
 const leastGain = 1.7
 
 // BenchmarkStack compares the included nginx file with one that has no connection pool.
@@ -34,9 +35,9 @@ func BenchmarkStack(b *testing.B) {
 		duration = time.Second
 	}
 
-	s := startStackForBenchmark(b)
+	stack := startStackForBenchmark(b)
 	report := &results.Report{Progress: os.Stdout}
-	report.AddParagraph("%s%s.", run.Conditions, s.exec("nginx", "nginx -v 2>&1"))
+	report.AddParagraph("%s%s.", run.Conditions, stack.exec("nginx", "nginx -v 2>&1"))
 	report.BeginTable("Request", "Requests/s without a pool", "as included", "Ratio",
 		"p99 without a pool", "as included")
 
@@ -47,7 +48,7 @@ func BenchmarkStack(b *testing.B) {
 	} {
 		request := []byte(workload.request)
 		load := benchenv.Load{
-			Addrs:    []string{s.address(s.containers("nginx")[0]) + ":80"},
+			Addrs:    []string{stack.address(stack.containers("nginx")[0]) + ":80"},
 			Duration: duration,
 			Request:  func(int) []byte { return request },
 		}
@@ -55,9 +56,9 @@ func BenchmarkStack(b *testing.B) {
 
 		var without, with []benchenv.Latency
 		for range rounds {
-			s.useNginxFile("testdata/without-pool.conf")
+			stack.useNginxFile("testdata/without-pool.conf")
 			without = append(without, load.Run(b))
-			s.useNginxFile(harness.Path("deploy/nginx/default.conf"))
+			stack.useNginxFile(harness.Path("deploy/nginx/default.conf"))
 			with = append(with, load.Run(b))
 		}
 
@@ -78,13 +79,17 @@ func BenchmarkStack(b *testing.B) {
 	run.PublishSections(map[string]string{"stack": report.String()})
 }
 
+// startStackForBenchmark starts three gateways with the shipped config.yaml, but without sampled traces, and with rate
+// limits that the load does not reach.
 func startStackForBenchmark(b *testing.B) *stack {
 	b.Helper()
 	s := newStack(b, "benchmark", 0)
 	s.env = append(s.env, "OTEL_SAMPLE_RATIO=0")
 
 	s.write("config.yaml", string(testutil.Must(os.ReadFile(harness.Path("config.yaml")))))
-	s.replace("config.yaml", "rps: 100, burst: 150", "rps: 100000", "rps: 1000, burst: 1200", "rps: 100000")
+	s.replace("config.yaml",
+		"rps: 100, burst: 150", "rps: 100000",
+		"rps: 1000, burst: 1200", "rps: 100000")
 	if *binary != "" {
 		s.run(fmt.Sprintf("cp %q %q", *binary, filepath.Join(buildContext(), "out/gateway")))
 	}

@@ -30,12 +30,16 @@ var prepareBuild = sync.OnceValue(func() error {
 	if !found {
 		return fmt.Errorf("deploy/Dockerfile has no stage echo after the one that compiles")
 	}
+
 	// A busy machine needs longer than the shipped health checks allow. Each check costs a lot of CPU time, so there
 	// are none where no test waits for them.
-	stages = strings.NewReplacer("COPY --from=build /", "COPY ",
+	stages = strings.NewReplacer(
+		"COPY --from=build /", "COPY ",
 		"FROM scratch AS without-config\n", "FROM scratch AS without-config\nLABEL "+testLabel+"=\n",
 		"--interval=5s --timeout=3s --start-period=10s", "--interval=2s --timeout=60s --start-period=10m",
-		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h").Replace(stages)
+		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h",
+	).Replace(stages)
+
 	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" && touch "$0/etc/ssl/certs/ca-certificates.crt" &&
 		cp config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
 		export CGO_ENABLED=0 GOOS=linux &&

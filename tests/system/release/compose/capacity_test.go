@@ -16,7 +16,8 @@ func (s *stack) testNginxCapacity(t *testing.T) {
 	nginxFile := func(name string) string {
 		return string(testutil.Must(os.ReadFile(filepath.Join(s.dir, "deploy/nginx", name))))
 	}
-	requests := 3 * findNumber(t, s.compose("logs", "gateway"), `"max_in_flight":(\d+)`)
+	requestsPerGateway := findNumber(t, s.compose("logs", "gateway"), `"max_in_flight":(\d+)`)
+	requests := 3 * requestsPerGateway
 
 	// Each request has two connections, and nginx closes new ones when only a sixteenth is free.
 	connections := 2 * requests * 16 / 15

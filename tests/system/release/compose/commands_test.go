@@ -12,8 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// documented returns the first command in a page of the documentation that starts with these words, without
-// its comment.
+// documented returns the first command in a page of the documentation that starts with these words, without its
+// comment. start is a regular expression.
 func documented(t testing.TB, page, start string) string {
 	t.Helper()
 	text, err := os.ReadFile(harness.Path(page))
@@ -30,14 +30,18 @@ func documented(t testing.TB, page, start string) string {
 // testCommands runs the commands of the documentation that no other test of the stack runs.
 func (s *stack) testCommands(t *testing.T) {
 	const page = "docs/operate/compose.md"
+
 	t.Run("create a token", func(t *testing.T) {
 		command := documented(t, page, "docker compose exec -T gateway /gateway token")
 		token := strings.TrimSpace(s.run(command))
+
 		resp := harness.Request(t, "GET", s.URL+"/api/users/x", "", "Authorization", "Bearer "+token)
+
 		if resp.Status != 200 || !strings.Contains(resp.Body, `"X-User-Id":["alice"]`) {
 			t.Errorf("with the token %q: got status %d, want 200 and the user alice: %s", token, resp.Status, resp.Body)
 		}
 	})
+
 	t.Run("show the cluster", func(t *testing.T) {
 		harness.Require(t, "commands of the operations guide", "curl")
 		for _, block := range harness.CommandBlocks(t, harness.Path(page), "Check the cluster") {
@@ -48,10 +52,14 @@ func (s *stack) testCommands(t *testing.T) {
 			})
 		}
 	})
+
 	// The image of k6 is large, so this test only checks that the service exists.
 	t.Run("run a load test", func(t *testing.T) {
 		options, service, _ := strings.Cut(documented(t, page, "docker compose --profile"), " run --rm ")
-		if services := strings.Fields(s.run(options + " config --services")); !slices.Contains(services, service) {
+
+		services := strings.Fields(s.run(options + " config --services"))
+
+		if !slices.Contains(services, service) {
 			t.Errorf("the services are %q, want also %q", services, service)
 		}
 	})
@@ -61,10 +69,14 @@ func (s *stack) testCommands(t *testing.T) {
 func (s *stack) testNginxReload(t *testing.T) {
 	s.replace("deploy/nginx/default.conf", "location @again {",
 		`location = /edited { return 200 "reloaded"; } location @again {`)
-	s.run(strings.Replace(documented(t, "docs/operate/compose.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
+
+	reload := documented(t, "docs/operate/compose.md", "docker compose exec nginx")
+	s.run(strings.Replace(reload, " exec ", " exec -T ", 1)) // a test has no terminal
+
 	testutil.Eventually(t, "nginx uses the new file", func() bool {
 		return s.exec("nginx", "wget -qO- http://127.0.0.1/edited || true") == "reloaded"
 	})
+
 	// Old workers close their idle connections, and the next tests must not have one of these.
 	testutil.Eventually(t, "the old workers have ended", func() bool {
 		return !strings.Contains(s.exec("nginx", "ps"), "shutting down")

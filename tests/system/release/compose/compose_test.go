@@ -14,13 +14,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// TestComposeStack tests the shipped stack. Tests that stop something run one after the other.
+// TestComposeStack starts the shipped stack as the README says: three gateways behind nginx, with Redis and Prometheus.
+// The subtests share it, because it takes long to start, and so their order matters.
 func TestComposeStack(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
-	s := startStack(t)
-	t.Run("three gateways form one cluster", s.testMembers)
-	t.Run("gateways share one rate limit", s.testRateLimit)
+	demo := startStack(t)
+
+	t.Run("three gateways form one cluster", demo.testMembers)
+	t.Run("gateways share one rate limit", demo.testRateLimit)
+
+	// These stop nothing, so they can run at the same time.
 	t.Run("parallel", func(t *testing.T) {
 		for name, test := range map[string]func(*stack, *testing.T){
 			"documented commands":                           (*stack).testCommands,
@@ -34,54 +38,70 @@ func TestComposeStack(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				own := *s
+				own := *demo
 				own.t = t // a test must not end its parent
 				test(&own, t)
 			})
 		}
 	})
-	t.Run("stalled downloads hold small socket buffers", s.testSocketBuffers)
-	t.Run("nginx has room for all requests of the gateways", s.testNginxCapacity)
-	t.Run("nginx reloads a replaced file", s.testNginxReload)
-	t.Run("gateway with a new address", s.testNewAddress)
-	t.Run("killed gateway", s.testKill)
-	t.Run("scaling and rolling restarts lose no request", s.testScaling)
-	t.Run("repeating the command of the README replaces no gateway", s.testRepeatedUp) // also after make rolling
-	t.Run("own service", s.testOwnService)
+
+	t.Run("stalled downloads hold small socket buffers", demo.testSocketBuffers)
+	t.Run("nginx has room for all requests of the gateways", demo.testNginxCapacity)
+	t.Run("nginx reloads a replaced file", demo.testNginxReload)
+
+	// These disconnect or replace gateways. testKill leaves two of them, and testScaling three again.
+	t.Run("gateway with a new address", demo.testNewAddress)
+	t.Run("killed gateway", demo.testKill)
+	t.Run("scaling and rolling restarts lose no request", demo.testScaling)
+	t.Run("repeating the command of the README replaces no gateway", demo.testRepeatedUp) // also after make rolling
+	t.Run("own service", demo.testOwnService)
+
+	// Each of these starts another stack beside the first.
 	t.Run("a second project with its own file is a cluster too", testOwnFile)
 	t.Run("the services of another project stay unused", testBesideAnotherProject)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)
 	t.Run("Jaeger finds a request by its ID", testTraces)
-	t.Run("every panel of the dashboard shows data", s.testDashboard) // the last one, because it stops Redis
+
+	t.Run("every panel of the dashboard shows data", demo.testDashboard) // the last one, because it stops Redis
 }
 
+// testMembers waits until the metrics in Prometheus show that three gateways form one cluster.
 func (s *stack) testMembers(t *testing.T) {
 	testutil.Eventually(t, "each of three gateways has three members, one configuration and Redis", func() bool {
 		members := s.query(t, "gateway_cluster_nodes")
 		versions := s.query(t, "gateway_cluster_config_versions")
-		return len(members) == 3 && sum(members) == 9 && sum(versions) == 3 && sum(s.query(t, `gateway_limiter_mode{mode="redis"}`)) == 3
+		usesRedis := s.query(t, `gateway_limiter_mode{mode="redis"}`)
+
+		// Each query has one value for each gateway.
+		return len(members) == 3 && sum(members) == 3*3 && sum(versions) == 3 && sum(usesRedis) == 3
 	})
 }
 
-// testRateLimit sends requests of one client, which nginx spreads over the gateways.
+// testRateLimit sends twice the burst from one client, which nginx spreads over the gateways. Together, they must admit
+// the burst once.
 func (s *stack) testRateLimit(t *testing.T) {
-	before := s.scripts()
-	results := harness.Load{URLs: []string{s.URL + "/api/public/x"}, Count: 2 * burst, Rate: 100}.Run(t.Context())
-	scripts := s.scripts() - before
+	load := harness.Load{URLs: []string{s.URL + "/api/public/x"}, Count: 2 * burst, Rate: 100}
+	scriptsBefore := s.countRedisScripts()
 
-	if results.Count(200) != burst || results.Count(429) != burst {
-		t.Errorf("%d requests were admitted and %d denied, want %d each: %+v", results.Count(200), results.Count(429), burst, results)
+	results := load.Run(t.Context())
+	scripts := s.countRedisScripts() - scriptsBefore
+
+	admitted := results.Count(http.StatusOK)
+	denied := results.Count(http.StatusTooManyRequests)
+	if admitted != burst || denied != burst {
+		t.Errorf("%d requests were admitted and %d denied, want %d each: %+v", admitted, denied, burst, results)
 	}
-	if scripts < burst {
+	if scripts < burst { // the limit is strict, so Redis decides on each request
 		t.Errorf("Redis ran %d scripts for %d admitted requests, want one for each", scripts, burst)
 	}
+
 	testutil.Eventually(t, "each gateway has admitted some requests", func() bool {
-		admitted := s.query(t, `http_requests_total{route="/api/public/*",status="2xx"} > 0`)
-		return len(admitted) == 3 && sum(admitted) == burst
+		byGateway := s.query(t, `http_requests_total{route="/api/public/*",status="2xx"} > 0`)
+		return len(byGateway) == 3 && sum(byGateway) == burst
 	})
 }
 
-// testGRPC calls the echo service.
+// testGRPC calls the echo service through nginx's port for gRPC.
 func (s *stack) testGRPC(t *testing.T) {
 	client := newGRPCClient(t)
 	if err := callGRPC(client, s.published("nginx", "81")); err != nil {
@@ -91,13 +111,22 @@ func (s *stack) testGRPC(t *testing.T) {
 
 // testForgedHeaders sends headers that the gateways accept from nginx only.
 func (s *stack) testForgedHeaders(t *testing.T) {
-	resp := harness.Request(t, "GET", s.URL+"/flaky/x", "", "X-Original-URL", "/forged", "X-Rewrite-URL", "/forged", "X-Script-Name", "/forged",
-		"X-Forwarded-Prefix", "/forged", "X-Forwarded-Host", "forged", "X-Forwarded-Port", "1", "X-Forwarded-Proto", "forged")
+	resp := harness.Request(t, "GET", s.URL+"/flaky/x", "",
+		"X-Original-URL", "/forged",
+		"X-Rewrite-URL", "/forged",
+		"X-Script-Name", "/forged",
+		"X-Forwarded-Prefix", "/forged",
+		"X-Forwarded-Host", "forged",
+		"X-Forwarded-Port", "1",
+		"X-Forwarded-Proto", "forged")
+
+	// The upstream echoes the headers that it has received.
 	if resp.Status != http.StatusOK || strings.Contains(resp.Body, "forged") {
 		t.Errorf("got status %d, and the upstream received %s", resp.Status, resp.Body)
 	}
 }
 
+// newGRPCClient returns a transport that speaks HTTP/2 without TLS.
 func newGRPCClient(t *testing.T) *http.Transport {
 	t.Helper()
 	client := &http.Transport{Protocols: new(http.Protocols)}
@@ -108,18 +137,20 @@ func newGRPCClient(t *testing.T) *http.Transport {
 
 // callGRPC sends a message to the echo service, which must come back.
 func callGRPC(client *http.Transport, url string) error {
-	const message = "\x00\x00\x00\x00\x07\n\x05hello"
+	const message = "\x00\x00\x00\x00\x07\n\x05hello" // a frame of 7 bytes, with "hello" in field 1
 	req, err := http.NewRequest(http.MethodPost, url+"/echo.Echo/Call", strings.NewReader(message))
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Content-Type", "application/grpc")
 	req.Header.Set("Te", "trailers")
+
 	resp, err := client.RoundTrip(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(resp.Body)
 	if err == nil && (string(body) != message || resp.Trailer.Get("Grpc-Status") != "0") {
 		return fmt.Errorf("got %s, %q and the trailers %v, want the message", resp.Status, body, resp.Trailer)
@@ -127,10 +158,11 @@ func callGRPC(client *http.Transport, url string) error {
 	return err
 }
 
-// scripts returns how many scripts Redis has run.
-func (s *stack) scripts() int {
+// countRedisScripts returns how many scripts Redis has run.
+func (s *stack) countRedisScripts() int {
 	s.t.Helper()
-	match := regexp.MustCompile(`cmdstat_evalsha:calls=(\d+)`).FindStringSubmatch(s.exec("redis", "redis-cli info commandstats"))
+	stats := s.exec("redis", "redis-cli info commandstats")
+	match := regexp.MustCompile(`cmdstat_evalsha:calls=(\d+)`).FindStringSubmatch(stats)
 	if match == nil {
 		return 0
 	}
@@ -141,21 +173,24 @@ func (s *stack) scripts() int {
 	return calls
 }
 
+// testPublishedPorts checks that all ports are published on the loopback address only, and that the port for clients
+// does not lead to the admin API.
 func (s *stack) testPublishedPorts(t *testing.T) {
-	const format = `{{index .Config.Labels "com.docker.compose.service"}}{{range $bindings := .HostConfig.PortBindings}}{{range $bindings}} {{.HostIp}}:{{.HostPort}}{{end}}{{end}}`
-	public := map[string]bool{}
-	for _, id := range s.containers("") {
+	// It prints a line such as "nginx 127.0.0.1:8080 127.0.0.1:9901".
+	const format = `{{index .Config.Labels "com.docker.compose.service"}}` +
+		`{{range $bindings := .HostConfig.PortBindings}}{{range $bindings}} {{.HostIp}}:{{.HostPort}}{{end}}{{end}}`
+
+	for _, id := range s.allContainers() {
 		fields := strings.Fields(docker(t, "inspect", "--format", format, id))
+		service := fields[0]
 		for _, binding := range fields[1:] {
 			if !strings.HasPrefix(binding, "127.0.0.1:") {
-				public[fields[0]] = true
+				t.Errorf("%s is published on %s, want only 127.0.0.1 without GATEWAY_BIND", service, binding)
 			}
 		}
 	}
-	if len(public) > 0 {
-		t.Errorf("reachable from other machines: %v, want nothing without GATEWAY_BIND", public)
-	}
-	if resp := harness.Request(t, "GET", s.URL+"/cluster", ""); resp.Status != 404 {
+
+	if resp := harness.Request(t, "GET", s.URL+"/cluster", ""); resp.Status != http.StatusNotFound {
 		t.Errorf("/cluster on the port for clients: got status %d, want 404", resp.Status)
 	}
 }
@@ -163,13 +198,19 @@ func (s *stack) testPublishedPorts(t *testing.T) {
 // testReload replaces config.yaml. All gateways load it, and none restarts.
 func (s *stack) testReload(t *testing.T) {
 	startTimes := func() []string {
-		return strings.Fields(docker(t, append([]string{"inspect", "--format", "{{.State.StartedAt}}"}, s.containers("gateway")...)...))
+		inspect := []string{"inspect", "--format", "{{.State.StartedAt}}"}
+		return strings.Fields(docker(t, append(inspect, s.containers("gateway")...)...))
 	}
 	before := startTimes()
-	s.replace("config.yaml", "auth_required: true\n", "auth_required: true\n    response_headers: {set: {X-Edition: '2'}}\n")
+
+	s.replace("config.yaml", "auth_required: true\n", `auth_required: true
+    response_headers: {set: {X-Edition: '2'}}
+`)
+
+	isBehind := func(m harness.Member) bool { return m.Config.Loads != 2 } // one load at the start, and one now
 	testutil.Eventually(t, "all gateways have loaded the new configuration", func() bool {
 		members := s.cluster(t).Members
-		return len(members) == 3 && !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Config.Loads != 2 })
+		return len(members) == 3 && !slices.ContainsFunc(members, isBehind)
 	})
 	if got := harness.Request(t, "GET", s.URL+"/api/users/x", "").Header.Get("X-Edition"); got != "2" {
 		t.Errorf("the response has X-Edition %q, want 2 as in the new configuration", got)

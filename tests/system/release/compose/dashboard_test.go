@@ -15,24 +15,34 @@ func (s *stack) testDashboard(t *testing.T) {
 	for _, path := range []string{"/api/users/x", "/api/public/x", "/flaky/x?status=503", "/dead"} {
 		load.URLs = append(load.URLs, s.URL+path)
 	}
+
 	during(t, load, func() {
-		s.awaitData(t, "decisions of Redis", `rate(gateway_limiter_decisions_total{source="redis"}[10s]) > 0`)
-		if out := s.exec("prometheus", "wget -qO- http://gateway:8080/metrics | promtool check metrics && echo passed"); out != "passed" {
+		s.waitForData(t, "decisions of Redis", `rate(gateway_limiter_decisions_total{source="redis"}[10s]) > 0`)
+
+		const lint = "wget -qO- http://gateway:8080/metrics | promtool check metrics && echo passed"
+		if out := s.exec("prometheus", lint); out != "passed" {
 			t.Errorf("promtool check metrics: %s", out)
 		}
+
 		docker(t, "kill", s.containers("redis")[0])
 
 		panels, _ := harness.Dashboard(t, harness.Path("deploy/grafana/dashboards/gateway.json"))
 		if len(panels) < 30 {
 			t.Fatalf("the dashboard has %d panels, want at least 30", len(panels))
 		}
-		variables := strings.NewReplacer("$__rate_interval", "10s", "$__interval", "5s", "$instance", ".*", "$route", ".*")
+		variables := strings.NewReplacer( // which Grafana would fill in
+			"$__rate_interval", "10s",
+			"$__interval", "5s",
+			"$instance", ".*",
+			"$route", ".*")
 		for _, panel := range panels {
 			for _, query := range panel.Queries {
 				// At any time in the last hour: some panels only show what has just happened, such as a reload.
-				s.awaitData(t, panel.Title, "max_over_time(("+variables.Replace(query)+")[1h:5s])")
+				s.waitForData(t, panel.Title, "max_over_time(("+variables.Replace(query)+")[1h:5s])")
 			}
 		}
+
+		// A panel also has data if it only shows zeros, so look for the failures themselves.
 		for what, query := range map[string]string{
 			"local limits":              `gateway_limiter_mode{mode="local"} == 1`,
 			"decisions without Redis":   `rate(gateway_limiter_decisions_total{source="local"}[10s]) > 0`,
@@ -42,9 +52,10 @@ func (s *stack) testDashboard(t *testing.T) {
 			"an alert":                  `ALERTS{alertname="GatewayRedisLost"}`,
 			"a recorded rate of routes": `route:http_requests:rate1m > 0`,
 		} {
-			s.awaitData(t, what, query)
+			s.waitForData(t, what, query)
 		}
 	})
+
 	if !s.hasExemplars(t, "http_request_duration_seconds_bucket") {
 		t.Error("Prometheus has no exemplar of the latency")
 	}
@@ -53,7 +64,8 @@ func (s *stack) testDashboard(t *testing.T) {
 	}
 }
 
-func (s *stack) awaitData(t *testing.T, what, query string) {
+// waitForData waits until a query has a result in Prometheus. what names it in the failure.
+func (s *stack) waitForData(t *testing.T, what, query string) {
 	t.Helper()
 	testutil.Eventually(t, what+" in Prometheus: "+query, func() bool { return len(s.query(t, query)) > 0 })
 }

@@ -37,17 +37,20 @@ var missing = sync.OnceValue(func() string {
 	if composeCommand() == nil {
 		return "no docker compose"
 	}
+
 	// The engine may run elsewhere, for example if this is a container itself.
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	dir, err := filepath.Abs(".")
-	if err != nil || exec.CommandContext(ctx, "docker", "run", "--rm", "--network", "none", "-v", dir+":/tests:ro",
-		"--entrypoint", "test", image("redis"), "-e", "/tests/doc.go").Run() != nil {
+	findFile := exec.CommandContext(ctx, "docker", "run", "--rm", "--network", "none", "-v", dir+":/tests:ro",
+		"--entrypoint", "test", image("redis"), "-e", "/tests/doc.go")
+	if err != nil || findFile.Run() != nil {
 		return "Docker cannot mount directories of this machine"
 	}
 	return ""
 })
 
+// image returns the image with this name, in the version that docker-compose.yml pins.
 func image(name string) string { return harness.ComposeImage(name) }
 
 // requireDocker skips the test if this machine cannot run containers.

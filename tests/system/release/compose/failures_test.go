@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"fmt"
 	"net/http"
 	"regexp"
 	"strings"
@@ -16,22 +15,27 @@ import (
 // testKill kills a gateway and removes it. Only requests that it is processing may fail.
 func (s *stack) testKill(t *testing.T) {
 	gateway := s.containers("gateway")[0]
-	var before, after time.Time
 	load := harness.Load{URLs: []string{s.URL + "/api/users/x"}, Rate: 60, Token: harness.Token(t, "ann")}
+
+	var killBegan, killEnded time.Time
 	results := during(t, load, func() {
-		before = time.Now()
+		killBegan = time.Now()
 		docker(t, "kill", gateway)
-		after = time.Now()
+		killEnded = time.Now()
 		docker(t, "rm", gateway)
-		next := load
-		next.Count = 60
-		if got := next.Run(t.Context()); got.Count(http.StatusOK) != len(got) {
+
+		afterwards := load
+		afterwards.Count = 60 // for a second
+		if got := afterwards.Run(t.Context()); got.Count(http.StatusOK) != len(got) {
 			t.Errorf("after the gateway was killed, these requests failed: %+v", got.Failed())
 		}
 	})
-	for _, r := range results {
-		if r.Status != http.StatusOK && (r.Sent.After(after) || r.Sent.Add(r.Took).Before(before)) {
-			t.Errorf("a request failed that was not in progress when the gateway was killed: %+v", r)
+
+	for _, result := range results {
+		endedBeforeKill := result.Sent.Add(result.Took).Before(killBegan)
+		sentAfterKill := result.Sent.After(killEnded)
+		if result.Status != http.StatusOK && (endedBeforeKill || sentAfterKill) {
+			t.Errorf("a request failed that was not in progress when the gateway was killed: %+v", result)
 		}
 	}
 	t.Logf("%d of %d requests failed, the slowest took %s", len(results.Failed()), len(results), results.Slowest().Took)
@@ -48,20 +52,24 @@ func (s *stack) testOwnNetwork(t *testing.T) {
 	// Each gateway passes on the address from which nginx has connected.
 	var seen echoserver.Answer
 	harness.Request(t, "GET", s.URL+"/flaky/x", "").JSON(t, &seen)
-	if chain := fmt.Sprint(seen.Headers["X-Forwarded-For"]); !strings.HasSuffix(chain, s.subnet+"255.10]") {
-		t.Errorf("the request has come through %s, want nginx's address in that network", chain)
+	chain := strings.Join(seen.Headers["X-Forwarded-For"], ", ")
+	if !strings.HasSuffix(chain, s.nginxIP()) {
+		t.Errorf("the request has come through %q, want nginx's address in that network, %s", chain, s.nginxIP())
 	}
 }
 
 // testNewAddress connects a gateway to its networks again, with another address.
 func (s *stack) testNewAddress(t *testing.T) {
 	gateways := s.containers("gateway")
+	moved := gateways[0]
 	address := s.subnet + "100.1"
-	docker(t, "network", "disconnect", s.project+"_balancer", gateways[0])
-	docker(t, "network", "disconnect", s.project+"_default", gateways[0])
-	docker(t, "network", "connect", "--alias", "gateway-pro-nodes", "--ip", address, s.project+"_default", gateways[0])
-	docker(t, "network", "connect", "--alias", "nodes", s.project+"_balancer", gateways[0])
+
+	docker(t, "network", "disconnect", s.project+"_balancer", moved)
+	docker(t, "network", "disconnect", s.project+"_default", moved)
+	docker(t, "network", "connect", "--alias", "gateway-pro-nodes", "--ip", address, s.project+"_default", moved)
+	docker(t, "network", "connect", "--alias", "nodes", s.project+"_balancer", moved)
 	connected := time.Now()
+
 	joined := regexp.MustCompile(`"address":"` + address + `:.*"node joined"`)
 	testutil.Eventually(t, "it joins the others with the new address", func() bool {
 		return joined.MatchString(docker(t, "logs", gateways[1])) && joined.MatchString(docker(t, "logs", gateways[2]))

@@ -17,6 +17,7 @@ func TestDockerfileOfMiddlewareGuide(t *testing.T) {
 	if err := prepareBuild(); err != nil {
 		t.Fatal(err)
 	}
+
 	dockerfile, err := os.ReadFile(harness.Path("cmd/custom-gateway/Dockerfile"))
 	if err != nil {
 		t.Fatal(err)
@@ -25,16 +26,25 @@ func TestDockerfileOfMiddlewareGuide(t *testing.T) {
 	if !found {
 		t.Fatal("the Dockerfile does not have the expected base image")
 	}
+
 	image := "middlewaretest" + strconv.Itoa(os.Getpid())
-	const script = `cp "$0/out/gateway" my-gateway && cp "$0/config.yaml" . && printf %s "$1" >Dockerfile && docker build -q -t "$2" .`
+	const script = `cp "$0/out/gateway" my-gateway && cp "$0/config.yaml" . &&
+		printf %s "$1" >Dockerfile && docker build -q -t "$2" .`
 	build := exec.Command("sh", "-c", script, buildContext(), "FROM scratch\n"+instructions, image)
 	build.Dir = t.TempDir()
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v:\n%s", err, out)
 	}
 	t.Cleanup(func() { docker(t, "rmi", image) })
+
 	out, err := exec.Command("docker", "run", "--rm", "--network", "none", image).CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "/config.yaml") || !strings.Contains(string(out), "jwt.secret: must be strong when GATEWAY_ENV=production") {
-		t.Errorf("the image starts with the shipped secret: %v and\n%s", err, out)
+
+	if err == nil {
+		t.Errorf("the image starts with the shipped secret:\n%s", out)
+	}
+	for _, want := range []string{"/config.yaml", "jwt.secret: must be strong when GATEWAY_ENV=production"} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("the container ends with %v and prints\n%s\nwant %q", err, out, want)
+		}
 	}
 }

@@ -55,7 +55,7 @@ func newOperator(s *seller) *operator {
 	return o
 }
 
-// addCustomer needs a running stack.
+// addCustomer creates the API key of the only customer, acme. It needs a running stack.
 func (o *operator) addCustomer() {
 	o.t.Helper()
 	if !strings.Contains(o.URL, o.subnet) {
@@ -76,10 +76,12 @@ func (s *stack) steps(guide, heading string, changes ...string) []step {
 	section, _, _ = strings.Cut(section, "\n##")
 	section = strings.NewReplacer(changes...).Replace(section)
 
+	codeBlock := regexp.MustCompile("(?s)```(\\w*)(?: title=\"(.*?)\")?\n(.*?)\n```")
 	var steps []step
-	for _, match := range regexp.MustCompile("(?s)```(\\w*)(?: title=\"(.*?)\")?\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
-		if match[1] != "console" {
-			steps = append(steps, step{file: match[2], text: match[3]})
+	for _, match := range codeBlock.FindAllStringSubmatch(section, -1) {
+		language, title, text := match[1], match[2], match[3]
+		if language != "console" {
+			steps = append(steps, step{file: title, text: text})
 		}
 	}
 	if len(steps) == 0 {
@@ -121,7 +123,7 @@ func merge(file, example map[string]any) {
 	}
 }
 
-// editYAML returns when running gateways can see the change.
+// editYAML changes a file of the project, and returns when running gateways can see the change.
 func (o *operator) editYAML(name string, edit func(map[string]any)) {
 	o.t.Helper()
 	file := map[string]any{}
@@ -150,8 +152,10 @@ func (o *operator) read(name string) string {
 	return string(text)
 }
 
+// secret returns the value in a file of the directory secrets.
 func (o *operator) secret(name string) string { return strings.TrimSpace(o.read("secrets/" + name)) }
 
+// redisPassword returns the password in .env.
 func (o *operator) redisPassword() string {
 	return regexp.MustCompile(`REDIS_PASSWORD=(.*)`).FindStringSubmatch(o.read(".env"))[1]
 }
@@ -179,11 +183,12 @@ func (o *operator) waitForMembers(what string, condition func(harness.Member) bo
 
 		var cluster harness.Cluster
 		resp.JSON(o.t, &cluster)
-		return len(cluster.Members) == 3 && !slices.ContainsFunc(cluster.Members, func(m harness.Member) bool { return !condition(m) })
+		fails := func(m harness.Member) bool { return !condition(m) }
+		return len(cluster.Members) == 3 && !slices.ContainsFunc(cluster.Members, fails)
 	})
 }
 
-// watchRefusedLogins reads the ACL log of a Redis container until ctx ends, and returns the last entries that it has seen.
+// watchRefusedLogins reads the ACL log of a Redis container until ctx ends, and returns the last entries that it saw.
 func watchRefusedLogins(ctx context.Context, container string) (entries string) {
 	entries = "the log could not be read"
 	for harness.Sleep(ctx, time.Second) {

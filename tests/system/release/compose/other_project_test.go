@@ -31,21 +31,24 @@ func testBesideAnotherProject(t *testing.T) {
 		"for port in "+strings.Join(ports, " ")+"; do redis-server --port $port --protected-mode no & done; wait")
 	t.Cleanup(func() { docker(t, "rm", "--force", other) })
 
-	s := newStack(t, "besidetest", 1)
-	override := s.joinNetwork(network)
-	s.write(override.file, override.text)
+	stack := newStack(t, "besidetest", 1)
+	override := stack.joinNetwork(network)
+	stack.write(override.file, override.text)
 	// An operator may let Prometheus scrape the application too.
-	s.replace(override.file, "services:\n", "services:\n  prometheus: {networks: {default: {}, application: {}}}\n")
-	s.run(documented(t, "README.md", "docker compose up"))
-	s.waitForNginx()
+	stack.replace(override.file, "services:\n", `services:
+  prometheus: {networks: {default: {}, application: {}}}
+`)
+	stack.run(documented(t, "README.md", "docker compose up"))
+	stack.waitForNginx()
 
-	s.testMembers(t)
-	harness.Request(t, "GET", s.URL+"/api/public/x", "")
+	// Make the stack use each of these names: for gossip, scrapes, a rate limit and a trace.
+	stack.testMembers(t)
+	harness.Request(t, "GET", stack.URL+"/api/public/x", "")
 	testutil.Eventually(t, "a gateway has tried to export a trace", func() bool {
-		return strings.Contains(s.compose("logs", "gateway"), "/v1/traces")
+		return strings.Contains(stack.compose("logs", "gateway"), "/v1/traces")
 	})
 
-	if keys := s.exec("redis", "redis-cli dbsize"); keys == "0" {
+	if keys := stack.exec("redis", "redis-cli dbsize"); keys == "0" {
 		t.Error("the stack's Redis is empty")
 	}
 	for _, port := range ports {

@@ -27,31 +27,38 @@ func testOwnFile(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s := newStack(t, "ownfiletest", 2)
-	s.write("config.yaml", string(description)+limitedRoute)
-	s.write(".env", passAllVariables)
-	s.compose("up", "--build", "-d", "public-service", "nginx")
-	s.scale(3)
-	s.waitForNginx()
+	stack := newStack(t, "ownfiletest", 2)
+	stack.write("config.yaml", string(description)+limitedRoute)
+	stack.write(".env", passAllVariables)
+	stack.compose("up", "--build", "-d", "public-service", "nginx")
+	stack.scale(3)
+	stack.waitForNginx()
 
-	s.testMembers(t)
-	testutil.Eventually(t, "the cluster page has three nodes", func() bool { return len(s.cluster(t).Members) == 3 })
+	// The variables of docker-compose.yml supply what the file leaves out: gossip, the admin port and Redis.
+	stack.testMembers(t)
+	testutil.Eventually(t, "the cluster page has three nodes", func() bool {
+		return len(stack.cluster(t).Members) == 3
+	})
+	stack.checkLimitOfTen(t)
 
-	s.checkLimitOfTen(t)
-
+	// They also make nginx a trusted proxy.
 	var seen echoserver.Answer
-	harness.Request(t, "GET", s.URL+"/api/public/x", "").JSON(t, &seen)
+	harness.Request(t, "GET", stack.URL+"/api/public/x", "").JSON(t, &seen)
 	client := seen.Headers["X-Real-Ip"]
-	if len(client) != 1 || client[0] == s.subnet+"255.10" {
+	if len(client) != 1 || client[0] == stack.nginxIP() {
 		t.Errorf("the upstream sees the client %v, want an address other than nginx's", client)
 	}
 
-	log := docker(t, "logs", s.containers("gateway")[0])
-	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) || strings.Contains(log, adminToken) {
-		t.Errorf("want the names of the variables in the log, and no secret:\n%s", log)
+	log := docker(t, "logs", stack.containers("gateway")[0])
+	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) {
+		t.Errorf("the log does not say that redis.addrs comes from REDIS_ADDR:\n%s", log)
+	}
+	if strings.Contains(log, adminToken) {
+		t.Errorf("the log contains the admin token:\n%s", log)
 	}
 }
 
+// checkLimitOfTen checks that three gateways together admit the ten requests of [limitedRoute], and not ten each.
 func (s *stack) checkLimitOfTen(t *testing.T) {
 	t.Helper()
 

@@ -26,9 +26,11 @@ func (s *stack) testOwnService(t *testing.T) {
 	request := strings.Replace(blocks[1], "http://127.0.0.1:8080", s.URL, 1)
 
 	// The host's address is another variable, so that one rolling restart serves both cases.
-	hostURL := strings.Replace(documented(t, page, "SHOP_URL=http://host"), ":9000", ":"+serveOnHost(t, "from the host"), 1)
+	hostPort := serveOnHost(t, "from the host")
+	hostVariable := "HOST_" + strings.Replace(documented(t, page, "SHOP_URL=http://host"), ":9000", ":"+hostPort, 1)
+
 	// The guide's first table offers ADMIN_PORT, which must not move the port inside the containers.
-	s.write(".env", documentedFile(t, page, ".env")+"HOST_"+hostURL+"\nADMIN_PORT=19901\n")
+	s.write(".env", documentedFile(t, page, ".env")+hostVariable+"\nADMIN_PORT=19901\n")
 	s.write("docker-compose.override.yml", documentedFile(t, page, "docker-compose.override.yml"))
 	s.replace("docker-compose.override.yml", "context: .", "context: "+buildContext())
 	s.run("set -e\n" + start)
@@ -37,8 +39,10 @@ func (s *stack) testOwnService(t *testing.T) {
 	testutil.Eventually(t, "the service in the container responds", func() bool {
 		return strings.Contains(s.run(request), `"path":"/cart"`)
 	})
+
 	s.replace("config.yaml", "${SHOP_URL}", "${HOST_SHOP_URL}")
 	testutil.Eventually(t, "the service on the host responds", func() bool { return s.run(request) == "from the host" })
+
 	testutil.Eventually(t, "the admin port shows three nodes", func() bool { return len(s.cluster(t).Members) == 3 })
 }
 
@@ -72,6 +76,7 @@ func serveOnHost(t *testing.T, body string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server := &httptest.Server{
 		Listener: listener,
 		Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

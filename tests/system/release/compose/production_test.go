@@ -24,8 +24,13 @@ import (
 
 // moreRoutes are added to the routes of the guide on selling an API. The application `web` serves them all.
 const moreRoutes = `
-  - {path: "/users/*", upstream: "http://web:8080", issuers: []}
-  - {path: "/echo.Echo/*", upstream: "h2c://web:8080", auth_required: false, issuers: []}
+  - path: "/users/*"
+    upstream: "http://web:8080"
+    issuers: []
+  - path: "/echo.Echo/*"
+    upstream: "h2c://web:8080"
+    auth_required: false
+    issuers: []
 `
 
 // TestProductionChecklist follows docs/operate/compose-production.md from a clone to HTTPS. Then it replaces every
@@ -33,41 +38,51 @@ const moreRoutes = `
 func TestProductionChecklist(t *testing.T) {
 	requireDocker(t)
 	harness.Require(t, "commands of the guides", "curl", "git", "openssl")
+
 	network := startApplication(t)
-	o := cloneForProduction(t)
+	operator := cloneForProduction(t)
 
-	o.install(network)
-	o.checkProduction()
-	o.startSelling()
-	o.checkHTTPS()
+	operator.install(network)
+	operator.checkProduction()
+	operator.startSelling()
+	operator.checkHTTPS()
 
-	o.withoutLoss("second run", func() {
-		o.follow(o.steps(productionGuide, "Install")[0])
-		o.keepingGateways(func() { o.scale(3) })
+	// Repeating the installation replaces no gateway.
+	operator.withoutLoss("second run", func() {
+		runScript := operator.steps(productionGuide, "Install")[0]
+		operator.follow(runScript)
+		operator.keepingGateways(func() { operator.scale(3) })
 	})
-	o.withoutLoss("leaked gossip key", func() {
-		o.rotateGossipKey(o.steps(leakGuide, "Rotate the gossip key", "OLD", o.secret("cluster_key")))
-	})
-	o.withoutLoss("leaked Redis password", o.replaceRedisPassword)
-	o.replaceTokens()
-	o.withoutLoss("key file", o.addKeyFile)
-	o.withoutLoss("other settings", o.addSettings)
-	o.addAlertmanager()
 
-	o.withoutLoss("renewal", o.renewCertificate)
-	o.withoutLoss("scaling", func() {
-		o.keepingGateways(func() { o.scale(5) })
-		o.scale(3)
+	// Every secret leaks, and is replaced.
+	operator.withoutLoss("leaked gossip key", func() {
+		leaked := operator.secret("cluster_key")
+		operator.rotateGossipKey(operator.steps(leakGuide, "Rotate the gossip key", "OLD", leaked))
 	})
-	o.withoutLoss("backup", o.backUp)
-	o.checkBill()
+	operator.withoutLoss("leaked Redis password", operator.replaceRedisPassword)
+	operator.replaceTokens()
+
+	// The optional settings of the guide.
+	operator.withoutLoss("key file", operator.addKeyFile)
+	operator.withoutLoss("other settings", operator.addCORS)
+	operator.addAlertmanager()
+
+	// Routine work. After all of this, the bill must still count exactly the requests that were served.
+	operator.withoutLoss("renewal", operator.renewCertificate)
+	operator.withoutLoss("scaling", func() {
+		operator.keepingGateways(func() { operator.scale(5) })
+		operator.scale(3)
+	})
+	operator.withoutLoss("backup", operator.backUp)
+	operator.checkBill()
 
 	// New nodes have nothing but the new gossip key and the data in Redis.
-	o.repairAfterPowerCut()
-	o.withoutLoss("after the repair", func() {})
-	o.checkBill()
+	operator.repairAfterPowerCut()
+	operator.checkServing("after the repair")
+	operator.checkBill()
 
-	if changes := o.shell("git status --porcelain"); changes != "" {
+	// Git ignores all that the operator has written, above all the secrets.
+	if changes := operator.shell("git status --porcelain"); changes != "" {
 		t.Errorf("git status shows:\n%s", changes)
 	}
 }
@@ -76,49 +91,63 @@ func TestProductionChecklist(t *testing.T) {
 func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	requireDocker(t)
 	harness.Require(t, "commands of the guides", "curl", "openssl")
-	const echoRoute = `  - {path: "/echo", upstream: "${PUBLIC_UPSTREAM}", auth_required: false, issuers: []}`
-	o := newOperator(startSeller(t, echoRoute))
-	o.addCustomer()
-	o.write(".env", passAllVariables) // as after "Add your own service"
-	o.backUp()                        // it must also work without a password
 
-	refusal := o.shell("! deploy/production.sh 2>&1")
-	if !strings.Contains(refusal, "docker volume rm "+o.project+"_redis-data") {
+	const echoRoute = `  - {path: "/echo", upstream: "${PUBLIC_UPSTREAM}", auth_required: false, issuers: []}`
+	operator := newOperator(startSeller(t, echoRoute))
+	operator.addCustomer()
+	operator.write(".env", passAllVariables) // as after "Add your own service"
+	operator.backUp()                        // it must also work without a password
+
+	// The script refuses to go on, because a new gossip key could not decrypt the demo's data in Redis.
+	refusal := operator.shell("! deploy/production.sh 2>&1")
+	if !strings.Contains(refusal, "docker volume rm "+operator.project+"_redis-data") {
 		t.Fatalf("want a refusal that names the volume of Redis, got:\n%s", refusal)
 	}
 
-	keep := o.steps(leakGuide, "Keep the data of the demo")
-	o.withoutLoss("gossip key", func() {
-		rotation := o.steps(leakGuide, "Rotate the gossip key", "OLD", defaultGossipKey, productionConfig, "config.yaml")
-		rotation[1] = keep[0]
-		o.rotateGossipKey(rotation)
+	// So the operator first rotates the key in the running demo, which has its own command for the second step.
+	keep := operator.steps(leakGuide, "Keep the data of the demo")
+	giveNodesNewKey, stopDemo := keep[0], keep[1]
+	operator.withoutLoss("gossip key", func() {
+		rotation := operator.steps(leakGuide, "Rotate the gossip key",
+			"OLD", defaultGossipKey,
+			productionConfig, "config.yaml")
+		rotation[1] = giveNodesNewKey
+		operator.rotateGossipKey(rotation)
 	})
 
-	if refusal := o.shell("! deploy/production.sh --https 2>&1"); !strings.Contains(refusal, "the demo is running") {
+	refusal = operator.shell("! deploy/production.sh --https 2>&1")
+	if !strings.Contains(refusal, "the demo is running") {
 		t.Fatalf("want a refusal to open the ports of the demo, got:\n%s", refusal)
 	}
-	o.follow(keep[1])
-	o.unsetSecrets()
 
-	o.editYAML("config.yaml", func(config map[string]any) { delete(config, "admin") }) // the guide's line, reformatted
-	o.shell("deploy/production.sh")
-	o.scale(3)
-	o.waitForNginx()
-	o.checkProduction()
+	// Once the demo has stopped, the installation succeeds.
+	operator.follow(stopDemo)
+	operator.unsetSecrets()
+	// The script drops the guide's section `admin` only if it is still one line, but editYAML has reformatted it.
+	operator.editYAML("config.yaml", func(config map[string]any) { delete(config, "admin") })
+	operator.shell("deploy/production.sh")
+	operator.scale(3)
+	operator.waitForNginx()
+	operator.checkProduction()
 
 	// The example upstream stands in for the seller's own service.
-	o.write("docker-compose.override.yml", "services: {public-service: {deploy: {replicas: 1}}}")
-	o.shell("docker compose up -d public-service")
-	testutil.Eventually(t, "the upstream has started", func() bool { return o.request("/echo").Status == http.StatusOK })
-	o.withoutLoss("the API key of the demo", func() {})
+	operator.write("docker-compose.override.yml", "services: {public-service: {deploy: {replicas: 1}}}")
+	operator.shell("docker compose up -d public-service")
+	testutil.Eventually(t, "the upstream has started", func() bool {
+		return operator.request("/echo").Status == http.StatusOK
+	})
+	operator.checkServing("the API key of the demo")
 
-	o.checkProxyInFront()
+	operator.checkProxyInFront()
 
 	// This step replaces nginx. It may fail requests, but what is served must be billed.
-	o.keepingGateways(func() { o.withTraffic(o.switchToHTTPS) })
-	o.useHTTPS()
-	o.withoutLoss("repeated up", func() { o.keepingGateways(func() { o.scale(3) }) })
-	o.checkBill()
+	operator.keepingGateways(func() { operator.withTraffic(operator.switchToHTTPS) })
+	operator.useHTTPS()
+	operator.withoutLoss("repeated up", func() {
+		operator.keepingGateways(func() { operator.scale(3) })
+	})
+
+	operator.checkBill()
 }
 
 // startApplication starts a Compose project with the service `web`, and returns the name of its network.
@@ -152,11 +181,14 @@ func (o *operator) unsetSecrets() {
 // install runs the commands of the README, with the files of the guides, and requests the application over HTTPS.
 func (o *operator) install(network string) {
 	steps := o.steps(productionGuide, "Install")
-	for _, command := range []step{steps[0], steps[2]} {
+	runScript, writeRoutes, startStack := steps[0], steps[1], steps[2]
+
+	// The README must have the same commands as the guide.
+	for _, command := range []step{runScript, startStack} {
 		documented(o.t, "README.md", regexp.QuoteMeta(command.text))
 	}
 
-	o.follow(steps[0], steps[1], o.joinNetwork(network), steps[2])
+	o.follow(runScript, writeRoutes, o.joinNetwork(network), startStack)
 	o.waitForNginx()
 	o.checkChallenge()
 	o.installCertificate()
@@ -168,7 +200,8 @@ func (o *operator) install(network string) {
 	})
 }
 
-// checkProduction checks what the script promises.
+// checkProduction checks what deploy/production.sh promises: hidden secrets, production settings, no example upstreams,
+// a password for Redis, and no metrics or documentation on the public port.
 func (o *operator) checkProduction() {
 	o.t.Helper()
 	settings := docker(o.t, append([]string{"inspect"}, o.containers("gateway")...)...)
@@ -229,7 +262,13 @@ func (o *operator) logIn() { o.jwt = o.shell("gateway token ann --config /etc/ga
 // withTraffic sends requests with an API key and with a JWT before, during and after a step.
 func (o *operator) withTraffic(step func()) harness.Results {
 	o.t.Helper()
-	customer := harness.Load{Method: http.MethodPost, URLs: []string{o.URL + "/api/orders"}, Rate: 40, Token: o.key, TLS: o.tls}
+	customer := harness.Load{
+		Method: http.MethodPost,
+		URLs:   []string{o.URL + "/api/orders"},
+		Rate:   40,
+		Token:  o.key,
+		TLS:    o.tls,
+	}
 	user := harness.Load{URLs: []string{o.URL + "/users/1"}, Rate: 20, Token: o.jwt, TLS: o.tls}
 
 	var calls, logins harness.Results
@@ -262,13 +301,24 @@ func (o *operator) withoutLoss(name string, step func()) {
 	o.t.Logf("%s: %d requests in %.0f s", name, len(results), results.Duration().Seconds())
 }
 
+// checkServing sends requests for a few seconds, which must all succeed.
+func (o *operator) checkServing(name string) {
+	o.t.Helper()
+	o.withoutLoss(name, func() {})
+}
+
 // rotateGossipKey follows the steps of the guide, and does what the text between them says.
 func (o *operator) rotateGossipKey(steps []step) {
-	o.follow(steps[:3]...)
-	o.waitForOutput(steps[3].text+" || true", `\A(.*gossip keys replaced.*\n?){3}\z`)
+	configFile := steps[0].file
+	searchLogs := steps[3].text
 
-	o.editYAML(steps[0].file, func(config map[string]any) { delete(config, "cluster") })
-	o.waitForOutput(steps[3].text, `\A(.*gossip keys replaced.*\n?){6}\z`)
+	// Accept two keys, give the nodes the new one, and swap the two. Then each of the three nodes logs a line.
+	o.follow(steps[:3]...)
+	o.waitForOutput(searchLogs+" || true", `\A(.*gossip keys replaced.*\n?){3}\z`)
+
+	// Each logs another one when the old key is deleted.
+	o.editYAML(configFile, func(config map[string]any) { delete(config, "cluster") })
+	o.waitForOutput(searchLogs, `\A(.*gossip keys replaced.*\n?){6}\z`)
 }
 
 // replaceTokens replaces the JWT secret and both admin tokens. Only the customer's requests must pass meanwhile.
@@ -296,6 +346,7 @@ func (o *operator) replaceTokens() {
 	o.waitForScrapes()
 }
 
+// replaceRedisPassword follows the guide, and checks that Redis refuses no gateway meanwhile.
 func (o *operator) replaceRedisPassword() {
 	leaked := o.redisPassword()
 
@@ -305,6 +356,7 @@ func (o *operator) replaceRedisPassword() {
 	refusals := make(chan string)
 	redis := o.containers("redis")[0]
 	go func() { refusals <- watchRefusedLogins(ctx, redis) }()
+
 	o.replace(".env", "REDIS_PASSWORD="+leaked+"\n", "")
 	o.follow(o.steps(leakGuide, "Replace the Redis password")...)
 	stop()
@@ -326,6 +378,7 @@ func (o *operator) checkRedisPassword(old string) {
 	o.waitForMembers("use Redis", func(m harness.Member) bool { return m.Mode == "redis" })
 }
 
+// addKeyFile installs the public key of an identity provider, and checks that its JWTs are accepted.
 func (o *operator) addKeyFile() {
 	certFile, keyFile := testutil.WriteCertificate(o.t, o.t.TempDir(), "login")
 	publicKey := filepath.Join(o.files, "issuer.pem")
@@ -355,6 +408,7 @@ jwt:
 	})
 }
 
+// addAlertmanager follows the guide's section on alerts.
 func (o *operator) addAlertmanager() {
 	o.follow(o.steps(productionGuide, "Alerts", "10.0.0.9", "127.0.0.1")...)
 
@@ -365,26 +419,35 @@ func (o *operator) addAlertmanager() {
 	})
 }
 
-func (o *operator) addSettings() {
+// addCORS checks that the gateways load a setting that is added to the production file.
+func (o *operator) addCORS() {
 	o.follow(step{file: productionConfig, text: `cors: {allow_origins: ["https://app.example.com"]}`})
 
 	testutil.Eventually(o.t, "the origin is allowed", func() bool {
-		return o.request("/users/1", "Origin", "https://app.example.com").Header.Get("Access-Control-Allow-Origin") != ""
+		resp := o.request("/users/1", "Origin", "https://app.example.com")
+		return resp.Header.Get("Access-Control-Allow-Origin") != ""
 	})
 }
 
 // checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays.
 func (o *operator) checkProxyInFront() {
 	o.t.Helper()
-	client := func() string {
+
+	// checkClient claims to forward an HTTPS request of 203.0.113.7, and checks what the upstream is told.
+	checkClient := func(when, wantIP, wantScheme string) {
 		var seen echoserver.Answer
 		o.request("/echo", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").JSON(o.t, &seen)
-		return fmt.Sprint(seen.Headers["X-Real-Ip"], seen.Headers["X-Forwarded-Proto"])
+
+		if got := seen.Headers["X-Real-Ip"]; !slices.Equal(got, []string{wantIP}) {
+			o.t.Errorf("%s, the upstream sees the client %v, want %s", when, got, wantIP)
+		}
+		if got := seen.Headers["X-Forwarded-Proto"]; !slices.Equal(got, []string{wantScheme}) {
+			o.t.Errorf("%s, the upstream sees the scheme %v, want %s", when, got, wantScheme)
+		}
 	}
 
-	if got, want := client(), "["+o.subnet+"0.1] [http]"; got != want {
-		o.t.Errorf("without --proxy, the upstream sees %s, want %s", got, want)
-	}
+	dockerHost := o.subnet + "0.1"
+	checkClient("without --proxy", dockerHost, "http")
 
 	// A change that waits for the next rolling restart must not make this step replace the gateways.
 	const pending = "SHOP_URL=http://shop:8080\n"
@@ -395,9 +458,7 @@ func (o *operator) checkProxyInFront() {
 	o.replace(".env", pending, "")
 	o.waitForNginx()
 
-	if got, want := client(), "[203.0.113.7] [https]"; got != want {
-		o.t.Errorf("with --proxy, the upstream sees %s, want %s", got, want)
-	}
+	checkClient("with --proxy", "203.0.113.7", "https")
 }
 
 // switchToHTTPS adds HTTPS to a stack that is running.
@@ -407,6 +468,7 @@ func (o *operator) switchToHTTPS() {
 	o.waitForNginx()
 }
 
+// installCertificate issues a certificate, and installs it as the guide says.
 func (o *operator) installCertificate() {
 	o.newCertificate()
 	o.follow(o.steps(productionGuide, "Your own certificate",
@@ -471,13 +533,16 @@ func (o *operator) checkHTTPS() {
 		t.Errorf("gRPC on the published port: %v", err)
 	}
 
-	o.checkCipher(tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, true)
-	o.checkCipher(tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA, false)
+	if err := o.handshake(tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256); err != nil {
+		t.Errorf("nginx refuses a cipher suite with GCM: %v", err)
+	}
+	if err := o.handshake(tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA); err == nil {
+		t.Error("nginx accepts a cipher suite with CBC")
+	}
 }
 
-// checkCipher checks whether nginx accepts a client that has only this cipher suite of TLS 1.2.
-func (o *operator) checkCipher(suite uint16, want bool) {
-	o.t.Helper()
+// handshake connects to nginx as a client that has only this cipher suite of TLS 1.2.
+func (o *operator) handshake(suite uint16) error {
 	config := o.tls.Clone()
 	config.MaxVersion = tls.VersionTLS12
 	config.CipherSuites = []uint16{suite}
@@ -486,15 +551,15 @@ func (o *operator) checkCipher(suite uint16, want bool) {
 	if err == nil {
 		defer conn.Close()
 	}
-	if accepted := err == nil; accepted != want {
-		o.t.Errorf("%s: got the error %v, want accepted: %t", tls.CipherSuiteName(suite), err, want)
-	}
+	return err
 }
 
 // renewCertificate runs the script as certbot's hook, after a mistake that must change nothing.
 func (o *operator) renewCertificate() {
 	o.shell(fmt.Sprintf("cd %q && cp privkey.pem old.pem", o.files))
 	name := o.newCertificate()
+
+	// The mistake: the new certificate with the old key.
 	before := o.read("secrets/tls/site.pem")
 	o.shell(fmt.Sprintf("! deploy/certificate.sh %[1]q/fullchain.pem %[1]q/old.pem || exit 1", o.files))
 	if o.read("secrets/tls/site.pem") != before {
@@ -505,12 +570,14 @@ func (o *operator) renewCertificate() {
 	testutil.Eventually(o.t, "nginx has the new certificate", func() bool { return o.servedCertificate() == name })
 }
 
+// servedCertificate returns the common name of the certificate that nginx presents.
 func (o *operator) servedCertificate() string {
 	conn := testutil.Must(tls.Dial("tcp", strings.TrimPrefix(o.URL, "https://")+":443", o.tls))
 	defer conn.Close()
 	return conn.ConnectionState().PeerCertificates[0].Subject.CommonName
 }
 
+// backUp follows the guide, and checks that the result is a snapshot of Redis.
 func (o *operator) backUp() {
 	o.shell("rm -f backup.rdb")
 	o.follow(o.steps(productionGuide, "Back up")...)
@@ -535,7 +602,8 @@ func (o *operator) checkBill() {
 // repairAfterPowerCut starts the stack with zeros at the end of Redis's log, and follows docs/operate/compose.md.
 func (o *operator) repairAfterPowerCut() {
 	o.shell(`docker compose stop gateway redis
-		docker compose run --rm -T --entrypoint sh redis -c 'head -c 600 /dev/zero >> "$(ls /tmp/appendonlydir/*.incr.aof | tail -1)"'`)
+		docker compose run --rm -T --entrypoint sh redis -c \
+			'head -c 600 /dev/zero >> "$(ls /tmp/appendonlydir/*.incr.aof | tail -1)"'`)
 	docker(o.t, append([]string{"start"}, strings.Fields(o.shell("docker compose ps -aq redis gateway"))...)...)
 	o.waitForOutput("docker compose logs redis", "Bad file format reading the append only file")
 

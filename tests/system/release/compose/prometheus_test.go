@@ -35,6 +35,7 @@ func (s *stack) query(t testing.TB, expr string) map[string]float64 {
 		}
 	}
 	s.getPrometheus(t, "/api/v1/query?query="+url.QueryEscape(expr), &data)
+
 	values := map[string]float64{}
 	for _, r := range data.Result {
 		value, err := strconv.ParseFloat(fmt.Sprint(r.Value[1]), 64)
@@ -48,6 +49,7 @@ func (s *stack) query(t testing.TB, expr string) map[string]float64 {
 	return values
 }
 
+// sum adds up the values of all instances in the result of [stack.query].
 func sum(values map[string]float64) float64 {
 	var total float64
 	for _, v := range values {
@@ -63,7 +65,9 @@ func (s *stack) hasExemplars(t *testing.T, metric string) bool {
 		Exemplars []struct{ Labels map[string]string }
 	}
 	now := time.Now()
-	s.getPrometheus(t, fmt.Sprintf("/api/v1/query_exemplars?query=%s&start=%d&end=%d", metric, now.Add(-time.Hour).Unix(), now.Unix()+1), &data)
+	lastHour := fmt.Sprintf("start=%d&end=%d", now.Add(-time.Hour).Unix(), now.Unix()+1)
+	s.getPrometheus(t, "/api/v1/query_exemplars?query="+metric+"&"+lastHour, &data)
+
 	for _, series := range data {
 		for _, e := range series.Exemplars {
 			if len(e.Labels["trace_id"]) == 32 {
@@ -83,6 +87,7 @@ func (s *stack) failedRules(t *testing.T) (failed []string, total int) {
 		}
 	}
 	s.getPrometheus(t, "/api/v1/rules", &data)
+
 	for _, g := range data.Groups {
 		for _, r := range g.Rules {
 			total++

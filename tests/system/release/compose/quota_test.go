@@ -11,23 +11,37 @@ import (
 func TestComposeKeepsQuotas(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
-	s := newStack(t, "quotatest", 1)
-	s.replace("docker-compose.yml", "    image: "+image("redis")+"\n", "    image: "+image("redis")+"\n    ports: [\"127.0.0.1::6379\"]\n")
-	start := func() *harness.Node {
-		s.compose("up", "-d", "redis")
-		s.exec("redis", "for i in $(seq 1200); do redis-cli ping | grep -q PONG && exit; sleep 0.1; done; exit 1")
-		n := harness.Start(t, harness.Config{
-			Redis:  strings.TrimPrefix(s.published("redis", "6379"), "http://"),
-			Routes: []string{`path: "/a", respond: {status: 200}, rate_limit: {key_by: ip, quota: 1, per: month, on_redis_down: closed}`},
+
+	// Redis gets a published port, so that a gateway on this machine can reach it.
+	stack := newStack(t, "quotatest", 1)
+	imageLine := "    image: " + image("redis") + "\n"
+	stack.replace("docker-compose.yml", imageLine, imageLine+`    ports: ["127.0.0.1::6379"]`+"\n")
+
+	startRedisAndNode := func() *harness.Node {
+		stack.compose("up", "-d", "redis")
+		stack.exec("redis", "for i in $(seq 1200); do redis-cli ping | grep -q PONG && exit; sleep 0.1; done; exit 1")
+
+		node := harness.Start(t, harness.Config{
+			Redis: strings.TrimPrefix(stack.published("redis", "6379"), "http://"),
+			Sections: `
+routes:
+  - path: "/a"
+    respond: {status: 200}
+    rate_limit: {key_by: ip, quota: 1, per: month, on_redis_down: closed}
+`,
 		}.YAML())
-		harness.WaitForRedis(t, n)
-		return n
+		harness.WaitForRedis(t, node)
+		return node
 	}
-	first := start()
+
+	first := startRedisAndNode()
 	if got := first.Get("/a").Status; got != 200 {
-		t.Fatalf("got status %d, want 200", got)
+		t.Fatalf("the only request of the quota got status %d, want 200", got)
 	}
+
 	first.Stop() // otherwise it would restore the quota
-	s.run(documented(t, "docs/operate/compose.md", "docker compose down"))
-	start().Get("/a").CheckProblem(t, 429, "quota-exceeded")
+	stack.run(documented(t, "docs/operate/compose.md", "docker compose down"))
+	second := startRedisAndNode()
+
+	second.Get("/a").CheckProblem(t, 429, "quota-exceeded")
 }

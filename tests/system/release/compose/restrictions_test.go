@@ -43,23 +43,40 @@ type service struct {
 	Volumes  []any    `yaml:"volumes"`
 }
 
+// testRestrictions checks that Docker applies the restrictions and the resource limits to each running container.
 func (s *stack) testRestrictions(t *testing.T) {
+	inspected := docker(t, append([]string{"inspect"}, s.allContainers()...)...)
 	var containers []container
-	if err := json.Unmarshal([]byte(docker(t, append([]string{"inspect"}, s.containers("")...)...)), &containers); err != nil {
+	if err := json.Unmarshal([]byte(inspected), &containers); err != nil {
 		t.Fatal(err)
 	}
-	if len(containers) < 8 {
+	if len(containers) < 8 { // three gateways, two upstreams, nginx, Redis and Prometheus
 		t.Fatalf("%d containers run, want at least 8", len(containers))
 	}
-	for _, c := range containers {
-		name := c.Config.Labels["com.docker.compose.service"]
-		host := c.HostConfig
-		checkUser(t, name, c.Config.User)
-		if !host.ReadonlyRootfs || !slices.Contains(host.CapDrop, "ALL") || !slices.Contains(host.SecurityOpt, "no-new-privileges:true") {
-			t.Errorf("%s: want a read-only root, no capabilities and no new privileges, got %+v", name, host)
+
+	for _, container := range containers {
+		name := container.Config.Labels["com.docker.compose.service"]
+		host := container.HostConfig
+
+		checkNotRoot(t, name, container.Config.User)
+		if !host.ReadonlyRootfs {
+			t.Errorf("%s: the root file system is writable", name)
 		}
-		if host.Memory == 0 || host.NanoCpus == 0 || host.PidsLimit == nil || *host.PidsLimit <= 0 {
-			t.Errorf("%s: want limits of memory, CPUs and processes, got %+v", name, host)
+		if !slices.Contains(host.CapDrop, "ALL") {
+			t.Errorf("%s: drops the capabilities %q, want ALL", name, host.CapDrop)
+		}
+		if !slices.Contains(host.SecurityOpt, "no-new-privileges:true") {
+			t.Errorf("%s: has the security options %q, want no-new-privileges:true", name, host.SecurityOpt)
+		}
+
+		if host.Memory == 0 {
+			t.Errorf("%s: has no memory limit", name)
+		}
+		if host.NanoCpus == 0 {
+			t.Errorf("%s: has no CPU limit", name)
+		}
+		if host.PidsLimit == nil || *host.PidsLimit <= 0 {
+			t.Errorf("%s: has no limit of processes", name)
 		}
 
 		// A tmpfs counts as memory, and nginx writes what clients send to it if an operator turns buffering on.
@@ -71,7 +88,8 @@ func (s *stack) testRestrictions(t *testing.T) {
 	}
 }
 
-func checkUser(t *testing.T, name, user string) {
+// checkNotRoot checks the user of a container or an image, such as "65532:65532". An empty one means root.
+func checkNotRoot(t *testing.T, name, user string) {
 	t.Helper()
 	if uid, _, _ := strings.Cut(user, ":"); uid == "" || uid == "0" || uid == "root" {
 		t.Errorf("%s runs as %q, want a user without root rights", name, user)
@@ -82,30 +100,36 @@ func checkUser(t *testing.T, name, user string) {
 func TestAllServicesAreRestricted(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
+
 	services := renderedServices(t)
 	for _, name := range []string{"gateway", "nginx", "config", "jaeger", "grafana", "k6"} {
 		if _, ok := services[name]; !ok {
 			t.Errorf("docker-compose.yml has no service %s", name)
 		}
 	}
-	for name, s := range services {
-		if s.Build == nil {
-			checkUser(t, name, s.User)
+
+	for name, service := range services {
+		if service.Build == nil { // otherwise the Dockerfile sets the user
+			checkNotRoot(t, name, service.User)
 		}
-		if !s.ReadOnly || !slices.Contains(s.CapDrop, "ALL") {
-			t.Errorf("%s: want a read-only root and no capabilities, got %+v", name, s)
+		if !service.ReadOnly {
+			t.Errorf("%s: the root file system is writable", name)
+		}
+		if !slices.Contains(service.CapDrop, "ALL") {
+			t.Errorf("%s: drops the capabilities %q, want ALL", name, service.CapDrop)
 		}
 
 		// The limits of a program that no test runs would be a guess.
 		wantsLimits := name != "grafana" && name != "k6"
-		for key, limit := range map[string]any{"mem_limit": s.Memory, "cpus": s.CPUs, "pids_limit": s.PIDs} {
+		limits := map[string]any{"mem_limit": service.Memory, "cpus": service.CPUs, "pids_limit": service.PIDs}
+		for key, limit := range limits {
 			if isSet := limit != nil; isSet != wantsLimits {
 				t.Errorf("%s: %s is %v, want a limit: %t", name, key, limit, wantsLimits)
 			}
 		}
 
-		for _, v := range s.Volumes {
-			if source := volumeSource(v); filepath.IsAbs(source) {
+		for _, volume := range service.Volumes {
+			if source := volumeSource(volume); filepath.IsAbs(source) { // a bind mount, not a named volume
 				if _, err := os.Stat(source); err != nil {
 					t.Errorf("%s mounts a file that does not exist: %v", name, err)
 				}
@@ -114,6 +138,7 @@ func TestAllServicesAreRestricted(t *testing.T) {
 	}
 }
 
+// renderedServices returns all services of the shipped docker-compose.yml by name, as Docker Compose understands them.
 func renderedServices(t *testing.T) map[string]service {
 	t.Helper()
 	args := append(slices.Clone(composeCommand()), "-f", "docker-compose.yml", "--profile", "load", "config")
@@ -123,6 +148,7 @@ func renderedServices(t *testing.T) map[string]service {
 	if err != nil {
 		t.Fatalf("cannot render docker-compose.yml: %v", err)
 	}
+
 	var project struct {
 		Services map[string]service `yaml:"services"`
 	}

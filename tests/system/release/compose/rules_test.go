@@ -11,14 +11,18 @@ import (
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
-	dir := harness.Path("deploy/prometheus")
+
 	promtool := []string{
-		"run", "--rm", "--network", "none", "-v", dir + ":/rules:ro", "-w", "/rules", "--tmpfs", "/tmp",
+		"run", "--rm", "--network", "none", "--tmpfs", "/tmp",
+		"-v", harness.Path("deploy/prometheus") + ":/rules:ro", "-w", "/rules",
 		"--entrypoint", "promtool", image("prom/prometheus"),
 	}
-	for _, args := range [][]string{{"check", "config", "prometheus.yml"}, {"test", "rules", "rules_test.yml"}} {
-		t.Run(args[1], func(t *testing.T) {
-			docker(t, append(promtool, args...)...)
-		})
-	}
+
+	// A subtest fails if promtool does.
+	t.Run("config", func(t *testing.T) {
+		docker(t, append(promtool, "check", "config", "prometheus.yml")...)
+	})
+	t.Run("rules", func(t *testing.T) {
+		docker(t, append(promtool, "test", "rules", "rules_test.yml")...)
+	})
 }

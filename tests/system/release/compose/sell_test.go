@@ -13,60 +13,74 @@ import (
 
 const sellGuide = "docs/guides/sell-an-api.md"
 
-// testSellAnAPI does the tasks of the guide on three nodes, with the guide's file and commands.
+// testSellAnAPI does the tasks of the guide on three nodes, with the guide's file and commands. The customer Acme has
+// three API keys, which share one quota. The numbers are those of the guide.
 func testSellAnAPI(t *testing.T) {
 	harness.Require(t, "commands of the guides", "curl", "jq")
-	s := startSeller(t, "")
+	seller := startSeller(t)
 
 	// The commands for Acme must not affect this customer, whose quota is null in the JSON.
-	other := s.shell("gateway keys add other --claim org=acme-labs --claim plan=enterprise")
-	if resp := s.get("/api/orders", other); resp.Status != http.StatusOK {
+	other := seller.shell("gateway keys add other --claim org=acme-labs --claim plan=enterprise")
+	if resp := seller.get("/api/orders", other); resp.Status != http.StatusOK {
 		t.Fatalf("got status %d for a new key, want 200: %s", resp.Status, resp.Body)
 	}
-	s.get("/api/orders", s.shell("gateway keys add no-org")).CheckProblem(t, http.StatusForbidden, "forbidden")
 
-	add := s.blocks("Add a customer", 3)
-	web := s.shell("{\n" + add[0] + "} > /dev/null\necho $KEY")
-	s.env = append(s.env, "KEY="+web)
-	s.waitForOutput(add[1], `"used":1,"limit":1000,`)
-	batch := s.shell(add[2])
-	rotated := s.shell("gateway keys rotate acme-batch")
+	// Nobody could be billed for a key without an organization.
+	withoutOrg := seller.shell("gateway keys add no-org")
+	seller.get("/api/orders", withoutOrg).CheckProblem(t, http.StatusForbidden, "forbidden")
+
+	// Acme gets a key with the default plan and sends one request. Then it gets a second key, and rotates that.
+	add := seller.blocks("Add a customer", 3)
+	addAndUseKey, showUsage, addSecondKey := add[0], add[1], add[2]
+	web := seller.shell("{\n" + addAndUseKey + "} > /dev/null\necho $KEY")
+	seller.env = append(seller.env, "KEY="+web)
+	seller.waitForOutput(showUsage, `"used":1,"limit":1000,`)
+
+	batch := seller.shell(addSecondKey)
+	rotated := seller.shell("gateway keys rotate acme-batch")
 	acme := []string{web, batch, rotated}
 
-	s.shell(s.blocks("Upgrade a customer", 1)[0])
-	s.waitForUsage(`"used":1,"limit":100000,`, acme...)
+	// The plan "pro" has a larger quota, and the usage stays.
+	seller.shell(seller.blocks("Upgrade a customer", 1)[0])
+	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
-	raise := s.blocks("Raise a limit", 2)
-	s.shell(raise[0])
-	s.waitForUsage(`"used":1,"limit":150000,`, acme...)
-	s.shell(raise[1])
-	s.waitForUsage(`"used":1,"limit":100000,`, acme...)
+	raise := seller.blocks("Raise a limit", 2)
+	setOverride, unsetOverride := raise[0], raise[1]
+	seller.shell(setOverride)
+	seller.waitForUsage(`"used":1,"limit":150000,`, acme...)
+	seller.shell(unsetOverride)
+	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
-	block := s.blocks("Block a customer", 2)
-	s.shell(block[0])
+	// A block applies to all of Acme's keys on all nodes, and blocked requests are not billed.
+	block := seller.blocks("Block a customer", 2)
+	addBlocks, deleteBlocks := block[0], block[1]
+	seller.shell(addBlocks)
 	for _, key := range acme {
 		for range 3 { // nginx sends each request to the next node
-			s.get("/api/orders", key).CheckProblem(t, http.StatusForbidden, "blocked")
+			seller.get("/api/orders", key).CheckProblem(t, http.StatusForbidden, "blocked")
 		}
 	}
-	s.waitForUsage(`"used":1,"limit":null,`, other)
-	s.shell(block[1])
-	s.waitForUsage(`"used":1,"limit":100000,`, acme...)
+	seller.waitForUsage(`"used":1,"limit":null,`, other)
+	seller.shell(deleteBlocks)
+	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
-	find := s.blocks("Find customers near their quota", 2)
-	s.waitForOutput(find[1], `^$`)
-	s.shell(find[0])
-	s.waitForOutput(find[1], `^acme 4 of 5$`)
+	// Nobody is at 80 % of a quota, until the guide lowers Acme's to 5 and sends 3 more requests.
+	find := seller.blocks("Find customers near their quota", 2)
+	approachQuota, listNearQuota := find[0], find[1]
+	seller.waitForOutput(listNearQuota, `^$`)
+	seller.shell(approachQuota)
+	seller.waitForOutput(listNearQuota, `^acme 4 of 5$`)
 
-	export := s.blocks("Export the usage", 2)
-	s.waitForOutput(export[0], `\nacme,4,calls,pro,5\nacme-labs,1,calls,enterprise,unlimited$`)
-	s.shell("! {\n" + export[1] + "}") // this Redis has not counted the previous month
-	s.shell(`jq -e '.limit == "calls" and .callers == []' new.json`)
+	export := seller.blocks("Export the usage", 2)
+	exportThisMonth, exportPreviousMonth := export[0], export[1]
+	seller.waitForOutput(exportThisMonth, `\nacme,4,calls,pro,5\nacme-labs,1,calls,enterprise,unlimited$`)
+	seller.shell("! {\n" + exportPreviousMonth + "}") // it must fail: this Redis has not counted that month
+	seller.shell(`jq -e '.limit == "calls" and .callers == []' new.json`)
 
-	s.checkBackup(s.blocks("Back up", 1)[0])
-
-	s.restoreAfterTotalLoss()
-	s.waitForUsage(`"used":4,"limit":5,`, acme...)
+	// A backup has the keys, the usage and the lowered quota.
+	seller.checkBackup(seller.blocks("Back up", 1)[0])
+	seller.restoreAfterTotalLoss()
+	seller.waitForUsage(`"used":4,"limit":5,`, acme...)
 }
 
 // seller is a stack with the shell of somebody who follows the guide.
@@ -76,12 +90,13 @@ type seller struct {
 	functions string // the shell functions that the guide has defined so far
 }
 
-// startSeller appends more to the guide's file, which ends with its routes.
-func startSeller(t *testing.T, more string) *seller {
+// startSeller starts the stack as the guide says. moreRoutes are appended to its file, which ends with the routes.
+func startSeller(t *testing.T, moreRoutes ...string) *seller {
 	t.Helper()
 
 	s := &seller{stack: newStack(t, "selltest", 2)}
-	s.write("gateway.yaml", harness.QuotasAtNoon(documentedFile(t, sellGuide, "gateway.yaml"))+more)
+	config := harness.QuotasAtNoon(documentedFile(t, sellGuide, "gateway.yaml"))
+	s.write("gateway.yaml", config+strings.Join(moreRoutes, "\n"))
 	s.replace("gateway.yaml", "redis: {", "redis: {timeout_ms: 1000, ") // for a busy machine
 
 	for line := range strings.Lines(harness.CommandBlocks(t, harness.Path(sellGuide), "Start it")[0]) {
@@ -131,6 +146,7 @@ func (s *seller) shell(commands string) string {
 	return strings.TrimSpace(output)
 }
 
+// get sends a request with an API key through nginx.
 func (s *seller) get(path, key string) harness.Response {
 	s.t.Helper()
 	return harness.Request(s.t, "GET", s.URL+path, "", "X-API-Key", key)

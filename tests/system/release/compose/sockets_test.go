@@ -33,6 +33,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 		"gateway": int(sum(s.query(t, `max(go_gc_gomemlimit_bytes{job="gateway"})`))),
 	}
 
+	// Each download stalls after 20 of its 200 MiB.
 	for range downloads {
 		resp := testutil.Must(testutil.Client.Get(fmt.Sprintf("%s/flaky/x?size=%d", s.URL, 200*mib)))
 		defer resp.Body.Close()

@@ -35,7 +35,7 @@ type stack struct {
 	t             testing.TB
 	dir           string
 	project       string
-	subnet        string // the first half of the addresses
+	subnet        string // the first half of the addresses, such as "10.100."
 	env           []string
 	prometheusURL string // empty until it is needed
 }
@@ -52,8 +52,10 @@ func startStack(t *testing.T) *stack {
 // waitForNginx waits until the stack serves requests, and sets its URLs.
 func (s *stack) waitForNginx() {
 	s.t.Helper()
-	s.URL, s.adminURL = s.published("nginx", "80"), s.published("nginx", "9901")
+	s.URL = s.published("nginx", "80")
+	s.adminURL = s.published("nginx", "9901")
 	testutil.Eventually(s.t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
+
 	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
 	// connect to the container, if its network is reachable from here.
 	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
@@ -62,14 +64,19 @@ func (s *stack) waitForNginx() {
 	}
 }
 
-// newStack prepares a project without starting it. Projects that run at the same time need different names and numbers,
-// 0 to 2.
+// newStack prepares a project without starting it. Projects that run at the same time need different names, and
+// different numbers from 0 to 2, which choose their subnets.
 func newStack(t testing.TB, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
-	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
+	s.env = append(os.Environ(),
+		"COMPOSE_PROJECT_NAME="+s.project,
+		"ADMIN_TOKEN="+adminToken,
+		"JWT_SECRET="+harness.Secret,
 		"HEALTH_TIMEOUT=600",
-		"SUBNET_PREFIX="+strings.TrimSuffix(s.subnet, "."), "GATEWAY_IMAGE="+s.project+"_gateway")
+		"SUBNET_PREFIX="+strings.TrimSuffix(s.subnet, "."),
+		"GATEWAY_IMAGE="+s.project+"_gateway")
+
 	s.copyFiles()
 	s.adaptCompose()
 	s.adaptConfig()
@@ -118,6 +125,7 @@ func (s *stack) run(command string) string {
 	return string(out)
 }
 
+// isReady reports whether /ready responds with a 200 at this base URL.
 func isReady(url string) bool {
 	client := http.Client{Timeout: 10 * time.Second}
 	resp, err := client.Get(url + "/ready")
@@ -140,8 +148,8 @@ func (s *stack) copyFiles() {
 	}
 }
 
-// replace replaces strings in a copied file. Each must occur: otherwise the original has changed, and the test needs an
-// update.
+// replace edits a copied file, with pairs of an old and a new text. Each old text must occur: otherwise the original
+// has changed, and the test needs an update.
 func (s *stack) replace(file string, pairs ...string) {
 	s.t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.dir, file))
@@ -176,16 +184,28 @@ func (s *stack) write(file, text string) {
 // adaptCompose lets the stack run beside a real one and on a busy machine.
 func (s *stack) adaptCompose() {
 	s.t.Helper()
+
 	s.replace("docker-compose.yml",
-		":${GATEWAY_PORT:-8080}:", "::", ":${GRPC_PORT:-8081}:", "::", "127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::", "127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::", // free ports
+		// Docker chooses free ports.
+		":${GATEWAY_PORT:-8080}:", "::",
+		":${GRPC_PORT:-8081}:", "::",
+		"127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::",
+		"127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::",
+
 		"context: .", "context: "+buildContext(),
 		"\n  prometheus-data:\n", "\n  prometheus-data: {driver_opts: {type: tmpfs, device: tmpfs, o: 'uid=65534'}}\n",
-		"interval: 5s", "interval: 1h", "interval: 1s", "interval: 3s", // no test waits for these health checks, except for the last
+
+		"interval: 5s", "interval: 1h", // no test waits for these health checks
+		"interval: 1s", "interval: 3s",
 		"retries: 10", "retries: 1000")
-	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
+
+	s.replace("deploy/nginx/default.conf",
+		"proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
 		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
-		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
+		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s",
+		"grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
 	s.replace("deploy/nginx/admin.main", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s")
+
 	for _, file := range []string{"prometheus.yml", "scrape.yml", "scrape-admin-port.yml"} {
 		s.replace("deploy/prometheus/"+file, "interval: 5s", "interval: 1s")
 	}
@@ -208,7 +228,10 @@ func (s *stack) adaptConfig() {
 	s.t.Helper()
 	s.replace("config.yaml",
 		`{rps: 100, burst: 150, key_by: "user"}`, `{rps: 5000, key_by: "user"}`,
-		`{rps: 200, burst: 250, key_by: "ip"}`, fmt.Sprintf(`{rate: 1, per: "hour", burst: %d, key_by: "ip", strict: true}`, burst),
+
+		`{rps: 200, burst: 250, key_by: "ip"}`,
+		fmt.Sprintf(`{rate: 1, per: "hour", burst: %d, key_by: "ip", strict: true}`, burst),
+
 		"\nlog:", "\nredis: {timeout_ms: 1000}\nlog:",
 		// Connecting to the upstream has a separate timeout, which may still expire.
 		"retry: {attempts: 3,", "breaker: {failures: 1000}\n    retry: {attempts: 10, budget_ratio: 1,",
@@ -216,9 +239,18 @@ func (s *stack) adaptConfig() {
 		// The cache and the failing routes are for the panels of the dashboard.
 		"timeout_ms: 3000\n", `timeout_ms: 60000
     cache: {stale_if_error_s: 3600}
-  - {path: "/echo.Echo/*", upstream: "h2c://users-service:8080", timeout_ms: 60000, retry: {attempts: 10, budget_ratio: 1}, breaker: {failures: 1000}}
-  - {path: "/flaky/*", upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}", retry: {attempts: 1, backoff_ms: 1}, breaker: {failures: 1000}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 1000}}
+  - path: "/echo.Echo/*"
+    upstream: "h2c://users-service:8080"
+    timeout_ms: 60000
+    retry: {attempts: 10, budget_ratio: 1}
+    breaker: {failures: 1000}
+  - path: "/flaky/*"
+    upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}"
+    retry: {attempts: 1, backoff_ms: 1}
+    breaker: {failures: 1000}
+  - path: "/dead"
+    upstream: "http://127.0.0.1:1"
+    breaker: {failures: 2, open_ms: 1000}
 `)
 }
 
@@ -239,8 +271,11 @@ func (s *stack) compose(args ...string) string {
 // stop removes everything that the stack has created. It prints the logs if the test has failed.
 func (s *stack) stop() {
 	if s.t.Failed() {
-		s.t.Logf("containers:\n%s\nlogs:\n%s", docker(s.t, "ps", "-a", "--filter", s.label()), s.compose("logs", "--no-color", "--tail", "20"))
+		containers := docker(s.t, "ps", "-a", "--filter", s.label())
+		logs := s.compose("logs", "--no-color", "--tail", "20")
+		s.t.Logf("containers:\n%s\nlogs:\n%s", containers, logs)
 	}
+
 	s.compose("down", "-v", "--remove-orphans", "-t", "0")
 	images := docker(s.t, "images", "--format", "{{.Repository}}", "--filter", "reference="+s.project+"*")
 	// The layers stay for an hour, as the cache of the next build. The command fails if there are no images.
@@ -248,16 +283,20 @@ func (s *stack) stop() {
 	docker(s.t, "image", "prune", "--force", "--filter", "label="+testLabel, "--filter", "until=1h")
 }
 
+// label returns the Docker filter that selects the containers of this project.
 func (s *stack) label() string { return "label=com.docker.compose.project=" + s.project }
 
-// containers returns the ids of the running containers of a service, or of all services for "".
+// containers returns the ids of the running containers of a service.
 func (s *stack) containers(service string) []string {
 	s.t.Helper()
-	args := []string{"ps", "-q", "--no-trunc", "--filter", s.label()}
-	if service != "" {
-		args = append(args, "--filter", "label=com.docker.compose.service="+service)
-	}
-	return strings.Fields(docker(s.t, args...))
+	ofService := "label=com.docker.compose.service=" + service
+	return strings.Fields(docker(s.t, "ps", "-q", "--no-trunc", "--filter", s.label(), "--filter", ofService))
+}
+
+// allContainers returns the ids of the running containers of all services.
+func (s *stack) allContainers() []string {
+	s.t.Helper()
+	return strings.Fields(docker(s.t, "ps", "-q", "--no-trunc", "--filter", s.label()))
 }
 
 // cluster returns the cluster as one of the gateways sees it.
@@ -273,6 +312,9 @@ func (s *stack) address(container string) string {
 	format := fmt.Sprintf(`{{(index .NetworkSettings.Networks "%s_default").IPAddress}}`, s.project)
 	return docker(s.t, "inspect", "--format", format, container)
 }
+
+// nginxIP returns the address from which nginx connects to the gateways. It is fixed in docker-compose.yml.
+func (s *stack) nginxIP() string { return s.subnet + "255.10" }
 
 // exec runs a shell script in the container of a service.
 func (s *stack) exec(service, script string) string {

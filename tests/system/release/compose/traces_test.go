@@ -23,18 +23,22 @@ func testTraces(t *testing.T) {
 		harness.NotRun(t, "traces in Jaeger", reason+"; set JAEGER_IMAGE=$(.ci/jaeger)")
 	}
 
-	s := newStack(t, "gatewaytraces", 1)
-	s.replace("docker-compose.yml", shipped, jaeger, ":${JAEGER_PORT:-16686}:", "::")
-	s.compose("up", "--build", "-d", "jaeger", "users-service", "public-service", "nginx")
-	s.waitForNginx()
-	api := s.published("jaeger", "16686") + "/api"
+	stack := newStack(t, "gatewaytraces", 1)
+	stack.replace("docker-compose.yml",
+		shipped, jaeger,
+		":${JAEGER_PORT:-16686}:", "::")
+	stack.compose("up", "--build", "-d", "jaeger", "users-service", "public-service", "nginx")
+	stack.waitForNginx()
+
+	api := stack.published("jaeger", "16686") + "/api"
 	testutil.Eventually(t, "Jaeger has started", func() bool { return getJSON(t, api+"/services", new(any)) })
 
-	harness.Request(t, "GET", s.URL+"/api/users/1?fail=2", "",
+	// The upstream fails the first request twice before it succeeds. The second request has no token.
+	harness.Request(t, "GET", stack.URL+"/api/users/1?fail=2", "",
 		"Authorization", "Bearer "+harness.Token(t, "ann"), "X-Request-ID", "retried")
-	harness.Request(t, "GET", s.URL+"/api/users/1", "", "X-Request-ID", "refused")
+	harness.Request(t, "GET", stack.URL+"/api/users/1", "", "X-Request-ID", "refused")
 
-	f := func(tags string, want ...string) {
+	waitForSpans := func(tags string, want ...string) {
 		t.Helper()
 		var got []string
 		defer func() { t.Logf("%s: %q", tags, got) }()
@@ -43,10 +47,12 @@ func testTraces(t *testing.T) {
 			return slices.Equal(got, want)
 		})
 	}
-	f(`{"gateway.request_id": "retried"}`,
-		"api-gateway GET", "api-gateway GET", "api-gateway GET", "api-gateway GET /api/users/*",
+	waitForSpans(`{"gateway.request_id": "retried"}`,
+		"api-gateway GET", "api-gateway GET", "api-gateway GET", // a client span for each attempt
+		"api-gateway GET /api/users/*", // the server span
 		"users-service GET", "users-service GET", "users-service GET")
-	f(`{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`, "api-gateway GET /api/users/*")
+	waitForSpans(`{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`,
+		"api-gateway GET /api/users/*")
 }
 
 // findSpans searches the gateway's traces by their tags. It returns the sorted services and names of the spans.
