@@ -1,15 +1,19 @@
 package h2
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // sendRepeatedly writes a frame count times, in batches of 100, each after the client has handled the previous one. It
@@ -140,10 +144,10 @@ func TestClientDropsLargeInterimResponses(t *testing.T) {
 
 		_, _ = io.WriteString(server, wireResponse("103", "link", strings.Repeat("a", 200_000)))
 		_, _ = io.WriteString(server, wireResponse("103", "link", "</style.css>"))
-		var header fasthttp.ResponseHeader
-		err := stream.ReadNextHeader(&header)
+		var interim fasthttp.ResponseHeader
+		err := stream.ReadNextHeader(&interim)
 
-		if got := string(header.Peek("Link")); err != nil || got != "</style.css>" {
+		if got := string(interim.Peek("Link")); err != nil || got != "</style.css>" {
 			t.Errorf("got the link %.20q and %v, want only the small response", got, err)
 		}
 	})
@@ -229,4 +233,32 @@ func TestClientKeepsNoHugeHeader(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A field from the HPACK table takes one byte on the wire, and dozens once it is stored. The response fails in any
+// case, so the client must not go on collecting its fields until the header block ends.
+func TestClientStopsCollectingFieldsAboveTheLimit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		limits := testLimits
+		limits.MaxHeaderBytes = 256 << 10 // 5,000 fields count as 170,000 bytes, so this limit stops nothing
+		client, stream, server := openOnPipe(t, limits, newRequest("GET", "/"))
+		defer stream.Close()
+		discardInput(server)
+
+		// The server sends five times as many fields as are allowed, and leaves the block open.
+		fields := append([]string{":status", "200"}, slices.Repeat([]string{"a", "b"}, 5*header.MaxResponseFields)...)
+		_, _ = io.WriteString(server, wire(rawFrame{kind: frameHeaders, stream: 1, payload: headerBlockOf(fields...)}))
+		synctest.Wait()
+
+		want := header.MaxResponseFields + 1 // one more shows that there are too many
+		if got := len(client.fields.list); got != want {
+			t.Errorf("the client holds %d fields, want %d", got, want)
+		}
+
+		_, _ = io.WriteString(server, wire(rawFrame{kind: frameContinuation, flags: flagEndHeaders, stream: 1}))
+		if err := stream.ReadNextHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, header.ErrTooManyFields) {
+			t.Errorf("got %v, want %v", err, header.ErrTooManyFields)
+		}
+	})
 }
