@@ -21,6 +21,7 @@ func require(t *testing.T, part string, programs ...string) {
 	harness.Require(t, part, programs...)
 }
 
+// read returns the text of a file that must exist.
 func read(t *testing.T, path string) string {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -41,7 +42,8 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-// replace replaces strings. Each must occur: otherwise the original has changed, and the test needs an update.
+// replace takes pairs of an old and a new text. Each old text must occur: otherwise the original has changed, and the
+// test needs an update.
 func replace(t *testing.T, text string, pairs ...string) string {
 	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {

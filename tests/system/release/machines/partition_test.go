@@ -14,49 +14,62 @@ import (
 func TestCutOffMasterStopsWriting(t *testing.T) {
 	t.Parallel()
 	require(t, "a partition of the three machines", "redis-server", "redis-cli", "envsubst", "openssl")
-	s := newSetup(t, nil)
-	s.secrets = "export REDIS_PASSWORD=for-gateways\nexport REDIS_ADMIN_PASSWORD=for-operators\n"
-	machines := s.installMachines()
+
+	setup := newSetup(t, nil) // the files as they are shipped
+	setup.secrets = "export REDIS_PASSWORD=for-gateways\nexport REDIS_ADMIN_PASSWORD=for-operators\n"
+	machines := setup.installMachines()
 	master := machines[0]
 	replicas := machines[1:]
-	signal := func(signal syscall.Signal) {
-		for _, m := range replicas {
-			if err := m.running["redis-server"].Process.Signal(signal); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	awaitWrite := func(m *machine, want string) { // with a script, as the gateways write
-		t.Helper()
-		testutil.Eventually(t, m.address+" answers a write with "+want, func() bool {
-			return strings.Contains(m.redis("6379", "eval", "return redis.call('set', KEYS[1], 1)", "1", "gateway:a"), want)
-		})
-	}
-	awaitWrite(master, "OK")
+	waitForWriteReply(t, master, "OK")
+
 	// A busy machine stretches the time that the test measures, so it checks the setting instead.
-	if got := master.redis("6379", "config", "get", "min-replicas-max-lag"); !strings.HasSuffix(got, "\n3") {
+	if got := master.redis(redisPort, "config", "get", "min-replicas-max-lag"); !strings.HasSuffix(got, "\n3") {
 		t.Errorf("got %q, want the 3 seconds of the guide", got)
 	}
 
-	signal(syscall.SIGSTOP)
+	// The master's side of a partition: it refuses writes for as long as its replicas are silent.
+	signalRedis(t, replicas, syscall.SIGSTOP)
 	cutAt := time.Now()
-	awaitWrite(master, "NOREPLICAS")
+	waitForWriteReply(t, master, "NOREPLICAS")
 	t.Logf("the master refuses writes after %s", time.Since(cutAt))
-	signal(syscall.SIGCONT)
-	awaitWrite(master, "OK")
 
+	signalRedis(t, replicas, syscall.SIGCONT)
+	waitForWriteReply(t, master, "OK")
 	waitForMaster(t, machines...)
-	for _, m := range replicas {
-		m.start("redis-sentinel")
+
+	// The other side: its two sentinels elect a successor, which accepts writes with the one replica that is left.
+	for _, replica := range replicas {
+		replica.start("redis-sentinel")
 	}
-	for _, m := range replicas {
+	for _, replica := range replicas {
 		testutil.Eventually(t, "the sentinel knows both replicas and the other sentinel", func() bool {
-			return strings.Contains(m.redis("26379", "info", "sentinel"), "slaves=2,sentinels=2")
+			return strings.Contains(replica.redis(sentinelPort, "info", "sentinel"), "slaves=2,sentinels=2")
 		})
 	}
+
 	master.kill("redis-server")
 	cutAt = time.Now()
+
 	successor, _ := waitForMaster(t, replicas...)
-	awaitWrite(successor, "OK")
+	waitForWriteReply(t, successor, "OK")
 	t.Logf("the successor writes after %s", time.Since(cutAt))
+}
+
+// signalRedis sends a signal to the Redis of each machine.
+func signalRedis(t *testing.T, machines []*machine, signal syscall.Signal) {
+	t.Helper()
+	for _, m := range machines {
+		if err := m.running["redis-server"].Process.Signal(signal); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// waitForWriteReply writes to a machine's Redis with a script, as the gateways do, until the reply contains want.
+func waitForWriteReply(t *testing.T, m *machine, want string) {
+	t.Helper()
+	testutil.Eventually(t, m.address+" answers a write with "+want, func() bool {
+		reply := m.redis(redisPort, "eval", "return redis.call('set', KEYS[1], 1)", "1", "gateway:a")
+		return strings.Contains(reply, want)
+	})
 }

@@ -1,6 +1,7 @@
 package machines
 
 import (
+	"net/http"
 	"regexp"
 	"strings"
 	"syscall"
@@ -14,110 +15,180 @@ import (
 type recovery struct {
 	*deployment
 
-	blocks []string // that have not run yet
-	secret string   // the value of NEW
-	create string   // the commands that create it
+	blocks        []string // the page's blocks of commands that have not run yet
+	newSecret     string   // the value of $NEW in these commands
+	secretCommand string   // the block that creates such a value
 }
 
-// Each leaked secret is replaced with the commands of the page. Then the old one is refused, and the new one works.
+// Each leaked secret is replaced with the commands of the page, in the order of the page. Then the old one is refused,
+// and the new one works.
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	t.Parallel()
 	requireGuide(t)
+
 	page := harness.Path("docs/operate/leaked-secrets.md")
 	blocks := harness.CommandBlocks(t, page, "")
-	forCompose := harness.CommandBlocks(t, page, "With Docker Compose") // the last section; the tests of Compose run it
-	r := &recovery{
+	forCompose := harness.CommandBlocks(t, page, "With Docker Compose") // the last section, which package compose runs
+	cluster := &recovery{
 		deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"),
 		blocks:     blocks[:len(blocks)-len(forCompose)],
 	}
-	first := r.machines[0]
 
-	leaked := lastLine(r.on(first, "gateway keys add shop --admin $ADDRESS:9901"))
-	r.await("the key", "8080", "/api/a", leaked, 200)
-	key := lastLine(r.on(first, r.next()))
-	r.await("the leaked key", "8080", "/api/a", leaked, 401)
-	r.await("the new key", "8080", "/api/a", key, 200)
+	leakedKey, newKey := cluster.replaceAPIKey()
+	cluster.replaceAdminTokens()
+	cluster.reviewChanges()
+	cluster.replaceGossipKey()
+	cluster.replaceRedisPassword(newKey)
 
-	r.create = r.next()
-	for _, name := range []string{"PROMETHEUS_TOKEN", "ADMIN_TOKEN"} {
-		r.newSecret()
-		r.onAll(r.next())
-		r.await("the leaked "+name, "9901", "/whoami", first.secret(name), 401)
-		r.await("the new "+name, "9901", "/whoami", r.secret, 200)
-	}
-	for _, m := range r.machines {
-		write(t, m.path("secrets.env"), m.secrets+"export ADMIN_TOKEN="+r.secret+"\n")
-	}
-	write(t, first.path("journal"), first.gatewayLog.String())
-	review := r.on(first, strings.Replace(r.next(), "journalctl -u gateway", "cat journal", 1))
-	if !regexp.MustCompile(`(?s)"action":"delete_key".*\nshop +admin`).MatchString(review) {
-		t.Errorf("the changes or the keys are missing in:\n%s", review)
-	}
-
-	r.newSecret()
-	for range 3 {
-		r.onAll(r.next())
-	}
-	attacker := harness.Start(t, first.adapt("server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n"+
-		"cluster: {bind: '127.0.0.1:0', join: ['10.0.0.11:7946'], secret_key: '"+first.secret("CLUSTER_SECRET_KEY")+"'}"))
-	testutil.Eventually(t, "the leaked gossip key is rejected", func() bool { return first.gatewayLog.Line("rejected gossip") != "" })
-	if got := len(attacker.Cluster().Members); got != 1 {
-		t.Errorf("a node with the leaked key sees %d members", got)
-	}
-	attacker.Stop()
-
-	r.newSecret()
-	r.onAll(r.next())
-	r.await("the key without Redis", "8080", "/api/a", key, 200)
-	r.onAll(r.next())
-	r.waitForRedis(r.machines...)
-	r.machines[1].kill("redis-server", "redis-sentinel") // they keep the new password
-	r.machines[1].start("redis-server", "redis-sentinel")
-	for _, port := range []string{"6379", "26379"} {
-		for password, want := range map[string]string{first.secret("REDIS_PASSWORD"): "WRONGPASS", r.secret: "OK"} {
-			testutil.Eventually(t, "port "+port+" responds with "+want, func() bool { return strings.Contains(r.machines[1].redis(port, "auth", "gateway", password), want) })
-		}
-	}
-	r.await("the key after all changes", "8080", "/api/a", key, 200)
-	r.await("the leaked key after all changes", "8080", "/api/a", leaked, 401)
-	if len(r.blocks) > 0 {
-		t.Errorf("these commands were not run: %q", r.blocks)
+	// All these restarts have neither lost the new API key nor brought the leaked one back.
+	cluster.waitForKeyStatus("the key after all changes", newKey, http.StatusOK)
+	cluster.waitForKeyStatus("the leaked key after all changes", leakedKey, http.StatusUnauthorized)
+	if len(cluster.blocks) > 0 {
+		t.Errorf("these commands were not run: %q", cluster.blocks)
 	}
 }
 
+// replaceAPIKey creates the key "shop", and replaces it as the section "API key" says.
+func (r *recovery) replaceAPIKey() (leakedKey, newKey string) {
+	first := r.machines[0]
+	leakedKey = lastLine(r.runOn(first, "gateway keys add shop --admin $ADDRESS:9901"))
+	r.waitForKeyStatus("the key", leakedKey, http.StatusOK)
+
+	newKey = lastLine(r.runOn(first, r.nextBlock()))
+
+	r.waitForKeyStatus("the leaked key", leakedKey, http.StatusUnauthorized)
+	r.waitForKeyStatus("the new key", newKey, http.StatusOK)
+	return leakedKey, newKey
+}
+
+// replaceAdminTokens follows the section "Admin token", which has a block for a named token and one for admin.token.
+func (r *recovery) replaceAdminTokens() {
+	r.secretCommand = r.nextBlock()
+
+	for _, name := range []string{"PROMETHEUS_TOKEN", "ADMIN_TOKEN"} {
+		leaked := r.machines[0].secret(name)
+
+		r.createSecret()
+		r.runOnAll(r.nextBlock())
+
+		r.waitForAdminTokenStatus("the leaked "+name, leaked, http.StatusUnauthorized)
+		r.waitForAdminTokenStatus("the new "+name, r.newSecret, http.StatusOK)
+	}
+
+	// The commands that follow need the new admin token.
+	for _, m := range r.machines {
+		write(r.t, m.path("secrets.env"), m.secrets+"export ADMIN_TOKEN="+r.newSecret+"\n")
+	}
+}
+
+// reviewChanges checks that the page's commands show the deletion of the leaked API key, and list its successor.
+func (r *recovery) reviewChanges() {
+	first := r.machines[0]
+	write(r.t, first.path("journal"), first.gatewayLog.String())
+
+	review := r.runOn(first, strings.Replace(r.nextBlock(), "journalctl -u gateway", "cat journal", 1))
+
+	if !regexp.MustCompile(`(?s)"action":"delete_key".*\nshop +admin`).MatchString(review) {
+		r.t.Errorf("the changes or the keys are missing in:\n%s", review)
+	}
+}
+
+// replaceGossipKey follows the section "Gossip key". After that, a node with the leaked key cannot join.
+func (r *recovery) replaceGossipKey() {
+	first := r.machines[0]
+	leaked := first.secret("CLUSTER_SECRET_KEY")
+
+	r.createSecret()
+	r.runOnAll(r.nextBlock()) // accept both keys
+	r.runOnAll(r.nextBlock()) // switch to the new key
+	r.runOnAll(r.nextBlock()) // reject the old key
+
+	attacker := harness.Start(r.t, first.adapt(`
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0}
+cluster:
+  bind: '127.0.0.1:0'
+  join: ['10.0.0.11:7946']
+  secret_key: '`+leaked+`'
+`))
+	testutil.Eventually(r.t, "the leaked gossip key is rejected", func() bool {
+		return first.gatewayLog.Line("rejected gossip") != ""
+	})
+	if got := len(attacker.Cluster().Members); got != 1 {
+		r.t.Errorf("a node with the leaked key sees %d members, want only itself", got)
+	}
+	attacker.Stop()
+}
+
+// replaceRedisPassword follows the section "Redis password". The API key must work while the gateways are locked out.
+func (r *recovery) replaceRedisPassword(apiKey string) {
+	leaked := r.machines[0].secret("REDIS_PASSWORD")
+
+	r.createSecret()
+	r.runOnAll(r.nextBlock()) // Redis and the sentinels get the new password
+	r.waitForKeyStatus("the key without Redis", apiKey, http.StatusOK)
+
+	r.runOnAll(r.nextBlock()) // the gateways get it
+	r.waitForRedis(r.machines...)
+
+	// Redis and the sentinel keep the new password over a restart.
+	restarted := r.machines[1]
+	restarted.kill("redis-server", "redis-sentinel")
+	restarted.start("redis-server", "redis-sentinel")
+
+	for _, port := range []string{redisPort, sentinelPort} {
+		for password, want := range map[string]string{leaked: "WRONGPASS", r.newSecret: "OK"} {
+			testutil.Eventually(r.t, "port "+port+" responds with "+want, func() bool {
+				return strings.Contains(restarted.redis(port, "auth", "gateway", password), want)
+			})
+		}
+	}
+}
+
+// lastLine returns the last line of a command's output, without the line break.
 func lastLine(text string) string {
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	return lines[len(lines)-1]
 }
 
-func (r *recovery) next() (block string) {
+// nextBlock takes the next block of commands from the page.
+func (r *recovery) nextBlock() (block string) {
 	block = r.blocks[0]
 	r.blocks = r.blocks[1:]
 	return block
 }
 
-func (r *recovery) newSecret() { r.secret = lastLine(r.on(r.machines[0], r.create+"echo $NEW")) }
+// createSecret gives $NEW another random value.
+func (r *recovery) createSecret() {
+	r.newSecret = lastLine(r.runOn(r.machines[0], r.secretCommand+"echo $NEW"))
+}
 
-func (r *recovery) onAll(block string) {
+// runOnAll runs commands on one machine after the other.
+func (r *recovery) runOnAll(block string) {
 	r.t.Helper()
 	for _, m := range r.machines {
-		r.on(m, block)
+		r.runOn(m, block)
 	}
 }
 
-// on runs commands and returns what they print. It does what systemctl would do.
-func (r *recovery) on(m *machine, block string) (out string) {
+// runOn runs commands and returns what they print. It does what systemctl would do.
+func (r *recovery) runOn(m *machine, block string) (out string) {
 	r.t.Helper()
+
 	run := func(script string) {
-		if out = m.run("NEW=" + r.secret + "\n" + script); strings.HasPrefix(out, failed) {
+		out = m.run("NEW=" + r.newSecret + "\n" + script)
+		if strings.HasPrefix(out, failed) {
 			r.t.Fatalf("%s on %s: %s", script, m.address, out)
 		}
 	}
-	count := func() int { return strings.Count(m.gatewayLog.String(), "config loaded") }
-	loaded := count()
+	countLoads := func() int { return strings.Count(m.gatewayLog.String(), "config loaded") }
+	earlierLoads := countLoads()
+
 	before, after, restarts := strings.Cut(block, "systemctl restart gateway\n")
 	run(before)
-	switch gateway := m.running["gateway"]; {
+
+	gateway := m.running["gateway"]
+	switch {
 	case restarts:
 		_ = gateway.Process.Signal(syscall.SIGTERM)
 		_ = gateway.Wait() // the next commands fail if something is wrong
@@ -125,17 +196,29 @@ func (r *recovery) on(m *machine, block string) (out string) {
 		run(after)
 	case strings.Contains(block, "systemctl reload gateway"):
 		_ = gateway.Process.Signal(syscall.SIGHUP)
-		testutil.Eventually(r.t, m.address+" reloads", func() bool { return count() > loaded })
+		testutil.Eventually(r.t, m.address+" reloads", func() bool { return countLoads() > earlierLoads })
 	}
 	return out
 }
 
-// await waits until all gateways respond to a bearer token with this status.
-func (r *recovery) await(what, port, path, token string, status int) {
+// waitForKeyStatus waits until the data ports of all gateways respond to an API key with this status.
+func (r *recovery) waitForKeyStatus(what, key string, want int) {
 	r.t.Helper()
 	for _, m := range r.machines {
+		url := "http://" + m.addr(dataPort) + "/api/a"
 		testutil.Eventually(r.t, m.address+" responds as expected to "+what, func() bool {
-			return harness.Request(r.t, "GET", "http://"+m.addr(port)+path, "", "Authorization", "Bearer "+token).Status == status
+			return harness.Request(r.t, "GET", url, "", "Authorization", "Bearer "+key).Status == want
+		})
+	}
+}
+
+// waitForAdminTokenStatus waits until the admin ports of all gateways respond to a token with this status.
+func (r *recovery) waitForAdminTokenStatus(what, token string, want int) {
+	r.t.Helper()
+	for _, m := range r.machines {
+		url := "http://" + m.addr(adminPort) + "/whoami"
+		testutil.Eventually(r.t, m.address+" responds as expected to "+what, func() bool {
+			return harness.Request(r.t, "GET", url, "", "Authorization", "Bearer "+token).Status == want
 		})
 	}
 }

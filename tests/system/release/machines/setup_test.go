@@ -14,6 +14,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Ports as the guide has them. [machine.addr] and [machine.redis] translate them to the free ports of a test.
+const (
+	dataPort     = "8080"
+	adminPort    = "9901"
+	redisPort    = "6379"
+	sentinelPort = "26379"
+)
+
 // setup is what the machines of the guide share. Each machine is a directory and a loopback address.
 type setup struct {
 	t           *testing.T
@@ -32,7 +40,8 @@ type machine struct {
 	gatewayLog    testutil.Buffer      // of all its starts
 }
 
-// newSetup chooses the ports and creates the certificate.
+// newSetup chooses the ports and creates the certificate. changes has pairs of an old and a new text for the shipped
+// files, by the name of the file.
 func newSetup(t *testing.T, changes map[string][]string) *setup {
 	t.Helper()
 	s := &setup{t: t, ports: map[string]string{}, changes: changes}
@@ -40,8 +49,10 @@ func newSetup(t *testing.T, changes map[string][]string) *setup {
 	for i, free := range testutil.Ports(t, len(ports)) {
 		s.ports[ports[i]] = strconv.Itoa(free)
 	}
+
 	certificate, key := testutil.WriteCertificate(t, t.TempDir(), domain)
-	s.certificate, s.site = certificate, read(t, certificate)+read(t, key)
+	s.certificate = certificate
+	s.site = read(t, certificate) + read(t, key)
 	return s
 }
 
@@ -54,18 +65,29 @@ func (s *setup) newMachine(number int) *machine {
 		address: fmt.Sprintf("127.0.0.%d", number),
 		running: map[string]*exec.Cmd{},
 	}
+
 	files, _ := filepath.Glob(harness.Path("deploy/machines/*"))
 	for _, file := range append(files, unitFile, harness.Path("deploy/prometheus/rules.yml")) {
-		write(s.t, m.path(strings.TrimPrefix(file, harness.Path(".")+"/")), m.adapt(replace(s.t, read(s.t, file), s.changes[filepath.Base(file)]...)))
+		text := replace(s.t, read(s.t, file), s.changes[filepath.Base(file)]...)
+		name := strings.TrimPrefix(file, harness.Path(".")+"/")
+		write(s.t, m.path(name), m.adapt(text))
 	}
 	write(s.t, m.path("site.pem"), s.site)
 	write(s.t, m.path("secrets.env"), s.secrets)
+
+	// The program that the guide installs is a script that runs the gateway under test.
 	gateway := harness.Command(nil)
-	script := "#!/bin/sh\nexec env -i ADMIN_TOKEN=\"$ADMIN_TOKEN\" '" + strings.Join(append(gateway.Env, gateway.Path), "' '") + `' "$@"`
+	words := strings.Join(append(gateway.Env, gateway.Path), "' '")
+	script := "#!/bin/sh\nexec env -i ADMIN_TOKEN=\"$ADMIN_TOKEN\" '" + words + `' "$@"`
 	if err := os.WriteFile(m.path("gateway"), []byte(script), 0o700); err != nil {
 		s.t.Fatal(err)
 	}
-	for _, dir := range []string{"etc/haproxy", "etc/prometheus", "etc/redis", "etc/sysctl.d", "etc/systemd/system", "usr/local/bin", "var/lib/redis"} {
+
+	systemDirs := []string{
+		"etc/haproxy", "etc/prometheus", "etc/redis", "etc/sysctl.d", "etc/systemd/system",
+		"usr/local/bin", "var/lib/redis",
+	}
+	for _, dir := range systemDirs {
 		if err := os.MkdirAll(m.path(dir), 0o700); err != nil {
 			s.t.Fatal(err)
 		}
@@ -73,6 +95,7 @@ func (s *setup) newMachine(number int) *machine {
 	return m
 }
 
+// path returns where a file of this machine is.
 func (m *machine) path(name string) string { return filepath.Join(m.root, name) }
 
 // addr returns the address that a port of the guide has on this machine.
@@ -92,8 +115,15 @@ func (m *machine) adapt(text string) string {
 		}
 		return match
 	})
-	return strings.NewReplacer("ADDRESS=10.0.0.11", "ADDRESS="+m.address, "10.0.0.1", "127.0.0.", "bind :", "bind "+m.address+":",
-		"/etc/", m.root+"/etc/", "/var/lib/", m.root+"/var/lib/", "/usr/local/", m.root+"/usr/local/").Replace(text)
+
+	return strings.NewReplacer(
+		"ADDRESS=10.0.0.11", "ADDRESS="+m.address,
+		"10.0.0.1", "127.0.0.", // 10.0.0.12 becomes 127.0.0.2
+		"bind :", "bind "+m.address+":",
+		"/etc/", m.root+"/etc/",
+		"/var/lib/", m.root+"/var/lib/",
+		"/usr/local/", m.root+"/usr/local/",
+	).Replace(text)
 }
 
 // follow runs the commands of these sections of the guide in one shell, and returns what they print. It leaves out what
@@ -122,6 +152,7 @@ func (m *machine) run(script string) string {
 // failed is the beginning of what [machine.follow] returns if a command has failed.
 const failed = "a command has failed"
 
+// mustFollow is like [machine.follow], but ends the test if a command fails.
 func (m *machine) mustFollow(sections ...string) {
 	m.t.Helper()
 	if out := m.follow(sections...); strings.HasPrefix(out, failed) {
@@ -137,6 +168,7 @@ func variables(text string) (env []string) {
 	return env
 }
 
+// secret returns the value that a variable had in secrets.env at the installation.
 func (s *setup) secret(name string) string {
 	_, rest, _ := strings.Cut(s.secrets, " "+name+"=")
 	value, _, _ := strings.Cut(rest, "\n")
@@ -156,11 +188,16 @@ func (m *machine) command(service string) (cmd *exec.Cmd, port string) {
 	case "haproxy":
 		return exec.Command(service, "-db", "-f", m.path("etc/haproxy/haproxy.cfg")), "443"
 	case "prometheus":
-		return exec.Command(service, "--config.file", m.path("etc/prometheus/prometheus.yml"), "--storage.tsdb.path", m.path("metrics"),
+		return exec.Command(service,
+			"--config.file", m.path("etc/prometheus/prometheus.yml"),
+			"--storage.tsdb.path", m.path("metrics"),
 			"--web.listen-address", m.addr("9090")), "9090"
 	default:
-		return exec.Command(service, "--config.file", m.path("etc/prometheus/alertmanager.yml"), "--storage.path", m.path("alerts"),
-			"--web.listen-address", m.addr("9093"), "--cluster.listen-address="), "9093"
+		return exec.Command(service,
+			"--config.file", m.path("etc/prometheus/alertmanager.yml"),
+			"--storage.path", m.path("alerts"),
+			"--web.listen-address", m.addr("9093"),
+			"--cluster.listen-address="), "9093"
 	}
 }
 
@@ -175,6 +212,7 @@ func (m *machine) start(services ...string) {
 		}
 		cmd.Stdout = log
 		cmd.Stderr = log
+
 		if err := cmd.Start(); err != nil {
 			m.t.Fatal(err)
 		}
@@ -185,6 +223,7 @@ func (m *machine) start(services ...string) {
 				m.t.Logf("%s on %s:\n%s", service, m.address, strings.Join(lines[max(0, len(lines)-15):], "\n"))
 			}
 		})
+
 		harness.WaitForServer(m.t, m.addr(port))
 	}
 }

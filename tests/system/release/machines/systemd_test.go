@@ -22,25 +22,34 @@ var unitFile = harness.Path("deploy/systemd/gateway.service")
 func TestUnitIsValidAndHardened(t *testing.T) {
 	t.Parallel()
 	require(t, "the systemd unit", "systemd-analyze")
+
 	path := filepath.Join(t.TempDir(), "gateway.service")
 	write(t, path, replace(t, read(t, unitFile), "/usr/local/bin/gateway", "/bin/true")) // the program must exist
+
 	// An unknown key is only a warning. Warnings about other units of this machine do not count.
-	if out, err := exec.Command("systemd-analyze", "verify", path).CombinedOutput(); err != nil || strings.Contains(string(out), "gateway.service") {
+	out, err := exec.Command("systemd-analyze", "verify", path).CombinedOutput()
+	if err != nil || strings.Contains(string(out), "gateway.service") {
 		t.Errorf("systemd-analyze verify: %v\n%s", err, out)
 	}
-	// The threshold is ten times the exposure, which goes from 0 to 10.
-	if out, err := exec.Command("systemd-analyze", "security", "--offline=true", "--threshold=20", path).CombinedOutput(); err != nil {
+
+	// The exposure goes from 0 (locked down) to 10, and must be at most 2.0. The threshold is in tenths.
+	out, err = exec.Command("systemd-analyze", "security", "--offline=true", "--threshold=20", path).CombinedOutput()
+	if err != nil {
 		t.Errorf("systemd-analyze security: %v\n%s", err, out)
 	}
 }
 
+// Otherwise systemd would kill a gateway that is still finishing its requests.
 func TestUnitWaitsLongerThanTheDrain(t *testing.T) {
 	t.Parallel()
+	drainMS := config.Default().Server.DrainTimeoutMS
+
 	_, rest, _ := strings.Cut(read(t, unitFile), "\nTimeoutStopSec=")
 	value, _, _ := strings.Cut(rest, "\n")
-	drain := config.Default().Server.DrainTimeoutMS
-	if seconds, err := strconv.Atoi(value); err != nil || seconds*1000 <= drain {
-		t.Errorf("TimeoutStopSec is %q, want more than the %d ms of server.drain_timeout_ms", value, drain)
+	seconds, err := strconv.Atoi(value)
+
+	if err != nil || seconds*1000 <= drainMS {
+		t.Errorf("TimeoutStopSec is %q, want more than the %d ms of server.drain_timeout_ms", value, drainMS)
 	}
 }
 
@@ -57,60 +66,74 @@ func TestUnitRuns(t *testing.T) {
 	if _, err := os.Stat("/run/systemd/system"); err != nil || (os.Geteuid() != 0 && os.Getenv("CI") != "true") {
 		t.Skip("it needs a running systemd and root rights; TestUnitIsValidAndHardened checks the unit without them")
 	}
-	const token = "a-token-for-the-admin-port"
-	c := harness.Config{
+
+	node := harness.Config{
 		Port:      freePrivilegedPort(t),
 		AdminPort: testutil.Ports(t, 1)[0],
-		Token:     token,
+		Token:     "a-token-for-the-admin-port",
 		Secret:    "${JWT_SECRET}",
 		Bind:      "0.0.0.0:0",
+		Sections: `
+routes:
+  - path: "/version"
+    respond: {status: 200, body: "first"}
+`,
 	}
-	version := func(body string) string {
-		c.Routes = []string{`path: "/version", respond: {status: 200, body: "` + body + `"}`}
-		return c.YAML()
-	}
-	s := installService(t, version("first"))
-	addr := testutil.Loopback(c.Port)
-	s.root("systemctl start $NAME")
+	addr := testutil.Loopback(node.Port)
+	getVersion := func() string { return harness.Request(t, "GET", "http://"+addr+"/version", "").Body }
+	service := installService(t, node.YAML())
+
+	// It starts with a secret from its environment file, and listens on a privileged port.
+	service.runAsRoot("systemctl start $NAME")
 	harness.WaitForServer(t, addr)
-	if got := harness.Request(t, "GET", "http://"+addr+"/version", "").Body; got != "first" {
+	if got := getVersion(); got != "first" {
 		t.Errorf("got %q, want first", got)
 	}
 
-	pid := s.property("MainPID")
-	s.root(`printf %s "$1" >$DIR/gateway/config.yaml && systemctl reload $NAME`, version("reloaded"))
-	testutil.Eventually(t, "the gateway has reloaded its file", func() bool {
-		return harness.Request(t, "GET", "http://"+addr+"/version", "").Body == "reloaded"
-	})
-	s.root("echo unknown: key >>$DIR/gateway/config.yaml && ! systemctl reload $NAME")
-	if now := s.property("MainPID"); now != pid {
+	// A reload applies a valid file and fails for an invalid one. Neither restarts the process.
+	pid := service.property("MainPID")
+	changed := replace(t, node.YAML(), `body: "first"`, `body: "reloaded"`)
+	service.runAsRoot(`printf %s "$1" >$DIR/gateway/config.yaml && systemctl reload $NAME`, changed)
+	testutil.Eventually(t, "the gateway has reloaded its file", func() bool { return getVersion() == "reloaded" })
+
+	service.runAsRoot("echo unknown: key >>$DIR/gateway/config.yaml && ! systemctl reload $NAME")
+	if now := service.property("MainPID"); now != pid {
 		t.Errorf("the process was %s and is %s, want the same", pid, now)
 	}
 
-	status := s.root("cat /proc/$1/status", pid)
+	// The restrictions are in force. CAP_NET_BIND_SERVICE is bit 10, or 0x400, and seccomp's mode 2 is a filter.
+	status := service.runAsRoot("cat /proc/$1/status", pid)
 	if !regexp.MustCompile(`(?s)Uid:\s+[1-9].*CapEff:\s+0+400\n.*Seccomp:\s+2`).MatchString(status) {
-		t.Errorf("want a user other than root, only CAP_NET_BIND_SERVICE, and a filter for system calls, got\n%s", status)
+		t.Errorf("want a user other than root, only CAP_NET_BIND_SERVICE, and a seccomp filter, got\n%s", status)
 	}
-	s.root("systemctl stop $NAME")
-	if got := s.property("Result"); got != "success" {
+
+	service.runAsRoot("systemctl stop $NAME")
+	if got := service.property("Result"); got != "success" {
 		t.Errorf("the service ends with %s, want success", got)
 	}
 }
 
+// installService installs a copy of the unit with this configuration file until the test ends. It does not start it.
 func installService(t *testing.T, config string) *service {
 	t.Helper()
 	name := fmt.Sprintf("gatewaytest%d", os.Getpid())
 	s := &service{t: t, name: name, dir: "/var/lib/" + name} // the service does not see /tmp
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(s.root("journalctl --no-pager -n 40 -u $NAME || true"))
+			t.Log(s.runAsRoot("journalctl --no-pager -n 40 -u $NAME || true"))
 		}
-		s.root("systemctl stop $NAME; rm -rf $DIR /run/systemd/system/$NAME.service; systemctl daemon-reload")
+		s.runAsRoot("systemctl stop $NAME; rm -rf $DIR /run/systemd/system/$NAME.service; systemctl daemon-reload")
 	})
+
 	gateway := harness.Command([]string{"JWT_SECRET=" + harness.Secret})
-	// RemoveIPC would affect other programs of the user nobody.
-	unit := replace(t, read(t, unitFile), "User=gateway", "User=nobody", "RemoveIPC=true", "", "/usr/local/bin/gateway", s.dir+"/program", "/etc/gateway", s.dir+"/gateway")
-	s.root(`install -d -m 755 $DIR && install -d -o nobody -m 750 $DIR/gateway && install -m 755 "$1" $DIR/program &&
+	unit := replace(t, read(t, unitFile),
+		"User=gateway", "User=nobody",
+		"RemoveIPC=true", "", // it would affect other programs of the user nobody
+		"/usr/local/bin/gateway", s.dir+"/program",
+		"/etc/gateway", s.dir+"/gateway")
+
+	s.runAsRoot(`install -d -m 755 $DIR && install -d -o nobody -m 750 $DIR/gateway &&
+		install -m 755 "$1" $DIR/program &&
 		printf %s "$2" | install -o nobody -m 640 /dev/stdin $DIR/gateway/config.yaml &&
 		printf %s "$3" | install -m 600 /dev/stdin $DIR/gateway.env &&
 		printf %s "$4" >/run/systemd/system/$NAME.service && systemctl daemon-reload`,
@@ -118,8 +141,9 @@ func installService(t *testing.T, config string) *service {
 	return s
 }
 
-// root runs a script as root. It must succeed.
-func (s *service) root(script string, args ...string) string {
+// runAsRoot runs a script that must succeed, and returns its output. In the script, $NAME is the name of the service,
+// $DIR its directory, and args are $1 and so on.
+func (s *service) runAsRoot(script string, args ...string) string {
 	s.t.Helper()
 	command := append([]string{"env", "NAME=" + s.name, "DIR=" + s.dir, "sh", "-c", script, "sh"}, args...)
 	if os.Geteuid() != 0 {
@@ -132,9 +156,10 @@ func (s *service) root(script string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
+// property returns what `systemctl show` prints for a property of the service.
 func (s *service) property(name string) string {
 	s.t.Helper()
-	return s.root("systemctl show --value -p $1 $NAME", name)
+	return s.runAsRoot("systemctl show --value -p $1 $NAME", name)
 }
 
 // freePrivilegedPort returns 443, or the next port on which nothing listens.
