@@ -7,95 +7,94 @@ import (
 	"testing"
 )
 
-func threeBuckets(rate int) []Bucket {
+// threeBuckets returns the buckets of a request under a global limit, a limit per user and a limit per address. Each
+// has the highest possible rate.
+func threeBuckets() []Bucket {
 	return []Bucket{
-		{Limit: perSecond("all", ScopeGlobal, rate, rate)},
-		{Limit: perSecond("route", ScopeUser, rate, rate), Key: "user-4711"},
-		{Limit: perSecond("route2", ScopeIP, rate, rate), Key: "203.0.113.77"},
+		{Limit: perSecond(Limit{ID: "all", Scope: ScopeGlobal, Rate: maxRate, Capacity: maxRate})},
+		{Key: "user-4711", Limit: perSecond(Limit{ID: "route", Rate: maxRate, Capacity: maxRate})},
+		{Key: "203.0.113.77", Limit: perSecond(Limit{ID: "route2", Scope: ScopeIP, Rate: maxRate, Capacity: maxRate})},
 	}
 }
 
-// BenchmarkCheck measures a check of three buckets for each decision source.
+// BenchmarkCheck measures a check of three buckets for each way to decide without a call. The clock stands still, so
+// that nothing expires.
 func BenchmarkCheck(b *testing.B) {
-	type benchCase struct {
-		want      Source
-		prepare   func(*Limiter, []Bucket)
-		withRedis bool
-	}
-	f := func(tc benchCase) {
-		b.Run(tc.want.String(), func(b *testing.B) {
-			l := newTest(b, func(o *Options) {
-				if tc.withRedis {
-					NewFakeRedis(b).Use(o)
-				}
-				o.Now = newClock().Now // the clock does not advance, so nothing expires
-			})
-			buckets := threeBuckets(100_000)
-			tc.prepare(l, buckets)
-			if d := l.Check(b.Context(), buckets, nil); d.Source != tc.want {
-				b.Fatalf("got %+v, want %s", d, tc.want)
-			}
-			b.ReportAllocs()
-			for b.Loop() {
-				l.Check(b.Context(), buckets, nil)
-			}
-		})
+	measure := func(b *testing.B, node *Limiter, buckets []Bucket, wantSource Source) {
+		if got := node.Check(b.Context(), buckets, nil); got.Source != wantSource {
+			b.Fatalf("got %+v, want %s", got, wantSource)
+		}
+
+		b.ReportAllocs()
+		for b.Loop() {
+			node.Check(b.Context(), buckets, nil)
+		}
 	}
 
-	f(benchCase{want: SourceLocal, prepare: func(*Limiter, []Bucket) {}})
-	f(benchCase{
-		want: SourceLease,
-		prepare: func(l *Limiter, buckets []Bucket) {
-			admitted(b, l, 50, buckets...)
-			for bucket := range l.store.buckets.All() {
-				bucket.lease.tokens = 1 << 40
-			}
-		},
-		withRedis: true,
+	b.Run("local", func(b *testing.B) {
+		node := startNode(b, Options{Now: newClock().Now})
+		measure(b, node, threeBuckets(), SourceLocal)
 	})
-	f(benchCase{
-		want: SourceDeny,
-		prepare: func(l *Limiter, buckets []Bucket) {
-			buckets[1].Limit = perSecond("empty", ScopeUser, 1, 1)
-			admitted(b, l, 2, buckets...)
-		},
-		withRedis: true,
+
+	b.Run("lease", func(b *testing.B) {
+		node := startNode(b, Options{Redis: NewFakeRedis(b).NewClient(), Now: newClock().Now})
+		buckets := threeBuckets()
+		sendRequests(b, node, 50, buckets...)
+		for stored := range node.store.buckets.All() {
+			stored.lease.tokens = 1 << 40 // never runs out
+		}
+
+		measure(b, node, buckets, SourceLease)
+	})
+
+	b.Run("deny_cache", func(b *testing.B) {
+		node := startNode(b, Options{Redis: NewFakeRedis(b).NewClient(), Now: newClock().Now})
+		buckets := threeBuckets()
+		buckets[1].Limit = perSecond(Limit{ID: "empty", Rate: 1, Capacity: 1})
+		sendRequests(b, node, 2, buckets...)
+
+		measure(b, node, buckets, SourceDeny)
 	})
 }
 
 // BenchmarkRedis measures concurrent checks in Redis. The server runs in this process and takes most of the time.
 func BenchmarkRedis(b *testing.B) {
-	l := newTest(b, NewFakeRedis(b).Use)
-	buckets := threeBuckets(100_000)
+	node := NewFakeRedis(b).startNode(b)
+	buckets := threeBuckets()
 	for i := range buckets {
 		buckets[i].Limit.Strict = true
 	}
+
 	b.ReportAllocs()
 	b.SetParallelism(32)
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			l.Check(context.Background(), buckets, nil)
+			node.Check(context.Background(), buckets, nil)
 		}
 	})
-	b.ReportMetric(writes(l)/float64(b.N), "writes/op")
+
+	b.ReportMetric(countPipelines(node)/float64(b.N), "writes/op")
 }
 
 // BenchmarkMillionKeys checks a million users. The memory that their buckets use is bounded.
 func BenchmarkMillionKeys(b *testing.B) {
-	heap := func() uint64 {
+	heapBytes := func() uint64 {
 		runtime.GC()
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return stats.HeapAlloc
 	}
-	limit := perSecond("route", ScopeUser, 1000, 1000)
+	limit := perSecond(Limit{ID: "route", Rate: 1000, Capacity: 1000})
+
 	for b.Loop() {
-		before := heap()
-		l := newTest(b, nil)
+		before := heapBytes()
+		node := startNode(b, Options{})
 		for i := range 1_000_000 {
-			l.Check(b.Context(), []Bucket{{Limit: limit, Key: fmt.Sprintf("%036d", i)}}, nil) // as long as a UUID
+			user := fmt.Sprintf("%036d", i) // as long as a UUID
+			node.Check(b.Context(), []Bucket{{Key: user, Limit: limit}}, nil)
 		}
-		b.ReportMetric(float64(heap()-before)/(1<<20), "MiB")
-		runtime.KeepAlive(l)
+
+		b.ReportMetric(float64(heapBytes()-before)/(1<<20), "MiB")
+		runtime.KeepAlive(node)
 	}
 }

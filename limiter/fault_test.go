@@ -19,122 +19,130 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func writes(l *Limiter) float64 { return promtest.ToFloat64(l.metrics.writes) }
-
 // Whatever is wrong with Redis, a check takes no longer than the timeout and the local bucket decides.
 // After a few failures, checks do not wait for Redis at all.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	f := func(name string, dial redisclient.DialFunc) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			fakeredis.WithFaults(t, func(t *testing.T) { checkFault(t, dial) })
-		})
-	}
-
-	const (
-		staysOpen  = false
-		thenCloses = true
-	)
-	serve := func(reply string, closes bool) redisclient.DialFunc {
-		return func(context.Context, string, string) (net.Conn, error) {
-			client, server := net.Pipe()
-			go func() {
-				_, _ = server.Read(make([]byte, 64))
-				go func() { _, _ = io.Copy(io.Discard, server) }()
-				_, _ = io.WriteString(server, reply)
-				if closes {
-					server.Close()
-				}
-			}()
-			return client, nil
-		}
-	}
-
-	f("refused", func(context.Context, string, string) (net.Conn, error) {
+	refuse := func(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("connection refused")
-	})
-	f("no response", serve("", staysOpen))
-	f("closing", serve("", thenCloses))
-	f("mid reply", serve("*4\r\n:1\r\n", thenCloses))
-	f("huge array", serve("*100000000000\r\n", staysOpen))
-	f("impossible array", serve("*9223372036854775807\r\n", staysOpen))
-	f("huge string", serve("$100000000000\r\n", staysOpen))
-	f("garbage", serve(strings.Repeat("no redis here\r\n", 100), staysOpen))
-	f("blackholed", func(ctx context.Context, _, _ string) (net.Conn, error) { // no response to a dial either
+	}
+	blackhole := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
-	})
+	}
+
+	tests := []struct {
+		name string
+		dial redisclient.DialFunc
+	}{
+		{"refused", refuse},
+		{"blackholed", blackhole},
+		{"no response", brokenRedis{}.dial},
+		{"closing", brokenRedis{thenCloses: true}.dial},
+		{"mid reply", brokenRedis{reply: "*4\r\n:1\r\n", thenCloses: true}.dial},
+		{"huge array", brokenRedis{reply: "*100000000000\r\n"}.dial},
+		{"impossible array", brokenRedis{reply: "*9223372036854775807\r\n"}.dial},
+		{"huge string", brokenRedis{reply: "$100000000000\r\n"}.dial},
+		{"garbage", brokenRedis{reply: strings.Repeat("no redis here\r\n", 100)}.dial},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
+				// After Close, go-redis finishes its current dial, and then sleeps once more.
+				t.Cleanup(func() { time.Sleep(2 * fakeredis.RedialInterval) })
+				client := fakeredis.NewClient("", test.dial)
+				t.Cleanup(func() { client.Close() })
+				node := startNode(t, Options{Redis: client, Size: clusterOf(2)})
+				ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 20})}
+
+				// The first checks try Redis, until their failures open the breaker.
+				admitted := 0
+				for range 30 {
+					decision := sendRequest(t, node, ann)
+					if decision.Source != SourceLocal || decision.Took > client.Timeout {
+						t.Errorf("got %+v, want a local decision within the timeout", decision)
+					}
+					if decision.Allowed {
+						admitted++
+					}
+					time.Sleep(10 * time.Millisecond) // failures at the same moment count once
+				}
+				if admitted != 10 {
+					t.Errorf("admitted %d, want 10: one of two nodes has half of the burst", admitted)
+				}
+				if node.Mode() != ModeLocal {
+					t.Errorf("the mode is %s, want local", node.Mode())
+				}
+
+				// Now checks neither call nor wait.
+				pipelinesBefore := countPipelines(node)
+				start := time.Now()
+				sendRequests(t, node, 1000, ann)
+				if took := time.Since(start); took > 0 {
+					t.Errorf("1000 checks with the breaker open took %s, want no time", took)
+				}
+				if sent := countPipelines(node) - pipelinesBefore; sent > 20 {
+					t.Errorf("sent %v pipelines with the breaker open, want only a few probes", sent)
+				}
+			})
+		})
+	}
 }
 
-func checkFault(t *testing.T, dial redisclient.DialFunc) {
-	t.Helper()
-	// After Close, go-redis finishes its current dial, and then sleeps once more.
-	t.Cleanup(func() { time.Sleep(2 * fakeredis.RedialInterval) })
-	l := newTest(t, func(o *Options) {
-		o.Redis = fakeredis.NewClient("", dial)
-		t.Cleanup(func() { o.Redis.Close() })
-		o.Size = func() int { return 2 }
-	})
-	b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 20), Key: "ann"}}
-	passed := 0
-	for range 30 {
-		d := l.Check(t.Context(), b, nil)
-		if d.Source != SourceLocal || d.Took > l.redis.Timeout {
-			t.Errorf("got %+v, want a local decision within the timeout", d)
-		}
-		if d.Allowed {
-			passed++
-		}
-		time.Sleep(10 * time.Millisecond) // failures at the same moment count once
-	}
-	if passed != 10 {
-		t.Errorf("admitted %d, want 10: half of the burst", passed)
-	}
-	if l.Mode() != ModeLocal {
-		t.Errorf("mode is %s, want local", l.Mode())
-	}
-	before := writes(l)
-	start := time.Now()
-	admitted(t, l, 1000, b...)
-	if took := time.Since(start); took > 0 {
-		t.Errorf("1000 checks with the breaker open took %s", took)
-	}
-	if after := writes(l); after-before > 20 { // a probe may have run
-		t.Errorf("sent %v pipelines with the breaker open", after-before)
-	}
+// brokenRedis is a server that sends a fixed reply to the first command on a connection, and ignores all others.
+type brokenRedis struct {
+	reply      string
+	thenCloses bool
 }
+
+// dial is a [redisclient.DialFunc] that connects to the server.
+func (r brokenRedis) dial(context.Context, string, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	go func() {
+		_, _ = server.Read(make([]byte, 64))
+		go func() { _, _ = io.Copy(io.Discard, server) }()
+
+		_, _ = io.WriteString(server, r.reply)
+		if r.thenCloses {
+			server.Close()
+		}
+	}()
+	return client, nil
+}
+
+// noJitter is an [Options.Rand] that makes the pauses between probes predictable.
+func noJitter() float64 { return 0 }
 
 // If a reply is lost, the request is charged once at most, and the limiter connects again.
 func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
+		redis := NewFakeRedis(t)
 		logged := &testutil.Buffer{}
-		l := newTest(t, func(o *Options) {
-			s.Use(o)
-			o.Log = zerolog.New(logged)
-			o.Rand = func() float64 { return 0 }
-		})
-		b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}}
-		b[0].Limit.Strict = true // each check needs Redis
-		if d := l.Check(t.Context(), b, nil); d.Source != SourceRedis || d.Remaining != 99 {
-			t.Fatalf("got %+v, want 99 left by redis", d)
+		node := startNode(t, Options{Redis: redis.NewClient(), Log: zerolog.New(logged), Rand: noJitter})
+		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
+		if got := sendRequest(t, node, ann); got.Source != SourceRedis || got.Remaining != 99 {
+			t.Fatalf("got %+v, want 99 left by redis", got)
 		}
-		s.Replies(fakeredis.Lose)
+
+		// Redis runs the scripts, but its replies are lost until the breaker opens.
+		redis.Replies(fakeredis.Lose)
 		for range redisclient.FailuresToOpen {
-			if d := l.Check(t.Context(), b, nil); !d.Allowed || d.Source != SourceLocal {
-				t.Errorf("got %+v, want allowed locally", d)
+			if got := sendRequest(t, node, ann); !got.Allowed || got.Source != SourceLocal {
+				t.Errorf("got %+v, want allowed locally", got)
 			}
 		}
-		if l.Mode() != ModeLocal {
+		if node.Mode() != ModeLocal {
 			t.Fatal("the breaker is closed after five lost replies")
 		}
-		s.Replies(nil)
+
+		// Probes find Redis again.
+		redis.Replies(nil)
 		wait(time.Second)
-		d := l.Check(t.Context(), b, nil)
-		if want := 99 - redisclient.FailuresToOpen - 1; d.Source != SourceRedis || d.Remaining < want {
-			t.Errorf("got %+v, want at least %d left: one charge for each lost reply", d, want)
+		wantLeft := 99 - redisclient.FailuresToOpen - 1 // one token for each lost reply, and one for this request
+		if got := sendRequest(t, node, ann); got.Source != SourceRedis || got.Remaining < wantLeft {
+			t.Errorf("got %+v, want at least %d left by redis", got, wantLeft)
 		}
+
 		for _, want := range []string{
 			"limiter: redis unavailable, using local limits",
 			"limiter: redis available again",
@@ -149,107 +157,115 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 // On a busy machine, many replies are late. Redis still counts as available, and charges each request once.
 func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		l := newTest(t, s.Use)
-		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
-		b.Limit.Strict = true // each check needs Redis
-		admitted(t, l, 1, b)
-		const checks = 60
-		late := 0
-		for i := range checks {
-			s.Replies(nil)
+		const requests = 60
+		redis := NewFakeRedis(t)
+		node := redis.startNode(t)
+		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
+		sendRequest(t, node, ann)
+		missTimeout := func(reply []byte) ([]byte, bool) {
+			time.Sleep(node.redis.Timeout + 20*time.Millisecond)
+			return reply, true
+		}
+
+		// Every third reply is late, so that its request is decided locally.
+		decidedLocally := 0
+		for i := range requests {
+			redis.Replies(nil)
 			if i%3 == 0 {
-				s.Replies(func(b []byte) ([]byte, bool) {
-					time.Sleep(l.redis.Timeout + 20*time.Millisecond)
-					return b, true
-				})
+				redis.Replies(missTimeout)
 			}
-			if d := l.Check(t.Context(), []Bucket{b}, nil); d.Source == SourceLocal {
-				late++
+			if sendRequest(t, node, ann).Source == SourceLocal {
+				decidedLocally++
 			}
-			wait(30 * time.Millisecond)
-			if l.Mode() != ModeRedis {
-				t.Fatalf("the node uses local limits after %d late replies", late)
+
+			wait(30 * time.Millisecond) // a late reply has arrived
+			if node.Mode() != ModeRedis {
+				t.Fatalf("the node uses local limits after %d late replies", decidedLocally)
 			}
 		}
-		if late != checks/3 {
-			t.Errorf("%d replies were late, want %d", late, checks/3)
+		if decidedLocally != requests/3 {
+			t.Errorf("%d requests were decided locally, want %d", decidedLocally, requests/3)
 		}
-		if got := promtest.ToFloat64(l.metrics.callsLate); got != 0 {
-			t.Errorf("%v calls have failed, want none", got)
+		if got := promtest.ToFloat64(node.metrics.callsLate); got != 0 {
+			t.Errorf("%v calls count as timed out, want none", got)
 		}
-		s.Replies(nil)
-		wait(2 * time.Second) // the node refunds unused tokens
-		if left, most := s.tokensIn(t, b), 100-checks-1+6; left < 100-checks-1 || left > most {
-			t.Errorf("%d tokens are left, want %d to %d: each request is charged once", left, 100-checks-1, most)
+
+		redis.Replies(nil)
+		wait(2 * time.Second) // the node has synced
+		least := 100 - 1 - requests
+		most := least + 6 // the test has lasted for less than 6 s, at 1 token a second
+		if left := redis.tokensIn(t, ann); left < least || left > most {
+			t.Errorf("%d tokens are left, want %d to %d: each request is charged once", left, least, most)
 		}
 	})
 }
 
+// Clients that disconnect before the timeout must not be able to open the breaker.
 func TestCanceledCheckIsNoFailure(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		l := newTest(t, s.Use)
-		b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}}
-		b[0].Limit.Strict = true // each check needs Redis
-		admitted(t, l, 1, b...)
-		s.Replies(fakeredis.Lose)
+		redis := NewFakeRedis(t)
+		node := redis.startNode(t)
+		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
+		sendRequest(t, node, ann)
+
+		redis.Replies(fakeredis.Lose)
 		for range 2 * redisclient.FailuresToOpen {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-			if d := l.Check(ctx, b, nil); !d.Allowed || d.Source != SourceLocal {
-				t.Errorf("got %+v, want allowed locally", d)
+			if got := node.Check(ctx, []Bucket{ann}, nil); !got.Allowed || got.Source != SourceLocal {
+				t.Errorf("got %+v, want allowed locally", got)
 			}
 			cancel()
 		}
-		if l.Mode() != ModeRedis {
+
+		if node.Mode() != ModeRedis {
 			t.Error("the breaker opened because callers left")
 		}
 	})
 }
 
-func TestDialOption(t *testing.T) {
+func TestLimiterConnectsWithTheDialerOfItsClient(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(fakeredis.RedialInterval) })
+		t.Cleanup(func() { time.Sleep(fakeredis.RedialInterval) }) // go-redis sleeps once more after Close
 		var dials atomic.Int64
-		l := newTest(t, func(o *Options) {
-			o.Redis = fakeredis.NewClient("", func(context.Context, string, string) (net.Conn, error) {
-				dials.Add(1)
-				return nil, errors.New("no way")
-			})
-			t.Cleanup(func() { o.Redis.Close() })
+		client := fakeredis.NewClient("", func(context.Context, string, string) (net.Conn, error) {
+			dials.Add(1)
+			return nil, errors.New("no way")
 		})
-		admitted(t, l, 1, Bucket{Limit: perSecond("r", ScopeUser, 1, 1)})
+		t.Cleanup(func() { client.Close() })
+		node := startNode(t, Options{Redis: client})
+
+		sendRequest(t, node, Bucket{Limit: perSecond(Limit{Rate: 1, Capacity: 1})})
+
 		if dials.Load() == 0 {
-			t.Error("the option was not used")
+			t.Error("the dialer was not used")
 		}
 	})
 }
 
-func TestCheckAfterClose(t *testing.T) {
+func TestClosedLimiterDecidesLocally(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		var o Options
-		s.Use(&o)
-		l := New(o)
-		l.Close()
+		node := New(Options{Redis: NewFakeRedis(t).NewClient()})
+		node.Close()
 
-		d := l.Check(t.Context(), []Bucket{{Limit: perSecond("r", ScopeUser, 1, 1)}}, nil)
-		if !d.Allowed || d.Source != SourceLocal {
-			t.Errorf("got %+v, want allowed locally", d)
+		got := sendRequest(t, node, Bucket{Limit: perSecond(Limit{Rate: 1, Capacity: 1})})
+
+		if !got.Allowed || got.Source != SourceLocal {
+			t.Errorf("got %+v, want allowed locally", got)
 		}
 	})
 }
 
-// A connection that Redis rejects is a failure. Otherwise an outage would end, and unsynced usage would count as
-// charged.
+// Before a node returns to Redis, it prepares its connections. That must fail each time if Redis rejects them.
+// Otherwise an outage would end, and unsynced usage would count as charged.
 func TestWrongPasswordIsAFailure(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		s.RequireAuth("right")
-		l := newWithoutProber(t, s, func(o *Options) { o.Redis = s.Connect("wrong") })
+		redis := NewFakeRedis(t)
+		redis.RequireAuth("right")
+		node := redis.startManualNode(t, Options{Redis: redis.Connect("wrong")})
+
 		for range 2 {
-			if err := (&watcher{Limiter: l}).Prepare(t.Context()); err == nil || redisclient.IsTimeout(err) {
+			if err := (&watcher{Limiter: node}).Prepare(t.Context()); err == nil || redisclient.IsTimeout(err) {
 				t.Errorf("got %v, want that the password is wrong", err)
 			}
 		}
@@ -259,34 +275,37 @@ func TestWrongPasswordIsAFailure(t *testing.T) {
 // Errors that need an operator are logged once per outage, without the password.
 func TestCauseIsLoggedOnce(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		s.SetError("WRONGPASS invalid username-password pair or user is disabled.")
+		redis := NewFakeRedis(t)
+		redis.SetError("WRONGPASS invalid username-password pair or user is disabled.")
 		logged := &testutil.Buffer{}
-		l := newTest(t, func(o *Options) {
-			o.Redis = s.Connect("wrong-password")
-			o.Log = zerolog.New(logged)
-			o.Rand = func() float64 { return 0 }
-		})
-		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
-		admitted(t, l, 2*redisclient.FailuresToOpen, b)
-		wait(time.Second)
+		node := startNode(t, Options{Redis: redis.Connect("wrong-password"), Log: zerolog.New(logged), Rand: noJitter})
+		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100})}
 
-		line := logged.Line("limiter: redis unavailable")
-		if !strings.Contains(line, `"reason":"error"`) ||
-			!strings.Contains(line, "WRONGPASS") ||
-			!strings.Contains(line, "redis.password") {
-			t.Errorf("the log does not hold the cause:\n%s", logged.String())
+		// The log and Failure have the error, and the key to correct.
+		sendRequests(t, node, 2*redisclient.FailuresToOpen, ann)
+		wait(time.Second)
+		for _, want := range []string{`"reason":"error"`, "WRONGPASS", "redis.password"} {
+			if !strings.Contains(logged.Line("limiter: redis unavailable"), want) {
+				t.Errorf("the line about the outage lacks %s:\n%s", want, logged.String())
+			}
 		}
-		if got := l.Failure(); !strings.Contains(got, "WRONGPASS") || !strings.Contains(got, "redis.password") {
+		if got := node.Failure(); !strings.Contains(got, "WRONGPASS") || !strings.Contains(got, "redis.password") {
 			t.Errorf("the failure is %q, want the error and the advice", got)
 		}
-		s.SetError("")
+
+		// Redis accepts the password again.
+		redis.SetError("")
 		wait(time.Second)
-		if l.Mode() != ModeRedis || l.Failure() != "" {
-			t.Errorf("the mode is %s because of %q, want that the limiter uses Redis again", l.Mode(), l.Failure())
+		if node.Mode() != ModeRedis || node.Failure() != "" {
+			t.Errorf("the mode is %s because of %q, want redis", node.Mode(), node.Failure())
 		}
-		if text := logged.String(); strings.Count(text, "WRONGPASS") != 1 || strings.Contains(text, "wrong-password") {
-			t.Errorf("the log holds:\n%s", text)
+
+		log := logged.String()
+		if n := strings.Count(log, "WRONGPASS"); n != 1 {
+			t.Errorf("the error is logged %d times, want once:\n%s", n, log)
+		}
+		if strings.Contains(log, "wrong-password") {
+			t.Errorf("the log has the password:\n%s", log)
 		}
 	})
 }

@@ -12,21 +12,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Without Redis, an evicted bucket is a full one.
+// Without Redis, an evicted bucket is a full one. So an operator who looks up many callers must not evict any.
 func TestLookupsEvictNoBucket(t *testing.T) {
 	t.Parallel()
-	l := newTest(t, func(o *Options) { o.Now = newClock().Now })
-	l.store.max = 10
-	limit := perSecond("r", ScopeUser, 1, 2)
-	ann := Bucket{Limit: limit, Key: "ann"}
+	node := startNode(t, Options{Now: newClock().Now})
+	node.store.max = 10
+	limit := perSecond(Limit{Rate: 1, Capacity: 2})
+	ann := Bucket{Key: "ann", Limit: limit}
+	sendRequests(t, node, 2, ann)
 
-	admitted(t, l, 2, ann)
 	for i := range 300 {
-		testutil.Must(l.State(Bucket{Limit: limit, Key: strconv.Itoa(i)}))
+		testutil.Must(node.State(Bucket{Key: strconv.Itoa(i), Limit: limit}))
 	}
 
-	if got := admitted(t, l, 2, ann); got != 0 || l.store.buckets.Len() != 1 {
-		t.Errorf("admitted %d more requests with %d buckets, want 0 and 1", got, l.store.buckets.Len())
+	if got := sendRequests(t, node, 2, ann); got != 0 {
+		t.Errorf("admitted %d more requests, want that ann's bucket is still empty", got)
+	}
+	if got := node.store.buckets.Len(); got != 1 {
+		t.Errorf("the node stores %d buckets, want only ann's", got)
 	}
 }
 
@@ -34,92 +37,97 @@ func TestLookupsEvictNoBucket(t *testing.T) {
 func TestLookupOnAnotherNodeChangesNothingInRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		serving := newWithoutProber(t, s, nil)
-		operated := newWithoutProber(t, s, nil)
-		limit := &Limit{ID: "r", Scope: ScopeUser, Rate: 10, Capacity: 10, Period: time.Hour, Strict: true}
-		admitted(t, serving, 3, Bucket{Limit: limit, Key: "ann"})
-		before := s.Dump()
+		redis := NewFakeRedis(t)
+		callersNode := redis.startManualNode(t, Options{})
+		operatorsNode := redis.startManualNode(t, Options{})
+		limit := perHour(Limit{Rate: 10, Capacity: 10, Strict: true})
+		sendRequests(t, callersNode, 3, Bucket{Key: "ann", Limit: limit})
+		before := redis.Dump()
 
-		for key, want := range map[string]int{"ann": 3, "unknown": 0} {
-			if got := testutil.Must(operated.State(Bucket{Limit: limit, Key: key})).Used; got != want {
-				t.Errorf("%s has used %d, want %d", key, got, want)
+		for caller, wantUsed := range map[string]int{"ann": 3, "unknown": 0} {
+			if got := testutil.Must(operatorsNode.State(Bucket{Key: caller, Limit: limit})).Used; got != wantUsed {
+				t.Errorf("%s has used %d, want %d", caller, got, wantUsed)
 			}
 		}
 
-		if after := s.Dump(); after != before {
+		if after := redis.Dump(); after != before {
 			t.Errorf("the lookups have changed Redis from\n%s\nto\n%s", before, after)
 		}
 	})
 }
 
 // Tokens that an operator refunds are available on all nodes, even on one that has cached the old state.
-func TestRefund(t *testing.T) {
+func TestRefundReachesAllNodesOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		a := newTest(t, s.Use)
-		b := newTest(t, s.Use)
-		bucket := Bucket{Limit: slowRate("r", 100), Key: "ann"}
-		bucket.Limit.Strict = true
-		admitted(t, a, 60, bucket)
-		admitted(t, b, 40, bucket)
+		redis := NewFakeRedis(t)
+		nodeA := redis.startNode(t)
+		nodeB := redis.startNode(t)
+		ann := Bucket{Key: "ann", Limit: perHour(Limit{Rate: 1, Capacity: 100, Strict: true})}
+		sendRequests(t, nodeA, 60, ann)
+		sendRequests(t, nodeB, 40, ann)
 
-		if state := testutil.Must(a.Refund(bucket, 30)); state.Used != 70 || state.Remaining != 30 {
-			t.Errorf("got %+v after 30 of 100 were returned", state)
+		if got := testutil.Must(nodeA.Refund(ann, 30)); got.Used != 70 || got.Remaining != 30 {
+			t.Errorf("after a refund of 30 got %+v, want 70 used and 30 remaining", got)
 		}
+
 		wait(time.Second) // the cached denial has expired
-		if got := admitted(t, b, 50, bucket); got != 30 {
-			t.Errorf("the other node admits %d, want 30", got)
+		if got := sendRequests(t, nodeB, 50, ann); got != 30 {
+			t.Errorf("node B admits %d, want 30", got)
 		}
-		if got := admitted(t, a, 50, bucket); got != 0 {
-			t.Errorf("then the first node admits %d, want 0", got)
+		if got := sendRequests(t, nodeA, 50, ann); got != 0 {
+			t.Errorf("then node A admits %d, want 0", got)
 		}
-		if state := testutil.Must(a.Refund(bucket, 1000)); state.Used != 0 {
-			t.Errorf("got %+v after all were returned", state)
+
+		if got := testutil.Must(nodeA.Refund(ann, 1000)); got.Used != 0 {
+			t.Errorf("after a refund of more than was used got %+v, want 0 used", got)
 		}
 	})
 }
 
 // redis_rate can use a bucket after a refund. It does not see the refund, so it is stricter.
-func TestRedisRateAfterRefund(t *testing.T) {
+func TestRedisRateCanUseABucketAfterRefund(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		l := newTest(t, s.Use)
-		b := Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}, Key: "ann"}
-		admitted(t, l, 60, b)
-		testutil.Must(l.Refund(b, 30))
-		theirs := redis_rate.NewLimiter(s.Client(t))
-		limit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Hour}
-		got, err := theirs.AllowN(t.Context(), "test:{r:ann}", limit, 10)
-		if err != nil || got.Allowed != 10 || got.Remaining > 60 {
-			t.Errorf("they get %+v, %v; want 10 allowed, and at most 60 left", got, err)
+		redis := NewFakeRedis(t)
+		node := redis.startNode(t)
+		ann := Bucket{Key: "ann", Limit: perHour(Limit{Rate: 100, Capacity: 100})}
+		sendRequests(t, node, 60, ann)
+		testutil.Must(node.Refund(ann, 30))
+
+		sameLimit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Hour}
+		got, err := redis_rate.NewLimiter(redis.Client(t)).AllowN(t.Context(), "test:{r:ann}", sameLimit, 10)
+
+		wantUsed := 60 - 30 + 10
+		if err != nil || got.Allowed != 10 || got.Remaining > 100-wantUsed {
+			t.Errorf("redis_rate gets %+v, %v; want 10 allowed, and at most %d left", got, err, 100-wantUsed)
 		}
-		if state := testutil.Must(l.State(b)); state.Used != 40 {
-			t.Errorf("then we see %+v, want 40 used", state)
+		if state := testutil.Must(node.State(ann)); state.Used != wantUsed {
+			t.Errorf("then the node sees %+v, want %d used", state, wantUsed)
 		}
 	})
 }
 
-// An operator refunds tokens on a node that has no Redis, and has never seen the caller.
+// An operator refunds tokens on a node that has no Redis, and has never seen the caller. The refund fails, and does not
+// take effect later either.
 func TestRefundDuringOutageFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		served := newWithoutProber(t, s, nil)
-		operated := newWithoutProber(t, s, nil)
-		b := Bucket{Limit: slowRate("r", 1000), Key: "ann", Cost: 900}
-		admitted(t, served, 1, b)
-		end := outage(operated)
-		_, err := operated.Refund(b, 500)
-		if !errors.Is(err, ErrUsageUnknown) {
+		redis := NewFakeRedis(t)
+		callersNode := redis.startManualNode(t, Options{})
+		operatorsNode := redis.startManualNode(t, Options{})
+		ann := Bucket{Key: "ann", Cost: 900, Limit: perHour(Limit{Rate: 1, Capacity: 1000})}
+		sendRequest(t, callersNode, ann)
+
+		endOutage := beginOutage(operatorsNode)
+		if _, err := operatorsNode.Refund(ann, 500); !errors.Is(err, ErrUsageUnknown) {
 			t.Errorf("got %v, want %v", err, ErrUsageUnknown)
 		}
-		end()
-		operated.syncer.Sync(t.Context()) // a second later
-		if got := testutil.Must(served.State(b)).Used; got != 900 {
-			t.Errorf("%d tokens are used, want 900", got)
+
+		endOutage()
+		operatorsNode.syncer.Sync(t.Context()) // as a node does every second
+		if got := testutil.Must(callersNode.State(ann)).Used; got != 900 {
+			t.Errorf("%d tokens are used, want still 900", got)
 		}
 	})
 }
@@ -128,19 +136,19 @@ func TestRefundDuringOutageFails(t *testing.T) {
 func TestRefundSurvivesLossOfData(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		served := newTest(t, s.Use)
-		operated := newTest(t, s.Use)
-		other := newTest(t, s.Use)
-		b := Bucket{Limit: slowRate("r", 30), Key: "ann"}
-
-		admitted(t, served, 30, b)
-		testutil.Must(operated.Refund(b, 30))
-		wait(2 * time.Second)
-		s.FlushAll()
+		redis := NewFakeRedis(t)
+		callersNode := redis.startNode(t)
+		operatorsNode := redis.startNode(t)
+		thirdNode := redis.startNode(t)
+		ann := Bucket{Key: "ann", Limit: perHour(Limit{Rate: 1, Capacity: 30})}
+		sendRequests(t, callersNode, 30, ann)
+		testutil.Must(operatorsNode.Refund(ann, 30))
 		wait(2 * time.Second)
 
-		if got := admitted(t, other, 100, b); got != 30 {
+		redis.FlushAll()
+		wait(2 * time.Second) // the nodes notice, and restore what they know
+
+		if got := sendRequests(t, thirdNode, 100, ann); got != 30 {
 			t.Errorf("admitted %d, want the 30 that were refunded", got)
 		}
 	})

@@ -6,112 +6,110 @@ import (
 	"testing/synctest"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-func TestMetrics(t *testing.T) {
+func TestMetricsCountDecisionsCallsAndOutages(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, reg := newWithMetrics(t)
-		user := perSecond("u", ScopeUser, 1, 2)
-		ip := perSecond("i", ScopeIP, 1, 3)
-		admitted(t, l, 4, Bucket{Limit: user}, Bucket{Limit: ip})
-		loseRedis(l)
-		admitted(t, l, 1, Bucket{Limit: ip})
+		registry := prometheus.NewRegistry()
+		node := startNode(t, Options{Redis: NewFakeRedis(t).NewClient(), Registerer: registry, Size: clusterOf(3)})
+		user := Bucket{Limit: perSecond(Limit{ID: "user", Rate: 1, Capacity: 2})}
+		ip := Bucket{Limit: perSecond(Limit{ID: "ip", Scope: ScopeIP, Rate: 1, Capacity: 3})}
 
-		got := gather(t, reg)
-		expect := func(name string, want float64) {
-			t.Helper()
-			if v, ok := got[name]; !ok || v != want {
-				t.Errorf("%s is %v (present %v), want %v", name, v, ok, want)
+		// Redis admits two requests. The deny cache rejects two more, because the user's bucket is empty.
+		sendRequests(t, node, 4, user, ip)
+
+		// The node rejects one locally, because the last token of the address cannot be split among three nodes.
+		beginOutage(node)
+		sendRequest(t, node, ip)
+
+		metrics := gatherMetrics(t, registry)
+		for name, want := range map[string]float64{
+			"gateway_limiter_decisions_total{allowed,user,redis}":     2,
+			"gateway_limiter_decisions_total{denied,user,redis}":      0,
+			"gateway_limiter_decisions_total{denied,user,deny_cache}": 2,
+			"gateway_limiter_decisions_total{allowed,ip,redis}":       2,
+			"gateway_limiter_decisions_total{denied,ip,redis}":        0,
+			"gateway_limiter_decisions_total{denied,ip,local}":        1,
+
+			"gateway_limiter_check_duration_seconds{redis}":      2,
+			"gateway_limiter_check_duration_seconds{deny_cache}": 2,
+			"gateway_limiter_check_duration_seconds{local}":      1,
+
+			"gateway_limiter_redis_calls_total{ok}":      2,
+			"gateway_limiter_redis_calls_total{timeout}": 0,
+			"gateway_limiter_redis_calls_total{error}":   0,
+
+			"gateway_limiter_breaker_state{}":            2, // open
+			"gateway_limiter_mode{redis}":                0,
+			"gateway_limiter_mode{local}":                1,
+			"gateway_limiter_mode_switches_total{local}": 1,
+			"gateway_limiter_mode_switches_total{redis}": 0,
+			"gateway_limiter_divisor{}":                  3,
+		} {
+			if got, isPresent := metrics[name]; !isPresent || got != want {
+				t.Errorf("%s is %v (present %t), want %v", name, got, isPresent, want)
 			}
 		}
-		expect(`gateway_limiter_decisions_total{allowed,user,redis}`, 2)
-		expect(`gateway_limiter_decisions_total{denied,user,redis}`, 0)
-		expect(`gateway_limiter_decisions_total{denied,user,deny_cache}`, 2)
-		expect(`gateway_limiter_decisions_total{allowed,ip,redis}`, 2)
-		expect(`gateway_limiter_decisions_total{denied,ip,redis}`, 0)
-		// The one remaining token cannot be split among three nodes.
-		expect(`gateway_limiter_decisions_total{denied,ip,local}`, 1)
-		expect(`gateway_limiter_check_duration_seconds{redis}`, 2)
-		expect(`gateway_limiter_check_duration_seconds{deny_cache}`, 2)
-		expect(`gateway_limiter_check_duration_seconds{local}`, 1)
-		expect(`gateway_limiter_redis_calls_total{ok}`, 2)
-		expect(`gateway_limiter_redis_calls_total{timeout}`, 0)
-		expect(`gateway_limiter_redis_calls_total{error}`, 0)
-		expect(`gateway_limiter_breaker_state{}`, 2)
-		expect(`gateway_limiter_mode{redis}`, 0)
-		expect(`gateway_limiter_mode{local}`, 1)
-		expect(`gateway_limiter_divisor{}`, 3)
-		n := got[`gateway_limiter_redis_connections{idle}`] + got[`gateway_limiter_redis_connections{in_use}`]
-		if n < 1 || n > redisclient.MaxConns {
-			t.Errorf("%v connections to Redis", n)
+
+		idle := metrics["gateway_limiter_redis_connections{idle}"]
+		inUse := metrics["gateway_limiter_redis_connections{in_use}"]
+		if total := idle + inUse; total < 1 || total > redisclient.MaxConns {
+			t.Errorf("%v connections to Redis, want 1 to %d", total, redisclient.MaxConns)
 		}
-		expect(`gateway_limiter_mode_switches_total{local}`, 1)
-		expect(`gateway_limiter_mode_switches_total{redis}`, 0)
 	})
 }
 
-// Leased tokens are either used or lost.
-func TestMetricsOfLeases(t *testing.T) {
+func TestMetricsCountGrantedAndUsedLeaseTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, reg := newWithMetrics(t)
-		admitted(t, l, 500, Bucket{Limit: perSecond("busy", ScopeUser, 1000, 1000)})
+		registry := prometheus.NewRegistry()
+		node := startNode(t, Options{Redis: NewFakeRedis(t).NewClient(), Registerer: registry, Size: clusterOf(3)})
+
+		sendRequests(t, node, 500, Bucket{Limit: perSecond(Limit{Rate: 1000, Capacity: 1000})})
 		synctest.Wait()
-		got := gather(t, reg)
-		granted := got[`gateway_limiter_lease_tokens_total{granted}`]
-		used := got[`gateway_limiter_lease_tokens_total{used}`]
-		if used < 400 || granted < used || granted > used+100 {
-			t.Errorf("%v tokens were granted and %v used, want at least 400 used and at most 100 left", granted, used)
+
+		metrics := gatherMetrics(t, registry)
+		granted := metrics["gateway_limiter_lease_tokens_total{granted}"]
+		used := metrics["gateway_limiter_lease_tokens_total{used}"]
+		if used < 400 {
+			t.Errorf("%v of 500 requests have used a leased token, want at least 400", used)
+		}
+		if unused := granted - used; unused < 0 || unused > 100 {
+			t.Errorf("%v tokens were granted and %v used, want 0 to 100 left in the lease", granted, used)
 		}
 	})
 }
 
-// newWithMetrics returns a limiter with Redis on one of three nodes.
-func newWithMetrics(t *testing.T) (*Limiter, *prometheus.Registry) {
+// gatherMetrics returns all series by their name and label values, such as "name{a,b}". The value of a histogram is
+// its number of samples.
+func gatherMetrics(t *testing.T, registry prometheus.Gatherer) map[string]float64 {
 	t.Helper()
-	s := NewFakeRedis(t)
-	reg := prometheus.NewRegistry()
-	return newTest(t, func(o *Options) {
-		s.Use(o)
-		o.Registerer = reg
-		o.Size = func() int { return 3 }
-	}), reg
-}
-
-func gather(t *testing.T, reg prometheus.Gatherer) map[string]float64 {
-	t.Helper()
-	families, err := reg.Gather()
+	families, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	values := map[string]float64{}
 	for _, family := range families {
-		for _, m := range family.GetMetric() {
-			values[family.GetName()+labels(m)] = value(m)
+		for _, series := range family.GetMetric() {
+			var labels []string
+			for _, label := range series.GetLabel() {
+				labels = append(labels, label.GetValue())
+			}
+			name := family.GetName() + "{" + strings.Join(labels, ",") + "}"
+
+			switch {
+			case series.Counter != nil:
+				values[name] = series.GetCounter().GetValue()
+			case series.Gauge != nil:
+				values[name] = series.GetGauge().GetValue()
+			default:
+				values[name] = float64(series.GetHistogram().GetSampleCount())
+			}
 		}
 	}
 	return values
-}
-
-func labels(m *dto.Metric) string {
-	var parts []string
-	for _, pair := range m.GetLabel() {
-		parts = append(parts, pair.GetValue())
-	}
-	return "{" + strings.Join(parts, ",") + "}"
-}
-
-func value(m *dto.Metric) float64 {
-	switch {
-	case m.Counter != nil:
-		return m.GetCounter().GetValue()
-	case m.Gauge != nil:
-		return m.GetGauge().GetValue()
-	default:
-		return float64(m.GetHistogram().GetSampleCount())
-	}
 }

@@ -11,21 +11,103 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Redis, a node without Redis and a node that switches between the two all decide like a textbook token bucket, for
+// random limits, costs and pauses. This holds even if Redis loses its data or restores an old snapshot.
+func TestDecisionsMatchReference(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []redisFault{noFault, alwaysDown, outages, lostData, oldData} {
+		t.Run(string(fault), func(t *testing.T) {
+			t.Parallel()
+			for seed := range testutil.Size[uint64](1, 8) {
+				synctest.Test(t, func(t *testing.T) { compareWithReference(t, fault, rand.New(rand.NewPCG(seed, 1))) })
+			}
+		})
+	}
+}
+
+// redisFault is what happens to Redis in [compareWithReference].
+type redisFault string
+
+const (
+	noFault    redisFault = "no fault"
+	alwaysDown redisFault = "always down"
+	outages    redisFault = "outages"
+	lostData   redisFault = "lost data"
+	oldData    redisFault = "old data"
+)
+
+// compareWithReference sends 60 random requests to each of 12 random limits, and fails at the first decision that
+// differs from the reference. Outages begin or end, and data is lost or replaced, before a tenth of the requests.
+func compareWithReference(t *testing.T, fault redisFault, random *rand.Rand) {
+	t.Helper()
+	redis := NewFakeRedis(t)
+	node := redis.startManualNode(t, Options{})
+	var endOutage func() // nil while Redis is available
+	if fault == alwaysDown {
+		endOutage = beginOutage(node)
+	}
+
+	for round := range 12 {
+		rate := []int{1, 2, 4, 5, 10, 50, 100}[random.IntN(7)]
+		burst := 1 + random.IntN(40)
+		limit := perSecond(Limit{ID: fmt.Sprint("r", round), Rate: rate, Capacity: burst, Strict: true})
+		key := "rate:test:{" + limit.ID + ":k}"
+		want := reference{limit: limit, tokens: float64(burst), at: time.Now()}
+		snapshot := ""
+
+		for step := range 60 {
+			wait(time.Duration(random.IntN(28_000)) * 10 * time.Microsecond) // up to 280 ms
+
+			switch {
+			case fault == outages && random.IntN(10) == 0:
+				if endOutage == nil {
+					endOutage = beginOutage(node)
+				} else {
+					endOutage()
+					endOutage = nil
+				}
+			case fault == lostData && random.IntN(10) == 0:
+				redis.Del(key)
+				want.expectRestored(t, node, key)
+			case fault == oldData && random.IntN(10) == 0:
+				if snapshot == "" {
+					snapshot, _ = redis.Get(key)
+				} else {
+					_ = redis.Set(key, snapshot)
+					want.expectRestored(t, node, key)
+				}
+			}
+
+			cost := 1 + random.IntN(min(burst, 4))
+			got := sendRequest(t, node, Bucket{Key: "k", Cost: cost, Limit: limit})
+
+			wantAllowed := want.take(time.Now(), cost)
+			wantRemaining := int(math.Floor(want.tokens + want.tolerance()))
+			if got.Allowed != wantAllowed || got.Remaining != wantRemaining {
+				t.Fatalf("%d/s, burst %d, step %d, cost %d: got %+v, want allowed %t with %.4f tokens left",
+					rate, burst, step, cost, got, wantAllowed, want.tokens)
+			}
+		}
+	}
+
+	if endOutage != nil {
+		endOutage()
+	}
+}
+
 // reference is a textbook token bucket.
 type reference struct {
 	limit  *Limit
 	tokens float64
-	at     time.Time
+	at     time.Time // when tokens was last refilled
 }
 
-// tolerance is the number of tokens by which rounded times may differ.
+// tolerance is the number of tokens by which rounded times may differ: the refill of 3 µs.
 func (r *reference) tolerance() float64 { return 3e-6 * float64(r.limit.Rate) }
 
-func (r *reference) take(now time.Time, cost int) bool {
-	refilled := max(now.Sub(r.at).Seconds(), 0) * float64(r.limit.Rate) / r.limit.Period.Seconds()
-	r.tokens = min(r.tokens+refilled, float64(r.limit.Capacity))
-	r.at = now
-
+// take refills the bucket, and then takes the tokens if it has enough.
+func (r *reference) take(now time.Time, cost int) (isAllowed bool) {
+	r.refill(now)
 	if r.tokens+r.tolerance() < float64(cost) {
 		return false
 	}
@@ -33,90 +115,30 @@ func (r *reference) take(now time.Time, cost int) bool {
 	return true
 }
 
-// checkReminder calls Redis after it has lost data. The call restores the bucket's level, less the time that the call
-// may take.
-func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
+// refill adds the tokens for the time since the last refill.
+func (r *reference) refill(now time.Time) {
+	refilled := max(now.Sub(r.at).Seconds(), 0) * float64(r.limit.Rate) / r.limit.Period.Seconds()
+	r.tokens = min(r.tokens+refilled, float64(r.limit.Capacity))
+	r.at = now
+}
+
+// expectRestored lets the node call Redis after that has lost data. The call must restore the level of the bucket,
+// plus at most the refill of one timeout. The reference continues from the restored level.
+func (r *reference) expectRestored(t *testing.T, node *Limiter, key string) {
 	t.Helper()
-	b := l.stored(key)
-	if b == nil {
-		return
+	stored := node.stored(key)
+	if stored == nil {
+		return // before the first request, there is nothing to restore
 	}
-	r.take(time.Now(), 0)
-	l.syncNow(b, true)
-	left := float64(r.limit.Capacity) - float64(b.redisDebt(l.now()))/float64(r.limit.interval())
-	most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate)
+	r.refill(time.Now())
+
+	node.syncNow(stored, true)
+
+	left := float64(r.limit.Capacity) - float64(stored.redisDebt(node.now()))/float64(r.limit.interval())
+	most := r.tokens + node.redis.Timeout.Seconds()*float64(r.limit.Rate)
 	if left < r.tokens-1e-3 || left > most+1e-3 {
 		t.Fatalf("%d/s, burst %d: %.4f tokens are left after Redis lost data, want %.4f to %.4f",
 			r.limit.Rate, r.limit.Capacity, left, r.tokens, most)
 	}
 	r.tokens = left
-}
-
-// Redis, a node without Redis and a node that switches between the two all decide like the reference, for random
-// limits, costs and pauses. This holds even if Redis loses its data, restores an old snapshot or is down for a while.
-func TestDecisionsMatchReference(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"redis", "alone", "outages", "lost data", "old data"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			for seed := range testutil.Size[uint64](1, 8) {
-				synctest.Test(t, func(t *testing.T) { compare(t, name, rand.New(rand.NewPCG(seed, 1))) })
-			}
-		})
-	}
-}
-
-func compare(t *testing.T, fault string, rng *rand.Rand) {
-	t.Helper()
-	s := NewFakeRedis(t)
-	l := newWithoutProber(t, s, nil)
-	var end func()
-	if fault == "alone" {
-		end = outage(l)
-	}
-	for round := range 12 {
-		rate := []int{1, 2, 4, 5, 10, 50, 100}[rng.IntN(7)]
-		burst := 1 + rng.IntN(40)
-		limit := perSecond(fmt.Sprint("r", round), ScopeUser, rate, burst)
-		limit.Strict = true
-		want := reference{limit: limit, tokens: float64(limit.Capacity), at: time.Now()}
-		old := ""
-		for step := range 60 {
-			wait(time.Duration(rng.IntN(28_000)) * 10 * time.Microsecond)
-			key := "rate:test:{" + limit.ID + ":k}"
-			switch {
-			case fault == "outages" && rng.IntN(10) == 0:
-				if end == nil {
-					end = outage(l)
-				} else {
-					end()
-					end = nil
-				}
-			case fault == "lost data" && rng.IntN(10) == 0:
-				s.Del(key)
-				want.checkReminder(t, l, key)
-			case fault == "old data" && rng.IntN(10) == 0:
-				if old == "" {
-					old, _ = s.Get(key)
-				} else {
-					_ = s.Set(key, old)
-					want.checkReminder(t, l, key)
-				}
-			}
-
-			cost := 1 + rng.IntN(min(limit.Capacity, 4))
-			before := want.tokens
-			got := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "k", Cost: cost}}, nil)
-			allowed := want.take(time.Now(), cost)
-			wantRemaining := math.Floor(want.tokens + want.tolerance())
-			if got.Allowed != allowed || math.Abs(float64(got.Remaining)-wantRemaining) > 0 {
-				t.Fatalf("%d/s, burst %d, step %d, cost %d: got %+v; "+
-					"the reference had %.4f tokens, allows %t and has %.4f left",
-					limit.Rate, limit.Capacity, step, cost, got, before, allowed, want.tokens)
-			}
-		}
-	}
-	if end != nil {
-		end()
-	}
 }

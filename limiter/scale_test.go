@@ -20,50 +20,57 @@ var nodes = flag.String("nodes", "3,10", "numbers of nodes for TestCalmUsersNeed
 // number of nodes does not matter.
 func TestCalmUsersNeedFewScripts(t *testing.T) {
 	t.Parallel()
-	for _, text := range strings.Split(*nodes, ",") {
-		n, err := strconv.Atoi(text)
+	for text := range strings.SplitSeq(*nodes, ",") {
+		nodeCount, err := strconv.Atoi(text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		roundRobin := scriptsPerRequest(t, n, func(_, request int) int { return request % n })
-		byUser := scriptsPerRequest(t, n, func(user, _ int) int { return user % n })
-		t.Logf("| %d | %.3f | %.3f |", n, roundRobin, byUser)
-		if byUser > .05 || (n <= size && roundRobin > .2) {
-			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2 on %d nodes; "+
-				"%.3f by user, want at most .05",
-				n, roundRobin, size, byUser)
+
+		roundRobin := measureScriptsPerRequest(t, nodeCount, func(_, request int) int { return request % nodeCount })
+		byUser := measureScriptsPerRequest(t, nodeCount, func(user, _ int) int { return user % nodeCount })
+		t.Logf("| %d | %.3f | %.3f |", nodeCount, roundRobin, byUser) // a row of the benchmark's table
+
+		if byUser > .05 { // one call admits 25 requests: its own, and a lease of 24
+			t.Errorf("%d nodes: %.3f scripts per request if balanced by user, want at most .05", nodeCount, byUser)
+		}
+		if nodeCount <= 3 && roundRobin > .2 { // more nodes get smaller leases, and have no bound
+			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2", nodeCount, roundRobin)
 		}
 	}
 }
 
-// scriptsPerRequest simulates users who send 10 requests per second and may send 100. Users do not affect each other,
-// so a few are enough.
-func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request int) int) (ratio float64) {
+// measureScriptsPerRequest simulates users who send 10 requests per second and may send 100. Users do not affect each
+// other, so a few are enough.
+func measureScriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request int) int) (ratio float64) {
 	t.Helper()
-	const users, perSecond = 20, 10
-	l := &limiter.Limit{ID: "u", Scope: limiter.ScopeUser, Rate: 100, Capacity: 100, Period: time.Second}
+	const users, requestsPerSecond = 20, 10
+	limit := perSecond(limiter.Limit{Scope: limiter.ScopeUser, Rate: 100, Capacity: 100})
+
 	synctest.Test(t, func(t *testing.T) {
-		c := newClusterOf(t, nodes)
-		rng := rand.New(rand.NewPCG(1, 1))
-		requests := 0
-		before := 0
-		for ms := range 12_000 {
-			if ms == 2000 { // the first leases are small
-				requests, before = 0, c.redis.Scripts()
-			}
-			for user := range users {
-				if rng.IntN(1000) >= perSecond {
-					continue
+		cluster := startCluster(t, nodes)
+		random := rand.New(rand.NewPCG(1, 1))
+		send := func(lasts time.Duration) (requests int) {
+			for range lasts / time.Millisecond {
+				for user := range users {
+					if random.IntN(1000) >= requestsPerSecond {
+						continue
+					}
+					requests++
+
+					node := cluster.nodes[chooseNode(user, requests)]
+					if got := node.sendRequest(t, limiter.Bucket{Key: strconv.Itoa(user), Limit: limit}); !got.Allowed {
+						t.Fatalf("%d nodes: after %s got %+v, want allowed", nodes, time.Since(cluster.start), got)
+					}
 				}
-				requests++
-				b := []limiter.Bucket{{Limit: l, Key: strconv.Itoa(user)}}
-				if d := c.nodes[chooseNode(user, requests)].limiter.Load().Check(t.Context(), b, nil); !d.Allowed {
-					t.Fatalf("%d nodes: after %d ms got %+v, want allowed", nodes, ms, d)
-				}
+				time.Sleep(time.Millisecond)
 			}
-			time.Sleep(time.Millisecond)
+			return requests
 		}
-		ratio = float64(c.redis.Scripts()-before) / float64(requests)
+		send(2 * time.Second) // does not count, because the first leases are small
+
+		scriptsBefore := cluster.redis.Scripts()
+		requests := send(10 * time.Second)
+		ratio = float64(cluster.redis.Scripts()-scriptsBefore) / float64(requests)
 	})
 	return ratio
 }
@@ -72,60 +79,66 @@ func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request in
 // nearly as much as one exact bucket.
 func TestClusterAdmitsLimitWhenUserMoves(t *testing.T) {
 	t.Parallel()
-	schedules := testutil.Size[uint64](2, 16)
-	worst := 0.
-	least := 1.
-	sum := 0.
-	for seed := range schedules {
+	for seed := range testutil.Size[uint64](2, 16) {
 		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCluster(t)
-				l := c.moveUser(rand.New(rand.NewPCG(seed, 9)))
-				// The stored times are rounded, so a token can come a moment too early.
-				excess := c.excess(c.start, float64(l.Rate)) / float64(l.Capacity)
-				ratio := float64(c.since(c.start)) / float64(c.exact(l, 1))
+				cluster := startCluster(t, size)
+				random := rand.New(rand.NewPCG(seed, 9))
+				limit := randomLimit(random)
+				ann := limiter.Bucket{Key: "ann", Limit: limit}
 
-				worst = max(worst, excess)
-				least = min(least, ratio)
-				sum += ratio
+				// Ann sends in ten phases of up to 6 s, and pauses for up to 8 s after a third of them.
+				for range 10 {
+					spread := randomSpread(random)
+					lasts := time.Duration(200+random.IntN(6000)) * time.Millisecond
+					percentOfRate := []int{10, 80, 300, 1000}[random.IntN(4)]
+					demand := max(limit.Rate*percentOfRate/100, 1)
+					cluster.send(load{bucket: ann, perSecond: demand, spread: spread}, lasts)
 
-				if excess > 1.001 || ratio < .95 {
-					t.Errorf("schedule %d, %+v: some period has %.3f bursts beyond the rate, want 1 at most; "+
-						"admitted %.3f of the exact bucket, want .95",
-						seed, *l, excess, ratio)
+					if random.IntN(3) == 0 {
+						time.Sleep(time.Duration(random.IntN(8000)) * time.Millisecond)
+					}
+				}
+				cluster.requests.Wait()
+
+				bursts := cluster.largestBurstSince(cluster.start, float64(limit.Rate)) / float64(limit.Capacity)
+				ratio := float64(cluster.admittedSince(cluster.start)) / float64(cluster.admittedByExactBucket(ann))
+				t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket", bursts, ratio)
+				if bursts > 1.001 { // the stored times are rounded, so a token can come a moment too early
+					t.Errorf("%+v: some period has %.3f bursts beyond the rate, want at most 1", *limit, bursts)
+				}
+				if ratio < .95 {
+					t.Errorf("%+v: admitted %.3f of the exact bucket, want at least .95", *limit, ratio)
 				}
 			})
 		})
 	}
-	t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket at least, %.3f on average",
-		worst, least, sum/float64(schedules))
 }
 
-// moveUser sends the requests of a user to one node, two, or all, in ten phases with pauses. It returns the limit.
-func (c *cluster) moveUser(rng *rand.Rand) *limiter.Limit {
-	c.t.Helper()
-	rate := []int{5, 20, 40, 400}[rng.IntN(4)]
-	burst := rate * (1 + 2*rng.IntN(2))
-	l := &limiter.Limit{ID: "u", Scope: limiter.ScopeUser, Rate: rate, Capacity: burst, Period: time.Second}
-	if rng.IntN(4) == 0 {
-		l.Scope = limiter.ScopeGlobal
+// randomLimit returns a rate of 5 to 400 a second, whose burst lasts for one or three seconds. A quarter of the limits
+// are global, and the others are per user.
+func randomLimit(random *rand.Rand) *limiter.Limit {
+	limit := limiter.Limit{Scope: limiter.ScopeUser, Rate: []int{5, 20, 40, 400}[random.IntN(4)]}
+	limit.Capacity = limit.Rate * []int{1, 3}[random.IntN(2)]
+	if random.IntN(4) == 0 {
+		limit.Scope = limiter.ScopeGlobal
 	}
-	for range 10 {
-		parts := make([]float64, size)
-		switch first := rng.IntN(size); rng.IntN(4) {
-		case 0:
-			parts = even()
-		case 1:
-			parts[first], parts[(first+1)%size] = .5, .5
-		default:
-			parts[first] = 1
-		}
-		lasts := time.Duration(200+rng.IntN(6000)) * time.Millisecond
-		c.load(lasts, max(rate*[]int{1, 8, 30, 100}[rng.IntN(4)]/10, 1), parts, limiter.Bucket{Limit: l, Key: "ann"})
-		if rng.IntN(3) == 0 {
-			time.Sleep(time.Duration(rng.IntN(8000)) * time.Millisecond)
-		}
+	return perSecond(limit)
+}
+
+// randomSpread returns a spread over one node, two, or all three.
+func randomSpread(random *rand.Rand) []float64 {
+	spread := make([]float64, size)
+	first := random.IntN(size)
+
+	switch random.IntN(4) {
+	case 0:
+		return []float64{1. / 3, 1. / 3, 1. / 3}
+	case 1:
+		spread[first] = .5
+		spread[(first+1)%size] = .5
+	default:
+		spread[first] = 1
 	}
-	c.requests.Wait()
-	return l
+	return spread
 }
