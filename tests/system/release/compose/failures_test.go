@@ -31,6 +31,9 @@ func (s *stack) testKill(t *testing.T) {
 		}
 	})
 
+	if len(results) == 0 {
+		t.Fatal("no request was sent")
+	}
 	for _, result := range results {
 		endedBeforeKill := result.Sent.Add(result.Took).Before(killBegan)
 		sentAfterKill := result.Sent.After(killEnded)

@@ -293,6 +293,9 @@ func (o *operator) withTraffic(step func()) harness.Results {
 func (o *operator) withoutLoss(name string, step func()) {
 	o.t.Helper()
 	results := o.withTraffic(step)
+	if len(results) == 0 {
+		o.t.Fatalf("%s: no request was sent", name)
+	}
 
 	failed := slices.DeleteFunc(slices.Clone(results), func(r harness.Result) bool { return r.Status == http.StatusOK })
 	if len(failed) > 0 {

@@ -39,6 +39,9 @@ func (s *stack) testScaling(t *testing.T) {
 		posts = during(t, postLoad, func() { s.upgradeAndScale(t) })
 	})
 
+	if len(gets) == 0 || len(posts) == 0 {
+		t.Fatalf("%d GET and %d POST requests were sent, want some of each", len(gets), len(posts))
+	}
 	results := slices.Concat(gets, posts)
 	t.Logf("%d requests in %s, the slowest took %s", len(results), gets.Duration(), results.Slowest().Took)
 	for _, result := range results {
