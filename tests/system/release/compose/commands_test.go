@@ -44,7 +44,12 @@ func (s *stack) testCommands(t *testing.T) {
 
 	t.Run("show the cluster", func(t *testing.T) {
 		harness.Require(t, "commands of the operations guide", "curl")
-		for _, block := range harness.CommandBlocks(t, harness.Path(page), "Check the cluster") {
+		blocks := harness.CommandBlocks(t, harness.Path(page), "Check the cluster")
+		if len(blocks) == 0 {
+			t.Fatalf("%s has no command that checks the cluster", page)
+		}
+
+		for _, block := range blocks {
 			command := strings.ReplaceAll(block, "http://127.0.0.1:9901", s.adminURL)
 			testutil.Eventually(t, "the documented command prints three members", func() bool {
 				var cluster harness.Cluster
