@@ -35,8 +35,8 @@ func TestMiddlewareCanChangeHeadersBodiesAndTheStatus(t *testing.T) {
 	}
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"change": change})
 
-	resp := harness.Request(t, "POST", node.URL("/change/x?a=1"), "original", "X-Removed", "1", "X-Forwarded-Host",
-		"forged")
+	resp := harness.Request(t, "POST", node.URL("/change/x?a=1"), "original",
+		"X-Removed", "1", "X-Forwarded-Host", "forged")
 
 	if got, want := resp.Header.Get("X-Seen"), "POST /change/x 1 127.0.0.1 original 127.0.0.1"; got != want {
 		t.Errorf("the middleware has seen %q, want %q", got, want)

@@ -114,8 +114,8 @@ func TestRequestInMiddleware(t *testing.T) {
 			for _, protocol := range bothProtocols {
 				before := upstream.Count()
 
-				resp := send(t, newClient(t, protocol), "POST", node.URL(target), test.body, "Content-Type",
-					test.contentType, "Cookie", "a=b")
+				resp := send(t, newClient(t, protocol), "POST", node.URL(target), test.body,
+					"Content-Type", test.contentType, "Cookie", "a=b")
 
 				if seen := resp.Header.Get("X-Seen"); seen != test.wantSeen {
 					t.Errorf("%s: the middleware saw %q, want %q", protocol, seen, test.wantSeen)

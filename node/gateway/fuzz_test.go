@@ -44,6 +44,7 @@ func FuzzOneReading(f *testing.F) {
 		f.Add(seed[0], seed[1], seed[2], seed[3])
 	}
 
+	// The upstream believes every header that overrides the method, the host or the path.
 	upstream := harness.StartUpstream(f)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		host := r.Host
@@ -65,11 +66,13 @@ func FuzzOneReading(f *testing.F) {
 		w.Header().Set("Upstream-Saw", strings.Join(reading, " "))
 	})
 
+	// The middleware puts its own reading into the response.
 	show := func(c fiber.Ctx) error {
 		c.Set("Middleware-Saw", strings.Join([]string{c.Method(), c.Host(), url.QueryEscape(c.OriginalURL())}, " "))
 		c.Set("Middleware-Path", c.Path())
 		return c.Next()
 	}
+
 	readTimeout := "60000"
 	if flag.Lookup("test.fuzz").Value.String() != "" {
 		readTimeout = "1000" // generated requests can announce a body that never comes

@@ -226,8 +226,8 @@ routes:
 
 	for port, want := range map[string]string{"8443": "https://example.com:8443", "443": "https://example.com"} {
 		t.Run(port, func(t *testing.T) {
-			resp := node.For(t).Get("/a", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "example.com",
-				"X-Forwarded-Port", port)
+			resp := node.For(t).Get("/a",
+				"X-Forwarded-Proto", "https", "X-Forwarded-Host", "example.com", "X-Forwarded-Port", port)
 			if resp.Body != want {
 				t.Errorf("got %s, want %s", resp.Body, want)
 			}
