@@ -160,8 +160,8 @@ func TestStrictCheckFailsOnWarningsButNotOnNotes(t *testing.T) {
 	t.Parallel()
 	weak := writeConfig(t, "jwt: {secret: weak}\n")
 	expectOutput(t, exitOK, `warning: jwt.secret is weak`, "check", weak)
-	expectOutput(t, exitFailure, `(?s)warning: jwt.secret is weak.*--strict allows no warnings, got 1`, "check", weak,
-		"--strict")
+	expectOutput(t, exitFailure, `(?s)warning: jwt.secret is weak.*--strict allows no warnings, got 1`,
+		"check", weak, "--strict")
 
 	withNote := writeConfig(t, `routes: [{path: "/*", upstream: "http://a"}]`)
 	expectOutput(t, exitOK, `\nnote: `, "check", withNote, "--strict")
@@ -209,8 +209,8 @@ routes:
 	expectOutput(t, exitFailure, `error`, "check", path)
 
 	// Even a variable that is set is ignored.
-	expectOutputWithEnv(t, []string{"LEVEL=wrong"}, exitOK, `is valid: 1 route\n`, "check", path, "--no-env",
-		"--strict")
+	expectOutputWithEnv(t, []string{"LEVEL=wrong"}, exitOK, `is valid: 1 route\n`,
+		"check", path, "--no-env", "--strict")
 
 	// A second route with a mistake.
 	for wrong, want := range map[string]string{

@@ -117,8 +117,8 @@ routes:
 			}
 			pattern := "^" + otherLines + warning + otherLines + `[1-9]\d* changes?\n$`
 
-			expectOutputWithEnv(t, []string{"SECRET=hunter2"}, exitOK, pattern, "diff", writeConfig(t, before),
-				writeConfig(t, after))
+			expectOutputWithEnv(t, []string{"SECRET=hunter2"}, exitOK, pattern,
+				"diff", writeConfig(t, before), writeConfig(t, after))
 		})
 	}
 }

@@ -58,8 +58,8 @@ func TestTestComparesExpectationsWithTheConfiguration(t *testing.T) {
   route: admin
   upstream_url: "http://shop:8080/admin/x"
 `)
-	expectOutput(t, exitFailure, `(?s)yaml:1: GET \S+: status: got 200, want 401\n.*hides.*1 passed, 1 failed`, "test",
-		config, oneWrong)
+	expectOutput(t, exitFailure, `(?s)yaml:1: GET \S+: status: got 200, want 401\n.*hides.*1 passed, 1 failed`,
+		"test", config, oneWrong)
 
 	expectOutput(t, exitOK, `"passed": 1`, "test", config, "--json", writeConfig(t, "- {request: GET /, status: 404}"))
 
