@@ -7,65 +7,70 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// TestConcurrentUse sends requests, messages, ticks and reloads at the same time, for the race detector. It
-// also checks that every ticket is returned.
-func TestConcurrentUse(t *testing.T) {
+// Requests, messages, ticks and reloads happen at the same time, for the race detector. Afterwards, no breaker may be
+// stuck, for example with a probe that never ends.
+func TestConcurrentUseLeavesNoBreakerStuck(t *testing.T) {
 	t.Parallel()
-	members := func() []string { return []string{"a", "b"} }
-	a := NewGroup(Options{Self: "a", Members: members})
-	b := NewGroup(Options{Self: "b", Members: members})
+	members := func() []string { return []string{"sender", "receiver"} }
+	sender := NewGroup(Options{Self: "sender", Members: members})
+	receiver := NewGroup(Options{Self: "receiver", Members: members})
+
 	var mu sync.Mutex
 	var inbox [][]byte
-	a.SetBroadcast(func(m []byte) {
+	sender.SetBroadcast(func(message []byte) {
 		mu.Lock()
 		defer mu.Unlock()
-		inbox = append(inbox, m)
+		inbox = append(inbox, message)
 	})
+	deliver := func() {
+		mu.Lock()
+		pending := inbox
+		inbox = nil
+		mu.Unlock()
+		for _, message := range pending {
+			if err := receiver.Merge(message); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+
+	// With these settings, the breakers open and close all the time.
 	config := Config{Failures: 3, FailureRatio: 0.5, WindowMS: 100, OpenMS: 1}
-	used := a.Add(Backend{Name: backend, Config: config})
-	seen := b.Add(Backend{Name: backend, Config: config})
-	var wg sync.WaitGroup
-	for i := range 4 {
-		wg.Go(func() {
-			for n := range 3000 {
-				for j, br := range []*Breaker{used, seen} {
-					if ticket, ok := br.Admit(); ok {
-						br.Done(ticket, Result((n+i+j)%3))
+	breakers := []*Breaker{
+		sender.Add(Backend{Name: backend, Config: config}),
+		receiver.Add(Backend{Name: backend, Config: config}),
+	}
+
+	results := []Result{Neutral, Success, Failure}
+	var running sync.WaitGroup
+	for client := range 4 {
+		running.Go(func() {
+			for request := range 3000 {
+				for i, breaker := range breakers {
+					if ticket, ok := breaker.Admit(); ok {
+						breaker.Done(ticket, results[(client+request+i)%len(results)])
 					}
 				}
 			}
 		})
 	}
-	wg.Go(func() {
+	running.Go(func() {
 		for range 300 {
-			mu.Lock()
-			pending := inbox
-			inbox = nil
-			mu.Unlock()
-			for _, m := range pending {
-				if err := b.Merge(m); err != nil {
-					t.Error(err)
-				}
-			}
-			b.Tick()
-			b.Status()
-			used.Configure(config)
+			deliver()
+			receiver.Tick()
+			receiver.Status()
+			breakers[0].Configure(config)
 		}
 	})
-	wg.Wait()
-	mu.Lock()
-	for _, m := range inbox { // the last messages
-		if err := b.Merge(m); err != nil {
-			t.Error(err)
-		}
-	}
-	mu.Unlock()
-	for _, br := range []*Breaker{used, seen} {
+	running.Wait()
+	deliver()
+
+	for _, breaker := range breakers {
 		testutil.Eventually(t, "successes close the breaker", func() bool {
-			if ticket, ok := br.Admit(); ok {
-				br.Done(ticket, Success)
+			if ticket, ok := breaker.Admit(); ok {
+				breaker.Done(ticket, Success)
 			}
-			return br.lockFreeUntil.Load() == 0
+			return breaker.AdmitsAll()
 		})
 	}
 }

@@ -8,22 +8,25 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestConfigValidate(t *testing.T) {
+func TestValidateAcceptsTheDefaultsAndRejectsValuesOutOfRange(t *testing.T) {
 	t.Parallel()
 	if err := DefaultConfig().Validate(); err != nil {
 		t.Error(err)
 	}
-	f := func(want string, change func(*Config)) {
+
+	f := func(wantErr string, change func(*Config)) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
+		t.Run(testutil.CaseName(wantErr), func(t *testing.T) {
 			t.Helper()
-			c := DefaultConfig()
-			change(&c)
-			if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), want) {
-				t.Errorf("got %v, want %s", err, want)
+			config := DefaultConfig()
+			change(&config)
+
+			if err := config.Validate(); err == nil || !strings.HasPrefix(err.Error(), wantErr) {
+				t.Errorf("got %v, want %s", err, wantErr)
 			}
 		})
 	}
+
 	f("failures: must be between 1 and 1000, got 0", func(c *Config) { c.Failures = 0 })
 	f("failure_ratio: must be between 0 and 1, got 1.5", func(c *Config) { c.FailureRatio = 1.5 })
 	f("failure_ratio: must be between 0 and 1, got -0.1", func(c *Config) { c.FailureRatio = -0.1 })

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,317 +14,326 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// listener returns a group that only receives messages.
-func listener(now func() time.Time) *Group {
+// stoppedClock always returns testStart.
+func stoppedClock() time.Time { return testStart }
+
+// newListener returns a group that has no breakers, and only receives messages.
+func newListener(now func() time.Time) *Group {
 	return NewGroup(Options{Self: "listener", Now: now, Members: func() []string { return nil }})
 }
 
-func full(t testing.TB, g *Group) []byte {
-	t.Helper()
-	state, err := g.MarshalBinary()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return state
+// openReport returns a report that a breaker is open, which is made at testStart.
+func openReport() *peerReport {
+	return &peerReport{kind: reportOpen, expires: testStart.Add(reportTTL)}
 }
 
-// messages returns what several nodes send during random events.
-func messages(seed uint64, now func() time.Time) [][]byte {
-	r := newRand(seed)
-	var out [][]byte
+// encodeMessage returns a message with one report of a node about a backend, as it is sent at testStart.
+func encodeMessage(backendName, node string, report *peerReport) []byte {
+	return appendReport([]byte{wire.Version}, backendName, node, report, testStart)
+}
+
+// randomMessages returns what three nodes send while their requests succeed and fail at random.
+func randomMessages(seed uint64) [][]byte {
+	random := newRand(seed)
+	var messages [][]byte
 	for i := range 3 {
-		g := NewGroup(Options{Self: fmt.Sprintf("node%d", i), Now: now})
-		g.SetBroadcast(func(m []byte) { out = append(out, m) })
-		b := g.Add(Backend{Name: backend, Config: testConfig()})
+		group := NewGroup(Options{Self: fmt.Sprintf("node%d", i), Now: stoppedClock})
+		group.SetBroadcast(func(message []byte) { messages = append(messages, message) })
+		breaker := group.Add(Backend{Name: backend, Config: testConfig()})
+
 		for range 20 {
-			if ticket, ok := b.Admit(); ok {
-				b.Done(ticket, Result(1+r.IntN(2)))
+			if ticket, ok := breaker.Admit(); ok {
+				breaker.Done(ticket, []Result{Success, Failure}[random.IntN(2)])
 			}
 		}
 	}
-	return out
+	return messages
 }
 
-// Merging is idempotent, commutative and associative: the order, the number of copies and the path of
-// messages do not matter.
-func TestMergeLaws(t *testing.T) {
+// Merging is idempotent, commutative and associative.
+func TestOrderCopiesAndPathOfMessagesDoNotMatter(t *testing.T) {
 	t.Parallel()
-	clock := time.Unix(1_000_000, 0)
-	now := func() time.Time { return clock }
 	for seed := range uint64(50) {
-		all := messages(seed, now)
-		r := newRand(seed)
-		var want []byte
-		for round := range 4 {
-			g := listener(now)
-			relay := listener(now)
-			for _, i := range r.Perm(len(all)) {
-				for range 1 + r.IntN(2) {
-					to := g
-					if r.IntN(2) == 0 {
-						to = relay
-					}
-					if err := to.Merge(all[i]); err != nil {
-						t.Fatal(err)
+		messages := randomMessages(seed)
+		random := newRand(seed)
+
+		// Each message arrives once or twice, in a random order, directly or in the full state of a relay.
+		stateAfterRandomDelivery := func() []byte {
+			node := newListener(stoppedClock)
+			relay := newListener(stoppedClock)
+			for _, i := range random.Perm(len(messages)) {
+				for range 1 + random.IntN(2) {
+					if random.IntN(2) == 0 {
+						mustMerge(t, relay, messages[i])
+					} else {
+						mustMerge(t, node, messages[i])
 					}
 				}
 			}
-			if err := g.Merge(full(t, relay)); err != nil {
-				t.Fatal(err)
-			}
-			if got := full(t, g); round == 0 {
-				want = got
-			} else if !bytes.Equal(got, want) {
-				t.Fatalf("seed %d, round %d: %d bytes differ from the first round's %d",
-					seed, round, len(got), len(want))
-			}
+			mustMerge(t, node, fullState(t, relay))
+			return fullState(t, node)
 		}
+
+		want := stateAfterRandomDelivery()
 		if len(want) < 50 {
-			t.Fatalf("seed %d: only %d bytes of state", seed, len(want))
+			t.Fatalf("seed %d: the state has only %d bytes, so there is little to compare", seed, len(want))
+		}
+		for range 3 {
+			if got := stateAfterRandomDelivery(); !bytes.Equal(got, want) {
+				t.Fatalf("seed %d: got the state %x, and before it %x", seed, got, want)
+			}
 		}
 	}
 }
 
+// Otherwise, nodes could keep the report of a stopped node alive by passing it around.
 func TestCopiesDoNotExtendLifetime(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a", "b", "c")
-	a := l.nodes[0]
-	b := l.nodes[1]
-	c := l.nodes[2]
-	a.play("fff")
-	message := full(t, a.group)
-	a.gone = true
-	l.network.Isolate(a.name)
+	cluster := newTestCluster(t, "a", "b", "c")
+	nodeA, nodeB, nodeC := cluster.node("a"), cluster.node("b"), cluster.node("c")
+	nodeA.fail(3)
+	message := fullState(t, nodeA.group)
+	nodeA.isStopped = true
+	cluster.network.Isolate("a")
+
+	// Throughout the report's lifetime, copies arrive that look as if they were just sent.
 	for range 5 {
-		l.advance(reportTTL / 5)
-		if err := b.group.Merge(message); err != nil { // the same version, as if just sent
-			t.Fatal(err)
-		}
-		l.exchange(b, c)
+		cluster.advance(reportTTL / 5)
+		mustMerge(t, nodeB.group, message)
+		cluster.exchangeStates(nodeB, nodeC)
 	}
-	if b.reportFrom("a") != reportNone || c.reportFrom("a") != reportNone {
-		t.Error("an expired report still counts")
-	}
+
+	nodeB.expectReport("a", reportNone)
+	nodeC.expectReport("a", reportNone)
 }
 
-func TestNodesCannotForgeReportsOfOthers(t *testing.T) {
+func TestNodeIgnoresReportsInItsOwnName(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a", "b")
-	report := &peerReport{version: 99, kind: reportOpen, expires: l.clock.Now().Add(reportTTL)}
-	forged := appendReport([]byte{wire.Version}, backend, "a", report, l.clock.Now())
-	if err := l.nodes[0].group.Merge(forged); err != nil {
-		t.Fatal(err)
-	}
-	if got := l.nodes[0].reportFrom("a"); got != reportNone {
-		t.Errorf("a accepted %d as its own report", got)
-	}
+	nodeA := newTestCluster(t, "a", "b").node("a")
+	forged := openReport()
+	forged.version = 99
+
+	mustMerge(t, nodeA.group, encodeMessage(backend, "a", forged))
+
+	nodeA.expectReport("a", reportNone)
 }
 
 func TestMergeRejectsInvalidMessages(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	report := &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}
-	good := appendReport([]byte{wire.Version}, backend, "a", report, now)
-	bad := func(change func(r *peerReport)) []byte {
-		r := &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}
-		change(r)
-		return appendReport([]byte{wire.Version}, backend, "a", r, now)
-	}
-	f := func(message []byte, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(message), func(t *testing.T) {
-			t.Helper()
-			g := listener(func() time.Time { return now })
-			err := g.Merge(message)
-			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("got %v, want %s", err, want)
+	f := func(name string, message []byte, wantErr string) {
+		t.Run(name, func(t *testing.T) {
+			group := newListener(stoppedClock)
+
+			err := group.Merge(message)
+
+			if err == nil || !strings.Contains(err.Error(), wantErr) {
+				t.Errorf("%x: got %v, want an error with %q", message, err, wantErr)
 			}
-			if len(g.backends) != 0 {
-				t.Error("it changed something")
+			if len(group.backends) != 0 {
+				t.Errorf("%x: %d backends were stored, want none", message, len(group.backends))
 			}
 		})
 	}
-	f(nil, "truncated")
-	f([]byte{0}, "no version")
-	for n := 2; n < len(good); n++ {
-		f(good[:n], "")
+
+	f("empty", nil, "truncated")
+	f("version 0", []byte{0}, "no version")
+	f("no backend", encodeMessage("", "a", &peerReport{}), "1 to 512 bytes, got 0")
+	f("a long backend", encodeMessage(strings.Repeat("x", 513), "a", &peerReport{}), "got 513")
+
+	tooManyProbes := openReport()
+	tooManyProbes.attempt = maxAttempt + 1
+	f("too many probes", encodeMessage(backend, "a", tooManyProbes), "attempt")
+
+	// The first byte alone would be a valid message without entries.
+	const anyError = ""
+	valid := encodeMessage(backend, "a", openReport())
+	for length := 2; length < len(valid); length++ {
+		f(fmt.Sprint("cut off after ", length), valid[:length], anyError)
 	}
-	f(bad(func(r *peerReport) { r.attempt = maxAttempt + 1 }), "attempt")
-	f(appendReport([]byte{wire.Version}, "", "a", &peerReport{}, now), "1 to 512 bytes, got 0")
-	f(appendReport([]byte{wire.Version}, strings.Repeat("x", 513), "a", &peerReport{}, now), "got 513")
-	f(append(bytes.Clone(good), entryReport), "truncated")
+	f("the start of a second entry", append(bytes.Clone(valid), entryReport), "truncated")
 }
 
-// An invalid entry does not affect the other entries.
-func TestMergeKeepsValidEntries(t *testing.T) {
+func TestMergeKeepsTheValidEntryAfterAnInvalidOne(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	message := appendReport([]byte{wire.Version}, "", "a", &peerReport{}, now)
-	message = appendReport(message, backend, "a", &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}, now)
-	g := listener(func() time.Time { return now })
-	if err := g.Merge(message); err == nil || g.backends[backend] == nil {
-		t.Errorf("got %v and %d backends, want an error and the valid entry", err, len(g.backends))
+	message := encodeMessage("", "a", &peerReport{}) // a backend needs a name
+	message = appendReport(message, backend, "a", openReport(), testStart)
+	group := newListener(stoppedClock)
+
+	err := group.Merge(message)
+
+	if err == nil || group.backends[backend] == nil {
+		t.Errorf("got %v and %d backends, want an error and the valid entry", err, len(group.backends))
 	}
 }
 
-// A node with a later release may send unknown entry types.
+// A node with a later release may send a higher version, and unknown kinds of entries and reports.
 func TestMergeSkipsUnknownEntries(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	end := now.Add(reportTTL)
-	message := wire.AppendBytes([]byte{wire.Version + 1}, "\x63another kind")
-	message = appendReport(message, "x", "a", &peerReport{kind: reportKindCount, expires: end}, now)
-	message = appendReport(message, backend, "a", &peerReport{kind: reportOpen, expires: end}, now)
-	g := listener(func() time.Time { return now })
-	if err := g.Merge(message); err != nil || len(g.backends) != 1 || g.backends[backend] == nil {
-		t.Errorf("got %d backends and %v, want only %s", len(g.backends), err, backend)
+	unknownReport := openReport()
+	unknownReport.kind = reportKindCount
+	message := wire.AppendBytes([]byte{wire.Version + 1}, "\x63an entry of kind 99")
+	message = appendReport(message, "other", "a", unknownReport, testStart)
+	message = appendReport(message, backend, "a", openReport(), testStart)
+	group := newListener(stoppedClock)
+
+	mustMerge(t, group, message)
+
+	if got := slices.Collect(maps.Keys(group.backends)); !slices.Equal(got, []string{backend}) {
+		t.Errorf("got the backends %q, want only %s", got, backend)
 	}
 }
 
-// Times in the future are limited to what a correct node could send.
+// A faulty peer must not postpone probes, or keep its report alive, for longer than a correct one could.
 func TestTimesInMessagesAreBounded(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a", "b")
-	a := l.nodes[0]
-	far := l.clock.Now().Add(1000 * time.Hour)
-	r := &peerReport{
+	nodeA := newTestCluster(t, "a", "b").node("a")
+	farAhead := testStart.Add(1000 * time.Hour)
+	report := &peerReport{
 		version:    1,
 		kind:       reportOpen,
 		firsthand:  true,
 		incidentID: 1,
 		attempt:    3,
-		probeAt:    far,
-		expires:    far,
+		probeAt:    farAhead,
+		expires:    farAhead,
 	}
-	if err := a.group.Merge(appendReport([]byte{wire.Version}, backend, "b", r, l.clock.Now())); err != nil {
-		t.Fatal(err)
+
+	// The report makes the breaker suspect. One failure then opens it, and it adopts the peer's probe schedule.
+	mustMerge(t, nodeA.group, encodeMessage(backend, "b", report))
+	nodeA.fail(1)
+
+	nodeA.expectState(Open)
+	if wait := nodeA.clusterProbeScheduleLocked(testStart).at.Sub(testStart); wait > openFor {
+		t.Errorf("the next probe is due in %v, want at most %v", wait, openFor)
 	}
-	a.play("f")
-	if a.state != Open || a.clusterProbeScheduleLocked(l.clock.Now()).at.After(l.clock.Now().Add(time.Second)) {
-		t.Errorf("state %v, next probe %v from now",
-			a.state, a.clusterProbeScheduleLocked(l.clock.Now()).at.Sub(l.clock.Now()))
-	}
-	if left := a.backend.reports["b"].expires.Sub(l.clock.Now()); left > reportTTL {
-		t.Errorf("the row lives for %v", left)
+	if lifetime := nodeA.backend.reports["b"].expires.Sub(testStart); lifetime > reportTTL {
+		t.Errorf("the report lives for %v, want at most %v", lifetime, reportTTL)
 	}
 }
 
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
-	clock := testutil.NewClock(time.Unix(1_000_000, 0))
-	g := listener(clock.Now)
+	clock := testutil.NewClock(testStart)
+	group := newListener(clock.Now)
+
+	// A peer reports more backends than a group stores.
 	var err error
 	for i := range maxReports + 10 {
-		name := fmt.Sprintf("%s-%d", backend, i)
-		report := &peerReport{kind: reportOpen, expires: clock.Now().Add(reportTTL)}
-		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", report, clock.Now())))
+		message := encodeMessage(fmt.Sprintf("%s-%d", backend, i), "a", openReport())
+		err = errors.Join(err, group.Merge(message))
 	}
-	if !errors.Is(err, ErrTooManyReports) || g.reportCount != maxReports || len(g.backends) != maxReports {
-		t.Errorf("%d rows, %d backends, error %v", g.reportCount, len(g.backends), err)
+	if !errors.Is(err, ErrTooManyReports) {
+		t.Errorf("got %v, want %v", err, ErrTooManyReports)
 	}
+	if group.reportCount != maxReports || len(group.backends) != maxReports {
+		t.Errorf("got %d reports of %d backends, want %d each", group.reportCount, len(group.backends), maxReports)
+	}
+
+	// A report expires after one reportTTL, and is deleted after another.
 	clock.Advance(2 * reportTTL)
-	g.Tick()
-	if g.reportCount != 0 || len(g.backends) != 0 {
-		t.Errorf("%d rows of %d backends are left", g.reportCount, len(g.backends))
+	group.Tick()
+	if group.reportCount != 0 || len(group.backends) != 0 {
+		t.Errorf("%d reports of %d backends are left, want none", group.reportCount, len(group.backends))
 	}
 }
 
-// The renewal of many reports is split into several packets.
-func TestRenewalFitsPackets(t *testing.T) {
+func TestRenewedReportsAreBatchedIntoPackets(t *testing.T) {
 	t.Parallel()
-	clock := testutil.NewClock(time.Unix(1_000_000, 0))
-	var sizes []int
-	g := NewGroup(Options{Self: "a", Now: clock.Now})
+	clock := testutil.NewClock(testStart)
+	group := NewGroup(Options{Self: "a", Now: clock.Now})
 	for i := range 100 {
-		b := g.Add(Backend{Name: fmt.Sprintf("%s-%d", backend, i), Config: testConfig()})
-		for range 3 {
-			ticket, _ := b.Admit()
-			b.Done(ticket, Failure)
+		breaker := group.Add(Backend{Name: fmt.Sprintf("%s-%d", backend, i), Config: testConfig()})
+		for range 3 { // opens it
+			ticket, _ := breaker.Admit()
+			breaker.Done(ticket, Failure)
 		}
 	}
-	g.SetBroadcast(func(m []byte) { sizes = append(sizes, len(m)) })
+
+	// Reports are renewed after a third of their lifetime.
+	var sizes []int
+	group.SetBroadcast(func(message []byte) { sizes = append(sizes, len(message)) })
 	clock.Advance(reportTTL / 2)
-	g.Tick()
+	group.Tick()
+
+	// 100 reports of about 45 bytes fill about 8 packets of 600 bytes.
 	if len(sizes) < 5 || len(sizes) > 30 {
-		t.Errorf("%d messages for 100 rows", len(sizes))
+		t.Fatalf("got %d messages, want 5 to 30", len(sizes))
 	}
-	for _, n := range sizes {
-		if n > maxPacketSize {
-			t.Errorf("a message has %d bytes", n)
-		}
+	if largest := slices.Max(sizes); largest > maxPacketSize {
+		t.Errorf("a message has %d bytes, want at most %d", largest, maxPacketSize)
 	}
 }
 
+// No message causes a panic. After a valid one, the group's state is valid too, and its breaker still works.
 func FuzzMerge(f *testing.F) {
-	now := time.Unix(1_000_000, 0)
-	report := &peerReport{version: 3, kind: reportProbing, incidentID: 2, attempt: 4, expires: now.Add(reportTTL)}
-	f.Add(appendReport([]byte{wire.Version}, backend, "b", report, now))
+	f.Add(encodeMessage(backend, "b", &peerReport{
+		version:    3,
+		kind:       reportProbing,
+		incidentID: 2,
+		attempt:    4,
+		expires:    testStart.Add(reportTTL),
+	}))
 	f.Add([]byte{})
+
 	f.Fuzz(func(t *testing.T, message []byte) {
-		g := NewGroup(Options{
-			Self:    "a",
-			Now:     func() time.Time { return now },
-			Members: func() []string { return []string{"a", "b"} },
-		})
-		b := g.Add(Backend{Name: backend, Config: testConfig()})
-		if g.Merge(message) != nil {
+		group := NewGroup(Options{Self: "a", Now: stoppedClock, Members: func() []string { return []string{"a", "b"} }})
+		breaker := group.Add(Backend{Name: backend, Config: testConfig()})
+		if group.Merge(message) != nil {
 			return
 		}
-		again := full(t, g)
-		if err := g.Merge(again); err != nil {
-			t.Fatalf("its own state is rejected: %v", err)
+
+		state := fullState(t, group)
+		mustMerge(t, group, state)
+		if !bytes.Equal(state, fullState(t, group)) {
+			t.Error("merging its own state has changed the group")
 		}
-		if !bytes.Equal(again, full(t, g)) {
-			t.Error("merging the same twice changed it")
+
+		if ticket, ok := breaker.Admit(); ok {
+			breaker.Done(ticket, Failure)
 		}
-		if ticket, ok := b.Admit(); ok {
-			b.Done(ticket, Failure)
-		}
-		g.Tick()
-		g.Status()
+		group.Tick()
+		group.Status()
 	})
 }
 
-// A copy that was delayed expires no later than the other copies.
-func TestShorterLifetimeWins(t *testing.T) {
+// A message says how long its report has left, so a delayed copy seems to expire later than the others.
+func TestEarlierExpiryOfTwoCopiesWins(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a", "b", "c")
-	a := l.nodes[0]
-	b := l.nodes[1]
-	c := l.nodes[2]
-	l.network.Isolate(c.name)
-	a.play("fff")
-	message := full(t, a.group)
-	a.gone = true
-	l.network.Reconnect(c.name)
-	l.advance(reportTTL / 3)
-	if err := c.group.Merge(message); err != nil {
-		t.Fatal(err)
-	}
-	l.exchange(b, c)
-	l.advance(reportTTL * 2 / 3)
-	if got := c.reportFrom("a"); got != reportNone {
-		t.Errorf("c has the report %d longer than b", got)
-	}
+	cluster := newTestCluster(t, "a", "b", "c")
+	nodeA, nodeB, nodeC := cluster.node("a"), cluster.node("b"), cluster.node("c")
+
+	// Only b gets the report at once.
+	cluster.network.Isolate("c")
+	nodeA.fail(3)
+	delayed := fullState(t, nodeA.group)
+	nodeA.isStopped = true
+	cluster.network.Reconnect("c")
+
+	// A third of its lifetime later, c gets the delayed copy, and then the copy of b.
+	cluster.advance(reportTTL / 3)
+	mustMerge(t, nodeC.group, delayed)
+	cluster.exchangeStates(nodeB, nodeC)
+
+	cluster.advance(reportTTL * 2 / 3)
+	nodeC.expectReport("a", reportNone)
 }
 
-// If a faulty node sends two different reports with the same version, all nodes still agree on one of them.
-func TestConflictingReportsWithSameVersion(t *testing.T) {
+// Only a faulty node sends two different reports with the same version.
+func TestNodesAgreeOnOneOfTwoReportsWithTheSameVersion(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	message := func(c reportKind) []byte {
-		report := &peerReport{version: 7, kind: c, expires: now.Add(reportTTL)}
-		return appendReport([]byte{wire.Version}, backend, "a", report, now)
+	stateAfter := func(kinds ...reportKind) []byte {
+		group := newListener(stoppedClock)
+		for _, kind := range kinds {
+			report := &peerReport{version: 7, kind: kind, expires: testStart.Add(reportTTL)}
+			mustMerge(t, group, encodeMessage(backend, "a", report))
+		}
+		return fullState(t, group)
 	}
-	one := listener(func() time.Time { return now })
-	other := listener(func() time.Time { return now })
-	for _, m := range []reportKind{reportSuccess, reportOpen} {
-		_ = one.Merge(message(m))
-	}
-	for _, m := range []reportKind{reportOpen, reportSuccess} {
-		_ = other.Merge(message(m))
-	}
-	if !bytes.Equal(full(t, one), full(t, other)) {
-		t.Error("the order of arrival decides")
+
+	one := stateAfter(reportSuccess, reportOpen)
+	other := stateAfter(reportOpen, reportSuccess)
+
+	if !bytes.Equal(one, other) {
+		t.Errorf("the order of arrival decides: got the states %x and %x", one, other)
 	}
 }

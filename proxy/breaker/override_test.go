@@ -13,19 +13,20 @@ import (
 // An isolated node still has an override that was replaced. It must not restore it after the new one has expired.
 func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 	t.Parallel()
-	for _, pause := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
-		t.Run(pause.String(), func(t *testing.T) {
-			l := newTestCluster(t, "a", "b")
-			a := l.nodes[0]
-			b := l.nodes[1]
-			a.override(ForceOpen, 24*time.Hour)
-			l.network.Isolate(b.name)
-			a.override(ForceOpen, time.Minute)
-			l.clock.Advance(pause)
-			l.advance(time.Second)
-			l.want("closed open")
-			l.exchange(b, a)
-			l.want("closed closed")
+	for _, partition := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
+		t.Run(partition.String(), func(t *testing.T) {
+			cluster := newTestCluster(t, "a", "b")
+			nodeA, nodeB := cluster.node("a"), cluster.node("b")
+			nodeA.override(ForceOpen, 24*time.Hour)
+
+			cluster.network.Isolate("b")
+			nodeA.override(ForceOpen, time.Minute)
+			cluster.clock.Advance(partition)
+			cluster.advance(time.Second) // with a tick
+			cluster.expectStates(Closed, Open)
+
+			cluster.exchangeStates(nodeB, nodeA)
+			cluster.expectStates(Closed, Closed)
 		})
 	}
 }
@@ -33,44 +34,59 @@ func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 // An operator can end an override through a node that has not heard of it.
 func TestAutoEndsAnUnknownOverride(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a", "b")
-	a := l.nodes[0]
-	b := l.nodes[1]
-	l.network.Isolate(b.name)
-	a.override(ForceOpen, time.Hour)
-	l.advance(time.Second)
-	b.override(Auto, 0)
-	l.exchange(a, b)
-	l.want("closed closed")
+	cluster := newTestCluster(t, "a", "b")
+	nodeA, nodeB := cluster.node("a"), cluster.node("b")
+	cluster.network.Isolate("b")
+	nodeA.override(ForceOpen, time.Hour)
+	cluster.advance(time.Second)
+
+	nodeB.cancelOverride()
+	cluster.exchangeStates(nodeA, nodeB)
+
+	cluster.expectStates(Closed, Closed)
 }
 
-// A node that starts can load an override before it has resolved the backend. The override still ends on time.
-func TestOverrideArrivesBeforeItsBackend(t *testing.T) {
+func TestOverrideThatArrivesBeforeItsBackendAppliesAndEndsOnTime(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a")
-	l.nodes[0].override(ForceOpen, time.Minute)
-	l.advance(30 * time.Second)
-	b := l.join("b")
-	b.Release()
-	l.exchange(l.nodes[0], b)
-	l.advance(29 * time.Second)
-	b.Breaker = b.add(backend)
-	l.want("open open")
-	l.advance(time.Second)
-	l.want("closed closed")
+	cluster := newTestCluster(t, "a")
+	nodeA := cluster.node("a")
+	nodeA.override(ForceOpen, time.Minute)
+
+	// After 30 s, a new node loads the override. It has not resolved the backend yet.
+	cluster.advance(30 * time.Second)
+	nodeB := cluster.join("b")
+	nodeB.Release()
+	cluster.exchangeStates(nodeA, nodeB)
+
+	// It does so a second before the minute is over.
+	cluster.advance(29 * time.Second)
+	nodeB.Breaker = nodeB.addBackend(backend)
+	cluster.expectStates(Open, Open)
+
+	cluster.advance(time.Second)
+	cluster.expectStates(Closed, Closed)
 }
 
-// A later release may have further modes.
+// receiveOverride stores an entry in the node's map of overrides, as if another node had written it.
+func (n *testNode) receiveOverride(value string) {
+	n.cluster.t.Helper()
+	var neverExpires time.Time
+	if _, err := n.group.overrides.Set(backend, []byte(value), neverExpires); err != nil {
+		n.cluster.t.Fatal(err)
+	}
+}
+
+// A later release may have further modes, such as mode 3.
 func TestUnreadableOverrideEndsTheOldOne(t *testing.T) {
 	t.Parallel()
 	for _, value := range []string{`{"mode": 3, "expires": "2999-01-01T00:00:00Z"}`, "junk", ""} {
 		t.Run(testutil.CaseName(value), func(t *testing.T) {
-			l := newTestCluster(t, "a")
-			l.nodes[0].override(ForceOpen, time.Minute)
-			if _, err := l.nodes[0].group.overrides.Set(backend, []byte(value), time.Time{}); err != nil {
-				t.Fatal(err)
-			}
-			l.want("closed")
+			node := newTestCluster(t, "a").node("a")
+			node.override(ForceOpen, time.Minute)
+
+			node.receiveOverride(value)
+
+			node.expectState(Closed)
 		})
 	}
 }
@@ -78,62 +94,72 @@ func TestUnreadableOverrideEndsTheOldOne(t *testing.T) {
 // The clock of the node that has set an override can be far ahead.
 func TestReceivedOverrideEndsAfterADay(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a")
-	value := []byte(`{"mode": 1, "expires": "2999-01-01T00:00:00Z"}`)
-	if _, err := l.nodes[0].group.overrides.Set(backend, value, time.Time{}); err != nil {
-		t.Fatal(err)
-	}
-	l.clock.Advance(24*time.Hour - 2*time.Second)
-	l.advance(time.Second)
-	l.want("open")
-	l.advance(time.Second)
-	l.want("closed")
+	cluster := newTestCluster(t, "a")
+	cluster.node("a").receiveOverride(`{"mode": 1, "expires": "2999-01-01T00:00:00Z"}`) // 1 is ForceOpen
+
+	// Skip most of the day, and tick only in its last two seconds.
+	cluster.clock.Advance(24*time.Hour - 2*time.Second)
+	cluster.advance(time.Second)
+	cluster.expectStates(Open)
+
+	cluster.advance(time.Second)
+	cluster.expectStates(Closed)
 }
 
 func TestOverridesAreBounded(t *testing.T) {
 	t.Parallel()
-	l := newTestCluster(t, "a")
-	a := l.nodes[0]
-	for i := range 1025 {
-		name := fmt.Sprint("users:", i)
-		b := a.add(name)
-		if _, err := a.group.Override(name, ForceOpen, time.Minute); errors.Is(err, replicated.ErrFull) != (i == 1024) {
+	cluster := newTestCluster(t, "a")
+	node := cluster.node("a")
+	overrideAndRelease := func(name string) error {
+		defer node.addBackend(name).Release()
+		_, err := node.group.Override(name, ForceOpen, time.Minute)
+		return err
+	}
+
+	for i := range 1024 {
+		if err := overrideAndRelease(fmt.Sprint("users:", i)); err != nil {
 			t.Fatalf("override %d: %v", i+1, err)
 		}
-		b.Release()
 	}
-	l.advance(time.Minute)
-	if len(a.group.backends) != 1 {
-		t.Errorf("%d backends are left after the overrides have ended, want 1", len(a.group.backends))
+	if err := overrideAndRelease("users:1024"); !errors.Is(err, replicated.ErrFull) {
+		t.Fatalf("override 1025: got %v, want %v", err, replicated.ErrFull)
+	}
+
+	// When the overrides end, only the backend that the node still uses remains.
+	cluster.advance(time.Minute)
+	if got := len(node.group.backends); got != 1 {
+		t.Errorf("%d backends are left, want 1", got)
 	}
 }
 
-func TestIsOpen(t *testing.T) {
+// Probes are requests of clients, so a backend without traffic may have recovered unnoticed.
+func TestIsOpenHoldsUntilAProbeIsLongOverdue(t *testing.T) {
 	t.Parallel()
-	clock := testutil.NewClock(time.Unix(1_000_000, 0))
-	g := NewGroup(Options{Self: "a", Now: clock.Now, Members: func() []string { return []string{"a"} }})
-	b := g.Add(Backend{Name: backend, Config: testConfig()})
-	expect := func(name string, want bool) {
+	cluster := newTestCluster(t, "a")
+	node := cluster.node("a")
+	expectIsOpen := func(when string, want bool) {
 		t.Helper()
-		if b.IsOpen() != want {
-			t.Errorf("%s: got %t, want %t", name, !want, want)
+		if got := node.IsOpen(); got != want {
+			t.Errorf("%s: got %t, want %t", when, got, want)
 		}
 	}
-	expect("at the start", false)
-	for ticket, ok := b.Admit(); ok; ticket, ok = b.Admit() {
-		b.Done(ticket, Failure)
-	}
-	expect("after failures", true)
-	clock.Set(b.RetryAt().Add(time.Second))
-	expect("a probe is due", true)
-	clock.Advance(maxProbeDelay)
-	expect("no request has come since then", false)
-	b.Admit()
-	expect("during the probe", true)
-	for _, mode := range []Mode{ForceClosed, ForceOpen} {
-		if _, err := g.Override(backend, mode, time.Minute); err != nil {
-			t.Fatal(err)
-		}
-		expect("with an override", mode == ForceOpen)
-	}
+	expectIsOpen("at the start", false)
+
+	node.fail(3)
+	expectIsOpen("after failures", true)
+
+	cluster.clock.Set(node.RetryAt().Add(time.Second))
+	expectIsOpen("a probe is due", true)
+
+	cluster.clock.Advance(maxProbeDelay)
+	expectIsOpen("no request has come since then", false)
+
+	node.begin()
+	expectIsOpen("during the probe", true)
+
+	node.override(ForceClosed, time.Minute)
+	expectIsOpen("forced closed", false)
+
+	node.override(ForceOpen, time.Minute)
+	expectIsOpen("forced open", true)
 }
