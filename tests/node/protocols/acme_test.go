@@ -188,7 +188,7 @@ func testACME(t *testing.T, port, httpPort int, check func() error) {
 	t.Helper()
 	authority := startACMEServer(t, check)
 	server := func(httpPort int) string {
-		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %s`,
+		return fmt.Sprintf(`drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %s`,
 			domain, authority.URL, authority.caFile, portOrNone(httpPort))
 	}
 	config := harness.Config{

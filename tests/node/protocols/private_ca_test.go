@@ -36,11 +36,14 @@ func TestUnknownCertificateAuthoritySaysWhatToSet(t *testing.T) {
 			}
 		})
 	}
-	f("upstream", "upstream_tls.ca_file", `routes: [{path: /a, upstream: "https://${PRIVATE}"}]`)
-	f("health check", "upstream_tls.ca_file", `routes: [{path: /b, upstream: "https://${PRIVATE}", health_check: {path: /}}]`)
+	// The timeouts are long, so that a handshake on a busy machine fails because of its certificate.
+	f("upstream", "upstream_tls.ca_file",
+		`routes: [{path: /a, upstream: "https://${PRIVATE}", connections: {connect_timeout_ms: 60000}}]`)
+	f("health check", "upstream_tls.ca_file", `routes: [{path: /b, upstream: "https://${PRIVATE}",
+  connections: {connect_timeout_ms: 60000}, health_check: {path: /, interval_ms: 60000, timeout_ms: 60000}}]`)
 	f("forward auth", "SSL_CERT_FILE", `routes: [{path: /a, respond: {body: ok}, forward_auth: {url: "https://${PRIVATE}", timeout_ms: 60000}}]`)
 	f("JWKS", "SSL_CERT_FILE", `jwt: {jwks_url: "https://${PRIVATE}", issuer: a}`)
-	f("Redis", "redis.tls.ca_file", `redis: {url: "rediss://${PRIVATE}"}`)
+	f("Redis", "redis.tls.ca_file", `redis: {url: "rediss://${PRIVATE}", timeout_ms: 1000}`)
 	f("traces", "OTEL_EXPORTER_OTLP_CERTIFICATE", `otel: {endpoint: "https://${PRIVATE}", sample_ratio: 1}`)
 	f("ACME", "server.tls.acme.ca_file", "",
 		`tls: {acme: {domains: [example.com], directory_url: "https://${PRIVATE}", storage_dir: "`+t.TempDir()+`"}}`)

@@ -53,7 +53,7 @@ func TestProxyProtocol(t *testing.T) {
 		_, _ = io.WriteString(w, "client="+r.Header.Get("X-Real-IP"))
 	})
 	start := func(server string) *harness.Node {
-		return harness.Start(t, harness.Config{Server: "drain_delay_ms: 0, " + server, Routes: []string{`path: "/x", upstream: "` + upstream.URL + `"`}}.YAML())
+		return harness.Start(t, harness.Config{Server: "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000, " + server, Routes: []string{`path: "/x", upstream: "` + upstream.URL + `"`}}.YAML())
 	}
 	clear := start("proxy_protocol: true, trusted_proxies: [127.0.0.1], max_connections_per_client: 1")
 	f := func(header, want string) {
