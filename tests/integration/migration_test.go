@@ -46,7 +46,7 @@ func TestMigrationFromKong(t *testing.T) {
 	preflight := []string{"Origin: https://shop.example.com", "Access-Control-Request-Method: GET"}
 	example.send("OPTIONS", "/catalog", noBody, preflight...).hasStatus(204)
 
-	// A client cannot forge the header that the gateway sets. Kong's other headers pass through.
+	// A client cannot forge the header that the gateway sets. This route does not remove Kong's other headers.
 	example.get("/catalog", "X-Consumer-Username: acme", "X-Consumer-ID: 1").
 		upstreamGets("X-Consumer-Username", "").
 		upstreamGets("X-Consumer-ID", "1")
