@@ -2,7 +2,6 @@ package access
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -21,108 +20,155 @@ api_keys: [{name: billing, hash: "` + nodetest.KeyHash("the-key") + `", scope: "
 routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}
   - {path: "/maybe/*", upstream: "${UPSTREAM}", auth_optional: true}
-  - {path: "/orders/*", upstream: "${UPSTREAM}", auth_required: true, require: {scope: "orders:read", claims: {tenant: acme}}}
+  - path: "/orders/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    require: {scope: "orders:read", claims: {tenant: acme}}
   - {path: "/open/*", upstream: "${UPSTREAM}"}
 `
 
+// The credentials of a request decide whether it reaches the upstream, and as which user.
 func TestCredentials(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, credentialRoutes)
-	good := harness.Token(t, "alice")
-	f := func(path string, status int, user string, headers ...string) {
+	node, upstream := nodetest.Start(t, credentialRoutes)
+	token := harness.Token(t, "alice")
+	const anonymous = ""
+
+	passes := func(path, wantUser string, headers ...string) {
 		t.Helper()
-		t.Run(testutil.CaseName(path, user, status), func(t *testing.T) {
+		t.Run(testutil.CaseName(path, wantUser), func(t *testing.T) {
 			t.Helper()
 			before := upstream.Count()
-			resp := n.For(t).Get(path, headers...)
-			if resp.Status != status || (upstream.Count() > before) != (status == 200) {
-				t.Errorf("%s %.40q: status %d, want %d", path, headers, resp.Status, status)
-				return
-			}
-			if status != 200 {
-				return
-			}
-			if got := strings.Join(nodetest.Received(t, resp).Headers["X-User-Id"], "|"); got != user {
-				t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, user)
+
+			received := receivedHeaders(t, node.For(t).Get(path, headers...))
+
+			checkHeaders(t, fmt.Sprintf("%.40q", headers), received, map[string]string{"X-User-ID": wantUser})
+			if upstream.Count() == before {
+				t.Errorf("%.40q: the request has not reached the upstream", headers)
 			}
 		})
 	}
-	f("/users/1", 401, "")
-	f("/users/1", 200, "alice", "Authorization", "Bearer "+good)
-	f("/users/1", 200, "alice", "Cookie", "a=b; session="+good+"; c=d")
-	f("/users/1", 200, "alice", "Cookie", `session="`+good+`"`)
-	f("/users/1", 401, "", "Cookie", "Session="+good) // names of cookies are case-sensitive
-	f("/users/1", 401, "", "Cookie", "xsession="+good)
-	f("/users/1", 401, "", "Cookie", "session=; a=b")
-	f("/users/1", 401, "", "Cookie", "session=x.y.z")
-	f("/users/1", 200, "key:billing", "X-API-Key", "the-key")
-	f("/users/1", 401, "", "X-API-Key", "another")
-	f("/users/1", 401, "", "X_API_Key", "the-key")
-	f("/users/1", 200, "key:billing", "Authorization", "Bearer the-key")
-	f("/users/1", 200, "key:billing", "Authorization", "Bearer the-key", "X-API-Key", "the-key")
-	f("/users/1", 400, "", "Authorization", "Bearer the-key", "X-API-Key", "another")
-	f("/users/1", 400, "", "Authorization", "Bearer the-key", "Authorization", "Bearer the-key")
-	f("/users/1", 400, "", "X-API-Key", "the-key", "x-api-key", "another")
-	f("/users/1", 400, "", "Authorization", "Bearer "+good, "Authorization", "Basic YTpi")
-	f("/users/1", 400, "", "Cookie", "session="+good+"; session=x") // another subdomain can set a second one
-	f("/users/1", 400, "", "Cookie", "session="+good, "Cookie", "session=x")
-	f("/maybe/1", 200, "")
-	f("/maybe/1", 200, "alice", "Authorization", "Bearer "+good)
-	f("/maybe/1", 401, "", "Authorization", "Bearer x.y.z")
-	f("/maybe/1", 200, "alice", "Authorization", "Bearer\t"+good)
-	f("/maybe/1", 401, "", "Authorization", "Bearer\tx.y.z")
-	f("/maybe/1", 401, "", "Authorization", "Bearer\xa0x.y.z") // white space for Python and JavaScript
-	f("/maybe/1", 200, "", "Authorization", "Bearer-Like x.y.z")
-	f("/maybe/1", 401, "", "X-API-Key", "another")
-	f("/orders/1", 403, "", "Authorization", "Bearer "+good)
-	f("/orders/1", 200, "key:billing", "X-API-Key", "the-key")
-	f("/orders/1", 401, "")
-	f("/open/1", 200, "", "Authorization", "Bearer x.y.z")
+	fails := func(path string, wantStatus int, headers ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(path, wantStatus), func(t *testing.T) {
+			t.Helper()
+			before := upstream.Count()
 
-	resp := n.Get("/orders/1", "Authorization", "Bearer "+good, "X-Request-ID", "forbidden-1")
+			resp := node.For(t).Get(path, headers...)
+
+			checkStatus(t, fmt.Sprintf("%.40q", headers), resp, wantStatus)
+			if upstream.Count() != before {
+				t.Errorf("%.40q: the request has reached the upstream", headers)
+			}
+		})
+	}
+
+	// A route with auth_required takes a token from the header or the cookie.
+	fails("/users/1", 401)
+	passes("/users/1", "alice", "Authorization", "Bearer "+token)
+	passes("/users/1", "alice", "Cookie", "a=b; session="+token+"; c=d")
+	passes("/users/1", "alice", "Cookie", `session="`+token+`"`)
+	fails("/users/1", 401, "Cookie", "Session="+token) // names of cookies are case-sensitive
+	fails("/users/1", 401, "Cookie", "xsession="+token)
+	fails("/users/1", 401, "Cookie", "session=; a=b")
+	fails("/users/1", 401, "Cookie", "session=x.y.z")
+
+	// It also takes an API key.
+	passes("/users/1", "key:billing", "X-API-Key", "the-key")
+	passes("/users/1", "key:billing", "Authorization", "Bearer the-key")
+	passes("/users/1", "key:billing", "Authorization", "Bearer the-key", "X-API-Key", "the-key")
+	fails("/users/1", 401, "X-API-Key", "another")
+	fails("/users/1", 401, "X_API_Key", "the-key")
+
+	// Ambiguous credentials are a bad request.
+	fails("/users/1", 400, "Authorization", "Bearer the-key", "X-API-Key", "another")
+	fails("/users/1", 400, "Authorization", "Bearer the-key", "Authorization", "Bearer the-key")
+	fails("/users/1", 400, "X-API-Key", "the-key", "x-api-key", "another")
+	fails("/users/1", 400, "Authorization", "Bearer "+token, "Authorization", "Basic YTpi")
+	fails("/users/1", 400, "Cookie", "session="+token+"; session=x") // another subdomain can set a second one
+	fails("/users/1", 400, "Cookie", "session="+token, "Cookie", "session=x")
+
+	// With auth_optional, credentials may be missing, but not wrong.
+	passes("/maybe/1", anonymous)
+	passes("/maybe/1", anonymous, "Authorization", "Bearer-Like x.y.z")
+	passes("/maybe/1", "alice", "Authorization", "Bearer "+token)
+	passes("/maybe/1", "alice", "Authorization", "Bearer\t"+token)
+	fails("/maybe/1", 401, "Authorization", "Bearer x.y.z")
+	fails("/maybe/1", 401, "Authorization", "Bearer\tx.y.z")
+	fails("/maybe/1", 401, "Authorization", "Bearer\xa0x.y.z") // white space for Python and JavaScript
+	fails("/maybe/1", 401, "X-API-Key", "another")
+
+	// Only the API key has the scope and the tenant that this route requires.
+	passes("/orders/1", "key:billing", "X-API-Key", "the-key")
+	fails("/orders/1", 403, "Authorization", "Bearer "+token)
+	fails("/orders/1", 401)
+
+	// A public route does not verify tokens.
+	passes("/open/1", anonymous, "Authorization", "Bearer x.y.z")
+}
+
+func TestMissingScopeIsExplainedAndLoggedWithTheUser(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, credentialRoutes)
+	withoutScope := "Bearer " + harness.Token(t, "alice")
+
+	resp := node.Get("/orders/1", "Authorization", withoutScope, "X-Request-ID", "forbidden-1")
+
 	resp.CheckProblem(t, 403, "forbidden")
 	if got := resp.Header.Get("Www-Authenticate"); !strings.Contains(got, `error="insufficient_scope"`) {
-		t.Errorf("WWW-Authenticate is %q", got)
+		t.Errorf("WWW-Authenticate is %q, want the error insufficient_scope", got)
 	}
-	if line := nodetest.WaitForLog(t, n, "forbidden-1"); !strings.Contains(line, `"user":"alice"`) {
+	if line := nodetest.WaitForLog(t, node, "forbidden-1"); !strings.Contains(line, `"user":"alice"`) {
 		t.Errorf("the log line does not name the user: %s", line)
 	}
 }
 
-// With forward_jwt: false the upstream receives the claims and no credentials. It never receives an
-// API key.
+// With forward_jwt: false the upstream receives the claims and no credentials. It never receives an API key.
 func TestCredentialsAreNotForwarded(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, credentialRoutes)
-	good := harness.Token(t, "alice")
-	f := func(path string, want string, headers ...string) {
+	node, _ := nodetest.Start(t, credentialRoutes)
+	token := harness.Token(t, "alice")
+
+	type forwarded struct{ authorization, cookie string }
+	var nothing forwarded
+	f := func(path string, want forwarded, headers ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			t.Helper()
-			h := nodetest.Received(t, n.For(t).Get(path, headers...)).Headers
-			got := fmt.Sprintf("%s; %s; %s", strings.Join(h["Authorization"], "|"), strings.Join(h["Cookie"], "|"), strings.Join(h["X-Api-Key"], "|"))
-			if got != want {
-				t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, want)
-			}
+			received := receivedHeaders(t, node.For(t).Get(path, headers...))
+
+			checkHeaders(t, fmt.Sprintf("sent %.40q", headers), received, map[string]string{
+				"Authorization": want.authorization,
+				"Cookie":        want.cookie,
+				"X-API-Key":     "",
+			})
 		})
 	}
-	f("/users/1", "; ; ", "Authorization", "Bearer "+good)
-	f("/users/1", "; a=b; c=d; ", "Cookie", "a=b; session="+good+"; c=d")
-	f("/users/1", `; a={"x":1}; c; `, "Cookie", `a={"x":1}; session=`+good, "Cookie", "c")
-	f("/users/1", "; ; ", "Cookie", "session="+good)
-	f("/users/1", "; a=b; ", "X-API-Key", "the-key", "Cookie", "a=b")
-	f("/maybe/1", "; ; ", "X-API-Key", "the-key", "Authorization", "Basic YTpi")
-	f("/open/1", "Basic YTpi; session=x; ", "Authorization", "Basic YTpi", "Cookie", "session=x", "X-API-Key", "the-key")
 
-	nodetest.Reload(t, n, nodetest.ConfigFile(strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1)))
-	f("/users/1", "Bearer "+good+"; ; ", "Authorization", "Bearer "+good)
-	f("/users/1", "; session="+good+"; ", "Cookie", "session="+good)
-	f("/users/1", "; ; ", "X-API-Key", "the-key")
-	f("/users/1", "; ; ", "Authorization", "Bearer the-key")
-	f("/maybe/1", "; ; ", "Authorization", "bearer  the-key")
-	f("/open/1", "; ; ", "Authorization", "Bearer the-key")
-	f("/open/1", "; ; ", "Authorization", "Basic YTpi", "Authorization", "Bearer the-key")
-	f("/open/1", "Bearer a key of the upstream; ; ", "Authorization", "Bearer a key of the upstream")
+	// With forward_jwt: false, a route with authentication passes on only the other cookies.
+	f("/users/1", nothing, "Authorization", "Bearer "+token)
+	f("/users/1", nothing, "Cookie", "session="+token)
+	f("/users/1", forwarded{cookie: "a=b; c=d"}, "Cookie", "a=b; session="+token+"; c=d")
+	f("/users/1", forwarded{cookie: `a={"x":1}; c`}, "Cookie", `a={"x":1}; session=`+token, "Cookie", "c")
+	f("/users/1", forwarded{cookie: "a=b"}, "X-API-Key", "the-key", "Cookie", "a=b")
+	f("/maybe/1", nothing, "X-API-Key", "the-key", "Authorization", "Basic YTpi")
+
+	// A public route removes only the API key.
+	f("/open/1", forwarded{authorization: "Basic YTpi", cookie: "session=x"},
+		"Authorization", "Basic YTpi", "Cookie", "session=x", "X-API-Key", "the-key")
+
+	// With forward_jwt: true, tokens are passed on, but the gateway's API keys are still removed.
+	forwarding := strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1)
+	nodetest.Reload(t, node, nodetest.ConfigFile(forwarding))
+	f("/users/1", forwarded{authorization: "Bearer " + token}, "Authorization", "Bearer "+token)
+	f("/users/1", forwarded{cookie: "session=" + token}, "Cookie", "session="+token)
+	f("/users/1", nothing, "X-API-Key", "the-key")
+	f("/users/1", nothing, "Authorization", "Bearer the-key")
+	f("/maybe/1", nothing, "Authorization", "bearer  the-key")
+	f("/open/1", nothing, "Authorization", "Bearer the-key")
+	f("/open/1", nothing, "Authorization", "Basic YTpi", "Authorization", "Bearer the-key")
+	f("/open/1", forwarded{authorization: "Bearer a key of the upstream"},
+		"Authorization", "Bearer a key of the upstream")
 }
 
 // Alice has a valid token, and tries to tell the upstream that she is mallory. The gateway either rejects the request
@@ -150,7 +196,7 @@ func TestIdentityHeaderTricks(t *testing.T) {
 					continue
 				}
 
-				received := http.Header(nodetest.Received(t, resp).Headers)
+				received := receivedHeaders(t, resp)
 				if got := strings.Join(received.Values("X-User-Id"), "|"); got != wantUser {
 					t.Errorf("%s: the upstream received X-User-ID %q, want %q", path, got, wantUser)
 				}
@@ -187,28 +233,34 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	node.Get("/users/1", "Authorization", bearer, "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
 }
 
+// Only a token that needs the missing keys gets a 503. Others are invalid whatever the keys are.
 func TestStartsWhileKeysAreUnavailable(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 jwt: {issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `)
-	token := func(issuer string) string { return harness.SignToken(t, "RS256", "", map[string]any{"iss": issuer}) }
-	n.Get("/users/1", "Authorization", "Bearer "+token("api-gateway")).CheckProblem(t, 503, "keys-unavailable")
-	n.Get("/users/1", "Authorization", "Bearer "+token("another")).CheckProblem(t, 401, "token-invalid")
-	n.Get("/users/1", "Authorization", "Bearer x").CheckProblem(t, 401, "token-invalid")
+	ofIssuer := harness.SignToken(t, "RS256", "", map[string]any{"iss": "api-gateway"})
+	ofStranger := harness.SignToken(t, "RS256", "", map[string]any{"iss": "another"})
+
+	node.Get("/users/1", "Authorization", "Bearer "+ofIssuer).CheckProblem(t, 503, "keys-unavailable")
+	node.Get("/users/1", "Authorization", "Bearer "+ofStranger).CheckProblem(t, 401, "token-invalid")
+	node.Get("/users/1", "Authorization", "Bearer x").CheckProblem(t, 401, "token-invalid")
 }
 
 func TestWeakSecretIsReported(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, "jwt: {secret: "+auth.DevSecret+"}\n"+nodetest.BasicRoutes)
-	nodetest.WaitForLog(t, n, "jwt.secret is weak")
-	if got := n.Metrics().Sum("gateway_weak_secret"); got != 1 {
+	node, _ := nodetest.Start(t, "jwt: {secret: "+auth.DevSecret+"}\n"+nodetest.BasicRoutes)
+
+	nodetest.WaitForLog(t, node, "jwt.secret is weak")
+	if got := node.Metrics().Sum("gateway_weak_secret"); got != 1 {
 		t.Errorf("gateway_weak_secret is %g, want 1", got)
 	}
-	n.Replace(nodetest.ConfigFile(nodetest.BasicRoutes))
+
+	// ConfigFile has a strong secret by default.
+	node.Replace(nodetest.ConfigFile(nodetest.BasicRoutes))
 	testutil.Eventually(t, "gateway_weak_secret is 0", func() bool {
-		metrics := n.Metrics()
+		metrics := node.Metrics()
 		return metrics.Has("gateway_weak_secret") && metrics.Sum("gateway_weak_secret") == 0
 	})
 }
@@ -216,13 +268,16 @@ func TestWeakSecretIsReported(t *testing.T) {
 // Browsers must not take the gateway's own responses for scripts.
 func TestOwnResponsesHaveSecurityHeaders(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, nodetest.BasicRoutes)
+	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
+
 	for _, path := range []string{"/health", "/metrics", "/openapi.json", "/docs", "/nowhere", "/users/1"} {
-		if got := n.Get(path).Header.Get("X-Content-Type-Options"); got != "nosniff" {
-			t.Errorf("%s: X-Content-Type-Options is %q", path, got)
+		if got := node.Get(path).Header.Get("X-Content-Type-Options"); got != "nosniff" {
+			t.Errorf("%s: X-Content-Type-Options is %q, want nosniff", path, got)
 		}
 	}
-	policy := n.Get("/docs").Header.Get("Content-Security-Policy")
+
+	// The documentation page may only load its own scripts.
+	policy := node.Get("/docs").Header.Get("Content-Security-Policy")
 	scripts, _, _ := strings.Cut(policy[strings.Index(policy, "default-src"):], ";")
 	if scripts != "default-src 'self'" || strings.Contains(policy, "script-src") {
 		t.Errorf("/docs allows scripts by %q", policy)
@@ -232,24 +287,25 @@ func TestOwnResponsesHaveSecurityHeaders(t *testing.T) {
 // An upstream may decode the JWT in the cookie without verifying it again.
 func TestOnlyAVerifiedJWTCookieIsForwarded(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1))
+	node, _ := nodetest.Start(t, strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1))
 	token := harness.Token(t, "alice")
 	valid := "a=b; session=" + token
 	const forged = "a=b; session=x.y.z"
 
-	f := func(name, path, want string, headers ...string) {
+	f := func(path, wantCookies string, headers ...string) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			cookies := nodetest.Received(t, n.For(t).Get(path, headers...)).Headers["Cookie"]
-			if got := strings.Join(cookies, "|"); got != want {
-				t.Errorf("the upstream received %q, want %q", got, want)
-			}
-		})
+		received := receivedHeaders(t, node.Get(path, headers...))
+		checkHeaders(t, fmt.Sprintf("%s %.40q", path, headers), received, map[string]string{"Cookie": wantCookies})
 	}
-	f("alone", "/users/1", valid, "Cookie", valid)
-	f("equal to the bearer token", "/users/1", valid, "Cookie", valid, "Authorization", "Bearer "+token)
-	f("beside a bearer token", "/users/1", "a=b", "Cookie", forged, "Authorization", "Bearer "+token)
-	f("beside an API key", "/maybe/1", "a=b", "Cookie", forged, "X-API-Key", "the-key")
-	f("without authentication", "/open/1", forged, "Cookie", forged)
+
+	// The cookie stays if the gateway has verified its token.
+	f("/users/1", valid, "Cookie", valid)
+	f("/users/1", valid, "Cookie", valid, "Authorization", "Bearer "+token)
+
+	// It is removed if another credential has authenticated the request.
+	f("/users/1", "a=b", "Cookie", forged, "Authorization", "Bearer "+token)
+	f("/maybe/1", "a=b", "Cookie", forged, "X-API-Key", "the-key")
+
+	// A route without authentication promises nothing.
+	f("/open/1", forged, "Cookie", forged)
 }

@@ -1,27 +1,26 @@
 package access
 
 import (
-	"crypto/sha256"
-	"fmt"
-	"net/http"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// A dot in the name of a claim selects a field of a nested object, in every option that names a claim.
 func TestNestedClaimsWorkEverywhere(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, fmt.Sprintf(`
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
+	node, _ := nodetest.Start(t, `
 jwt:
-  secret: %s
+  secret: `+harness.Secret+`
   audience: [web, mobile]
   user_claim: account.id
   user_prefix: "kc:"
   forward_claims: {account.id: X-User-ID, realm_access.roles: X-Roles, "https://example.com/tier": X-Tier}
-api_keys: [{name: ann, hash: "sha256:%x", claims: {realm_access.roles: admin, account.id: forged}}]
+api_keys:
+  - name: ann
+    hash: "`+nodetest.KeyHash(keyOfAnn)+`"
+    claims: {realm_access.roles: admin, account.id: forged}
 defaults: {auth_required: true}
 routes:
   - path: /admin
@@ -31,7 +30,7 @@ routes:
   - path: /limited
     upstream: "${UPSTREAM}"
     rate_limit: {key_by: "claim:org.id", rate: 1, per: day, number_from: "claim:org.daily"}
-`, harness.Secret, sha256.Sum256([]byte(keyOfAnn))), "UPSTREAM="+harness.StartUpstream(t).URL)
+`)
 	type object = map[string]any
 	token := func(org string, roles ...string) string {
 		return nodetest.TokenWith(t, object{
@@ -42,22 +41,30 @@ routes:
 			"aud":                      "mobile",
 		})
 	}
-	for authorization, want := range map[string]string{
-		token("a", "user", "admin"): "kc:7|user,admin|gold|kc:7 kc:7 user,admin",
-		"Bearer " + keyOfAnn:        "key:ann|admin||key:ann key:ann admin",
-	} {
-		h := http.Header(nodetest.Received(t, n.Get("/admin", "Authorization", authorization)).Headers)
-		if got := h.Get("X-User-Id") + "|" + h.Get("X-Roles") + "|" + h.Get("X-Tier") + "|" + h.Get("X-Values"); got != want {
-			t.Errorf("the upstream got %s, want %s", got, want)
-		}
-	}
-	n.Get("/admin", "Authorization", token("a", "user")).CheckProblem(t, 403, "forbidden")
 
-	var statuses []int
-	for _, org := range []string{"a", "a", "a", "b"} {
-		statuses = append(statuses, n.Get("/limited", "Authorization", token(org)).Status)
-	}
-	if got := fmt.Sprint(statuses); got != "[200 200 429 200]" {
-		t.Errorf("got %s", got)
-	}
+	received := receivedHeaders(t, node.Get("/admin", "Authorization", token("a", "user", "admin")))
+	checkHeaders(t, "a token", received, map[string]string{
+		"X-User-ID": "kc:7",
+		"X-Roles":   "user,admin",
+		"X-Tier":    "gold",
+		"X-Values":  "kc:7 kc:7 user,admin",
+	})
+
+	// The claims of an API key cannot replace its user.
+	received = receivedHeaders(t, node.Get("/admin", "Authorization", "Bearer "+keyOfAnn))
+	checkHeaders(t, "an API key", received, map[string]string{
+		"X-User-ID": "key:ann",
+		"X-Roles":   "admin",
+		"X-Tier":    "",
+		"X-Values":  "key:ann key:ann admin",
+	})
+
+	// This token has neither of the required roles.
+	node.Get("/admin", "Authorization", token("a", "user")).CheckProblem(t, 403, "forbidden")
+
+	// Each organization has the two requests of org.daily.
+	checkStatus(t, "first of org a", node.Get("/limited", "Authorization", token("a")), 200)
+	checkStatus(t, "second of org a", node.Get("/limited", "Authorization", token("a")), 200)
+	checkStatus(t, "third of org a", node.Get("/limited", "Authorization", token("a")), 429)
+	checkStatus(t, "first of org b", node.Get("/limited", "Authorization", token("b")), 200)
 }

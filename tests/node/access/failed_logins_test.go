@@ -16,19 +16,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const (
-	wrongPassword = "Basic YW5uOndyb25n"
-	rightPassword = "Basic YW5uOnJpZ2h0"
-
-	toUpstream = `upstream: "${UPSTREAM}", `
-	toHTTP2    = `upstream: "${HTTP2_UPSTREAM}", `
-)
-
-// startLoginService runs a node that has a login service check passwords. checked counts the checks.
-func startLoginService(t *testing.T) (n *harness.Node, checked *atomic.Int64) {
+// startLoginService runs a node whose forward_auth service accepts only rightPassword, and then sets a session cookie.
+// Five failed attempts on /login lock a client out; /other has no limit of its own. checked counts the service's calls.
+func startLoginService(t *testing.T) (node *harness.Node, checked *atomic.Int64) {
 	t.Helper()
 	checked = &atomic.Int64{}
-	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		checked.Add(1)
 		if r.Header.Get("Authorization") != rightPassword {
 			w.WriteHeader(http.StatusUnauthorized)
@@ -36,164 +29,256 @@ func startLoginService(t *testing.T) (n *harness.Node, checked *atomic.Int64) {
 		}
 		w.Header().Set("Set-Cookie", "session=ann")
 	})
-	n, _ = nodetest.Start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000}
+
+	node, _ = nodetest.Start(t, `
+forward_auth: {url: "`+service+`", timeout_ms: 60000}
 routes:
-  - {path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}}
-  - {path: "/other", upstream: "${UPSTREAM}"}
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}
+  - {path: /other, upstream: "${UPSTREAM}"}
 `)
-	return n, checked
+	return node, checked
 }
 
 // A locked-out caller could otherwise keep trying passwords, and would get a session cookie for the right one.
 func TestLoginServiceSeesNoPasswordsOfLockedOutCaller(t *testing.T) {
 	t.Parallel()
-	n, checked := startLoginService(t)
+	node, checked := startLoginService(t)
+
 	var all sync.WaitGroup
 	for i := range 50 {
-		all.Go(func() { n.Get("/login", "Authorization", wrongPassword+strconv.Itoa(i)) })
+		all.Go(func() { node.Get("/login", "Authorization", wrongPassword+strconv.Itoa(i)) })
 	}
 	all.Wait()
-	resp := n.Get("/login", "Authorization", rightPassword)
+	resp := node.Get("/login", "Authorization", rightPassword)
+
 	resp.CheckProblem(t, 429, "rate-limited")
 	if resp.Header.Get("Set-Cookie") != "" {
 		t.Errorf("the locked-out caller got a session: %v", resp.Header)
 	}
 	if checked.Load() != 5 {
-		t.Errorf("the login service has checked %d passwords, want 5", checked.Load())
+		t.Errorf("the login service has checked %d passwords, want the 5 that the limit allows", checked.Load())
 	}
 }
 
-// fasthttp's parser would drop the JSON, and remove the quotes.
+// A limit on failed logins looks at the cookies. With fasthttp's parser, it would drop the JSON and remove the quotes.
 func TestLockoutLeavesCookiesAlone(t *testing.T) {
 	t.Parallel()
-	n, _ := startLoginService(t)
+	node, _ := startLoginService(t)
 	const cookies = `a=1; prefs={"theme":"dark"}; quoted="b"`
-	got := http.Header(nodetest.Received(t, n.Get("/login", "Authorization", rightPassword, "Cookie", cookies)).Headers)
-	if got.Get("Cookie") != cookies {
-		t.Errorf("the upstream received the cookies %s, want %s", got.Get("Cookie"), cookies)
+
+	resp := node.Get("/login", "Authorization", rightPassword, "Cookie", cookies)
+
+	if got := receivedHeaders(t, resp).Get("Cookie"); got != cookies {
+		t.Errorf("the upstream received the cookies %s, want %s", got, cookies)
 	}
 }
 
 // A client that has used up the limit for failed authentications on another route gets no free attempts.
 func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 	t.Parallel()
-	n, _ := startLoginService(t)
-	for i := range 10 {
-		for isLimited := false; !isLimited; {
-			isLimited = n.Get("/other", "Authorization", wrongPassword).Status == 429
-		}
-		if got, want := n.Get("/login", "Authorization", wrongPassword).Status, []int{401, 429}[i/5]; got != want {
-			t.Errorf("attempt %d: got status %d, want %d", i, got, want)
+	node, _ := startLoginService(t)
+	useUpGeneralLimit := func() {
+		for status := 0; status != 429; {
+			status = node.Get("/other", "Authorization", wrongPassword).Status
 		}
 	}
-	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
+
+	// /login still allows five failures, and no more.
+	for i, want := range []int{401, 401, 401, 401, 401, 429, 429, 429, 429, 429} {
+		useUpGeneralLimit()
+		checkStatus(t, fmt.Sprint("attempt ", i+1), node.Get("/login", "Authorization", wrongPassword), want)
+	}
+
+	node.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
 }
 
 // Many applications delay the response to a wrong password, so an attacker need not wait for the status.
 func TestLoginsOfClientsThatLeaveCount(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream := nodetest.Start(t, `
-routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}}]
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}
 `)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") == wrongPassword {
 			<-r.Context().Done()
 		}
 	})
+
+	// The client disconnects five times while the upstream checks its password.
 	for i := range 5 {
-		conn, _ := nodetest.Dial(t, n, "GET /login HTTP/1.1\r\nHost: a\r\nX-Request-Id: guess"+strconv.Itoa(i)+"\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
+		requestID := fmt.Sprint("guess", i)
+		conn, _ := nodetest.Dial(t, node, "GET /login HTTP/1.1\r\n"+
+			"Host: a\r\n"+
+			"X-Request-Id: "+requestID+"\r\n"+
+			"Authorization: "+wrongPassword+"\r\n\r\n")
 		testutil.Eventually(t, "the application checks the password", func() bool { return upstream.Count() == i+1 })
 		_ = conn.Close()
-		if line := nodetest.WaitForLog(t, n, "guess"+strconv.Itoa(i)); !strings.Contains(line, `"status":499`) {
+
+		if line := nodetest.WaitForLog(t, node, requestID); !strings.Contains(line, `"status":499`) {
 			t.Errorf("got %s, want the status 499", line)
 		}
 	}
-	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
+
+	node.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
 }
 
-// An upstream that obeys a deadline which the gateway does not know would seem to have failed. The attempt would be free,
-// and it would count against the circuit breaker.
+// An upstream that obeys a deadline which the gateway does not know would seem to have failed. The attempt would be
+// free, and it would count against the circuit breaker.
 func TestUpstreamGetsOnlyADeadlineThatTheGatewayEnforces(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: /grpc, `+toHTTP2+`}, {path: /http, `+toUpstream+`}]`)
+	node, upstream := nodetest.Start(t, `
+routes:
+  - {path: /grpc, upstream: "${HTTP2_UPSTREAM}"}
+  - {path: /http, upstream: "${UPSTREAM}"}
+`)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { w.Header()["X-Got"] = r.Header["Grpc-Timeout"] })
-	f := func(path, contentType, timeouts, want string) {
-		t.Helper()
-		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(path), http.NoBody)
-		req.Header = http.Header{"Content-Type": {contentType}, "Grpc-Timeout": strings.Fields(timeouts)}
-		resp, err := testutil.Client.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_ = resp.Body.Close()
-		if got := resp.Header.Get("X-Got"); got != want || resp.StatusCode != http.StatusOK {
-			t.Errorf("%s, %s, %s: status %d, the upstream got %q, want %q", path, contentType, timeouts, resp.StatusCode, got, want)
-		}
+
+	const grpcWeb = "application/grpc-web"
+	tests := []struct {
+		name        string
+		path        string
+		contentType string
+		timeouts    []string // each in a Grpc-Timeout header
+		wantTimeout string   // at the upstream; empty: the header is removed
+	}{
+		{name: "valid", path: "/grpc", contentType: grpcWeb, timeouts: []string{"1H"}, wantTimeout: "1H"},
+		{name: "zero", path: "/grpc", contentType: grpcWeb, timeouts: []string{"0m"}},
+		{name: "with a sign", path: "/grpc", contentType: grpcWeb, timeouts: []string{"+80m"}},
+		{name: "after an invalid one", path: "/grpc", contentType: grpcWeb, timeouts: []string{"x", "80m"}},
+		{name: "two valid ones", path: "/grpc", contentType: grpcWeb, timeouts: []string{"1H", "80m"}},
+		{name: "gRPC from an HTTP1 client", path: "/grpc", contentType: "application/grpc", timeouts: []string{"80m"}},
+		{name: "to an HTTP1 upstream", path: "/http", contentType: grpcWeb, timeouts: []string{"80m"}},
 	}
-	f("/grpc", "application/grpc-web", "1H", "1H")
-	f("/grpc", "application/grpc-web", "0m", "")
-	f("/grpc", "application/grpc-web", "+80m", "")
-	f("/grpc", "application/grpc-web", "x 80m", "")
-	f("/grpc", "application/grpc-web", "1H 80m", "")
-	f("/grpc", "application/grpc", "80m", "") // over HTTP/1.1
-	f("/http", "application/grpc-web", "80m", "")
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			headers := []string{"Content-Type", test.contentType}
+			for _, timeout := range test.timeouts {
+				headers = append(headers, "Grpc-Timeout", timeout)
+			}
+
+			resp := harness.Request(t, "POST", node.URL(test.path), "", headers...)
+
+			checkStatus(t, test.path, resp, 200)
+			if got := resp.Header.Get("X-Got"); got != test.wantTimeout {
+				t.Errorf("sent %q: the upstream got %q, want %q", test.timeouts, got, test.wantTimeout)
+			}
+		})
+	}
 }
 
-// A client can end its attempt in many ways before the status arrives. Only a failure of the upstream is free.
+// A client can end its login attempt in many ways before the status arrives, and each counts as a failed login. Only a
+// failure of the upstream is free.
 func TestAttemptsWithoutAStatusCount(t *testing.T) {
 	t.Parallel()
 	hang := func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		<-r.Context().Done()
 	}
-	call := func(timeout string) func(*testing.T, *harness.Node) {
-		return func(t *testing.T, n *harness.Node) {
-			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/login"), strings.NewReader("\x00\x00\x00\x00\x00"))
-			req.Header = http.Header{
-				"Content-Type":  {"application/grpc-web"},
-				"Grpc-Timeout":  {timeout},
-				"Authorization": {wrongPassword},
-			}
-			if resp, err := testutil.Client.Do(req); err == nil { // the response may break off
-				_, _ = io.Copy(io.Discard, resp.Body)
-				_ = resp.Body.Close()
-			}
+	callWithDeadline := func(grpcTimeout string) func(*testing.T, *harness.Node) {
+		return func(t *testing.T, node *harness.Node) {
+			const emptyMessage = "\x00\x00\x00\x00\x00"
+			// The response may break off, so an error is fine.
+			_, _ = (*harness.Client)(testutil.Client).Send(t.Context(), "POST", node.URL("/login"), emptyMessage,
+				"Content-Type", "application/grpc-web", "Grpc-Timeout", grpcTimeout, "Authorization", wrongPassword)
 		}
 	}
-	for _, c := range []struct {
-		name, route string
-		upstream    http.HandlerFunc
-		attempt     func(*testing.T, *harness.Node)
-		want        int
+	const short, long = "100m", "1H" // 100 ms and an hour
+
+	tests := []struct {
+		name         string
+		route        string
+		upstream     http.HandlerFunc
+		attempt      func(*testing.T, *harness.Node)
+		wantFailures int
 	}{
-		{"deadline", toHTTP2, hang, call("100m"), 1},
-		{"deadline at the authorization service", toHTTP2 + `forward_auth: {url: "${UPSTREAM}", timeout_ms: 60000},`, hang, call("100m"), 1},
-		{"deadline after the header", toHTTP2, func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Content-Type", "application/grpc")
-			w.(http.Flusher).Flush()
-			hang(w, r)
-		}, call("100m"), 1},
-		{"deadline that the upstream notices first", toHTTP2, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", "application/grpc")
-			w.Header().Set("Grpc-Status", "4")
-		}, call("1H"), 1},
-		{"broken chunk", toUpstream + "max_body_bytes: 100000,", hang, func(t *testing.T, n *harness.Node) {
-			nodetest.Dial(t, n, "POST /login HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"+nodetest.Chunk(9000)+"broken\r\n")
-		}, 1},
-		{"upstream is too slow", toHTTP2 + "timeout_ms: 50,", hang, call("1H"), 0},
-		{"upstream fails", toHTTP2, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, call("1H"), 0},
-		{"upstream is down", `upstream: "h2c://127.0.0.1:1",`, hang, call("1H"), 0},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+		{
+			name:         "deadline",
+			route:        `{path: /login, upstream: "${HTTP2_UPSTREAM}"}`,
+			upstream:     hang,
+			attempt:      callWithDeadline(short),
+			wantFailures: 1,
+		},
+		{
+			name: "deadline at the authorization service",
+			route: `{path: /login, upstream: "${HTTP2_UPSTREAM}",
+                     forward_auth: {url: "${UPSTREAM}", timeout_ms: 60000}}`,
+			upstream:     hang,
+			attempt:      callWithDeadline(short),
+			wantFailures: 1,
+		},
+		{
+			name:  "deadline after the header",
+			route: `{path: /login, upstream: "${HTTP2_UPSTREAM}"}`,
+			upstream: func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Content-Type", "application/grpc")
+				w.(http.Flusher).Flush()
+				hang(w, r)
+			},
+			attempt:      callWithDeadline(short),
+			wantFailures: 1,
+		},
+		{
+			name:  "deadline that the upstream notices first",
+			route: `{path: /login, upstream: "${HTTP2_UPSTREAM}"}`,
+			upstream: func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Type", "application/grpc")
+				w.Header().Set("Grpc-Status", "4") // DEADLINE_EXCEEDED
+			},
+			attempt:      callWithDeadline(long),
+			wantFailures: 1,
+		},
+		{
+			name:     "broken chunk",
+			route:    `{path: /login, upstream: "${UPSTREAM}", max_body_bytes: 100000}`,
+			upstream: hang,
+			attempt: func(t *testing.T, node *harness.Node) {
+				const head = "POST /login HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+				nodetest.Dial(t, node, head+nodetest.Chunk(9000)+"broken\r\n")
+			},
+			wantFailures: 1,
+		},
+		{
+			name:         "upstream is too slow",
+			route:        `{path: /login, upstream: "${HTTP2_UPSTREAM}", timeout_ms: 50}`,
+			upstream:     hang,
+			attempt:      callWithDeadline(long),
+			wantFailures: 0,
+		},
+		{
+			name:         "upstream fails",
+			route:        `{path: /login, upstream: "${HTTP2_UPSTREAM}"}`,
+			upstream:     func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+			attempt:      callWithDeadline(long),
+			wantFailures: 0,
+		},
+		{
+			name:         "upstream is down",
+			route:        `{path: /login, upstream: "h2c://127.0.0.1:1"}`,
+			attempt:      callWithDeadline(long),
+			wantFailures: 0,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			n, upstream := nodetest.Start(t, `routes: [{path: /login, `+c.route+` rate_limit: {name: login, rate: 5, per: hour, cost_from: "status:401"}}]`)
-			upstream.Handle(c.upstream)
-			c.attempt(t, n)
-			line := nodetest.WaitForLog(t, n, `"path":"/login"`)
-			if got := nodetest.LimitOf(n, t, "login", "127.0.0.1").Used; got != c.want {
-				t.Errorf("%d failures are counted, want %d: %s", got, c.want, line)
+			node, upstream := nodetest.Start(t, `
+defaults:
+  rate_limit: {name: login, rate: 5, per: hour, cost_from: "status:401"}
+routes:
+  - `+test.route)
+			upstream.Handle(test.upstream)
+
+			test.attempt(t, node)
+			line := nodetest.WaitForLog(t, node, `"path":"/login"`)
+
+			if got := nodetest.LimitOf(node, t, "login", "127.0.0.1").Used; got != test.wantFailures {
+				t.Errorf("%d failures are counted, want %d: %s", got, test.wantFailures, line)
 			}
 		})
 	}
@@ -202,23 +287,27 @@ func TestAttemptsWithoutAStatusCount(t *testing.T) {
 // Without Redis, only the node knows the failures.
 func TestReloadKeepsFailedLogins(t *testing.T) {
 	t.Parallel()
-	config := nodetest.ConfigFile(`
-routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:X-Name", rate: 5, per: hour, cost_from: "status:401", block_s: 3000}}]
-`)
-	upstream := harness.StartUpstream(t)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
-	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
-	var lastAttemptAt time.Time
-	for i := range 5 {
-		lastAttemptAt = time.Now()
-		n.Get("/login", "Authorization", wrongPassword)
-		if i == 3 {
-			nodetest.Reload(t, n, config+"log: {access: all}\n")
-		}
+	const routes = `
+routes:
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: "header:X-Name", rate: 5, per: hour, cost_from: "status:401", block_s: 3000}
+`
+	node, upstream := nodetest.Start(t, routes)
+	upstream.Handle(respondWith(http.StatusUnauthorized))
+
+	// Four failures before the reload and one after it use up the limit.
+	for range 4 {
+		node.Get("/login", "Authorization", wrongPassword)
 	}
-	got, _ := strconv.Atoi(n.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
-	if passed := int(time.Since(lastAttemptAt).Seconds()); got < 3000-passed || got > 3000 {
-		t.Errorf("%d s after the fifth attempt, the caller can try again in %d s, want a lockout of 3000 s", passed, got)
+	nodetest.Reload(t, node, nodetest.ConfigFile(routes+"log: {access: all}\n"))
+	lastAttemptAt := time.Now()
+	node.Get("/login", "Authorization", wrongPassword)
+
+	retryAfter, _ := strconv.Atoi(node.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
+	elapsed := int(time.Since(lastAttemptAt).Seconds())
+	if retryAfter < 3000-elapsed || retryAfter > 3000 {
+		t.Errorf("%d s after the fifth attempt, Retry-After is %d, want a lockout of 3000 s", elapsed, retryAfter)
 	}
 }
 
@@ -227,8 +316,11 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:
 func TestStreamKeepsNoLoginToken(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream := nodetest.Start(t, `
-routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}}]
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}
 `)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/stream" {
@@ -236,11 +328,14 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1,
 			<-r.Context().Done()
 		}
 	})
-	_, response := nodetest.Dial(t, n, "GET /stream HTTP/1.1\r\nHost: a\r\n\r\n")
+
+	// The stream reserves the limit's only token until its status arrives, and then stays open.
+	_, response := nodetest.Dial(t, node, "GET /stream HTTP/1.1\r\nHost: a\r\n\r\n")
 	if line, err := response.ReadString('\n'); err != nil || !strings.Contains(line, "200") {
-		t.Fatalf("got %q, %v", line, err)
+		t.Fatalf("the stream begins with %q and error %v, want status 200", line, err)
 	}
-	if got := n.Get("/login", "Authorization", rightPassword).Status; got != 200 {
+
+	if got := node.Get("/login", "Authorization", rightPassword).Status; got != 200 {
 		t.Errorf("got status %d while a stream is open, want 200", got)
 	}
 }
@@ -248,61 +343,79 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1,
 // docs/guides/login-lockout.md recommends this against pages that let their visitors send wrong passwords.
 func TestCrossSiteRequestsCauseNoLockout(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
-  - {path: "/login", headers: {Sec-Fetch-Site: cross-site}, methods: [POST], respond: {status: 403}}
-  - {path: "/login", methods: [POST], upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}}
+  - path: /login
+    methods: [POST]
+    headers: {Sec-Fetch-Site: cross-site}
+    respond: {status: 403}
+  - path: /login
+    methods: [POST]
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}
 `)
+
 	for range 5 {
-		if got := harness.Request(t, "POST", n.URL("/login"), "password=wrong", "Sec-Fetch-Site", "cross-site").Status; got != 403 {
-			t.Errorf("another site got status %d, want 403", got)
-		}
+		resp := harness.Request(t, "POST", node.URL("/login"), "password=wrong", "Sec-Fetch-Site", "cross-site")
+		checkStatus(t, "a login from another site", resp, 403)
 	}
-	if got := harness.Request(t, "POST", n.URL("/login"), "password=right").Status; got != 200 || upstream.Count() != 1 {
-		t.Errorf("got status %d after %d requests to the upstream, want 200 and 1", got, upstream.Count())
+
+	checkStatus(t, "the user's own login", harness.Request(t, "POST", node.URL("/login"), "password=right"), 200)
+	if got := upstream.Count(); got != 1 {
+		t.Errorf("the upstream got %d requests, want 1", got)
 	}
 }
 
-// Some applications read credentials where no browser sends them.
+// A 401 for a request without credentials is no failed login. But some applications read credentials where no browser
+// sends them.
 func TestHiddenCredentialsCount(t *testing.T) {
 	t.Parallel()
-	f := func(what, request string) {
+	f := func(name, request string) {
 		t.Helper()
-		t.Run(what, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			n, upstream := nodetest.Start(t, `
-routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}}]
+			node, upstream := nodetest.Start(t, `
+routes:
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}
 `)
-			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
-			for _, want := range []int{401, 429} {
-				if got := harness.RequestRaw(t, n.Addr, "GET /login HTTP/1.1\r\nHost: a\r\n"+request).Status; got != want {
-					t.Errorf("got status %d, want %d", got, want)
-				}
-			}
+			upstream.Handle(respondWith(http.StatusUnauthorized))
+
+			checkStatus(t, "first attempt", harness.RequestRaw(t, node.Addr, request), 401)
+			checkStatus(t, "second attempt", harness.RequestRaw(t, node.Addr, request), 429)
 		})
 	}
-	f("a second header", "Authorization:\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
-	f("the body of a GET request", "Content-Length: 14\r\n\r\npassword=wrong")
+
+	f("a second header", "GET /login HTTP/1.1\r\nHost: a\r\nAuthorization:\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
+	f("the body of a GET request", "GET /login HTTP/1.1\r\nHost: a\r\nContent-Length: 14\r\n\r\npassword=wrong")
 }
 
 // Django on uWSGI sends its 401 without a Content-Length.
 func TestStreamedRejectionCountsOnce(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
-routes: [{path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 10, per: hour, cost_from: "status:401", block_s: 900}}]
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 10, per: hour, cost_from: "status:401", block_s: 900}
 `)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusUnauthorized)
-		_, _ = w.Write(make([]byte, 200_000))
+		_, _ = w.Write(make([]byte, 200_000)) // so large that it is streamed
 	})
-	for i := range 11 {
-		id := fmt.Sprint("attempt-", i, ".")
-		want := []int{401, 429}[i/10]
-		if resp := harness.Request(t, "POST", n.URL("/login"), "wrong", "X-Request-Id", id); resp.Status != want {
-			t.Fatalf("attempt %d got status %d, want %d", i+1, resp.Status, want)
-		}
-		nodetest.WaitForLog(t, n, id) // the request has ended
+	attempt := func(number, wantStatus int) {
+		t.Helper()
+		requestID := fmt.Sprintf("attempt-%d.", number)
+		resp := harness.Request(t, "POST", node.URL("/login"), "wrong", "X-Request-Id", requestID)
+		checkStatus(t, requestID, resp, wantStatus)
+		nodetest.WaitForLog(t, node, requestID) // the request has ended
 	}
+
+	for number := 1; number <= 10; number++ {
+		attempt(number, 401)
+	}
+	attempt(11, 429)
 }
 
 // startForRefunds runs a node whose admin port accepts changes, in front of an upstream that responds with status.
@@ -310,70 +423,85 @@ func startForRefunds(t *testing.T, status int, sections string, server ...string
 	t.Helper()
 	const token = "an-admin-token-of-the-tests"
 	upstream := harness.StartUpstream(t)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
+	upstream.Handle(respondWith(status))
+
 	config := strings.Replace(nodetest.ConfigFile(sections, server...), "admin: {", "admin: {token: "+token+", ", 1)
-	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
-	n.Token = token
-	return n
+	node := harness.Start(t, config, "UPSTREAM="+upstream.URL)
+	node.Token = token
+	return node
 }
 
-// The operator does not need to know the caller's claim.
+// A claim gives each user their own number of attempts. The operator does not need to know it: a refund of the
+// configured rate gives all of them back.
 func TestRefundEndsTheLockoutOfACallerWithItsOwnNumber(t *testing.T) {
 	t.Parallel()
-	n := startForRefunds(t, http.StatusForbidden, `
+	node := startForRefunds(t, http.StatusForbidden, `
 routes:
-  - path: "/login"
+  - path: /login
     upstream: "${UPSTREAM}"
     auth_required: true
-    rate_limit: {name: login, key_by: user, rate: 5, per: hour, number_from: "claim:n", cost_from: "status:403", block_s: 900}
+    rate_limit:
+      name: login
+      key_by: user
+      rate: 5
+      per: hour
+      number_from: "claim:attempts"
+      cost_from: "status:403"
+      block_s: 900
 `)
-	for user, number := range map[string]int{"ann": 2, "bob": 8} {
+
+	for user, attempts := range map[string]int{"ann": 2, "bob": 8} {
 		t.Run(user, func(t *testing.T) {
-			token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-				"iss": "api-gateway",
-				"sub": user,
-				"exp": time.Now().Add(time.Hour).Unix(),
-				"n":   number,
-			})
-			for _, when := range []string{"before", "after"} {
-				for i := range number + 1 {
-					if got, want := n.For(t).Get("/login", "Authorization", "Bearer "+token).Status, []int{403, 429}[i/number]; got != want {
-						t.Fatalf("attempt %d of %s %s a refund: got status %d, want %d", i+1, user, when, got, want)
-					}
+			node := node.For(t)
+			token := nodetest.TokenWith(t, map[string]any{"sub": user, "attempts": attempts})
+			failUntilLockedOut := func(when string) {
+				t.Helper()
+				for range attempts {
+					checkStatus(t, "an allowed attempt "+when, node.Get("/login", "Authorization", token), 403)
 				}
-				if got := nodetest.LimitOf(n, t, "login", user); got.Remaining != 0 {
-					t.Errorf("the admin port shows %+v for %s, who is locked out", got, user)
+				checkStatus(t, "one more attempt "+when, node.Get("/login", "Authorization", token), 429)
+				if got := nodetest.LimitOf(node, t, "login", user).Remaining; got != 0 {
+					t.Errorf("%s: the admin port shows %d remaining attempts, want 0", when, got)
 				}
-				n.For(t).AdminRequest("POST", "/limits/login?key="+user, `{"return": 5}`)
 			}
+
+			failUntilLockedOut("before the refund")
+			node.AdminRequest("POST", "/limits/login?key="+user, `{"return": 5}`)
+			failUntilLockedOut("after the refund")
 		})
 	}
 }
 
-// An IPv6 address is counted with its network, so any address of the network finds the bucket.
+// An IPv6 address is counted with its /64 network, so any address of the network finds the bucket.
 func TestRefundFindsTheNetworkOfAnIPv6Address(t *testing.T) {
 	t.Parallel()
-	n := startForRefunds(t, http.StatusUnauthorized, `
+	node := startForRefunds(t, http.StatusUnauthorized, `
 routes:
-  - {path: "/login", upstream: "${UPSTREAM}", rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}}
-  - {path: "/rate", upstream: "${UPSTREAM}", rate_limit: {name: rate, key_by: ip, rate: 1, per: hour}}
+  - path: /login
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}
+  - path: /rate
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: rate, key_by: ip, rate: 1, per: hour}
 `, `trusted_proxies: ["127.0.0.1"]`)
-	for _, name := range []string{"login", "rate"} {
-		t.Run(name, func(t *testing.T) {
-			get := func() int {
-				return n.For(t).Get("/"+name, "Authorization", wrongPassword, "X-Forwarded-For", "2001:db8:0:1::7").Status
+	const client = "2001:db8:0:1::7"
+	const reachesUpstream, isLimited = 401, 429
+
+	for _, limit := range []string{"login", "rate"} {
+		t.Run(limit, func(t *testing.T) {
+			get := func() harness.Response {
+				return node.For(t).Get("/"+limit, "Authorization", wrongPassword, "X-Forwarded-For", client)
 			}
-			get()
+			get() // uses up the limit
+
 			for key, want := range map[string]int{
-				"2001:db8:0:1::7":      401,
-				"2001:DB8:0:1:0:0:0:8": 401,
-				"2001:db8:0:1::/64":    401,
-				"2001:db8:0:2::7":      429,
+				client:                 reachesUpstream,
+				"2001:DB8:0:1:0:0:0:8": reachesUpstream,
+				"2001:db8:0:1::/64":    reachesUpstream,
+				"2001:db8:0:2::7":      isLimited, // another network
 			} {
-				n.For(t).AdminRequest("POST", "/limits/"+name+"?key="+key, `{"return": 1}`)
-				if got := get(); got != want {
-					t.Errorf("%s after a refund for %s: got status %d, want %d", name, key, got, want)
-				}
+				node.For(t).AdminRequest("POST", "/limits/"+limit+"?key="+key, `{"return": 1}`)
+				checkStatus(t, "after a refund for "+key, get(), want)
 			}
 		})
 	}

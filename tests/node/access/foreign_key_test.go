@@ -1,7 +1,6 @@
 package access
 
 import (
-	"crypto/sha256"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,44 +9,54 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// An upstream may have API keys of its own, which must reach it. The keys of the gateway must not.
 func TestPublicRouteKeepsOnlyForeignAPIKeys(t *testing.T) {
 	t.Parallel()
-	const imported = "a-key-from-another-gateway"
-	const foreign = "sk-of-the-upstream"
-	const routes = `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`
+	const (
+		own     = "a-key-from-another-gateway" // imported, so only its hash shows that it is ours
+		foreign = "sk-of-the-upstream"
+	)
+	config := `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}"}
+api_keys:
+  - {name: ann, hash: "` + nodetest.KeyHash(own) + `"}
+`
+	node, _ := nodetest.Start(t, config)
 
-	entry := func(name, key string) string {
-		return fmt.Sprintf("- {name: %q, hash: 'sha256:%x'}\n", name, sha256.Sum256([]byte(key)))
-	}
-	keys := "api_keys:\n" + entry("ann", imported)
-	n, _ := nodetest.Start(t, keys+routes)
-
-	expect := func(key string, want bool, headers ...string) {
+	keeps := func(key string, headers ...string) {
 		t.Helper()
-		got := fmt.Sprint(nodetest.Received(t, n.Get("/", headers...)).Headers)
-		if strings.Contains(got, key) != want {
-			t.Errorf("sent %q, and the upstream received %s", headers, got)
+		if got := receivedHeaders(t, node.Get("/", headers...)); !strings.Contains(fmt.Sprint(got), key) {
+			t.Errorf("sent %q: the upstream received %v, want %s in it", headers, got, key)
 		}
 	}
-	expect(foreign, true, "X-API-Key", foreign)
-	expect(foreign, true, "X-API-Key", "Token "+foreign)
-	expect(foreign, true, "X-API-Key", foreign, "Authorization", "Bearer "+imported)
+	removes := func(key string, headers ...string) {
+		t.Helper()
+		if got := receivedHeaders(t, node.Get("/", headers...)); strings.Contains(fmt.Sprint(got), key) {
+			t.Errorf("sent %q: the upstream received %v, want no %s", headers, got, key)
+		}
+	}
 
-	expect(imported, false, "X-API-Key", imported)
-	expect(imported, false, "X-API-Key", `"`+imported+`"`)
-	expect(imported, false, "X-API-Key", "a,\t"+imported+";")
-	expect(imported, false, "X-API-Key", "Bearer "+imported)
-	expect(imported, false, "X-API-Key", foreign+", "+imported)
-	expect(imported, false, "X-API-Key", strings.Repeat("a,", 20)+imported)
-	expect(imported, false, "X-API-Key", foreign, "X-API-Key", imported)
-	expect(imported, false, "X-API-Key", foreign, "X_API_Key", imported)
-	expect(imported, false, "X_API_Key", imported)
+	keeps(foreign, "X-API-Key", foreign)
+	keeps(foreign, "X-API-Key", "Token "+foreign)
+	keeps(foreign, "X-API-Key", foreign, "Authorization", "Bearer "+own)
 
-	// It may have been deleted from the file, or only other nodes have it so far.
+	removes(own, "X-API-Key", own)
+	removes(own, "X-API-Key", `"`+own+`"`)
+	removes(own, "X-API-Key", "a,\t"+own+";")
+	removes(own, "X-API-Key", "Bearer "+own)
+	removes(own, "X-API-Key", foreign+", "+own)
+	removes(own, "X-API-Key", strings.Repeat("a,", 20)+own)
+	removes(own, "X-API-Key", foreign, "X-API-Key", own)
+	removes(own, "X-API-Key", foreign, "X_API_Key", own)
+	removes(own, "X_API_Key", own)
+
+	// An unknown key in the gateway's format may have been deleted from the file, or only other nodes have it so far.
 	generated := apikeys.Generate()
-	expect(generated, false, "X-API-Key", generated)
+	removes(generated, "X-API-Key", generated)
 
 	// This key becomes valid as soon as somebody corrects its name.
-	nodetest.Reload(t, n, nodetest.ConfigFile(keys+entry("not a name", "ignored-key")+routes))
-	expect("ignored-key", false, "X-API-Key", "ignored-key")
+	invalidEntry := `  - {name: "not a name", hash: "` + nodetest.KeyHash("ignored-key") + `"}`
+	nodetest.Reload(t, node, nodetest.ConfigFile(config+invalidEntry))
+	removes("ignored-key", "X-API-Key", "ignored-key")
 }

@@ -12,11 +12,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// The cache of forward_auth gets a 32nd of the node's memory, and evicts answers beyond that.
 func TestCachedAnswersFitTheMemoryLimit(t *testing.T) {
 	t.Parallel()
-	var questions atomic.Int64
+	const (
+		memoryLimit = 4 << 20
+		capacity    = 32 // answers of about 4 KiB in 128 KiB
+	)
+	var calls atomic.Int64
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
-		questions.Add(1)
+		calls.Add(1)
 		w.Header().Set("X-Token", strings.Repeat("a", 3500))
 	})
 	configWith := func(path string) string {
@@ -25,25 +30,27 @@ forward_auth: {url: "` + service + `", timeout_ms: 60000, upstream_headers: [X-T
 routes: [{path: "/*", respond: {}}, {path: ` + path + `, respond: {}}]
 `)
 	}
-	n := harness.StartWithOptions(t, configWith("/old"), node.Options{MemoryLimit: 4 << 20}) // 128 KiB, or 32 answers
-	questionsToRepeat := func(urls int) int64 {
+	gateway := harness.StartWithOptions(t, configWith("/old"), node.Options{MemoryLimit: memoryLimit})
+
+	// missesOfSecondPass requests that many URLs twice, and returns how often the second pass has called the service.
+	missesOfSecondPass := func(urls int) int64 {
 		for i := range urls {
-			n.Get(fmt.Sprint("/", i))
+			gateway.Get(fmt.Sprint("/", i))
 		}
-		questions.Store(0)
+		calls.Store(0)
 		for i := range urls {
-			n.Get(fmt.Sprint("/", i))
+			gateway.Get(fmt.Sprint("/", i))
 		}
-		return questions.Load()
+		return calls.Load()
 	}
 
-	if got := questionsToRepeat(50); got < 50-32 {
-		t.Errorf("repeating 50 requests took %d questions, want at least 18 for the evicted answers", got)
+	if got := missesOfSecondPass(50); got < 50-capacity {
+		t.Errorf("50 URLs had %d misses, want at least %d for the evicted answers", got, 50-capacity)
 	}
 
 	// The answers from before a reload leave all the room to the new ones.
-	nodetest.Reload(t, n, configWith("/new"))
-	if got := questionsToRepeat(30); got != 0 {
-		t.Errorf("repeating 30 requests took %d questions, want none", got)
+	nodetest.Reload(t, gateway, configWith("/new"))
+	if got := missesOfSecondPass(30); got != 0 {
+		t.Errorf("30 URLs had %d misses, want none", got)
 	}
 }

@@ -1,7 +1,6 @@
 package access
 
 import (
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -18,80 +17,103 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// login answers like a login service: users have a cookie, others are sent to a page.
-func login(w http.ResponseWriter, r *http.Request) {
-	h := w.Header()
-	h.Set("X-Question", strings.Join([]string{
-		r.Method, r.URL.String(), r.Header.Get("X-Forwarded-Method"), r.Header.Get("X-Forwarded-Proto"), r.Header.Get("X-Forwarded-Host"),
-		r.Header.Get("X-Forwarded-Uri"), r.Header.Get("X-Real-Ip"),
-	}, " "))
+// checkSession acts as a login service. The cookie "session" names the user, whose plan is pro; the session "old" is
+// renewed. Others are redirected to a login page. X-Question describes the request that the service has received.
+func checkSession(w http.ResponseWriter, r *http.Request) {
+	question := []string{r.Method, r.URL.String()}
+	for _, name := range []string{
+		"X-Forwarded-Method", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Uri", "X-Real-Ip",
+	} {
+		question = append(question, r.Header.Get(name))
+	}
+	w.Header().Set("X-Question", strings.Join(question, " "))
+
 	cookie, err := r.Cookie("session")
 	if err != nil {
-		h.Add("Set-Cookie", "csrf=1; Path=/")
-		h.Add("Set-Cookie", "seen=2")
+		w.Header()["Set-Cookie"] = []string{"csrf=1; Path=/", "seen=2"}
 		http.Redirect(w, r, "https://login.example/?rd=%2F", http.StatusFound)
 		return
 	}
-	h.Set("X-User", cookie.Value)
-	h.Set("X-Plan", "pro")
+
+	w.Header().Set("X-User", cookie.Value)
+	w.Header().Set("X-Plan", "pro")
 	if cookie.Value == "old" {
-		h["Set-Cookie"] = []string{"session=renewed; Path=/", "refresh=2"}
+		w.Header()["Set-Cookie"] = []string{"session=renewed; Path=/", "refresh=2"}
 	}
 	w.WriteHeader(http.StatusAccepted)
 }
 
-const forwardAuthRoutes = `
-forward_auth: {url: "%s/check?a=b", timeout_ms: 60000, upstream_headers: [X-User, X-Question, X-Missing], user_header: X-User, claims: {plan: X-Plan}}
-plans: {default: [{rps: 5}], pro: [{name: pro, rps: 50}]}
+func TestForwardAuthFollowsTheLoginService(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+forward_auth:
+  url: "`+nodetest.StartAuthService(t, checkSession)+`/check?a=b"
+  timeout_ms: 60000
+  upstream_headers: [X-User, X-Question, X-Missing]
+  user_header: X-User
+  claims: {plan: X-Plan}
+plans:
+  default: [{rps: 5}]
+  pro: [{name: pro, rps: 50}]
 routes:
   - {path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {rps: 10, key_by: user}}
   - {path: "/open/*", upstream: "${UPSTREAM}", forward_auth: off}
-`
+`)
 
-func TestForwardAuth(t *testing.T) {
-	t.Parallel()
-	n, _ := nodetest.Start(t, fmt.Sprintf(forwardAuthRoutes, nodetest.StartAuthService(t, login)))
+	t.Run("a visitor gets the redirect and the cookies of the service", func(t *testing.T) {
+		resp := node.For(t).Get("/private/1?x=y", "Cookie", "other=1")
 
-	resp := n.Get("/private/1?x=y", "Cookie", "other=1")
-	if resp.Status != http.StatusFound || resp.Header.Get("Location") != "https://login.example/?rd=%2F" || len(resp.Header["Set-Cookie"]) != 2 {
-		t.Errorf("without a session: got %d %v, want the redirect of the service and its cookies", resp.Status, resp.Header)
-	}
+		checkStatus(t, "without a session", resp, http.StatusFound)
+		checkHeaders(t, "the response", resp.Header, map[string]string{
+			"Location":   "https://login.example/?rd=%2F",
+			"Set-Cookie": "csrf=1; Path=/|seen=2",
+		})
+	})
 
-	resp = n.Get("/private/1?x=y", "Cookie", "session=alice", "X-User", "mallory", "X-Missing", "mallory", "X_User", "mallory")
-	h := http.Header(nodetest.Received(t, resp).Headers)
-	if h.Get("X-User") != "alice" || h.Get("X-Missing") != "" || h.Get("X_user") != "" {
-		t.Errorf("the upstream received %v, want the user that the service has named", h)
-	}
-	if want := "GET /check?a=b GET http " + n.Addr + " /private/1?x=y 127.0.0.1"; h.Get("X-Question") != want {
-		t.Errorf("the service received %q, want %q", h.Get("X-Question"), want)
-	}
-	if !strings.Contains(resp.Header.Get("Ratelimit-Policy"), `"pro";q=50`) {
-		t.Errorf("got the limits %q, want those of the plan pro", resp.Header.Get("Ratelimit-Policy"))
-	}
-	if line := nodetest.WaitForLog(t, n, `"user":"alice"`); !strings.Contains(line, `"status":200`) {
-		t.Errorf("the access log does not name the user: %s", line)
-	}
+	t.Run("the service names the user and the plan", func(t *testing.T) {
+		resp := node.For(t).Get("/private/1?x=y", "Cookie", "session=alice",
+			"X-User", "mallory", "X-Missing", "mallory", "X_User", "mallory")
 
-	renewed := []string{"session=renewed; Path=/", "refresh=2"}
-	if got := n.Get("/private/1", "Cookie", "session=old").Header["Set-Cookie"]; !slices.Equal(got, renewed) {
-		t.Errorf("got the cookies %q, want %q", got, renewed)
-	}
+		checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+			"X-User":     "alice",
+			"X-Missing":  "",
+			"X_User":     "",
+			"X-Question": "GET /check?a=b GET http " + node.Addr + " /private/1?x=y 127.0.0.1",
+		})
+		if got := resp.Header.Get("Ratelimit-Policy"); !strings.Contains(got, `"pro";q=50`) {
+			t.Errorf("got the limits %q, want those of the plan pro", got)
+		}
+		if line := nodetest.WaitForLog(t, node, `"user":"alice"`); !strings.Contains(line, `"status":200`) {
+			t.Errorf("the access log of alice has %s, want status 200", line)
+		}
+	})
 
-	h = nodetest.Received(t, n.Get("/open/1", "X-User", "mallory")).Headers
-	if h.Get("X-User") != "" {
-		t.Error("a client can set the header of the user on a route without forward_auth")
-	}
+	t.Run("a renewed session reaches the client", func(t *testing.T) {
+		got := node.For(t).Get("/private/1", "Cookie", "session=old").Header["Set-Cookie"]
+
+		if want := []string{"session=renewed; Path=/", "refresh=2"}; !slices.Equal(got, want) {
+			t.Errorf("got the cookies %q, want %q", got, want)
+		}
+	})
+
+	t.Run("a client cannot name the user on a route without forward_auth", func(t *testing.T) {
+		resp := node.For(t).Get("/open/1", "X-User", "mallory")
+
+		checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{"X-User": ""})
+	})
 }
 
 // A limit forwards only the first value of its key. PHP, Rails and Django read the last one, so a client could be
 // authorized for its own project, and get the data of another.
 func TestAuthorizationSeesTheValuesThatAreForwarded(t *testing.T) {
 	t.Parallel()
+
+	// The service and the middleware each put the URL and the cookies that they saw into a request header.
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Seen", r.Header.Get("X-Forwarded-Uri")+" "+r.Header.Get("Cookie"))
 		w.Header().Set("X-User", "ann")
 	})
-	n := nodetest.StartWithMiddleware(t, `
+	node := nodetest.StartWithMiddleware(t, `
 plans: {default: {key_by: "cookie:team", rps: 100}}
 defaults: {rate_limit: {key_by: "query:project", rps: 100}}
 routes:
@@ -103,8 +125,10 @@ routes:
 		c.Request().Header.Set("X-Read", c.OriginalURL()+" "+c.Get("Cookie"))
 		return c.Next()
 	}})
+
+	// The upstream responds with the header that echo names.
 	for _, url := range []string{"/service?echo=X-Seen", "/middleware?echo=X-Read"} {
-		got := n.Get(url+"&project=other&project=own", "Cookie", "team=other; team=own").Body
+		got := node.Get(url+"&project=other&project=own", "Cookie", "team=other; team=own").Body
 		if want := url + "&project=other team=other"; got != want {
 			t.Errorf("authorized %q, want %q", got, want)
 		}
@@ -114,33 +138,38 @@ routes:
 // The service and the upstream learn from the gateway who the user is, and not from the client.
 func TestForwardAuthReceivesVerifiedIdentity(t *testing.T) {
 	t.Parallel()
-	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("X-Seen", strings.Join(append(r.Header.Values("X-User-Id"), r.Header.Values("X_user_id")...), "|"))
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
+		users := slices.Concat(r.Header.Values("X-User-Id"), r.Header.Values("X_user_id"))
+		w.Header().Set("X-Seen-By-Service", strings.Join(users, "|"))
 	})
-	n, _ := nodetest.Start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000, request_headers: [X-User-ID, X_User_ID], upstream_headers: [X-Seen], user_header: X-Login, claims: {team: X-Team}, ttl_s: 60}
+	node, _ := nodetest.Start(t, `
+forward_auth:
+  url: "`+service+`"
+  timeout_ms: 60000
+  ttl_s: 60
+  request_headers: [X-User-ID, X_User_ID]
+  upstream_headers: [X-Seen-By-Service]
+  user_header: X-Login
+  claims: {team: X-Team}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 `)
-	f := func(user string) {
+	forged := []string{"X-User-ID", "root", "X_User_ID", "root", "X-Login", "root", "X-Team", "root"}
+
+	f := func(name, wantUser string, credentials ...string) {
 		t.Helper()
-		t.Run(testutil.CaseName(user), func(t *testing.T) {
-			t.Helper()
-			headers := []string{"X-User-ID", "root", "X_User_ID", "root", "X-Login", "root", "X-Team", "root"}
-			if user != "" {
-				headers = append(headers, "Authorization", "Bearer "+harness.Token(t, user))
-			}
-			h := http.Header(nodetest.Received(t, n.For(t).Get("/private/1", headers...)).Headers)
-			if got := h.Get("X-Seen"); got != user {
-				t.Errorf("%q: the service received the user %q", user, got)
-			}
-			if h.Get("X-User-Id") != user || h.Get("X-Login") != "" || h.Get("X-Team") != "" {
-				t.Errorf("%q: the upstream received %v", user, h)
-			}
+		resp := node.Get("/private/1", slices.Concat(forged, credentials)...)
+
+		checkHeaders(t, name, receivedHeaders(t, resp), map[string]string{
+			"X-Seen-By-Service": wantUser,
+			"X-User-ID":         wantUser,
+			"X-Login":           "",
+			"X-Team":            "",
 		})
 	}
-	f("alice")
-	f("bob") // the answer about alice is not used
-	f("")
+
+	f("a user", "alice", "Authorization", "Bearer "+harness.Token(t, "alice"))
+	f("a second user, while the first is cached", "bob", "Authorization", "Bearer "+harness.Token(t, "bob"))
+	f("a visitor", "")
 }
 
 // The service judges the path that the upstream receives, and gets the cookies as the client has sent them.
@@ -167,7 +196,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 		if resp.Status != 200 {
 			t.Fatalf("%s: got status %d, want 200", target, resp.Status)
 		}
-		seen := http.Header(nodetest.Received(t, resp).Headers)
+		seen := receivedHeaders(t, resp)
 		if got, want := seen.Get("X-Path"), "/private/admin?a=/b"; got != want {
 			t.Errorf("%s: the service saw %s, want %s", target, got, want)
 		}
@@ -177,7 +206,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	}
 }
 
-// Failed attempts are limited as for tokens. A client with a cached answer is not affected.
+// Passwords that the service rejects count against the route's limit, as invalid tokens do.
 func TestForwardAuthLimitsFailedAttempts(t *testing.T) {
 	t.Parallel()
 	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
@@ -185,20 +214,20 @@ func TestForwardAuthLimitsFailedAttempts(t *testing.T) {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 forward_auth: {url: "`+url+`", timeout_ms: 60000, ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 10, per: day}}]
 `)
-	good := []string{"Authorization", "Basic YTpzZWNyZXQ="}
-	if got := n.Get("/private/1", good...).Status; got != 200 {
-		t.Fatalf("status %d, want 200", got)
-	}
+	resp := node.Get("/private/1", "Authorization", nodetest.BasicAuth("a", "secret"))
+	checkStatus(t, "the right password", resp, 200)
+
 	statuses := map[int]int{}
 	for range 20 {
-		statuses[n.Get("/private/1", "Authorization", "Basic YTpi").Status]++
+		statuses[node.Get("/private/1", "Authorization", nodetest.BasicAuth("a", "wrong")).Status]++
 	}
+
 	if statuses[401] == 0 || statuses[429] == 0 || statuses[401] > 10 {
-		t.Errorf("20 attempts with a limit of 10: got %v", statuses)
+		t.Errorf("20 attempts with a limit of 10: got the statuses %v, want 1 to 10 times 401, and then 429", statuses)
 	}
 }
 
@@ -209,11 +238,12 @@ func TestForwardAuthFailures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			url := nodetest.StartAuthService(t, handler)
-			n, _ := nodetest.Start(t, `
+			node, _ := nodetest.Start(t, `
 forward_auth: {url: "`+url+`", timeout_ms: 500}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 `)
-			n.Get("/private/1").CheckProblem(t, 503, "auth-unavailable")
+
+			node.Get("/private/1").CheckProblem(t, 503, "auth-unavailable")
 		})
 	}
 	hijack := func(w http.ResponseWriter, text string) {
@@ -223,10 +253,11 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 			_ = conn.Close()
 		}
 	}
+
 	f("no answer", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	f("a closed connection", func(w http.ResponseWriter, _ *http.Request) { hijack(w, "") })
 	f("garbage", func(w http.ResponseWriter, _ *http.Request) { hijack(w, "\x00\x01garbage\r\n\r\n") })
-	f("an internal error", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+	f("an internal error", respondWith(http.StatusInternalServerError))
 	f("a body of 100 MB", func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusForbidden)
 		part := make([]byte, 1<<20)
@@ -248,55 +279,58 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 
 func TestForwardAuthServiceIsDown(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 forward_auth: {url: "http://127.0.0.1:1"}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 `)
-	n.Get("/private/1").CheckProblem(t, 503, "auth-unavailable")
+
+	node.Get("/private/1").CheckProblem(t, 503, "auth-unavailable")
 }
 
-// One request revalidates an expired answer. All others use the stale one.
+// One request revalidates an expired answer. All others use the stale one, and do not wait.
 func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	t.Parallel()
-	const parallel = 1000
-	var questions atomic.Int32
-	done := make(chan struct{})
-	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
-		if questions.Add(1) > 1 {
+	const clients = 1000
+	var calls atomic.Int32
+	othersAreServed := make(chan struct{})
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
+		if isRevalidation := calls.Add(1) > 1; isRevalidation {
 			select {
-			case <-done: // all others have their response
+			case <-othersAreServed:
 			case <-t.Context().Done():
 			}
 		}
 		w.WriteHeader(http.StatusNoContent)
 	})
-	at := testutil.NewRunningClock()
-	n := harness.StartWithClock(t, harness.Config{
-		Routes: []string{`path: "/private/*", respond: {status: 200}`},
-		More:   `forward_auth: {url: "` + url + `", ttl_s: 60, timeout_ms: 60000}`,
-	}.YAML(), at.Now)
+	clock := testutil.NewRunningClock()
+	node := harness.StartWithClock(t, harness.Config{Sections: `
+forward_auth: {url: "` + service + `", ttl_s: 60, timeout_ms: 60000}
+routes: [{path: "/private/*", respond: {status: 200}}]
+`}.YAML(), clock.Now)
+
 	for range 3 {
-		if got := n.Get("/private/1").Status; got != 200 || questions.Load() != 1 {
-			t.Fatalf("status %d after %d questions, want 200 after 1", got, questions.Load())
+		checkStatus(t, "with a fresh answer", node.Get("/private/1"), 200)
+		if got := calls.Load(); got != 1 {
+			t.Fatalf("the service got %d calls while the answer is fresh, want 1", got)
 		}
 	}
-	at.Advance(61 * time.Second)
-	var running sync.WaitGroup
-	var left atomic.Int32
-	left.Store(parallel)
-	for range parallel {
-		running.Go(func() {
-			if got := n.Get("/private/1").Status; got != 200 {
-				t.Errorf("status %d, want 200", got)
-			}
-			if left.Add(-1) == 1 {
-				close(done)
+
+	// The answer expires. The service holds the revalidation until all clients but one have their response.
+	clock.Advance(61 * time.Second)
+	var requests sync.WaitGroup
+	var served atomic.Int32
+	for range clients {
+		requests.Go(func() {
+			checkStatus(t, "with an expired answer", node.Get("/private/1"), 200)
+			if served.Add(1) == clients-1 {
+				close(othersAreServed)
 			}
 		})
 	}
-	running.Wait()
-	if got := questions.Load() - 1; got != 1 {
-		t.Errorf("%d requests caused %d questions, want 1", parallel, got)
+	requests.Wait()
+
+	if revalidations := calls.Load() - 1; revalidations != 1 {
+		t.Errorf("%d requests caused %d revalidations, want 1", clients, revalidations)
 	}
 }
 
@@ -304,31 +338,29 @@ func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 func TestForwardAuthUsesStaleAnswers(t *testing.T) {
 	t.Parallel()
 	var isDown atomic.Bool
-	url := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
 		if isDown.Load() {
 			w.WriteHeader(http.StatusBadGateway)
 		}
 	})
-	at := testutil.NewRunningClock()
-	n := harness.StartWithClock(t, harness.Config{
-		Routes: []string{`path: "/private/*", upstream: "` + harness.StartUpstream(t).URL + `"`},
-		More:   `forward_auth: {url: "` + url + `", timeout_ms: 60000, ttl_s: 1, stale_if_error_s: 600}`,
-	}.YAML(), at.Now)
-	expect := func(after time.Duration, path string, want int) {
-		t.Helper()
-		at.Advance(after)
-		if got := n.Get(path).Status; got != want {
-			t.Errorf("%s after %s more: status %d, want %d", path, after, got, want)
-		}
-	}
-	expect(0, "/private/1", 200)
+	clock := testutil.NewRunningClock()
+	node := harness.StartWithClock(t, harness.Config{Upstream: harness.StartUpstream(t).URL, Sections: `
+forward_auth: {url: "` + service + `", timeout_ms: 60000, ttl_s: 1, stale_if_error_s: 600}
+routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
+`}.YAML(), clock.Now)
+	checkStatus(t, "while the service is up", node.Get("/private/1"), 200)
+
 	isDown.Store(true)
-	expect(5*time.Minute, "/private/1", 200)
-	expect(0, "/private/2", 503)
-	expect(6*time.Minute, "/private/1", 503)
+	clock.Advance(5 * time.Minute)
+	checkStatus(t, "an answer of 5 minutes ago", node.Get("/private/1"), 200)
+	checkStatus(t, "a path without an answer", node.Get("/private/2"), 503)
+
+	clock.Advance(6 * time.Minute)
+	checkStatus(t, "an answer of 11 minutes ago", node.Get("/private/1"), 503)
 }
 
-// Services such as Authelia have rules for each host, which they read from X-Forwarded-Host.
+// Services such as Authelia have rules for each host, which they read from X-Forwarded-Host. So this header must name
+// the host that has selected the route, even if a trusted proxy passes on another.
 func TestForwardAuthDecidesOnTheHostOfTheRoute(t *testing.T) {
 	t.Parallel()
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
@@ -336,18 +368,23 @@ func TestForwardAuthDecidesOnTheHostOfTheRoute(t *testing.T) {
 			w.WriteHeader(http.StatusForbidden)
 		}
 	})
-	n, _ := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", forward_auth: {url: "`+service+`", timeout_ms: 60000}}]`,
-		"trusted_proxies: [127.0.0.1]")
-	get := func(host, claimed string) harness.Response {
-		return harness.RequestRaw(t, n.Addr, "GET / HTTP/1.1\r\nHost: "+host+"\r\nX-Forwarded-Host: "+claimed+"\r\n\r\n")
+	node, _ := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    forward_auth: {url: "`+service+`", timeout_ms: 60000}
+`, "trusted_proxies: [127.0.0.1]")
+	get := func(headerLines string) harness.Response {
+		return harness.RequestRaw(t, node.Addr, "GET / HTTP/1.1\r\n"+headerLines+"\r\n\r\n")
 	}
-	if got := get("admin.example", "public.example").Status; got != http.StatusForbidden {
-		t.Errorf("admin.example has status %d, want 403", got)
-	}
-	for claimed, want := range map[string]string{"admin.example": "public.example", "public.example:8443": "public.example:8443"} {
-		resp := get("public.example", claimed)
-		if got := http.Header(nodetest.Received(t, resp).Headers).Get("X-Forwarded-Host"); got != want {
-			t.Errorf("X-Forwarded-Host %s: the upstream received %q, want %q", claimed, got, want)
-		}
-	}
+
+	resp := get("Host: admin.example\r\nX-Forwarded-Host: public.example")
+	checkStatus(t, "the admin host in disguise", resp, http.StatusForbidden)
+
+	// The upstream gets the host that the service has allowed.
+	resp = get("Host: public.example\r\nX-Forwarded-Host: admin.example")
+	checkHeaders(t, "another host", receivedHeaders(t, resp), map[string]string{"X-Forwarded-Host": "public.example"})
+
+	resp = get("Host: public.example\r\nX-Forwarded-Host: public.example:8443")
+	checkHeaders(t, "a port", receivedHeaders(t, resp), map[string]string{"X-Forwarded-Host": "public.example:8443"})
 }

@@ -13,16 +13,20 @@ import (
 func TestCopyOfHashedNameGetsNobodyElseBlocked(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
-	n := harness.Start(t, harness.Config{Token: token, Routes: []string{`path: /a, respond: {}, auth_required: true`}}.YAML())
-	n.Token = token
+	node := harness.Start(t, harness.Config{
+		Token:    token,
+		Sections: `routes: [{path: /a, respond: {}, auth_required: true}]`,
+	}.YAML())
+	node.Token = token
 
 	send := func(requestID, user string) (status int, loggedName string) {
 		t.Helper()
-		resp := n.Get("/a", "Authorization", "Bearer "+harness.Token(t, user), "X-Request-ID", requestID)
-		_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"request_id":"`+requestID+`"`, `"bytes_in"`))
+		resp := node.Get("/a", "Authorization", "Bearer "+harness.Token(t, user), "X-Request-ID", requestID)
+		_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"request_id":"`+requestID+`"`, `"bytes_in"`))
 		return resp.Status, line["user"].(string)
 	}
 
+	// A name with a no-break space is logged as a hash.
 	const victim = "Ann\u00a0Lee"
 	_, copied := send("victim", victim)
 
@@ -32,11 +36,12 @@ func TestCopyOfHashedNameGetsNobodyElseBlocked(t *testing.T) {
 		t.Errorf("the attacker gets %d, want 403", status)
 	}
 
+	// The operator blocks the name that the log shows for the attacker.
 	block, _ := json.Marshal(map[string]any{"user": attacker, "for_s": 3600})
-	if resp := n.AdminRequest("POST", "/blocks", string(block)); resp.Status >= 300 {
+	if resp := node.AdminRequest("POST", "/blocks", string(block)); resp.Status >= 300 {
 		t.Fatalf("cannot block the attacker: %d %s", resp.Status, resp.Body)
 	}
 	if status, _ := send("victim-again", victim); status != http.StatusOK {
-		t.Errorf("the victim gets %d after the block of %q", status, attacker)
+		t.Errorf("the victim gets %d after the block of %q, want 200", status, attacker)
 	}
 }

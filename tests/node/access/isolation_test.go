@@ -32,10 +32,12 @@ func connectionLogin() http.HandlerFunc {
 	}
 }
 
+// An upstream connection on which somebody has logged in must not return to the pool, or the next client would be
+// served as that user.
 func TestConnectionWithLoginServesNobodyElse(t *testing.T) {
 	t.Parallel()
 	service := nodetest.StartAuthService(t, connectionLogin())
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/http1", upstream: "${UPSTREAM}"}
   - {path: "/http2", upstream: "${HTTP2_UPSTREAM}"}
@@ -43,29 +45,30 @@ routes:
   - {path: "/service", respond: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000}}
 `)
 	upstream.Handle(connectionLogin())
-	for _, path := range []string{"/http1", "/http1?large", "/http2", "/http2?large", "/cache", "/service"} {
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			for _, login := range [][]string{
-				{"Authorization", "NTLM alice"},
-				{"Authorization", "negotiate alice"},
-				{"Authorization", "Basic eDp5", "Authorization", "Negotiate alice"},
-			} {
-				n.For(t).Get(path) // leaves a connection in the pool
-				if resp := n.For(t).Get(path, login...); resp.Status != 200 {
-					t.Errorf("%s: the login %q got status %d, want 200", path, login, resp.Status)
-				}
-				if resp := n.For(t).Get(path); resp.Status != 401 {
-					t.Fatalf("%s: after the login %q, a stranger got %d and %.20q", path, login, resp.Status, resp.Body)
-				}
-			}
+
+	f := func(path string, login ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(path, login), func(t *testing.T) {
+			t.Helper()
+			node.For(t).Get(path) // leaves a connection in the pool
+
+			checkStatus(t, "the login", node.For(t).Get(path, login...), 200)
+			checkStatus(t, "a stranger after the login", node.For(t).Get(path), 401)
 		})
+	}
+
+	for _, path := range []string{"/http1", "/http1?large", "/http2", "/http2?large", "/cache", "/service"} {
+		f(path, "Authorization", "NTLM alice")
+		f(path, "Authorization", "negotiate alice")
+		f(path, "Authorization", "Basic eDp5", "Authorization", "Negotiate alice")
 	}
 }
 
-// Express adds "public, max-age=0" to each file by itself, and people write must-revalidate to mean "be careful".
+// A stranger who makes the upstream fail must not get alice's download as a stale response. Express adds
+// "public, max-age=0" to each file by itself, and people write must-revalidate to mean "be careful".
 func TestCacheGivesNoDownloadToStranger(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/default/*", upstream: "${UPSTREAM}", cache: {}}
   - {path: "/stale/*", upstream: "${UPSTREAM}", cache: {stale_if_error_s: 3600}}
@@ -75,24 +78,23 @@ routes:
 			w.WriteHeader(http.StatusInternalServerError)
 			return
 		}
-		w.Header()["Cache-Control"] = r.URL.Query()["cc"]
+		w.Header()["Cache-Control"] = r.URL.Query()["cache-control"]
 		w.Header().Set("Etag", `"1"`)
 		fmt.Fprint(w, "invoice of alice")
 	})
+
+	f := func(url, header, credential string) {
+		t.Helper()
+		t.Run(testutil.CaseName(url), func(t *testing.T) {
+			t.Helper()
+			checkStatus(t, "alice", node.For(t).Get(url, header, credential), 200)
+			checkStatus(t, "a stranger", node.For(t).Get(url, header, "broken"), 500)
+		})
+	}
+
 	for _, route := range []string{"/default/", "/stale/"} {
-		for _, test := range []struct{ path, header, value string }{
-			{"express?cc=public,max-age=0", "Cookie", "session=alice"},
-			{"careful?cc=max-age=60,must-revalidate", "Cookie", "session=alice"},
-			{"unknown-credential", "X-Access", "alice"},
-		} {
-			t.Run(testutil.CaseName(route, test.path), func(t *testing.T) {
-				if resp := n.For(t).Get(route+test.path, test.header, test.value); resp.Status != 200 {
-					t.Fatalf("%s: alice got status %d", route+test.path, resp.Status)
-				}
-				if resp := n.For(t).Get(route+test.path, test.header, "broken"); resp.Status != 500 {
-					t.Errorf("%s: a stranger got %d and %q", route+test.path, resp.Status, resp.Body)
-				}
-			})
-		}
+		f(route+"express?cache-control=public,max-age=0", "Cookie", "session=alice")
+		f(route+"careful?cache-control=max-age=60,must-revalidate", "Cookie", "session=alice")
+		f(route+"unknown-credential", "X-Access", "alice")
 	}
 }

@@ -32,37 +32,53 @@ func bearerOf(t *testing.T, secret string) string {
 // its cache.
 func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 	t.Parallel()
-	file := func(secret string) string {
-		return nodetest.ConfigFile("jwt: {secret: " + secret + "}\nroutes: [{path: /me, auth_required: true, respond: {body: ok}}]")
+	configWith := func(secrets string) string {
+		return nodetest.ConfigFile(`
+jwt: {secret: ` + secrets + `}
+routes: [{path: /me, auth_required: true, respond: {body: ok}}]
+`)
 	}
-	n := harness.Start(t, file(oldSecret))
+	node := harness.Start(t, configWith(oldSecret))
 	oldToken := bearerOf(t, oldSecret)
 	newToken := bearerOf(t, newSecret)
-	otherToken := bearerOf(t, harness.Secret)
-	rotate := func(secret string, wantOld, wantNew int) (printed string) {
+	foreignToken := bearerOf(t, harness.Secret)
+
+	type statuses struct{ oldToken, newToken int }
+	rotateTo := func(secrets string, want statuses) {
 		t.Helper()
-		nodetest.Reload(t, n, file(secret))
-		for token, want := range map[string]int{oldToken: wantOld, newToken: wantNew, otherToken: 401} {
-			if got := n.Get("/me", "Authorization", token).Status; got != want {
-				t.Errorf("%s: got status %d, want %d", secret, got, want)
-			}
+		nodetest.Reload(t, node, configWith(secrets))
+
+		checkStatus(t, "the old token with "+secrets, node.Get("/me", "Authorization", oldToken), want.oldToken)
+		checkStatus(t, "the new token with "+secrets, node.Get("/me", "Authorization", newToken), want.newToken)
+		checkStatus(t, "a foreign token with "+secrets, node.Get("/me", "Authorization", foreignToken), 401)
+
+		shown := node.AdminRequest("GET", "/config", "").Body
+		if !strings.Contains(shown, `"***"`) || strings.Contains(shown, "thirty-two") { // a part of both secrets
+			t.Errorf("%s: /config does not hide the secrets: %s", secrets, shown)
 		}
-		if shown := n.AdminRequest("GET", "/config", "").Body; !strings.Contains(shown, `"***"`) || strings.Contains(shown, "thirty-two") {
-			t.Errorf("%s: /config does not hide the secrets: %s", secret, shown)
-		}
-		token, err := cli.Token{User: "alice", TTL: time.Hour}.Sign(n.File, func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
-		return "Bearer " + token
 	}
-	rotate(oldSecret, 200, 401)
-	printedBefore := rotate("["+oldSecret+", "+newSecret+"]", 200, 200)
-	printedAfter := rotate("["+newSecret+", "+oldSecret+"]", 200, 200)
-	rotate(newSecret, 401, 200)
-	if before, after := n.Get("/me", "Authorization", printedBefore).Status, n.Get("/me", "Authorization", printedAfter).Status; before != 401 || after != 200 {
-		t.Errorf("tokens of gateway token get %d and %d, want 401 and 200, because the first secret signs them", before, after)
+	runTokenCommand := func() string {
+		noVariables := func(string) (string, bool) { return "", false }
+		return "Bearer " + testutil.Must(cli.Token{User: "alice", TTL: time.Hour}.Sign(node.File, noVariables))
 	}
+
+	rotateTo(oldSecret, statuses{oldToken: 200, newToken: 401})
+	signedWithOnlyOld := runTokenCommand()
+
+	rotateTo("["+oldSecret+", "+newSecret+"]", statuses{oldToken: 200, newToken: 200})
+	signedWithOldFirst := runTokenCommand()
+
+	rotateTo("["+newSecret+", "+oldSecret+"]", statuses{oldToken: 200, newToken: 200})
+	signedWithNewFirst := runTokenCommand()
+
+	rotateTo(newSecret, statuses{oldToken: 401, newToken: 200})
+	signedWithOnlyNew := runTokenCommand()
+
+	// The command "gateway token" signs with the first secret.
+	checkStatus(t, "signed with only the old secret", node.Get("/me", "Authorization", signedWithOnlyOld), 401)
+	checkStatus(t, "signed with the old secret first", node.Get("/me", "Authorization", signedWithOldFirst), 401)
+	checkStatus(t, "signed with the new secret first", node.Get("/me", "Authorization", signedWithNewFirst), 200)
+	checkStatus(t, "signed with only the new secret", node.Get("/me", "Authorization", signedWithOnlyNew), 200)
 }
 
 // With Docker Compose, both secrets come from .env.
@@ -72,30 +88,33 @@ func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := harness.Start(t, string(example), "JWT_SECRET="+oldSecret, "JWT_SECOND_SECRET="+newSecret,
-		"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0", "USERS_UPSTREAM="+harness.StartUpstream(t).URL)
+	node := harness.Start(t, string(example), "JWT_SECRET="+oldSecret, "JWT_SECOND_SECRET="+newSecret,
+		"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0",
+		"USERS_UPSTREAM="+harness.StartUpstream(t).URL)
+
 	for secret, want := range map[string]int{oldSecret: 200, newSecret: 200, harness.Secret: 401} {
 		t.Run(testutil.CaseName(secret), func(t *testing.T) {
-			if got := n.For(t).Get("/api/users/1", "Authorization", bearerOf(t, secret)).Status; got != want {
+			if got := node.For(t).Get("/api/users/1", "Authorization", bearerOf(t, secret)).Status; got != want {
 				t.Errorf("%s: got status %d, want %d", secret, got, want)
 			}
 		})
 	}
 }
 
-func TestBase64Secrets(t *testing.T) {
+// Both alphabets of base64 are accepted. The decoded bytes sign the tokens, and not the text.
+func TestBase64SecretsAreDecoded(t *testing.T) {
 	t.Parallel()
 	first := strings.Repeat("\xfb\xff", 16)
 	second := strings.Repeat("\x00\xff", 16)
 	encoded := base64.StdEncoding.EncodeToString([]byte(first))
 
-	n := harness.Start(t, nodetest.ConfigFile(`
+	node := harness.Start(t, nodetest.ConfigFile(`
 jwt: {secret: ["${JWT_SECRET}", "${SECOND}"], secret_is_base64: true}
 routes: [{path: /me, auth_required: true, respond: {body: ok}}]
 `), "JWT_SECRET="+encoded, "SECOND="+base64.RawURLEncoding.EncodeToString([]byte(second)))
 
 	for key, want := range map[string]int{first: 200, second: 200, encoded: 401} {
-		got := n.Get("/me", "Authorization", bearerOf(t, key)).Status
+		got := node.Get("/me", "Authorization", bearerOf(t, key)).Status
 		if got != want {
 			t.Errorf("signed with %q: got status %d, want %d", key, got, want)
 		}

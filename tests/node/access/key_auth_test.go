@@ -1,7 +1,6 @@
 package access
 
 import (
-	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"strings"
@@ -12,18 +11,20 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The key of supa looks like a JWT.
-const keyOfAnn, keyOfBob, keyOfSupa = "key-of-ann", "key-of-bob", "key-of.supa.base"
-
-func startWithKeys(t *testing.T, keyAuth string) (*harness.Node, *harness.Upstream) {
+// startWithKeys runs a node with this api_key_auth section, and with the API keys of ann, bob and supa.
+func startWithKeys(t *testing.T, apiKeyAuth string) (*harness.Node, *harness.Upstream) {
 	t.Helper()
-	keys := "api_keys:\n"
-	for name, key := range map[string]string{"ann": keyOfAnn, "bob": keyOfBob, "supa": keyOfSupa} {
-		keys += fmt.Sprintf("  - {name: %s, hash: \"sha256:%x\"}\n", name, sha256.Sum256([]byte(key)))
-	}
-	return nodetest.Start(t, keys+"api_key_auth: "+keyAuth+`
+	return nodetest.Start(t, apiKeyAuth+`
+api_keys:
+  - {name: ann, hash: "`+nodetest.KeyHash(keyOfAnn)+`"}
+  - {name: bob, hash: "`+nodetest.KeyHash(keyOfBob)+`"}
+  - {name: supa, hash: "`+nodetest.KeyHash(keyOfSupa)+`"}
 routes:
-  - {path: /keys, upstream: "${UPSTREAM}", auth_required: true, issuers: [api_keys], request_headers: {set: {X-Uri: "{uri}"}}}
+  - path: /keys
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    issuers: [api_keys]
+    request_headers: {set: {X-Uri: "{uri}"}}
   - {path: /any, upstream: "${UPSTREAM}", auth_required: true}
   - {path: /optional, upstream: "${UPSTREAM}", auth_optional: true}
   - {path: /public, upstream: "${UPSTREAM}"}
@@ -31,117 +32,143 @@ routes:
   - {path: /limited, upstream: "${UPSTREAM}", rate_limit: {key_by: ["query:k", "header:X-Client"], rate: 1, per: day}}
   - {path: /login, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, cost_from: "status:401"}}
   - {path: /here, redirect: /there}
-  - {path: /away, redirect: "https://other.example/"}`)
+  - {path: /away, redirect: "https://other.example/"}
+`)
 }
 
+// A key is accepted in each configured location, and reaches neither the upstream, another site nor the log.
 func TestAPIKeyLocations(t *testing.T) {
 	t.Parallel()
-	n, _ := startWithKeys(t, "{headers: [apikey, X-Client], query: k, basic: true}")
-	passes := func(user, authorization, path string, headers ...string) {
+	node, _ := startWithKeys(t, "api_key_auth: {headers: [apikey, X-Client], query: k, basic: true}")
+
+	type forwarded struct{ user, authorization string }
+	passes := func(want forwarded, path string, headers ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path, headers), func(t *testing.T) {
 			t.Helper()
-			resp := n.For(t).Get(path, headers...)
-			got := http.Header(nodetest.Received(t, resp).Headers)
-			if got.Get("X-User-Id") != user || got.Get("Authorization") != authorization || strings.Contains(resp.Body, "key-of") {
-				t.Errorf("%s with %q: the upstream got %s", path, headers, resp.Body)
-			}
-		})
-	}
-	passes("key:ann", "", "/keys", "apikey", keyOfAnn)
-	passes("key:ann", "", "/keys?a=1&k="+keyOfAnn, "X-Client", keyOfAnn)
-	passes("key:bob", "", "/any?k="+keyOfBob)
-	passes("key:ann", "", "/keys", "Authorization", "Bearer "+keyOfAnn)
-	passes("key:ann", "", "/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
-	passes("key:supa", "", "/keys", "apikey", keyOfSupa, "Authorization", "Bearer "+keyOfSupa)
-	for _, foreign := range []string{"Bearer a.b.c", "Bearer opaque", nodetest.BasicAuth("user", "of the upstream")} {
-		passes("key:ann", foreign, "/keys", "apikey", keyOfAnn, "Authorization", foreign)
-		passes("", foreign, "/public", "Authorization", foreign)
-	}
-	passes("", "", "/public?k="+keyOfAnn, "apikey", keyOfAnn, "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
+			resp := node.For(t).Get(path, headers...)
 
-	fails := func(status int, path string, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(status, path, headers), func(t *testing.T) {
-			t.Helper()
-			if got := n.For(t).Get(path, headers...).Status; got != status {
-				t.Errorf("%s with %q: got %d, want %d", path, headers, got, status)
+			checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+				"X-User-ID":     want.user,
+				"Authorization": want.authorization,
+			})
+			if strings.Contains(resp.Body, "key-of") {
+				t.Errorf("the upstream got a key: %s", resp.Body)
 			}
 		})
 	}
-	fails(401, "/keys", "X-API-Key", keyOfAnn)
+	fails := func(wantStatus int, path string, headers ...string) {
+		t.Helper()
+		checkStatus(t, fmt.Sprint(path, headers), node.Get(path, headers...), wantStatus)
+	}
+
+	passes(forwarded{user: "key:ann"}, "/keys", "apikey", keyOfAnn)
+	passes(forwarded{user: "key:ann"}, "/keys?a=1&k="+keyOfAnn, "X-Client", keyOfAnn)
+	passes(forwarded{user: "key:bob"}, "/any?k="+keyOfBob)
+	passes(forwarded{user: "key:ann"}, "/keys", "Authorization", "Bearer "+keyOfAnn)
+	passes(forwarded{user: "key:ann"}, "/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
+	passes(forwarded{user: "key:supa"}, "/keys", "apikey", keyOfSupa, "Authorization", "Bearer "+keyOfSupa)
+	passes(forwarded{}, "/public?k="+keyOfAnn, "apikey", keyOfAnn, "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
+
+	// An Authorization header that is meant for the upstream reaches it.
+	for _, other := range []string{"Bearer a.b.c", "Bearer opaque", nodetest.BasicAuth("user", "of the upstream")} {
+		passes(forwarded{user: "key:ann", authorization: other}, "/keys", "apikey", keyOfAnn, "Authorization", other)
+		passes(forwarded{authorization: other}, "/public", "Authorization", other)
+	}
+
+	fails(401, "/keys", "X-API-Key", keyOfAnn) // the default header is replaced
 	fails(401, "/keys?k=wrong")
 	fails(401, "/keys", "Authorization", nodetest.BasicAuth("bob", keyOfAnn))
 	fails(401, "/keys", "Authorization", nodetest.BasicAuth("", keyOfAnn))
-	fails(401, "/any", "apikey", keyOfAnn, "Authorization", "Bearer a.b.c")
+	fails(401, "/any", "apikey", keyOfAnn, "Authorization", "Bearer a.b.c") // this route also verifies JWTs
+
+	// Two different keys are ambiguous.
 	fails(400, "/keys?k="+keyOfBob, "apikey", keyOfAnn)
 	fails(400, "/keys", "apikey", keyOfAnn, "Authorization", "Bearer "+keyOfBob)
 	fails(400, "/keys", "apikey", keyOfAnn, "Authorization", nodetest.BasicAuth("bob", keyOfBob))
-	if got := n.Get("/keys").Header.Values("Www-Authenticate"); len(got) != 2 || !strings.HasPrefix(got[0], "Basic realm=") {
-		t.Errorf("got the challenges %q", got)
+
+	challenges := node.Get("/keys").Header.Values("Www-Authenticate")
+	if len(challenges) != 2 || !strings.HasPrefix(challenges[0], "Basic realm=") {
+		t.Errorf("got the challenges %q, want two, with Basic first", challenges)
 	}
+
+	// A redirect keeps the key only within the site.
 	for path, want := range map[string]string{"/here": "/there?k=" + keyOfAnn, "/away": "https://other.example/"} {
-		if got := n.Get(path + "?k=" + keyOfAnn).Header.Get("Location"); got != want {
+		if got := node.Get(path + "?k=" + keyOfAnn).Header.Get("Location"); got != want {
 			t.Errorf("%s leads to %s, want %s", path, got, want)
 		}
 	}
 
-	for i, key := range []string{keyOfAnn, keyOfBob, keyOfAnn} {
-		if got, want := n.Get("/limited?k="+key, "X-Client", keyOfAnn).Status, []int{200, 200, 429}[i]; got != want {
-			t.Errorf("request %d to /limited: got %d, want %d", i+1, got, want)
-		}
-	}
-	nodetest.WaitForLog(t, n, "/limited", "limit_key")
-	if text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, "key-of") {
+	// A limit of one request can count by the key in the query, without showing it.
+	checkStatus(t, "ann's first request", node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn), 200)
+	checkStatus(t, "bob's first request", node.Get("/limited?k="+keyOfBob, "X-Client", keyOfAnn), 200)
+	checkStatus(t, "ann's second request", node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn), 429)
+	nodetest.WaitForLog(t, node, "/limited", "limit_key")
+	if text := node.Log.String() + node.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, "key-of") {
 		t.Errorf("a key has leaked: %s", text)
 	}
 }
 
+// An application may use the query parameter of the API keys for values of its own.
 func TestForeignValuesStayInTheQuery(t *testing.T) {
 	t.Parallel()
-	n, upstream := startWithKeys(t, "{query: key}")
+	node, upstream := startWithKeys(t, "api_key_auth: {query: key}")
 	f := func(uri, want string, headers ...string) {
 		t.Helper()
-		if got := nodetest.Received(t, n.Get(uri, headers...)).URI; got != want {
+		if got := nodetest.Received(t, node.Get(uri, headers...)).URI; got != want {
 			t.Errorf("%s: the upstream got %s, want %s", uri, got, want)
 		}
 	}
+
 	for _, query := range []string{"?action=rp&key=abc123&login=ann", "?Key=colour&key[0]=x&q=1", "?key="} {
 		f("/public"+query, "/public"+query)
 		f("/optional"+query, "/optional"+query)
 		f("/keys"+query, "/keys"+query, "X-API-Key", keyOfAnn)
 	}
+
+	// If one of the values is a real key, all of them are removed.
 	f("/public?key=a&q=1&Key="+keyOfAnn, "/public?q=1")
 
+	// A foreign value is no credential, so the response is stored.
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "max-age=600") })
-	n.Get("/cached?key=colour")
-	if status := n.Get("/cached?key=colour").Header.Get("Cache-Status"); !strings.Contains(status, "hit") {
+	node.Get("/cached?key=colour")
+	if status := node.Get("/cached?key=colour").Header.Get("Cache-Status"); !strings.Contains(status, "hit") {
 		t.Errorf("got %s, want a hit", status)
 	}
 }
 
 func TestBasicIsOffByDefault(t *testing.T) {
 	t.Parallel()
-	n, _ := startWithKeys(t, "{}")
-	got := n.Get("/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
-	if challenges := got.Header.Values("Www-Authenticate"); got.Status != 401 || len(challenges) != 1 {
-		t.Errorf("got %d with the challenges %q", got.Status, challenges)
+	node, _ := startWithKeys(t, "api_key_auth: {}")
+
+	resp := node.Get("/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
+
+	checkStatus(t, "a key as the password", resp, 401)
+	if challenges := resp.Header.Values("Www-Authenticate"); len(challenges) != 1 {
+		t.Errorf("got the challenges %q, want one, and no second one for Basic", challenges)
 	}
 }
 
-func TestForwardedAPIKeys(t *testing.T) {
+func TestForwardedAPIKeysReachTheUpstreamAndTheCacheKey(t *testing.T) {
 	t.Parallel()
-	n, upstream := startWithKeys(t, "{headers: [apikey], query: k, forward: true}")
-	got := nodetest.Received(t, n.Get("/keys?k="+keyOfAnn, "apikey", keyOfAnn, "Authorization", "Bearer "+keyOfAnn))
-	if h := http.Header(got.Headers); got.URI != "/keys?k="+keyOfAnn || h.Get("apikey") != keyOfAnn || h.Get("Authorization") == "" {
-		t.Errorf("the upstream got %s with %v", got.URI, h)
+	node, upstream := startWithKeys(t, "api_key_auth: {headers: [apikey], query: k, forward: true}")
+
+	resp := node.Get("/keys?k="+keyOfAnn, "apikey", keyOfAnn, "Authorization", "Bearer "+keyOfAnn)
+	if got, want := nodetest.Received(t, resp).URI, "/keys?k="+keyOfAnn; got != want {
+		t.Errorf("the upstream got %s, want %s", got, want)
 	}
+	checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+		"apikey":        keyOfAnn,
+		"Authorization": "Bearer " + keyOfAnn,
+	})
+
+	// A public response is public only for its URL, which includes the key.
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Cache-Control", "public, max-age=600") // for this URL, which includes the key
+		w.Header().Set("Cache-Control", "public, max-age=600")
 		fmt.Fprint(w, r.URL.Query().Get("k"))
 	})
 	for _, key := range []string{keyOfAnn, keyOfBob, ""} {
-		if got := n.Get("/cached?k=" + key).Body; got != key {
+		if got := node.Get("/cached?k=" + key).Body; got != key {
 			t.Errorf("%q got the response for %q", key, got)
 		}
 	}
@@ -150,25 +177,31 @@ func TestForwardedAPIKeys(t *testing.T) {
 // API keys count as credentials even on routes without authentication, and in a header with an arbitrary name.
 func TestAPIKeysAreCredentials(t *testing.T) {
 	t.Parallel()
-	for query, headers := range map[string][]string{"k=" + keyOfAnn + "&": nil, "": {"X-Client", keyOfAnn}} {
-		t.Run(testutil.CaseName(query, headers), func(t *testing.T) {
-			n, upstream := startWithKeys(t, "{headers: [X-Client], query: k}")
+	f := func(name, query string, headers ...string) {
+		t.Run(name, func(t *testing.T) {
+			node, upstream := startWithKeys(t, "api_key_auth: {headers: [X-Client], query: k}")
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("Cache-Control", r.URL.Query().Get("control")+",max-age=600")
 				if r.URL.Path == "/login" {
 					w.WriteHeader(http.StatusUnauthorized)
 				}
 			})
-			for control, isShared := range map[string]bool{"": false, "public": true} {
-				n.Get("/cached?"+query+"control="+control, headers...)
-				if status := n.Get("/cached?control=" + control).Header.Get("Cache-Status"); strings.Contains(status, "hit") != isShared {
-					t.Errorf("after %q and %q with %q: got %s", query, headers, control, status)
+
+			// A visitor gets the response to a request with a key only if it has Cache-Control: public.
+			for control, wantHit := range map[string]bool{"": false, "public": true} {
+				node.Get("/cached?"+query+"control="+control, headers...)
+				status := node.Get("/cached?control=" + control).Header.Get("Cache-Status")
+				if strings.Contains(status, "hit") != wantHit {
+					t.Errorf("Cache-Control %q: a visitor got %s, want a hit: %t", control, status, wantHit)
 				}
 			}
-			n.Get("/login?"+query, headers...)
-			if got := n.Get("/login?"+query, headers...).Status; got != 429 {
-				t.Errorf("a second failure with %q and %q: got %d, want 429", query, headers, got)
-			}
+
+			// A 401 for a request with a key is a failed login, and /login allows one.
+			node.Get("/login?"+query, headers...)
+			checkStatus(t, "a second failure", node.Get("/login?"+query, headers...), 429)
 		})
 	}
+
+	f("in the query", "k="+keyOfAnn+"&")
+	f("in a header", "", "X-Client", keyOfAnn)
 }

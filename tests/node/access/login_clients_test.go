@@ -12,13 +12,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startBasicSite runs a site with Basic authentication. Requests for /slow wait until release is called.
-func startBasicSite(t *testing.T, limit string) (n *harness.Node, upstream *harness.Upstream, release func()) {
+// startBasicSite runs a node with this rate_limit, in front of a site that responds with 401 unless a request has
+// rightPassword and no query parameter "fails". Requests for /slow wait until release is called.
+func startBasicSite(t *testing.T, limit string) (node *harness.Node, upstream *harness.Upstream, release func()) {
 	t.Helper()
-	n, upstream = nodetest.Start(t, `
+	node, upstream = nodetest.Start(t, `
 api_key_auth: {headers: [X-API-Key, X-Client], query: k}
-routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, per: hour, cost_from: "status:401,403", block_s: 900, `+limit+`}}]
-`)
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: `+limit)
+
 	released := make(chan struct{})
 	release = sync.OnceFunc(func() { close(released) })
 	t.Cleanup(release)
@@ -31,130 +35,171 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, per: hou
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
-	return n, upstream, release
+	return node, upstream, release
 }
 
+// WebDAV clients send each request without a password first. Those 401s are no failed logins.
 func TestWebDAVClientsWaitForTheChallenge(t *testing.T) {
 	t.Parallel()
-	n, _, _ := startBasicSite(t, "rate: 2")
+	node, _, _ := startBasicSite(t, `{key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}`)
+
 	for _, method := range []string{"PROPFIND", "PUT", "REPORT", "PROPFIND", "DELETE"} {
-		first := harness.Request(t, method, n.URL("/file"), "<xml/>").Status
-		second := harness.Request(t, method, n.URL("/file"), "<xml/>", "Authorization", rightPassword).Status
+		first := harness.Request(t, method, node.URL("/file"), "<xml/>").Status
+		second := harness.Request(t, method, node.URL("/file"), "<xml/>", "Authorization", rightPassword).Status
 		if first != 401 || second != 200 {
 			t.Fatalf("%s: got the statuses %d and %d, want 401 and 200", method, first, second)
 		}
 	}
-	// Django REST framework also sends a challenge after a wrong password in a form.
+
+	// Django REST framework also sends a challenge after a wrong password in a form. That does count.
 	for _, want := range []int{401, 401, 429} {
-		if got := harness.Request(t, "POST", n.URL("/login"), "password=wrong").Status; got != want {
+		if got := harness.Request(t, "POST", node.URL("/login"), "password=wrong").Status; got != want {
 			t.Errorf("a form got status %d, want %d", got, want)
 		}
 	}
 }
 
+// Each request in flight holds a permit, because it may still fail. Further requests wait instead of getting a 429.
 func TestParallelRequestsWithTheRightPasswordPassWithoutRedis(t *testing.T) {
 	t.Parallel()
-	n, upstream, release := startBasicSite(t, "rate: 10")
+	node, upstream, release := startBasicSite(t,
+		`{key_by: ip, rate: 10, per: hour, cost_from: "status:401,403", block_s: 900}`)
+
 	var all sync.WaitGroup
 	for range 30 {
 		all.Go(func() {
-			if got := n.Get("/slow", "Authorization", rightPassword).Status; got != 200 {
+			if got := node.Get("/slow", "Authorization", rightPassword).Status; got != 200 {
 				t.Errorf("got status %d, want 200", got)
 			}
 		})
 	}
+
 	testutil.Eventually(t, "all permits are taken", func() bool { return upstream.Count() >= 10 })
 	release()
 	all.Wait()
 }
 
+// Each request in flight holds a permit, because it may still fail. A user's long polls must not starve their page.
 func TestPageLoadsBesideLongPolls(t *testing.T) {
 	t.Parallel()
-	n, upstream, release := startBasicSite(t, "rate: 5")
+	node, upstream, release := startBasicSite(t,
+		`{key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900}`)
+
 	var polls sync.WaitGroup
 	for i := range 5 {
-		polls.Go(func() { n.Get("/slow?since="+strconv.Itoa(i), "Authorization", rightPassword) })
+		polls.Go(func() { node.Get("/slow?since="+strconv.Itoa(i), "Authorization", rightPassword) })
 	}
 	testutil.Eventually(t, "the polls have all permits", func() bool { return upstream.Count() == 5 })
-	if got := n.Get("/page", "Authorization", rightPassword).Status; got != 200 {
+
+	if got := node.Get("/page", "Authorization", rightPassword).Status; got != 200 {
 		t.Errorf("the page got status %d, want 200", got)
 	}
+
 	release()
 	polls.Wait()
 }
 
+// A request whose credentials have just been accepted needs no permit. An attacker must not use that to try many
+// passwords at once, by sending them beside a valid Authorization header.
 func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 	t.Parallel()
-	f := func(what string, attempt func(t *testing.T, n *harness.Node, password string)) {
-		t.Run(what, func(t *testing.T) {
+	f := func(name string, attempt func(t *testing.T, node *harness.Node, password string)) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, upstream, release := startBasicSite(t, "rate: 3")
-			n.Get("/page", "Authorization", rightPassword)
-			harness.Request(t, "POST", n.URL("/page"), "right", "Authorization", rightPassword)
-			var all sync.WaitGroup
+			node, upstream, release := startBasicSite(t,
+				`{key_by: ip, rate: 3, per: hour, cost_from: "status:401,403", block_s: 900}`)
+
+			// Two successful requests make the credentials known.
+			node.Get("/page", "Authorization", rightPassword)
+			harness.Request(t, "POST", node.URL("/page"), "right", "Authorization", rightPassword)
+
+			var attempts sync.WaitGroup
 			for i := range 20 {
-				all.Go(func() { attempt(t, n, strconv.Itoa(i)) })
+				attempts.Go(func() { attempt(t, node, strconv.Itoa(i)) })
 			}
-			testutil.Eventually(t, "the permits are taken", func() bool { return upstream.Count() >= 2+3 })
-			n.Get("/page", "Authorization", rightPassword) // skips the queue, and gives the other attempts time to do so
+			testutil.Eventually(t, "three attempts have the permits", func() bool { return upstream.Count() >= 2+3 })
+
+			// A third successful request skips the queue, and gives the other attempts time to do so.
+			node.Get("/page", "Authorization", rightPassword)
 			release()
-			all.Wait()
-			if got := upstream.Count() - 3; got != 3 {
-				t.Errorf("%d attempts were checked, want 3", got)
+			attempts.Wait()
+
+			const successful = 3
+			if got := upstream.Count() - successful; got != 3 {
+				t.Errorf("%d attempts were checked, want the 3 that the limit allows", got)
 			}
 		})
 	}
+
 	for _, method := range []string{"POST", "PUT", "GET"} {
-		f("body of "+method, func(t *testing.T, n *harness.Node, password string) {
-			harness.Request(t, method, n.URL("/slow?fails"), password, "Authorization", rightPassword)
+		f("body of "+method, func(t *testing.T, node *harness.Node, password string) {
+			harness.Request(t, method, node.URL("/slow?fails"), password, "Authorization", rightPassword)
 		})
 	}
-	f("key in the query", func(t *testing.T, n *harness.Node, password string) {
-		n.Get("/slow?fails&k="+password, "Authorization", rightPassword)
+	f("key in the query", func(t *testing.T, node *harness.Node, password string) {
+		node.Get("/slow?fails&k="+password, "Authorization", rightPassword)
 	})
-	for _, name := range []string{"Cookie", "X-API-Key", "X-Client", "Authorization"} {
-		f(name, func(t *testing.T, n *harness.Node, password string) {
-			harness.RequestRaw(t, n.Addr, "GET /slow?fails HTTP/1.1\r\nHost: a\r\nAuthorization: "+rightPassword+"\r\n"+name+": a="+password+"\r\n\r\n")
+	for _, header := range []string{"Cookie", "X-API-Key", "X-Client", "Authorization"} {
+		f(header, func(t *testing.T, node *harness.Node, password string) {
+			harness.RequestRaw(t, node.Addr, "GET /slow?fails HTTP/1.1\r\n"+
+				"Host: a\r\n"+
+				"Authorization: "+rightPassword+"\r\n"+
+				header+": a="+password+"\r\n\r\n")
 		})
 	}
 }
 
-func TestHeadersOfALoginLimit(t *testing.T) {
+func TestLoginLimitReportsTheRemainingAttempts(t *testing.T) {
 	t.Parallel()
-	n, _, _ := startBasicSite(t, "rate: 2, name: login")
-	for _, want := range []string{`"login";r=1;`, `"login";r=0;`, `"login";r=0;`} {
-		h := n.Get("/", "Authorization", wrongPassword).Header
-		if !strings.HasPrefix(h.Get("RateLimit"), want) || h.Get("RateLimit-Policy") != `"login";q=2;w=3600` {
-			t.Errorf("got %v, want RateLimit: %s", h, want)
+	node, _, _ := startBasicSite(t,
+		`{name: login, key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}`)
+
+	for i, want := range []string{`"login";r=1;`, `"login";r=0;`, `"login";r=0;`} {
+		headers := node.Get("/", "Authorization", wrongPassword).Header
+
+		if got := headers.Get("RateLimit"); !strings.HasPrefix(got, want) {
+			t.Errorf("attempt %d: got RateLimit: %s, want it to begin with %s", i+1, got, want)
 		}
+		checkHeaders(t, "the response", headers, map[string]string{"RateLimit-Policy": `"login";q=2;w=3600`})
 	}
 }
 
 func TestShadowLoginLimitRejectsNobody(t *testing.T) {
 	t.Parallel()
-	n, _, _ := startBasicSite(t, "rate: 1, shadow: true")
+	node, _, _ := startBasicSite(t,
+		`{key_by: ip, rate: 1, per: hour, cost_from: "status:401,403", block_s: 900, shadow: true}`)
+
 	for i := range 3 {
-		resp := n.Get("/", "Authorization", wrongPassword, "X-Request-Id", "guess"+strconv.Itoa(i))
+		resp := node.Get("/", "Authorization", wrongPassword, "X-Request-Id", "guess"+strconv.Itoa(i))
 		if resp.Status != 401 || resp.Header.Get("RateLimit") != "" {
 			t.Errorf("got status %d and %v, want a 401 without limits", resp.Status, resp.Header)
 		}
 	}
-	if line := nodetest.WaitForLog(t, n, "guess2"); !strings.Contains(line, "shadow") {
+
+	if line := nodetest.WaitForLog(t, node, "guess2"); !strings.Contains(line, "shadow") {
 		t.Errorf("the log does not say that the limit would have rejected the request: %s", line)
 	}
 }
 
+// All requests come from one address, but each user has two failures of their own, and so have invalid tokens.
 func TestFailuresOfAUserAreCountedAfterAuthentication(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
-routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {key_by: user, rate: 2, per: hour, cost_from: "status:401,403"}}]
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {key_by: user, rate: 2, per: hour, cost_from: "status:401,403"}
 `)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
-	for token, status := range map[string]int{harness.Token(t, "ann"): 403, harness.Token(t, "bob"): 403, "wrong": 401} {
-		for _, want := range []int{status, status, 429} {
-			if got := n.Get("/", "Authorization", "Bearer "+token).Status; got != want {
-				t.Errorf("got status %d, want %d", got, want)
-			}
+	upstream.Handle(respondWith(http.StatusForbidden))
+
+	for token, wantStatuses := range map[string][]int{
+		harness.Token(t, "ann"): {403, 403, 429},
+		harness.Token(t, "bob"): {403, 403, 429},
+		"wrong":                 {401, 401, 429},
+	} {
+		for _, want := range wantStatuses {
+			checkStatus(t, token, node.Get("/", "Authorization", "Bearer "+token), want)
 		}
 	}
 }
