@@ -23,9 +23,10 @@ routes:
 	staleURLs = 40 // of each route
 
 	// A client has fewer requests than a route has fetches, so it would get a 429 if those counted as its own.
-	inFlight       = "max_in_flight: 128, max_in_flight_per_client: 4"
-	fetchesOfNode  = 128 / 4
-	fetchesOfRoute = fetchesOfNode * 7 / 8
+	inFlight = "max_in_flight: 128, max_in_flight_per_client: 4"
+
+	fetchesOfNode  = 128 / 4               // background fetches may use a quarter of max_in_flight
+	fetchesOfRoute = fetchesOfNode * 7 / 8 // a route leaves an eighth of the free ones to others
 )
 
 // hangingSite is a node with stale responses. Its upstream hangs for all routes but /healthy, until recovery is closed.
@@ -35,7 +36,8 @@ type hangingSite struct {
 	recovery chan struct{}
 }
 
-// startHangingSite stores staleURLs responses for each route, which are stale at once. Then the upstream begins to hang.
+// startHangingSite stores staleURLs responses for each route, which are stale at once. Then the upstream begins to
+// hang.
 func startHangingSite(t *testing.T) *hangingSite {
 	t.Helper()
 	node, upstream := nodetest.Start(t, staleRoutes, inFlight)
@@ -87,7 +89,9 @@ func (s *hangingSite) expectFetches(t *testing.T, want int64) {
 func (s *hangingSite) expectRevalidation(t *testing.T, route string) {
 	t.Helper()
 	for i := range staleURLs {
-		testutil.Eventually(t, route+" is revalidated", func() bool { return s.Get(fmt.Sprint(route, i)).Body == "new" })
+		testutil.Eventually(t, route+" is revalidated", func() bool {
+			return s.Get(fmt.Sprint(route, i)).Body == "new"
+		})
 	}
 }
 
@@ -124,6 +128,7 @@ func TestBackgroundFetchesCountAsRequestsInFlight(t *testing.T) {
 	site.readAll(t, "/shop/")
 	site.expectFetches(t, fetchesOfRoute)
 
+	// With this max_in_flight, the hanging fetches leave no room for a request.
 	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes, fmt.Sprint("max_in_flight: ", fetchesOfRoute)))
 
 	site.Get("/shop/0").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")

@@ -14,15 +14,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// Queries that make the upstream of nodetest.StartWithMiddleware send a Cache-Control header.
 const (
 	freshPage  = "?Cache-Control=max-age=600"
 	publicPage = "?Cache-Control=public,max-age=600"
 )
 
-func isHit(resp harness.Response) bool {
-	return strings.Contains(resp.Header.Get("Cache-Status"), "; hit")
-}
-
+// userToken returns a JWT that is signed with harness.Secret.
 func userToken(t *testing.T, issuer, user, tenant string) string {
 	t.Helper()
 	claims := map[string]any{"iss": issuer, "sub": user, "tenant": tenant, "exp": time.Now().Add(time.Hour).Unix()}
@@ -33,79 +31,155 @@ func userToken(t *testing.T, issuer, user, tenant string) string {
 // found the user.
 func TestCacheVariesByUser(t *testing.T) {
 	t.Parallel()
-	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
-	const issuer = `forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
-	n := nodetest.StartWithMiddleware(t, `
-jwt: [{name: staff, user_prefix: "", issuer: staff, `+issuer+`}, {name: partners, user_prefix: "", issuer: partners, `+issuer+`}]
+	const keyOfAnn, keyOfBob = "key-of-ann-key-of-ann", "key-of-bob-key-of-bob"
+	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-Shop", r.Header.Get("Cookie"))
+	})
+	node := nodetest.StartWithMiddleware(t, `
+jwt:
+  - name: staff
+    issuer: staff
+    user_prefix: ""
+    secret: "`+harness.Secret+`"
+    forward_claims: {sub: X-User-ID, tenant: X-Tenant}
+  - name: partners
+    issuer: partners
+    user_prefix: ""
+    secret: "`+harness.Secret+`"
+    forward_claims: {sub: X-User-ID, tenant: X-Tenant}
 jwt_cookie: token
-api_keys: [{name: ann, hash: "`+nodetest.KeyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+nodetest.KeyHash("key-of-bob-key-of-bob")+`"}]
+api_keys:
+  - {name: ann, hash: "`+nodetest.KeyHash(keyOfAnn)+`"}
+  - {name: bob, hash: "`+nodetest.KeyHash(keyOfBob)+`"}
 routes:
-  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, upstream_headers: [X-Shop]}}
+  - path: /service
+    upstream: "${UPSTREAM}"
+    cache: {}
+    forward_auth: {url: "`+service+`", timeout_ms: 60000, upstream_headers: [X-Shop]}
   - {path: "/http2", upstream: "${HTTP2_UPSTREAM}", auth_optional: true, cache: {}}
   - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
 `, nil)
-	h2 := nodetest.HTTP2Client(t, nil)
-	paths := []string{"/http1", "/http2"}
-	pages := 0
-	f := func(name string, isShared bool, vary string, first, second []string) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			clients := []func(path string, headers ...string) harness.Response{
-				n.For(t).Get, func(path string, headers ...string) harness.Response {
-					return nodetest.SendHTTP2(t, h2, "GET", n.URL(path), nil, headers...)
+	http2Client := nodetest.HTTP2Client(t, nil)
+
+	// The request headers of the clients.
+	key := func(key string, more ...string) []string { return append(more, "X-API-Key", key) }
+	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
+	cookie := func(cookie string) []string { return []string{"Cookie", cookie} }
+	var visitor []string
+
+	ann := userToken(t, "staff", "ann", "tenant-a")
+	colleague := userToken(t, "staff", "eve", "tenant-a")
+	bob := userToken(t, "staff", "bob", "tenant-b")
+	annInOtherTenant := userToken(t, "staff", "ann", "tenant-b")
+	annOfOtherIssuer := userToken(t, "partners", "ann", "tenant-a")
+
+	tests := []struct {
+		name          string
+		paths         []string // nil: /http1 and /http2
+		vary          string   // of the upstream's public response
+		first, second []string
+		want          sharing
+	}{
+		{name: "API keys", vary: "Authorization", first: key(keyOfAnn), second: key(keyOfBob), want: separate},
+		{name: "a key, then a visitor", vary: "Authorization", first: key(keyOfAnn), second: visitor, want: separate},
+		{name: "a visitor, then a key", vary: "Authorization", first: visitor, second: key(keyOfAnn), want: separate},
+		{name: "bearer keys", vary: "x-api-key", first: bearer(keyOfAnn), second: bearer(keyOfBob), want: separate},
+		{
+			name:   "tokens in cookies",
+			vary:   "Authorization",
+			first:  cookie("token=" + ann),
+			second: cookie("token=" + colleague),
+			want:   separate,
+		},
+		{
+			name:   "one name at two issuers",
+			vary:   "Authorization",
+			first:  cookie("token=" + ann),
+			second: cookie("token=" + annOfOtherIssuer),
+			want:   separate,
+		},
+		{
+			name:   "the same cookie beside two keys",
+			vary:   "Cookie",
+			first:  key(keyOfAnn, "Cookie", "a=1"),
+			second: key(keyOfBob, "Cookie", "a=1"),
+			want:   separate,
+		},
+		{
+			name:   "one user in two tenants",
+			vary:   "Cookie",
+			first:  bearer(ann),
+			second: bearer(annInOtherTenant),
+			want:   separate,
+		},
+		{name: "the user's header", vary: "X-User-ID", first: bearer(ann), second: bearer(colleague), want: separate},
+		{name: "two tenants", vary: "X-Tenant", first: bearer(ann), second: bearer(bob), want: separate},
+		{name: "two users of a tenant", vary: "X-Tenant", first: bearer(ann), second: bearer(colleague), want: shared},
+		{name: "a visitor, then a tenant", vary: "X-Tenant", first: visitor, second: bearer(ann), want: separate},
+		{
+			name:   "a forged tenant",
+			vary:   "X-Tenant",
+			first:  bearer(ann, "X-Tenant", "tenant-a"),
+			second: bearer(bob, "X-Tenant", "tenant-a"),
+			want:   separate,
+		},
+		{
+			name:   "a visitor with a forged tenant",
+			vary:   "X-Tenant",
+			first:  bearer(ann),
+			second: []string{"X-Tenant", "tenant-a"},
+			want:   separate,
+		},
+		{name: "visitors", vary: "Authorization", first: visitor, second: cookie("statistics=1"), want: shared},
+		{name: "a page for all", vary: "Accept-Language", first: key(keyOfAnn), second: key(keyOfBob), want: shared},
+		{
+			name:   "users of an authorization service",
+			paths:  []string{"/service"},
+			vary:   "Authorization",
+			first:  cookie("a"),
+			second: cookie("b"),
+			want:   separate,
+		},
+		{
+			name:   "a header of that service",
+			paths:  []string{"/service"},
+			vary:   "X-Shop",
+			first:  cookie("a"),
+			second: cookie("b"),
+			want:   separate,
+		},
+	}
+	for i, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			paths := test.paths
+			if paths == nil {
+				paths = []string{"/http1", "/http2"}
+			}
+			clients := map[string]func(url string, headers ...string) harness.Response{
+				"http1": node.For(t).Get,
+				"http2": func(url string, headers ...string) harness.Response {
+					return nodetest.SendHTTP2(t, http2Client, "GET", node.URL(url), nil, headers...)
 				},
 			}
+
 			for _, path := range paths {
-				for _, get := range clients {
-					pages++
-					url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", vary, "&Page=", pages)
-					a := get(url, first...)
-					b := get(url, second...)
-					again := get(url, first...)
-					if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
-						t.Errorf("%s, %s: got %d %s, then %d %s; want the same response: %t", name, url, a.Status, a.Body, b.Status, b.Body, isShared)
-					}
-					if again.Body != a.Body {
-						t.Errorf("%s, %s: the first client got %s, want its stored response", name, url, again.Header.Get("Cache-Status"))
-					}
+				for protocol, get := range clients {
+					// The URL is new to the cache, and the body is the ID of the request that has fetched it.
+					url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", test.vary, "&Page=", protocol, i)
+
+					first := get(url, test.first...)
+					checkSharing(t, url+" for two clients", first, get(url, test.second...), test.want)
+					checkSharing(t, url+" for the first client again", first, get(url, test.first...), shared)
 				}
 			}
 		})
 	}
-	key := func(user string, more ...string) []string {
-		return append(more, "X-API-Key", "key-of-"+user+"-key-of-"+user)
-	}
-	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
-	cookie := func(token string) []string { return []string{"Cookie", "token=" + token} }
-	ann := userToken(t, "staff", "ann", "a")
-	bob := userToken(t, "staff", "bob", "b")
-	colleague := userToken(t, "staff", "eve", "a")
-	f("API keys", false, "Authorization", key("ann"), key("bob"))
-	f("a key, then a visitor", false, "Authorization", key("ann"), nil)
-	f("a visitor, then a key", false, "Authorization", nil, key("ann"))
-	f("keys as bearer tokens", false, "x-api-key", bearer(key("ann")[1]), bearer(key("bob")[1]))
-	f("tokens in cookies", false, "Authorization", cookie(ann), cookie(colleague))
-	f("one name at two issuers", false, "Authorization", cookie(ann), cookie(userToken(t, "partners", "ann", "a")))
-	f("the same cookie beside two keys", false, "Cookie", key("ann", "Cookie", "a=1"), key("bob", "Cookie", "a=1"))
-	f("one user in two tenants", false, "Cookie", bearer(ann), bearer(userToken(t, "staff", "ann", "b")))
-	f("the header with the user", false, "X-User-ID", bearer(ann), bearer(colleague))
-	f("two tenants", false, "X-Tenant", bearer(ann), bearer(bob))
-	f("two users of a tenant", true, "X-Tenant", bearer(ann), bearer(colleague))
-	f("a visitor, then a tenant", false, "X-Tenant", nil, bearer(ann))
-	f("a forged tenant", false, "X-Tenant", bearer(ann, "X-Tenant", "a"), bearer(bob, "X-Tenant", "a"))
-	f("a visitor with a forged tenant", false, "X-Tenant", bearer(ann), []string{"X-Tenant", "a"})
-	f("visitors", true, "Authorization", nil, []string{"Cookie", "statistics=1"})
-	f("a page for all users", true, "Accept-Language", key("ann"), key("bob"))
-	paths = []string{"/service"}
-	f("users of an authorization service", false, "Authorization", []string{"Cookie", "a"}, []string{"Cookie", "b"})
-	f("a header of that service", false, "X-Shop", []string{"Cookie", "a"}, []string{"Cookie", "b"})
 }
 
 // The steps after a middleware must see the cookies that the upstream gets.
 func TestMiddlewareHidesNoCookies(t *testing.T) {
 	t.Parallel()
-	n := nodetest.StartWithMiddleware(t, `
+	node := nodetest.StartWithMiddleware(t, `
 jwt: {secret: "`+harness.Secret+`"}
 jwt_cookie: token
 forward_jwt: false
@@ -116,21 +190,28 @@ routes:
 		"pass": func(c fiber.Ctx) error { return c.Next() },
 		"read": func(c fiber.Ctx) error { _ = c.Cookies("session"); return c.Next() },
 	})
+	sessions := []string{"session=ann", "session=bob", `session={"user":"ann"}`, `session={"user":"bob"}`}
+	token := userToken(t, "api-gateway", "ann", "")
+
 	for _, path := range []string{"/pass", "/read"} {
-		for _, cookie := range []string{"session=ann", "session=bob", `session={"user":"ann"}`, `session={"user":"bob"}`} {
-			if got := n.Get(path+publicPage+"&Vary=Cookie&echo=Cookie", "Cookie", cookie); got.Body != cookie {
+		// The cache sees the cookies: the page, which echoes them, is not shared.
+		for _, cookie := range sessions {
+			if got := node.Get(path+publicPage+"&Vary=Cookie&echo=Cookie", "Cookie", cookie); got.Body != cookie {
 				t.Errorf("%s: the client with %s got the page for %s", path, cookie, got.Body)
 			}
 		}
-		if got := n.Get(path+"?echo=Cookie", "Cookie", "a=1; token="+userToken(t, "api-gateway", "ann", "")); got.Body != "a=1" {
+
+		// Authentication sees them too: it removes the token.
+		if got := node.Get(path+"?echo=Cookie", "Cookie", "a=1; token="+token); got.Body != "a=1" {
 			t.Errorf("%s: the upstream got the cookies %.30q, want them without the token", path, got.Body)
 		}
 	}
 }
 
+// The upstream does not know that a middleware has set a header, so it cannot be expected to list it in Vary.
 func TestCacheKeyHasChangesOfMiddleware(t *testing.T) {
 	t.Parallel()
-	n := nodetest.StartWithMiddleware(t, `
+	node := nodetest.StartWithMiddleware(t, `
 routes:
   - {path: "/listed", upstream: "${UPSTREAM}", cache: {vary: [X-Shop]}, middleware: [shop]}
   - {path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [shop]}
@@ -138,25 +219,32 @@ routes:
 		c.Request().Header.Set("X-Shop", "shop of "+c.Get("X-Name"))
 		return c.Next()
 	}})
-	expect := func(path, want string, wantHit bool, headers ...string) {
+
+	// getShop checks that a user gets the page of their own shop.
+	getShop := func(path, user string, headers ...string) harness.Response {
 		t.Helper()
-		if got := n.Get(path+freshPage+"&echo=X-Shop", headers...); got.Body != want || isHit(got) != wantHit {
-			t.Errorf("%s %q: got %q with %s, want %q, a hit: %t", path, headers, got.Body, got.Header.Get("Cache-Status"), want, wantHit)
+		resp := node.Get(path+freshPage+"&echo=X-Shop", append([]string{"X-Name", user}, headers...)...)
+		if want := "shop of " + user; resp.Body != want {
+			t.Errorf("%s %q: got %q, want %q", path, headers, resp.Body, want)
 		}
+		return resp
 	}
-	expect("/page", "shop of ann", false, "X-Name", "ann")
-	expect("/page", "shop of bob", false, "X-Name", "bob")
-	expect("/page", "shop of ann", true, "X-Name", "ann")
-	expect("/page", "shop of bob", true, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
-	// Here, the middleware changes nothing.
-	expect("/listed", "shop of ann", false, "X-Name", "ann", "X-Shop", "shop of ann")
-	expect("/listed", "shop of bob", false, "X-Name", "bob", "X-Shop", "shop of bob")
+
+	checkMiss(t, "ann", getShop("/page", "ann"))
+	checkMiss(t, "bob", getShop("/page", "bob"))
+	checkHit(t, "ann again", getShop("/page", "ann"))
+	checkHit(t, "bob with a forged line", getShop("/page", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann"))
+
+	// If the client sends the same value, the middleware changes nothing. Then the route's vary keeps the shops apart.
+	checkMiss(t, "ann with the header", getShop("/listed", "ann", "X-Shop", "shop of ann"))
+	checkMiss(t, "bob with the header", getShop("/listed", "bob", "X-Shop", "shop of bob"))
 }
 
 // A user that a middleware has set counts as credentials, and the headers that it adds to a response are not stored.
 func TestCacheWithUsersOfMiddleware(t *testing.T) {
 	t.Parallel()
-	n := nodetest.StartWithMiddleware(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
+	node := nodetest.StartWithMiddleware(t,
+		`routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
 		middleware.Handlers{"login": func(c fiber.Ctx) error {
 			name := strings.Clone(c.Get("X-Name"))
 			if name == "" {
@@ -167,13 +255,17 @@ func TestCacheWithUsersOfMiddleware(t *testing.T) {
 			defer c.Set("X-After", name)
 			return c.Next()
 		}})
+
+	// A page that is not public is not shared.
 	for _, name := range []string{"ann", "bob", ""} {
-		if got := n.Get("/me"+freshPage+"&echo=X-User-ID", "X-Name", name); got.Body != name {
+		if got := node.Get("/me"+freshPage+"&echo=X-User-ID", "X-Name", name); got.Body != name {
 			t.Errorf("user %q got the page of %q", name, got.Body)
 		}
 	}
-	n.Get("/all"+publicPage, "X-Name", "ann")
-	if got := n.Get("/all" + publicPage); !isHit(got) || got.Header.Get("X-Before")+got.Header.Get("X-After") != "" {
+
+	// A public page is shared, but without the headers for its first user.
+	node.Get("/all"+publicPage, "X-Name", "ann")
+	if got := node.Get("/all" + publicPage); !isHit(got) || got.Header.Get("X-Before")+got.Header.Get("X-After") != "" {
 		t.Errorf("a visitor got %v, want a hit without the headers for the user", got.Header)
 	}
 }
