@@ -12,16 +12,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The server never returns the window of the connection. One in Go 1.27 behaves so until the upload's handler returns.
+// An upload can use up the flow-control window of an upstream connection. If its client then leaves, the next request
+// must not wait for that window. This upstream never returns it; one in Go 1.27 does so only when the handler returns.
 func TestAbortedUploadDoesNotBlockItsHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	const (
-		window    = 65535
-		status200 = 0x88 // in HPACK
+		window    = 65535 // the initial one of HTTP/2
+		status200 = 0x88  // in HPACK
 	)
 
 	isFull := make(chan struct{})
-	n := startNode(t, "h2c://"+listen(t, func(conn net.Conn) {
+	node := startNode(t, "h2c://"+listen(t, func(conn net.Conn) {
 		_, _ = io.CopyN(io.Discard, conn, int64(len(http2.ClientPreface)))
 		framer := http2.NewFramer(conn, conn)
 		_ = framer.WriteSettings()
@@ -52,14 +53,15 @@ func TestAbortedUploadDoesNotBlockItsHTTP2Connection(t *testing.T) {
 		}
 	}))
 
+	// The client sends all but the last byte, and leaves.
 	upload := withBody("POST", "/aborted", strings.Repeat("x", window+1))
-	client, _ := nodetest.Dial(t, n, upload[:len(upload)-1])
+	client, _ := nodetest.Dial(t, node, upload[:len(upload)-1])
 	testutil.Receive(t, "the upload has used up the window", isFull)
 	_ = client.Close()
-	nodetest.WaitForLog(t, n, `"path":"/aborted"`)
+	nodetest.WaitForLog(t, node, `"path":"/aborted"`)
 
-	b := &balancer{t: t, node: n}
-	if resp, _ := b.send(withBody("POST", "/next", "x")); resp.StatusCode != 200 {
+	pool := &balancer{t: t, node: node}
+	if resp, _ := pool.send(withBody("POST", "/next", "x")); resp.StatusCode != 200 {
 		t.Errorf("the next POST got status %d, want 200", resp.StatusCode)
 	}
 }

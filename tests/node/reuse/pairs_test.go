@@ -17,14 +17,17 @@ import (
 
 const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
 
+// get returns the text of a GET request with further header lines, each of which ends in CRLF.
 func get(path, lines string) string {
 	return "GET " + path + " HTTP/1.1\r\nHost: a\r\n" + lines + "\r\n"
 }
 
+// withBody returns the text of a request with a Content-Length.
 func withBody(method, path, body string) string {
 	return fmt.Sprintf("%s %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", method, path, len(body), body)
 }
 
+// response returns the text of a response with a Content-Length.
 func response(status int, body string) string {
 	return fmt.Sprintf("HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s", status, len(body), body)
 }
@@ -49,6 +52,7 @@ func listen(t *testing.T, serve func(net.Conn)) string {
 	return port.Addr().String()
 }
 
+// startNode runs a node that forwards everything but /private, which needs a token, and /large, which it answers.
 func startNode(t *testing.T, upstream string) *harness.Node {
 	return harness.Start(t, nodetest.ConfigFile(`
 routes:
@@ -67,12 +71,13 @@ type pair struct {
 	name     string
 	request  string
 	response string // of the upstream, which sends it before it reads the body
-	status   int    // for the first user
 
-	// spoils means that later requests on the upstream's connection get a wrong response.
-	spoils bool
-	// reuses means that both connections must be kept.
-	reuses bool
+	// spoilsUpstream makes the upstream send a wrong response to all later requests on this connection. So the gateway
+	// must not reuse it.
+	spoilsUpstream bool
+
+	wantStatus int  // for the first user
+	wantReuse  bool // the client's and the upstream's connection must be kept; otherwise they may be closed
 }
 
 // The test acts as a load balancer with a pool: it sends both users' requests on one connection, unless the gateway has
@@ -80,50 +85,140 @@ type pair struct {
 func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 	t.Parallel()
 	const chunked = "POST /private HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+	ordinary := get("/odd", "")
 	ok := response(200, "ok")
-	smuggled := strings.Repeat(get("/odd", ""), 1000)
+	smuggled := strings.Repeat(ordinary, 1000) // a body that would pass for requests if it were left unread
 
-	for _, p := range []pair{
-		{name: "an ordinary request", request: get("/odd", ""), response: ok, status: 200, reuses: true},
-		{name: "an ordinary error", request: get("/odd", ""), response: response(401, "no"), status: 401, reuses: true},
-		{name: "early hints", request: get("/odd", ""), response: "HTTP/1.1 103 X\r\n\r\n" + ok, status: 200, reuses: true},
-		{name: "an upgrade that is not forwarded", request: get("/odd", "Upgrade: h2c\r\n"), response: ok, status: 200, reuses: true},
+	tests := []pair{
+		{name: "an ordinary request", request: ordinary, response: ok, wantStatus: 200, wantReuse: true},
+		{name: "an ordinary error", request: ordinary, response: response(401, "no"), wantStatus: 401, wantReuse: true},
+		{
+			name:       "early hints",
+			request:    ordinary,
+			response:   "HTTP/1.1 103 X\r\n\r\n" + ok,
+			wantStatus: 200,
+			wantReuse:  true,
+		},
+		{
+			name:       "an upgrade that is not forwarded",
+			request:    get("/odd", "Upgrade: h2c\r\n"),
+			response:   ok,
+			wantStatus: 200,
+			wantReuse:  true,
+		},
 
-		{name: "a refused WebSocket", request: get("/odd", upgrade), response: response(401, "no"), status: 401, spoils: true},
-		{name: "an ignored WebSocket", request: get("/odd", upgrade), response: response(200, smuggled+smuggled+smuggled), status: 200, spoils: true},
-		{name: "an unrequested 101", request: get("/odd", ""), response: "HTTP/1.1 101 X\r\n\r\n", status: 502, spoils: true},
-		{name: "CONNECT", request: withBody("CONNECT", "/odd", ""), response: response(403, "no"), status: 403, spoils: true},
-		{name: "a Kerberos login", request: get("/odd", "Authorization: Negotiate a\r\n"), response: ok, status: 200, spoils: true},
-		{name: "HEAD", request: withBody("HEAD", "/odd", ""), response: strings.TrimSuffix(ok, "ok"), status: 200, spoils: true},
-		{name: "a 204 with a length", request: get("/odd", ""), response: strings.TrimSuffix(response(204, "ok"), "ok"), status: 204, spoils: true},
-		{name: "two responses", request: get("/odd", ""), response: ok + ok, status: 200, spoils: true},
-		{name: "a malformed response", request: get("/odd", ""), response: "nonsense\r\n\r\n", status: 502, spoils: true},
-		{name: "an announced close", request: get("/odd", ""), response: "HTTP/1.0 200 X\r\nContent-Length: 0\r\n\r\n", status: 200, spoils: true},
-		{name: "an upload that the upstream refuses", request: withBody("POST", "/odd", strings.Repeat(smuggled, 100)), response: response(413, "no"), status: 413},
+		// The upstream's connection is in doubt after these.
+		{
+			name:           "a refused WebSocket",
+			request:        get("/odd", upgrade),
+			response:       response(401, "no"),
+			spoilsUpstream: true,
+			wantStatus:     401,
+		},
+		{
+			name:           "an ignored WebSocket",
+			request:        get("/odd", upgrade),
+			response:       response(200, strings.Repeat(smuggled, 3)),
+			spoilsUpstream: true,
+			wantStatus:     200,
+		},
+		{
+			name:           "an unrequested 101",
+			request:        ordinary,
+			response:       "HTTP/1.1 101 X\r\n\r\n",
+			spoilsUpstream: true,
+			wantStatus:     502,
+		},
+		{
+			name:           "CONNECT",
+			request:        withBody("CONNECT", "/odd", ""),
+			response:       response(403, "no"),
+			spoilsUpstream: true,
+			wantStatus:     403,
+		},
+		{
+			name:           "a Kerberos login",
+			request:        get("/odd", "Authorization: Negotiate a\r\n"),
+			response:       ok,
+			spoilsUpstream: true,
+			wantStatus:     200,
+		},
+		{
+			name:           "HEAD",
+			request:        withBody("HEAD", "/odd", ""),
+			response:       "HTTP/1.1 200 X\r\nContent-Length: 2\r\n\r\n",
+			spoilsUpstream: true,
+			wantStatus:     200,
+		},
+		{
+			name:           "a 204 with a length",
+			request:        ordinary,
+			response:       "HTTP/1.1 204 X\r\nContent-Length: 2\r\n\r\n",
+			spoilsUpstream: true,
+			wantStatus:     204,
+		},
+		{name: "two responses", request: ordinary, response: ok + ok, spoilsUpstream: true, wantStatus: 200},
+		{
+			name:           "a malformed response",
+			request:        ordinary,
+			response:       "nonsense\r\n\r\n",
+			spoilsUpstream: true,
+			wantStatus:     502,
+		},
+		{
+			name:           "an announced close",
+			request:        ordinary,
+			response:       "HTTP/1.0 200 X\r\nContent-Length: 0\r\n\r\n",
+			spoilsUpstream: true,
+			wantStatus:     200,
+		},
+		{
+			name:       "an upload that the upstream refuses",
+			request:    withBody("POST", "/odd", strings.Repeat(smuggled, 100)),
+			response:   response(413, "no"),
+			wantStatus: 413,
+		},
 
-		{name: "a refused small upload", request: withBody("POST", "/private", get("/odd", "")), status: 401, reuses: true},
-		{name: "a refused upload", request: withBody("POST", "/private", smuggled), status: 401, reuses: true},
-		{name: "a refused large upload", request: withBody("POST", "/private", strings.Repeat(smuggled, 20)), status: 401},
-		{name: "a refused chunked upload", request: chunked + nodetest.Chunk(20_000) + nodetest.Chunk(0), status: 401},
-		{name: "an ignored upload", request: withBody("POST", "/large", smuggled), status: 200},
-		{name: "a WebSocket that the gateway refuses", request: get("/private", upgrade), status: 401, reuses: true},
-		{name: "a malformed request", request: get("/odd", "a b\r\n"), status: 400},
-	} {
-		t.Run(testutil.CaseName(p.name), func(t *testing.T) {
+		// The gateway answers these itself, and must not take the rest of a body for the next request.
+		{
+			name:       "a refused small upload",
+			request:    withBody("POST", "/private", ordinary),
+			wantStatus: 401,
+			wantReuse:  true,
+		},
+		{name: "a refused upload", request: withBody("POST", "/private", smuggled), wantStatus: 401, wantReuse: true},
+		{
+			name:       "a refused large upload",
+			request:    withBody("POST", "/private", strings.Repeat(smuggled, 20)),
+			wantStatus: 401,
+		},
+		{
+			name:       "a refused chunked upload",
+			request:    chunked + nodetest.Chunk(20_000) + nodetest.Chunk(0),
+			wantStatus: 401,
+		},
+		{name: "an ignored upload", request: withBody("POST", "/large", smuggled), wantStatus: 200},
+		{name: "a WebSocket without a token", request: get("/private", upgrade), wantStatus: 401, wantReuse: true},
+		{name: "a malformed request", request: get("/odd", "a b\r\n"), wantStatus: 400},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.name), func(t *testing.T) {
 			t.Parallel()
-			n := startNode(t, "http://"+listen(t, p.serveUpstream))
-			b := &balancer{t: t, node: n}
-			upstreamConn := b.checkPost("before")
+			pool := &balancer{t: t, node: startNode(t, "http://"+listen(t, test.serveUpstream))}
+			upstreamConn := pool.checkPost("before")
 
-			if resp, _ := b.send(p.request); resp.StatusCode != p.status {
-				t.Errorf("the first user got status %d, want %d", resp.StatusCode, p.status)
+			if resp, _ := pool.send(test.request); resp.StatusCode != test.wantStatus {
+				t.Errorf("the first user got status %d, want %d", resp.StatusCode, test.wantStatus)
 			}
 
 			for i := range 3 {
-				isSame := b.checkPost(fmt.Sprint("after ", i)) == upstreamConn
-				if p.reuses && (!isSame || b.conns > 1) {
-					t.Errorf("the client needed %d connections, and the upstream's was kept: %v", b.conns, isSame)
+				laterConn := pool.checkPost(fmt.Sprint("after ", i))
+				if test.wantReuse && laterConn != upstreamConn {
+					t.Errorf("the upstream's connection is now %s, want %s to be kept", laterConn, upstreamConn)
 				}
+			}
+			if test.wantReuse && pool.conns > 1 {
+				t.Errorf("the client needed %d connections, want 1", pool.conns)
 			}
 		})
 	}
@@ -147,7 +242,7 @@ func (p pair) serveUpstream(conn net.Conn) {
 
 		fmt.Fprint(conn, p.response)
 		_, _ = io.Copy(io.Discard, req.Body)
-		if p.spoils {
+		if p.spoilsUpstream {
 			wrong = response(404, "another server")
 		}
 	}
@@ -162,6 +257,7 @@ type balancer struct {
 	conns  int // how many it has opened
 }
 
+// send sends the text of a request. It opens a connection only if the gateway has closed the last one.
 func (b *balancer) send(request string) (resp *http.Response, body string) {
 	b.t.Helper()
 	if b.conn == nil {
@@ -184,7 +280,8 @@ func (b *balancer) send(request string) (resp *http.Response, body string) {
 	return resp, body
 }
 
-// checkPost sends a POST of the second user, and returns the connection on which the upstream has received it.
+// checkPost sends a POST of the second user, and checks that the response is its own. It returns the connection on
+// which the upstream has received it.
 func (b *balancer) checkPost(text string) (upstreamConn string) {
 	b.t.Helper()
 	resp, body := b.send(withBody("POST", "/echo", text))
