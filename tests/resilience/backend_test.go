@@ -30,6 +30,7 @@ type reply struct {
 	isLost bool // the backend closes the connection instead
 }
 
+// encode returns the reply as the backend sends it.
 func (r reply) encode() []byte {
 	if r.status == 0 {
 		return []byte("nonsense\r\n\r\n")
@@ -59,7 +60,7 @@ type capacity struct {
 // fault is a time in which some backends do not work as they should.
 type fault struct {
 	effect
-	first, last int // the numbers of the backends
+	first, last int // the numbers of the affected backends, inclusive; by default, only backend 0
 	from, to    time.Duration
 }
 
@@ -108,8 +109,8 @@ var (
 		j.takes = time.Duration(factor * float64(j.takes))
 	}}
 
-	// needsItsCache makes a backend slow while it gets too few requests to keep its cache warm. One probe in ten seconds
-	// from each node is too few.
+	// needsItsCache makes a backend slow while it gets too few requests to keep its cache warm. One probe in ten
+	// seconds from each node is too few.
 	needsItsCache = effect{name: "cache", change: func(j *job) {
 		if j.recent < 20 {
 			j.takes *= lastingSlowdown
@@ -117,6 +118,7 @@ var (
 	}}
 )
 
+// responds answers all requests with the status, at once.
 func responds(status int) effect { return flaky(status, 100) }
 
 // flaky answers a random share of the requests with the status.
@@ -128,6 +130,7 @@ func flaky(status int, percent float64) effect {
 	}}
 }
 
+// slower multiplies the time of each reply.
 func slower(factor time.Duration) effect {
 	return effect{name: "slow", change: func(j *job) { j.takes *= factor }}
 }
@@ -148,6 +151,7 @@ type backend struct {
 	served     int               // see job
 }
 
+// startBackends creates a backend for each upstream of the route, with the faults that affect it.
 func (s *simulation) startBackends() {
 	s.backends = map[string]*backend{}
 	for number, upstream := range s.route.Upstreams {
@@ -171,6 +175,7 @@ func (s *simulation) startBackends() {
 	}
 }
 
+// addFault plans a fault. If it stops or kills the backend, it also closes connections when it begins.
 func (b *backend) addFault(f fault) {
 	b.faults = append(b.faults, f)
 	if f.outage != stopped && f.outage != killed {
@@ -180,8 +185,8 @@ func (b *backend) addFault(f fault) {
 	// A row's first request can arrive exactly when the fault begins. If both timers fired at the same instant, Go's
 	// scheduler would decide whether that request still finds its connection open.
 	time.AfterFunc(f.from-10*time.Microsecond, func() {
-		// For the same reason, the connections break one after the other. Otherwise, the scheduler would decide in which
-		// order the retries of their requests draw their random backoffs.
+		// For the same reason, the connections break one after the other. Otherwise, the scheduler would decide in
+		// which order the retries of their requests draw their random backoffs.
 		for _, conn := range b.restart(f.outage) {
 			_ = conn.Close()
 			time.Sleep(time.Nanosecond)
@@ -210,6 +215,7 @@ func (b *backend) currentOutage() outage {
 	return noOutage
 }
 
+// dial connects to the backend, or fails as its current outage demands.
 func (b *backend) dial(ctx context.Context) (net.Conn, error) {
 	time.Sleep(connectTime + b.sim.handshake)
 

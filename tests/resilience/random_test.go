@@ -30,25 +30,27 @@ func TestRandomScenarios(t *testing.T) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 
-			s := drawScenario(seed)
-			t.Log(s)
-			with, final := s.withAftermath().run(t)
-			with = with[:len(s.requests)]
-			without, _ := s.withoutFeatures().run(t)
+			scenario := drawScenario(seed)
+			t.Log(scenario)
 
-			s.checkBeforeFaults(t, with, without)
-			s.checkRecovery(t, with)
-			s.checkTotal(t, with, without)
-			s.checkSlowness(t, with, without)
-			s.checkNoFalseAlarm(t, with)
-			s.checkAllIsWell(t, final)
+			// The aftermath is some more minutes of traffic, which only matters for the final status.
+			withFeatures, finalStatus := scenario.withAftermath().run(t)
+			withFeatures = withFeatures[:len(scenario.requests)]
+			withoutFeatures, _ := scenario.withoutFeatures().run(t)
+
+			scenario.expectNoLossBeforeFaults(t, withFeatures, withoutFeatures)
+			scenario.expectRecoveryAfterGracePeriod(t, withFeatures)
+			scenario.expectAtMostOneGracePeriodLostPerFault(t, withFeatures, withoutFeatures)
+			scenario.expectSlowBackendToCauseNoFailover(t, withFeatures, withoutFeatures)
+			scenario.expectOnlySlowBackendsNamedSlow(t, withFeatures)
+			scenario.expectHealthyStatusInTheEnd(t, finalStatus)
 		})
 	}
 }
 
-// checkBeforeFaults is invariant 1: until the first fault, whatever is served without the features is served with them,
-// and reaches a backend once.
-func (s randomScenario) checkBeforeFaults(t *testing.T, with, without []outcome) {
+// expectNoLossBeforeFaults is invariant 1: until the first fault, whatever is served without the features is served
+// with them, and reaches a backend once.
+func (s randomScenario) expectNoLossBeforeFaults(t *testing.T, with, without []outcome) {
 	for i, r := range s.requests {
 		if len(s.faults) > 0 && r.at+connectTime >= s.faults[0].from {
 			return
@@ -60,9 +62,9 @@ func (s randomScenario) checkBeforeFaults(t *testing.T, with, without []outcome)
 	}
 }
 
-// checkRecovery is invariant 2: from one grace period after the last fault, every request is served whose client
-// waits for it.
-func (s randomScenario) checkRecovery(t *testing.T, with []outcome) {
+// expectRecoveryAfterGracePeriod is invariant 2: from one grace period after the last fault, every request is served
+// whose client waits for it. See [randomScenario.grace].
+func (s randomScenario) expectRecoveryAfterGracePeriod(t *testing.T, with []outcome) {
 	healedAt := s.healedAt()
 	for i, r := range slices.Backward(s.requests) {
 		if r.at > healedAt+s.grace() && !with[i].isServed && !r.leavesEarly() {
@@ -73,8 +75,9 @@ func (s randomScenario) checkRecovery(t *testing.T, with []outcome) {
 	}
 }
 
-// checkTotal is invariant 3: for each fault, the features lose at most the requests of one grace period.
-func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
+// expectAtMostOneGracePeriodLostPerFault is invariant 3: for each fault, the features lose at most the requests of one
+// grace period.
+func (s randomScenario) expectAtMostOneGracePeriodLostPerFault(t *testing.T, with, without []outcome) {
 	lost := 0
 	for i := range s.requests {
 		if without[i].isServed {
@@ -91,9 +94,10 @@ func (s randomScenario) checkTotal(t *testing.T, with, without []outcome) {
 	}
 }
 
-// checkSlowness is invariant 4: if the only fault is a backend that stays slow but responds in time, every request is
-// served at the first attempt, none by the backup, and weights give the same split as without the features.
-func (s randomScenario) checkSlowness(t *testing.T, with, without []outcome) {
+// expectSlowBackendToCauseNoFailover is invariant 4: if the only fault is a backend that stays slow but responds in
+// time, every request is served at the first attempt, none by the backup, and weights give the same split as without
+// the features.
+func (s randomScenario) expectSlowBackendToCauseNoFailover(t *testing.T, with, without []outcome) {
 	if !s.staysSlow || len(s.faults) > 1 || !s.isSlowBackendInTime() {
 		return
 	}
@@ -117,8 +121,8 @@ func (s randomScenario) checkSlowness(t *testing.T, with, without []outcome) {
 	}
 }
 
-// checkNoFalseAlarm is invariant 5: no backend is named as slow unless a fault slows down some of them.
-func (s randomScenario) checkNoFalseAlarm(t *testing.T, with []outcome) {
+// expectOnlySlowBackendsNamedSlow is invariant 5: no backend is named as slow unless a fault slows down just one.
+func (s randomScenario) expectOnlySlowBackendsNamedSlow(t *testing.T, with []outcome) {
 	slowsDownOne := func(f fault) bool { return f.name == "slow" && f.first == f.last }
 	i := slices.IndexFunc(with, func(o outcome) bool { return o.sawSlow })
 	if i >= 0 && !slices.ContainsFunc(s.faults, slowsDownOne) {
@@ -126,9 +130,9 @@ func (s randomScenario) checkNoFalseAlarm(t *testing.T, with []outcome) {
 	}
 }
 
-// checkAllIsWell is invariant 6: some minutes after the last fault, every breaker is closed, and no backend is named as
-// slow. Served requests do not show that, because trials pass an open breaker.
-func (s randomScenario) checkAllIsWell(t *testing.T, final finalStatus) {
+// expectHealthyStatusInTheEnd is invariant 6: some minutes after the last fault, every breaker is closed, and no
+// backend is named as slow. Served requests do not show that, because trials pass an open breaker.
+func (s randomScenario) expectHealthyStatusInTheEnd(t *testing.T, final finalStatus) {
 	// Only a request can close a breaker, and a backup gets none while the primaries work.
 	last := s.route.Upstreams[len(s.route.Upstreams)-1]
 	isIdleBackup := func(backend string) bool { return last.Backup && last.URL == "http://"+backend }
@@ -148,7 +152,7 @@ func (s randomScenario) checkAllIsWell(t *testing.T, final finalStatus) {
 // leavesEarly reports whether the client gives up before even a healthy backend responds.
 func (r request) leavesEarly() bool { return 0 < r.patience && r.patience < r.reply.takes }
 
-// isSlowBackendInTime reports whether a backend that stays slow responds before the timeout, and before clients give up.
+// isSlowBackendInTime reports whether a backend that stays slow responds before the timeout, and before clients leave.
 func (s randomScenario) isSlowBackendInTime() bool {
 	takes := lastingSlowdown*s.slowest + connectTime
 	return takes < milliseconds(s.route.TimeoutMS) && (s.patience == 0 || takes < s.patience)
@@ -190,11 +194,13 @@ type randomScenario struct {
 	hasCache  bool          // that backend needs its cache afterwards
 
 	patience     time.Duration // of all clients, longer than slowest; 0: they never give up
-	leavingShare float64       // the share of requests that are canceled before a healthy backend responds, as in type-ahead
+	leavingShare float64       // of requests that are canceled before a healthy backend responds, as in type-ahead
 }
 
+// lastingSlowdown is how many times slower a backend is that stays slow.
 const lastingSlowdown = 20
 
+// drawScenario returns the scenario of a seed. A choice that is listed twice is twice as likely.
 func drawScenario(seed uint64) randomScenario {
 	d := dice{rand.New(rand.NewPCG(seed, 1))}
 	s := randomScenario{scenario: scenario{seed: seed}}
@@ -290,6 +296,7 @@ func (s randomScenario) addLastingSlowness(d dice, primaries int) []fault {
 	return faults
 }
 
+// drawRequests returns the requests that the scenario's callers send between two times.
 func (s randomScenario) drawRequests(d dice, from, to time.Duration) (requests []request) {
 	for at := from; at < to; at += poissonGap(d.Rand, s.rate) {
 		r := request{
@@ -392,6 +399,7 @@ func (d dice) seconds(low, high float64) time.Duration {
 	return milliseconds(int(1000 * d.between(low, high)))
 }
 
+// oneOf returns a random one of the choices.
 func oneOf[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
 
 func milliseconds(n int) time.Duration { return time.Duration(n) * time.Millisecond }

@@ -178,6 +178,7 @@ func (r result) per100(value func(outcome) int) float64 {
 	return 100 * float64(sum) / float64(len(r.outcomes))
 }
 
+// percent returns the percentage of requests to which something applies.
 func (r result) percent(applies func(outcome) bool) float64 {
 	return r.per100(func(o outcome) int {
 		if applies(o) {
@@ -213,7 +214,8 @@ func (r result) firstShare() float64 { return r.share(0) }
 func (r result) named() float64 { return r.percent(func(o outcome) bool { return o.sawSlow }) }
 
 func (r result) p99() time.Duration {
-	byTime := slices.SortedFunc(slices.Values(r.outcomes), func(a, b outcome) int { return cmp.Compare(a.took, b.took) })
+	byTime := slices.Clone(r.outcomes)
+	slices.SortFunc(byTime, func(a, b outcome) int { return cmp.Compare(a.took, b.took) })
 	return byTime[len(byTime)*99/100].took
 }
 
@@ -226,99 +228,112 @@ func (r result) String() string {
 // check is a requirement for the result of a row.
 type check func(t *testing.T, r row, got result)
 
+// servedAtLeast requires a 200 for this percentage of the users' requests.
 func servedAtLeast(percent float64) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.served() < percent {
-			t.Errorf("want at least %g %% of the requests to be served", percent)
+			t.Errorf("%.1f %% of the requests are served, want at least %g", got.served(), percent)
 		}
 	}
 }
 
+// loadAtMost limits how many attempts reach a backend for 100 requests. Retries raise that, and open breakers lower it.
 func loadAtMost(attempts float64) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.load() > attempts {
-			t.Errorf("want at most %g attempts for 100 requests", attempts)
+			t.Errorf("got %.1f attempts for 100 requests, want at most %g", got.load(), attempts)
 		}
 	}
 }
 
+// waitedAtMost limits the percentage of requests that wait for a timeout, instead of being served or rejected at once.
 func waitedAtMost(percent float64) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.waited() > percent {
-			t.Errorf("want at most %g %% of the requests to wait for a timeout", percent)
+			t.Errorf("%.1f %% of the requests wait for a timeout, want at most %g", got.waited(), percent)
 		}
 	}
 }
 
+// p99AtMost limits the time that 99 % of the requests take.
 func p99AtMost(limit time.Duration) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.p99() > limit {
-			t.Errorf("want a p99 of at most %v", limit)
+			t.Errorf("got a p99 of %v, want at most %v", got.p99(), limit)
 		}
 	}
 }
 
+// firstShareBetween bounds the percentage of requests that go to the first backend, which usually has the fault.
 func firstShareBetween(low, high float64) check {
 	return func(t *testing.T, _ row, got result) {
-		if got.firstShare() < low || got.firstShare() > high {
-			t.Errorf("want the first backend to get %g to %g %% of the requests", low, high)
+		if share := got.firstShare(); share < low || share > high {
+			t.Errorf("the first backend gets %.1f %% of the requests, want %g to %g", share, low, high)
 		}
 	}
 }
 
+// eachShareAtLeast requires that each primary gets this percentage of the requests.
 func eachShareAtLeast(percent float64) check {
 	return func(t *testing.T, r row, got result) {
-		for backend := range r.primaries {
-			if got.share(backend) < percent {
-				t.Errorf("backend %d gets %.1f %% of the requests, want at least %g", backend, got.share(backend), percent)
+		for backend := range max(r.primaries, 1) {
+			if share := got.share(backend); share < percent {
+				t.Errorf("backend %d gets %.1f %% of the requests, want at least %g", backend, share, percent)
 			}
 		}
 	}
 }
 
-func refusedBetween(low, high float64) check {
+// rejectedBetween bounds the percentage of requests that open breakers reject.
+func rejectedBetween(low, high float64) check {
 	return func(t *testing.T, _ row, got result) {
-		refused := got.percent(func(o outcome) bool { return o.isRefused })
-		if refused < low || refused > high {
-			t.Errorf("the breakers refuse %.1f %% of the requests, want %g to %g", refused, low, high)
+		rejected := got.percent(func(o outcome) bool { return o.isRejected })
+		if rejected < low || rejected > high {
+			t.Errorf("the breakers reject %.1f %% of the requests, want %g to %g", rejected, low, high)
 		}
 	}
 }
 
-func namedAtLeast(percent float64) check {
+// namedSlowAtLeast requires that the status names a slow backend at the end of this percentage of the requests.
+func namedSlowAtLeast(percent float64) check {
 	return func(t *testing.T, _ row, got result) {
 		if got.named() < percent {
-			t.Errorf("want the status to name a slow backend for at least %g %% of the time", percent)
+			t.Errorf("the status names a slow backend %.1f %% of the time, want at least %g", got.named(), percent)
 		}
 	}
 }
 
-func isNotNamed(t *testing.T, _ row, got result) {
+// noneNamedSlow requires that the status never names a slow backend.
+func noneNamedSlow(t *testing.T, _ row, got result) {
 	if got.named() > 0 {
-		t.Error("want the status to name no slow backend")
+		t.Errorf("the status names a slow backend %.1f %% of the time, want never", got.named())
 	}
 }
 
+// breakersStayClosed requires that no breaker of any node ever changes its state.
 func breakersStayClosed(t *testing.T, _ row, got result) {
 	if got.hasBreakerChanged {
 		t.Error("want all breakers to stay closed")
 	}
 }
 
+// staysOnPrimary requires that no request of a user reaches the backup.
 func staysOnPrimary(t *testing.T, _ row, got result) {
 	if got.backupLoad() > 0 {
-		t.Error("want no request to reach the backup")
+		t.Errorf("%.1f attempts for 100 requests reach the backup, want none", got.backupLoad())
 	}
 }
 
-// servedAsWithoutBreaker allows the breaker to lose the requests that arrive in the given time.
+// servedAsWithoutBreaker runs the row again with breaker: off, and requires that the breaker serves as many requests.
+// It may lose those that arrive within tolerance.
 func servedAsWithoutBreaker(tolerance time.Duration) check {
 	return func(t *testing.T, r row, got result) {
 		r.route = append(slices.Clone(r.route), func(c *proxy.UpstreamConfig) { c.Breaker.IsOff = true })
 		want := r.measure(t)
 
 		counted := cmp.Or(r.length, time.Minute) - r.countFrom
-		if got.served() < want.served()-100*tolerance.Seconds()/counted.Seconds() {
+		toleratedPercent := 100 * tolerance.Seconds() / counted.Seconds()
+		if got.served() < want.served()-toleratedPercent {
 			t.Errorf("want as many requests to be served as with breaker: off, which has %s", want)
 		}
 	}

@@ -58,11 +58,11 @@ type request struct {
 
 // outcome is what has become of a request.
 type outcome struct {
-	isServed  bool // with a 200
-	isRefused bool // by the circuit breakers
-	took      time.Duration
-	backend   string // the address of the last attempt
-	sawSlow   bool   // the node's status has named a slow backend when the request ended
+	isServed   bool // with a 200
+	isRejected bool // by the circuit breakers
+	took       time.Duration
+	backend    string // the address of the last attempt
+	sawSlow    bool   // the node's status has named a slow backend when the request ended
 
 	attempts       int // that have reached a backend
 	backupAttempts int // the part of attempts that has reached the backup
@@ -77,11 +77,13 @@ func newRoute(primaries int, hasBackup bool) proxy.UpstreamConfig {
 		route.Upstreams = append(route.Upstreams, proxy.WeightedURL{URL: "http://" + addressOf(number)})
 	}
 	if hasBackup {
-		route.Upstreams = append(route.Upstreams, proxy.WeightedURL{URL: "http://" + addressOf(primaries), Backup: true})
+		backup := proxy.WeightedURL{URL: "http://" + addressOf(primaries), Backup: true}
+		route.Upstreams = append(route.Upstreams, backup)
 	}
 	return route
 }
 
+// addressOf returns the address of the backend with this number.
 func addressOf(backend int) string { return fmt.Sprintf("192.0.2.%d:80", backend+1) }
 
 // withoutBreaker returns the scenario with breaker: off.
@@ -243,7 +245,7 @@ func (s *simulation) send(n node, index int) {
 
 	outcome := &s.outcomes[index]
 	outcome.isServed = err == nil && result.Status == fasthttp.StatusOK
-	outcome.isRefused = errors.Is(err, proxy.ErrCircuitOpen)
+	outcome.isRejected = errors.Is(err, proxy.ErrCircuitOpen)
 	outcome.took = time.Since(began)
 	outcome.backend = result.Upstream
 	outcome.sawSlow = sawSlow

@@ -11,11 +11,16 @@ import (
 
 // The table has what random scenarios cannot judge: relief in an outage, overload, and attackers. The breaker must
 // relieve a backend that fails its users, and must not let strangers cut off one that works. Either is easy to get at
-// the cost of the other, so they share one table. go test -v prints the results.
+// the cost of the other, so they share one table.
+//
+// Each row is simulated with three nodes. Unless it says otherwise, 5,000 users send 30 requests a second to one
+// backend that responds in 40 ms. After 10 s, the faults begin, and the users' requests are counted for a minute.
+//
+// The numbers in the checks are percentages of those requests. Unless a comment derives them, they are limits for
+// simulated results, which go test -v prints. A "price" is a known weakness, whose row keeps it from growing.
 func TestBreakerWithACrowd(t *testing.T) {
 	t.Parallel()
-
-	for name, addRows := range map[string]func(table){
+	groups := map[string]func(table){
 		"relief":    reliefRows,
 		"failover":  failoverRows,
 		"restart":   restartRows,
@@ -25,15 +30,18 @@ func TestBreakerWithACrowd(t *testing.T) {
 		"p2c":       p2cRows,
 		"slow":      slowBackendRows,
 		"not slow":  falseAlarmRows,
-	} {
-		addRows(func(rowName string, r row, checks ...check) {
-			t.Run(name+"/"+rowName, func(t *testing.T) {
+	}
+
+	for group, addRows := range groups {
+		addRows(func(name string, given row, checks ...check) {
+			t.Run(group+"/"+name, func(t *testing.T) {
 				t.Parallel()
 
-				got := r.measure(t)
+				got := given.measure(t)
+
 				t.Log(got)
 				for _, check := range checks {
-					check(t, r, got)
+					check(t, given, got)
 				}
 			})
 		})
@@ -44,27 +52,28 @@ func TestBreakerWithACrowd(t *testing.T) {
 type table func(name string, r row, checks ...check)
 
 // Backends that fail for everybody get few requests, and few users wait for them.
-func reliefRows(f table) {
-	f("503", row{faults: all(responds(503))}, loadAtMost(20))
-	f("500", row{faults: all(responds(500))}, loadAtMost(20))
-	f("503, only one node has traffic", row{faults: all(responds(503)), idleNodes: 2}, loadAtMost(30))
-	f("503, retries", row{faults: all(responds(503)), route: retries()}, loadAtMost(25))
-	f("503, retries, the first 5 s",
-		row{faults: all(responds(503)), route: retries(), length: 5 * second}, loadAtMost(154))
-	f("blackhole, retries", row{faults: all(blackhole), route: retries()}, waitedAtMost(20))
-	f("six blackholes, retries", row{faults: all(blackhole), primaries: 6, route: retries()}, waitedAtMost(43))
+func reliefRows(add table) {
+	add("503", row{faults: onAll(responds(503))}, loadAtMost(20))
+	add("500", row{faults: onAll(responds(500))}, loadAtMost(20))
+	add("503, only one node has traffic", row{faults: onAll(responds(503)), idleNodes: 2}, loadAtMost(30))
+	add("503, retries", row{faults: onAll(responds(503)), route: retries()}, loadAtMost(25))
+	add("503, retries, the first 5 s",
+		row{faults: onAll(responds(503)), route: retries(), length: 5 * second}, loadAtMost(154))
+	add("blackhole, retries", row{faults: onAll(blackhole), route: retries()}, waitedAtMost(20))
+	add("six blackholes, retries", row{faults: onAll(blackhole), primaries: 6, route: retries()}, waitedAtMost(43))
 
-	f("hangs", row{faults: all(hangs)}, waitedAtMost(20))
-	f("hangs, users at 10 rps", row{faults: all(hangs), users: traffic{rate: 10}, warmUp: 30 * second}, waitedAtMost(37))
-	f("three hang", row{faults: all(hangs), primaries: 3}, waitedAtMost(26))
-	f("six hang", row{faults: all(hangs), primaries: 6}, waitedAtMost(43))
-	f("hangs 20 s after a restart", row{
+	add("hangs", row{faults: onAll(hangs)}, waitedAtMost(20))
+	add("hangs, users at 10 rps",
+		row{faults: onAll(hangs), users: traffic{rate: 10}, warmUp: 30 * second}, waitedAtMost(37))
+	add("three hang", row{faults: onAll(hangs), primaries: 3}, waitedAtMost(26))
+	add("six hang", row{faults: onAll(hangs), primaries: 6}, waitedAtMost(43))
+	add("hangs 20 s after a restart", row{
 		faults:    []fault{{effect: refuses, to: 3 * second}, {effect: hangs, from: 23 * second}},
 		countFrom: 23 * second,
 		length:    83 * second,
 	}, waitedAtMost(34))
 
-	f("three hang, 20 s after a long outage", row{
+	add("three hang, 20 s after a long outage", row{
 		primaries: 3,
 		faults: []fault{
 			{effect: responds(503), last: 2, to: 60 * second},
@@ -73,79 +82,80 @@ func reliefRows(f table) {
 		countFrom: 80 * second,
 		length:    140 * second,
 	}, waitedAtMost(26))
-	f("hangs twice, 5 clients", row{
+	add("hangs twice, 5 clients", row{
 		users:     traffic{addresses: 5},
 		faults:    []fault{{effect: hangs, to: 60 * second}, {effect: hangs, from: 120 * second}},
 		countFrom: 120 * second,
 		length:    180 * second,
 	}, waitedAtMost(40))
 
-	f("recovers from 500s", row{
+	add("recovers from 500s", row{
 		faults:    []fault{{effect: responds(500), to: 60 * second}},
 		countFrom: 62 * second,
 		length:    70 * second,
 	}, servedAtLeast(100))
 
 	// Without relief, the backend would be busy with abandoned requests for minutes.
-	f("recovers from a backlog", row{
+	add("recovers from a backlog", row{
 		capacity:  capacity{workers: 1},
 		users:     traffic{reply: reply{status: 200, takes: 30 * time.Millisecond}},
 		faults:    []fault{{effect: stalls, to: 15 * second}},
 		countFrom: 25 * second,
 	}, servedAtLeast(100))
 
-	// These faults need one of the remedies on the concepts page.
-	f("hangs except for a monitor, failure_ratio", row{
+	// These faults need one of the remedies on the concepts page. In the first row, the surge stands for the users once
+	// their requests hang, while one monitor still gets its responses.
+	add("hangs except for a monitor, failure_ratio", row{
 		route:  []setting{failureRatio},
 		users:  traffic{to: time.Millisecond},
 		surge:  traffic{rate: 30, reply: noReply},
 		others: []traffic{{rate: 3, addresses: 1, isOneURL: true}},
 	}, waitedAtMost(25))
 	for name, remedy := range map[string]setting{"failure_ratio": failureRatio, "health check": healthCheck} {
-		f("idle, hangs, then a flood, "+name, row{
+		add("idle, hangs, then a flood, "+name, row{
 			route:  []setting{remedy},
 			users:  traffic{rate: 0.1},
 			surge:  traffic{rate: 30},
-			faults: all(hangs),
+			faults: onAll(hangs),
 			warmUp: 15 * time.Minute,
 		}, waitedAtMost(30))
 	}
 }
 
 // Requests go to the backends that work.
-func failoverRows(f table) {
-	f("500, backup", row{faults: first(responds(500)), hasBackup: true}, servedAtLeast(85))
-	f("503, backup, users at 2 rps",
-		row{faults: first(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute},
+func failoverRows(add table) {
+	add("500, backup", row{faults: onFirst(responds(500)), hasBackup: true}, servedAtLeast(85))
+	add("503, backup, users at 2 rps",
+		row{faults: onFirst(responds(503)), hasBackup: true, users: traffic{rate: 2}, warmUp: time.Minute},
 		servedAtLeast(78))
-	f("97 % 503, backup", row{faults: first(flaky(503, 97)), hasBackup: true}, servedAtLeast(88))
-	f("97 % 503, backup, users at 300 rps",
-		row{faults: first(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second},
+	add("97 % 503, backup", row{faults: onFirst(flaky(503, 97)), hasBackup: true}, servedAtLeast(88))
+	add("97 % 503, backup, users at 300 rps",
+		row{faults: onFirst(flaky(503, 97)), hasBackup: true, users: traffic{rate: 300}, length: 30 * second},
 		servedAtLeast(80))
 
 	// The primary is asked first, but must not take all trials. The next probe is far away.
 	for _, primaryFault := range []effect{refuses, hangs} {
-		f(primaryFault.name+", backup recovers", row{
+		add(primaryFault.name+", backup recovers", row{
 			hasBackup: true,
 			route:     []setting{rareProbes},
-			faults:    append(first(primaryFault), fault{effect: responds(503), first: 1, last: 1, to: 20 * second}),
+			faults:    append(onFirst(primaryFault), fault{effect: responds(503), first: 1, last: 1, to: 20 * second}),
 			countFrom: 23 * second,
 			length:    33 * second,
 		}, servedAtLeast(98))
 	}
 
-	f("hangs, backup, retries", row{faults: first(hangs), hasBackup: true, route: retries()}, servedAtLeast(89))
-	f("hangs, backup, try_timeout_ms",
-		row{faults: first(hangs), hasBackup: true, route: retries(tryTimeout)}, servedAtLeast(100))
+	add("hangs, backup, retries", row{faults: onFirst(hangs), hasBackup: true, route: retries()}, servedAtLeast(89))
+	add("hangs, backup, try_timeout_ms",
+		row{faults: onFirst(hangs), hasBackup: true, route: retries(tryTimeout)}, servedAtLeast(100))
 
 	// This is a price: a canceled request is no failure. The other two rows have its remedies.
 	givesUp := func(route ...setting) row {
 		users := traffic{patience: 5 * second}
-		return row{route: route, users: users, faults: first(hangs), hasBackup: true, countFrom: 20 * second}
+		return row{route: route, users: users, faults: onFirst(hangs), hasBackup: true, countFrom: 20 * second}
 	}
-	f("hangs, backup, clients give up", givesUp(longTimeout), staysOnPrimary)
-	f("hangs, backup, clients give up, health check", givesUp(longTimeout, healthCheck), servedAtLeast(100))
-	f("hangs, backup, clients give up after the timeout", givesUp(), servedAtLeast(98))
+	add("hangs, backup, clients give up", givesUp(longTimeout), staysOnPrimary)
+	add("hangs, backup, clients give up, health check", givesUp(longTimeout, healthCheck), servedAtLeast(100))
+	add("hangs, backup, clients give up after the timeout", givesUp(), servedAtLeast(98))
 
 	// try_timeout_ms expires before the 2 s for connecting. The fault begins before the first connection.
 	noConnection := row{
@@ -155,74 +165,81 @@ func failoverRows(f table) {
 		hasBackup: true,
 		warmUp:    time.Millisecond,
 	}
-	f("blackhole, backup, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
+	add("blackhole, backup, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
 
 	// These retries are more than the budget allows.
 	noConnection.hasBackup = false
 	noConnection.primaries = 2
 	noConnection.route = retries(tryTimeout, roundRobin)
 	noConnection.users.rate = 100
-	f("one of two blackholes, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
+	add("one of two blackholes, try_timeout_ms, POSTs", noConnection, servedAtLeast(100))
 
-	f("one of three hangs", row{faults: first(hangs), primaries: 3, route: retries()}, servedAtLeast(97))
-	f("one of three is malformed", row{faults: first(malformed), primaries: 3, route: retries()}, servedAtLeast(99.5))
-	f("one of three responds 500", row{faults: first(responds(500)), primaries: 3}, servedAtLeast(96))
-	f("one of three responds 502, and all now and then 500, round robin", row{
+	add("one of three hangs", row{faults: onFirst(hangs), primaries: 3, route: retries()}, servedAtLeast(97))
+	add("one of three is malformed",
+		row{faults: onFirst(malformed), primaries: 3, route: retries()}, servedAtLeast(99.5))
+	add("one of three responds 500", row{faults: onFirst(responds(500)), primaries: 3}, servedAtLeast(96))
+	add("one of three responds 502, and all now and then 500, round robin", row{
 		primaries: 3,
 		route:     []setting{roundRobin},
 		faults:    []fault{{effect: flaky(500, 10), last: 2, from: -defaultWarmUp}, {effect: responds(502)}},
 		length:    5 * second,
 	}, firstShareBetween(0, 10))
-	f("one of three responds 503, round robin",
-		row{faults: first(responds(503)), primaries: 3, route: []setting{roundRobin}}, servedAtLeast(97))
+	add("one of three responds 503, round robin",
+		row{faults: onFirst(responds(503)), primaries: 3, route: []setting{roundRobin}}, servedAtLeast(97))
 }
 
 // p2c takes requests away from a backend that is busy or fails, and rewards none for answering at once.
-func p2cRows(f table) {
+func p2cRows(add table) {
 	// onOneNode returns a row in which the first backend has a fault for as long as it takes to send 2,000 requests.
-	onOneNode := func(primaries int, rate float64, e effect) row {
+	onOneNode := func(primaries int, rate float64, onFirstBackend effect) row {
 		return row{
 			primaries: primaries,
 			idleNodes: 2,
 			users:     traffic{rate: rate},
-			faults:    first(e),
+			faults:    onFirst(onFirstBackend),
 			warmUp:    time.Millisecond,
 			length:    time.Duration(2000 / rate * float64(second)),
 		}
 	}
 
-	// A slow backend gets at most two fifths of its equal share.
-	f("one of two is slow", onOneNode(2, 240, slower(10)), firstShareBetween(0, 20))
-	r := onOneNode(3, 240, slower(10))
-	f("one of three is slow", r, firstShareBetween(0, 13.3))
-	r.idleNodes = 0
-	f("one of three is slow, three nodes", r, firstShareBetween(0, 13.3))
-	r = onOneNode(3, 80, slower(10))
-	r.length = 3 * second
-	f("one of three is slow, just after a start", r, firstShareBetween(0, 13.3))
+	// A slow backend gets at most two fifths of its equal share, which is 50 % or 33.3 %.
+	add("one of two is slow", onOneNode(2, 240, slower(10)), firstShareBetween(0, 20))
+	add("one of three is slow", onOneNode(3, 240, slower(10)), firstShareBetween(0, 13.3))
 
-	// An empty document root, a wrong key or a used-up account must not turn half an outage into a whole one.
-	for _, e := range []effect{responds(401), responds(404), responds(429)} {
-		f("one of two: "+e.name+", users at 10 rps", onOneNode(2, 10, e), firstShareBetween(0, 54))
-		f("one of two: "+e.name+", users at 500 rps", onOneNode(2, 500, e), firstShareBetween(0, 54))
-		f("one of three: "+e.name, onOneNode(3, 100, e), firstShareBetween(0, 37.3))
+	threeNodes := onOneNode(3, 240, slower(10))
+	threeNodes.idleNodes = 0
+	add("one of three is slow, three nodes", threeNodes, firstShareBetween(0, 13.3))
+
+	justStarted := onOneNode(3, 80, slower(10))
+	justStarted.length = 3 * second
+	add("one of three is slow, just after a start", justStarted, firstShareBetween(0, 13.3))
+
+	// An empty document root, a wrong key or a used-up account must not turn half an outage into a whole one. So a
+	// backend that responds at once gets at most four points more than its equal share.
+	for _, quick := range []effect{responds(401), responds(404), responds(429)} {
+		add("one of two: "+quick.name+", users at 10 rps", onOneNode(2, 10, quick), firstShareBetween(0, 54))
+		add("one of two: "+quick.name+", users at 500 rps", onOneNode(2, 500, quick), firstShareBetween(0, 54))
+		add("one of three: "+quick.name, onOneNode(3, 100, quick), firstShareBetween(0, 37.3))
 	}
-	r = onOneNode(2, 200, responds(404))
-	r.warmUp = defaultWarmUp
-	f("one of two: 404 after successes", r, firstShareBetween(0, 54))
-	f("one of three: 200 at once", onOneNode(3, 240, responds(200)), firstShareBetween(0, 37))
+	add("one of three: 200 at once", onOneNode(3, 240, responds(200)), firstShareBetween(0, 37))
 
-	// The breaker does not count a 507.
+	afterSuccesses := onOneNode(2, 200, responds(404))
+	afterSuccesses.warmUp = defaultWarmUp
+	add("one of two: 404 after successes", afterSuccesses, firstShareBetween(0, 54))
+
+	// The breaker does not count a 507, so only p2c can avoid that backend.
 	for _, rate := range []float64{5, 240, 1500} {
-		f(fmt.Sprintf("one of three: 507, users at %g rps", rate),
+		add(fmt.Sprintf("one of three: 507, users at %g rps", rate),
 			onOneNode(3, rate, responds(507)), firstShareBetween(0, 5))
 	}
-	r = onOneNode(3, 50, responds(507))
-	r.faults[0].to = 2 * time.Minute
-	r.countFrom = 130 * second
-	r.length = 150 * second
-	f("one of three recovers from 507s", r, firstShareBetween(28, 38))
 
+	recovered := onOneNode(3, 50, responds(507))
+	recovered.faults[0].to = 2 * time.Minute
+	recovered.countFrom = 130 * second
+	recovered.length = 150 * second
+	add("one of three recovers from 507s", recovered, firstShareBetween(28, 38))
+
+	// Whatever strangers provoke, they cannot steer the users away from one of three healthy backends.
 	for attack, bad := range map[string]reply{
 		"long requests": {status: 200, takes: 4 * second},
 		"404":           errorReply(404),
@@ -234,7 +251,7 @@ func p2cRows(f table) {
 			"all the time": {rate: 50},
 		} {
 			stranger.reply = bad
-			f(attack+" "+pattern, row{
+			add(attack+" "+pattern, row{
 				primaries: 3,
 				idleNodes: 2,
 				route:     []setting{longTimeout},
@@ -246,165 +263,179 @@ func p2cRows(f table) {
 	}
 }
 
-// A backend that stays slow is named, and gets few requests as long as the others can do without it.
-func slowBackendRows(f table) {
-	// staysSlow returns a row in which the first of three backends is 20 times slower, followed by more faults.
+// A backend that stays slow is named in the status, and gets few requests as long as the others can do without it. With
+// three backends, a share of about 33 % means that the first one is not avoided.
+func slowBackendRows(add table) {
+	// staysSlow returns a row in which the first of three backends is 20 times slower, followed by more faults. Finding
+	// that out takes 30 s. The row counts the 30 s after countFrom.
 	staysSlow := func(countFrom time.Duration, more ...fault) row {
 		return row{
 			primaries: 3,
 			route:     retries(),
 			users:     traffic{rate: 120},
-			faults:    append(first(slower(20)), more...),
+			faults:    append(onFirst(slower(20)), more...),
 			countFrom: countFrom,
 			length:    countFrom + 30*second,
 		}
 	}
 	othersFrom45s := func(e effect) fault { return fault{effect: e, first: 1, last: 2, from: 45 * second} }
-	fast := p99AtMost(150 * time.Millisecond)
-	isNamed := namedAtLeast(100)
+	fast := p99AtMost(150 * time.Millisecond) // the slow backend takes 800 ms
+	alwaysNamedSlow := namedSlowAtLeast(100)
+	equalShare := firstShareBetween(30, 37)
 
-	f("one of three stays slow", staysSlow(35*second), servedAtLeast(100), fast, firstShareBetween(0.1, 0.4))
+	add("one of three stays slow", staysSlow(35*second), servedAtLeast(100), fast, firstShareBetween(0.1, 0.4))
 
-	r := staysSlow(45 * second)
-	r.primaries = 5
-	r.faults[0].last = 1
-	f("two of five stay slow", r, servedAtLeast(100), fast, isNamed)
+	twoOfFive := staysSlow(45 * second)
+	twoOfFive.primaries = 5
+	twoOfFive.faults[0].last = 1
+	add("two of five stay slow", twoOfFive, servedAtLeast(100), fast, alwaysNamedSlow)
 
-	r = staysSlow(35 * second)
-	r.users.rate = 30
-	f("stays slow, users at 30 rps", r, isNamed, firstShareBetween(0.5, 1.5))
+	quiet := staysSlow(35 * second)
+	quiet.users.rate = 30
+	add("stays slow, users at 30 rps", quiet, alwaysNamedSlow, firstShareBetween(0.5, 1.5))
 
 	// Now and then, a run of long requests makes another backend look as slow, and the 30 s begin again.
-	r = staysSlow(75 * second)
-	r.route = retries(longTimeout)
-	r.users.longShare = 0.1
-	f("stays slow, a tenth of the requests are long", r, namedAtLeast(95), firstShareBetween(0, 1))
+	someLong := staysSlow(75 * second)
+	someLong.route = retries(longTimeout)
+	someLong.users.longShare = 0.1
+	add("stays slow, a tenth of the requests are long", someLong, namedSlowAtLeast(95), firstShareBetween(0, 1))
 
-	r = staysSlow(45*second, all(flaky(500, 1))...)
-	f("stays slow, 1 % 500", r, isNamed, firstShareBetween(0, 1))
+	fewErrors := staysSlow(45*second, onAll(flaky(500, 1))...)
+	add("stays slow, 1 % 500", fewErrors, alwaysNamedSlow, firstShareBetween(0, 1))
 
-	r = staysSlow(35 * second)
-	r.hasBackup = true
-	f("stays slow, backup", r, fast, staysOnPrimary)
+	withBackup := staysSlow(35 * second)
+	withBackup.hasBackup = true
+	add("stays slow, backup", withBackup, fast, staysOnPrimary)
 
-	r.primaries = 1
-	f("stays slow, the only primary", r, staysOnPrimary, isNotNamed)
+	onlyPrimary := withBackup
+	onlyPrimary.primaries = 1
+	add("stays slow, the only primary", onlyPrimary, staysOnPrimary, noneNamedSlow)
 
 	// The operator has chosen where the requests go.
-	for name, choice := range map[string]setting{"round robin": roundRobin, "hash": hash} {
-		r = staysSlow(45 * second)
-		r.route = retries(choice)
-		f("stays slow, "+name, r, isNamed, firstShareBetween(30, 37))
+	for name, balance := range map[string]setting{"round robin": roundRobin, "hash": hash} {
+		chosen := staysSlow(45 * second)
+		chosen.route = retries(balance)
+		add("stays slow, "+name, chosen, alwaysNamedSlow, equalShare)
 	}
 
 	// Weighted upstreams, such as providers, may differ on purpose.
-	r = staysSlow(45 * second)
-	r.route = retries(equalWeights)
-	f("stays slow, weights", r, isNotNamed, firstShareBetween(30, 37))
+	weighted := staysSlow(45 * second)
+	weighted.route = retries(equalWeights)
+	add("stays slow, weights", weighted, noneNamedSlow, equalShare)
 
-	r = staysSlow(63 * second)
-	r.faults[0].to = 50 * second
-	f("recovers", r, isNotNamed, firstShareBetween(30, 37))
+	recovers := staysSlow(63 * second)
+	recovers.faults[0].to = 50 * second
+	add("recovers", recovers, noneNamedSlow, equalShare)
 
 	// Each probe needs a new connection.
-	r.handshake = 150 * time.Millisecond
-	f("recovers, far away", r, isNotNamed, firstShareBetween(30, 37))
+	farAway := recovers
+	farAway.handshake = 150 * time.Millisecond
+	add("recovers, far away", farAway, noneNamedSlow, equalShare)
 
-	r = staysSlow(65 * second)
-	r.faults[0].to = 50 * second
-	r.others = []traffic{{rate: 120, addresses: 1, reply: errorReply(404)}}
-	f("recovers, a stranger gets 404s", r, isNotNamed, firstShareBetween(30, 37))
+	besideStranger := staysSlow(65 * second)
+	besideStranger.faults[0].to = 50 * second
+	besideStranger.others = []traffic{{rate: 120, addresses: 1, reply: errorReply(404)}}
+	add("recovers, a stranger gets 404s", besideStranger, noneNamedSlow, equalShare)
 
 	// It is now slow only because it gets few requests. Its chance to warm up comes five minutes after it became slow.
-	r = staysSlow(330*second, fault{effect: needsItsCache, from: 70 * second})
-	r.faults[0].to = 70 * second
-	r.users.rate = 30
-	f("recovers, but its cache has gone cold", r, isNotNamed, firstShareBetween(28, 38))
+	coldCache := staysSlow(330*second, fault{effect: needsItsCache, from: 70 * second})
+	coldCache.faults[0].to = 70 * second
+	coldCache.users.rate = 30
+	add("recovers, but its cache has gone cold", coldCache, noneNamedSlow, firstShareBetween(28, 38))
 
 	// This is the price of that chance, over two whole periods.
-	r = staysSlow(35 * second)
-	r.users.rate = 60
-	r.length = r.countFrom + 10*time.Minute
-	f("stays slow for ten minutes", r, namedAtLeast(99.5), firstShareBetween(0.5, 1.2))
+	tenMinutes := staysSlow(35 * second)
+	tenMinutes.users.rate = 60
+	tenMinutes.length = tenMinutes.countFrom + 10*time.Minute
+	add("stays slow for ten minutes", tenMinutes, namedSlowAtLeast(99.5), firstShareBetween(0.5, 1.2))
 
-	r = staysSlow(45 * second)
-	r.others = []traffic{{rate: 2, addresses: 1, reply: errorReply(429)}}
-	f("stays slow, a stranger gets 429s", r, fast, isNamed)
+	limitedStranger := staysSlow(45 * second)
+	limitedStranger.others = []traffic{{rate: 2, addresses: 1, reply: errorReply(429)}}
+	add("stays slow, a stranger gets 429s", limitedStranger, fast, alwaysNamedSlow)
 
-	r = staysSlow(45*second, fault{effect: refuses, first: 3, last: 3, from: -defaultWarmUp})
-	r.primaries = 4
-	f("one of four stays slow, and one is down", r, isNamed)
+	oneDown := staysSlow(45*second, fault{effect: refuses, first: 3, last: 3, from: -defaultWarmUp})
+	oneDown.primaries = 4
+	add("one of four stays slow, and one is down", oneDown, alwaysNamedSlow)
 
-	// The others need its help.
-	r = staysSlow(40*second, fault{effect: refuses, first: 1, last: 1, from: 45 * second})
-	r.capacity = capacity{workers: 5}
-	r.length = 80 * second
-	f("stays slow, and another one dies", r, servedAtLeast(99.5))
+	// In the next rows, the others need its help.
+	anotherDies := staysSlow(40*second, fault{effect: refuses, first: 1, last: 1, from: 45 * second})
+	anotherDies.capacity = capacity{workers: 5}
+	anotherDies.length = 80 * second
+	add("stays slow, and another one dies", anotherDies, servedAtLeast(99.5))
 
-	f("stays slow, and the others slow down too",
-		staysSlow(50*second, othersFrom45s(slower(20))), isNotNamed, firstShareBetween(30, 37))
+	allSlow := staysSlow(50*second, othersFrom45s(slower(20)))
+	add("stays slow, and the others slow down too", allSlow, noneNamedSlow, equalShare)
 
-	for _, e := range []effect{responds(404), responds(429), responds(500), responds(503), hangs} {
-		r = staysSlow(46*second, othersFrom45s(e))
-		r.route = []setting{longTimeout}
-		f("stays slow, and the others: "+e.name, r, servedAtLeast(30))
+	// Only the slow backend can serve a request, so it must get its equal share again.
+	for _, failure := range []effect{responds(404), responds(429), responds(500), responds(503), hangs} {
+		othersFail := staysSlow(46*second, othersFrom45s(failure))
+		othersFail.route = []setting{longTimeout}
+		add("stays slow, and the others: "+failure.name, othersFail, servedAtLeast(30))
 	}
+
 	// p2c takes a redirect for a success, so it sends the slow backend only one request at a time.
-	f("stays slow, and the others: 302", staysSlow(46*second, othersFrom45s(responds(302))), firstShareBetween(2, 100))
+	othersRedirect := staysSlow(46*second, othersFrom45s(responds(302)))
+	add("stays slow, and the others: 302", othersRedirect, firstShareBetween(2, 100))
+
 	for _, status := range []int{404, 429, 500, 503} {
-		r = staysSlow(46*second, othersFrom45s(flaky(status, 30)))
-		r.route = nil
-		f(fmt.Sprintf("stays slow, and the others: 30 %% %d", status), r, firstShareBetween(5, 100))
+		othersFlaky := staysSlow(46*second, othersFrom45s(flaky(status, 30)))
+		othersFlaky.route = nil
+		add(fmt.Sprintf("stays slow, and the others: 30 %% %d", status), othersFlaky, firstShareBetween(5, 100))
 	}
 
-	// This is a price: it takes a majority.
-	r = staysSlow(35 * second)
-	r.primaries = 2
-	f("one of two stays slow", r, isNotNamed, firstShareBetween(3, 20))
+	// This is a price: it takes a majority of fast backends to name one as slow.
+	oneOfTwo := staysSlow(35 * second)
+	oneOfTwo.primaries = 2
+	add("one of two stays slow", oneOfTwo, noneNamedSlow, firstShareBetween(3, 20))
 }
 
 // No backend is named or avoided unless it is slower than the others for the same kind of requests.
-func falseAlarmRows(f table) {
+func falseAlarmRows(add table) {
 	for _, rate := range []float64{0.5, 10} {
-		add := func(name string, r row) {
-			r.primaries = 3
-			r.route = []setting{longTimeout}
-			r.users.rate = rate
-			r.warmUp = time.Duration(300 / rate * float64(second))
-			r.length = 10 * r.warmUp
-			f(fmt.Sprintf("%s, users at %g rps", name, rate), r, isNotNamed, firstShareBetween(29, 38))
+		// Each row has a warm-up of 300 requests, and then counts 3,000.
+		addAtRate := func(name string, given row) {
+			given.primaries = 3
+			given.route = []setting{longTimeout}
+			given.users.rate = rate
+			given.warmUp = time.Duration(300 / rate * float64(second))
+			given.length = 10 * given.warmUp
+			add(fmt.Sprintf("%s, users at %g rps", name, rate), given, noneNamedSlow, firstShareBetween(29, 38))
 		}
 
-		add("all become slow", row{faults: all(slower(100))})
+		addAtRate("all become slow", row{faults: onAll(slower(100))})
 		for _, percent := range []float64{10, 50, 80} {
-			add(fmt.Sprintf("%g %% of the requests are long", percent), row{users: traffic{longShare: percent / 100}})
+			someLong := row{users: traffic{longShare: percent / 100}}
+			addAtRate(fmt.Sprintf("%g %% of the requests are long", percent), someLong)
 		}
 	}
 
-	f("strangers send long requests",
-		row{primaries: 3, others: strangers(200, reply{status: 200, takes: 2 * second})}, isNotNamed)
-	f("one caller sends long requests, hash", row{
+	add("strangers send long requests",
+		row{primaries: 3, others: strangers(200, reply{status: 200, takes: 2 * second})}, noneNamedSlow)
+	add("one caller sends long requests, hash", row{
 		primaries: 3,
 		route:     []setting{hash},
 		others:    strangers(1, reply{status: 200, takes: 2 * second}),
-	}, isNotNamed)
-	f("the others redirect at once", row{
+	}, noneNamedSlow)
+	add("the others redirect at once", row{
 		primaries: 3,
 		users:     traffic{reply: reply{status: 200, takes: 60 * time.Millisecond}},
 		faults:    []fault{{effect: responds(302), first: 1, last: 2}},
-	}, isNotNamed, servedAtLeast(20))
-	f("slow for 20 s, twice", row{
+	}, noneNamedSlow, servedAtLeast(20))
+	add("slow for 20 s, twice", row{
 		primaries: 3,
 		users:     traffic{rate: 60},
 		faults: []fault{
 			{effect: slower(20), to: 20 * second},
 			{effect: slower(20), from: 30 * second, to: 50 * second},
 		},
-	}, isNotNamed)
-	f("20 times slower, but quick",
-		row{primaries: 3, users: traffic{reply: reply{status: 200, takes: time.Millisecond}}, faults: first(slower(20))},
-		isNotNamed)
+	}, noneNamedSlow)
+	add("20 times slower, but quick", row{
+		primaries: 3,
+		users:     traffic{reply: reply{status: 200, takes: time.Millisecond}},
+		faults:    onFirst(slower(20)),
+	}, noneNamedSlow)
 
+	// Every 40 s, the next backend is down for 5 s.
 	deployment := row{primaries: 3, route: retries(), length: 150 * second}
 	for i := range 3 {
 		from := time.Duration(i) * 40 * second
@@ -412,11 +443,11 @@ func falseAlarmRows(f table) {
 			fault{effect: refuses, first: i, last: i, from: from, to: from + 5*second},
 			fault{effect: cold, first: i, last: i, from: from})
 	}
-	f("rolling deployment, cold afterwards", deployment, servedAtLeast(100), isNotNamed)
+	add("rolling deployment, cold afterwards", deployment, servedAtLeast(100), noneNamedSlow)
 }
 
 // A restart costs no more than the time that it takes.
-func restartRows(f table) {
+func restartRows(add table) {
 	// The random scenarios would allow one response time more. An unreachable backend is tried each second, and without
 	// a breaker, retries bridge up to the last 0.7 s.
 	noSlower := servedAsWithoutBreaker(1700 * time.Millisecond)
@@ -434,27 +465,28 @@ func restartRows(f table) {
 	downFor := func(downtime time.Duration) []fault { return []fault{{effect: crashes, to: downtime}} }
 	oneURL := traffic{addresses: 1, isOneURL: true}
 
-	f("responses take 8 s, down for 2 s", slowService(traffic{}, downFor(2*second)), servedAsWithoutBreaker(0))
-	f("responses take 8 s, down for 2 s, one client with one URL", slowService(oneURL, downFor(2*second)), noSlower)
-	f("responses take 8 s, down for 12 s", slowService(traffic{}, downFor(12*second)), noSlower)
-	f("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck),
+	add("responses take 8 s, down for 2 s", slowService(traffic{}, downFor(2*second)), servedAsWithoutBreaker(0))
+	add("responses take 8 s, down for 2 s, one client with one URL",
+		slowService(oneURL, downFor(2*second)), noSlower)
+	add("responses take 8 s, down for 12 s", slowService(traffic{}, downFor(12*second)), noSlower)
+	add("responses take 8 s, down for 12 s, health check", slowService(traffic{}, downFor(12*second), healthCheck),
 		noSlower)
 
 	// The requests in progress break before a node sees a refused connection. On reused connections, that would not
 	// count.
 	withoutKeepAlive := append(downFor(2*second), fault{effect: closesConnections, from: -20 * second})
-	f("responses take 8 s, down for 2 s, one client with one URL, no keep-alive",
+	add("responses take 8 s, down for 2 s, one client with one URL, no keep-alive",
 		slowService(oneURL, withoutKeepAlive), noSlower)
 
 	behindProxy := append(downFor(time.Millisecond), fault{effect: responds(503), to: 2 * second})
-	f("responses take 8 s, 503 for 2 s", slowService(traffic{}, behindProxy), servedAsWithoutBreaker(0))
+	add("responses take 8 s, 503 for 2 s", slowService(traffic{}, behindProxy), servedAsWithoutBreaker(0))
 
-	f("long backoff bridges 3 s", row{
+	add("long backoff bridges 3 s", row{
 		route:  retries(longBackoff),
 		faults: []fault{{effect: refuses, to: 3 * second}},
 		length: 10 * second,
 	}, servedAtLeast(94))
-	f("cold afterwards", row{
+	add("cold afterwards", row{
 		route:    retries(),
 		capacity: capacity{workers: 8},
 		users:    traffic{rate: 150},
@@ -471,11 +503,11 @@ func restartRows(f table) {
 		users:     traffic{rate: 12, reply: reply{status: 200, takes: 2 * second}},
 		faults:    downFor(second),
 	}
-	f("one of two busy backends, down for 1 s", busyPair, servedAtLeast(85))
+	add("one of two busy backends, down for 1 s", busyPair, servedAtLeast(85))
 	busyPair.route = retries(earlyProbes)
-	f("one of two busy backends, down for 1 s, open_ms 1000", busyPair, servedAtLeast(98))
+	add("one of two busy backends, down for 1 s, open_ms 1000", busyPair, servedAtLeast(98))
 
-	// The strangers use up the retry budget.
+	// Every 4 s, the next backend is down for 3 s. The strangers use up the retry budget.
 	deployment := row{
 		primaries: 3,
 		route:     retries(),
@@ -488,44 +520,45 @@ func restartRows(f table) {
 		deployment.faults = append(deployment.faults,
 			fault{effect: refuses, first: i, last: i, from: from, to: from + 3*second})
 	}
-	f("rolling deployment, 200 strangers", deployment, servedAtLeast(99.5))
+	add("rolling deployment, 200 strangers", deployment, servedAtLeast(99.5))
 }
 
 // An overloaded backend keeps the users that it can serve, and retries do not multiply its load.
-func overloadRows(f table) {
-	sheds := capacity{workers: 4, queue: 8} // 100 requests per second
-	surgeTo := func(rate float64) traffic { return traffic{rate: rate - 30} }
+func overloadRows(add table) {
+	// At 40 ms for each request, this is a capacity of 100 a second.
+	sheds := capacity{workers: 4, queue: 8}
+	surgeTo := func(rate float64) traffic { return traffic{rate: rate - 30} } // the users send 30 already
 
-	f("three times the capacity",
+	add("three times the capacity",
 		row{capacity: sheds, surge: surgeTo(300), length: 20 * second}, servedAsWithoutBreaker(0))
-	f("three times the capacity, failure_ratio",
+	add("three times the capacity, failure_ratio",
 		row{capacity: sheds, surge: surgeTo(300), length: 20 * second, route: []setting{failureRatio}},
 		servedAtLeast(24))
-	f("1.5 times the capacity, retries",
+	add("1.5 times the capacity, retries",
 		row{capacity: sheds, surge: surgeTo(150), length: 20 * second, route: retries()},
 		servedAtLeast(57), loadAtMost(127))
-	f("twice the capacity for 10 s, three queue, retries", row{
+	add("twice the capacity for 10 s, three queue, retries", row{
 		primaries: 3,
 		capacity:  capacity{workers: 1},
 		route:     retries(),
 		users:     traffic{rate: 55},
 		surge:     traffic{rate: 95, to: 10 * second},
 	}, servedAtLeast(52))
-	f("one of three is small and sheds", row{
+	add("one of three is small and sheds", row{
 		primaries: 3,
 		capacity:  capacity{workers: 4, queue: 4},
 		users:     traffic{rate: 180},
-		faults:    first(slower(3)),
+		faults:    onFirst(slower(3)),
 		length:    30 * second,
 	}, servedAtLeast(95))
 }
 
 // A backend that serves some requests keeps them.
-func partialFaultRows(f table) {
-	f("67 % 503", row{faults: all(flaky(503, 67))}, servedAsWithoutBreaker(0))
-	f("10 % 503, retries", row{faults: all(flaky(503, 10)), route: retries()}, servedAtLeast(99.5), loadAtMost(115))
-	f("30 % 503, retries, users at 300 rps",
-		row{faults: all(flaky(503, 30)), route: retries(), users: traffic{rate: 300}, length: 20 * second},
+func partialFaultRows(add table) {
+	add("67 % 503", row{faults: onAll(flaky(503, 67))}, servedAsWithoutBreaker(0))
+	add("10 % 503, retries", row{faults: onAll(flaky(503, 10)), route: retries()}, servedAtLeast(99.5), loadAtMost(115))
+	add("30 % 503, retries, users at 300 rps",
+		row{faults: onAll(flaky(503, 30)), route: retries(), users: traffic{rate: 300}, length: 20 * second},
 		servedAtLeast(82), loadAtMost(125))
 
 	// After the warm-up, an endpoint breaks that gets the given share of all requests.
@@ -539,40 +572,40 @@ func partialFaultRows(f table) {
 			},
 		}
 	}
-	f("30 % broken", broken(30, 30), servedAtLeast(100))
+	add("30 % broken", broken(30, 30), servedAtLeast(100))
 
 	// A frontend server is one client. With GraphQL, it also has only one URL.
-	isNeverRefused := refusedBetween(0, 0)
-	f("90 % broken, one client", row{users: traffic{addresses: 1, brokenShare: 0.9}}, isNeverRefused)
-	f("50 % 502, one client with one URL",
-		row{users: traffic{addresses: 1, isOneURL: true}, faults: all(flaky(502, 50)), idleNodes: 2}, isNeverRefused)
+	isNeverRejected := rejectedBetween(0, 0)
+	add("90 % broken, one client", row{users: traffic{addresses: 1, brokenShare: 0.9}}, isNeverRejected)
+	add("50 % 502, one client with one URL",
+		row{users: traffic{addresses: 1, isOneURL: true}, faults: onAll(flaky(502, 50)), idleNodes: 2}, isNeverRejected)
 
 	withBackup := broken(30, 30)
 	withBackup.hasBackup = true
-	f("30 % broken, backup", withBackup, servedAtLeast(100), staysOnPrimary)
+	add("30 % broken, backup", withBackup, servedAtLeast(100), staysOnPrimary)
 
 	quiet := broken(95, 5)
 	quiet.warmUp = 5 * time.Minute
 	quiet.length = 10 * time.Minute
-	f("95 % broken, 5 rps", quiet, servedAtLeast(95))
+	add("95 % broken, 5 rps", quiet, servedAtLeast(95))
 
 	// This is a price: the backup takes over, and only a health check would show that it is broken too.
 	badBackup := broken(87, 30)
 	badBackup.hasBackup = true
 	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1}}
-	f("87 % broken, backup responds 401", badBackup, servedAtLeast(14))
+	add("87 % broken, backup responds 401", badBackup, servedAtLeast(14))
 
 	badBackup.route = []setting{healthCheck}
 	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1, from: -defaultWarmUp}}
-	f("87 % broken, backup responds 401, health check", badBackup, servedAtLeast(100))
+	add("87 % broken, backup responds 401, health check", badBackup, servedAtLeast(100))
 }
 
-// Strangers cannot cut off a backend that works.
-func strangerRows(f table) {
+// Strangers, whose requests the backend fails, cannot cut it off for the users whom it serves.
+func strangerRows(add table) {
 	for attack, reply := range map[string]reply{"500": errorReply(500), "hang": noReply, "no reply": lostReply} {
 		for _, addresses := range []int{3, 200} {
-			for _, rate := range []float64{30, 2, 0.1} {
-				f(fmt.Sprintf("%d, %s, users at %g rps", addresses, attack, rate), row{
+			for _, rate := range []float64{30, 2, 0.1} { // the warm-up has 90 requests at each rate
+				add(fmt.Sprintf("%d strangers, %s, users at %g rps", addresses, attack, rate), row{
 					users:  traffic{rate: rate},
 					others: strangers(addresses, reply),
 					warmUp: time.Duration(90 / rate * float64(second)),
@@ -585,40 +618,40 @@ func strangerRows(f table) {
 	many := strangers(200, errorReply(500))
 	quiet := traffic{rate: 2}
 
-	f("200, users in bursts",
+	add("200 strangers, users in bursts",
 		row{users: traffic{rate: 2, burst: 12}, others: many, warmUp: 2 * time.Minute}, servedAtLeast(99.5))
 
 	looksBusy := traffic{rate: 1000, addresses: 200, from: -second, to: time.Millisecond}
-	f("200 who first make the service look busy",
+	add("200 strangers who first make the service look busy",
 		row{users: quiet, others: append([]traffic{looksBusy}, many...), warmUp: time.Minute}, servedAtLeast(99.5))
 
 	for _, primaries := range []int{1, 8} {
-		f(fmt.Sprintf("3 on a new node, %d backends, users at 0.1 rps", primaries),
+		add(fmt.Sprintf("3 strangers on a new node, %d backends, users at 0.1 rps", primaries),
 			row{primaries: primaries, users: traffic{rate: 0.1}, others: few, warmUp: time.Millisecond},
 			servedAtLeast(100))
 	}
 
-	f("200, only one node has traffic",
+	add("200 strangers, only one node has traffic",
 		row{users: quiet, others: many, idleNodes: 2, warmUp: time.Minute}, servedAtLeast(99.5))
-	f("3 on the other nodes", row{
+	add("3 strangers on the other nodes", row{
 		users:  traffic{rate: 10, addresses: 1, isOneURL: true, nodes: []int{2}},
 		others: []traffic{{addresses: 3, reply: errorReply(502), nodes: []int{0, 1}}},
 	}, servedAtLeast(100))
 
 	for name, policy := range map[string][]setting{"p2c": nil, "round robin": {roundRobin}} {
-		f("200, three backends, "+name,
+		add("200 strangers, three backends, "+name,
 			row{primaries: 3, route: policy, others: strangers(200, lostReply), idleNodes: 2},
 			servedAtLeast(100), breakersStayClosed)
 	}
 
-	f("3, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
-	f("200, backup, users at 2 rps", row{users: quiet, others: many, hasBackup: true}, servedAtLeast(99))
-	f("200, backup", row{others: many, hasBackup: true}, staysOnPrimary)
-	f("2, failure_ratio",
+	add("3 strangers, backup, users at 2 rps", row{users: quiet, others: few, hasBackup: true}, servedAtLeast(99))
+	add("200 strangers, backup, users at 2 rps", row{users: quiet, others: many, hasBackup: true}, servedAtLeast(99))
+	add("200 strangers, backup", row{others: many, hasBackup: true}, staysOnPrimary)
+	add("2 strangers, failure_ratio",
 		row{users: traffic{rate: 10}, others: strangers(2, errorReply(500)), route: []setting{failureRatio}},
 		servedAtLeast(99.5))
-	f("200 use up the retry budget, 10 % 503",
-		row{others: strangers(200, errorReply(503)), faults: all(flaky(503, 10)), route: retries()},
+	add("200 strangers use up the retry budget, 10 % 503",
+		row{others: strangers(200, errorReply(503)), faults: onAll(flaky(503, 10)), route: retries()},
 		servedAtLeast(90), loadAtMost(108))
 
 	// This is a price: two thirds of the requests fail, and failure_ratio counts them.
@@ -628,8 +661,8 @@ func strangerRows(f table) {
 			others: []traffic{{rate: 60, reply: errorReply(502)}},
 		}
 	}
-	f("5000, failure_ratio 0.3", ratio(0.3), refusedBetween(10, 100))
-	f("5000, failure_ratio 0.9", ratio(0.9), servedAtLeast(100))
+	add("5000 strangers, failure_ratio 0.3", ratio(0.3), rejectedBetween(10, 100))
+	add("5000 strangers, failure_ratio 0.9", ratio(0.9), servedAtLeast(100))
 
 	// With failure_ratio there are no trials, so only a probe can close the breaker.
 	probesAfterOutage := func(others []traffic) row {
@@ -642,17 +675,20 @@ func strangerRows(f table) {
 			length:    80 * second,
 		}
 	}
-	f("none after an outage, failure_ratio", probesAfterOutage(nil), servedAtLeast(93))
-	f("1 after an outage, failure_ratio", probesAfterOutage(strangers(1, errorReply(500))), servedAtLeast(75))
+	add("no strangers after an outage, failure_ratio", probesAfterOutage(nil), servedAtLeast(93))
+	add("1 stranger after an outage, failure_ratio",
+		probesAfterOutage(strangers(1, errorReply(500))), servedAtLeast(75))
+
 	// This is a price: two strangers can take turns.
-	f("2 after an outage, failure_ratio", probesAfterOutage(strangers(2, errorReply(500))), servedAtLeast(10))
+	add("2 strangers after an outage, failure_ratio",
+		probesAfterOutage(strangers(2, errorReply(500))), servedAtLeast(10))
 
 	// In an outage, the latest failure is nearly always the main client's.
 	frontend := probesAfterOutage([]traffic{{rate: 2, reply: errorReply(500)}})
 	frontend.users = traffic{rate: 10, addresses: 1}
-	f("a few beside one frontend after an outage, failure_ratio", frontend, servedAtLeast(88))
+	add("a few strangers beside one frontend after an outage, failure_ratio", frontend, servedAtLeast(88))
 
-	f("1 after a short outage", row{
+	add("1 stranger after a short outage", row{
 		users:     traffic{rate: 2, addresses: 3},
 		others:    []traffic{{rate: 100, addresses: 1, isOneURL: true, reply: errorReply(502)}},
 		faults:    []fault{{effect: responds(502), to: 6 * second}},
@@ -670,17 +706,17 @@ func strangerRows(f table) {
 		countFrom: time.Minute,
 		length:    2 * time.Minute,
 	}
-	f("3 after an outage", afterOutage, servedAtLeast(98))
+	add("3 strangers after an outage", afterOutage, servedAtLeast(98))
 
 	// Seven are not yet a crowd, so trials are not paced once the users who failed in the outage are forgotten.
 	later := afterOutage
 	later.others = strangers(7, errorReply(502))
 	later.countFrom += 10 * second
-	f("7, from 10 s after an outage", later, servedAtLeast(100))
+	add("7 strangers, from 10 s after an outage", later, servedAtLeast(100))
 
 	afterOutage.others = many
-	f("200 after an outage", afterOutage, servedAtLeast(58))
-	f("200 on a new node", row{users: quiet, others: many, warmUp: time.Millisecond}, servedAtLeast(59))
+	add("200 strangers after an outage", afterOutage, servedAtLeast(58))
+	add("200 strangers on a new node", row{users: quiet, others: many, warmUp: time.Millisecond}, servedAtLeast(59))
 }
 
 // strangers send 40 requests per second for which the backend has a bad reply.
@@ -688,11 +724,11 @@ func strangers(addresses int, bad reply) []traffic {
 	return []traffic{{rate: 40, addresses: addresses, reply: bad}}
 }
 
-// first gives the first backend a fault for the whole row.
-func first(e effect) []fault { return []fault{{effect: e}} }
+// onFirst gives the first backend a fault for the whole row.
+func onFirst(e effect) []fault { return []fault{{effect: e}} }
 
-// all gives every backend a fault for the whole row.
-func all(e effect) []fault { return []fault{{effect: e, last: 99}} }
+// onAll gives every backend a fault for the whole row.
+func onAll(e effect) []fault { return []fault{{effect: e, last: 99}} }
 
 // retries returns the settings of the first route in config.yaml, followed by more.
 func retries(more ...setting) []setting {
@@ -704,11 +740,13 @@ func retries(more ...setting) []setting {
 	return append([]setting{shipped}, more...)
 }
 
+// longBackoff keeps retrying for many seconds.
 func longBackoff(c *proxy.UpstreamConfig) {
 	c.Retry.Attempts = 10
 	c.Retry.BackoffMS = 1000
 }
 
+// healthCheck adds an active health check with the default intervals.
 func healthCheck(c *proxy.UpstreamConfig) {
 	c.HealthCheck = &pool.HealthCheckConfig{}
 	c.HealthCheck.SetDefaults()
@@ -723,6 +761,7 @@ func earlyProbes(c *proxy.UpstreamConfig)  { c.Breaker.OpenMS = 1000 }
 func roundRobin(c *proxy.UpstreamConfig)   { c.Balance = "round_robin" }
 func hash(c *proxy.UpstreamConfig)         { c.Balance = "hash" }
 
+// equalWeights gives each backend the weight 1.
 func equalWeights(c *proxy.UpstreamConfig) {
 	for i := range c.Upstreams {
 		c.Upstreams[i].Weight = new(1)
