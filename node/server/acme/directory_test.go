@@ -10,7 +10,7 @@ import (
 // authority.
 func TestDirectoryKeepsItsKey(t *testing.T) {
 	t.Parallel()
-	open := func(path string) string {
+	keyOf := func(path string) string {
 		t.Helper()
 		_, key, err := OpenDirectory(path)
 		if err != nil {
@@ -18,28 +18,38 @@ func TestDirectoryKeepsItsKey(t *testing.T) {
 		}
 		return string(key)
 	}
+
 	path := t.TempDir()
-	if first := open(path); first != open(path) || first == open(t.TempDir()) {
-		t.Error("the key must be the same for the same directory, and for no other")
+	first := keyOf(path)
+
+	if keyOf(path) != first {
+		t.Error("the directory has another key when it is opened again")
+	}
+	if keyOf(t.TempDir()) == first {
+		t.Error("another directory has the same key")
 	}
 }
 
 func TestDirectoryLockExpires(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var d Directory
-		expect := func(when string, want bool) {
+		const granted, refused = true, false
+		var directory Directory
+		lockForAMinute := func(when string, want bool) {
 			t.Helper()
-			if got, err := d.Lock(t.Context(), "a", time.Minute); got != want || err != nil {
-				t.Errorf("%s: got %v, %v", when, got, err)
+			if got, err := directory.Lock(t.Context(), "a", time.Minute); got != want || err != nil {
+				t.Errorf("%s: got %t and %v, want %t", when, got, err, want)
 			}
 		}
-		expect("at first", true)
-		expect("while it is held", false)
+
+		lockForAMinute("at first", granted)
+		lockForAMinute("while it is held", refused)
+
 		time.Sleep(time.Minute)
-		expect("after its expiry", true)
-		expect("while it is held again", false)
-		_ = d.Unlock(t.Context(), "a")
-		expect("after Unlock", true)
+		lockForAMinute("after its expiry", granted)
+		lockForAMinute("while it is held again", refused)
+
+		_ = directory.Unlock(t.Context(), "a")
+		lockForAMinute("after Unlock", granted)
 	})
 }

@@ -31,16 +31,19 @@ type issuer struct {
 	isDown bool
 }
 
+// order takes 10 s, and issues a certificate whose serial number is the count of orders.
 func (i *issuer) order(context.Context, string) (*tls.Certificate, error) {
 	i.mu.Lock()
 	i.orders++
 	serial := int64(i.orders)
 	isDown := i.isDown
 	i.mu.Unlock()
+
 	time.Sleep(10 * time.Second) // as long as an order takes
 	if isDown {
 		return nil, errors.New("down")
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -55,103 +58,128 @@ func (i *issuer) order(context.Context, string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	leaf, err := x509.ParseCertificate(der)
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
 }
 
-// set starts or ends a failure. It returns how many orders there were before.
-func (i *issuer) set(isDown bool) int {
+// setDown starts or ends an outage. It returns the count of orders, and resets it, and so the serial numbers too.
+func (i *issuer) setDown(isDown bool) (orders int) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	n := i.orders
+	orders = i.orders
 	i.isDown = isDown
 	i.orders = 0
-	return n
+	return orders
+}
+
+// expectOrders checks how many orders there were since the start, or since the last setDown.
+func (i *issuer) expectOrders(t *testing.T, want int) {
+	t.Helper()
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.orders != want {
+		t.Errorf("got %d orders, want %d", i.orders, want)
+	}
 }
 
 // startNodes starts three managers that share a store.
-func startNodes(t *testing.T, store *memory, i *issuer) []*Manager {
+func startNodes(t *testing.T, store *memory, authority *issuer) []*Manager {
 	t.Helper()
+	options := Options{Domains: []string{domain}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()}
+
 	var nodes []*Manager
 	for range 3 {
-		m, err := New(Options{Domains: []string{domain}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()})
+		node, err := New(options)
 		if err != nil {
 			t.Fatal(err)
 		}
-		m.order = i.order
-		go m.Run(t.Context())
-		nodes = append(nodes, m)
+		node.order = authority.order
+		go node.Run(t.Context())
+		nodes = append(nodes, node)
 	}
 	return nodes
 }
 
-// expectSerial compares the certificates of all nodes.
+// expectSerial checks that all nodes have the certificate with this serial number.
 func expectSerial(t *testing.T, nodes []*Manager, want int64) {
 	t.Helper()
-	for i, m := range nodes {
-		if c := m.Certificate(domain); c == nil || c.Leaf.SerialNumber.Int64() != want {
-			t.Fatalf("node %d has the certificate %v, want number %d", i, c, want)
+	for i, node := range nodes {
+		if got := node.Certificate(domain); got == nil || got.Leaf.SerialNumber.Int64() != want {
+			t.Fatalf("node %d has the certificate %v, want number %d", i, got, want)
 		}
 	}
 }
 
 // One node orders, and all have the certificate. It is renewed when a third of its lifetime remains.
-func TestRenewal(t *testing.T) {
+func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		i := &issuer{}
-		nodes := startNodes(t, newMemory(), i)
+		authority := &issuer{}
+		nodes := startNodes(t, newMemory(), authority)
 		time.Sleep(time.Minute)
-		for serial := range int64(3) {
-			expectSerial(t, nodes, serial+1)
+
+		for _, serial := range []int64{1, 2, 3} {
+			expectSerial(t, nodes, serial)
+
+			// A second before the renewal is due, nothing has changed.
 			due := nodes[0].Certificate(domain).Leaf.NotAfter.Add(-lifetime / 3)
 			time.Sleep(time.Until(due) - time.Second)
-			expectSerial(t, nodes, serial+1)
+			expectSerial(t, nodes, serial)
+
 			time.Sleep(time.Minute)
 		}
-		if n := i.set(false); n != 4 {
-			t.Errorf("got %d orders for 4 certificates", n)
-		}
+
+		authority.expectOrders(t, 1+3) // the first certificate, and three renewals
 	})
 }
 
-// While the certificate authority is down, the nodes keep their certificate. Together, they try again four times per
-// hour.
-func TestCertificateAuthorityIsDown(t *testing.T) {
+// Let's Encrypt allows five failures per hour. So all nodes together try twice, and then wait for half an hour.
+func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		i := &issuer{}
-		nodes := startNodes(t, newMemory(), i)
+		authority := &issuer{}
+		nodes := startNodes(t, newMemory(), authority)
+
+		// The outage begins when the renewal is due, and lasts for three hours.
 		time.Sleep(lifetime * 2 / 3)
-		i.set(true)
+		authority.setDown(true)
 		time.Sleep(3*time.Hour + time.Minute)
 		expectSerial(t, nodes, 1)
-		if n := i.set(false); n < 12 || n > 14 {
-			t.Errorf("got %d orders in 3 hours, want four per hour", n)
+
+		failedOrders := authority.setDown(false)
+		if failedOrders < 12 || failedOrders > 14 {
+			t.Errorf("got %d orders in 3 hours, want 12 to 14: four per hour", failedOrders)
 		}
+
+		// One order succeeds. Its certificate has the number 1 again, because setDown has reset the count.
 		time.Sleep(time.Hour)
 		expectSerial(t, nodes, 1)
-		if n := i.set(false); n != 1 {
-			t.Errorf("got %d orders afterwards, want 1", n)
-		}
+		authority.expectOrders(t, 1)
 	})
 }
 
-// Redis may lose its data, or somebody else may overwrite it. The nodes write their certificate back.
+// Redis may lose its data, or somebody else may overwrite it. The nodes write their certificate back, so that new nodes
+// need not order another one.
 func TestStoreIsRestored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		i := &issuer{}
+		authority := &issuer{}
 		store := newMemory()
-		nodes := startNodes(t, store, i)
-		for _, lose := range []func(){func() { clear(store.values) }, func() { store.err = sealed.ErrUnreadable }} {
+		nodes := startNodes(t, store, authority)
+
+		flush := func() { clear(store.values) }
+		overwrite := func() { store.err = sealed.ErrUnreadable }
+		for _, damage := range []func(){flush, overwrite} {
 			time.Sleep(time.Minute)
 			store.mu.Lock()
-			lose()
+			damage()
 			store.mu.Unlock()
 			time.Sleep(time.Minute)
-			nodes = append(nodes, startNodes(t, store, i)...)
+
+			nodes = append(nodes, startNodes(t, store, authority)...)
 			time.Sleep(time.Minute)
+
 			expectSerial(t, nodes, 1)
 		}
 	})

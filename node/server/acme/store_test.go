@@ -28,7 +28,8 @@ func (m *memory) Get(_ context.Context, name string) ([]byte, error) {
 func (m *memory) Put(_ context.Context, name string, value []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.values[name], m.err = value, nil
+	m.values[name] = value
+	m.err = nil
 	return nil
 }
 
@@ -53,13 +54,15 @@ func (m *memory) Unlock(_ context.Context, name string) error {
 func TestNamesInTheStore(t *testing.T) {
 	t.Parallel()
 	shared := newMemory()
-	s := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
-	s.lock(t.Context(), "a.example", time.Minute)
+	certificates := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
+
+	certificates.lock(t.Context(), "a.example", time.Minute)
 	for _, name := range []string{"a.example", tokenName("a.example")} {
-		if err := s.put(t.Context(), name, []byte("value")); err != nil {
+		if err := certificates.put(t.Context(), name, []byte("value")); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want := []string{"a.example https://ca.example/directory", "token a.example https://ca.example/directory"}
 	if got := slices.Sorted(maps.Keys(shared.values)); !slices.Equal(got, want) {
 		t.Errorf("got the values %q, want %q", got, want)
