@@ -8,7 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestPrefersHTML(t *testing.T) {
+func TestOnlyClientsThatRankHTMLFirstGetAPage(t *testing.T) {
 	t.Parallel()
 	f := func(accept string, want bool) {
 		t.Helper()
@@ -19,6 +19,7 @@ func TestPrefersHTML(t *testing.T) {
 			}
 		})
 	}
+
 	f("text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,*/*;q=0.8", true) // Firefox, Chrome
 	f("TEXT/HTML", true)
 	f("", false)
@@ -29,16 +30,27 @@ func TestPrefersHTML(t *testing.T) {
 	f("application/problem+json", false)
 }
 
-func TestPage(t *testing.T) {
+func TestPageHasStatusTitleAdviceAndEscapedRequestID(t *testing.T) {
 	t.Parallel()
-	page := string(UpstreamTimeout.Page("<script>", 0))
-	for _, want := range []string{"<h1>504</h1>", UpstreamTimeout.Title, "try again in a minute", "Request &lt;script&gt;"} {
+	const (
+		requestID = "<script>"
+		noWait    = 0
+	)
+
+	page := string(UpstreamTimeout.Page(requestID, noWait))
+	for _, want := range []string{
+		"<h1>504</h1>",
+		UpstreamTimeout.Title,
+		"try again in a minute",
+		"Request &lt;script&gt;",
+	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not contain %q:\n%s", want, page)
 		}
 	}
 }
 
+// A wait of more than a minute is rounded up, so that a user who obeys is not rejected again.
 func TestPageSaysHowLongToWait(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]string{
