@@ -10,18 +10,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
+// Built-in endpoints such as /docs have no rate limits, so they may use only a third of max_in_flight.
 func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 	t.Parallel()
-	p, _ := newTestPipeline(t, `{server: {max_in_flight: 12}, routes: [{path: /a, respond: {}}]}`)
+	pipeline, _ := newTestPipeline(t, `
+server: {max_in_flight: 12}
+routes: [{path: /a, respond: {}}]
+`)
 	newRequest := func() *request {
-		req := &request{pipeline: p, snapshot: p.Snapshot(), http: &fasthttp.RequestCtx{}}
-		req.admission.begin(p.budgets, p.Snapshot().Config, req.limitAddr)
+		req := &request{pipeline: pipeline, snapshot: pipeline.Snapshot(), http: &fasthttp.RequestCtx{}}
+		req.admission.begin(pipeline.budgets, pipeline.Snapshot().Config, req.limitAddr)
 		req.response = response{http: req.http, target: &req.http.Response}
 		req.Method = "GET"
 		req.Path = "/docs"
 		return req
 	}
 
+	// Twenty clients ask for /docs, and do not read their responses.
 	var unread []*request
 	for range 20 {
 		req := newRequest()
@@ -32,18 +37,20 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if len(unread) != 4 {
-		t.Errorf("%d responses are open, want 4", len(unread))
+	if want := 12 / 3; len(unread) != want {
+		t.Fatalf("%d responses are open, want %d", len(unread), want)
 	}
-	for range 8 {
+
+	// Routes get the other two thirds.
+	for i := range 8 {
 		if err := newRequest().admission.admit(budget.NoUpstream); err != nil {
-			t.Fatalf("a request for a route: %v", err)
+			t.Fatalf("request %d for a route: %v", i, err)
 		}
 	}
 
-	unread[0].http.ResetUserValues() // as the server does when the response is sent
-	req := newRequest()
-	if err := req.respondBuiltin(); err != nil {
+	// A response that is sent makes room for the next one.
+	unread[0].http.ResetUserValues() // as the server does then
+	if err := newRequest().respondBuiltin(); err != nil {
 		t.Errorf("after a response was sent: %v", err)
 	}
 }

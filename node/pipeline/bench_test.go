@@ -22,9 +22,10 @@ import (
 // benchmarkRequest returns a request after its response.
 func benchmarkRequest() *request {
 	cfg := config.Default()
+	accessLog := telemetry.NewAccessLog(io.Discard, telemetry.NewLogLevel(cfg.Log))
 
 	req := &request{
-		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, telemetry.NewLogLevel(cfg.Log))}},
+		pipeline: &Pipeline{options: Options{AccessLog: accessLog}},
 		snapshot: &routes.Snapshot{Config: &cfg},
 		http:     &fasthttp.RequestCtx{},
 		span:     new(telemetry.Tracing).Start(&fasthttp.RequestHeader{}, false),
@@ -72,14 +73,16 @@ func BenchmarkAccessLine(b *testing.B) {
 func BenchmarkResponseHeaders(b *testing.B) {
 	req := benchmarkRequest()
 	cors := routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
-	h := &req.http.Response.Header
+	header := &req.http.Response.Header
+	const hasCORS, hasRateLimits, isPreflight = true, true, false
+
 	b.ReportAllocs()
 	for b.Loop() {
-		h.Reset()
-		h.Set("Content-Type", "application/json")
-		h.Set("Cache-Control", "no-store")
-		deleteOwnHeaders(h, true, true)
-		cors.Apply(originOf(&req.http.Request.Header), h, false)
-		req.limits.SetHeaders(h, req.limits.IsUpstreamTighter(h))
+		header.Reset()
+		header.Set("Content-Type", "application/json")
+		header.Set("Cache-Control", "no-store")
+		deleteOwnHeaders(header, hasCORS, hasRateLimits)
+		cors.Apply(originOf(&req.http.Request.Header), header, isPreflight)
+		req.limits.SetHeaders(header, req.limits.IsUpstreamTighter(header))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"net"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/iotest"
@@ -21,33 +22,36 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer client.Close()
 	defer conn.Close()
 
-	const chunks = 1000
+	const chunks = 1000 // of one byte
 	body := requestBody{
 		source:    iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))),
 		request:   &fasthttp.Request{},
 		conn:      &server.Conn{Conn: conn},
-		size:      -1,
+		size:      -1, // unknown
 		maxBytes:  chunks,
 		noMinRate: true,
 	}
 
+	// Another goroutine counts how often it gets the only CPU.
 	turns := 0
-	var end atomic.Bool
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for ; !end.Load(); turns++ {
+	var isRead atomic.Bool
+	var other sync.WaitGroup
+	other.Go(func() {
+		for !isRead.Load() {
 			runtime.Gosched()
+			turns++
 		}
-	}()
+	})
 
-	for err := error(nil); err == nil; {
-		_, err = body.Read(make([]byte, 100))
+	for {
+		if _, err := body.Read(make([]byte, 100)); err != nil {
+			break
+		}
 	}
-	end.Store(true)
-	<-done
+	isRead.Store(true)
+	other.Wait()
 
 	if turns < chunks/2 {
-		t.Errorf("another goroutine had %d turns during %d chunks", turns, chunks)
+		t.Errorf("another goroutine had %d turns during %d chunks, want at least %d", turns, chunks, chunks/2)
 	}
 }

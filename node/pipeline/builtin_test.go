@@ -15,10 +15,8 @@ import (
 // Clients cannot keep all CPUs busy with /metrics.
 func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	t.Parallel()
-	p := &Pipeline{options: Options{Options: routes.Options{Registry: prometheus.NewRegistry(), Now: time.Now}}}
-
 	var running atomic.Int32
-	slow := prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
+	slowMetric := prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
 		if running.Add(1) > 1 {
 			t.Error("metrics are collected for two requests at once")
 		}
@@ -26,9 +24,12 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 		running.Add(-1)
 		return 0
 	})
-	p.options.Registry.MustRegister(slow)
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(slowMetric)
 
-	app := newBuiltinApp(p.builtinHandlers([]string{"/metrics"}))
+	pipeline := &Pipeline{options: Options{Options: routes.Options{Registry: registry, Now: time.Now}}}
+	app := newBuiltinApp(pipeline.builtinHandlers([]string{"/metrics"}))
+
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {

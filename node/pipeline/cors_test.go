@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"strings"
+	"bytes"
 	"testing"
 
 	"github.com/valyala/fasthttp"
@@ -11,19 +11,26 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// corsRequest is a request to a gateway whose upstream allows all origins.
+// corsHeaders are the headers of a response that concern CORS. Several values of one header are joined with "|".
+type corsHeaders struct {
+	allowOrigin, allowCredentials, allowPrivateNetwork string
+	allowMethods, allowHeaders, maxAge, exposeHeaders  string
+	vary                                               string
+}
+
+// corsRequest is a request to a gateway whose upstream allows everything: all origins, credentials and private
+// networks.
 type corsRequest struct {
 	policy      config.CORS
 	isPreflight bool
-	headers     []string // such as "Origin: null"
+	origins     []string // each is an Origin header
 }
 
-// respond returns a function that looks up a header of the response. It joins several values with "|".
-func (r corsRequest) respond() (header func(name string) string) {
+// respond applies the policy to the upstream's response.
+func (r corsRequest) respond() corsHeaders {
 	var req fasthttp.Request
-	for _, h := range r.headers {
-		name, value, _ := strings.Cut(h, ": ")
-		req.Header.Add(name, value)
+	for _, origin := range r.origins {
+		req.Header.Add("Origin", origin)
 	}
 
 	var resp fasthttp.ResponseHeader
@@ -31,107 +38,96 @@ func (r corsRequest) respond() (header func(name string) string) {
 	resp.Set("Access-Control-Allow-Credentials", "true")
 	resp.Set("Access-Control-Allow-Private-Network", "true")
 
+	const hasRateLimits = false
 	policy := routes.NewCORS(r.policy)
-	deleteOwnHeaders(&resp, policy.IsEnabled(), false)
+	deleteOwnHeaders(&resp, policy.IsEnabled(), hasRateLimits)
 	policy.Apply(originOf(&req.Header), &resp, r.isPreflight)
 
-	return func(name string) string {
-		var values []string
-		for _, v := range resp.PeekAll(name) {
-			values = append(values, string(v))
-		}
-		return strings.Join(values, "|")
+	header := func(name string) string { return string(bytes.Join(resp.PeekAll(name), []byte("|"))) }
+	return corsHeaders{
+		allowOrigin:         header("Access-Control-Allow-Origin"),
+		allowCredentials:    header("Access-Control-Allow-Credentials"),
+		allowPrivateNetwork: header("Access-Control-Allow-Private-Network"),
+		allowMethods:        header("Access-Control-Allow-Methods"),
+		allowHeaders:        header("Access-Control-Allow-Headers"),
+		maxAge:              header("Access-Control-Max-Age"),
+		exposeHeaders:       header("Access-Control-Expose-Headers"),
+		vary:                header("Vary"),
 	}
 }
 
-func TestCORSPolicy(t *testing.T) {
+// The upstream allows everything. A policy replaces its headers, and allows only origins that match exactly.
+func TestCORSPolicyReplacesTheHeadersOfTheUpstream(t *testing.T) {
 	t.Parallel()
-	oneOrigin := config.CORS{AllowOrigins: []string{"https://app.example"}}
-	withCredentials := config.CORS{AllowOrigins: []string{"https://app.example"}, AllowCredentials: true}
+	const app = "https://app.example"
+	noPolicy := config.CORS{}
+	oneOrigin := config.CORS{AllowOrigins: []string{app}}
+	withCredentials := config.CORS{AllowOrigins: []string{app}, AllowCredentials: true}
 	anyOrigin := config.CORS{AllowOrigins: []string{"*"}}
 
-	type responseHeaders struct{ allowOrigin, allowCredentials, vary, allowPrivateNetwork string }
-	f := func(c config.CORS, want responseHeaders, headers ...string) {
+	f := func(policy config.CORS, origins []string, want corsHeaders) {
 		t.Helper()
-		t.Run(testutil.CaseName(headers, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(policy.AllowOrigins, origins), func(t *testing.T) {
 			t.Helper()
+			got := corsRequest{policy: policy, origins: origins}.respond()
+			got.exposeHeaders = "" // the default list is not the subject here
 
-			header := corsRequest{policy: c, headers: headers}.respond()
-			got := responseHeaders{
-				allowOrigin:         header("Access-Control-Allow-Origin"),
-				allowCredentials:    header("Access-Control-Allow-Credentials"),
-				vary:                header("Vary"),
-				allowPrivateNetwork: header("Access-Control-Allow-Private-Network"),
-			}
 			if got != want {
-				t.Errorf("%v %q: got %+v, want %+v", c.AllowOrigins, headers, got, want)
+				t.Errorf("%q for %q: got %+v, want %+v", origins, policy.AllowOrigins, got, want)
 			}
 		})
 	}
 
-	// Without a policy, the headers of the upstream are kept.
-	f(config.CORS{}, responseHeaders{allowOrigin: "*", allowCredentials: "true", allowPrivateNetwork: "true"},
-		"Origin: https://evil.example")
+	unchanged := corsHeaders{allowOrigin: "*", allowCredentials: "true", allowPrivateNetwork: "true"}
+	f(noPolicy, []string{"https://evil.example"}, unchanged)
 
-	f(oneOrigin, responseHeaders{allowOrigin: "https://app.example", vary: "Origin"}, "Origin: https://app.example")
-	f(withCredentials, responseHeaders{allowOrigin: "https://app.example", allowCredentials: "true", vary: "Origin"},
-		"Origin: https://app.example")
+	f(oneOrigin, []string{app}, corsHeaders{allowOrigin: app, vary: "Origin"})
+	f(withCredentials, []string{app}, corsHeaders{allowOrigin: app, allowCredentials: "true", vary: "Origin"})
 
-	notAllowed := responseHeaders{vary: "Origin"}
-	f(withCredentials, notAllowed, "Origin: https://evil.example")
-	f(withCredentials, notAllowed, "Origin: null") // a sandboxed frame
-	f(withCredentials, notAllowed, "Origin: https://app.example.evil.example")
-	f(withCredentials, notAllowed, "Origin: https://evil.example/https://app.example")
-	f(withCredentials, notAllowed, "Origin: http://app.example")
-	f(withCredentials, notAllowed, "Origin: https://app.example:8443")
-	f(withCredentials, notAllowed, "Origin: HTTPS://APP.EXAMPLE")
-	f(withCredentials, notAllowed, "Origin: https://app.example", "Origin: https://evil.example")
-	f(withCredentials, notAllowed)
+	notAllowed := corsHeaders{vary: "Origin"}
+	f(withCredentials, []string{"https://evil.example"}, notAllowed)
+	f(withCredentials, []string{"null"}, notAllowed) // a sandboxed frame
+	f(withCredentials, []string{"https://app.example.evil.example"}, notAllowed)
+	f(withCredentials, []string{"https://evil.example/https://app.example"}, notAllowed)
+	f(withCredentials, []string{"http://app.example"}, notAllowed)
+	f(withCredentials, []string{"https://app.example:8443"}, notAllowed)
+	f(withCredentials, []string{"HTTPS://APP.EXAMPLE"}, notAllowed)
+	f(withCredentials, []string{app, "https://evil.example"}, notAllowed)
+	f(withCredentials, []string{}, notAllowed)
 
-	f(anyOrigin, responseHeaders{allowOrigin: "*"}, "Origin: https://anyone.example")
-	f(anyOrigin, responseHeaders{allowOrigin: "*"}, "Origin: null")
-	f(anyOrigin, responseHeaders{allowOrigin: "*"}) // a cache may keep the response for a request with an origin
+	f(anyOrigin, []string{"https://anyone.example"}, corsHeaders{allowOrigin: "*"})
+	f(anyOrigin, []string{"null"}, corsHeaders{allowOrigin: "*"})
+	f(anyOrigin, []string{}, corsHeaders{allowOrigin: "*"}) // a cache may serve it to a request with an origin
 }
 
-func TestPreflightPolicy(t *testing.T) {
+func TestPreflightTellsOnlyAnAllowedOriginWhatItMaySend(t *testing.T) {
 	t.Parallel()
-	c := config.CORS{
+	policy := config.CORS{
 		AllowOrigins:  []string{"https://app.example"},
 		AllowMethods:  []string{"GET", "PUT"},
 		AllowHeaders:  []string{"Authorization"},
 		MaxAgeS:       600,
-		ExposeHeaders: []string{"X-Total"},
+		ExposeHeaders: []string{"X-Total"}, // does not belong in a preflight
 	}
-
-	type responseHeaders struct{ allowOrigin, allowMethods, allowHeaders, maxAge, exposeHeaders, vary string }
-	f := func(want responseHeaders, headers ...string) {
+	f := func(origin string, want corsHeaders) {
 		t.Helper()
-		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+		t.Run(testutil.CaseName(origin), func(t *testing.T) {
 			t.Helper()
-
-			header := corsRequest{policy: c, isPreflight: true, headers: headers}.respond()
-			got := responseHeaders{
-				allowOrigin:   header("Access-Control-Allow-Origin"),
-				allowMethods:  header("Access-Control-Allow-Methods"),
-				allowHeaders:  header("Access-Control-Allow-Headers"),
-				maxAge:        header("Access-Control-Max-Age"),
-				exposeHeaders: header("Access-Control-Expose-Headers"),
-				vary:          header("Vary"),
-			}
-			if got != want {
-				t.Errorf("%q: got %+v, want %+v", headers, got, want)
+			preflight := corsRequest{policy: policy, isPreflight: true, origins: []string{origin}}
+			if got := preflight.respond(); got != want {
+				t.Errorf("%s: got %+v, want %+v", origin, got, want)
 			}
 		})
 	}
 
 	const vary = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
-	f(responseHeaders{
+	f("https://app.example", corsHeaders{
 		allowOrigin:  "https://app.example",
 		allowMethods: "GET, PUT",
 		allowHeaders: "Authorization",
 		maxAge:       "600",
 		vary:         vary,
-	}, "Origin: https://app.example")
-	f(responseHeaders{vary: vary}, "Origin: https://evil.example")
-	f(responseHeaders{vary: vary}, "Origin: null")
+	})
+	f("https://evil.example", corsHeaders{vary: vary})
+	f("null", corsHeaders{vary: vary})
 }

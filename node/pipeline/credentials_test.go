@@ -10,13 +10,13 @@ import (
 
 // It is not parallel, because allocations are counted for the whole process.
 func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
-	p, _ := newTestPipeline(t, `
+	pipeline, _ := newTestPipeline(t, `
 jwt: {secret: a-secret-that-only-the-tests-use-0123456}
 jwt_cookie: session
 routes: [{path: /, auth_required: true, respond: {}}]`)
 
-	route := p.Snapshot().Routes[0]
-	h := &fasthttp.RequestHeader{}
+	route := pipeline.Snapshot().Routes[0]
+	header := &fasthttp.RequestHeader{}
 	raw := "GET / HTTP/1.1\r\n" +
 		"Host: a\r\n" +
 		"Authorization: Bearer x.y.z\r\n" +
@@ -24,22 +24,22 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 		"Cookie: a=b; session=token\r\n" +
 		"Accept: */*\r\n" +
 		"\r\n"
-	if err := h.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
+	if err := header.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
 
-	var c credentials
-	c.begin(h, p.Snapshot(), "")
+	var reader credentials
+	reader.begin(header, pipeline.Snapshot(), "")
 
-	got, err := c.read(route)
+	got, err := reader.read(route)
 	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
 		string(got.APIKey) == "the-key" &&
 		string(got.Cookie) == "token"
 	if err != nil || !hasAll {
-		t.Fatalf("got %q, %q, %q, %v", got.Authorization, got.APIKey, got.Cookie, err)
+		t.Fatalf("got %q, %q, %q and %v, want all three credentials", got.Authorization, got.APIKey, got.Cookie, err)
 	}
 
-	if n := testing.AllocsPerRun(100, func() { _, _ = c.read(route) }); n > 0 {
-		t.Errorf("%g allocations", n)
+	if n := testing.AllocsPerRun(100, func() { _, _ = reader.read(route) }); n > 0 {
+		t.Errorf("got %g allocations, want none", n)
 	}
 }

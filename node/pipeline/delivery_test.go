@@ -11,34 +11,57 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
-func TestHasGivenUp(t *testing.T) {
+// A client that has left (status 499) shows a slow upstream only if it has waited for that upstream for 1.5 s.
+func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 	t.Parallel()
-	f := func(name string, status int, took time.Duration, change func(*request), want bool) {
-		t.Helper()
-		req := &request{route: &routes.Route{Config: &config.Route{}}}
-		req.route.Config.TimeoutMS = 120_000
-		if change != nil {
-			change(req)
-		}
-
-		if got := req.hasGivenUp(status, took); got != want {
-			t.Errorf("%s: got %t, want %t", name, got, want)
-		}
-	}
 	const long = 5 * time.Second
+	withTimeout := func(ms int) *routes.Route {
+		route := &routes.Route{Config: &config.Route{}}
+		route.Config.TimeoutMS = ms
+		return route
+	}
+	usual := withTimeout(120_000)
 
-	f("the upstream hangs", 499, long, nil, true)
-	f("it hangs after a short queue", 499, long, func(req *request) { req.outcome.waited = time.Second }, true)
+	tests := []struct {
+		name            string
+		route           *routes.Route
+		status          int
+		took            time.Duration
+		inQueue, inBody time.Duration // parts of took
 
-	f("a slow answer", 404, long, nil, false)
-	f("type-ahead", 499, 1250*time.Millisecond, nil, false)
-	f("a long poll", 499, long, func(req *request) { req.route.Config.TimeoutMS = check.Unlimited("timeout_ms") }, false)
-	f("a caller above its limit", 499, long, func(req *request) { req.outcome.waited = long }, false)
-	f("a slow upload", 499, long, func(req *request) { req.body.waited = long }, false)
-	f("no route", 499, long, func(req *request) { req.route = nil }, false)
+		wantGivenUp bool
+	}{
+		{name: "the upstream hangs", route: usual, status: 499, took: long, wantGivenUp: true},
+		{
+			name:        "it hangs after a short queue",
+			route:       usual,
+			status:      499,
+			took:        long,
+			inQueue:     time.Second,
+			wantGivenUp: true,
+		},
+		{name: "a slow answer", route: usual, status: 404, took: long},
+		{name: "type-ahead", route: usual, status: 499, took: 1250 * time.Millisecond},
+		{name: "a long poll", route: withTimeout(check.Unlimited("timeout_ms")), status: 499, took: long},
+		{name: "a caller above its limit", route: usual, status: 499, took: long, inQueue: long},
+		{name: "a slow upload", route: usual, status: 499, took: long, inBody: long},
+		{name: "no route", status: 499, took: long},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			req := &request{route: test.route}
+			req.outcome.waited = test.inQueue
+			req.body.waited = test.inBody
+
+			if got := req.hasGivenUp(test.status, test.took); got != test.wantGivenUp {
+				t.Errorf("got %t, want %t", got, test.wantGivenUp)
+			}
+		})
+	}
 }
 
-// If a late 5xx counted as 499, impatient clients would hide a failing upstream.
+// A response that comes after its client has left counts as 499. If a 5xx did too, impatient clients would hide a
+// failing upstream.
 func TestLateErrorKeepsItsStatus(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {

@@ -12,30 +12,30 @@ import (
 
 func TestPanicInAStepReturns500(t *testing.T) {
 	t.Parallel()
-	p, logs := newTestPipeline(t, "routes: []")
-	p.builtins = newBuiltinApp(map[string]fiber.Handler{
+	pipeline, logs := newTestPipeline(t, "routes: []")
+	pipeline.builtins = newBuiltinApp(map[string]fiber.Handler{
 		"/health": health,
 		"/panic":  func(fiber.Ctx) error { panic("inside knowledge") },
 	})
-	url := serve(t, p)
+	url := serve(t, pipeline)
 
-	expect := func(path string, status int, want string) {
+	expectResponse := func(path string, wantStatus int, wantInBody string) {
 		t.Helper()
-		resp, err := testutil.Client.Get(url + path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		resp := testutil.Must(testutil.Client.Get(url + path))
 		defer resp.Body.Close()
+		body := string(testutil.Must(io.ReadAll(resp.Body)))
 
-		body, err := io.ReadAll(resp.Body)
-		revealsPanic := strings.Contains(string(body), "knowledge")
-		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), want) || revealsPanic {
-			t.Errorf("%s: got status %d and %s, %v, want %d with %s", path, resp.StatusCode, body, err, status, want)
+		if resp.StatusCode != wantStatus || !strings.Contains(body, wantInBody) {
+			t.Errorf("%s: got status %d and %s, want %d with %s", path, resp.StatusCode, body, wantStatus, wantInBody)
+		}
+		if strings.Contains(body, "knowledge") {
+			t.Errorf("%s reveals the cause of the panic: %s", path, body)
 		}
 	}
 
-	expect("/panic", 500, `"code":"internal"`)
-	expect("/health", 200, `"ok"`)
+	expectResponse("/panic", 500, `"code":"internal"`)
+	expectResponse("/health", 200, `"ok"`) // the node still works
+
 	if logs.Line("inside knowledge", "errors_test.go") == "" {
 		t.Errorf("the log has neither the cause nor its position: %s", logs)
 	}

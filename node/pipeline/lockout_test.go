@@ -27,21 +27,26 @@ type loginTest struct {
 const (
 	testAPIKey = "the-key-that-is-guessed"
 
-	// The bounds of the lockout.
+	// An address that has made maxAttempts failed attempts beyond a route's limit is locked out for lockoutTime: no new
+	// token of it is verified on any route. Credentials count as one more attempt for each attemptBytes.
 	maxAttempts  = 100
 	attemptBytes = 8 << 10
 	lockoutTime  = time.Second
+
+	// routeBurst is how many failed attempts /limited and /blocks answer with 401. Further ones get a 429.
+	routeBurst = 5
 )
 
-func newLoginTest(t *testing.T) *loginTest {
+// startLoginTest starts a gateway with the routes /limited, /blocks and /other, which all need credentials.
+func startLoginTest(t *testing.T) *loginTest {
 	t.Helper()
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(upstream.Close)
 
 	hash := sha256.Sum256([]byte(testAPIKey))
-	l := &loginTest{T: t, start: time.Now()}
-	l.clock = testutil.NewClock(l.start)
-	p, _ := newTestPipelineAt(t, `
+	start := time.Now()
+	clock := testutil.NewClock(start)
+	pipeline, _ := newTestPipelineAt(t, `
 jwt: {secret: a-secret-that-only-this-test-uses}
 api_keys: [{name: a, hash: "sha256:`+hex.EncodeToString(hash[:])+`"}]
 routes:
@@ -53,38 +58,49 @@ routes:
     upstream: "`+upstream.URL+`"
     auth_required: true
     rate_limit: {rate: 5, per: hour, key_by: ip, cost_from: "status:401", block_s: 900}
-  - {path: "/other", upstream: "`+upstream.URL+`", auth_required: true}
-`, l.clock.Now)
-	l.config = p.Snapshot().Config.JWT
-	l.url = serve(t, p)
-	return l
+  - path: "/other"
+    upstream: "`+upstream.URL+`"
+    auth_required: true
+`, clock.Now)
+
+	return &loginTest{T: t, start: start, clock: clock, config: pipeline.Snapshot().Config.JWT, url: serve(t, pipeline)}
 }
 
-// token returns a token that was issued this long ago and was valid for an hour.
-func (l *loginTest) token(user string, age time.Duration) string {
-	l.Helper()
-	token, err := auth.SignToken(l.config, user, time.Hour, l.start.Add(-age), nil)
-	if err != nil {
-		l.Fatal(err)
-	}
-	return "Bearer " + token
+// credential is the header with which a request logs in.
+type credential struct{ header, value string }
+
+var (
+	rightKey = credential{"X-API-Key", testAPIKey}
+	wrongKey = credential{"X-API-Key", "wrong"}
+)
+
+func bearer(token string) credential { return credential{"Authorization", "Bearer " + token} }
+
+func (l *loginTest) validToken(user string) credential { return l.tokenIssuedAt(l.start, user) }
+
+func (l *loginTest) expiredToken(user string) credential {
+	return l.tokenIssuedAt(l.start.Add(-2*time.Hour), user)
 }
 
-// expect sends a GET request with one header, and checks its status. what describes the request in the failure message.
-func (l *loginTest) expect(want int, what, path, header, value string) {
+// tokenIssuedAt returns a token that is valid for an hour.
+func (l *loginTest) tokenIssuedAt(issued time.Time, user string) credential {
+	return bearer(testutil.Must(auth.SignToken(l.config, user, time.Hour, issued, nil)))
+}
+
+// expectStatus sends a GET request, and checks its status.
+func (l *loginTest) expectStatus(path string, login credential, want int) {
 	l.Helper()
-	request, err := http.NewRequest(http.MethodGet, l.url+path, nil)
-	if err != nil {
-		l.Fatal(err)
-	}
-	request.Header.Set(header, value)
+	request := testutil.Must(http.NewRequest(http.MethodGet, l.url+path, nil))
+	request.Header.Set(login.header, login.value)
+
 	resp, err := testutil.Client.Do(request)
 	if err != nil {
 		l.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != want {
-		l.Errorf("%s: got status %d, want %d", what, resp.StatusCode, want)
+		l.Errorf("%s with %s: %.40s: got status %d, want %d", path, login.header, login.value, resp.StatusCode, want)
 	}
 }
 
@@ -92,81 +108,104 @@ func (l *loginTest) expect(want int, what, path, header, value string) {
 // address can log in. API keys always work, because their check costs nothing.
 func TestWrongCredentialsLockOutAClient(t *testing.T) {
 	t.Parallel()
-	l := newLoginTest(t)
-	known := l.token("alice", 0)
-	l.expect(200, "a valid token", "/other", "Authorization", known)
-	for range 5 {
-		l.expect(401, "a wrong key", "/limited", "X-API-Key", "wrong")
+	node := startLoginTest(t)
+	verifiedBefore := node.validToken("alice")
+	node.expectStatus("/other", verifiedBefore, 200)
+
+	// The attacker uses up the limit of one route, and goes on. Up to its last attempt, other routes are not affected.
+	for range routeBurst {
+		node.expectStatus("/limited", wrongKey, 401)
 	}
 	for i := range maxAttempts {
-		l.expect(200, "a new token", "/other", "Authorization", l.token("user "+strconv.Itoa(i), 0))
-		l.expect(200, "the right key", "/other", "X-API-Key", testAPIKey)
-		l.expect(429, "one wrong key too many", "/limited", "X-API-Key", "wrong")
+		node.expectStatus("/other", node.validToken("user "+strconv.Itoa(i)), 200)
+		node.expectStatus("/other", rightKey, 200)
+		node.expectStatus("/limited", wrongKey, 429)
 	}
-	l.expect(200, "the right key while the client is locked out", "/other", "X-API-Key", testAPIKey)
-	l.expect(200, "the same as a bearer token", "/other", "Authorization", "Bearer "+testAPIKey)
-	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
-	l.expect(200, "a token that was verified before", "/other", "Authorization", known)
-	l.clock.Advance(lockoutTime)
-	l.expect(200, "the right key afterwards", "/other", "X-API-Key", testAPIKey)
-	l.expect(200, "a new token afterwards", "/other", "Authorization", l.token("bob", 0))
+
+	// During the lockout, only credentials work that need no check of a signature.
+	node.expectStatus("/other", rightKey, 200)
+	node.expectStatus("/other", bearer(testAPIKey), 200)
+	node.expectStatus("/other", node.validToken("bob"), 429)
+	node.expectStatus("/other", verifiedBefore, 200)
+
+	node.clock.Advance(lockoutTime)
+	node.expectStatus("/other", rightKey, 200)
+	node.expectStatus("/other", node.validToken("bob"), 200)
 }
 
 // The time to verify a token grows with its size, so a client can send fewer large ones.
 func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	t.Parallel()
-	l := newLoginTest(t)
-	for range 5 {
-		l.expect(401, "a wrong key", "/limited", "X-API-Key", "wrong")
+	node := startLoginTest(t)
+	for range routeBurst {
+		node.expectStatus("/limited", wrongKey, 401)
 	}
 
-	largeToken := "Bearer x.y." + strings.Repeat("z", attemptBytes)
+	// Each of these tokens counts twice, so half as many cause the lockout.
+	largeWrongToken := bearer("x.y." + strings.Repeat("z", attemptBytes))
 	for range maxAttempts / 2 {
-		l.expect(200, "the right key", "/other", "Authorization", "Bearer "+testAPIKey)
-		l.expect(429, "a large wrong token", "/limited", "Authorization", largeToken)
+		node.expectStatus("/other", bearer(testAPIKey), 200)
+		node.expectStatus("/limited", largeWrongToken, 429)
 	}
-	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
+
+	node.expectStatus("/other", node.validToken("bob"), 429)
 }
 
 // In the morning, everybody in an office has an expired token. These clients must learn that they have to log in again.
 func TestExpiredTokensAreNoFailedAttempts(t *testing.T) {
 	t.Parallel()
-	l := newLoginTest(t)
+	node := startLoginTest(t)
+
 	for i := range 2 * maxAttempts {
-		l.expect(401, "an expired token", "/limited", "Authorization", l.token("user "+strconv.Itoa(i), 2*time.Hour))
+		node.expectStatus("/limited", node.expiredToken("user "+strconv.Itoa(i)), 401)
 	}
-	l.expect(200, "a new token", "/limited", "Authorization", l.token("alice", 0))
+
+	node.expectStatus("/limited", node.validToken("alice"), 200)
 }
 
-// A limit for failures counts credentials that the gateway rejects, but not expired tokens or requests without
-// credentials.
+// /blocks has a limit for five responses with 401. It counts credentials that the gateway rejects, but not expired
+// tokens or requests without credentials.
 func TestLimitCountsRejectedCredentials(t *testing.T) {
 	t.Parallel()
-	l := newLoginTest(t)
-	for i := range 10 {
-		l.expect(401, "an expired token", "/blocks", "Authorization", l.token("user "+strconv.Itoa(i), 2*time.Hour))
-		l.expect(401, "no token", "/blocks", "X-Other", "")
-		l.expect(200, "the right key", "/blocks", "X-API-Key", testAPIKey)
+	node := startLoginTest(t)
+
+	// None of these count.
+	noCredential := credential{header: "X-Other"}
+	for i := range 2 * routeBurst {
+		node.expectStatus("/blocks", node.expiredToken("user "+strconv.Itoa(i)), 401)
+		node.expectStatus("/blocks", noCredential, 401)
+		node.expectStatus("/blocks", rightKey, 200)
 	}
-	for range 5 {
-		l.expect(401, "a wrong key", "/blocks", "X-API-Key", "wrong")
+
+	for range routeBurst {
+		node.expectStatus("/blocks", wrongKey, 401)
 	}
-	l.expect(429, "one wrong key too many", "/blocks", "X-API-Key", "wrong")
-	l.expect(429, "the right key while the client is locked out", "/blocks", "X-API-Key", testAPIKey)
-	l.expect(200, "another route", "/other", "X-API-Key", testAPIKey)
+
+	// Now the address is blocked, even with the right key, but only on this route.
+	node.expectStatus("/blocks", wrongKey, 429)
+	node.expectStatus("/blocks", rightKey, 429)
+	node.expectStatus("/other", rightKey, 200)
 }
 
-// Requests that are rejected because of failed attempts on another route are refunded the token that they have
-// reserved.
+// A request to /blocks reserves one of five tokens for failed logins. If it is then rejected because of failed attempts
+// on another route, it must get that token back.
 func TestLockedOutClientKeepsItsLoginTokens(t *testing.T) {
 	t.Parallel()
-	l := newLoginTest(t)
-	for i := range 5 + maxAttempts {
-		l.expect([]int{401, 429}[min(i/5, 1)], "a wrong key", "/limited", "X-API-Key", "wrong")
+	node := startLoginTest(t)
+
+	// Failed attempts on /limited lock the address out.
+	for range routeBurst {
+		node.expectStatus("/limited", wrongKey, 401)
 	}
-	for range 10 {
-		l.expect(429, "a new token while the client is locked out", "/blocks", "Authorization", l.token("bob", 0))
+	for range maxAttempts {
+		node.expectStatus("/limited", wrongKey, 429)
 	}
-	l.clock.Advance(lockoutTime)
-	l.expect(200, "the right key afterwards", "/blocks", "X-API-Key", testAPIKey)
+
+	// Without refunds, these requests would use up the limit of /blocks.
+	for range 2 * routeBurst {
+		node.expectStatus("/blocks", node.validToken("bob"), 429)
+	}
+
+	node.clock.Advance(lockoutTime)
+	node.expectStatus("/blocks", rightKey, 200)
 }

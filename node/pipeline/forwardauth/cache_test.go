@@ -16,29 +16,36 @@ import (
 // stale_if_error_s applies only after the service has failed to respond. Otherwise, a session could outlive its expiry.
 func TestStaleAnswersAreUsedOnlyWhileServiceFails(t *testing.T) {
 	t.Parallel()
-	c := newCache(config.ForwardAuth{TTLS: 1, TimeoutMS: 5000, StaleIfErrorS: 600}, NewStore(DefaultStoreBytes))
-	now := time.Now()
+	answers := newCache(config.ForwardAuth{TTLS: 1, TimeoutMS: 5000, StaleIfErrorS: 600}, NewStore(DefaultStoreBytes))
+	stored := time.Now()
 	var session key
-	c.put(session, Answer{}, now)
+	answers.put(session, Answer{}, stored)
 
-	expect := func(after time.Duration, want use) {
+	expectAtAge := func(age time.Duration, want use) {
 		t.Helper()
-		if _, got := c.get(session, now.Add(after)); got != want {
-			t.Errorf("after %v: got %d, want %d", after, got, want)
+		if _, got := answers.get(session, stored.Add(age)); got != want {
+			t.Errorf("after %v: got %d, want %d", age, got, want)
 		}
 	}
 
-	expect(500*time.Millisecond, useAnswer)
-	expect(2*time.Second, revalidateAnswer)
-	expect(2*time.Second, useAnswer)      // another request is asking
-	expect(time.Minute, revalidateAnswer) // that takes too long
+	expectAtAge(500*time.Millisecond, useAnswer)
 
-	if !c.giveUp(session, now.Add(time.Minute), true) {
+	// After ttl_s, the first request revalidates the answer, and the next one uses it meanwhile.
+	expectAtAge(2*time.Second, revalidateAnswer)
+	expectAtAge(2*time.Second, useAnswer)
+
+	// After timeout_ms without a result, the next request must ask itself.
+	expectAtAge(time.Minute, revalidateAnswer)
+
+	// That fails, so the answer holds for stale_if_error_s, while one request at a time tries again.
+	const hasServiceFailed = true
+	if !answers.giveUp(session, stored.Add(time.Minute), hasServiceFailed) {
 		t.Error("the answer does not hold after the service has failed")
 	}
-	expect(time.Minute, revalidateAnswer)
-	expect(time.Minute, useAnswer)
-	expect(time.Hour, askService)
+	expectAtAge(time.Minute, revalidateAnswer)
+	expectAtAge(time.Minute, useAnswer)
+
+	expectAtAge(time.Hour, askService)
 }
 
 // keyFor returns the key of a request with a number.
@@ -54,6 +61,7 @@ func fill(c *cache, count, headerBytes int) {
 	}
 }
 
+// liveHeap returns the bytes in use after a garbage collection.
 func liveHeap() int {
 	var stats runtime.MemStats
 	runtime.GC()
@@ -61,20 +69,25 @@ func liveHeap() int {
 	return int(stats.HeapAlloc)
 }
 
+// All services of a node share one store. Their 32,000 answers exceed it with small headers and with the largest ones.
 // The test is not parallel, because it measures the heap of the whole process.
 func TestStoreIsBounded(t *testing.T) {
-	const maxBytes = 4 << 20
+	const (
+		maxBytes          = 4 << 20
+		services          = 16
+		answersPerService = 2000
+	)
 
 	for _, headerBytes := range []int{10, 3900} {
 		before := liveHeap()
 		store := NewStore(maxBytes)
 
-		for range 16 {
-			fill(newCache(config.ForwardAuth{TTLS: 60}, store), 2000, headerBytes)
+		for range services {
+			fill(newCache(config.ForwardAuth{TTLS: 60}, store), answersPerService, headerBytes)
 		}
 
 		if got := liveHeap() - before; got > maxBytes*11/10 || got < maxBytes/2 {
-			t.Errorf("with headers of %d bytes, 16 services hold %d bytes, want about %d", headerBytes, got, maxBytes)
+			t.Errorf("with headers of %d bytes, the store has %d bytes, want about %d", headerBytes, got, maxBytes)
 		}
 		runtime.KeepAlive(store)
 	}

@@ -9,71 +9,19 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The headers are structured fields (RFC 9651) and agree with each other.
-func TestRateLimitHeaders(t *testing.T) {
+// RateLimit and RateLimit-Policy are structured fields (RFC 9651), and X-RateLimit-* has the same numbers. The quota is
+// the bucket's capacity, and the window the time to refill it. The reset is when it is full again or, if it is empty,
+// when the next request can pass. All times are rounded up to seconds.
+func TestRateLimitHeadersDescribeTheBucket(t *testing.T) {
 	t.Parallel()
-
-	type headers struct {
-		quota      int64 // in requests
-		window     int64 // in seconds
-		remaining  int64
-		reset      int64 // in seconds
-		retryAfter string
-	}
-	f := func(d limiter.Decision, want headers) {
-		t.Helper()
-		t.Run(testutil.CaseName(want.quota, want.remaining, want.retryAfter), func(t *testing.T) {
-			t.Helper()
-
-			var h fasthttp.ResponseHeader
-			r := Reservations{
-				Decision: d,
-				list:     []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}},
-			}
-			r.SetHeaders(&h, false)
-
-			policy := parameters(t, h.Peek("RateLimit-Policy"))
-			state := parameters(t, h.Peek("RateLimit"))
-			for _, p := range []struct {
-				from *httpsfv.Params
-				name string
-				want int64
-			}{
-				{from: policy, name: "q", want: want.quota},
-				{from: policy, name: "w", want: want.window},
-				{from: state, name: "r", want: want.remaining},
-				{from: state, name: "t", want: want.reset},
-			} {
-				if got, _ := p.from.Get(p.name); got != p.want {
-					t.Errorf("%+v: %s is %v, want %d", d, p.name, got, p.want)
-				}
-			}
-
-			if got := string(h.Peek("Retry-After")); got != want.retryAfter {
-				t.Errorf("%+v: Retry-After is %q, want %q", d, got, want.retryAfter)
-			}
-
-			for name, number := range map[string]int64{
-				"X-RateLimit-Limit":     want.quota,
-				"X-RateLimit-Remaining": want.remaining,
-				"X-RateLimit-Reset":     want.reset,
-			} {
-				if got := string(h.Peek(name)); got != strconv.FormatInt(number, 10) {
-					t.Errorf("%+v: %s is %q, want %d", d, name, got, number)
-				}
-			}
-		})
-	}
-
-	limit := &limiter.Limit{
+	perSecond := &limiter.Limit{
 		ID:       "r",
 		Name:     "user",
 		Scope:    limiter.ScopeUser,
 		Rate:     100,
-		Capacity: 150,
+		Capacity: 150, // is refilled in 1.5 s
 		Period:   time.Second,
 	}
 	hourly := &limiter.Limit{
@@ -81,7 +29,7 @@ func TestRateLimitHeaders(t *testing.T) {
 		Name:     "header",
 		Scope:    limiter.ScopeHeader,
 		Rate:     5000,
-		Capacity: 500,
+		Capacity: 500, // is refilled in 360 s
 		Period:   time.Hour,
 	}
 	daily := &limiter.Limit{
@@ -89,68 +37,144 @@ func TestRateLimitHeaders(t *testing.T) {
 		Name:     "user",
 		Scope:    limiter.ScopeUser,
 		Rate:     1_000_000,
-		Capacity: 2_000_000,
+		Capacity: 2_000_000, // is refilled in two days, which are 172,800 s
 		Period:   24 * time.Hour,
 	}
-	ms := time.Millisecond
 
-	f(
-		limiter.Decision{Allowed: true, Limit: limit, Source: limiter.SourceLease, Remaining: 149, ResetAfter: 10 * ms},
-		headers{quota: 150, window: 2, remaining: 149, reset: 1},
-	)
-	f(
-		limiter.Decision{Allowed: true, Limit: limit, Source: limiter.SourceRedis, Remaining: 0, ResetAfter: 1500 * ms},
-		headers{quota: 150, window: 2, remaining: 0, reset: 1},
-	)
-	f(
-		limiter.Decision{Limit: limit, Source: limiter.SourceDeny, RetryAfter: time.Nanosecond, ResetAfter: 1500 * ms},
-		headers{quota: 150, window: 2, remaining: 0, reset: 1, retryAfter: "1"},
-	)
-	f(
-		limiter.Decision{
-			Allowed:    true,
-			Limit:      daily,
-			Source:     limiter.SourceRedis,
-			Remaining:  1,
-			ResetAfter: 48 * time.Hour,
+	type numbers struct{ quota, window, remaining, reset int64 }
+	tests := []struct {
+		name           string
+		decision       limiter.Decision
+		want           numbers
+		wantRetryAfter string
+	}{
+		{
+			name: "the first request",
+			decision: limiter.Decision{
+				Allowed:    true,
+				Limit:      perSecond,
+				Source:     limiter.SourceLease,
+				Remaining:  149,
+				ResetAfter: 10 * time.Millisecond,
+			},
+			want: numbers{quota: 150, window: 2, remaining: 149, reset: 1},
 		},
-		headers{quota: 2_000_000, window: 172_800, remaining: 1, reset: 172_800},
-	)
-	f(
-		limiter.Decision{
-			Limit:      hourly,
-			Source:     limiter.SourceLocal,
-			RetryAfter: 3001 * ms,
-			ResetAfter: 6 * time.Minute,
+		{
+			name: "the last token",
+			decision: limiter.Decision{
+				Allowed:    true,
+				Limit:      perSecond,
+				Source:     limiter.SourceRedis,
+				ResetAfter: 1500 * time.Millisecond,
+			},
+			want: numbers{quota: 150, window: 2, remaining: 0, reset: 1}, // the next token comes in 10 ms
 		},
-		headers{quota: 500, window: 360, remaining: 0, reset: 4, retryAfter: "4"},
-	)
+		{
+			name: "a rejection just before the next token",
+			decision: limiter.Decision{
+				Limit:      perSecond,
+				Source:     limiter.SourceDeny,
+				RetryAfter: time.Nanosecond,
+				ResetAfter: 1500 * time.Millisecond,
+			},
+			want:           numbers{quota: 150, window: 2, remaining: 0, reset: 1},
+			wantRetryAfter: "1",
+		},
+		{
+			name: "large numbers",
+			decision: limiter.Decision{
+				Allowed:    true,
+				Limit:      daily,
+				Source:     limiter.SourceRedis,
+				Remaining:  1,
+				ResetAfter: 48 * time.Hour,
+			},
+			want: numbers{quota: 2_000_000, window: 172_800, remaining: 1, reset: 172_800},
+		},
+		{
+			name: "a rejection with a longer wait",
+			decision: limiter.Decision{
+				Limit:      hourly,
+				Source:     limiter.SourceLocal,
+				RetryAfter: 3001 * time.Millisecond,
+				ResetAfter: 6 * time.Minute,
+			},
+			want:           numbers{quota: 500, window: 360, remaining: 0, reset: 4},
+			wantRetryAfter: "4",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			header := headersFor(test.decision)
+
+			got := numbers{
+				quota:     parameter(t, header.Peek("RateLimit-Policy"), "q"),
+				window:    parameter(t, header.Peek("RateLimit-Policy"), "w"),
+				remaining: parameter(t, header.Peek("RateLimit"), "r"),
+				reset:     parameter(t, header.Peek("RateLimit"), "t"),
+			}
+			if got != test.want {
+				t.Errorf("got %+v, want %+v", got, test.want)
+			}
+
+			for name, want := range map[string]string{
+				"X-RateLimit-Limit":     strconv.FormatInt(test.want.quota, 10),
+				"X-RateLimit-Remaining": strconv.FormatInt(test.want.remaining, 10),
+				"X-RateLimit-Reset":     strconv.FormatInt(test.want.reset, 10),
+				"Retry-After":           test.wantRetryAfter,
+			} {
+				if got := string(header.Peek(name)); got != want {
+					t.Errorf("%s is %q, want %q", name, got, want)
+				}
+			}
+		})
+	}
 }
 
+// An SDK may sleep for any Retry-After, even until a quota resets next month. Up to a minute, that is fine.
 func TestSDKsAreToldNotToWaitLong(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]string{time.Minute: "", time.Minute + time.Second: "false"} {
 		t.Run(wait.String(), func(t *testing.T) {
-			var h fasthttp.ResponseHeader
-			r := Reservations{Decision: limiter.Decision{Source: limiter.SourceRedis, RetryAfter: wait}}
-			r.SetHeaders(&h, false)
-			if got := string(h.Peek("X-Should-Retry")); got != want {
+			header := headersFor(limiter.Decision{Source: limiter.SourceRedis, RetryAfter: wait})
+
+			if got := string(header.Peek("X-Should-Retry")); got != want {
 				t.Errorf("for a wait of %v, X-Should-Retry is %q, want %q", wait, got, want)
 			}
 		})
 	}
 }
 
-// parameters returns the parameters of a list header with one item.
-func parameters(t *testing.T, value []byte) *httpsfv.Params {
+// headersFor returns the response headers of a request with one limit.
+func headersFor(d limiter.Decision) *fasthttp.ResponseHeader {
+	reservations := Reservations{
+		Decision: d,
+		list:     []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}},
+	}
+
+	const isUpstreamTighter = false
+	header := new(fasthttp.ResponseHeader)
+	reservations.SetHeaders(header, isUpstreamTighter)
+	return header
+}
+
+// parameter returns an integer parameter of a structured list. The list must have one item, which names the limit.
+func parameter(t *testing.T, value []byte, name string) int64 {
 	t.Helper()
 	list, err := httpsfv.UnmarshalList([]string{string(value)})
 	if err != nil || len(list) != 1 {
 		t.Fatalf("%q is not a list of one item: %v", value, err)
 	}
-	item, ok := list[0].(httpsfv.Item)
-	if _, text := item.Value.(string); !ok || !text {
+
+	item, _ := list[0].(httpsfv.Item)
+	if _, isText := item.Value.(string); !isText {
 		t.Fatalf("%q does not name the limit", value)
 	}
-	return item.Params
+
+	found, _ := item.Params.Get(name)
+	number, isInteger := found.(int64)
+	if !isInteger {
+		t.Fatalf("%q has no integer %s", value, name)
+	}
+	return number
 }

@@ -2,18 +2,21 @@ package limits
 
 import (
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// A route without a per-IP limit has one for failed authentications.
-func TestDefaultLimitOfFailedAuth(t *testing.T) {
+func TestRouteWithoutLimitsStillLimitsFailedAuthentications(t *testing.T) {
 	t.Parallel()
 	set := NewSet(&config.Config{}, nil, nil)
+
 	limit := set.AddRoute(&config.Route{Path: []string{"/x"}}, "/x", "routes[0]", nil).failedAuth
 
-	hasDefaultRate := limit.Rate == failedAuthRPS && limit.Capacity == failedAuthRPS && limit.Period.Seconds() == 1
-	if limit.Scope != "ip" || !hasDefaultRate {
-		t.Errorf("the limit is %+v", limit)
+	if limit.Scope != "ip" {
+		t.Errorf("the limit is keyed by %q, want ip", limit.Scope)
+	}
+	if limit.Rate != failedAuthRPS || limit.Capacity != failedAuthRPS || limit.Period != time.Second {
+		t.Errorf("the limit is %+v, want a rate and a burst of %d per second", limit, failedAuthRPS)
 	}
 }

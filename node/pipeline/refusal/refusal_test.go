@@ -2,89 +2,135 @@ package refusal
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 var start = time.Unix(1_800_000_000, 0)
 
 func TestFloodIsSampledAndEvictsNoOtherKind(t *testing.T) {
 	t.Parallel()
-	var l Log
-	l.Add(start, Kind{"/a", "token-invalid"}, func() Refusal { return Refusal{Cause: "expired"} })
-	described := 0
+	var log Log
+	log.Add(start, Kind{Route: "/a", Code: "token-invalid"}, func() Refusal { return Refusal{Cause: "expired"} })
+
+	// For 100 s, another user is refused each millisecond.
+	sampled := 0
 	for i := range 100_000 {
-		l.Add(start.Add(time.Second+time.Duration(i)*time.Millisecond), Kind{"/a", "rate-limited"}, func() Refusal {
-			described++
+		now := start.Add(time.Second + time.Duration(i)*time.Millisecond)
+		log.Add(now, Kind{Route: "/a", Code: "rate-limited"}, func() Refusal {
+			sampled++
 			return Refusal{Request: Request{User: fmt.Sprint(i)}}
 		})
 	}
-	got := l.Latest("one")
-	if described != 500 || len(got) != 6 || got[0].Count != 1 || got[5].Cause != "expired" || got[5].Node != "one" {
-		t.Errorf("described %d refusals in 100 seconds, and kept %+v", described, got)
+
+	if want := 100 * 5; sampled != want { // five a second for each kind
+		t.Errorf("sampled %d refusals, want %d", sampled, want)
+	}
+
+	got := log.Latest("node-1")
+	if len(got) != 5+1 {
+		t.Fatalf("kept %+v, want five of the flood, and the earlier refusal", got)
+	}
+	if newest := got[0]; newest.Count != 1 {
+		t.Errorf("the newest entry is %+v, want a count of 1", newest)
+	}
+	if oldest := got[5]; oldest.Cause != "expired" || oldest.Node != "node-1" {
+		t.Errorf("the oldest entry is %+v, want the expired token on node-1", oldest)
 	}
 }
 
+// A log samples 200 refusals a second, and keeps the latest 100 kinds.
 func TestFloodOnManyRoutesIsBounded(t *testing.T) {
 	t.Parallel()
-	var l Log
-	described := 0
-	for i := range 1000 {
-		l.Add(start.Add(time.Duration(i)), Kind{Route: fmt.Sprint(i)}, func() Refusal { described++; return Refusal{} })
+	var log Log
+
+	sampled := 0
+	for route := range 1000 {
+		now := start.Add(time.Duration(route) * time.Nanosecond)
+		log.Add(now, Kind{Route: fmt.Sprint(route)}, func() Refusal {
+			sampled++
+			return Refusal{}
+		})
 	}
-	if got := l.Latest(""); described != 200 || len(l.kinds) != 100 || got[0].Route != "199" || got[99].Route != "100" {
-		t.Errorf("described %d refusals, and kept %d kinds: %+v", described, len(l.kinds), got)
+
+	if sampled != 200 || len(log.kinds) != 100 {
+		t.Fatalf("sampled %d refusals and kept %d kinds, want 200 and 100", sampled, len(log.kinds))
+	}
+	if got := log.Latest("node-1"); got[0].Route != "199" || got[99].Route != "100" {
+		t.Errorf("got %+v, want the routes 199 down to 100", got)
 	}
 }
 
+// Entries of several nodes with the same caller and cause become one, which describes the latest of them.
 func TestMergeAddsUpRepetitions(t *testing.T) {
 	t.Parallel()
-	got := Merge(
-		[]Refusal{{At: start.Add(1), Cause: "b", Count: 1}, {At: start, Node: "one", Cause: "a", Count: 2}},
-		[]Refusal{{At: start.Add(2), Node: "two", Cause: "a", Count: 3}})
-	if len(got) != 2 || got[0].Node != "two" || got[0].Count != 5 || got[1].Cause != "b" {
-		t.Errorf("got %+v", got)
+	nodeOne := []Refusal{
+		{At: start.Add(time.Nanosecond), Cause: "b", Count: 1},
+		{At: start, Node: "one", Cause: "a", Count: 2},
+	}
+	nodeTwo := []Refusal{
+		{At: start.Add(2 * time.Nanosecond), Node: "two", Cause: "a", Count: 3},
+	}
+
+	got := Merge(nodeOne, nodeTwo)
+
+	want := []Refusal{
+		{At: start.Add(2 * time.Nanosecond), Node: "two", Cause: "a", Count: 2 + 3},
+		{At: start.Add(time.Nanosecond), Cause: "b", Count: 1},
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
-func TestMask(t *testing.T) {
+func TestMaskHidesSecretsAndCleansThePath(t *testing.T) {
 	t.Parallel()
-	for path, want := range map[string]string{
-		"/orders/42/terms-and-conditions-of-sale": "/orders/42/terms-and-conditions-of-sale",
-		"/hook/eyJhbGciOiJIUzI1NiJ9.e30.c2ln/x":   "/hook/***/x",
-		"/a\x1b[2J":                               "/a�[2J",
-		strings.Repeat("/a", 4000):                strings.Repeat("/a", 64) + "…",
-	} {
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			r := Refusal{Request: Request{Path: path}, Cause: `Get "https://login:1/s3cret?key=1": timeout`}
-			r.mask()
-			if r.Path != want || r.Cause != `Get "https://login:1/***": timeout` {
-				t.Errorf("got %q and %q, want the path %q", r.Path, r.Cause, want)
+	const (
+		cause     = `Get "https://login:1/s3cret?key=1": timeout`
+		wantCause = `Get "https://login:1/***": timeout`
+	)
+	tests := []struct{ name, path, wantPath string }{
+		{"long words stay", "/orders/42/terms-and-conditions-of-sale", "/orders/42/terms-and-conditions-of-sale"},
+		{"a token", "/hook/eyJhbGciOiJIUzI1NiJ9.e30.c2ln/x", "/hook/***/x"},
+		{"an escape sequence for terminals", "/a\x1b[2J", "/a�[2J"},
+		{"a long path", strings.Repeat("/a", 4000), strings.Repeat("/a", 64) + "…"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			refusal := Refusal{Request: Request{Path: test.path}, Cause: cause}
+
+			refusal.mask()
+
+			if refusal.Path != test.wantPath || refusal.Cause != wantCause {
+				t.Errorf("got %q and %q, want %q and %q", refusal.Path, refusal.Cause, test.wantPath, wantCause)
 			}
 		})
 	}
 }
 
 func BenchmarkFlood(b *testing.B) {
-	var l Log
+	var log Log
 	b.ReportAllocs()
 	for now := start; b.Loop(); now = now.Add(10 * time.Microsecond) {
-		l.Add(now, Kind{"/api/users/*", "rate-limited"}, func() Refusal {
+		log.Add(now, Kind{"/api/users/*", "rate-limited"}, func() Refusal {
 			return Refusal{Cause: "rate-limited: routes[0].rate_limit is {rps: 5}"}
 		})
 	}
 }
 
+// Only five refusals of a kind are sampled each second. The others must not be added to the latest entry, which can be
+// that of an innocent caller.
 func TestFloodIsNotAttributedToAnotherCaller(t *testing.T) {
 	t.Parallel()
 
-	var l Log
+	var log Log
 	refuse := func(user string, times int) {
 		for range times {
-			l.Add(start, Kind{"/a", "rate-limited"}, func() Refusal { return Refusal{Request: Request{User: user}} })
+			log.Add(start, Kind{Route: "/a", Code: "rate-limited"}, func() Refusal {
+				return Refusal{Request: Request{User: user}}
+			})
 		}
 	}
 
@@ -93,8 +139,8 @@ func TestFloodIsNotAttributedToAnotherCaller(t *testing.T) {
 	refuse("mallory", 100)
 
 	counts := map[string]uint64{}
-	for _, r := range l.Latest("") {
-		counts[r.User] = r.Count
+	for _, entry := range log.Latest("") {
+		counts[entry.User] = entry.Count
 	}
 	if counts["acme"] != 1 || counts["mallory"] != 4 {
 		t.Errorf("got %v, want 1 for acme and the 4 that were sampled for mallory", counts)

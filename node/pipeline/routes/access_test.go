@@ -1,6 +1,7 @@
 package routes
 
 import (
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -8,64 +9,75 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// /a is often redirected to /a/, so that both need the same protection. A new key in [config.Access] needs an example
-// here.
-func TestAccessRulesAreCompared(t *testing.T) {
+// accessExamples has the settings of a route for each key of [config.Access].
+var accessExamples = map[string]string{
+	"auth_required": `auth_required: true`,
+	"auth_optional": `auth_optional: true`,
+	"require":       `auth_required: true, require: {scope: a}`,
+	"issuers":       `auth_required: true, issuers: [api_keys]`,
+	"forward_auth":  `forward_auth: {url: "http://127.0.0.1:1"}`,
+	"allow":         `allow: ["10.0.0.0/8"]`,
+	"deny":          `deny: ["10.0.0.0/8"]`,
+	"middleware":    `middleware: [tenant]`,
+
+	"middleware_settings": `middleware: [key], middleware_settings: {key: {key: a}}`,
+	"other_settings":      `middleware: [key], middleware_settings: {key: {key: b}}`,
+}
+
+// Otherwise, the comparison of access rules could overlook a new key, and no test would notice.
+func TestEachAccessKeyHasAnExample(t *testing.T) {
 	t.Parallel()
-	examples := map[string]string{
-		"auth_required": `auth_required: true`,
-		"auth_optional": `auth_optional: true`,
-		"require":       `auth_required: true, require: {scope: a}`,
-		"issuers":       `auth_required: true, issuers: [api_keys]`,
-		"forward_auth":  `forward_auth: {url: "http://127.0.0.1:1"}`,
-		"allow":         `allow: ["10.0.0.0/8"]`,
-		"deny":          `deny: ["10.0.0.0/8"]`,
-		"middleware":    `middleware: [tenant]`,
-
-		"middleware_settings": `middleware: [key], middleware_settings: {key: {key: a}}`,
-		"other_settings":      `middleware: [key], middleware_settings: {key: {key: b}}`,
-	}
-
-	keys := reflect.TypeFor[config.Access]()
-	for i := range keys.NumField() {
-		key := keys.Field(i).Tag.Get("yaml")
-		if examples[key] == "" && key != "resource_metadata" { // it grants no access
-			t.Errorf("there is no example for %s", key)
+	for field := range reflect.TypeFor[config.Access]().Fields() {
+		key := field.Tag.Get("yaml")
+		if accessExamples[key] == "" && key != "resource_metadata" { // it grants no access
+			t.Errorf("accessExamples has no example for %s", key)
 		}
 	}
+}
 
-	text := "jwt: {secret: a}\nroutes: [{path: /public, respond: {}}"
-	for key, example := range examples {
-		text += ", {path: /" + key + ", respond: {}, " + example + "}"
-		text += ", {path: /same/" + key + ", respond: {}, " + example + "}"
+// /a is often redirected to /a/, so that both need the same protection. The test has a public route, and for each
+// example the twins /KEY and /twin/KEY. It compares each route with each other one.
+func TestAccessRulesAreCompared(t *testing.T) {
+	t.Parallel()
+	text := `
+jwt: {secret: a}
+routes:
+  - {path: /public, respond: {}}
+`
+	for key, example := range accessExamples {
+		text += fmt.Sprintf("  - {path: /%s, respond: {}, %s}\n", key, example)
+		text += fmt.Sprintf("  - {path: /twin/%s, respond: {}, %s}\n", key, example)
 	}
-	snapshot, err := newTestCompiler(t).Compile(parse(t, text+"]"))
+	snapshot, err := newTestCompiler(t).Compile(parse(t, text))
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	routes := snapshot.Routes
-	for i, r := range routes {
-		if isPublic := (r.Access == Access{}); isPublic != (i == 0) {
-			t.Errorf("%s: isPublic is %t", r.Label, isPublic)
+	for _, route := range snapshot.Routes {
+		hasNoRules := route.Access == Access{}
+		if want := route.Label == "/public"; hasNoRules != want {
+			t.Errorf("%s has no rules: got %t, want %t", route.Label, hasNoRules, want)
 		}
-		for _, other := range routes {
-			want := strings.TrimPrefix(r.Label, "/same") == strings.TrimPrefix(other.Label, "/same")
-			if got := r.Access == other.Access; got != want {
-				t.Errorf("%s and %s: equal is %t, want %t", r.Label, other.Label, got, want)
+
+		for _, other := range snapshot.Routes {
+			expect := func(relation string, got, want bool) {
+				t.Helper()
+				if got != want {
+					t.Errorf("%s %s %s: got %t, want %t", route.Label, relation, other.Label, got, want)
+				}
 			}
 
-			wantReplaces := want && r.Access.Middleware == nil && r.Access.AuthService == nil
-			if got := r.rules.CanReplace(other.rules); got != wantReplaces {
-				t.Errorf("%s can replace %s: got %t, want %t", r.Label, other.Label, got, wantReplaces)
-			}
+			areTwins := strings.TrimPrefix(route.Label, "/twin") == strings.TrimPrefix(other.Label, "/twin")
+			expect("equals", route.Access == other.Access, areTwins)
 
-			isOpen := other.Label == "/public" || other.Config.AuthOptional
-			onlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")
-			wantAsStrict := want || isOpen || (onlyNeedsLogin && r.Config.AuthRequired)
-			if got := r.rules.IsAsStrictAs(other.rules); got != wantAsStrict {
-				t.Errorf("%s is as strict as %s: got %t, want %t", r.Label, other.Label, got, wantAsStrict)
-			}
+			// Middleware and authorization services can decide by the path, so not even a twin can replace them.
+			decidesAlone := route.Access.Middleware == nil && route.Access.AuthService == nil
+			expect("can replace", route.rules.CanReplace(other.rules), areTwins && decidesAlone)
+
+			otherIsOpen := other.Label == "/public" || other.Config.AuthOptional
+			otherOnlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")
+			wantAsStrict := areTwins || otherIsOpen || (otherOnlyNeedsLogin && route.Config.AuthRequired)
+			expect("is as strict as", route.rules.IsAsStrictAs(other.rules), wantAsStrict)
 		}
 	}
 }

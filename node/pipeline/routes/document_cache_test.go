@@ -23,6 +23,8 @@ func TestReadersOfManyLargeDocumentsWaitForFourLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		documents := newTestDocuments()
 		var started, served atomic.Int64
+
+		// A load first tries with a small limit, which needs no permit. These documents do not fit into it.
 		load := func(maxBytes int) ([]byte, error) {
 			if maxBytes < 1<<20 {
 				return nil, proxy.ErrFetchTooLarge
@@ -35,7 +37,9 @@ func TestReadersOfManyLargeDocumentsWaitForFourLoads(t *testing.T) {
 		var readers sync.WaitGroup
 		for range 20 {
 			readers.Go(func() {
-				if body, _ := documents.cached(load)(); string(body) == "{}" {
+				read := documents.cached(load) // another document for each reader
+				body, _ := read()
+				if string(body) == "{}" {
 					served.Add(1)
 				}
 			})
@@ -56,6 +60,8 @@ func TestHangingUpstreamsDelayNoOtherDocument(t *testing.T) {
 		documents := newTestDocuments()
 		var readers sync.WaitGroup
 		defer readers.Wait()
+
+		// Twenty loads hang until their timeout.
 		for range 20 {
 			read := documents.cached(func(int) ([]byte, error) {
 				time.Sleep(documentTimeout)
@@ -65,8 +71,9 @@ func TestHangingUpstreamsDelayNoOtherDocument(t *testing.T) {
 		}
 		synctest.Wait()
 
+		readHealthy := documents.cached(func(int) ([]byte, error) { return []byte("{}"), nil })
 		began := time.Now()
-		_, err := documents.cached(func(int) ([]byte, error) { return []byte("{}"), nil })()
+		_, err := readHealthy()
 
 		if took := time.Since(began); err != nil || took > 0 {
 			t.Errorf("got %v after %s, want the document at once", err, took)
@@ -74,11 +81,12 @@ func TestHangingUpstreamsDelayNoOtherDocument(t *testing.T) {
 	})
 }
 
+// An evicted document is loaded again at most once a second.
 func TestDocumentsThatEvictEachOtherDoNotFloodTheirUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		documents := newTestDocuments()
-		load := func(int) ([]byte, error) { return make([]byte, 600), nil } // two do not fit
+		load := func(int) ([]byte, error) { return make([]byte, 600), nil } // the cache holds 1,000 bytes
 		first := documents.cached(load)
 		second := documents.cached(load)
 
@@ -88,7 +96,8 @@ func TestDocumentsThatEvictEachOtherDoNotFloodTheirUpstream(t *testing.T) {
 			_, _ = second()
 		}
 
-		if got, want := time.Since(began), 4*time.Second; got != want {
+		want := 4 * time.Second // between five rounds
+		if got := time.Since(began); got != want {
 			t.Errorf("five loads of each have taken %s, want %s", got, want)
 		}
 	})
@@ -101,7 +110,7 @@ func TestDocumentTakesBuffersUntilItExpires(t *testing.T) {
 		loads := 0
 		read := documents.cached(func(int) ([]byte, error) {
 			loads++
-			return make([]byte, 1500), nil // more than the share of all documents
+			return make([]byte, 1500), nil // above the cache's 1,000 bytes, but the only document
 		})
 
 		_, _ = read()

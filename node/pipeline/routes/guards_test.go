@@ -9,59 +9,150 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
+// A route that protects some methods of a path guards the others: they get a 405 instead of reaching the same upstream
+// through a broader route with other rules. The notes about a configuration must say so exactly when that can happen.
 func TestNoteAnnouncesGuardedMethods(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		name     string
+		routes   string
+		request  string
+		wantNote string // empty if there must be no note, and no guard may refuse the request
+	}{
+		{
+			name: "sign-up",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /*}`,
+			request:  "POST /users",
+			wantNote: "routes[0] guards /users, so methods such as POST get a 405",
+		},
+		{
+			name: "another scope",
+			routes: `
+  - {path: /items/*, methods: [GET], auth_required: true, require: {scope: read}}
+  - {path: /*, auth_required: true, require: {scope: write}}`,
+			request:  "POST /items/1",
+			wantNote: "/items/*",
+		},
+		{
+			name: "below an open path",
+			routes: `
+  - {path: /items/*, methods: [GET], auth_required: true, require: {scope: read}}
+  - {path: /items}
+  - {path: /*}`,
+			request:  "POST /items/1",
+			wantNote: "routes[2]",
+		},
+		{
+			name: "remaining methods",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /users, methods: [POST]}
+  - {path: /*}`,
+			request:  "PUT /users",
+			wantNote: "such as PUT",
+		},
+		{
+			name: "rare method",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /*, methods: [PROPFIND]}`,
+			request:  "PROPFIND /users",
+			wantNote: "such as PROPFIND",
+		},
+		{
+			name: "fixed refusal",
+			routes: `
+  - {path: [/a, /b], methods: [GET], respond: {status: 404}}
+  - {path: /*}`,
+			request:  "POST /a",
+			wantNote: "/a",
+		},
+		{
+			name: "other middleware settings",
+			routes: `
+  - {path: /a, methods: [GET], middleware: [key], middleware_settings: {key: {key: a}}}
+  - {path: /*, middleware: [key]}`,
+			request:  "POST /a",
+			wantNote: "/a",
+		},
 
-	// wantNote is empty if the request is not refused by a guard.
-	f := func(name, routes, request, wantNote string) {
-		t.Run(name, func(t *testing.T) {
+		{
+			name: "no broader route",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}`,
+			request: "POST /users",
+		},
+		{
+			name: "equal rules",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /*, auth_required: true}`,
+			request: "POST /users",
+		},
+		{
+			name: "equal middleware settings",
+			routes: `
+  - {path: /a, methods: [GET], middleware: [key], middleware_settings: {key: {key: a}}}
+  - {path: /*, middleware: [key], middleware_settings: {key: {key: a}}}`,
+			request: "POST /a",
+		},
+		{
+			name: "another upstream",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /*, upstream: "http://127.0.0.1:2"}`,
+			request: "POST /users",
+		},
+		{
+			name: "a route for the methods",
+			routes: `
+  - {path: /users, methods: [GET], auth_required: true}
+  - {path: /users, methods: [POST, PUT, PATCH, DELETE]}
+  - {path: /*}`,
+			request: "POST /users",
+		},
+		{
+			name: "a route for the method on all hosts",
+			routes: `
+  - {path: /a, hosts: [shop.example], methods: [GET], auth_required: true}
+  - {path: /a, methods: [POST]}`,
+			request: "POST /a",
+		},
+		{
+			name: "public reading",
+			routes: `
+  - {path: /a, methods: [POST], auth_required: true}
+  - {path: /*}`,
+			request: "PUT /a",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			cfg := parse(t, `
 jwt: {secret: a-secret-of-32-bytes-or-even-more}
 defaults: {upstream: "http://127.0.0.1:1"}
-routes: [`+routes+"]")
+routes:`+test.routes)
 			snapshot, err := newTestCompiler(t).Compile(cfg)
 			if err != nil {
 				t.Fatal(err)
 			}
+			wantGuarded := test.wantNote != ""
 
-			method, path, _ := strings.Cut(request, " ")
+			method, path, _ := strings.Cut(test.request, " ")
 			_, err = snapshot.Find(method, "shop.example", path, "", &fasthttp.RequestHeader{})
-			if _, isRefused := errors.AsType[*GuardedMethodError](err); isRefused != (wantNote != "") {
-				t.Errorf("%s: got the error %v", request, err)
+			if _, isGuarded := errors.AsType[*GuardedMethodError](err); isGuarded != wantGuarded {
+				t.Errorf("%s: got the error %v, want one of a guard: %t", test.request, err, wantGuarded)
 			}
 
 			notes := slices.DeleteFunc(cfg.Notes(), func(note string) bool { return !strings.Contains(note, "405") })
-			if wantNote == "" && len(notes) > 0 {
+			if !wantGuarded && len(notes) > 0 {
 				t.Errorf("got %q, want no note", notes)
 			}
-			if wantNote != "" && (len(notes) != 1 || !strings.Contains(notes[0], wantNote)) {
-				t.Errorf("got %q, want one note with %q", notes, wantNote)
+			if wantGuarded && (len(notes) != 1 || !strings.Contains(notes[0], test.wantNote)) {
+				t.Errorf("got %q, want one note with %q", notes, test.wantNote)
 			}
 		})
 	}
-	const (
-		users   = "{path: /users, methods: [GET], auth_required: true}, "
-		items   = "{path: /items/*, methods: [GET], auth_required: true, require: {scope: read}}, "
-		withKey = "{path: /a, methods: [GET], middleware: [key], middleware_settings: {key: {key: a}}}, "
-	)
-
-	f("sign-up", users+"{path: /*}", "POST /users", "routes[0] guards /users, so methods such as POST get a 405")
-	f("another scope", items+"{path: /*, auth_required: true, require: {scope: write}}", "POST /items/1", "/items/*")
-	f("below an open path", items+"{path: /items}, {path: /*}", "POST /items/1", "routes[2]")
-	f("remaining methods", users+"{path: /users, methods: [POST]}, {path: /*}", "PUT /users", "such as PUT")
-	f("rare method", users+"{path: /*, methods: [PROPFIND]}", "PROPFIND /users", "such as PROPFIND")
-	f("fixed refusal", "{path: [/a, /b], methods: [GET], respond: {status: 404}}, {path: /*}", "POST /a", "/a")
-	f("other middleware settings", withKey+"{path: /*, middleware: [key]}", "POST /a", "/a")
-
-	f("no broader route", users, "POST /users", "")
-	f("equal rules", users+"{path: /*, auth_required: true}", "POST /users", "")
-	f("equal middleware settings",
-		withKey+"{path: /*, middleware: [key], middleware_settings: {key: {key: a}}}", "POST /a", "")
-	f("another upstream", users+`{path: /*, upstream: "http://127.0.0.1:2"}`, "POST /users", "")
-	f("a route for the methods",
-		users+"{path: /users, methods: [POST, PUT, PATCH, DELETE]}, {path: /*}", "POST /users", "")
-	f("a route for the method on all hosts",
-		"{path: /a, hosts: [shop.example], methods: [GET], auth_required: true}, {path: /a, methods: [POST]}",
-		"POST /a", "")
-	f("public reading", "{path: /a, methods: [POST], auth_required: true}, {path: /*}", "PUT /a", "")
 }
