@@ -55,7 +55,7 @@ func (b *bubble) addHangingMiddleware() {
 	}}
 }
 
-// crowd is patient clients with 40 addresses.
+// crowd is patient clients of one gateway. They have 40 addresses, so that no limit for one address applies.
 type crowd struct {
 	*gateway
 
@@ -65,10 +65,10 @@ type crowd struct {
 	refused atomic.Int64 // with a 503
 }
 
-// startCrowd starts a gateway that trusts X-Forwarded-For, and returns its clients.
+// startCrowd starts a gateway, and returns its clients. The configuration must trust 127.0.0.1 as a proxy.
 func (b *bubble) startCrowd(config string) *crowd {
 	g := b.start(config)
-	return &crowd{gateway: g, client: g.client(true)}
+	return &crowd{gateway: g, client: g.client(overHTTP2)}
 }
 
 // fetch sends a request, reads the response to its end, and returns its status. That is 0 if ctx ends first.
@@ -118,7 +118,7 @@ func (c *crowd) countServed(path string, requests int) int {
 	return int(served.Load())
 }
 
-// expectAdmitted calls pileUp with clients that wait until the test ends, and checks its result.
+// expectAdmitted sends requests that stay open until the test ends, and checks how many of them get no 503.
 func (c *crowd) expectAdmitted(path string, requests, want int) {
 	c.Helper()
 	if got := c.pileUp(c.Context(), path, requests); got != want {
@@ -126,7 +126,7 @@ func (c *crowd) expectAdmitted(path string, requests, want int) {
 	}
 }
 
-// expectStatus sends one request.
+// expectStatus sends one request, and checks its status.
 func (c *crowd) expectStatus(path string, want int) {
 	c.Helper()
 	if got := c.fetch(c.Context(), path); got != want {
@@ -157,7 +157,7 @@ routes:
 		name          string
 		piles         []pile
 		bodyBytes     int // of all requests
-		healthyAtOnce int
+		healthyAtOnce int // requests for /healthy that must all be served
 	}{
 		{
 			name:          "one service with two backends hangs",
@@ -213,38 +213,66 @@ routes:
 	}
 }
 
-// The other tests have a small node. One of several upstreams gets seven eighths of it, which is 56 requests.
+// Most of the following tests have a node with max_in_flight: 64. If it has several upstreams, the bulkhead lets one of
+// them take seven eighths.
 const (
-	smallNode = `
-server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
-routes:
-`
-	shopRoute = `  - {path: "/shop/*", upstream: "http://192.0.2.1"}` + "\n"
-	blogRoute = `  - {path: "/blog/*", upstream: "http://192.0.2.2"}` + "\n"
+	wholeNode     = 64
+	upstreamShare = 56
+	tooMany       = 70 // requests that fit into neither
 )
 
+// shopAndBlog is such a node with two upstreams.
+const shopAndBlog = `
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
+`
+
+// The bulkhead keeps room free only if the node has another upstream that could need it.
 func TestBulkheadCostsHonestStreamsAtMostAnEighth(t *testing.T) {
+	const shop = `
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+`
 	tests := []struct {
-		name        string
-		otherRoutes string
-		want        int
+		name         string
+		nextLine     string // of the configuration
+		wantAdmitted int
 	}{
-		{"beside another upstream", blogRoute, 56},
-		{"beside another route of the same upstream", `  - {path: /cart, upstream: "http://192.0.2.1"}`, 64},
 		{
-			name:        "beside a list that has the same upstream",
-			otherRoutes: `  - {path: /cart, upstreams: [{url: "http://192.0.2.1"}, {url: "http://192.0.2.2"}]}`,
-			want:        56,
+			name:         "beside another upstream",
+			nextLine:     `  - {path: "/blog/*", upstream: "http://192.0.2.2"}`,
+			wantAdmitted: upstreamShare,
 		},
-		{"beside a fixed response", `  - {path: /robots.txt, respond: {}}`, 64},
-		{"behind an authorization service", `forward_auth: {url: "http://192.0.2.9/check"}`, 64},
+		{
+			name:         "beside another route of the same upstream",
+			nextLine:     `  - {path: /cart, upstream: "http://192.0.2.1"}`,
+			wantAdmitted: wholeNode,
+		},
+		{
+			name:         "beside a list that has the same upstream",
+			nextLine:     `  - {path: /cart, upstreams: [{url: "http://192.0.2.1"}, {url: "http://192.0.2.2"}]}`,
+			wantAdmitted: upstreamShare,
+		},
+		{
+			name:         "beside a fixed response",
+			nextLine:     `  - {path: /robots.txt, respond: {}}`,
+			wantAdmitted: wholeNode,
+		},
+		{
+			name:         "behind an authorization service",
+			nextLine:     `forward_auth: {url: "http://192.0.2.9/check"}`,
+			wantAdmitted: wholeNode,
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, serveOrHang, func(b *bubble) {
-				clients := b.startCrowd(smallNode + shopRoute + test.otherRoutes)
+				clients := b.startCrowd(shop + test.nextLine)
 
-				clients.expectAdmitted("/shop/events", 70, test.want)
+				clients.expectAdmitted("/shop/events", tooMany, test.wantAdmitted)
 			})
 		})
 	}
@@ -252,52 +280,65 @@ func TestBulkheadCostsHonestStreamsAtMostAnEighth(t *testing.T) {
 
 func TestWebSocketsCountForTheirUpstream(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + shopRoute + blogRoute)
+		clients := b.startCrowd(shopAndBlog)
 		openSocket := func(client, wantStatus int) {
 			_, responses := clients.dial(fmt.Sprintf("GET /shop/socket HTTP/1.1\r\nHost: a\r\n"+
 				"X-Forwarded-For: 10.0.0.%d\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", client))
-			clients.readResponse(responses, wantStatus)
+			clients.expectResponse(responses, wantStatus)
 		}
 
-		for client := range 56 {
+		for client := range upstreamShare {
 			openSocket(client, http.StatusSwitchingProtocols)
 		}
 
-		openSocket(56, http.StatusServiceUnavailable)
+		// The shop has no room for one more, but the blog is served.
+		openSocket(upstreamShare, http.StatusServiceUnavailable)
 		clients.expectStatus("/blog/post", http.StatusOK)
 	})
 }
 
+// Half of max_in_flight may wait in the queues of limits. With one upstream, none of that is kept free for others.
 func TestOnlyUpstreamGetsTheWholeQueue(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + shopRoute + "global_rate_limit: {rate: 1, per: second, wait_ms: 60000}")
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+global_rate_limit: {rate: 1, per: second, wait_ms: 60000}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+`)
 
-		clients.expectAdmitted("/shop/hang", 40, 1+32) // the burst, and half of the node
+		want := 1 + wholeNode/2 // the burst, and the whole queue
+		clients.expectAdmitted("/shop/hang", 40, want)
 	})
 }
 
+// With one upstream, none of max_buffered_bytes is kept free for others.
 func TestOnlyUpstreamGetsAllBuffers(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
 		clients := b.startCrowd(`
 server: {max_buffered_bytes: 1600000, trusted_proxies: [127.0.0.1]}
-routes: [{path: "/shop/*", upstream: "http://192.0.2.1", buffer_requests: true}]`)
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1", buffer_requests: true}
+`)
 		clients.body = strings.Repeat("x", 100_000)
 
-		clients.expectAdmitted("/shop/hang", 20, 16)
+		want := 16 // bodies of 100 kB in 1.6 MB
+		clients.expectAdmitted("/shop/hang", 20, want)
 	})
 }
 
 func TestBulkheadHasRoomAgainWhenRequestsEnd(t *testing.T) {
+	const bodiesInShare = 14 // seven eighths of the 16 bodies of 100 kB that the node can buffer
 	tests := []struct {
-		name      string
-		path      string
-		bodyBytes int
-		want      int
+		name         string
+		path         string
+		bodyBytes    int
+		wantAdmitted int
 	}{
-		{name: "requests", path: "/shop/hang", want: 56},
-		{name: "streams", path: "/shop/events", want: 56},
-		{name: "buffers", path: "/shop/hang", bodyBytes: 100_000, want: 14},
-		{name: "buffers of streams", path: "/shop/events", bodyBytes: 100_000, want: 14},
+		{name: "requests", path: "/shop/hang", wantAdmitted: upstreamShare},
+		{name: "streams", path: "/shop/events", wantAdmitted: upstreamShare},
+		{name: "buffers", path: "/shop/hang", bodyBytes: 100_000, wantAdmitted: bodiesInShare},
+		{name: "buffers of streams", path: "/shop/events", bodyBytes: 100_000, wantAdmitted: bodiesInShare},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -306,103 +347,138 @@ func TestBulkheadHasRoomAgainWhenRequestsEnd(t *testing.T) {
 server: {max_in_flight: 64, max_buffered_bytes: 1600000, trusted_proxies: [127.0.0.1]}
 routes:
   - {path: "/shop/*", upstream: "http://192.0.2.1", buffer_requests: true}
-` + blogRoute)
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
+`)
 				clients.body = strings.Repeat("x", test.bodyBytes)
 
+				// The first clients fill the shop's share, and leave.
 				patience, giveUp := context.WithCancel(b.Context())
-				clients.pileUp(patience, test.path, 70)
+				clients.pileUp(patience, test.path, tooMany)
 				giveUp()
 				time.Sleep(time.Minute)
 
-				clients.expectAdmitted(test.path, 70, test.want)
+				clients.expectAdmitted(test.path, tooMany, test.wantAdmitted)
 			})
 		})
 	}
 }
 
-// Such a response stays counted until it is sent, after its request has finished.
+// Such a response stays counted until it is sent, after its request has finished. It must not stay counted for ever.
 func TestLargeBufferedResponsesLeaveTheBulkhead(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
 		b.middleware = middleware.Handlers{"large": func(c fiber.Ctx) error { return c.Send(make([]byte, 12000)) }}
-		clients := b.startCrowd(smallNode + shopRoute + blogRoute +
-			`  - {path: /large, upstream: "http://192.0.2.1", middleware: [large]}`)
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
+  - {path: /large, upstream: "http://192.0.2.1", middleware: [large]} # counts for the shop's upstream
+`)
 
 		for range 100 {
 			clients.expectStatus("/large", http.StatusOK)
 		}
 
-		clients.expectAdmitted("/shop/hang", 70, 56)
+		clients.expectAdmitted("/shop/hang", tooMany, upstreamShare)
 	})
 }
 
 // While the shop is alone, its requests are not limited, but they must be counted.
 func TestBulkheadKeepsItsCountInAReload(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + shopRoute)
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+`)
 		clients.expectAdmitted("/shop/hang", 50, 50)
 
-		clients.reload(smallNode + blogRoute + shopRoute)
+		clients.reload(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+`)
 
-		clients.expectAdmitted("/shop/hang", 20, 56-50)
+		clients.expectAdmitted("/shop/hang", 20, upstreamShare-50)
 		clients.expectStatus("/blog/post", http.StatusOK)
 	})
 }
 
+// Otherwise, the refused requests of an upstream that hangs would use up a limit that all routes share.
 func TestBulkheadRejectsBeforeTheRateLimits(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + shopRoute + blogRoute + "global_rate_limit: {rate: 57, per: day}")
+		clients := b.startCrowd(shopAndBlog + `global_rate_limit: {rate: 57, per: day}`)
 
-		clients.expectAdmitted("/shop/hang", 70, 56)
+		clients.expectAdmitted("/shop/hang", tooMany, upstreamShare) // which takes 56 tokens
 
 		clients.expectStatus("/blog/post", http.StatusOK) // with the 57th token
 	})
 }
 
-// The requests of all routes with that service wait for it, and none of them for its own upstream.
+// The requests of all routes with that service wait for it, so they share its bulkhead, and not their upstream's.
 func TestHangingAuthServiceLeavesRoomForOtherRoutes(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		const login = `forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000}`
-		clients := b.startCrowd(smallNode + shopRoute + `
-  - {path: "/admin/*", upstream: "http://192.0.2.1", ` + login + `}
-  - {path: "/wiki/*", upstream: "http://192.0.2.3", ` + login + `}`)
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - path: "/shop/*"
+    upstream: "http://192.0.2.1"
+  - path: "/admin/*"
+    upstream: "http://192.0.2.1"
+    forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000}
+  - path: "/wiki/*"
+    upstream: "http://192.0.2.3"
+    forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000}
+`)
 
+		// The authorization service hangs for these paths.
 		clients.expectAdmitted("/admin/hang", 40, 40)
-		clients.expectAdmitted("/wiki/hang", 40, 56-40)
+		clients.expectAdmitted("/wiki/hang", 40, upstreamShare-40)
 
 		clients.expectStatus("/shop/item", http.StatusOK)
 		clients.expectLog(`"route":"/wiki/*"`, "upstream 192.0.2.9:80 has used up its share of the node")
 	})
 }
 
+// Both routes have one authorization service. Requests that it has allowed must leave its bulkhead to the other route.
 func TestRequestCountsForItsUpstreamAfterTheAuthService(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
 		b.addHangingMiddleware()
-		clients := b.startCrowd(smallNode + blogRoute + `
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+forward_auth: {url: "http://192.0.2.9/check"} # allows everything at once
+routes:
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
   - {path: "/shop/*", upstream: "http://192.0.2.1", middleware: [hang]}
-forward_auth: {url: "http://192.0.2.9/check"}`)
+`)
 
-		clients.expectAdmitted("/shop/item", 70, 56)
+		clients.expectAdmitted("/shop/item", tooMany, upstreamShare)
 
 		clients.expectStatus("/blog/post", http.StatusOK)
 	})
 }
 
-// The service has not failed, and might say that the user has been revoked.
+// stale_if_error_s does not apply: the service has not failed, and might say that the user has been revoked.
 func TestOnlyFreshAnswersAreUsedWhileTheAuthServiceHasNoRoom(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + `
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
   - path: "/admin/*"
     upstream: "http://192.0.2.1"
-    forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000, ttl_s: 10, stale_if_error_s: 600}`)
+    forward_auth: {url: "http://192.0.2.9", timeout_ms: 60000, ttl_s: 10, stale_if_error_s: 600}
+`)
 		ann := []string{"Cookie", "session=ann"}
-		clients.get("/admin/page", ann...)
+		clients.get("/admin/page", ann...) // caches the service's answer
 
-		clients.expectAdmitted("/admin/hang", 70, 56)
-
+		// The service hangs for this path, so these requests fill its share.
+		clients.expectAdmitted("/admin/hang", tooMany, upstreamShare)
 		if got := clients.get("/admin/page", ann...); got != http.StatusOK {
 			b.Errorf("with a fresh answer: got status %d, want 200", got)
 		}
-		time.Sleep(20 * time.Second)
+
+		time.Sleep(20 * time.Second) // longer than ttl_s
 		if got := clients.get("/admin/page", ann...); got != http.StatusServiceUnavailable {
 			b.Errorf("with a stale answer: got status %d, want 503", got)
 		}
@@ -417,20 +493,24 @@ func TestStaleAnswerIsUsedWhileAFailedAuthServiceHasNoRoom(t *testing.T) {
 		}
 	}
 	inBubble(t, upstreams, func(b *bubble) {
-		clients := b.startCrowd(smallNode + shopRoute +
-			`forward_auth: {url: "http://192.0.2.9/check", timeout_ms: 5000, ttl_s: 10, stale_if_error_s: 600}`)
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+forward_auth: {url: "http://192.0.2.9/check", timeout_ms: 5000, ttl_s: 10, stale_if_error_s: 600}
+routes:
+  - {path: "/shop/*", upstream: "http://192.0.2.1"}
+`)
 		ann := []string{"Cookie", "session=ann"}
-		clients.get("/shop/cart", ann...)
+		clients.get("/shop/cart", ann...) // caches the service's answer
 
 		// The revalidation of Ann's answer times out, and then others fill the service's share.
 		isHanging.Store(true)
 		time.Sleep(20 * time.Second)
 		clients.get("/shop/cart", ann...)
-		clients.expectAdmitted("/shop/item", 70, 56)
+		clients.expectAdmitted("/shop/item", tooMany, upstreamShare)
 
-		for range 2 {
+		for i := range 2 {
 			if got := clients.get("/shop/cart", ann...); got != http.StatusOK {
-				b.Errorf("got status %d, want 200", got)
+				b.Errorf("request %d with the stale answer: got status %d, want 200", i, got)
 			}
 		}
 	})
@@ -439,12 +519,19 @@ func TestStaleAnswerIsUsedWhileAFailedAuthServiceHasNoRoom(t *testing.T) {
 // Behind a limit with wait_ms, requests wait in a queue, and all queues together may take half of the node.
 func TestBusyUpstreamLeavesRoomInTheQueue(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
-		const limit = `rate_limit: {key_by: global, concurrency: 2, wait_ms: 60000}`
-		clients := b.startCrowd(smallNode + `
-  - {path: "/shop/*", upstream: "http://192.0.2.1", rate_limit: {key_by: global, rate: 2, per: second, wait_ms: 60000}}
-  - {path: "/blog/*", upstream: "http://192.0.2.2", ` + limit + `}`)
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - path: "/shop/*"
+    upstream: "http://192.0.2.1"
+    rate_limit: {key_by: global, rate: 2, per: second, wait_ms: 60000}
+  - path: "/blog/*"
+    upstream: "http://192.0.2.2"
+    rate_limit: {key_by: global, concurrency: 2, wait_ms: 60000}
+`)
 
-		clients.expectAdmitted("/shop/item", 40, 2+28) // the burst, and seven eighths of the 32 that can wait
+		const wantAdmitted = 2 + 28 // the burst, and seven eighths of the 32 that can wait
+		clients.expectAdmitted("/shop/item", 40, wantAdmitted)
 
 		if got := clients.countServed("/blog/post", 4); got != 4 {
 			b.Errorf("%d of 4 requests were served, of which two must wait", got)
@@ -452,24 +539,33 @@ func TestBusyUpstreamLeavesRoomInTheQueue(t *testing.T) {
 
 		// When the queue has emptied, the shop gets its whole share of it again.
 		time.Sleep(time.Minute)
-		clients.expectAdmitted("/shop/item", 40, 2+28)
+		clients.expectAdmitted("/shop/item", 40, wantAdmitted)
 	})
 }
 
+// cachedShopAndBlog is [shopAndBlog] with a cache for the shop.
+const cachedShopAndBlog = `
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - {path: "/blog/*", upstream: "http://192.0.2.2"}
+  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}}
+`
+
 func TestStoredResponsesAreServedWhileTheirUpstreamHasNoRoom(t *testing.T) {
+	// The upstream responds with the Cache-Control in the query.
 	const (
 		fresh    = "/shop/logo?cache-control=max-age=600"
 		fallback = "/shop/home?cache-control=max-age=1,stale-if-error=600"
 		expired  = "/shop/price?cache-control=max-age=1"
 	)
 	inBubble(t, serveOrHang, func(b *bubble) {
-		clients := b.startCrowd(smallNode + blogRoute + `  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}}`)
+		clients := b.startCrowd(cachedShopAndBlog)
 		for _, path := range []string{fresh, fallback, expired} {
 			clients.expectStatus(path, http.StatusOK)
 		}
 		time.Sleep(2 * time.Second)
 
-		clients.expectAdmitted("/shop/hang", 70, 56) // which all wait for one fetch
+		clients.expectAdmitted("/shop/hang", tooMany, upstreamShare) // which all wait for one fetch
 
 		clients.expectStatus(fresh, http.StatusOK)
 		clients.expectStatus(fallback, http.StatusOK)
@@ -478,6 +574,7 @@ func TestStoredResponsesAreServedWhileTheirUpstreamHasNoRoom(t *testing.T) {
 	})
 }
 
+// A stale response is served at once, and its revalidation goes on in the background.
 func TestBackgroundFetchesCountForTheirUpstream(t *testing.T) {
 	var isHanging atomic.Bool
 	upstream := func(w http.ResponseWriter, r *http.Request) {
@@ -487,53 +584,64 @@ func TestBackgroundFetchesCountForTheirUpstream(t *testing.T) {
 		w.Header().Set("Cache-Control", "max-age=1, stale-while-revalidate=600")
 	}
 	inBubble(t, upstream, func(b *bubble) {
-		clients := b.startCrowd(smallNode + blogRoute +
-			`  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}}`)
-		readPages := func(from, to int) {
-			for page := from; page < to; page++ {
-				clients.expectStatus(fmt.Sprint("/shop/", page), http.StatusOK)
+		clients := b.startCrowd(cachedShopAndBlog)
+		readItems := func(from, to int) {
+			for item := from; item < to; item++ {
+				clients.expectStatus(fmt.Sprint("/shop/", item), http.StatusOK)
 			}
 		}
-		readPages(0, 20)
+
+		// The cache has 20 stale responses when the upstream begins to hang.
+		readItems(0, 20)
 		time.Sleep(2 * time.Second)
 		isHanging.Store(true)
 
-		// Ten stale responses leave ten fetches behind.
-		readPages(0, 10)
+		// Ten of them leave ten fetches behind, which take room from new requests.
+		readItems(0, 10)
 		patience, giveUp := context.WithCancel(b.Context())
-		if got := clients.pileUp(patience, "/shop/new", 70); got != 56-10 {
-			b.Errorf("%d requests were admitted, want 46", got)
+		if got, want := clients.pileUp(patience, "/shop/new", tooMany), upstreamShare-10; got != want {
+			b.Errorf("%d requests were admitted, want %d", got, want)
 		}
 
-		// Now the bulkhead refuses further fetches, and these must leave nothing counted.
-		readPages(10, 20)
+		// Now the bulkhead refuses the fetches for the other ten, and these must leave nothing counted.
+		readItems(10, 20)
+
+		// When there is room again, four of those fetches can start: background fetches get a quarter of the node,
+		// which is 16, and one route gets seven eighths of these, which is 14.
 		giveUp()
 		time.Sleep(10 * time.Second)
-		readPages(10, 20)
-		clients.expectAdmitted("/shop/new", 70, 56-14) // a route gets seven eighths of the node's 16 fetches
+		readItems(10, 20)
+		clients.expectAdmitted("/shop/new", tooMany, upstreamShare-14)
 	})
 }
 
 // On a route with a cache, a request enters the bulkhead late. There must be no way to wait before that.
 func TestRouteWithACacheCannotWaitOutsideItsBulkhead(t *testing.T) {
 	tests := []struct {
-		name string
-		keys string
-		body string
+		name    string // where the requests wait
+		setting string // of the shop's route
+		body    string
 	}{
 		{name: "for the upstream, with a request that bypasses the cache", body: "x"},
-		{name: "in a queue", keys: `rate_limit: {key_by: global, rate: 40, per: minute, wait_ms: 60000}`},
-		{name: "in middleware", keys: `middleware: [hang]`},
+		{name: "in a queue", setting: `rate_limit: {key_by: global, rate: 40, per: minute, wait_ms: 60000}`},
+		{name: "in middleware", setting: `middleware: [hang]`},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, serveOrHang, func(b *bubble) {
 				b.addHangingMiddleware()
-				clients := b.startCrowd(smallNode + blogRoute +
-					`  - {path: "/shop/*", upstream: "http://192.0.2.1", cache: {}, ` + test.keys + `}`)
+				clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes:
+  - path: "/blog/*"
+    upstream: "http://192.0.2.2"
+  - path: "/shop/*"
+    upstream: "http://192.0.2.1"
+    cache: {}
+    ` + test.setting)
 				clients.body = test.body
 
-				clients.expectAdmitted("/shop/hang", 70, 56)
+				clients.expectAdmitted("/shop/hang", tooMany, upstreamShare)
 			})
 		})
 	}

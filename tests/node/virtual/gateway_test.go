@@ -33,11 +33,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// bubble is a test in virtual time, with an upstream.
+// bubble is a test in virtual time, with an upstream. It takes the place of t.
 type bubble struct {
 	*testing.T
 
@@ -51,8 +52,8 @@ type bubble struct {
 	socketTo string // a real port, see [server.Server.ServePipe]
 }
 
-// inBubble runs a test in virtual time. In configurations, ${UPSTREAM} is the URL of a server with this handler, or of
-// one that responds with 200 if it is nil.
+// inBubble runs a test in virtual time. The handler serves all upstreams and authorization services, whatever their
+// address. In configurations, ${UPSTREAM} is one such address.
 func inBubble(t *testing.T, upstream http.HandlerFunc, test func(*bubble)) {
 	t.Helper()
 	// Goroutines that wait for the network or never end must start outside of the bubble.
@@ -64,17 +65,31 @@ func inBubble(t *testing.T, upstream http.HandlerFunc, test func(*bubble)) {
 		b := &bubble{T: t, upstream: pipes.Listen(), socketTo: port.Listener.Addr().String()}
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			b.received.Add(1)
-			if upstream != nil {
-				upstream(w, r)
-			}
+			upstream(w, r)
 		})}
 		go func() { _ = server.Serve(b.upstream) }()
 		t.Cleanup(func() {
 			_ = server.Close()
 			time.Sleep(time.Minute) // until the goroutines of closed connections have ended
 		})
+
 		test(b)
 	})
+}
+
+// startRedis starts a fake Redis, which all gateways that start later share.
+func (b *bubble) startRedis() *fakeredis.Server {
+	server := fakeredis.New(b)
+	b.redis = func() *redisclient.Client { return server.Connect("") }
+	return server
+}
+
+// expectReceived checks how many requests the upstream has received so far.
+func (b *bubble) expectReceived(want int64) {
+	b.Helper()
+	if got := b.received.Load(); got != want {
+		b.Errorf("the upstream has received %d requests, want %d", got, want)
+	}
 }
 
 // gateway is the data port of a node.
@@ -90,7 +105,7 @@ type gateway struct {
 	conns []net.Conn // the server's ends
 }
 
-// start runs a gateway until the test ends.
+// start runs a gateway with this configuration until the test ends.
 func (b *bubble) start(text string) *gateway {
 	b.Helper()
 	cfg := b.parse(text)
@@ -136,6 +151,7 @@ func (b *bubble) start(text string) *gateway {
 	return g
 }
 
+// buildPipeline wires the pipeline and its parts, as a node does.
 func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registry) {
 	log := zerolog.New(&g.log)
 
@@ -173,6 +189,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	g.use(cfg)
 }
 
+// parse returns a valid configuration.
 func (b *bubble) parse(text string) *config.Config {
 	b.Helper()
 	lookup := func(name string) (string, bool) { return "http://192.0.2.1", name == "UPSTREAM" }
@@ -184,12 +201,14 @@ func (b *bubble) parse(text string) *config.Config {
 // reload replaces the configuration of the pipeline. The server keeps its settings.
 func (g *gateway) reload(text string) { g.use(g.parse(text)) }
 
+// use compiles a configuration, and puts it into effect.
 func (g *gateway) use(cfg *config.Config) {
 	snapshot, err := g.pipeline.Compile(cfg)
 	g.must(err)
 	g.pipeline.Use(snapshot)
 }
 
+// must ends the test if there is an error.
 func (b *bubble) must(err error) {
 	b.Helper()
 	if err != nil {
@@ -223,11 +242,13 @@ func (p pipeEnd) Close() error {
 	return p.Conn.Close()
 }
 
+// connect opens a connection to the gateway. It has the signature of [http.Transport.DialContext].
 func (g *gateway) connect(context.Context, string, string) (net.Conn, error) {
 	socket, err := net.Dial("tcp", g.socketTo)
 	if err != nil {
 		return nil, err
 	}
+
 	client, server := net.Pipe()
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -246,11 +267,19 @@ func (g *gateway) dial(text string) (net.Conn, *bufio.Reader) {
 	return conn, bufio.NewReader(conn)
 }
 
-// client returns a client for HTTP/1.1 or HTTP/2. Every URL leads to this gateway.
-func (g *gateway) client(http2 bool) *http.Client {
+// protocol is what a client speaks.
+type protocol string
+
+const (
+	overHTTP1 protocol = "HTTP/1.1"
+	overHTTP2 protocol = "HTTP/2"
+)
+
+// client returns a client for which every URL leads to this gateway.
+func (g *gateway) client(p protocol) *http.Client {
 	transport := &http.Transport{DialContext: g.connect, Protocols: new(http.Protocols)}
-	transport.Protocols.SetHTTP1(!http2)
-	transport.Protocols.SetUnencryptedHTTP2(http2)
+	transport.Protocols.SetHTTP1(p == overHTTP1)
+	transport.Protocols.SetUnencryptedHTTP2(p == overHTTP2)
 	return &http.Client{Transport: transport, Timeout: time.Hour}
 }
 
@@ -261,7 +290,8 @@ func (g *gateway) send(method, path, body string, headers ...string) int {
 	for i := 0; i < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
 	}
-	client := g.client(false)
+
+	client := g.client(overHTTP1)
 	defer client.CloseIdleConnections()
 	resp, err := client.Do(req)
 	if err != nil {
@@ -269,16 +299,18 @@ func (g *gateway) send(method, path, body string, headers ...string) int {
 		return 0
 	}
 	defer resp.Body.Close()
+
 	_, _ = io.Copy(io.Discard, resp.Body)
 	return resp.StatusCode
 }
 
+// get is [gateway.send] for a GET request.
 func (g *gateway) get(path string, headers ...string) int {
 	return g.send(http.MethodGet, path, "", headers...)
 }
 
-// readResponse expects a response with this status.
-func (g *gateway) readResponse(r *bufio.Reader, status int) *http.Response {
+// expectResponse reads the header of the next response, which must have this status.
+func (g *gateway) expectResponse(r *bufio.Reader, status int) *http.Response {
 	g.Helper()
 	resp, err := http.ReadResponse(r, nil)
 	g.must(err)
@@ -297,14 +329,22 @@ func (g *gateway) expectLog(parts ...string) {
 	}
 }
 
-// refund does what POST /limits/NAME does, and returns how many tokens the caller has used afterwards.
-func (g *gateway) refund(name, key string, tokens int) (used int) {
+// refund gives tokens back to a caller, as POST /limits/NAME does.
+func (g *gateway) refund(limit, caller string, tokens int) {
 	synctest.Wait()
-	found := testutil.Must(g.pipeline.Snapshot().Limits.LookUp(name, key))
-	if tokens == 0 {
-		return testutil.Must(g.limits.State(found)).Used
-	}
-	return testutil.Must(g.limits.Refund(found, tokens)).Used
+	found := testutil.Must(g.pipeline.Snapshot().Limits.LookUp(limit, caller))
+	testutil.Must(g.limits.Refund(found, tokens))
 }
 
-func (g *gateway) used(name, key string) int { return g.refund(name, key, 0) }
+// everybody is the only caller of a limit with key_by: global.
+const everybody = ""
+
+// expectUsed checks how many tokens a caller has used of the limit with this name.
+func (g *gateway) expectUsed(limit, caller string, want int) {
+	g.Helper()
+	synctest.Wait()
+	found := testutil.Must(g.pipeline.Snapshot().Limits.LookUp(limit, caller))
+	if got := testutil.Must(g.limits.State(found)).Used; got != want {
+		g.Errorf("caller %q has used %d of the limit %q, want %d", caller, got, limit, want)
+	}
+}

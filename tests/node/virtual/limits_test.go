@@ -7,58 +7,34 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestRequestsWaitInAQueue(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`routes:
-  - {path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 20, burst: 1, wait_ms: 60000}}`)
+	inBubble(t, respondOK, func(b *bubble) {
+		node := b.start(`
+routes:
+  - path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rps: 20, burst: 1, wait_ms: 60000}
+`)
 
-		var all sync.WaitGroup
+		var clients sync.WaitGroup
 		for range 5 {
-			all.Go(func() {
-				if got := g.get("/x"); got != 200 {
+			clients.Go(func() {
+				if got := node.get("/x"); got != 200 {
 					b.Errorf("got status %d, want 200 after a wait", got)
 				}
 			})
 		}
-		all.Wait()
+		clients.Wait()
 
+		// One request gets the burst. Each of the others waits for one more token, which takes 50 ms.
 		for _, ms := range []string{"50", "100", "150", "200"} {
-			g.expectLog(`"queue_ms":` + ms)
+			node.expectLog(`"queue_ms":` + ms)
 		}
-	})
-}
-
-// The log tells the time of the upstream from the wait for a connection, and from the backoff between two tries.
-func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
-		time.Sleep(300 * time.Millisecond)
-		if r.URL.Path == "/fails" {
-			w.WriteHeader(http.StatusBadGateway)
-		}
-	}, func(b *bubble) {
-		g := b.start(`routes:
-  - path: "/*"
-    upstream: "${UPSTREAM}"
-    connections: {max: 1, max_per_client: 2, wait_ms: 1000}
-    retry: {attempts: 1, backoff_ms: 100}`)
-
-		var all sync.WaitGroup
-		for range 2 {
-			all.Go(func() { g.get("/x") })
-		}
-		all.Wait()
-		g.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0,`)
-		g.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300,`)
-
-		g.get("/fails")
-		g.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0,`)
 	})
 }
 
@@ -67,31 +43,26 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`routes:
-  - {path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}`)
-		g.get("/x")
+	inBubble(t, respondOK, func(b *bubble) {
+		node := b.start(`
+routes:
+  - path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}
+`)
+		node.get("/x") // takes the burst, so the next request waits for 200 ms
 
-		client, _ := g.dial(get + "\r\n")
+		conn, _ := node.dial(getRequest)
 		time.Sleep(199 * time.Millisecond)
-		b.must(client.Close())
+		b.must(conn.Close())
 		time.Sleep(time.Second)
 
-		g.expectLog(`"status":499`, `"queue_ms":200`)
-		if got := b.received.Load(); got != 1 {
-			b.Errorf("the upstream got %d requests, want only the first one", got)
-		}
+		node.expectLog(`"status":499`, `"queue_ms":200`)
+		b.expectReceived(1) // only the first request
 	})
 }
 
-// withRedis gives all gateways that start later one Redis.
-func (b *bubble) withRedis() *fakeredis.Server {
-	server := fakeredis.New(b)
-	b.redis = func() *redisclient.Client { return server.Connect("") }
-	return server
-}
-
-// checkPassword is a login page.
+// checkPassword is an upstream with a login page. It takes 100 ms, and accepts only the password "right".
 func checkPassword(w http.ResponseWriter, r *http.Request) {
 	time.Sleep(100 * time.Millisecond)
 	if r.Header.Get("Authorization") != "Basic right" {
@@ -102,21 +73,25 @@ func checkPassword(w http.ResponseWriter, r *http.Request) {
 // loginCluster is three gateways that share a Redis, and allow five wrong passwords.
 type loginCluster []*gateway
 
-func (b *bubble) startLoginCluster() (c loginCluster, redis *fakeredis.Server) {
-	redis = b.withRedis()
+// startLoginCluster starts three gateways with one Redis. They lock an address out after five wrong passwords.
+func (b *bubble) startLoginCluster() (cluster loginCluster, redis *fakeredis.Server) {
+	redis = b.startRedis()
 	b.members = 3
 
 	for range b.members {
-		c = append(c, b.start(`routes:
+		cluster = append(cluster, b.start(`
+routes:
   - path: /login
     upstream: "${UPSTREAM}"
-    rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}`))
+    rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}
+`))
 	}
-	return c, redis
+	return cluster, redis
 }
 
-func (c loginCluster) login(node int, password string) (status int) {
-	return c[node%len(c)].get("/login", "Authorization", "Basic "+password)
+// login sends a password. The number of the attempt selects the node, round-robin.
+func (c loginCluster) login(attempt int, password string) (status int) {
+	return c[attempt%len(c)].get("/login", "Authorization", "Basic "+password)
 }
 
 // logins is a series of attempts with one password.
@@ -141,71 +116,77 @@ func (c loginCluster) expect(l logins) {
 func TestLockoutAppliesOnAllNodes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
-		c, _ := b.startLoginCluster()
-		c.expect(logins{count: 20, password: "right", wantStatus: 200})
-		c.expect(logins{count: 5, password: "wrong", wantStatus: 401})
-		c.expect(logins{count: 3, password: "wrong", wantStatus: 429})
-		c.expect(logins{count: 3, password: "right", wantStatus: 429})
-		if got := b.received.Load(); got != 25 {
-			b.Errorf("the application has checked %d passwords, want 25", got)
-		}
+		cluster, _ := b.startLoginCluster()
 
-		c[0].refund("login", "127.0.0.1", 1000)
+		cluster.expect(logins{count: 20, password: "right", wantStatus: 200})
+		cluster.expect(logins{count: 5, password: "wrong", wantStatus: 401})
+		cluster.expect(logins{count: 3, password: "wrong", wantStatus: 429})
+		cluster.expect(logins{count: 3, password: "right", wantStatus: 429})
+		b.expectReceived(20 + 5) // none during the lockout
+
+		// An operator ends the lockout on one node.
+		cluster[0].refund("login", "127.0.0.1", 1000)
 		time.Sleep(time.Second) // until the other nodes read the lockout again
-		c.expect(logins{count: 3, password: "right", wantStatus: 200})
-		c.expect(logins{count: 1, password: "wrong", wantStatus: 401})
+		cluster.expect(logins{count: 3, password: "right", wantStatus: 200})
+		cluster.expect(logins{count: 1, password: "wrong", wantStatus: 401})
 	})
 }
 
+// The cost of a login is only known after its response, so an attacker sends all attempts at once.
 func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
-		c, _ := b.startLoginCluster()
-		var all sync.WaitGroup
+		cluster, _ := b.startLoginCluster()
+
+		var attackers sync.WaitGroup
 		for i := range 1000 {
-			all.Go(func() { c.login(i, fmt.Sprint("wrong", i)) })
+			attackers.Go(func() { cluster.login(i, fmt.Sprint("wrong", i)) })
 		}
-		all.Wait()
+		attackers.Wait()
+
 		if got := b.received.Load(); got < 5 || got > 10 {
 			b.Errorf("%d passwords were checked, want 5 to 10: at most twice the limit", got)
 		}
-		c.expect(logins{count: 3, password: "right", wantStatus: 429})
+		cluster.expect(logins{count: 3, password: "right", wantStatus: 429})
 	})
 }
 
-// Concurrent logins from one address are queued, and none is rejected.
+// Only five passwords may be checked at a time, because all could be wrong. Further logins are queued, not rejected.
 func TestParallelLoginsWait(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
-		c, _ := b.startLoginCluster()
-		var all sync.WaitGroup
+		cluster, _ := b.startLoginCluster()
+
+		var users sync.WaitGroup
 		for i := range 60 {
-			all.Go(func() {
-				if got := c.login(i, "right"); got != 200 {
+			users.Go(func() {
+				if got := cluster.login(i, "right"); got != 200 {
 					b.Errorf("login %d: got status %d, want 200", i, got)
 				}
 			})
 		}
-		all.Wait()
+		users.Wait()
 	})
 }
 
-func TestRedisCallsPerLogin(t *testing.T) {
+func TestLoginCostsOneScriptAndALockoutNone(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
-		c, redis := b.startLoginCluster()
-		c.expect(logins{count: 1, password: "right", wantStatus: 200}) // loads the script
+		cluster, redis := b.startLoginCluster()
+		cluster.expect(logins{count: 1, password: "right", wantStatus: 200}) // loads the script
 
 		before := redis.Scripts()
-		c.expect(logins{count: 50, password: "right", wantStatus: 200})
+		cluster.expect(logins{count: 50, password: "right", wantStatus: 200})
 		if got := redis.Scripts() - before; got != 50 {
 			b.Errorf("50 logins have cost %d scripts, want one each", got)
 		}
 
-		c.expect(logins{count: 5, password: "wrong", wantStatus: 401})
-		c.expect(logins{count: 3, password: "wrong", wantStatus: 429})
+		// Five failures cause the lockout, and the next three attempts show it to each node.
+		cluster.expect(logins{count: 5, password: "wrong", wantStatus: 401})
+		cluster.expect(logins{count: 3, password: "wrong", wantStatus: 429})
+
 		before = redis.Scripts()
-		c.expect(logins{count: 200, password: "wrong", wantStatus: 429})
+		cluster.expect(logins{count: 200, password: "wrong", wantStatus: 429})
 		if got := redis.Scripts() - before; got != 0 {
 			b.Errorf("200 attempts during a lockout have cost %d scripts, want none", got)
 		}

@@ -7,35 +7,40 @@ import (
 	"testing"
 )
 
+// A header may have 200 lines. The server counts them in its read buffer, where it must not count those of a body.
 func TestLinesOfAnIncompleteHeaderAreLimited(t *testing.T) {
 	t.Parallel()
-	lines := func(n int) string { return get + strings.Repeat("a:\r\n", n-1) }
-	text := func(n int) string {
-		return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", post, n, strings.Repeat("\n", n))
+	incompleteHeader := func(lines int) string { return getStart + strings.Repeat("a:\r\n", lines-1) } // and Host
+	postLines := func(lines int) string {
+		return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", postStart, lines, strings.Repeat("\n", lines))
 	}
 
-	for name, c := range map[string]struct {
-		parts    []string // each arrives in reads of its own
-		statuses []int
+	tests := []struct {
+		name         string
+		writes       []string // each arrives in reads of its own
+		wantStatuses []int
 	}{
-		"too many":                   {[]string{lines(201)}, []int{431}},
-		"too many in a pipeline":     {[]string{get + "\r\n" + lines(3000)}, []int{200, 431}},
-		"as many as allowed":         {[]string{lines(200), "\r\n"}, []int{200}},
-		"a body has any number":      {[]string{text(5000) + get, "\r\n"}, []int{200, 200}},
-		"a large body has them, too": {[]string{text(500_000) + get, "\r\n"}, []int{200, 200}},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{"too many", []string{incompleteHeader(201)}, []int{431}},
+		{"too many in a pipeline", []string{getRequest + incompleteHeader(3000)}, []int{200, 431}},
+		{"as many as allowed", []string{incompleteHeader(200), "\r\n"}, []int{200}},
+		{"a body has any number", []string{postLines(5000) + getStart, "\r\n"}, []int{200, 200}},
+		{"a large body has them, too", []string{postLines(500_000) + getStart, "\r\n"}, []int{200, 200}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, discardBody, func(b *bubble) {
-				g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", buffer_requests: true}]`)
-				conn, r := g.dial("")
+				node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", buffer_requests: true}]`)
+				conn, r := node.dial("")
+
 				go func() {
-					for _, part := range c.parts {
-						fmt.Fprint(conn, part)
+					for _, text := range test.writes {
+						fmt.Fprint(conn, text)
 					}
 				}()
 
-				for _, status := range c.statuses {
-					_, _ = io.Copy(io.Discard, g.readResponse(r, status).Body)
+				for _, status := range test.wantStatuses {
+					resp := node.expectResponse(r, status)
+					_, _ = io.Copy(io.Discard, resp.Body)
 				}
 			})
 		})

@@ -24,18 +24,20 @@ const (
 	floodLength = 3 * time.Second
 )
 
-// Three nodes with the configuration in the guide get three times the load that their upstream can serve.
+// Three nodes with the configuration in the guide get three times the 200 requests a second that their upstream can
+// serve. The upstream must stay busy with useful work, and only the heavy callers may lose requests.
 func TestOverloadGuide(t *testing.T) {
 	guide := testutil.Must(os.ReadFile("../../../docs/guides/overload.md"))
 	recipe := string(regexp.MustCompile("(?s)(routes:.*?)```").FindSubmatch(guide)[1])
 
 	expectProtection := func(t *testing.T, got floodResult) {
 		t.Helper()
+		// These are the guide's limits on concurrency.
 		if got.peakAPI > 16 || got.peakCheckout > 8 {
 			t.Errorf("got %+v, want the upstream to have at most 16 requests for /api and 8 for /checkout", got)
 		}
 		if got.goodput < 195 || got.lostCheckout > 0 {
-			t.Errorf("got %+v, want a goodput of at least 195, and no lost checkout", got)
+			t.Errorf("got %+v, want a goodput of at least 195 of 200, and no lost checkout", got)
 		}
 	}
 
@@ -73,19 +75,26 @@ func floodCluster(t *testing.T, routes string, heavyCallers int) floodResult {
 	var goodput, lostHeavy, lostLight, lostCheckout atomic.Int64
 
 	inBubble(t, upstream.ServeHTTP, func(b *bubble) {
-		b.withRedis()
+		b.startRedis()
 		b.members = 3
 		var nodes []*http.Client
 		for range b.members {
-			node := b.start(routes + "\nserver: {trusted_proxies: [127.0.0.1]}\nlog: {access: \"off\"}")
-			nodes = append(nodes, node.client(true))
+			node := b.start(routes + `
+server: {trusted_proxies: [127.0.0.1]}
+log: {access: "off"}
+`)
+			nodes = append(nodes, node.client(overHTTP2))
 		}
 
 		start := time.Now()
 		send := func(node *http.Client, path, address string, lost *atomic.Int64) {
 			if !isServedInTime(b, node, path, address) {
 				lost.Add(1)
-			} else if at := time.Since(start); at >= floodLength-time.Second && at < floodLength {
+				return
+			}
+
+			elapsed := time.Since(start)
+			if elapsed >= floodLength-time.Second && elapsed < floodLength {
 				goodput.Add(1)
 			}
 		}
@@ -120,6 +129,7 @@ func floodCluster(t *testing.T, routes string, heavyCallers int) floodResult {
 	return result
 }
 
+// isServedInTime sends a request from an address, and reports whether it gets a 200 within clientPatience.
 func isServedInTime(b *bubble, node *http.Client, path, address string) bool {
 	req := testutil.Must(http.NewRequestWithContext(b.Context(), http.MethodGet, "http://a"+path, nil))
 	req.Header.Set("X-Forwarded-For", address)

@@ -10,111 +10,146 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func routeWithQuota(keys string) string {
-	return `routes: [{path: "/*", upstream: "${UPSTREAM}", ` +
-		`rate_limit: {name: quota, key_by: global, quota: 100, per: day}, ` + keys + `}]`
-}
-
-func (g *gateway) expectQuotaUsed(want int) {
-	g.Helper()
-	if got := g.used("quota", ""); got != want {
-		g.Errorf("used %d of the quota, want %d", got, want)
-	}
-}
-
-// The upstream dies while it works on a request, so the next attempt gets no connection.
+// A request that never reaches the upstream is free. Here, the upstream dies while it works on the request, and only
+// the second attempt gets no connection.
 func TestQuotaIsChargedIfAnEarlierAttemptWasSent(t *testing.T) {
 	t.Parallel()
-	f := func(keys string, paths ...string) {
-		t.Helper()
-		var current *bubble
-		inBubble(t, func(_ http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/crash" {
-				_ = current.upstream.Close()
-				panic(http.ErrAbortHandler)
+	tests := []struct {
+		name  string
+		retry string
+		paths []string
+	}{
+		{"a retry", `{attempts: 1}`, []string{"/crash"}},
+		{"a request on a reused connection is sent again", `{attempts: 0}`, []string{"/first", "/crash"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var port io.Closer // of the upstream
+			upstream := func(_ http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/crash" {
+					_ = port.Close()
+					panic(http.ErrAbortHandler)
+				}
 			}
-		}, func(b *bubble) {
-			current = b
-			g := b.start(routeWithQuota(keys))
-			for _, path := range paths {
-				g.get(path)
-			}
+			inBubble(t, upstream, func(b *bubble) {
+				port = b.upstream
+				node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: calls, key_by: global, quota: 100, per: day}
+    retry: ` + test.retry)
 
-			g.expectLog(`"status":502`, "connect_failed")
-			g.expectQuotaUsed(len(paths))
+				for _, path := range test.paths {
+					node.get(path)
+				}
+
+				node.expectLog(`"status":502`, "connect_failed")
+				node.expectUsed("calls", everybody, len(test.paths))
+			})
 		})
 	}
-	f("retry: {attempts: 1}", "/crash")
-	f("retry: {attempts: 0}", "/first", "/crash") // a request on a reused connection is sent again without a retry
 }
 
-func TestQuotaOfParallelRequestsThatTimeOut(t *testing.T) {
+// All requests fail, some at an upstream that hangs, and the others while they wait in the gateway.
+func TestQuotaChargesOnlyTheTimeoutsThatReachedTheUpstream(t *testing.T) {
 	t.Parallel()
 	const requests = 10
-	for _, keys := range []string{"cache: {ttl_s: 60}", "connections: {max: 1, wait_ms: 10}"} {
-		inBubble(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, func(b *bubble) {
-			g := b.start(routeWithQuota("timeout_ms: 1000, " + keys))
-			var clients sync.WaitGroup
-			for range requests {
-				clients.Go(func() { g.get("/a") })
-				time.Sleep(time.Millisecond)
-			}
-			clients.Wait()
+	for name, setting := range map[string]string{
+		"waiting for a cache lock": `cache: {ttl_s: 60}`,
+		"waiting for a connection": `connections: {max: 1, wait_ms: 10}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, hang, func(b *bubble) {
+				node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: calls, key_by: global, quota: 100, per: day}
+    timeout_ms: 1000
+    ` + setting)
 
-			sent := int(b.received.Load())
-			if sent == 0 || sent == requests {
-				b.Fatalf("%s: %d of %d requests were sent, want some", keys, sent, requests)
-			}
-			g.expectQuotaUsed(sent)
+				var clients sync.WaitGroup
+				for range requests {
+					clients.Go(func() { node.get("/a") })
+					time.Sleep(time.Millisecond)
+				}
+				clients.Wait()
+
+				sent := int(b.received.Load())
+				if sent == 0 || sent == requests {
+					b.Fatalf("%d of %d requests were sent, want some", sent, requests)
+				}
+				node.expectUsed("calls", everybody, sent)
+			})
 		})
 	}
 }
 
+// The request does not reach the upstream, but its client is served.
 func TestQuotaChargesStaleResponse(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
+	upstream := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=1, stale-if-error=600")
 		w.Header().Set("Connection", "close")
-	}, func(b *bubble) {
-		g := b.start(routeWithQuota("cache: {ttl_s: 1}"))
-		g.get("/a")
+	}
+	inBubble(t, upstream, func(b *bubble) {
+		node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: calls, key_by: global, quota: 100, per: day}
+    cache: {ttl_s: 1}
+`)
+		node.get("/a")
 		b.must(b.upstream.Close())
 		time.Sleep(time.Minute)
 
-		g.get("/a")
-		g.expectLog(`"cache":"stale"`)
-		g.expectQuotaUsed(2)
-	})
-}
+		node.get("/a")
 
-// routeWithSharedRate returns a route with a rate for all callers, and a quota for each value of X-Team.
-func routeWithSharedRate(rate, quota string) string {
-	return `routes: [{path: "/*", upstream: "${UPSTREAM}", timeout_ms: 600000, rate_limit: [
-  {name: calls, key_by: "header:X-Team", per: month, ` + quota + `},
-  {name: shared, key_by: global, ` + rate + `}]}]`
+		node.expectLog(`"cache":"stale"`)
+		node.expectUsed("calls", everybody, 2)
+	})
 }
 
 func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
 	t.Parallel()
-	for _, quota := range []string{"quota: 1000000", "quota: 1000000, strict: true"} {
-		inBubble(t, nil, func(b *bubble) {
-			redis := b.withRedis()
-			g := b.start(routeWithSharedRate("rate: 5, per: hour", quota))
-			for range 6 {
-				g.get("/a", "X-Team", "ann")
-			}
+	for name, quota := range map[string]string{
+		"write-behind": `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month}`,
+		"strict":       `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month, strict: true}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, respondOK, func(b *bubble) {
+				redis := b.startRedis()
+				node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit:
+      - ` + quota + `
+      - {name: shared, key_by: global, rate: 5, per: hour}
+`)
 
-			before := redis.Scripts()
-			for range 30 {
-				g.get("/a", "X-Team", "ann")
-			}
-			scripts := redis.Scripts() - before
+				// Five requests use up the rate, and the sixth shows that to the node.
+				for range 6 {
+					node.get("/a", "X-Team", "ann")
+				}
 
-			if used := g.used("calls", "ann"); used != 5 || scripts != 0 {
-				b.Errorf("%s: billed %d, and rejected requests cost %d scripts; want 5 and 0", quota, used, scripts)
-			}
+				before := redis.Scripts()
+				for range 30 {
+					node.get("/a", "X-Team", "ann")
+				}
+
+				if got := redis.Scripts() - before; got != 0 {
+					b.Errorf("the rejected requests have cost %d scripts, want none", got)
+				}
+				node.expectUsed("calls", "ann", 5)
+			})
 		})
 	}
 }
@@ -122,59 +157,83 @@ func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
 // The second node learns only from Redis that the quota is used up, after it has checked the rate.
 func TestRateIsNotChargedForWhatAQuotaRejects(t *testing.T) {
 	t.Parallel()
-	for _, rate := range []string{"rate: 10, per: hour", "rate: 10, per: hour, strict: false"} {
-		inBubble(t, nil, func(b *bubble) {
-			b.withRedis()
-			nodes := []*gateway{
-				b.start(routeWithSharedRate(rate, "quota: 2")),
-				b.start(routeWithSharedRate(rate, "quota: 2")),
-			}
+	for name, rate := range map[string]string{
+		"strict": `{name: shared, key_by: global, rate: 10, per: hour}`,
+		"leased": `{name: shared, key_by: global, rate: 10, per: hour, strict: false}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, respondOK, func(b *bubble) {
+				b.startRedis()
+				config := `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit:
+      - {name: calls, key_by: "header:X-Team", quota: 2, per: month}
+      - ` + rate
+				nodes := []*gateway{b.start(config), b.start(config)}
 
-			for _, g := range nodes {
-				for range 15 {
-					g.get("/a", "X-Team", "ann")
-					time.Sleep(300 * time.Millisecond)
+				// Ann sends far more than her quota to each node.
+				for _, node := range nodes {
+					for range 15 {
+						node.get("/a", "X-Team", "ann")
+						time.Sleep(300 * time.Millisecond)
+					}
 				}
-			}
-			for i := range 10 {
-				nodes[i%2].get("/a", "X-Team", strconv.Itoa(i))
-			}
 
-			if got := b.received.Load(); got != 10 {
-				b.Errorf("%s: served %d requests, want Ann's 2 and the 8 that the rate has left", rate, got)
-			}
+				// Ten other teams send one request each.
+				for team := range 10 {
+					nodes[team%2].get("/a", "X-Team", strconv.Itoa(team))
+				}
+
+				b.expectReceived(2 + 8) // Ann's quota, and what that has left of the rate
+			})
 		})
 	}
 }
 
-func TestUsedUpQuotaTakesNoPlaceInTheQueueOfARate(t *testing.T) {
+// Otherwise, a caller without quota could make everybody else wait, or fill the queue.
+func TestUsedUpQuotaKeepsNoReservationInTheQueueOfARate(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		redis := b.withRedis()
-		config := routeWithSharedRate("rate: 1, per: minute, burst: 1, wait_ms: 90000", "quota: 1")
+	inBubble(t, respondOK, func(b *bubble) {
+		redis := b.startRedis()
+		const config = `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit:
+      - {name: calls, key_by: "header:X-Team", quota: 1, per: month}
+      - {name: shared, key_by: global, rate: 1, per: minute, burst: 1, wait_ms: 90000} # one request can wait
+`
 		informed := b.start(config)
 		uninformed := b.start(config)
+
+		// Ann uses up her quota and the burst on one node.
 		start := time.Now()
-		informed.get("/a", "X-Team", "ann") // uses up her quota, and the burst
-		time.Sleep(2 * time.Second)         // the deny cache has expired
+		informed.get("/a", "X-Team", "ann")
+		time.Sleep(2 * time.Second) // the deny cache has expired
 
-		// The queue has room for one request.
-		for _, g := range []*gateway{informed, uninformed, informed, uninformed} {
-			if got := g.get("/a", "X-Team", "ann"); got != http.StatusTooManyRequests {
-				b.Errorf("got %d, want 429", got)
+		// Both nodes reject her at once.
+		for _, node := range []*gateway{informed, uninformed, informed, uninformed} {
+			if got := node.get("/a", "X-Team", "ann"); got != http.StatusTooManyRequests {
+				b.Errorf("Ann got status %d, want 429", got)
 			}
-			g.expectLog("quota-exceeded")
+			node.expectLog("quota-exceeded")
 		}
-		if waited := time.Since(start); waited != 2*time.Second {
-			b.Errorf("Ann has waited for %s, want no wait", waited-2*time.Second)
+		if waited := time.Since(start) - 2*time.Second; waited != 0 {
+			b.Errorf("Ann has waited for %s, want no wait", waited)
 		}
 
-		// Only the node that did not know has touched the rate, and only once.
+		// Only the node that did not know has reserved a token, only once, and has refunded it. Redis counts refunds
+		// in seconds, and a token takes 60.
 		refunded, _ := redis.Get("rate:test:{name%3Ashared:}:refunded")
 		if seconds, _ := strconv.ParseFloat(refunded, 64); math.Round(seconds) != 60 {
 			b.Errorf("the rate has refunds of %q seconds, want one token of 60", refunded)
 		}
 
+		// So Bob gets the very next token.
 		status := informed.get("/a", "X-Team", "bob")
 		if waited := time.Since(start).Round(time.Second); status != http.StatusOK || waited != time.Minute {
 			b.Errorf("Bob got %d after %s, want 200 after a minute", status, waited)
@@ -184,36 +243,55 @@ func TestUsedUpQuotaTakesNoPlaceInTheQueueOfARate(t *testing.T) {
 
 func TestLeavingTheQueueRefundsTheRateAndTheQuotaOnce(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		b.withRedis()
-		g := b.start(routeWithSharedRate("rate: 1, per: minute, burst: 1, wait_ms: 300000", "quota: 100"))
+	inBubble(t, respondOK, func(b *bubble) {
+		b.startRedis()
+		node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit:
+      - {name: calls, key_by: "header:X-Team", quota: 100, per: month}
+      - {name: shared, key_by: global, rate: 1, per: minute, burst: 1, wait_ms: 300000}
+`)
 		start := time.Now()
-		g.get("/a", "X-Team", "ann")
+		node.get("/a", "X-Team", "ann") // takes the burst
 
+		// Two requests wait for the next two tokens, and the second one leaves.
 		const request = "GET /a HTTP/1.1\r\nHost: a\r\nX-Team: ann\r\n\r\n"
-		_, staying := g.dial(request)
-		leaving, _ := g.dial(request)
+		_, staying := node.dial(request)
+		leaving, _ := node.dial(request)
 		b.must(leaving.Close())
-		g.readResponse(staying, http.StatusOK)
-		g.get("/a", "X-Team", "ann")
+		node.expectResponse(staying, http.StatusOK)
 
-		took := time.Since(start).Round(time.Second)
-		if used := g.used("calls", "ann"); used != 3 || took != 2*time.Minute {
-			b.Errorf("billed %d, and the requests took %s; want 3 in two minutes", used, took)
+		// The next request gets its token: after one minute more, not after two, and not at once.
+		node.get("/a", "X-Team", "ann")
+		if took := time.Since(start).Round(time.Second); took != 2*time.Minute {
+			b.Errorf("the requests took %s, want two minutes", took)
 		}
+		node.expectUsed("calls", "ann", 3) // those that were served
 	})
 }
 
+// After the first request, the node decides about such a large quota alone. The strict rate always needs Redis.
 func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		b.withRedis()
-		g := b.start(routeWithSharedRate("rps: 100, strict: true", "quota: 1000000"))
+	inBubble(t, respondOK, func(b *bubble) {
+		b.startRedis()
+		node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit:
+      - {name: calls, key_by: "header:X-Team", quota: 1000000, per: month}
+      - {name: shared, key_by: global, rps: 100, strict: true}
+`)
 
-		g.get("/first", "X-Team", "ann")
-		g.get("/second", "X-Team", "ann")
+		node.get("/first", "X-Team", "ann")
+		node.get("/second", "X-Team", "ann")
 
-		g.expectLog(`"path":"/second"`, `"limit_source":"redis"`)
+		node.expectLog(`"path":"/second"`, `"limit_source":"redis"`)
 	})
 }
 
@@ -230,6 +308,7 @@ func (g *gateway) billed(period string) (used int, isFinal bool) {
 	return used, !usage.Provisional
 }
 
+// Once the usage of a month is final, somebody has written invoices from it, and it must not change any more.
 func TestStreamThatOutlastsTheExportIsBilledInTheNextPeriod(t *testing.T) {
 	t.Parallel()
 	const (
@@ -239,86 +318,127 @@ func TestStreamThatOutlastsTheExportIsBilledInTheNextPeriod(t *testing.T) {
 	)
 	stream := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Cost", "700")
-		sendEvent(w, firstEvent)
+		nodetest.SendEvent(w, firstEvent)
 		time.Sleep(streamTime)
-		sendEvent(w, lastEvent)
+		nodetest.SendEvent(w, lastEvent)
 	}
 
-	f := func(costFrom string, want int) {
-		t.Helper()
-		inBubble(t, stream, func(b *bubble) {
-			redis := b.withRedis()
-			redis.StepClock(time.Date(2027, 1, 31, 23, 59, 55, 0, time.UTC).Sub(redis.Now()))
-			g := b.start(`routes: [{path: /a, upstream: "${UPSTREAM}", ` +
-				`rate_limit: {name: calls, key_by: global, quota: unlimited, per: month, cost: 10, ` +
-				`cost_from: "` + costFrom + `"}}]`)
-			g.limits.Retain(g.pipeline.Snapshot().Limits)
+	tests := []struct {
+		costFrom  string
+		wantTotal int
+	}{
+		{"bytes", len(firstEvent + lastEvent)},
+		{"ms", int(streamTime.Milliseconds())},
+		{"header:X-Cost", 700},
+		{"json:usage.total_tokens", 700},
+		{"llm_tokens", 700},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.costFrom), func(t *testing.T) {
+			inBubble(t, stream, func(b *bubble) {
+				redis := b.startRedis()
+				endOfJanuary := time.Date(2027, 1, 31, 23, 59, 55, 0, time.UTC)
+				redis.StepClock(endOfJanuary.Sub(redis.Now()))
+				node := b.start(`
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: calls, key_by: global, quota: unlimited, per: month, cost: 10,
+                 cost_from: "` + test.costFrom + `"}
+`)
+				node.limits.Retain(node.pipeline.Snapshot().Limits)
 
-			_, r := g.dial("POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
-			go io.Copy(io.Discard, r)
+				// The stream begins in January.
+				_, r := node.dial("POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+				go io.Copy(io.Discard, r)
 
-			time.Sleep(streamTime / 2)
-			redis.StepClock(2 * time.Hour)
-			time.Sleep(2 * time.Second)
-			exported, isFinal := g.billed("2027-01")
+				// Halfway through it, the clock jumps far enough for January to be final.
+				time.Sleep(streamTime / 2)
+				redis.StepClock(2 * time.Hour)
+				time.Sleep(2 * time.Second)
+				exported, isFinal := node.billed("2027-01")
+				if !isFinal {
+					b.Error("January is not final")
+				}
 
-			time.Sleep(streamTime)
-			january, _ := g.billed("2027-01")
-			february, _ := g.billed("2027-02")
-			if !isFinal || january != exported || january+february != want {
-				b.Errorf("%s: exported %d (final: %v), and then billed %d and %d, want %d in total",
-					costFrom, exported, isFinal, january, february, want)
-			}
+				// The stream ends, and its real cost is known.
+				time.Sleep(streamTime)
+				january, _ := node.billed("2027-01")
+				february, _ := node.billed("2027-02")
+				if january != exported {
+					b.Errorf("January has changed from %d to %d after the export", exported, january)
+				}
+				if january+february != test.wantTotal {
+					b.Errorf("billed %d and %d, want %d in total", january, february, test.wantTotal)
+				}
+			})
 		})
 	}
-
-	f("bytes", len(firstEvent+lastEvent))
-	f("ms", int(streamTime.Milliseconds()))
-	f("header:X-Cost", 700)
-	f("json:usage.total_tokens", 700)
-	f("llm_tokens", 700)
 }
 
-// A stream of 30 events is read to its end, also without its client. The request before it has cost 50,000.
+// A node that stops must bill its open streams, whether their client is still there or not.
 func TestDrainSettlesAndLogsEveryStream(t *testing.T) {
 	t.Parallel()
+	const earlierCost = 50_000
 	upstream := func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/expensive" {
-			sendEvent(w, `data: {"usage": {"total_tokens": 50000}}`+"\n\n")
+		if r.URL.Path == "/earlier" {
+			nodetest.SendEvent(w, `data: {"usage": {"total_tokens": 50000}}`+"\n\n")
 			return
 		}
 
+		// The stream has an event each second, and reports its cost after 30 s.
 		for range 30 {
-			sendEvent(w, `data: {"choices": [{"delta": {"content": "a"}}]}`+"\n\n")
+			nodetest.SendEvent(w, `data: {"choices": [{"delta": {"content": "a"}}]}`+"\n\n")
 			time.Sleep(time.Second)
 		}
-		sendEvent(w, `data: {"usage": {"total_tokens": 300}}`+"\n\n")
+		nodetest.SendEvent(w, `data: {"usage": {"total_tokens": 300}}`+"\n\n")
 	}
 
-	f := func(costFrom string, drainTime time.Duration, want int) {
-		t.Helper()
-		for _, hasClientLeft := range []bool{false, true} {
-			inBubble(t, upstream, func(b *bubble) {
-				g := b.start(`routes: [{path: "/*", upstream: "${UPSTREAM}", ` +
-					`rate_limit: {name: quota, key_by: global, quota: 1000000, per: day, cost: 10, ` +
-					`cost_from: "` + costFrom + `"}}]`)
-				g.send("POST", "/expensive", "")
+	tests := []struct {
+		name         string
+		costFrom     string
+		drainTimeout time.Duration
+		wantCost     int
+	}{
+		{name: "the stream ends in time", costFrom: "llm_tokens", drainTimeout: time.Minute, wantCost: 300},
+		{
+			name:         "an aborted stream gets an estimate",
+			costFrom:     "llm_tokens",
+			drainTimeout: 10 * time.Second,
+			wantCost:     10 + 11, // the configured cost, and a token for each event in 10.5 s
+		},
+		{
+			name:         "without an estimate, the configured cost stays",
+			costFrom:     "json:usage.total_tokens",
+			drainTimeout: 10 * time.Second,
+			wantCost:     10,
+		},
+	}
+	for _, test := range tests {
+		for _, client := range []string{"stays", "leaves"} {
+			t.Run(test.name+", the client "+client, func(t *testing.T) {
+				inBubble(t, upstream, func(b *bubble) {
+					node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: tokens, key_by: global, quota: 1000000, per: day, cost: 10, cost_from: "` + test.costFrom + `"}
+`)
+					node.send("POST", "/earlier", "") // its high cost must not affect the stream's
 
-				conn, r := g.dial("POST /stream HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
-				go io.Copy(io.Discard, r)
-				time.Sleep(time.Second / 2)
-				if hasClientLeft {
-					b.must(conn.Close())
-				}
+					conn, r := node.dial("POST /stream HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+					go io.Copy(io.Discard, r)
+					time.Sleep(time.Second / 2)
+					if client == "leaves" {
+						b.must(conn.Close())
+					}
 
-				g.drain(drainTime)
-				g.expectLog(`"path":"/stream"`)
-				g.expectQuotaUsed(50_000 + want)
+					node.drain(test.drainTimeout)
+
+					node.expectLog(`"path":"/stream"`)
+					node.expectUsed("tokens", everybody, earlierCost+test.wantCost)
+				})
 			})
 		}
 	}
-
-	f("llm_tokens", time.Minute, 300)
-	f("llm_tokens", 10*time.Second, 21) // the cost, and a token for each event
-	f("json:usage.total_tokens", 10*time.Second, 10)
 }

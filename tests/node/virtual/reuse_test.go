@@ -13,35 +13,50 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 )
 
-// A load balancer sends another user's request on a connection unless the response says Connection: close.
+// A load balancer sends another user's request on a connection unless the response says Connection: close. Here, a
+// middleware refuses an upload without reading it, after read_timeout_ms has passed.
 func TestUnreadUploadDoesNotCloseItsConnectionSilently(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
+	tests := []struct {
+		name      string
 		respond   fiber.Handler
 		wantClose bool
 	}{
-		"a short response": {func(c fiber.Ctx) error { return c.SendString("no") }, false},
-		"a large response": {func(c fiber.Ctx) error { return c.Send(make([]byte, 100_000)) }, true},
-		"a stream":         {func(c fiber.Ctx) error { return c.SendStream(strings.NewReader("no")) }, true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, nil, func(b *bubble) {
-				b.middleware = middleware.Handlers{"late": func(ctx fiber.Ctx) error {
-					time.Sleep(2 * shortTimeout)
-					return c.respond(ctx.Status(403))
+		{name: "a short response", respond: func(c fiber.Ctx) error { return c.SendString("no") }},
+		{
+			name:      "a large response",
+			respond:   func(c fiber.Ctx) error { return c.Send(make([]byte, 100_000)) },
+			wantClose: true,
+		},
+		{
+			name:      "a stream",
+			respond:   func(c fiber.Ctx) error { return c.SendStream(strings.NewReader("no")) },
+			wantClose: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, respondOK, func(b *bubble) {
+				b.middleware = middleware.Handlers{"late": func(c fiber.Ctx) error {
+					time.Sleep(400 * time.Millisecond)
+					return test.respond(c.Status(403))
 				}}
-				g := b.start(`{server: {read_timeout_ms: 200}, routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [late]}]}`)
+				node := b.start(`
+server: {read_timeout_ms: 200}
+routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [late]}]
+`)
 
-				conn, r := g.dial(post + "Content-Length: 40001\r\n\r\nx")
-				go fmt.Fprint(conn, strings.Repeat("x", 40_000)+get+"\r\n")
-				resp := g.readResponse(r, 403)
+				// A second request follows the upload.
+				conn, r := node.dial(postStart + "Content-Length: 40001\r\n\r\nx")
+				go fmt.Fprint(conn, strings.Repeat("x", 40_000)+getRequest)
+				resp := node.expectResponse(r, 403)
 				_, _ = io.Copy(io.Discard, resp.Body)
 
-				if resp.Close != c.wantClose {
-					b.Fatalf("Connection: close is %v, want %v", resp.Close, c.wantClose)
+				if resp.Close != test.wantClose {
+					b.Fatalf("Connection: close is %v, want %v", resp.Close, test.wantClose)
 				}
-				if !resp.Close {
-					g.readResponse(r, 403)
+				if !test.wantClose {
+					node.expectResponse(r, 403) // to the second request
 				}
 			})
 		})
@@ -56,38 +71,50 @@ func TestUploadThatIsSentBackEndsAtTheTimeout(t *testing.T) {
 		_, _ = io.Copy(w, r.Body)
 	}
 	inBubble(t, echo, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", timeout_ms: 1000, connections: {max: 1}, breaker: {failures: 1}}]`)
+		node := b.start(`
+routes:
+  - path: /x
+    upstream: "${UPSTREAM}"
+    timeout_ms: 1000
+    connections: {max: 1}
+    breaker: {failures: 1}
+`)
 
 		began := time.Now()
-		conn, r := g.dial(post + "Content-Length: 4000000\r\n\r\n")
+		conn, r := node.dial(postStart + "Content-Length: 4000000\r\n\r\n")
 		go fmt.Fprint(conn, strings.Repeat("x", 4_000_000))
-		g.readResponse(r, 504)
+
+		node.expectResponse(r, 504)
 		if took := time.Since(began); took != time.Second {
 			b.Errorf("the request took %v, want timeout_ms", took)
 		}
-		g.expectLog("stopped reading the request")
+		node.expectLog("stopped reading the request")
 
-		if status := g.send("POST", "/x", "small"); status != 200 {
+		// The only connection is free again, and the breaker is still closed.
+		if status := node.send("POST", "/x", "small"); status != 200 {
 			b.Errorf("the next request got status %d, want 200", status)
 		}
 	})
 }
 
+// timeout_ms ends with the header of the response, even if the upstream has not read the body yet.
 func TestUpstreamMayPauseInAnAcceptedUpload(t *testing.T) {
 	t.Parallel()
-	pauses := func(w http.ResponseWriter, r *http.Request) {
+	acceptAndPause := func(w http.ResponseWriter, r *http.Request) {
 		controller := http.NewResponseController(w)
 		_ = controller.EnableFullDuplex()
 		_ = controller.Flush()
 		time.Sleep(3 * time.Second)
 		discardBody(w, r)
 	}
-	inBubble(t, pauses, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", timeout_ms: 1000}]`)
+	inBubble(t, acceptAndPause, func(b *bubble) {
+		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", timeout_ms: 1000}]`)
 
 		began := time.Now()
-		status := g.send("POST", "/x", strings.Repeat("x", 1_000_000))
-		if took := time.Since(began); status != 200 || took != 3*time.Second {
+		status := node.send("POST", "/x", strings.Repeat("x", 1_000_000))
+
+		took := time.Since(began)
+		if status != 200 || took != 3*time.Second {
 			b.Errorf("got status %d after %v, want 200 right after the pause", status, took)
 		}
 	})

@@ -9,36 +9,39 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func routeWithLimits(limits string) string {
-	return `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: [` + limits + `]}]`
-}
-
+// A strict limit asks Redis about each request. That is the default below 20 requests a second, and for quotas below a
+// million.
 func TestSmallLimitsAreStrictByDefault(t *testing.T) {
 	t.Parallel()
+	tests := []struct{ limit, wantSource string }{
+		{`{rps: 19}`, "redis"},
+		{`{rps: 19, burst: 1000}`, "redis"},
+		{`{rps: 19, strict: false}`, "lease"},
+		{`{rps: 20}`, "lease"},
+		{`{rps: 20, strict: true}`, "redis"},
+		{`{rate: 1199, per: minute}`, "redis"},
+		{`{rate: 1200, per: minute}`, "lease"},
+		{`{quota: 999999, per: day}`, "redis"},
+		{`{quota: 999999, per: day, strict: false}`, "write_behind"},
+		{`{quota: 1000000, per: day}`, "write_behind"},
+		{`{quota: 1000000, per: day, strict: true}`, "redis"},
+		{`{quota: unlimited, per: day}`, "write_behind"},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.limit), func(t *testing.T) {
+			inBubble(t, respondOK, func(b *bubble) {
+				b.startRedis()
+				node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - ` + test.limit)
 
-	for limit, wantSource := range map[string]string{
-		"rps: 19":                                "redis",
-		"rps: 19, burst: 1000":                   "redis",
-		"rps: 19, strict: false":                 "lease",
-		"rps: 20":                                "lease",
-		"rps: 20, strict: true":                  "redis",
-		"rate: 1199, per: minute":                "redis",
-		"rate: 1200, per: minute":                "lease",
-		"quota: 999999, per: day":                "redis",
-		"quota: 999999, per: day, strict: false": "write_behind",
-		"quota: 1000000, per: day":               "write_behind",
-		"quota: 1000000, per: day, strict: true": "redis",
-		"quota: unlimited, per: day":             "write_behind",
-	} {
-		t.Run(testutil.CaseName(limit), func(t *testing.T) {
-			inBubble(t, nil, func(b *bubble) {
-				b.withRedis()
-				g := b.start(routeWithLimits("{" + limit + "}"))
+				node.get("/first") // needs Redis in any case
+				node.get("/second")
 
-				g.get("/first")
-				g.get("/second")
-
-				g.expectLog(`"path":"/second"`, `"limit_source":"`+wantSource+`"`)
+				node.expectLog(`"path":"/second"`, `"limit_source":"`+test.wantSource+`"`)
 			})
 		})
 	}
@@ -50,58 +53,72 @@ func takeASecond(http.ResponseWriter, *http.Request) { time.Sleep(time.Second) }
 // Whichever limit refuses a flood, the small limits beside it must not be charged and refunded for each request.
 func TestRefusedFloodCostsFewScripts(t *testing.T) {
 	t.Parallel()
-
-	const (
-		requests = 1000
-		plenty   = "{rate: 100, per: hour}, {quota: 1000, per: month}, "
-	)
-
-	for limit, maxScripts := range map[string]int{
-		"{rate: 1, per: day}":  10,
-		"{quota: 1, per: day}": 10,
+	const requests = 1000
+	tests := []struct {
+		refusingLimit  string
+		wantMaxScripts int
+	}{
+		{`{rate: 1, per: day}`, 10},
+		{`{quota: 1, per: day}`, 10},
 		// The flood lasts 100 ms. Every 15 ms, a request takes two tries for a permit, two charges and two refunds.
-		"{concurrency: 1}": 7 * 6,
-	} {
-		t.Run(testutil.CaseName(limit), func(t *testing.T) {
+		{`{concurrency: 1}`, 7 * 6},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.refusingLimit), func(t *testing.T) {
 			inBubble(t, takeASecond, func(b *bubble) {
-				redis := b.withRedis()
-				g := b.start(routeWithLimits(plenty + limit))
-				_, first := g.dial(get + "\r\n")
+				redis := b.startRedis()
+				node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {rate: 100, per: hour}
+      - {quota: 1000, per: month}
+      - ` + test.refusingLimit)
+				_, first := node.dial(getRequest) // uses up the last limit
 
 				before := redis.Scripts()
 				for range requests {
-					if got := g.get("/a"); got != http.StatusTooManyRequests {
-						b.Fatalf("got %d, want 429", got)
+					if got := node.get("/a"); got != http.StatusTooManyRequests {
+						b.Fatalf("got status %d, want 429", got)
 					}
 					time.Sleep(100 * time.Microsecond)
 				}
 
-				if got := redis.Scripts() - before; got > maxScripts {
-					b.Errorf("%d refused requests cost %d scripts, want at most %d", requests, got, maxScripts)
+				if got := redis.Scripts() - before; got > test.wantMaxScripts {
+					b.Errorf("%d refused requests cost %d scripts, want at most %d", requests, got, test.wantMaxScripts)
 				}
-				g.readResponse(first, http.StatusOK)
+				node.expectResponse(first, http.StatusOK)
 			})
 		})
 	}
 }
 
-// By the time that the request has waited for its rate, the permit is free.
+// By the time that a request has waited for its rate, the permit can be free.
 func TestFullConcurrencyLimitDoesNotRejectBeforeAQueue(t *testing.T) {
 	t.Parallel()
-
 	inBubble(t, takeASecond, func(b *bubble) {
-		b.withRedis()
-		g := b.start(routeWithLimits(`{key_by: global, concurrency: 1},
-  {key_by: "header:X-Team", rate: 30, per: minute, burst: 1, wait_ms: 5000}`))
-		_, first := g.dial(get + "X-Team: ann\r\n\r\n")
+		b.startRedis()
+		node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {key_by: global, concurrency: 1}
+      - {key_by: "header:X-Team", rate: 30, per: minute, burst: 1, wait_ms: 5000}
+`)
+		_, first := node.dial(getStart + "X-Team: ann\r\n\r\n") // holds the permit for a second
 
-		if got := g.get("/a", "X-Team", "bob"); got != http.StatusTooManyRequests {
+		// Bob still has his burst, so he needs the permit now.
+		if got := node.get("/a", "X-Team", "bob"); got != http.StatusTooManyRequests {
 			b.Errorf("Bob got %d, want 429", got)
 		}
-		if got := g.get("/a", "X-Team", "ann"); got != http.StatusOK {
+
+		// Ann first waits for two seconds for her next token.
+		if got := node.get("/a", "X-Team", "ann"); got != http.StatusOK {
 			b.Errorf("Ann got %d, want 200", got)
 		}
-		g.readResponse(first, http.StatusOK)
+		node.expectResponse(first, http.StatusOK)
 	})
 }
 
@@ -109,17 +126,26 @@ func TestFullShadowConcurrencyLimitRejectsNothing(t *testing.T) {
 	t.Parallel()
 
 	inBubble(t, takeASecond, func(b *bubble) {
-		b.withRedis()
-		g := b.start(routeWithLimits("{rps: 10}, {concurrency: 1, shadow: true}"))
+		b.startRedis()
+		node := b.start(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {rps: 10}
+      - {concurrency: 1, shadow: true}
+`)
 
+		// Three requests overlap.
 		var responses []*bufio.Reader
 		for range 3 {
-			_, response := g.dial(get + "\r\n")
+			_, response := node.dial(getRequest)
 			responses = append(responses, response)
 			time.Sleep(5 * time.Millisecond)
 		}
+
 		for _, response := range responses {
-			g.readResponse(response, http.StatusOK)
+			node.expectResponse(response, http.StatusOK)
 		}
 	})
 }

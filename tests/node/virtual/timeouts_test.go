@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -19,119 +21,116 @@ import (
 	"golang.org/x/net/http2/hpack"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-const (
-	get  = "GET /x HTTP/1.1\r\nHost: a\r\n"
-	post = "POST /x HTTP/1.1\r\nHost: a\r\n"
-
-	handshake = get + "Connection: Upgrade\r\nUpgrade: websocket\r\n" +
-		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-
-	shortTimeout = 200 * time.Millisecond
-	shortRead    = `{server: {read_timeout_ms: 200}, routes: [{path: /x, upstream: "${UPSTREAM}"}]}`
-)
-
-// discardBody is an upstream that reads the whole request, and responds with 200.
-func discardBody(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }
+// shortTimeout is the value of the timeouts in these tests' configurations.
+const shortTimeout = 200 * time.Millisecond
 
 // A client must send its whole request within read_timeout_ms, or at a reasonable rate.
 func TestSlowRequestsTimeOut(t *testing.T) {
 	t.Parallel()
 	const (
-		setting     = "server.read_timeout_ms is 200"
-		minimumRate = setting + ", and after it a body needs 1024 bytes per second"
-		large       = "most of a large body" // is forwarded while it arrives
-		chunked     = post + "Transfer-Encoding: chunked\r\n\r\n"
-	)
+		chunkedStart = postStart + "Transfer-Encoding: chunked\r\n\r\n"
 
-	for _, c := range []struct {
-		name      string
-		request   string
-		more      string // is sent again and again
-		wantCause string
+		readTimeout = "server.read_timeout_ms is 200"
+		minimumRate = readTimeout + ", and after it a body needs 1024 bytes per second"
+	)
+	tests := []struct {
+		name    string
+		request string
+		trickle string // follows the request every 10 ms
+
+		wantCause        string
+		mayReachUpstream bool
 	}{
-		{name: "an unfinished header", request: get + "X-Never: ends", wantCause: setting},
-		{name: "a header that never ends", request: get + "X-Never: ends", more: "x", wantCause: setting},
-		{name: "half a body", request: post + "Content-Length: 10\r\n\r\nhalf", wantCause: setting},
-		{name: "an unfinished chunked body", request: chunked + "5\r\nxxxxx\r\n", wantCause: minimumRate},
-		{name: "a chunked body that never ends", request: chunked, more: "1\r\nx\r\n", wantCause: minimumRate},
+		{name: "an unfinished header", request: getStart + "X-Never: ends", wantCause: readTimeout},
+		{name: "a header that never ends", request: getStart + "X-Never: ends", trickle: "x", wantCause: readTimeout},
+		{name: "half a body", request: postStart + "Content-Length: 10\r\n\r\nhalf", wantCause: readTimeout},
+		{name: "an unfinished chunked body", request: chunkedStart + "5\r\nxxxxx\r\n", wantCause: minimumRate},
+		{name: "a chunked body that never ends", request: chunkedStart, trickle: "1\r\nx\r\n", wantCause: minimumRate},
 		{
 			name:      "an unfinished chunk extension",
-			request:   chunked + "5;" + strings.Repeat("x", 10_000),
+			request:   chunkedStart + "5;" + strings.Repeat("x", 10_000),
 			wantCause: minimumRate,
 		},
 		{
-			name:      large,
-			request:   post + "Content-Length: 10000\r\n\r\n" + strings.Repeat("x", 9000),
-			wantCause: minimumRate,
+			name:             "most of a large body",
+			request:          postStart + "Content-Length: 10000\r\n\r\n" + strings.Repeat("x", 9000),
+			wantCause:        minimumRate,
+			mayReachUpstream: true, // it is forwarded while it arrives
 		},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, discardBody, func(b *bubble) {
-				g := b.start(shortRead)
-				conn, r := g.dial(c.request)
-				go func() {
-					for err := error(nil); c.more != "" && err == nil; time.Sleep(10 * time.Millisecond) {
-						_, err = io.WriteString(conn, c.more)
-					}
-				}()
+				node := b.start(`
+server: {read_timeout_ms: 200}
+routes: [{path: /x, upstream: "${UPSTREAM}"}]
+`)
 
-				body, _ := io.ReadAll(g.readResponse(r, 408).Body)
+				conn, r := node.dial(test.request)
+				if test.trickle != "" {
+					go trickle(conn, test.trickle)
+				}
+
+				body, _ := io.ReadAll(node.expectResponse(r, 408).Body)
 				if !bytes.Contains(body, []byte(`"request-timeout"`)) {
 					b.Errorf("got %s, want the code request-timeout", body)
 				}
-				g.expectLog(`"status":408`, c.wantCause)
-				if got := b.received.Load(); got > 0 && c.name != large {
-					b.Errorf("%d requests reached the upstream", got)
+				node.expectLog(`"status":408`, test.wantCause)
+				if !test.mayReachUpstream {
+					b.expectReceived(0)
 				}
 			})
 		})
 	}
 }
 
+// trickle writes a text every 10 ms, until the connection is closed.
+func trickle(conn io.Writer, text string) {
+	for {
+		if _, err := io.WriteString(conn, text); err != nil {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
 // Otherwise, a few clients could occupy all permits of max_in_flight.
 func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		body, client := io.Pipe()
-		defer client.Close()
-		req, _ := http.NewRequestWithContext(b.Context(), http.MethodPost, "http://a/x", body)
+	inBubble(t, respondOK, func(b *bubble) {
+		node := b.start(`
+server: {read_timeout_ms: 200}
+routes: [{path: /x, upstream: "${UPSTREAM}"}]
+`)
+		silentBody, writer := io.Pipe()
+		defer writer.Close()
+		req, _ := http.NewRequestWithContext(b.Context(), http.MethodPost, "http://a/x", silentBody)
 		req.ContentLength = 5
+
 		began := time.Now()
-		resp, err := b.start(shortRead).client(true).Do(req)
+		resp, err := node.client(overHTTP2).Do(req)
 		b.must(err)
 		defer resp.Body.Close()
+
 		if took := time.Since(began); resp.StatusCode != 408 || took != shortTimeout {
 			b.Errorf("got status %d after %s, want 408 after %s", resp.StatusCode, took, shortTimeout)
 		}
 	})
 }
 
-// sendEvent sends a part of a response.
-func sendEvent(w http.ResponseWriter, event string) {
-	w.Header().Set("Content-Type", "text/event-stream")
-	_, _ = io.WriteString(w, event)
-	w.(http.Flusher).Flush()
-}
-
-// echoWebSocket is an upstream that accepts a WebSocket and sends back every byte.
-func echoWebSocket(w http.ResponseWriter, _ *http.Request) {
-	conn, rw, _ := http.NewResponseController(w).Hijack()
-	defer conn.Close()
-	_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
-		"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n")
-	_, _ = io.Copy(conn, rw)
-}
-
-// useWebSocket opens a WebSocket, and uses it for ten times shortTimeout.
+// useWebSocket opens a WebSocket to [echoWebSocket], and exchanges a byte every 100 ms for 2 s. The test fails if the
+// WebSocket ends meanwhile.
 func (g *gateway) useWebSocket() *bufio.Reader {
 	g.Helper()
-	conn, r := g.dial(handshake)
-	g.readResponse(r, 101)
+	conn, r := g.dial(webSocketRequest)
+	g.expectResponse(r, 101)
+
 	for range 20 {
 		time.Sleep(shortTimeout / 2)
-		_, _ = io.WriteString(conn, "x") // then the read fails too
+		_, _ = io.WriteString(conn, "x") // if it fails, the read fails too
 		_, err := r.ReadByte()
 		g.must(err)
 	}
@@ -143,20 +142,35 @@ func TestStreamsOutliveTheRequestTimeout(t *testing.T) {
 	t.Parallel()
 	const config = `
 server: {read_timeout_ms: 200, write_timeout_ms: 200}
-routes: [{path: /x, upstream: "${UPSTREAM}", stream_requests: true, timeout_ms: 200}]`
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
-		for range 20 {
-			sendEvent(w, "x")
-			time.Sleep(shortTimeout / 2)
+routes: [{path: /x, upstream: "${UPSTREAM}", stream_requests: true, timeout_ms: 200}]
+`
+
+	t.Run("event stream", func(t *testing.T) {
+		streamForTwoSeconds := func(w http.ResponseWriter, _ *http.Request) {
+			for range 20 {
+				nodetest.SendEvent(w, "x")
+				time.Sleep(100 * time.Millisecond)
+			}
 		}
-	}, func(b *bubble) {
-		g := b.start(config)
-		_, r := g.dial(get + "\r\n")
-		if body, err := io.ReadAll(g.readResponse(r, 200).Body); len(body) != 20 || err != nil {
-			b.Errorf("got %d of 20 events, and %v", len(body), err)
-		}
+		inBubble(t, streamForTwoSeconds, func(b *bubble) {
+			node := b.start(config)
+
+			_, r := node.dial(getRequest)
+			body, err := io.ReadAll(node.expectResponse(r, 200).Body)
+
+			if len(body) != 20 || err != nil {
+				b.Errorf("got %d of 20 events, and %v", len(body), err)
+			}
+		})
 	})
-	inBubble(t, echoWebSocket, func(b *bubble) { b.start(config).useWebSocket() })
+
+	t.Run("WebSocket", func(t *testing.T) {
+		inBubble(t, echoWebSocket, func(b *bubble) {
+			node := b.start(config)
+
+			node.useWebSocket()
+		})
+	})
 }
 
 // idle_timeout_ms limits how long a stream or a WebSocket may be idle.
@@ -169,29 +183,35 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 			echoWebSocket(w, r)
 			return
 		}
-		sendEvent(w, "data: once\n\n")
+		nodetest.SendEvent(w, "data: once\n\n")
 		<-r.Context().Done()
 	}
 
 	inBubble(t, upstream, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", idle_timeout_ms: 200}]`)
-		readToEnd := func(r io.Reader, want string, wantErr error) {
+		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", idle_timeout_ms: 200}]`)
+		readUntilIdleTimeout := func(r io.Reader) (string, error) {
 			b.Helper()
 			began := time.Now()
-			got, err := io.ReadAll(r)
-			took := time.Since(began)
-
-			isOnTime := took >= shortTimeout && took <= 2*shortTimeout
-			if string(got) != want || !errors.Is(err, wantErr) || !isOnTime {
-				b.Errorf("got %q and %v after %s, want %q and %v after %s", got, err, took, want, wantErr, shortTimeout)
+			text, err := io.ReadAll(r)
+			if took := time.Since(began); took < shortTimeout || took > 2*shortTimeout {
+				b.Errorf("the end came after %s, want one to two times idle_timeout_ms", took)
 			}
+			return string(text), err
 		}
 
-		_, r := g.dial(get + "\r\n")
-		readToEnd(g.readResponse(r, 200).Body, "data: once\n\n", io.ErrUnexpectedEOF)
-		g.expectLog("incomplete message from the upstream", `"bytes_out":12`)
+		// A stream breaks off after its only event.
+		_, r := node.dial(getRequest)
+		got, err := readUntilIdleTimeout(node.expectResponse(r, 200).Body)
+		if got != "data: once\n\n" || !errors.Is(err, io.ErrUnexpectedEOF) {
+			b.Errorf("the stream has %q and %v, want one event and an unexpected EOF", got, err)
+		}
+		node.expectLog("incomplete message from the upstream", `"bytes_out":12`)
 
-		readToEnd(g.useWebSocket(), "", nil)
+		// A WebSocket lives while it is used, and is closed afterwards.
+		got, err = readUntilIdleTimeout(node.useWebSocket())
+		if got != "" || err != nil {
+			b.Errorf("the idle WebSocket has %q and %v, want only its end", got, err)
+		}
 
 		synctest.Wait()
 		if ended.Load() != 2 {
@@ -201,43 +221,56 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 }
 
 // After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not
-// count.
+// count toward timeout_ms.
 func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 	t.Parallel()
 	inBubble(t, discardBody, func(b *bubble) {
 		b.middleware = middleware.Handlers{"next": passOn}
-		g := b.start(`routes:
+		node := b.start(`
+routes:
   - path: /x
     upstream: "${UPSTREAM}"
     timeout_ms: 2000
     middleware: [next]
-    rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}`)
-		g.get("/x")
+    rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}
+`)
+		node.get("/x") // takes the burst, so the next request waits for 500 ms
 
-		conn, r := g.dial(post + "Content-Length: 100001\r\n\r\n" + strings.Repeat("x", 100_000))
+		// The last byte of the body comes later than timeout_ms.
+		conn, r := node.dial(postStart + "Content-Length: 100001\r\n\r\n" + strings.Repeat("x", 100_000))
 		time.Sleep(3 * time.Second)
 		go func() { _, _ = io.WriteString(conn, "x") }()
 
-		g.readResponse(r, 200)
-		g.expectLog(`"method":"POST"`, `"queue_ms":500,`)
+		node.expectResponse(r, 200)
+		node.expectLog(`"method":"POST"`, `"queue_ms":500,`)
 	})
 }
 
+// passOn is a middleware that does nothing.
 func passOn(c fiber.Ctx) error { return c.Next() }
 
 // A client that does not read gets only a part of a 1xx response. Then the connection ends, because the final response
 // would be a part of it.
 func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) }, func(b *bubble) {
-		g := b.start(`{server: {write_timeout_ms: 200}, routes: [{path: /x, upstream: "${UPSTREAM}"}]}`)
-		conn, _ := g.dial(get + "Sec-Fetch-Mode: navigate\r\n\r\n")
-		part := make([]byte, len("HTTP/1.1 103"))
-		_, err := io.ReadFull(conn, part)
+	sendEarlyHints := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) }
+	inBubble(t, sendEarlyHints, func(b *bubble) {
+		node := b.start(`
+server: {write_timeout_ms: 200}
+routes: [{path: /x, upstream: "${UPSTREAM}"}]
+`)
+		conn, _ := node.dial(getStart + "Sec-Fetch-Mode: navigate\r\n\r\n") // only browsers get 1xx responses
+
+		// The client reads the first bytes, and then pauses for longer than the write timeout.
+		const want = "HTTP/1.1 103"
+		first := make([]byte, len(want))
+		_, err := io.ReadFull(conn, first)
 		b.must(err)
-		time.Sleep(3 * shortTimeout / 2)
-		if rest, _ := io.ReadAll(conn); string(part) != "HTTP/1.1 103" || len(rest) > 0 {
-			b.Errorf("got %q and then %q", part, rest)
+		time.Sleep(300 * time.Millisecond)
+
+		rest, _ := io.ReadAll(conn)
+		if string(first) != want || len(rest) > 0 {
+			b.Errorf("got %q and then %q, want %q and nothing more", first, rest, want)
 		}
 	})
 }
@@ -245,20 +278,27 @@ func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 // A middleware that has timed out keeps running in the background. After the response, no 1xx response may follow.
 func TestNoInterimResponseFollowsTheTimeoutOfAMiddleware(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
+	keepProcessing := func(w http.ResponseWriter, r *http.Request) {
 		for r.Context().Err() == nil {
 			w.WriteHeader(http.StatusProcessing)
-			time.Sleep(shortTimeout * 3 / 4)
+			time.Sleep(150 * time.Millisecond)
 		}
-	}, func(b *bubble) {
-		b.middleware = middleware.Handlers{"timeout": timeout.New(passOn, timeout.Config{Timeout: shortTimeout})}
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [timeout]}]`)
-		_, r := g.dial(get + "Sec-Fetch-Mode: navigate\r\n\r\n")
-		g.readResponse(r, 102)
-		g.readResponse(r, 102)
-		_, _ = io.Copy(io.Discard, g.readResponse(r, 504).Body)
-		if rest, _ := io.ReadAll(r); len(rest) > 0 { // until the idle timeout
-			b.Errorf("got %q after the response", rest)
+	}
+	inBubble(t, keepProcessing, func(b *bubble) {
+		limitTime := timeout.New(passOn, timeout.Config{Timeout: 200 * time.Millisecond})
+		b.middleware = middleware.Handlers{"timeout": limitTime}
+		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [timeout]}]`)
+
+		_, r := node.dial(getStart + "Sec-Fetch-Mode: navigate\r\n\r\n") // only browsers get 1xx responses
+
+		node.expectResponse(r, 102)         // at once
+		node.expectResponse(r, 102)         // after 150 ms
+		resp := node.expectResponse(r, 504) // after 200 ms
+		_, _ = io.Copy(io.Discard, resp.Body)
+
+		rest, _ := io.ReadAll(r) // until the idle timeout
+		if len(rest) > 0 {
+			b.Errorf("got %q after the response, want nothing", rest)
 		}
 	})
 }
@@ -267,89 +307,123 @@ func TestNoInterimResponseFollowsTheTimeoutOfAMiddleware(t *testing.T) {
 // itself.
 func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`{server: {trusted_proxies: [127.0.0.1]}, routes: [{path: /x, upstream: "${UPSTREAM}"}]}`)
-		conn, received := g.dial(http2.ClientPreface)
-
-		var block, frames bytes.Buffer
-		encoder := hpack.NewEncoder(&block)
-		framer := http2.NewFramer(&frames, received)
-		framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-		_ = framer.WriteSettings()
-
-		stream := uint32(1)
-		request := func(client string) {
-			block.Reset()
-			for _, field := range [][2]string{
-				{":method", "GET"},
-				{":scheme", "http"},
-				{":authority", "a"},
-				{":path", "/x"},
-				{"x-forwarded-for", client},
-			} {
-				_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
-			}
-
-			stream += 2
-			_ = framer.WriteHeaders(http2.HeadersFrameParam{
-				StreamID:      stream,
-				BlockFragment: block.Bytes(),
-				EndStream:     true,
-				EndHeaders:    true,
-			})
-		}
-
-		expect := func(client, status string) {
-			b.Helper()
-			request(client)
-			go io.Copy(conn, bytes.NewReader(bytes.Clone(frames.Next(frames.Len()))))
-
-			for {
-				frame, err := framer.ReadFrame()
-				b.must(err)
-				if header, ok := frame.(*http2.MetaHeadersFrame); ok && header.StreamID == stream {
-					if got := header.PseudoValue("status"); got != status {
-						b.Errorf("%s got status %s, want %s", client, got, status)
-					}
-					return
-				}
-			}
-		}
+	const (
+		attacker  = "203.0.113.5"
+		bystander = "203.0.113.6"
+	)
+	inBubble(t, respondOK, func(b *bubble) {
+		node := b.start(`
+server: {trusted_proxies: [127.0.0.1]}
+routes: [{path: /x, upstream: "${UPSTREAM}"}]
+`)
+		balancer := node.dialAsLoadBalancer()
 
 		for range 10_000 {
-			request("203.0.113.5")
-			_ = framer.WriteRSTStream(stream, http2.ErrCodeCancel)
+			stream := balancer.queueRequest(attacker)
+			_ = balancer.framer.WriteRSTStream(stream, http2.ErrCodeCancel)
 		}
-		expect("203.0.113.5", "429")
-		expect("203.0.113.6", "200")
-		g.expectLog(`"status":429`, `"client_ip":"203.0.113.5"`)
+
+		balancer.expectStatus(attacker, "429")
+		balancer.expectStatus(bystander, "200")
+		node.expectLog(`"status":429`, `"client_ip":"`+attacker+`"`)
 	})
+}
+
+// loadBalancer is an HTTP/2 connection for the requests of several clients. Its frames wait in a buffer until
+// expectStatus sends them.
+type loadBalancer struct {
+	*bubble
+
+	conn       net.Conn
+	framer     *http2.Framer
+	encoder    *hpack.Encoder
+	block      bytes.Buffer // the output of encoder
+	unsent     bytes.Buffer // the output of framer
+	lastStream uint32
+}
+
+// dialAsLoadBalancer opens an HTTP/2 connection.
+func (g *gateway) dialAsLoadBalancer() *loadBalancer {
+	conn, received := g.dial(http2.ClientPreface)
+	l := &loadBalancer{bubble: g.bubble, conn: conn, lastStream: 1}
+	l.encoder = hpack.NewEncoder(&l.block)
+	l.framer = http2.NewFramer(&l.unsent, received)
+	l.framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	_ = l.framer.WriteSettings()
+	return l
+}
+
+// queueRequest opens a stream for a client's GET /x.
+func (l *loadBalancer) queueRequest(client string) (stream uint32) {
+	l.block.Reset()
+	for _, field := range []hpack.HeaderField{
+		{Name: ":method", Value: "GET"},
+		{Name: ":scheme", Value: "http"},
+		{Name: ":authority", Value: "a"},
+		{Name: ":path", Value: "/x"},
+		{Name: "x-forwarded-for", Value: client},
+	} {
+		_ = l.encoder.WriteField(field)
+	}
+
+	l.lastStream += 2
+	_ = l.framer.WriteHeaders(http2.HeadersFrameParam{
+		StreamID:      l.lastStream,
+		BlockFragment: l.block.Bytes(),
+		EndStream:     true,
+		EndHeaders:    true,
+	})
+	return l.lastStream
+}
+
+// expectStatus sends the waiting frames and one more request, and checks the status of its response.
+func (l *loadBalancer) expectStatus(client, want string) {
+	l.Helper()
+	stream := l.queueRequest(client)
+	frames := bytes.Clone(l.unsent.Bytes())
+	l.unsent.Reset()
+	go l.conn.Write(frames)
+
+	for {
+		frame, err := l.framer.ReadFrame()
+		l.must(err)
+		if header, ok := frame.(*http2.MetaHeadersFrame); ok && header.StreamID == stream {
+			if got := header.PseudoValue("status"); got != want {
+				l.Errorf("%s got status %s, want %s", client, got, want)
+			}
+			return
+		}
+	}
 }
 
 func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
-		for name, values := range r.URL.Query() {
-			w.Header()[name] = values
-		}
+	// The query has the headers of the response. With Send, one byte of the body follows. The response never ends.
+	upstream := func(w http.ResponseWriter, r *http.Request) {
+		maps.Copy(w.Header(), r.URL.Query())
 		if r.URL.Query().Has("Send") {
 			_, _ = io.WriteString(w, "x")
 		}
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
-	}, func(b *bubble) {
-		g := b.start(`routes:
+	}
+	queries := []string{
+		"Content-Type=text/event-stream&Send",
+		"Send",
+		"Content-Length=100000&Send",
+		"Content-Length=100000",
+	}
+	inBubble(t, upstream, func(b *bubble) {
+		node := b.start(`
+routes:
   - {path: "/open/*", upstream: "${UPSTREAM}"}
-  - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}`)
-		queries := []string{
-			"Content-Type=text/event-stream&Send",
-			"Send",
-			"Content-Length=100000&Send",
-			"Content-Length=100000",
-		}
+  - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}
+`)
 
+		// Each kind of response is open on each route, over each protocol.
 		var paths []string
-		for protocol, client := range map[string]*http.Client{"http1": g.client(false), "http2": g.client(true)} {
+		clients := map[string]*http.Client{"http1": node.client(overHTTP1), "http2": node.client(overHTTP2)}
+		for protocol, client := range clients {
 			for _, route := range []string{"open", "cached"} {
 				for _, query := range queries {
 					path := fmt.Sprintf("/%s/%s/%d", route, protocol, len(paths))
@@ -361,11 +435,12 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 				}
 			}
 		}
-
 		synctest.Wait()
-		g.drain(0)
+
+		node.drain(0) // aborts them at once
+
 		for _, path := range paths {
-			g.expectLog(`"path":"`+path+`"`, `"status":200`, "drain_timeout_ms")
+			node.expectLog(`"path":"`+path+`"`, `"status":200`, "drain_timeout_ms")
 		}
 	})
 }
@@ -374,32 +449,38 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 func TestDrainingNodeAcceptsWebSocket(t *testing.T) {
 	t.Parallel()
 	const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
+	acceptAndGreet := func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, _ := http.NewResponseController(w).Hijack()
 		defer conn.Close()
 		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\n"+upgrade+"\r\nhello")
 		_, _ = io.Copy(io.Discard, conn)
-	}, func(b *bubble) {
-		g := b.start(`routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
-		g.pipeline.StartDraining()
-		_, r := g.dial("GET /a HTTP/1.1\r\nHost: a\r\n" + upgrade + "\r\n")
-		resp := g.readResponse(r, http.StatusSwitchingProtocols)
+	}
+	inBubble(t, acceptAndGreet, func(b *bubble) {
+		node := b.start(`routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
+		node.pipeline.StartDraining()
+
+		_, r := node.dial("GET /a HTTP/1.1\r\nHost: a\r\n" + upgrade + "\r\n")
+
+		resp := node.expectResponse(r, http.StatusSwitchingProtocols)
 		defer resp.Body.Close()
-		got := make([]byte, len("hello"))
-		if _, err := io.ReadFull(r, got); err != nil || resp.Close || resp.Header.Get("Connection") != "Upgrade" {
-			b.Errorf("got %v, %q and %v, want an open WebSocket", resp.Header, got, err)
+		if resp.Close || resp.Header.Get("Connection") != "Upgrade" {
+			b.Errorf("got the headers %v and close=%t, want only Connection: Upgrade", resp.Header, resp.Close)
+		}
+		if _, err := io.ReadFull(r, make([]byte, len("hello"))); err != nil {
+			b.Errorf("the upstream's greeting has not arrived: %v", err)
 		}
 	})
 }
 
 // The upstream has no part in a slow upload, and the upload does not count toward timeout_ms.
-func TestBufferedUploadHoldsNoWorker(t *testing.T) {
+func TestBufferedUploadReachesTheUpstreamOnlyWhenComplete(t *testing.T) {
 	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", buffer_requests: true, timeout_ms: 200}]`)
-		conn, r := g.dial("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n")
+	inBubble(t, respondOK, func(b *bubble) {
+		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", buffer_requests: true, timeout_ms: 200}]`)
+		conn, r := node.dial("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n")
 		defer conn.Close()
 
+		// The upload takes 10 s.
 		for range 10 {
 			time.Sleep(time.Second)
 			if b.received.Load() > 0 {
@@ -408,6 +489,7 @@ func TestBufferedUploadHoldsNoWorker(t *testing.T) {
 			_, err := conn.Write(make([]byte, 10_000))
 			b.must(err)
 		}
-		b.must(g.readResponse(r, http.StatusOK).Body.Close())
+
+		b.must(node.expectResponse(r, http.StatusOK).Body.Close())
 	})
 }

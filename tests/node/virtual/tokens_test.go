@@ -13,11 +13,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const tokenBudget = `routes:
+// tokenBudget bills the tokens of a language model. A request counts as 100 until its real cost is known.
+const tokenBudget = `
+routes:
   - path: /a
     upstream: "${UPSTREAM}"
     timeout_ms: 1000
-    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: global, cost: 100, cost_from: llm_tokens}`
+    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: global, cost: 100, cost_from: llm_tokens}
+`
 
 // Events as the API references of OpenAI and Anthropic describe them.
 const (
@@ -35,261 +38,335 @@ const (
 	overloaded   = "event: error\n" + `data: {"type":"error","error":{"type":"overloaded_error"}}` + "\n\n"
 )
 
-func TestTokenEstimate(t *testing.T) {
-	t.Parallel()
-	type testCase struct {
-		promptBytes int
-		headers     []string // of the request
-		provider    http.HandlerFunc
-		wantCost    int
+// respondWith returns a provider that sends one body.
+func respondWith(contentType, body string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", contentType)
+		_, _ = io.WriteString(w, body)
+		_ = http.NewResponseController(w).Flush()
 	}
-	f := func(name string, c testCase) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			inBubble(t, func(w http.ResponseWriter, r *http.Request) {
-				_, _ = io.Copy(io.Discard, r.Body)
-				c.provider(w, r)
-			}, func(b *bubble) {
-				g := b.start(tokenBudget)
-				g.send(http.MethodPost, "/a", strings.Repeat("a", c.promptBytes), c.headers...)
-				if got := g.used("tokens", ""); got != c.wantCost {
-					b.Errorf("the request costs %d, want %d", got, c.wantCost)
-				}
+}
+
+// streamOf returns a provider that sends an event stream.
+func streamOf(events ...string) http.HandlerFunc {
+	return respondWith("text/event-stream", strings.Join(events, ""))
+}
+
+// breakOffAfter returns a provider whose connection breaks before the end of its response.
+func breakOffAfter(begin http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		begin(w, r)
+		synctest.Wait()
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// prompt is a request to a language model, and what it must cost.
+type prompt struct {
+	name     string
+	bytes    int
+	headers  []string // of the request
+	provider http.HandlerFunc
+	wantCost int
+}
+
+// expectCosts sends each prompt through a new gateway with [tokenBudget], and checks what is billed.
+func expectCosts(t *testing.T, prompts []prompt) {
+	for _, prompt := range prompts {
+		t.Run(prompt.name, func(t *testing.T) {
+			upstream := func(w http.ResponseWriter, r *http.Request) {
+				discardBody(w, r)
+				prompt.provider(w, r)
+			}
+			inBubble(t, upstream, func(b *bubble) {
+				node := b.start(tokenBudget)
+
+				node.send(http.MethodPost, "/a", strings.Repeat("a", prompt.bytes), prompt.headers...)
+
+				node.expectUsed("tokens", everybody, prompt.wantCost)
 			})
 		})
 	}
+}
 
-	respond := func(contentType string, parts ...string) http.HandlerFunc {
-		return func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", contentType)
-			_, _ = io.WriteString(w, strings.Join(parts, ""))
-			_ = http.NewResponseController(w).Flush()
-		}
-	}
-	stream := func(events ...string) http.HandlerFunc { return respond("text/event-stream", events...) }
-	broken := func(begin http.HandlerFunc) http.HandlerFunc {
-		return func(w http.ResponseWriter, r *http.Request) {
-			begin(w, r)
-			synctest.Wait()
-			panic(http.ErrAbortHandler)
-		}
-	}
+// A client can ask for a stream without usage. It then pays a token for 4 bytes of its prompt, but at least the
+// configured cost of 100, and a token for each JSON event.
+func TestTokensWithoutUsageAreEstimated(t *testing.T) {
+	t.Parallel()
+	expectCosts(t, []prompt{
+		{
+			name:     "stream without usage",
+			bytes:    40,
+			provider: streamOf(strings.Repeat(openAIChunk, 1000), openAIDone),
+			wantCost: 100 + 1000,
+		},
+		{name: "long prompt", bytes: 2000, provider: streamOf(openAIChunk), wantCost: 2000/4 + 1},
+		{
+			name:     "photo",
+			bytes:    2 << 20,
+			provider: streamOf(openAIChunk),
+			wantCost: 100*100 + 1, // a prompt counts at most 100 times the configured cost
+		},
+		{
+			name:     "compressed prompt",
+			bytes:    2000,
+			headers:  []string{"Content-Encoding", "gzip"},
+			provider: streamOf(openAIChunk),
+			wantCost: 2000/4 + 1,
+		},
+		{
+			name:     "comments and text",
+			bytes:    40,
+			provider: streamOf(": keep-alive\n\n", "data: text\n\n", "data:\n\n", openAIChunk),
+			wantCost: 100 + 1,
+		},
+		{
+			name:     "NDJSON",
+			bytes:    2000,
+			provider: respondWith("application/x-ndjson", strings.Repeat(`{"a":{"b":[{}]}}`+"\n", 7)),
+			wantCost: 2000/4 + 7,
+		},
+		{
+			name:     "reported usage needs no estimate",
+			bytes:    2000,
+			provider: streamOf(openAIChunk, `data: {"usage":{"total_tokens":7}}`+"\n\n", openAIDone),
+			wantCost: 7,
+		},
 
-	f("stream without usage", testCase{
-		promptBytes: 40,
-		provider:    stream(strings.Repeat(openAIChunk, 1000), openAIDone),
-		wantCost:    1100,
+		// A complete response that is no stream keeps the configured cost.
+		{name: "upload", bytes: 3 << 20, provider: respondWith("application/json", `{"id":"file-1"}`), wantCost: 100},
+		{name: "audio", bytes: 2000, provider: respondWith("audio/mpeg", strings.Repeat("a", 600_000)), wantCost: 100},
 	})
-	f("long prompt", testCase{promptBytes: 2000, provider: stream(openAIChunk), wantCost: 501})
-	f("photo", testCase{promptBytes: 2 << 20, provider: stream(openAIChunk), wantCost: 10_001})
-	f("compressed prompt", testCase{
-		promptBytes: 2000,
-		provider:    stream(openAIChunk),
-		headers:     []string{"Content-Encoding", "gzip"},
-		wantCost:    501,
-	})
-	f("comments and text", testCase{
-		promptBytes: 40,
-		provider:    stream(": keep-alive\n\n", "data: text\n\n", "data:\n\n", openAIChunk),
-		wantCost:    101,
-	})
-	f("NDJSON", testCase{
-		promptBytes: 2000,
-		provider:    respond("application/x-ndjson", strings.Repeat(`{"a":{"b":[{}]}}`+"\n", 7)),
-		wantCost:    507,
-	})
-	f("usage", testCase{
-		promptBytes: 2000,
-		provider:    stream(openAIChunk, `data: {"usage":{"total_tokens":7}}`+"\n\n", openAIDone),
-		wantCost:    7,
-	})
+}
 
-	f("upload", testCase{promptBytes: 3 << 20, provider: respond("application/json", `{"id":"file-1"}`), wantCost: 100})
-	f("audio", testCase{
-		promptBytes: 2000,
-		provider:    respond("audio/mpeg", strings.Repeat("a", 600_000)),
-		wantCost:    100,
+// The provider has worked on the prompt. So the request costs a token for 4 bytes of it and a token for each event, or
+// the usage that was reported so far, if that is more.
+func TestTokensOfAnIncompleteResponseAreEstimated(t *testing.T) {
+	t.Parallel()
+	threeEventsWith700Tokens := streamOf(messageStart, messageDelta)
+	expectCosts(t, []prompt{
+		{name: "timeout", bytes: 2000, provider: hang, wantCost: 2000 / 4},
+		{
+			name:     "broken document",
+			bytes:    2000,
+			provider: breakOffAfter(respondWith("application/json", `{"choices":[`)),
+			wantCost: 2000 / 4,
+		},
+		{
+			name:     "broken stream with less usage",
+			bytes:    4000,
+			provider: breakOffAfter(threeEventsWith700Tokens),
+			wantCost: 4000/4 + 3,
+		},
+		{
+			name:     "broken stream with more usage",
+			bytes:    2000,
+			provider: breakOffAfter(threeEventsWith700Tokens),
+			wantCost: 700,
+		},
 	})
+}
 
-	f("timeout", testCase{
-		promptBytes: 2000,
-		provider:    func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
-		wantCost:    500,
-	})
-	f("broken document", testCase{
-		promptBytes: 2000,
-		provider:    broken(respond("application/json", `{"choices":[`)),
-		wantCost:    500,
-	})
-	f("broken stream with less usage", testCase{
-		promptBytes: 4000,
-		provider:    broken(stream(messageStart, messageDelta)),
-		wantCost:    1003,
-	})
-	f("broken stream with more usage", testCase{
-		promptBytes: 2000,
-		provider:    broken(stream(messageStart, messageDelta)),
-		wantCost:    700,
-	})
+// Providers report errors inside a stream with status 200. If the client has got no content, it pays nothing.
+func TestStreamWithAnErrorAndNoContentIsFree(t *testing.T) {
+	t.Parallel()
+	const (
+		emptyBlock = `data: {"type":"content_block_start","index":0}` + "\n\n"
+		emptyItem  = `data: {"type":"response.output_item.added"}` + "\n\n" +
+			`data: {"type":"response.content_part.added"}` + "\n\n"
+	)
+	onlyRole := strings.Replace(openAIChunk, `"content":"Hi"`, `"role":"assistant","content":""`, 1)
 
-	f("only an error", testCase{
-		promptBytes: 400_000,
-		provider:    stream(overloaded),
-		headers:     []string{"Content-Encoding", "gzip"},
-		wantCost:    0,
+	expectCosts(t, []prompt{
+		{
+			name:     "only an error",
+			bytes:    400_000,
+			headers:  []string{"Content-Encoding", "gzip"},
+			provider: streamOf(overloaded),
+			wantCost: 0,
+		},
+		{name: "error of Chat Completions", bytes: 2000, provider: streamOf(openAIError, openAIDone), wantCost: 0},
+		{name: "error of Responses", bytes: 2000, provider: streamOf(responseCreated, responseFailed), wantCost: 0},
+		{name: "error of Messages", bytes: 2000, provider: streamOf(messageStart, overloaded), wantCost: 0},
+		{
+			name:     "error of Ollama",
+			bytes:    2000,
+			provider: respondWith("application/x-ndjson", `{"error":"out of memory"}`+"\n"),
+			wantCost: 0,
+		},
+		{name: "error in an empty block", bytes: 2000, provider: streamOf(emptyBlock, overloaded), wantCost: 0},
+		{name: "error in an empty item", bytes: 2000, provider: streamOf(emptyItem, responseFailed), wantCost: 0},
+		{name: "error after the role", bytes: 2000, provider: streamOf(onlyRole, openAIError), wantCost: 0},
 	})
-	f("error of Chat Completions", testCase{promptBytes: 2000, provider: stream(openAIError, openAIDone), wantCost: 0})
-	f("error of Responses", testCase{promptBytes: 2000, provider: stream(responseCreated, responseFailed), wantCost: 0})
-	f("error of Messages", testCase{promptBytes: 2000, provider: stream(messageStart, overloaded), wantCost: 0})
-	f("error of Ollama", testCase{
-		promptBytes: 2000,
-		provider:    respond("application/x-ndjson", `{"error":"out of memory"}`+"\n"),
-		wantCost:    0,
-	})
-	f("error in an empty block", testCase{
-		promptBytes: 2000,
-		provider:    stream(`data: {"type":"content_block_start","index":0}`+"\n\n", overloaded),
-		wantCost:    0,
-	})
-	f("error in an empty item", testCase{
-		promptBytes: 2000,
-		provider: stream(`data: {"type":"response.output_item.added"}`+"\n\n",
-			`data: {"type":"response.content_part.added"}`+"\n\n", responseFailed),
-		wantCost: 0,
-	})
+}
+
+// Otherwise, a client could get its content for free by provoking an error. It pays a token for 4 bytes of its prompt,
+// and a token for each JSON event.
+func TestStreamWithContentIsBilledDespiteAnError(t *testing.T) {
+	t.Parallel()
 	withRole := strings.Replace(openAIChunk, `"content"`, `"role":"assistant","content"`, 1)
-	f("error after the role", testCase{
-		promptBytes: 2000,
-		provider:    stream(strings.Replace(withRole, "Hi", "", 1), openAIError),
-		wantCost:    0,
-	})
-	f("error after the role with content", testCase{
-		promptBytes: 2000,
-		provider:    stream(withRole, openAIError),
-		wantCost:    502,
-	})
-	f("error after content", testCase{promptBytes: 2000, provider: stream(openAIChunk, openAIError), wantCost: 502})
-	f("error after content and usage", testCase{
-		promptBytes: 4000,
-		provider:    stream(messageStart, messageDelta, overloaded),
-		wantCost:    1004,
-	})
-	f("content after an error", testCase{promptBytes: 2000, provider: stream(openAIError, openAIChunk), wantCost: 502})
-	f("error after unknown JSON", testCase{
-		promptBytes: 2000,
-		provider:    stream(`data: {"token":"Hi"}`+"\n\n", openAIError),
-		wantCost:    502,
-	})
-	f("error after unknown text", testCase{
-		promptBytes: 2000,
-		provider:    stream("data: Hi\n\n", openAIError),
-		wantCost:    501,
-	})
-	f("error that a model has written", testCase{
-		promptBytes: 2000,
-		provider:    stream(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
-		wantCost:    501,
-	})
-	f("error that is null", testCase{
-		promptBytes: 2000,
-		provider:    stream(`data: {"error":null,"text":"Hi"}` + "\n\n"),
-		wantCost:    501,
+
+	expectCosts(t, []prompt{
+		{
+			name:     "error after the role with content",
+			bytes:    2000,
+			provider: streamOf(withRole, openAIError),
+			wantCost: 2000/4 + 2,
+		},
+		{name: "error after content", bytes: 2000, provider: streamOf(openAIChunk, openAIError), wantCost: 2000/4 + 2},
+		{
+			name:     "error after content and usage",
+			bytes:    4000,
+			provider: streamOf(messageStart, messageDelta, overloaded), // messageStart has two events
+			wantCost: 4000/4 + 4,
+		},
+		{
+			name:     "content after an error",
+			bytes:    2000,
+			provider: streamOf(openAIError, openAIChunk),
+			wantCost: 2000/4 + 2,
+		},
+		{
+			name:     "error after unknown JSON",
+			bytes:    2000,
+			provider: streamOf(`data: {"token":"Hi"}`+"\n\n", openAIError),
+			wantCost: 2000/4 + 2,
+		},
+		{
+			name:     "error after unknown text",
+			bytes:    2000,
+			provider: streamOf("data: Hi\n\n", openAIError),
+			wantCost: 2000/4 + 1,
+		},
+		{
+			name:     "error that a model has written",
+			bytes:    2000,
+			provider: streamOf(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
+			wantCost: 2000/4 + 1,
+		},
+		{
+			name:     "error that is null",
+			bytes:    2000,
+			provider: streamOf(`data: {"error":null,"text":"Hi"}` + "\n\n"),
+			wantCost: 2000/4 + 1,
+		},
 	})
 }
 
 // The response of the first attempt is discarded unread. That must not make the complete one look cut short.
-func TestTokensAfterRetry(t *testing.T) {
+func TestRetriedPromptCostsItsReportedUsage(t *testing.T) {
 	t.Parallel()
 	var attempts atomic.Int64
-	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
+	failOnce := func(w http.ResponseWriter, r *http.Request) {
+		discardBody(w, r)
 		w.Header().Set("Content-Type", "application/json")
-		if attempts.Add(1) > 1 {
-			fmt.Fprint(w, `{"usage":{"total_tokens":7}}`)
+		if attempts.Add(1) == 1 {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
 			return
 		}
-		w.WriteHeader(http.StatusServiceUnavailable)
-		_ = http.NewResponseController(w).Flush()
-		<-r.Context().Done()
-	}, func(b *bubble) {
-		g := b.start(tokenBudget + "\n    retry: {attempts: 1, methods: [POST], statuses: [503]}")
-		g.send(http.MethodPost, "/a", strings.Repeat("a", 2000))
+		fmt.Fprint(w, `{"usage":{"total_tokens":7}}`)
+	}
+	inBubble(t, failOnce, func(b *bubble) {
+		node := b.start(`
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    timeout_ms: 1000
+    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: global, cost: 100, cost_from: llm_tokens}
+    retry: {attempts: 1, methods: [POST], statuses: [503]}
+`)
 
-		g.expectLog(`"tries":2`)
-		if g.used("tokens", "") != 7 {
-			b.Errorf("the request costs %d, want 7", g.used("tokens", ""))
-		}
+		node.send(http.MethodPost, "/a", strings.Repeat("a", 2000))
+
+		node.expectLog(`"tries":2`)
+		node.expectUsed("tokens", everybody, 7)
 	})
 }
 
-func TestTokensOfCancelledPrompt(t *testing.T) {
+// The provider has the prompt, so a client that leaves before the response pays an estimate.
+func TestCancelledPromptIsBilledByItsSize(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	inBubble(t, func(_ http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		<-r.Context().Done()
-	}, func(b *bubble) {
-		g := b.start(strings.Replace(tokenBudget, "timeout_ms: 1000", "timeout_ms: 600000", 1))
-		const head = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Encoding: gzip\r\nContent-Length: 800\r\n\r\n"
-		conn, _ := g.dial(head + strings.Repeat("a", 800))
+	readAndHang := func(w http.ResponseWriter, r *http.Request) {
+		discardBody(w, r)
+		hang(w, r)
+	}
+	inBubble(t, readAndHang, func(b *bubble) {
+		node := b.start(`
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: global, cost: 100, cost_from: llm_tokens}
+`)
+
+		const header = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Encoding: gzip\r\nContent-Length: 800\r\n\r\n"
+		conn, _ := node.dial(header + strings.Repeat("a", 800))
 		b.must(conn.Close())
 		time.Sleep(time.Minute)
 
-		g.expectLog(`"status":499`)
-		if g.used("tokens", "") != 200 {
-			b.Errorf("the request costs %d, want 200", g.used("tokens", ""))
-		}
+		node.expectLog(`"status":499`)
+		node.expectUsed("tokens", everybody, 800/4) // a token for 4 bytes
 	})
 }
 
-func TestTokensOfWebSocket(t *testing.T) {
+// The gateway cannot read the usage in a WebSocket.
+func TestWebSocketIsBilledByWhatItsClientHasSent(t *testing.T) {
 	t.Parallel()
 	const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
+	acceptAndRead := func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, _ := http.NewResponseController(w).Hijack()
 		defer conn.Close()
 		fmt.Fprint(conn, "HTTP/1.1 101 Switching Protocols\r\n"+upgrade+
 			"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n")
 		_, _ = io.CopyN(io.Discard, conn, 2000)
-	}, func(b *bubble) {
-		g := b.start(tokenBudget)
-		conn, r := g.dial("GET /a HTTP/1.1\r\nHost: a\r\n" + upgrade +
+	}
+	inBubble(t, acceptAndRead, func(b *bubble) {
+		node := b.start(tokenBudget)
+		conn, r := node.dial("GET /a HTTP/1.1\r\nHost: a\r\n" + upgrade +
 			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
-		_ = g.readResponse(r, http.StatusSwitchingProtocols).Body.Close()
+		_ = node.expectResponse(r, http.StatusSwitchingProtocols).Body.Close()
+
 		fmt.Fprint(conn, strings.Repeat("a", 2000))
 		b.must(conn.Close())
 		time.Sleep(time.Minute)
-		if got := g.used("tokens", ""); got != 500 {
-			b.Errorf("the connection costs %d, want 500", got)
-		}
+
+		node.expectUsed("tokens", everybody, 2000/4) // a token for 4 bytes
 	})
 }
 
-// Without the concurrency limit, the first wave would spend 2,000,000 tokens.
+// Each request reserves 1,000 tokens at first, but costs 20,000. Without the concurrency limit, the quota would admit
+// 100 at once, and they would spend 2,000,000.
 func TestConcurrencyLimitBoundsOverspending(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
+	provider := func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(time.Second)
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprint(w, `{"usage":{"total_tokens":20000}}`)
-	}, func(b *bubble) {
-		g := b.start(`routes:
+	}
+	inBubble(t, provider, func(b *bubble) {
+		node := b.start(`
+routes:
   - path: /a
     upstream: "${UPSTREAM}"
     rate_limit:
       - {name: tokens, key_by: global, quota: 100000, per: month, cost: 1000, cost_from: llm_tokens}
-      - {key_by: global, concurrency: 4}`)
+      - {key_by: global, concurrency: 4}
+`)
 
+		// Two waves of 120 requests arrive. Four of the first wave pass, and spend 80,000. From then on, a request
+		// reserves the average cost, so only one of the second wave fits into the quota.
 		for range 2 {
 			for range 120 {
-				go g.send(http.MethodPost, "/a", "Hi")
+				go node.send(http.MethodPost, "/a", "Hi")
 				synctest.Wait()
 			}
 			time.Sleep(time.Minute)
 		}
-		if got := g.used("tokens", ""); got != 100_000 {
-			b.Errorf("spent %d tokens, want 100000", got)
-		}
+
+		b.expectReceived(4 + 1)
+		node.expectUsed("tokens", everybody, 5*20_000)
 	})
 }
