@@ -2,12 +2,10 @@ package server
 
 import (
 	"bufio"
-	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -30,42 +28,45 @@ func readResponse(t *testing.T, r *bufio.Reader, method string) *http.Response {
 	return resp
 }
 
+// The server wraps each tls.Conn in a type of its own, in which fasthttp must still see TLS.
 func TestFasthttpRecognizesTLS(t *testing.T) {
 	t.Parallel()
-	certified := httptest.NewTLSServer(nil) // only for its certificate
-	defer certified.Close()
-
+	serverTLS, clientTLS := selfSigned()
 	schemes := make(chan string, 1)
-	s := startServer(t, func(o *Options) {
-		o.TLS = &tls.Config{Certificates: certified.TLS.Certificates}
+	server := startServer(t, func(o *Options) {
+		o.TLS = serverTLS
 		o.Handler = func(_ *fasthttp.RequestCtx, r Request, _ error) { schemes <- r.Client.Scheme }
 	})
 
-	conn := dialTLS(t, s.Addr(), certified.Client().Transport.(*http.Transport).TLSClientConfig)
-	request(t, conn, bufio.NewReader(conn))
+	conn := dialTLS(t, server.Addr(), clientTLS)
+	expectServed(t, conn, bufio.NewReader(conn))
+
 	if got := <-schemes; got != "https" {
 		t.Errorf("the scheme is %q, want https", got)
 	}
 }
 
+// Otherwise, a large upload could be neither streamed nor rejected before it has arrived.
 func TestHandlerRunsAfterTheFirstByteOfALargeBody(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, nil)
-	conn := dial(t, s.Addr())
+	server := startServer(t, defaultOptions)
+	conn := dial(t, server.Addr())
 
 	fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\nx", MaxBufferedBody+1)
+
 	if resp := readResponse(t, bufio.NewReader(conn), "POST"); resp.StatusCode != http.StatusOK {
 		t.Errorf("got status %d, want 200", resp.StatusCode)
 	}
 }
 
+// The handler reads no body. The server must not take the rest of one for the next request.
 func TestUnreadBodyIsSkipped(t *testing.T) {
 	t.Parallel()
 	paths := make(chan string, 2)
-	s := startServer(t, func(o *Options) {
+	server := startServer(t, func(o *Options) {
 		o.Handler = func(_ *fasthttp.RequestCtx, r Request, _ error) { paths <- r.Path }
 	})
-	conn := dial(t, s.Addr())
+	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
 
 	body := strings.Repeat("x", 2*MaxBufferedBody)
@@ -80,11 +81,13 @@ func TestUnreadBodyIsSkipped(t *testing.T) {
 
 func TestResponseToInvalidHeadRequestHasNoBody(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, nil)
-	conn := dial(t, s.Addr())
+	server := startServer(t, defaultOptions)
+	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
 
+	// The request is invalid because it declares a trailer.
 	fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n\r\n")
+
 	if resp := readResponse(t, r, "HEAD"); resp.StatusCode != http.StatusBadRequest {
 		t.Fatalf("got status %d, want 400", resp.StatusCode)
 	}
@@ -98,16 +101,18 @@ func TestBodyOfKnownLengthIsNotHeldBack(t *testing.T) {
 	body, upstream := io.Pipe()
 	defer upstream.Close()
 
-	s := startServer(t, func(o *Options) {
+	server := startServer(t, func(o *Options) {
 		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
 			ctx.Response.ImmediateHeaderFlush = true
 			ctx.SetBodyStream(body, len("first, second"))
 		}
 	})
-	conn := dial(t, s.Addr())
+	conn := dial(t, server.Addr())
 
 	fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	resp := readResponse(t, bufio.NewReader(conn), "GET")
+
+	// Each part must arrive before the next one is written.
 	for _, part := range []string{"first, ", "second"} {
 		fmt.Fprint(upstream, part)
 		if _, err := io.ReadFull(resp.Body, make([]byte, len(part))); err != nil {
@@ -116,18 +121,21 @@ func TestBodyOfKnownLengthIsNotHeldBack(t *testing.T) {
 	}
 }
 
+// Otherwise, the upstream's end of a WebSocket would stay open for ever.
 func TestHijackIsAbandonedIfTheHeaderCannotBeSent(t *testing.T) {
 	t.Parallel()
 	var abandoned atomic.Bool
-	s := startServer(t, func(o *Options) {
+	server := startServer(t, func(o *Options) {
 		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
 			use := func(net.Conn) { t.Error("the connection was hijacked") }
-			Hijack(ctx, use, func() { abandoned.Store(true) })
+			abandon := func() { abandoned.Store(true) }
+			Hijack(ctx, use, abandon)
 
 			_ = ctx.Conn().SetDeadline(time.Unix(1, 0)) // makes the write fail
 		}
 	})
 
-	fmt.Fprint(dial(t, s.Addr()), "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	fmt.Fprint(dial(t, server.Addr()), "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+
 	testutil.Eventually(t, "the hijack is abandoned", abandoned.Load)
 }

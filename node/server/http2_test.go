@@ -22,11 +22,12 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 		allowed  = 4
 		requests = 100
 	)
-	s := startServer(t, func(o *Options) { o.MaxConnsPerClient = allowed + 1 }) // and the connection itself
-	conn := dial(t, s.Addr())
+	server := startServer(t, func(o *Options) { o.MaxConnsPerClient = allowed + 1 }) // and the connection itself
+	conn := dial(t, server.Addr())
 	framer := http2.NewFramer(conn, conn)
 	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 
+	// With a window of zero, no response can end.
 	_, prefaceErr := io.WriteString(conn, http2.ClientPreface)
 	settingsErr := framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	if err := errors.Join(prefaceErr, settingsErr); err != nil {
@@ -35,10 +36,11 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 
 	got := map[string]int{}
 	for i := range uint32(requests) {
-		got[getOverHTTP2(t, framer, 2*i+1)]++
+		stream := 2*i + 1
+		got[getOverHTTP2(t, framer, stream)]++
 	}
 
-	// The test server responds to all invalid requests with 400.
+	// The test server sends 400 instead of 429. Only maxRejecting of these can be open, and the rest get a reset.
 	want := map[string]int{"200": allowed, "400": maxRejecting, "REFUSED_STREAM": requests - allowed - maxRejecting}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
@@ -46,7 +48,7 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 
 	_ = conn.Close()
 	testutil.Eventually(t, "nothing is counted any more", func() bool {
-		return s.listener.limits.perClient.Used() == 0 && len(s.listener.rejects.sem) == 0
+		return server.listener.limits.perClient.Used() == 0 && len(server.listener.rejects.sem) == 0
 	})
 }
 
@@ -79,36 +81,43 @@ func getOverHTTP2(t *testing.T, framer *http2.Framer, id uint32) string {
 	return ""
 }
 
-// A distant client needs a while for its TLS handshake, so its preface can arrive after the port has closed.
+// A distant client needs a while for its TLS handshake, so its preface can arrive after the port has closed. It must
+// get SETTINGS and GOAWAY, which tell it to send its requests elsewhere.
 func TestShutdownAnswersLateHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, nil)
-	conn := dial(t, s.Addr())
-	early := dial(t, s.Addr()) // its GOAWAY shows that the shutdown has begun
-	const settings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-	_, _ = io.WriteString(early, http2.ClientPreface+settings)
-	framer := http2.NewFramer(early, early)
-	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-	getOverHTTP2(t, framer, 1)
+	server := startServer(t, defaultOptions)
+	late := dial(t, server.Addr())
+
+	early := dial(t, server.Addr())
+	_, _ = io.WriteString(early, http2Opening)
+	earlyFramer := http2.NewFramer(early, early)
+	earlyFramer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	getOverHTTP2(t, earlyFramer, 1)
+
+	// The GOAWAY for the early client shows that the shutdown has begun.
 	var stopping sync.WaitGroup
 	defer stopping.Wait()
-	defer conn.Close()
-	stopping.Go(s.stop)
-	readUntilGoAway := func(framer *http2.Framer) (frames []http2.FrameType) {
-		for !slices.Contains(frames, http2.FrameGoAway) {
-			frame, err := framer.ReadFrame()
-			if err != nil {
-				t.Fatalf("after %v: %v", frames, err)
-			}
-			frames = append(frames, frame.Header().Type)
-		}
-		return frames
-	}
-	readUntilGoAway(framer)
+	defer late.Close()
+	stopping.Go(server.stop)
+	readUntilGoAway(t, earlyFramer)
 	_ = early.Close()
 
-	_, _ = io.WriteString(conn, http2.ClientPreface+settings)
-	if got := readUntilGoAway(http2.NewFramer(conn, conn)); got[0] != http2.FrameSettings {
+	_, _ = io.WriteString(late, http2Opening)
+
+	if got := readUntilGoAway(t, http2.NewFramer(late, late)); got[0] != http2.FrameSettings {
 		t.Errorf("got %v, want SETTINGS first", got)
 	}
+}
+
+// readUntilGoAway returns the types of the next frames, up to a GOAWAY, which must come.
+func readUntilGoAway(t *testing.T, framer *http2.Framer) (frames []http2.FrameType) {
+	t.Helper()
+	for !slices.Contains(frames, http2.FrameGoAway) {
+		frame, err := framer.ReadFrame()
+		if err != nil {
+			t.Fatalf("after %v: %v", frames, err)
+		}
+		frames = append(frames, frame.Header().Type)
+	}
+	return frames
 }

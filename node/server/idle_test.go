@@ -2,70 +2,79 @@ package server
 
 import (
 	"bufio"
-	"crypto/tls"
 	"io"
-	"net/http"
-	"net/http/httptest"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A parked connection needs no buffers until the next request.
+// The server takes an idle connection away from fasthttp ("parks" it), so that it needs no buffers until its next
+// request. The client must notice nothing.
 func TestIdleConnectionsAreParked(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, nil)
-	conn := dial(t, s.Addr())
+	server := startServer(t, defaultOptions)
+	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
+
+	// The connection is parked twice, and then gets two requests without a pause.
 	for range 2 {
-		request(t, conn, r)
-		s.waitUntilParked(t)
+		expectServed(t, conn, r)
+		server.waitUntilParked(t)
 	}
-	request(t, conn, r)
-	request(t, conn, r)
-	if got, open := s.requests.Load(), s.listener.openConns(); got != 4 || open != 1 {
-		t.Errorf("the server received %d of 4 requests over %d connections", got, open)
+	expectServed(t, conn, r)
+	expectServed(t, conn, r)
+	if got, open := server.requests.Load(), server.listener.openConns(); got != 4 || open != 1 {
+		t.Errorf("the server received %d of 4 requests over %d connections, want one", got, open)
 	}
-	s.waitUntilParked(t)
+
+	// The server notices when the client of a parked connection leaves.	server.waitUntilParked(t)
 	_ = conn.Close()
-	testutil.Eventually(t, "the connection is closed", func() bool { return s.listener.openConns() == 0 })
+	testutil.Eventually(t, "the connection is closed", func() bool { return server.listener.openConns() == 0 })
 }
 
 func TestIdleTLSConnectionsAreParked(t *testing.T) {
 	t.Parallel()
-	certified := httptest.NewTLSServer(nil) // only for its certificate
-	defer certified.Close()
-	s := startServer(t, func(o *Options) { o.TLS = &tls.Config{Certificates: certified.TLS.Certificates} })
-	conn := dialTLS(t, s.Addr(), certified.Client().Transport.(*http.Transport).TLSClientConfig)
+	serverTLS, clientTLS := selfSigned()
+	server := startServer(t, func(o *Options) { o.TLS = serverTLS })
+	conn := dialTLS(t, server.Addr(), clientTLS)
 	r := bufio.NewReader(conn)
-	request(t, conn, r)
-	s.waitUntilParked(t)
-	request(t, conn, r)
+
+	expectServed(t, conn, r)
+	server.waitUntilParked(t)
+
+	// The TLS session still works.
+	expectServed(t, conn, r)
 }
 
-// Connections are parked after a second. That must not end them.
+// Connections are parked after a second. That must neither end them early, nor keep them open for ever.
 func TestParkedConnectionsAreClosedAfterTheIdleTimeout(t *testing.T) {
 	t.Parallel()
 	const idleTimeout = 1500 * time.Millisecond
-	s := startServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Idle: idleTimeout}) })
+	server := startServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Idle: idleTimeout}) })
 	start := time.Now()
-	conn := dial(t, s.Addr())
+	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
-	request(t, conn, r)
-	if b, err := r.ReadByte(); err != io.EOF || time.Since(start) < idleTimeout {
-		t.Errorf("got %q, %v after %v", b, err, time.Since(start))
+
+	expectServed(t, conn, r)
+	_, err := r.ReadByte()
+
+	if took := time.Since(start); err != io.EOF || took < idleTimeout {
+		t.Errorf("got %v after %v, want EOF after at least %v", err, took, idleTimeout)
 	}
 }
 
+// fasthttp closes idle connections at a shutdown, but knows nothing of the parked ones.
 func TestStopClosesParkedConnections(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, nil)
-	conn := dial(t, s.Addr())
+	server := startServer(t, defaultOptions)
+	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
-	request(t, conn, r)
-	s.waitUntilParked(t)
-	s.stop()
+	expectServed(t, conn, r)
+	server.waitUntilParked(t)
+
+	server.stop()
+
 	if b, err := r.ReadByte(); err != io.EOF {
 		t.Errorf("got %q, %v, want the end of the connection", b, err)
 	}

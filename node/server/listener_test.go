@@ -14,19 +14,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The next client waits until another connection is closed.
+// With MaxConns connections open, the next client waits until one of them is closed.
 func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.MaxConns = func() int { return 1 } }).listener.ports[0]
-	dial(t, l.Addr().String())
-	first, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	dial(t, l.Addr().String())
+	port := newServer(t, func(o *Options) { o.MaxConns = func() int { return 1 } }).port()
+	_, first := connectTo(t, port)
+
+	// A second client is not accepted.
+	dial(t, port.Addr().String())
 	accepted := make(chan net.Conn, 1)
 	go func() {
-		conn, _ := l.Accept()
+		conn, _ := port.Accept()
 		accepted <- conn
 	}()
 	select {
@@ -34,36 +32,31 @@ func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
 		t.Fatal("a client has a descriptor that is reserved for upstreams")
 	case <-time.After(200 * time.Millisecond):
 	}
+
 	_ = first.Close()
-	if conn := <-accepted; conn == nil {
-		t.Error("no connection is accepted after the first is closed")
-	} else {
-		_ = conn.Close()
+
+	second := <-accepted
+	if second == nil {
+		t.Fatal("no connection is accepted after the first is closed")
 	}
+	_ = second.Close()
 }
 
 // A client with too many connections is rejected even if no descriptor is free.
 func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 }).listener.ports[0]
-	l.listener.limits.total = func() int { return 1 }
+	server := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 })
+	server.listener.limits.total = func() int { return 1 }
+	port := server.port()
+	_, first := connectTo(t, port) // reaches both limits
 
-	dial(t, l.Addr().String())
-	first, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	second := dial(t, l.Addr().String())
-	accepting := make(chan struct{})
-	go func() {
-		defer close(accepting)
-		_, _ = l.Accept()
-	}()
+	second := dial(t, port.Addr().String())
+	var accepting sync.WaitGroup
+	accepting.Go(func() { _, _ = port.Accept() })
 	defer func() { // in this order: Accept ends with the listener
 		_ = first.Close()
-		_ = l.Close()
-		<-accepting
+		_ = port.Close()
+		accepting.Wait()
 	}()
 
 	response, err := io.ReadAll(second)
@@ -76,64 +69,78 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 
 func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
 	t.Parallel()
-	f := func(name string, connect func(t *testing.T, addr string)) {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Idle: time.Hour}) })
-			s.listener.limits.total = func() int { return 10 }
-			s.run(t)
-			for range 11 {
-				connect(t, s.Addr())
+	const maxConns = 10
+
+	// Each client is served on a new connection, and leaves it open.
+	clients := map[string]func(t *testing.T, addr string){
+		"HTTP/1.1": func(t *testing.T, addr string) {
+			conn := dial(t, addr)
+			expectServed(t, conn, bufio.NewReader(conn))
+		},
+		"HTTP/2": func(t *testing.T, addr string) {
+			transport := &http.Transport{Protocols: new(http.Protocols)}
+			transport.Protocols.SetUnencryptedHTTP2(true)
+			t.Cleanup(transport.CloseIdleConnections)
+
+			client := &http.Client{Transport: transport, Timeout: testutil.Timeout}
+			resp, err := client.Get("http://" + addr)
+			if err != nil {
+				t.Fatal(err)
 			}
-			if got := s.listener.openConns(); got > 10 {
-				t.Errorf("%d connections are open, want 10", got)
+			_ = resp.Body.Close()
+		},
+	}
+	for protocol, requestAndStayIdle := range clients {
+		t.Run(protocol, func(t *testing.T) {
+			t.Parallel()
+			server := newServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Idle: time.Hour}) })
+			server.listener.limits.total = func() int { return maxConns }
+			server.run(t)
+
+			for range maxConns + 1 {
+				requestAndStayIdle(t, server.Addr())
+			}
+
+			if got := server.listener.openConns(); got > maxConns {
+				t.Errorf("%d connections are open, want at most %d", got, maxConns)
 			}
 		})
 	}
-	f("HTTP/1.1", func(t *testing.T, addr string) {
-		conn := dial(t, addr)
-		request(t, conn, bufio.NewReader(conn))
-	})
-	f("HTTP/2", func(t *testing.T, addr string) {
-		transport := &http.Transport{Protocols: new(http.Protocols)}
-		transport.Protocols.SetUnencryptedHTTP2(true)
-		t.Cleanup(transport.CloseIdleConnections)
-		resp, err := (&http.Client{Transport: transport, Timeout: timeout}).Get("http://" + addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_ = resp.Body.Close()
-	})
 }
 
 // A client whose connection was accepted gets a response, even if the port closes at that moment.
 func TestClosingThePortLosesNoConnection(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "a way to close a port without losing connections")
+
+	// It is a race, so it runs several times.
 	for range 8 {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			// The clients still connect after the port has closed. Another test could get an ephemeral port by then.
-			s := startServer(t, func(o *Options) { o.Addr = testutil.Loopback(testutil.Ports(t, 1)[0]) })
+			server := startServer(t, func(o *Options) { o.Addr = testutil.Loopback(testutil.Ports(t, 1)[0]) })
 			var clients sync.WaitGroup
 			for range 8 {
-				clients.Go(func() { connectUntilClosed(t, s.Addr()) })
+				clients.Go(func() { connectUntilClosed(t, server.Addr()) })
 			}
-			testutil.Eventually(t, "the clients send requests", func() bool { return s.requests.Load() > 100 })
-			s.stop()
+			testutil.Eventually(t, "the clients send requests", func() bool { return server.requests.Load() > 100 })
+
+			server.stop()
 			clients.Wait()
 		})
 	}
 }
 
-// connectUntilClosed sends requests, each on a connection of its own, until the port is closed.
+// connectUntilClosed sends requests, each on a connection of its own, until the port is closed. Each must get a
+// response.
 func connectUntilClosed(t *testing.T, addr string) {
 	for {
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			return
 		}
-		_ = conn.SetDeadline(time.Now().Add(timeout))
+
+		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 		fmt.Fprintf(conn, "POST /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
 		if _, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil {
 			t.Errorf("a client was connected and got no response: %v", err)

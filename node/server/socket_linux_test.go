@@ -20,94 +20,109 @@ import (
 // A client that requests large responses and does not read them must not use up the memory of the kernel.
 func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Write: 100 * time.Millisecond}) }).listener.ports[0]
-	client := dial(t, l.Addr().String())
-	conn, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	server := newServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Write: 100 * time.Millisecond}) })
+	client, conn := connectTo(t, server.port())
+
+	// The server writes until its timeout. All of that waits in the kernel's buffers.
 	written := 0
-	for err == nil {
-		var n int
-		n, err = conn.Write(make([]byte, 32<<10))
+	for {
+		n, err := conn.Write(make([]byte, 32<<10))
 		written += n
+		if err != nil {
+			break
+		}
 	}
 	if written > 1<<20 {
-		t.Errorf("the kernel stores %d bytes", written)
+		t.Errorf("the kernel stores %d bytes, want at most 1 MiB", written)
 	}
+
+	// After Close, the kernel must not keep the bytes for the client either.
 	_ = conn.Close()
-	port := netip.MustParseAddrPort(client.RemoteAddr().String()).Port()
-	peer := netip.MustParseAddrPort(client.LocalAddr().String()).Port()
-	socket := fmt.Sprintf(" 0100007F:%04X 0100007F:%04X ", port, peer)
+	serverPort := netip.MustParseAddrPort(client.RemoteAddr().String()).Port()
+	clientPort := netip.MustParseAddrPort(client.LocalAddr().String()).Port()
+	socket := fmt.Sprintf(" 0100007F:%04X 0100007F:%04X ", serverPort, clientPort) // 127.0.0.1 in /proc/net/tcp
 	testutil.Eventually(t, "the kernel has dropped the connection", func() bool {
 		sockets, err := os.ReadFile("/proc/net/tcp")
 		return err == nil && !strings.Contains(string(sockets), socket)
 	})
 }
 
+// The write timeout is extended by what a client has received, and only the kernel knows that.
 func TestKernelReportsProgress(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, nil).listener.ports[0]
-	dial(t, l.Addr().String())
-	accepted, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, accepted := connectTo(t, newServer(t, defaultOptions).port())
 	defer accepted.Close()
+
 	const size = 16 << 10
 	if _, err := accepted.Write(make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
-	s := &unwrap(accepted).timed
-	testutil.Eventually(t, "the client has acknowledged the bytes", func() bool { return s.progress(s.tcp) == size })
+
+	socket := &unwrap(accepted).timed
+	testutil.Eventually(t, "the client has acknowledged the bytes", func() bool {
+		return socket.progress(socket.tcp) == size
+	})
 }
 
-// The numbers come from a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
-// packet.
+// A client has received what it has acknowledged, in order or selectively (SACK). The numbers come from a link with
+// 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost packet.
 func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	t.Parallel()
-	f := func(name string, info unix.TCPInfo, want uint64) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
-			info.Bytes_acked = 40_000
-			info.Snd_mss = 1448
-			if got := progressOf(&info); got != want {
-				t.Errorf("got %d bytes, want %d", got, want)
+	const (
+		acked      = 40_000
+		packetSize = 1448
+	)
+	tests := []struct {
+		name string
+		info unix.TCPInfo
+		want uint64
+	}{
+		{name: "packets in the queue", info: unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, want: acked},
+		{
+			name: "packets behind a lost one",
+			info: unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17},
+			want: acked + 17*packetSize,
+		},
+		{
+			name: "packets of one byte",
+			info: unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17},
+			want: 40_040 - 4, // no more than was sent
+		},
+		{name: "the client only responds to probes", info: unix.TCPInfo{Bytes_sent: 40_000}, want: acked},
+		{name: "Linux before 4.19 has no Bytes_sent", info: unix.TCPInfo{Unacked: 36, Sacked: 17}, want: acked},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.info.Bytes_acked = acked
+			test.info.Snd_mss = packetSize
+
+			if got := progressOf(&test.info); got != test.want {
+				t.Errorf("got %d bytes, want %d", got, test.want)
 			}
 		})
 	}
-
-	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000)
-	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17},
-		40_000+17*1448)
-	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036)
-	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000)
-	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000)
 }
 
 // The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps
-// reading.
+// reading. So Close must wait until the kernel has sent everything.
 func TestCloseWaitsForASlowClient(t *testing.T) {
 	t.Parallel()
-	const size = 100_000
-	l := newServer(t, func(o *Options) { o.Timeouts = fixed(Timeouts{Write: time.Minute}) }).listener.ports[0]
-	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+	port := newServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Write: time.Minute}) }).port()
+	withSmallWindow := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
 		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
 	}}
-	client, err := dialer.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := testutil.Must(withSmallWindow.Dial("tcp", port.Addr().String()))
 	defer client.Close()
-	conn, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := testutil.Must(port.Accept())
+
+	// The response fits into the server's buffer, but not into the client's.
+	const size = 100_000
 	unwrap(conn).socket.SetWriteBuffer(2 * size)
 	if _, err := conn.Write(make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
+
+	// Close blocks while the client does not read.
 	closed := make(chan error, 1)
 	go func() { closed <- conn.Close() }()
 	select {
@@ -115,66 +130,71 @@ func TestCloseWaitsForASlowClient(t *testing.T) {
 		t.Fatal("the socket was closed before the end of the response was sent")
 	case <-time.After(100 * time.Millisecond):
 	}
+
 	if n, err := io.Copy(io.Discard, client); n != size || err != nil {
-		t.Errorf("received %d bytes: %v", n, err)
+		t.Errorf("received %d bytes and %v, want %d", n, err, size)
 	}
-	testutil.Eventually(t, "Close has returned", func() bool { return len(closed) == 1 })
+	testutil.Receive(t, "Close returns", closed)
 }
 
-// No periodic check runs in this test. The read timeout does not end the watch, and the body stays readable.
+// While a request waits in a queue, the server watches its socket. No periodic check runs in this test.
 func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
 	t.Parallel()
-	port := newServer(t, nil).listener.ports[0]
-	client := dial(t, port.Addr().String())
-	accepted, err := port.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	client, accepted := connectTo(t, newServer(t, defaultOptions).port())
 	conn := unwrap(closeLater(t, accepted))
 	ctx, cancel := context.WithCancel(t.Context())
 	conn.CancelOnDisconnect(cancel, time.Now())
 
-	stop := conn.WatchWhileQueued()
+	// A body that arrives meanwhile is no disconnect, and stays readable.
+	stopWatching := conn.WatchWhileQueued()
 	fmt.Fprint(client, "body")
-	stop()
-	if _, err := io.ReadFull(conn, make([]byte, 4)); err != nil || ctx.Err() != nil {
+	stopWatching()
+	if _, err := io.ReadFull(conn, make([]byte, len("body"))); err != nil || ctx.Err() != nil {
 		t.Fatalf("got %v and %v, want the body of a request that continues", err, ctx.Err())
 	}
 
+	// Neither an expired read deadline nor unread bytes hide a disconnect.
 	interruptRead(conn)
-	defer conn.WatchWhileQueued()()
+	stopWatching = conn.WatchWhileQueued()
+	defer stopWatching()
 	fmt.Fprint(client, "unread")
 	_ = client.Close()
 	testutil.Eventually(t, "the request is cancelled", func() bool { return ctx.Err() != nil })
 }
 
-// The status tells a client that gives up from one that changes its mind by the time at which it has left.
+// `gateway status` tells a client that gives up from one that changes its mind by the time at which it has left. So the
+// server looks for a disconnect after each quarter of a request's age, but at least every disconnectCheckMax.
 func TestDisconnectIsNoticedSoonInProportion(t *testing.T) {
 	t.Parallel()
-	f := func(leavesAfter, wantBy time.Duration) {
-		t.Helper()
-		port := newServer(t, nil).listener.ports[0]
-		client := dial(t, port.Addr().String())
-		conn := unwrap(closeLater(t, testutil.Must(port.Accept())))
-		ctx, cancel := context.WithCancel(t.Context())
-		start := time.Now()
-		conn.CancelOnDisconnect(cancel, start)
-
-		age := time.Duration(0)
-		for ; age <= leavesAfter; age += disconnectCheckMin {
-			conn.checkDisconnect(start.Add(age))
-		}
-		_ = client.Close()
-		testutil.Eventually(t, "the connection is closed", conn.HasDisconnected)
-		for ; age <= wantBy; age += disconnectCheckMin {
-			conn.checkDisconnect(start.Add(age))
-		}
-
-		if ctx.Err() == nil {
-			t.Errorf("a disconnect after %s is not noticed by %s", leavesAfter, wantBy)
-		}
+	tests := []struct{ leavesAfter, wantNoticedBy time.Duration }{
+		{800 * time.Millisecond, time.Second},
+		{time.Second, 1250 * time.Millisecond},
+		{time.Minute, time.Minute + disconnectCheckMax},
 	}
-	f(800*time.Millisecond, time.Second)
-	f(time.Second, 1250*time.Millisecond)
-	f(time.Minute, time.Minute+disconnectCheckMax)
+	for _, test := range tests {
+		t.Run(test.leavesAfter.String(), func(t *testing.T) {
+			client, accepted := connectTo(t, newServer(t, defaultOptions).port())
+			conn := unwrap(closeLater(t, accepted))
+			ctx, cancel := context.WithCancel(t.Context())
+			start := time.Now()
+			conn.CancelOnDisconnect(cancel, start)
+
+			// The test plays the server's ticker.
+			var age time.Duration
+			tickUntil := func(end time.Duration) {
+				for ; age <= end; age += disconnectCheckMin {
+					conn.checkDisconnect(start.Add(age))
+				}
+			}
+
+			tickUntil(test.leavesAfter)
+			_ = client.Close()
+			testutil.Eventually(t, "the connection is closed", conn.HasDisconnected)
+			tickUntil(test.wantNoticedBy)
+
+			if ctx.Err() == nil {
+				t.Errorf("a disconnect after %s is not noticed by %s", test.leavesAfter, test.wantNoticedBy)
+			}
+		})
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -16,47 +15,49 @@ import (
 func TestChangedTimeoutsApply(t *testing.T) {
 	t.Parallel()
 	const (
-		short         = 100 * time.Millisecond
-		wholeRequest  = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
-		http2Settings = h2.Preface + "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-		pingHeader    = "\x00\x00\x08\x06\x00\x00\x00\x00\x00" // announces 8 bytes
+		wholeRequest = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+		pingHeader   = "\x00\x00\x08\x06\x00\x00\x00\x00\x00" // announces 8 bytes
 	)
+	shortRead := Timeouts{Read: 100 * time.Millisecond, Write: time.Hour, Idle: time.Hour}
+	shortIdle := Timeouts{Read: time.Hour, Write: time.Hour, Idle: 100 * time.Millisecond}
+	tests := []struct {
+		name        string
+		changed     Timeouts
+		stallsAfter string
+	}{
+		{"no byte", shortRead, ""},
+		{"first request", shortRead, "GET /"},
+		{"second request", shortRead, wholeRequest + "GET /"},
+		{"HTTP2 frame", shortRead, http2Opening + pingHeader},
+		{"idle", shortIdle, wholeRequest},
+		{"idle HTTP2", shortIdle, http2Opening},
+	}
+
 	certificate := testutil.Must(tls.LoadX509KeyPair(testutil.WriteCertificate(t, t.TempDir(), "a")))
 	transports := map[string]*tls.Config{"plain": nil, "TLS": {Certificates: []tls.Certificate{certificate}}}
-
-	f := func(name string, changed Timeouts, sent string) {
-		t.Helper()
-		for transport, config := range transports {
-			t.Run(name+", "+transport, func(t *testing.T) {
+	for _, test := range tests {
+		for transport, serverTLS := range transports {
+			t.Run(test.name+", "+transport, func(t *testing.T) {
 				t.Parallel()
 				var current atomic.Pointer[Timeouts]
 				current.Store(&Timeouts{Read: time.Hour, Write: time.Hour, Idle: time.Hour})
-				s := startServer(t, func(o *Options) {
-					o.TLS = config
+				server := startServer(t, func(o *Options) {
+					o.TLS = serverTLS
 					o.Timeouts = func() Timeouts { return *current.Load() }
 				})
-				current.Store(&changed)
 
-				conn := dial(t, s.Addr())
-				if config != nil && sent != "" {
+				current.Store(&test.changed)
+				conn := dial(t, server.Addr())
+				if serverTLS != nil && test.stallsAfter != "" { // "no byte" means no handshake either
 					conn = tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 				}
-				_, _ = io.WriteString(conn, sent) // on a busy machine, the timeout can expire first
+				_, _ = io.WriteString(conn, test.stallsAfter) // on a busy machine, the timeout can expire first
+
 				if _, err := io.ReadAll(conn); os.IsTimeout(err) {
-					t.Error("the connection is still open")
+					t.Errorf("the connection is still open after %s", testutil.Timeout)
 				}
 				_ = conn.Close() // ends the server's lingering close
 			})
 		}
 	}
-
-	shortRead := Timeouts{Read: short, Write: time.Hour, Idle: time.Hour}
-	f("no byte", shortRead, "")
-	f("first request", shortRead, "GET /")
-	f("second request", shortRead, wholeRequest+"GET /")
-	f("HTTP2 frame", shortRead, http2Settings+pingHeader)
-
-	shortIdle := Timeouts{Read: time.Hour, Write: time.Hour, Idle: short}
-	f("idle", shortIdle, wholeRequest)
-	f("idle HTTP2", shortIdle, http2Settings)
 }
